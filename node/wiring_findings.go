@@ -62,7 +62,7 @@ func (n *Node) collectFindingsMetrics(out scrape) {
 	if !isKnown {
 		return
 	}
-	out.gauge("scan_result_old", "1 if the scan result is missing or unusable, or it or its database is older than warnAfter. Only the leader exports it.",
+	out.gauge("scan_result_old", "1 if the scan result is missing or unusable, most scans have failed, or it or its database is older than warnAfter. Only the leader exports it.",
 		boolToFloat(stats.IsUnusable))
 	if stats.Scan.Problem != "" {
 		return

@@ -45,9 +45,20 @@ type ScanState string
 // The states of an image, from the best known to the least. Only with ScanComplete does a lack of findings mean anything.
 const (
 	ScanComplete ScanState = "scanned"
-	ScanEmpty    ScanState = "empty"  // the scanner recognised no packages
+	ScanEmpty    ScanState = "empty"  // the scanner recognised no packages, or could not judge all; see ScanGap
 	ScanFailed   ScanState = "failed" // any findings are those of an earlier scan
 	ScanMissing  ScanState = "not scanned"
+)
+
+// ScanGap says why an image is ScanEmpty. It is "" if the scanner saw no packages, or has no advisories for the OS release.
+type ScanGap string
+
+// The reasons for which a scanner cannot judge all of an image.
+const (
+	GapEndOfLife       ScanGap = "end-of-life"      // the OS release gets no new advisories
+	GapUnsupportedOS   ScanGap = "unsupported-os"   // scanners know only Linux
+	GapUnknownCoverage ScanGap = "unknown-coverage" // the scanner did not tell whether it has advisories for the OS release
+	GapSkippedPackages ScanGap = "skipped-packages" // the scanner listed packages that it did not compare with its database
 )
 
 // SeverityCounts counts findings.
@@ -66,6 +77,7 @@ func (c SeverityCounts) Total() int { return c.Critical + c.High + c.Medium + c.
 // the platforms, and counts each finding of any platform once.
 type FindingSummary struct {
 	State    ScanState      `json:"state"`
+	Gap      ScanGap        `json:"gap,omitempty"`
 	Counts   SeverityCounts `json:"counts"`
 	Fixable  int            `json:"fixable"`           // findings with a fixed version
 	Scanned  time.Time      `json:"scanned,omitzero"`  // when the findings were made
@@ -79,6 +91,7 @@ type Finding struct {
 	Severity string   `json:"severity"` // critical, high, medium, low or unknown
 	Package  string   `json:"package"`
 	Version  string   `json:"version,omitempty"`
+	Source   string   `json:"source,omitempty"` // the package from which Package was built, if that has another name
 	FixedIn  string   `json:"fixedIn,omitempty"`
 	Title    string   `json:"title,omitempty"`
 }
@@ -112,7 +125,7 @@ type ImageFindings struct {
 
 // VulnerabilityQuery has the parameters of GET /flotilla/v1/vulnerabilities.
 type VulnerabilityQuery struct {
-	// Search is an ID, an alias or a part of a package's name with an optional @VERSION, in any letter case.
+	// Search is an ID, an alias or a part of the name of a package or its source with an optional @VERSION, in any letter case.
 	// Without it, the answer has all images, and only counts their findings.
 	Search    string
 	AllPlaces bool   // name every place, and not only the first few of each kind
@@ -151,7 +164,7 @@ type ImagePlaces struct {
 	MayBeServedAt Places `json:"mayBeServedAt,omitzero"`
 }
 
-// Places counts places of one kind, and names some or all of them, in order.
+// Places counts places of one kind, and names some or all of them, in order. Only administrators and auditors get the names of sites.
 type Places struct {
 	Count int      `json:"count"`
 	Names []string `json:"names,omitempty"`
@@ -164,6 +177,14 @@ type ScanUnknowns struct {
 	Failed     int `json:"failed"`
 	Empty      int `json:"empty"`
 	Outdated   int `json:"outdated"` // scanned with an older database than ScanInfo.Database
+	// OldFormat counts the images whose scan by an earlier flotilla kept no source packages and no ScanGap.
+	OldFormat int `json:"oldFormat,omitempty"`
+
+	// These count those of Empty that have a ScanGap.
+	EndOfLife       int `json:"endOfLife,omitempty"`
+	UnsupportedOS   int `json:"unsupportedOS,omitempty"`
+	UnknownCoverage int `json:"unknownCoverage,omitempty"`
+	SkippedPackages int `json:"skippedPackages,omitempty"`
 
 	// Unfetched counts the platforms of images in use that the mesh has never fetched. No query lists them.
 	Unfetched int `json:"unfetched"`
@@ -172,7 +193,7 @@ type ScanUnknowns struct {
 	Machines  int           `json:"machines"` // that have not reported
 	Members   Places        `json:"members"`  // that have not said what their machines run
 	SiteCount int           `json:"siteCount"`
-	Sites     []UnknownSite `json:"sites,omitempty"` // the first few, unless the query has AllPlaces
+	Sites     []UnknownSite `json:"sites,omitempty"` // the first few, unless the query has AllPlaces; only for administrators and auditors
 	// PlacesHidden is set if the caller may not see all sites, machines and pins.
 	PlacesHidden bool `json:"placesHidden,omitempty"`
 }

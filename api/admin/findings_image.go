@@ -31,11 +31,25 @@ func (s FindingSummary) DescribeGap() string {
 	case s.State == ScanFailed:
 		return "scan failed"
 	case s.State == ScanEmpty:
-		return "packages not recognised"
+		return s.Gap.describe()
 	case s.State == ScanMissing && !s.Scanned.IsZero():
 		return "partly scanned"
 	}
 	return string(cmp.Or(s.State, ScanUnavailable))
+}
+
+func (g ScanGap) describe() string {
+	switch g {
+	case GapEndOfLife:
+		return "OS past end of life"
+	case GapUnsupportedOS:
+		return "OS not supported"
+	case GapUnknownCoverage:
+		return "OS coverage unknown"
+	case GapSkippedPackages:
+		return "packages skipped"
+	}
+	return "packages not recognised"
 }
 
 // String returns a text such as "1 critical, 4 low" or "scan failed, 2 high". Only a complete scan gives "none found".

@@ -18,7 +18,11 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-const formatVersion = 1
+const (
+	formatVersion = 1
+	// minColumns is the number of columns in a finding of version 0.5.0.
+	minColumns = 7
+)
 
 type header struct {
 	Version   int       `json:"version"`
@@ -53,6 +57,9 @@ func writeLines(w io.Writer, result *Result) error {
 	}
 	for _, f := range result.Findings {
 		columns := []string{f.ID, strings.Join(f.Aliases, " "), f.Severity, f.Package, f.Installed, f.Fixed, f.Title}
+		if f.Source != "" || f.SourceVersion != "" {
+			columns = append(columns, f.Source, f.SourceVersion)
+		}
 		if _, err := fmt.Fprintln(w, strings.Join(columns, "\t")); err != nil {
 			return err
 		}
@@ -85,6 +92,9 @@ func Decode(r io.Reader) (*Result, error) {
 	result, err := d.readResult()
 	if compressed.N == 0 || plain.N == 0 {
 		return nil, fmt.Errorf("the scan result is larger than %d MiB, or %d MiB uncompressed", MaxSize>>20, maxPlainSize>>20)
+	}
+	if errors.Is(d.lines.Err(), bufio.ErrTooLong) {
+		return nil, fmt.Errorf("invalid scan result: line %d is too long: the limit is %d MiB", d.lineNumber, maxLineSize>>20)
 	}
 	// A read error cuts a line short, so it comes before what the parser made of that line.
 	if err := cmp.Or(d.lines.Err(), err); err != nil {
@@ -144,8 +154,8 @@ func (d *decoder) readFinding(f *Finding) error {
 	rest := d.readLine()
 	hasMore := true
 	var aliases string
-	for _, field := range []*string{&f.ID, &aliases, &f.Severity, &f.Package, &f.Installed, &f.Fixed, &f.Title} {
-		if !hasMore {
+	for n, field := range []*string{&f.ID, &aliases, &f.Severity, &f.Package, &f.Installed, &f.Fixed, &f.Title, &f.Source, &f.SourceVersion} {
+		if !hasMore && n < minColumns {
 			return errors.New("a finding has too few columns")
 		}
 		var column []byte

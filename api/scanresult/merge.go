@@ -63,13 +63,14 @@ func compareFindings(a, b *Finding) int {
 		return strings.Compare(a.ID, b.ID)
 	}
 	return cmp.Or(strings.Compare(a.Package, b.Package), strings.Compare(a.Installed, b.Installed), strings.Compare(a.Fixed, b.Fixed),
-		strings.Compare(a.Severity, b.Severity), strings.Compare(a.Title, b.Title), slices.Compare(a.Aliases, b.Aliases))
+		strings.Compare(a.Severity, b.Severity), strings.Compare(a.Title, b.Title), slices.Compare(a.Aliases, b.Aliases),
+		strings.Compare(a.Source, b.Source), strings.Compare(a.SourceVersion, b.SourceVersion))
 }
 
 // mergeImages breaks ties between equal times by content, so that the order of a and b does not matter.
 func mergeImages(a, b Image) Image {
 	order := cmp.Or(a.ScannedAt.Compare(b.ScannedAt), a.DatabaseAt.Compare(b.DatabaseAt), strings.Compare(a.Scanner, b.Scanner),
-		strings.Compare(a.OS, b.OS), slices.Compare(a.Findings, b.Findings))
+		cmp.Compare(a.Revision, b.Revision), strings.Compare(a.OS, b.OS), strings.Compare(a.Gap, b.Gap), slices.Compare(a.Findings, b.Findings))
 	merged := a
 	if order < 0 || (order == 0 && b.IsEmpty) {
 		merged = b
@@ -122,7 +123,7 @@ func mapIndexes(indexes, positions []uint32) []uint32 {
 }
 
 func normalizeFinding(f Finding) Finding {
-	for _, text := range []*string{&f.ID, &f.Package, &f.Installed, &f.Fixed} {
+	for _, text := range []*string{&f.ID, &f.Package, &f.Installed, &f.Fixed, &f.Source, &f.SourceVersion} {
 		*text = cleanText(*text, maxTextSize)
 	}
 	f.Title = cleanText(f.Title, maxTitleSize)
@@ -131,12 +132,12 @@ func normalizeFinding(f Finding) Finding {
 		f.Severity = "unknown"
 	}
 	aliases := slices.DeleteFunc(slices.Clone(f.Aliases), func(alias string) bool { return alias == f.ID || isInvalidAlias(alias) })
-	f.Aliases = sortNames(aliases, maxAliases)
+	f.Aliases = sortNames(aliases, MaxAliases)
 	return f
 }
 
 func normalizeImage(i Image) Image {
-	for _, text := range []*string{&i.Platform, &i.Scanner, &i.OS} {
+	for _, text := range []*string{&i.Platform, &i.Scanner, &i.OS, &i.Gap} {
 		*text = cleanText(*text, maxTextSize)
 	}
 	i.Error = cleanText(i.Error, maxErrorSize)

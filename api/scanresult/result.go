@@ -21,6 +21,13 @@ const (
 	MediaType = "application/vnd.flotilla.scan-result.v1+gzip"
 	// MaxSize is the limit for an encoded result, in bytes.
 	MaxSize = 32 << 20
+	// MaxAliases is the limit for one finding. An advisory for a kernel can name hundreds of CVEs.
+	MaxAliases = 1000
+	// Revision rises whenever a scan keeps more of a scanner's report. An image of a lower one may lack findings that
+	// a search would match. Version 0.5.0 writes none, and drops it with the fields that it does not know.
+	Revision = 1
+	// DeletedMessage is the Error of an image that was deleted during a run.
+	DeletedMessage = "the image was deleted"
 )
 
 const (
@@ -30,7 +37,6 @@ const (
 	maxImages       = 50_000
 	maxIndexes      = 8_000_000 // in all images together
 	maxNames        = 1_000_000 // aliases, repositories and image indexes together
-	maxAliases      = 1000      // of one finding; an advisory for a kernel can name hundreds of CVEs
 	maxRepositories = 1000      // of one image, and likewise its image indexes
 	maxTextSize     = 256       // bytes
 	maxTitleSize    = 120
@@ -53,6 +59,9 @@ type Finding struct {
 	Installed string
 	Fixed     string // empty if no version has a fix
 	Title     string
+
+	Source        string // the package from which Package was built, if that has another name; advisories name it
+	SourceVersion string // empty if it equals Installed
 }
 
 // Image has the last attempt to scan a manifest, and the last scan that succeeded.
@@ -70,7 +79,9 @@ type Image struct {
 	DatabaseAt time.Time `json:"databaseAt,omitzero"`
 	OS         string    `json:"os,omitempty"`
 	IsEmpty    bool      `json:"empty,omitempty"` // see Empty
-	Findings   []uint32  `json:"-"`               // ascending indexes into Result.Findings
+	Gap        string    `json:"gap,omitempty"`   // an admin.ScanGap; only with IsEmpty, which older nodes understand
+	Revision   int       `json:"revision,omitempty"`
+	Findings   []uint32  `json:"-"` // ascending indexes into Result.Findings
 }
 
 // State says how far an image's findings can be relied on.
@@ -79,8 +90,8 @@ type State string
 const (
 	// Scanned means that the scanner compared the image's packages with its database.
 	Scanned State = "scanned"
-	// Empty means that the scanner saw no packages, or an OS that its database may lack. In the second case,
-	// the image can still have findings in the packages of applications.
+	// Empty means that the scanner saw no packages, or could not judge all of the image. In the second case,
+	// the image can still have findings.
 	Empty State = "empty"
 	// Failed means that the last attempt failed. Any findings are those of ScannedAt.
 	Failed State = "failed"
@@ -97,14 +108,20 @@ func (i Image) State() State {
 	return Scanned
 }
 
+// IsRefused reports whether the last attempt failed because the image was blocked or deleted, which is no fault of the scanner.
+func (i Image) IsRefused() bool {
+	blocked, _ := oci.ParseBlockedMessage(i.Error)
+	return blocked != "" || i.Error == DeletedMessage
+}
+
 func (f Finding) validate() error {
 	if f.ID == "" || !isSeverity(f.Severity) {
 		return errors.New("no ID, or an invalid severity")
 	}
-	if len(f.Aliases) > maxAliases || slices.ContainsFunc(f.Aliases, isInvalidAlias) {
+	if len(f.Aliases) > MaxAliases || slices.ContainsFunc(f.Aliases, isInvalidAlias) {
 		return errors.New("invalid aliases")
 	}
-	return errors.Join(checkTexts(maxTextSize, f.ID, f.Package, f.Installed, f.Fixed), checkTexts(maxTitleSize, f.Title))
+	return errors.Join(checkTexts(maxTextSize, f.ID, f.Package, f.Installed, f.Fixed, f.Source, f.SourceVersion), checkTexts(maxTitleSize, f.Title))
 }
 
 func (i Image) validate(d digest.Digest, tableSize int) error {
@@ -127,7 +144,7 @@ func (i Image) validate(d digest.Digest, tableSize int) error {
 			return fmt.Errorf("index %d is out of range or out of order", index)
 		}
 	}
-	return errors.Join(checkTexts(maxTextSize, i.Platform, i.Scanner, i.OS), checkTexts(maxErrorSize, i.Error))
+	return errors.Join(checkTexts(maxTextSize, i.Platform, i.Scanner, i.OS, i.Gap), checkTexts(maxErrorSize, i.Error))
 }
 
 func isInvalidDigest(d digest.Digest) bool {
@@ -146,7 +163,7 @@ func isInvalidAlias(alias string) bool {
 func checkTexts(limit int, texts ...string) error {
 	for _, text := range texts {
 		if !isCleanText(text, limit) {
-			return fmt.Errorf("the text %.40q has control characters or more than %d bytes", text, limit)
+			return fmt.Errorf("a text has control characters or more than %d bytes: %.40q", limit, text)
 		}
 	}
 	return nil

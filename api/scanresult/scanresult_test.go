@@ -15,7 +15,7 @@ import (
 )
 
 const validText = `{"version":1,"findings":1,"images":1,"newer":true}
-GHSA-1	CVE-1 CVE-2	high	musl	1.0	1.1	a title	a newer column
+GHSA-1	CVE-1 CVE-2	high	musl	1.0	1.1	a title	source	0.9	a newer column
 {"digest":"sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",` +
 	`"repositories":["app"],"scannedAt":"2026-01-02T03:04:05Z","findings":"AA=="}
 `
@@ -34,9 +34,16 @@ func TestDecodeReadsVersion1(t *testing.T) {
 		t.Fatal(err)
 	}
 	image := result.Images[digest.FromString("{}")]
-	want := Finding{"GHSA-1", []string{"CVE-1", "CVE-2"}, "high", "musl", "1.0", "1.1", "a title"}
+	want := Finding{"GHSA-1", []string{"CVE-1", "CVE-2"}, "high", "musl", "1.0", "1.1", "a title", "source", "0.9"}
 	if image.State() != Scanned || !reflect.DeepEqual(result.Findings[image.Findings[0]], want) {
 		t.Errorf("got %+v", result)
+	}
+}
+
+func TestDecodeReadsFindingsWithoutSources(t *testing.T) {
+	result, err := Decode(bytes.NewReader(compress(strings.Replace(validText, "\tsource\t0.9\ta newer column", "", 1))))
+	if err != nil || result.Findings[0].Title != "a title" || result.Findings[0].Source != "" {
+		t.Errorf("got %+v, %v", result, err)
 	}
 }
 
@@ -52,7 +59,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		{"a title", "\x1b[2J", "control characters"},
 		{"musl", "\u202e", "control characters"},
 		{"musl", strings.Repeat("m", maxTextSize+1), "more than 256 bytes"},
-		{"musl", strings.Repeat("m", maxLineSize), "too long"},
+		{"musl", strings.Repeat("m", maxLineSize), "is too long: the limit is 1 MiB"},
 		{"sha256:4", "sha256:", "invalid digest"},
 		{`"app"`, `"../app"`, "invalid repository"},
 		{"scannedAt", "attemptedAt", "time of the scan"},
@@ -74,7 +81,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 }
 
 func TestDecodeLimitsDecompression(t *testing.T) {
-	line := compress("CVE-1\t\tlow\t\t\t\t\t" + strings.Repeat("x", maxLineSize/2) + "\n")
+	line := compress("CVE-1\t\tlow\t\t\t\t\t\t\t" + strings.Repeat("x", maxLineSize/2) + "\n")
 	bomb := append(compress(`{"version":1,"findings":1000}`+"\n"), bytes.Repeat(line, 1000)...)
 	if _, err := Decode(bytes.NewReader(bomb)); !strings.Contains(fmt.Sprint(err), "larger than") {
 		t.Errorf("got %v", err)
@@ -87,13 +94,15 @@ func drawResult(t *rapid.T) *Result {
 	result := &Result{Images: map[digest.Digest]Image{}}
 	for range 3 {
 		text := pick("", "a", "a\tb\n\xff", strings.Repeat("é", 200))
-		f := Finding{ID: pick("A", "B"), Aliases: []string{text, "B"}, Severity: pick("LOW", "?"), Title: text}
+		f := Finding{ID: pick("A", "B"), Aliases: []string{text, "B"}, Severity: pick("LOW", "?"), Title: text, Source: pick("", text), SourceVersion: pick("", "1")}
 		result.Findings = append(result.Findings, f)
 		image := Image{Repositories: []string{pick("a", "b")}, AttemptedAt: time.Unix(rapid.Int64Range(1, 2).Draw(t, "time"), 0)}
 		image.Error = pick("", "", "one", "\x1b")
 		if image.Error == "" {
 			image.ScannedAt = image.AttemptedAt
 			image.IsEmpty = rapid.Bool().Draw(t, "empty")
+			image.Gap = pick("", "end-of-life")
+			image.Revision = rapid.IntRange(0, Revision).Draw(t, "revision")
 			image.Findings = rapid.SliceOfN(rapid.Uint32Range(0, 2), 0, 3).Draw(t, "findings")
 		}
 		result.Images[digest.FromString(pick("a", "b"))] = image
@@ -152,7 +161,7 @@ func BenchmarkDecode(b *testing.B) {
 	result := &Result{Images: map[digest.Digest]Image{}}
 	for n := range 60_000 {
 		id := fmt.Sprint("CVE-2099-", n/3)
-		f := Finding{id, nil, "high", fmt.Sprint("lib", n%900), fmt.Sprint("1.", n%70), "2.0", digest.FromString(id).String()}
+		f := Finding{id, nil, "high", fmt.Sprint("lib", n%900), fmt.Sprint("1.", n%70), "2.0", digest.FromString(id).String(), "", ""}
 		result.Findings = append(result.Findings, f)
 	}
 	for n := range 3000 {

@@ -95,6 +95,7 @@ func (r *registry) pushScannedImages() *scanresult.Result {
 	} {
 		repo, tag, _ := strings.Cut(name, ":")
 		image.Repositories = []string{repo}
+		image.Revision = scanresult.Revision
 		image.AttemptedAt = now
 		image.ScannedAt = now
 		image.DatabaseAt = now.Add(-9 * time.Hour)

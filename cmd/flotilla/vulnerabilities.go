@@ -24,9 +24,10 @@ func vulnerabilitiesCommand() *cobra.Command {
 		Use:   "vulnerabilities [ID]",
 		Short: "Show which images have a vulnerability, and where they are served or run",
 		Long: `Show the images in which flotilla scan has found a vulnerability, and the sites, clusters
-and zones that have them. ID may also be an alias, a part of a package's name, or
-PACKAGE@VERSION, in any letter case. Without it, the command lists all images by severity.
-The last lines say what is unknown; --json names every place.
+and zones that have them. ID may also be an alias or an advisory, a part of the name of a
+package or of its source package, or PACKAGE@VERSION, in any letter case. Without it, the
+command lists all images by severity. The last lines say what is unknown; --json names every
+place. Only administrators and auditors see the names of sites.
 It exits with 1 if there is no usable scan result.`,
 		Example: `  flotilla vulnerabilities CVE-2021-44228
   flotilla vulnerabilities log4j --json`,
@@ -82,7 +83,7 @@ func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search st
 func printImagesBySeverity(w io.Writer, answer admin.Vulnerabilities) {
 	printEscapedRow(w, "IMAGE", "PLATFORM", "OS", "STATE", "CRITICAL", "HIGH", "MEDIUM", "LOW", "UNKNOWN", "WHERE")
 	for _, image := range answer.Images {
-		row := []string{nameVulnerableImage(image, answer.Scan), image.Platform, image.OS, string(image.Summary.State)}
+		row := []string{nameVulnerableImage(image, answer.Scan), image.Platform, image.OS, describeScanState(image.Summary)}
 		c := image.Summary.Counts
 		for _, n := range []int{c.Critical, c.High, c.Medium, c.Low, c.Unknown} {
 			if n == 0 && image.Summary.State != admin.ScanComplete {
@@ -100,9 +101,25 @@ func printMatchingFindings(w io.Writer, answer admin.Vulnerabilities) {
 	for _, image := range answer.Images {
 		name := nameVulnerableImage(image, answer.Scan)
 		for _, f := range image.Findings {
-			printEscapedRow(w, name, image.Platform, f.ID, f.Severity, f.Package+" "+f.Version, f.FixedIn, image.Places.String())
+			printEscapedRow(w, name, image.Platform, f.ID, f.Severity, describePackage(f), f.FixedIn, image.Places.String())
 		}
 	}
+}
+
+// describeScanState returns a text such as "scanned" or "empty:end-of-life", without a space of its own, because scripts split rows.
+func describeScanState(summary admin.FindingSummary) string {
+	if summary.Gap == "" {
+		return string(summary.State)
+	}
+	return string(summary.State) + ":" + string(summary.Gap)
+}
+
+// describePackage names the source too, because that may be what the search has matched.
+func describePackage(f admin.Finding) string {
+	if f.Source == "" {
+		return f.Package + " " + f.Version
+	}
+	return f.Package + " " + f.Version + " (from " + f.Source + ")"
 }
 
 func nameVulnerableImage(image admin.VulnerableImage, scan admin.ScanInfo) string {

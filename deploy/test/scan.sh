@@ -25,26 +25,39 @@ push_manifest() {
   descriptor "$3" "$(hash manifest)" "$(stat -c %s manifest)" "\"platform\":{\"os\":\"${os:-linux}\",\"architecture\":\"${5:-}\"}"
 }
 
-# push_image REPOSITORY TAG ARCHITECTURE [lodash VERSION | alpine RELEASE MUSL | debian RELEASE]
+# write_rpm NAME VERSION SOURCE: both scanners read this list in place of RPM's database.
+write_rpm() {
+  mkdir -p files/var/lib/rpmmanifest
+  printf '%s\t%s\t0\t0\tvendor\t(none)\t1\tx86_64\t0\t%s-%s.src.rpm\n' "$1" "$2" "$3" "$2" >files/var/lib/rpmmanifest/container-manifest-2
+}
+
+# push_image REPOSITORY TAG ARCHITECTURE [lodash VERSION | alpine|debian RELEASE VERSION PACKAGE SOURCE | sles|rhel RELEASE]
 push_image() {
   rm -rf files
-  mkdir -p files/{etc,app/node_modules/lodash,lib/apk/db,var/lib/dpkg}
+  mkdir -p files/{etc,app/node_modules/lodash,lib/apk/db,var/lib/dpkg,root/buildinfo/content_manifests}
   say "$* $SRANDOM" >files/etc/motd
   case ${4:-} in
     lodash) printf '{"name":"lodash","version":"%s"}' "$5" >files/app/node_modules/lodash/package.json ;;
     alpine)
       say "$5" >files/etc/alpine-release
-      printf 'P:musl\nV:%s\nA:x86_64\no:musl\n\n' "$6" >files/lib/apk/db/installed
+      printf 'P:%s\nV:%s\nA:x86_64\no:%s\n\n' "$7" "$6" "$8" >files/lib/apk/db/installed
       ;;&
     debian)
       say "$5" >files/etc/debian_version
-      printf 'Package: tzdata\nStatus: install ok installed\nArchitecture: all\nVersion: 2024a-1\n\n' >files/var/lib/dpkg/status
+      printf 'Package: %s\nStatus: install ok installed\nArchitecture: all\nVersion: %s\nSource: %s\n\n' "$7" "$6" "$8" >files/var/lib/dpkg/status
       ;;&
-    alpine | debian) printf 'ID=%s\nVERSION_ID=%s\n' "$4" "$5" >files/etc/os-release ;;
+    sles) write_rpm libopenssl3 3.1.4-150600.1.1 openssl-3 ;;&
+    rhel)
+      say "Red Hat Enterprise Linux release $5 (Coughlan)" >files/etc/redhat-release
+      say '{"content_sets":["rhel-10-for-x86_64-baseos-rpms"]}' >files/root/buildinfo/content_manifests/ubi.json
+      say '{"name":"lodash","version":"4.17.20"}' >files/app/node_modules/lodash/package.json
+      write_rpm tzdata 2025a-1.el10 tzdata
+      ;;&
+    alpine | debian | sles | rhel) printf 'ID=%s\nVERSION_ID=%s\n' "$4" "$5" >files/etc/os-release ;;
   esac
-  tar -C files -cf layer etc app lib var
+  tar -C files -cf layer etc app lib root var
   gzip -kf layer
-  printf '{"architecture":"%s","os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":["%s"]}}' "$3" "$(hash layer)" >config
+  printf '{"architecture":"%s","os":"%s","config":{},"rootfs":{"type":"layers","diff_ids":["%s"]}}' "$3" "${os:-linux}" "$(hash layer)" >config
   push_manifest "$1" "$2" "$type.manifest.v1+json" \
     "\"config\":$(push_blob "$1" "$type.config.v1+json" config),\"layers\":[$(push_blob "$1" "$type.layer.v1.tar+gzip" layer.gz)]" "$3"
 }
@@ -99,10 +112,10 @@ push_images() {
   bad=$(push_release 4.17.20)
   push_artifact pos/till "${bad/:/-}.sig" application/vnd.dev.cosign.simplesigning.v1+json
   push_image base/scratch v1 amd64
-  push_image base/alpine v1 amd64 alpine 3.20.3 1.2.5-r1
-  push_image base/debian v1 amd64 debian 12.5
-  push_image base/future v1 amd64 alpine 4.0.0 1.2.5-r0
-  registry=$upstream push_image alpine v1 amd64 alpine 3.20.0 1.2.5-r0
+  push_image base/alpine v1 amd64 alpine 3.90.3 1.2.5-r1 musl musl
+  push_image base/debian v1 amd64 debian 90.5 2024a-1 tzdata tzdata
+  push_image base/future v1 amd64 alpine 4.0.0 1.2.5-r0 musl musl
+  registry=$upstream push_image alpine v1 amd64 alpine 3.90.0 1.2.5-r0 musl musl
   walk "${public[1]}" hub.example/alpine v1
 }
 
@@ -147,7 +160,7 @@ case_setup() {
 
 case_states() {
   expect '' '[.images[] | select(.repository | startswith("base/")) | [.repository, .summary.state, .os]] | sort == [
-    ["base/alpine", "scanned", "alpine 3.20.3"], ["base/debian", "scanned", "debian 12.5"],
+    ["base/alpine", "scanned", "alpine 3.90.3"], ["base/debian", "scanned", "debian 90.5"],
     ["base/future", "empty", "alpine 4.0.0"], ["base/scratch", "empty", null]]'
   equal "$(flotilla status --json | grep -c scan-access)" 0
   expect '' '.unknown | .notScanned == 0 and .failed == 0 and .empty == 2'
@@ -208,6 +221,60 @@ case_recall() {
   summarize "only the cut-off shop and the machine with the old digest remain; the blocked image keeps its findings"
 }
 
+case_sources() {
+  push_image ssl/alpine v1 amd64 alpine 3.90.0 3.3.0-r0 libssl3 openssl
+  push_image ssl/debian v1 amd64 debian 90.5 3.0.9-1+b1 libssl3 'openssl (3.0.9-1)'
+  scan '.scanned == 2'
+  expect openssl '[.images[] | .repository, (.findings[] | .package, .source)] == ["ssl/alpine", "libssl3", "openssl", "ssl/debian", "libssl3", "openssl"]'
+  expect openssl@3.0.9-1 '[.images[].repository] == ["ssl/debian"]'
+  expect DSA-9999-1 '[.images[].repository] == ["ssl/debian"]'
+  flotilla vulnerabilities openssl
+  if [[ $scanner == trivy ]]; then # Grype files SUSE's findings under their CVEs
+    push_image ssl/sles v1 amd64 sles 15.90
+    scan '.scanned == 1'
+    expect CVE-2099-0010 '[.images[].repository] == ["ssl/alpine", "ssl/sles"]'
+  fi
+  summarize "a search finds source packages, advisories, and the CVEs that those name"
+}
+
+case_gaps() {
+  push_image gap/old v1 amd64 alpine 3.12.12 1.1.1o-r0 libssl1.1 openssl
+  os=windows push_image gap/windows v1 amd64 lodash 4.17.20
+  GRYPE_ALERTS_ENABLE_EOL_DISTRO_WARNINGS=false scan '.empty == 2 and .failed == 0'
+  expect '' '[.images[] | select(.repository | startswith("gap/")) | .summary | .state, .gap, .counts.critical] ==
+    ["empty", "unsupported-os", 1, "empty", "end-of-life", 0]'
+  if [[ $scanner == trivy ]]; then # its probe of this release fails
+    push_image gap/rhel v1 amd64 rhel 10.0
+    scan '.empty == 1 and .failed == 0'
+    expect lodash '[.images[] | select(.repository == "gap/rhel") | .summary.gap] == ["unknown-coverage"]'
+  fi
+  flotilla vulnerabilities | tee said
+  grep '1 image has an OS past its end of life, 1 image has an OS that the scanner does not support' said
+  summarize "an OS past its end of life, Windows and a failed probe are unknown, and keep their findings"
+}
+
+# warns_of_failures true|false: whether the status and the metric of the alert say that most scans have failed.
+warns_of_failures() {
+  local n metric
+  metric=$(for n in 1 2 3; do ask -sSf "https://${public[n]}/metrics"; done | sed -n 's/^flotilla_scan_result_old //p')
+  flotilla status --json | jq -e "(tostring | contains(\"most scans have failed\")) == $1 and (\"$metric\" == \"1\") == $1"
+}
+
+case_failures() {
+  await 40 warns_of_failures false || die "a blocked image causes a warning"
+  write_database '30 minutes'
+  TRIVY_MAX_IMAGE_SIZE=1B GRYPE_PLATFORM=linux/s390x refuses 'scans failed' scan true
+  await 40 warns_of_failures true || die "no warning: $(flotilla status)"
+  scan '.failed == 0'
+  await 40 warns_of_failures false || die "the warning stays"
+  if [[ $scanner == grype ]]; then
+    write_database '6 days'
+    GRYPE_DB_VALIDATE_AGE=true refuses 'no usable database' scan true
+    write_database '20 minutes'
+  fi
+  summarize "status and the alert's metric report a run whose scans fail, until one succeeds"
+}
+
 case_damage() {
   asking=(--cacert ca.crt -u "scanner:$(<scan.secret)")
   push_artifact scans latest application/vnd.flotilla.scan-result.v1+gzip
@@ -251,7 +318,7 @@ run_story() {
   start_fleet >fleet.out
   push_images >images.out
   export TMPDIR=$work/tmp
-  for name in setup states privacy overlap recall damage plaintext; do
+  for name in setup states privacy overlap recall sources gaps failures damage plaintext; do
     [[ $name != recall ]] || end shop-2 KILL || true
     try "$scanner-$name" "case_$name"
     ((failed == 0)) # each case builds on the previous ones

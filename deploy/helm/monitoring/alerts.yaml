@@ -289,7 +289,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: The result of the vulnerability scan is old, missing or unreadable, or its database is old.
+          summary: The result of the vulnerability scan is old, missing or unreadable, its database is old, or most scans have failed.
           description: '"flotilla status" says which. The log of the job that runs "flotilla scan" shows why.'
       - alert: FlotillaLoginsRefused
         expr: sum by (job) (increase(flotilla_auth_refused_total[15m])) > 100

@@ -231,6 +231,7 @@ func (f *fixture) buildResult(found findingsByImage) *scanresult.Result {
 		r.Images[t.Digest] = scanresult.Image{
 			Repositories: append(r.Images[t.Digest].Repositories, t.Repository), Platform: t.Platform, Indexes: t.Indexes,
 			AttemptedAt: now, ScannedAt: now, DatabaseAt: now.Add(-9 * time.Hour), Scanner: "trivy 1", Findings: found[t.Digest],
+			Revision: scanresult.Revision,
 		}
 	}
 	return r

@@ -32,6 +32,7 @@ type result struct {
 	scanresult.Result
 	manifest  api.ImageID // zero unless the robot has set the tag
 	info      admin.ScanInfo
+	attempts  attemptCounts
 	grades    []grade // for each finding
 	summaries map[digest.Digest]admin.FindingSummary
 	platforms map[digest.Digest][]digest.Digest // the scanned manifests of each index
@@ -103,7 +104,7 @@ func (s *Service) loadResult(ctx context.Context, manifest api.ImageID) *result 
 	if err != nil {
 		// Every account sees the problem, and an error may quote the result.
 		cause, _, _ := strings.Cut(err.Error(), `"`)
-		r.info.Problem = "the scan result cannot be read: " + admin.Truncate(strings.TrimSpace(cause), 200)
+		r.info.Problem = "the scan result cannot be read: " + admin.Truncate(strings.TrimRight(cause, ": "), 200)
 		return r
 	}
 	r.Result = *decoded
@@ -112,6 +113,9 @@ func (s *Service) loadResult(ctx context.Context, manifest api.ImageID) *result 
 	var lastScan time.Time
 	for d, image := range r.Images {
 		summary := admin.FindingSummary{State: admin.ScanState(image.State()), Scanned: image.ScannedAt, Database: image.DatabaseAt}
+		if summary.State == admin.ScanEmpty {
+			summary.Gap = admin.ScanGap(image.Gap)
+		}
 		summary.Counts, summary.Fixable = r.countFindings(image.Findings)
 		r.summaries[d] = summary
 		for _, index := range image.Indexes {
@@ -123,6 +127,7 @@ func (s *Service) loadResult(ctx context.Context, manifest api.ImageID) *result 
 			r.info.Scanner = image.Scanner
 		}
 	}
+	r.attempts = r.countRecentAttempts()
 	return r
 }
 

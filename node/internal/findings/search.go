@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 )
@@ -80,7 +81,8 @@ func (s *Service) shareInventory(ctx context.Context, isFurtherPage bool) (*inve
 }
 
 // matchFindings compares IDs as a whole, since one may be the start of another. A part of a package's name is enough,
-// since scanners write log4j as org.apache.logging.log4j:log4j-core.
+// since scanners write log4j as org.apache.logging.log4j:log4j-core. The source package counts too, since advisories say
+// openssl where an image has libssl3.
 func (r *result) matchFindings(term string) []bool {
 	term = strings.ToLower(strings.TrimSpace(term))
 	if term == "" {
@@ -91,8 +93,9 @@ func (r *result) matchFindings(term string) []bool {
 	isMatch := make([]bool, len(r.Findings))
 	for i := range r.Findings {
 		f := &r.Findings[i]
-		hasVersion := version == "" || normalizeVersion(f.Installed) == version
-		isMatch[i] = isTerm(f.ID) || slices.ContainsFunc(f.Aliases, isTerm) || (hasVersion && strings.Contains(strings.ToLower(f.Package), name))
+		hasName := strings.Contains(strings.ToLower(f.Package), name) || strings.Contains(strings.ToLower(f.Source), name)
+		hasVersion := version == "" || normalizeVersion(f.Installed) == version || normalizeVersion(f.SourceVersion) == version
+		isMatch[i] = isTerm(f.ID) || slices.ContainsFunc(f.Aliases, isTerm) || (hasName && hasVersion)
 	}
 	return isMatch
 }
@@ -228,8 +231,12 @@ func (q search) limitNames(names []string) admin.Places {
 	return admin.Places{Count: len(names), Names: names[:min(len(names), q.maxNames)]}
 }
 
+// nameSites only counts the sites for a viewer who may not see their names.
 func (q search) nameSites(sites fleet.SiteSet) admin.Places {
 	places := admin.Places{Count: sites.Count()}
+	if !q.viewer.SeesPlaces {
+		return places
+	}
 	places.Names = slices.Grow(places.Names, min(places.Count, q.maxNames))
 	for site := range sites.All {
 		if len(places.Names) == q.maxNames {
@@ -260,16 +267,34 @@ func (q search) countUnknowns(visible []*inventoryImage) admin.ScanUnknowns {
 		case summary.State == admin.ScanFailed:
 			unknown.Failed++
 		case summary.State == admin.ScanEmpty:
-			unknown.Empty++
+			countEmptyImage(&unknown, summary.Gap)
+		case q.result.findScan(image.platformImage).Revision < scanresult.Revision:
+			unknown.OldFormat++
 		case summary.Database.Before(q.result.info.Database):
 			unknown.Outdated++
 		}
 	}
 	if seesSites {
 		unknown.SiteCount = len(q.sites.Unknown)
+	}
+	if q.viewer.SeesPlaces {
 		unknown.Sites = q.sites.Unknown[:min(unknown.SiteCount, q.maxNames)]
 	}
 	return unknown
+}
+
+func countEmptyImage(unknown *admin.ScanUnknowns, gap admin.ScanGap) {
+	unknown.Empty++
+	switch gap {
+	case admin.GapEndOfLife:
+		unknown.EndOfLife++
+	case admin.GapUnsupportedOS:
+		unknown.UnsupportedOS++
+	case admin.GapUnknownCoverage:
+		unknown.UnknownCoverage++
+	case admin.GapSkippedPackages:
+		unknown.SkippedPackages++
+	}
 }
 
 func (q search) sumVisible(byAccount map[string]int) (sum int) {

@@ -197,7 +197,11 @@ func TestClientsSeeOnlyWhatTheyMay(t *testing.T) {
 			f.Errorf("ann sees %s", text)
 		}
 		ann.MaySeeSites = ann.MayPull
-		f.want(formatImages(f.searchAs(ann, "musl")), "own:1 served at shop; runs on m1")
+		answer = f.searchAs(ann, "musl")
+		f.want(formatImages(answer), "own:1 served at 1 site; runs on m1")
+		if text := fmt.Sprintf("%#v", answer); answer.Unknown.SiteCount != 1 || strings.Contains(text, "shop") || strings.Contains(text, "mute") {
+			f.Errorf("with the right to push, ann sees %s", text)
+		}
 
 		f.Log("naming a digest does not show its findings")
 		f.runs.Machines[running.Run{Repo: "own", Digest: private}] = nil

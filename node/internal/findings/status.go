@@ -8,10 +8,36 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/scanresult"
 )
 
-// statusTimeout is how long a status or a scrape waits for a new result, before it uses the previous one.
-const statusTimeout = time.Second
+const (
+	// statusTimeout is how long a status or a scrape waits for a new result, before it uses the previous one.
+	statusTimeout = time.Second
+	// recentAttemptTTL is for how long before the last save an attempt counts as recent. It spans two daily runs.
+	recentAttemptTTL = 48 * time.Hour
+)
+
+// attemptCounts counts images by the outcome of their last scan. Blocked and deleted ones are not among them.
+type attemptCounts struct{ failed, succeeded int }
+
+// countRecentAttempts leaves out the images that are no longer in use, as far as the result shows that. Each run repeats the
+// failed scans of images in use, and skips a successful one only while its database is the latest.
+func (r *result) countRecentAttempts() (counts attemptCounts) {
+	since := r.UpdatedAt.Add(-recentAttemptTTL)
+	for _, image := range r.Images {
+		isRecent := image.AttemptedAt.After(since)
+		hasFailed := image.State() == scanresult.Failed
+		switch {
+		case image.IsRefused():
+		case hasFailed && (isRecent || r.info.Scanner == ""):
+			counts.failed++
+		case !hasFailed && (isRecent || !image.DatabaseAt.Before(r.info.Database)):
+			counts.succeeded++
+		}
+	}
+	return counts
+}
 
 // peekResult returns nil if scanning is not set up, and while the first result is being loaded.
 func (s *Service) peekResult(ctx context.Context) *result {
@@ -27,7 +53,7 @@ func (s *Service) peekResult(ctx context.Context) *result {
 	return last.Value
 }
 
-// ResultWarnings returns the line of a status about a result that is missing, unreadable or old.
+// ResultWarnings returns the line of a status about a result that is missing, unreadable or old, or in which most scans have failed.
 func (s *Service) ResultWarnings(ctx context.Context) []string {
 	if s.Scanning().Robot == "" {
 		return nil
@@ -46,8 +72,10 @@ func (s *Service) explainUnusable(r *result) string {
 	switch info := s.describeScan(r); {
 	case info.Old:
 		return fmt.Sprintf("the scan result is old: it was saved on %s, and %s", info.Finished.UTC().Format(time.DateOnly), info.DescribeAge(s.cfg.Now()))
-	case len(r.Images) > 0 && info.Scanner == "":
+	case r.attempts.failed > 0 && info.Scanner == "":
 		return "the scan of every image has failed; see flotilla vulnerabilities"
+	case r.attempts.failed > max(1, r.attempts.succeeded): // one image may be unreadable for any scanner
+		return fmt.Sprintf("most scans have failed: %d of %d; see the output of flotilla scan", r.attempts.failed, r.attempts.failed+r.attempts.succeeded)
 	default:
 		return info.Problem
 	}

@@ -98,6 +98,7 @@ func (r *result) summarizePlatforms(platforms []platformImage) admin.FindingSumm
 		one := r.findSummary(p)
 		if slices.Index(bestFirst, one.State) > slices.Index(bestFirst, whole.State) {
 			whole.State = one.State
+			whole.Gap = one.Gap
 		}
 		whole.Scanned = chooseEarlier(whole.Scanned, one.Scanned)
 		whole.Database = chooseEarlier(whole.Database, one.Database)
@@ -151,7 +152,8 @@ func (r *result) listFindings(indexes []uint32) (list []admin.Finding) {
 	for _, i := range indexes {
 		f := &r.Findings[i]
 		list = append(list, admin.Finding{
-			ID: f.ID, Aliases: f.Aliases, Severity: f.Severity, Package: f.Package, Version: f.Installed, FixedIn: f.Fixed, Title: f.Title,
+			ID: f.ID, Aliases: f.Aliases, Severity: f.Severity, Package: f.Package, Version: f.Installed, Source: f.Source,
+			FixedIn: f.Fixed, Title: f.Title,
 		})
 	}
 	return list

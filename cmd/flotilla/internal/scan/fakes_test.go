@@ -3,6 +3,7 @@ package scan
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -103,7 +104,7 @@ func (m *fakeMesh) Do(r *http.Request) (*http.Response, error) {
 func (m *fakeMesh) newJob(d driver) *job {
 	return &job{
 		client: client.New(client.Config{Server: "https://mesh.test", HTTPClient: m}), account: "scanner", log: io.Discard, bar: progress.On(nil),
-		scanner: &scanner{driver: d, host: "mesh.test", dir: m.t.TempDir(), coverage: map[operatingSystem]bool{}},
+		scanner: &scanner{driver: d, host: "mesh.test", dir: m.t.TempDir(), coverage: map[operatingSystem]coverage{}},
 	}
 }
 
@@ -135,7 +136,7 @@ func wantError(t *testing.T, err error, part string) {
 	}
 }
 
-// fakeDriver finds one vulnerability in each image. Its database covers only release 1 of any OS.
+// fakeDriver finds one vulnerability in each image. Its database covers only release 1 of any OS, and a probe of release 10 fails.
 type fakeDriver struct {
 	database  int64
 	updateErr error
@@ -143,7 +144,7 @@ type fakeDriver struct {
 }
 
 func (d fakeDriver) readVersion(context.Context) (version, error) {
-	return version{"fake", time.Unix(d.database, 0)}, nil
+	return version{scanner: "fake", databaseAt: time.Unix(d.database, 0)}, nil
 }
 
 func (d fakeDriver) scanImage(_ context.Context, image string) (r report, err error) {
@@ -157,6 +158,9 @@ func (d fakeDriver) scanImage(_ context.Context, image string) (r report, err er
 func (d fakeDriver) scanSBOM(_ context.Context, _ string, system operatingSystem, mayUpdate bool) (report, error) {
 	if mayUpdate {
 		return report{}, d.updateErr
+	}
+	if system.release == "10" {
+		return report{}, errors.New("unable to find CPE indices")
 	}
 	return report{hasOSFindings: system.release == "1"}, nil
 }

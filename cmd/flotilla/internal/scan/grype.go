@@ -3,6 +3,8 @@ package scan
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,27 +20,49 @@ type grype struct {
 	access  registryAccess
 }
 
-type grypeReport struct {
-	Distro  struct{ Name, Version string }
-	Matches []grypeMatch
-}
-
-type grypeMatch struct {
-	Artifact      struct{ Name, Version string }
-	Vulnerability struct {
-		ID, Namespace, Severity, Description string
-		Fix                                  struct{ Versions []string }
+// The types below have the fields of Grype's report (grype/presenter/models) without which a finding could be hidden.
+// Those that are left out cannot hide one:
+//
+//   - ignoredMatches has what the user's rules and VEX documents have dismissed, and the kernel's findings in its headers.
+//   - matchDetails, and the locations, CPEs and metadata of an artifact, say how and where a kept finding was made.
+//   - cvss, epss, knownExploited, cwes, risk and urls rate or describe a finding, under IDs that it has anyway.
+//   - fix.state and fix.available add to fix.versions. distro.idLike and distro.channels select advisories.
+//   - descriptor repeats the settings, the version and the database.
+type (
+	grypeMatch struct {
+		Artifact struct {
+			Name, Version, PURL string
+			Upstreams           []struct{ Name, Version string }
+		}
+		Vulnerability struct {
+			ID, Namespace, Severity, Description string
+			Fix                                  struct{ Versions []string }
+			Advisories                           []struct{ ID string }
+		}
+		RelatedVulnerabilities []struct{ ID, Description string }
 	}
-	RelatedVulnerabilities []struct{ ID, Description string }
-}
+
+	grypePackageAlerts struct {
+		Alerts []struct{ Type string } // distro-eol is the only type
+	}
+
+	grypeSource struct {
+		Type   string
+		Target json.RawMessage // of an image, an object with its os; for Windows, Grype detects no distro
+	}
+)
 
 func (g grype) readVersion(ctx context.Context) (version, error) {
-	v, err := runJSON[struct{ Version string }](ctx, g.program, nil, "version", "--output=json")
+	decoded, err := runJSON[struct{ Version string }](ctx, g.program, "version", "--output=json")
 	if err != nil {
 		return version{}, err
 	}
-	database, err := runJSON[struct{ Built time.Time }](ctx, g.program, nil, "db", "status", "--output=json")
-	return version{"grype " + v.Version, database.Built}, err
+	database, err := runJSON[struct{ Built time.Time }](ctx, g.program, "db", "status", "--output=json")
+	v := version{scanner: "grype " + decoded.Version, databaseAt: database.Built}
+	if isOlderThan(decoded.Version, 0, 106) {
+		v.limitation = fmt.Errorf("%s does not tell which systems are past their end of life; install 0.106 or later", v.scanner)
+	}
+	return v, err
 }
 
 func (g grype) scanImage(ctx context.Context, image string) (report, error) {
@@ -56,13 +80,20 @@ func (g grype) scanImage(ctx context.Context, image string) (report, error) {
 	if err != nil {
 		return r, err
 	}
-	packages, err := readJSON[sbom](file)
-	for _, c := range packages.Components {
+	err = readReportFile(file, r.readComponents)
+	return r, err
+}
+
+// readComponents reads the packages of a report in CycloneDX.
+func (r *report) readComponents(s *stream) error {
+	return s.readObject(fieldReaders{"components": s.each(func() error {
+		var c component
+		err := s.decode(&c, maxValueSize)
 		if c.PURL != "" {
 			r.addPackage(c.PURL)
 		}
-	}
-	return r, err
+		return err
+	})})
 }
 
 func (g grype) scanSBOM(ctx context.Context, file string, system operatingSystem, mayUpdate bool) (report, error) {
@@ -78,18 +109,74 @@ func (g grype) scanSBOM(ctx context.Context, file string, system operatingSystem
 
 // scan overrides those of the user's settings that would hide the report, or turn findings into a failure.
 func (g grype) scan(ctx context.Context, env []string, args ...string) (report, error) {
-	env = append(env, "GRYPE_CHECK_FOR_APP_UPDATE=false")
+	env = append(env, "GRYPE_CHECK_FOR_APP_UPDATE=false", "GRYPE_ALERTS_ENABLE_EOL_DISTRO_WARNINGS=true")
 	args = append(args, "--output=json", "--file=", "--fail-on=")
-	decoded, err := runJSON[grypeReport](ctx, g.program, env, args...)
-	if err != nil || decoded.Matches == nil {
-		return report{}, cmp.Or(err, errUnknownReport)
+	var r report
+	err := g.program.run(ctx, env, args, r.readGrypeReport)
+	return r, err
+}
+
+func (r *report) readGrypeReport(s *stream) error {
+	var hasMatches bool
+	var distro struct{ Name, Version string }
+	var source grypeSource
+	err := s.readObject(fieldReaders{
+		"matches": func() (err error) {
+			hasMatches, err = s.readArray(func() error { return r.readGrypeMatch(s) })
+			return err
+		},
+		"alertsByPackage": s.each(func() error { return r.readGrypeAlerts(s) }),
+		"distro":          s.into(&distro),
+		"source":          s.into(&source),
+	})
+	if err != nil || !hasMatches {
+		return cmp.Or(err, errUnknownReport)
 	}
-	r := report{system: operatingSystem{name: decoded.Distro.Name, release: decoded.Distro.Version}}
-	for _, m := range decoded.Matches {
-		r.hasOSFindings = r.hasOSFindings || strings.Contains(m.Vulnerability.Namespace, ":distro:")
-		r.findings = append(r.findings, m.toFinding())
+	r.system = operatingSystem{name: distro.Name, release: distro.Version}
+	if source.Type != "image" {
+		return nil
 	}
-	return r, nil
+	var image struct{ OS string }
+	err = json.Unmarshal(source.Target, &image)
+	r.imageOS = image.OS
+	return err
+}
+
+func (r *report) readGrypeMatch(s *stream) error {
+	var m grypeMatch
+	if err := s.decode(&m, maxFindingSize); err != nil {
+		return err
+	}
+	if strings.Contains(m.Vulnerability.Namespace, ":distro:") {
+		r.hasOSFindings = true
+	}
+	return r.addFinding(m.toFinding())
+}
+
+func (r *report) readGrypeAlerts(s *stream) error {
+	var p grypePackageAlerts
+	err := s.decode(&p, maxFindingSize)
+	for _, alert := range p.Alerts {
+		if alert.Type == "distro-eol" {
+			r.isEndOfLife = true
+		}
+	}
+	return err
+}
+
+// findSource returns the package that advisories name. For Java, that is the artifact with its group, as Trivy writes it.
+func (m grypeMatch) findSource() (source sourcePackage) {
+	if path, isMaven := strings.CutPrefix(m.Artifact.PURL, "pkg:maven/"); isMaven {
+		path, _, _ = strings.Cut(path, "@")
+		return sourcePackage{name: strings.Replace(path, "/", ":", 1)}
+	}
+	var names []string
+	for _, upstream := range m.Artifact.Upstreams {
+		names = append(names, upstream.Name)
+		source.version = cmp.Or(source.version, upstream.Version)
+	}
+	source.name = strings.Join(names, ", ")
+	return source
 }
 
 func (m grypeMatch) toFinding() scanresult.Finding {
@@ -105,5 +192,9 @@ func (m grypeMatch) toFinding() scanresult.Finding {
 		f.Aliases = append(f.Aliases, related.ID)
 		f.Title = cmp.Or(f.Title, related.Description)
 	}
+	for _, advisory := range v.Advisories {
+		f.Aliases = append(f.Aliases, advisory.ID)
+	}
+	m.findSource().addTo(&f)
 	return f
 }

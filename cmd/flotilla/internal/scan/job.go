@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,7 +78,8 @@ func (j *job) run(ctx context.Context) error {
 		return err
 	}
 	j.bar.Show(0, 0, "preparing the scanner's database")
-	if err := j.scanner.prepare(ctx, j.warn); err != nil {
+	j.scanner.warn = j.warn
+	if err := j.scanner.prepare(ctx); err != nil {
 		return errors.New(cli.QuoteIfUnprintable(err.Error()))
 	}
 	j.summary = summary{Scanner: j.scanner.version.scanner, Database: j.scanner.version.databaseAt}
@@ -132,7 +134,7 @@ func (j *job) planScans(targets []admin.ScanTarget) (queue []digest.Digest) {
 // with a date in the future is not newer.
 func (j *job) isCurrent(image scanresult.Image) bool {
 	v := j.scanner.version
-	if image.State() == scanresult.Failed || image.Scanner != v.scanner || v.databaseAt.IsZero() {
+	if image.State() == scanresult.Failed || image.Revision < scanresult.Revision || image.Scanner != v.scanner || v.databaseAt.IsZero() {
 		return false
 	}
 	return image.DatabaseAt.Equal(v.databaseAt) || (image.DatabaseAt.After(v.databaseAt) && image.DatabaseAt.Before(time.Now()))
@@ -248,7 +250,7 @@ func (j *job) findRefusal(ctx context.Context, target admin.ScanTarget) error {
 		return nil
 	}
 	if isGone(err) {
-		return errors.New("the image was deleted")
+		return errors.New(scanresult.DeletedMessage)
 	}
 	if refusal, ok := errors.AsType[*client.Error](err); ok {
 		if d, _ := oci.ParseBlockedMessage(refusal.Message); d != "" {
@@ -263,6 +265,9 @@ func describeOutcome(image scanresult.Image) string {
 	switch {
 	case image.State() == scanresult.Failed:
 		return "failed: " + image.Error
+	case image.Gap != "":
+		gap := admin.FindingSummary{State: admin.ScanEmpty, Gap: admin.ScanGap(image.Gap)}.DescribeGap()
+		return fmt.Sprintf("empty: %s; %s, %s", gap, findings, cmp.Or(image.OS, "no OS detected"))
 	case image.IsEmpty && image.OS != "":
 		return fmt.Sprintf("empty: the scanner has no packages or no advisories for %s; %s elsewhere", image.OS, findings)
 	case image.IsEmpty:
@@ -274,7 +279,7 @@ func describeOutcome(image scanresult.Image) string {
 }
 
 func (j *job) save(ctx context.Context) error {
-	j.store.result = scanresult.Merge(append(j.unsaved, j.store.result)...)
+	j.store.result = j.mergeWithinLimits()
 	j.unsaved = nil
 	err := j.store.save(ctx)
 	if client.StatusCode(err) == http.StatusForbidden {
@@ -284,6 +289,50 @@ func (j *job) save(ctx context.Context) error {
 		return fmt.Errorf("saving the result in %s: %w", j.store.repo, err)
 	}
 	return nil
+}
+
+// mergeWithinLimits adds the unsaved scans to the result. If that would pass a limit of the format, those with the most
+// findings fail instead, so that they do not cost the scans of all other images.
+func (j *job) mergeWithinLimits() *scanresult.Result {
+	slices.SortStableFunc(j.unsaved, func(a, b *scanresult.Result) int { return measureFindings(b) - measureFindings(a) })
+	for failed := 0; ; {
+		merged := scanresult.Merge(append(slices.Clip(j.unsaved), j.store.result)...)
+		j.store.omitDropped(merged)
+		if failed == len(j.unsaved) || len(j.unsaved[failed].Findings) == 0 { // the save reports any remaining excess
+			return merged
+		}
+		_, err := scanresult.Encode(merged)
+		if err == nil {
+			return merged
+		}
+		// The number doubles, because each round encodes the whole result.
+		for end := min(2*failed+1, len(j.unsaved)); failed < end && len(j.unsaved[failed].Findings) > 0; failed++ {
+			j.failScan(j.unsaved[failed], fmt.Errorf("the result has no room for the image's findings; let the scanner ignore more (%w)", err))
+		}
+	}
+}
+
+// measureFindings counts the findings and their aliases.
+func measureFindings(result *scanresult.Result) (size int) {
+	for _, f := range result.Findings {
+		size += 1 + len(f.Aliases)
+	}
+	return size
+}
+
+// failScan turns an unsaved, successful scan into a failed attempt.
+func (j *job) failScan(scan *scanresult.Result, cause error) {
+	scan.Findings = nil
+	for d, image := range scan.Images {
+		if image.IsEmpty {
+			j.summary.Empty--
+		} else {
+			j.summary.Scanned--
+		}
+		j.summary.Failed++
+		scan.Images[d] = addNames(scanresult.Image{AttemptedAt: image.AttemptedAt, Error: cause.Error()}, j.targets[d])
+		j.warn(fmt.Errorf("%s@%s: %w", j.targets[d][0].Repository, cli.ShortDigest(d), cause))
+	}
 }
 
 func (j *job) warn(err error) {

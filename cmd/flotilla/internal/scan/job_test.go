@@ -54,8 +54,6 @@ func TestStateOfReport(t *testing.T) {
 		"an unknown release":  {report{hasPackages: true, system: operatingSystem{"alpine", "2", "apk"}}, scanresult.Empty},
 		"no package database": {report{hasPackages: true, system: operatingSystem{"alpine", "1", ""}}, scanresult.Empty},
 		"no os-release":       {report{hasPackages: true, system: operatingSystem{packageType: "apk"}}, scanresult.Empty},
-		"no ID":               {report{findings: make([]scanresult.Finding, 1)}, scanresult.Failed},
-		"too many findings":   {report{findings: slices.Repeat([]scanresult.Finding{{ID: "A"}}, maxImageFindings+1)}, scanresult.Failed},
 	} {
 		m := newFakeMesh(t, "a")
 		m.mustScan(fakeDriver{onScan: func(_ string, r *report) error {

@@ -2,7 +2,6 @@ package scan
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -11,16 +10,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
 const (
-	maxReportSize  = 256 << 20
 	maxLogSize     = 16 << 10 // the end of a scanner's standard error that is kept
 	maxMessageSize = 400      // the part of it that an error quotes
 )
-
-var errReportTooLarge = fmt.Errorf("the scanner's report is larger than %d MiB", maxReportSize>>20)
 
 // program runs a scanner's executable, one process at a time.
 type program struct {
@@ -30,80 +27,51 @@ type program struct {
 	timeout time.Duration
 }
 
-// runJSON runs the program with further variables, and decodes its output.
-func runJSON[T any](ctx context.Context, p *program, env []string, args ...string) (result T, _ error) {
-	output, err := p.run(ctx, env, args)
-	if err != nil {
-		return result, err
-	}
-	return decodeReport[T](output)
+// runJSON runs the program, and decodes its short output.
+func runJSON[T any](ctx context.Context, p *program, args ...string) (result T, _ error) {
+	err := p.run(ctx, nil, args, func(s *stream) error { return s.decode(&result, maxFindingSize) })
+	return result, err
 }
 
-// readJSON decodes a report that a scanner has written to a file.
-func readJSON[T any](file string) (result T, _ error) {
-	if info, err := os.Stat(file); err == nil && info.Size() > maxReportSize {
-		return result, errReportTooLarge
-	}
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return result, err
-	}
-	return decodeReport[T](text)
-}
-
-func decodeReport[T any](text []byte) (result T, _ error) {
-	if err := json.Unmarshal(text, &result); err != nil {
-		return result, fmt.Errorf("the scanner's report is damaged: %w", err)
-	}
-	return result, nil
-}
-
-func (p *program) run(ctx context.Context, env, args []string) ([]byte, error) {
+// run runs the program with further variables, and passes its output to read while that arrives. It ends the program
+// as soon as the output passes a limit.
+func (p *program) run(ctx context.Context, env, args []string, read func(*stream) error) error {
 	// Scanners leave unpacked layers behind, above all when they are killed.
 	scratch, err := os.MkdirTemp(p.dir, "tmp")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer os.RemoveAll(scratch)
 	name := filepath.Base(p.path)
 	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, fmt.Errorf("%s did not finish within %s; raise --timeout", name, p.timeout))
 	defer cancel()
-	output := &limitedBuffer{limit: maxReportSize, onOverflow: cancel}
+	output, stdout := io.Pipe()
+	var readErr error
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		readErr = readReport(output, read)
+		if isOverLimit(readErr) {
+			cancel()
+		}
+		output.Close()
+	})
 	var log tailBuffer
 	cmd := exec.CommandContext(ctx, p.path, args...)
 	cmd.Env = slices.Concat(p.env, env, []string{"TMPDIR=" + scratch, "TMP=" + scratch})
-	cmd.Stdout = output
+	cmd.Stdout = stdout
 	cmd.Stderr = &log
 	cmd.WaitDelay = 10 * time.Second
 	killChildrenOnCancel(cmd)
 	err = cmd.Run()
+	stdout.Close()
+	reading.Wait()
 	switch {
-	case output.size > output.limit:
-		return nil, errReportTooLarge
-	case err != nil && ctx.Err() != nil:
-		return nil, context.Cause(ctx)
-	case err != nil:
-		return nil, fmt.Errorf("%s failed (%w): %s", name, err, log.extractMessage())
+	case err == nil || isOverLimit(readErr):
+		return readErr
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
 	}
-	return slices.Concat(output.chunks...), nil
-}
-
-// limitedBuffer keeps its content in chunks, because a growing slice would need several times the limit.
-type limitedBuffer struct {
-	chunks     [][]byte
-	size       int
-	limit      int
-	onOverflow func()
-}
-
-func (b *limitedBuffer) Write(data []byte) (int, error) {
-	b.size += len(data)
-	if b.size > b.limit {
-		b.onOverflow()
-		return 0, io.ErrShortWrite
-	}
-	b.chunks = append(b.chunks, slices.Clone(data))
-	return len(data), nil
+	return fmt.Errorf("%s failed (%w): %s", name, err, log.extractMessage())
 }
 
 // tailBuffer keeps the last maxLogSize bytes.

@@ -26,6 +26,7 @@ func installScript(t *testing.T, name, script string, timeout time.Duration) *sc
 	access := registryAccess{host: formatHost(&url.URL{Scheme: "https", Host: "mesh"}), account: "scanner", password: "hidden,word"}
 	s, err := newScanner(name, access, t.TempDir(), timeout)
 	wantError(t, err, "<nil>")
+	s.warn = func(err error) { t.Error(err) }
 	return s
 }
 
@@ -76,7 +77,7 @@ func TestReports(t *testing.T) {
 			*) echo '{"version":"1","built":"2023-01-01T00:00:00Z","matches":[]}'; esac`,
 	} {
 		s := installScript(t, name, script, time.Hour)
-		wantError(t, s.prepare(t.Context(), func(err error) { t.Error(err) }), "<nil>")
+		wantError(t, s.prepare(t.Context()), "<nil>")
 		i, findings, err := s.scan(t.Context(), admin.ScanTarget{})
 		if !reflect.DeepEqual(findings, want) || i.IsEmpty || i.OS != "alpine 3" || i.DatabaseAt.Year() != 2023 || i.Scanner != name+" 1" {
 			t.Errorf("%s: got %+v, %+v, %v", name, i, findings, err)

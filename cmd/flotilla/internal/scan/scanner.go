@@ -4,23 +4,16 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 )
-
-// maxImageFindings keeps one image from using up the limits of the whole result.
-const maxImageFindings = 50_000
-
-var errUnknownReport = errors.New("the scanner's report is damaged, or has an unknown format")
 
 // driver knows the commands and reports of one scanner.
 type driver interface {
@@ -34,36 +27,32 @@ type driver interface {
 type version struct {
 	scanner    string    // name and version
 	databaseAt time.Time // zero if the scanner does not say
+	limitation error     // what this version cannot do, or nil
 }
 
-type operatingSystem struct {
-	name, release string
-	packageType   string // apk, deb or rpm; empty if the scanner saw no such package
+// isOlderThan reports whether a version such as 0.70.0 precedes major.minor. One of another form does not.
+func isOlderThan(number string, major, minor int) bool {
+	var got [2]int
+	_, err := fmt.Sscanf(number, "%d.%d", &got[0], &got[1])
+	return err == nil && slices.Compare(got[:], []int{major, minor}) < 0
 }
 
-// report is the outcome of one scan.
-type report struct {
-	system        operatingSystem
-	findings      []scanresult.Finding
-	hasPackages   bool
-	hasOSFindings bool // some finding comes from the advisories of the OS release
-}
+// coverage says whether a database has advisories for an OS release.
+type coverage int
 
-// addPackage notes a package by its package URL.
-func (r *report) addPackage(purl string) {
-	r.hasPackages = true
-	kind, _, _ := strings.Cut(strings.TrimPrefix(purl, "pkg:"), "/")
-	if kind == "apk" || kind == "deb" || kind == "rpm" {
-		r.system.packageType = kind
-	}
-}
+const (
+	covered coverage = iota + 1
+	uncovered
+	coverageUnknown
+)
 
 type scanner struct {
 	driver   driver
 	host     string
 	dir      string
 	version  version
-	coverage map[operatingSystem]bool // the answers of coversOS
+	coverage map[operatingSystem]coverage // the outcomes of this run's probes
+	warn     func(error)                  // set before prepare
 }
 
 // newScanner finds the named scanner in PATH, or any if name is empty. It keeps its files in dir.
@@ -82,42 +71,43 @@ func newScanner(name string, access registryAccess, dir string, timeout time.Dur
 		}
 		p.path = path
 		p.env, err = access.writeEnvironment(dir, candidate.caVariable)
-		return &scanner{driver: candidate.driver, host: access.host, dir: dir, coverage: map[operatingSystem]bool{}}, err
+		return &scanner{driver: candidate.driver, host: access.host, dir: dir, coverage: map[operatingSystem]coverage{}}, err
 	}
 	return nil, fmt.Errorf("there is no %s in PATH; install it on this machine", cmp.Or(name, "trivy or grype"))
 }
 
 // prepare lets the scanner update its database, and reads its date. It scans an empty SBOM for that, because the
 // scanners' commands for updates do not follow the settings for offline use.
-func (s *scanner) prepare(ctx context.Context, warn func(error)) (err error) {
+func (s *scanner) prepare(ctx context.Context) (err error) {
 	if _, updateErr := s.probe(ctx, operatingSystem{}, true); updateErr != nil {
 		if _, err := s.probe(ctx, operatingSystem{}, false); err != nil {
 			return fmt.Errorf("the scanner cannot start, or has no usable database: %w", updateErr)
 		}
-		warn(fmt.Errorf("the database was not updated: %w", updateErr))
+		s.warn(fmt.Errorf("the database was not updated: %w", updateErr))
 	}
 	s.version, err = s.driver.readVersion(ctx)
+	if s.version.limitation != nil {
+		s.warn(s.version.limitation)
+	}
 	return err
 }
 
 // scan returns the fields of a successful scan, except for its time, and the findings to which they refer.
 func (s *scanner) scan(ctx context.Context, target admin.ScanTarget) (image scanresult.Image, _ []scanresult.Finding, _ error) {
 	r, err := s.driver.scanImage(ctx, s.host+"/"+target.Repository+"@"+target.Digest.String())
-	switch {
-	case err != nil:
-		return image, nil, err
-	case len(r.findings) > maxImageFindings:
-		return image, nil, fmt.Errorf("the scanner's report has more than %d findings", maxImageFindings)
-	case slices.ContainsFunc(r.findings, func(f scanresult.Finding) bool { return f.ID == "" }):
-		return image, nil, errUnknownReport
-	}
-	isCovered, err := s.coversOS(ctx, r)
 	if err != nil {
 		return image, nil, err
 	}
+	gap, isComplete := s.findGap(ctx, r)
+	if gap == admin.GapUnknownCoverage && ctx.Err() != nil { // the next run must not skip the image
+		return image, nil, context.Cause(ctx)
+	}
 	image = scanresult.Image{
-		Scanner: s.version.scanner, DatabaseAt: s.version.databaseAt,
-		OS: strings.TrimSpace(r.system.name + " " + r.system.release), IsEmpty: !r.hasPackages || !isCovered,
+		Scanner: s.version.scanner, DatabaseAt: s.version.databaseAt, Revision: scanresult.Revision,
+		OS: r.system.String(), IsEmpty: !isComplete, Gap: string(gap),
+	}
+	if gap == admin.GapUnsupportedOS {
+		image.OS = r.imageOS
 	}
 	for index := range r.findings {
 		image.Findings = append(image.Findings, uint32(index))
@@ -125,23 +115,49 @@ func (s *scanner) scan(ctx context.Context, target admin.ScanTarget) (image scan
 	return image, r.findings, nil
 }
 
-// coversOS reports whether the image has no OS, or its packages were compared with advisories for that release.
+// findGap reports whether the scanner has judged all of an image, and otherwise the widest gap.
+func (s *scanner) findGap(ctx context.Context, r report) (_ admin.ScanGap, isComplete bool) {
+	switch {
+	case r.imageOS != "" && r.imageOS != "linux":
+		return admin.GapUnsupportedOS, false
+	case r.isEndOfLife:
+		return admin.GapEndOfLife, false
+	case !r.hasPackages:
+		return "", false
+	}
+	switch osCoverage := s.findCoverage(ctx, r); {
+	case osCoverage == uncovered:
+		return "", false
+	case osCoverage == coverageUnknown:
+		return admin.GapUnknownCoverage, false
+	case r.hasSkippedPackages:
+		return admin.GapSkippedPackages, false
+	}
+	return "", true
+}
+
+// findCoverage returns covered if the image has no OS, or its packages were compared with advisories for that release.
 // Scanners report a release that their database lacks just like one without vulnerabilities.
-func (s *scanner) coversOS(ctx context.Context, r report) (bool, error) {
+func (s *scanner) findCoverage(ctx context.Context, r report) coverage {
 	switch {
 	case r.hasOSFindings || r.system == operatingSystem{}:
-		return true, nil
+		return covered
 	case r.system.name == "" || r.system.packageType == "":
-		return false, nil
+		return uncovered
 	}
-	if _, ok := s.coverage[r.system]; !ok {
-		probed, err := s.probe(ctx, r.system, false)
-		if err != nil {
-			return false, err
-		}
-		s.coverage[r.system] = probed.hasOSFindings
+	if known, ok := s.coverage[r.system]; ok {
+		return known
 	}
-	return s.coverage[r.system], nil
+	switch probed, err := s.probe(ctx, r.system, false); {
+	case err != nil: // Trivy needs the content sets of RHEL 10, which only an image has
+		s.warn(fmt.Errorf("it is unknown whether the database covers %s: %w", r.system, err))
+		s.coverage[r.system] = coverageUnknown
+	case probed.hasOSFindings:
+		s.coverage[r.system] = covered
+	default:
+		s.coverage[r.system] = uncovered
+	}
+	return s.coverage[r.system]
 }
 
 // sbom is the part of CycloneDX that lists packages.

@@ -162,12 +162,16 @@ func (s *store) save(ctx context.Context) error {
 	return errors.New("other runs keep replacing the result; the next run merges them all")
 }
 
-func (s *store) pushResult(ctx context.Context) (digest.Digest, error) {
+func (s *store) omitDropped(result *scanresult.Result) {
 	for d, attemptedAt := range s.dropped {
-		if !s.result.Images[d].AttemptedAt.After(attemptedAt) {
-			delete(s.result.Images, d)
+		if !result.Images[d].AttemptedAt.After(attemptedAt) {
+			delete(result.Images, d)
 		}
 	}
+}
+
+func (s *store) pushResult(ctx context.Context) (digest.Digest, error) {
+	s.omitDropped(s.result)
 	s.result.UpdatedAt = time.Now()
 	layer, err := scanresult.Encode(s.result)
 	if err != nil {

@@ -3,6 +3,8 @@ package scan
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -19,23 +21,53 @@ type trivyVersion struct {
 	VulnerabilityDB struct{ UpdatedAt time.Time }
 }
 
-type trivyReport struct {
-	SchemaVersion int
-	Metadata      struct{ OS struct{ Family, Name string } }
-	Results       []struct {
-		Class           string
-		Packages        []struct{ Identifier struct{ PURL string } }
-		Vulnerabilities []struct {
-			VulnerabilityID, Severity, Title, Description string
-			PkgName, InstalledVersion, FixedVersion       string
-			VendorIDs                                     []string
+// The types below have the fields of Trivy's report (pkg/types and pkg/fanal/types) without which a finding could be
+// hidden. Those that are left out cannot hide one:
+//
+//   - Names, IDs, digests, layers, paths and dates of the artifact say where something is, and not whether it is affected.
+//   - OS.Extended is a part of EOSL's answer. OS.Supplier selects advisories, and the findings show the outcome.
+//   - Status, CVSS, VendorSeverity, CweIDs, DataSource and PrimaryURL describe a finding that is kept.
+//   - Description and References also mention CVEs that do not apply, so they name aliases only for SUSE.
+//   - Misconfigurations, Secrets and Licenses come from scanners that are turned off.
+//   - ExperimentalModifiedFindings has what the user's ignore file and VEX documents have dismissed.
+//   - Dev, Relationship, DependsOn, Arch, BuildInfo and Modularitylabel are input to Trivy's own comparison.
+type (
+	trivyMetadata struct {
+		OS struct {
+			Family, Name string
+			EOSL         bool // the release gets no new advisories
 		}
+		ImageConfig struct{ OS string } // for Windows, Trivy detects no OS
 	}
-}
+
+	trivyPackage struct {
+		ID, Name                        string
+		SrcName, SrcVersion, SrcRelease string
+		SrcEpoch                        int
+		Identifier                      struct{ PURL string }
+		Repository                      struct{ Class string } // Trivy skips the OS packages of third parties
+	}
+
+	trivyVulnerability struct {
+		VulnerabilityID, Severity, Title, Description  string
+		PkgID, PkgName, InstalledVersion, FixedVersion string
+		VendorIDs, References                          []string
+	}
+)
+
+var (
+	// suseAdvisory matches the IDs under which Trivy files SUSE's findings. Only their texts name the CVEs.
+	suseAdvisory = regexp.MustCompile(`^(open)?SUSE-`)
+	cveID        = regexp.MustCompile(`CVE-[0-9]{4}-[0-9]{4,}`)
+)
 
 func (t trivy) readVersion(ctx context.Context) (version, error) {
-	v, err := runJSON[trivyVersion](ctx, t.program, nil, "version", "--format=json")
-	return version{"trivy " + v.Version, v.VulnerabilityDB.UpdatedAt}, err
+	decoded, err := runJSON[trivyVersion](ctx, t.program, "version", "--format=json")
+	v := version{scanner: "trivy " + decoded.Version, databaseAt: decoded.VulnerabilityDB.UpdatedAt}
+	if t.access.caFile != "" && isOlderThan(decoded.Version, 0, 68) {
+		v.limitation = fmt.Errorf("%s ignores --ca; install 0.68 or later, or name the file in SSL_CERT_FILE", v.scanner)
+	}
+	return v, err
 }
 
 func (t trivy) scanImage(ctx context.Context, image string) (report, error) {
@@ -62,22 +94,99 @@ func (t trivy) scanSBOM(ctx context.Context, file string, _ operatingSystem, may
 func (t trivy) scan(ctx context.Context, args []string) (report, error) {
 	args = append(args, "--scanners=vuln", "--format=json", "--output=", "--list-all-pkgs", "--exit-code=0", "--exit-on-eol=0",
 		"--no-progress", "--timeout="+t.program.timeout.String())
-	decoded, err := runJSON[trivyReport](ctx, t.program, nil, args...)
-	if err != nil || decoded.SchemaVersion != 2 {
-		return report{}, cmp.Or(err, errUnknownReport)
+	var r report
+	err := t.program.run(ctx, nil, args, r.readTrivyReport)
+	return r, err
+}
+
+func (r *report) readTrivyReport(s *stream) error {
+	var schemaVersion int
+	var metadata trivyMetadata
+	err := s.readObject(fieldReaders{
+		"SchemaVersion": s.into(&schemaVersion),
+		"Metadata":      s.into(&metadata),
+		"Results":       s.each(func() error { return r.readTrivyResult(s) }),
+	})
+	if err != nil || schemaVersion != 2 {
+		return cmp.Or(err, errUnknownReport)
 	}
-	r := report{system: operatingSystem{name: decoded.Metadata.OS.Family, release: decoded.Metadata.OS.Name}}
-	for _, result := range decoded.Results {
-		for _, p := range result.Packages {
-			r.addPackage(p.Identifier.PURL)
+	r.system.name = metadata.OS.Family
+	r.system.release = metadata.OS.Name
+	r.isEndOfLife = metadata.OS.EOSL
+	r.imageOS = metadata.ImageConfig.OS
+	return nil
+}
+
+// trivyPackageKey ties a finding to its package. Some kinds of package have no ID.
+type trivyPackageKey struct{ id, name string }
+
+// readTrivyResult reads the packages and findings of the OS, or of one application.
+func (r *report) readTrivyResult(s *stream) error {
+	var class string
+	sources := map[trivyPackageKey]sourcePackage{}
+	first := len(r.findings)
+	var keys []trivyPackageKey // for each finding from first on
+	readPackage := func() error {
+		var p trivyPackage
+		if err := s.decode(&p, maxValueSize); err != nil {
+			return err
 		}
-		for _, v := range result.Vulnerabilities {
-			r.hasOSFindings = r.hasOSFindings || result.Class == "os-pkgs"
-			r.findings = append(r.findings, scanresult.Finding{
-				ID: v.VulnerabilityID, Aliases: v.VendorIDs, Severity: v.Severity, Title: cmp.Or(v.Title, v.Description),
-				Package: v.PkgName, Installed: v.InstalledVersion, Fixed: v.FixedVersion,
-			})
+		r.addPackage(p.Identifier.PURL)
+		if p.Repository.Class == "third-party" || strings.HasPrefix(p.Identifier.PURL, "pkg:conda/") { // it only lists those of conda
+			r.hasSkippedPackages = true
+		}
+		if p.SrcName != "" {
+			sources[trivyPackageKey{p.ID, p.Name}] = sourcePackage{p.SrcName, p.formatSourceVersion()}
+		}
+		if len(sources) > maxOSPackages {
+			return limitError(fmt.Sprintf("has more than %d packages of an OS", maxOSPackages))
+		}
+		return nil
+	}
+	readVulnerability := func() error {
+		var v trivyVulnerability
+		if err := s.decode(&v, maxFindingSize); err != nil {
+			return err
+		}
+		err := r.addFinding(v.toFinding())
+		for first+len(keys) < len(r.findings) {
+			keys = append(keys, trivyPackageKey{v.PkgID, v.PkgName})
+		}
+		return err
+	}
+	err := s.readObject(fieldReaders{"Class": s.into(&class), "Packages": s.each(readPackage), "Vulnerabilities": s.each(readVulnerability)})
+	for n, key := range keys {
+		sources[key].addTo(&r.findings[first+n])
+	}
+	if class == "os-pkgs" && len(keys) > 0 {
+		r.hasOSFindings = true
+	}
+	return err
+}
+
+// formatSourceVersion writes the version as Trivy writes InstalledVersion.
+func (p trivyPackage) formatSourceVersion() string {
+	text := p.SrcVersion
+	if p.SrcRelease != "" {
+		text += "-" + p.SrcRelease
+	}
+	if p.SrcEpoch != 0 {
+		text = fmt.Sprintf("%d:%s", p.SrcEpoch, text)
+	}
+	return text
+}
+
+func (v trivyVulnerability) toFinding() scanresult.Finding {
+	f := scanresult.Finding{
+		ID: v.VulnerabilityID, Aliases: v.VendorIDs, Severity: v.Severity, Title: cmp.Or(v.Title, v.Description),
+		Package: v.PkgName, Installed: v.InstalledVersion, Fixed: v.FixedVersion,
+	}
+	if suseAdvisory.MatchString(f.ID) {
+		for _, text := range append(v.References, v.Title, v.Description) {
+			for _, id := range cveID.FindAllString(text, -1) {
+				f.Aliases = append(f.Aliases, strings.Clone(id)) // a part would keep the whole text in memory
+			}
 		}
 	}
-	return r, nil
+	return f
 }
