@@ -37,6 +37,7 @@
 //	immutable.go        protection of immutable and listed tags, and their content, from deletion
 //	mirror.go           requests for repositories of upstreams
 //	location_header.go  the Location header
+//	site_names.go       who may see the names of sites
 //	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
 //	health.go           probes, metrics, status and extension discovery
 //

@@ -2,6 +2,7 @@
 // router that has lost its NAT state and a link that drops large packets all refuse nothing.
 //
 //	dialer.go     Dialer: the settings, and the order of a name's addresses
+//	proxy.go      ProxyError: the refusal of a forward proxy
 //	race.go       staggered attempts to connect and to shake hands
 //	socket.go     access to the descriptor of a connection
 //	socket_*.go   the kernel's limit for unacknowledged bytes

@@ -173,7 +173,7 @@ var Kinds = []Kind{
 	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some running images are not stored", More: seeMachines},
 	{Code: MachinesBypass, Severity: warning, Scope: wholeMesh, Summary: "some machines bypass the mesh", More: seeMachines},
 	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some machines use the mesh", More: seeMachines},
-	{Code: ScanResult, Severity: warning, Scope: wholeMesh, Summary: "the scan result is old or unusable", More: web.More{Command: "flotilla vulnerabilities"}},
+	{Code: ScanResult, Severity: warning, Scope: wholeMesh, Summary: "the scan result is old or unusable, or most scans have failed", More: web.More{Command: "flotilla vulnerabilities"}},
 	{Code: ScanAccess, Severity: warning, Scope: wholeMesh, Summary: "others may pull the scan result", More: seeAccess},
 	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}},
 	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "other voters would survive more failures", More: seeStatus},

@@ -72,7 +72,7 @@ func (k Kind) Remedy() string {
 	case MachinesBypass, MachinesUnknown:
 		return "follow the causes in flotilla machines, and read the logs of those machines' agents"
 	case ScanResult:
-		return "update the scanner's database, and run flotilla scan as the robot for scanning"
+		return "update the scanner's database, and run flotilla scan as the robot for scanning; its output says why scans fail"
 	case ScanAccess:
 		return "close the result's repository with a rule in flotilla apply, and narrow the rights of sites with flotilla edge set --allow"
 	case PinBlobsMissing:

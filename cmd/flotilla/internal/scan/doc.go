@@ -5,6 +5,8 @@
 //	job.go            one run: what to scan, skip and drop, and when to save
 //	store.go          reads and replaces the result, also beside other runs
 //	scanner.go        what all scanners share; whether the database covers an image's OS
+//	report.go         what is kept of a report, and its limits
+//	stream.go         reads a report's JSON one value at a time
 //	trivy.go          Trivy's commands and reports
 //	grype.go          Grype's commands and reports
 //	environment.go    the credentials and settings that a scanner gets
