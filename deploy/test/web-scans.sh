@@ -37,10 +37,10 @@ push_new() {
 report() {
   jq -n --argjson first "$3" --argjson last "$4" '{SchemaVersion: 2,
     Metadata: (if $first < $last then {OS: {Family: "alpine", Name: "3.20.1"}} else {} end),
-    Results: [{Class: "os-pkgs", Packages: [{}], Vulnerabilities: [range($first; $last) | {
+    Results: [{Class: "os-pkgs", Packages: [{Name: "libssl3", SrcName: "openssl"}], Vulnerabilities: [range($first; $last) | {
       VulnerabilityID: "CVE-2099-\(1000 + .)", VendorIDs: [select(. == 2) | "GHSA-35jh-r3h4-6jhm"],
       Severity: ["CRITICAL", "HIGH", "MEDIUM", "LOW", "UNKNOWN"][sqrt | floor],
-      PkgName: ["musl", "openssl", "com.fasterxml.jackson.core:jackson-databind"][. % 3],
+      PkgName: ["musl", "libssl3", "com.fasterxml.jackson.core:jackson-databind"][. % 3],
       InstalledVersion: "1.2.5-r0", FixedVersion: (if . % 4 < 3 then "1.2.5-r1" else "" end),
       Title: ["Out-of-bounds write when converting untrusted text between two encodings", "Injection of <script>alert(1)</script>"][. % 2]
     }]}]}' >"$work/reports/$(manage inspect "$1" --platform "linux/$2" --json | jq -r .selected)"
@@ -58,11 +58,13 @@ scanning: {robot: scanner}
 END
 long=platform-engineering/payments/reconciliation-service:pr-1842-4f53cda18c2baa0c0354bb5f9a3ecbe5
 push_new pos/till:stable amd64 arm64 s390x
-for image in pos/till:{2.9,static,java} "$long"; do push_new "$image" amd64; done
+for image in pos/till:{1.0,2.9,static,java} "$long"; do push_new "$image" amd64; done
 report pos/till:stable amd64 3 18
 report pos/till:stable arm64 0 18
 report pos/till:2.9 amd64 0 0
 report "$long" amd64 0 2
+say '{"SchemaVersion": 2, "Metadata": {"OS": {"Family": "alpine", "Name": "3.12.12", "EOSL": true}}}' \
+  >"$work/reports/$(manage inspect pos/till:1.0 --json | jq -r .selected)"
 say '{"SchemaVersion": 2}' >"$work/reports/$(manage inspect pos/till:static --json | jq -r .selected)"
 
 for name in shop-1 shop-2; do
@@ -92,6 +94,7 @@ open /images/pos/till
 see not scanned
 see scan failed
 see packages not recognised
+see OS past end of life
 see none found
 press stable
 see <script>alert(1)</script>
@@ -101,6 +104,11 @@ see CVE-2099-1017
 press CVE-2099-1000
 see served at 2 sites
 see the database is 9 hours old
+type ID or package=openssl
+enter
+see (from openssl)
+see an OS past its end of life
+look source
 type ID or package=left-pad
 enter
 see No scanned image

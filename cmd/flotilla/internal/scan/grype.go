@@ -48,7 +48,7 @@ type (
 
 	grypeSource struct {
 		Type   string
-		Target json.RawMessage // of an image, an object with its os; for Windows, Grype detects no distro
+		Target json.RawMessage // of an image, an object with its config; for Windows, Grype detects no distro
 	}
 )
 
@@ -133,13 +133,25 @@ func (r *report) readGrypeReport(s *stream) error {
 		return cmp.Or(err, errUnknownReport)
 	}
 	r.system = operatingSystem{name: distro.Name, release: distro.Version}
-	if source.Type != "image" {
-		return nil
-	}
-	var image struct{ OS string }
-	err = json.Unmarshal(source.Target, &image)
-	r.imageOS = image.OS
+	r.imageOS, err = source.findImageOS()
 	return err
+}
+
+// findImageOS returns "" for an SBOM. It prefers the config, because Grype leaves os empty for an image from a registry.
+func (s grypeSource) findImageOS() (string, error) {
+	if s.Type != "image" {
+		return "", nil
+	}
+	var image struct {
+		OS     string
+		Config []byte
+	}
+	if err := json.Unmarshal(s.Target, &image); err != nil || len(image.Config) == 0 {
+		return image.OS, err
+	}
+	var config struct{ OS string }
+	err := json.Unmarshal(image.Config, &config)
+	return config.OS, err
 }
 
 func (r *report) readGrypeMatch(s *stream) error {

@@ -65,6 +65,7 @@ func TestWhatAScannerCouldNotJudgeIsAGap(t *testing.T) {
 		withPackage(`"Identifier":{"PURL":"pkg:golang/a.example/app"}`):                  "scanned",
 
 		matches + `"alertsByPackage":[{"alerts":[{"type":"distro-eol"}]}],"source":{"type":"sbom-file","target":"a"}}`: "empty end-of-life",
+		matches + `"source":{"type":"image","target":{"os":"","config":"eyJvcyI6IndpbmRvd3MifQ=="}}}`:                  "empty unsupported-os windows",
 		matches + `"source":{"type":"image","target":{"os":"windows"}},"descriptor":{"a":[1]},"ignoredMatches":[{}]}`:  "empty unsupported-os windows",
 	} {
 		m := newFakeMesh(t, "a")
