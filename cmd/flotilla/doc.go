@@ -9,6 +9,7 @@
 //	frames.go             what the list, status, set and remove commands of all settings share
 //
 //	dev.go                dev: several nodes in one process
+//	dev_sites.go          dev --sites: the centre's account, and the enrolment of the sites
 //	status.go             status
 //	status_zones.go       the table of zones in status
 //	mesh_settings.go      settings: those that all nodes share
