@@ -232,7 +232,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 	@deploy/test/edge-scale.sh $(EDGE_SITES)
 
 ##@ Releases
-.PHONY: release-check packages installs stories guides image-push screenshots
+.PHONY: release-check packages installs stories tour guides image-push screenshots
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
@@ -252,7 +252,10 @@ installs: ## install the packages in a bare Debian, with podman and by go instal
 stories: ## use the Debian package on a laptop, three machines and forty shops, and list 100,000 tags (as root; STORIES)
 	@deploy/test/stories.sh
 
-guides: ## run the commands of the README and of the guides as they are printed, after "make packages" (as root on Debian; GUIDES)
+tour: $(if $(FLOTILLA),,build) ## run the tour and the README's first steps, and compare the output that they show (UPDATE=1 rewrites it)
+	@deploy/test/tour.sh
+
+guides: tour ## run the commands of the README and of the guides as they are printed, after "make packages" (as root on Debian; GUIDES)
 	@deploy/test/guides.sh
 
 image-push: ## push the image of "make packages" for all its platforms (IMAGE=registry.example/flotilla:v1, CRANE_FLAGS)
