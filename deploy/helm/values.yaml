@@ -110,7 +110,7 @@ join: [] # gossip addresses (host:5002) of members outside this release; with th
 zoneInNames: null # name the nodes POD.ZONE; default: true for a release that is installed with join
 hostNetwork: false # use the machine's address and its ports 5000 to 5002, so that another cluster can reach the nodes
 
-# Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/reference/helm-chart.md first.
+# Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/guides/operate/kubernetes-procedures.md first.
 recover: ""
 
 # TLS secret (tls.crt, tls.key) for the public port, reloaded when it changes.

@@ -76,7 +76,7 @@ installed() { say "$3" >"$work/live/objects/$1.$2"; }
 
 # The examples of the manual. The first is the base of other cases.
 awk -v to="$work/example" '/^```/ { inside = 0 } inside { print >(to n) } /^```yaml/ { inside = 1; n++ }' \
-  "$root/docs/guides/operate/kubernetes.md" "$root/docs/reference/helm-chart.md"
+  "$root/docs/guides/operate/kubernetes.md" "$root/docs/reference/helm-chart.md" "$root/docs/guides/operate/kubernetes-procedures.md"
 cp "$work/example1" "$work/manual.yaml"
 check "the manual's first values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
 for example in "$work"/example*; do

@@ -50,7 +50,7 @@ lasts only with a floor below that. But the kubelet also evicts pods: by default
 {{- range ((include "flotilla.lookup" (list . "apps/v1" "StatefulSet" (include "flotilla.name" .)) | fromJson).spec).volumeClaimTemplates -}}
 {{- $size := .spec.resources.requests.storage -}}
 {{- if ne (include "flotilla.bytes" $size) (include "flotilla.bytes" $.Values.persistence.size) -}}
-{{- fail (printf "persistence.size: Kubernetes cannot change it from %s. Enlarge the claims, run \"kubectl -n %s delete statefulset %s --cascade=orphan\", and upgrade again; see \"Growing the volumes\" in docs/reference/helm-chart.md" $size $.Release.Namespace (include "flotilla.name" $)) -}}
+{{- fail (printf "persistence.size: Kubernetes cannot change it from %s. Enlarge the claims, run \"kubectl -n %s delete statefulset %s --cascade=orphan\", and upgrade again; see \"Growing the volumes\" in docs/guides/operate/kubernetes-procedures.md" $size $.Release.Namespace (include "flotilla.name" $)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
