@@ -63,7 +63,7 @@ with the same images and settings.
 --sites makes the mesh a centre, and enrols the edge sites shop-1, shop-2 and so on.
 Each site is a real node with its own data, and fetches changed layers as deltas. A
 centre needs an account, so the mesh gets the administrator "admin". Pushes then need
-a login, and pulls do not.
+a login. Pulls stay open to everyone, unless the mesh is from a run without --sites.
 
 --samples pushes pos/pay and pos/till with the tags v1 and v2. These images are
 generated, need no network, and cannot be run.`,
@@ -120,7 +120,7 @@ func (d devMesh) checkFlags() error {
 		return errors.New("--samples pushes to the centre, so it cannot be combined with --without-centre")
 	}
 	for i := range d.sites {
-		if !d.hasToken(devSiteName(i)) {
+		if isMissing(d.tokenFile(devSiteName(i))) {
 			return fmt.Errorf("--without-centre: %s has no site %s; run the command once without this flag", d.data, devSiteName(i))
 		}
 	}
@@ -151,6 +151,7 @@ func (d devMesh) startFleet(ctx context.Context, fleet *devFleet) error {
 	if d.withoutCentre {
 		return d.startSites(ctx, fleet)
 	}
+	isNewMesh := isMissing(d.secretFile())
 	if err := d.startNodes(ctx, fleet); err != nil {
 		return err
 	}
@@ -165,7 +166,7 @@ func (d devMesh) startFleet(ctx context.Context, fleet *devFleet) error {
 	if d.sites == 0 {
 		return nil
 	}
-	if err := d.addAdministrator(ctx, centre); err != nil {
+	if err := d.addAdministrator(ctx, centre, isNewMesh); err != nil {
 		return fmt.Errorf("adding the account %s: %w", devAdmin, err)
 	}
 	added, err := d.registerSites(ctx, centre)
@@ -307,7 +308,7 @@ func (d devMesh) printWelcome(out io.Writer, fleet devFleet) {
 }
 
 func (d devMesh) printCentreSteps(out io.Writer) {
-	if _, err := os.Stat(d.passwordFile()); err == nil {
+	if !isMissing(d.passwordFile()) {
 		fmt.Fprintf(out, "\nTo push, or to see the sites in a browser, log in as %s with the password in %s.", devAdmin, d.passwordFile())
 	}
 	fmt.Fprintf(out, `

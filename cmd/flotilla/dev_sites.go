@@ -52,9 +52,10 @@ func (d devMesh) passwordFile() string { return filepath.Join(d.data, devAdmin+"
 // tokenFile is inside the site's data directory, so that a site whose directory was deleted gets a new token.
 func (d devMesh) tokenFile(site string) string { return filepath.Join(d.data, site, "token") }
 
-func (d devMesh) hasToken(site string) bool {
-	_, err := os.Stat(d.tokenFile(site))
-	return !errors.Is(err, fs.ErrNotExist)
+// isMissing reports whether a file certainly does not exist. Other errors are left to the code that reads it.
+func isMissing(file string) bool {
+	_, err := os.Stat(file)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // siteConfig returns the configuration of site i, a mesh of one node with its own secret.
@@ -66,15 +67,17 @@ func (d devMesh) siteConfig(i int) node.Config {
 	return cfg
 }
 
-// addAdministrator gives the mesh the account without which it serves no sites, and keeps pulls open to
-// everyone. It leaves a mesh alone that has accounts from an earlier run.
-func (d devMesh) addAdministrator(ctx context.Context, centre *client.Client) error {
+// addAdministrator gives the mesh the account without which it serves no sites, unless it has accounts from an
+// earlier run. A new mesh also gets a policy that keeps pulls open; an existing policy is the user's own.
+func (d devMesh) addAdministrator(ctx context.Context, centre *client.Client, isNewMesh bool) error {
 	existing, err := centre.Accounts(ctx)
 	if err != nil || len(existing.Accounts) > 0 {
 		return err
 	}
-	if _, err := centre.ApplyPolicy(ctx, []byte(`anonymous: {pull: ["**"]}`), false); err != nil {
-		return err
+	if isNewMesh {
+		if _, err := centre.ApplyPolicy(ctx, []byte(`anonymous: {pull: ["**"]}`), false); err != nil {
+			return err
+		}
 	}
 	password := rand.Text()
 	if err := durable.WriteFile(d.passwordFile(), []byte(password+"\n")); err != nil {
@@ -88,7 +91,7 @@ func (d devMesh) addAdministrator(ctx context.Context, centre *client.Client) er
 func (d devMesh) registerSites(ctx context.Context, centre *client.Client) (added []string, _ error) {
 	for i := range d.sites {
 		name := devSiteName(i)
-		if d.hasToken(name) {
+		if !isMissing(d.tokenFile(name)) {
 			continue
 		}
 		if err := d.issueToken(ctx, centre, name); err != nil {

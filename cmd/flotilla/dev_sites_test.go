@@ -114,6 +114,22 @@ func TestDevSites(t *testing.T) {
 	f.interrupt(t)
 }
 
+func TestDevSitesKeepAnEarlierPolicy(t *testing.T) {
+	t.Parallel()
+	f := newDevFleetRun(t, 1)
+	policy := filepath.Join(t.TempDir(), "policy.yaml")
+	if err := os.WriteFile(policy, []byte(`anonymous: {pull: ["public/**"]}`), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	f.start(t, "--nodes", "1")
+	f.want(t, 0, "", 0, "apply", "-f", policy)
+	f.interrupt(t)
+
+	f.start(t, "--nodes", "1", "--sites", "1")
+	f.want(t, 0, "public/**", 0, "get")
+	f.want(t, 0, "1 site: 1 empty", 0, "edge", "list")
+}
+
 func TestDevRefusesBadFlags(t *testing.T) {
 	empty := t.TempDir()
 	for want, args := range map[string][]string{

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the shell blocks of the README and of the guides as they are printed. Each machine of a page is a set of namespaces with its
 # own /etc, /usr and /var, on a network that has no route to the outside. A block's first line, such as "# On a and b", says where it
-# runs. GUIDES names the pages to run, and PACKAGES the output of "make packages". "make kube" runs edge-cluster.md.
+# runs. GUIDES names the pages to run, and PACKAGES the output of "make packages". "make kube" runs edge-cluster.md, and
+# tour.sh the console blocks of the README and of the tour.
 #
 # apt, the Debian package, Docker, OpenSSL and iptables are real. These are stand-ins:
 #
