@@ -3,7 +3,7 @@
 # and a built flotilla, but no root, packages or internet. UPDATE=1 writes the real output into the pages instead.
 #
 # In a block, a line that begins with "$ " is a command, and the lines up to the next command are its output. "flotilla dev" keeps
-# running, as in a first terminal, until a line "^C". Times, the free disk space and the widths of columns may differ.
+# running, as in a first terminal, until a line "^C". Times, IDs of releases, free disk space and widths of columns may differ.
 set -euo pipefail
 
 # The pages use fixed ports. Where the system allows it, they get a network of their own, so that these ports need not be free.
@@ -58,7 +58,10 @@ replay_page() {
 
 # mask_variable_parts FILE: prints a page without what differs from run to run.
 mask_variable_parts() {
-  sed -E 's/[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9]{2}:[0-9]{2}(:[0-9]{2})?/TIME/g; s/^disk .* free of .*/disk/; s/ +/ /g; s/ $//' "$1"
+  sed -E -e 's/[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9]{2}:[0-9]{2}(:[0-9]{2})?/TIME/g' \
+    -e 's/\b[0-9a-f]{10}\b/ID/g' \
+    -e 's/^disk .* free of .*/disk/' \
+    -e 's/ +/ /g; s/ $//' "$1"
 }
 
 [[ -x $flotilla ]] || die "there is no $flotilla: run \"make build\""
