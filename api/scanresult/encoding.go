@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/stablegzip"
 )
 
 const (
@@ -40,7 +42,7 @@ type imageLine struct {
 // Encode returns the stored form of a result. It fails for a result that Decode would refuse.
 func Encode(result *Result) ([]byte, error) {
 	var encoded bytes.Buffer
-	compressor := gzip.NewWriter(&encoded)
+	compressor := stablegzip.NewWriter(&encoded)
 	if err := errors.Join(writeLines(compressor, Merge(result)), compressor.Close()); err != nil {
 		return nil, fmt.Errorf("encoding the scan result: %w", err)
 	}

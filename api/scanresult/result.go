@@ -6,12 +6,12 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 const (
@@ -171,7 +171,7 @@ func checkTexts(limit int, texts ...string) error {
 
 func isCleanText(text string, limit int) bool {
 	for _, r := range text {
-		if (r < ' ' || r > '~') && !unicode.IsGraphic(r) {
+		if (r < ' ' || r > '~') && !textfile.IsGraphic(r) {
 			return false
 		}
 	}
@@ -184,7 +184,7 @@ func cleanText(text string, limit int) string {
 		return text
 	}
 	text = strings.Map(func(r rune) rune {
-		if unicode.IsGraphic(r) {
+		if textfile.IsGraphic(r) {
 			return r
 		}
 		return ' '

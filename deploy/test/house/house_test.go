@@ -45,7 +45,7 @@ var (
 
 		"api/stablegzip":  {},
 		"api/idp":         {},
-		"api/scanresult":  {},
+		"api/scanresult":  {"api/stablegzip"},
 		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
@@ -71,7 +71,7 @@ var (
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli"},
 		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
-		"cmd/flotilla/internal/samples":       {},
+		"cmd/flotilla/internal/samples":       {"api/stablegzip"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
 		"cmd/flotilla/progress":               {},

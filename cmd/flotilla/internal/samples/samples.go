@@ -8,7 +8,6 @@ package samples
 import (
 	"archive/tar"
 	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -21,6 +20,8 @@ import (
 	"github.com/opencontainers/go-digest"
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/stablegzip"
 )
 
 const (
@@ -141,10 +142,11 @@ func packFiles(modified time.Time, files []file) ([]byte, error) {
 	return archive.Bytes(), err
 }
 
-// compress uses the encoder and level of docker, which the receiver of a delta can reproduce.
+// compress uses the encoder and level of docker, which the receiver of a delta can reproduce. The digests are the
+// same in every build.
 func compress(archive []byte) ([]byte, error) {
 	var layer bytes.Buffer
-	w := gzip.NewWriter(&layer)
+	w := stablegzip.NewWriter(&layer)
 	_, err := w.Write(archive)
 	err = errors.Join(err, w.Close())
 	return layer.Bytes(), err
