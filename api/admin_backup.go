@@ -21,7 +21,7 @@ func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
 	if isSwitchOn(r, "best-effort") {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
-		// holds password hashes and token keys.
+		// holds password hashes.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
 		if isSwitchOn(r, "unconfirmed") {
 			return s.archive.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)

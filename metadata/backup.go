@@ -43,6 +43,26 @@ func (c *Catalog) createBackup() (*Backup, error) {
 	return &Backup{ReadCloser: stream, Size: checkpoint.Size, checkpoint: checkpoint}, nil
 }
 
+// OmitSetting leaves one setting out of the stream, and corrects Size. Call it once, before the first Read.
+func (b *Backup) OmitSetting(name string) error {
+	stream, size, err := b.checkpoint.StreamWithoutSetting(name)
+	if err != nil {
+		return wrapReadError("settings", err)
+	}
+	b.ReadCloser = filteredStream{ReadCloser: stream, whole: b.ReadCloser}
+	b.Size = size
+	return nil
+}
+
+// filteredStream reads the checkpoint that whole keeps open.
+type filteredStream struct {
+	io.ReadCloser
+	whole io.Closer
+}
+
+// Close implements io.Closer.
+func (s filteredStream) Close() error { return errors.Join(s.ReadCloser.Close(), s.whole.Close()) }
+
 // Wanted is like Catalog.Wanted, but reads from the backup.
 func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
 	all, err := b.checkpoint.Wanted(after, n)

@@ -7,6 +7,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
@@ -45,10 +46,14 @@ func (n *Node) openArchiver() *backup.Archiver {
 }
 
 // adoptRestoredSecrets encrypts with this mesh's secret what only the second line of this node's secret
-// file can decrypt, so that the other nodes can read it, and the line can go.
+// file can decrypt, so that the other nodes can read it, and the line can go. It also replaces the token keys.
 func (n *Node) adoptRestoredSecrets(ctx context.Context) (warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, resealTimeout)
 	defer cancel()
+	if err := n.replaceRestoredTokenKeys(ctx); err != nil {
+		warnings = append(warnings, "the mesh may use token keys that can be read in the backup: run flotilla token revoke-all")
+		n.log.Warn("cannot replace the token keys after the restore", "error", err)
+	}
 	n.resealStoredSecrets(ctx)
 	if ctx.Err() != nil {
 		warnings = append(warnings, "stored passwords and keys may still depend on the old secret: restart this node before you remove that from its secret file")
@@ -57,6 +62,19 @@ func (n *Node) adoptRestoredSecrets(ctx context.Context) (warnings []string) {
 		warnings = append(warnings, problem)
 	}
 	return warnings
+}
+
+// replaceRestoredTokenKeys keeps a backup of 0.5.0 or earlier, which has the keys in clear, from opening this mesh.
+func (n *Node) replaceRestoredTokenKeys(ctx context.Context) error {
+	if err := n.catalog.Sync(ctx); err != nil {
+		return err
+	}
+	keys, err := auth.ListTokenKeys(api.Settings(n.catalog))
+	if err != nil || len(keys) == 0 {
+		return err
+	}
+	_, err = n.auth.ReplaceKeys(ctx, "flotilla")
+	return err
 }
 
 // loadReplaceable returns a function that reports whether an upstream can supply the images of a

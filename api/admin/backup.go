@@ -24,6 +24,10 @@ const (
 	BackupIncompleteEntry = "catalogue.incomplete"
 )
 
+// TokenKeysSetting names the setting with the keys that sign tokens and sessions. A backup leaves it out, because
+// its reader could otherwise act as any account of the running mesh. Nodes of 0.5.0 and earlier include it.
+const TokenKeysSetting = "auth/token-keys"
+
 // MaxMissingBlobs limits BackupReport.Missing.
 const MaxMissingBlobs = 10_000
 

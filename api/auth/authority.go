@@ -28,7 +28,7 @@ const (
 	settingsPrefix = "auth/"
 	accountPrefix  = settingsPrefix + "account/" // followed by the account name; holds an accountRecord
 	rosterKey      = settingsPrefix + "roster"   // rewritten whenever an account is added, removed or changes its role, or a team changes
-	signingKeysKey = settingsPrefix + "token-keys"
+	signingKeysKey = admin.TokenKeysSetting
 	policyKey      = settingsPrefix + "policy" // holds a Document
 )
 

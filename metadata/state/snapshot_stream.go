@@ -124,7 +124,8 @@ func (f *streamWriter) isBufferFull() bool { return f.out.Len() >= 64<<10 }
 // while it is read.
 type streamEncoder struct {
 	streamWriter
-	it *pebble.Iterator // nil after the last record
+	it         *pebble.Iterator // nil after the last record
+	omittedKey []byte           // of a record that the stream leaves out, or nil
 }
 
 func newStreamEncoder(r pebble.Reader) (*streamEncoder, error) {
@@ -158,6 +159,9 @@ func (e *streamEncoder) Read(p []byte) (int, error) {
 // fillBuffer encodes records until the buffer is full, and the trailer after the last record.
 func (e *streamEncoder) fillBuffer() error {
 	for ; e.it.Valid() && !e.isBufferFull(); e.it.Next() {
+		if bytes.Equal(e.it.Key(), e.omittedKey) {
+			continue
+		}
 		v, err := e.it.ValueAndErr()
 		if err != nil {
 			return err

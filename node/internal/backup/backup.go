@@ -187,6 +187,9 @@ func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs
 }
 
 func (w *archiveWriter) writeReportAndMetadata() error {
+	if err := w.snapshot.OmitSetting(admin.TokenKeysSetting); err != nil {
+		return err
+	}
 	if err := w.writeLastCopyList(); err != nil {
 		return err
 	}

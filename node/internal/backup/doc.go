@@ -5,6 +5,9 @@
 // store the blobs before it names them, and a truncated archive is recognized by its missing metadata.
 // Package admin names the entries.
 //
+// The metadata lacks the keys of tokens. They would open the running mesh, and a restore has no use for them,
+// because a token is valid only in the mesh that issued it.
+//
 // A best-effort backup needs no leader, and continues after a blob that cannot be read. It has a
 // report of both before the metadata. If blobs are missing, the metadata has another name, which
 // only a best-effort restore accepts.
