@@ -346,9 +346,9 @@ func TestStoreBreaksOrGoesSilent(t *testing.T) {
 	inEachBucket(t, func(b *backupBench) {
 		b.backUpUncounted()
 		b.failSecondParts(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-		b.no(b.backupLine(), "the backup is incomplete: write "+b.location)
+		b.no(b.backupLine()+" --s3-timeout 5s", "the backup is incomplete: write "+b.location)
 		b.failSecondParts(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-		b.no(b.backupLine()+" --s3-timeout 5s", "no progress for 5s")
+		b.no(b.backupLine()+" --s3-timeout 5s", "gave up after 5s (--s3-timeout)")
 		b.bucket.heal()
 		b.wantUnharmed()
 	})

@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
 #
-#   suite    the tests of cmd/flotilla/backup_stores_linux_test.go, with a directory and both servers
+#   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
 #   old      this command with a node of the last release
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
+#   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
+#   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
 #
 # RELEASED names a binary of the last release, which is built otherwise.
 set -euo pipefail
@@ -45,6 +47,18 @@ case_suite() {
   find_released
   FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$released CGO_ENABLED=0 \
     go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla
+}
+
+# test_with_seaweedfs NAME: runs one test of cmd/flotilla/backup_buckets_linux_test.go, and shows what it logs.
+test_with_seaweedfs() {
+  FLOTILLA_TEST_S3="seaweedfs=${server[seaweedfs]}" CGO_ENABLED=0 go test -C "$root" -trimpath -vet=off -count=1 -v -run "^$1\$" ./cmd/flotilla
+}
+
+case_outage() { test_with_seaweedfs TestBucketOutage; }
+
+case_speed() {
+  need /usr/bin/time time
+  test_with_seaweedfs TestBucketSpeed
 }
 
 case_old() {
@@ -96,6 +110,6 @@ start_rclone
 start_seaweedfs
 export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
 
-(($# > 0)) || set -- suite old memory
+(($# > 0)) || set -- suite old memory outage speed
 for name; do "case_$name"; done
 say "backup-s3: passed: $*"

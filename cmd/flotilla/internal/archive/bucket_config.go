@@ -14,17 +14,11 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
-
-	"github.com/flotilla-registry/flotilla/api/progress"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
 	bucketScheme    = "s3://"
 	defaultEndpoint = "https://s3.amazonaws.com"
-	// maxAttempts is how often a request is sent after timeouts, broken connections and server errors.
-	maxAttempts      = 5
-	regionRetryDelay = 500 * time.Millisecond
 )
 
 // BucketOptions holds what NewBucketStore does not read from the AWS_* variables.
@@ -32,9 +26,11 @@ type BucketOptions struct {
 	Transport http.RoundTripper
 	// MetadataTransport reaches the metadata service of an instance or a container. With nil, that is never asked.
 	MetadataTransport http.RoundTripper
-	// StallTimeout is how long a request may make no progress.
-	StallTimeout time.Duration
-	Warn         func(text string)
+	// Timeout is how long a request is repeated while it fails or makes no progress.
+	Timeout time.Duration
+	// URLStyle says where requests name the bucket: "path", "virtual" for the host name, or "auto".
+	URLStyle string
+	Warn     func(text string)
 }
 
 // IsBucketURL reports whether location is meant for NewBucketStore.
@@ -53,19 +49,45 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	region := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	provider, err := selectCredentials(region, o)
+	lookup, err := parseURLStyle(o.URLStyle, endpoint)
 	if err != nil {
 		return nil, err
 	}
-	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds: credentials.New(provider), Secure: endpoint.Scheme == "https", Region: region,
-		Transport: stallGuard{o.Transport, o.StallTimeout}, MaxRetries: maxAttempts,
+	s := &bucketStore{bucket: bucket, prefix: prefix, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
+	s.retry = newRetryRule(o.Timeout, s.warnOfOutage)
+	region := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
+	provider, err := selectCredentials(region, o.MetadataTransport, s.retry)
+	if err != nil {
+		return nil, err
+	}
+	s.client, err = minio.NewCore(endpoint.Host, &minio.Options{
+		Creds: credentials.New(provider), Secure: endpoint.Scheme == "https", Region: region, BucketLookup: lookup,
+		Transport:  attemptTransport{o.Transport, s.retry},
+		MaxRetries: 1, // the library counts attempts, and s.retry makes all further ones
 	})
 	if err != nil {
 		return nil, fmt.Errorf("AWS_ENDPOINT_URL: %w", err)
 	}
-	return &bucketStore{client: client, bucket: bucket, prefix: prefix, warn: o.Warn}, nil
+	if readEndpointVariable() != "" && !strings.Contains(endpoint.Host, "dualstack") {
+		// The library would replace Amazon's endpoint with its dual-stack one, which a private network may not reach.
+		s.client.SetS3EnableDualstack(false)
+	}
+	return s, nil
+}
+
+func parseURLStyle(style string, endpoint *url.URL) (minio.BucketLookupType, error) {
+	switch style {
+	case "", "auto":
+		return minio.BucketLookupAuto, nil
+	case "path":
+		return minio.BucketLookupPath, nil
+	case "virtual":
+		if s3utils.IsValidIP(endpoint.Hostname()) {
+			return 0, errors.New("--s3-url-style virtual needs a host name in AWS_ENDPOINT_URL, not an IP address")
+		}
+		return minio.BucketLookupDNS, nil
+	}
+	return 0, fmt.Errorf("--s3-url-style %q: must be auto, path or virtual", style)
 }
 
 // parseBucketURL returns a prefix that is "" or ends with a slash. Its error omits location, which may contain a key.
@@ -97,8 +119,12 @@ func checkVariables() error {
 	return nil
 }
 
+func readEndpointVariable() string {
+	return cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
+}
+
 func readEndpoint() (*url.URL, error) {
-	u, err := url.Parse(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), defaultEndpoint))
+	u, err := url.Parse(cmp.Or(readEndpointVariable(), defaultEndpoint))
 	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.User != nil || strings.Trim(u.Path, "/") != "" {
 		return nil, errors.New("AWS_ENDPOINT_URL must be a URL without a path or a key, such as https://s3.example:9000")
 	}
@@ -107,7 +133,7 @@ func readEndpoint() (*url.URL, error) {
 
 // selectCredentials returns the first source of keys that is configured. If that source fails, no other is tried,
 // so that the error names the cause.
-func selectCredentials(region string, o BucketOptions) (credentials.Provider, error) {
+func selectCredentials(region string, metadata http.RoundTripper, retry *retryRule) (credentials.Provider, error) {
 	hasID := os.Getenv("AWS_ACCESS_KEY_ID") != ""
 	hasSecret := os.Getenv("AWS_SECRET_ACCESS_KEY") != ""
 	switch {
@@ -117,29 +143,12 @@ func selectCredentials(region string, o BucketOptions) (credentials.Provider, er
 		return &credentials.EnvAWS{}, nil
 	case os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "": // with this variable, IAM asks only the token service
 		return &credentials.IAM{Endpoint: cmp.Or(os.Getenv("AWS_ENDPOINT_URL_STS"), os.Getenv("AWS_ENDPOINT_URL")), Region: region}, nil
-	case o.MetadataTransport != nil:
+	case metadata != nil:
 		return &credentials.IAM{
 			Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/"),
-			Client:   &http.Client{Transport: o.MetadataTransport, Timeout: o.StallTimeout},
+			Client:   &http.Client{Transport: attemptTransport{metadata, retry}},
 		}, nil
 	}
 	return nil, errors.New("there is no key for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
 		"or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or add --s3-instance-role")
-}
-
-// stallGuard ends a request whose server keeps the connection open, but neither reads nor writes.
-type stallGuard struct {
-	next    http.RoundTripper
-	timeout time.Duration
-}
-
-// RoundTrip implements http.RoundTripper. It repeats the request for a bucket's region, because the library does not.
-func (g stallGuard) RoundTrip(req *http.Request) (*http.Response, error) {
-	asksRegion := req.Method == http.MethodGet && req.URL.Query().Has("location")
-	for attempt := 1; ; attempt++ {
-		resp, err := progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
-		if err == nil || !asksRegion || attempt == maxAttempts || !backoff.Sleep(req.Context(), regionRetryDelay) {
-			return resp, err
-		}
-	}
 }

@@ -30,6 +30,7 @@ type fakeS3 struct {
 type fakeObject struct {
 	body     []byte
 	modified time.Time
+	class    string
 }
 
 type fakeUpload struct {
@@ -61,8 +62,11 @@ func withFakeS3(t *testing.T, test func(*testing.T, *fakeS3)) {
 	})
 }
 
+// testTimeout is the default of --s3-timeout.
+const testTimeout = 5 * time.Minute
+
 func openBucket(folder string, send transportFunc) Store {
-	return must(NewBucketStore("s3://bucket/"+folder, BucketOptions{Transport: send, StallTimeout: time.Minute, Warn: func(string) {}}))
+	return must(NewBucketStore("s3://bucket/"+folder, BucketOptions{Transport: send, Timeout: testTimeout, Warn: func(string) {}}))
 }
 
 func refuse(status int, code string) (*http.Response, error) {
@@ -91,9 +95,9 @@ func (s *fakeS3) send(r *http.Request) (*http.Response, error) {
 	case id != "" || query.Has("uploads"):
 		s.serveUpload(w, r, key, body)
 	case key == "":
-		s.writePage(w, query.Get("prefix"), query.Get("continuation-token"))
+		s.writePage(w, query.Get("prefix"), max(query.Get("continuation-token"), query.Get("start-after")))
 	case r.Method == http.MethodPut:
-		s.objects[key] = fakeObject{body, time.Now().Add(s.skew)}
+		s.objects[key] = fakeObject{body: body, modified: time.Now().Add(s.skew)}
 	case r.Method == http.MethodDelete:
 		delete(s.objects, key)
 		w.WriteHeader(http.StatusNoContent)
@@ -113,8 +117,8 @@ func (s *fakeS3) writePage(w io.Writer, prefix, after string) {
 		fmt.Fprintf(w, "<IsTruncated>true</IsTruncated><NextContinuationToken>%s</NextContinuationToken>", keys[2])
 	}
 	for _, key := range keys {
-		fmt.Fprintf(w, "<Contents><Key>%s</Key><Size>%d</Size><LastModified>%s</LastModified></Contents>",
-			key, len(s.objects[key].body), s.objects[key].modified.Format(time.RFC3339))
+		fmt.Fprintf(w, "<Contents><Key>%s</Key><Size>%d</Size><LastModified>%s</LastModified><StorageClass>%s</StorageClass></Contents>",
+			key, len(s.objects[key].body), s.objects[key].modified.Format(time.RFC3339), s.objects[key].class)
 	}
 	fmt.Fprint(w, "</ListBucketResult>")
 }

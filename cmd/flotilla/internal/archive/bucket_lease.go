@@ -21,6 +21,7 @@ const (
 	leaseTTL             = 2 * time.Minute // since the last renewal
 	leasePollInterval    = 2 * time.Second // between attempts to take the lease; jitter of up to 100 % separates two commands
 	releaseTimeout       = 10 * time.Second
+	prepareTimeout       = 90 * time.Second // the next backup continues that work
 )
 
 // bucketLease is the lock of a bucketStore. A command writes an object locksDir/OWNER.NUMBER, and has the lock if a
@@ -38,7 +39,7 @@ type bucketLease struct {
 	written   int         // the number of the newest object
 	confirmed string      // the object of the last successful renewal
 	renewedAt time.Time   // when that renewal began
-	expiry    *time.Timer // ends the latest change of runWhileHeld, or nil
+	expiry    *time.Timer // ends the latest change of runUntilExpiry, or nil
 }
 
 // lock waits until another command's lease ends or expires, and returns errLocked if it is renewed instead.
@@ -177,18 +178,39 @@ var errLeaseLost = errors.New("the lock expired during an interruption, and anot
 var errLeaseExpired = errors.New("the lock could not be renewed in time")
 
 // runWhileHeld cancels change once the lease may have expired, so that no late attempt reaches the bucket under the
-// lock of another command. Calls must not overlap.
+// lock of another command. It calls change again if a renewal then shows that no other has taken the lock. Calls
+// must not overlap.
 func (l *bucketLease) runWhileHeld(ctx context.Context, change func(context.Context) error) error {
-	if err := l.renewIfOlder(ctx, leaseRenewalInterval); err != nil {
-		return err
+	var firstExpiry time.Time
+	for {
+		if err := l.renewIfOlder(ctx, leaseRenewalInterval); err != nil {
+			return err
+		}
+		err := l.runUntilExpiry(ctx, change)
+		if !errors.Is(err, errLeaseExpired) {
+			return err
+		}
+		if firstExpiry.IsZero() {
+			firstExpiry = time.Now()
+		} else if time.Since(firstExpiry) > l.store.retry.timeout+leaseTTL { // even renewals that succeed take too long
+			return err
+		}
 	}
+}
+
+// runUntilExpiry returns errLeaseExpired if it has cancelled change, or was too late to call it.
+func (l *bucketLease) runUntilExpiry(ctx context.Context, change func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	l.mu.Lock()
-	expiry := time.AfterFunc(leaseTTL-time.Since(l.renewedAt), func() { cancel(errLeaseExpired) })
+	remaining := leaseTTL - time.Since(l.renewedAt)
+	expiry := time.AfterFunc(remaining, func() { cancel(errLeaseExpired) })
 	l.expiry = expiry
 	l.mu.Unlock()
 	defer expiry.Stop()
+	if remaining <= 0 { // the renewal had to wait for the end of an outage
+		return errLeaseExpired
+	}
 	err := change(ctx)
 	if err != nil && errors.Is(context.Cause(ctx), errLeaseExpired) {
 		return fmt.Errorf("%w: %w", errLeaseExpired, err)
@@ -216,17 +238,22 @@ func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) er
 	if _, isListed := objects[l.confirmed]; !isListed {
 		return fmt.Errorf("%s: %w", l.store, errLeaseLost)
 	}
-	_ = l.store.deleteObject(ctx, l.confirmed) // cleanUp tries again
+	replaced := l.confirmed
 	l.confirmed = name
 	l.renewedAt = began
 	if l.expiry != nil && l.expiry.Stop() {
 		l.expiry.Reset(leaseTTL - time.Since(began))
 	}
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout) // the next renewal must not wait for this
+	defer cancel()
+	_ = l.store.deleteObject(ctx, replaced) // cleanUp tries again
 	return nil
 }
 
 // prepare only warns, because a key that may not list uploads can still make backups.
 func (l *bucketLease) prepare(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
 	if err := l.store.abortBrokenUploads(ctx); err != nil {
 		l.store.warn("the uploads of interrupted backups may still take up space: " + err.Error())
 	}

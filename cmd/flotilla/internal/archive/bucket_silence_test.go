@@ -23,7 +23,7 @@ func newSimulatedBucketOptions(t *testing.T, s simnet.Service) BucketOptions {
 	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", s.URL)
 	t.Setenv("AWS_REGION", "test")
 	transport := network.New(simnet.Of(t)).NewTransport(network.Command, &tls.Config{InsecureSkipVerify: true})
-	return BucketOptions{Transport: transport, StallTimeout: time.Minute}
+	return BucketOptions{Transport: transport, Timeout: 90 * time.Second, Warn: func(string) {}}
 }
 
 // newBucketLister returns a function that lists the bucket, with keys that it has to get first.
@@ -41,7 +41,7 @@ func newBucketLister(t *testing.T, o BucketOptions) func() error {
 }
 
 func TestDroppedPacketsToBucket(t *testing.T) {
-	simnet.CheckSilence(t, maxAttempts*time.Minute, "<ListBucketResult/>", func(t *testing.T, s simnet.Service) func() error {
+	simnet.CheckSilence(t, 2*time.Minute, "<ListBucketResult/>", func(t *testing.T, s simnet.Service) func() error {
 		o := newSimulatedBucketOptions(t, s)
 		t.Setenv("AWS_ACCESS_KEY_ID", "id")
 		t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
@@ -51,7 +51,7 @@ func TestDroppedPacketsToBucket(t *testing.T) {
 
 func TestDroppedPacketsToTokenService(t *testing.T) {
 	const answer = `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"/>` // also an empty listing
-	simnet.CheckSilence(t, maxAttempts*time.Minute, answer, func(t *testing.T, s simnet.Service) func() error {
+	simnet.CheckSilence(t, 2*time.Minute, answer, func(t *testing.T, s simnet.Service) func() error {
 		o := newSimulatedBucketOptions(t, s)
 		t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", s.CAFile) // any text serves as the token
 		return newBucketLister(t, o)
@@ -68,7 +68,7 @@ func TestDroppedPacketsToMetadataService(t *testing.T) {
 		n.Hold("", "second")
 		began := time.Now()
 		err := newBucketLister(t, o)()
-		if took := time.Since(began); err == nil || took < time.Second || took > 2*o.StallTimeout {
+		if took := time.Since(began); err == nil || took < time.Second || took > 2*time.Minute {
 			t.Errorf("after %v: %v", took, err)
 		}
 	})

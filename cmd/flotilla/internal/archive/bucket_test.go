@@ -106,10 +106,10 @@ func TestBucketFoldersStayApart(t *testing.T) {
 
 func TestBucketIsListedOnceForAllSnapshots(t *testing.T) {
 	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
-		requests := 0
+		var requests atomic.Int64
 		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
 			if strings.Contains(r.URL.String(), "sha256") {
-				requests++
+				requests.Add(1)
 			}
 			return s3.send(r)
 		}))
@@ -121,10 +121,10 @@ func TestBucketIsListedOnceForAllSnapshots(t *testing.T) {
 			}
 			return fetching(archiveOf("", blobs, admin.BackupReport{}))(ctx, nil)
 		}, d.now))
-		requests = 0
+		requests.Store(0)
 		must(d.Prune(t.Context(), 2))
-		if requests != 3 {
-			t.Errorf("%d requests for three pages of blobs", requests)
+		if requests.Load() != 3 {
+			t.Errorf("%d requests for three pages of blobs", requests.Load())
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -184,22 +184,22 @@ func (b slowBody) Read(p []byte) (int, error) {
 
 func TestBucketBehindASlowLink(t *testing.T) {
 	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
-		parts := 0
+		var parts atomic.Int64
 		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
 			if r.URL.Query().Has("partNumber") {
-				parts++
+				parts.Add(1)
 				r.Body = slowBody{r.Body}
 			}
 			return s3.send(r)
 		}))
-		blob := strings.Repeat("x", 2*minPartSize+1)
+		blob := strings.Repeat("x", transferMemory+1) // the node waits for the first parts
 		whole := archiveOf(blob, blob, admin.BackupReport{})
 		must(d.Add(t.Context(), func(context.Context, io.Reader) (io.ReadCloser, error) {
 			return io.NopCloser(&impatientStream{bytes.NewReader(whole), time.Now()}), nil
 		}, d.now))
 		wantRestorable(t, d.store)
-		if parts != 3 {
-			t.Errorf("%d parts were sent, want 3", parts)
+		if parts.Load() != 5 {
+			t.Errorf("%d parts were sent, want 5", parts.Load())
 		}
 	})
 }
@@ -367,7 +367,7 @@ func TestBucketCredentials(t *testing.T) {
 		setAWSVariables(t, append(c.variables,
 			"AWS_ENDPOINT_URL="+mock.URL, "AWS_ENDPOINT_URL_STS="+mock.URL, "AWS_EC2_METADATA_SERVICE_ENDPOINT="+mock.URL)...)
 		var signature []byte
-		store, err := NewBucketStore("s3://bucket", BucketOptions{Transport: onlyMock, MetadataTransport: c.metadata, StallTimeout: time.Minute})
+		store, err := NewBucketStore("s3://bucket", BucketOptions{Transport: onlyMock, MetadataTransport: c.metadata, Timeout: testTimeout})
 		if err == nil {
 			signature, err = readFile(t.Context(), store, markerFile)
 		}
@@ -426,7 +426,7 @@ func TestTheRequestForTheRegionIsRepeated(t *testing.T) {
 				return s3.send(r)
 			}
 			attempts++
-			if attempts < maxAttempts {
+			if attempts < 4 {
 				return nil, errCut
 			}
 			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("<LocationConstraint/>"))}, nil

@@ -2,17 +2,19 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/md5"
 	"encoding/base64"
 	"io"
 	"strings"
+	"sync"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/opencontainers/go-digest"
 )
 
-// The limits of S3. Parts are as small as they allow: one part is in memory, and the node waits while it is sent.
+// The limits of S3. Parts are as small as they allow: several are in memory, and the node waits while they are sent.
 const (
 	minPartSize = 5 << 20
 	maxParts    = 10_000
@@ -21,7 +23,9 @@ const (
 // multipartUpload is an object that is being sent in parts.
 type multipartUpload struct {
 	name, id string
-	parts    map[int]sentPart // by number
+
+	mu    sync.Mutex
+	parts map[int]sentPart // by number
 }
 
 type sentPart struct {
@@ -29,30 +33,58 @@ type sentPart struct {
 	etag    string
 }
 
-// put lets only a blob outlast the lease: it is named after its content, so it cannot harm the next holder.
-func (s *bucketStore) put(ctx context.Context, name string, size int64, content io.Reader) error {
-	if strings.HasPrefix(name, blobsDir+"/") {
-		return s.uploadContent(ctx, name, size, content)
-	}
-	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.uploadContent(ctx, name, size, content) })
+func (u *multipartUpload) findPart(number int) sentPart {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.parts[number]
 }
 
-// uploadContent reads each part before it sends it. So a request can be repeated, and no object appears if content fails.
-func (s *bucketStore) uploadContent(ctx context.Context, name string, size int64, content io.Reader) error {
+func (u *multipartUpload) recordPart(number int, part sentPart) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.parts[number] = part
+}
+
+// put reads each part before it sends it. So a request can be repeated, and no object appears if content fails.
+func (s *bucketStore) put(ctx context.Context, name string, size int64, content io.Reader) error {
 	if size > minPartSize {
 		return s.putInParts(ctx, name, size, content)
 	}
-	whole := make([]byte, size)
-	if _, err := io.ReadFull(content, whole); err != nil {
+	body, err := readBody(content, size)
+	if err != nil {
 		return err
 	}
-	return s.putObject(ctx, name, whole)
+	return s.publish(ctx, name, func(ctx context.Context) error { return s.putObject(ctx, name, body) })
+}
+
+// readBody returns size bytes of content. It does not copy those of a buffer, which a transferBudget counts only once.
+func readBody(content io.Reader, size int64) ([]byte, error) {
+	if buffer, isBuffer := content.(*bytes.Buffer); isBuffer && int64(buffer.Len()) == size {
+		return buffer.Bytes(), nil
+	}
+	body := make([]byte, size)
+	_, err := io.ReadFull(content, body)
+	return body, err
+}
+
+// publish runs the request that makes an object appear. It lets only a blob outlast the lease: that is named after its
+// content, so it cannot harm the next holder.
+func (s *bucketStore) publish(ctx context.Context, name string, request func(context.Context) error) error {
+	if strings.HasPrefix(name, blobsDir+"/") {
+		return request(ctx)
+	}
+	return s.lease.runWhileHeld(ctx, request)
 }
 
 // putObject signs the body as a whole, because not all servers decode the library's signed chunks.
 func (s *bucketStore) putObject(ctx context.Context, name string, body []byte) error {
-	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(body), int64(len(body)),
-		computeContentMD5(body), digest.FromBytes(body).Encoded(), minio.PutObjectOptions{DisableContentSha256: true})
+	contentMD5 := computeContentMD5(body)
+	contentSHA256 := digest.FromBytes(body).Encoded()
+	err := s.retry.send(ctx, func(ctx context.Context) error {
+		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(body), int64(len(body)),
+			contentMD5, contentSHA256, minio.PutObjectOptions{DisableContentSha256: true})
+		return err
+	})
 	return s.explainError("write", name, err)
 }
 
@@ -68,31 +100,52 @@ func (s *bucketStore) putInParts(ctx context.Context, name string, size int64, c
 	if err := s.beginUpload(ctx, name); err != nil {
 		return err
 	}
-	buffer := make([]byte, max(minPartSize, (size+maxParts-1)/maxParts))
-	var parts []minio.CompletePart
-	for remaining := size; remaining > 0; remaining -= int64(len(buffer)) {
-		body := buffer[:min(remaining, int64(len(buffer)))]
-		if _, err := io.ReadFull(content, body); err != nil {
-			return err
-		}
-		part, err := s.putPart(ctx, s.unfinished, len(parts)+1, body)
+	upload := s.unfinished
+	partSize := max(minPartSize, (size+maxParts-1)/maxParts)
+	count := 0
+	group := s.budget.newGroup(ctx)
+	for remaining := size; remaining > 0; remaining -= partSize {
+		count++
+		number := count
+		err := group.readAndStart(content, min(remaining, partSize), func(ctx context.Context, body []byte) error {
+			return s.putPart(ctx, upload, number, body)
+		})
 		if err != nil {
-			return s.explainError("write", name, err)
+			return cmp.Or(group.wait(), err)
 		}
-		parts = append(parts, part)
 	}
-	_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+name, s.unfinished.id, parts, minio.PutObjectOptions{})
-	if minio.ToErrorResponse(err).Code == minio.NoSuchUpload && s.hasObject(ctx, name, size) {
-		err = nil // an earlier attempt completed the upload, and its answer was lost or late
+	if err := group.wait(); err != nil {
+		return err
 	}
-	if err == nil {
-		s.unfinished = nil
+	if err := s.publish(ctx, name, func(ctx context.Context) error { return s.completeUpload(ctx, upload, count, size) }); err != nil {
+		return err
 	}
-	return s.explainError("write", name, err)
+	s.unfinished = nil
+	return nil
+}
+
+// completeUpload joins the first count parts, which have size bytes together.
+func (s *bucketStore) completeUpload(ctx context.Context, upload *multipartUpload, count int, size int64) error {
+	var parts []minio.CompletePart
+	for number := 1; number <= count; number++ {
+		parts = append(parts, minio.CompletePart{PartNumber: number, ETag: upload.findPart(number).etag})
+	}
+	err := s.retry.send(ctx, func(ctx context.Context) error {
+		_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+upload.name, upload.id, parts, minio.PutObjectOptions{})
+		return err
+	})
+	if responseOf(err).Code == minio.NoSuchUpload && s.hasObject(ctx, upload.name, size) {
+		return nil // an earlier attempt completed the upload, and its answer was lost or late
+	}
+	return s.explainError("write", upload.name, err)
 }
 
 func (s *bucketStore) hasObject(ctx context.Context, name string, size int64) bool {
-	info, err := s.client.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
+	var info minio.ObjectInfo
+	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
+		info, err = s.client.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
+		return err
+	})
 	return err == nil && info.Size == size
 }
 
@@ -102,7 +155,11 @@ func (s *bucketStore) beginUpload(ctx context.Context, name string) error {
 		return nil
 	}
 	s.abortUnfinished(ctx)
-	id, err := s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+name, minio.PutObjectOptions{})
+	var id string
+	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
+		id, err = s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+name, minio.PutObjectOptions{})
+		return err
+	})
 	if err == nil {
 		s.unfinished = &multipartUpload{name: name, id: id, parts: map[int]sentPart{}}
 	}
@@ -110,20 +167,24 @@ func (s *bucketStore) beginUpload(ctx context.Context, name string) error {
 }
 
 // putPart sends a part, unless the server has it with the same content.
-func (s *bucketStore) putPart(ctx context.Context, upload *multipartUpload, number int, body []byte) (minio.CompletePart, error) {
-	if content := digest.FromBytes(body); upload.parts[number].content != content {
-		options := minio.PutObjectPartOptions{Md5Base64: computeContentMD5(body), Sha256Hex: content.Encoded(), DisableContentSha256: true}
+func (s *bucketStore) putPart(ctx context.Context, upload *multipartUpload, number int, body []byte) error {
+	content := digest.FromBytes(body)
+	if upload.findPart(number).content == content {
+		return nil
+	}
+	options := minio.PutObjectPartOptions{Md5Base64: computeContentMD5(body), Sha256Hex: content.Encoded(), DisableContentSha256: true}
+	err := s.retry.send(ctx, func(ctx context.Context) error {
 		sent, err := s.client.PutObjectPart(ctx, s.bucket, s.prefix+upload.name, upload.id, number,
 			bytes.NewReader(body), int64(len(body)), options)
-		if err != nil {
-			return minio.CompletePart{}, err
+		if err == nil {
+			upload.recordPart(number, sentPart{content, sent.ETag})
 		}
-		upload.parts[number] = sentPart{content, sent.ETag}
-	}
-	return minio.CompletePart{PartNumber: number, ETag: upload.parts[number].etag}, nil
+		return err
+	})
+	return s.explainError("write", upload.name, err)
 }
 
-// abortUnfinished ignores a failure, because the next backup calls abortBrokenUploads.
+// abortUnfinished makes one attempt and ignores a failure, because the next backup calls abortBrokenUploads.
 func (s *bucketStore) abortUnfinished(ctx context.Context) {
 	if s.unfinished != nil {
 		_ = s.client.AbortMultipartUpload(ctx, s.bucket, s.prefix+s.unfinished.name, s.unfinished.id)
@@ -143,16 +204,22 @@ func (s *bucketStore) abortBrokenUploads(ctx context.Context) error {
 func (s *bucketStore) abortUploadsBelow(ctx context.Context, folder string) error {
 	prefix := s.prefix + folder
 	for page := (minio.ListMultipartUploadsResult{IsTruncated: true}); page.IsTruncated; {
-		var err error
-		page, err = s.client.ListMultipartUploads(ctx, s.bucket, prefix, page.NextKeyMarker, page.NextUploadIDMarker, "/", 1000)
-		if err != nil && minio.ToErrorResponse(err).Code != minio.NoSuchUpload { // rclone's answer for an empty list
+		previous := page
+		err := s.retry.send(ctx, func(ctx context.Context) (err error) {
+			page, err = s.client.ListMultipartUploads(ctx, s.bucket, prefix, previous.NextKeyMarker, previous.NextUploadIDMarker, "/", 1000)
+			return err
+		})
+		if err != nil && responseOf(err).Code != minio.NoSuchUpload { // rclone's answer for an empty list
 			return s.explainError("list the uploads in", folder, err)
 		}
 		for _, upload := range page.Uploads {
 			if !strings.HasPrefix(upload.Key, prefix) { // the lock covers no other upload, whatever the server lists
 				continue
 			}
-			if err := s.client.AbortMultipartUpload(ctx, s.bucket, upload.Key, upload.UploadID); err != nil {
+			err := s.retry.send(ctx, func(ctx context.Context) error {
+				return s.client.AbortMultipartUpload(ctx, s.bucket, upload.Key, upload.UploadID)
+			})
+			if err != nil && responseOf(err).Code != minio.NoSuchUpload { // the answer to an earlier attempt was lost
 				return s.explainError("abort an upload in", folder, err)
 			}
 		}

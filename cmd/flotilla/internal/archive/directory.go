@@ -17,7 +17,7 @@ type directoryMarker struct {
 
 // Directory is a backup directory that this process has locked for changes.
 type Directory struct {
-	store Store
+	store *classRecorder
 	lock  storeLock
 }
 
@@ -39,7 +39,7 @@ func LockDirectory(ctx context.Context, store Store, mesh string) (*Directory, e
 	if err != nil {
 		return nil, err
 	}
-	d := &Directory{store: store, lock: lock}
+	d := &Directory{store: newClassRecorder(store), lock: lock}
 	if err := d.claimForMesh(ctx, mesh); err != nil {
 		return nil, errors.Join(err, d.Unlock(ctx))
 	}

@@ -2,16 +2,19 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -46,8 +49,10 @@ func (d *Directory) AddMetadata(ctx context.Context, fetch Fetcher, now time.Tim
 type snapshotWriter struct {
 	*Directory
 	isMetadataOnly bool
-	known          blobSizes // the blobs that the directory had, and those that were stored since
-	added          Added
+
+	mu    sync.Mutex // guards the rest while uploads run
+	known blobSizes  // the blobs that the directory had, and those that were stored since
+	added Added
 }
 
 func (w *snapshotWriter) write(ctx context.Context, fetch Fetcher, now time.Time) (_ Added, err error) {
@@ -96,7 +101,7 @@ func (w *snapshotWriter) receiveWithRetry(ctx context.Context, fetch Fetcher) (S
 		}
 		interruption = fmt.Errorf("the backup is incomplete: %w", err)
 		switch {
-		case !stream.isBroken || ctx.Err() != nil:
+		case !stream.isBroken || ctx.Err() != nil || errors.As(err, new(requestError)):
 			return Summary{}, interruption
 		case len(w.known) > blobsBefore:
 			furthest = 0
@@ -119,27 +124,45 @@ func (w *snapshotWriter) formatKnownBlobs() io.Reader {
 	return &list
 }
 
+// receive lets the uploads finish also if the stream breaks, so that the next attempt need not repeat them.
 func (w *snapshotWriter) receive(ctx context.Context, stream io.Reader) (received Summary, err error) {
+	uploads := w.store.transfers().newGroup(ctx)
 	err = received.readEntries(stream, func(blob digest.Digest, size int64, content io.Reader) error {
 		if blob != "" {
-			return w.putBlob(ctx, blob, size, content)
+			return w.receiveBlob(uploads, blob, size, content)
+		}
+		if err := uploads.wait(); err != nil {
+			return err
 		}
 		if err := w.lock.sync(ctx); err != nil { // a later holder of the lock may have chosen the same name
 			return err
 		}
 		return w.store.put(ctx, snapshotFileName(w.added.Snapshot, metadataFile), size, content)
 	})
-	return received, err
+	return received, cmp.Or(uploads.wait(), err)
+}
+
+// receiveBlob verifies a blob as it reads it. A small one is then stored in the background.
+func (w *snapshotWriter) receiveBlob(uploads *transferGroup, blob digest.Digest, size int64, content io.Reader) error {
+	verifier := blob.Verifier()
+	if size == 0 && !verifier.Verified() { // nothing is read of an empty file
+		return errDamaged
+	}
+	content = &verifyingReader{content, verifier, size}
+	if size > maxBufferedSize {
+		return w.putBlob(uploads.ctx, blob, size, content)
+	}
+	return uploads.readAndStart(content, size, func(ctx context.Context, body []byte) error {
+		return w.putBlob(ctx, blob, size, bytes.NewBuffer(body))
+	})
 }
 
 func (w *snapshotWriter) putBlob(ctx context.Context, blob digest.Digest, size int64, content io.Reader) error {
-	verifier := blob.Verifier()
-	if size == 0 && !verifier.Verified() { // a store reads nothing of an empty file
-		return errDamaged
-	}
-	if err := w.store.put(ctx, blobName(blob), size, &verifyingReader{content, verifier, size}); err != nil {
+	if err := w.store.put(ctx, blobName(blob), size, content); err != nil {
 		return err
 	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.known[blob] = size
 	w.added.NewBlobs++
 	w.added.NewBytes += size
@@ -153,6 +176,10 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 		return err
 	}
 	w.added.Summary = info.Summary
+	w.added.HasTokenKeys, err = w.hasTokenKeys(ctx)
+	if err != nil {
+		return err
+	}
 	if err := w.lock.sync(ctx); err != nil {
 		return err
 	}
@@ -160,6 +187,15 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 		return err
 	}
 	return w.lock.sync(ctx)
+}
+
+func (w *snapshotWriter) hasTokenKeys(ctx context.Context) (bool, error) {
+	metadata, _, err := w.store.open(ctx, snapshotFileName(w.added.Snapshot, metadataFile))
+	if err != nil {
+		return false, err
+	}
+	defer metadata.Close()
+	return state.BackupHasSetting(metadata, admin.TokenKeysSetting)
 }
 
 // compareWithStore verifies the stored metadata, and compares it with a new listing of the blobs.

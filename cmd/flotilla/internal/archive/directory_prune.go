@@ -1,11 +1,13 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -118,23 +120,30 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 	if err != nil {
 		return nil, err
 	}
-	var bytes int64
-	for i, blob := range slices.Sorted(maps.Keys(stored)) {
-		onProgress(int64(i), bytes)
-		bytes += stored[blob]
-		if ctx.Err() != nil {
-			return damaged, context.Cause(ctx)
-		}
+	var mu sync.Mutex // guards the next three
+	var found []digest.Digest
+	var blobsRead, bytesRead int64
+	readErr := d.store.transfers().transferEach(ctx, slices.Sorted(maps.Keys(stored)), nil, func(ctx context.Context, blob digest.Digest) error {
 		err := verifyBlob(ctx, d.store, blob)
+		mu.Lock()
+		defer mu.Unlock()
+		blobsRead++
+		bytesRead += stored[blob]
+		onProgress(blobsRead, bytesRead)
 		if errors.Is(err, errDamaged) {
-			damaged = append(damaged, blob)
-			err = d.store.delete(ctx, blobName(blob))
+			found = append(found, blob)
+			return nil
 		}
-		if err != nil {
-			return damaged, err
+		return err
+	})
+	slices.Sort(found)
+	for _, blob := range found { // also after readErr, or one unreadable blob would keep all others from being repaired
+		if err := d.store.delete(ctx, blobName(blob)); err != nil {
+			return damaged, cmp.Or(readErr, err)
 		}
+		damaged = append(damaged, blob)
 	}
-	return damaged, nil
+	return damaged, readErr
 }
 
 // DamagedSnapshot is a snapshot that has lost a part since it was made.

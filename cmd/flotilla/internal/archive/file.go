@@ -17,12 +17,15 @@ type Source interface {
 	OpenBlob(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
 	// StatBlob reports whether OpenBlob would find d, and its size.
 	StatBlob(d digest.Digest) (size int64, exists bool)
+	// transfers limits how many blobs are read at once.
+	transfers() transferBudget
 }
 
 // File is an archive in a file.
 type File struct {
 	Summary Summary // from the headers and the report; damaged blobs are not detected
 	file    *os.File
+	budget  transferBudget
 	entries map[digest.Digest]fileRange // the metadata is under ""
 }
 
@@ -31,7 +34,7 @@ type fileRange struct{ offset, size int64 }
 // OpenFile indexes the archive in f, which must be at its beginning and stay open. It reads only the
 // headers, so it is fast for an archive of any size.
 func OpenFile(f *os.File) (_ *File, err error) {
-	a := &File{file: f, entries: map[digest.Digest]fileRange{}}
+	a := &File{file: f, budget: newTransferBudget(diskTransfers), entries: map[digest.Digest]fileRange{}}
 	err = a.Summary.readEntries(f, func(d digest.Digest, size int64, _ io.Reader) error {
 		offset, err := f.Seek(0, io.SeekCurrent) // package tar does not read ahead
 		a.entries[d] = fileRange{offset, size}
@@ -47,6 +50,8 @@ func OpenFile(f *os.File) (_ *File, err error) {
 	}
 	return a, nil
 }
+
+func (a *File) transfers() transferBudget { return a.budget }
 
 // OpenMetadata implements Source.
 func (a *File) OpenMetadata(ctx context.Context) (io.ReadCloser, error) { return a.OpenBlob(ctx, "") }

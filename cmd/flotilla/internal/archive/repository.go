@@ -65,9 +65,10 @@ type RepositoryRestore struct {
 	mesh       Mesh
 	source     Source
 	backup     state.BackupRepository
-	stacks     map[string][]string    // the earlier images of tags, in parts; see admin.RestoredTagStack
-	isInMesh   map[string]bool        // the tags that the mesh had when the plan was made
-	isRestored map[digest.Digest]bool // outcome for each blob and manifest that Apply has tried
+	stacks     map[string][]string     // the earlier images of tags, in parts; see admin.RestoredTagStack
+	isInMesh   map[string]bool         // the tags that the mesh had when the plan was made
+	isRestored map[digest.Digest]bool  // outcome for each blob and manifest that Apply has tried
+	blobErrors map[digest.Digest]error // of each blob that restoreBlobs has tried: nil, or an unrestorableError
 }
 
 // PlanRepositories compares the selected part of a backup with the mesh, and changes nothing. With overwrite,
@@ -126,6 +127,7 @@ func planRepository(ctx context.Context, mesh Mesh, source Source, repo string, 
 	r := &RepositoryRestore{
 		Repository: repo, Tags: planTags(backup.Tags, existing, overwrite), Manifests: len(backup.Manifests), Blobs: len(backup.Blobs),
 		mesh: mesh, source: source, backup: backup, isInMesh: map[string]bool{}, isRestored: map[digest.Digest]bool{},
+		blobErrors: map[digest.Digest]error{},
 	}
 	for _, tag := range existing {
 		r.isInMesh[tag.Tag] = true

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -25,11 +26,17 @@ import (
 // that cannot be restored goes into Failed, and its tags get TagSkip. After an error, a new plan
 // completes the restore. onProgress receives the number of blobs and manifests that are done.
 func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)) error {
-	for _, d := range slices.Concat(slices.Sorted(maps.Keys(r.backup.Manifests)), slices.Sorted(maps.Keys(r.backup.Blobs))) {
-		if err := r.restoreContent(ctx, d); err != nil {
+	contents := slices.Concat(slices.Sorted(maps.Keys(r.backup.Manifests)), slices.Sorted(maps.Keys(r.backup.Blobs)))
+	for batch := range slices.Chunk(contents, bucketTransfers) {
+		if err := r.restoreBlobs(ctx, batch); err != nil {
 			return err
 		}
-		onProgress(len(r.isRestored))
+		for _, d := range batch {
+			if err := r.restoreContent(ctx, d); err != nil {
+				return err
+			}
+			onProgress(len(r.isRestored))
+		}
 	}
 	for _, isAttachment := range []bool{true, false} {
 		for _, tag := range r.listTagsOldestFirst() {
@@ -77,7 +84,8 @@ type unrestorableError struct{ error }
 var errLacksPart = errors.New("a part of the image is missing")
 
 // restoreContent restores d once, as a blob, as a manifest or as both, and records the outcome. A
-// digest that the backup's repository lacks, such as a foreign layer, counts as restored.
+// digest that the backup's repository lacks, such as a foreign layer, counts as restored. The caller has passed d to
+// restoreBlobs.
 func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest) (err error) {
 	_, isBlob := r.backup.Blobs[d]
 	_, isManifest := r.backup.Manifests[d]
@@ -85,9 +93,7 @@ func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest)
 		return nil
 	}
 	r.isRestored[d] = false // ends a cycle, which only a forged backup can have
-	if isBlob {
-		err = r.restoreBlob(ctx, d)
-	}
+	err = r.blobErrors[d]
 	if isManifest && err == nil {
 		err = r.restoreManifest(ctx, d)
 	}
@@ -102,24 +108,45 @@ func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest)
 	return nil
 }
 
+// restoreBlobs restores those of ds that are blobs and have not been tried, several at once, and fills r.blobErrors.
+func (r *RepositoryRestore) restoreBlobs(ctx context.Context, ds []digest.Digest) error {
+	var blobs []digest.Digest
+	for _, d := range ds {
+		_, isBlob := r.backup.Blobs[d]
+		if _, isTried := r.blobErrors[d]; isBlob && !isTried {
+			r.blobErrors[d] = nil
+			blobs = append(blobs, d)
+		}
+	}
+	var mu sync.Mutex // guards r.blobErrors
+	return r.source.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, d digest.Digest) error {
+		err := r.restoreBlob(ctx, d)
+		if !errors.As(err, new(unrestorableError)) {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		r.blobErrors[d] = err
+		return nil
+	})
+}
+
 // restoreBlob uploads d, unless the mesh still has its bytes.
 func (r *RepositoryRestore) restoreBlob(ctx context.Context, d digest.Digest) error {
 	relinkErr := r.mesh.RelinkBlob(ctx, r.Repository, d)
 	if relinkErr == nil {
 		return nil
 	}
-	content, err := r.source.OpenBlob(ctx, d)
-	if errors.Is(err, fs.ErrNotExist) {
+	err := SendSteadily(ctx,
+		func(ctx context.Context, w io.Writer) error { return r.copyBlob(ctx, w, d) },
+		func(content io.Reader) error { return r.mesh.RestoreBlob(ctx, r.Repository, d, content) })
+	if errors.Is(err, errNotInSource) {
 		if status := client.StatusCode(relinkErr); status == http.StatusNotFound {
 			return unrestorableError{errors.New("neither the backup nor the mesh has this blob")}
 		} else if status == http.StatusServiceUnavailable || status == http.StatusBadRequest {
 			return unrestorableError{fmt.Errorf("the backup lacks this blob, and the mesh cannot supply it now: %w", relinkErr)}
 		}
 		err = relinkErr
-	}
-	if err == nil {
-		defer content.Close()
-		err = r.mesh.RestoreBlob(ctx, r.Repository, d, content)
 	}
 	if refusal := (*client.Error)(nil); errors.As(err, &refusal) && refusal.Code == oci.ErrDigestInvalid.Code {
 		return unrestorableError{errors.New("this blob is damaged in the backup")}
@@ -130,8 +157,26 @@ func (r *RepositoryRestore) restoreBlob(ctx context.Context, d digest.Digest) er
 	return nil
 }
 
+var errNotInSource = errors.New("the backup lacks the blob")
+
+func (r *RepositoryRestore) copyBlob(ctx context.Context, w io.Writer, d digest.Digest) error {
+	content, err := r.source.OpenBlob(ctx, d)
+	if errors.Is(err, fs.ErrNotExist) {
+		return errNotInSource
+	}
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	_, err = io.Copy(w, content)
+	return err
+}
+
 // restoreManifest stores the manifest d without a tag, after everything that it references.
 func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest) error {
+	if err := r.restoreBlobs(ctx, r.backup.Manifests[d].References); err != nil {
+		return err
+	}
 	lacksPart := false
 	for _, part := range r.backup.Manifests[d].References {
 		if err := r.restoreContent(ctx, part); err != nil {

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // snapshotInfo records how a snapshot's backup went.
@@ -62,7 +64,7 @@ type Snapshot struct {
 	Others  []string // names of the directory's other snapshots, oldest first
 	Summary Summary  // counts the blobs that the directory has now
 
-	store  Store
+	store  *classRecorder
 	stored blobSizes // all blobs of the directory; shared with its other snapshots
 	info   snapshotInfo
 	blobs  []digest.Digest        // the blobs that Summary counts
@@ -74,7 +76,8 @@ func OpenSnapshot(ctx context.Context, store Store, name string) (*Snapshot, err
 	if _, err := readMarker(ctx, store); err != nil {
 		return nil, err
 	}
-	names, stored, err := listContents(ctx, store)
+	recorder := newClassRecorder(store)
+	names, stored, err := listContents(ctx, recorder)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +91,7 @@ func OpenSnapshot(ctx context.Context, store Store, name string) (*Snapshot, err
 			return nil, fmt.Errorf("%s has no snapshot %q; it has %s", store, name, strings.Join(names, ", "))
 		}
 	}
-	s := &Snapshot{Name: names[at], store: store, stored: stored}
+	s := &Snapshot{Name: names[at], store: recorder, stored: stored}
 	s.Others = slices.Delete(names, at, at+1)
 	if err := s.scanBlobsAndSummarize(ctx); err != nil {
 		if whole := s.FindOtherWhole(ctx); whole != "" {
@@ -250,30 +253,79 @@ func (s *Snapshot) StatBlob(d digest.Digest) (size int64, exists bool) {
 	return size, exists
 }
 
+func (s *Snapshot) transfers() transferBudget { return s.store.transfers() }
+
 // WriteArchive writes the snapshot as an archive that every release restores. The caller decides
-// whether an incomplete snapshot may be used.
+// whether an incomplete snapshot may be used. Small blobs are read several at once, and written as they arrive.
 func (s *Snapshot) WriteArchive(ctx context.Context, w io.Writer) error {
-	entries := tar.NewWriter(w)
+	entries := &entryWriter{tar: tar.NewWriter(w)}
+	var small, large []digest.Digest
 	for _, d := range s.blobs {
-		if err := s.addFile(ctx, entries, admin.BackupBlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), blobName(d)); err != nil {
+		if s.stored[d] > maxBufferedSize {
+			large = append(large, d)
+		} else {
+			small = append(small, d)
+		}
+	}
+	err := s.transfers().transferEach(ctx, small, s.stored, func(ctx context.Context, d digest.Digest) error {
+		return s.addBufferedBlob(ctx, entries, d)
+	})
+	if err != nil {
+		return err
+	}
+	for _, d := range large {
+		if err := s.addFile(ctx, entries, blobEntryName(d), blobName(d)); err != nil {
 			return err
 		}
 	}
 	if err := s.addFile(ctx, entries, admin.BackupMetadataEntry, snapshotFileName(s.Name, metadataFile)); err != nil {
 		return err
 	}
-	return entries.Close()
+	return entries.tar.Close()
 }
 
-func (s *Snapshot) addFile(ctx context.Context, entries *tar.Writer, name, storedName string) error {
+func blobEntryName(d digest.Digest) string {
+	return admin.BackupBlobsPrefix + string(d.Algorithm()) + "/" + d.Encoded()
+}
+
+// addBufferedBlob reads all of d before it takes its turn, so that a slow download holds up no other.
+func (s *Snapshot) addBufferedBlob(ctx context.Context, entries *entryWriter, d digest.Digest) error {
+	f, size, err := s.store.open(ctx, blobName(d))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if size > s.stored[d] { // it has changed since the listing, and exceeds its share of the budget
+		return entries.write(blobEntryName(d), size, f)
+	}
+	body, err := readBody(f, size)
+	if err != nil {
+		return err
+	}
+	return entries.write(blobEntryName(d), size, bytes.NewReader(body))
+}
+
+func (s *Snapshot) addFile(ctx context.Context, entries *entryWriter, name, storedName string) error {
 	f, size, err := s.store.open(ctx, storedName)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if err := entries.WriteHeader(&tar.Header{Format: tar.FormatPAX, Name: name, Size: size, Mode: 0o600}); err != nil {
+	return entries.write(name, size, f)
+}
+
+// entryWriter lets several goroutines add entries to an archive.
+type entryWriter struct {
+	mu  lock.Mutex
+	tar *tar.Writer
+}
+
+func (w *entryWriter) write(name string, size int64, content io.Reader) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err := w.tar.WriteHeader(&tar.Header{Format: tar.FormatPAX, Name: name, Size: size, Mode: 0o600}); err != nil {
 		return err
 	}
-	_, err = io.Copy(entries, f)
+	_, err := io.Copy(w.tar, content)
 	return err
 }

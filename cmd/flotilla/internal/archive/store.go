@@ -9,7 +9,8 @@ import (
 )
 
 // Store holds the files of a backup directory, on a file system or in a bucket. Names are relative to the
-// directory, and have slashes. Only the holder of the lock may call put and delete.
+// directory, and have slashes. Only the holder of the lock may call put and delete. Calls of open, and of put for
+// blobs up to maxBufferedSize, may run at the same time as any other.
 type Store interface {
 	// String returns the path or the URL of the directory, for messages.
 	fmt.Stringer
@@ -23,12 +24,15 @@ type Store interface {
 	delete(ctx context.Context, name string) error
 	// lock excludes other writers, or returns errLocked.
 	lock(ctx context.Context) (storeLock, error)
+	// transfers returns the budget that all transfers from and to the store share.
+	transfers() transferBudget
 }
 
 // storedFile is an entry of a listing. A name that ends with a slash is a folder; a store need not list those.
 type storedFile struct {
-	name string
-	size int64
+	name       string
+	size       int64
+	isArchived bool // its storage class cannot be read at once
 }
 
 // storeLock is the right to change a Store.

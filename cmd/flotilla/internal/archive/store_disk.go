@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"sync"
 
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/filelock"
@@ -16,16 +17,21 @@ import (
 
 // diskStore is a Store on a file system. Each file is written in tempDir, synced, and then renamed.
 type diskStore struct {
-	root     string
+	root   string
+	budget transferBudget
+
+	mu       sync.Mutex      // guards unsynced while a put may run in the background
 	unsynced map[string]bool // paths of the folders whose entries have changed since the last sync
 }
 
 // NewDiskStore returns the Store for the directory at path. The first backup creates it, but not its parent.
 func NewDiskStore(path string) Store {
-	return &diskStore{root: path, unsynced: map[string]bool{}}
+	return &diskStore{root: path, budget: newTransferBudget(diskTransfers), unsynced: map[string]bool{}}
 }
 
 func (s *diskStore) String() string { return s.root }
+
+func (s *diskStore) transfers() transferBudget { return s.budget }
 
 func (s *diskStore) pathOf(name string) string {
 	return filepath.Join(s.root, filepath.FromSlash(name))
@@ -56,7 +62,7 @@ func (s *diskStore) walkFolder(folder string, yield func(storedFile, error) bool
 			if !yield(storedFile{name: name + "/"}, nil) || !s.walkFolder(name+"/", yield) {
 				return false
 			}
-		case !yield(storedFile{name, info.Size()}, nil):
+		case !yield(storedFile{name: name, size: info.Size()}, nil):
 			return false
 		}
 	}
@@ -94,6 +100,8 @@ func (s *diskStore) put(_ context.Context, name string, size int64, content io.R
 
 // makeFolder creates a folder if necessary, and has the next sync cover it and its parents.
 func (s *diskStore) makeFolder(folder string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.unsynced[s.root] = true
 	for parent := folder; parent != "."; parent = path.Dir(parent) {
 		s.unsynced[s.pathOf(parent)] = true
@@ -102,6 +110,8 @@ func (s *diskStore) makeFolder(folder string) error {
 }
 
 func (s *diskStore) delete(_ context.Context, name string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	delete(s.unsynced, s.pathOf(name))
 	s.unsynced[filepath.Dir(s.pathOf(name))] = true
 	return os.RemoveAll(s.pathOf(name))
@@ -144,6 +154,8 @@ func (l diskLock) prepare(context.Context) error {
 }
 
 func (l diskLock) sync(context.Context) error {
+	l.store.mu.Lock()
+	defer l.store.mu.Unlock()
 	for folder := range l.store.unsynced {
 		if err := durable.SyncFolder(folder); err != nil {
 			return err

@@ -75,7 +75,7 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 		},
 	}
 	o.AddFlags(c)
-	o.addStoreFlags(c, backupStallTimeout)
+	o.addStoreFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
@@ -205,8 +205,9 @@ func (o *backupOptions) printBackup(c *cobra.Command, name string, summary archi
 // incrementalResult is the output of backup --incremental.
 type incrementalResult struct {
 	archive.Added
-	Pruned  archive.Pruned            `json:"pruned,omitzero"`
-	Damaged []archive.DamagedSnapshot `json:"damaged,omitempty"` // what --verify could not repair
+	Pruned   archive.Pruned            `json:"pruned,omitzero"`
+	Damaged  []archive.DamagedSnapshot `json:"damaged,omitempty"` // what --verify could not repair
+	Archived archive.Archived          `json:"archived,omitzero"`
 }
 
 func (o *backupOptions) backUpToDirectory(c *cobra.Command, location string) error {
@@ -233,6 +234,7 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, location string) err
 	var removed []digest.Digest
 	if o.verify {
 		if removed, err = o.removeDamagedBlobs(c.Context(), dir); err != nil {
+			warnOfArchived(c, store.String(), dir.Archived())
 			return err
 		}
 	}
@@ -253,7 +255,9 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, location string) err
 	if o.verify {
 		result.Damaged, verifyErr = dir.FindDamagedSnapshots(c.Context(), removed)
 	}
+	result.Archived = dir.Archived()
 	err = cli.PrintResult(c, o.asJSON, result, printIncrementalResult)
+	warnOfArchived(c, store.String(), result.Archived)
 	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr, verifyErr, reportDamage(c.ErrOrStderr(), result.Damaged))
 }
 
@@ -294,6 +298,9 @@ func (o *backupOptions) warnAndCheckComplete(c *cobra.Command, summary archive.S
 		if upstreams, err := o.Client().Upstreams(c.Context()); err == nil && len(upstreams.Upstreams) > 0 {
 			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup while it can supply them; pin or sync an image to include it")
 		}
+	}
+	if summary.HasTokenKeys {
+		cli.Warnf(c, "the node runs 0.5.0 or earlier, so the backup has the keys of tokens, with which its reader can act as any account: upgrade the node, and then run flotilla token revoke-all")
 	}
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
@@ -33,6 +35,20 @@ func warnIfStaleOrIncomplete(out io.Writer, s archive.Summary) {
 	}
 	printMissing(out, s.Missing, s.MissingTotal)
 	printGaps(out, s.Gaps)
+}
+
+// maxNamedObjects limits the archived objects in text output. --json lists more.
+const maxNamedObjects = 3
+
+// warnOfArchived names the objects of owner that a restore cannot read at once, if there are any.
+func warnOfArchived(c *cobra.Command, owner string, archived archive.Archived) {
+	if archived.Total == 0 {
+		return
+	}
+	names := strings.Join(archived.Objects[:min(len(archived.Objects), maxNamedObjects)], ", ")
+	cli.Warnf(c, "%s has %s (%s) in an archive storage class, such as %s; a restore fails unless they are thawed first: "+
+		"remove the bucket's lifecycle rule, and copy them back to a class that can be read at once",
+		owner, cli.Pluralize(archived.Total, "object"), cli.FormatSize(archived.Bytes), cli.QuoteIfUnprintable(names))
 }
 
 // printGaps lists up to maxListedBlobs images that lack blobs, one per line.

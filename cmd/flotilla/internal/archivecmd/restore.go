@@ -2,7 +2,6 @@ package archivecmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -53,7 +52,7 @@ Nothing is deleted. A tag that now points to another image stays, unless you add
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
 	o.AddFlags(c)
-	o.addStoreFlags(c, restoreStallTimeout)
+	o.addStoreFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
@@ -144,6 +143,7 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) erro
 	name := "snapshot " + snapshot.Name
 	if !o.confirm.Yes && len(snapshot.Others) > 0 {
 		fmt.Fprintf(cli.MessageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))
+		warnOfArchived(c, "the rest of the directory", snapshot.ArchivedOfOthers())
 	}
 	if len(o.repos) > 0 {
 		return o.restoreRepositoriesFromSnapshot(c, name, snapshot)
@@ -159,22 +159,14 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) erro
 	if !o.confirm.Yes && snapshot.Summary.Blobs > 0 {
 		fmt.Fprintln(cli.MessageWriter(c, o.asJSON), "This preview checks only that the blobs exist, and their sizes. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
 	}
-	if err := o.confirmFullRestore(c, name, preview{Summary: snapshot.Summary, Snapshot: snapshot.Name}); err != nil {
+	archived := snapshot.Archived()
+	warnOfArchived(c, name, archived) // no refusal, because a thawed object keeps its class
+	if err := o.confirmFullRestore(c, name, preview{Summary: snapshot.Summary, Snapshot: snapshot.Name, Archived: archived}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(c.Context())
-	stream, w := io.Pipe()
-	written := make(chan struct{})
-	go func() {
-		defer close(written)
-		w.CloseWithError(snapshot.WriteArchive(ctx, w))
-	}()
-	defer func() {
-		cancel()
-		_ = stream.Close()
-		<-written
-	}()
-	return o.restoreWhole(c, stream, snapshot.Summary.Bytes+snapshot.Summary.Metadata)
+	return archive.SendSteadily(c.Context(), snapshot.WriteArchive, func(stream io.Reader) error {
+		return o.restoreWhole(c, stream, snapshot.Summary.Bytes+snapshot.Summary.Metadata)
+	})
 }
 
 // checkArchive verifies a backup with a progress bar. size is 0 if it is unknown.
@@ -191,7 +183,8 @@ func (o *restoreOptions) checkArchive(r io.Reader, size int64) (archive.Summary,
 // preview is the output of a whole restore without --yes.
 type preview struct {
 	archive.Summary
-	Snapshot string `json:"snapshot,omitempty"` // for a directory
+	Snapshot string           `json:"snapshot,omitempty"` // for a directory
+	Archived archive.Archived `json:"archived,omitzero"`
 }
 
 // confirmFullRestore returns nil if the whole backup may be restored. Without --yes it prints a preview and
@@ -201,6 +194,9 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 	if !o.confirm.Yes {
 		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
 			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Its mirrored images would give way.\n", name, describeContents(summary), o.DisplayServer())
+			if backup.Archived.Total > 0 {
+				fmt.Fprintf(out, "That works only once you have thawed %s.\n", cli.Pluralize(backup.Archived.Total, "archived object"))
+			}
 			_, err := fmt.Fprintln(out, oldSecretAdvice)
 			return err
 		}), cli.ErrNotConfirmed)
@@ -263,6 +259,7 @@ func printRestored(out io.Writer, got admin.Restored) error {
 		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
 	} else {
 		fmt.Fprintln(out, "Accounts, passwords and blocks are those of the backup. Repeat what was blocked, removed or replaced after it was made.")
+		fmt.Fprintln(out, "Sessions and tokens have ended: the mesh makes new keys for them, and clients log in again.")
 	}
 	return nil
 }

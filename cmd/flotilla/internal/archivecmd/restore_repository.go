@@ -80,6 +80,7 @@ func (o *restoreOptions) restoreRepositoriesFromSnapshot(c *cobra.Command, name 
 				name, cli.Pluralize(len(tags), "tag"), cli.QuoteIfUnprintable(strings.Join(tags[:min(len(tags), 3)], ", ")), other)
 		}
 	}
+	warnOfArchived(c, "the selected part of "+name, snapshot.ArchivedOf(plans))
 	return o.restoreRepositories(c, name, plans)
 }
 

@@ -23,23 +23,26 @@ const bucketHelp = `
 The directory can be in a bucket: s3://BUCKET/FOLDER. Set AWS_ACCESS_KEY_ID and
 AWS_SECRET_ACCESS_KEY, and for a server other than Amazon's, AWS_ENDPOINT_URL.`
 
-// The defaults of --s3-timeout. A node ends a restore that sends nothing for a minute, so a second attempt must begin before.
 const (
-	backupStallTimeout  = time.Minute
-	restoreStallTimeout = 30 * time.Second
+	defaultBucketTimeout = 5 * time.Minute
+	// idleBucketConnections exceeds the requests that run at once, so that none needs a new connection.
+	idleBucketConnections = 16
 )
 
 // storeOptions holds the flags for a directory of incremental backups.
 type storeOptions struct {
 	usesInstanceRole bool
-	stallTimeout     time.Duration
+	bucketTimeout    time.Duration
+	urlStyle         string
 }
 
-func (o *storeOptions) addStoreFlags(c *cobra.Command, stallTimeout time.Duration) {
+func (o *storeOptions) addStoreFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&o.usesInstanceRole, "s3-instance-role", false,
 		"without a key in the environment, get one from the metadata service of the instance or container")
-	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", stallTimeout,
-		"repeat a request to the bucket that makes no progress for this long")
+	cli.AddDurationFlag(c.Flags(), &o.bucketTimeout, "s3-timeout", defaultBucketTimeout,
+		"give up when a request to the bucket has failed or made no progress for this long")
+	c.Flags().StringVar(&o.urlStyle, "s3-url-style", "auto",
+		"where requests name the bucket: path, virtual (in the host name) or auto")
 }
 
 // checkLocation refuses a mistyped URL, which would otherwise be created as a local path, and count as a backup.
@@ -61,7 +64,7 @@ func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Sto
 	if !archive.IsBucketURL(location) {
 		return archive.NewDiskStore(location), nil
 	}
-	if o.stallTimeout <= 0 {
+	if o.bucketTimeout <= 0 {
 		return nil, cli.NewUsageError(errors.New("--s3-timeout must be more than 0"))
 	}
 	tlsConfig := &tls.Config{}
@@ -75,10 +78,12 @@ func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Sto
 	transport := network.Network{}.NewTransport(network.Command, tlsConfig)
 	transport.Proxy = http.ProxyFromEnvironment
 	transport.DisableCompression = true // sizes and ranges must be those of the stored object
+	transport.MaxIdleConnsPerHost = idleBucketConnections
 	options := archive.BucketOptions{
-		Transport:    transport,
-		StallTimeout: o.stallTimeout,
-		Warn:         func(text string) { cli.Warnf(c, "%s", text) },
+		Transport: transport,
+		Timeout:   o.bucketTimeout,
+		URLStyle:  o.urlStyle,
+		Warn:      func(text string) { cli.Warnf(c, "%s", text) },
 	}
 	if o.usesInstanceRole { // through a proxy, the answer would be for the proxy's machine
 		options.MetadataTransport = network.Network{}.NewTransport(network.Command, nil)

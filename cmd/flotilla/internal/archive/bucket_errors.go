@@ -1,0 +1,110 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+)
+
+var errWebPage = errors.New("the server answered with a web page")
+
+// requestError is a failed request to a bucket, which says nothing about the files in it. It does not wrap its
+// cause, so that a broken connection cannot pass for a truncated or absent file.
+type requestError struct{ text string }
+
+// Error implements error.
+func (e requestError) Error() string { return e.text }
+
+// responseOf returns the server's answer in err, or the zero value. The library's function does not unwrap errors.
+func responseOf(err error) minio.ErrorResponse {
+	response, _ := errors.AsType[minio.ErrorResponse](err)
+	return response
+}
+
+// explainError returns nil for nil, and otherwise a requestError with advice.
+func (s *bucketStore) explainError(verb, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	reason := describeFailure(err)
+	if outage, isOutage := errors.AsType[outageError](err); isOutage {
+		reason = fmt.Sprintf("gave up after %v (--s3-timeout): %s", outage.timeout, reason)
+	}
+	advice := cmp.Or(suggestRemedy(verb, name, err), "check the server at "+s.client.EndpointURL().Host+", and repeat the command")
+	return requestError{fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice)}
+}
+
+func (s *bucketStore) warnOfOutage(cause error) {
+	s.warn(fmt.Sprintf("a request to %s fails, and is repeated for up to %v: %s", s, s.retry.timeout, describeFailure(cause)))
+}
+
+func describeFailure(err error) string {
+	if response := responseOf(err); response.StatusCode != 0 {
+		return fmt.Sprintf("the server answered %d %.300q", response.StatusCode, response.Code+": "+response.Error())
+	}
+	return err.Error()
+}
+
+func suggestRemedy(verb, name string, err error) string {
+	response := responseOf(err)
+	isForbidden := response.StatusCode == http.StatusForbidden || response.StatusCode == http.StatusUnauthorized
+	switch code := response.Code; {
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return "name the server's certificate authority in AWS_CA_BUNDLE"
+	case errors.Is(err, context.Canceled):
+		return "repeat the command"
+	case errors.Is(err, errWebPage), errors.As(err, new(*xml.SyntaxError)):
+		return "check that AWS_ENDPOINT_URL names the server's S3 port, and not its web console"
+	case isBucketFull(response):
+		return "the bucket is full: raise its quota, or free space with a lower --keep and --with-blobs=false, and repeat the command"
+	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota
+		return "check the server's log, and whether the bucket or its disks are full, and repeat the command"
+	case code == minio.NoSuchBucket:
+		return "create the bucket, or check its name and AWS_ENDPOINT_URL"
+	case code == "RequestTimeTooSkewed":
+		return "correct this machine's clock"
+	case code == "ExpiredToken":
+		return "get a new AWS_SESSION_TOKEN that lasts for the whole command"
+	case code == "InvalidObjectState":
+		return "bring the object back from its archive storage class"
+	case code == minio.AuthorizationHeaderMalformed, response.StatusCode == http.StatusMovedPermanently:
+		return "set AWS_REGION to the bucket's region"
+	case code == minio.InvalidAccessKeyID, code == minio.SignatureDoesNotMatch:
+		return "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+	case mentionsAny(response, "virtual host", "virtualhost", "virtual-host", "pathstyle", "path-style", "path style", "secondleveldomain"):
+		return "the server wants the bucket in the host name: add --s3-url-style virtual"
+	case mentionsAny(response, "retention policy", "retentionpolicy", "object lock", "objectlock", "worm protected"):
+		return "the bucket's retention protects the object: " + suggestExemption(name)
+	case verb == "delete" && isForbidden: // the same key has just written the lock
+		return "the bucket's retention or the key's permissions forbid this: allow s3:DeleteObject, and " + suggestExemption(name)
+	case isForbidden:
+		return "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the permissions and quota of the bucket, and whether the server needs --s3-url-style virtual"
+	}
+	return ""
+}
+
+func suggestExemption(name string) string {
+	if strings.HasPrefix(name, locksDir+"/") {
+		return locksDir + "/ must be exempt from retention, because each backup deletes its lock there"
+	}
+	return "retention must end before a backup deletes the object; versioning with Object Lock protects backups without refusing that"
+}
+
+func isBucketFull(response minio.ErrorResponse) bool {
+	return response.StatusCode == http.StatusInsufficientStorage || strings.Contains(response.Code, "Quota")
+}
+
+// mentionsAny reports whether a refusal has one of the lower-case terms. Servers do not agree on codes for these causes.
+func mentionsAny(response minio.ErrorResponse, terms ...string) bool {
+	text := strings.ToLower(response.Code + " " + response.Message)
+	isRefusal := response.StatusCode/100 == 4
+	return isRefusal && slices.ContainsFunc(terms, func(term string) bool { return strings.Contains(text, term) })
+}
