@@ -325,6 +325,9 @@ lacks "needs no claim and no metadata service" '^kind: PersistentVolumeClaim|cla
 understood "a bucket with a role" "${bucket[@]}" --set backup.serviceAccountName=backups,backup.instanceRole=true
 holds "has its account" 'serviceAccountName: "backups"'
 holds "may ask the metadata service" '- --s3-instance-role$'
+understood "a bucket with other defaults" "${bucket[@]}" --set backup.secretName=s3,backup.urlStyle=virtual,backup.timeout=20m
+holds "is named in the host" '- "--s3-url-style=virtual"$'
+holds "may be away for longer" '- "--s3-timeout=20m"$'
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
 
 # Scans.

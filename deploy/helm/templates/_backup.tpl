@@ -39,6 +39,12 @@ template:
           {{- if $bucket.instanceRole }}
           - --s3-instance-role
           {{- end }}
+          {{- with $bucket.urlStyle }}
+          - {{ print "--s3-url-style=" . | quote }}
+          {{- end }}
+          {{- with $bucket.timeout }}
+          - {{ print "--s3-timeout=" . | quote }}
+          {{- end }}
         {{- with $bucket.secretName }}
         envFrom:
           - secretRef: { name: {{ . | quote }} }
