@@ -77,6 +77,7 @@
 //	snapshot_seed.go        a stream of the mesh and its settings, without repositories
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
 //	backup_read.go          reads the blobs, repositories or cluster record of a backup
+//	backup_omit.go          leaves a setting out of a backup, and finds one in it
 //	backup_unlinked.go      the blobs of a backup that manifests reference without a link
 //	hash.go                 the checksum of the state after a chosen command
 //	dryrun.go               previews the effect of further entries

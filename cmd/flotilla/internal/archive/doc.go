@@ -7,7 +7,12 @@
 //	file.go              random access to an archive in a file
 //	store.go             Store, the interface to the files of a backup directory
 //	store_disk.go        the Store on a file system
-//	bucket.go            the Store in an S3 bucket: listing, reading, deleting, and its errors
+//	store_archived.go    which objects are in an archive storage class
+//	transfers.go         several transfers at once, in bounded memory
+//	steady.go            keeps a request to a node alive while its source pauses
+//	bucket.go            the Store in an S3 bucket: listing, reading and deleting
+//	bucket_retry.go      which requests to a bucket are repeated, and for how long
+//	bucket_errors.go     a bucket's errors, and their remedies
 //	bucket_config.go     a bucket's URL, server and credentials
 //	bucket_upload.go     writing to a bucket, in parts
 //	bucket_lease.go      a bucket's lock
