@@ -149,14 +149,14 @@ func TestMetadataAlone(t *testing.T) {
 	})
 }
 
-// TestRestoreThatOpens: the backup of a mesh that had keys for tokens and no
+// TestRestoreThatOpens: the backup of a mesh that had settings and no
 // accounts leaves a mesh without any, and says so.
 func TestRestoreThatOpens(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		from, to := newCluster(t, 1), newCluster(t, 1)
 		from.push(0, "app", "v1", newImage(100))
-		from.do(0, http.StatusOK, http.MethodGet, "/token", nil)
+		from.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("settings: {keepDeleted: 7d}")...)
 		archive := from.backup(0, "?blobs")
 		if _, _, err := to.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
 			t.Fatal(err)

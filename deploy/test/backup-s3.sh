@@ -2,7 +2,7 @@
 # Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
 #
 #   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
-#   old      this command with a node of the last release
+#   old      this command with a node of the last release, and each release with the other's backup of accounts
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
 #   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
@@ -67,7 +67,34 @@ case_old() {
   manage backup --incremental s3://backups/old 2>"$work/messages" || die "$(<"$work/messages")"
   [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
   ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
+  add_account
+  manage backup --incremental s3://backups/old 2>&1 | grep 'the backup has the keys of tokens' || die "no warning about an old node's token keys"
   mesh_stop
+
+  mesh_start
+  manage restore --yes s3://backups/old
+  log_in
+  manage backup "$work/new.tar" 2>"$work/messages"
+  [[ ! -s $work/messages ]] || die "with a new node: $(<"$work/messages")"
+  ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
+  mesh_stop
+
+  flotilla=$released mesh_start
+  flotilla=$released manage restore --yes "$work/new.tar"
+  log_in
+  mesh_stop
+}
+
+add_account() {
+  manage user add ann --admin --password-stdin <<<a-long-password
+  log_in
+}
+
+# log_in: the account of add_account gets a token, which the node accepts.
+log_in() {
+  local token
+  token=$(ask -sSf -u ann:a-long-password "http://${public[1]}/v2/token" | sed -E 's/.*"token":"([^"]+)".*/\1/')
+  ask -sSf -o /dev/null -H "Authorization: Bearer $token" "http://${public[1]}/v2/"
 }
 
 # measure COMMAND...: like manage, and fails unless the peak memory stays under the goal.

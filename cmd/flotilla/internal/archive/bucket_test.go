@@ -198,8 +198,8 @@ func TestBucketBehindASlowLink(t *testing.T) {
 			return io.NopCloser(&impatientStream{bytes.NewReader(whole), time.Now()}), nil
 		}, d.now))
 		wantRestorable(t, d.store)
-		if parts.Load() != 5 {
-			t.Errorf("%d parts were sent, want 5", parts.Load())
+		if parts.Load() != 4 {
+			t.Errorf("%d parts were sent, want 4", parts.Load())
 		}
 	})
 }

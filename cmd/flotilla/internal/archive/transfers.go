@@ -13,8 +13,9 @@ import (
 const (
 	// maxBufferedSize is the size in bytes of the largest blob that a transfer holds in memory. Larger ones are streamed.
 	maxBufferedSize = minPartSize
-	// transferMemory is how many bytes all transfers of a store may hold together.
-	transferMemory = 4 * minPartSize
+	// transferMemory is how many bytes all transfers of a store may hold together. With the garbage that they leave, the
+	// command stays under 100 MiB.
+	transferMemory = 3 * minPartSize
 
 	bucketTransfers = 10 // at once, to hide the round trips
 	diskTransfers   = 1  // more would make a hard disk seek
