@@ -58,9 +58,15 @@ type discardWriter struct {
 
 func (w *discardWriter) Header() http.Header              { return w.header }
 func (w *discardWriter) WriteHeader(status int)           { w.status = status }
-func (w *discardWriter) Write(p []byte) (int, error)      { return len(p), nil }
 func (w *discardWriter) SetReadDeadline(time.Time) error  { return nil }
 func (w *discardWriter) SetWriteDeadline(time.Time) error { return nil }
+
+func (w *discardWriter) Write(p []byte) (int, error) {
+	if w.status == 0 {
+		w.status = http.StatusOK
+	}
+	return len(p), nil
+}
 
 // BenchmarkWho is what it costs to find out who pulls a manifest: nobody in a
 // mesh without accounts, nobody where anybody may pull, an account with a token,
