@@ -11,6 +11,7 @@
 //	routes.go           the route table, and the wrapper for request IDs, logging and errors
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
+//	outcomes.go         how pushes and pulls end, with package internal/outcome
 //	namespace.go        mapping the requested name and the ns parameter to a repository
 //	namespace_takeover.go  the names of a registry that the mesh has taken over
 //	admission.go        weighs requests against the memory, with package internal/admission

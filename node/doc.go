@@ -79,12 +79,14 @@
 //	status_member.go          each member's report of its version, disk and problems
 //	status_warnings.go        assembles the warnings
 //	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
+//	status_outcomes.go        warns when most pushes or pulls fail
 //	status_clocks.go          clock skew
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
 //	metrics.go                request metrics and component statistics
 //	metrics_declare.go        the functions that declare a metric
 //	metrics_census.go         blobs at risk, and what the loss of each zone would cost
+//	metrics_warnings.go       all warnings, by code and severity
 //	metrics_latency.go        latency histograms
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_links.go          broken links, and the work as a relay

@@ -67,6 +67,8 @@ func (n *Node) listFeatures() []feature {
 		n.secretsFeature(),
 		n.runningFeature(),
 		n.findingsFeature(),
+		n.outcomesFeature(),
+		n.warningMetricsFeature(),
 	}
 }
 

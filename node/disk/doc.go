@@ -13,6 +13,7 @@
 //	capacity.go          counts the bytes that Config.Capacity limits
 //	evict.go             decides when cached blobs are evicted, and how many
 //	readonly.go          serves from a read-only file system
+//	permission.go        finds a file system that forbids what a commit needs
 //
 //	upload.go            chunked upload sessions
 //	upload_state.go      persistence and expiry of upload sessions

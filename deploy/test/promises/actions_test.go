@@ -121,6 +121,7 @@ var actions = map[string]action{
 	"break-files":       {run: (*world).breakFiles},
 	"drain":             {run: (*world).drainNode},
 	"replace-node":      {run: (*world).replaceNode},
+	"fail-pushes":       {run: (*world).failPushes},
 
 	"renew-robot":  {run: (*world).renewExpiringRobot},
 	"tag-form":     {run: (*world).submitTagForm},

@@ -55,13 +55,14 @@ const (
 	claimMonitor      claim = "metric or probe"
 	claimMigrated     claim = "migration finished"
 	claimWithdrawn    claim = "credential withdrawn"
+	claimOutcomes     claim = "status follows clients"
 	claimExitCode     claim = "exit code"
 )
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
-	claimMigrated, claimWithdrawn, claimStays, claimRestore,
+	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimOutcomes,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

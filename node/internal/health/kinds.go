@@ -12,6 +12,8 @@ type Code string
 
 // Each code has a row in the table of kinds.
 const (
+	PullsFailing       Code = "pulls-failing"
+	PushesFailing      Code = "pushes-failing"
 	LinkBroken         Code = "link-broken"
 	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
@@ -20,6 +22,7 @@ const (
 	MetadataMismatch   Code = "metadata-mismatch"
 	AddressTaken       Code = "address-taken"
 	DiskFull           Code = "disk-full"
+	DiskUnwritable     Code = "disk-unwritable"
 	DiskLow            Code = "disk-low"
 	DiskFailing        Code = "disk-failing"
 	Overloaded         Code = "overloaded"
@@ -120,6 +123,10 @@ var (
 
 // Kinds lists all kinds of warnings, in the order in which the status shows them.
 var Kinds = []Kind{
+	{Code: PullsFailing, Severity: critical, Scope: node, Summary: "most pulls fail", More: seeStatus,
+		recovery: "pulls no longer fail"},
+	{Code: PushesFailing, Severity: critical, Scope: node, Summary: "most pushes fail", More: seeStatus,
+		recovery: "pushes no longer fail"},
 	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
 	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
@@ -130,6 +137,8 @@ var Kinds = []Kind{
 	{Code: SecretsStolen, Severity: warning, Scope: wholeMesh, Summary: "stolen secrets may still work", More: seeSecrets},
 	{Code: DiskFull, Severity: critical, Scope: node, Summary: "pushes are refused", More: seeStatus,
 		recovery: "pushes are accepted again"},
+	{Code: DiskUnwritable, Severity: critical, Scope: node, Summary: "the node may not store blobs", More: seeStatus,
+		recovery: "the node may store blobs again"},
 	{Code: DiskLow, Severity: warning, Scope: node, Summary: "disk space is low", More: seeStatus,
 		recovery: "disk space is no longer low"},
 	{Code: DiskFailing, Severity: warning, Scope: node, Summary: "the disk damages blobs", More: seeStatus,

@@ -8,6 +8,10 @@ const failoverRemedy = "start or reconnect the voters that are down; " +
 // Remedy says what an operator should do about warnings of this kind. Every row of Kinds has one.
 func (k Kind) Remedy() string {
 	switch k.Code {
+	case PullsFailing, PushesFailing:
+		return "follow the other warnings, or else the errors of the requests in that node's log; the warning ends by itself"
+	case DiskUnwritable:
+		return "make the node's user the owner of the data directory and of new files in it, on a network share with the mount option uid"
 	case LinkBroken, Isolated:
 		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions; " +
 			"if they are open and a VPN drops large packets, lower the MTU of the machines, or clamp the TCP MSS at its gateway"
