@@ -196,7 +196,7 @@ func (p *componentCollector) collectDisk(out scrape) {
 		out.gauge("disk_free_bytes", "Free bytes on the disk of the data directory.", float64(free))
 		out.gauge("disk_total_bytes", "Size of the disk of the data directory, in bytes.", float64(total))
 	}
-	out.gauge("disk_full", "1 while this node refuses pushes because its disk is full.", boolToFloat(p.n.disk.Full() != nil))
+	out.gauge("disk_full", "1 while this node refuses pushes because its disk is full.", boolToFloat(p.n.diskFullProblem() != ""))
 	out.count("disk_written_bytes_total", "Bytes written to blobs and uploads.", float64(d.BytesWritten))
 	out.count("disk_blobs_stored_total", "Blobs stored durably.", float64(d.BlobsStored))
 	out.count("disk_file_syncs_total", "File syncs (fsync) for blobs.", float64(d.FileSyncs))

@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"time"
 
@@ -16,7 +17,14 @@ const healthCheckInterval = 10 * time.Second
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
 func (n *Node) diskFullProblem() string {
-	if err := n.disk.Full(); err != nil {
+	if err := n.disk.Full(); err != nil && !errors.Is(err, disk.ErrForbidden) {
+		return err.Error()
+	}
+	return ""
+}
+
+func (n *Node) diskPermissionProblem() string {
+	if err := n.disk.Full(); errors.Is(err, disk.ErrForbidden) {
 		return err.Error()
 	}
 	return ""

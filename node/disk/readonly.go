@@ -35,11 +35,14 @@ func (s *Store) probeCreate() error {
 	return nil
 }
 
-// noteWriteResult records for checkReadOnly whether a change to the file system was refused, and
-// returns err.
+// noteWriteResult records for checkReadOnly and checkPermitted whether a change to the file system was
+// refused, and returns err.
 func (s *Store) noteWriteResult(err error) error {
 	if err == nil || isReadOnly(err) {
 		s.sawReadOnly.Store(err != nil)
+	}
+	if isForbidden(err) {
+		s.isPermissionProven.Store(false)
 	}
 	return err
 }

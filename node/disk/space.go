@@ -178,7 +178,10 @@ func (s *Store) checkAcceptsWrites() error {
 	if s.watchdog.isStalled.Load() {
 		return errStalled
 	}
-	return s.checkReadOnly()
+	if err := s.checkReadOnly(); err != nil {
+		return err
+	}
+	return s.checkPermitted()
 }
 
 // checkWritable returns an error unless a new file of n bytes can be written without eviction. A
@@ -255,8 +258,8 @@ func (s *Store) SpareRoom() (spare, total int64, err error) {
 func (s *Store) Fits(n int64) bool { return s.checkWritable(n) == nil }
 
 // Full returns ErrDiskFull while writes of unknown size are refused: for lack of space or inodes that
-// eviction cannot free, or because the disk is read-only. It also returns an error after a failed
-// sync. It waits for an eviction for at most briefEvictionTimeout.
+// eviction cannot free, or because the disk is read-only or forbids them. It also returns an error after a
+// failed sync. It waits for an eviction for at most briefEvictionTimeout.
 func (s *Store) Full() error {
 	ctx, cancel := context.WithTimeout(context.Background(), briefEvictionTimeout)
 	defer cancel()

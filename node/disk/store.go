@@ -141,6 +141,9 @@ type Store struct {
 	unopenable  sync.Map    // set of the digests whose files could not be opened at the last attempt
 	relocated   sync.Map    // digest -> path in relocatedDir
 
+	// isPermissionProven is set by a probe of checkPermitted, until the file system forbids a change.
+	isPermissionProven atomic.Bool
+
 	// hasUnusableNames is set once a file was hidden, or could not be opened or examined. A name in a
 	// directory then no longer proves that the blob is stored.
 	hasUnusableNames atomic.Bool
@@ -218,6 +221,9 @@ func Open(cfg Config) (*Store, error) {
 	s.trimQuarantine()
 	s.loadDamageLog()
 	s.hasInodeLimit = s.detectInodeLimit()
+	if err := s.checkPermitted(); err != nil {
+		s.log.Warn("blobs cannot be stored", "error", err)
+	}
 	if err := s.measureInitialUsage(); err != nil {
 		return nil, fmt.Errorf("open store: measure the blobs: %w", err)
 	}
