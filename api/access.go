@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
+	"github.com/flotilla-registry/flotilla/api/internal/outcome"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -45,6 +46,8 @@ type requestState struct {
 	isMonitoring bool            // the request is for the status or the metrics
 	// admitLate is set while the request runs without a lease, and tries to get one.
 	admitLate func(admission.Client) bool
+
+	attempt outcome.Attempt // unused unless the request belongs to a push or pull
 
 	isOpenToSites bool   // the route accepts a site's credential
 	uploadID      string // the upload session to which the request is confined, if any

@@ -134,6 +134,9 @@ type Config struct {
 	// Inspect configures the descriptions of images.
 	Inspect inspect.Options
 
+	// Outcomes receives how each push and pull ends. If it is nil, only the home page reports failing ones.
+	Outcomes *Outcomes
+
 	// Idle is how long a client may stall while it sends a request body or reads a response. Zero
 	// means one minute.
 	Idle time.Duration
@@ -177,6 +180,9 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	if cfg.Idle <= 0 {
 		cfg.Idle = time.Minute
+	}
+	if cfg.Outcomes == nil {
+		cfg.Outcomes = NewOutcomes(0, func(digest.Digest) bool { return false })
 	}
 	if cfg.Mirror == nil {
 		cfg.Mirror = noMirror{}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
+	"github.com/flotilla-registry/flotilla/api/internal/outcome"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -44,21 +45,24 @@ type deadlineWriter struct {
 	isBuffered   bool // no writer between this one and net/http flushes
 	body         *deadlineBody
 	lease        *admission.Lease
+	attempt      *outcome.Attempt
 	isAborted    atomic.Bool
 
 	status          int // 0 until the header is written
 	headerWrittenAt time.Time
 	written         int64 // bytes of the response body sent so far
 	err             error // error that cut the response body short
+	hasWriteFailed  bool  // the client has gone, or reads too slowly
 }
 
 func newDeadlineWriter(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *deadlineWriter {
 	control := http.NewResponseController(w)
-	b := &deadlineBody{ReadCloser: r.Body, control: control, idleTimeout: idleTimeout}
+	state := requestStateFrom(r)
+	b := &deadlineBody{ReadCloser: r.Body, control: control, idleTimeout: idleTimeout, attempt: &state.attempt}
 	b.isComplete.Store(r.Body == nil || r.Body == http.NoBody)
 	return &deadlineWriter{
 		ResponseWriter: w, control: control, idleTimeout: idleTimeout, drainTimeout: idleTimeout,
-		isTLS: r.TLS != nil, isBuffered: true, body: b, lease: &requestStateFrom(r).lease,
+		isTLS: r.TLS != nil, isBuffered: true, body: b, lease: &state.lease, attempt: &state.attempt,
 	}
 }
 
@@ -81,13 +85,15 @@ func (w *deadlineWriter) Write(p []byte) (n int, err error) {
 	if w.isBuffered && w.written == 0 && len(p) <= maxBufferedBodySize { // prepareFinalFlush sets its deadline
 		n, err = w.ResponseWriter.Write(p)
 		w.written += int64(n)
+		w.hasWriteFailed = err != nil
 		return n, err
 	}
 	for err == nil && n < len(p) {
 		var m int
-		w.setWriteDeadline()
+		w.beginWrite()
 		m, err = w.ResponseWriter.Write(p[n:min(n+writeChunkSize, len(p))])
-		w.clearWriteDeadline()
+		w.endWrite()
+		w.hasWriteFailed = err != nil
 		n += m
 		w.written += int64(m)
 	}
@@ -98,9 +104,14 @@ func (w *deadlineWriter) Write(p []byte) (n int, err error) {
 // io.LimitedReader, the only form for which net/http uses sendfile.
 func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 	w.defaultToStatusOK()
-	defer func() { w.err = err }()
 	to, ok := w.ResponseWriter.(io.ReaderFrom)
 	from, _ := src.(*io.LimitedReader)
+	defer func() {
+		w.err = err
+		if err == nil && from != nil && from.N > 0 { // the content is shorter than its announced length
+			w.err = io.ErrUnexpectedEOF
+		}
+	}()
 	if ok && from != nil && !w.isTLS {
 		if _, ok := from.R.(syscall.Conn); ok {
 			return w.sendFileWithFailover(to, from)
@@ -139,9 +150,9 @@ type shortWriteFlusher struct {
 func (f shortWriteFlusher) Write(p []byte) (int, error) {
 	n, err := f.w.Write(p)
 	if err == nil && n < responseBufferSize && f.source.N > 0 {
-		f.w.setWriteDeadline()
+		f.w.beginWrite()
 		_ = f.w.control.Flush() // after a failure, the next write fails too
-		f.w.clearWriteDeadline()
+		f.w.endWrite()
 	}
 	return n, err
 }
@@ -150,6 +161,7 @@ func (f shortWriteFlusher) Write(p []byte) (int, error) {
 func (w *deadlineWriter) sendFileWithFailover(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {
 	n, err = w.sendFile(to, from)
 	if !mayBeFileError(err) {
+		w.hasWriteFailed = err != nil
 		return n, err
 	}
 	// Sendfile bypasses the reader, which may have another source. If the client has gone, the first write fails.
@@ -163,9 +175,9 @@ func (w *deadlineWriter) sendFileWithFailover(to io.ReaderFrom, from *io.Limited
 func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {
 	for from.N > 0 {
 		want := min(from.N, sendfileChunkSize)
-		w.setWriteDeadline()
+		w.beginWrite()
 		m, err := to.ReadFrom(&io.LimitedReader{R: from.R, N: want})
-		w.clearWriteDeadline()
+		w.endWrite()
 		n += m
 		w.written += m
 		from.N -= m
@@ -197,15 +209,25 @@ func (w *deadlineWriter) defaultToStatusOK() {
 	}
 }
 
-// setWriteDeadline starts the idle timeout for one write. Call clearWriteDeadline after the write. Both do
-// nothing if the writer does not support deadlines, as in tests without a connection.
+// beginWrite starts a write that may wait for the client. Call endWrite after it.
+func (w *deadlineWriter) beginWrite() {
+	w.attempt.BeginClientWait()
+	w.setWriteDeadline()
+}
+
+func (w *deadlineWriter) endWrite() {
+	w.control.SetWriteDeadline(time.Time{})
+	w.attempt.EndClientWait()
+}
+
+// setWriteDeadline starts the idle timeout for one write. It does nothing if the writer does not support
+// deadlines, as in tests without a connection.
 func (w *deadlineWriter) setWriteDeadline() {
 	w.control.SetWriteDeadline(time.Now().Add(w.idleTimeout))
 	if w.isAborted.Load() { // checked last, so that a concurrent abort is not overwritten
 		w.control.SetWriteDeadline(time.Unix(1, 0))
 	}
 }
-func (w *deadlineWriter) clearWriteDeadline() { w.control.SetWriteDeadline(time.Time{}) }
 
 // abort makes the current write and all later ones fail. Any goroutine may call it until the handler
 // returns.
@@ -239,6 +261,7 @@ type deadlineBody struct {
 	io.ReadCloser
 	control     *http.ResponseController
 	idleTimeout time.Duration
+	attempt     *outcome.Attempt
 	bytesRead   atomic.Int64
 	isComplete  atomic.Bool // the body was read to its end
 	hasFailed   atomic.Bool // a read failed, so no more data will arrive
@@ -263,7 +286,9 @@ func (b *deadlineBody) Read(p []byte) (int, error) {
 		deadline = b.totalDeadline
 	}
 	b.control.SetReadDeadline(deadline)
+	b.attempt.BeginClientWait()
 	n, err := b.ReadCloser.Read(p)
+	b.attempt.EndClientWait()
 	// Clear the deadline right away, because HTTP/2 closes the body at the deadline even if no read
 	// is pending.
 	b.control.SetReadDeadline(time.Time{})

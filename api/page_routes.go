@@ -154,6 +154,7 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	view.Here = "/"
 	view.Every = homeRefreshSeconds
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
+	view.Failing = s.Outcomes.nameFailingRequests()
 	return s.pages.Write(w, http.StatusOK, view)
 }
 

@@ -254,13 +254,15 @@ func setVarsFromQuery(r *http.Request, m *mux.RouteMatch) bool {
 }
 
 // wrapEndpoint wraps the handlers of every route. It assigns a request ID, applies admission and idle timeouts,
-// converts a returned error to a response, and records the request in metrics, log and audit log.
+// converts a returned error to a response, and records the request in outcomes, metrics, log and audit log.
 func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		id := getOrCreateRequestID(r)
 		ctx, state := withRequestState(oci.WithRequestID(r.Context(), id))
 		ctx = oci.WithPassed(ctx, oci.ParsePassed(r.Header.Get(oci.PassedHeader)))
+		ctx = s.beginAttempt(ctx, &state.attempt, r, route, start)
+		defer state.attempt.Release()
 		state.isPage, state.isOpenToSites = route == pageRoute, isOpenToSites(route, r.URL.Path)
 		r = r.WithContext(ctx)
 		if client, ok := forwardedClient(r, s.TrustedProxies); ok {
@@ -280,6 +282,10 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 			defer finishReports(false) // after a panic
 		}
 		err := s.admitAndDispatch(w, r, state, route, handlers)
+		var silence time.Duration
+		if err != nil || w.err != nil {
+			silence = state.attempt.Silence() // before the error is written, which would end it
+		}
 		isOverloaded := errors.Is(err, errOverloaded)
 		if isOverloaded {
 			shedConnection(w, r)
@@ -310,6 +316,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		if !isKnownMethod(r.Method) {
 			served.Method = "other" // clients must not be able to create metric labels
 		}
+		recordOutcome(w, r, err, silence, start.Add(served.Duration))
 		s.Observe(served)
 		s.logRequest(r, id, state, served, err)
 		s.writeAuditLog(r, id, state, served, err)

@@ -29,6 +29,7 @@ type sourceStream struct {
 
 	isRemote       bool // the source is in another zone, or is an upstream
 	meter          linkqueue.Meter
+	hasDelivered   atomic.Bool // a Read has returned bytes
 	heartbeatTimer *time.Timer
 }
 
@@ -96,6 +97,7 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 	if n > 0 {
 		now := time.Now()
 		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
+		src.hasDelivered.Store(true)
 		src.meter.Add(n, now)
 		if src.isRemote {
 			src.dl.b.inbound.remote.Add(n, now)

@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -142,6 +143,9 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 		case <-c.changed:
 		case <-tick.C:
+			if c.hasTimelyTransfer() {
+				progress.Advance(ctx)
+			}
 			if time.Since(began) >= link.SilenceProbeDelay {
 				c.probeAwaitedZones(ctx)
 			}
@@ -231,6 +235,18 @@ func (c *confirmation) missingDomains(holders []ring.Node) int {
 		return 0
 	}
 	return 1
+}
+
+// hasTimelyTransfer reports whether a receiver accepts the bytes of a copy, or the copy waits for its turn on a link.
+func (c *confirmation) hasTimelyTransfer() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, t := range c.transfers {
+		if t.state == copySending {
+			return true
+		}
+	}
+	return false
 }
 
 // probeAwaitedZones checks in the background that the zones whose copies the push waits for still

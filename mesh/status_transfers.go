@@ -3,10 +3,13 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/http"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -76,6 +79,18 @@ func (b *Blobs) Transfers() []Transfer {
 	b.inbound.mu.Unlock()
 	slices.SortFunc(list, compareByRemainingBytes)
 	return list
+}
+
+// IsReceiving reports whether the download of d makes progress: its source has sent bytes within Patience.Link,
+// or shows that it computes a delta or is throttled.
+func (b *Blobs) IsReceiving(d digest.Digest) bool {
+	b.inbound.mu.Lock()
+	streams := slices.Collect(maps.Keys(b.inbound.active))
+	b.inbound.mu.Unlock()
+	return slices.ContainsFunc(streams, func(src *sourceStream) bool {
+		isFlowing := src.hasDelivered.Load() && src.idleTime() < b.self.Timeouts.Link
+		return src.dl.digest == d && (isFlowing || src.isIdleButAlive())
+	})
 }
 
 func compareByRemainingBytes(a, b Transfer) int {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
@@ -251,8 +252,11 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 		stall = b.self.Timeouts.Stall
 		answer = 0
 	}
-	out := peers.NewOutgoingBody(body, peers.SendTimeouts{Stall: stall, Answer: answer,
-		IsPeerDown: func() bool { return b.self.Members.Down(h.node) }}, cancel)
+	timeouts := peers.SendTimeouts{Stall: stall, Answer: answer, IsPeerDown: func() bool { return b.self.Members.Down(h.node) }}
+	if method == http.MethodPut && b.self.HasOtherZones() {
+		timeouts.OnSlow = func() { progress.Advance(ctx) } // the home may wait for a link, and fails by itself if that stalls
+	}
+	out := peers.NewOutgoingBody(body, timeouts, cancel)
 	out.Counter = b.links.SetCauseHeader(req.Header, h.node, CausePush)
 	resp, err := b.peers.DoWithBody(req, out, size, true)
 	_, bodyErr := out.Finish()

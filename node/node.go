@@ -126,6 +126,7 @@ type Node struct {
 	publicServer *http.Server
 	clients      *port.ConnLimiter
 	overload     overloadRecord
+	outcomes     *api.Outcomes
 	certs        *port.CertReloader // nil if the public port has no TLS
 	auth         *auth.Authority
 	audit        *port.AuditWriter // nil without an audit log
@@ -157,6 +158,7 @@ type Node struct {
 
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]
+	assessment meshAssessment
 	lastUp     lastUpTimes
 	clockAhead atomic.Int64 // nanoseconds by which this clock was last ahead of most voters' clocks
 
@@ -206,8 +208,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, shutdownTimeout: cfg.Drain, fatal: make(chan error, 1), scrubDue: make(chan struct{}, 1),
-		notices: make(chan displacementNotice, 1),
-		latency: newLatencyMetrics(),
+		assessment: meshAssessment{due: make(chan struct{}, 1)},
+		notices:    make(chan displacementNotice, 1),
+		latency:    newLatencyMetrics(),
 	}
 	n.log = slog.New(memberNameHandler{n.recentLog.Tee(cfg.Log.Handler()), &n.logNames})
 	n.fingerprint = machineFingerprint(cfg.Name)
@@ -301,6 +304,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.findings = openFindings(n)
+	n.outcomes = api.NewOutcomes(n.cfg.timing().outcomeWindow, n.isBlobArriving)
 	n.features = n.listFeatures()
 	n.metrics = newMetrics(n)
 	n.diagnostics = n.openDiagnostics()

@@ -78,13 +78,19 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		s.Health = refusal + ": pulls are served, pushes are refused"
 		s.IsMeshProblem = true
 	}
+	warnings := n.collectWarnings(ctx, s, snapshot, linkWarnings)
+	n.assessment.store(warnings)
 	var notes []health.Warning
-	for _, w := range n.collectWarnings(ctx, s, snapshot, linkWarnings) {
+	for _, w := range warnings {
 		s.Warnings = append(s.Warnings, w.WithRemedy(s).Warning)
 		if w.Node == "" || w.Note != s.Health { // people need not read a node's problem twice
 			notes = append(notes, w)
 			s.Notes = append(s.Notes, w.Note)
 		}
+	}
+	if problem := describeFailingRequests(warnings, s.Node.Name); problem != "" && s.Health == "ok" {
+		s.Health = problem
+		s.IsMeshProblem = true // the cause may be anywhere, so a container's health check must not restart the node for it
 	}
 	return statusReport{Status: s, warnings: notes}
 }

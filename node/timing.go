@@ -27,6 +27,7 @@ type timing struct {
 	retentionInterval    time.Duration
 	spaceSampleInterval  time.Duration
 	applyPollInterval    time.Duration
+	outcomeWindow        time.Duration // see api.NewOutcomes
 
 	rejoinSilenceTimeout    time.Duration // longer than an election
 	isolationTimeout        time.Duration // without a leader, until a node that sees no other member warns
@@ -113,6 +114,7 @@ func quickTiming() timing {
 		retentionInterval:    2400 * ms,
 		spaceSampleInterval:  time.Second,
 		applyPollInterval:    50 * ms,
+		outcomeWindow:        5 * time.Second,
 
 		rejoinSilenceTimeout:    time.Second,
 		isolationTimeout:        time.Second,

@@ -301,6 +301,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		RedactedMetrics:  n.metrics.redactedHandler(),
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
+		Outcomes:         n.outcomes,
 		OnPull:           n.pulls.Note,
 		OpenLocal:        n.disk.Open,
 		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},

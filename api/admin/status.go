@@ -28,7 +28,8 @@ type Status struct {
 	Warnings []Warning `json:"warnings,omitempty"`
 	// VotesMoving reports that the voters or the leader are not yet where the mesh wants them.
 	VotesMoving bool `json:"votesMoving,omitempty"`
-	// IsMeshProblem tells that Health is about the mesh, such as lost blobs, and not about the responding node.
+	// IsMeshProblem tells that Health is about the mesh, such as lost blobs, or about failing requests, whose cause may be
+	// anywhere. Otherwise it is about the responding node.
 	IsMeshProblem bool `json:"meshProblem,omitempty"`
 	// ZoneStatus describes each zone, sorted by name. It is empty in a mesh with one zone.
 	ZoneStatus []ZoneStatus `json:"zoneStatus,omitempty"`

@@ -151,7 +151,7 @@ func isOwnToken(text string) bool {
 // unauthenticated clients can trigger it.
 func (a *Authority) syncForUnknownKey(ctx context.Context) (*snapshot, error) {
 	if !a.unknownKeySyncs.AllowN(a.now(), 1) {
-		return nil, oci.ErrUnavailable.Because("clients are sending too many tokens with unknown keys")
+		return nil, oci.ErrUnavailable.Because("clients are sending too many tokens with unknown keys").Wrap(oci.ErrTooManyRequests)
 	}
 	if err := a.settings.Sync(ctx); err != nil {
 		return nil, err

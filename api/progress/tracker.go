@@ -69,8 +69,27 @@ func Set(ctx context.Context, done, total int64) {
 	})
 }
 
-// Advance records that the current step has advanced by work that its unit does not measure.
-func Advance(ctx context.Context) { update(ctx, func(*tracker) {}) }
+// Advance records that the current step has advanced by work that its unit does not measure. It also
+// tells the Observer of ctx, if there is one.
+func Advance(ctx context.Context) {
+	if o, ok := ctx.Value(observerKey{}).(Observer); ok {
+		o.Advance()
+	}
+	update(ctx, func(*tracker) {})
+}
+
+// Observer follows a request whose client cannot receive reports, to tell a long wait from a hang.
+type Observer interface {
+	// Advance may be called by any goroutine, also after the request has ended.
+	Advance()
+}
+
+type observerKey struct{}
+
+// WithObserver returns a context in which Advance tells o.
+func WithObserver(ctx context.Context, o Observer) context.Context {
+	return context.WithValue(ctx, observerKey{}, o)
+}
 
 // SetDigest is Set for a scan in digest order that has reached d, which may be "". Digests are
 // uniformly distributed, so their first digits tell the share that is done.

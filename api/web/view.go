@@ -40,6 +40,7 @@ type Home struct {
 	Plain   bool   // the client uses plain HTTP to a remote host
 	NoPulls string // why this node cannot serve pulls; empty if it can
 	NoPush  string // why this node cannot accept pushes; empty if it can
+	Failing string // "pulls", "pushes" or both, if most recent ones fail on this node
 	Mesh    *Mesh  // nil if the client may not see the mesh's status
 	Latest  []Latest
 }

@@ -5,6 +5,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -33,6 +35,10 @@ func (m *Mirror) verifyOnAnyNode(ctx context.Context, u *upstreamConfig, req fet
 		return err
 	}).waitReadable(ctx)
 }
+
+// IsVerifying reports whether a client waits while a fetcher hashes the upstream's bytes of the blob d. That fails
+// by itself if the upstream stalls.
+func (m *Mirror) IsVerifying(d digest.Digest) bool { return len(m.clientProofs.list(d)) > 0 }
 
 // verifyBlob hashes the upstream's bytes for j's blob, and records the blob if they match. It
 // bypasses the mesh's download, which would take bytes from other nodes, other upstreams or a

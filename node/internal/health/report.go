@@ -12,7 +12,7 @@ import (
 // Limits of a Report. The first keeps one kind from crowding out the others.
 const (
 	maxReportedPerKind = 3
-	maxReported        = 64
+	maxReported        = 72 // two for each kind that members report, and some to spare
 )
 
 // Report holds the warnings that a member tells the others.
@@ -58,6 +58,10 @@ func (r Report) appendTo(all []Warning, member string) []Warning {
 		if slices.Contains([]string{critical, warning, info}, sent.Severity) { // this release may not know the code
 			w.Severity = sent.Severity
 		}
+		if w.Severity != info && w.Problem == "" { // the sender's release rates the code higher
+			w.Problem = Code(w.Code).kind().Summary
+		}
+		w.IsFromLocalState = true
 		if sent.Scope == wholeMesh {
 			// One witness is enough, and two may word the same condition differently.
 			w.Scope = wholeMesh
@@ -67,7 +71,10 @@ func (r Report) appendTo(all []Warning, member string) []Warning {
 			continue
 		}
 		w.Scope, w.Node, w.Note, w.More = node, member, member+": "+w.Message, seeNodes
-		if w.Problem != "" {
+		switch {
+		case w.IsAboutFailingRequests():
+			w.Problem += " on " + member
+		case w.Problem != "":
 			w.Problem = member + " needs attention"
 		}
 		all = append(all, w)

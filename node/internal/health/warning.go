@@ -17,6 +17,8 @@ type Warning struct {
 	PageText string // replaces Note on the web pages, unless empty
 	Problem  string // for the title of the overview page, as Kind.Summary; empty for mere information
 	More     web.More
+	// IsFromLocalState is set if some member finds the warning without a status, and without asking another node.
+	IsFromLocalState bool
 }
 
 // New returns a warning of the kind code.
@@ -33,6 +35,11 @@ func New(code Code, message string) Warning {
 func (w Warning) WithProblem(problem string) Warning {
 	w.Problem = problem
 	return w
+}
+
+// IsAboutFailingRequests reports whether w says that most pulls or pushes of a node fail.
+func (w Warning) IsAboutFailingRequests() bool {
+	return Code(w.Code) == PullsFailing || Code(w.Code) == PushesFailing
 }
 
 // CompareUrgency orders warnings from the worst to the mildest. A member that is down precedes the other warnings of
@@ -59,6 +66,8 @@ func (w Warning) rateUrgency() int {
 type Source struct {
 	Code Code
 	find func(context.Context, admin.Status) []string
+
+	readsLocalState bool // find needs neither the status nor other nodes
 }
 
 // FromLine returns a source with one message, or with none while find returns "".
@@ -73,17 +82,17 @@ func FromLine(code Code, find func() string) Source {
 
 // FromLines returns a source that reads local state.
 func FromLines(code Code, find func() []string) Source {
-	return Source{code, func(context.Context, admin.Status) []string { return find() }}
+	return Source{Code: code, readsLocalState: true, find: func(context.Context, admin.Status) []string { return find() }}
 }
 
 // FromQuery returns a source that may wait for other nodes.
 func FromQuery(code Code, find func(context.Context) []string) Source {
-	return Source{code, func(ctx context.Context, _ admin.Status) []string { return find(ctx) }}
+	return Source{Code: code, find: func(ctx context.Context, _ admin.Status) []string { return find(ctx) }}
 }
 
 // FromStatus returns a source that judges the rest of the status.
 func FromStatus(code Code, find func(admin.Status) []string) Source {
-	return Source{code, func(_ context.Context, s admin.Status) []string { return find(s) }}
+	return Source{Code: code, find: func(_ context.Context, s admin.Status) []string { return find(s) }}
 }
 
 // Collect returns all warnings for the status s, in the order of Kinds: those in found, those of this
@@ -94,6 +103,7 @@ func Collect(ctx context.Context, s admin.Status, found []Warning, sources []Sou
 	for _, source := range sources {
 		for _, message := range source.find(ctx, s) {
 			w := New(source.Code, message)
+			w.IsFromLocalState = source.readsLocalState
 			if w.Scope == node {
 				w.Node = s.Node.Name
 				isOwn[message] = true
@@ -110,6 +120,12 @@ func Collect(ctx context.Context, s admin.Status, found []Warning, sources []Sou
 	}
 	slices.SortStableFunc(all, func(a, b Warning) int { return Code(a.Code).rank() - Code(b.Code).rank() })
 	return all
+}
+
+// CollectLocal returns the warnings of those sources that read only local state.
+func CollectLocal(sources []Source) []Warning {
+	local := slices.DeleteFunc(slices.Clone(sources), func(s Source) bool { return !s.readsLocalState })
+	return Collect(context.Background(), admin.Status{}, nil, local, nil)
 }
 
 // NewChangeLogger returns a job that logs the conditions that have begun or ended since its last run.

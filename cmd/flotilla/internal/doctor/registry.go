@@ -53,7 +53,7 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 			f.Message = w.Node + ": " + f.Message
 		}
 		found = append(found, f)
-		isHealthExplained = isHealthExplained || w.Message == status.Health
+		isHealthExplained = isHealthExplained || w.Message == status.Health || f.Message == status.Health
 	}
 	if len(status.Warnings) == 0 { // earlier releases have no codes
 		for _, note := range status.Notes {
