@@ -56,8 +56,36 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is full, so the node refuses pushes. Pulls still work.
           description: '"flotilla gc --dry-run" shows what can be deleted.'
+      # This and FlotillaWarning cover the codes that have no alert of their own. Failing requests are reported in bursts.
+      - alert: FlotillaCriticalWarning
+        expr: |
+          max by (job, code) (max_over_time(
+            flotilla_warnings{severity="critical", code!~"blobs-lost|blobs-unavailable|disk-full|no-quorum|isolated"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The mesh has the critical warning {{ $labels.code }}.
+          description: '"flotilla doctor" shows the node, the message and the remedy.'
 
       # Clients will be affected unless an operator acts within a day.
+      - alert: FlotillaWarning
+        # The maximum over time bridges a change of the leader, which exports the warnings of the whole mesh.
+        expr: |
+          max by (job, code) (max_over_time(flotilla_warnings{severity="warning",
+            code!~"members-down|link-broken|survival-goal|disk-failing|certificate-expiry|clock-skew|apply-failing|audit-log",
+            code!~"upstream-down|upstream-account|upstream-secret|syncs|pins|running-images|machines-bypass|scan-result",
+            code!~"secrets-stolen|secret-rotation|quotas|retention|webhooks|sites|edge|metadata-repaired"}[5m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The mesh has the warning {{ $labels.code }}.
+          description: '"flotilla doctor" shows the node, the message and the remedy.'
+      - alert: FlotillaMetadataRepaired
+        expr: flotilla_warnings{code="metadata-repaired"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} found its metadata damaged, and has repaired it. Its disk may be failing.'
+          description: '"flotilla status" shows what was damaged, and when.'
       - alert: FlotillaNodesDown
         expr: max by (job) (flotilla_members - flotilla_members_alive) > 0
         for: 20m
