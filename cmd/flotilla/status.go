@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -17,17 +19,22 @@ import (
 func statusCommand() *cobra.Command {
 	var r remote
 	var asJSON, nodeOnly bool
+	var failOn string
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show the members, zones, leader and health of the mesh",
 		Long: `Show the members, zones, leader and health of the mesh, as one node sees them.
 The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
 a leader and has free disk space, enough members are up to confirm a push, no blob is
-lost or without a live copy, and no tagged image lacks a part that a client has deleted.
+lost or without a live copy, no tagged image lacks a part that a client has deleted, and
+on no member do most pulls or pushes fail. With --fail-on, warnings make it fail too.
 
 In a mesh with several zones, a table shows for each zone whether pushes go on without
 it, how many blobs exist only there, and how many log entries it is behind.`,
 		RunE: func(c *cobra.Command, _ []string) error {
+			if c.Flags().Changed("fail-on") && rateSeverity(failOn) == 0 {
+				return cli.NewUsageError(fmt.Errorf("--fail-on must be critical, warning or info, not %q", failOn))
+			}
 			s, err := r.Client().Status(c.Context())
 			if err != nil {
 				return err
@@ -42,13 +49,52 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 			default:
 				return fmt.Errorf("%s is not healthy: %s", s.Node.Name, s.Health)
 			}
-			return nil
+			return checkWarnings(s, failOn, nodeOnly)
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
+	c.Flags().StringVar(&failOn, "fail-on", "", "also fail for warnings of this `severity` or a higher one: critical, warning or info; with --node-only, for that node's only")
 	return c
+}
+
+// rateSeverity orders severities from 1 for the mildest. It returns 0 for an unknown one.
+func rateSeverity(severity string) int {
+	return 1 + slices.Index([]string{admin.SeverityInfo, admin.SeverityWarning, admin.SeverityCritical}, severity)
+}
+
+// listWarningCodes returns the distinct codes of the warnings that have at least the given severity.
+func listWarningCodes(warnings []admin.Warning, severity string) (codes []string) {
+	for _, w := range warnings {
+		if rateSeverity(w.Severity) >= rateSeverity(severity) && !slices.Contains(codes, w.Code) {
+			codes = append(codes, w.Code)
+		}
+	}
+	return codes
+}
+
+// checkWarnings returns an error if s has a warning of at least the severity failOn, which may be "" for none.
+func checkWarnings(s admin.Status, failOn string, nodeOnly bool) error {
+	if failOn == "" {
+		return nil
+	}
+	if len(s.Warnings) == 0 && len(s.Notes) > 0 {
+		return fmt.Errorf("%s has warnings, but its version does not tell their severity", s.Node.Name)
+	}
+	warnings := slices.DeleteFunc(slices.Clone(s.Warnings), func(w admin.Warning) bool { return nodeOnly && w.Node != s.Node.Name })
+	if codes := listWarningCodes(warnings, failOn); len(codes) > 0 {
+		return fmt.Errorf("warnings of the severity %s or higher: %s", failOn, strings.Join(codes, ", "))
+	}
+	return nil
+}
+
+// formatHealth returns the headline of s. Scripts depend on the health "ok", but people must not overlook a critical warning for it.
+func formatHealth(s admin.Status) string {
+	if codes := listWarningCodes(s.Warnings, admin.SeverityCritical); s.Health == "ok" && len(codes) > 0 {
+		return "needs attention (critical: " + strings.Join(codes, ", ") + ")"
+	}
+	return s.Health
 }
 
 func printStatus(out io.Writer, s admin.Status) error {
@@ -56,7 +102,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	if mesh == "" {
 		mesh = "none yet"
 	}
-	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, s.Health)
+	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, formatHealth(s))
 	for _, note := range s.Notes {
 		if note != s.Health {
 			fmt.Fprintf(out, "         %s\n", note)
