@@ -155,6 +155,7 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	view.Every = homeRefreshSeconds
 	s.addSiteState(r.Context(), &view)
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
+	view.Failing = s.Outcomes.nameFailingRequests()
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
