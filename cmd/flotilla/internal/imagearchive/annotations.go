@@ -4,10 +4,18 @@ import (
 	"cmp"
 	"strings"
 
+	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// haulerSubjectAnnotation has the digest to which an attachment belongs, which may be one platform of an image.
+	haulerSubjectAnnotation = "hauler.dev/subject-digest"
+	// haulerIndexFile lists everything in a store that was saved with --containerd, whose index.json has only the images.
+	haulerIndexFile = "hauler-index.json"
 )
 
 // entryName is the name of an entry of index.json. Either part may be empty.
@@ -33,6 +41,17 @@ func nameOf(entry oci.Descriptor) entryName {
 	return entryName{repo, cmp.Or(ownTag, tag)}
 }
 
+// sourceName tells apart the images of one repository that Hauler has stored by digest. Their attachments have the same.
+type sourceName struct {
+	entryName
+	digest digest.Digest // empty for an image that was stored by tag
+}
+
+func sourceNameOf(entry oci.Descriptor) sourceName {
+	_, d, _ := strings.Cut(entry.Annotations[v1.AnnotationRefName], "@")
+	return sourceName{nameOf(entry), digest.Digest(d)}
+}
+
 // entryKind is what cosign save and Hauler say that an entry is, such as "image" or "sigs". It is empty for other programs.
 type entryKind string
 
@@ -41,10 +60,11 @@ func kindOf(entry oci.Descriptor) entryKind {
 	if program != "dev.hauler" && program != "dev.cosignproject.cosign" { // earlier versions of Hauler write the second
 		return ""
 	}
+	kind, _, _ = strings.Cut(kind, "/") // Hauler appends a digest where an image can have several of a kind
 	return entryKind(kind)
 }
 
-func (k entryKind) isReferrer() bool { return strings.HasPrefix(string(k), "referrers") }
+func (k entryKind) isReferrer() bool { return k == "referrers" }
 
 func (k entryKind) isImage() bool { return k == "image" || k == "imageIndex" }
 

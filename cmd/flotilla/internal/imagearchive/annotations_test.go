@@ -26,8 +26,18 @@ func TestStoresOfHaulerAndCosign(t *testing.T) {
 		d.Annotations = map[string]string{"kind": "dev.cosignproject.cosign/" + kind}
 		return d
 	}
+	withSubject := func(d oci.Descriptor, subject string) oci.Descriptor {
+		d.Annotations[haulerSubjectAnnotation] = subject
+		return d
+	}
 	const app = "other.example/team/app:v1"
-	shorten := strings.NewReplacer(oci.ReferrersTag(image.Digest), "IMAGE", referrer.Digest.String(), "REFERRER")
+	index := f.addBlob(oci.TypeIndex, indexOf(image, other))
+	pinnedImage := "other.example/team/app@" + image.Digest.String()
+	pinnedOther := "other.example/team/app@" + other.Digest.String()
+	shorten := strings.NewReplacer(
+		oci.ReferrersTag(image.Digest), "IMAGE", oci.ReferrersTag(other.Digest), "OTHER", oci.ReferrersTag(index.Digest), "INDEX",
+		image.Digest.String(), "IMAGE", other.Digest.String(), "OTHER", referrer.Digest.String(), "REFERRER",
+	)
 	for _, row := range []struct {
 		entries []oci.Descriptor
 		naming  Naming
@@ -44,6 +54,21 @@ func TestStoresOfHaulerAndCosign(t *testing.T) {
 			},
 			Naming{Tag: "v2"}, "team/app:IMAGE.att team/app:IMAGE.sbom team/app:IMAGE.sig team/app:v2 team/app@REFERRER",
 		},
+		{
+			[]oci.Descriptor{
+				hauler(index, app, "dev.hauler/imageIndex"), hauler(attestation, app, "dev.hauler/atts"),
+				withSubject(hauler(signature, app, "dev.hauler/sigs/"+other.Digest.Encoded()), other.Digest.String()),
+			},
+			Naming{}, "team/app:INDEX.att team/app:OTHER.sig team/app:v1",
+		},
+		{
+			[]oci.Descriptor{
+				hauler(image, pinnedImage, "dev.hauler/image"), hauler(signature, pinnedImage, "dev.hauler/sigs"),
+				hauler(other, pinnedOther, "dev.hauler/image"), hauler(attestation, pinnedOther, "dev.hauler/atts"),
+			},
+			Naming{}, "team/app:IMAGE.sig team/app:OTHER.att team/app@IMAGE team/app@OTHER",
+		},
+		{[]oci.Descriptor{withSubject(hauler(signature, app, "dev.hauler/sigs"), "v1")}, Naming{}, "the subject of the entry"},
 		{[]oci.Descriptor{named(referrer, app, ""), named(image, app, "")}, Naming{}, "team/app:v1 team/app@REFERRER"},
 		{[]oci.Descriptor{named(referrer, "team/app:sbom", ""), named(image, app, "")}, Naming{}, "team/app:sbom team/app:v1"},
 		{
@@ -69,5 +94,17 @@ func TestStoresOfHaulerAndCosign(t *testing.T) {
 		if got := strings.Join(names, " "); got != row.want {
 			t.Errorf("got %s, want %s", got, row.want)
 		}
+	}
+}
+
+func TestHaulForContainerdImportsWhole(t *testing.T) {
+	f := files{}
+	image := named(f.addImage("image", nil), "app:v1", "")
+	chart := named(f.addImage("chart", nil), "hauler/chart:1.0.0", "")
+	f["index.json"] = indexOf(image)
+	f[haulerIndexFile] = indexOf(image, chart)
+	_, registry, err := push(bytes.NewReader(f.toTar()), Naming{})
+	if want := []string{"app:v1", "hauler/chart:1.0.0"}; err != nil || !slices.Equal(registry.tags, want) {
+		t.Errorf("got %v and %v, want %v", registry.tags, err, want)
 	}
 }

@@ -61,7 +61,10 @@ func Read(ctx context.Context, archive bundle.Archive, naming Naming) (*Contents
 	c := &Contents{archive: archive}
 	// docker save writes both lists. Only index.json keeps the digests, but some versions leave images out of it.
 	var hasLayers map[digest.Digest]bool
-	index, err := bundle.ReadFile(archive, bundle.IndexFile, maxListBytes)
+	index, err := bundle.ReadFile(archive, haulerIndexFile, maxListBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		index, err = bundle.ReadFile(archive, bundle.IndexFile, maxListBytes)
+	}
 	if err == nil {
 		hasLayers, err = c.readLayout(ctx, index, naming)
 	}

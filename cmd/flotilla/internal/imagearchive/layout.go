@@ -88,13 +88,13 @@ type namedDigest struct {
 // addEntries adds the entries of index.json. Hauler and cosign save give an attachment the name of its image, or both none.
 func (r *layoutReader) addEntries(ctx context.Context, entries []oci.Descriptor, naming Naming) error {
 	isListed := map[namedDigest]bool{}
-	imagesByName := map[entryName][]digest.Digest{} // the entries whose kind says that they are images
+	imagesByName := map[sourceName][]digest.Digest{} // the entries whose kind says that they are images
 	for _, entry := range entries {
-		name := nameOf(entry)
-		if kindOf(entry).isImage() && !isListed[namedDigest{name, entry.Digest}] {
+		name := sourceNameOf(entry)
+		if kindOf(entry).isImage() && !slices.Contains(imagesByName[name], entry.Digest) {
 			imagesByName[name] = append(imagesByName[name], entry.Digest)
 		}
-		isListed[namedDigest{name, entry.Digest}] = true
+		isListed[namedDigest{name.entryName, entry.Digest}] = true
 	}
 	var unnamed []digest.Digest
 	for _, entry := range entries {
@@ -103,7 +103,7 @@ func (r *layoutReader) addEntries(ctx context.Context, entries []oci.Descriptor,
 		var err error
 		switch {
 		case kind.tagSuffix() != "":
-			err = r.addAttachment(ctx, entry, naming, imagesByName[name])
+			err = r.addAttachment(ctx, entry, naming, imagesByName[sourceNameOf(entry)])
 		case name == entryName{}:
 			unnamed = append(unnamed, entry.Digest)
 		case kind.isReferrer() || isListed[namedDigest{name, r.findSubject(ctx, entry.Digest)}]:
@@ -127,9 +127,16 @@ func (r *layoutReader) findSubject(ctx context.Context, d digest.Digest) digest.
 	return m.Subject.Digest
 }
 
-// addAttachment gives a signature, attestation or SBOM the tag under which cosign looks for it. Its entry does not name
-// a subject, so images, those with the name of the entry, must have exactly one.
+// addAttachment gives a signature, attestation or SBOM the tag under which cosign looks for it. Unless its entry names
+// a subject, images, those with the name of the entry, must have exactly one.
 func (r *layoutReader) addAttachment(ctx context.Context, entry oci.Descriptor, naming Naming, images []digest.Digest) error {
+	if text, hasSubject := entry.Annotations[haulerSubjectAnnotation]; hasSubject {
+		subject, err := oci.ParseDigest(text)
+		if err != nil {
+			return fmt.Errorf("%w: the subject of the entry %s: %v", bundle.ErrDamaged, entry.Digest, err)
+		}
+		images = []digest.Digest{subject}
+	}
 	if len(images) != 1 {
 		return fmt.Errorf("the entry %s of %s is a signature or another attachment (%.80q), but %d images have its name, and not one",
 			entry.Digest, bundle.IndexFile, kindOf(entry), len(images))
