@@ -25,6 +25,18 @@ func TestSearchMatchesSourcePackages(t *testing.T) {
 	})
 }
 
+func TestSearchMatchesVersionsWithoutEpochAndRevision(t *testing.T) {
+	r := result{Result: scanresult.Result{Findings: []scanresult.Finding{{ID: "A", Package: "xz", Installed: "1:5.6.10+dfsg-2"}}}}
+	for term, want := range map[string]bool{
+		"xz@5.6.10": true, "xz@1:5.6.10": true, "xz@5.6.10+dfsg-2": true, "xz@1:5.6.10+dfsg-2": true,
+		"xz@5.6.1": false, "xz@5.6": false, "xz@1": false, "xz@2:5.6.10": false, "xz@5.6.10+dfsg-1": false,
+	} {
+		if got := r.matchFindings(term)[0]; got != want {
+			t.Errorf("%s: got %t, want %t", term, got, want)
+		}
+	}
+}
+
 func TestGapsAreUnknownWithTheirReasons(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		images := map[admin.ScanGap]digest.Digest{}

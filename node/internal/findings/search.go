@@ -94,7 +94,7 @@ func (r *result) matchFindings(term string) []bool {
 	for i := range r.Findings {
 		f := &r.Findings[i]
 		hasName := strings.Contains(strings.ToLower(f.Package), name) || strings.Contains(strings.ToLower(f.Source), name)
-		hasVersion := version == "" || normalizeVersion(f.Installed) == version || normalizeVersion(f.SourceVersion) == version
+		hasVersion := version == "" || matchesVersion(f.Installed, version) || matchesVersion(f.SourceVersion, version)
 		isMatch[i] = isTerm(f.ID) || slices.ContainsFunc(f.Aliases, isTerm) || (hasName && hasVersion)
 	}
 	return isMatch
@@ -106,6 +106,17 @@ func splitPackageTerm(term string) (name, version string) {
 		return term[:at], normalizeVersion(term[at+1:])
 	}
 	return term, ""
+}
+
+// matchesVersion also accepts the version without a distribution's epoch and revision, since advisories say 5.6.0 where an
+// image has 1:5.6.0-2.
+func matchesVersion(installed, wanted string) bool {
+	installed = normalizeVersion(installed)
+	if _, version, hasEpoch := strings.Cut(installed, ":"); hasEpoch && !strings.Contains(wanted, ":") {
+		installed = version
+	}
+	rest, hasPrefix := strings.CutPrefix(installed, wanted)
+	return hasPrefix && (rest == "" || strings.ContainsAny(rest[:1], "-+~"))
 }
 
 // normalizeVersion drops the v of a Go module's version, which advisories often omit.
