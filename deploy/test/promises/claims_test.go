@@ -56,12 +56,13 @@ const (
 	claimMigrated     claim = "migration finished"
 	claimWithdrawn    claim = "credential withdrawn"
 	claimExitCode     claim = "exit code"
+	claimNoFinding    claim = "no finding"
 )
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
-	claimMigrated, claimWithdrawn, claimStays, claimRestore,
+	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimNoFinding,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

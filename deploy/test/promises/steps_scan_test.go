@@ -15,21 +15,28 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-const plantedVulnerability = "CVE-2099-0001"
+const (
+	plantedVulnerability = "CVE-2099-0001"
+	plantedSource        = "openssl"
+)
 
-// fakeTrivy takes the date of its database, the digest of the only vulnerable manifest, and the vulnerability.
+// fakeTrivy takes the date of its database, the digest of the only vulnerable manifest, the vulnerability, and whether the
+// OS of that manifest is past its end of life. The vulnerable package is built from plantedSource.
 const fakeTrivy = `#!/bin/sh
 case "$*" in
 version*) echo '{"Version":"0","VulnerabilityDB":{"UpdatedAt":"%s"}}'; exit ;;
-*@%s*) found='{"VulnerabilityID":"%s","Severity":"HIGH","PkgName":"musl"}' ;;
+*@%s*) found='{"VulnerabilityID":"%s","Severity":"HIGH","PkgName":"libssl3"}' os='"EOSL":%t' ;;
 esac
-echo '{"SchemaVersion":2,"Results":[{"Packages":[{}],"Vulnerabilities":['$found']}]}'
+packages='{"Name":"libssl3","SrcName":"` + plantedSource + `"}'
+echo '{"SchemaVersion":2,"Metadata":{"OS":{'$os'}},"Results":[{"Packages":['$packages'],"Vulnerabilities":['$found']}]}'
 `
 
 // scanImages runs "flotilla scan" with a new database, in which only the last platform of the step's image is vulnerable.
+// With how=end-of-life, its OS gets no new advisories either.
 func (w *world) scanImages(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
-	scanner := fmt.Appendf(nil, fakeTrivy, time.Now().Format(time.RFC3339Nano), buildImage(s.image).lastPlatform().Digest, plantedVulnerability)
+	vulnerable := buildImage(s.image).lastPlatform().Digest
+	scanner := fmt.Appendf(nil, fakeTrivy, time.Now().Format(time.RFC3339Nano), vulnerable, plantedVulnerability, s.how == "end-of-life")
 	err := errors.Join(
 		os.WriteFile(filepath.Join(w.dir, "trivy"), scanner, 0o700),
 		os.WriteFile(filepath.Join(w.dir, "scan.secret"), []byte(m.registry.password), 0o600),
@@ -62,4 +69,25 @@ func (w *world) findVulnerable(ctx context.Context, s step) error {
 		return fmt.Errorf("the search says %q; unknown: %v", found.Images[0].Places, found.Unknown.Sites)
 	}
 	return nil
+}
+
+// checkSourceSearch follows a scan of the step's image with the same how. A search for the source package must name that image.
+// A search without a match must count its gap as unknown, if it has one.
+func (w *world) checkSourceSearch(ctx context.Context, s step) error {
+	gaps := 0
+	if s.how == "end-of-life" {
+		gaps = 1
+	}
+	return w.expect(ctx, claimNoFinding, func() error {
+		found, err := w.operator().Vulnerabilities(ctx, admin.VulnerabilityQuery{Search: plantedSource})
+		if err != nil || len(found.Images) != 1 || found.Images[0].Digest != buildImage(s.image).lastPlatform().Digest {
+			return cmp.Or(err, fmt.Errorf("the search for %s says %+v", plantedSource, found))
+		}
+		found, err = w.operator().Vulnerabilities(ctx, admin.VulnerabilityQuery{Search: "zlib"})
+		isReported := strings.Contains(found.Unknown.String(), "end of life")
+		if err != nil || len(found.Images) > 0 || found.Unknown.Empty != gaps || isReported != (gaps > 0) {
+			return cmp.Or(err, fmt.Errorf("with %d gaps, the search for zlib says %+v", gaps, found))
+		}
+		return nil
+	})
 }
