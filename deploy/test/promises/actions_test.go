@@ -145,6 +145,7 @@ var actions = map[string]action{
 	"scan":         {run: (*world).scanImages},
 	"scan-pull":    {run: (*world).pullAsScanner},
 	"vulnerable":   {run: (*world).findVulnerable},
+	"check-source": {run: (*world).checkSourceSearch},
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
