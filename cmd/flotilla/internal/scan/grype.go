@@ -46,6 +46,11 @@ type (
 		Alerts []struct{ Type string } // distro-eol is the only type
 	}
 
+	grypeComponent struct {
+		PURL       string // empty for the packages of an OS that Grype could not identify
+		Properties []struct{ Name, Value string }
+	}
+
 	grypeSource struct {
 		Type   string
 		Target json.RawMessage // of an image, an object with its config; for Windows, Grype detects no distro
@@ -87,10 +92,16 @@ func (g grype) scanImage(ctx context.Context, image string) (report, error) {
 // readComponents reads the packages of a report in CycloneDX.
 func (r *report) readComponents(s *stream) error {
 	return s.readObject(fieldReaders{"components": s.each(func() error {
-		var c component
+		var c grypeComponent
 		err := s.decode(&c, maxValueSize)
 		if c.PURL != "" {
 			r.addPackage(c.PURL)
+		}
+		for _, property := range c.Properties {
+			if property.Name == "syft:package:type" && isOSPackageType(property.Value) {
+				r.hasPackages = true
+				r.system.packageType = property.Value
+			}
 		}
 		return err
 	})})

@@ -46,13 +46,15 @@ func (r *report) addPackage(purl string) {
 	kind, path, _ := strings.Cut(strings.TrimPrefix(purl, "pkg:"), "/")
 	path, _, _ = strings.Cut(path, "?")
 	switch {
-	case kind == "apk" || kind == "deb" || kind == "rpm":
+	case isOSPackageType(kind):
 		r.system.packageType = kind
 	case kind == "golang": // a module without a version is the program's own code
 	case path != "" && !strings.Contains(path, "@"): // no scanner compares a package without a version
 		r.hasSkippedPackages = true
 	}
 }
+
+func isOSPackageType(kind string) bool { return kind == "apk" || kind == "deb" || kind == "rpm" }
 
 // addFinding lists a finding several times if the result could not hold all its aliases otherwise.
 func (r *report) addFinding(f scanresult.Finding) error {

@@ -60,6 +60,7 @@ func TestWhatAScannerCouldNotJudgeIsAGap(t *testing.T) {
 		withMetadata(`"OS":{"Family":"redhat","Name":"10"}`):                             "empty unknown-coverage redhat 10",
 		withMetadata(`"ImageConfig":{"os":"windows"}`):                                   "empty unsupported-os windows",
 		withPackage(`"Repository":{"Class":"third-party"}`):                              "empty skipped-packages",
+		withPackage(`"Name":"gpg-pubkey","Repository":{"Class":"third-party"}`):          "scanned",
 		withPackage(`"Identifier":{"PURL":"pkg:conda/openssl@3"}`):                       "empty skipped-packages",
 		withPackage(`"Identifier":{"PURL":"pkg:npm/%40a/b?vcs=git@a.example"}`):          "empty skipped-packages",
 		withPackage(`"Identifier":{"PURL":"pkg:golang/a.example/app"}`):                  "scanned",
@@ -77,6 +78,23 @@ func TestWhatAScannerCouldNotJudgeIsAGap(t *testing.T) {
 		outcome := strings.Join(strings.Fields(fmt.Sprintln(image.State(), image.Gap, image.OS)), " ")
 		if outcome != want || len(image.Findings) != 1 || got.Failed > 0 {
 			t.Errorf("got %+v, want %s and one finding from %s", image, want, text)
+		}
+	}
+}
+
+func TestPackagesOfAnUnidentifiedOSAreNotJudged(t *testing.T) {
+	const lodash = `{"purl":"pkg:npm/lodash@4","properties":[{"name":"syft:package:type","value":"npm"}]}`
+	for components, want := range map[string]scanresult.State{
+		lodash + `,{"type":"file","name":"/etc/motd"}`:                                           scanresult.Scanned,
+		lodash + `,{"name":"libssl3","properties":[{"name":"syft:package:type","value":"deb"}]}`: scanresult.Empty,
+	} {
+		m := newFakeMesh(t, "a")
+		m.mustScan(fakeDriver{onScan: func(_ string, r *report) error {
+			*r = report{}
+			return readReport(strings.NewReader(`{"components":[`+components+`]}`), r.readComponents)
+		}})
+		if got := m.readImages()["a"].State(); got != want {
+			t.Errorf("got %s, want %s from %s", got, want, components)
 		}
 	}
 }

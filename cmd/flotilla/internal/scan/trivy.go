@@ -132,7 +132,7 @@ func (r *report) readTrivyResult(s *stream) error {
 			return err
 		}
 		r.addPackage(p.Identifier.PURL)
-		if p.Repository.Class == "third-party" || strings.HasPrefix(p.Identifier.PURL, "pkg:conda/") { // it only lists those of conda
+		if p.isSkipped() {
 			r.hasSkippedPackages = true
 		}
 		if p.SrcName != "" {
@@ -162,6 +162,14 @@ func (r *report) readTrivyResult(s *stream) error {
 		r.hasOSFindings = true
 	}
 	return err
+}
+
+// isSkipped reports whether Trivy lists this software without comparing it with its database.
+func (p trivyPackage) isSkipped() bool {
+	if p.Name == "gpg-pubkey" { // RPM stores a signing key as a package without a vendor, which Trivy takes for a third party's
+		return false
+	}
+	return p.Repository.Class == "third-party" || strings.HasPrefix(p.Identifier.PURL, "pkg:conda/")
 }
 
 // formatSourceVersion writes the version as Trivy writes InstalledVersion.
