@@ -57,12 +57,13 @@ const (
 	claimWithdrawn    claim = "credential withdrawn"
 	claimOutcomes     claim = "status follows clients"
 	claimExitCode     claim = "exit code"
+	claimNoFinding    claim = "no finding"
 )
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
-	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes,
+	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
