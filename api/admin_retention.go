@@ -90,9 +90,7 @@ func (s *server) explainImageRetention(r *http.Request, repo string, d digest.Di
 		s.Log.Debug("could not find out why an image stays", "repository", repo, "error", err)
 		return nil
 	}
-	for i, reason := range e.Reasons {
-		e.Reasons[i] = s.redactReason(r, reason)
-	}
+	s.redactReasons(r, e.Reasons)
 	return &e
 }
 

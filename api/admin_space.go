@@ -94,7 +94,7 @@ func (s *server) listUntaggedImages(w http.ResponseWriter, r *http.Request) erro
 	if p.N < 0 || p.N > maxUntaggedPerResponse {
 		p.N = maxUntaggedPerResponse
 	}
-	list, err := s.readUntaggedPage(r.Context(), w, mux.Vars(r)["name"], p.Last, p.N)
+	list, err := s.readUntaggedPage(w, r, mux.Vars(r)["name"], p.Last, p.N)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,8 @@ func checkDigest(text string) error {
 
 // readUntaggedPage returns up to n untagged images of repo. The page starts after the image whose digest is
 // last, or at the newest image if last is empty.
-func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, repo, last string, n int) (admin.UntaggedList, error) {
+func (s *server) readUntaggedPage(w http.ResponseWriter, r *http.Request, repo, last string, n int) (admin.UntaggedList, error) {
+	ctx := r.Context()
 	space, all, err := s.Catalog.UntaggedImages(ctx, repo)
 	if err != nil {
 		return admin.UntaggedList{}, err
@@ -132,6 +133,11 @@ func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, re
 	if s.space != nil {
 		if err := s.space.ExplainUntagged(ctx, repo, list.Images); err != nil { // the list is of use without the reasons
 			s.Log.Debug("could not find out why untagged images stay", "repository", repo, "error", err)
+		}
+	}
+	for _, image := range list.Images {
+		if image.Retention != nil {
+			s.redactReasons(r, image.Retention.Reasons)
 		}
 	}
 	return list, nil

@@ -20,9 +20,7 @@ func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) 
 		return s.deleter.DeleteAsAdmin(contextWithActor(r), request)
 	}
 	deletion, err := s.deleter.Delete(contextWithActor(r), request)
-	for i, reason := range deletion.InUse {
-		deletion.InUse[i] = s.redactReason(r, reason)
-	}
+	s.redactReasons(r, deletion.InUse)
 	return deletion, err
 }
 

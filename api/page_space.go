@@ -58,7 +58,7 @@ func (s *server) serveRepositorySpacePage(w http.ResponseWriter, r *http.Request
 	}
 	view := web.Untagged{Frame: s.newPageFrame(r, "Space of "+repo)}
 	view.Here, view.MayDelete = "/space", s.Auth.Allow(requestStateFrom(r).principal, repo, auth.Delete) == nil
-	if view.List, err = s.readUntaggedPage(r.Context(), w, repo, p.Last, rowsPerPage); err != nil {
+	if view.List, err = s.readUntaggedPage(w, r, repo, p.Last, rowsPerPage); err != nil {
 		return err
 	}
 	if view.Quotas, err = s.listVisibleQuotas(r, []string{repo}); err != nil {

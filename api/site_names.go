@@ -24,3 +24,10 @@ func (s *server) redactReason(r *http.Request, reason string) string {
 	}
 	return siteSelectorInReason.ReplaceAllString(reason, "$1")
 }
+
+// redactReasons applies redactReason to each of reasons, in place.
+func (s *server) redactReasons(r *http.Request, reasons []string) {
+	for i, reason := range reasons {
+		reasons[i] = s.redactReason(r, reason)
+	}
+}

@@ -23,7 +23,7 @@ func listReadablePaths(img image) (routes, pages []string) {
 	}
 	routes = append(routes, "/flotilla/v1/tags?repo=pos/app", "/flotilla/v1/history", "/metrics", "/readyz", "/v2/_flotilla/mesh/status")
 	pages = strings.Fields(`/ /images /images/pos/app /images/pos/app:stable /images/pos/app:next /activity /space /space/pos/app /pins /blocks
-		/retention /sites /upstreams /webhooks /access /account /audit /teams /vulnerabilities`)
+		/retention /releases /sites /upstreams /webhooks /access /account /audit /teams /vulnerabilities`)
 	return routes, append(pages, "/tags/delete/preview"+query, "/tags/set/preview"+query)
 }
 
@@ -34,7 +34,10 @@ func TestOnlyAuditorsLearnTheNamesOfSites(t *testing.T) {
 		h.administer(http.MethodPut, "policy", `{scanning: {robot: scanner}, retention: [{repositories: ["pos/**"], newest: 1}],
 			rules: [{who: [ci], repositories: ["pos/**"], allow: [pull, push, list, delete]}]}`)
 		img := newImage(100)
+		untagged := newImage(99)
+		h.publish("pos/app", "stable", untagged)
 		h.publish("pos/app", "stable", img)
+		h.administer(http.MethodPost, "site-pins", `{"site":"branch-zurich-3","repo":"pos/app@`+untagged.digest.String()+`"}`)
 		time.Sleep(time.Second) // retention then keeps stable only for its pin
 		h.publish("pos/app", "next", newImage(101))
 		h.administer(http.MethodPost, "site-pins", `{"site":"shop-1","repo":"pos/**","tag":"stable"}`)
@@ -72,7 +75,7 @@ func TestOnlyAuditorsLearnTheNamesOfSites(t *testing.T) {
 		}
 		check(http.MethodPost, "/flotilla/v1/deletions", `{"targets":[{"repository":"pos/app","tag":"stable"}]}`, "application/json")
 		for _, path := range strings.Fields(`/flotilla/v1/vulnerabilities /flotilla/v1/site-where /flotilla/v1/inspect /flotilla/v1/tags
-			/flotilla/v1/deletions /vulnerabilities /images/pos/app:stable /tags/delete/preview`) {
+			/flotilla/v1/deletions /flotilla/v1/space/untagged /space/pos/app /vulnerabilities /images/pos/app:stable /tags/delete/preview`) {
 			if !slices.Contains(namedToAdmin, path) {
 				t.Errorf("%s names no site to an administrator; these do: %s", path, namedToAdmin)
 			}

@@ -6,7 +6,10 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
+
+	"github.com/opencontainers/go-digest"
 )
 
 const (
@@ -26,6 +29,24 @@ type Archive interface {
 	Open(name string) (io.ReadCloser, error)
 	// CheckEnd reports damage that follows the last file that was read.
 	CheckEnd() error
+}
+
+// ListBlobs returns the SHA-256 digests that name the files in the archive's folder for blobs, sorted. A stream has none.
+func ListBlobs(archive Archive) (blobs []digest.Digest, _ error) {
+	lister, canList := archive.(interface {
+		listFolder(folder string) ([]string, error)
+	})
+	if !canList {
+		return nil, nil
+	}
+	names, err := lister.listFolder("blobs/sha256")
+	slices.Sort(names)
+	for _, name := range names {
+		if d := digest.NewDigestFromEncoded(digest.SHA256, name); d.Validate() == nil {
+			blobs = append(blobs, d)
+		}
+	}
+	return blobs, err
 }
 
 // Entry describes a file of an archive.
@@ -188,6 +209,15 @@ func (a *tarArchive) Open(name string) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(body)), nil
 	}
 	return openEntry(a.source, entry.Entry), nil
+}
+
+func (a *tarArchive) listFolder(folder string) (names []string, _ error) {
+	for name := range a.entries {
+		if path.Dir(name) == path.Join(a.root, folder) {
+			names = append(names, path.Base(name))
+		}
+	}
+	return names, nil
 }
 
 // CheckEnd implements Archive. OpenTar has seen the end already.

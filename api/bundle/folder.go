@@ -44,6 +44,14 @@ func (a folderArchive) Open(name string) (io.ReadCloser, error) {
 	return a.root.Open(filepath.FromSlash(name))
 }
 
+func (a folderArchive) listFolder(folder string) (names []string, _ error) {
+	entries, err := fs.ReadDir(a.root.FS(), folder)
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return names, err
+}
+
 // CheckEnd implements Archive.
 func (folderArchive) CheckEnd() error { return nil }
 

@@ -108,3 +108,30 @@ func TestHaulForContainerdImportsWhole(t *testing.T) {
 		t.Errorf("got %v and %v, want %v", registry.tags, err, want)
 	}
 }
+
+func TestSignaturesThatCosignSaveDoesNotList(t *testing.T) {
+	f := files{}
+	image := f.addImage("image", nil)
+	signature := f.addImage("signature", &image)
+	absent := files{}.addImage("absent", nil)
+	f.addImage("signature of another image", &absent)
+	for kind, want := range map[string][]string{
+		"dev.cosignproject.cosign/image": {"app:v1", "app@" + signature.Digest.String()},
+		"":                               {"app:v1"},
+	} {
+		image.Annotations = map[string]string{"kind": kind}
+		f["index.json"] = indexOf(image)
+		contents, _, err := push(bytes.NewReader(f.toTar()), Naming{Repo: "app", Tag: "v1"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var names []string
+		for _, imported := range contents.Images {
+			names = append(names, imported.Name())
+		}
+		slices.Sort(names)
+		if !slices.Equal(names, want) {
+			t.Errorf("kind %q: got %v, want %v", kind, names, want)
+		}
+	}
+}

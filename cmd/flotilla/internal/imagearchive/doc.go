@@ -5,6 +5,7 @@
 //	images.go       the images of an archive, and which format is read
 //	layout.go       OCI layouts, which docker save writes since Docker 25
 //	annotations.go  the name and the kind of an entry in a layout
+//	cosign.go       the signatures that cosign save does not list
 //	legacy.go       the older format of docker save, which has no manifests
 //	names.go        the repository and tag that an image gets
 //	push.go         uploading the images, with their tags last

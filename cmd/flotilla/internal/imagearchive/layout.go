@@ -70,6 +70,11 @@ func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Nami
 	if err := r.addEntries(ctx, entries, naming); err != nil {
 		return nil, err
 	}
+	if slices.ContainsFunc(entries, isSavedByCosign) {
+		if err := r.addUnlistedReferrers(ctx); err != nil {
+			return nil, err
+		}
+	}
 	hasLayers = map[digest.Digest]bool{}
 	for _, m := range r.manifests {
 		if len(m.Blobs) > 0 {
@@ -178,6 +183,22 @@ func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, 
 			}
 		}
 	}
+	if err := r.addReferrers(ctx, referrers); err != nil {
+		return err
+	}
+	for _, d := range unnamed {
+		if r.manifests[d].Subject != nil && len(r.reposOf[d]) == 0 && !isChild[d] { // its subject is not in the archive
+			naming.Tag = ""
+			if err := r.addNamed(ctx, d, naming, "", ""); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addReferrers adds the manifests in referrers, whose keys are their subjects, to each repository that has the subject.
+func (r *layoutReader) addReferrers(ctx context.Context, referrers map[digest.Digest][]digest.Digest) error {
 	for i := 0; i < len(r.Images); i++ { // the list grows, since referrers can have referrers
 		image := r.Images[i]
 		for _, m := range image.manifests {
@@ -188,14 +209,6 @@ func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, 
 				if err := r.addImageTree(ctx, Image{Repo: image.Repo, Digest: d}); err != nil {
 					return err
 				}
-			}
-		}
-	}
-	for _, d := range unnamed {
-		if r.manifests[d].Subject != nil && len(r.reposOf[d]) == 0 && !isChild[d] { // its subject is not in the archive
-			naming.Tag = ""
-			if err := r.addNamed(ctx, d, naming, "", ""); err != nil {
-				return err
 			}
 		}
 	}
