@@ -37,7 +37,7 @@ func TestOnlyAuditorsLearnTheNamesOfSites(t *testing.T) {
 		untagged := newImage(99)
 		h.publish("pos/app", "stable", untagged)
 		h.publish("pos/app", "stable", img)
-		h.administer(http.MethodPost, "site-pins", `{"site":"branch-zurich-3","repo":"pos/app@`+untagged.digest.String()+`"}`)
+		h.administer(http.MethodPost, "site-pins", `{"site":"branch-zurich-3","repo":"pos/app","tag":"`+untagged.digest.String()+`"}`)
 		time.Sleep(time.Second) // retention then keeps stable only for its pin
 		h.publish("pos/app", "next", newImage(101))
 		h.administer(http.MethodPost, "site-pins", `{"site":"shop-1","repo":"pos/**","tag":"stable"}`)

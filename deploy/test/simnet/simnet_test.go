@@ -127,10 +127,10 @@ func TestWatchdogFindsMutexThatStopsTheClock(t *testing.T) {
 	mu.Lock()
 	b := &bubble{done: make(chan struct{})}
 	go b.run(t, func(*testing.T) { mu.Lock() })
-	for b.fabric.Load() == nil || !strings.Contains(selectStalled(b.listStacks()), t.Name()) {
+	for b.fabric.Load() == nil || !strings.Contains(selectStalled(b.selectStacks(dumpStacks(true))), t.Name()) {
 		time.Sleep(time.Millisecond)
 	}
-	if stalled := selectStalled(append(b.listStacks(), "goroutine 1 [runnable, synctest bubble 1]:")); stalled != "" {
+	if stalled := selectStalled(append(b.selectStacks(dumpStacks(true)), "goroutine 1 [runnable, synctest bubble 1]:")); stalled != "" {
 		t.Errorf("a test that only waits for the CPU counts as stalled: %s", stalled)
 	}
 	mu.Unlock()
