@@ -50,8 +50,11 @@
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery
 //	resync.go              replaces corrupt or diverged metadata with the leader's
+//	resync_wait.go         keeps and serves the old metadata until its replacement is certain
 //	resync_votes.go        limits the vote of a node that has lost entries
 //	resync_sole_voter.go   the only voter resyncs from the non-voters, with internal/reclaim
+//	diverged.go            judges a leader that lacks confirmed changes
+//	loss.go                the record of possible losses, on all members
 //	seed.go                a second copy of a lone site's identity and settings
 //
 //	voters.go              reconciles the Raft configuration with the members

@@ -114,7 +114,7 @@ var (
 		"metadata/internal/compare":   {"metadata/state"},
 		"metadata/internal/raftnet":   {},
 		"metadata/internal/raftstore": {"metadata/state"},
-		"metadata/internal/reclaim":   {"metadata/internal/raftstore", "metadata/state"},
+		"metadata/internal/reclaim":   {"metadata/internal/raftstore", "metadata/internal/repair", "metadata/state"},
 		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state"},
 		"metadata/wire":               {},
 

@@ -15,6 +15,9 @@ const (
 	LinkBroken         Code = "link-broken"
 	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
+	MetadataWaiting    Code = "metadata-waiting"
+	MetadataOutdated   Code = "metadata-outdated"
+	LeaderRefused      Code = "leader-refused"
 	RecoveryLoss       Code = "recovery-loss"
 	MetadataRepaired   Code = "metadata-repaired"
 	MetadataMismatch   Code = "metadata-mismatch"
@@ -122,7 +125,10 @@ var (
 var Kinds = []Kind{
 	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
 	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
-	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
+	{Code: MetadataWaiting, Severity: warning, Scope: node, Summary: "the node cannot use its Raft log, and waits for the other members", More: seeStatus},
+	{Code: MetadataOutdated, Severity: critical, Scope: node, Summary: "the node runs on an old copy of its data directory, and refuses clients", More: seeStatus},
+	{Code: LeaderRefused, Severity: warning, Scope: wholeMesh, Summary: "a member refuses the leader", More: seeStatus, isWitnessed: true},
+	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "confirmed changes may be lost", More: seeStatus},
 	{Code: MetadataRepaired, Severity: info, Scope: node, Summary: "the node has repaired its metadata", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
 	{Code: MetadataMismatch, Severity: critical, Scope: wholeMesh, Summary: "the members' metadata differs", More: seeStatus, isWitnessed: true,

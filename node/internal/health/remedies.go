@@ -14,7 +14,11 @@ func (k Kind) Remedy() string {
 	case MetadataResync, BlobsUncounted, BlobsShort, BlobsInOneZone, BlobsInOneDomain:
 		return "wait, as this ends by itself; if it stays, look for members that are down or full with flotilla status"
 	case RecoveryLoss:
-		return "push again what was pushed shortly before the failure"
+		return "repeat the pushes, deletions, blocks and changes of accounts of the period that the warning names"
+	case MetadataWaiting:
+		return "start the other voters, or mend the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
+	case MetadataOutdated, LeaderRefused:
+		return "choose the history to continue with, as \"Virtual machine snapshots\" in docs/guides/operate/backup.md describes"
 	case MetadataRepaired:
 		return "check the node's disk, and replace it if this recurs"
 	case AddressTaken:
