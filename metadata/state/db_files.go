@@ -125,8 +125,12 @@ func (s *State) eventListener() *pebble.EventListener {
 	logger := pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}
 	return &pebble.EventListener{
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			if s.serving.Load() {
-				detail, _, _ := strings.Cut(info.Details.Error(), "\n")
+			detail, _, _ := strings.Cut(info.Details.Error(), "\n")
+			switch {
+			case !s.serving.Load():
+			case errors.Is(info.Details, ErrReadFailed):
+				s.Fatal(fmt.Errorf("%w: %s: %s", ErrReadFailed, info.Path, detail))
+			default:
 				s.Fatal(fmt.Errorf("the metadata on this disk is damaged: %s: %s; start the node again to repair it", info.Path, detail))
 			}
 		},

@@ -81,3 +81,17 @@ func (o *overlayFS) Stat(name string) (vfs.FileInfo, error) {
 	}
 	return o.MemFS.Stat(name)
 }
+
+// OpenEmpty opens a state without entries in memory. It stands in for one that cannot be used, and ignores cfg.Dir.
+func OpenEmpty(cfg Config) (*State, error) {
+	s := newState(cfg)
+	s.fs = vfs.NewMem()
+	db, err := pebble.Open("", s.pebbleOptions())
+	if err != nil {
+		s.cache.Unref()
+		return nil, fmt.Errorf("open state: %w", err)
+	}
+	s.db = db
+	s.setMemState(memState{roster: new(Roster)})
+	return s, nil
+}

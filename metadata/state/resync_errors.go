@@ -24,6 +24,8 @@ type Unfit struct {
 	Err   error
 	Floor Position // during the resync, the node votes only for logs that reach Floor; zero means the end of its own log
 	Known *Roster  // members salvaged from a state that failed to open, or nil
+
+	IsOverwritten bool // the metadata has confirmed changes that the mesh lacks
 }
 
 // Error returns the message without pebble's internal corruption marker.
@@ -41,13 +43,14 @@ func Overwritten(term uint64, format string, args ...any) error {
 		Err: fmt.Errorf("%w: other members were restored from older copies, and the mesh went on without entries that this node has applied", what),
 		// That leader has an entry of its own term, which follows every entry that may have counted
 		// towards a quorum.
-		Floor: Position{Term: term},
+		Floor:         Position{Term: term},
+		IsOverwritten: true,
 	}
 }
 
-// Damaged wraps a pebble corruption error in Unfit. It returns other errors unchanged.
+// Damaged wraps a pebble corruption error in Unfit. It returns other errors unchanged, including failed reads.
 func Damaged(err error) error {
-	if err == nil || !pebble.IsCorruptionError(err) || errors.As(err, new(*Unfit)) {
+	if err == nil || !pebble.IsCorruptionError(err) || errors.Is(err, ErrReadFailed) || errors.As(err, new(*Unfit)) {
 		return err
 	}
 	return &Unfit{Err: fmt.Errorf("the metadata on this disk is damaged: %w", err)}

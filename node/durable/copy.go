@@ -10,18 +10,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 )
 
 // copySuffix names the second copy of a file, which holds the content followed by its CRC-32.
 const copySuffix = ".copy"
-
-// IsDamage reports whether err, from reading stored data, is the fault of that data. Every error is, except those of
-// a disk that is full, read-only, locked or forbidden, and of a process that lacks memory or file descriptors.
-func IsDamage(err error) bool {
-	otherCauses := []error{fs.ErrPermission, syscall.EAGAIN, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM}
-	return err != nil && !IsUnwritable(err) && !slices.ContainsFunc(otherCauses, func(cause error) bool { return errors.Is(err, cause) })
-}
 
 // WriteWithCopy is WriteFile for a small file that cannot be derived again. It also writes a second copy with a
 // checksum. Either file is left alone if it has the right content.
@@ -70,16 +62,16 @@ func writeIfDifferent(name string, b []byte) error {
 	return WriteFile(name, b)
 }
 
-// ReadWithCopy returns the content of a file, or that of its second copy if the file is damaged or missing. It
-// writes nothing.
+// ReadWithCopy returns the content of a file, or that of its second copy if the file is damaged, missing or
+// cannot be read. It writes nothing.
 //
 // Operators and earlier releases change a file without its copy. So a file that differs from the copy is used if
 // isPlausible accepts it, unless the difference is a single bit.
 func ReadWithCopy(name string, isPlausible func([]byte) bool) (b []byte, isFromCopy bool, err error) {
-	b, err = os.ReadFile(name)
+	b, err = ReadFile(name)
 	saved, hasCopy := readCopy(name)
 	switch {
-	case !hasCopy, err != nil && !IsDamage(err):
+	case !hasCopy, err != nil && !IsDamage(err) && !IsReadFailure(err):
 		return b, false, err
 	case len(saved) == 0 && !isPlausible(saved): // four zeros are also the checksum of nothing
 		return b, false, err

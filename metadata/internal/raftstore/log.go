@@ -39,6 +39,7 @@ type Log struct {
 	OnAppend       func(time.Duration) // receives the duration of each append
 	OnStableWrite  func(time.Duration) // receives the duration of each write of a term or vote
 	ToleratesStall func() bool         // reports whether StalledTicks applies instead of HungTicks
+	OnOverwrite    func(error)         // receives the refusal to replace applied entries, which is fatal without it
 
 	mark           *markFile
 	fatal          func(error)
@@ -252,7 +253,11 @@ func (s *Log) DeleteRange(lo, hi uint64) error {
 			return err
 		}
 	} else if err := s.checkTruncateTail(lo); err != nil {
-		s.fatal(err)
+		report := s.OnOverwrite
+		if report == nil {
+			report = s.fatal
+		}
+		report(err)
 		return err
 	}
 	if err := s.markDeletion(lo, hi); err != nil {
@@ -323,7 +328,7 @@ func (s *Log) watchedWrite(what string, f func() error) error {
 
 // isDiskFailure reports whether err is an I/O error, as opposed to a full disk or a misuse by Raft.
 // It includes wal.ErrSealed: a segment stays sealed if the next one could not be created, and only
-// reopening the log repairs that.
+// OpenLog repairs that (log_seal.go).
 func isDiskFailure(err error) bool {
 	var errno syscall.Errno
 	switch {

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
@@ -48,10 +49,13 @@ var (
 	errDamagedConfiguration = errors.New("a list of voters in the Raft log is damaged")
 )
 
-// GetLog implements raft.LogStore and verifies the checksum. Corruption is fatal for a running node;
-// the next start repairs the log.
+// GetLog implements raft.LogStore and verifies the checksum. Corruption and repeated read failures are
+// fatal for a running node; the next start examines the log.
 func (s *Log) GetLog(index uint64, l *raft.Log) error {
-	err := s.readAndVerify(index, l)
+	err := durable.RetryRead(func() error { return s.readAndVerify(index, l) })
+	if durable.IsReadFailure(err) && s.verified.CompareAndSwap(true, false) {
+		s.fatal(fmt.Errorf("%w: entry %d of the Raft log: %w", state.ErrReadFailed, index, err))
+	}
 	if !durable.IsDamage(err) || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, wal.ErrClosed) || errors.Is(err, fs.ErrClosed) {
 		return err
 	}

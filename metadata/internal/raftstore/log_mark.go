@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // Mark says what a log has held. It is stored apart from the log, because raft-wal takes a hole for the end of the
@@ -41,7 +43,7 @@ func (m Mark) encode() []byte {
 // ReadMark returns the mark of the log in dir. Earlier releases neither write nor update one.
 func ReadMark(dir string) (m Mark, isWhole bool) {
 	const end = markSize - crc32.Size
-	b, err := os.ReadFile(markPath(dir))
+	b, err := durable.ReadFile(markPath(dir))
 	if err != nil || len(b) < markSize || crc32.Checksum(b[:end], castagnoli) != binary.BigEndian.Uint32(b[end:]) {
 		return Mark{}, false
 	}

@@ -36,7 +36,11 @@ const (
 func readLogMeta(dir string) (m logMeta, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer recoverAsError(&err)
-	db, err := bbolt.Open(filepath.Join(dir, metadb.FileName), 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+	name := filepath.Join(dir, metadb.FileName)
+	if info, err := os.Stat(name); err == nil && info.Size() == 0 { // bbolt would try to write it, and fail with EBADF
+		return m, fmt.Errorf("%w: it is empty", types.ErrCorrupt)
+	}
+	db, err := bbolt.Open(name, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
 	if errors.Is(err, bbolterrors.ErrTimeout) {
 		return m, fmt.Errorf("another process has locked it: %w", syscall.EAGAIN)
 	}
@@ -111,6 +115,9 @@ func rewriteLogMeta(dir string) error {
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", metadb.FileName, err)
+	}
+	if err := finishRotation(dir, &m.segments); err != nil {
+		return fmt.Errorf("close the last segment: %w", err)
 	}
 	if err := os.RemoveAll(name + tmpSuffix); err != nil {
 		return err

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
@@ -69,3 +71,14 @@ func (emptySegment) ReadAt([]byte, int64) (int, error)  { return 0, io.EOF }
 func (emptySegment) WriteAt([]byte, int64) (int, error) { return 0, syscall.EROFS }
 func (emptySegment) Sync() error                        { return syscall.EROFS }
 func (emptySegment) Close() error                       { return nil }
+
+// NewMemoryLog returns a log of entries, in term, that has no files. It stands in for one that cannot be trusted.
+func NewMemoryLog(entries []*raft.Log, term uint64, limits Limits, fatal func(error)) (*Log, error) {
+	store := raft.NewInmemStore()
+	err := errors.Join(store.StoreLogs(entries), store.SetUint64([]byte(TermKey), term))
+	return newLog(memoryWAL{store}, limits, fatal), err
+}
+
+type memoryWAL struct{ *raft.InmemStore }
+
+func (memoryWAL) Close() error { return nil }

@@ -36,7 +36,7 @@ func Salvage(dir string, after state.Position) ([]*raft.Log, error) {
 			continue
 		}
 		b, err := readAroundBadSectors(filepath.Join(dir, file.Name()))
-		if err != nil && !durable.IsDamage(err) {
+		if err != nil && !durable.IsDamage(err) && !durable.IsReadFailure(err) {
 			return nil, err
 		}
 		for len(b) >= frameHeaderSize {

@@ -122,7 +122,6 @@ func (k *snapshotSink) syncAndVerifyStream() error {
 	k.meta.Applied = end.Index
 	if k.store.CheckCoversApplied != nil {
 		if err := k.store.CheckCoversApplied(end); err != nil {
-			k.store.state.Fatal(err)
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -44,6 +45,28 @@ func (t *Snapshots) verifyBeforeUse(m SnapshotMeta) error {
 	if _, deleted := os.Stat(filepath.Join(t.dir, m.ID)); state.IsDamage(err) && deleted == nil {
 		t.state.Fatal(fmt.Errorf("snapshot %s is damaged: %w; start the node again to repair it", m.ID, err))
 	}
+	if durable.IsReadFailure(err) {
+		t.state.Fatal(fmt.Errorf("%w: snapshot %s: %w", state.ErrReadFailed, m.ID, err))
+	}
+	return err
+}
+
+// DetachNewest gives the newest snapshot its own files, if it shares any with the database in stateDir. A node that
+// was no sole voter when it took the snapshot, or ran an earlier release, has only linked them. Raft must not be running.
+func (t *Snapshots) DetachNewest(stateDir string) error {
+	metas, err := t.ListMeta()
+	if err != nil || len(metas) == 0 {
+		return err
+	}
+	dir := filepath.Join(t.dir, metas[0].ID, checkpointDir)
+	tables, err := fs.Glob(os.DirFS(stateDir), "*/*.sst")
+	for _, table := range tables {
+		own, ownErr := os.Stat(filepath.Join(stateDir, table))
+		saved, savedErr := os.Stat(filepath.Join(dir, filepath.Base(table)))
+		if ownErr == nil && savedErr == nil && os.SameFile(own, saved) {
+			return detachCheckpoint(t.state, dir)
+		}
+	}
 	return err
 }
 
@@ -68,7 +91,7 @@ func detachCheckpoint(s *state.State, dir string) error {
 }
 
 func replaceByCopy(name string) error {
-	to, err := os.OpenFile(name+tmpSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	to, err := os.OpenFile(name+tmpSuffix, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
