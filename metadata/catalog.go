@@ -97,6 +97,11 @@ type Catalog struct {
 	clock        clockState
 	stateChecker *compare.Checker
 	reclaimer    *reclaimer
+	wait         *resyncWait // set before Open returns; nil unless the node waits for the source of a resync
+	history      historyState
+
+	lossMu       sync.Mutex    // serializes changes of the record of losses
+	lossRecorded chan struct{} // capacity 1; wakes shareLossesLoop
 
 	openedAt  time.Time
 	closeOnce sync.Once
@@ -176,8 +181,13 @@ type Config struct {
 	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
 	// entry unknown to this version. The process must then exit. Fatal must not call the Catalog,
 	// because Close may wait for that disk. A disk that is read-only or full is not fatal, unless
-	// Close then hangs; see Catalog.IsReadOnly.
+	// Close then hangs; see Catalog.IsReadOnly. After ErrReopen, Close and Open replace the exit.
 	Fatal func(error)
+	// OnOutdated, if set, is called when the named member proves that this sole voter runs on an old copy of its
+	// metadata, while the mesh has other voters. The owner should call Withdraw, and set Outdated at later starts.
+	OnOutdated func(member string)
+	// Outdated, unless nil, is passed to Withdraw before the node can be elected.
+	Outdated error
 	// IsDiskReadOnly, if set, reports whether the node's disk has turned read-only. It is called
 	// every Timing.Tick, so it must not write.
 	IsDiskReadOnly func() bool
@@ -319,12 +329,14 @@ type Status struct {
 	ReadRounds  uint64        // total read index rounds started by this node
 	Proposals   uint64        // total entries proposed as leader
 	Elections   uint64        // total elections won
+
+	IsAbstaining bool // this node counts towards no quorum, even if it is one of Voters
 }
 
 // Cluster returns the identity and options of the mesh. It returns the zero value before this node
-// has received them, and during a resync.
+// has received them, and while a resync has no whole database.
 func (c *Catalog) Cluster() Cluster {
-	if c.resync.Load() != nil {
+	if c.resync.Load() != nil && !c.isWaitingWithState() {
 		return Cluster{} // the access policy is not known yet
 	}
 	return c.state.Cluster()
@@ -346,6 +358,7 @@ func (c *Catalog) Status() Status {
 		Elections:  c.elections.Load(),
 	}
 	s.Voters, s.Replicas = c.votersAndNonVoters()
+	s.IsAbstaining = c.isAbstaining()
 	if c.IsReadOnly() {
 		s.State, s.Commit, s.Applied = "shutdown", c.state.Applied(), c.state.Applied()
 	}

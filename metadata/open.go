@@ -66,6 +66,9 @@ func open(cfg Config, b limits) (*Catalog, error) {
 		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1), raftShutdown: make(chan struct{}),
 	}
 	c.reclaimer = newReclaimer(c)
+	c.lossRecorded = make(chan struct{}, 1)
+	c.history.suspectDue = make(chan struct{}, 1)
+	c.history.newer = make(chan newerMember, 1)
 	c.readOnly.begun = make(chan struct{})
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
@@ -132,8 +135,11 @@ func (c *Catalog) start() error {
 	if c.IsReadOnly() {
 		c.stopRaftForReadOnly()
 	}
+	if c.cfg.Outdated != nil {
+		c.Withdraw(c.cfg.Outdated)
+	}
 	c.startTasks()
-	if c.isSoleVoter() && !c.IsReadOnly() && c.resync.Load() == nil {
+	if c.isSoleVoter() && c.checkTakesPart() == nil && c.resync.Load() == nil {
 		if err := c.electSelf(); err != nil {
 			return err
 		}
@@ -226,10 +232,16 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.keepLeaderStreamOpenLoop)
 	c.tasks.start(c.catchUpAfterStart)
 	c.tasks.start(c.expireRepairsLoop)
+	c.tasks.start(c.shareLossesLoop)
+	c.tasks.start(c.divergenceLoop)
 	if c.cfg.SeedFile != "" {
 		c.tasks.start(c.updateSeedLoop)
 	}
-	if c.resync.Load() != nil {
+	switch {
+	case c.cfg.Outdated != nil:
+	case c.wait != nil:
+		c.tasks.start(c.awaitResyncSource)
+	case c.resync.Load() != nil:
 		c.tasks.start(c.finishResync)
 	}
 }
@@ -390,6 +402,7 @@ func (c *Catalog) close() error {
 	if c.logs != nil {
 		errs = append(errs, c.logs.Close())
 	}
+	errs = append(errs, c.beginConfirmedResync())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("close metadata: %w", err)
 	}

@@ -23,6 +23,9 @@ func (c *Catalog) repairAndOpenStores(fatal func(error)) error {
 		if err != nil {
 			return err
 		}
+		if found.Action == repair.Wait {
+			return c.openWaitingStores(found, fatal)
+		}
 		return c.openStores(found, fatal)
 	}
 	err := attempt(nil)
@@ -62,7 +65,7 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 	}
 	cfg := repair.Config{
 		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsMember: c.cfg.IsMember, HasPeers: c.cfg.HasPeers,
-		IsResyncing: marker != nil, Distrust: distrust,
+		IsResyncing: marker != nil, Distrust: distrust, KeepsOldFiles: marker != nil && marker.KeepsOldFiles,
 		Limits: c.limits.forLog(), Fatal: fatal, Now: c.cfg.Now(), Log: c.log, OnStep: c.cfg.onRepairStep,
 	}
 	if record := c.reclaimer.record; record != nil {
@@ -72,7 +75,7 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 	if err != nil {
 		return nil, err
 	}
-	if c.reclaimer.record != nil && marker == nil && found.SoleVoter != c.cfg.ID { // an earlier release has left it behind
+	if c.reclaimer.record != nil && marker == nil && found.SoleVoter != c.cfg.ID && !found.IsUnreadable() { // an earlier release has left it behind
 		c.reclaimer.record = nil
 		if err := c.reclaimer.file.Remove(); err != nil {
 			return nil, err
@@ -82,12 +85,13 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 		if err := found.SaveRemains(); err != nil {
 			return nil, fmt.Errorf("save the readable part of the metadata: %w", err)
 		}
+		_ = os.Remove(filepath.Join(c.cfg.Dir, commitMarkFile)) // the next applied command replaces it too
 		marker = extendResyncMarker(marker, found, c.reclaimer.record)
 		if err := marker.write(c.cfg.Dir); err != nil {
 			return nil, err
 		}
 	}
-	if found.Action == repair.Mend && found.IsStateDamaged() && !hasCommitMark(c.cfg.Dir) { // only a leader can then complete the state
+	if found.Action == repair.Mend && found.IsStateDamaged() && readCommitMark(c.cfg.Dir).index == 0 { // only a leader can then complete the state
 		if err := durable.RemoveWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile)); err != nil {
 			return nil, err
 		}
@@ -96,32 +100,22 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 		return found, err
 	}
 	marker.Emptied = true
+	marker.KeepsOldFiles = false
 	marker.IsTailLost = marker.IsTailLost || (found.Term == 0 && marker.Floor.Term > 0)
 	c.resync.Store(marker)
 	return found, marker.write(c.cfg.Dir)
 }
 
-// Repairs describes the repairs of this replica in the last week: those that have kept all confirmed changes, and
-// those that have not.
-func (c *Catalog) Repairs() (complete, lossy []string) {
+// Repairs describes the repairs of this replica in the last week, and the losses that it has recorded.
+func (c *Catalog) Repairs() (repairs, losses []string) {
 	for _, r := range repair.ListReports(c.cfg.Dir, c.cfg.Now()) {
-		line := fmt.Sprintf("at %s UTC, this node %s, because %s; the old files are in %s",
-			r.At.UTC().Format(time.DateTime), r.Repair, r.Problem, r.Dir)
-		if r.HasLostChanges {
-			lossy = append(lossy, line)
-		} else {
-			complete = append(complete, line)
-		}
+		repairs = append(repairs, fmt.Sprintf("at %s UTC, this node %s, because %s; the old files are in %s",
+			r.At.UTC().Format(time.DateTime), r.Repair, r.Problem, r.Dir))
 	}
-	if loss := repair.DescribeLoss(c.cfg.Dir, c.cfg.Now()); loss != "" {
-		lossy = append(lossy, loss)
+	for _, loss := range c.listLosses() {
+		losses = append(losses, loss.Describe(c.cfg.Dir))
 	}
-	return complete, lossy
-}
-
-// MayLackReferences reports whether a repair may have lost the tags of stored blobs, so that none must be collected.
-func (c *Catalog) MayLackReferences() bool {
-	return c.IsReseeded() || repair.DescribeLoss(c.cfg.Dir, c.cfg.Now()) != ""
+	return repairs, losses
 }
 
 // expireRepairsLoop deletes the files that repairs have set aside, once they are replaced and no longer reported.

@@ -188,8 +188,8 @@ func TestDamagedLogAheadOfState(t *testing.T) {
 				}
 				n.start(nil)
 				must(t, n.pull("r", "first", 1))
-				if complete, lossy := n.Repairs(); len(complete) != 1 || len(lossy) != 1 {
-					t.Errorf("complete repairs %q, lossy ones %q", complete, lossy)
+				if complete, lossy := n.Repairs(); len(complete) != 2 || len(lossy) != 1 || !n.MayLackReferences() {
+					t.Errorf("repairs %q, losses %q", complete, lossy)
 				}
 			})
 		})

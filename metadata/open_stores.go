@@ -39,6 +39,9 @@ func (c *Catalog) openRaftStores() (raftStores, error) {
 	if err == nil {
 		c.commitMark, err = openCommitMark(c.cfg.Dir)
 	}
+	if err == nil && c.wait != nil {
+		return c.newWaitingRaftStores()
+	}
 	if !durable.IsUnwritable(err) {
 		return raftStores{logs: c.logs, stable: selfVoteGuard{c.logs, c}, snaps: c.snaps}, err
 	}
@@ -80,7 +83,14 @@ func (c *Catalog) openStores(found *repair.Findings, fatal func(error)) (err err
 	if c.snaps, err = raftstore.OpenSnapshots(c.snapshotDir(), c.state, c.log); err != nil {
 		return err
 	}
-	c.snaps.CheckCoversApplied = c.checkSnapshotCoversApplied
+	c.logs.OnOverwrite = func(cause error) { c.refuseCurrentLeader(cause, false) }
+	c.snaps.CheckCoversApplied = func(end state.Position) error {
+		err := c.checkSnapshotCoversApplied(end)
+		if errors.As(err, new(*state.Unfit)) {
+			c.refuseCurrentLeader(err, true)
+		}
+		return err
+	}
 	if err := c.logs.RenewMark(found.Term, found.SoleVoter); err != nil {
 		return fmt.Errorf("open raft log: %w", err)
 	}
@@ -93,6 +103,11 @@ func (c *Catalog) openStores(found *repair.Findings, fatal func(error)) (err err
 	}
 	if err := c.checkEpoch(); err != nil {
 		return err
+	}
+	if found.SoleVoter == c.cfg.ID {
+		if err := c.snaps.DetachNewest(filepath.Join(c.cfg.Dir, "state")); err != nil {
+			c.log.Warn("the snapshot still shares files with the database; the next start copies them", "error", err)
+		}
 	}
 	c.state.Serve()
 	c.logs.MarkVerified()
@@ -150,5 +165,6 @@ func (c *Catalog) closeStores() (err error) {
 	}
 	c.state = nil
 	c.logs = nil
+	c.wait = nil
 	return err
 }

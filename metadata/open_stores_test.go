@@ -53,12 +53,17 @@ func storeReceivedSnapshot(t testing.TB, dir string, meta *raft.SnapshotMeta, b 
 	must(t, s.Close())
 }
 
-// reopen opens a folder as a node that belongs to the mesh of like.
-func reopen(t testing.TB, like *testNode, dir string) error {
-	t.Helper()
+// openCopy opens a folder as a node that belongs to the mesh of like.
+func openCopy(t testing.TB, like *testNode, dir string) (*Catalog, error) {
 	cfg := like.cfg
 	cfg.Dir, cfg.Listener, cfg.ID = dir, listen(t, "z"), "00000000-0000-4000-8000-000000000009"
-	c, err := open(cfg, like.limits)
+	return open(cfg, like.limits)
+}
+
+// reopen is openCopy followed by Close.
+func reopen(t testing.TB, like *testNode, dir string) error {
+	t.Helper()
+	c, err := openCopy(t, like, dir)
 	if err != nil {
 		return err
 	}
@@ -107,9 +112,11 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 		must(t, s.Close())
 		lost := t.TempDir()
 		copyDir(t, lost, dir)
-		must(t, reopen(t, n, lost))
-		if marker, err := readResyncMarker(lost); err != nil || marker == nil || !marker.IsTailLost {
-			t.Fatalf("a node that lost its log does not abstain: %+v, %v", marker, err)
+		c, err := openCopy(t, n, lost)
+		must(t, err)
+		must(t, c.Close())
+		if !c.isAbstaining() {
+			t.Fatal("a node that lost its log does not abstain")
 		}
 		must(t, os.Mkdir(filepath.Join(dir, "raft"), 0o700))
 		logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), raftnet.NewLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })

@@ -96,7 +96,7 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 	hint, maybeAppended := "", false
 	pauses := backoff.Exponential{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
-		if err := c.checkNotReadOnly(); err != nil {
+		if err := c.checkTakesPart(); err != nil {
 			return proposalResult{}, err
 		}
 		leader := hint
@@ -245,10 +245,13 @@ func translateApplyError(err error) error {
 
 // leader returns the UUID of the current leader, or "" if none is known.
 func (c *Catalog) leader() string {
-	if c.IsReadOnly() { // an RPC in progress may have set a leader after the shutdown
+	if c.IsReadOnly() || c.history.outdated.Load() != nil { // an RPC in progress may have set a leader after the shutdown
 		return ""
 	}
 	_, id := c.raft.LeaderWithID()
+	if c.history.isSuspect(string(id)) {
+		return ""
+	}
 	return string(id)
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/hashicorp/raft"
 	"github.com/opencontainers/go-digest"
@@ -18,7 +19,7 @@ import (
 
 // A killed process loses the last writes to its state, which pebble buffers. The entries are still
 // in the log, but Raft applies them again only when a leader says that they are committed. So that a
-// node without a leader serves all that it served before, it records the last committed entry, and
+// node without a leader serves all that it served before, it records the last committed command, and
 // replays the log up to there when it starts.
 //
 // The mark is written with one system call and never synced, so it costs no disk latency. After a
@@ -38,13 +39,16 @@ type markingFSM struct {
 
 // ApplyBatch implements raft.BatchingFSM. Raft never calls Apply on such an FSM.
 func (f markingFSM) ApplyBatch(logs []*raft.Log) []any {
-	if len(logs) > 0 {
-		last := logs[len(logs)-1]
+	for _, last := range slices.Backward(logs) {
+		if last.Type != raft.LogCommand {
+			continue
+		}
 		mark := make([]byte, 0, commitMarkSize)
 		for _, n := range []uint64{last.Index, last.Term, uint64(last.AppendedAt.UnixNano())} {
 			mark = binary.BigEndian.AppendUint64(mark, n)
 		}
 		_, _ = f.mark.WriteAt(mark, 0) // with an older mark, the entries wait for a leader
+		break
 	}
 	return f.FSM.ApplyBatch(logs)
 }
@@ -54,25 +58,25 @@ func openCommitMark(dir string) (*os.File, error) {
 	return os.OpenFile(filepath.Join(dir, commitMarkFile), os.O_RDWR|os.O_CREATE, 0o600)
 }
 
-// hasCommitMark reports whether the commit mark in dir names an entry.
-func hasCommitMark(dir string) bool {
+// readCommitMark returns the entry that the commit mark in dir names, or zero.
+func readCommitMark(dir string) appliedEntry {
 	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
-	return err == nil && len(mark) == commitMarkSize && binary.BigEndian.Uint64(mark) > 0
+	if err != nil || len(mark) != commitMarkSize {
+		return appliedEntry{}
+	}
+	order := binary.BigEndian
+	return appliedEntry{index: order.Uint64(mark), term: order.Uint64(mark[8:]), appendedAt: int64(order.Uint64(mark[16:]))}
 }
 
 // replayToCommitMark applies the entries up to the commit mark in dir that s lacks. The stores must
 // be whole, and Raft must not be running.
 func replayToCommitMark(dir string, s *state.State, logs *raftstore.Log) error {
-	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
-	if err != nil || len(mark) != commitMarkSize {
+	mark := readCommitMark(dir)
+	term, appendedAt := logs.TermAndAppendTime(mark.index)
+	if term == 0 || term != mark.term || appendedAt != mark.appendedAt {
 		return nil
 	}
-	index := binary.BigEndian.Uint64(mark)
-	term, appendedAt := logs.TermAndAppendTime(index)
-	if term == 0 || term != binary.BigEndian.Uint64(mark[8:]) || uint64(appendedAt) != binary.BigEndian.Uint64(mark[16:]) {
-		return nil
-	}
-	return replayLog(s, logs, index)
+	return replayLog(s, logs, mark.index)
 }
 
 // replayLog applies to s the log entries up to index that it has not applied yet. Those entries must be

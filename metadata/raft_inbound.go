@@ -23,7 +23,7 @@ import (
 // candidate that resync_votes.go rules out, a pre-vote request during an election, or entries from a diverged log.
 func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 	term := c.raft.CurrentTerm()
-	if c.isAbstaining() && !c.reclaimer.isOwnSnapshot(rpc) {
+	if c.isAbstaining() && !c.reclaimer.isOwnSnapshot(rpc) && !c.isStaleAppend(rpc) {
 		rpc.Respond(nil, errAbstaining)
 		return true
 	}
@@ -73,7 +73,7 @@ func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesReque
 	default:
 		return false
 	}
-	c.state.Fatal(err)
+	c.refuseLeader(string(a.ID), err, false)
 	rpc.Respond(nil, err)
 	return true
 }

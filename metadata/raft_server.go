@@ -49,3 +49,9 @@ func (s raftServer) MayCampaign(term, index uint64) bool {
 func (s raftServer) HasPreferredVoter() bool { return s.c.hasBetterLeaderCandidate() }
 
 func (s raftServer) ObserveVoteReply(took time.Duration) { s.c.observeVoteReply(took) }
+
+func (s raftServer) IsAbstaining() bool { return s.c.isAbstaining() }
+
+func (s raftServer) RefusesSender(id string) bool {
+	return s.c.history.outdated.Load() != nil || s.c.history.isSuspect(id)
+}

@@ -184,7 +184,7 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 
 // catchUpOnce obtains a read index and waits until this replica has applied it.
 func (c *Catalog) catchUpOnce(ctx context.Context) error {
-	if err := c.checkNotReadOnly(); err != nil {
+	if err := c.checkTakesPart(); err != nil {
 		return err
 	}
 	r, err := c.soleVoterReadIndex()

@@ -3,10 +3,13 @@ package metadata
 import (
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
 // A read index is only a number, so it proves nothing to a replica whose log has diverged from the leader's
@@ -18,6 +21,8 @@ import (
 const (
 	appliedEntryParam  = "applied"
 	appliedEntryFormat = "%d.%d.%d"
+	// lacksEntryText is part of the protocol: the asker recognizes the refusal by it.
+	lacksEntryText = "the leader lacks entry"
 )
 
 // appliedEntry identifies the last command that a replica has applied.
@@ -28,13 +33,22 @@ type appliedEntry struct {
 }
 
 // withAppliedEntry returns path with a query that names this replica's last applied command.
-func (c *Catalog) withAppliedEntry(path string) string {
+func (c *Catalog) withAppliedEntry(path string) string { return c.lastAppliedEntry().addTo(path) }
+
+func (e appliedEntry) addTo(path string) string {
+	return path + "?" + appliedEntryParam + "=" + fmt.Sprintf(appliedEntryFormat, e.index, e.term, e.appendedAt)
+}
+
+func (c *Catalog) lastAppliedEntry() appliedEntry {
 	last := c.state.Last()
+	if w := c.wait; w != nil && w.committed.index >= last.Index && w.committed.term <= w.found.Term {
+		return w.committed
+	}
 	term, appendedAt := c.logs.TermAndAppendTime(last.Index)
 	if term == 0 {
 		term = last.Term
 	}
-	return path + "?" + appliedEntryParam + "=" + fmt.Sprintf(appliedEntryFormat, last.Index, term, appendedAt)
+	return appliedEntry{index: last.Index, term: term, appendedAt: appendedAt}
 }
 
 // refuseDivergedAsker returns a handler that passes a request to next, unless it names an applied entry that
@@ -69,7 +83,11 @@ func (c *Catalog) checkAppliedEntry(r *http.Request) error {
 	case c.raft.State() != raft.Leader: // a follower may only lag
 		return errNotLeader.WithDetail(c.leader())
 	}
-	return oci.ErrUnavailable.Because("the leader lacks entry %d of term %d, which this node has applied", e.index, e.term)
+	select {
+	case c.history.newer <- newerMember{id: peer.Caller(r.Context()), entry: e}:
+	default: // the member asks again
+	}
+	return oci.ErrUnavailable.Because("%s %d of term %d, which this node has applied", lacksEntryText, e.index, e.term)
 }
 
 // contradictsEntry reports whether this node's log has another entry in the place of e, or ends before it.
@@ -85,5 +103,12 @@ func (c *Catalog) contradictsEntry(e appliedEntry) bool {
 	if e.index == last.Index {
 		return e.term != last.Term
 	}
-	return e.index > last.Index
+	return e.index > last.Index || c.isSkippedBySnapshot(e.index)
+}
+
+// isSkippedBySnapshot reports whether index lies between the last command of a snapshot and its end, where this node
+// has had no command. A rebuilt log begins after such a snapshot.
+func (c *Catalog) isSkippedBySnapshot(index uint64) bool {
+	metas, _ := c.snaps.ListMeta() // without them, nothing is proved
+	return slices.ContainsFunc(metas, func(m raftstore.SnapshotMeta) bool { return m.Applied > 0 && m.Applied < index && index <= m.Index })
 }

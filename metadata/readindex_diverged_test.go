@@ -29,13 +29,17 @@ func TestDivergedMemberConfirmsNoRead(t *testing.T) {
 						must(t, ahead.raft.Snapshot().Error())
 					}
 				}, func(_, old *testNode) { old.lacksQueryStreams.Store(name == "requests") })
+				leader := m.leader()
 				ahead.start(nil)
-				eventually(t, "the member finds the conflict, and knows the leader", func() error {
-					if len(ahead.fatal) == 0 || ahead.leader() == "" {
+				eventually(t, "the member finds the conflict", func() error {
+					if len(ahead.fatal) == 0 {
 						return errors.New("not yet")
 					}
 					return nil
 				})
+				if index, err := ahead.queryReadIndexOrTerm(t.Context(), leader.id, queryReadIndex, 0); err == nil {
+					t.Errorf("the leader gives the diverged member the read index %d", index)
+				}
 				if err := ahead.Sync(t.Context()); !errors.Is(err, oci.ErrUnavailable) {
 					t.Errorf("a read at the diverged member: %v", err)
 				}

@@ -122,6 +122,9 @@ func (c *Catalog) onStoreFailure(err error) {
 			voters, _ := c.votersAndNonVoters()
 			err = c.scheduleResync(u, voters)
 		}
+		if errors.Is(err, state.ErrReadFailed) && isRunning {
+			err = fmt.Errorf("%w, because %w", ErrReopen, err)
+		}
 		c.log.Error("the metadata has failed: this node ends", "error", err)
 		c.failed <- err
 		c.cfg.Fatal(err)
@@ -231,7 +234,7 @@ func (c *Catalog) newMemoryStores(voters []string) (raftStores, error) {
 }
 
 // writableMembers returns the live members, except those that refused this node's last heartbeat because they
-// are read-only. The leader treats read-only members as down, and moves their votes and blobs to other
+// are read-only or abstain. The leader treats such members as down, and moves their votes and blobs to other
 // members.
 func (c *Catalog) writableMembers() []string {
 	return slices.DeleteFunc(slices.Clone(c.cfg.Alive()), c.trans.IsMemberReadOnly)

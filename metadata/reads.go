@@ -237,6 +237,8 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 		return Freshness{}, nil
 	case c.cfg.TagReads == Strict, ctx.Err() != nil:
 		return Freshness{}, err
+	case c.wait != nil && !c.isLeaderUnreachable(): // newer metadata is probably about to replace this
+		return Freshness{}, err
 	}
 	fresh := Freshness{Degraded: true}
 	c.readState.Lock()

@@ -36,7 +36,7 @@ func (c *Catalog) catchUpAfterStart(ctx context.Context) {
 		c.readState.Lock()
 		c.readState.lastErr = err
 		c.readState.Unlock()
-		mayServe := wasCaughtUp && c.resync.Load() == nil && c.cfg.TagReads != Strict
+		mayServe := wasCaughtUp && (c.resync.Load() == nil || c.isWaitingWithState()) && c.cfg.TagReads != Strict
 		if c.IsReadOnly() { // no leader can help, so there is nothing to wait for
 			c.servesAlone.Store(mayServe)
 			return
@@ -70,7 +70,7 @@ func (c *Catalog) Ready() error {
 	if c.Proven() || c.ServesAlone() {
 		return nil
 	}
-	if err := c.checkNotReadOnly(); err != nil {
+	if err := c.checkTakesPart(); err != nil {
 		return err
 	}
 	if obstacle := c.reclaimer.describeObstacle(); obstacle != "" {

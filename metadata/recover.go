@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -54,6 +55,10 @@ type Recovered struct {
 	Kept, Buried []Member
 	LastCommand  state.Position // position of the last command; the entries after it are Raft's own
 	Unfinished   bool           // an earlier recovery was interrupted and must be repeated
+
+	// LogDamage, unless "", says why the log cannot be used. The other fields then describe the database and the entries
+	// that continue it, and a recovery records a loss.
+	LogDamage string
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
@@ -179,7 +184,8 @@ type recovery struct {
 	diskErr     error // fatal errors reported by the stores
 	index, term uint64
 
-	knowsMembers bool // the members can be read, even if the stores are damaged
+	knowsMembers bool             // the members can be read, even if the stores are damaged
+	damagedLog   *repair.Findings // nil unless the database is whole, and the log cannot be used
 }
 
 func (r *recovery) run() (out Recovered, err error) {
@@ -187,16 +193,19 @@ func (r *recovery) run() (out Recovered, err error) {
 		return out, fmt.Errorf("%s holds no metadata: %w", r.cfg.Dir, err)
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	if r.cfg.Verify || !r.cfg.DryRun {
-		if err := r.examineStores(); err != nil {
-			return out, err
-		}
+	if err := r.examineStores(); err != nil {
+		return out, err
 	}
 	if err := r.openStores(); err != nil {
 		return out, err
 	}
 	if out, err = r.preview(); err != nil || r.cfg.DryRun {
 		return out, err
+	}
+	if r.damagedLog != nil {
+		if err := r.replaceDamagedLog(); err != nil {
+			return out, err
+		}
 	}
 	if err := r.markAndReplayLog(); err != nil {
 		return out, err
@@ -217,7 +226,7 @@ func (r *recovery) reachStep(name string) {
 	}
 }
 
-// examineStores returns state.Unfit unless the state is whole and the log continues it. Outside a dry run, it
+// examineStores returns state.Unfit unless the state is whole, or a dry run does not verify it. Outside a dry run, it
 // replaces damaged snapshots and applied entries.
 func (r *recovery) examineStores() error {
 	found, err := repair.Examine(repair.Config{
@@ -227,13 +236,43 @@ func (r *recovery) examineStores() error {
 		return err
 	}
 	r.knowsMembers = found.Known != nil
+	isLogWhole := found.Action == repair.Keep || (found.Action == repair.Mend && !found.IsStateDamaged())
 	switch {
-	case found.Action != repair.Keep && (found.Action != repair.Mend || found.IsStateDamaged()):
+	case found.IsUnreadable() && !found.IsLongUnreadable():
+		return fmt.Errorf("%w; the files may be whole: check the disk, start the node once, and repeat this command after a minute", found.Problem())
+	case !isLogWhole && found.HasWholeState():
+		r.damagedLog = found
+		return nil
+	case !isLogWhole && (r.cfg.Verify || !r.cfg.DryRun):
 		return &state.Unfit{Err: found.Problem()}
 	case r.cfg.DryRun:
 		return nil
 	}
 	return found.Repair()
+}
+
+// replaceDamagedLog continues from the database, and opens the new stores. The node is their only voter, so it
+// is barred from starting first.
+func (r *recovery) replaceDamagedLog() error {
+	found := r.damagedLog
+	r.damagedLog = nil
+	err := r.close()
+	r.state = nil
+	r.logs = nil
+	if err == nil {
+		err = durable.WriteWithCopy(filepath.Join(r.cfg.Dir, recoveringFile), strconv.AppendUint(nil, math.MaxUint64, 10))
+	}
+	if err == nil {
+		err = found.ContinueFromState()
+	}
+	if err == nil {
+		r.reachStep("rebuilt")
+		err = r.openStores()
+	}
+	if err == nil {
+		_, err = r.preview() // finds the new end of the log
+	}
+	return err
 }
 
 func (r *recovery) recordDiskError(err error) { r.diskErr = errors.Join(r.diskErr, err) }
@@ -244,18 +283,24 @@ func (r *recovery) openStores() (err error) {
 	fatal := r.recordDiskError
 	open := state.Open
 	openLog := raftstore.OpenLog
-	if r.cfg.DryRun {
+	isReadOnly := r.cfg.DryRun || r.damagedLog != nil
+	if isReadOnly {
 		open = state.OpenReadOnly
 		openLog = raftstore.OpenReadOnlyLog
 	}
 	if r.state, err = open(state.Config{Dir: filepath.Join(r.cfg.Dir, "state"), Log: r.log, Fatal: fatal}); err != nil {
 		return err
 	}
-	if r.logs, err = openLog(filepath.Join(r.cfg.Dir, "raft"), raftnet.NewLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
+	if r.damagedLog != nil {
+		r.logs, err = r.damagedLog.OpenSalvagedLog()
+	} else {
+		r.logs, err = openLog(filepath.Join(r.cfg.Dir, "raft"), raftnet.NewLogger(r.log), defaultLimits().forLog(), fatal)
+	}
+	if err != nil {
 		return err
 	}
 	dir := filepath.Join(r.cfg.Dir, "snapshots")
-	if r.cfg.DryRun {
+	if isReadOnly {
 		r.snaps = raftstore.ViewSnapshots(dir, r.state, r.log)
 		return nil
 	}

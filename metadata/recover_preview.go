@@ -17,9 +17,11 @@ import (
 // preview returns the mesh as it would be with the whole log applied, and which members would be
 // kept.
 func (r *recovery) preview() (out Recovered, err error) {
-	metas, err := r.snaps.ListMeta()
-	if err != nil {
-		return out, err
+	var metas []raftstore.SnapshotMeta
+	if r.damagedLog == nil { // otherwise the database is the newest copy, and the snapshots may be damaged too
+		if metas, err = r.snaps.ListMeta(); err != nil {
+			return out, err
+		}
 	}
 	if err := r.findLastEntry(metas); err != nil {
 		return out, err
@@ -44,7 +46,10 @@ func (r *recovery) preview() (out Recovered, err error) {
 	out.LastCommand.Index, out.LogTime = run.Applied()
 	out.LastCommand.Term = r.commandTerm(out.LastCommand.Index, metas)
 	out.Unfinished = checkNoPendingRecovery(r.cfg.Dir) != nil
-	if out.Voters, err = r.readVoters(metas); err != nil {
+	if r.damagedLog != nil {
+		out.LogDamage = r.damagedLog.Problem().Error()
+		out.Voters = r.damagedLog.ListVoters()
+	} else if out.Voters, err = r.readVoters(metas); err != nil {
 		return out, err
 	}
 	return out, r.partitionMembers(roster, &out)
@@ -65,6 +70,11 @@ func (r *recovery) commandTerm(index uint64, metas []raftstore.SnapshotMeta) uin
 // findLastEntry sets r.index and r.term to the end of the log or of the newest snapshot, whichever
 // is later.
 func (r *recovery) findLastEntry(metas []raftstore.SnapshotMeta) error {
+	if r.damagedLog != nil {
+		end := r.damagedLog.SalvagedEnd()
+		r.index, r.term = end.Index, end.Term
+		return nil
+	}
 	end, err := r.logs.LastIndex()
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 // A node resyncs if its metadata has diverged from the mesh, or is damaged beyond what its own stores can repair. It
 // sets its state, snapshots and log aside, and fetches them from the leader like a new member. Exported names and the
 // marker file call this a renewal. A resync begins at startup (open_repair.go), so a running node that needs one
-// writes a marker and exits.
+// writes a marker and exits. One that finds the need at startup first waits for a source (resync_wait.go).
 //
 // Until the node has caught up, its vote is limited (resync_votes.go). It uses the members from its old metadata,
 // because the start of the log may list none of the current ones. If they are unreadable too, it gets them from
@@ -33,7 +33,8 @@ type resyncMarker struct {
 	Cluster Cluster
 	Members []Member
 
-	IsTailLost bool // the end of the old log, or its term, is unknown, and no leader has been confirmed since
+	IsTailLost    bool // the end of the old log, or its term, is unknown, and no leader has been confirmed since
+	KeepsOldFiles bool `json:",omitempty"` // the old metadata has confirmed changes that the mesh lacks
 }
 
 const resyncFile = "renewal.json"
@@ -49,7 +50,7 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 		return fmt.Errorf("%w; no other voter has the metadata: start this node again, which repairs what it can; "+
 			"if that fails, start it with an empty data folder and restore a backup into it (flotilla restore)", u)
 	}
-	r := resyncMarker{Why: u.Error(), Floor: u.Floor}
+	r := resyncMarker{Why: u.Error(), Floor: u.Floor, KeepsOldFiles: u.IsOverwritten}
 	known := u.Known
 	if known == nil && c.state != nil {
 		known = c.state.Shown()
@@ -66,6 +67,9 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 		r.Floor = old.Floor
 	}
 	r.IsTailLost = c.isAbstaining()
+	if err == nil && u.IsOverwritten {
+		err = c.RecordLoss(c.describeDroppedHistory(newerMember{c.cfg.ID, c.lastAppliedEntry()}))
+	}
 	if err == nil {
 		err = r.write(c.cfg.Dir)
 	}
@@ -78,6 +82,9 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 // lastLogPosition returns the position of the last log entry or of the newest snapshot, whichever is
 // later.
 func (c *Catalog) lastLogPosition() (state.Position, error) {
+	if c.wait != nil {
+		return c.wait.found.SalvagedEnd(), nil
+	}
 	last, err := c.logs.LastIndex()
 	if err != nil {
 		return state.Position{}, err
@@ -177,8 +184,10 @@ func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
 	r := *old
 	r.Cluster = mesh
 	r.Members = members
-	if err := r.write(c.cfg.Dir); err != nil {
-		return fmt.Errorf("write %s: %w", resyncFile, err)
+	if c.wait == nil { // a waiting node writes the marker once its source is confirmed
+		if err := r.write(c.cfg.Dir); err != nil {
+			return fmt.Errorf("write %s: %w", resyncFile, err)
+		}
 	}
 	c.resync.Store(&r)
 	c.state.ShowMeanwhile(&state.Roster{Cluster: mesh, Members: members})
@@ -204,7 +213,7 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	c.log.Info("this node has fetched the metadata from the leader")
 }
 
-// Renewing returns the reason for the running resync, or "" if there is none.
+// Renewing returns the reason for the running or awaited resync, or "" if there is none.
 func (c *Catalog) Renewing() string {
 	r := c.resync.Load()
 	if r == nil {

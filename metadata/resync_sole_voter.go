@@ -49,10 +49,7 @@ func (r *reclaimer) newReplica() reclaim.Replica {
 	c := r.c
 	return reclaim.Replica{
 		State: c.state, Log: c.logs, Snapshots: c.snaps, Client: c.cfg.Client, ReadStanding: r.readStanding,
-		RecordLoss: func(description string) error {
-			c.log.Warn("confirmed pushes may be lost", "reason", description)
-			return repair.RecordLoss(c.cfg.Dir, description, c.cfg.Now())
-		},
+		RecordLoss: c.RecordLoss, Now: c.cfg.Now,
 	}
 }
 
@@ -65,7 +62,11 @@ func (r *reclaimer) readStanding() (reclaim.Standing, error) {
 	isWhole := c.Cluster().ID != "" && (markerErr == nil || c.Proven())
 	voters, _ := c.votersAndNonVoters()
 	end, err := c.lastLogPosition()
-	return reclaim.Standing{Term: c.raft.CurrentTerm(), End: end, Applied: c.state.Applied(), Voters: voters, IsWhole: isWhole}, err
+	leader := ""
+	if !c.isAbstaining() {
+		leader = c.leader()
+	}
+	return reclaim.Standing{Term: c.raft.CurrentTerm(), End: end, Applied: c.state.Applied(), Voters: voters, IsWhole: isWhole, Leader: &leader}, err
 }
 
 // ServeHTTP serves reclaim.Path.
@@ -86,8 +87,16 @@ func (r *reclaimer) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 }
 
 // attempt tries once to end the abstention, and publishes what prevents that.
-func (r *reclaimer) attempt(ctx context.Context) {
-	err := r.resumeFromMembers(ctx)
+func (r *reclaimer) attempt(ctx context.Context) { r.publishObstacle(ctx, r.resumeFromMembers(ctx)) }
+
+// checkMembers reports whether attempt would find a member to copy from, and publishes what prevents that.
+func (r *reclaimer) checkMembers(ctx context.Context) bool {
+	err := r.newReplica().CheckMembers(ctx, r.record)
+	r.publishObstacle(ctx, err)
+	return err == nil
+}
+
+func (r *reclaimer) publishObstacle(ctx context.Context, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}

@@ -23,7 +23,7 @@ func (n *testNode) loseMetadata(t *testing.T) {
 func (n *testNode) wantToWait(t *testing.T, cause string) {
 	t.Helper()
 	<-time.After(5 * n.mesh.timing.Election)
-	if err := n.Ready(); err == nil || !strings.Contains(err.Error(), cause) || n.Status().Elections > 0 || n.Applied() > 0 {
+	if err := n.Ready(); err == nil || !strings.Contains(err.Error(), cause) || n.Status().Elections > 0 || (n.Applied() > 0 && !n.isWaitingWithState()) {
 		t.Fatalf("readiness %v, want %q; %+v", err, cause, n.Status())
 	}
 }
@@ -97,8 +97,8 @@ func TestSoleVoterKeepsItsRemains(t *testing.T) {
 			interruptRepair(t, voter, 1)
 			voter.start(nil)
 			voter.wantToWait(t, "does not answer")
-			if voter.freeRepairSpace() {
-				t.Error("it deletes its old files while it waits")
+			if repairs, _ := voter.Repairs(); len(repairs) > i {
+				t.Errorf("it has moved its files while it waits: %q", repairs)
 			}
 			other.start(nil)
 			m.restartUntilEqual(t)

@@ -19,7 +19,7 @@ import (
 )
 
 // restartUntilEqual restarts nodes that have ended, as a service manager does, and waits
-// until all have the same metadata.
+// until all have the same metadata. It does not count the restarts that need no new process.
 func (m *testMesh) restartUntilEqual(t *testing.T) (restarts int) {
 	t.Helper()
 	eventually(t, "one history", func() error {
@@ -27,7 +27,7 @@ func (m *testMesh) restartUntilEqual(t *testing.T) (restarts int) {
 			select {
 			case err := <-n.fatal:
 				t.Logf("%s ended: %v", n.id, err)
-				restarts++
+				restarts += btoi(!errors.Is(err, ErrReopen))
 				n.stop()
 				n.start(nil)
 			default:

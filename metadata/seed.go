@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 
-	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -97,16 +95,4 @@ func (w *seedWriter) writeIfChanged() error {
 	w.seedVersion = version
 	w.hasImages = hasImages
 	return nil
-}
-
-// IsReseeded reports whether the replica has continued from its seed, and FinishReseed has not been called since.
-// A blob that it does not reference may then still be needed.
-func (c *Catalog) IsReseeded() bool {
-	_, err := durable.StatWithCopy(filepath.Join(c.cfg.Dir, repair.ReseededFile))
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
-// FinishReseed records that the images are back.
-func (c *Catalog) FinishReseed() error {
-	return durable.RemoveWithCopy(filepath.Join(c.cfg.Dir, repair.ReseededFile))
 }

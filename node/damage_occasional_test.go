@@ -28,7 +28,10 @@ import (
 )
 
 // oldLossWarning is the content of the file lost-changes.
-const oldLossWarning = "confirmed pushes may be lost: its old metadata is in raft.aside-1"
+const (
+	oldLossWarning = "confirmed pushes may be lost: " + oldLossCause
+	oldLossCause   = "its old metadata is in raft.aside-1"
+)
 
 // occasionalFile is a file that only some event or setting creates.
 type occasionalFile struct {
@@ -135,7 +138,7 @@ func (l *damageLab) checkRefetched(f occasionalFile) error {
 }
 
 func (l *damageLab) checkLossReported(f occasionalFile) error {
-	return cmp.Or(l.checkRestored(f), l.checkWarning(health.RecoveryLoss, f.content))
+	return cmp.Or(l.checkConsumed(f), l.checkWarning(health.RecoveryLoss, oldLossCause))
 }
 
 func (l *damageLab) checkFenceReported(occasionalFile) error {

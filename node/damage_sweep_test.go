@@ -198,6 +198,17 @@ func (l *damageLab) startFrom(files diskImage) error {
 	return err
 }
 
+// await also restarts the victim when Run would.
+func (l *damageLab) await(what string, check func() error) {
+	l.t.Helper()
+	l.cluster.await(what, func() error {
+		if err := l.reopenIfDue(l.victim); err != nil {
+			l.t.Fatalf("%s: the node has ended: %v", what, err)
+		}
+		return check()
+	})
+}
+
 // awaitTags asks for every tag from the first moment on. The victim may be unavailable, but never wrong.
 func (l *damageLab) awaitTags(what string) {
 	l.await(what+": all tags", func() (unavailable error) {
@@ -273,7 +284,7 @@ func (l *damageLab) expectRepair(what string, files diskImage) (outcome string) 
 	if l.isVoterOfTwo() && strings.Contains(l.findWarning(health.RecoveryLoss), "recovered it from n1") {
 		return "recovered the metadata from the non-voter"
 	}
-	if loss := l.findWarning(health.RecoveryLoss); loss != "" && !strings.HasSuffix(loss, oldLossWarning) {
+	if loss := l.findWarning(health.RecoveryLoss); loss != "" && !strings.Contains(loss, oldLossCause) && !strings.Contains(loss, "raft/reseeded") {
 		l.t.Errorf("%s: %s", what, loss)
 	}
 	_, done, _ := strings.Cut(l.findWarning(health.MetadataRepaired), "this node ")

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -50,7 +51,7 @@ func TestDamagedListOfMembers(t *testing.T) {
 		c, img := damagedMember(t, 0)
 		c.cfgs[2].Join = []string{c.nodes[2].GossipAddr()} // nothing listens there any more
 		c.nodes[2] = c.start(c.cfgs[2])
-		c.await("the metadata", func() error { return c.tryPull(2, "app", "last", img) })
+		c.await("the metadata", func() error { return cmp.Or(c.reopenIfDue(2), c.tryPull(2, "app", "last", img)) })
 		c.awaitVoters(3)
 		c.push(2, "app", "next", newImage(100))
 	})

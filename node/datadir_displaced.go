@@ -268,6 +268,9 @@ func (n *Node) markDisplaced() {
 // --found is set.
 func (n *Node) restoreDisplacedState() error {
 	switch state := n.dataDir.CurrentState(); {
+	case state.OutdatedBy != "":
+		n.markOutdated(state.OutdatedBy)
+		return nil
 	case state.Displaced == "":
 		return nil
 	case n.cfg.Found:

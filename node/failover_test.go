@@ -190,7 +190,7 @@ func TestRecoveryKeptChanges(t *testing.T) {
 		{"a recovery that was given up", datadir.LogPosition{Epoch: old.Epoch.Next(), Term: 6, Index: 200}, true, []datadir.LogPosition{old}, "joins"},
 	} {
 		n := &Node{log: testLog(t), dataDir: &datadir.Dir{Root: t.TempDir()}}
-		err := n.checkRecoveryKeptChanges(datadir.State{LastChange: tc.own, MustKeepChanges: tc.mustKeep}, helloResponse{Epoch: recovered, Recoveries: tc.recoveries})
+		_, err := n.findRecoveryLoss(datadir.State{LastChange: tc.own, MustKeepChanges: tc.mustKeep}, helloResponse{Epoch: recovered, Recoveries: tc.recoveries})
 		outcomes := []bool{err == nil, errors.As(err, new(permanentError)), true}
 		if got := []string{"joins", "stops", "waits"}[slices.Index(outcomes, true)]; got != tc.want {
 			t.Errorf("%s: the node %s (%v), want that it %s", tc.name, got, err, tc.want)

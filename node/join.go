@@ -28,6 +28,9 @@ const (
 // is permanent.
 func (n *Node) createOrJoinMesh(ctx context.Context) error {
 	state := n.dataDir.CurrentState()
+	if err := n.importLostChanges(); err != nil {
+		n.log.Warn("cannot record an earlier loss; the next start tries again", "error", err)
+	}
 	switch {
 	case state.Founding:
 		return n.createMesh(ctx)
@@ -65,6 +68,9 @@ func (n *Node) createMesh(ctx context.Context) error {
 	c := metadata.Cluster{ID: n.dataDir.CurrentState().Cluster, Epoch: 1, Replicas: n.cfg.Replicas, AllowSparse: n.cfg.AllowSparse}
 	if c.ID == "" {
 		c.ID = trust.NewID()
+	}
+	if err := n.holdBlobsOfLostMesh(ctx); err != nil {
+		return err
 	}
 	if err := n.recordMeshMembership(ctx, c, true); err != nil {
 		return err
@@ -348,6 +354,8 @@ type joinRequest struct {
 type joinResponse struct {
 	Cluster metadata.Cluster  `json:"cluster"`
 	Members []metadata.Member `json:"members"`
+	// IsEmpty says that the mesh has no repositories. Older versions omit it.
+	IsEmpty bool `json:"empty,omitempty"`
 }
 
 // otherMeshAdvice is for a node whose data belongs to another mesh than the nodes of --join.
@@ -371,6 +379,11 @@ func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
 			return n.explainRefusal(ctx, p, err)
 		}
 		return fmt.Errorf("ask %s at its peer port %s to join: %w", p.Name, p.Addr, explainAddressClash(p.Name, p.Addr, err))
+	}
+	if admitted.IsEmpty && n.dataDir.CurrentState().MeshID() == "" {
+		if err := n.holdBlobsOfLostMesh(ctx); err != nil {
+			return err
+		}
 	}
 	if err := n.catalog.RenewAmong(admitted.Cluster, admitted.Members); err != nil {
 		return err
@@ -412,14 +425,12 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 		return fmt.Errorf("%s does not answer on its peer port: %w", p.Name, err)
 	case hello.Epoch == state.After || hello.Epoch.Recoveries() < state.After.Recoveries():
 		return fmt.Errorf("%s is of epoch %s of the mesh, from before the recovery", p.Name, hello.Epoch)
-	case !n.cfg.Managed:
-		return n.checkRecoveryKeptChanges(state, hello)
 	}
 	// The comparison comes first, because a new identity forgets the old log.
-	if err := n.checkManagedRejoin(ctx, state, hello); err != nil {
+	if err := n.checkRecoveryKeptChanges(ctx, state, hello); err != nil {
 		return err
 	}
-	if hello.Gone {
+	if hello.Gone && n.cfg.Managed {
 		return permanentError{ErrRemoved}
 	}
 	return nil

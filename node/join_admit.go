@@ -61,16 +61,14 @@ func (n *Node) joinHandler() http.Handler {
 }
 
 // isFormerMember reports whether caller has been removed from this mesh. It returns false when in
-// doubt.
+// doubt, as for a caller that this node has never known: this node's metadata may be an old copy.
 func (n *Node) isFormerMember(ctx context.Context, caller trust.Identity) bool {
-	if caller.Cluster == "" { // the caller may have set its metadata aside for a recovery
-		isRemoved, err := n.catalog.WasRemoved(caller.ID)
-		return isRemoved && err == nil
-	}
-	if caller.Member || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil {
+	isAside := caller.Cluster == "" // the caller may have set its metadata aside for a recovery
+	if !isAside && (caller.Member || caller.Cluster != n.clusterID() || n.catalog.Sync(ctx) != nil) {
 		return false
 	}
-	return !slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == caller.ID })
+	isRemoved, err := n.catalog.WasRemoved(caller.ID)
+	return isRemoved && err == nil
 }
 
 func writeJSON(w http.ResponseWriter, v any) {
@@ -121,7 +119,7 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 	if err := n.catalog.Join(r.Context(), m); err != nil {
 		return joinResponse{}, err
 	}
-	return joinResponse{Cluster: n.catalog.Cluster(), Members: n.catalog.Members()}, nil
+	return joinResponse{Cluster: n.catalog.Cluster(), Members: n.catalog.Members(), IsEmpty: n.hasNoRepositories(r.Context())}, nil
 }
 
 // rejectVoterWithoutLog returns an error if id, which has no Raft log, is a voter. It may have

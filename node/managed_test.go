@@ -187,8 +187,8 @@ func TestManaged(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.awaitRefusal(ahead, "has changes up to entry 1000")
-		if err := c.nodes[2].checkManagedRejoin(t.Context(), datadir.State{LastChange: datadir.LogPosition{Epoch: 7, Index: 1}}, helloResponse{}); err != nil ||
-			len(c.nodes[2].dataDir.LostChangesWarnings()) != 1 {
+		if err := c.nodes[2].checkRecoveryKeptChanges(t.Context(), datadir.State{LastChange: datadir.LogPosition{Epoch: 7, Index: 1}}, helloResponse{}); err != nil ||
+			!c.nodes[2].catalog.MayLackReferences() {
 			t.Errorf("a log that cannot be compared causes no warning: %v", err)
 		}
 

@@ -172,8 +172,8 @@ type Node struct {
 }
 
 // Run starts a node and blocks until ctx has ended and the node has stopped, or returns the error
-// that made the node fail. It restarts the node when the machine's address changes, and when a
-// read-only or full disk takes writes again. A managed node is also restarted after a removal or for
+// that made the node fail. It restarts the node when the machine's address changes, when a read-only or full
+// disk takes writes again, and when the metadata must be opened again. A managed node is also restarted after a removal or for
 // a recovery, and idles after a drain.
 func Run(ctx context.Context, cfg Config) error {
 	for {
@@ -186,7 +186,7 @@ func Run(ctx context.Context, cfg Config) error {
 			return n.idleAfterDrain(ctx)
 		}
 		var moved address.ChangedError
-		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) && !n.isRepairedAtStart(err) {
+		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) && !errors.Is(err, metadata.ErrReopen) && !n.isRepairedAtStart(err) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -377,7 +377,7 @@ func (n *Node) stopUnlessStuck() error {
 		case <-stopped:
 			return nil
 		case err := <-n.fatal: // most likely a hung disk, which also blocks the shutdown
-			if errors.Is(err, errWritableAgain) {
+			if errors.Is(err, errWritableAgain) || errors.Is(err, metadata.ErrReopen) {
 				continue
 			}
 			if n.stopWithTimeout() {
@@ -416,6 +416,9 @@ func (n *Node) stopAfterFailure(err error) error {
 		n.log.Info("the disk takes writes again; restarting the node")
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // new clients are refused meanwhile
 		return cmp.Or(n.stopUnlessStuck(), err)
+	}
+	if errors.Is(err, metadata.ErrReopen) {
+		return n.stopForReopen(err)
 	}
 	n.stopWithTimeout()
 	return err

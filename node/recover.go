@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
@@ -37,6 +38,7 @@ type Recovered struct {
 	First        bool           // the mesh continues with this node's metadata; if false, the metadata is set aside
 	Aside        string         // directory of the metadata that was set aside
 	Kept, Buried []string       // names of the members that stay, and of those that are removed
+	LogDamage    string         // why the Raft log cannot be used, so that only the database counts; usually ""
 }
 
 // Recover starts a new epoch of the mesh with only the named members, or prepares this node to join
@@ -53,6 +55,9 @@ func Recover(r Recovery) (Recovered, error) {
 	state := f.CurrentState()
 	cfg := metadata.RecoverConfig{Dir: f.Path(datadir.CatalogDir), ID: state.ID, DryRun: true, Log: r.Log}
 	found, aside, err := inspectMetadata(cfg, state)
+	if durable.IsDamage(err) {
+		found, err = r.describeWithoutMetadata(state, err)
+	}
 	if err != nil {
 		return Recovered{}, err
 	}
@@ -66,7 +71,7 @@ func Recover(r Recovery) (Recovered, error) {
 	}
 	out := Recovered{
 		Name: name, Mesh: found.Cluster.ID, Epoch: epoch, First: name == r.Voters[0], Aside: aside,
-		Index: found.Index, Term: found.Term, Written: found.LogTime,
+		Index: found.Index, Term: found.Term, Written: found.LogTime, LogDamage: found.LogDamage,
 	}
 	for _, m := range append(found.Kept, found.Buried...) {
 		if slices.Contains(keep, m.ID) {
@@ -117,6 +122,26 @@ func inspectMetadata(cfg metadata.RecoverConfig, state datadir.State) (found met
 	cfg.Dir = aside
 	found, err = metadata.Recover(cfg)
 	return found, aside, err
+}
+
+// describeWithoutMetadata stands in for metadata that is missing or damaged, which a node that is not first in r.Voters
+// does not need. It takes the members from those that gossip remembers. It returns cause unless they show that another
+// node is first, and leave one name for this node.
+func (r Recovery) describeWithoutMetadata(state datadir.State, cause error) (found metadata.Recovered, _ error) {
+	ownNames := slices.Clone(r.Voters)
+	for _, p := range readKnownPeers(r.Data) {
+		if p.ID != state.ID {
+			found.Buried = append(found.Buried, metadata.Member{ID: p.ID, Name: p.Name})
+			ownNames = slices.DeleteFunc(ownNames, func(name string) bool { return name == p.Name })
+		}
+	}
+	if state.MeshID() == "" || len(ownNames) != 1 || ownNames[0] == r.Voters[0] {
+		return found, cause
+	}
+	found.Cluster = metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}
+	found.Kept = []metadata.Member{{ID: state.ID, Name: ownNames[0]}}
+	found.LogDamage = "this node has no metadata that can be used"
+	return found, nil
 }
 
 // explainOutdatedMetadata returns the error for a node whose metadata is from an older epoch (found) than the

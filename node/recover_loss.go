@@ -9,39 +9,64 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // checkRecoveryKeptChanges compares this node's old Raft log with the log that the mesh was recovered from,
-// as reported in a member's hello. If the mesh lacks changes that this node had, it logs the loss. With
-// state.MustKeepChanges, a loss is a permanent error instead, and a hello from a member that does not know
-// the recovered log is an error too.
-func (n *Node) checkRecoveryKeptChanges(state datadir.State, hello helloResponse) error {
+// as reported in a member's hello, and records the loss that findRecoveryLoss finds.
+func (n *Node) checkRecoveryKeptChanges(ctx context.Context, state datadir.State, hello helloResponse) error {
 	own := state.LastChange
-	if own.Index == 0 || hello.Epoch.Recoveries() == own.Epoch.Recoveries() { // this node gave up one recovery for another
-		return nil
-	}
-	kept, isKnown := hello.recoveredLogEnd(own.Epoch)
-	if !isKnown {
-		if state.MustKeepChanges {
-			return fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
+	for _, p := range n.members.Peers() {
+		if _, isKnown := hello.recoveredLogEnd(own.Epoch); isKnown || own.Index == 0 || p.ID == n.id() || p.Cluster != state.Returning {
+			continue
 		}
-		return nil
+		if other, err := n.fetchHello(ctx, p.ID); err == nil && other.Epoch == hello.Epoch {
+			hello = other
+		}
 	}
-	if !own.IsAfter(kept) {
-		return nil
+	loss, err := n.findRecoveryLoss(state, hello)
+	if loss == nil {
+		return err
 	}
-	loss := describeLoss(hello.Name, kept, own)
+	n.log.Error("the recovered mesh may lack changes that this node had; confirmed pushes may be lost", "reason", loss.Cause)
+	return n.catalog.RecordLoss(*loss)
+}
+
+// findRecoveryLoss returns what the recovered mesh may lack of this node's changes, or nil. No operator has approved the
+// rejoin of a managed node, so there, logs that cannot be compared count as a loss. With state.MustKeepChanges, it
+// returns an error in place of a loss, which ends a node that is not managed.
+func (n *Node) findRecoveryLoss(state datadir.State, hello helloResponse) (*metadata.Loss, error) {
+	own := state.LastChange
+	hasChangedRecovery := !n.cfg.Managed && hello.Epoch.Recoveries() == own.Epoch.Recoveries() // it gave up one for another
+	kept, isKnown := hello.recoveredLogEnd(own.Epoch)
+	if own.Index == 0 || hasChangedRecovery || (isKnown && !own.IsAfter(kept)) {
+		return nil, nil
+	}
+	cause := "no running member can tell whether the recovery kept all changes that this node has"
+	if isKnown {
+		cause = describeLoss(hello.Name, kept, own)
+	}
 	dir := n.dataDir.Path(datadir.CatalogDir)
-	aside := metadata.Aside(dir)
-	if state.MustKeepChanges {
-		return permanentError{fmt.Errorf("%s: to keep them, stop all nodes, replace %s by %s on this node, and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss",
-			loss, dir, cmp.Or(aside, "the metadata that was set aside"), n.cfg.Name)}
+	aside := cmp.Or(metadata.Aside(dir), "the metadata that was set aside")
+	switch {
+	case state.MustKeepChanges && n.cfg.Managed:
+		return nil, fmt.Errorf("%s: they are in %s; to keep them, undo the recovery (see docs/guides/operate/failover.md); to discard them, delete everything but mesh.secret and blobs/ in the data folder", cause, aside)
+	case state.MustKeepChanges && !isKnown:
+		return nil, fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
+	case state.MustKeepChanges:
+		return nil, permanentError{fmt.Errorf("%s: to keep them, stop all nodes, replace %s by %s on this node, and repeat flotilla recover with %s first in --voters; to discard them, run it here again with --accept-loss",
+			cause, dir, aside, n.cfg.Name)}
+	case !isKnown && !n.cfg.Managed:
+		return nil, nil
 	}
-	n.log.Error("the recovered mesh lacks changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", aside)
-	return nil
+	cause = strings.Replace(cause, "this node", n.cfg.Name, 1) // all members show it
+	return &metadata.Loss{From: kept.Time(), To: own.Time(), Cause: fmt.Sprintf("%s; the old metadata of %s is in %s", cause, n.cfg.Name, aside)}, nil
 }
 
 // recoveredLogEnd returns the last position of the sender's Raft log in epoch, if the mesh was recovered from
@@ -59,36 +84,31 @@ func describeLoss(first string, kept, own datadir.LogPosition) string {
 		first, kept.Index, kept.Term, own.Index, own.Term)
 }
 
-// checkManagedRejoin checks whether a recovery kept all changes that this managed node had. No operator has
-// approved the rejoin, so logs that cannot be compared count as a loss. On a loss it returns a retryable
-// error if state.MustKeepChanges is set, and otherwise records a warning.
-func (n *Node) checkManagedRejoin(ctx context.Context, state datadir.State, hello helloResponse) error {
-	own := state.LastChange
-	if own.Index == 0 {
+// importLostChanges moves the warning that an earlier release has stored after a rejoin into the record of losses.
+func (n *Node) importLostChanges() error {
+	warning, at := n.dataDir.ReadLostChanges()
+	if warning == "" {
 		return nil
 	}
-	kept, isKnown := hello.recoveredLogEnd(own.Epoch)
-	for _, p := range n.members.Peers() {
-		if isKnown || p.ID == n.id() || p.Cluster != state.Returning {
-			continue
-		}
-		if other, err := n.fetchHello(ctx, p.ID); err == nil && other.Epoch == hello.Epoch {
-			hello = other
-			kept, isKnown = hello.recoveredLogEnd(own.Epoch)
-		}
+	if err := n.catalog.RecordLoss(metadata.Loss{At: at, To: at, Cause: strings.TrimPrefix(warning, "confirmed pushes may be lost: ")}); err != nil {
+		return err
 	}
-	loss := "no running member can tell whether the recovery kept all changes that this node has"
-	if isKnown {
-		if !own.IsAfter(kept) {
-			return nil
-		}
-		loss = describeLoss(hello.Name, kept, own)
+	return n.dataDir.DeleteLostChanges()
+}
+
+// holdBlobsOfLostMesh records a loss if this node brings blobs into a mesh that has no images. They are older than the
+// grace of the collection, and their tags may be about to return from a backup.
+func (n *Node) holdBlobsOfLostMesh(ctx context.Context) error {
+	hasBlobs := false
+	err := n.disk.WalkDigests(ctx, "", func(digest.Digest) bool {
+		hasBlobs = true
+		return false
+	})
+	if err != nil || !hasBlobs {
+		return err
 	}
-	aside := metadata.Aside(n.dataDir.Path(datadir.CatalogDir))
-	if state.MustKeepChanges {
-		return fmt.Errorf("%s: they are in %s; to keep them, undo the recovery (see docs/guides/operate/failover.md); to discard them, delete everything but mesh.secret and blobs/ in the data folder", loss, aside)
-	}
-	n.log.Error("the recovered mesh may lack changes that this node had; confirmed pushes may be lost", "reason", loss, "metadata", aside)
-	line := fmt.Sprintf("confirmed pushes may be lost: when %s rejoined, %s; its old metadata is in %s", n.cfg.Name, loss, aside)
-	return n.dataDir.SaveLostChangesWarning(line)
+	return n.catalog.RecordLoss(metadata.Loss{
+		ID: "blobs." + n.id(), To: time.Now(), EndsWithList: n.cfg.EdgeOf != "",
+		Cause: n.cfg.Name + " brought blobs into a new mesh, which lacks their tags until flotilla restore or a push brings them back",
+	})
 }

@@ -111,7 +111,7 @@ func describeDownMembers(members []MemberStatus, now time.Time) string {
 // metadataResyncWarnings warns while this node cannot serve because it is fetching all metadata from
 // the leader.
 func (n *Node) metadataResyncWarnings() []string {
-	if why := n.catalog.Renewing(); why != "" {
+	if why := n.catalog.Renewing(); why != "" && n.catalog.DescribeWait() == "" {
 		return []string{"this node is fetching all metadata from the leader, because " + why}
 	}
 	return nil

@@ -183,6 +183,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.observeLogWrite,
 		Fatal:         n.fail,
+		OnOutdated:    n.refuseClientsAsOutdated,
+		Outdated:      n.outdatedError(),
 		OutAfter:      n.cfg.OutAfter,
 		NoVote:        n.cfg.NoVote,
 		Domain:        n.cfg.FailureDomain,

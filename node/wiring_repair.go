@@ -1,10 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -12,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
@@ -19,24 +23,46 @@ import (
 
 // repairFeature reports what repairs and recoveries have done to the data directory.
 func (n *Node) repairFeature() feature {
+	var attempts backoff.Schedule
 	return feature{
 		name: "repair",
-		jobs: []job{{name: "finish a reseed", interval: healthCheckInterval, run: func(ctx context.Context) {
-			if err := finishReseed(ctx, n.catalog, n.site); err != nil {
-				n.log.Warn("cannot record that the site has its images again", "error", err)
-			}
-		}}},
+		jobs: []job{
+			{name: "finish a reseed", interval: healthCheckInterval, run: func(ctx context.Context) {
+				if err := finishReseed(ctx, n.catalog, n.site); err != nil {
+					n.log.Warn("cannot record that the site has its images again", "error", err)
+				}
+			}},
+			{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: func(ctx context.Context) {
+				n.checkForUnknownMembers(ctx, &attempts)
+			}},
+		},
 		warnings: []health.Source{
 			health.FromLines(health.MetadataRepaired, func() []string {
-				complete, _ := n.catalog.Repairs()
-				return append(complete, n.dataDir.RestoredWarnings()...)
+				repairs, _ := n.catalog.Repairs()
+				return append(repairs, n.dataDir.RestoredWarnings()...)
 			}),
 			health.FromLines(health.RecoveryLoss, func() []string {
-				_, lossy := n.catalog.Repairs()
-				return append(lossy, n.dataDir.LostChangesWarnings()...)
+				_, losses := n.catalog.Repairs()
+				return losses
 			}),
+			health.FromLine(health.MetadataWaiting, func() string { return n.catalog.DescribeWait() }),
+			health.FromLine(health.MetadataOutdated, n.outdatedProblem),
+			health.FromLines(health.LeaderRefused, func() []string { return n.catalog.DescribeRefusals() }),
 		},
 	}
+}
+
+// stopForReopen stops the node for metadata.ErrReopen, and returns err unless the process must exit instead.
+func (n *Node) stopForReopen(err error) error {
+	n.log.Warn("restarting the node", "reason", err)
+	n.shutdownTimeout = min(n.shutdownTimeout, time.Second) // new clients are refused meanwhile
+	if !errors.Is(err, metadata.ErrReadFailed) {
+		return cmp.Or(n.stopUnlessStuck(), err)
+	}
+	if !n.stopWithTimeout() { // the disk may hang
+		return fmt.Errorf("%v; the node cannot be stopped", err)
+	}
+	return err
 }
 
 // seedSettingFilter returns metadata.Config.IsSeedSetting. Only a site can get its images again. Its seed omits the

@@ -86,15 +86,20 @@ type recoverResult struct {
 	Aside   string    `json:"aside,omitempty"` // directory to which this node's metadata was moved, if First is false
 	Kept    []string  `json:"kept"`            // Kept and Removed are member names
 	Removed []string  `json:"removed"`
+
+	LogDamage string `json:"logDamage,omitempty"` // why the Raft log cannot be used
 }
 
 func newRecoverResult(r node.Recovered) recoverResult {
-	return recoverResult{r.Name, r.Mesh, r.Epoch.String(), r.Index, r.Term, r.Written, r.First, r.Aside, r.Kept, r.Buried}
+	return recoverResult{r.Name, r.Mesh, r.Epoch.String(), r.Index, r.Term, r.Written, r.First, r.Aside, r.Kept, r.Buried, r.LogDamage}
 }
 
 func printRecovered(out io.Writer, r recoverResult) error {
 	fmt.Fprintf(out, "node       %s\nmesh       %s, epoch %s\nlog        to entry %d of term %d, last written %s\n",
 		r.Name, r.Mesh, r.Epoch, r.Index, r.Term, r.Written.UTC().Format(time.RFC3339))
+	if r.LogDamage != "" {
+		fmt.Fprintf(out, "warning    later changes may be lost: %s\n", r.LogDamage)
+	}
 	switch {
 	case r.First:
 		fmt.Fprintf(out, "metadata   kept: changes that this node has not received are lost\n")

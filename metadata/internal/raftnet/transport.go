@@ -39,6 +39,11 @@ type Server interface {
 	// SendBarrier makes Raft replicate again. It does not block.
 	SendBarrier()
 
+	// IsAbstaining reports whether this node must count towards no quorum.
+	IsAbstaining() bool
+	// RefusesSender reports whether the RPCs of member id must not reach Raft.
+	RefusesSender(id string) bool
+
 	// MayCampaign reports whether this node may ask for votes with a log that ends at the given entry.
 	MayCampaign(term, index uint64) bool
 	// HasPreferredVoter reports whether another voter should campaign first.
@@ -57,7 +62,8 @@ type Transport struct {
 	heartbeats      *heartbeatThrottle
 	electionDelay   *electionDelay
 	inbox           chan raft.RPC // inbound RPCs that passed filterInboundRPCs
-	readOnlyMembers sync.Map      // set of member IDs; see noteReadOnlyMember
+	readOnlyMembers sync.Map      // set of member IDs; see noteRefusal
+	refusedSince    sync.Map      // member ID -> time.Time; see noteRefusal
 	budgets         batchBudgets
 	acks            logAcks
 
@@ -121,7 +127,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		begun := time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 		t.heartbeats.recordResult(id, args.Term, err)
-		t.noteReadOnlyMember(id, err)
+		t.noteRefusal(id, err)
 		if err == nil {
 			t.onHeartbeatSuccess(id)
 		} else {
@@ -235,6 +241,7 @@ func (t *Transport) OnPeerChange(id raft.ServerID, removed bool) {
 	t.removed[id] = true
 	t.budgets.reset(id)
 	t.readOnlyMembers.Delete(string(id))
+	t.refusedSince.Delete(string(id))
 	t.releaseWaitersLocked(id)
 }
 

@@ -90,6 +90,8 @@ type fakeServer struct {
 func (s fakeServer) IsLeaderInTerm(term uint64) bool        { return term == s.term }
 func (fakeServer) PrepareAppend(*raft.AppendEntriesRequest) {}
 func (fakeServer) IsNonVoter(raft.ServerID) bool            { return false }
+func (fakeServer) IsAbstaining() bool                       { return false }
+func (fakeServer) RefusesSender(string) bool                { return false }
 func (fakeServer) HasPreferredVoter() bool                  { return true }
 
 func (fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {

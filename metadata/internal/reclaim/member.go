@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -37,16 +38,20 @@ const (
 type request struct {
 	Step  step   `json:"step"`
 	After uint64 `json:"after,omitempty"` // index, for stepEntries
-	Loss  string `json:"loss,omitempty"`  // for stepLoss
+	Loss  string `json:"loss,omitempty"`  // for stepLoss: the summary, which is all that release 0.5.0 reads
+
+	Record *repair.Loss  `json:"record,omitempty"` // for stepLoss
+	Age    time.Duration `json:"age,omitempty"`    // of Record, because the members' clocks may differ
 }
 
 // Standing describes a member's view of the Raft log.
 type Standing struct {
 	Term    uint64         `json:"term"`
-	End     state.Position `json:"end"`     // of its log
-	Applied uint64         `json:"applied"` // index of its state
-	Voters  []string       `json:"voters"`  // in its latest configuration
-	IsWhole bool           `json:"whole"`   // it has once caught up, and has discarded nothing since
+	End     state.Position `json:"end"`              // of its log
+	Applied uint64         `json:"applied"`          // index of its state
+	Voters  []string       `json:"voters"`           // in its latest configuration
+	IsWhole bool           `json:"whole"`            // it has once caught up, and has discarded nothing since
+	Leader  *string        `json:"leader,omitempty"` // "" if it knows none; release 0.5.0 does not tell
 }
 
 // Replica is this node's metadata, in the part of the voter or of another member. All fields are required.
@@ -58,7 +63,8 @@ type Replica struct {
 
 	ReadStanding func() (Standing, error)
 	// RecordLoss durably stores the warning that changes may be lost, and keeps their blobs from being collected.
-	RecordLoss func(description string) error
+	RecordLoss func(repair.Loss) error
+	Now        func() time.Time
 }
 
 // Serve answers the request to Path that has body. If it returns an error, it has written nothing.
@@ -67,11 +73,14 @@ func (r Replica) Serve(ctx context.Context, w http.ResponseWriter, body []byte) 
 	if err := json.Unmarshal(body, &req); err != nil {
 		return oci.ErrUnsupported.Because("unreadable request").Wrap(err)
 	}
+	if req.Step == stepLoss { // any member may notice a loss
+		return r.receiveLoss(req)
+	}
 	standing, err := r.ReadStanding()
 	if err != nil {
 		return err
 	}
-	if req.Step != stepSurvey && standing.hasOtherVoter(peer.Caller(ctx)) {
+	if req.Step != stepSurvey && standing.HasOtherVoter(peer.Caller(ctx)) {
 		return oci.ErrDenied.Because("the caller is not the only voter")
 	}
 	interruptWrites := func() { _ = http.NewResponseController(w).SetWriteDeadline(time.Now()) }
@@ -84,10 +93,17 @@ func (r Replica) Serve(ctx context.Context, w http.ResponseWriter, body []byte) 
 		return r.sendState(w)
 	case stepEntries:
 		return r.sendEntries(w, req.After)
-	case stepLoss:
-		return r.RecordLoss(req.Loss)
 	}
 	return oci.ErrUnsupported.Because("unknown step %q", req.Step)
+}
+
+func (r Replica) receiveLoss(req request) error {
+	loss := repair.Loss{Cause: req.Loss}
+	if req.Record != nil {
+		loss = *req.Record
+	}
+	loss.At = r.Now().Add(-req.Age)
+	return r.RecordLoss(loss)
 }
 
 func (r Replica) sendState(w io.Writer) error {

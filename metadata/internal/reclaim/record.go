@@ -31,7 +31,7 @@ type RecordFile struct {
 
 // Read returns the record, or nil unless there is a whole one of this node and epoch.
 func (f *RecordFile) Read(epoch state.Epoch) *Record {
-	b, err := os.ReadFile(f.Path)
+	b, err := durable.ReadFile(f.Path)
 	var stored storedRecord
 	if err != nil || json.Unmarshal(b, &stored) != nil || stored.Checksum != crc32.ChecksumIEEE(stored.Record) {
 		return nil

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -26,15 +27,7 @@ type answer = peer.Answer[state.Member, Standing]
 // Raft must continue. Raft must apply no entry meanwhile. restoreOwn loads what is left of the node's own metadata, which
 // may be newer. Nothing changes until every member has answered, and a failed call can be repeated.
 func (r Replica) Reclaim(ctx context.Context, record *Record, restoreOwn func() error) (at state.Position, err error) {
-	others := slices.DeleteFunc(slices.Clone(record.Members), func(m state.Member) bool { return m.ID == record.Voter })
-	answers, silent := peer.Gather(ctx, others, nil, requestTimeout, func(ctx context.Context, m state.Member) (s Standing, err error) {
-		err = peer.Call(ctx, r.Client, newRequest(m, request{Step: stepSurvey}), &s)
-		return s, err
-	})
-	if len(silent) > 0 {
-		return at, explainSilence(silent[0])
-	}
-	source, err := chooseSource(record.Voter, answers)
+	answers, source, err := r.survey(ctx, record)
 	if err != nil {
 		return at, err
 	}
@@ -44,15 +37,49 @@ func (r Replica) Reclaim(ctx context.Context, record *Record, restoreOwn func() 
 	if err := r.copyFrom(ctx, source); err != nil {
 		return at, fmt.Errorf("the copy from %s has failed: %w", source.Member.Name, err)
 	}
-	if err := r.announceLoss(ctx, others, source.Member); err != nil {
+	if err := r.announceLoss(ctx, record, source.Member); err != nil {
 		return at, err
 	}
 	own, err := r.ReadStanding()
 	return findUnusedPosition(max(record.Term, r.State.Last().Term), append(answers, answer{Value: own})), err
 }
 
-func newRequest(to state.Member, req request) peer.Request {
-	return peer.Request{Node: to.ID, Path: Path, JSON: req, Idempotent: true}
+// CheckMembers returns nil if Reclaim would find a member to copy from. It changes nothing.
+func (r Replica) CheckMembers(ctx context.Context, record *Record) error {
+	_, _, err := r.survey(ctx, record)
+	return err
+}
+
+// survey returns the answers of all other members, and the one to copy from.
+func (r Replica) survey(ctx context.Context, record *Record) (answers []answer, source answer, err error) {
+	answers, silent := peer.Gather(ctx, record.listOthers(), nil, requestTimeout, func(ctx context.Context, m state.Member) (Standing, error) {
+		return r.FetchStanding(ctx, m.ID)
+	})
+	if len(silent) > 0 {
+		return nil, source, explainSilence(silent[0])
+	}
+	source, err = chooseSource(record.Voter, answers)
+	return answers, source, err
+}
+
+func (r *Record) listOthers() []state.Member {
+	return slices.DeleteFunc(slices.Clone(r.Members), func(m state.Member) bool { return m.ID == r.Voter })
+}
+
+// FetchStanding asks member id for its view of the log. Any member may.
+func (r Replica) FetchStanding(ctx context.Context, id string) (s Standing, err error) {
+	err = peer.Call(ctx, r.Client, newRequest(id, request{Step: stepSurvey}), &s)
+	return s, err
+}
+
+// SendLoss has member id record loss. Release 0.5.0 accepts that only from its sole voter.
+func (r Replica) SendLoss(ctx context.Context, id string, loss repair.Loss) error {
+	req := request{Step: stepLoss, Loss: loss.Summarize(), Record: &loss, Age: r.Now().Sub(loss.At)}
+	return peer.Call(ctx, r.Client, newRequest(id, req), nil)
+}
+
+func newRequest(id string, req request) peer.Request {
+	return peer.Request{Node: id, Path: Path, JSON: req, Idempotent: true}
 }
 
 func explainSilence(s peer.Silent[state.Member]) error {
@@ -65,7 +92,8 @@ func explainSilence(s peer.Silent[state.Member]) error {
 	return fmt.Errorf("%s refuses: %w", s.Member.Name, s.Err)
 }
 
-func (s Standing) hasOtherVoter(voter string) bool {
+// HasOtherVoter reports whether the member knows a voter other than voter.
+func (s Standing) HasOtherVoter(voter string) bool {
 	return slices.ContainsFunc(s.Voters, func(id string) bool { return id != voter })
 }
 
@@ -73,7 +101,7 @@ func (s Standing) hasOtherVoter(voter string) bool {
 func chooseSource(voter string, answers []answer) (best answer, _ error) {
 	hasWholeCopy := false
 	for _, a := range answers {
-		if a.Value.hasOtherVoter(voter) {
+		if a.Value.HasOtherVoter(voter) {
 			return answer{}, fmt.Errorf("%s says that another member votes", a.Member.Name)
 		}
 		hasWholeCopy = hasWholeCopy || a.Value.IsWhole
@@ -100,7 +128,7 @@ func findUnusedPosition(term uint64, answers []answer) state.Position {
 // copyFrom applies what source has beyond the state: its own state, and then the rest of its log.
 func (r Replica) copyFrom(ctx context.Context, source answer) error {
 	if r.State.Applied() < source.Value.Applied {
-		req := newRequest(source.Member, request{Step: stepState})
+		req := newRequest(source.Member.ID, request{Step: stepState})
 		req.MaxResponse = math.MaxInt64
 		stream, err := peer.Open(ctx, r.Client, req)
 		if err != nil {
@@ -111,7 +139,7 @@ func (r Replica) copyFrom(ctx context.Context, source answer) error {
 		}
 	}
 	for last := r.State.Last(); last.Before(source.Value.End); {
-		req := newRequest(source.Member, request{Step: stepEntries, After: last.Index})
+		req := newRequest(source.Member.ID, request{Step: stepEntries, After: last.Index})
 		req.MaxResponse = maxPageResponse
 		var page []state.Entry
 		if err := peer.Call(ctx, r.Client, req, &page); err != nil || len(page) == 0 {
@@ -129,11 +157,16 @@ func (r Replica) copyFrom(ctx context.Context, source answer) error {
 
 // announceLoss has every member record the possible loss. That precedes the election, because any of them may hold the
 // blobs of a lost push, and collects garbage as soon as there is a leader.
-func (r Replica) announceLoss(ctx context.Context, others []state.Member, source state.Member) error {
-	loss := fmt.Sprintf("the only voter lost its metadata, and recovered it from %s: changes after %s UTC that never reached %[1]s "+
-		"may be lost", source.Name, r.State.Now().UTC().Format(time.DateTime))
-	silent := peer.Broadcast(ctx, others, nil, requestTimeout, func(ctx context.Context, m state.Member) error {
-		return peer.Call(ctx, r.Client, newRequest(m, request{Step: stepLoss, Loss: loss}), nil)
+func (r Replica) announceLoss(ctx context.Context, record *Record, source state.Member) error {
+	loss := repair.Loss{
+		ID: fmt.Sprintf("reclaim.%d", record.Term), At: r.Now(), From: r.State.Now(), To: r.Now(),
+		Cause: fmt.Sprintf("the only voter lost its metadata, and recovered it from %s, without the changes that never reached %[1]s", source.Name),
+	}
+	for _, m := range record.Members {
+		loss.Told = append(loss.Told, m.ID)
+	}
+	silent := peer.Broadcast(ctx, record.listOthers(), nil, requestTimeout, func(ctx context.Context, m state.Member) error {
+		return r.SendLoss(ctx, m.ID, loss)
 	})
 	if len(silent) > 0 {
 		return explainSilence(silent[0])

@@ -58,7 +58,7 @@ func TestVoterWaitsForOlderVersion(t *testing.T) {
 
 func TestServeRefuses(t *testing.T) {
 	r := Replica{ReadStanding: func() (Standing, error) { return Standing{Voters: []string{"a"}}, nil }}
-	for body, caller := range map[string]string{`{"step":"loss"}`: "b", `{"step":"state"}`: "b", `{"step":"other"}`: "a", `{`: "a"} {
+	for body, caller := range map[string]string{`{"step":"entries"}`: "b", `{"step":"state"}`: "b", `{"step":"other"}`: "a", `{`: "a"} {
 		if r.Serve(peer.WithCaller(t.Context(), caller), httptest.NewRecorder(), []byte(body)) == nil {
 			t.Errorf("%s from %s is served", body, caller)
 		}

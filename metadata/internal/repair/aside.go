@@ -28,8 +28,9 @@ type Report struct {
 	At             time.Time
 	Problem        string
 	Repair         string // completes the sentence "this node ..."
-	HasLostChanges bool   // confirmed changes had no other copy
-	Dir            string `json:"-"` // holds the old files
+	HasLostChanges bool   `json:",omitempty"` // written only by release 0.5.0, in place of a Loss
+	IsKept         bool   `json:",omitempty"` // the old files have changes that the mesh lacks, so only an operator deletes them
+	Dir            string `json:"-"`          // holds the old files
 }
 
 // asideDir receives the files that one repair replaces.
@@ -51,7 +52,7 @@ func createAside(dir string, report Report) (asideDir, error) {
 	earlier := listAsides(dir)
 	for i, path := range earlier {
 		last, _ = strconv.Atoi(filepath.Base(path))
-		if i > 0 && i <= len(earlier)-maxAsides+1 {
+		if i > 0 && i <= len(earlier)-maxAsides+1 && !isKept(path) {
 			_ = os.RemoveAll(path) // a file that a bad disk cannot delete must not prevent the repair
 		}
 	}
@@ -93,19 +94,32 @@ func readReport(path string, now time.Time) (r Report, isRecent bool) {
 	return r, isRecent
 }
 
-// DeleteExpired deletes the files of the repairs that ListReports omits.
+// isKept reports whether the files in path must stay, or a read failure leaves that unknown.
+func isKept(path string) bool {
+	var r Report
+	b, err := durable.ReadFile(filepath.Join(path, reportFile))
+	if err != nil {
+		return !durable.IsDamage(err)
+	}
+	return json.Unmarshal(b, &r) == nil && r.IsKept
+}
+
+// DeleteExpired deletes the files of the repairs that ListReports omits, except those with Report.IsKept.
 func DeleteExpired(dir string, now time.Time) (err error) {
 	for _, path := range listAsides(dir) {
-		if _, isRecent := readReport(path, now); !isRecent {
+		if _, isRecent := readReport(path, now); !isRecent && !isKept(path) {
 			err = errors.Join(err, os.RemoveAll(path))
 		}
 	}
 	return err
 }
 
-// FreeSpace deletes the old files of all repairs, but not their reports. It returns whether there were any.
+// FreeSpace deletes the old files of all repairs, but not their reports or those with Report.IsKept. It returns whether there were any.
 func FreeSpace(dir string) (hasFreed bool) {
 	for _, path := range listAsides(dir) {
+		if isKept(path) {
+			continue
+		}
 		entries, _ := os.ReadDir(path)
 		for _, e := range entries {
 			if e.IsDir() && os.RemoveAll(filepath.Join(path, e.Name())) == nil {

@@ -16,6 +16,8 @@ const (
 	Refetch
 	// Reseed continues from the seed: with the mesh's identity and settings, but without its images.
 	Reseed
+	// Wait changes nothing until a leader is confirmed, or all members have answered a sole voter. A Refetch follows.
+	Wait
 	// Stop changes nothing, and leaves the decision to an operator.
 	Stop
 )
@@ -40,6 +42,10 @@ type facts struct {
 	hasDamage    bool // of any kind
 	isDiverged   bool // the stores may match their checksums, and still be wrong
 
+	isRefetchBegun   bool // the source of a Refetch has been confirmed
+	isUnreadable     bool // a read has failed, so the other facts may describe damage that does not exist
+	isLongUnreadable bool // reads have failed at an earlier start too, as those of a bad sector do
+
 	isTailLost       bool // the log may have had later entries, or a later term
 	hasGapAfterBase  bool // entries between the base and the end of the log are damaged or missing
 	needsSnapshot    bool // the base cannot be rebuilt from a whole snapshot and the log
@@ -53,7 +59,29 @@ func (f facts) canMend() bool {
 	return !f.isDiverged && !f.isTailLost && !f.hasGapAfterBase && (f.hasConfiguration || !f.needsSnapshot)
 }
 
+// decide returns the repair that the damage needs, unless that would replace what may be the best copy.
 func decide(f facts) Action {
+	repair := chooseRepair(f)
+	isLossless := repair == Mend || (repair == RebuildLog && f.isSalvageWhole)
+	mayPass := f.isUnreadable && !f.isLongUnreadable
+	switch {
+	case repair == Keep:
+		return Keep
+	case repair == Refetch && (f.isRefetchBegun || f.isDeleted):
+		return Refetch
+	case mayPass && f.role == roleFollower && !f.isRefetchBegun:
+		return Wait
+	case mayPass:
+		return Stop
+	case repair == Refetch:
+		return Wait
+	case f.isUnreadable && !isLossless:
+		return Stop
+	}
+	return repair
+}
+
+func chooseRepair(f facts) Action {
 	switch {
 	case !f.hasDamage:
 		return Keep

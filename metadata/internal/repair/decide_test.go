@@ -32,6 +32,35 @@ func TestDecide(t *testing.T) {
 			f := row.facts
 			f.role = role
 			f.hasDamage = true
+			f.isRefetchBegun = true
+			if got := decide(f); got != want {
+				t.Errorf("%s, in role %d: action %d, want %d", row.name, role, got, want)
+			}
+		}
+	}
+}
+
+func TestDecideKeepsWhatMayBeTheBestCopy(t *testing.T) {
+	for _, row := range []struct {
+		name                         string
+		facts                        facts
+		soleVoter, follower, unknown Action
+	}{
+		{"no source is confirmed", facts{isTailLost: true, hasReplicas: true}, Wait, Wait, Wait},
+		{"the stores have diverged", facts{isDiverged: true}, Stop, Wait, Stop},
+		{"nothing is left to keep", facts{isTailLost: true, isDeleted: true}, Refetch, Refetch, Refetch},
+		{"a read of the database has failed", facts{isUnreadable: true}, Stop, Wait, Stop},
+		{"a read of the log has failed", facts{isUnreadable: true, isTailLost: true, isSalvageWhole: true}, Stop, Wait, Stop},
+		{"and members have copies", facts{isUnreadable: true, isTailLost: true, hasReplicas: true}, Stop, Wait, Stop},
+		{"and the source is confirmed", facts{isUnreadable: true, isDiverged: true, isRefetchBegun: true}, Stop, Refetch, Stop},
+		{"a bad sector in the database", facts{isUnreadable: true, isLongUnreadable: true}, Mend, Mend, Mend},
+		{"one in applied entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isSalvageWhole: true}, RebuildLog, Wait, Stop},
+		{"one in the last entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isOnlyMember: true, hasSeed: true}, Stop, Wait, Stop},
+	} {
+		for role, want := range map[role]Action{roleSoleVoter: row.soleVoter, roleFollower: row.follower, roleUnknown: row.unknown} {
+			f := row.facts
+			f.role = role
+			f.hasDamage = true
 			if got := decide(f); got != want {
 				t.Errorf("%s, in role %d: action %d, want %d", row.name, role, got, want)
 			}

@@ -40,10 +40,12 @@ type Config struct {
 	IsResyncing bool
 	// Distrust, unless nil, is a reason to replace all stores, whatever their checksums say.
 	Distrust error
-	Limits   raftstore.Limits
-	Fatal    func(error) // receives the failed writes of a repair
-	Now      time.Time
-	Log      *slog.Logger
+	// KeepsOldFiles says that the stores have confirmed changes which the mesh lacks, so a repair must keep them for good.
+	KeepsOldFiles bool
+	Limits        raftstore.Limits
+	Fatal         func(error) // receives the failed writes of a repair
+	Now           time.Time
+	Log           *slog.Logger
 
 	OnStep func(step string) error // lets tests interrupt a repair; may be nil
 }
@@ -60,7 +62,8 @@ type Findings struct {
 
 	cfg Config
 	facts
-	problems []error
+	problems    []error
+	readFailure error // the first; nil unless isUnreadable
 
 	applied  state.Position // of a whole state
 	stateErr error
@@ -74,7 +77,7 @@ type Findings struct {
 	log      logFindings
 	mark     raftstore.Mark // zero unless hasMark
 	hasMark  bool
-	salvaged []*raft.Log // the entries after base, for RebuildLog
+	salvaged []*raft.Log // the entries after base, if the log cannot be used
 }
 
 // logFindings describes the log. With err, the log cannot be opened.
@@ -101,6 +104,52 @@ func (f *Findings) IsTailLost() bool { return f.isTailLost }
 
 // IsStateDamaged reports whether the database cannot be used.
 func (f *Findings) IsStateDamaged() bool { return f.stateErr != nil }
+
+// HasWholeState reports whether the database matches its checksums, and is the newest that the node has.
+func (f *Findings) HasWholeState() bool {
+	return f.stateErr == nil && f.cfg.Distrust == nil && f.applied.Index > 0 && f.applied.Index >= f.wholeSnapshot.Applied
+}
+
+// ListVoters returns the IDs of the voters, as far as damaged stores tell. If they only tell that there are
+// several, it returns all members.
+func (f *Findings) ListVoters() (ids []string) {
+	if f.SoleVoter != "" {
+		return []string{f.SoleVoter}
+	}
+	for _, s := range f.log.latest.Servers {
+		if s.Suffrage == raft.Voter {
+			ids = append(ids, string(s.ID))
+		}
+	}
+	if len(ids) > 1 || f.Known == nil {
+		return ids
+	}
+	ids = nil
+	for _, m := range f.Known.Members {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
+// OpenSalvagedLog returns, in memory, the entries that continue a whole database.
+func (f *Findings) OpenSalvagedLog() (*raftstore.Log, error) {
+	var entries []*raft.Log
+	if f.HasWholeState() {
+		entries = f.salvaged
+	}
+	return raftstore.NewMemoryLog(entries, f.Term, f.cfg.Limits, f.cfg.Fatal)
+}
+
+// SalvagedEnd returns the position up to which a whole database and OpenSalvagedLog reach, or zero without such a database.
+func (f *Findings) SalvagedEnd() state.Position {
+	switch {
+	case !f.HasWholeState():
+		return state.Position{}
+	case len(f.salvaged) == 0:
+		return f.base
+	}
+	return state.Position{Term: f.salvaged[len(f.salvaged)-1].Term, Index: f.salvagedEnd()}
+}
 
 // Problem returns what is wrong, in one line. It is nil if the Action is Keep.
 func (f *Findings) Problem() error {
@@ -130,9 +179,26 @@ func (f *Findings) addProblem(format string, args ...any) {
 // Examine reads all stores, and decides what to do. It returns an error only if it cannot judge them: the disk is
 // locked or forbidden, or the format is newer.
 func Examine(cfg Config) (*Findings, error) {
+	f, err := examineUntilRepeated(cfg)
+	if err != nil || !f.hasDamage {
+		return f, err
+	}
+	f.noteReadFailure(FindReadFailure(cfg.Dir))
+	f.isLongUnreadable = f.isUnreadable && hasLongBeenUnreadable(cfg)
+	if !f.canMend() && !f.isDiverged && (f.role == roleSoleVoter || f.HasWholeState()) {
+		if err := f.salvageLog(); err != nil {
+			return nil, fmt.Errorf("read raft log: %w", err)
+		}
+	}
+	f.Action = decide(f.facts)
+	return f, nil
+}
+
+// examineStores reads all stores once.
+func examineStores(cfg Config) (*Findings, error) {
 	f := &Findings{cfg: cfg}
 	f.applied, f.Known, f.stateErr = state.Examine(cfg.path(stateDir))
-	if f.stateErr != nil && !state.IsDamage(f.stateErr) {
+	if f.stateErr != nil && !f.noteReadFailure(f.stateErr) && !state.IsDamage(f.stateErr) {
 		return nil, fmt.Errorf("open state: %w", f.stateErr)
 	}
 	if err := f.examineSnapshots(); err != nil {
@@ -140,7 +206,7 @@ func Examine(cfg Config) (*Findings, error) {
 	}
 	f.findBase()
 	f.log.err = f.examineLog()
-	if f.log.err != nil && !durable.IsDamage(f.log.err) {
+	if f.log.err != nil && !f.noteReadFailure(f.log.err) && !durable.IsDamage(f.log.err) {
 		return nil, f.log.err
 	}
 	f.loadMark()
@@ -149,6 +215,7 @@ func Examine(cfg Config) (*Findings, error) {
 		f.hasSeed = err == nil
 	}
 	f.hasPeers = cfg.HasPeers
+	f.isRefetchBegun = cfg.IsResyncing
 	f.hasReplicas = cfg.SoleVoterTerm > 0
 	if f.isUnused() {
 		f.isDeleted = cfg.IsMember && !cfg.IsResyncing && (f.stateErr != nil || f.hasReplicas) // a new member has empty stores
@@ -161,12 +228,6 @@ func Examine(cfg Config) (*Findings, error) {
 	f.findRole()
 	f.findDivergence()
 	f.hasDamage = len(f.problems) > 0
-	if !f.canMend() && f.role == roleSoleVoter {
-		if err := f.salvageLog(); err != nil {
-			return nil, fmt.Errorf("read raft log: %w", err)
-		}
-	}
-	f.Action = decide(f.facts)
 	return f, nil
 }
 
@@ -189,14 +250,14 @@ func (f *Findings) examineSnapshots() error {
 			f.wholeSnapshot = m
 			break
 		}
-		if !state.IsDamage(err) {
+		if !f.noteReadFailure(err) && !state.IsDamage(err) {
 			return err
 		}
 		damaged[m.ID] = err
 	}
 	for id, err := range damaged {
 		f.damagedSnapshots = append(f.damagedSnapshots, id)
-		f.addProblem("snapshot %s is damaged: %w", id, err)
+		f.addProblem("snapshot %s %s: %w", id, describeFault(err), err)
 	}
 	return nil
 }
@@ -249,7 +310,7 @@ func (f *Findings) examineLog() error {
 			found.lastDamaged = i
 		}
 		switch {
-		case err != nil && !durable.IsDamage(err):
+		case err != nil && !f.noteReadFailure(err) && !durable.IsDamage(err):
 			return err
 		case i <= f.configuredUpTo:
 		case err == nil && l.Type == raft.LogConfiguration:
@@ -267,13 +328,16 @@ func (f *Findings) examineLog() error {
 // loadMark reads the log's mark, and sets the term. It ignores a mark that an earlier release has left behind.
 // Within one term a log only grows, so such a mark can be wrong only if its term is an earlier one.
 func (f *Findings) loadMark() {
-	f.Term = max(f.log.term, f.log.last.Term, f.base.Term)
+	baseTerm := f.base.Term
+	if f.applied.Index > 0 { // the snapshot of an interrupted RebuildLog is a term ahead of the mark
+		baseTerm = f.applied.Term
+	}
 	mark, isWhole := raftstore.ReadMark(f.cfg.path(logDir))
-	if isWhole && mark.Term >= f.Term {
+	if isWhole && mark.Term >= max(f.log.term, f.log.last.Term, baseTerm) {
 		f.mark = mark
 		f.hasMark = true
-		f.Term = mark.Term
 	}
+	f.Term = max(f.log.term, f.log.last.Term, f.base.Term, f.mark.Term)
 }
 
 // extendMark adds the lost entries that the mark has missed because of a power cut. Any of them may be a command.
@@ -328,11 +392,11 @@ func (f *Findings) compareStores() {
 		return
 	}
 	if f.stateErr != nil {
-		f.addProblem("the database is damaged: %w", f.stateErr)
+		f.addProblem("the database %s: %w", describeFault(f.stateErr), f.stateErr)
 	}
 	switch {
 	case log.err != nil:
-		f.addProblem("the Raft log is damaged: %w", log.err)
+		f.addProblem("the Raft log %s: %w", describeFault(log.err), log.err)
 	case log.lastDamaged > 0:
 		f.addProblem("entry %d of the Raft log is damaged", log.lastDamaged)
 	case f.isTailLost:
@@ -402,7 +466,7 @@ func (f *Findings) salvageLog() (err error) {
 	if f.hasMark {
 		f.isSalvageWhole = f.salvagedEnd() >= f.mark.LastCommand
 	} else {
-		f.isSalvageWhole = !f.hasReplicas && f.applied.Index > 0 && f.salvagedEnd() >= max(f.log.last.Index, f.mark.LastCommand)
+		f.isSalvageWhole = !f.hasReplicas && !f.isUnreadable && f.applied.Index > 0 && f.salvagedEnd() >= max(f.log.last.Index, f.mark.LastCommand)
 	}
 	return err
 }

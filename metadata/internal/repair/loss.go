@@ -1,47 +1,157 @@
 package repair
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// lossFile, within Config.Dir, holds a Report on each member of a mesh that has continued from a non-voter's copy.
-const lossFile = "loss.json"
+const (
+	// LossFile, within Config.Dir, holds a lossRecord.
+	LossFile = "loss.json"
+	// reseededFile, within Config.Dir, is what release 0.5.0 wrote in place of a Loss with EndsWithList.
+	reseededFile = "reseeded"
+	// maxLosses limits the record. The oldest go first, whose holds end first.
+	maxLosses = 8
+)
 
-// RecordLoss stores in dir that confirmed changes may be lost.
-func RecordLoss(dir, description string, now time.Time) error {
-	b, err := json.Marshal(Report{At: now, Problem: description, HasLostChanges: true})
+// Loss says that confirmed changes may be lost. For reportTTL, the node warns of it and collects no blobs. Its field
+// names are the stored JSON format.
+type Loss struct {
+	// ID is equal in the records of one event that different members have noticed. Without one, Cause and To identify it.
+	ID string    `json:",omitempty"`
+	At time.Time // when it was recorded
+	// From and To enclose the changes. Either is zero if it is unknown.
+	From, To time.Time `json:",omitzero"`
+	Cause    string
+	// EndsWithList replaces reportTTL on a site, whose centre names its images again; see EndListLosses.
+	EndsWithList bool `json:",omitempty"`
+	// Told has the IDs of the members that are known to have recorded it.
+	Told []string `json:",omitempty"`
+
+	// OldFile is the file of an earlier release from which it was read, or "". Other members are not told of those.
+	OldFile string `json:"-"`
+}
+
+// lossRecord is the content of LossFile. Release 0.5.0 reads and writes only At and Problem, which describe the newest loss.
+type lossRecord struct {
+	At      time.Time
+	Problem string
+	Losses  []Loss
+}
+
+// Summarize says which changes may be lost, and why.
+func (l Loss) Summarize() string {
+	period := ""
+	if !l.From.IsZero() {
+		period += " after " + formatTime(l.From)
+	}
+	if !l.To.IsZero() {
+		period += " up to " + formatTime(l.To)
+	}
+	return fmt.Sprintf("confirmed changes%s may be lost: %s", period, l.Cause)
+}
+
+// Describe returns the warning of a node whose metadata is in dir.
+func (l Loss) Describe(dir string) string {
+	end := formatTime(l.At.Add(reportTTL))
+	if l.EndsWithList {
+		end = "the site has its list"
+	}
+	return fmt.Sprintf("%s; deletions, removals of accounts and blocks of that time are undone too; this node collects no blobs until %s, "+
+		"or until you delete %s", l.Summarize(), end, cmp.Or(l.OldFile, filepath.Join(dir, LossFile)))
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }
+
+func (l Loss) isSameEvent(other Loss) bool {
+	return l.ID == other.ID && (l.ID != "" || (l.Cause == other.Cause && l.To.Equal(other.To)))
+}
+
+// RecordLoss durably adds loss to the record in dir. A known event keeps its time, and gains the members that are told
+// and a better period. Calls for one directory must not be concurrent.
+func RecordLoss(dir string, loss Loss, now time.Time) error {
+	if loss.At.IsZero() {
+		loss.At = now
+	}
+	losses := readLossFile(dir, now)
+	i := slices.IndexFunc(losses, loss.isSameEvent)
+	if i < 0 {
+		return writeLossFile(dir, append(losses, loss))
+	}
+	known := &losses[i]
+	if known.From.IsZero() && !loss.From.IsZero() {
+		known.From = loss.From
+		known.To = loss.To
+	}
+	known.Told = slices.Compact(slices.Sorted(slices.Values(slices.Concat(known.Told, loss.Told))))
+	return writeLossFile(dir, losses)
+}
+
+func writeLossFile(dir string, losses []Loss) error {
+	name := filepath.Join(dir, LossFile)
+	if len(losses) == 0 {
+		return durable.RemoveWithCopy(name)
+	}
+	slices.SortStableFunc(losses, func(a, b Loss) int { return a.At.Compare(b.At) })
+	newest := losses[len(losses)-1]
+	b, err := json.Marshal(lossRecord{At: newest.At, Problem: newest.Summarize(), Losses: losses[max(0, len(losses)-maxLosses):]})
 	if err != nil {
 		return err
 	}
-	return durable.WriteFile(filepath.Join(dir, lossFile), b)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return durable.WriteFile(name, b)
 }
 
-// DescribeLoss returns the warning about a loss that was recorded within reportTTL, or "". A damaged record counts
-// from the time of its file.
-func DescribeLoss(dir string, now time.Time) string {
-	name := filepath.Join(dir, lossFile)
+// ListLosses returns the losses in dir that have not ended, including those that release 0.5.0 has recorded.
+func ListLosses(dir string, now time.Time) []Loss {
+	losses := readLossFile(dir, now)
+	for _, r := range ListReports(dir, now) {
+		if r.HasLostChanges {
+			losses = append(losses, Loss{At: r.At, To: r.At, Cause: "this node " + r.Repair, OldFile: r.Dir})
+		}
+	}
+	name := filepath.Join(dir, reseededFile)
+	if _, err := durable.StatWithCopy(name); !errors.Is(err, fs.ErrNotExist) {
+		losses = append(losses, Loss{Cause: "the site lost its metadata", EndsWithList: true, OldFile: name + "*"})
+	}
+	return losses
+}
+
+// readLossFile returns the losses of LossFile that have not ended. A damaged file counts as one, from the time of the file.
+func readLossFile(dir string, now time.Time) []Loss {
+	name := filepath.Join(dir, LossFile)
 	info, err := os.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return ""
+		return nil
 	}
-	r := Report{At: now, Problem: "confirmed changes may be lost"}
+	record := lossRecord{At: now, Problem: LossFile + ", which has the details, cannot be read"}
 	if err == nil {
-		r.At = info.ModTime()
+		record.At = info.ModTime()
 	}
-	if b, err := os.ReadFile(name); err == nil {
-		_ = json.Unmarshal(b, &r) // what cannot be read keeps its default
+	if b, err := durable.ReadFile(name); err == nil {
+		_ = json.Unmarshal(b, &record) // what cannot be read keeps its default
 	}
-	end := r.At.Add(reportTTL)
-	if !now.Before(end) {
-		return ""
+	if len(record.Losses) == 0 {
+		record.Losses = []Loss{{At: record.At, Cause: record.Problem, OldFile: name}}
 	}
-	return fmt.Sprintf("%s; this node collects no blobs until %s UTC, or until you delete %s", r.Problem, end.UTC().Format(time.DateTime), name)
+	return slices.DeleteFunc(record.Losses, func(l Loss) bool { return !l.EndsWithList && now.Sub(l.At) >= reportTTL })
+}
+
+// EndListLosses deletes the losses with EndsWithList. Like RecordLoss, it must not be called concurrently.
+func EndListLosses(dir string, now time.Time) error {
+	if err := durable.RemoveWithCopy(filepath.Join(dir, reseededFile)); err != nil {
+		return err
+	}
+	return writeLossFile(dir, slices.DeleteFunc(readLossFile(dir, now), func(l Loss) bool { return l.EndsWithList }))
 }

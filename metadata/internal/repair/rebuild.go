@@ -15,9 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// ReseededFile is created within Config.Dir before a Reseed. The owner deletes it once the images are back.
-const ReseededFile = "reseeded"
-
 // step is one durable change of a repair.
 type step struct {
 	name string
@@ -27,10 +24,14 @@ type step struct {
 // Repair carries out the Action. Before a Refetch, the caller must have made durable what limits the node's vote.
 // After a Mend, it replays the committed entries, as at any start.
 func (f *Findings) Repair() error {
-	switch f.Action {
-	case Keep:
+	f.rememberReadFailure()
+	switch {
+	case f.Action == Keep, f.Action == Wait:
 		return nil
-	case Stop:
+	case f.Action == Stop && f.isUnreadable && !f.isLongUnreadable:
+		return fmt.Errorf("%w: %w; nothing was changed: check the disk, and start this node again; "+
+			"if the error lasts for a minute, a start repairs what it can", state.ErrReadFailed, f.readFailure)
+	case f.Action == Stop:
 		return fmt.Errorf("%w; this node has no whole copy of its metadata, and has deleted nothing: %s", f.Problem(), f.describeRemedy())
 	}
 	report := f.describe()
@@ -51,6 +52,14 @@ func (f *Findings) Repair() error {
 	return nil
 }
 
+// ContinueFromState replaces a log that cannot be used by a snapshot of the whole database, with this node as the
+// only voter. It is for a recovery, which must have barred the node from starting in its old epoch.
+func (f *Findings) ContinueFromState() error {
+	f.Action = RebuildLog
+	f.isSalvageWhole = false // other members may have confirmed what the log has lost
+	return f.Repair()
+}
+
 // listSteps returns the steps of the Action. A store from which something is rebuilt moves only after that is durable.
 func (f *Findings) listSteps(aside asideDir) (steps []step) {
 	moveAside := func(store string) step {
@@ -62,7 +71,8 @@ func (f *Findings) listSteps(aside asideDir) (steps []step) {
 	case Refetch:
 		return []step{moveAside(stateDir), moveAside(snapshotsDir), moveAside(logDir), beginLog}
 	case Reseed: // the old log goes first, because its entries must not be applied to the seed
-		record := step{"record the loss of the images", func() error { return durable.WriteWithCopy(f.cfg.path(ReseededFile), nil) }}
+		loss := Loss{To: f.cfg.Now, Cause: "the site lost its metadata, and gets its list from the centre again", EndsWithList: true}
+		record := step{"record the loss of the images", func() error { return RecordLoss(f.cfg.Dir, loss, f.cfg.Now) }}
 		return []step{record, moveAside(logDir), moveAside(snapshotsDir), moveAside(stateDir), rebuildState, beginLog}
 	}
 	if f.stateErr != nil {
@@ -122,7 +132,13 @@ func (f *Findings) snapshotAsSoleVoter(s *state.State, snaps *raftstore.Snapshot
 	if f.Action == RebuildLog {
 		f.applySalvaged(s) // a failure fails the snapshot
 	}
-	f.Term = max(f.Term, s.Last().Term)
+	if f.Action == RebuildLog && !f.isSalvageWhole { // first, because the snapshot hides the loss from the next examination
+		loss := Loss{From: s.Now(), To: f.cfg.Now, Cause: "the mesh continued from a database whose Raft log had lost its end"}
+		if err := RecordLoss(f.cfg.Dir, loss, f.cfg.Now); err != nil {
+			return err
+		}
+	}
+	f.Term = max(f.Term, s.Last().Term) + 1 // another member may have an entry of the old term at the snapshot's index
 	f.SoleVoter = f.cfg.ID
 	at := state.Position{Term: f.Term, Index: max(s.Applied(), f.salvagedEnd(), f.log.last.Index, f.mark.LastIndex, f.mark.LastCommand) + 1}
 	self := raft.Server{ID: raft.ServerID(f.cfg.ID), Address: raft.ServerAddress(f.cfg.ID)}
@@ -155,7 +171,7 @@ func (f *Findings) changeLog(change func(*raftstore.Log) error) error {
 }
 
 func (f *Findings) describe() Report {
-	r := Report{At: f.cfg.Now, Problem: f.Problem().Error()}
+	r := Report{At: f.cfg.Now, Problem: f.Problem().Error(), IsKept: f.cfg.KeepsOldFiles}
 	switch {
 	case f.Action == Refetch && f.role != roleFollower:
 		r.Repair = "asked the other members for the metadata"
@@ -164,8 +180,7 @@ func (f *Findings) describe() Report {
 	case f.Action == Reseed:
 		r.Repair = "kept its identity, settings and blobs, and lost its tags unless it was paused: its centre supplies its list again"
 	case f.Action == RebuildLog && !f.isSalvageWhole:
-		r.Repair = "rebuilt the log from the database, and lost the changes of the last seconds before it stopped"
-		r.HasLostChanges = true
+		r.Repair = "rebuilt the log from the database, and may have lost the changes of the last seconds before it stopped"
 	case f.Action == RebuildLog:
 		r.Repair = "rebuilt the log from the database"
 	case f.stateErr != nil:

@@ -33,7 +33,7 @@ import (
 //   - fenced: present if the mesh was recovered without this node
 //   - recoveries.json: where the log ended in recoveries that continued with it
 //   - failover.json: the IDs of --recover that this node has seen
-//   - lost-changes: a warning that a recovery may have dropped changes of this node
+//   - lost-changes: a warning of an earlier release, which the start moves to raft/loss.json
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
 //   - pulls.json: pulls that the metadata does not have yet
@@ -92,6 +92,9 @@ type State struct {
 	// Displaced is the ID of another mesh whose member this node has displaced; see
 	// Node.refuseClientsIfDisplaced.
 	Displaced string `json:"displaced,omitempty"`
+	// OutdatedBy is the name of a node that has shown this directory to be an old copy; see
+	// Node.refuseClientsAsOutdated. A recovery clears it.
+	OutdatedBy string `json:"outdatedBy,omitempty"`
 	// Promised is the ID of the only node that this node allows to create a mesh. It is set only
 	// while this node has no mesh; see Node.bootstrapWithExpected.
 	Promised string `json:"promised,omitempty"`
@@ -227,6 +230,15 @@ func (f *Dir) SaveDisplacedMeshID(mesh string) error {
 	return f.saveIfChanged(next)
 }
 
+// SaveOutdatedBy records that the named node has a later history of the mesh than this directory.
+func (f *Dir) SaveOutdatedBy(name string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := f.state
+	next.OutdatedBy = name
+	return f.saveIfChanged(next)
+}
+
 // IdentityAge returns the time since the node's identity was generated.
 func (f *Dir) IdentityAge() (time.Duration, error) {
 	info, err := os.Stat(f.Path("node.key"))
@@ -255,7 +267,7 @@ func (f *Dir) SavePendingRejoin(found metadata.Recovered, isLossAccepted bool) e
 	c := found.Cluster
 	return f.saveIfChanged(State{
 		ID: f.state.ID, Returning: c.ID, After: c.Epoch,
-		LastChange:      LogPosition{Epoch: c.Epoch, Term: found.LastCommand.Term, Index: found.LastCommand.Index},
+		LastChange:      LogPosition{Epoch: c.Epoch, Term: found.LastCommand.Term, Index: found.LastCommand.Index, Written: max(found.LogTime.Unix(), 0)},
 		MustKeepChanges: c.SurviveZone && !isLossAccepted,
 	})
 }

@@ -4,11 +4,11 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // newMemberDir returns the directory of a member that has metadata.
@@ -49,11 +49,11 @@ func TestLostChangesWarningSurvivesDamage(t *testing.T) {
 		"renewed by an earlier release": {2 * lostChangesTTL, next, next},
 	} {
 		f := newMemberDir(t)
-		requireSuccess(t, f.SaveLostChangesWarning(line))
+		requireSuccess(t, durable.WriteWithCopy(f.Path(lostChangesFile), []byte(line)))
 		requireSuccess(t, os.Chtimes(f.Path(lostChangesFile+".copy"), time.Time{}, time.Now().Add(-row.age)))
 		requireSuccess(t, os.WriteFile(f.Path(lostChangesFile), []byte(row.content), 0o600))
 		f.SyncCopies(slog.New(slog.DiscardHandler))
-		if got := strings.Join(f.LostChangesWarnings(), ""); got != row.want {
+		if got, _ := f.ReadLostChanges(); got != row.want {
 			t.Errorf("%s: the warning is %q", name, got)
 		}
 	}

@@ -29,7 +29,7 @@ func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*
 		return nil, err
 	}
 	f.SyncCopies(log)
-	if _, err := os.ReadFile(f.Path(KnownPeersFile)); durable.IsDamage(err) {
+	if _, err := durable.ReadFile(f.Path(KnownPeersFile)); durable.IsDamage(err) || durable.IsReadFailure(err) {
 		_ = os.Remove(f.Path(KnownPeersFile)) // gossip would not start, although the leader can find this node again
 	}
 	if f.CurrentState().Cluster == "" {
@@ -178,7 +178,7 @@ func (f *Dir) renewRetiredIdentity(log *slog.Logger) error {
 	if !old.IsRetired {
 		return nil
 	}
-	if err := cmp.Or(os.RemoveAll(f.Path(CatalogDir)), os.RemoveAll(f.Path(SeedFile)), durable.SyncFolder(f.Root)); err != nil {
+	if err := cmp.Or(metadata.Discard(f.Path(CatalogDir)), os.RemoveAll(f.Path(SeedFile)), durable.SyncFolder(f.Root)); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	if err := f.createKey(); err != nil {

@@ -26,6 +26,16 @@ type LogPosition struct {
 	Epoch metadata.Epoch `json:"epoch"`
 	Term  uint64         `json:"term"`
 	Index uint64         `json:"index"`
+	// Written is when the last command up to the entry was written, in Unix seconds; 0 if that is unknown.
+	Written int64 `json:"written,omitempty"`
+}
+
+// Time returns Written, or the zero time.
+func (p LogPosition) Time() time.Time {
+	if p.Written <= 0 {
+		return time.Time{}
+	}
+	return time.Unix(p.Written, 0)
 }
 
 // IsAfter reports whether p is newer than q, which must be of the same epoch.
@@ -74,7 +84,7 @@ func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered
 	// and comparing the epochs shows whether the metadata was already recovered.
 	isInOldEpoch := found.Cluster.Epoch == epoch
 	if isInOldEpoch {
-		if err := f.saveRecovery(LogPosition{Epoch: epoch, Term: found.Term, Index: found.Index}); err != nil {
+		if err := f.saveRecovery(LogPosition{Epoch: epoch, Term: found.Term, Index: found.Index, Written: max(found.LogTime.Unix(), 0)}); err != nil {
 			return epoch, err
 		}
 	}
@@ -87,16 +97,15 @@ func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered
 	return found.Cluster.Epoch, f.SaveMembership(found.Cluster, false)
 }
 
-// lostChangesFile holds the warning of a managed node that rejoined a mesh which may lack its changes.
+// lostChangesFile is where releases up to 0.5.0 stored the warning of a managed node that rejoined a mesh which may
+// lack its changes.
 const lostChangesFile = "lost-changes"
 
-// lostChangesTTL ends that warning, because a container may have no shell with which to delete the file.
+// lostChangesTTL ends that warning.
 const lostChangesTTL = 7 * 24 * time.Hour
 
-// SaveLostChangesWarning stores the warning that a recovery may have dropped changes of this node.
-func (f *Dir) SaveLostChangesWarning(line string) error {
-	return durable.WriteWithCopy(f.Path(lostChangesFile), []byte(line))
-}
+// DeleteLostChanges deletes what ReadLostChanges returns.
+func (f *Dir) DeleteLostChanges() error { return durable.RemoveWithCopy(f.Path(lostChangesFile)) }
 
 // isLostChangesWarning reports whether b is a whole warning, which ends with the path from metadata.Aside.
 func isLostChangesWarning(b []byte) bool {
@@ -104,18 +113,15 @@ func isLostChangesWarning(b []byte) bool {
 	return isText(b) && len(rest) < len(b) && bytes.HasSuffix(rest, []byte(".aside-"))
 }
 
-// LostChangesWarnings returns the stored warning until it expires.
-func (f *Dir) LostChangesWarnings() []string {
+// ReadLostChanges returns the warning that an earlier release has stored, and its time, until it expires.
+func (f *Dir) ReadLostChanges() (warning string, at time.Time) {
 	info, err := durable.StatWithCopy(f.Path(lostChangesFile))
 	if err != nil || time.Since(info.ModTime()) > lostChangesTTL {
-		return nil
+		return "", at
 	}
 	line, _, err := f.readFile(lostChangesFile)
-	if err == nil && !isText(line) {
-		err = errors.New("the file " + lostChangesFile + ", which has the details, is damaged")
+	if err != nil || !isText(line) {
+		return "the file " + lostChangesFile + ", which had the details, was damaged", info.ModTime()
 	}
-	if err != nil {
-		return []string{"confirmed pushes may be lost: " + err.Error()}
-	}
-	return []string{string(line)}
+	return string(line), info.ModTime()
 }

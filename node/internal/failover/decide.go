@@ -20,6 +20,8 @@ type nodeState struct {
 	// Term and Index identify the last entry of the node's log. They are zero if it has no metadata.
 	Term  uint64 `json:"term,omitempty"`
 	Index uint64 `json:"index,omitempty"`
+	// IsAbstaining says that the node has a database to recover from, but can help to elect no leader.
+	IsAbstaining bool `json:"abstaining,omitempty"`
 }
 
 // survey is the input of a decision.
@@ -43,7 +45,7 @@ func (v survey) checkSelfShouldRecover() error {
 		if n.Index == 0 || !v.isMember(n.ID) {
 			continue
 		}
-		if slices.Contains(v.voters, n.ID) {
+		if slices.Contains(v.voters, n.ID) && !n.IsAbstaining {
 			votes++
 		}
 		if v.isBetterCandidate(n, best) {

@@ -217,6 +217,7 @@ func (s *Service) hasMetadata() bool {
 
 func (s *Service) ownState(ctx context.Context) (state nodeState, err error) {
 	state = nodeState{ID: s.cfg.ID, Name: s.cfg.Name, Zone: s.cfg.Zone, Request: s.pendingRecoveryRequest(), HasLeader: s.cfg.Catalog.Status().Leader != ""}
+	state.IsAbstaining = s.cfg.Catalog.Status().IsAbstaining
 	if s.hasMetadata() {
 		state.Term, state.Index, err = s.cfg.Catalog.LastLogEntry(ctx)
 	}

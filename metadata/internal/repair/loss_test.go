@@ -1,0 +1,76 @@
+package repair
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+var noon = time.Date(2026, 5, 4, 12, 0, 0, 0, time.UTC)
+
+func TestLossesOfEarlierRelease(t *testing.T) {
+	for name, content := range map[string]string{
+		LossFile:                     `{"At":"2026-05-04T12:00:00Z","Problem":"a reclaim","Repair":"","HasLostChanges":true}`,
+		"damaged/000001/report.json": `{"At":"2026-05-04T12:00:00Z","Repair":"rebuilt the log","HasLostChanges":true}`,
+		reseededFile:                 "",
+	} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(content), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		now := ListLosses(dir, noon.Add(time.Hour))
+		later := ListLosses(dir, noon.Add(reportTTL))
+		if len(now) != 1 || (len(later) == 1) != (name == reseededFile) {
+			t.Errorf("%s: %+v, and after a week %+v", name, now, later)
+		}
+	}
+}
+
+func TestRecordLoss(t *testing.T) {
+	dir := t.TempDir()
+	err := errors.Join(
+		RecordLoss(dir, Loss{ID: "x", To: noon, Cause: "an old disk", Told: []string{"a"}}, noon),
+		RecordLoss(dir, Loss{ID: "x", From: noon.Add(-time.Hour), To: noon, Told: []string{"b"}}, noon.Add(time.Minute)),
+		RecordLoss(dir, Loss{Cause: "a seed", EndsWithList: true}, noon),
+		EndListLosses(dir, noon),
+	)
+	losses := ListLosses(dir, noon)
+	if err != nil || len(losses) != 1 || !slices.Equal(losses[0].Told, []string{"a", "b"}) {
+		t.Fatalf("%+v, %v", losses, err)
+	}
+	for _, part := range []string{"after 2026-05-04 11:00:00 UTC up to 2026-05-04 12:00:00 UTC", "an old disk", "undone", "until 2026-05-11 12:00:00"} {
+		if got := losses[0].Describe(dir); !strings.Contains(got, part) {
+			t.Errorf("%q lacks %q", got, part)
+		}
+	}
+	var released Report
+	b, err := os.ReadFile(filepath.Join(dir, LossFile))
+	if err := errors.Join(err, json.Unmarshal(b, &released)); err != nil || !released.At.Equal(noon) || !strings.Contains(released.Problem, "an old disk") {
+		t.Errorf("release 0.5.0 reads %+v, %v", released, err)
+	}
+}
+
+func TestDroppedHistoryIsNeverDeleted(t *testing.T) {
+	dir := t.TempDir()
+	var kept string
+	for i := range 2 * maxAsides {
+		aside, err := createAside(dir, Report{At: noon, IsKept: i == 1})
+		if err := errors.Join(err, os.Mkdir(filepath.Join(aside.dir, stateDir), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		if i == 1 {
+			kept = filepath.Join(aside.dir, stateDir)
+		}
+	}
+	FreeSpace(dir)
+	err := DeleteExpired(dir, noon.Add(2*reportTTL))
+	if _, statErr := os.Stat(kept); errors.Join(err, statErr) != nil || len(listAsides(dir)) != 1 {
+		t.Errorf("%v, %v; left are %q", err, statErr, listAsides(dir))
+	}
+}
