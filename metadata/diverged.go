@@ -48,7 +48,15 @@ type suspectLeader struct {
 // newerMember is a member that has applied an entry which this leader lacks.
 type newerMember struct {
 	id    string
-	entry appliedEntry
+	entry appliedEntry // has only an index, and is no proof yet, if the member has merely shown a longer log
+}
+
+// noteNewerMember passes m to divergenceLoop, unless that is busy. The member repeats what it has shown.
+func (h *historyState) noteNewerMember(m newerMember) {
+	select {
+	case h.newer <- m:
+	default:
+	}
 }
 
 func (h *historyState) isSuspect(id string) bool {
@@ -203,14 +211,20 @@ func (c *Catalog) judgeNewerMember(ctx context.Context, m newerMember) {
 		return
 	}
 	standing, err := c.fetchStanding(ctx, m.id)
+	loss := c.describeDroppedHistory(m)
+	isRecorded := slices.ContainsFunc(c.listLosses(), func(l Loss) bool { return l.Cause == loss.Cause && c.cfg.Now().Sub(l.At) < time.Minute })
 	switch {
+	case err == nil && m.entry.term == 0 && standing.Applied <= c.state.Applied(): // the longer log has no applied command
 	case err == nil && c.isSoleVoter() && standing.HasOtherVoter(c.cfg.ID):
 		if c.cfg.OnOutdated != nil {
 			c.cfg.OnOutdated(c.nameOf(m.id))
 		}
 	case err == nil && standing.Leader != nil: // that release records the loss itself, if it gives up its history
-	default:
-		if err := c.RecordLoss(c.describeDroppedHistory(m)); err != nil {
+	case !isRecorded:
+		if loss.To.IsZero() {
+			loss.To = c.openedAt
+		}
+		if err := c.RecordLoss(loss); err != nil {
 			c.log.Error("cannot record a loss", "error", err)
 		}
 	}

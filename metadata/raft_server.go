@@ -55,3 +55,12 @@ func (s raftServer) IsAbstaining() bool { return s.c.isAbstaining() }
 func (s raftServer) RefusesSender(id string) bool {
 	return s.c.history.outdated.Load() != nil || s.c.history.isSuspect(id)
 }
+
+// ObserveLogEnd notices an old copy of a sole voter, which has committed every entry that it ever sent. A member of
+// an earlier release may exit before it shows any other sign.
+func (s raftServer) ObserveLogEnd(id raft.ServerID, index uint64) {
+	r := s.c.startedRaft.Load()
+	if r != nil && index > r.LastIndex() && s.c.isSoleVoter() {
+		s.c.history.noteNewerMember(newerMember{id: string(id), entry: appliedEntry{index: index}})
+	}
+}

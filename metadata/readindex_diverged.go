@@ -83,10 +83,7 @@ func (c *Catalog) checkAppliedEntry(r *http.Request) error {
 	case c.raft.State() != raft.Leader: // a follower may only lag
 		return errNotLeader.WithDetail(c.leader())
 	}
-	select {
-	case c.history.newer <- newerMember{id: peer.Caller(r.Context()), entry: e}:
-	default: // the member asks again
-	}
+	c.history.noteNewerMember(newerMember{id: peer.Caller(r.Context()), entry: e})
 	return oci.ErrUnavailable.Because("%s %d of term %d, which this node has applied", lacksEntryText, e.index, e.term)
 }
 

@@ -101,6 +101,16 @@ func TestSoleVoterKeepsItsRemains(t *testing.T) {
 				t.Errorf("it has moved its files while it waits: %q", repairs)
 			}
 			other.start(nil)
+			if err := <-voter.fatal; !errors.Is(err, ErrReopen) {
+				t.Fatal(err)
+			}
+			other.stop()
+			voter.stop()
+			voter.start(nil)
+			if voter.freeRepairSpace() {
+				t.Error("it deletes its old files before it has new ones")
+			}
+			other.start(nil)
 			m.restartUntilEqual(t)
 			must(t, other.pull("r", "unsent", i))
 		}

@@ -230,3 +230,20 @@ func TestSharedSnapshotIsCopiedAtStart(t *testing.T) {
 		must(t, errors.Join(n.pull("r", "x", 1), n.pull("r", "y", 2)))
 	})
 }
+
+// A member of an earlier release exits without recording the loss, so the leader does.
+func TestSoleVoterRecordsLongerLog(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSettledMesh(t, 2, 1)
+		voter, other := m.leader(), m.follower()
+		other.stop()
+		for _, excess := range []uint64{0, 5} {
+			raftServer{voter.Catalog}.ObserveLogEnd(raft.ServerID(other.id), voter.raft.LastIndex()+excess)
+			<-time.After(time.Second)
+			if voter.MayLackReferences() != (excess > 0) {
+				t.Errorf("with %d more entries, the losses are %+v", excess, voter.listLosses())
+			}
+		}
+	})
+}

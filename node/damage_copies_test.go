@@ -206,7 +206,8 @@ func (l *copiesLab) superviseFor(limit time.Duration) error {
 }
 
 // failOver follows the manual: the first of the voters is the node with the newest log among those that recover accepts.
-func (l *copiesLab) failOver(what string) {
+// It returns false if there is none.
+func (l *copiesLab) failOver(what string) bool {
 	l.stopAll()
 	var newest Recovered
 	var voters []string
@@ -217,6 +218,9 @@ func (l *copiesLab) failOver(what string) {
 			newest = found
 		}
 	}
+	if newest.Name == "" {
+		return false
+	}
 	voters = append([]string{newest.Name}, slices.DeleteFunc(voters, func(name string) bool { return name == newest.Name })...)
 	for i, cfg := range l.cfgs {
 		if _, err := Recover(Recovery{Data: cfg.Data, Voters: voters, Yes: true}); err != nil {
@@ -224,6 +228,7 @@ func (l *copiesLab) failOver(what string) {
 		}
 		l.isDown[i] = true
 	}
+	return true
 }
 
 // findLostChange returns an error if node i lacks a change up to moment.
@@ -291,9 +296,14 @@ func (l *copiesLab) runCase(number int, random *rand.Rand) (outcome string) {
 		mend()
 	}
 	outcome = "continued by itself"
-	if l.superviseFor(20*time.Second) != nil {
+	if problem := l.superviseFor(20 * time.Second); problem != nil {
 		outcome = "needed flotilla recover"
-		l.failOver(what)
+		if !l.failOver(what) {
+			if strings.Count(what, string(copyUnderLoad)) < len(l.nodes) || !strings.Contains(problem.Error(), "backup") {
+				l.t.Fatalf("%s: recover accepts no node: %v", what, problem)
+			}
+			return "had no whole database, and asked for a backup"
+		}
 		if err := l.superviseFor(patience); err != nil {
 			l.t.Fatalf("%s: after the recovery: %v", what, err)
 		}

@@ -39,6 +39,8 @@ type Server interface {
 	// SendBarrier makes Raft replicate again. It does not block.
 	SendBarrier()
 
+	// ObserveLogEnd receives the last index of a member that has answered. It does not block.
+	ObserveLogEnd(id raft.ServerID, index uint64)
 	// IsAbstaining reports whether this node must count towards no quorum.
 	IsAbstaining() bool
 	// RefusesSender reports whether the RPCs of member id must not reach Raft.
@@ -129,6 +131,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		t.heartbeats.recordResult(id, args.Term, err)
 		t.noteRefusal(id, err)
 		if err == nil {
+			t.cfg.Server.ObserveLogEnd(id, resp.LastLog)
 			t.onHeartbeatSuccess(id)
 		} else {
 			t.onHeartbeatFailure(id, begun)
@@ -142,6 +145,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		next := t.nextHeartbeat(id)
 		begun := time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+		if err == nil {
+			t.cfg.Server.ObserveLogEnd(id, resp.LastLog)
+		}
 		if err == nil && resp.Success {
 			t.acks.record(id, args)
 			t.budgets.recordSuccess(id, encodedSize(args.Entries...), time.Since(begun))

@@ -92,6 +92,7 @@ func (fakeServer) PrepareAppend(*raft.AppendEntriesRequest) {}
 func (fakeServer) IsNonVoter(raft.ServerID) bool            { return false }
 func (fakeServer) IsAbstaining() bool                       { return false }
 func (fakeServer) RefusesSender(string) bool                { return false }
+func (fakeServer) ObserveLogEnd(raft.ServerID, uint64)      {}
 func (fakeServer) HasPreferredVoter() bool                  { return true }
 
 func (fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {
