@@ -84,7 +84,10 @@ func TestOpenOnReadOnlyDisk(t *testing.T) {
 					eventually(t, "the restart", n.Ready)
 				case "wal":
 					must(t, n.state.Sync())
-					must(t, os.CopyFS(filepath.Join(n.dir, "old-state"), os.DirFS(filepath.Join(n.dir, "state"))))
+					eventually(t, "a copy of the state", func() error { // pebble may be deleting an obsolete file
+						must(t, removeAll(n.dir, "old-state"))
+						return os.CopyFS(filepath.Join(n.dir, "old-state"), os.DirFS(filepath.Join(n.dir, "state")))
+					})
 				}
 			}
 			n.stop()

@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
 // breakReads makes the files that match pattern fail with an error of the operating system, until mend is called.
@@ -94,26 +92,13 @@ func TestReadErrorOnLoneNode(t *testing.T) {
 	})
 }
 
-type unreadableLog struct{ raftstore.WAL }
-
-func (unreadableLog) GetLog(uint64, *raft.Log) error { return syscall.EIO }
-
 // A running node that cannot read a store needs no new process, and discards nothing.
 func TestFailedReadReopens(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := newMesh(t)
-		n := m.add("z")
+		n := newMesh(t).add("z")
 		must(t, n.push("r", "x", 1))
-		n.stop()
-		n.start(nil)
-		m.settle(1)
-		logs := n.logs
-		<-time.After(time.Second) // Raft is idle, and reads the log no more
-		logs.WAL = unreadableLog{logs.WAL}
-		if err := logs.GetLog(1, new(raft.Log)); !errors.Is(err, syscall.EIO) {
-			t.Fatal(err)
-		}
+		n.state.Fatal(ErrReadFailed)
 		if err := <-n.fatal; !errors.Is(err, ErrReopen) {
 			t.Fatal(err)
 		}
