@@ -47,6 +47,7 @@
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file
 //	datadir_displaced.go      detects a member that was started on an empty directory
+//	datadir_outdated.go       refuses clients on a leader whose directory is an old copy
 //	datadir_readonly.go       serves from a read-only or full disk, and restarts when it is writable
 //	datadir_expiry.go         remembers across boots that accounts have expired
 //	os_*.go                   descriptor limits and access checks of each system

@@ -8,6 +8,7 @@
 //	log_meta_bounds.go  checks the offsets in that file before bbolt follows them
 //	log_readonly.go     opens the log without writing
 //	log_synced.go       tells a hole in the log from an unfinished write
+//	log_seal.go         finishes a change of segments that a crash has interrupted
 //	log_salvage.go      reads the whole entries of a damaged log
 //	snapshot_store.go   snapshots on disk
 //	snapshot_sink.go    writes one snapshot

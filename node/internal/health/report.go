@@ -12,7 +12,7 @@ import (
 // Limits of a Report. The first keeps one kind from crowding out the others.
 const (
 	maxReportedPerKind = 3
-	maxReported        = 64
+	maxReported        = 72
 )
 
 // Report holds the warnings that a member tells the others.
