@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -103,8 +104,11 @@ func (n *Node) newBrokenImageService() *broken.Service {
 		ListLostBlocks:    n.blocks.ListLostBlocks,
 		IsPinned:          n.protection.IsFollowedByPin,
 		ListSitePins: func() ([]recall.SitePin, error) {
-			protection, err := n.protection.Load()
-			return protection.SitePins, err
+			blocks, err := n.blocks.LoadSet()
+			if err != nil {
+				return nil, err
+			}
+			return offer.LoadForRecalls(api.Settings(n.catalog), blocks)
 		},
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/findings"
-	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/pulls"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
@@ -130,7 +130,7 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	if p, err = prefetch.ProtectPinned(p, from, resolve); err != nil {
 		return p, err
 	}
-	if p, err = fleet.ProtectPinned(p, from); err != nil {
+	if p, err = offer.Protect(p, from); err != nil {
 		return p, err
 	}
 	keepReleases, err := api.KeepReleases(from)

@@ -9,16 +9,8 @@
 //	enrol.go      enrolment, in batches
 //	identity.go   the centre's names, URL, authorities and keys, and which sites use them
 //	pins.go       pins for sites, which are a setting of the mesh
-//	versions.go   the stored earlier versions of their lists
-//	evaluate.go   which tags each pin selects
-//	newest.go     the order of tags for --newest
-//	newest_together.go which versions of several repositories belong to one release
-//	evaluate_names.go  the same for pins by digest and with a list
-//	evaluate_marks.go  tells sites which blocked entries have a replacement
-//	evaluate_blocks.go tags whose images are blocked
-//	evaluate_versions.go  the earlier version of a list that returns then, and those that stay for it
-//	evaluate_moving.go    the moving tags of such a list, which return with its versions
-//	fallbacks.go  tells a new block what sites get in place of its image
+//	evaluate.go   keeps the results of package offer for all pins current
+//	fallbacks.go  which replacements of a blocked image fit into the lists
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	losses.go     which sites lose which tags by a change
 //	poll.go       long polls, and the encoding of their answers
@@ -41,7 +33,7 @@
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label
 //	blocks.go     which sites have confirmed each block
-//	retention.go  the tags and images that sites still need at the centre
+//	retention.go  the images that sites still need at the centre
 //
 // # Cost
 //

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 func TestSitesHoldImagesByDigestAndFromAList(t *testing.T) {
@@ -41,7 +42,7 @@ func TestSitesHoldImagesByDigestAndFromAList(t *testing.T) {
 		if why := s.wantState(admin.SiteWaiting).Why; !strings.Contains(why, "pos/tlil:v1") {
 			t.Errorf("the state hides the missing image: %q", why)
 		}
-		protection, err := ProtectPinned(deletion.Protection{}, m.nodes[0].cfg.Settings)
+		protection, err := offer.Protect(deletion.Protection{}, m.nodes[0].cfg.Settings)
 		m.must(err)
 		signature := m.push("pos/till", "", "signature", old)
 		m.must(m.catalog.ViewTags(func(view *metadata.TagView) error {

@@ -2,14 +2,13 @@ package fleet
 
 import (
 	"context"
-	"maps"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // FindFallbacks fills in change.Fallbacks, as if the block were in force already, and no tag moved back.
@@ -23,42 +22,39 @@ func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) e
 		return err
 	}
 	return c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		pins, err := compilePins(newPinTable(nil), viewSettings{view})
+		pins, err := offer.Load(offer.ViewSettings{View: view}, nil)
 		if err != nil {
 			return err
 		}
 		affected, err := block.NewSet(change.Block).FindImages(view)
-		if err != nil || !slices.ContainsFunc(pins, func(p *pinResult) bool { return p.named != nil || p.Newest > 0 }) {
+		if err != nil || !slices.ContainsFunc(pins, func(p offer.Pin) bool { return p.NamesImages() || p.Newest > 0 }) {
 			return err
 		}
 		blocked, err := blocks.With(change.Block).FindImages(view)
 		if err != nil {
 			return err
 		}
-		if err := c.cfg.selectTags(ctx, view, blocked, pins); err != nil {
+		results, err := c.cfg.selectTags(ctx, view, blocked, pins...)
+		if err != nil {
 			return err
 		}
-		dropOmittedFallbacks(pins, sites)
-		for _, p := range pins {
-			ofList, err := p.describeListFallbacks(view, affected, blocked)
+		dropOmittedFallbacks(results, sites)
+		for _, p := range results {
+			fallbacks, err := p.DescribeFallbacks(view, affected, blocked, change.Tags)
 			if err != nil {
 				return err
 			}
-			ofNewest, err := p.describeNewestFallbacks(view, blocked, change.Tags)
-			if err != nil {
-				return err
-			}
-			change.Fallbacks = slices.Concat(change.Fallbacks, ofList, ofNewest)
+			change.Fallbacks = append(change.Fallbacks, fallbacks...)
 		}
 		return nil
 	})
 }
 
 // dropOmittedFallbacks removes the fallback of each pin for which the list of one of its sites has no room; see mergePins.
-func dropOmittedFallbacks(pins []*pinResult, sites []*site) {
+func dropOmittedFallbacks(pins []*offer.Result, sites []*site) {
 	e := newEvaluation()
 	e.pins = pins
-	omitted := map[*pinResult]bool{}
+	omitted := map[*offer.Result]bool{}
 	for _, s := range sites {
 		list := e.contentFor(s)
 		isOmitted := func(image sitelist.Image) bool {
@@ -66,109 +62,12 @@ func dropOmittedFallbacks(pins []*pinResult, sites []*site) {
 			return !isListed && s.mayPull(image.Repo)
 		}
 		for _, p := range e.pinsFor(s) {
-			if slices.ContainsFunc(p.repos, func(repo repoImages) bool { return slices.ContainsFunc(repo.fallback, isOmitted) }) {
+			if slices.ContainsFunc(p.Repos, func(repo offer.Repository) bool { return slices.ContainsFunc(repo.Fallback, isOmitted) }) {
 				omitted[p] = true
 			}
 		}
 	}
 	for p := range omitted {
-		p.fallback = nil
-		for i := range p.repos {
-			p.repos[i].fallback = nil
-		}
-	}
-}
-
-// describeListFallbacks returns an entry for each line with an affected image. Earlier lines count while the current list is
-// blocked, because the sites may have returned to them.
-func (p *pinResult) describeListFallbacks(view *metadata.TagView, affected, blocked block.Images) (all []admin.Fallback, _ error) {
-	withAll := p.newVersionReader(view, blocked)
-	withNew := p.newVersionReader(view, affected)
-	for _, repo := range slices.Sorted(maps.Keys(p.lines)) {
-		if current, err := withAll.readVersion(repo, 0); err != nil {
-			return nil, err
-		} else if current != nil {
-			continue
-		}
-		isDescribed := map[admin.ImageName]bool{} // a name that has returned to the list has several lines
-		for _, line := range p.lines[repo] {
-			if image, err := withNew.findImage(line); err != nil {
-				return nil, err
-			} else if image.isBlocked && !isDescribed[line.ImageName] {
-				isDescribed[line.ImageName] = true
-				all = append(all, p.describeFallback(line.ImageName, slices.Collect(maps.Keys(p.fallback))))
-			}
-		}
-	}
-	return all, nil
-}
-
-// describeNewestFallbacks returns an entry for each of the blocked tags that a pin with --newest matches.
-func (p *pinResult) describeNewestFallbacks(view *metadata.TagView, blocked block.Images, tags []admin.BrokenImage) (all []admin.Fallback, _ error) {
-	if p.Newest == 0 {
-		return nil, nil
-	}
-	isRecalled, err := p.listRecalledCompanions(view, blocked)
-	if err != nil {
-		return nil, err
-	}
-	for _, tag := range tags {
-		if !p.selectsRepository(oci.Components(tag.Repository)) || !p.selector.SelectsTag(tag.Tag, tag.Digest) {
-			continue
-		}
-		var good []admin.ImageName
-		for _, repo := range p.repos {
-			images := repo.fallback
-			if repo.name == tag.Repository {
-				images = slices.Concat(repo.images, images)
-			}
-			for _, image := range images {
-				if !image.IsBlocked() && oci.AttachedTo(image.Tag) == "" && !isRecalled[image.Name()] {
-					good = append(good, admin.ImageName{Repo: image.Repo, Tag: image.Tag})
-				}
-			}
-		}
-		all = append(all, p.describeFallback(admin.ImageName{Repo: tag.Repository, Tag: tag.Tag}, good))
-	}
-	return all, nil
-}
-
-// listRecalledCompanions returns the tags of a pin with --newest and --together that are no part of the release to which it
-// has returned. Sites may keep some of them.
-func (p *pinResult) listRecalledCompanions(view *metadata.TagView, blocked block.Images) (map[sitelist.Name]bool, error) {
-	if !p.Together {
-		return nil, nil
-	}
-	t, err := p.loadTimeline(view, blocked)
-	if err != nil {
-		return nil, err
-	}
-	startsBlocked := func(tags []*versionTag) bool { return len(tags) > 0 && tags[0].isBlocked }
-	if !slices.ContainsFunc(slices.Collect(maps.Values(t.tags)), startsBlocked) {
-		return nil, nil
-	}
-	isBlockedName := blocked.ListTagNames(func(repo string) bool { return p.selectsRepository(oci.Components(repo)) })
-	isRecalled := map[sitelist.Name]bool{}
-	for repo, tags := range t.tags {
-		for _, tag := range tags {
-			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = tag.recalls > 0 || isBlockedName[tag.Name]
-		}
-	}
-	return isRecalled, nil
-}
-
-// describeFallback returns the entry for a blocked name, given the good ones that the pin selects.
-func (p *pinResult) describeFallback(blocked admin.ImageName, good []admin.ImageName) admin.Fallback {
-	var own, others []string
-	for _, name := range good {
-		if name.Repo == blocked.Repo {
-			own = append(own, name.String())
-		} else if p.Together && !slices.Contains(p.named[name.Repo], name) {
-			others = append(others, name.String())
-		}
-	}
-	return admin.Fallback{
-		Sites: p.Selector().String(), Repository: blocked.Repo, Tag: blocked.Tag, Digest: blocked.Digest,
-		Instead: sortedSet(own), Together: sortedSet(others),
+		p.DropFallback()
 	}
 }

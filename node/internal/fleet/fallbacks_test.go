@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 func TestAFallbackWithoutThePinsPlatformIsTheLastResort(t *testing.T) {
@@ -41,17 +42,17 @@ func TestAFallbackWithoutThePinsPlatformIsTheLastResort(t *testing.T) {
 func TestAFallbackThatAListOmitsIsNotAnnounced(t *testing.T) {
 	t.Parallel()
 	for others, want := range map[int]int{sitelist.MaxImages - 1: 1, sitelist.MaxImages: 0} {
-		filler := repoImages{name: "other"}
+		filler := offer.Repository{Name: "other"}
 		for i := range others {
-			filler.images = append(filler.images, sitelist.Image{Repo: "other", Tag: fmt.Sprint(i)})
+			filler.Images = append(filler.Images, sitelist.Image{Repo: "other", Tag: fmt.Sprint(i)})
 		}
-		forAll := admin.SitePin{Site: "*"}
-		pin := &pinResult{SitePin: forAll, fallback: listVersion{{Repo: "app", Tag: "v1"}: ""}}
-		pin.repos = []repoImages{{name: "app", fallback: []sitelist.Image{{Repo: "app", Tag: "v1"}}}}
+		forAll := offer.Pin{SitePin: admin.SitePin{Site: "*"}}
+		pin := &offer.Result{Pin: forAll}
+		pin.Repos = []offer.Repository{{Name: "app", Fallback: []sitelist.Image{{Repo: "app", Tag: "v1"}}}}
 		shop := &site{name: "shop", allow: parseRights([]string{"**"})}
-		dropOmittedFallbacks([]*pinResult{pin, {SitePin: forAll, repos: []repoImages{filler}}}, []*site{shop})
-		if len(pin.fallback) != want || len(pin.repos[0].fallback) != want {
-			t.Errorf("beside %d tags, the fallback is %v", others, pin.fallback)
+		dropOmittedFallbacks([]*offer.Result{pin, {Pin: forAll, Repos: []offer.Repository{filler}}}, []*site{shop})
+		if len(pin.Repos[0].Fallback) != want {
+			t.Errorf("beside %d tags, the fallback is %v", others, pin.Repos[0].Fallback)
 		}
 	}
 }

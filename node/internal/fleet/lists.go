@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // maxRecentLists is how many lists a node remembers for each site, as bases of differences and to
@@ -122,7 +123,7 @@ func (c *Centre) recordLists(e *evaluation) {
 	}
 }
 
-func (e *evaluation) pinsFor(s *site) (pins []*pinResult) {
+func (e *evaluation) pinsFor(s *site) (pins []*offer.Result) {
 	for _, p := range e.pins {
 		if s.isSelectedBy(p.Selector()) {
 			pins = append(pins, p)
@@ -132,17 +133,17 @@ func (e *evaluation) pinsFor(s *site) (pins []*pinResult) {
 }
 
 // listUnmatchedPins returns the pins that select no tag, or name an image that the centre lacks.
-func (e *evaluation) listUnmatchedPins() []*pinResult {
-	return slices.DeleteFunc(slices.Clone(e.pins), func(p *pinResult) bool { return p.err != nil || (len(p.repos) > 0 && len(p.absent) == 0) })
+func (e *evaluation) listUnmatchedPins() []*offer.Result {
+	return slices.DeleteFunc(slices.Clone(e.pins), func(p *offer.Result) bool { return p.Err != nil || (len(p.Repos) > 0 && len(p.Absent) == 0) })
 }
 
 // describeUnmatchedPins returns a line for each of the unmatched pins that is for site s.
-func describeUnmatchedPins(unmatched []*pinResult, s *site) (lines []string) {
+func describeUnmatchedPins(unmatched []*offer.Result, s *site) (lines []string) {
 	for _, p := range unmatched {
 		switch {
 		case !s.isSelectedBy(p.Selector()):
-		case len(p.absent) > 0:
-			lines = append(lines, p.describeAbsentImages())
+		case len(p.Absent) > 0:
+			lines = append(lines, p.DescribeAbsentImages())
 		default:
 			lines = append(lines, fmt.Sprintf("the pin %s selects no tag", p.SitePin))
 		}
@@ -167,7 +168,7 @@ func (e *evaluation) contentFor(s *site) *content {
 	pins := e.pinsFor(s)
 	key := strings.Join(s.Allow, " ") + "\n"
 	for _, p := range pins {
-		key += p.id
+		key += p.ID
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -195,7 +196,7 @@ const (
 // mergePins merges the results of pins for the repositories that mayPull accepts. A tag that several pins
 // select gets the union of their platforms and attachments, and the groups of those pins are merged.
 // What a block adds yields to the limits, because a site without a list would not hear of the block.
-func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
+func mergePins(pins []*offer.Result, mayPull func(repo string) bool) *content {
 	for _, mode := range []fallbackMode{fallbackInGroup, fallbackUngrouped} {
 		if merged := mergeEntries(pins, mayPull, mode); merged.err == nil {
 			return merged
@@ -204,19 +205,19 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 	return mergeEntries(pins, mayPull, fallbackOmitted)
 }
 
-func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallbackMode) *content {
+func mergeEntries(pins []*offer.Result, mayPull func(repo string) bool, mode fallbackMode) *content {
 	byName := map[sitelist.Name]sitelist.Image{}
 	groups := groupMerger{}
 	for _, p := range pins {
-		if p.err != nil {
-			return &content{err: p.err}
+		if p.Err != nil {
+			return &content{err: p.Err}
 		}
-		for _, repo := range p.repos {
-			if !mayPull(repo.name) {
+		for _, repo := range p.Repos {
+			if !mayPull(repo.Name) {
 				continue
 			}
-			for i, image := range slices.Concat(repo.images, repo.fallback) {
-				isFallback := i >= len(repo.images)
+			for i, image := range slices.Concat(repo.Images, repo.Fallback) {
+				isFallback := i >= len(repo.Images)
 				if isFallback && mode == fallbackOmitted {
 					break
 				}
@@ -238,7 +239,7 @@ func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallba
 						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)
 					}
 					if p.Together && (!isFallback || mode == fallbackInGroup) {
-						image.Group = groups.merge(p.id, cmp.Or(earlier.Group, p.id))
+						image.Group = groups.merge(p.ID, cmp.Or(earlier.Group, p.ID))
 					}
 				}
 				byName[image.Name()] = image
@@ -293,9 +294,9 @@ func mergeAttachments(earlier, image sitelist.Image) sitelist.Image {
 
 // requireNamedPlatforms keeps a tag waiting for a platform that one pin names and the centre lacks, although
 // another pin selects all platforms. An entry for all would be complete without it.
-func requireNamedPlatforms(byName map[sitelist.Name]sitelist.Image, pins []*pinResult) {
+func requireNamedPlatforms(byName map[sitelist.Name]sitelist.Image, pins []*offer.Result) {
 	for _, p := range pins {
-		for _, name := range p.waiting {
+		for _, name := range p.Waiting {
 			if image, isListed := byName[name]; isListed && len(image.Platforms) == 0 {
 				image.Platforms = p.Platforms
 				byName[name] = image
@@ -378,8 +379,8 @@ func (c *Centre) ListForSite(ctx context.Context, name string) (sitelist.List, e
 
 // ListForPins returns the list that a site with these pins and all rights would have.
 func (c *Centre) ListForPins(ctx context.Context, unstored []admin.SitePin) (sitelist.List, error) {
-	if len(unstored) == 0 || len(unstored) > maxPins {
-		return sitelist.List{}, oci.ErrUnsupported.Because("a list needs 1 to %d combinations of repository and tag patterns", maxPins)
+	if len(unstored) == 0 || len(unstored) > offer.MaxPins {
+		return sitelist.List{}, oci.ErrUnsupported.Because("a list needs 1 to %d combinations of repository and tag patterns", offer.MaxPins)
 	}
 	if err := c.cfg.Catalog.Sync(ctx); err != nil {
 		return sitelist.List{}, err
@@ -391,16 +392,17 @@ func (c *Centre) ListForPins(ctx context.Context, unstored []admin.SitePin) (sit
 	e := newEvaluation()
 	if err := c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
 		e.index.Store(view.Index)
-		all, err := c.readDirectives(viewSettings{view})
+		all, err := c.readDirectives(offer.ViewSettings{View: view})
 		if err != nil {
 			return err
 		}
 		e.directives = sitelist.Directives{Hash: all.Hash, Blocks: all.Blocks, Lifted: all.Lifted} // the receiver is no site of this centre
-		return c.cfg.selectTags(ctx, view, blocked, pins)
+		e.pins, err = c.cfg.selectTags(ctx, view, blocked, pins...)
+		return err
 	}); err != nil {
 		return sitelist.List{}, err
 	}
-	merged := mergePins(pins, func(string) bool { return true })
+	merged := mergePins(e.pins, func(string) bool { return true })
 	if merged.err != nil {
 		return sitelist.List{}, oci.ErrDenied.Because("%v", merged.err)
 	}
@@ -410,18 +412,17 @@ func (c *Centre) ListForPins(ctx context.Context, unstored []admin.SitePin) (sit
 	return list, err
 }
 
-func (c *Centre) compileUnstoredPins(unstored []admin.SitePin) (pins []*pinResult, err error) {
+func (c *Centre) compileUnstoredPins(unstored []admin.SitePin) (pins []offer.Pin, err error) {
 	plan := settings.NewPlan(c.cfg.Settings)
 	for _, p := range unstored {
 		p.Site = "*"
 		if p, err = (pinKind{c}).Normalize(plan, p); err != nil {
 			return nil, err
 		}
-		compiled, err := compilePin(p)
+		compiled, err := offer.CompileAdHoc(p)
 		if err != nil {
 			return nil, err
 		}
-		compiled.isAdHoc = true
 		pins = append(pins, compiled)
 	}
 	return pins, nil

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // maxNamedLosses limits the groups of admin.SiteLosses, and the sites and tags that each names.
@@ -63,16 +63,16 @@ func (c *Centre) evaluateProposedPins(ctx context.Context, current *evaluation, 
 	if err != nil {
 		return nil, err
 	}
+	var compiled []offer.Pin
 	for _, pin := range pins {
-		p, err := compilePin(pin)
+		p, err := offer.Compile(pin)
 		if err != nil {
 			return nil, err
 		}
-		e.pins = append(slices.DeleteFunc(e.pins, func(earlier *pinResult) bool { return earlier.id == p.id }), p)
+		compiled = append(slices.DeleteFunc(compiled, func(earlier offer.Pin) bool { return earlier.ID == p.ID }), p)
 	}
-	return e, c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
-		return c.cfg.selectTags(ctx, view, blocked, e.pins)
-	})
+	e.pins, err = c.cfg.evaluateNow(ctx, compiled...)
+	return e, err
 }
 
 func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SiteProposal) (pins []admin.SitePin, err error) {
@@ -80,8 +80,8 @@ func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SitePropos
 	plan := settings.NewPlan(c.cfg.Settings)
 	if proposal.Pins != nil {
 		pins = slices.Clone(*proposal.Pins)
-		if len(pins) > maxPins {
-			return nil, oci.ErrUnsupported.Because("a centre has at most %d pins for sites", maxPins)
+		if len(pins) > offer.MaxPins {
+			return nil, oci.ErrUnsupported.Because("a centre has at most %d pins for sites", offer.MaxPins)
 		}
 		for i := 0; i < len(pins) && err == nil; i++ {
 			pins[i], err = kind.Normalize(plan, pins[i])

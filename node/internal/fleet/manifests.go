@@ -6,6 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // collectManifests returns the manifests of the images that diff adds to base. It stops at the first manifest
@@ -41,17 +42,17 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 
 // findImageWithoutPlatforms returns a tag of the pin whose index has images only for other platforms. It reads
 // the first maxPlatformChecks tags, and skips manifests that this replica cannot read.
-func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *pinResult) (name sitelist.Name, isFound bool) {
+func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *offer.Result) (name sitelist.Name, isFound bool) {
 	const maxPlatformChecks = 1000
 	filter := oci.WalkFilter{Platforms: sitelist.Image{Platforms: pin.Platforms}.ParsePlatforms()}
 	checked := 0
-	for _, repo := range pin.repos {
-		for _, image := range repo.images {
+	for _, repo := range pin.Repos {
+		for _, image := range repo.Images {
 			checked++
 			if checked > maxPlatformChecks || len(filter.Platforms) == 0 {
 				return name, false
 			}
-			for root := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, repo.name, nil), filter) {
+			for root := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, repo.Name, nil), filter) {
 				if root.State == oci.VisitOtherPlatform {
 					return image.Name(), true
 				}

@@ -3,10 +3,7 @@ package fleet
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
@@ -15,21 +12,14 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
-// maxPins limits the pins for sites, because each is tried on every repository and every site.
-const maxPins = 256
-
-// newPinTable has a prefix of its own, because older nodes reject a zone's pin that has no zone.
-func newPinTable(log *slog.Logger) settings.Table[admin.SitePin] {
-	return settings.Table[admin.SitePin]{Prefix: "site-pin/", Noun: "pins for sites", Max: maxPins, Log: log}
-}
-
-func (c *Centre) pinTable() settings.Table[admin.SitePin] { return newPinTable(c.cfg.Log) }
+func (c *Centre) pinTable() settings.Table[admin.SitePin] { return offer.NewPinTable(c.cfg.Log) }
 
 // ReadPins implements prefetch.SitePins.
 func (*Centre) ReadPins(from settings.Reader) (exact, patterns []admin.SitePin, err error) {
-	rows, err := newPinTable(nil).Rows(from)
+	rows, err := offer.NewPinTable(nil).Rows(from)
 	for _, row := range rows {
 		if isExact(row.Value) || row.Value.List != "" {
 			exact = append(exact, row.Value)
@@ -42,7 +32,7 @@ func (*Centre) ReadPins(from settings.Reader) (exact, patterns []admin.SitePin, 
 
 // SelectPinnedTags implements prefetch.SitePins.
 func (c *Centre) SelectPinnedTags(p admin.SitePin, repo string) (isSelected func(tag string) bool, _ error) {
-	compiled, err := compilePin(p)
+	compiled, err := offer.Compile(p)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +43,7 @@ func (c *Centre) SelectPinnedTags(p admin.SitePin, repo string) (isSelected func
 		}
 	}
 	err = c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		isSelected, err = compiled.selectTagsOf(view, repo, blocks)
+		isSelected, err = compiled.SelectTags(view, repo, blocks)
 		return err
 	})
 	return isSelected, err
@@ -74,12 +64,6 @@ func (c *Centre) MayAnySitePull(sites admin.SiteSelector, repo string) (mayPull 
 }
 
 func isExact(p admin.SitePin) bool { return p.Tag != "" && !strings.Contains(p.Repo+p.Tag, "*") }
-
-// pinRowID returns the ID under which a normalized pin is stored, which is also its group in a list.
-func pinRowID(p admin.SitePin) string {
-	sum := sha256.Sum256([]byte(p.String()))
-	return hex.EncodeToString(sum[:8])
-}
 
 // ListPins implements api.Fleet.
 func (c *Centre) ListPins(ctx context.Context) (admin.SitePinList, error) {
@@ -189,30 +173,30 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 			return err
 		}
 	}
-	if err := k.stageVersions(plan, p); err != nil {
+	if err := offer.StageVersions(plan, p, k.c.cfg.FeatureLevel(), k.c.cfg.Now()); err != nil {
 		return err
 	}
-	return k.c.pinTable().Put(plan, pinRowID(p), p)
+	return k.c.pinTable().Put(plan, offer.RowID(p), p)
 }
 
 // checkEffect refuses a pin that would leave its sites without a list. It warns if the pin matches no tag or
 // no site, or selects images that lack its platforms, or repositories that its sites may not pull.
 func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin, resolve settings.PatternResolver) error {
-	result, err := compilePin(p)
+	compiled, err := offer.Compile(p)
 	if err != nil {
 		return err
 	}
-	if err := k.c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
-		return k.c.cfg.selectTags(ctx, view, blocked, []*pinResult{result})
-	}); err != nil {
+	results, err := k.c.cfg.evaluateNow(ctx, compiled)
+	if err != nil {
 		return err
 	}
-	if result.err != nil {
-		return oci.ErrDenied.Because("%v", result.err)
+	result := results[0]
+	if result.Err != nil {
+		return oci.ErrDenied.Because("%v", result.Err)
 	}
-	if len(result.absent) > 0 {
-		plan.Warnf("%s; it fetches those of online upstreams, and the others must be pushed", result.describeAbsentImages())
-	} else if len(result.repos) == 0 && (p.List != "" || !resolve.WarnIfUnmatched(plan, p.Repo)) {
+	if len(result.Absent) > 0 {
+		plan.Warnf("%s; it fetches those of online upstreams, and the others must be pushed", result.DescribeAbsentImages())
+	} else if len(result.Repos) == 0 && (p.List != "" || !resolve.WarnIfUnmatched(plan, p.Repo)) {
 		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later; pin an image without a tag by its digest", p)
 	}
 	if name, ok := k.c.findImageWithoutPlatforms(ctx, result); ok {
@@ -226,17 +210,17 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 		plan.Warnf("no site matches %s now: the pin has no effect until one is added", p.Selector())
 	}
 	excluded, example := 0, ""
-	deniedByRights := map[string]int{} // index in result.repos, or -1
+	deniedByRights := map[string]int{} // index in result.Repos, or -1
 	for _, s := range sites {
 		rights := strings.Join(s.Allow, " ")
 		denied, ok := deniedByRights[rights]
 		if !ok {
-			denied = slices.IndexFunc(result.repos, func(r repoImages) bool { return !s.mayPull(r.name) })
+			denied = slices.IndexFunc(result.Repos, func(r offer.Repository) bool { return !s.mayPull(r.Name) })
 			deniedByRights[rights] = denied
 		}
 		if denied >= 0 {
 			excluded++
-			example = fmt.Sprintf("%s may not pull %s", s.name, result.repos[denied].name)
+			example = fmt.Sprintf("%s may not pull %s", s.name, result.Repos[denied].Name)
 		}
 	}
 	if excluded > 0 {
@@ -254,8 +238,23 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.SitePin)
 	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
 	for _, spelling := range []admin.SitePin{p, normalized} {
 		if slices.ContainsFunc(stored, func(other admin.SitePin) bool { return other.String() == spelling.String() }) {
-			return cmp.Or(k.c.pinTable().Delete(plan, pinRowID(spelling)), versionTable().Delete(plan, pinRowID(spelling)))
+			return offer.Delete(plan, spelling)
 		}
 	}
 	return oci.ErrNotFound.Because("there is no pin %.400s", p)
+}
+
+// checkSelection refuses a pin that some members would misread, or whose list exceeds the limits for all pins.
+func (k pinKind) checkSelection(plan *settings.Plan, p admin.SitePin) error {
+	if (p.ListImages() != nil || len(p.Attachments) > 0) && k.c.cfg.FeatureLevel() < metadata.LevelLifecycle {
+		return oci.ErrUnsupported.Because("a pin can have a digest, a list or kinds of attachment only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
+	}
+	stored, err := k.List(plan)
+	all := p.Names
+	for _, other := range stored {
+		if other.String() != p.String() {
+			all += other.Names
+		}
+	}
+	return cmp.Or(err, all.CheckTotal())
 }

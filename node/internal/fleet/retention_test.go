@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // TestSiteImages: the image that a site last reported stays after its tag has moved, also at a node that
@@ -66,7 +67,7 @@ func TestPinsProtectTheTagsOfTheirLists(t *testing.T) {
 			p.Site = "shop-*"
 			m.pin(p)
 		}
-		protection, err := ProtectPinned(deletion.Protection{}, api.Settings(m.catalog))
+		protection, err := offer.Protect(deletion.Protection{}, api.Settings(m.catalog))
 		m.must(err)
 		for ignoresRepositoryPins, want := range map[bool]string{
 			false: "[pos:stable menu:stable base:old base:stable tools:old tools:stable]", true: "[pos:stable menu:stable]",

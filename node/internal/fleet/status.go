@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 const (
@@ -26,10 +27,10 @@ const (
 type siteView struct {
 	site      *site
 	list      siteList
-	unmatched []*pinResult // the pins that select no tag, also those of other sites
+	unmatched []*offer.Result // the pins that select no tag, also those of other sites
 	known     observation
 	sent      sentLists
-	awaited   []*pinResult // those of unmatched that keep a site from being complete
+	awaited   []*offer.Result // those of unmatched that keep a site from being complete
 	isOnline  bool
 	at        time.Time // when the view was made
 
@@ -76,7 +77,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 
 // selectAwaitedPins returns the unmatched pins that name an image which should exist: by its digest, in a list, or as
 // a tag of an upstream. Any other pin may precede the first push.
-func (c *Centre) selectAwaitedPins(unmatched []*pinResult) []*pinResult {
+func (c *Centre) selectAwaitedPins(unmatched []*offer.Result) []*offer.Result {
 	if len(unmatched) == 0 {
 		return nil
 	}
@@ -84,9 +85,9 @@ func (c *Centre) selectAwaitedPins(unmatched []*pinResult) []*pinResult {
 	if err != nil {
 		return unmatched
 	}
-	return slices.DeleteFunc(slices.Clone(unmatched), func(p *pinResult) bool {
+	return slices.DeleteFunc(slices.Clone(unmatched), func(p *offer.Result) bool {
 		_, isMirrored := resolve(p.Repo)
-		return len(p.absent) == 0 && !(isMirrored && isExact(p.SitePin))
+		return len(p.Absent) == 0 && !(isMirrored && isExact(p.SitePin))
 	})
 }
 
@@ -275,7 +276,7 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	}
 	for _, p := range found.evaluation.pinsFor(v.site) {
 		details.Pins = append(details.Pins, p.SitePin)
-		for _, name := range p.sparse {
+		for _, name := range p.Sparse {
 			if _, isListed := v.list.content.find(name); isListed {
 				details.Sparse = append(details.Sparse, name)
 			}
@@ -352,10 +353,7 @@ func (c *Centre) listPatternWarnings() []string {
 	}
 	var pinned []string
 	for _, p := range c.published.Load().evaluation.pins {
-		if p.named == nil {
-			pinned = append(pinned, p.Repo)
-		}
-		pinned = slices.AppendSeq(pinned, maps.Keys(p.named))
+		pinned = append(pinned, p.ListRepositoryPatterns()...)
 	}
 	describe := settings.PatternResolver(resolve).DescribeUnresolved
 	return slices.Concat(

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // versionCase is a history of releases. The word a:1 is a tag, a@1 an untagged image, and a:0 a tag that is never pushed.
@@ -257,7 +258,7 @@ func (l versionLab) readList() string {
 
 // listKept returns the images whose strongest reason is that they are an earlier version.
 func (l versionLab) listKept(depth int) string {
-	protection, err := ProtectPinned(deletion.Protection{Blocks: *l.blocks.Load()}, l.nodes[0].cfg.Settings)
+	protection, err := offer.Protect(deletion.Protection{Blocks: *l.blocks.Load()}, l.nodes[0].cfg.Settings)
 	l.must(err)
 	var words []string
 	l.must(l.catalog.ViewTags(func(view *metadata.TagView) error {
@@ -275,12 +276,21 @@ func (l versionLab) listKept(depth int) string {
 	return strings.Join(sortedSet(words), " ")
 }
 
+// storedVersions is the released format of the earlier versions of a list.
+type storedVersions struct {
+	Count   int         `json:"count"`
+	Oldest  []int       `json:"oldest"`
+	Removed []any       `json:"removed"`
+	Applied []time.Time `json:"applied"`
+}
+
 func TestEarlierVersionsAreBoundedAndGoWithTheirPin(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 100)
 		store := m.nodes[0].cfg.Settings
 		pin := admin.SitePin{Site: "*", List: "pods"}
+		stored := settings.Table[storedVersions]{Prefix: "site-pin-versions/"}
 		release := 0
 		replace := func(lines, times, wantCount int) (warnings []string) {
 			t.Helper()
@@ -293,14 +303,19 @@ func TestEarlierVersionsAreBoundedAndGoWithTheirPin(t *testing.T) {
 				pin.Names = admin.NameList(names)
 				warnings = m.pin(pin)
 			}
-			if versions, err := readRow(versionTable(), store, pinRowID(pin)); err != nil || versions.Count != wantCount {
-				t.Fatalf("%d versions are stored (%v), want %d", versions.Count, err, wantCount)
+			rows, err := stored.Rows(store)
+			count := 0
+			for _, row := range rows {
+				count += row.Value.Count
+			}
+			if err != nil || count != wantCount {
+				t.Fatalf("%d versions are stored (%v), want %d", count, err, wantCount)
 			}
 			return warnings
 		}
 		replace(1, admin.MaxKeepReleases+2, admin.MaxKeepReleases)
 		replace(1000, 3, 1)
-		if strings.Contains(m.audit.String(), versionTable().Prefix) {
+		if strings.Contains(m.audit.String(), stored.Prefix) {
 			t.Error("the audit trail shows the versions")
 		}
 		_, err := m.nodes[0].RemovePin(t.Context(), "root", pin)
@@ -309,6 +324,7 @@ func TestEarlierVersionsAreBoundedAndGoWithTheirPin(t *testing.T) {
 		replace(1, 1, 1)
 
 		var filler []settings.Change
+		const maxSettingsCount = 9000 // beside which versions are stored
 		for i := range maxSettingsCount {
 			filler = append(filler, settings.Change{Key: fmt.Sprint("filler/", i), Value: []byte("1")})
 		}
@@ -330,13 +346,13 @@ func TestFallbacksYieldToTheLimitsOfAList(t *testing.T) {
 		{tags: sitelist.MaxGroupSize, isTogether: true, isListed: true},
 		{tags: sitelist.MaxImages},
 	} {
-		repo := repoImages{name: "app", fallback: []sitelist.Image{{Repo: "app", Tag: "earlier"}}}
+		repo := offer.Repository{Name: "app", Fallback: []sitelist.Image{{Repo: "app", Tag: "earlier"}}}
 		for i := range row.tags {
-			repo.images = append(repo.images, sitelist.Image{Repo: "app", Tag: fmt.Sprint(i)})
+			repo.Images = append(repo.Images, sitelist.Image{Repo: "app", Tag: fmt.Sprint(i)})
 		}
-		pin := &pinResult{SitePin: admin.SitePin{Together: row.isTogether}, id: "pin", repos: []repoImages{repo}}
-		merged := mergePins([]*pinResult{pin}, func(string) bool { return true })
-		entry, isListed := merged.find(repo.fallback[0].Name())
+		pin := &offer.Result{Pin: offer.Pin{SitePin: admin.SitePin{Together: row.isTogether}, ID: "pin"}, Repos: []offer.Repository{repo}}
+		merged := mergePins([]*offer.Result{pin}, func(string) bool { return true })
+		entry, isListed := merged.find(repo.Fallback[0].Name())
 		if merged.err != nil || isListed != row.isListed || (entry.Group != "") != row.isGrouped {
 			t.Errorf("beside %d tags, the entry is %+v (%v)", row.tags, entry, merged.err)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 const maxLackingSites = 100
@@ -40,8 +41,8 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		if slices.ContainsFunc(entries, v.serves) {
 			result.Complete++
 			tally.countSite(v.site.Labels, admin.PhaseServing)
-			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *pinResult) bool {
-				return slices.Contains(p.sparse, entries[0].Name())
+			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *offer.Result) bool {
+				return slices.Contains(p.Sparse, entries[0].Name())
 			})
 			continue
 		}

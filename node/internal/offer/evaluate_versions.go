@@ -1,4 +1,4 @@
-package fleet
+package offer
 
 import (
 	"cmp"
@@ -22,8 +22,8 @@ type listLine struct {
 	isTakenBack    bool // the list has since returned to the line that this one replaced
 }
 
-// loadVersions sets p.lines, if p names single images.
-func (p *pinResult) loadVersions(from settings.Reader) error {
+// loadVersions sets p.lines, if p names single images. Only the owner of a new copy of the pin may call it.
+func (p *Pin) loadVersions(from settings.Reader) error {
 	if p.named == nil {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (v listVersion) listNames(repo string) []admin.ImageName {
 
 // versionReader reads the versions of one pin's list, and looks up each line once.
 type versionReader struct {
-	pin     *pinResult
+	pin     *Pin
 	view    *metadata.TagView
 	blocked block.Images
 	images  map[listLine]listedImage
@@ -97,7 +97,7 @@ type listedImage struct {
 	isBlocked bool
 }
 
-func (p *pinResult) newVersionReader(view *metadata.TagView, blocked block.Images) *versionReader {
+func (p *Pin) newVersionReader(view *metadata.TagView, blocked block.Images) *versionReader {
 	return &versionReader{pin: p, view: view, blocked: blocked, images: map[listLine]listedImage{}}
 }
 
@@ -215,7 +215,7 @@ func (r *versionReader) hasPlatforms(version listVersion) bool {
 }
 
 // selectFallbacks sets p.fallback from p.lines.
-func (p *pinResult) selectFallbacks(view *metadata.TagView, blocked block.Images) error {
+func (p *Result) selectFallbacks(view *metadata.TagView, blocked block.Images) error {
 	reader := p.newVersionReader(view, blocked)
 	p.fallback = listVersion{}
 	for repo := range p.named {

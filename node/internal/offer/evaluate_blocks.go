@@ -1,4 +1,4 @@
-package fleet
+package offer
 
 import (
 	"cmp"
@@ -11,26 +11,8 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
-// viewWithBlocks calls fn with a view, and the images that pins treat as blocked. There are none while older members
-// remain, because all members must give a site the same list.
-func (cfg *Config) viewWithBlocks(fn func(*metadata.TagView, block.Images) error) (err error) {
-	var blocks block.Set
-	if cfg.LoadBlocks != nil && cfg.FeatureLevel() >= metadata.LevelRecall {
-		if blocks, err = cfg.LoadBlocks(); err != nil {
-			return err
-		}
-	}
-	return cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		blocked, err := blocks.FindImages(view)
-		if err != nil {
-			return err
-		}
-		return fn(view, blocked)
-	})
-}
-
 // isBlocked reports whether the tag's image is blocked for one of the platforms of p.
-func (r *repoReader) isBlocked(p *pinResult, tag metadata.TagDetails) bool {
+func (r *repoReader) isBlocked(p *Pin, tag metadata.TagDetails) bool {
 	if !r.blocked.Has(r.repo, tag.Digest) {
 		return false
 	}
@@ -55,14 +37,14 @@ func (r *repoReader) listOrphanedBlocks(tags []metadata.TagDetails) (orphaned []
 
 // keepNewestUnblocked is keepNewest, and adds an earlier tag for each that is blocked. A block thus takes no tag from
 // a list. The repositories of a pin that switches together all go back to the version before a blocked one.
-func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetails) []metadata.TagDetails {
+func (r *repoReader) keepNewestUnblocked(p *Pin, tags []metadata.TagDetails) []metadata.TagDetails {
 	kept := keepNewest(tags, p.Newest)
 	if len(kept) == len(tags) {
 		return kept
 	}
 	var isBlockedElsewhere map[string]bool
 	if p.Together {
-		isBlockedElsewhere = r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.selectsRepository(oci.Components(repo)) })
+		isBlockedElsewhere = r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.SelectsRepository(oci.Components(repo)) })
 	}
 	takesNoRank := func(tag metadata.TagDetails) bool { return isBlockedElsewhere[tag.Name] || r.isBlocked(p, tag) }
 	if !slices.ContainsFunc(kept, takesNoRank) {
@@ -74,12 +56,12 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 }
 
 // listTagsAndFallback returns the tags that p would select without blocks, and those that it adds because of them.
-func (r *repoReader) listTagsAndFallback(p *pinResult) (tags, fallback []metadata.TagDetails, err error) {
-	tags, err = (&repoReader{view: r.view, repo: r.repo}).listTagsToCopy(p)
+func (r *repoReader) listTagsAndFallback(p *Result) (tags, fallback []metadata.TagDetails, err error) {
+	tags, err = (&repoReader{view: r.view, repo: r.repo}).listTagsToCopy(&p.Pin)
 	switch {
 	case err != nil || r.blocked.IsZero():
 	case p.Newest > 0:
-		fallback, err = r.listTagsToCopy(p)
+		fallback, err = r.listTagsToCopy(&p.Pin)
 	case p.named != nil:
 		fallback, err = r.listNamedTags(p.fallback.listNames(r.repo))
 	}
@@ -92,25 +74,4 @@ func (r *repoReader) listTagsAndFallback(p *pinResult) (tags, fallback []metadat
 	}
 	slices.SortFunc(fallback, func(a, b metadata.TagDetails) int { return cmp.Compare(a.Name, b.Name) })
 	return tags, slices.DeleteFunc(fallback, func(tag metadata.TagDetails) bool { return isSelected[tag.Name] }), err
-}
-
-// listBlockedNames returns the tags of the blocked entries among images.
-func listBlockedNames(images []sitelist.Image) (names []sitelist.Name) {
-	for _, image := range images {
-		if image.IsBlocked() {
-			names = append(names, image.Name())
-		}
-	}
-	return names
-}
-
-// ListBlockedTags implements block.Fleet.
-func (c *Centre) ListBlockedTags() (names []sitelist.Name) {
-	for _, p := range c.published.Load().evaluation.pins {
-		for _, repo := range p.repos {
-			names = append(names, listBlockedNames(repo.images)...)
-		}
-	}
-	slices.SortFunc(names, sitelist.Name.Compare)
-	return slices.Compact(names)
 }

@@ -1,10 +1,11 @@
-package fleet
+package offer
 
 import (
 	"bytes"
 	"cmp"
 	"encoding/json"
 	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -38,7 +39,7 @@ type removedLine struct {
 
 // versionTable has the same IDs as the table of pins. It is apart from them, because applying a document rewrites a pin.
 func versionTable() settings.Table[earlierVersions] {
-	return settings.Table[earlierVersions]{Prefix: "site-pin-versions/", Noun: "lists with earlier versions", Max: maxPins}
+	return settings.Table[earlierVersions]{Prefix: "site-pin-versions/", Noun: "lists with earlier versions", Max: MaxPins}
 }
 
 // readRow returns the zero value if the table has no such row. It relies on IDs of equal length.
@@ -53,8 +54,8 @@ func readRow[T any](table settings.Table[T], from settings.Reader, id string) (v
 
 // readVersions returns the versions that precede p, which need not be stored yet, and the list that is stored.
 func readVersions(from settings.Reader, p admin.SitePin) (earlierVersions, admin.NameList, error) {
-	stored, pinErr := readRow(newPinTable(nil), from, pinRowID(p))
-	versions, err := readRow(versionTable(), from, pinRowID(p))
+	stored, pinErr := readRow(NewPinTable(nil), from, RowID(p))
+	versions, err := readRow(versionTable(), from, RowID(p))
 	if lines := stored.Names.Lines(); len(versions.Oldest) != len(lines) || len(versions.Applied) != versions.Count+1 {
 		versions = earlierVersions{Oldest: make([]int, len(lines)), Applied: recall.ListTimes{{}}}
 	}
@@ -92,10 +93,10 @@ func (v *earlierVersions) trimToSize(size int) bool {
 	return false
 }
 
-// stageVersions records the list that p replaces, and when. Call it after the plan has listed the pins, and before it stages p: the
+// StageVersions records the list that p replaces, and when. Call it after the plan has listed the pins, and before it stages p: the
 // pin's revision then also guards what is read here.
-func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
-	if p.List == "" || k.c.cfg.FeatureLevel() < metadata.LevelRecall {
+func StageVersions(plan *settings.Plan, p admin.SitePin, level uint32, now time.Time) error {
+	if p.List == "" || level < metadata.LevelRecall {
 		return nil
 	}
 	versions, replaced, err := readVersions(plan, p)
@@ -105,9 +106,9 @@ func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
 	if replaced == "" {
 		versions.Oldest = make([]int, len(p.Names.Lines()))
 	}
-	versions.Applied[0] = k.c.cfg.Now().UTC()
+	versions.Applied[0] = now.UTC()
 	plan.AfterStaging(func() error {
-		if err := versionTable().Delete(plan, pinRowID(p)); err != nil {
+		if err := versionTable().Delete(plan, RowID(p)); err != nil {
 			return err
 		}
 		room, err := measureRoom(plan, replaced)
@@ -121,14 +122,14 @@ func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
 		if !fits {
 			return nil
 		}
-		return versionTable().Put(plan, pinRowID(p), versions)
+		return versionTable().Put(plan, RowID(p), versions)
 	})
 	return nil
 }
 
 // measureRoom returns how many bytes the plan may add for the versions of a stored list.
 func measureRoom(plan *settings.Plan, list admin.NameList) (int, error) {
-	pins, pinErr := plan.ListStored(newPinTable(nil).Prefix)
+	pins, pinErr := plan.ListStored(NewPinTable(nil).Prefix)
 	stored, storedErr := plan.ListStored("")
 	planned, err := plan.List("")
 	if err := cmp.Or(pinErr, storedErr, err); err != nil || len(planned) >= maxSettingsCount {
@@ -149,6 +150,6 @@ func measureRoom(plan *settings.Plan, list admin.NameList) (int, error) {
 		}
 	}
 	share := int(sharedVersionsBytes * int64(len(list)) / int64(max(pinBytes, len(list), 1)))
-	share = max(share, sharedVersionsBytes/maxPins)
+	share = max(share, sharedVersionsBytes/MaxPins)
 	return min(maxVersionsBytes, share, maxChangeBytes-changedBytes, maxSettingsBytes-totalBytes), nil
 }

@@ -1,4 +1,4 @@
-package fleet
+package offer
 
 import (
 	"slices"
@@ -11,12 +11,12 @@ import (
 
 // markRecalls raises the marks of the blocked entries for which p offers an earlier release. From its list alone, a site
 // cannot tell that release from a later one.
-func (p *pinResult) markRecalls(view *metadata.TagView) error {
+func (p *Result) markRecalls(view *metadata.TagView) error {
 	var blocked []*sitelist.Image
-	for _, repo := range p.repos {
-		for i := range repo.images {
-			if repo.images[i].IsBlocked() {
-				blocked = append(blocked, &repo.images[i])
+	for _, repo := range p.Repos {
+		for i := range repo.Images {
+			if repo.Images[i].IsBlocked() {
+				blocked = append(blocked, &repo.Images[i])
 			}
 		}
 	}
@@ -27,7 +27,7 @@ func (p *pinResult) markRecalls(view *metadata.TagView) error {
 	if err != nil {
 		return err
 	}
-	hasFallback := slices.ContainsFunc(p.repos, func(repo repoImages) bool { return len(repo.fallback) > 0 })
+	hasFallback := slices.ContainsFunc(p.Repos, func(repo Repository) bool { return len(repo.Fallback) > 0 })
 	for _, image := range blocked {
 		switch isRetired, err := isRetiredBy(view, *image, recalls); {
 		case err != nil:
@@ -51,12 +51,12 @@ type recallMove struct {
 
 // listRecallMoves returns the moves with which blocks have taken the tags of a --together pin back. A site may hear of one
 // only after further releases, so it counts unless the tag is again on the image that it left.
-func (p *pinResult) listRecallMoves(view *metadata.TagView) (recalls []recallMove, _ error) {
+func (p *Result) listRecallMoves(view *metadata.TagView) (recalls []recallMove, _ error) {
 	if !p.Together {
 		return nil, nil
 	}
-	for _, repo := range p.repos {
-		for _, image := range slices.Concat(repo.images, repo.fallback) {
+	for _, repo := range p.Repos {
+		for _, image := range slices.Concat(repo.Images, repo.Fallback) {
 			moves, err := view.RecentTagMoves(image.Repo, image.Tag)
 			if err != nil {
 				return nil, err

@@ -1,4 +1,4 @@
-package fleet
+package offer
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 )
 
 // listMovingTags returns, in a fixed order, the tags that a --together list has named without a digest since version n.
-func (p *pinResult) listMovingTags(n int) (tags []recall.Tag) {
+func (p *Pin) listMovingTags(n int) (tags []recall.Tag) {
 	if !p.Together {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (r *versionReader) findVersionOfRecalledTags() (n int, _ error) {
 }
 
 // findListReturn implements recall.SitePin.FindListReturn. blocks need not have the block of cause yet.
-func (p *pinResult) findListReturn(view *metadata.TagView, blocks block.Set, cause digest.Digest) (to recall.ListReturn, _ error) {
+func (p *Pin) findListReturn(view *metadata.TagView, blocks block.Set, cause digest.Digest) (to recall.ListReturn, _ error) {
 	added := admin.Block{Block: sitelist.Block{Digest: cause}}
 	affected, addedErr := block.NewSet(added).FindImages(view)
 	blocked, err := blocks.With(added).FindImages(view)

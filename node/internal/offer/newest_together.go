@@ -1,10 +1,11 @@
-package fleet
+package offer
 
 import (
 	"cmp"
 	"math"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -40,15 +41,15 @@ func (v *versionTag) isDeleted() bool { return !v.deleted.IsZero() }
 
 // listCompanions returns the repository's tags in the releases to which a pin with --newest and --together has returned, or
 // would within so many recalls. They may include tags that the pin selects anyway.
-func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []metadata.TagDetails, _ error) {
+func (r *repoReader) listCompanions(p *Pin, recalls int) (companions []metadata.TagDetails, _ error) {
 	if !p.Together || p.Newest == 0 {
 		return nil, nil
 	}
-	isSelected := func(repo string) bool { return p.selectsRepository(oci.Components(repo)) }
+	isSelected := func(repo string) bool { return p.SelectsRepository(oci.Components(repo)) }
 	if recalls == 0 && !slices.ContainsFunc(r.blocked.ListRepositories(), isSelected) && len(r.blocked.ListBlocks(isSelected)) == 0 {
 		return nil, nil
 	}
-	t, err := p.loadTimeline(r.view, r.blocked)
+	t, err := r.timelines.load(p, r.view, r.blocked)
 	if err != nil {
 		return nil, err
 	}
@@ -60,14 +61,27 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 	return companions, nil
 }
 
-func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (*timeline, error) {
-	if last := p.lastTimeline.Load(); last != nil && last.index == view.Index {
-		return last, nil
+// timelineCache holds the last timeline of each pin, which all its repositories need. It is safe for concurrent use.
+type timelineCache struct {
+	byPin sync.Map // from Pin.ID to *timeline
+}
+
+func (c *timelineCache) load(p *Pin, view *metadata.TagView, blocked block.Images) (*timeline, error) {
+	if last, isCached := c.byPin.Load(p.ID); isCached && last.(*timeline).index == view.Index {
+		return last.(*timeline), nil
 	}
+	t, err := p.loadTimeline(view, blocked)
+	if err == nil {
+		c.byPin.Store(p.ID, t)
+	}
+	return t, err
+}
+
+func (p *Pin) loadTimeline(view *metadata.TagView, blocked block.Images) (*timeline, error) {
 	t := &timeline{index: view.Index, tags: map[string][]*versionTag{}}
 	var beforeOrphans []*versionTag
 	err := view.EachRepository(func(repo string) error {
-		if !p.selectsRepository(oci.Components(repo)) {
+		if !p.SelectsRepository(oci.Components(repo)) {
 			return nil
 		}
 		tags, orphaned, err := (&repoReader{view: view, repo: repo, blocked: blocked}).readVersionTags(p)
@@ -85,12 +99,11 @@ func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (
 		t.returnToReleaseOf(tag)
 	}
 	t.countRecalls()
-	p.lastTimeline.Store(t)
 	return t, nil
 }
 
 // readVersionTags returns the repository's part of a timeline, and the blocks that cover none of its existing tags.
-func (r *repoReader) readVersionTags(p *pinResult) (tags []*versionTag, orphaned []admin.Block, _ error) {
+func (r *repoReader) readVersionTags(p *Pin) (tags []*versionTag, orphaned []admin.Block, _ error) {
 	isRelease := func(tag string) bool { return p.selector.MatchesTag(tag) && oci.AttachedTo(tag) == "" }
 	existing, existingErr := r.view.Tags(r.repo, p.selector.TagPrefix(), isRelease)
 	deleted, deletedErr := r.view.FormerTags(r.repo)

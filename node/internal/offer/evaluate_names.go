@@ -1,0 +1,64 @@
+package offer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// listNamedTags returns the tags under which sites hold those of the images that the repository has. The tag of
+// NAME:TAG@DIGEST counts only while it names that digest here, because a pin must not get around the rules for
+// setting tags.
+func (r *repoReader) listNamedTags(names []admin.ImageName) (tags []metadata.TagDetails, _ error) {
+	for _, name := range names {
+		if name.Digest != "" {
+			if isStored, err := r.view.HasManifest(r.repo, name.Digest); err != nil {
+				return nil, err
+			} else if isStored {
+				tags = append(tags, metadata.TagDetails{Name: sitelist.DigestTag(name.Digest), Digest: name.Digest})
+			}
+		}
+		if name.Tag != "" {
+			found, err := r.view.Tags(r.repo, name.Tag, func(tag string) bool { return tag == name.Tag })
+			if err != nil {
+				return nil, err
+			}
+			if len(found) > 0 && (name.Digest == "" || name.Digest == found[0].Digest) {
+				tags = append(tags, found[0])
+			}
+		}
+	}
+	return tags, nil
+}
+
+// listAbsentImages returns, sorted, the images that an evaluated pin names and the centre lacks.
+func (p *Result) listAbsentImages() (absent []string) {
+	found := map[string][]sitelist.Image{}
+	for _, repo := range p.Repos {
+		found[repo.Name] = repo.Images
+	}
+	for repo, names := range p.named {
+		for _, name := range names {
+			isNamed := func(i sitelist.Image) bool { return i.Digest == name.Digest || i.Tag == name.Reference() }
+			if p.Err == nil && !slices.ContainsFunc(found[repo], isNamed) {
+				absent = append(absent, name.String())
+			}
+		}
+	}
+	slices.Sort(absent)
+	return absent
+}
+
+// DescribeAbsentImages returns a line that names the first of p.Absent.
+func (p *Result) DescribeAbsentImages() string {
+	const maxNamed = 5
+	line := fmt.Sprintf("the pin %s names images that the centre lacks: %s", p.SitePin, strings.Join(p.Absent[:min(len(p.Absent), maxNamed)], ", "))
+	if more := len(p.Absent) - maxNamed; more > 0 {
+		line += fmt.Sprintf(" and %d more", more)
+	}
+	return line
+}
