@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // isBlocked reports whether the tag's image is blocked for one of the platforms of p.
@@ -51,7 +52,7 @@ func (r *repoReader) keepNewestUnblocked(p *Pin, tags []metadata.TagDetails) []m
 		return kept
 	}
 	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
-	slices.SortFunc(all, compareNewestFirst)
+	slices.SortFunc(all, recall.CompareNewestFirst)
 	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
 }
 

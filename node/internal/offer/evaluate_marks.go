@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // markRecalls raises the marks of the blocked entries for which p offers an earlier release. From its list alone, a site
@@ -41,17 +42,8 @@ func (p *Result) markRecalls(view *metadata.TagView) error {
 	return nil
 }
 
-// recallMove is a move of a tag that a block has caused.
-type recallMove struct {
-	metadata.TagMove
-	tag string
-	// replacedAt is the step at which the tag had last left the image to which it returned, or 0 if it has moved on since.
-	replacedAt uint64
-}
-
-// listRecallMoves returns the moves with which blocks have taken the tags of a --together pin back. A site may hear of one
-// only after further releases, so it counts unless the tag is again on the image that it left.
-func (p *Result) listRecallMoves(view *metadata.TagView) (recalls []recallMove, _ error) {
+// listRecallMoves returns the moves with which blocks have taken the tags of a --together pin back.
+func (p *Result) listRecallMoves(view *metadata.TagView) (recalls []recall.Return, _ error) {
 	if !p.Together {
 		return nil, nil
 	}
@@ -61,18 +53,7 @@ func (p *Result) listRecallMoves(view *metadata.TagView) (recalls []recallMove, 
 			if err != nil {
 				return nil, err
 			}
-			var replacedAt uint64
-			for i, move := range moves {
-				switch {
-				case i > 0 && moves[i-1].Digest == image.Digest:
-					replacedAt = move.Step
-				case move.Recalled == "":
-				case i == len(moves)-1:
-					recalls = append(recalls, recallMove{move, image.Tag, replacedAt})
-				default:
-					recalls = append(recalls, recallMove{move, image.Tag, 0})
-				}
-			}
+			recalls = append(recalls, recall.ListReturns(image.Tag, image.Digest, moves)...)
 		}
 	}
 	return recalls, nil
@@ -80,15 +61,14 @@ func (p *Result) listRecallMoves(view *metadata.TagView) (recalls []recallMove, 
 
 // isRetiredBy reports whether one of recalls has left the entry's tag in place, although its cause is a part of the
 // entry's image, or it has taken a tag of the same name to a release from before this one.
-func isRetiredBy(view *metadata.TagView, image sitelist.Image, recalls []recallMove) (bool, error) {
+func isRetiredBy(view *metadata.TagView, image sitelist.Image, recalls []recall.Return) (bool, error) {
 	moves, err := view.RecentTagMoves(image.Repo, image.Tag)
 	if err != nil {
 		return false, err
 	}
 	var blocks []admin.Block
 	for _, r := range recalls {
-		isNewTag := len(moves) > 0 && moves[0].IsCreation && r.tag == image.Tag
-		if isNewTag && r.replacedAt != 0 && r.replacedAt <= moves[0].Step && moves[len(moves)-1].Step < r.Step {
+		if r.PrecedesNewTag(image.Tag, moves) {
 			return true, nil
 		}
 		if !slices.ContainsFunc(moves, func(move metadata.TagMove) bool { return move.Recalled == r.Recalled }) {

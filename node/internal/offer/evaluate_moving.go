@@ -22,7 +22,7 @@ func (p *Pin) listMovingTags(n int) (tags []recall.Tag) {
 	}
 	for _, repo := range slices.Sorted(maps.Keys(p.named)) {
 		for _, line := range p.lines[repo] {
-			if line.Digest == "" && line.newest == 0 && line.oldest >= n {
+			if line.Digest == "" && line.Newest == 0 && line.Oldest >= n {
 				tags = append(tags, recall.Tag{Repo: repo, Name: line.Tag})
 			}
 		}
@@ -62,7 +62,7 @@ func (p *Pin) findListReturn(view *metadata.TagView, blocks block.Set, cause dig
 	}
 	reader := p.newVersionReader(view, affected)
 	for _, line := range slices.Concat(slices.Collect(maps.Values(p.lines))...) {
-		if image, err := reader.findImage(line); err != nil || (image.isBlocked && line.newest < n) {
+		if image, err := reader.findImage(line); err != nil || (image.isBlocked && line.Newest < n) {
 			return recall.ListReturn{Tags: p.listMovingTags(n), End: p.applied.FindEnd(n)}, err
 		}
 	}

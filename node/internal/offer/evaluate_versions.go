@@ -13,14 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
-
-// listLine is a name with the versions of a list that have it, numbered as in earlierVersions.
-type listLine struct {
-	admin.ImageName
-	newest, oldest int
-	isTakenBack    bool // the list has since returned to the line that this one replaced
-}
 
 // loadVersions sets p.lines, if p names single images. Only the owner of a new copy of the pin may call it.
 func (p *Pin) loadVersions(from settings.Reader) error {
@@ -28,52 +22,26 @@ func (p *Pin) loadVersions(from settings.Reader) error {
 		return nil
 	}
 	versions, _, err := readVersions(from, p.SitePin)
-	p.lines = map[string][]listLine{}
+	p.lines = map[string][]recall.ListLine{}
 	p.earlierCount = versions.Count
 	p.applied = versions.Applied
 	for i, name := range p.ListImages() {
-		line := listLine{ImageName: name}
+		line := recall.ListLine{ImageName: name}
 		if i < len(versions.Oldest) {
-			line.oldest = versions.Oldest[i]
+			line.Oldest = versions.Oldest[i]
 		}
 		p.lines[name.Repo] = append(p.lines[name.Repo], line)
 	}
 	for _, removed := range versions.Removed {
 		names, _ := admin.NameList(removed.Line).Parse() // it was checked as a part of its list
 		for _, name := range names {
-			p.lines[name.Repo] = append(p.lines[name.Repo], listLine{ImageName: name, newest: removed.Newest, oldest: removed.Oldest})
+			p.lines[name.Repo] = append(p.lines[name.Repo], recall.ListLine{ImageName: name, Newest: removed.Newest, Oldest: removed.Oldest})
 		}
 	}
 	for _, lines := range p.lines {
-		markTakenBack(lines)
+		recall.MarkTakenBack(lines)
 	}
 	return err
-}
-
-// markTakenBack marks, among the lines of one repository, those that came and went while another was absent, if its return
-// replaced one of them. As with a tag, the return of a line that was itself taken back is a new release.
-func markTakenBack(lines []listLine) {
-	var oldestFirst []*listLine
-	for i := range lines {
-		oldestFirst = append(oldestFirst, &lines[i])
-	}
-	slices.SortStableFunc(oldestFirst, func(a, b *listLine) int { return cmp.Compare(b.oldest, a.oldest) })
-	lastByName := map[admin.ImageName]*listLine{}
-	for _, line := range oldestFirst {
-		before := lastByName[line.ImageName]
-		lastByName[line.ImageName] = line
-		if before == nil || before.isTakenBack {
-			continue
-		}
-		isBetween := func(other listLine) bool { return other.oldest < before.newest && other.newest > line.oldest }
-		isReplaced := func(other listLine) bool { return isBetween(other) && other.newest == line.oldest+1 }
-		if !slices.ContainsFunc(lines, isReplaced) {
-			continue
-		}
-		for i := range lines {
-			lines[i].isTakenBack = lines[i].isTakenBack || isBetween(lines[i])
-		}
-	}
 }
 
 // listVersion has the stored images of one version of a list: all for a pin that switches together, and else those of one repository.
@@ -89,7 +57,7 @@ type versionReader struct {
 	pin     *Pin
 	view    *metadata.TagView
 	blocked block.Images
-	images  map[listLine]listedImage
+	images  map[recall.ListLine]listedImage
 }
 
 type listedImage struct {
@@ -98,10 +66,10 @@ type listedImage struct {
 }
 
 func (p *Pin) newVersionReader(view *metadata.TagView, blocked block.Images) *versionReader {
-	return &versionReader{pin: p, view: view, blocked: blocked, images: map[listLine]listedImage{}}
+	return &versionReader{pin: p, view: view, blocked: blocked, images: map[recall.ListLine]listedImage{}}
 }
 
-func (r *versionReader) findImage(line listLine) (listedImage, error) {
+func (r *versionReader) findImage(line recall.ListLine) (listedImage, error) {
 	image, isKnown := r.images[line]
 	if isKnown {
 		return image, nil
@@ -110,7 +78,7 @@ func (r *versionReader) findImage(line listLine) (listedImage, error) {
 	tags, err := reader.listNamedTags([]admin.ImageName{line.ImageName})
 	if len(tags) > 0 {
 		image = listedImage{tags[0].Digest, reader.isBlocked(r.pin, tags[0])}
-	} else if line.newest == 0 && err == nil && !r.blocked.IsZero() {
+	} else if line.Newest == 0 && err == nil && !r.blocked.IsZero() {
 		image.isBlocked, err = r.wasRecalled(line)
 	}
 	r.images[line] = image
@@ -118,7 +86,7 @@ func (r *versionReader) findImage(line listLine) (listedImage, error) {
 }
 
 // wasRecalled reports whether a line that the centre lacks may have named a blocked image.
-func (r *versionReader) wasRecalled(absent listLine) (bool, error) {
+func (r *versionReader) wasRecalled(absent recall.ListLine) (bool, error) {
 	if absent.Digest != "" {
 		return r.blocked.CoversAbsent(absent.Repo, absent.Digest), nil
 	}
@@ -133,17 +101,17 @@ func (r *versionReader) wasRecalled(absent listLine) (bool, error) {
 }
 
 // selectLines returns the lines, of all versions, that concern repo.
-func (r *versionReader) selectLines(repo string) map[string][]listLine {
+func (r *versionReader) selectLines(repo string) map[string][]recall.ListLine {
 	if r.pin.Together {
 		return r.pin.lines
 	}
-	return map[string][]listLine{repo: r.pin.lines[repo]}
+	return map[string][]recall.ListLine{repo: r.pin.lines[repo]}
 }
 
 // isTakenBack reports whether version n, as it concerns repo, has a line from which the list was taken back.
 func (r *versionReader) isTakenBack(repo string, n int) bool {
 	for _, lines := range r.selectLines(repo) {
-		if slices.ContainsFunc(lines, func(line listLine) bool { return line.isTakenBack && line.newest <= n && n <= line.oldest }) {
+		if slices.ContainsFunc(lines, func(line recall.ListLine) bool { return line.IsTakenBack && line.Newest <= n && n <= line.Oldest }) {
 			return true
 		}
 	}
@@ -156,11 +124,11 @@ func (r *versionReader) readVersion(repo string, n int) (listVersion, error) {
 	version := listVersion{}
 	for _, lines := range r.selectLines(repo) {
 		for _, line := range lines {
-			if n < line.newest || n > line.oldest {
+			if n < line.Newest || n > line.Oldest {
 				continue
 			}
 			switch image, err := r.findImage(line); {
-			case err != nil, image.isBlocked, image.digest == "" && line.newest > 0:
+			case err != nil, image.isBlocked, image.digest == "" && line.Newest > 0:
 				return nil, err
 			case image.digest != "":
 				version[line.ImageName] = image.digest
@@ -245,7 +213,7 @@ func (r *versionReader) listKeptImages(repo string, depth int) (listVersion, err
 		if len(version) == 0 {
 			continue
 		}
-		recalls, byImage := countRecalls(newer, version)
+		recalls, byImage := recall.CountListRecalls(newer, version)
 		if !r.isTakenBack(repo, n) { // such a version stays for the recall of a moving tag, but other recalls pass it
 			newer = byImage
 		}
@@ -255,29 +223,4 @@ func (r *versionReader) listKeptImages(repo string, depth int) (listVersion, err
 		}
 	}
 	return kept, r.addMovedImages(kept, numbers)
-}
-
-// countRecalls returns the least number of recalls that leads to a version, and to each of its images. newer is the
-// second result for the next newer good version, or nil if there is none.
-func countRecalls(newer map[digest.Digest]int, version listVersion) (recalls int, byImage map[digest.Digest]int) {
-	byImage = map[digest.Digest]int{}
-	for _, d := range version {
-		byImage[d] = 0
-	}
-	if newer == nil {
-		return 0, byImage
-	}
-	recalls = slices.Max(slices.Collect(maps.Values(newer))) + 1 // if all are shared, the newer one may still be waiting for a push
-	for d, before := range newer {
-		if _, isShared := byImage[d]; !isShared {
-			recalls = min(recalls, before+1)
-		}
-	}
-	for d := range byImage {
-		byImage[d] = recalls
-		if before, isShared := newer[d]; isShared {
-			byImage[d] = min(before, recalls)
-		}
-	}
-	return recalls, byImage
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // describeListFallbacks returns an entry for each line with an affected image. Earlier lines count while the current list is
@@ -75,15 +76,15 @@ func (p *Pin) listRecalledCompanions(view *metadata.TagView, blocked block.Image
 	if err != nil {
 		return nil, err
 	}
-	startsBlocked := func(tags []*versionTag) bool { return len(tags) > 0 && tags[0].isBlocked }
-	if !slices.ContainsFunc(slices.Collect(maps.Values(t.tags)), startsBlocked) {
+	startsBlocked := func(tags []*recall.Version) bool { return len(tags) > 0 && tags[0].IsBlocked }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(t)), startsBlocked) {
 		return nil, nil
 	}
 	isBlockedName := blocked.ListTagNames(func(repo string) bool { return p.SelectsRepository(oci.Components(repo)) })
 	isRecalled := map[sitelist.Name]bool{}
-	for repo, tags := range t.tags {
+	for repo, tags := range t {
 		for _, tag := range tags {
-			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = tag.recalls > 0 || isBlockedName[tag.Name]
+			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = tag.Recalls > 0 || isBlockedName[tag.Name]
 		}
 	}
 	return isRecalled, nil

@@ -1,13 +1,12 @@
 package offer
 
 import (
-	"cmp"
 	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // versionGrammar needs a dot, because a bare number may be a commit. A suffix is often one too.
@@ -19,7 +18,7 @@ func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
 	if n == 0 || len(tags) <= n {
 		return tags
 	}
-	slices.SortFunc(tags, compareNewestFirst)
+	slices.SortFunc(tags, recall.CompareNewestFirst)
 	var highest int
 	var number string
 	for i, tag := range tags {
@@ -32,8 +31,4 @@ func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
 		return append(tags[:n:n], tags[highest])
 	}
 	return tags[:n]
-}
-
-func compareNewestFirst(a, b metadata.TagDetails) int {
-	return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
 }

@@ -26,9 +26,9 @@ type Pin struct {
 	withheld []string                     // the components of a repository that the pin never selects; see Evaluate
 	isAdHoc  bool                         // it is for one bundle, and unrelated to a stored pin with its ID
 
-	lines        map[string][]listLine // of all versions, by repository; an evaluation loads them only while there are blocks
-	earlierCount int                   // versions in lines, beside the current one
-	applied      recall.ListTimes      // of the versions in lines
+	lines        map[string][]recall.ListLine // of all versions, by repository; an evaluation loads them only while there are blocks
+	earlierCount int                          // versions in lines, beside the current one
+	applied      recall.ListTimes             // of the versions in lines
 }
 
 // MaxPins limits the pins for sites, because each is tried on every repository and every site.

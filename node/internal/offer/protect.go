@@ -95,7 +95,7 @@ func (p *Pin) protectVersions(pin *deletion.Pin, blocks block.Set) {
 		scope := *p
 		cache := &kept
 		if n >= admin.MaxKeepReleases { // all versions stay, so the other repositories need not be read
-			scope.lines = map[string][]listLine{repo: p.lines[repo]}
+			scope.lines = map[string][]recall.ListLine{repo: p.lines[repo]}
 			cache = &versionCache{}
 		}
 		images, err := cache.load(&scope, view, blocks, n, func(r *versionReader) (listVersion, error) { return r.listKeptImages(repo, n) })
@@ -146,7 +146,7 @@ func hasTag(names []admin.ImageName, tag string) bool {
 
 // offersImage implements recall.SitePin.OffersImage.
 func (p *Pin) offersImage(tag recall.Tag, d digest.Digest) bool {
-	return p.named == nil || slices.ContainsFunc(p.lines[tag.Repo], func(line listLine) bool {
+	return p.named == nil || slices.ContainsFunc(p.lines[tag.Repo], func(line recall.ListLine) bool {
 		return line.Tag == tag.Name && (line.Digest == "" || line.Digest == d)
 	})
 }

@@ -79,3 +79,36 @@ func (p *Planner) hasReturnedBetween(members []Tag, cause digest.Digest, after, 
 	}
 	return false
 }
+
+// Return is a move of a tag that a block has caused.
+type Return struct {
+	metadata.TagMove
+	tag string
+	// replacedAt is the step at which the tag had last left the image to which it returned, or 0 if it has moved on since.
+	replacedAt uint64
+}
+
+// ListReturns returns the moves with which blocks have taken a tag back. A site may hear of one only after further
+// releases, so it counts unless the tag is again on the image that it left.
+func ListReturns(tag string, current digest.Digest, moves []metadata.TagMove) (returns []Return) {
+	var replacedAt uint64
+	for i, move := range moves {
+		switch {
+		case i > 0 && moves[i-1].Digest == current:
+			replacedAt = move.Step
+		case move.Recalled == "":
+		case i == len(moves)-1:
+			returns = append(returns, Return{move, tag, replacedAt})
+		default:
+			returns = append(returns, Return{move, tag, 0})
+		}
+	}
+	return returns
+}
+
+// PrecedesNewTag reports whether r has taken its tag to a release from before a tag of the same name, which has these moves.
+// It recognizes the result of PlanAroundNewTag.
+func (r Return) PrecedesNewTag(tag string, moves []metadata.TagMove) bool {
+	isNewTag := len(moves) > 0 && moves[0].IsCreation && r.tag == tag
+	return isNewTag && r.replacedAt != 0 && r.replacedAt <= moves[0].Step && moves[len(moves)-1].Step < r.Step
+}
