@@ -44,7 +44,7 @@ type View interface {
 // Load returns a Planner for the tags of repos, which outlasts the view. Tags that have never moved are in none of its
 // groups, because no rollback changes them.
 func Load(view View, pins []SitePin, repos ...string) (*Planner, error) {
-	p := &Planner{moves: map[Tag][]metadata.TagMove{}, tagsByRepo: map[string][]Tag{}}
+	p := &Planner{History: History{moves: map[Tag][]metadata.TagMove{}}, tagsByRepo: map[string][]Tag{}}
 	pins = slices.DeleteFunc(slices.Clone(pins), func(pin SitePin) bool { return !pin.IsTogether })
 	isGrouped := false
 	for _, repo := range repos {
@@ -60,28 +60,6 @@ func Load(view View, pins []SitePin, repos ...string) (*Planner, error) {
 	}
 	p.renumberSteps()
 	return p, nil
-}
-
-// renumberSteps makes the steps of all moves comparable. A repository that was restored from the backup of another mesh has
-// the steps of that mesh, so the log time decides first.
-func (p *Planner) renumberSteps() {
-	var all []*metadata.TagMove
-	for _, moves := range p.moves {
-		for i := range moves {
-			all = append(all, &moves[i])
-		}
-	}
-	compare := func(a, b *metadata.TagMove) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Step, b.Step)) }
-	slices.SortFunc(all, compare)
-	var previous metadata.TagMove
-	var step uint64
-	for _, move := range all {
-		if compare(move, &previous) != 0 {
-			step++
-		}
-		previous = *move
-		move.Step = step
-	}
 }
 
 // ListSites returns the selectors of the sites for which a tag is pinned.

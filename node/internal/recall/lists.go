@@ -62,5 +62,7 @@ func (p *Planner) PlanListReturn(to ListReturn, cause digest.Digest, checks Chec
 		return Plan{}, nil
 	}
 	checks.before = step + 1
-	return p.PlanRollback(to.Tags[i], checks)
+	plan, err := p.PlanRollback(to.Tags[i], checks)
+	plan.Guess.IsMade = len(plan.Moves) > 0 // only times connect the moves of tags to the versions of a list
+	return plan, err
 }

@@ -54,7 +54,9 @@ func (p *Planner) PlanAroundNewTag(tag Tag, cause digest.Digest, checks Checks) 
 		isLatest := release == len(ends)
 		isDeliberate := isLatest || moves[entry].IsBatch || p.moves[member][len(earlier)].Step <= ends[release]
 		if isDeliberate && (isLatest || member.Name == tag.Name) {
-			return p.PlanRollback(member, checks)
+			plan, err := p.PlanRollback(member, checks)
+			plan.Guess.IsMade = plan.Guess.IsMade || (len(plan.Moves) > 0 && !moves[entry].IsBatch)
+			return plan, err
 		}
 	}
 	return Plan{}, nil

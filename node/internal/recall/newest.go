@@ -14,7 +14,7 @@ import (
 // Timeline has the tags that match a pin with --newest, by repository and newest first. It goes by time, because the
 // repositories may number their versions differently.
 //
-// This is a case of its own beside History.findEnds. No tag moves under --newest, so sites can get every release that may be
+// This is a case of its own beside findEnds. No tag moves under --newest, so sites can get every release that may be
 // the last good one, and the search need not choose among them.
 type Timeline map[string][]*Version
 

@@ -3,7 +3,6 @@ package recall
 import (
 	"fmt"
 	"slices"
-	"sort"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -17,7 +16,7 @@ const maxSkipped = 3
 
 // Planner plans rollbacks on one state of the tags. It is not safe for concurrent use.
 type Planner struct {
-	moves      map[Tag][]metadata.TagMove
+	History
 	tagsByRepo map[string][]Tag
 	groups     [][]Tag
 
@@ -67,6 +66,9 @@ type Plan struct {
 	Alone digest.Digest
 	// IsInterim means that the pin offered these images only between two pushes that look like one release.
 	IsInterim bool
+	Guess     Guess
+
+	step uint64 // after which the group had the images of Moves
 }
 
 func (p Plan) listTags() (tags []Tag) {
@@ -79,12 +81,6 @@ func (p Plan) listTags() (tags []Tag) {
 func (p Plan) movesTag(tag Tag) bool {
 	return slices.ContainsFunc(p.Moves, func(move Move) bool { return move.Tag == tag })
 }
-
-// ListMoves returns the moves of a tag, as metadata.TagView.TagMoves does.
-func (p *Planner) ListMoves(tag Tag) []metadata.TagMove { return p.moves[tag] }
-
-// GetCurrent returns the image of a tag that has moves.
-func (p *Planner) GetCurrent(tag Tag) digest.Digest { return p.moves[tag][len(p.moves[tag])-1].Digest }
 
 // PlanRollback returns the plan that takes a tag from its current image to the newest earlier release that will do. If
 // that moves a tag of a further group, that group returns too.
@@ -185,13 +181,18 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 		earlier.ends = append(earlier.ends[:i:i], checks.before-1)
 	}
 	plan, err := p.findRelease(earlier.ends, leaving, following, checks)
-	if err != nil || len(plan.Moves) > 0 {
+	if err != nil {
 		return plan, err
+	}
+	if len(plan.Moves) > 0 {
+		plan.Guess = p.findGuess(earlier, plan.step, leaving, following)
+		return plan, nil
 	}
 	interim, err := p.findRelease(earlier.interim, leaving, following, checks)
 	plan.Moves = interim.Moves
 	plan.Newer = interim.Newer
 	plan.IsInterim = len(interim.Moves) > 0
+	plan.Guess.IsMade = plan.IsInterim
 	return plan, err
 }
 
@@ -209,6 +210,7 @@ func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, check
 		moves, obstacle, err := p.listMovesTo(step, members, checks)
 		if obstacle == "" || err != nil {
 			plan.Moves = moves
+			plan.step = step
 			plan.Newer = slices.DeleteFunc(members, func(tag Tag) bool { return p.findMoveAt(tag, step) >= 0 })
 			return plan, err
 		}
@@ -217,17 +219,6 @@ func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, check
 		}
 	}
 	return plan, nil
-}
-
-// findMoveAt returns the index of the last move of a tag up to step, or -1.
-func (p *Planner) findMoveAt(tag Tag, step uint64) int {
-	moves := p.moves[tag]
-	return sort.Search(len(moves), func(i int) bool { return moves[i].Step > step }) - 1
-}
-
-func (p *Planner) isUnchangedSince(tag Tag, step uint64) bool {
-	i := p.findMoveAt(tag, step)
-	return i >= 0 && p.moves[tag][i].Digest == p.GetCurrent(tag)
 }
 
 // listMovesTo returns the moves that give members the images that they had at step, or why that cannot be done. A tag
@@ -257,6 +248,6 @@ func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves 
 	if len(moves) > metadata.MaxTagsAtOnce {
 		return nil, fmt.Sprintf("the releases that differ in more than %d tags", metadata.MaxTagsAtOnce), nil
 	}
-	slices.SortFunc(moves, func(a, b Move) int { return compareTags(a.Tag, b.Tag) })
+	slices.SortFunc(moves, compareMoves)
 	return moves, "", nil
 }

@@ -14,52 +14,39 @@ const (
 	minReleasePause = 10 * time.Minute
 )
 
-// transaction is one log entry that moved tags of a group.
-type transaction struct {
-	step       uint64
-	time       time.Time
-	tags       []Tag
-	isBatch    bool
-	createsTag bool
-}
-
-// listTransactions returns the transactions that moved members, oldest first.
-func (p *Planner) listTransactions(members []Tag) (all []transaction) {
-	byStep := map[uint64]transaction{}
-	for _, tag := range members {
-		for i, move := range p.moves[tag] {
-			tags := append(byStep[move.Step].tags, tag)
-			spansRepositories := tags[0].Repo != tag.Repo // the history of older versions does not mark batches
-			byStep[move.Step] = transaction{
-				step: move.Step, time: move.Time, tags: tags,
-				isBatch: move.IsBatch || spansRepositories, createsTag: (i == 0 && move.IsCreation) || byStep[move.Step].createsTag,
-			}
-		}
-	}
-	for _, step := range slices.Sorted(maps.Keys(byStep)) {
-		all = append(all, byStep[step])
-	}
-	return all
-}
-
 // releases are the states of a group before its current one, each named by its last step.
 type releases struct {
-	ends []uint64 // oldest first
+	transactions []transaction
+	ends         []uint64 // oldest first
 	// interim has the states between the ends, the likeliest release last. The pin has offered each to its sites, and the
 	// ends between pushes are a guess, so these are the last resort of a rollback.
 	interim []uint64
 }
 
-// listEarlierReleases returns the releases of members.
-//
-// A batch is a release by itself. Pushes that follow each other are one release until a tag moves a second time, because
-// nobody has chosen the mixture between two of them.
+// listEarlierReleases is History.findReleases with a cache.
 func (p *Planner) listEarlierReleases(members []Tag) releases {
-	if slices.Equal(members, p.cachedMembers) {
-		return p.cachedReleases
+	if !slices.Equal(members, p.cachedMembers) {
+		p.cachedMembers = members
+		p.cachedReleases = p.findReleases(members)
 	}
-	all := p.listTransactions(members)
-	var ends []uint64
+	return p.cachedReleases
+}
+
+// findReleases returns the releases of members, on which plans, kept images and the listing all rest.
+func (h *History) findReleases(members []Tag) releases {
+	all := h.listTransactions(members)
+	ends := findEnds(all)
+	return releases{transactions: all, ends: ends, interim: listInterimStates(all, ends)}
+}
+
+// isEndRecorded reports whether the log tells that a release ends with the transaction i, which is not the last.
+func isEndRecorded(all []transaction, i int) bool { return all[i].isBatch || all[i+1].isBatch }
+
+// findEnds returns the last step of each release but the current one.
+//
+// A batch is a release by itself. Between pushes, this is the only function that guesses: pushes that follow each other are
+// one release until a tag moves a second time, because nobody has chosen the mixture between two of them.
+func findEnds(all []transaction) (ends []uint64) {
 	first := 0 // of the transactions of the open release
 	lastMoved := map[Tag]int{}
 	for i, next := range all {
@@ -73,7 +60,7 @@ func (p *Planner) listEarlierReleases(members []Tag) releases {
 		switch {
 		case i == 0:
 			continue
-		case next.isBatch || all[i-1].isBatch || next.time.Sub(all[i-1].time) > ReleaseTimeout:
+		case isEndRecorded(all, i-1) || next.time.Sub(all[i-1].time) > ReleaseTimeout:
 			first = i
 		case repeated >= first:
 			first = repeated + findReleaseStart(all[repeated:i+1])
@@ -82,9 +69,7 @@ func (p *Planner) listEarlierReleases(members []Tag) releases {
 		}
 		ends = append(ends, all[first-1].step)
 	}
-	p.cachedMembers = members
-	p.cachedReleases = releases{ends: ends, interim: listInterimStates(all, ends)}
-	return p.cachedReleases
+	return ends
 }
 
 // listInterimStates returns releases.interim. It omits a state that lacks a tag of its release, because that tag would keep
