@@ -76,7 +76,7 @@ installed() { say "$3" >"$work/live/objects/$1.$2"; }
 
 # The examples of the manual. The first is the base of other cases.
 awk -v to="$work/example" '/^```/ { inside = 0 } inside { print >(to n) } /^```yaml/ { inside = 1; n++ }' \
-  "$root/docs/guides/operate/kubernetes.md" "$root/docs/reference/helm-chart.md"
+  "$root/docs/guides/operate/kubernetes.md" "$root/docs/reference/helm-chart.md" "$root/docs/guides/operate/kubernetes-procedures.md"
 cp "$work/example1" "$work/manual.yaml"
 check "the manual's first values fit 15 lines" test "$(wc -l <"$work/manual.yaml")" -le 15
 for example in "$work"/example*; do
@@ -325,6 +325,9 @@ lacks "needs no claim and no metadata service" '^kind: PersistentVolumeClaim|cla
 understood "a bucket with a role" "${bucket[@]}" --set backup.serviceAccountName=backups,backup.instanceRole=true
 holds "has its account" 'serviceAccountName: "backups"'
 holds "may ask the metadata service" '- --s3-instance-role$'
+understood "a bucket with other defaults" "${bucket[@]}" --set backup.secretName=s3,backup.urlStyle=virtual,backup.timeout=20m
+holds "is named in the host" '- "--s3-url-style=virtual"$'
+holds "may be away for longer" '- "--s3-timeout=20m"$'
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
 
 # Scans.

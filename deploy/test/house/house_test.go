@@ -43,8 +43,9 @@ var (
 		"api/internal/document":  {"api/admin", "api/auth", "api/settings", "metadata"},
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
+		"api/stablegzip":  {},
 		"api/idp":         {},
-		"api/scanresult":  {},
+		"api/scanresult":  {"api/stablegzip"},
 		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
@@ -54,6 +55,7 @@ var (
 			"api/bundle", "api/inspect", "api/openapi", "cmd/flotilla/internal/imagearchive",
 			"cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd",
 			"cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan",
+			"cmd/flotilla/internal/samples",
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "metadata/state", "node/filelock"},
@@ -69,6 +71,7 @@ var (
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli"},
 		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
+		"cmd/flotilla/internal/samples":       {"api/stablegzip"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
 		"cmd/flotilla/progress":               {},
@@ -81,7 +84,7 @@ var (
 		"deploy/test/house":     {},
 		"deploy/test/meshbench": {},
 		"deploy/test/upstreams": {"mesh/upstream/registrytest"},
-		"deploy/test/packer":    {"mesh/recode"},
+		"deploy/test/packer":    {"api/stablegzip", "mesh/recode"},
 		"deploy/test/promises":  {},
 		"deploy/test/reference": {},
 		"deploy/test/simnet":    {},
@@ -147,7 +150,7 @@ var (
 		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
 		"node/internal/tlsbatch":    {},
 		"node/internal/port":        {"node/internal/tlsbatch"},
-		"node/internal/edge":        {"api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
+		"node/internal/edge":        {"api/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
 		"node/internal/fleet":       {"node/internal/recall", "node/internal/block", "api/admin", "api/auth", "api/inspect", "api/settings", "api/sitelist", "metadata", "node/internal/deletion"},
 		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/settings", "mesh/upstream", "metadata", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
@@ -209,7 +212,7 @@ var (
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
-		"github.com/moby/buildkit":            {"deploy/test/packer", "mesh/recode"},
+		"github.com/moby/buildkit":            {"api/stablegzip", "mesh/recode"},
 	}
 )
 
