@@ -97,6 +97,7 @@ type Admin struct {
 	Secrets   Secrets        // optional
 	Machines  Machines       // optional
 	Findings  Findings       // optional
+	Releases  Releases       // optional
 
 	MirrorEditor  MirrorEditor  // optional
 	WebhookEditor WebhookEditor // optional

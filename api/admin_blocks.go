@@ -117,10 +117,15 @@ func (s *server) addBlock(w http.ResponseWriter, r *http.Request) (err error) {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", b.Repository), slog.String("digest", b.Digest.String()),
 		slog.String("blockReason", truncateForLog(b.Reason)), slog.Bool("dryRun", b.DryRun))
+	describeRecall := func(*admin.BlockChange) {}
+	if s.Admin.Releases != nil {
+		describeRecall = s.Admin.Releases.PrepareRecall(r.Context())
+	}
 	done, err := s.Admin.Blocks.AddBlock(r.Context(), state.accountName, b)
 	if err != nil {
 		return err
 	}
+	describeRecall(&done)
 	return writeJSON(w, http.StatusOK, done)
 }
 

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -36,6 +38,14 @@ func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {
 	if err := decodeJSONBody(r, &batch); err != nil {
 		return err
 	}
+	if err := s.publishTagBatch(w, r, batch, nil); err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, batch)
+}
+
+// publishTagBatch sets the tags of batch, and fills in their digests. movesFrom, unless nil, has the image that each must name now.
+func (s *server) publishTagBatch(w http.ResponseWriter, r *http.Request, batch admin.TagBatch, movesFrom []digest.Digest) error {
 	if len(batch.Tags) == 0 || len(batch.Tags) > metadata.MaxTagsAtOnce {
 		return oci.ErrTooManyTags.Because("1 to %d tags can be set at once, not %d", metadata.MaxTagsAtOnce, len(batch.Tags))
 	}
@@ -45,7 +55,14 @@ func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {
 	}
 	state := requestStateFrom(r)
 	state.authorize = func() error { return s.authorizePushes(w, r, repos) }
-	if err := s.publish(r, repos, func() (publication, error) { return s.describeTagBatch(r, batch) }); err != nil {
+	err = s.publish(r, repos, func() (publication, error) {
+		p, err := s.describeTagBatch(r, batch)
+		for i := range min(len(p.tags), len(movesFrom)) {
+			p.tags[i].MovesFrom = movesFrom[i]
+		}
+		return p, err
+	})
+	if err != nil {
 		return err
 	}
 	var audited []string
@@ -53,7 +70,7 @@ func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {
 		audited = append(audited, t.Repository+":"+t.Tag+"@"+t.Digest.String())
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.Any("tags", audited))
-	return writeJSON(w, http.StatusOK, batch)
+	return nil
 }
 
 // resolveBatchNames validates the tags of batch, replaces its names by local repositories, and returns these.

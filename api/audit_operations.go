@@ -99,6 +99,8 @@ func namePageOperation(route string) string {
 		return "listAuditEntries"
 	case "POST /tags/delete":
 		return "deleteReference"
+	case "POST " + rollbackFormPath:
+		return "rollBackRelease"
 	case "POST /tags/set":
 		return "setTags"
 	case "POST /tags/promote":

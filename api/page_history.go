@@ -138,6 +138,7 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 		}
 		shown = append(shown, one)
 	}
+	s.groupUndoButtons(r, changes, shown)
 	return shown
 }
 

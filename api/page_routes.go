@@ -62,6 +62,9 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		loginPath:    {"GET": s.serveLoginPage, "POST": s.handleLoginForm},
 		"/logout":    {"POST": s.handleLogoutForm},
 
+		releasesPagePath: {"GET": s.withOptionalLogin(s.serveReleasesPage)},
+		rollbackFormPath: {"GET": s.withOptionalLogin(s.serveRollbackPreview), "POST": s.handleRollbackForm},
+
 		auditPagePath:        {"GET": s.requireAdminOrAuditor(s.serveAuditPage)},
 		auth.SSOPath:         {"GET": s.beginSSO},
 		auth.SSOCallbackPath: {"GET": s.finishSSO},
@@ -121,6 +124,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
 	f.HasSites = s.maySeeSiteNames(r) && s.Fleet != nil && s.fleet.CountSites() > 0
+	f.HasReleases = (f.Admin || f.Account != "") && s.Admin.Releases != nil && s.Fleet != nil && s.fleet.CountSites() > 0
 	f.HasBlocks = f.Admin && s.Admin.Blocks != nil && s.Admin.Blocks.CountBlocks() > 0
 	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f

@@ -97,6 +97,11 @@ func (s *server) serveSetTagPreview(w http.ResponseWriter, r *http.Request) erro
 			return err
 		}
 		view.Warnings = append(view.Warnings, warnOfFollowingSites(r.Context(), s.Fleet, change.Repository, change.Tag)...)
+		split, err := s.warnOfSplitRelease(w, r, change.Repository, change.Tag)
+		if err != nil {
+			return err
+		}
+		view.Warnings = append(view.Warnings, split...)
 	}
 	return s.pages.Write(w, http.StatusOK, view)
 }

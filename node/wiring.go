@@ -277,6 +277,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Webhooks:  n.webhooks,
 			Verifier:  n.verifier,
 			Blocks:    n.blocks,
+			Releases:  n.newReleaseService(),
 			Secrets:   n.secrets,
 			Machines:  n.machines,
 			Findings:  n.findings,

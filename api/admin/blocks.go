@@ -65,6 +65,12 @@ type BlockChange struct {
 	Fallbacks  []Fallback    `json:"fallbacks,omitempty"`
 	Everywhere bool          `json:"everywhere"` // every live node has applied the change
 	Warnings   []string      `json:"warnings,omitempty"`
+
+	// Changes has a row for each tag that a rollback moves, and for each image that a Fallback brings back.
+	Changes []ReleaseChange `json:"changes,omitempty"`
+	// PausedChanges has the tags that paused sites switch after that, because they serve a blocked image.
+	PausedChanges []ReleaseChange `json:"pausedChanges,omitempty"`
+	Guessed       bool            `json:"guessed,omitempty"` // a release that returns was inferred from pushes; see Warnings
 }
 
 // Fallback says what the sites of a pin with a list, a digest or --newest get in place of a blocked image. One without a

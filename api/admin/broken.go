@@ -35,6 +35,7 @@ type BrokenImage struct {
 	Restriction string `json:"restriction,omitempty"`
 	Plan        string `json:"plan,omitempty"`   // see Rollback
 	Remark      string `json:"remark,omitempty"` // which releases were skipped, and why
+	Guess       string `json:"guess,omitempty"`  // a warning, if the release of LastComplete was inferred from pushes
 	Sites       string `json:"sites,omitempty"`  // the selectors of the sites for which the tag is pinned
 }
 

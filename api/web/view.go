@@ -32,6 +32,8 @@ type Frame struct {
 	HasSites  bool   // the mesh has edge sites, and the client may see them
 	HasBlocks bool   // an image is blocked, and the client may see the blocks
 	HasScans  bool   // scanning is set up
+
+	HasReleases bool // the mesh has edge sites, and the client has logged in or need not
 }
 
 // Home is the home page, with the registry's health and instructions for using it.
@@ -269,6 +271,7 @@ type Change struct {
 	Before     string   // the tag's previous target, or the deleted image
 	MayUndo    bool     // the client may point the tag back at Before
 
+	UndoURL     string // in place of MayUndo, the preview that undoes the move with its transaction or release
 	MayUndelete bool   // Before is deleted, and the client may bring it back
 	IsCopy      bool   // the tag was mirrored, restored or put back, not pushed
 	IsPutBack   bool   // the copy is known to undo a deletion

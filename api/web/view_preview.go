@@ -7,6 +7,7 @@ type Preview struct {
 	Frame
 	Warnings []string
 	Losses   admin.SiteLosses // of a deletion, which has no grace period
+	Changes  []admin.ReleaseChange
 	Effects  []string
 	Diff     string // as the command prints it for --dry-run
 

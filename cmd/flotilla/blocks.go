@@ -45,7 +45,7 @@ func blockCommand() *cobra.Command {
 func blockAddCommand() *cobra.Command {
 	var r remote
 	var request admin.NewBlock
-	var rollback, asJSON bool
+	var rollback, isConfirmed, asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME@DIGEST --reason TEXT",
 		Short: "Block an image in all repositories and at all sites",
@@ -54,7 +54,8 @@ with the reason, and no tag can be set on it. Nothing is deleted.
 
 With --rollback, each tag of the image returns to its last good image, also at paused
 sites. The other tags of a --together pin return with it, to the same release. A mirrored
-tag returns until its upstream moves it. Immutable tags stay.
+tag returns until its upstream moves it. Immutable tags stay. On a terminal, the command
+asks before it goes back more than one release.
 
 Sites whose pin has a list or --newest also get its last good version, while the block lasts.`,
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
@@ -74,6 +75,11 @@ Sites whose pin has a list or --newest also get its last good version, while the
 			}
 			request.Repository = image.repo
 			request.Digest = image.ref.Digest
+			if rollback && !isConfirmed && !request.DryRun && cli.IsInteractive(c) {
+				if err := r.confirmLongRecall(c, request); err != nil {
+					return err
+				}
+			}
 			return r.addBlock(c, request, rollback, asJSON)
 		},
 	}
@@ -82,8 +88,23 @@ Sites whose pin has a list or --newest also get its last good version, while the
 	c.Flags().StringVar(&request.Reason, "reason", "", "the `text` that refused clients see")
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the image's tags back to their last complete images")
 	c.Flags().BoolVar(&request.OnlyIndex, "only-index", false, "leave the platforms unblocked, if good images share them")
+	c.Flags().BoolVar(&isConfirmed, "yes", false, "do not ask for confirmation if --rollback goes back more than one release")
 	c.Flags().BoolVar(&request.DryRun, "dry-run", false, "show the affected tags, and change nothing")
 	return c
+}
+
+// confirmLongRecall asks on the terminal if a recall would go back more than one release. It leaves errors to the block itself.
+func (r *remote) confirmLongRecall(c *cobra.Command, request admin.NewBlock) error {
+	request.DryRun = true
+	preview, err := r.Client().AddBlock(c.Context(), request)
+	if err != nil || !slices.ContainsFunc(preview.Changes, func(change admin.ReleaseChange) bool { return change.ReleasesBack > 1 }) {
+		return nil
+	}
+	fmt.Fprintln(c.ErrOrStderr(), "The recall would go back more than one release. Without --rollback, the command only blocks the image.")
+	if err := printReleaseChanges(c.ErrOrStderr(), preview.Changes); err != nil {
+		return err
+	}
+	return cli.ConfirmOnTerminal(c)
 }
 
 // blockResult is the JSON output of block add.
@@ -130,6 +151,43 @@ func (r blockResult) movesBack(repo, tag string, rollback bool) bool {
 	return r.hasMoved(repo, tag) || (r.DryRun && rollback && slices.ContainsFunc(r.Tags, canMove))
 }
 
+// isUnpinnedVersion reports whether a tag has no earlier image, and no site waits for one.
+func isUnpinnedVersion(t admin.BrokenImage) bool {
+	return t.Sites == "" && t.LastComplete == "" && t.Remark == ""
+}
+
+func (r blockResult) hasRow(repo, tag string) bool {
+	return slices.ContainsFunc(r.Changes, func(c admin.ReleaseChange) bool { return c.Repository == repo && c.Tag == tag })
+}
+
+// printChanges prints the rows that are in force, those that need --rollback, and those of paused sites.
+func (r blockResult) printChanges(out io.Writer) error {
+	var made, planned []admin.ReleaseChange
+	for _, c := range r.Changes {
+		if c.Tag == "" || r.hasMoved(c.Repository, c.Tag) { // a pin falls back to an earlier version by itself
+			made = append(made, c)
+		} else {
+			planned = append(planned, c)
+		}
+	}
+	atPausedSites := "Paused sites that serve the image switch:"
+	if len(planned) > 0 || r.DryRun {
+		atPausedSites = "Paused sites that serve the image would then switch:"
+	}
+	for _, table := range []struct {
+		heading string
+		rows    []admin.ReleaseChange
+	}{{"", made}, {"With --rollback:", planned}, {atPausedSites, r.PausedChanges}} {
+		if table.heading != "" && len(table.rows) > 0 {
+			fmt.Fprintln(out, table.heading)
+		}
+		if err := printReleaseChanges(out, table.rows); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func printBlockResult(out io.Writer, result blockResult) error {
 	b := result.Block
 	verb := "is"
@@ -151,7 +209,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 			fmt.Fprintf(out, "%s was moved back to %s\n", name, cli.ShortDigest(t.LastComplete))
 		case t.CanRollBack():
 			fmt.Fprintf(out, "%s %s refused; --rollback moves it back to %s\n", name, verb, cli.ShortDigest(t.LastComplete))
-		case len(result.listSitesWithOtherVersion(t)) > 0:
+		case len(result.listSitesWithOtherVersion(t)) > 0, isUnpinnedVersion(t):
 			fmt.Fprintf(out, "%s %s refused\n", name, verb)
 		default:
 			fmt.Fprintf(out, "%s %s refused, and cannot be moved back (%s)\n", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
@@ -161,6 +219,9 @@ func printBlockResult(out io.Writer, result blockResult) error {
 		}
 	}
 	for _, move := range result.Together {
+		if result.hasRow(move.Repository, move.Tag) {
+			continue
+		}
 		if result.hasMoved(move.Repository, move.Tag) {
 			fmt.Fprintf(out, "%s:%s was moved back to %s, with its --together pin\n", move.Repository, move.Tag, cli.ShortDigest(move.To))
 		} else {
@@ -169,6 +230,9 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	}
 	for _, line := range result.describeFallbacks() {
 		fmt.Fprintln(out, line)
+	}
+	if err := result.printChanges(out); err != nil {
+		return err
 	}
 	_, err := fmt.Fprintln(out, "Machines keep what they have pulled, and containerd may get a mirrored image from its origin.\nflotilla block list names the sites that have not confirmed.")
 	return err

@@ -107,6 +107,9 @@ func printBroken(out io.Writer, list admin.BrokenList) error {
 		if b.Remark != "" && b.Restriction == "" {
 			fmt.Fprintf(w, "%s:%s: %s\n", b.Repository, b.Tag, b.Remark)
 		}
+		if b.Guess != "" && b.CanRollBack() {
+			fmt.Fprintf(w, "%s:%s: %s\n", b.Repository, b.Tag, b.Guess)
+		}
 	}
 	for _, move := range list.Together {
 		printPlannedTogether(w, move)

@@ -223,7 +223,7 @@ func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
 }
 
 // siteChangeCommand builds a command that calls send with its argument, a pattern of site names. The command
-// then prints verb and the number of affected sites, such as "resumed 3 sites".
+// then prints verb and the number of affected sites, such as "changed 3 sites".
 func siteChangeCommand(use, short, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -325,21 +325,6 @@ flotilla edge list shows which sites have confirmed the pause, and which are too
 	c.Example = `  flotilla edge pause 'shop-*'
   flotilla where pos/till:stable --site 'shop-*' --staged --wait 8h
   flotilla edge resume 'shop-*' --label ring=1`
-	addLabelSelectorFlag(c, &labels)
-	return c
-}
-
-func edgeResumeCommand() *cobra.Command {
-	var labels []string
-	c := siteChangeCommand("resume PATTERN", "Let paused or held sites apply their current list", "resumed",
-		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
-			return mesh.ResumeSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
-		})
-	c.Long = `Let paused or held sites apply their current list. This ends both a pause and a hold.
-
-A site holds a list that drops more than half of its tags. After the centre was restored
-or recovered, it also moves and removes no tag, since the centre may be behind. Check the
-list with flotilla edge show first.`
 	addLabelSelectorFlag(c, &labels)
 	return c
 }

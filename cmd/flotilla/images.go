@@ -272,7 +272,8 @@ func historyCommand() *cobra.Command {
 		Long: `Show who set, moved or deleted which tag, newest first. IMAGE is a name with or
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
 of changes, and at least the newest 5,000. For tags that were moved or removed, and for
-deleted images, the command prints the commands that restore them, unless they are mirrored.`,
+deleted images, the command prints the commands that restore them, unless they are mirrored.
+The tags of one transaction share a command. Of a --together pin, only the last release is undone.`,
 		Args: cli.AtMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
@@ -286,7 +287,14 @@ deleted images, the command prints the commands that restore them, unless they a
 			if err != nil {
 				return err
 			}
-			return cli.PrintResult(c, asJSON, list, printHistory)
+			if err := cli.PrintResult(c, asJSON, list, printHistory); err != nil || asJSON {
+				return err
+			}
+			advice := collectUndoAdvice(list.Changes, func(number uint64) (admin.RollbackPlan, error) {
+				return r.Client().PreviewRollback(c.Context(), admin.RollbackRequest{Change: number})
+			})
+			cli.PrintWarnings(c, advice.warnings)
+			return advice.print(c.OutOrStdout())
 		},
 	}
 	r.AddFlags(c)
@@ -337,13 +345,6 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	if list.More {
 		fmt.Fprintln(out, "there are older changes; --limit shows more")
 	}
-	lines := undoCommands(list.Changes)
-	if len(lines) > 0 {
-		fmt.Fprintln(out, "\nTo undo:")
-	}
-	for _, line := range lines {
-		fmt.Fprintln(out, "  "+line)
-	}
 	return nil
 }
 
@@ -365,42 +366,6 @@ func formatChangedImage(c admin.TagChange) string {
 
 var digestInTag = regexp.MustCompile(`(sha(?:256|512)-[0-9a-f]{12})[0-9a-f]{52}`)
 
-// undoCommands returns the commands that undo the first few changes that can be: deletions of images and blobs, and the
-// last change of a tag if that was a move or a removal.
-func undoCommands(changes []admin.TagChange) (lines []string) {
-	const most = 5
-	seen := map[string]bool{}
-	deleted := map[string]bool{}
-	add := func(words ...string) {
-		if line := "flotilla " + strings.Join(words, " "); len(lines) < most && !slices.Contains(lines, line) {
-			lines = append(lines, line)
-		}
-	}
-	for _, c := range changes {
-		before := c.Repository + "@" + c.Before.String()
-		if c.Change == admin.ChangeDeleted {
-			deleted[before] = deleted[before] || c.BeforeIs != admin.ImageDeleted // an earlier release does not tell
-		}
-		if (c.Change == admin.ChangeDeleted || c.Change == admin.ChangeBlobDeleted) && c.BeforeIs == admin.ImageDeleted && !c.Final && c.PartOf == "" {
-			add("undelete", before)
-		}
-		for _, tag := range c.Tags {
-			name := c.Repository + ":" + tag
-			isUndoable := !c.Final && !seen[name] && !deleted[before] && c.BeforeIs != admin.ImageGone
-			seen[name] = true
-			switch {
-			case !isUndoable || (c.Change != admin.ChangeMoved && c.Change != admin.ChangeRemoved):
-			case c.BeforeIs == admin.ImageDeleted:
-				add("undelete", before)
-				fallthrough
-			default:
-				add("tag", before, tag)
-			}
-		}
-	}
-	return lines
-}
-
 func tagCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -412,6 +377,7 @@ NAME:TAG, as with docker tag. If that names another repository, the image is cop
 in one step, with its platforms, signatures, SBOMs and attestations.
 
 Several images, each of another repository, get the tag in one step: all or none.
+That records a release, which flotilla releases lists and flotilla rollback takes back.
 
 To undo a push that overwrote a tag, run the command that flotilla history prints.`,
 		Example: `  flotilla tag team/app:1.4 stable

@@ -45,7 +45,7 @@ func TestHistoryUndoesTheDeletionOfABlob(t *testing.T) {
 	for _, fate := range []string{"", admin.ImageDeleted, admin.ImageGone} {
 		changes = append(changes, admin.TagChange{Change: admin.ChangeBlobDeleted, Repository: "app", Before: digest.FromString(fate), BeforeIs: fate})
 	}
-	if got := undoCommands(changes); !slices.Equal(got, []string{"flotilla undelete app@" + changes[1].Before.String()}) {
+	if got := collectUndoAdvice(changes, nil).commands; !slices.Equal(got, []string{"undelete app@" + changes[1].Before.String()}) {
 		t.Errorf("to undo: %q", got)
 	}
 }

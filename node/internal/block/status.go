@@ -156,11 +156,9 @@ func (s *Service) countOnlyReceived() (n int) {
 }
 
 // describeEffectOnSites returns a warning for each kind of site at which a block does more, or less, than a rollback.
+// Package release tells about the paused ones.
 func (s *Service) describeEffectOnSites() (lines []string) {
-	states, pauses := s.cfg.Fleet.CountStates()
-	if n := pauses[admin.PauseConfirmed] + pauses[admin.PauseRequested]; n > 0 {
-		lines = append(lines, fmt.Sprintf("paused sites: %d; those that serve the image switch to what its tag names here, even if that is a newer release", n))
-	}
+	states, _ := s.cfg.Fleet.CountStates()
 	// A ship, and a site that has left this centre for another, stay held.
 	const passesHold = "that serve the image switch to what its tag names here, in spite of their hold; " +
 		"check with flotilla where --site, because flotilla edge resume would move their other tags too"

@@ -3,6 +3,7 @@
 //
 //	broken.go      Service and its dependencies
 //	inspect.go     whether images are broken, complete or neither
+//	states.go      the same for the images of releases
 //	deleted.go     parts of tagged images that clients have deleted, and the line for the status
 //	list.go        one page of broken images
 //	plan.go        the plans of package recall, for that page and for a block

@@ -53,6 +53,7 @@ func (s *Service) addIndirectRollbacks(ctx context.Context, change *admin.BlockC
 	for _, t := range plans {
 		if !slices.ContainsFunc(t.moves, isPlanned) {
 			change.Together = append(change.Together, t.moves...)
+			addGuess(change, t.guess)
 		}
 	}
 	return nil

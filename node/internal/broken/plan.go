@@ -24,6 +24,9 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		return err
 	}
 	for i, row := range change.Tags {
+		if row.CanRollBack() {
+			addGuess(change, row.Guess)
+		}
 		if row.LastComplete == "" && row.Remark != "" {
 			change.Tags[i].Remark += "; " + keepReleasesAdvice
 		}
@@ -34,6 +37,14 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether further tags must return; repeat the command: ", err))
 	}
 	return nil
+}
+
+// addGuess adds the warning of a plan that rests on a guess, unless it is empty or known.
+func addGuess(change *admin.BlockChange, warning string) {
+	if warning != "" && !slices.Contains(change.Warnings, warning) {
+		change.Guessed = true
+		change.Warnings = append(change.Warnings, warning)
+	}
 }
 
 // planRollbacks fills in the plan of each row that has a tag, and returns the moves of the other tags in these plans.
@@ -65,6 +76,7 @@ func (s *Service) planRollbacks(ctx context.Context, rows []admin.BrokenImage) (
 			}
 		}
 		row.Remark = c.describePlan(tag, plan)
+		row.Guess = plan.Guess.Describe()
 		for j, move := range toRollbacks(plan) {
 			switch other := plan.Moves[j].Tag; {
 			case other == tag:

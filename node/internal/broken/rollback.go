@@ -19,6 +19,7 @@ type transaction struct {
 	moves    []admin.Rollback // empty if the tag has already returned with its group
 	recalled digest.Digest    // the blocked manifest that causes it, if any
 	decided  []recall.Tag     // the tags whose images a list's version gives, even if they do not move
+	guess    string           // see recall.Guess.Describe
 	// undeletions must be committed before the moves.
 	undeletions []metadata.Undeletion
 }
@@ -86,7 +87,7 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 }
 
 func (c *candidates) newTransaction(plan recall.Plan, recalled digest.Digest) transaction {
-	t := transaction{moves: toRollbacks(plan), recalled: recalled}
+	t := transaction{moves: toRollbacks(plan), recalled: recalled, guess: plan.Guess.Describe()}
 	for _, move := range plan.Moves {
 		if needed, isExpired := c.undeletions[imageID{move.Repo, move.To}]; isExpired {
 			t.undeletions = append(t.undeletions, needed)

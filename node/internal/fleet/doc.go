@@ -30,6 +30,7 @@
 //	site_set.go   sets of sites, as bits
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
+//	classes.go    sites that have the same list and serve the same images
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label
 //	blocks.go     which sites have confirmed each block

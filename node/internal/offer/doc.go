@@ -13,5 +13,6 @@
 //	newest.go             the order of tags for --newest
 //	newest_together.go    reads the versions of several repositories
 //	fallbacks.go          tells a new block what sites get in place of its image
+//	releases.go           the releases of a list, and of a pin with --newest
 //	protect.go            the tags and images that must stay for the pins and their recalls
 package offer

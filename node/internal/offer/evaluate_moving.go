@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"sort"
 
 	"github.com/opencontainers/go-digest"
 
@@ -77,7 +76,7 @@ func (r *versionReader) addMovedImages(kept listVersion, numbers []int) error {
 			return err
 		}
 		for _, n := range numbers {
-			next := sort.Search(len(moves), func(i int) bool { return moves[i].Time.After(r.pin.applied.FindEnd(n)) })
+			next := r.pin.applied.CountMovesUntil(n, moves)
 			if next == 0 || next == len(moves) {
 				continue
 			}

@@ -1,8 +1,13 @@
 package recall
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 	"sort"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // Guess says how far a plan rests on findEnds. It changes no plan.
@@ -13,6 +18,45 @@ type Guess struct {
 	MayBeBad []Move
 	// MayBeGood has the images that the plan takes back although they may have been a release of their own. To keeps them.
 	MayBeGood []Move
+}
+
+// GuessWarning is what users are told about a release that is a guess.
+const GuessWarning = "the earlier release is a guess from the times of pushes; one flotilla tag command with all images records a release"
+
+// Describe returns a warning with the commands that correct the guess, or "" if none was made.
+func (g Guess) Describe() string {
+	if !g.IsMade {
+		return ""
+	}
+	text := GuessWarning
+	if len(g.MayBeBad) > 0 {
+		text += fmt.Sprintf("; %s may belong to the bad release, and to go back further, run %s", nameTags(g.MayBeBad), formatCommands(g.MayBeBad))
+	}
+	if len(g.MayBeGood) > 0 {
+		text += fmt.Sprintf("; %s may have had a good release in between, and to keep that, run %s", nameTags(g.MayBeGood), formatCommands(g.MayBeGood))
+	}
+	return text
+}
+
+func nameTags(moves []Move) string {
+	var names []string
+	for _, move := range moves {
+		names = append(names, move.Tag.String())
+	}
+	return strings.Join(names, ", ")
+}
+
+// formatCommands returns one flotilla tag command for each tag name among moves.
+func formatCommands(moves []Move) string {
+	imagesByTag := map[string][]string{}
+	for _, move := range moves {
+		imagesByTag[move.Name] = append(imagesByTag[move.Name], move.Repo+"@"+admin.ShortDigest(move.To))
+	}
+	var commands []string
+	for _, tag := range slices.Sorted(maps.Keys(imagesByTag)) {
+		commands = append(commands, "flotilla tag "+strings.Join(imagesByTag[tag], " ")+" "+tag)
+	}
+	return strings.Join(commands, " && ")
 }
 
 // findGuess returns the Guess of a plan that returns to the images after step, because leaving must leave their current ones.

@@ -3,6 +3,7 @@ package recall
 import (
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -65,4 +66,9 @@ func (p *Planner) PlanListReturn(to ListReturn, cause digest.Digest, checks Chec
 	plan, err := p.PlanRollback(to.Tags[i], checks)
 	plan.Guess.IsMade = len(plan.Moves) > 0 // only times connect the moves of tags to the versions of a list
 	return plan, err
+}
+
+// CountMovesUntil returns how many of a tag's moves belong to the earlier version n, or to those before it.
+func (t ListTimes) CountMovesUntil(n int, moves []metadata.TagMove) int {
+	return sort.Search(len(moves), func(i int) bool { return moves[i].Time.After(t.FindEnd(n)) })
 }

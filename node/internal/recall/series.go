@@ -39,12 +39,13 @@ type Series struct {
 
 	history      *History
 	transactions []transaction
-	standing     []int // the indexes of the releases that were neither taken back nor brought back, oldest first
+	standing     []int       // the indexes of the releases that were neither taken back nor brought back, oldest first
+	returns      map[int]int // from the index of a release to that of the one which it has brought back
 }
 
 // ListReleases returns the releases of all slots of h.
 func (h *History) ListReleases() *Series {
-	s := &Series{Slots: slices.SortedFunc(maps.Keys(h.moves), compareTags), history: h}
+	s := &Series{Slots: slices.SortedFunc(maps.Keys(h.moves), compareTags), history: h, returns: map[int]int{}}
 	s.transactions = h.listTransactions(s.Slots)
 	ends := findEnds(s.transactions)
 	isKnown := map[Move]bool{} // the images that each slot has had, in To
@@ -118,8 +119,11 @@ func (s *Series) takeBack(r Release, moved []Tag) (id string) {
 			continue
 		}
 		for _, later := range s.standing[rank+1:] {
-			s.Releases[later].IsTakenBack = true
+			for isReturn := true; isReturn; later, isReturn = s.returns[later] {
+				s.Releases[later].IsTakenBack = true
+			}
 		}
+		s.returns[r.Index] = index
 		s.standing = s.standing[:rank]
 		return earlier.ID
 	}

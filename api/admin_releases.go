@@ -1,0 +1,215 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Releases shows the releases of groups of tags, and what a change of them does at the sites. It changes nothing.
+type Releases interface {
+	ListReleases(ctx context.Context, viewer ReleaseViewer, query admin.ReleaseQuery) (admin.ReleaseList, error)
+	PlanRollback(ctx context.Context, viewer ReleaseViewer, request admin.RollbackRequest) (admin.RollbackPlan, error)
+	// FindUndoable returns the numbers of those changes, which are newest first, that are the first of an undo of their own.
+	FindUndoable(viewer ReleaseViewer, changes []metadata.NameChange) (map[uint64]bool, error)
+	// WarnOfSplit returns a warning if sites switch a tag together with others.
+	WarnOfSplit(viewer ReleaseViewer, repo, tag string) ([]string, error)
+	PreviewResume(ctx context.Context, sites admin.SiteSelector) (admin.ResumePreview, error)
+	// PrepareRecall must precede a block. Its result adds the rows of the recall to the response.
+	PrepareRecall(ctx context.Context) func(*admin.BlockChange)
+}
+
+// ReleaseViewer says what the sender of a request may learn about releases.
+type ReleaseViewer struct {
+	MayList       func(repo string) bool
+	SeesAccounts  bool
+	CountsSites   bool
+	SeesSiteNames bool
+}
+
+// maxReleasesPerResponse limits the page of one group.
+const maxReleasesPerResponse = 1000
+
+// newReleaseViewer returns the rights of an authenticated sender.
+func (s *server) newReleaseViewer(w http.ResponseWriter, r *http.Request) (ReleaseViewer, error) {
+	if s.Admin.Releases == nil {
+		return ReleaseViewer{}, oci.ErrUnsupported
+	}
+	state := requestStateFrom(r)
+	hasAccount := state.isOperator || !state.principal.Anonymous()
+	viewer := ReleaseViewer{
+		MayList: func(string) bool { return true }, SeesAccounts: hasAccount, CountsSites: hasAccount || s.Auth.Open(),
+		SeesSiteNames: s.maySeeSiteNames(r),
+	}
+	if state.isOperator {
+		return viewer, nil
+	}
+	var err error
+	viewer.MayList, err = s.Auth.Catalog(state.principal)
+	return viewer, s.addAuthChallenge(w, r, err, auth.Scope{})
+}
+
+// resolveReleasePattern returns the form in which pins have a repository pattern, such as docker.io/library/alpine.
+func (s *server) resolveReleasePattern(pattern string) string {
+	if name, isMirrored := s.mirror.Resolve("", pattern); pattern != "" && isMirrored && !strings.HasPrefix(name, "*") {
+		return name
+	}
+	return pattern
+}
+
+// listReleases handles GET /flotilla/v1/releases?repo=PATTERN&tag=PATTERN&list=&before=&n=.
+func (s *server) listReleases(w http.ResponseWriter, r *http.Request) error {
+	list, err := s.readReleases(w, r)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, list)
+}
+
+// readReleases returns the page that the query of r selects.
+func (s *server) readReleases(w http.ResponseWriter, r *http.Request) (admin.ReleaseList, error) {
+	q := r.URL.Query()
+	limit, err := strconv.Atoi(cmp.Or(q.Get("n"), "0"))
+	if err != nil || limit < 0 {
+		return admin.ReleaseList{}, oci.ErrUnsupported.Because("n must be a number, 0 or more")
+	}
+	query := admin.ReleaseQuery{
+		Repository: s.resolveReleasePattern(q.Get("repo")), Tag: q.Get("tag"), List: q.Get("list"),
+		Before: q.Get("before"), Limit: min(limit, maxReleasesPerResponse),
+	}
+	if query.List != "" && query.Repository+query.Tag != "" {
+		return admin.ReleaseList{}, oci.ErrUnsupported.Because("give either list, or repo and tag")
+	}
+	viewer, err := s.newReleaseViewer(w, r)
+	if err != nil {
+		return admin.ReleaseList{}, err
+	}
+	return s.Admin.Releases.ListReleases(r.Context(), viewer, query)
+}
+
+// parseRollbackQuery reads the parameters repo, tag, to, change and plan.
+func parseRollbackQuery(r *http.Request) (request admin.RollbackRequest, err error) {
+	q := r.URL.Query()
+	request = admin.RollbackRequest{Repository: q.Get("repo"), Tag: q.Get("tag"), To: q.Get("to"), Plan: q.Get("plan")}
+	if request.Change, err = strconv.ParseUint(cmp.Or(q.Get("change"), "0"), 10, 64); err != nil {
+		return request, oci.ErrUnsupported.Because("change must be the number of a change")
+	}
+	return request, nil
+}
+
+// previewRollback handles GET /flotilla/v1/releases/rollback?repo=PATTERN&tag=PATTERN&to=&change=.
+func (s *server) previewRollback(w http.ResponseWriter, r *http.Request) error {
+	request, err := parseRollbackQuery(r)
+	if err != nil {
+		return err
+	}
+	plan, err := s.planAndCheckRollback(w, r, request)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, plan)
+}
+
+// planRollback returns the plan for a request. Only with countsSites does it ask the members about sites.
+func (s *server) planRollback(w http.ResponseWriter, r *http.Request, request admin.RollbackRequest, countsSites bool) (admin.RollbackPlan, error) {
+	if request.Change > 0 && request.Repository+request.Tag+request.To != "" {
+		return admin.RollbackPlan{}, oci.ErrUnsupported.Because("give either change, or repo, tag and to")
+	}
+	viewer, err := s.newReleaseViewer(w, r)
+	if err != nil {
+		return admin.RollbackPlan{}, err
+	}
+	viewer.CountsSites = viewer.CountsSites && countsSites
+	request.Repository = s.resolveReleasePattern(request.Repository)
+	return s.Admin.Releases.PlanRollback(r.Context(), viewer, request)
+}
+
+// planAndCheckRollback returns the preview of a rollback. Its refusals only save a step: publish makes all checks.
+func (s *server) planAndCheckRollback(w http.ResponseWriter, r *http.Request, request admin.RollbackRequest) (admin.RollbackPlan, error) {
+	plan, err := s.planRollback(w, r, request, true)
+	if err != nil {
+		return plan, err
+	}
+	state := requestStateFrom(r)
+	var p publication
+	for _, c := range plan.Changes {
+		if err := cmp.Or(s.checkMirrorAllowsPush(c.Repository, auth.Push), s.checkTagsMutable(c.Repository, c.Tag)); err != nil {
+			return plan, err
+		}
+		if !state.isOperator && s.Auth.Allow(state.principal, c.Repository, auth.Push) != nil {
+			plan.Warnings = append(plan.Warnings, "your account may not push to "+c.Repository)
+		} else if c.ToState == "" {
+			p.tags = append(p.tags, metadata.TagTarget{Repo: c.Repository, Tag: c.Tag, Digest: c.To})
+		}
+	}
+	return plan, s.checkRequirements(r.Context(), p)
+}
+
+// authenticateAndRollBack is rollBackRelease for a client without an operator token.
+func (s *server) authenticateAndRollBack(w http.ResponseWriter, r *http.Request) error {
+	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Push.String(), true); err != nil {
+		return s.addAuthChallenge(w, r, err)
+	}
+	return s.rollBackRelease(w, r)
+}
+
+// rollBackRelease handles POST /flotilla/v1/releases/rollback.
+func (s *server) rollBackRelease(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Releases == nil {
+		return oci.ErrUnsupported
+	}
+	var request admin.RollbackRequest
+	if err := decodeJSONBody(r, &request); err != nil {
+		return err
+	}
+	plan, err := s.commitRollback(w, r, request)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, plan)
+}
+
+// commitRollback plans again, and sets the tags as one batch if that plan is the previewed one. The log compares the tags
+// once more, so neither a release in between nor a repeated request is undone.
+func (s *server) commitRollback(w http.ResponseWriter, r *http.Request, request admin.RollbackRequest) (admin.RollbackPlan, error) {
+	if request.Plan == "" {
+		return admin.RollbackPlan{}, oci.ErrUnsupported.Because("a rollback needs the plan of its preview")
+	}
+	outdated := oci.ErrConflict.Because("the tags or their releases have changed since the preview, so none was moved; look again")
+	plan, err := s.planRollback(w, r, request, false)
+	switch {
+	case errors.Is(err, oci.ErrConflict), err == nil && plan.Plan != request.Plan:
+		return plan, outdated
+	case err != nil, len(plan.Changes) == 0:
+		return plan, err
+	}
+	var batch admin.TagBatch
+	var movesFrom []digest.Digest
+	for _, c := range plan.Changes {
+		batch.Tags = append(batch.Tags, admin.BatchTag{Repository: c.Repository, Image: c.To.String(), Tag: c.Tag})
+		movesFrom = append(movesFrom, c.From)
+	}
+	err = s.publishTagBatch(w, r, batch, movesFrom)
+	if errors.Is(err, oci.ErrConflict) {
+		err = outdated
+	}
+	return plan, err
+}
+
+// previewResume handles GET /flotilla/v1/site-resume?site=&label=.
+func (s *server) previewResume(r *http.Request) (any, error) {
+	if s.Admin.Releases == nil {
+		return nil, oci.ErrUnsupported
+	}
+	return s.Admin.Releases.PreviewResume(r.Context(), parseSiteSelector(r))
+}

@@ -1,0 +1,142 @@
+package api
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	releasesPagePath = "/releases"
+	rollbackFormPath = releasesPagePath + "/rollback"
+)
+
+// serveReleasesPage handles GET /releases?repo=&tag=&list=&before=.
+func (s *server) serveReleasesPage(w http.ResponseWriter, r *http.Request) error {
+	list, err := s.readReleases(w, r)
+	if err != nil {
+		return err
+	}
+	view := web.Releases{Frame: s.newPageFrame(r, "Releases"), Warnings: list.Warnings, IsFiltered: r.URL.RawQuery != ""}
+	view.Here = releasesPagePath
+	view.Every = siteRefreshSeconds
+	principal := requestStateFrom(r).principal
+	isFixed := func(image admin.ReleaseImage) bool {
+		return s.Auth.Allow(principal, image.Repository, auth.Push) != nil || s.checkMirrorAllowsPush(image.Repository, auth.Push) != nil
+	}
+	for _, g := range list.Groups {
+		mayRollBack := g.Kind == admin.ReleasesOfTags && len(g.Releases) > 0 && !slices.ContainsFunc(g.Releases[0].Images, isFixed)
+		view.Groups = append(view.Groups, web.ReleaseGroup{ReleaseGroup: g, MayRollBack: mayRollBack})
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// serveRollbackPreview handles GET /releases/rollback?repo=&tag=&to=&change=. It shows the preview of flotilla rollback.
+func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) error {
+	request, err := parseRollbackQuery(r)
+	if err != nil {
+		return err
+	}
+	plan, err := s.planAndCheckRollback(w, r, request)
+	if err != nil {
+		return err
+	}
+	if len(plan.Changes) == 0 {
+		return oci.ErrConflict.Because("the tags already name the images of that release")
+	}
+	var repos []string
+	for _, c := range plan.Changes {
+		repos = append(repos, c.Repository)
+	}
+	if err := s.authorizePushes(w, r, repos); err != nil {
+		return err
+	}
+	query := r.URL.Query()
+	query.Set("plan", plan.Plan)
+	tags := admin.Pluralize(len(plan.Changes), "tag", "tags")
+	view := web.Preview{
+		Frame: s.newPageFrame(r, "Return to the release "+plan.To+"?"), Changes: plan.Changes,
+		Effects: []string{tags + " would move in one step. No image would be blocked or deleted."},
+		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
+	}
+	for _, warning := range plan.Warnings {
+		view.Warnings = append(view.Warnings, formatSentence(warning))
+	}
+	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// handleRollbackForm handles POST /releases/rollback?repo=&tag=&to=&change=&plan=.
+func (s *server) handleRollbackForm(w http.ResponseWriter, r *http.Request) error {
+	state := requestStateFrom(r)
+	state.returnsToPage = true
+	if err := s.syncAndAuthenticate(state, w, r, auth.Push.String(), true); err != nil {
+		return err
+	}
+	request, err := parseRollbackQuery(r)
+	if err != nil {
+		return err
+	}
+	if _, err := s.commitRollback(w, r, request); err != nil {
+		return err
+	}
+	return redirectSeeOther(w, findPageOfRollback(request))
+}
+
+// findPageOfRollback returns the page that has the button for a request.
+func findPageOfRollback(request admin.RollbackRequest) string {
+	if request.Change > 0 {
+		return "/activity"
+	}
+	return releasesPagePath + "?" + queryFromNonEmptyPairs("repo", request.Repository, "tag", request.Tag).Encode()
+}
+
+// groupUndoButtons leaves one button for the moves of a transaction, or of a group's last release, and leads it to the
+// preview of them all. shown has the views of changes.
+func (s *server) groupUndoButtons(r *http.Request, changes []metadata.NameChange, shown []web.Change) {
+	if s.Admin.Releases == nil {
+		return
+	}
+	var offered []metadata.NameChange
+	for i := range shown {
+		if shown[i].MayUndo && shown[i].Kind == admin.ChangeMoved {
+			offered = append(offered, changes[i])
+			shown[i].MayUndo = false
+		}
+	}
+	mayList, err := s.Auth.Catalog(requestStateFrom(r).principal)
+	if err != nil || len(offered) == 0 {
+		return
+	}
+	isUndoable, _ := s.Admin.Releases.FindUndoable(ReleaseViewer{MayList: mayList}, offered) // the page is of use without the buttons
+	for i, c := range changes {
+		if isUndoable[c.Number] {
+			shown[i].UndoURL = rollbackFormPath + "?change=" + strconv.FormatUint(c.Number, 10)
+		}
+	}
+}
+
+// warnOfSplitRelease returns a warning if a --together pin has other tags beside one that is about to move.
+func (s *server) warnOfSplitRelease(w http.ResponseWriter, r *http.Request, repo, tag string) ([]string, error) {
+	if s.Admin.Releases == nil {
+		return nil, nil
+	}
+	viewer, err := s.newReleaseViewer(w, r)
+	if err != nil {
+		return nil, err
+	}
+	warnings, err := s.Admin.Releases.WarnOfSplit(viewer, repo, tag)
+	for i, warning := range warnings {
+		warnings[i] = formatSentence(warning)
+	}
+	return warnings, err
+}
+
+// formatSentence turns a warning of a command, which is not empty, into one of a page.
+func formatSentence(warning string) string { return strings.ToUpper(warning[:1]) + warning[1:] + "." }

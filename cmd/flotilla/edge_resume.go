@@ -1,0 +1,93 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+func edgeResumeCommand() *cobra.Command {
+	var r remote
+	var asJSON, isDryRun bool
+	var labels []string
+	c := &cobra.Command{
+		Use:   "resume PATTERN",
+		Short: "Let paused or held sites apply their current list",
+		Long: `Let paused or held sites apply their current list. This ends both a pause and a hold. The
+command names the tags that switch, from and to, as of the sites' last reports.
+
+A site holds a list that drops more than half of its tags. After the centre was restored
+or recovered, it also moves and removes no tag, since the centre may be behind. Check with
+--dry-run first.`,
+		Example: `  flotilla edge resume 'shop-*' --label ring=1 --dry-run`,
+		Args:    cli.OneArgument("name or pattern of sites"),
+		RunE: func(c *cobra.Command, args []string) error {
+			return r.resumeSites(c, admin.SiteSelector{Site: args[0], Labels: labels}, isDryRun, asJSON)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	addLabelSelectorFlag(c, &labels)
+	c.Flags().BoolVar(&isDryRun, "dry-run", false, "show what would switch, and change nothing")
+	return c
+}
+
+// resumeResult is the JSON output of edge resume.
+type resumeResult struct {
+	admin.SitesChanged
+	Changes []admin.ReleaseChange `json:"changes"`
+	More    int                   `json:"more,omitempty"`
+	DryRun  bool                  `json:"dryRun,omitempty"`
+}
+
+// resumeSites resumes the sites even if the node cannot tell what they switch, as scripts for earlier versions expect.
+func (r *remote) resumeSites(c *cobra.Command, sites admin.SiteSelector, isDryRun, asJSON bool) error {
+	preview, err := r.Client().PreviewResume(c.Context(), sites)
+	if client.StatusCode(err) == http.StatusMethodNotAllowed {
+		err = errors.New("the node runs an earlier version, which cannot tell what a resume switches")
+	}
+	if err != nil && isDryRun {
+		return err
+	} else if err != nil {
+		preview.Warnings = []string{fmt.Sprint("it is not known which tags switch: ", err)}
+	}
+	result := resumeResult{
+		SitesChanged: admin.SitesChanged{Sites: preview.Sites, Everywhere: true},
+		Changes:      append([]admin.ReleaseChange{}, preview.Changes...), More: preview.More, DryRun: isDryRun,
+	}
+	if !isDryRun {
+		if result.SitesChanged, err = r.Client().ResumeSites(c.Context(), sites); err != nil {
+			return err
+		}
+	}
+	result.Warnings = append(result.Warnings, preview.Warnings...)
+	if err := cli.PrintResult(c, asJSON, result, printResumeResult); err != nil {
+		return err
+	}
+	return cli.WarnAndCheckPropagation(c, result.Warnings, result.Everywhere)
+}
+
+func printResumeResult(out io.Writer, result resumeResult) error {
+	if err := printReleaseChanges(out, result.Changes); err != nil {
+		return err
+	}
+	if result.More > 0 {
+		fmt.Fprintf(out, "and %d more; flotilla edge show has all tags of a site\n", result.More)
+	}
+	sites := cli.Pluralize(result.Sites, "site")
+	text := "resumed " + sites
+	if result.DryRun && len(result.Changes) == 0 {
+		text = "would resume " + sites + "; no tag is known to switch"
+	} else if result.DryRun {
+		text = "would resume " + sites
+	}
+	_, err := fmt.Fprintln(out, text)
+	return err
+}

@@ -1,0 +1,66 @@
+package broken
+
+import (
+	"context"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// InspectImages returns admin.ReleaseImage.State for each of ids that cannot be pulled. It asks the members once for all.
+func (s *Service) InspectImages(ctx context.Context, ids []api.ImageID) (map[api.ImageID]string, error) {
+	states := map[api.ImageID]string{}
+	var stored []*image
+	isSeen := map[api.ImageID]bool{}
+	err := s.Catalog.ViewTags(func(view *metadata.TagView) error {
+		for _, id := range ids {
+			if isSeen[id] {
+				continue
+			}
+			isSeen[id] = true
+			state, err := findAbsentState(view, id)
+			if err != nil {
+				return err
+			}
+			if state == "" {
+				stored = append(stored, &image{repo: id.Repository, digest: id.Digest})
+			} else {
+				states[id] = state
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for id := range states {
+		if s.IsBlocked != nil && s.IsBlocked(id.Repository, id.Digest) {
+			states[id] = admin.ImageBlocked
+		}
+	}
+	if err := s.inspect(ctx, stored...); err != nil {
+		return nil, err
+	}
+	for _, i := range stored {
+		switch id := (api.ImageID{Repository: i.repo, Digest: i.digest}); {
+		case i.isBlocked():
+			states[id] = admin.ImageBlocked
+		case !i.isComplete() && !s.IsMirrored(i.repo): // an upstream supplies what the cache lacks
+			states[id] = admin.ImageIncomplete
+		}
+	}
+	return states, nil
+}
+
+// findAbsentState returns admin.ImageDeleted or admin.ImageGone, or "" if the manifest is stored.
+func findAbsentState(view *metadata.TagView, id api.ImageID) (string, error) {
+	if isStored, err := view.HasManifest(id.Repository, id.Digest); isStored || err != nil {
+		return "", err
+	}
+	isDeleted, err := view.IsDeleted(id.Repository, id.Digest)
+	if isDeleted {
+		return admin.ImageDeleted, err
+	}
+	return admin.ImageGone, err
+}
