@@ -200,6 +200,7 @@ web: ## open the web pages in Chromium and check their layout, contrast and name
 	@deploy/test/web.sh
 	@deploy/test/web-teams.sh
 	@deploy/test/web-scans.sh
+	@deploy/test/web-releases.sh
 	@deploy/test/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)

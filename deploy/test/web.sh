@@ -81,7 +81,7 @@ press Delete the tag…
 press Delete the tag
 see The tag 2.8 was deleted.
 picture deleted
-press Put 2.8 back
+press Put back 2.8
 see Contents
 open /
 see Zones that have it
@@ -139,7 +139,7 @@ see The zone was asked to fetch it.
 press Delete the tag…
 press Delete the tag
 see The tag 2.9 was deleted.
-press Put 2.9 back
+press Put back 2.9
 see Contents
 see What happened to this tag
 picture image
