@@ -245,6 +245,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"details of tags", "GET", "/flotilla/v1/tags?repo=team-a/app", ok, ok, denied, denied, login},
 			{"a tag to set", "PUT", "/flotilla/v1/tags?repo=team-a/app&ref=nothing&tag=x", 404, 404, denied, denied, login},
 			{"several tags, which this node cannot set", "POST", "/flotilla/v1/tags/batch", 400, 400, 400, 400, 400},
+			{"releases, which this node cannot list", "GET", "/flotilla/v1/releases", 400, 400, 400, 400, 400},
+			{"a rollback, which this node cannot plan", "POST", "/flotilla/v1/releases/rollback", 400, 400, 400, 400, 400},
 			{"a promotion without a body", "POST", "/flotilla/v1/tags/promote", 400, 400, 400, 400, 400},
 			{"space", "GET", "/flotilla/v1/space", ok, ok, ok, ok, ok},
 			{"untagged images", "GET", "/flotilla/v1/space/untagged?repo=team-a/app", ok, ok, denied, denied, login},

@@ -61,6 +61,7 @@
 //	admin_machines.go   what the machines of Kubernetes clusters run
 //	admin_findings.go   what to scan, and the search for vulnerabilities
 //	admin_tag_batch.go  setting several tags at once
+//	admin_releases.go   releases, rollbacks, and what a resume switches
 //	admin_promote.go    copying an image to another repository
 //	admin_promote_plan.go  finds the platforms and attachments that go with it
 //	admin_space.go      bytes and untagged images of repositories
@@ -100,6 +101,7 @@
 //	page_history.go     the activity page, and the forms that undelete or prefetch
 //	page_tag_previews.go  what setting, promoting or deleting a tag would do
 //	page_tag_forms.go   the forms that then do it
+//	page_releases.go    the page of releases, and the preview and form of a rollback or an undo
 //	page_mesh.go        the access and upstreams pages
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image
 //	page_vulnerabilities.go  the search for a vulnerability or a package

@@ -86,6 +86,11 @@ func (s *server) newRouter() http.Handler {
 			"DELETE": s.requireActionOrOperator(auth.Delete, s.deleteManifest),
 		}},
 		{"tags", "/flotilla/v1/tags/batch", methodHandlers{"POST": s.branchOnOperatorToken(s.setTagBatch, s.authenticateAndSetTagBatch)}},
+		{"history", "/flotilla/v1/releases", methodHandlers{"GET": s.branchOnOperatorToken(s.listReleases, s.withOptionalLogin(s.listReleases))}},
+		{"tags", "/flotilla/v1/releases/rollback", methodHandlers{
+			"GET":  s.branchOnOperatorToken(s.previewRollback, s.withOptionalLogin(s.previewRollback)),
+			"POST": s.branchOnOperatorToken(s.rollBackRelease, s.authenticateAndRollBack),
+		}},
 		{"tags", "/flotilla/v1/tags/promote", methodHandlers{"POST": s.branchOnOperatorToken(s.promoteImage, s.authenticateAndPromoteImage)}},
 		{"images", "/flotilla/v1/space", methodHandlers{"GET": s.branchOnOperatorToken(s.listStorageUsage, s.withOptionalLogin(s.listStorageUsage))}},
 		{"images", "/flotilla/v1/space/untagged?repo={name}&ref={reference}", methodHandlers{"GET": s.requireActionOrOperator(auth.List, s.listUntaggedImages)}},
@@ -160,7 +165,9 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/site-losses", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.previewSiteLosses)}},
 		{"admin", "/flotilla/v1/site-inventory", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.recordSiteInventory)}},
 		{"admin", "/flotilla/v1/site-pause", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.pauseSites)}},
-		{"admin", "/flotilla/v1/site-resume", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.resumeSites)}},
+		{"admin", "/flotilla/v1/site-resume", methodHandlers{
+			"GET": s.requireFleetAdmin(http.StatusOK, s.previewResume), "POST": s.requireFleetAdmin(http.StatusOK, s.resumeSites),
+		}},
 		{"admin", "/flotilla/v1/site-trust", methodHandlers{
 			"GET": s.requireFleetAdmin(http.StatusOK, s.getSiteTrust), "PATCH": s.requireFleetAdmin(http.StatusOK, s.editSiteTrust),
 		}},

@@ -26,6 +26,7 @@
 //	wiring_reach.go           connects package reach
 //	wiring_space.go           connects the packages quota and space
 //	wiring_signing.go         connects package signing
+//	wiring_releases.go        connects package release
 //	wiring_blocks.go          connects package block
 //	wiring_secrets.go         connects package sealed
 //	wiring_running.go         connects package running

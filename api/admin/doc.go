@@ -38,6 +38,7 @@
 //	site_losses.go  which sites lose which tags by a change
 //	name_list.go  lists of image names, for pins and bundles
 //	sites.go      sites that follow the mesh, their tokens and their pins
+//	releases.go   releases, rollbacks, and the rows of what they change
 //	rollout.go    how far an image has come at the sites
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries

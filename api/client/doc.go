@@ -19,6 +19,7 @@
 //	inspect.go      the description of an image, and its files
 //	deletions.go    deleting many tags and images, and the retention rules
 //	broken.go       images that cannot be pulled, and moving their tags back
+//	releases.go     releases, rollbacks, and the preview of a resume
 //	blocks.go       blocked images
 //	secrets.go      a change of the mesh's secret, and what is open after a theft
 //	machines.go     the machines of Kubernetes clusters

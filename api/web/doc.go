@@ -10,6 +10,7 @@
 //	view_space.go  the data of the pages about space and quotas
 //	view_retention.go  the data of the page about retention
 //	view_hooks.go  the data of the page of webhooks
+//	view_releases.go  the data of the page of releases
 //	view_blocks.go the data of the page of blocks
 //	view_findings.go  the data of the page of vulnerabilities, and the limits of lists of findings
 //	view_audit.go  the data of the page of the audit trail

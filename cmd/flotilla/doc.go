@@ -31,6 +31,10 @@
 //	retention.go          retention status and confirm
 //	broken.go             broken: images that cannot be pulled, and moving their tags back
 //	audit.go              audit
+//	releases.go           releases, and the rows of every change of a release
+//	rollback.go           rollback
+//	history_undo.go       the commands that history offers for an undo
+//	edge_resume.go        edge resume
 //	blocks.go             block
 //	blocks_fallback.go    what block add says that sites get instead, or lack
 //	machines.go           machines

@@ -49,7 +49,7 @@ func rootCommand() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{servecmd.ServeCommand(version()), devCommand(), statusCommand(), doctor.Command(version()), meshSettingsCommand(), servecmd.ConfigCommand(), drainCommand(), removeNodeCommand(), secretCommand(), chartcmd.ScaleCommand()}},
-		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), verifyCommand(), scan.Command(), vulnerabilitiesCommand(), historyCommand(), tagCommand(), rmCommand(), undeleteCommand(), retentionCommand(), whereCommand(), brokenCommand(), blockCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
+		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), verifyCommand(), scan.Command(), vulnerabilitiesCommand(), historyCommand(), tagCommand(), releasesCommand(), rollbackCommand(), rmCommand(), undeleteCommand(), retentionCommand(), whereCommand(), brokenCommand(), blockCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand(), auditCommand(), mirrorcmd.CredentialProviderCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorcmd.MirrorCommand(), machinesCommand(), syncCommand()}},

@@ -56,6 +56,9 @@
 // good release that was not taken back. With its link cut, the shop must serve that release by its tags, and refuse the blocked
 // image.
 //
+// "rollbacks" releases with batches. The listing must equal its model, and after a rollback the shop must serve the previewed
+// rows. It then releases by pushes, and each plan of a recall that misses the previous release must say that it is a guess.
+//
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
 //
@@ -153,6 +156,7 @@
 //	history_releases_test.go  its releases
 //	history_recalls_test.go   its recalls, and promise 5
 //	history_versions_test.go  lists and --newest: version tags, and their recalls
+//	history_rollbacks_test.go the listing of releases, rollbacks, and plans that guess
 //	history_model_test.go     the ledger: why a tag or an image must stay
 //	history_check_test.go     compares the centre with the ledger
 //	model_test.go             what was confirmed, and what patterns select
