@@ -1,10 +1,9 @@
-package fleet
+package offer
 
 import (
 	"cmp"
 	"maps"
 	"slices"
-	"sort"
 
 	"github.com/opencontainers/go-digest"
 
@@ -16,13 +15,13 @@ import (
 )
 
 // listMovingTags returns, in a fixed order, the tags that a --together list has named without a digest since version n.
-func (p *pinResult) listMovingTags(n int) (tags []recall.Tag) {
+func (p *Pin) listMovingTags(n int) (tags []recall.Tag) {
 	if !p.Together {
 		return nil
 	}
 	for _, repo := range slices.Sorted(maps.Keys(p.named)) {
 		for _, line := range p.lines[repo] {
-			if line.Digest == "" && line.newest == 0 && line.oldest >= n {
+			if line.Digest == "" && line.Newest == 0 && line.Oldest >= n {
 				tags = append(tags, recall.Tag{Repo: repo, Name: line.Tag})
 			}
 		}
@@ -49,7 +48,7 @@ func (r *versionReader) findVersionOfRecalledTags() (n int, _ error) {
 }
 
 // findListReturn implements recall.SitePin.FindListReturn. blocks need not have the block of cause yet.
-func (p *pinResult) findListReturn(view *metadata.TagView, blocks block.Set, cause digest.Digest) (to recall.ListReturn, _ error) {
+func (p *Pin) findListReturn(view *metadata.TagView, blocks block.Set, cause digest.Digest) (to recall.ListReturn, _ error) {
 	added := admin.Block{Block: sitelist.Block{Digest: cause}}
 	affected, addedErr := block.NewSet(added).FindImages(view)
 	blocked, err := blocks.With(added).FindImages(view)
@@ -62,7 +61,7 @@ func (p *pinResult) findListReturn(view *metadata.TagView, blocks block.Set, cau
 	}
 	reader := p.newVersionReader(view, affected)
 	for _, line := range slices.Concat(slices.Collect(maps.Values(p.lines))...) {
-		if image, err := reader.findImage(line); err != nil || (image.isBlocked && line.newest < n) {
+		if image, err := reader.findImage(line); err != nil || (image.isBlocked && line.Newest < n) {
 			return recall.ListReturn{Tags: p.listMovingTags(n), End: p.applied.FindEnd(n)}, err
 		}
 	}
@@ -77,7 +76,7 @@ func (r *versionReader) addMovedImages(kept listVersion, numbers []int) error {
 			return err
 		}
 		for _, n := range numbers {
-			next := sort.Search(len(moves), func(i int) bool { return moves[i].Time.After(r.pin.applied.FindEnd(n)) })
+			next := r.pin.applied.CountMovesUntil(n, moves)
 			if next == 0 || next == len(moves) {
 				continue
 			}
