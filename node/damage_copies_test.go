@@ -158,11 +158,16 @@ func (l *copiesLab) breakReads(i int, random *rand.Rand) (name string, mend func
 		paths, _ = filepath.Glob(filepath.Join(l.cfgs[i].Data, "raft", patterns[random.IntN(len(patterns))]))
 	}
 	path := paths[len(paths)-1]
+	return filepath.Base(path), l.breakFile(i, path)
+}
+
+// breakFile replaces a file of node i by a link to itself.
+func (l *copiesLab) breakFile(i int, path string) (mend func()) {
 	saved := filepath.Join(l.cfgs[i].Data, "saved")
 	if err := errors.Join(os.Rename(path, saved), os.Symlink(path, path)); err != nil {
 		l.t.Fatal(err)
 	}
-	return filepath.Base(path), func() {
+	return func() {
 		if _, err := os.Readlink(path); err == nil { // otherwise a repair has replaced it
 			_ = os.Rename(saved, path)
 		}

@@ -176,8 +176,8 @@ type Node struct {
 // disk takes writes again, and when the metadata must be opened again. A managed node is also restarted after a removal or for
 // a recovery, and idles after a drain.
 func Run(ctx context.Context, cfg Config) error {
-	for {
-		n, err := Start(ctx, cfg)
+	for start := Start; ; start = restartAcrossReadFailures {
+		n, err := start(ctx, cfg)
 		if err != nil {
 			return err
 		}

@@ -282,3 +282,22 @@ func TestRunReopensMetadata(t *testing.T) {
 		c.await("a push through the member", func() error { return c.tryPush(1, "app", "v2", img) })
 	})
 }
+
+// The reads of a lone node still fail when it restarts because of them.
+func TestRestartOutlastsReadFailures(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := &copiesLab{cluster: newCluster(t, 1)}
+		l.stopAll()
+		name := filepath.Join(l.cfgs[0].Data, "raft", "raft", "wal-meta.db")
+		defer time.AfterFunc(20*time.Second, l.breakFile(0, name)).Stop()
+		n, err := restartAcrossReadFailures(t.Context(), l.cfgs[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.nodes[0] = n
+		if repairs, _ := n.catalog.Repairs(); len(repairs) > 0 {
+			t.Error(repairs)
+		}
+	})
+}

@@ -52,6 +52,22 @@ func (n *Node) repairFeature() feature {
 	}
 }
 
+// restartAcrossReadFailures is Start for a process that has been running. It repeats a start that cannot read the
+// metadata, for long enough that a bad sector is repaired.
+func restartAcrossReadFailures(ctx context.Context, cfg Config) (*Node, error) {
+	const retryInterval, retryTimeout = 5 * time.Second, 2 * time.Minute
+	for began := time.Now(); ; {
+		n, err := Start(ctx, cfg)
+		if !errors.Is(err, metadata.ErrReadFailed) || time.Since(began) > retryTimeout {
+			return n, err
+		}
+		backoff.Sleep(ctx, retryInterval)
+		if ctx.Err() != nil {
+			return nil, err
+		}
+	}
+}
+
 // stopForReopen stops the node for metadata.ErrReopen, and returns err unless the process must exit instead.
 func (n *Node) stopForReopen(err error) error {
 	n.log.Warn("restarting the node", "reason", err)
