@@ -62,6 +62,8 @@ publish_scanner() {
   mkdir -p "$files"/{bin,seed,usr/local/bin}
   cp "$(find "$tools/debian" -type f -path '*bin/busybox')" "$files/bin/"
   cp "$cronjob_tools/bin/trivy" "$files/"
+  # The build of conda-forge needs no library, but is position-independent: the system's loader starts it.
+  cp --parents --dereference "$(ldd /bin/sh | awk '$1 ~ /^\/.*\/ld-/ {print $1}')" "$files"
   cat >"$files/usr/local/bin/trivy" <<'END'
 #!/bin/busybox sh
 [ -e "$XDG_CACHE_HOME/trivy" ] || /bin/busybox cp -r /seed/.cache/trivy "$XDG_CACHE_HOME/"
