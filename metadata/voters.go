@@ -3,6 +3,7 @@ package metadata
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -256,12 +257,27 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 			return c.raft.AddVoter(raft.ServerID(next.id), raft.ServerAddress(next.id), 0, enqueueTimeout)
 		})
 	}
-	if err := c.checkQuorumReachable(ctx, without(voters, []string{next.id})); err != nil {
-		return false, fmt.Errorf("demote to non-voter (member %s): %w", next.id, err)
+	candidates := []string{next.id}
+	if len(without(picked, voters)) == 0 { // only demotions are left, so their order is free
+		candidates = append(candidates, without(voters, slices.Concat(picked, []string{next.id, c.cfg.ID}))...)
 	}
-	return true, c.changeRaftConfig(ctx, "demote to non-voter", next.id, func() raft.Future {
-		return c.raft.DemoteVoter(raft.ServerID(next.id), 0, enqueueTimeout)
-	})
+	return c.demoteFirstDispensable(ctx, candidates, voters)
+}
+
+// demoteFirstDispensable demotes the first of candidates without which a majority of voters responds. Gossip may show
+// a voter as up that does not answer the leader, and such a voter must lose its vote before the others do.
+func (c *Catalog) demoteFirstDispensable(ctx context.Context, candidates, voters []string) (changed bool, err error) {
+	var errs []error
+	for _, id := range candidates {
+		if err := c.checkQuorumReachable(ctx, without(voters, []string{id})); err != nil {
+			errs = append(errs, fmt.Errorf("demote to non-voter (member %s): %w", id, err))
+			continue
+		}
+		return true, c.changeRaftConfig(ctx, "demote to non-voter", id, func() raft.Future {
+			return c.raft.DemoteVoter(raft.ServerID(id), 0, enqueueTimeout)
+		})
+	}
+	return false, errors.Join(errs...)
 }
 
 // rankLiveVoters returns the live voters, the best leaders first.
