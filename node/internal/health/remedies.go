@@ -27,7 +27,9 @@ func (k Kind) Remedy() string {
 		return "check the node's disk, and replace it if this recurs"
 	case AddressTaken:
 		return "stop the node at that address, and start it with the member's data directory"
-	case DiskFull, DiskLow:
+	case DiskFull:
+		return "add disk space or nodes, or delete images; flotilla space shows what takes the space; if the disk is read-only or completes no writes, repair it"
+	case DiskLow:
 		return "add disk space or nodes, or delete images; flotilla space shows what takes the space"
 	case DiskFailing:
 		return "stop the node and check its file system, disk and memory; to replace the disk, first run flotilla drain, or back up a lone node"
