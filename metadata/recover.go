@@ -41,6 +41,7 @@ type RecoverConfig struct {
 	Keep   []string // UUIDs of the other members to keep; the rest are removed
 	DryRun bool     // report what would happen, without writing
 	Verify bool     // check all metadata for corruption in a dry run too
+	Loss   *Loss    // what the metadata is known to lack, or nil; recorded unless DryRun is set
 	Log    *slog.Logger
 
 	onStep func(step string) // test hook that simulates a crash at a step
@@ -201,6 +202,11 @@ func (r *recovery) run() (out Recovered, err error) {
 	}
 	if out, err = r.preview(); err != nil || r.cfg.DryRun {
 		return out, err
+	}
+	if r.cfg.Loss != nil {
+		if err := repair.RecordLoss(r.cfg.Dir, *r.cfg.Loss, time.Now()); err != nil {
+			return out, err
+		}
 	}
 	if r.damagedLog != nil {
 		if err := r.replaceDamagedLog(); err != nil {

@@ -58,7 +58,13 @@ func (n *Node) rejoinMesh(ctx context.Context, cluster string) error {
 	if c := n.catalog.Cluster(); c.ID != "" && c.ID != cluster {
 		return fmt.Errorf("the data folder %s is damaged: node.json names mesh %s, the metadata mesh %s", n.cfg.Data, cluster, c.ID)
 	}
-	return n.announceSelf(ctx)
+	if err := n.announceSelf(ctx); err != nil {
+		return err
+	}
+	if err := n.holdBlobsAddedLater(ctx); err != nil && ctx.Err() == nil {
+		n.log.Warn("cannot check for the blobs of an earlier mesh; the next start tries again", "error", err)
+	}
+	return nil
 }
 
 // createMesh creates a mesh with this node as its only member. The mesh ID is saved in the data

@@ -107,8 +107,45 @@ func (n *Node) holdBlobsOfLostMesh(ctx context.Context) error {
 	if err != nil || !hasBlobs {
 		return err
 	}
-	return n.catalog.RecordLoss(metadata.Loss{
+	return n.recordBroughtBlobs()
+}
+
+// holdBlobsAddedLater is holdBlobsOfLostMesh for blobs that were copied into the data directory after the node's first
+// start. It tells them from the garbage of deleted repositories by their last use, which is before the node existed.
+func (n *Node) holdBlobsAddedLater(ctx context.Context) error {
+	age, err := n.dataDir.IdentityAge()
+	if err != nil || age < 0 { // after the clock was set back, new blobs look older than the node
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	if n.dataDir.CurrentState().HasHeldBlobs || n.catalog.IsReadOnly() || !n.hasNoRepositories(ctx) {
+		return nil
+	}
+	hasOlderBlobs := false
+	err = n.disk.Walk(ctx, "", func(_ digest.Digest, _ int64, used time.Time) bool {
+		hasOlderBlobs = time.Since(used) > age+fileTimeMargin
+		return !hasOlderBlobs
+	})
+	if err != nil || !hasOlderBlobs {
+		return err
+	}
+	if err := n.catalog.Sync(ctx); err != nil || !n.hasNoRepositories(ctx) { // the first read may have been stale
+		return err
+	}
+	return n.recordBroughtBlobs()
+}
+
+// fileTimeMargin allows for the coarse clocks of file systems.
+const fileTimeMargin = 2 * time.Second
+
+func (n *Node) recordBroughtBlobs() error {
+	err := n.catalog.RecordLoss(metadata.Loss{
 		ID: "blobs." + n.id(), To: time.Now(), EndsWithList: n.cfg.EdgeOf != "",
 		Cause: n.cfg.Name + " brought blobs into a new mesh, which lacks their tags until flotilla restore or a push brings them back",
 	})
+	if err != nil {
+		return err
+	}
+	return n.dataDir.SaveHeldBlobs()
 }

@@ -95,6 +95,9 @@ type State struct {
 	// OutdatedBy is the name of a node that has shown this directory to be an old copy; see
 	// Node.refuseClientsAsOutdated. A recovery clears it.
 	OutdatedBy string `json:"outdatedBy,omitempty"`
+	// HasHeldBlobs is true once this node has recorded a loss for blobs that it brought into an empty mesh. It does
+	// so only once, so that the hold can end.
+	HasHeldBlobs bool `json:"heldBlobs,omitempty"`
 	// Promised is the ID of the only node that this node allows to create a mesh. It is set only
 	// while this node has no mesh; see Node.bootstrapWithExpected.
 	Promised string `json:"promised,omitempty"`
@@ -217,7 +220,7 @@ func (f *Dir) CurrentState() State {
 func (f *Dir) SaveMembership(c metadata.Cluster, founding bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.saveIfChanged(State{ID: f.state.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding})
+	return f.saveIfChanged(State{ID: f.state.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding, HasHeldBlobs: f.state.HasHeldBlobs})
 }
 
 // SaveDisplacedMeshID records the ID of the mesh in which this node was a member before it created a new
@@ -236,6 +239,15 @@ func (f *Dir) SaveOutdatedBy(name string) error {
 	defer f.mu.Unlock()
 	next := f.state
 	next.OutdatedBy = name
+	return f.saveIfChanged(next)
+}
+
+// SaveHeldBlobs sets State.HasHeldBlobs.
+func (f *Dir) SaveHeldBlobs() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := f.state
+	next.HasHeldBlobs = true
 	return f.saveIfChanged(next)
 }
 

@@ -88,6 +88,12 @@ func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered
 			return epoch, err
 		}
 	}
+	if witness := f.CurrentState().OutdatedBy; witness != "" {
+		cfg.Loss = &metadata.Loss{
+			ID: "outdated." + cfg.ID + "." + epoch.String(), To: time.Now(),
+			Cause: "the mesh was recovered from an old copy of a data folder, and " + witness + " had a later history",
+		}
+	}
 	if isInOldEpoch || found.Unfinished {
 		var err error
 		if found, err = metadata.Recover(cfg); err != nil {
