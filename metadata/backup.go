@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A backup is a snapshot stream of the whole state (state/snapshot_stream.go), including any secrets
@@ -155,7 +156,7 @@ func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) er
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	_ = c.state.WaitApplied(ctx, index) // the loop below waits only for the other members
-	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.isClosed() && ctx.Err() == nil {
+	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.IsClosed() && ctx.Err() == nil {
 		backoff.Sleep(ctx, 100*time.Millisecond)
 	}
 	return nil
@@ -327,7 +328,7 @@ func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
 				c.demotions.add(m.ID, time.Now().Add(demotionTTL))
 			}
 		}
-		wake(c.reconcileDue)
+		tasks.Wake(c.reconcileDue)
 	}
 }
 
@@ -369,7 +370,7 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 	if err != nil {
 		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then run flotilla images").Wrap(err)
 	}
-	wake(c.barrierDue)
+	tasks.Wake(c.barrierDue)
 	return at.Index, nil
 }
 

@@ -295,7 +295,7 @@ func TestSlowRestore(t *testing.T) {
 		must(t, err)
 		defer c.Close()
 		must(t, c.Found(t.Context(), Cluster{ID: "m", Epoch: 1, Replicas: 1}, from.nodes[0].member()))
-		c.tasks.close() // who waits for a lock holds up the bubble's time
+		c.tasks.Close() // who waits for a lock holds up the bubble's time
 		slow.Store(true)
 		for range 6 { // where it goes wrong it does so half of the time
 			file, err := c.receiveBackup(bytes.NewReader(b))

@@ -72,7 +72,7 @@ func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
 	}
 	if time.Now().After(c.clock.distrustUntil) {
 		// The result also holds for later commands, so a client that goes away must not fail the check.
-		ctx, stop := c.tasks.withShutdown(context.WithoutCancel(ctx))
+		ctx, stop := c.tasks.WithShutdown(context.WithoutCancel(ctx))
 		defer stop()
 		if c.checkClockQuorum(ctx, now) == nil {
 			return now
@@ -134,7 +134,7 @@ func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 			answers <- nil
 			continue
 		}
-		if !c.tasks.start(func(context.Context) { answers <- c.checkMemberClock(ctx, id, now) }) {
+		if !c.tasks.Go(func(context.Context) { answers <- c.checkMemberClock(ctx, id, now) }) {
 			return errClosed
 		}
 	}

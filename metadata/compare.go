@@ -14,7 +14,7 @@ import (
 func newStateChecker(c *Catalog) *compare.Checker {
 	return compare.New(compare.Config{
 		ID: c.cfg.ID, State: c.state, Client: c.cfg.Client, Log: c.log, FirstDelay: c.cfg.Timing.Compare,
-		Alive: c.cfg.Alive, Start: c.tasks.start,
+		Alive: c.cfg.Alive, Start: c.tasks.Go,
 		IsLeader: func() bool { return c.raft.State() == raft.Leader },
 		Voters: func() []string {
 			voters, _ := c.votersAndNonVoters()

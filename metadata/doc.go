@@ -8,7 +8,7 @@
 //	open_repair.go         repairs them first, with internal/repair, and reports what was done
 //	ready.go               when a starting node may serve reads
 //	readonly.go            serves reads without Raft when the disk is read-only or full
-//	tasks.go               goroutine ownership, and batching of calls
+//	tasks.go               refusal of calls after Close, and batching of calls
 //	compat.go              deprecated names that a release exported
 //
 //	reads.go               reads, and the consistency that each needs

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Removing a member takes three steps, because other nodes reject its connections as soon as the
@@ -97,7 +98,7 @@ func (c *Catalog) prepareRemoval(id string) error {
 		return nil
 	}
 	c.demotions.add(id, time.Now().Add(demotionTTL))
-	wake(c.reconcileDue)
+	tasks.Wake(c.reconcileDue)
 	return oci.ErrUnavailable.Because("the member is still a voter, and the mesh needs its vote for now")
 }
 

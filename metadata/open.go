@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // limits holds the size limits of the Raft log and of expiry. Tests use smaller values.
@@ -61,7 +62,7 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	}
 	cfg.Timing = cfg.Timing.withDefaults()
 	c := &Catalog{
-		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: newTaskGroup(), openedAt: time.Now(),
+		cfg: cfg, limits: b, log: cfg.Log.With("part", "metadata"), tasks: new(taskGroup), openedAt: time.Now(),
 		barrierDue: make(chan struct{}, 1), membersChanged: make(chan struct{}, 1), reconcileDue: make(chan struct{}, 1),
 		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1), raftShutdown: make(chan struct{}),
 	}
@@ -124,7 +125,7 @@ func (c *Catalog) start() error {
 		return err
 	}
 	c.stateChecker = newStateChecker(c)
-	c.tasks.start(func(ctx context.Context) { // before Raft's first write
+	c.tasks.Go(func(ctx context.Context) { // before Raft's first write
 		t := time.NewTicker(time.Second)
 		defer t.Stop()
 		c.logs.RunWatchdog(ctx, t.C)
@@ -145,8 +146,8 @@ func (c *Catalog) start() error {
 		}
 	}
 	c.publishMembers()
-	c.tasks.start(c.publishMembersLoop)
-	c.tasks.start(c.syncMemberConfigLoop)
+	c.tasks.Go(c.publishMembersLoop)
+	c.tasks.Go(c.syncMemberConfigLoop)
 	return nil
 }
 
@@ -189,7 +190,7 @@ func (c *Catalog) startRaft(stores raftStores) error {
 		case raft.LeaderObservation:
 			c.leaderWatchers.Notify(string(data.LeaderID))
 			c.logLeaderChange(string(data.LeaderID))
-			wake(c.reconcileDue)
+			tasks.Wake(c.reconcileDue)
 			if data.LeaderID != "" {
 				c.forgetVoteReplies()
 			}
@@ -222,27 +223,27 @@ func (c *Catalog) logLeaderChange(id string) {
 }
 
 func (c *Catalog) startTasks() {
-	c.tasks.start(c.watchForReadOnlyDisk)
-	c.tasks.start(c.limitLogSizeLoop)
-	c.tasks.start(c.syncStateLoop)
-	c.tasks.start(c.announceCommitsLoop)
-	c.tasks.start(c.announceCommitAfterElectionLoop)
-	c.tasks.start(c.reconcileLoop)
-	c.tasks.start(c.stateChecker.Run)
-	c.tasks.start(c.keepLeaderStreamOpenLoop)
-	c.tasks.start(c.catchUpAfterStart)
-	c.tasks.start(c.expireRepairsLoop)
-	c.tasks.start(c.shareLossesLoop)
-	c.tasks.start(c.divergenceLoop)
+	c.tasks.Go(c.watchForReadOnlyDisk)
+	c.tasks.Go(c.limitLogSizeLoop)
+	c.tasks.Go(c.syncStateLoop)
+	c.tasks.Go(c.announceCommitsLoop)
+	c.tasks.Go(c.announceCommitAfterElectionLoop)
+	c.tasks.Go(c.reconcileLoop)
+	c.tasks.Go(c.stateChecker.Run)
+	c.tasks.Go(c.keepLeaderStreamOpenLoop)
+	c.tasks.Go(c.catchUpAfterStart)
+	c.tasks.Go(c.expireRepairsLoop)
+	c.tasks.Go(c.shareLossesLoop)
+	c.tasks.Go(c.divergenceLoop)
 	if c.cfg.SeedFile != "" {
-		c.tasks.start(c.updateSeedLoop)
+		c.tasks.Go(c.updateSeedLoop)
 	}
 	switch {
 	case c.cfg.Outdated != nil:
 	case c.wait != nil:
-		c.tasks.start(c.awaitResyncSource)
+		c.tasks.Go(c.awaitResyncSource)
 	case c.resync.Load() != nil:
-		c.tasks.start(c.finishResync)
+		c.tasks.Go(c.finishResync)
 	}
 }
 
@@ -356,7 +357,7 @@ func (c *Catalog) publishMembers() {
 	c.cfg.OnMembers(members, roster.Cluster)
 	c.disconnectRemovedMembers(members)
 	c.dials.Retain(c.lastMemberIDs)
-	wake(c.standingCheckDue)
+	tasks.Wake(c.standingCheckDue)
 }
 
 func (c *Catalog) publishMembersLoop(ctx context.Context) {
@@ -381,7 +382,7 @@ func (c *Catalog) close() error {
 	if c.IsReadOnly() {
 		defer c.startCloseWatchdog()()
 	}
-	c.tasks.close()
+	c.tasks.Close()
 	if c.raft != nil {
 		c.awaitRaftFutures()
 		shut := c.shutDownRaft()

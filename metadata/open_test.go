@@ -9,8 +9,8 @@ import (
 // A member that has long been down is dialled less often, until gossip sees it.
 func TestDialBacksOff(t *testing.T) {
 	var alive []string
-	c := &Catalog{tasks: newTaskGroup(), cfg: Config{Alive: func() []string { return alive }}}
-	c.tasks.close() // so that a dial that is not postponed fails with errClosed
+	c := &Catalog{tasks: new(taskGroup), cfg: Config{Alive: func() []string { return alive }}}
+	c.tasks.Close() // so that a dial that is not postponed fails with errClosed
 	isPostponed := func() bool {
 		_, err := c.dial("site", time.Second)
 		return errors.Is(err, errMemberDown)

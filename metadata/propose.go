@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 const (
@@ -92,7 +93,7 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 // result.
 func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { tasks.Wake(leaderChanged) })()
 	hint, maybeAppended := "", false
 	pauses := backoff.Exponential{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
@@ -211,7 +212,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 		f = c.raft.Apply(data, enqueueTimeout)
 		_ = c.failOnShutdown(f).Error() // only wait here; awaitFuture reads the error
 		if c.pendingProposals.Add(-1) == 0 {
-			wake(c.barrierDue)
+			tasks.Wake(c.barrierDue)
 		}
 		return f
 	})
@@ -294,7 +295,7 @@ func (c *Catalog) announceCommitsLoop(ctx context.Context) {
 // sendBarrierAsync appends a barrier in the background if this node is the leader, even while
 // proposals are pending.
 func (c *Catalog) sendBarrierAsync() {
-	c.tasks.start(func(ctx context.Context) {
+	c.tasks.Go(func(ctx context.Context) {
 		if c.raft.State() == raft.Leader {
 			_ = c.awaitFuture(ctx, c.barrier) // an error means lost leadership
 		}
@@ -311,7 +312,7 @@ func (c *Catalog) announceCommitAfterElectionLoop(ctx context.Context) {
 			return
 		case leads := <-c.raft.LeaderCh():
 			if leads && c.awaitFuture(ctx, c.barrier) == nil {
-				wake(c.barrierDue)
+				tasks.Wake(c.barrierDue)
 			}
 		}
 	}

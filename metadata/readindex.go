@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // This file implements linearizable reads on any node with ReadIndex (Raft thesis, section 6.4).
@@ -112,7 +113,7 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	if c.isCurrentAsSoleVoter() {
 		return nil
 	}
-	ctx, stop := c.tasks.withShutdown(ctx)
+	ctx, stop := c.tasks.WithShutdown(ctx)
 	defer stop()
 	if c.isLeaderUnreachable() {
 		return c.catchUpOrFailFast(ctx, c.readIndexTimeout())
@@ -166,7 +167,7 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 		return nil
 	}
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { tasks.Wake(leaderChanged) })()
 	pauses := backoff.Exponential{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	for pause := pauses.First; err != nil; pause = pauses.Next(pause) {
 		select {
@@ -386,7 +387,7 @@ func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters
 		if id == c.cfg.ID {
 			continue
 		}
-		if !c.tasks.start(func(context.Context) {
+		if !c.tasks.Go(func(context.Context) {
 			term, err := c.termBatcherFor(id).awaitNext(ctx)
 			answers <- answer{term, err}
 		}) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A query stream carries the two questions of a read index round to one member, over an upgraded HTTP
@@ -210,7 +211,7 @@ func (c *Catalog) queryReadIndexOrTerm(ctx context.Context, id string, kind quer
 // openQueryStreamAsync opens the stream key in the background, unless it is open.
 func (c *Catalog) openQueryStreamAsync(key streamKey) {
 	if c.queryStreams.claimOpenAttempt(key) {
-		c.tasks.start(func(ctx context.Context) { c.runQueryStream(ctx, key) })
+		c.tasks.Go(func(ctx context.Context) { c.runQueryStream(ctx, key) })
 	}
 }
 
@@ -265,7 +266,7 @@ func (c *Catalog) upgradeToQueryStream(ctx context.Context, key streamKey) (conn
 // a handshake, and closes all other streams.
 func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 	changed := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { wake(changed) })()
+	defer c.leaderWatchers.Add(func(string) { tasks.Wake(changed) })()
 	for {
 		select {
 		case <-ctx.Done():

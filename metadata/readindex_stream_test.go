@@ -58,7 +58,7 @@ func TestSlowRoundsOverlap(t *testing.T) {
 		const roundTrip = 150 * time.Millisecond
 		var running, calls atomic.Int64
 		r := &callBatcher[time.Time]{
-			tasks: newTaskGroup(), timeout: func() time.Duration { return time.Hour }, mayOverlap: func() bool { return true },
+			tasks: new(taskGroup), timeout: func() time.Duration { return time.Hour }, mayOverlap: func() bool { return true },
 			run: func(context.Context) (time.Time, error) {
 				began := time.Now()
 				calls.Add(1)
@@ -70,7 +70,7 @@ func TestSlowRoundsOverlap(t *testing.T) {
 				return began, nil
 			},
 		}
-		defer r.tasks.close()
+		defer r.tasks.Close()
 		_, _ = r.awaitNext(t.Context()) // measures the round trip
 		var callers sync.WaitGroup
 		for i := range 1000 {

@@ -16,7 +16,7 @@ import (
 // Whoever comes while a round runs shares the next one, never that one.
 func TestRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		own := newTaskGroup()
+		own := new(taskGroup)
 		var n int
 		begin, end := make(chan int), make(chan struct{})
 		r := &callBatcher[int]{tasks: own, timeout: func() time.Duration { return time.Hour }, run: func(context.Context) (int, error) {
@@ -65,7 +65,7 @@ func TestRounds(t *testing.T) {
 			t.Errorf("a caller that gave up: %v", err)
 		}
 		end <- struct{}{}
-		own.close()
+		own.Close()
 		if _, err := r.awaitNext(t.Context()); !errors.Is(err, errClosed) {
 			t.Errorf("after the end: %v", err)
 		}

@@ -111,7 +111,7 @@ func (c *Catalog) onStoreFailure(err error) {
 	if isRunning && c.IsReadOnly() {
 		return
 	}
-	if isRunning && !c.tasks.isClosed() {
+	if isRunning && !c.tasks.IsClosed() {
 		if cause := c.findUnwritableCause(err); cause != nil {
 			c.becomeReadOnly(cause)
 			return

@@ -21,7 +21,7 @@ func (c *Catalog) Manifest(ctx context.Context, repo string, ref oci.Reference) 
 	if err := c.tasks.acquire(); err != nil {
 		return Manifest{}, err
 	}
-	defer c.tasks.release()
+	defer c.tasks.Release()
 	read := func() (Manifest, error) { return c.localManifestByDigest(repo, ref.Digest) }
 	if ref.Tag == "" {
 		m, proven, err := readConfirmingMiss(ctx, c, read)
@@ -79,7 +79,7 @@ func (c *Catalog) Blob(ctx context.Context, repo string, d digest.Digest) (Blob,
 	if err := c.tasks.acquire(); err != nil {
 		return Blob{}, err
 	}
-	defer c.tasks.release()
+	defer c.tasks.Release()
 	b, _, err := readConfirmingMiss(ctx, c, func() (Blob, error) { return c.localBlob(repo, d) })
 	return b, wrapReadError("blob", err)
 }
@@ -98,7 +98,7 @@ func (c *Catalog) ManifestHere(repo string, d digest.Digest) (Manifest, error) {
 	if err := c.tasks.acquire(); err != nil {
 		return Manifest{}, err
 	}
-	defer c.tasks.release()
+	defer c.tasks.Release()
 	m, err := c.localManifestByDigest(repo, d)
 	return m, wrapReadError("manifest", err)
 }
@@ -108,7 +108,7 @@ func (c *Catalog) BlobHere(repo string, d digest.Digest) (Blob, error) {
 	if err := c.tasks.acquire(); err != nil {
 		return Blob{}, err
 	}
-	defer c.tasks.release()
+	defer c.tasks.Release()
 	b, err := c.localBlob(repo, d)
 	return b, wrapReadError("blob", err)
 }
@@ -164,7 +164,7 @@ func readList[T any](ctx context.Context, c *Catalog, read func() ([]T, bool, er
 	if err := c.tasks.acquire(); err != nil {
 		return List[T]{}, err
 	}
-	defer c.tasks.release()
+	defer c.tasks.Release()
 	fresh, err := c.catchUpForTagRead(ctx)
 	if err != nil {
 		return List[T]{}, wrapReadError("list", err)
@@ -225,7 +225,7 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 	if c.cfg.TagReads == Local || c.isCurrentAsSoleVoter() {
 		return Freshness{}, nil
 	}
-	ctx, cancel := c.tasks.withShutdown(ctx)
+	ctx, cancel := c.tasks.WithShutdown(ctx)
 	defer cancel()
 	if report := c.cfg.OnSlowTagRead; report != nil {
 		leader := c.leaderWatchers.LastLeader()

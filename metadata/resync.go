@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A node resyncs if its metadata has diverged from the mesh, or is damaged beyond what its own stores can repair. It
@@ -191,7 +192,7 @@ func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
 	}
 	c.resync.Store(&r)
 	c.state.ShowMeanwhile(&state.Roster{Cluster: mesh, Members: members})
-	wake(c.membersChanged)
+	tasks.Wake(c.membersChanged)
 	return nil
 }
 
@@ -209,7 +210,7 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	}
 	c.state.ShowMeanwhile(nil)
 	c.resync.Store(nil)
-	wake(c.membersChanged)
+	tasks.Wake(c.membersChanged)
 	c.log.Info("this node has fetched the metadata from the leader")
 }
 

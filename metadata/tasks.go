@@ -4,76 +4,30 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
-// taskGroup owns goroutines: close cancels their context and waits for them.
-type taskGroup struct {
-	mu     sync.Mutex
-	closed bool
-	wg     sync.WaitGroup
-	ctx    context.Context // ends with close
-	cancel context.CancelFunc
-}
+// taskGroup owns the goroutines of a Catalog, and refuses its callers with errClosed after Close.
+type taskGroup struct{ tasks.Group }
 
-func newTaskGroup() *taskGroup {
-	ctx, cancel := context.WithCancel(context.Background())
-	return &taskGroup{ctx: ctx, cancel: cancel}
-}
-
-// withShutdown derives from ctx a context that close also cancels.
-func (t *taskGroup) withShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(t.ctx, cancel)
-	return ctx, func() { stop(); cancel() }
-}
-
-// start runs f in a new goroutine. It returns false if the group is closed.
-func (t *taskGroup) start(f func(ctx context.Context)) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
-		return false
-	}
-	t.wg.Go(func() { f(t.ctx) })
-	return true
-}
-
-// enter registers the calling goroutine with the group, so that close waits until it calls leave.
-// close also cancels the returned context.
+// enter registers the calling goroutine with the group, so that Close waits until it calls leave.
+// Close also cancels the returned context.
 func (t *taskGroup) enter(ctx context.Context) (_ context.Context, leave func(), err error) {
 	if err := t.acquire(); err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := t.withShutdown(ctx)
-	return ctx, func() { cancel(); t.release() }, nil
+	ctx, cancel := t.WithShutdown(ctx)
+	return ctx, func() { cancel(); t.Release() }, nil
 }
 
-// acquire registers a task, or returns errClosed. close waits until release is called. Unlike enter,
-// acquire creates no context, so the caller wraps blocking calls in withShutdown.
+// acquire registers a task, or returns errClosed. Close waits until Release is called. Unlike enter,
+// acquire creates no context, so the caller wraps blocking calls in WithShutdown.
 func (t *taskGroup) acquire() error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
+	if !t.Acquire() {
 		return errClosed
 	}
-	t.wg.Add(1)
 	return nil
-}
-
-func (t *taskGroup) release() { t.wg.Done() }
-
-func (t *taskGroup) isClosed() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.closed
-}
-
-func (t *taskGroup) close() {
-	t.mu.Lock()
-	t.closed = true
-	t.mu.Unlock()
-	t.cancel()
-	t.wg.Wait()
 }
 
 const (
@@ -141,7 +95,7 @@ func (r *callBatcher[T]) awaitNext(ctx context.Context) (T, error) {
 // startLoopLocked runs r.loop in a new goroutine. It returns false if the task group is closed. r.mu must be
 // held.
 func (r *callBatcher[T]) startLoopLocked() bool {
-	if !r.tasks.start(r.loop) {
+	if !r.tasks.Go(r.loop) {
 		return false
 	}
 	r.running++
@@ -197,12 +151,4 @@ func (r *callBatcher[T]) loop(ctx context.Context) {
 		}
 	}
 	r.running--
-}
-
-// wake signals c, a channel of capacity 1, without blocking.
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

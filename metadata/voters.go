@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Members join and leave through log entries, and the leader reconciles the Raft configuration with
@@ -164,8 +166,8 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 		case err != nil && ctx.Err() == nil: // the next tick retries
 			c.log.Warn("could not change the voters; retrying", "error", err)
 		case changed:
-			wake(c.barrierDue)   // announce the commit to the followers
-			wake(c.reconcileDue) // further changes may be needed
+			tasks.Wake(c.barrierDue)   // announce the commit to the followers
+			tasks.Wake(c.reconcileDue) // further changes may be needed
 		}
 	}
 }

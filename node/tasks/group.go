@@ -1,4 +1,4 @@
-// Package tasks owns goroutines that outlive the requests that start them.
+// Package tasks owns goroutines that outlive the requests that start them, and wakes their loops.
 package tasks
 
 import (
@@ -28,24 +28,50 @@ func (g *Group) openLocked() context.Context {
 	return g.lifetime
 }
 
-// Start calls f in a goroutine whose context has the values of ctx, and ends only with Close.
-// After Close it starts nothing.
-func (g *Group) Start(ctx context.Context, f func(context.Context)) (isStarted bool) {
+// WithShutdown derives from ctx a context that Close also cancels.
+func (g *Group) WithShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(g.Context(), cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// Acquire makes Close wait until the caller calls Release. After Close it returns false, and needs no Release.
+func (g *Group) Acquire() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	lifetime := g.openLocked()
-	if lifetime.Err() != nil {
+	if g.openLocked().Err() != nil {
 		return false
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(lifetime, cancel)
-	g.running.Go(func() {
-		defer cancel()
-		defer stop()
-		f(ctx)
-	})
+	g.running.Add(1)
 	return true
 }
+
+// Release ends one successful Acquire.
+func (g *Group) Release() { g.running.Done() }
+
+// Go calls f in a goroutine whose context ends with Close. After Close it starts nothing.
+func (g *Group) Go(f func(context.Context)) (isStarted bool) {
+	if !g.Acquire() {
+		return false
+	}
+	go func() {
+		defer g.Release()
+		f(g.Context())
+	}()
+	return true
+}
+
+// Start is Go with a context that has the values of ctx, but does not end with it.
+func (g *Group) Start(ctx context.Context, f func(context.Context)) (isStarted bool) {
+	return g.Go(func(context.Context) {
+		ctx, cancel := g.WithShutdown(context.WithoutCancel(ctx))
+		defer cancel()
+		f(ctx)
+	})
+}
+
+// IsClosed reports whether Close has been called.
+func (g *Group) IsClosed() bool { return g.Context().Err() != nil }
 
 // Close cancels all goroutines, and waits for them.
 func (g *Group) Close() {
@@ -54,4 +80,12 @@ func (g *Group) Close() {
 	g.cancel()
 	g.mu.Unlock()
 	g.running.Wait()
+}
+
+// Wake signals c, a channel of capacity 1 on which a loop waits, without blocking.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }

@@ -28,7 +28,7 @@ func (s *Service) warnOfLastReleases(ctx context.Context, change *admin.BlockCha
 		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether pinned tags still have an earlier release: ", err))
 	} else if len(names) > 0 {
 		const text = "this block leaves %s with no earlier release for a recall; %s"
-		change.Warnings = append(change.Warnings, fmt.Sprintf(text, joinTagNames(names), keepReleasesAdvice))
+		change.Warnings = append(change.Warnings, fmt.Sprintf(text, admin.AbbreviateNames(names, maxNamedTags), keepReleasesAdvice))
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -23,11 +22,11 @@ func (s *Service) DescribeLiftedRecall(lifted admin.Block) (warnings []string) {
 	}
 	if len(staying) > 0 {
 		const text = "sites keep the earlier images of %s; to release the unblocked image again, move these tags with one flotilla tag command"
-		warnings = append(warnings, fmt.Sprintf(text, joinTagNames(staying)))
+		warnings = append(warnings, fmt.Sprintf(text, admin.AbbreviateNames(staying, maxNamedTags)))
 	}
 	if len(staying) > 0 && len(following) > 0 {
 		const text = "%s will follow the upstream again, so sites get a mix of releases until you move those tags or block the image again"
-		warnings = append(warnings, fmt.Sprintf(text, joinTagNames(following)))
+		warnings = append(warnings, fmt.Sprintf(text, admin.AbbreviateNames(following, maxNamedTags)))
 	}
 	return warnings
 }
@@ -65,12 +64,4 @@ func (s *Service) listRecalledTags(causes []digest.Digest) (staying, following [
 		}
 	}
 	return staying, following, err
-}
-
-// joinTagNames returns at most maxNamedTags of names, for a warning.
-func joinTagNames(names []string) string {
-	if len(names) > maxNamedTags {
-		names = append(names[:maxNamedTags:maxNamedTags], "others")
-	}
-	return strings.Join(names, ", ")
 }

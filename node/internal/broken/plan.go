@@ -136,7 +136,7 @@ func (c *candidates) describePlan(tag recall.Tag, plan recall.Plan) string {
 		for _, newer := range plan.Newer {
 			names = append(names, newer.String())
 		}
-		parts = append(parts, "not moved, because the earlier release lacks them: "+joinTagNames(names))
+		parts = append(parts, "not moved, because the earlier release lacks them: "+admin.AbbreviateNames(names, maxNamedTags))
 	}
 	if plan.IsInterim {
 		parts = append(parts, "the pin offered these images together only between two pushes, so check that they match")

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
@@ -165,7 +166,7 @@ func (c *Centre) Stop(ctx context.Context) {
 // OnSites is metadata.Config.OnSites.
 func (c *Centre) OnSites(keys []string) {
 	if c.directory.markChanged(keys) {
-		signal(c.evaluationDue)
+		tasks.Wake(c.evaluationDue)
 	}
 }
 
@@ -178,14 +179,7 @@ func (c *Centre) OnTags(repo string) {
 		return
 	}
 	c.tagChanges.Add(1)
-	signal(c.evaluationDue)
-}
-
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	tasks.Wake(c.evaluationDue)
 }
 
 // centreID returns the cluster ID and epoch that identify this centre in a site list.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -79,8 +78,5 @@ func describeLinks(links []admin.BrokenLink) (warnings []Warning) {
 // listNames returns the first distinct names in alphabetical order, and counts the rest.
 func listNames(names []string) string {
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	if len(names) > maxListedNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxListedNames], ", "), len(names)-maxListedNames)
-	}
-	return strings.Join(names, ", ")
+	return admin.AbbreviateNames(names, maxListedNames)
 }
