@@ -20,7 +20,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A backup is a snapshot stream of the whole state (state/snapshot_stream.go), including any secrets
@@ -328,7 +327,7 @@ func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
 				c.demotions.add(m.ID, time.Now().Add(demotionTTL))
 			}
 		}
-		tasks.Wake(c.reconcileDue)
+		backoff.Wake(c.reconcileDue)
 	}
 }
 
@@ -370,7 +369,7 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 	if err != nil {
 		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then run flotilla images").Wrap(err)
 	}
-	tasks.Wake(c.barrierDue)
+	backoff.Wake(c.barrierDue)
 	return at.Index, nil
 }
 

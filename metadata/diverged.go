@@ -15,7 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A leader that lacks an entry which a member has applied runs on an old copy of its disk, or was elected by such
@@ -68,7 +67,7 @@ func (h *historyState) isSuspect(id string) bool {
 // refuseLeader keeps the RPCs of leader id from Raft, until divergenceLoop has judged it. It does not block.
 func (c *Catalog) refuseLeader(id string, cause error, isSnapshot bool) {
 	c.history.suspect.Store(&suspectLeader{id: id, cause: cause, isSnapshot: isSnapshot, since: time.Now()})
-	tasks.Wake(c.history.suspectDue)
+	backoff.Wake(c.history.suspectDue)
 }
 
 // refuseCurrentLeader is refuseLeader for the sender of the RPC that Raft is handling.

@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Any member may hold the last copy of a blob whose tag is lost. So each member stores every loss itself, and passes it
@@ -30,7 +29,7 @@ func (c *Catalog) RecordLoss(loss Loss) error {
 	if !slices.ContainsFunc(c.listLosses(), func(known Loss) bool { return known.Cause == loss.Cause }) {
 		c.log.Warn("confirmed pushes may be lost", "reason", loss.Summarize())
 	}
-	defer tasks.Wake(c.lossRecorded)
+	defer backoff.Wake(c.lossRecorded)
 	return repair.RecordLoss(c.cfg.Dir, loss, c.cfg.Now())
 }
 

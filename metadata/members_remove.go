@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // Removing a member takes three steps, because other nodes reject its connections as soon as the
@@ -98,7 +98,7 @@ func (c *Catalog) prepareRemoval(id string) error {
 		return nil
 	}
 	c.demotions.add(id, time.Now().Add(demotionTTL))
-	tasks.Wake(c.reconcileDue)
+	backoff.Wake(c.reconcileDue)
 	return oci.ErrUnavailable.Because("the member is still a voter, and the mesh needs its vote for now")
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // limits holds the size limits of the Raft log and of expiry. Tests use smaller values.
@@ -190,7 +190,7 @@ func (c *Catalog) startRaft(stores raftStores) error {
 		case raft.LeaderObservation:
 			c.leaderWatchers.Notify(string(data.LeaderID))
 			c.logLeaderChange(string(data.LeaderID))
-			tasks.Wake(c.reconcileDue)
+			backoff.Wake(c.reconcileDue)
 			if data.LeaderID != "" {
 				c.forgetVoteReplies()
 			}
@@ -357,7 +357,7 @@ func (c *Catalog) publishMembers() {
 	c.cfg.OnMembers(members, roster.Cluster)
 	c.disconnectRemovedMembers(members)
 	c.dials.Retain(c.lastMemberIDs)
-	tasks.Wake(c.standingCheckDue)
+	backoff.Wake(c.standingCheckDue)
 }
 
 func (c *Catalog) publishMembersLoop(ctx context.Context) {

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // raftStores holds the storage that Raft works on.
@@ -131,8 +131,8 @@ func (c *Catalog) stateConfig(fatal func(error)) state.Config {
 	return state.Config{
 		Dir: filepath.Join(c.cfg.Dir, "state"), Log: c.log, Fatal: fatal,
 		OnMembers: func() {
-			tasks.Wake(c.membersChanged)
-			tasks.Wake(c.reconcileDue)
+			backoff.Wake(c.membersChanged)
+			backoff.Wake(c.reconcileDue)
 		},
 		OnNamed: c.cfg.OnNamed, OnBlobs: c.cfg.OnBlobs, OnLinkChange: c.cfg.OnLinkChange, LinkAge: c.cfg.Timing.LinkAge,
 		OnSites: c.cfg.OnSites, OnTags: c.cfg.OnTags,

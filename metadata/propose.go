@@ -17,7 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 const (
@@ -93,7 +92,7 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 // result.
 func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { tasks.Wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { backoff.Wake(leaderChanged) })()
 	hint, maybeAppended := "", false
 	pauses := backoff.Exponential{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
@@ -212,7 +211,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 		f = c.raft.Apply(data, enqueueTimeout)
 		_ = c.failOnShutdown(f).Error() // only wait here; awaitFuture reads the error
 		if c.pendingProposals.Add(-1) == 0 {
-			tasks.Wake(c.barrierDue)
+			backoff.Wake(c.barrierDue)
 		}
 		return f
 	})
@@ -312,7 +311,7 @@ func (c *Catalog) announceCommitAfterElectionLoop(ctx context.Context) {
 			return
 		case leads := <-c.raft.LeaderCh():
 			if leads && c.awaitFuture(ctx, c.barrier) == nil {
-				tasks.Wake(c.barrierDue)
+				backoff.Wake(c.barrierDue)
 			}
 		}
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // This file implements linearizable reads on any node with ReadIndex (Raft thesis, section 6.4).
@@ -167,7 +166,7 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 		return nil
 	}
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { tasks.Wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { backoff.Wake(leaderChanged) })()
 	pauses := backoff.Exponential{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	for pause := pauses.First; err != nil; pause = pauses.Next(pause) {
 		select {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // A query stream carries the two questions of a read index round to one member, over an upgraded HTTP
@@ -266,7 +266,7 @@ func (c *Catalog) upgradeToQueryStream(ctx context.Context, key streamKey) (conn
 // a handshake, and closes all other streams.
 func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 	changed := make(chan struct{}, 1)
-	defer c.leaderWatchers.Add(func(string) { tasks.Wake(changed) })()
+	defer c.leaderWatchers.Add(func(string) { backoff.Wake(changed) })()
 	for {
 		select {
 		case <-ctx.Done():

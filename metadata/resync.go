@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // A node resyncs if its metadata has diverged from the mesh, or is damaged beyond what its own stores can repair. It
@@ -192,7 +192,7 @@ func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
 	}
 	c.resync.Store(&r)
 	c.state.ShowMeanwhile(&state.Roster{Cluster: mesh, Members: members})
-	tasks.Wake(c.membersChanged)
+	backoff.Wake(c.membersChanged)
 	return nil
 }
 
@@ -210,7 +210,7 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	}
 	c.state.ShowMeanwhile(nil)
 	c.resync.Store(nil)
-	tasks.Wake(c.membersChanged)
+	backoff.Wake(c.membersChanged)
 	c.log.Info("this node has fetched the metadata from the leader")
 }
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // Members join and leave through log entries, and the leader reconciles the Raft configuration with
@@ -166,8 +166,8 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 		case err != nil && ctx.Err() == nil: // the next tick retries
 			c.log.Warn("could not change the voters; retrying", "error", err)
 		case changed:
-			tasks.Wake(c.barrierDue)   // announce the commit to the followers
-			tasks.Wake(c.reconcileDue) // further changes may be needed
+			backoff.Wake(c.barrierDue)   // announce the commit to the followers
+			backoff.Wake(c.reconcileDue) // further changes may be needed
 		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // An orchestrator that shrinks a mesh without a drain stops several nodes at once. If they held most
@@ -66,7 +65,7 @@ func (c *Catalog) serveResign(_ context.Context, body []byte) (any, error) {
 		return nil, oci.ErrUnavailable.Because("no other member can take the vote")
 	}
 	c.demotions.add(in.ID, now.Add(demotionTTL))
-	tasks.Wake(c.reconcileDue)
+	backoff.Wake(c.reconcileDue)
 	return in, nil
 }
 

@@ -1,4 +1,4 @@
-// Package tasks owns goroutines that outlive the requests that start them, and wakes their loops.
+// Package tasks owns goroutines that outlive the requests that start them.
 package tasks
 
 import (
@@ -80,12 +80,4 @@ func (g *Group) Close() {
 	g.cancel()
 	g.mu.Unlock()
 	g.running.Wait()
-}
-
-// Wake signals c, a channel of capacity 1 on which a loop waits, without blocking.
-func Wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

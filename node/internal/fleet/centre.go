@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
@@ -166,7 +166,7 @@ func (c *Centre) Stop(ctx context.Context) {
 // OnSites is metadata.Config.OnSites.
 func (c *Centre) OnSites(keys []string) {
 	if c.directory.markChanged(keys) {
-		tasks.Wake(c.evaluationDue)
+		backoff.Wake(c.evaluationDue)
 	}
 }
 
@@ -179,7 +179,7 @@ func (c *Centre) OnTags(repo string) {
 		return
 	}
 	c.tagChanges.Add(1)
-	tasks.Wake(c.evaluationDue)
+	backoff.Wake(c.evaluationDue)
 }
 
 // centreID returns the cluster ID and epoch that identify this centre in a site list.

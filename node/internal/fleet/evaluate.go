@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/offer"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // evaluation holds the results of all pins as of one log entry.
@@ -94,7 +93,7 @@ func (c *Centre) publishEvaluation(ctx context.Context, last *publication) {
 		if last.err == nil && ctx.Err() == nil {
 			c.cfg.Log.Warn("could not evaluate the pins for sites; retrying", "error", err)
 		}
-		tasks.Wake(c.evaluationDue)
+		backoff.Wake(c.evaluationDue)
 	} else if e.hasSameResult(last.evaluation) {
 		last.evaluation.index.Store(e.index.Load())
 	} else {
