@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // Members join and leave through log entries, and the leader reconciles the Raft configuration with
@@ -165,8 +167,8 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 		case err != nil && ctx.Err() == nil: // the next tick retries
 			c.log.Warn("could not change the voters; retrying", "error", err)
 		case changed:
-			wake(c.barrierDue)   // announce the commit to the followers
-			wake(c.reconcileDue) // further changes may be needed
+			backoff.Wake(c.barrierDue)   // announce the commit to the followers
+			backoff.Wake(c.reconcileDue) // further changes may be needed
 		}
 	}
 }

@@ -65,7 +65,7 @@ func (c *Catalog) serveResign(_ context.Context, body []byte) (any, error) {
 		return nil, oci.ErrUnavailable.Because("no other member can take the vote")
 	}
 	c.demotions.add(in.ID, now.Add(demotionTTL))
-	wake(c.reconcileDue)
+	backoff.Wake(c.reconcileDue)
 	return in, nil
 }
 
