@@ -166,9 +166,9 @@ func userReleaseCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "release (NAME | --all)",
-		Short: "Let accounts of single sign-on follow the provider's new subjects",
-		Long: `Give an account of single sign-on to the next subject that logs in with its name.
-Run this after the provider has changed its subjects or its issuer.
+		Short: "Reconnect accounts of single sign-on after the provider has changed its user IDs",
+		Long: `Give an account of single sign-on to the next user who logs in with its name. Run this
+after the provider has changed its issuer, or its subjects: its permanent IDs for users.
 
 The account keeps its passwords. To give a name to another person, remove the account first.`,
 		Args: func(_ *cobra.Command, args []string) error {

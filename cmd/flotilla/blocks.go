@@ -23,7 +23,7 @@ func blockCommand() *cobra.Command {
 	list := reportCommand(&cobra.Command{
 		Use:   "list",
 		Short: "List the blocks, and the members and sites that have not confirmed them",
-		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site keeps one that this mesh has lost.",
+		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.",
 	}, (*client.Client).Blocks, printBlocks, func(list admin.BlockList) error {
 		if len(list.Unconfirmed) > 0 {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(len(list.Unconfirmed), "site"))
@@ -49,15 +49,15 @@ func blockAddCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add NAME@DIGEST --reason TEXT",
 		Short: "Block an image in all repositories and at all sites",
-		Long: `Block an image with its platforms, in all repositories and at all sites. Pulls get 403
+		Long: `Block an image with all its platforms, in all repositories and at all sites. Pulls get 403
 with the reason, and no tag can be set on it. Nothing is deleted.
 
-With --rollback, each tag of the image returns to its last good image, also at paused
-sites. The other tags of a --together pin return with it, to the same release. A mirrored
-tag returns until its upstream moves it. Immutable tags stay. On a terminal, the command
-asks before it goes back more than one release.
+With --rollback, each tag of the image returns to its last image that can be pulled, also
+at paused sites. The other tags of a --together pin return with it, to the same release. A
+mirrored tag stays back until its upstream moves it. Immutable tags do not move. On a
+terminal, the command asks before it goes back more than one release.
 
-Sites whose pin has a list or --newest also get its last good version, while the block lasts.`,
+Sites whose pin has a list or --newest also get the last release that can be pulled, while the block lasts.`,
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -87,7 +87,7 @@ Sites whose pin has a list or --newest also get its last good version, while the
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&request.Reason, "reason", "", "the `text` that refused clients see")
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the image's tags back to their last complete images")
-	c.Flags().BoolVar(&request.OnlyIndex, "only-index", false, "leave the platforms unblocked, if good images share them")
+	c.Flags().BoolVar(&request.OnlyIndex, "only-index", false, "block only the index of a multi-platform image, and not its platforms, which good images may share")
 	c.Flags().BoolVar(&isConfirmed, "yes", false, "do not ask for confirmation if --rollback goes back more than one release")
 	c.Flags().BoolVar(&request.DryRun, "dry-run", false, "show the affected tags, and change nothing")
 	return c
@@ -294,8 +294,9 @@ func blockRemoveCommand() *cobra.Command {
 	}.buildCommand(&cobra.Command{
 		Use:   "remove [NAME@]DIGEST",
 		Short: "Lift a block",
-		Long: `Lift a block. Pushed tags that were moved back stay, and the command names those that are
-pinned for sites. Mirrored tags follow their upstream again.`,
+		Long: `Lift a block, so that the image can be pulled again. Tags that --rollback has moved back keep
+their earlier image; move them forward with flotilla tag. The command names such tags if they
+are pinned for sites. Mirrored tags follow their upstream again.`,
 		Args: cli.OneArgument("image"),
 	})
 }

@@ -56,7 +56,7 @@ func devCommand() *cobra.Command {
 	var d devMesh
 	c := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a local mesh of several nodes in one process, for testing",
+		Short: "Try flotilla on this machine: run a mesh, optionally with sites and sample images",
 		Long: `Run a mesh on this machine until you press Ctrl-C. With --data, a later run continues
 with the same images and settings.
 

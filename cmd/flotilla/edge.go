@@ -22,11 +22,11 @@ import (
 func edgeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "edge",
-		Short: "Manage sites: small meshes of their own that follow this one",
+		Short: "Manage edge sites: small registries, as in shops, that copy images from this mesh",
 		Long: `Manage sites: shops, ships and other places with a mesh of their own that follows this
 mesh, their centre. A site has one revocable credential, with which it can pull the
 repositories that you allow and nothing else. flotilla pin add --site chooses the tags
-that it holds. For trusted datacenters, use zones instead.`,
+that the site stores. For trusted datacenters, use zones instead.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -51,8 +51,8 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
 	c.Flags().StringVar(&f.rate, "rate", "", "bytes per second that a site copies at most, such as 256KiB; 0 is no limit")
 	c.Flags().StringVar(&f.budget, "budget", "", "bytes per day that a site copies at most, such as 2GiB; 0 is no limit")
-	c.Flags().Var(&f.every, "every", "poll at this interval, such as 1h, instead of waiting for changes; 0 waits")
-	c.Flags().Var(&f.grace, "grace", "how long a site serves a tag that has left its pins; 0 removes it at once (a new site has 7d)")
+	c.Flags().Var(&f.every, "every", "contact the centre only at this interval, such as 1h; with 0, the site stays connected and learns of changes at once")
+	c.Flags().Var(&f.grace, "grace", "how long a site still serves a tag that is no longer pinned for it; 0 removes it at once (a new site has 7d)")
 }
 
 // toSiteEdit converts the flags that were set on c to the changes for a site.
@@ -162,7 +162,7 @@ settings. The credential of its previous machine ends at once.`,
 func edgeTokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
-		Short: "Manage tokens with which many sites enrol, for golden images",
+		Short: "Manage tokens with which many sites enrol, such as machines from one disk image",
 		Args:  cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -306,8 +306,8 @@ func edgeRemoveCommand() *cobra.Command {
 	}.buildCommand(&cobra.Command{
 		Use:   "remove NAME",
 		Short: "Remove a site, and revoke its credential",
-		Long: `Remove a site, and revoke its credential. Its waiting request and its downloads end at
-once. The site keeps serving the images that it has.`,
+		Long: `Remove a site, and revoke its credential. Its connection to the centre and its downloads
+end at once. The site keeps serving the images that it has.`,
 		Args: oneNameArgument("name of the site"),
 	})
 }
@@ -319,9 +319,11 @@ func edgePauseCommand() *cobra.Command {
 			return mesh.PauseSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
 		})
 	c.Long = `Let sites download releases, but not switch to them. A paused site moves and removes no
-tag. It is staged once it has copied its list, and switches at flotilla edge resume.
+tag. Its state is "staged" once it has downloaded all images that are pinned for it.
+flotilla edge resume lets it switch.
 
-flotilla edge list shows which sites have confirmed the pause, and which are too old for it.`
+flotilla edge list shows which sites have confirmed the pause, and which run a version
+of flotilla that cannot pause.`
 	c.Example = `  flotilla edge pause 'shop-*'
   flotilla where pos/till:stable --site 'shop-*' --staged --wait 8h
   flotilla edge resume 'shop-*' --label ring=1`

@@ -27,7 +27,7 @@ func edgeListCommand() *cobra.Command {
 		Use:   "list [PATTERN]",
 		Short: "List the sites with their state",
 		Long: `List the sites with their state, followed by the number of sites in each state. A site
-is complete only if it has reported that it holds all of its current list.`,
+is complete only if it has reported that it stores all images that are now pinned for it.`,
 		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
 		Args:    cli.AtMostOneArgument("pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -63,7 +63,7 @@ is complete only if it has reported that it holds all of its current list.`,
 	addLabelSelectorFlag(c, &query.Labels)
 	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
-	c.Flags().StringVar(&query.After, "after", "", "start behind the site with this name")
+	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
 	return c
 }
 
@@ -143,7 +143,7 @@ func edgeShowCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "show NAME",
-		Short: "Show a site's state, settings, pins and list",
+		Short: "Show a site's state, settings and pins, and which pinned images it has",
 		Args:  oneNameArgument("name of the site"),
 		RunE: func(c *cobra.Command, args []string) error {
 			site, err := r.Client().Site(c.Context(), args[0])

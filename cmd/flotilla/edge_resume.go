@@ -19,13 +19,13 @@ func edgeResumeCommand() *cobra.Command {
 	var labels []string
 	c := &cobra.Command{
 		Use:   "resume PATTERN",
-		Short: "Let paused or held sites apply their current list",
-		Long: `Let paused or held sites apply their current list. This ends both a pause and a hold. The
-command names the tags that switch, from and to, as of the sites' last reports.
+		Short: "Let paused or held sites switch to the images that are now pinned for them",
+		Long: `Let paused or held sites switch to the images that are now pinned for them. The command
+prints each tag that switches, with the image that the sites last reported and the new one.
 
-A site holds a list that drops more than half of its tags. After the centre was restored
-or recovered, it also moves and removes no tag, since the centre may be behind. Check with
---dry-run first.`,
+A site is paused by flotilla edge pause. It is held when it suspects a mistake at the centre:
+the site would lose more than half of its tags, or the centre was restored or recovered and
+may be out of date. This command ends both, so check with --dry-run first.`,
 		Example: `  flotilla edge resume 'shop-*' --label ring=1 --dry-run`,
 		Args:    cli.OneArgument("name or pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {

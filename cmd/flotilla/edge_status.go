@@ -18,9 +18,10 @@ import (
 func edgeStatusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
-		Short: "At a site: show how it follows its centre",
-		Long: `Show how a site follows its centre: the state of its list, the images that it lacks and
-why, and its limits. Run it at the site; it works while the centre cannot be reached.
+		Short: "At a site: show whether it has its images, and today's traffic with the centre",
+		Long: `Show whether a site has the images that are pinned for it, which it lacks and why, and its
+limits. The line "today" counts the bytes exchanged with the centre since midnight.
+Run the command at the site; it works while the centre cannot be reached.
 At a site without a link, it checks the images of the imported bundles.
 
 The exit code is 0 if the site is complete, staged, copying, or waiting for its window

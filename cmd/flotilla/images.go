@@ -273,7 +273,8 @@ func historyCommand() *cobra.Command {
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
 of changes, and at least the newest 5,000. For tags that were moved or removed, and for
 deleted images, the command prints the commands that restore them, unless they are mirrored.
-The tags of one transaction share a command. Of a --together pin, only the last release is undone.`,
+Tags that were moved together get one command. For the tags of a --together pin, a command is
+printed only for the last release; flotilla rollback goes further back.`,
 		Args: cli.AtMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {

@@ -18,11 +18,11 @@ import (
 func machinesCommand() *cobra.Command {
 	return reportCommand(&cobra.Command{
 		Use:   "machines",
-		Short: "Show whether the mesh holds the images that Kubernetes runs",
-		Long: `Show whether the mesh holds the images that the machines of Kubernetes clusters run, and
-whether these pull through the mesh. The command names the other images and machines with
-the cause; --json lists all. It exits with 1 if a running image is not stored, or a machine
-bypasses the mesh.`,
+		Short: "Show whether the mesh stores the images that Kubernetes runs",
+		Long: `Show whether the mesh stores the images that the machines of Kubernetes clusters run, and
+whether the machines pull through the mesh. The command names each image that is not stored
+and each machine that bypasses the mesh, with the cause, and then exits with 1. --json lists
+all images and machines.`,
 	}, (*client.Client).Machines, printMachines, func(list admin.MachineList) error {
 		var errs []error
 		if n := list.Summary.Images - list.Summary.Held; n > 0 {

@@ -33,7 +33,7 @@ and attestations: referrers, and tags such as sha256-HEX.sig. A pin on mirrored 
 fetches the matching tags from the upstream, and checks them every ten minutes. Pins
 are shared by all nodes. You can add a pin for a zone that has no nodes yet.
 
-With --site instead of --zone, a pin selects the tags that edge sites hold; see
+With --site instead of --zone, a pin selects the tags that edge sites store; see
 flotilla edge.`,
 		Args: cli.NoArguments,
 	}
@@ -141,9 +141,9 @@ func pinAddCommand() *cobra.Command {
 	confirm.AddFlags(c, lossesYesUsage)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
 patterns or name of a list is replaced, and omitted flags return to their defaults.`
-	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone serves the images without one of its nodes")
+	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone still serves the images while one of its nodes is down")
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
-	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and the highest version if lower ones have displaced it (default: all)")
+	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and always the highest version number (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin at once, when the site has all their images")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
 	c.Example = `  flotilla pin add --zone ship --repo 'base/**' --copies 2
@@ -224,8 +224,8 @@ func printPins(out io.Writer, list admin.PinList) error {
 func pinStatusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
-		Short: "Show whether the zones hold their pinned images, and what is missing",
-		Long: `Show whether each zone holds its pinned images: their number, blobs and size,
+		Short: "Show whether the zones store their pinned images, and what is missing",
+		Long: `Show whether each zone stores its pinned images: their number, blobs and size,
 how much is missing in the zone, and how long it will take to arrive. The command
 fails (exit code 1) if any pin is incomplete. A pin is complete if it matches an image,
 and the zone can serve all its images and their signatures with the link cut.

@@ -20,7 +20,7 @@ import (
 func quotaCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "quota",
-		Short: "Limit the bytes that repositories may hold",
+		Short: "Limit the total size of repositories",
 		Long: `Limit the total size of the repositories that match some patterns. A push that does not
 fit is refused with the figures that flotilla quota list shows. A quota deletes nothing,
 and deleting an image frees its bytes at once. All quotas that match a repository apply.

@@ -28,12 +28,15 @@ func releasesCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "releases [PATTERN:TAG]",
 		Short: "List the releases of a group of tags, and the sites that serve each",
-		Long: `List the releases of a group of tags, newest first. Without an argument, list those of
-each pin for sites, including pins with --newest and lists.
+		Long: `List the releases of a group of tags, newest first. A release is the set of images
+that these tags named at one time. Without an argument, list the releases of each pin for
+sites, including pins with --newest and lists.
 
-One flotilla tag command with several images is one release. Between single pushes, the
-end of a release is guessed, and marked so. An image is named by its version tag, or else
-by its digest. SITES counts the sites that served the release at their last report.`,
+One flotilla tag command with several images is one release. If the tags were pushed one
+by one, flotilla guesses which images belong together, and marks the release as a guess.
+An image is shown by its version tag, or else by its digest. SITES counts the sites that
+served the release at their last report. "taken back" marks a release that a rollback has
+left, and "back to ID" the rollback itself.`,
 		Example: `  flotilla releases 'pos/**:stable'
   flotilla releases --list images.txt`,
 		Args: cli.AtMostOneArgument("pattern"),

@@ -29,7 +29,7 @@ flotilla apply sets; flotilla tags shows why each tag stays.
 Age counts from the last push or pull. What is pinned or immutable stays, and so do the
 earlier releases of a pin, up to the setting keep-releases, and the last image of a
 repository. Deletions begin an hour after a change. If more than a tenth of all tags
-would go within a day, nothing is deleted until their number is confirmed.`,
+would be removed within a day, nothing is deleted until their number is confirmed.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }

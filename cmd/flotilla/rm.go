@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-const rmHelp = `Remove tags, or delete images. The command shows what would go, and asks for
+const rmHelp = `Remove tags, or delete images. The command shows what it would delete, and asks for
 confirmation. It then deletes exactly that in one transaction, or nothing.
 
   NAME:TAG         removes a tag

@@ -23,8 +23,8 @@ func rollbackCommand() *cobra.Command {
 that --to names. The command shows what would change, and asks for confirmation. The tags
 then move in one step, with the checks of flotilla tag, and only if none has moved since.
 
-A second rollback goes one release further back. To undo a rollback, name the release that
-it has left with --to. No image is blocked, and paused sites wait for flotilla edge resume;
+A second rollback goes one release further back. To undo a rollback, run the command that
+it prints after "To undo". No image is blocked, and paused sites wait for flotilla edge resume;
 to keep an image from every site, use flotilla block add --rollback.`,
 		Example: `  flotilla rollback 'pos/**:stable' --dry-run
   flotilla rollback 'pos/**:stable' --to 5c1e07a9d2 --yes`,

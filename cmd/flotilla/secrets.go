@@ -14,7 +14,7 @@ import (
 )
 
 func secretCommand() *cobra.Command {
-	c := &cobra.Command{Use: "secret", Short: "Follow a change of the mesh's secret, or replace what a thief has", Args: cli.NoArguments}
+	c := &cobra.Command{Use: "secret", Short: "Check a change of the mesh's secret, or list what to replace after a theft", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(secretStatusCommand(), declareTheftCommand(), acceptSecretsCommand())
 	return c
@@ -26,7 +26,8 @@ func secretStatusCommand() *cobra.Command {
 		Short: "List the members, values and sites that depend on an old or stolen secret",
 		Long: `List the members that accept two secrets or do not answer, and the stored values that the
 node cannot decrypt, or only with its second secret. After flotilla secret declare-theft,
-also list everything that the thief can still use. The exit code is 1 while anything is open.`,
+also list everything that the thief can still use. The exit code is 1 while the command lists
+anything that you must still do.`,
 	}
 	return reportCommand(c, (*client.Client).SecretStatus, printSecretStatus, func(status admin.SecretStatus) error {
 		if len(status.Open) > 0 {

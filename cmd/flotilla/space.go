@@ -31,7 +31,7 @@ EARLIER RELEASES is the part of SIZE that pins keep for rollbacks; the setting
 keep-releases limits it.
 
 With --untagged, list the untagged images of one repository, newest first, each with
-the reason why it stays, or the day on which it goes.`,
+the reason why it is kept, or the day on which it will be deleted.`,
 		Example: `  flotilla space 'team/**'
   flotilla space --untagged team/app`,
 		Args: cli.AtMostOneArgument("pattern"),

@@ -22,8 +22,9 @@ func whereCommand() *cobra.Command {
 	var atSites siteWait
 	c := &cobra.Command{
 		Use:   "where IMAGE",
-		Short: "Show which nodes and zones hold which layers of an image",
-		Long: `Show which nodes and zones hold which layers of an image.
+		Short: "Show which nodes, zones or edge sites have an image",
+		Long: `Show which nodes and zones store which layers of an image, or with --site, which edge
+sites serve it.
 IMAGE is NAME, NAME:TAG or NAME@DIGEST, with or without the registry's host. The
 default tag is latest. For a multi-platform image, all platforms are included unless
 --platform selects one. Signatures and attestations count as parts of the image.

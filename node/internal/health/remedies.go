@@ -9,9 +9,9 @@ const failoverRemedy = "start or reconnect the voters that are down; " +
 func (k Kind) Remedy() string {
 	switch k.Code {
 	case PullsFailing, PushesFailing:
-		return "follow the other warnings, or else the errors of the requests in that node's log; the warning ends by itself"
+		return "act on the other warnings first; if there are none, read the errors in that node's log; the warning ends when requests succeed again"
 	case DiskUnwritable:
-		return "make the node's user the owner of the data directory and of new files in it, on a network share with the mount option uid"
+		return "make the node's user the owner of the data directory and of new files in it; on a network share, set the mount option uid"
 	case LinkBroken, Isolated:
 		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions; " +
 			"if they are open and a VPN drops large packets, lower the MTU of the machines, or clamp the TCP MSS at its gateway"
@@ -22,7 +22,7 @@ func (k Kind) Remedy() string {
 	case MetadataWaiting:
 		return "start the other voters, or mend the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
 	case MetadataOutdated, LeaderRefused:
-		return "choose the history to continue with, as \"Virtual machine snapshots\" in docs/guides/operate/backup.md describes"
+		return "decide whether to keep the old or the newer metadata, as \"Choosing a history\" in docs/guides/operate/backup.md describes"
 	case MetadataRepaired:
 		return "check the node's disk, and replace it if this recurs"
 	case AddressTaken:
@@ -47,7 +47,7 @@ func (k Kind) Remedy() string {
 	case SecretsStolen:
 		return "replace each item that flotilla secret status lists, beginning with the mesh's secret; see SECURITY.md"
 	case SecretRotation:
-		return "finish the three rounds of SECURITY.md on every member"
+		return "finish the steps under \"Changing the secret\" in SECURITY.md on every member"
 	case SealedValues:
 		return "keep or put the old secret in the second line of the secret file, and restart the node; flotilla secret status names the values"
 	case MetadataUnwritable:
@@ -61,7 +61,7 @@ func (k Kind) Remedy() string {
 	case Unclassified:
 		return "read the log of that member"
 	case MemberDuplicate:
-		return "stop the copy, and give it an empty data directory before it starts again"
+		return "stop the node that runs on a copy of the other's data directory, and empty that copy before the node starts again"
 	case MembersDown, PinMembersDown, RepairBlocked:
 		return "start the members, or remove those that will not return with flotilla remove"
 	case MemberSlow:
@@ -82,17 +82,17 @@ func (k Kind) Remedy() string {
 	case ScanResult:
 		return "update the scanner's database, and run flotilla scan as the robot for scanning; its output says why scans fail"
 	case ScanAccess:
-		return "close the result's repository with a rule in flotilla apply, and narrow the rights of sites with flotilla edge set --allow"
+		return "deny other accounts the repository of the scan result in the access policy, and narrow the rights of sites with flotilla edge set --allow"
 	case PinBlobsMissing:
 		return "see what each pin lacks with flotilla pin status"
 	case Pins:
-		return "push what flotilla pin status says is missing, or give the pin up with flotilla pin remove"
+		return "push what flotilla pin status says is missing, or remove the pin with flotilla pin remove"
 	case SurvivalGoal:
 		return "start the nodes that are down, or add a zone or a witness; to give up the goal, run flotilla settings set survive node"
 	case Placement:
 		return "start or add nodes in the zone or failure domain that lacks them, or correct --failure-domain or the setting main-zone"
 	case VoterPlacement:
-		return "let more members vote, or add nodes until three zones have about as many; the votes then move by themselves"
+		return "remove --voter=false from more members, or add nodes until three zones have about the same number; the votes then move by themselves"
 	case Quotas:
 		return "delete images or raise the quota with flotilla quota set, or correct its patterns; flotilla quota list shows the usage"
 	case MetadataMismatch:
@@ -101,11 +101,11 @@ func (k Kind) Remedy() string {
 	case ZoneSpelling:
 		return "give the nodes of one zone the same --zone"
 	case IssuerKeys:
-		return "let the nodes reach the issuer, or put its keys into the section trust"
+		return "let the nodes reach the issuer, or put its keys into the section trust of the configuration document"
 	case NodeSSO:
 		return "let the node reach the identity provider, and check the section login; if the provider has changed its subjects, run flotilla user release"
 	case SSO:
-		return "correct the section login, or make room for new accounts with flotilla user remove"
+		return "correct the section login of the configuration document, or make room for new accounts with flotilla user remove"
 	case NodeAccounts:
 		return "correct what the message names: the node's --htpasswd file, the keys in the section trust, or a node that needs an upgrade"
 	case Accounts:
@@ -134,7 +134,7 @@ func (k Kind) Remedy() string {
 	case Blocks:
 		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
 	case BlockedTags:
-		return "push a fix over these tags, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
+		return "move these tags to a fixed image, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
 	case BundleKey:
 		return "put the old secret in the second line of the secret file and restart the node, or run flotilla bundle key --replace"
 	case AuditLog:

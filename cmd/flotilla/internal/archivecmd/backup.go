@@ -44,7 +44,8 @@ is complete. With - the archive goes to standard output, and messages to standar
 
 With --incremental each run adds a snapshot of the metadata to a directory, and transfers
 only the blobs that the directory lacks, or none with --with-blobs=false. --keep never deletes
-the last snapshot that can restore every image, nor one with blobs for one without.
+the last snapshot that can restore every image, and a snapshot without blobs never replaces
+one with blobs.
 --verify fails, and names the snapshots and images, if it cannot repair the directory.
 
 Without a leader, the backup is made from the node's own metadata, with a warning that it

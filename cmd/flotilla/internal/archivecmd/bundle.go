@@ -25,7 +25,7 @@ func BundleCommand() *cobra.Command {
 		Use:   "bundle",
 		Short: "Carry images in files to a site that has no link",
 		Long: `Carry images in files to a site that has no link. A bundle is a signed OCI image layout
-with the list of tags that the site must hold, and the blobs that it lacks.`,
+with the list of tags that the site must store, and the blobs that it lacks.`,
 		Example: `  flotilla bundle key                                  # at the centre
   flotilla bundle export /media/usb/b1 --repo 'pos/**'
   flotilla bundle trust KEY --allow 'pos/**'           # at the site, once

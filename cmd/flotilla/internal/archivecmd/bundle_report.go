@@ -22,7 +22,7 @@ func bundleReportCommand() *cobra.Command {
 		Short: "At the centre: record the inventory of a site as its report",
 		Long: `Record the inventory that has come back from a site as its report, so that flotilla edge list
 and flotilla where show its state. bundle export --site NAME --have INVENTORY does that too.
-An inventory proves nothing about a bundle that the site had not imported when it was made.`,
+Make the inventory after the site has imported the bundle that you want to confirm.`,
 		Args: cli.OneArgument("inventory file"),
 		RunE: func(c *cobra.Command, args []string) error {
 			inventory, err := readInventory(args[0])

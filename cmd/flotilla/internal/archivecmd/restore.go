@@ -33,11 +33,12 @@ func RestoreCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore FILE | - | DIRECTORY",
 		Short: "Restore a backup into a new mesh, or some repositories into a mesh that is in use",
-		Long: `Restore a backup into a mesh that has no repositories of its own; mirrored images give
-way. The mesh keeps its own identity and members. If the archive does not contain the
-blobs, push them again: until then, pulls of them fail. With - the archive is read from
-standard input. From a directory of incremental backups, the newest snapshot is restored,
-or the one named by --snapshot.
+		Long: `Restore a backup into a mesh that has no repositories of its own. The backup replaces any
+mirrored images whose upstream is online. The mesh keeps its own identity and members.
+
+If the archive lacks the blobs, push the images again: until then, pulls of them fail.
+With - the archive is read from standard input. From a directory of incremental backups,
+the newest snapshot is restored, or the one named by --snapshot.
 
 Upstream passwords, the secrets of webhooks and single sign-on, and the key that signs
 bundles are encrypted with the secret of the mesh that made the backup. To keep them, add

@@ -34,7 +34,7 @@ func Command() *cobra.Command {
 		Use:   "scan",
 		Short: "Scan the images in use with Trivy or Grype",
 		Long: `Run an installed Trivy or Grype on each platform of the images that are running, pinned, listed for a site,
-or were pushed or pulled in the last 30 days. Images that the scanner's database has seen are skipped.
+or were pushed or pulled in the last 30 days. Images that were scanned with the current database are skipped.
 flotilla vulnerabilities searches the result.
 
 Log in as the robot that the section "scanning" of the configuration document names, as a user who cannot read
