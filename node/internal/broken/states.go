@@ -10,21 +10,33 @@ import (
 
 // InspectImages returns admin.ReleaseImage.State for each of ids that cannot be pulled. It asks the members once for all.
 func (s *Service) InspectImages(ctx context.Context, ids []api.ImageID) (map[api.ImageID]string, error) {
-	states := map[api.ImageID]string{}
-	var stored []*image
+	var stored, partial []*image
 	isSeen := map[api.ImageID]bool{}
+	for _, id := range ids {
+		if isSeen[id] {
+			continue
+		}
+		isSeen[id] = true
+		i := &image{repo: id.Repository, digest: id.Digest}
+		if err := s.loadImageParts(ctx, i); err != nil {
+			return nil, err
+		}
+		if i.parts.IsComplete() { // spares most images a second look-up of their manifest
+			stored = append(stored, i)
+		} else {
+			partial = append(partial, i)
+		}
+	}
+	states := map[api.ImageID]string{}
 	err := s.Catalog.ViewTags(func(view *metadata.TagView) error {
-		for _, id := range ids {
-			if isSeen[id] {
-				continue
-			}
-			isSeen[id] = true
+		for _, i := range partial {
+			id := api.ImageID{Repository: i.repo, Digest: i.digest}
 			state, err := findAbsentState(view, id)
 			if err != nil {
 				return err
 			}
 			if state == "" {
-				stored = append(stored, &image{repo: id.Repository, digest: id.Digest})
+				stored = append(stored, i)
 			} else {
 				states[id] = state
 			}
@@ -39,7 +51,7 @@ func (s *Service) InspectImages(ctx context.Context, ids []api.ImageID) (map[api
 			states[id] = admin.ImageBlocked
 		}
 	}
-	if err := s.inspect(ctx, stored...); err != nil {
+	if err := s.countDamage(ctx, stored); err != nil {
 		return nil, err
 	}
 	for _, i := range stored {

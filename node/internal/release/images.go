@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -30,6 +31,12 @@ func (s *Service) readImageFacts(ctx context.Context, named, inspected []api.Ima
 		}
 		wanted[image.Repository][image.Digest] = true
 	}
+	var states map[api.ImageID]string
+	var inspection errgroup.Group
+	inspection.Go(func() (err error) {
+		states, err = s.InspectImages(ctx, slices.DeleteFunc(inspected, func(image api.ImageID) bool { return image.Digest == "" }))
+		return err
+	})
 	err = s.Catalog.ViewTags(func(view *metadata.TagView) error {
 		for repo, digests := range wanted {
 			if err := facts.readVersions(view, repo, digests); err != nil {
@@ -38,10 +45,8 @@ func (s *Service) readImageFacts(ctx context.Context, named, inspected []api.Ima
 		}
 		return nil
 	})
-	if err != nil {
-		return facts, err
-	}
-	facts.states, err = s.InspectImages(ctx, slices.DeleteFunc(inspected, func(image api.ImageID) bool { return image.Digest == "" }))
+	err = cmp.Or(err, inspection.Wait())
+	facts.states = states
 	return facts, err
 }
 

@@ -3,6 +3,7 @@ package release
 import (
 	"cmp"
 	"context"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
 
@@ -35,7 +36,11 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 		return list, err
 	}
 	var classes []*fleet.SiteClass
-	classes, list.Warnings = s.surveySites(ctx, viewer)
+	var warnings []string
+	var survey sync.WaitGroup // asks the members while the images are inspected
+	survey.Go(func() { classes, warnings = s.surveySites(ctx, viewer) })
+	defer survey.Wait()
+	var counts []func()
 	for _, g := range groups {
 		newest := len(g.Series.Releases) - 1
 		if q.Before != "" {
@@ -46,7 +51,7 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 			newest = before.Index - 1
 		}
 		page := g.readPage(newest, cmp.Or(q.Limit, defaultPageSize), maxImagesPerResponse/len(groups))
-		g.countSites(page.Releases, newest, classes, viewer)
+		counts = append(counts, func() { g.countSites(page.Releases, newest, classes, viewer) })
 		if viewer.SeesAccounts {
 			s.addAuthors(g, page.Releases, newest)
 		}
@@ -55,7 +60,13 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 	if len(list.Groups) == 0 {
 		return list, newUnknownIDError(q.Before)
 	}
-	return list, s.addImageFacts(ctx, list.Groups)
+	err = s.addImageFacts(ctx, list.Groups)
+	survey.Wait()
+	for _, countSites := range counts {
+		countSites()
+	}
+	list.Warnings = warnings
+	return list, err
 }
 
 func newUnknownIDError(id string) error {
