@@ -215,7 +215,8 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		incomplete[sitelist.Name{Repo: image.Repo, Tag: image.Tag}] = image
 	}
 	isCurrent := !s.Outdated && report.Current == s.List
-	isItemized := s.State != admin.SiteCloned && isCurrent && len(incomplete) > 0 && len(incomplete) == report.IncompleteCount
+	hasCheckedAll := len(incomplete) > 0 || report.Reason == sitelist.ReasonStaged
+	isItemized := s.State != admin.SiteCloned && isCurrent && hasCheckedAll && len(incomplete) == report.IncompleteCount
 	fmt.Fprintln(w, "\nTAG\tDIGEST\tPLATFORMS\tAT THE SITE")
 	for _, image := range s.Listed {
 		state := "unknown"

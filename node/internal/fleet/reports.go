@@ -226,5 +226,7 @@ func (c *Centre) observeReport(s *site, summary, received observation) {
 
 // isItemized returns observation.IsItemized for a whole report.
 func isItemized(report sitelist.Report) bool {
-	return len(report.Incomplete) == report.IncompleteCount && (report.IncompleteCount > 0 || report.Complete == report.Current)
+	// A staged site has checked all its tags, and names none if its pause only keeps others from going.
+	hasCheckedAll := report.IncompleteCount > 0 || report.Complete == report.Current || report.Reason == sitelist.ReasonStaged
+	return hasCheckedAll && len(report.Incomplete) == report.IncompleteCount
 }

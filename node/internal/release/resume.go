@@ -3,6 +3,7 @@ package release
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -66,7 +67,8 @@ func listPendingMoves(class *fleet.SiteClass) (moves []recall.Move) {
 	}
 	for _, tag := range class.ListLeaving() {
 		_, isListed := class.FindListed(tag.Name)
-		if !isListed && !tag.Kept && oci.SubjectOfTag(tag.Tag, tag.Digest) == "" {
+		isInGrace := tag.Until.After(time.Now()) // it stays until then, with or without a resume
+		if !isListed && !tag.Kept && !isInGrace && oci.SubjectOfTag(tag.Tag, tag.Digest) == "" {
 			moves = append(moves, recall.Move{Tag: recall.Tag{Repo: tag.Repo, Name: tag.Tag}, From: tag.Digest})
 		}
 	}

@@ -61,6 +61,9 @@ func (r *reader) readMovingTags(request admin.RollbackRequest) (*recall.Series, 
 		return nil, err
 	}
 	moving := slices.DeleteFunc(slices.Clone(groups), func(g group) bool { return g.Kind != admin.ReleasesOfTags })
+	if i := slices.IndexFunc(moving, func(g group) bool { return g.Name() == request.Repository+":"+request.Tag }); i >= 0 {
+		moving = moving[i : i+1] // the tag * selects all pins of the repositories, but is also the name of one
+	}
 	if len(moving) == 0 || len(moving[0].Series.Releases) == 1 {
 		if err := r.refuseVersionedPins(request); err != nil {
 			return nil, err
@@ -106,8 +109,12 @@ func (r *reader) refuseVersionedPins(request admin.RollbackRequest) error {
 func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series) (_ recall.Release, skipped []string, _ error) {
 	previous := series.ListPrevious()
 	for _, release := range previous[:min(len(previous), maxTriedReleases)] {
-		moves, _ := series.ListMovesTo(release)
+		moves, newer := series.ListMovesTo(release)
 		if len(moves) == 0 {
+			if len(newer) > 0 {
+				const text = "skipped the release %s, because it only lacks %s, and a rollback removes no tag; flotilla rm does"
+				skipped = append(skipped, fmt.Sprintf(text, release.ID, health.AbbreviateNames(listNames(newer))))
+			}
 			continue
 		}
 		changes := buildChanges(moves, recall.Release{}, release)
@@ -121,7 +128,7 @@ func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series
 		skipped = append(skipped, fmt.Sprintf("skipped the release %s, because %s", release.ID, obstacle))
 	}
 	if len(skipped) > 0 {
-		return recall.Release{}, nil, oci.ErrConflict.Because("no earlier release can be pulled: %s", strings.Join(abbreviateSkipped(skipped), "; "))
+		return recall.Release{}, nil, oci.ErrConflict.Because("no earlier release can be brought back: %s", strings.Join(abbreviateSkipped(skipped), "; "))
 	}
 	const text = "these tags have no earlier release; flotilla releases also lists those that were taken back, which --to can name"
 	return recall.Release{}, nil, oci.ErrConflict.Because(text)
