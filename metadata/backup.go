@@ -155,7 +155,7 @@ func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) er
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	_ = c.state.WaitApplied(ctx, index) // the loop below waits only for the other members
-	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.isClosed() && ctx.Err() == nil {
+	for !c.awaitAppliedByLiveMembers(ctx, index) && !c.tasks.IsClosed() && ctx.Err() == nil {
 		backoff.Sleep(ctx, 100*time.Millisecond)
 	}
 	return nil
@@ -327,7 +327,7 @@ func (c *Catalog) becomeSoleVoter(ctx context.Context) error {
 				c.demotions.add(m.ID, time.Now().Add(demotionTTL))
 			}
 		}
-		wake(c.reconcileDue)
+		backoff.Wake(c.reconcileDue)
 	}
 }
 
@@ -369,7 +369,7 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 	if err != nil {
 		return 0, oci.ErrUnavailable.Because("the restore was interrupted, and may take effect when the leader runs again: see its log, then run flotilla images").Wrap(err)
 	}
-	wake(c.barrierDue)
+	backoff.Wake(c.barrierDue)
 	return at.Index, nil
 }
 

@@ -67,7 +67,7 @@ func (h *historyState) isSuspect(id string) bool {
 // refuseLeader keeps the RPCs of leader id from Raft, until divergenceLoop has judged it. It does not block.
 func (c *Catalog) refuseLeader(id string, cause error, isSnapshot bool) {
 	c.history.suspect.Store(&suspectLeader{id: id, cause: cause, isSnapshot: isSnapshot, since: time.Now()})
-	wake(c.history.suspectDue)
+	backoff.Wake(c.history.suspectDue)
 }
 
 // refuseCurrentLeader is refuseLeader for the sender of the RPC that Raft is handling.

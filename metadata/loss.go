@@ -29,7 +29,7 @@ func (c *Catalog) RecordLoss(loss Loss) error {
 	if !slices.ContainsFunc(c.listLosses(), func(known Loss) bool { return known.Cause == loss.Cause }) {
 		c.log.Warn("confirmed pushes may be lost", "reason", loss.Summarize())
 	}
-	defer wake(c.lossRecorded)
+	defer backoff.Wake(c.lossRecorded)
 	return repair.RecordLoss(c.cfg.Dir, loss, c.cfg.Now())
 }
 

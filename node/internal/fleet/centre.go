@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
@@ -165,7 +166,7 @@ func (c *Centre) Stop(ctx context.Context) {
 // OnSites is metadata.Config.OnSites.
 func (c *Centre) OnSites(keys []string) {
 	if c.directory.markChanged(keys) {
-		signal(c.evaluationDue)
+		backoff.Wake(c.evaluationDue)
 	}
 }
 
@@ -178,14 +179,7 @@ func (c *Centre) OnTags(repo string) {
 		return
 	}
 	c.tagChanges.Add(1)
-	signal(c.evaluationDue)
-}
-
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	backoff.Wake(c.evaluationDue)
 }
 
 // centreID returns the cluster ID and epoch that identify this centre in a site list.

@@ -93,7 +93,7 @@ func (c *Centre) publishEvaluation(ctx context.Context, last *publication) {
 		if last.err == nil && ctx.Err() == nil {
 			c.cfg.Log.Warn("could not evaluate the pins for sites; retrying", "error", err)
 		}
-		signal(c.evaluationDue)
+		backoff.Wake(c.evaluationDue)
 	} else if e.hasSameResult(last.evaluation) {
 		last.evaluation.index.Store(e.index.Load())
 	} else {
