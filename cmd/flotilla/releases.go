@@ -60,7 +60,7 @@ left, and "back to ID" the rollback itself.`,
 			if len(list.Groups) == 0 && query.List != "" {
 				noMatch = fmt.Errorf("no pin for sites has the list %s, or you may list none of its images", query.List)
 			} else if len(list.Groups) == 0 && len(args) > 0 {
-				noMatch = fmt.Errorf("no release matches %s; name a moving tag, or the patterns of a pin", args[0])
+				noMatch = fmt.Errorf("no release matches %s; name a moving tag or the patterns of a pin, or a list with --list", args[0])
 			}
 			cli.PrintWarnings(c, list.Warnings)
 			return cli.PrintMatches(c, asJSON, list, printReleases, noMatch)

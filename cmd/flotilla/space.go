@@ -147,7 +147,9 @@ func (t untaggedTotal) print(out io.Writer) {
 		fmt.Fprintf(out, "up to %s are in %s; flotilla space shows where, and with --untagged why each stays\n",
 			cli.FormatSize(t.UntaggedBytes), cli.Pluralize(t.UntaggedImages, "untagged image"))
 	}
-	printEarlierReleases(out, t.EarlierReleases)
+	if text := t.EarlierReleases.Describe(); text != "" {
+		fmt.Fprintln(out, "among all images, tagged or not,", text)
+	}
 }
 
 // printGarbageWithUntagged prints the garbage list g, as JSON or with printText, followed by the number and

@@ -417,6 +417,23 @@ func TestALostAnswerToTheEndOfAnUpload(t *testing.T) {
 	})
 }
 
+func TestAnUploadWithoutAnIDIsBegunAgain(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		var starts atomic.Int32
+		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			if r.Method == http.MethodPost && r.URL.Query().Has("uploads") && starts.Add(1) == 1 {
+				return refuse(http.StatusOK, "InternalError")
+			}
+			return s3.send(r)
+		}))
+		must(d.tryAdd(strings.Repeat("x", minPartSize+1)))
+		if n := starts.Load(); n != 2 {
+			t.Errorf("the upload was begun %d times, want 2", n)
+		}
+		wantRestorable(t, d.store)
+	})
+}
+
 func TestTheRequestForTheRegionIsRepeated(t *testing.T) {
 	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
 		t.Setenv("AWS_REGION", "")

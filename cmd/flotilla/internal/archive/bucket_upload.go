@@ -158,6 +158,9 @@ func (s *bucketStore) beginUpload(ctx context.Context, name string) error {
 	var id string
 	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
 		id, err = s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+name, minio.PutObjectOptions{})
+		if err == nil && id == "" { // the library takes an error with the status 200 for a result
+			return minio.ErrorResponse{Code: "InternalError", Message: "the server named no ID for the upload"}
+		}
 		return err
 	})
 	if err == nil {
