@@ -23,7 +23,7 @@ func TestValidateFindsMistakes(t *testing.T) {
 		"export FLOTILLA_ZONE=a":                          "without export",
 		"FLOTILA_JOIN=127.0.0.1:5002":                     "did you mean FLOTILLA_JOIN?",
 		"FLOTILLA_DATA=/srv/f # big disk":                 "line 1: the comment",
-		`FLOTILLA_DATA="/srv/disk #2"`:                    good,
+		`FLOTILLA_DATA="disk #2"`:                         good,
 		"\xff\xfeA\x00=\x001\x00":                         "is UTF-16",
 		"\uFEFFFLOTILLA_ZONE=a":                           "byte-order mark",
 		"\uFEFF# zone\r\nFLOTILLA_ZONE=a":                 good,
