@@ -43,6 +43,7 @@ type blockWriter struct {
 	blockStart    int64          // uncompressed offset at which the current block starts
 	sawFinal      bool           // the final block has ended
 
+	isInTail  bool // the tokenizer is flushed, and all further data becomes literals
 	isLiteral bool // the current block has no matches
 	// queued has the bytes of the pending blocks in order: of each the data, if it has no matches, and
 	// then the encoded header. The data of the current block follows if isLiteral is set.
@@ -90,6 +91,7 @@ func (b *blockWriter) Reset(w io.Writer) {
 	b.pendingBytes = 0
 	b.blockStart = 0
 	b.sawFinal = false
+	b.isInTail = false
 	b.isLiteral = false
 	b.hasWrittenTokens = false
 	b.longestLiteral = 0
@@ -102,7 +104,23 @@ func (b *blockWriter) Write(data []byte) (int, error) {
 	if b.isLiteral {
 		b.queued.Write(data)
 	}
+	if b.isInTail {
+		literals := make([]token, len(data))
+		for i, c := range data {
+			literals[i] = token(c)
+		}
+		return len(data), b.addTokens(literals)
+	}
 	return len(data), b.tokenizer.write(data)
+}
+
+// beginTail ends the search for matches in this stream; see minSearchedSize.
+func (b *blockWriter) beginTail() error {
+	if b.isInTail {
+		return nil
+	}
+	b.isInTail = true
+	return b.tokenizer.flush()
 }
 
 // beginData records whether the next piece of data is literal, which means that it is a whole block without
@@ -283,7 +301,7 @@ func (b *blockWriter) writeToken(t token) error {
 
 // Close writes the rest of the stream. It does not close w.
 func (b *blockWriter) Close() error {
-	if err := b.tokenizer.flush(); err != nil {
+	if err := b.beginTail(); err != nil {
 		return err
 	}
 	if len(b.pending) > 0 || len(b.tokens) > 0 || !b.sawFinal {

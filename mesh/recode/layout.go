@@ -11,7 +11,7 @@ import (
 // Record types of a layout. Each record starts with one of these bytes.
 const (
 	opHeader  = 1 + iota // starts a gzip member; followed by length and header
-	opData               // announces uncompressed data; followed by its length
+	opData               // announces uncompressed data; followed by its length, which is 0 before an unsearched tail
 	opEnd                // ends a gzip member; the trailer is recomputed from the data
 	opRaw                // bytes outside any member; followed by length and bytes
 	opLiteral            // like opData, but the data is a whole block without matches

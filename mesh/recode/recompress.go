@@ -116,6 +116,9 @@ func (w *recompressor) applyNextRecord() error {
 		w.dataLeft = n
 		if b, ok := w.encoder.(*blockWriter); ok {
 			err = b.beginData(op == opLiteral)
+			if err == nil && op == opData && n == 0 {
+				err = b.beginTail()
+			}
 		}
 	case opBlock:
 		b, ok := w.encoder.(*blockWriter)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 )
 
 var errChecksumMismatch = errors.New("the layer is damaged: its content does not match its gzip checksum")
@@ -69,6 +70,11 @@ type splitter struct {
 	blockPartlyWritten bool   // part of the current block has been written already
 	sum, size          uint32 // CRC-32 and length of the member's data, for its trailer
 	matches            int64  // matches in all members so far
+	flushedSize        int64  // bytes of the member's data before unwritten
+	lastMatchEnd       int    // position in out; only valid with hasMatches
+
+	// marksTails is false for expanded streams, whose layout must be the same in all versions.
+	marksTails bool
 }
 
 // startStream prepares for a new DEFLATE stream.
@@ -81,6 +87,7 @@ func (s *splitter) startStream() {
 	s.blockPartlyWritten = false
 	s.sum = 0
 	s.size = 0
+	s.flushedSize = 0
 }
 
 func (s *splitter) splitGzipMember() error {
@@ -90,6 +97,7 @@ func (s *splitter) splitGzipMember() error {
 	}
 	s.layout.writeRecord(opHeader, len(header), header)
 	s.startStream()
+	s.marksTails = true
 	for last, event := false, needMore; event != gotEnd; {
 		if event, err = s.parser.next(); err != nil {
 			return err
@@ -168,6 +176,7 @@ func (s *splitter) expandTokens(tokens []token) error {
 		}
 		s.hasMatches = true
 		s.matches++
+		s.lastMatchEnd = end
 		out = out[:end]
 		for pos < end { // a match may overlap its own output, and then repeats it
 			pos += copy(out[pos:end], out[from:pos])
@@ -184,6 +193,11 @@ func (s *splitter) endBlock() error {
 	op := byte(opData)
 	if !s.hasMatches && !s.blockPartlyWritten && len(s.out)-s.unwritten <= maxLiteralBlockSize {
 		op = opLiteral
+	}
+	if op == opData && s.marksTails {
+		if err := s.markUnsearchedTail(); err != nil {
+			return err
+		}
 	}
 	if err := s.flushData(op); err != nil {
 		return err
@@ -202,6 +216,24 @@ func (s *splitter) endBlock() error {
 	return s.layout.err
 }
 
+// markUnsearchedTail writes the data before a short last window without matches, and then its mark; see minSearchedSize.
+func (s *splitter) markUnsearchedTail() error {
+	unwritten := len(s.out) - s.unwritten
+	size := s.headers.recipe.measureShortTail(s.flushedSize + int64(unwritten))
+	start := len(s.out) - size
+	if size == 0 || size > unwritten || (s.hasMatches && s.lastMatchEnd > start) {
+		return nil
+	}
+	tail := slices.Clone(s.out[start:]) // flushData may slide the window
+	s.out = s.out[:start]
+	if err := s.flushData(opData); err != nil {
+		return err
+	}
+	s.out = append(s.out, tail...)
+	s.layout.writeRecord(opData, 0, nil)
+	return s.layout.err
+}
+
 // flushData writes the unwritten data in out, after a layout record op that announces it. It slides
 // the window if out is nearly full.
 func (s *splitter) flushData(op byte) error {
@@ -215,6 +247,7 @@ func (s *splitter) flushData(op byte) error {
 		}
 		s.sum = crc32.Update(s.sum, crc32.IEEETable, data)
 		s.size += uint32(len(data))
+		s.flushedSize += int64(len(data))
 	}
 	if cap(s.out)-len(s.out) < maxLiteralBlockSize+maxMatch {
 		s.out = s.out[:copy(s.out, s.out[len(s.out)-windowSize:])]

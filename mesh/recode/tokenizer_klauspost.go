@@ -19,6 +19,29 @@ type klauspostTokenizer struct {
 	dict      []byte // end of the previous chunk; see pgzipDictSize
 }
 
+// At levels 1 to 6, the encoder works on windows of fastWindowSize bytes. Go 1.27 and most versions of klauspost's encoder
+// do not search a last window of less than minSearchedSize bytes, but the linked version does. If such a tail shares
+// its block with earlier matches, the layout therefore marks it with an empty opData record, which older readers ignore.
+const (
+	fastWindowSize  = 65535
+	minSearchedSize = 128
+)
+
+// measureShortTail returns the size of the last window in a stream of the given size if r's encoder may not have
+// searched it, and otherwise 0.
+func (r Recipe) measureShortTail(size int64) int {
+	if r.Family != Klauspost || r.Level > 6 {
+		return 0
+	}
+	if r.Cut > 0 {
+		size %= int64(r.Cut)
+	}
+	if tail := size % fastWindowSize; tail < minSearchedSize {
+		return int(tail)
+	}
+	return 0
+}
+
 // pgzipDictSize is how many bytes of the previous chunk pgzip uses as the dictionary for the next.
 const pgzipDictSize = 16 << 10
 

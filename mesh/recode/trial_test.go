@@ -2,9 +2,12 @@ package recode_test
 
 import (
 	"bytes"
+	"compress/gzip"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os/exec"
 	"slices"
 	"testing"
@@ -106,5 +109,41 @@ func TestRecipeThatComesFurthest(t *testing.T) {
 	r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob)))
 	if want := (recode.Recipe{Family: recode.Go126, Level: 4}); r != want || err != nil {
 		t.Errorf("recognised %s, %v; want %s", r, err, want)
+	}
+}
+
+// Go 1.27 and the linked klauspost encoder treat a short last window differently.
+func TestShortLastWindows(t *testing.T) {
+	t.Parallel()
+	encoders := map[string]func(io.Writer) io.WriteCloser{
+		"this Go": func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) },
+		"klauspost": func(w io.Writer) io.WriteCloser {
+			z, _ := kgzip.NewWriterLevel(w, 6) // the level is valid
+			return z
+		},
+	}
+	random := rand.NewChaCha8([32]byte{})
+	for name, newEncoder := range encoders {
+		for tail := 0; tail <= 160; tail += 4 {
+			raw := make([]byte, (2*65535+tail)/2)
+			_, _ = random.Read(raw) // never fails
+			var blob, data, layout, rebuilt bytes.Buffer
+			z := newEncoder(&blob)
+			_, err := io.WriteString(z, hex.EncodeToString(raw))
+			if err := errors.Join(err, z.Close()); err != nil {
+				t.Fatal(err)
+			}
+			r, err := recode.Recognise(bytes.NewReader(blob.Bytes()), int64(blob.Len()))
+			if err != nil {
+				t.Errorf("%s, %d bytes: %v", name, tail, err)
+				continue
+			}
+			splitErr := r.Split(bytes.NewReader(blob.Bytes()), &data, &layout)
+			w := r.NewWriter(&rebuilt, &layout)
+			_, err = w.Write(data.Bytes())
+			if err := errors.Join(splitErr, err, w.Close()); err != nil || !bytes.Equal(rebuilt.Bytes(), blob.Bytes()) {
+				t.Errorf("%s, %d bytes: %s makes another blob: %v", name, tail, r, err)
+			}
+		}
 	}
 }
