@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -66,6 +67,12 @@ func listStayReasons() []stayReason {
 		}},
 		{name: "at-site", reason: deletion.AtSite, give: (*deletionLab).serveAtSite},
 		{name: "previous", reason: deletion.Previous, give: (*deletionLab).replaceUnderPinnedTag},
+		{name: "older-release", reason: deletion.OlderRelease, give: func(l *deletionLab, s specimen) {
+			l.replaceUnderPinnedTag(s)
+			next := l.upstream.Image(s.name, "amd64", []int{300}, "v2", "stable")
+			l.fetchTag(s, "v2")
+			l.must(l.node.catalog.SetTags(l.t.Context(), []metadata.TagTarget{{Repo: s.repo, Tag: "stable", Digest: next.Digest}}))
+		}},
 		{name: "earlier-tag", reason: deletion.EarlierVersion, isOfTag: true, give: func(l *deletionLab, s specimen) {
 			l.upstream.Image(s.name, "amd64", []int{300}, "v2")
 			l.fetchTag(s, "v2")

@@ -73,7 +73,13 @@ func TestDamageToAllFilesOfTheMetadata(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				c.restart(row.damaged)
+				c.nodes[row.damaged] = c.start(c.cfgs[row.damaged])
+				c.await("the damaged node is ready", func() error {
+					if err := c.reopenIfDue(row.damaged); err != nil {
+						t.Fatal(err)
+					}
+					return c.nodes[row.damaged].Ready()
+				})
 				c.pull(row.damaged, "app", "v1", img)
 				c.push(row.damaged, "app", "v2", newImage(100))
 			})

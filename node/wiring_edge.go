@@ -27,12 +27,9 @@ func (n *Node) edgeFeature() feature {
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
 		},
-		metrics: n.collectEdgeMetrics,
-		secrets: edge.SecretKinds(),
-		warnings: []health.Source{
-			health.FromQuery(health.Edge, n.site.Warnings),
-			health.FromQuery(health.SiteWithoutImage, n.site.WithoutImageWarnings),
-		},
+		metrics:  n.collectEdgeMetrics,
+		secrets:  edge.SecretKinds(),
+		warnings: []health.Source{health.FromQuery(health.Edge, n.site.Warnings)},
 	}
 }
 

@@ -32,7 +32,9 @@ func (n *Node) fleetFeature() feature {
 		metrics: n.collectFleetMetrics,
 		warnings: []health.Source{
 			health.FromLines(health.Sites, func() []string { return append(n.fleet.Warnings(), n.fleet.TrustWarnings()...) }),
-			health.FromLines(health.SiteWithoutImage, n.fleet.WithoutImageWarnings),
+			health.FromQuery(health.SiteWithoutImage, func(ctx context.Context) []string { // a site can have sites of its own
+				return append(n.site.WithoutImageWarnings(ctx), n.fleet.WithoutImageWarnings()...)
+			}),
 		},
 	}
 }
