@@ -128,7 +128,7 @@ func justify(pairs ...string) map[string]string {
 
 func listAutomaticDeleters() []automaticDeleter {
 	const (
-		imageColumns  = "pinned-digest running-digest at-site previous earlier-digest second-tag attached"
+		imageColumns  = "pinned-digest running-digest at-site previous older-release earlier-digest second-tag attached"
 		keepsImage    = "the reason keeps the image, and not this name for it"
 		followsOrigin = "a pin of whole repositories holds what their origin has, or the disk would only fill"
 		onlyDeltaBase = "that site has its own copy; this one would only be the base of a delta"
@@ -138,7 +138,7 @@ func listAutomaticDeleters() []automaticDeleter {
 	)
 	shortDays := func(cfg *Config) { cfg.Unused = unused }
 	unlisted := justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "earlier-tag", isWithdrawn)
-	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous", leftToLedger)
+	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous older-release", leftToLedger)
 	grace := &sitelist.Grace{Period: sitelist.DefaultGrace}
 	listAll := func(l *deletionLab) { l.applyList("", nil, l.listAllAs("v1")...) }
 	dropAll := func(l *deletionLab) {
@@ -170,7 +170,7 @@ func listAutomaticDeleters() []automaticDeleter {
 		{
 			name: "end of grace for room", target: targetTag, prepare: listAll,
 			ignores: justify(
-				"pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag previous", keepsImage,
+				"pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag previous older-release", keepsImage,
 				"earlier-tag", isWithdrawn,
 			),
 			run: func(l *deletionLab) {
@@ -195,7 +195,7 @@ func listAutomaticDeleters() []automaticDeleter {
 		{
 			name: "site expires dropped images", target: targetImage, prepare: dropAll,
 			// at-site stays only because that site has lately pulled it
-			ignores: justify("pinned-repository", followsOrigin, "previous", leftToLedger),
+			ignores: justify("pinned-repository", followsOrigin, "previous older-release", leftToLedger),
 			run: func(l *deletionLab) {
 				l.siteLag = 0
 				l.applyList("", nil)
