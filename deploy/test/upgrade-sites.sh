@@ -93,11 +93,13 @@ resume_site() {
 
 # block_image SITE...: the centre blocks pos/till:stable. These sites refuse it, and so does the offline site after a bundle.
 block_image() {
-  local name blocked
+  local name blocked status=0 want=1
   blocked=$(digest 1 pos/till stable)
   manage block add "pos/till@$blocked" --reason 'corrupts receipts'
   manage bundle export "$work/blocks.tar" --site offline
-  if at_site offline bundle import "$work/blocks.tar"; then say "the import accepted the tags of a blocked image" && return 1; fi
+  if has_level_9; then want=0; fi # since then, an import is complete without the tags of a blocked image
+  at_site offline bundle import "$work/blocks.tar" || status=$?
+  ((status == want)) || { say "the import of a blocked image exited with $status, want $want" && return 1; }
   for name in offline "$@"; do
     await 60 send 403 "http://127.0.0.1:${site_port[$name]}/v2/pos/till/manifests/$blocked" || { cat "$sent" && return 1; }
     grep -F 'corrupts receipts' "$sent"

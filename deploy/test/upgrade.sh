@@ -174,6 +174,7 @@ has_level_7() { grep -qx ' edge' "$work/offers.released"; }
 
 # has_level_8: the release has undelete, blocks, signers, paused sites and the audit trail.
 has_level_8() { grep -qx ' undelete' "$work/offers.released"; }
+has_level_9() { grep -qx ' vulnerabilities' "$work/offers.released"; }
 
 # add_upstream mirrors a fake registry with a password, and syncs its image "synced". The images "node1" to "node3" stay
 # uncached until that node is upgraded.
