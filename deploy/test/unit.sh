@@ -22,6 +22,7 @@ use_tmpfs() {
   grep -E '^\S+ /dev/shm tmpfs ' /proc/mounts 2>/dev/null | tail -n 1 | grep -qv noexec || return 0
   (($(df -Pk /dev/shm | awk 'NR == 2 { print $4 }') >= 4 << 20)) || return 0
   mkdir -m 700 "$folder" 2>/dev/null || [[ -d $folder && -O $folder && ! -L $folder ]] || return 0
+  chmod 711 "$folder" # some tests run the program as another user
   export TMPDIR=$folder
 }
 disk=${TMPDIR:-/tmp}

@@ -165,7 +165,7 @@ var Kinds = []Kind{
 		recovery: "the upstreams accept the mesh's accounts again"},
 	{Code: UpstreamDown, Severity: warning, Scope: wholeMesh, Summary: "an upstream cannot be reached", More: seeUpstreams, isWitnessed: true,
 		recovery: "the upstreams answer again"},
-	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member with another version of flotilla reports a problem", More: seeNodes},
+	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member with another version reports a problem", More: seeNodes},
 	{Code: MemberDuplicate, Severity: critical, Scope: wholeMesh, Summary: "a node runs twice", More: seeNodes, isWitnessed: true},
 	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes},
 	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "most voters are down", More: seeNodes},

@@ -84,7 +84,7 @@ func (k Kind) Remedy() string {
 	case ScanResult:
 		return "update the scanner's database, and run flotilla scan as the robot for scanning; its output says why scans fail"
 	case ScanAccess:
-		return "deny other accounts the repository of the scan result in the access policy, and narrow the rights of sites with flotilla edge set --allow"
+		return "deny other accounts the repository of the scan result with a rule in flotilla apply, and narrow the rights of sites with flotilla edge set --allow"
 	case PinBlobsMissing:
 		return "see what each pin lacks with flotilla pin status"
 	case Pins:
