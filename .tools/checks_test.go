@@ -43,12 +43,13 @@ SKIPPED make fake-skip: vuln: SKIPPED: no database
 ok make fake-pass: all good
 checks: 1 passed, 1 failed, 1 skipped
 `, true},
+		{[]string{"--gate", "fake-fail", "fake-pass"}, "checks: 0 passed, 1 failed, 0 skipped\n", true},
 		{[]string{"--background", "fake-fail"}, "checks: 0 passed, 1 failed, 0 skipped\n", true},
 	} {
 		cmd := exec.Command("../deploy/test/checks.sh", test.args...)
 		cmd.Env = append(os.Environ(), "MAKEFILES="+makefile, "CHECK_LOGS="+t.TempDir())
 		out, err := cmd.CombinedOutput()
-		got := regexp.MustCompile(` \(\d+ s\)`).ReplaceAllString(string(out), "")
+		got := regexp.MustCompile(` \(\d+ s, CPU \d+ s\)`).ReplaceAllString(string(out), "")
 		if _, end, _ := strings.Cut(got, "== the end of make fake-fail\n"); strings.HasPrefix(end, "INCOMPLETE and broken") != test.wantFailure {
 			t.Errorf("%s: only a failure should be repeated:\n%s", test.args, got)
 		}
