@@ -157,7 +157,7 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 		found.LingeringAt = nil
 		found.InUseAt = nil
 		found.UseUnknownAt = nil
-		found.Rollout = admin.Rollout{All: found.Rollout.All}
+		found.Rollout = admin.Rollout{All: found.Rollout.All, Cost: found.Rollout.Cost}
 	}
 	return writeJSON(w, http.StatusOK, found)
 }

@@ -126,6 +126,8 @@ type fullFleet interface {
 	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
 	// WantsUse reports whether a site should send the images of a Use that RecordReport has taken.
 	WantsUse(use sitelist.Use) bool
+	// WantsCost reports whether a site should send the Cost that its last report names.
+	WantsCost(site string) bool
 	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
 	PreviewLosses(ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error)
 	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)

@@ -249,8 +249,9 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	if err := s.fleet.RecordReport(site, report.Trim()); err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
-	if s.fleet.WantsUse(report.Use) {
-		return writeJSON(w, http.StatusOK, sitelist.ReportResponse{WantsUse: true})
+	response := sitelist.ReportResponse{WantsUse: s.fleet.WantsUse(report.Use), WantsCost: s.fleet.WantsCost(site)}
+	if response != (sitelist.ReportResponse{}) {
+		return writeJSON(w, http.StatusOK, response)
 	}
 	writeBareNoContent(w)
 	return nil

@@ -41,7 +41,8 @@ type BlobsConfig struct {
 	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
 	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see package link.
 	ZoneRate int64
-	Outside  Outside // nil if nothing is mirrored
+	Outside  Outside          // nil if nothing is mirrored
+	Observer UpstreamObserver // may be nil
 	// Relatives and Scratch enable deltas. Receiving deltas requires both; sending them requires
 	// Scratch.
 	Relatives Relatives
@@ -102,7 +103,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	cfg.RepairRate = cmp.Or(cfg.RepairRate, 64<<20)
 	b := &Blobs{
 		local:          completeStore(cfg.Local),
-		upstreams:      completeUpstreams(cfg.Outside),
+		upstreams:      observeUpstreams(completeUpstreams(cfg.Outside), cfg.Observer),
 		names:          cfg.Names,
 		has:            detectCapabilities(cfg),
 		alwaysDeltas:   cfg.AlwaysDeltas,

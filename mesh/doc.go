@@ -41,6 +41,7 @@
 //	download_uncached.go   reads a blob for a backup, without leaving a copy anywhere
 //	download_suspects.go   tries nodes last that have sent wrong bytes
 //	download_upstream.go   an upstream as the last source; Import
+//	download_observer.go   tells an observer what each blob from an upstream takes
 //
 //	delta_request.go       decides whether a download requests a delta
 //	delta_policy.go        whether a download minimises bytes or time, and which links are slow for it

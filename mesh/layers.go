@@ -24,6 +24,9 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Transport: deltaTransport{b},
 		Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
 	})
+	if cfg.Observer != nil {
+		b.deltas.ObserveUpstreamResults(cfg.Observer.NoteResult)
+	}
 	var mirror reconcile.Mirror
 	if b.has.upstreams {
 		mirror = b.upstreams

@@ -23,5 +23,20 @@ func (n *Node) collectFleetMetrics(out scrape) {
 	for _, state := range admin.TrustStates() {
 		out.gauge("sites_trust", "Sites that have enrolled or sent an inventory, by whether they use the centre's current names, URL, authorities and bundle key. Every node counts all sites.", float64(trusting[state]), label{"state", state})
 	}
+	n.collectUpdateMetrics(out)
 	out.gauge("site_polls", "Requests of sites that wait at this node for a change of their list.", float64(n.fleet.WaitingPolls()))
+}
+
+// collectUpdateMetrics exports what the last update of each site has taken on its link.
+func (n *Node) collectUpdateMetrics(out scrape) {
+	sum, wholeBytes := n.fleet.SumLastUpdates()
+	out.gauge("sites_update_unreported", "Sites that have enrolled and do not report what their updates take, such as those of version 0.5.0. Every node counts all sites.", float64(sum.Unreported))
+	if sum.Sites == 0 { // a zero would claim that updates are free
+		return
+	}
+	out.gauge("sites_update_size_bytes", "Size of the blobs in the last update of each site, summed over the sites. Every node counts all sites.", float64(sum.Size))
+	out.gauge("sites_update_bytes", "Bytes that have crossed the links for the last update of each site, summed over the sites. Every node counts all sites.", float64(sum.Bytes))
+	for reason, bytes := range wholeBytes {
+		out.gauge("sites_update_whole_bytes", "The part of flotilla_sites_update_bytes for layers that crossed without a delta, by the reason.", float64(bytes), label{"reason", reason})
+	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/diagnostics"
@@ -104,6 +105,7 @@ type Node struct {
 	siteLists  *edge.Applier
 	bundles    *bundle.Service
 	site       *edge.Site
+	downloads  cost.Meter // what each blob from an upstream has taken
 
 	features []feature // set once all components are open, before any port is served
 

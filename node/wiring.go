@@ -40,6 +40,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Patience: n.cfg.timing().blobs,
 		ZoneRate: n.cfg.sizes.zoneRate,
 		Outside:  n.mirror,
+		Observer: &n.downloads,
 
 		IsUnreachable: n.links.IsUnreachable,
 

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
@@ -26,6 +27,7 @@ func (n *Node) edgeFeature() feature {
 		name: "edge",
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
+			mux.HandleFunc("POST "+cost.PeerPath, n.downloads.ServePeer)
 		},
 		metrics:  n.collectEdgeMetrics,
 		secrets:  edge.SecretKinds(),
@@ -105,6 +107,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Log:  n.log,
 
 		PartialSizes:   n.disk.PartialSizes,
+		Meter:          &n.downloads,
 		ReadBundleSite: n.bundles.ReadSiteName,
 		AddRunning:     n.addRunningToReport,
 		Second:         n.cfg.timing().siteSecond,

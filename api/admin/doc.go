@@ -40,6 +40,7 @@
 //	sites.go      sites that follow the mesh, their tokens and their pins
 //	releases.go   releases, rollbacks, and the rows of what they change
 //	rollout.go    how far an image has come at the sites
+//	cost.go       what updates take on the links of sites, and why layers cross whole
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

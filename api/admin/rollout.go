@@ -27,6 +27,8 @@ type Rollout struct {
 	OmittedKeys int `json:"omittedKeys,omitempty"`
 	// Stragglers has 20 of the sites that neither serve nor have staged the image, the worst phase first.
 	Stragglers []Straggler `json:"stragglers,omitempty"`
+	// Cost is what the image has taken on the links. A site reports it until it downloads another image of the repository.
+	Cost LinkCost `json:"cost,omitzero"`
 }
 
 // RolloutGroup counts some sites by their phase.

@@ -192,7 +192,7 @@ type Site struct {
 	Outdated bool `json:"outdated,omitempty"`
 	// WithoutImage follows from the site's pins, list and rights. It can be set in any state, also in SiteComplete.
 	WithoutImage TagsWithoutImage `json:"withoutImage,omitzero"`
-	// Report is the last report. It names incomplete images only in a SiteDetails.
+	// Report is the last report. It names incomplete images, and has its cost, only in a SiteDetails.
 	Report sitelist.Report `json:"report,omitzero"`
 }
 
@@ -210,6 +210,8 @@ type SiteList struct {
 	Next  string `json:"next,omitempty"` // empty on the last page
 	// Counts has the number of selected sites in each state, over all pages and regardless of States.
 	Counts map[string]int `json:"counts"`
+	// LastUpdates adds up the last update of each selected site, like Counts.
+	LastUpdates LinkCost `json:"lastUpdates,omitzero"`
 	// Silent names the members that did not answer. Sites that only they hear may seem offline or behind.
 	Silent []string `json:"silent,omitempty"`
 }
@@ -219,6 +221,8 @@ type SiteDetails struct {
 	Site
 	Pins   []SitePin        `json:"pins"`   // those that select the site
 	Listed []sitelist.Image `json:"listed"` // its current list
+	// LastUpdate is nil for a site that has not enrolled.
+	LastUpdate *LinkCost `json:"lastUpdate,omitempty"`
 	// UseUnknown says why the site may use images beside its list that Report.Use does not name.
 	UseUnknown string `json:"useUnknown,omitempty"`
 	// BlockedInUse has the images of Report.Use that are blocked, or have a blocked platform.

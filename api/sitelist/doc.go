@@ -18,5 +18,6 @@
 //	report.go     what a site tells its centre
 //	running.go     the summary of what a site's machines run
 //	use.go        the images that a site runs or serves beside its list
+//	cost.go       what the last update has taken on a site's link
 //	routes.go     paths, parameters and intervals
 package sitelist

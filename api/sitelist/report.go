@@ -86,6 +86,10 @@ type Report struct {
 	Running         RunningSummary `json:"running,omitzero"`
 	RunningProblems []string       `json:"runningProblems,omitempty"`
 	Use             Use            `json:"use,omitzero"`
+	// CostID changes with the site's Cost, and is empty from older sites. A report has the Cost itself only after a change,
+	// and when the centre has asked for it with a ReportResponse.
+	CostID string `json:"costID,omitempty"`
+	Cost   *Cost  `json:"cost,omitempty"`
 }
 
 // IncompleteImage is a tag that a site does not serve yet as listed.
@@ -115,6 +119,13 @@ func (r Report) Trim() Report {
 	}
 	r.IncompleteCount = max(r.IncompleteCount, len(r.Incomplete))
 	r.LeavingCount = max(r.LeavingCount, len(r.Leaving))
+	if !isWord(r.CostID) {
+		r.CostID = ""
+		r.Cost = nil
+	}
+	if r.Cost != nil {
+		r.Cost = new(r.Cost.Trim())
+	}
 	used := r.Use.Images
 	r.Use.Images = nil
 	for len(r.Incomplete)+len(r.Leaving) > 0 {
@@ -137,7 +148,7 @@ func trimMessage(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), MaxMessageBytes)], "")
 }
 
-// Check validates all fields but the messages, which Trim makes safe.
+// Check validates all fields but the messages and the cost, which Trim makes safe.
 func (r Report) Check() error {
 	switch {
 	case r.Instance == "" || !isID(r.Instance) || !isID(r.Node):

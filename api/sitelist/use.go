@@ -35,7 +35,8 @@ type UsedImage struct {
 
 // ReportResponse is the body of a response with status 200 to a report.
 type ReportResponse struct {
-	WantsUse bool `json:"wantsUse"` // the next report should have Use.Images
+	WantsUse  bool `json:"wantsUse"`            // the next report should have Use.Images
+	WantsCost bool `json:"wantsCost,omitempty"` // the next report should have the Cost
 }
 
 // Limit returns u with as many images as a report allows and maxBytes of JSON hold, and with their hash. Running ones come first.

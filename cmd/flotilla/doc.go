@@ -49,6 +49,7 @@
 //	pins_sites.go         pin --site
 //	edge.go               edge add, token, set, remove and resume
 //	edge_list.go          edge list and show
+//	edge_cost.go          what updates have taken on the links, for several commands
 //	edge_trust.go         edge trust
 //	gc.go                 gc
 //	space.go              space, and the untagged images in the output of gc

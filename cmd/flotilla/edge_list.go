@@ -81,6 +81,7 @@ func printSites(out io.Writer, list admin.SiteList) error {
 		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
 	}
 	fmt.Fprintln(out, formatSiteCounts(list.Counts))
+	printLastUpdates(out, list.LastUpdates)
 	printSilentMembers(out, list.Silent)
 	return nil
 }
@@ -182,6 +183,13 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	row(limits.Rate > 0, "rate", cli.FormatSize(limits.Rate)+"/s")
 	row(limits.Budget > 0, "budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
 	row(limits.Every > 0, "polls every", limits.Every.String())
+	if s.LastUpdate != nil {
+		row(true, "last update", describeLastUpdate(*s.LastUpdate))
+		for i, layer := range s.LastUpdate.Whole {
+			row(true, "whole", describeWholeLayer(layer))
+			row(isLastWithRemedy(s.LastUpdate.Whole, i), "remedy", layer.Remedy)
+		}
+	}
 	if s.Grace != nil {
 		row(true, "grace", s.Grace.String())
 	}

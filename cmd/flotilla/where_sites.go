@@ -21,12 +21,14 @@ type siteWait struct {
 	sites        admin.SiteSelector
 	percent      float64
 	countsStaged bool
+	showsCost    bool
 }
 
 func (a *siteWait) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&a.sites.Site, "site", "", "succeed only if the sites with this name or pattern serve the image (see flotilla edge)")
 	addLabelSelectorFlag(c, &a.sites.Labels)
 	c.Flags().BoolVar(&a.countsStaged, "staged", false, "with --site: also count paused sites that are ready to switch to the image")
+	c.Flags().BoolVar(&a.showsCost, "cost", false, "with --site: also print what the image has taken on the sites' links")
 	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image")
 }
 
@@ -38,6 +40,8 @@ func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
 		return cli.NewUsageError(errors.New("--label and --percent need --site; --site '*' selects all names"))
 	case a.sites.Site == "" && a.countsStaged:
 		return cli.NewUsageError(errors.New("--staged needs --site"))
+	case a.sites.Site == "" && a.showsCost:
+		return cli.NewUsageError(errors.New("--cost needs --site"))
 	case a.sites.Site == "":
 		return zone.validate()
 	case zone.zone != "" || zone.fetch || zone.platform != "":
@@ -62,7 +66,11 @@ func (a *siteWait) run(c *cobra.Command, r *remote, image imageName, wait time.D
 	if found.Sites == 0 {
 		return r.explainMissingTag(c.Context(), err, image)
 	}
-	return errors.Join(cli.PrintResult(c, asJSON, found, printImageAtSites), err)
+	printErr := cli.PrintResult(c, asJSON, found, printImageAtSites)
+	if a.showsCost && !asJSON {
+		printImageCost(c.OutOrStdout(), found.Rollout.Cost)
+	}
+	return errors.Join(printErr, err)
 }
 
 func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName, wait time.Duration) (found admin.ImageAtSites, err error) {

@@ -96,6 +96,9 @@ func (rx *Receiver) RecordResult(node, result string) {
 	}
 	rx.reported = true
 	rx.service.deltaResults.add(DeltaResult{From: zone, To: rx.service.self.Zone, Result: result})
+	if observe := rx.service.deltaResults.onUpstreamResult; observe != nil && node == peers.UpstreamID {
+		observe(rx.digest, result)
+	}
 }
 
 // Kind returns the expected kind of the blob.

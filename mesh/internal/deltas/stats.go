@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 )
 
@@ -25,6 +27,8 @@ func (r DeltaResult) compare(o DeltaResult) int {
 type deltaCounters struct {
 	mu     sync.Mutex
 	layers map[DeltaResult]int64 // keyed by zones and result; the keys' Layers are 0
+
+	onUpstreamResult func(d digest.Digest, result string) // may be nil
 }
 
 func (c *deltaCounters) add(r DeltaResult) {
@@ -34,6 +38,12 @@ func (c *deltaCounters) add(r DeltaResult) {
 		c.layers = map[DeltaResult]int64{}
 	}
 	c.layers[r]++
+}
+
+// ObserveUpstreamResults has fn called with the result of each download from an upstream that is a mesh. It must precede
+// the first download.
+func (s *Service) ObserveUpstreamResults(fn func(d digest.Digest, result string)) {
+	s.deltaResults.onUpstreamResult = fn
 }
 
 // Results returns the sorted outcomes for the layers that this node received from other zones, and

@@ -206,7 +206,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 		c.saveUsage(ctx)
 	}
 	c.conditions = next
-	from := source{blockedBy: next.blockedBy, now: c.clock.now, isClockUnknown: errors.Is(next.blockedBy, errNoContact)}
+	from := source{costs: c.costs, blockedBy: next.blockedBy, now: c.clock.now, isClockUnknown: errors.Is(next.blockedBy, errNoContact)}
 	from.isFrozen = errors.Is(next.blockedBy, errOffline)
 	if c.copier == nil && next.mayAskCentre() {
 		from.blockedBy = cmp.Or(c.openCopier(next), next.blockedBy)

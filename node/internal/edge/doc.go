@@ -40,6 +40,7 @@
 //	report_blocks.go       confirms a block once all members and sites have it
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
+//	report_cost.go         records what each update takes on the link, for the reports
 //	status.go              flotilla edge status, and warnings
 //	status_pulls.go        what clients cannot pull, and whether the centre would serve it
 //	status_bundles.go      the same for a mesh without a link, and the report in its inventory

@@ -57,10 +57,14 @@ func (s *Site) ServePeer(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(state) // fails only if the caller has disconnected
 }
 
+// listPeers returns the IDs of the other members that are up.
+func (s *Site) listPeers() []string {
+	return slices.DeleteFunc(slices.Clone(s.cfg.Alive()), func(id string) bool { return id == s.cfg.NodeID })
+}
+
 // fetchPeerStates returns the states of the other live members that answer.
 func (s *Site) fetchPeerStates(ctx context.Context) map[string]peerState {
-	others := slices.DeleteFunc(slices.Clone(s.cfg.Alive()), func(id string) bool { return id == s.cfg.NodeID })
-	answers, _ := peer.Gather(ctx, others, nil, peerTimeout, func(ctx context.Context, id string) (state peerState, err error) {
+	answers, _ := peer.Gather(ctx, s.listPeers(), nil, peerTimeout, func(ctx context.Context, id string) (state peerState, err error) {
 		err = peer.Call(ctx, s.cfg.Peers, peer.Request{Method: http.MethodGet, Node: id, Path: PeerPath}, &state)
 		return state, err
 	})

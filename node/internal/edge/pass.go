@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
 )
 
 const (
@@ -27,6 +28,7 @@ const (
 // source is where a pass takes images from.
 type source struct {
 	copier Copier
+	costs  *cost.Recorder // nil unless copier downloads from the centre
 	// blockedBy, unless nil, is why nothing may be copied. Tags still switch to stored images; see decideExemption
 	// and isUnlimited.
 	blockedBy error
@@ -134,6 +136,7 @@ func (p *pass) run(ctx context.Context) error {
 		defer cancel()
 		return errors.Join(context.Cause(ctx), p.recordInLedger(recordCtx, removal{}, false))
 	}
+	p.finishUpdate(ctx)
 	p.noteIfStaged()
 	unlisted, removeErr := p.removeUnlistedTags(ctx)
 	if err := errors.Join(removeErr, p.recordInLedger(ctx, unlisted, removeErr == nil)); err != nil || p.isClockUnknown {

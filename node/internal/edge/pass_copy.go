@@ -176,7 +176,7 @@ func (c *entryCopy) startBlobCopies(ctx context.Context, required, foreign []oci
 // copyConfigFirst copies the config of a single image and compares again, so that no layer of the wrong platform
 // crosses the link. If the config cannot be copied, it returns diff, and copyBlobs reports the failure.
 func (c *entryCopy) copyConfigFirst(ctx context.Context, image sitelist.Image, diff mirror.ListedDiff) (mirror.ListedDiff, error) {
-	if c.checkMayCopy(ctx) != nil || c.deferIfLarge(diff.Unlinked[0]) || c.copier.CopyBlob(ctx, image.Repo, diff.Unlinked[0]) != nil {
+	if c.checkMayCopy(ctx) != nil || c.deferIfLarge(diff.Unlinked[0]) || c.copyBlob(ctx, diff.Unlinked[0]) != nil {
 		return diff, nil
 	}
 	return c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
@@ -219,7 +219,7 @@ func (c *entryCopy) copyBlobs(ctx context.Context, required, foreign []oci.Descr
 			defer func() { <-c.slots }()
 			err := c.checkMayCopy(ctx)
 			if err == nil {
-				err = c.copier.CopyBlob(ctx, c.entry.Repo, b)
+				err = c.copyBlob(ctx, b)
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()

@@ -114,6 +114,7 @@ type reportKey struct {
 	newestBlock       string // the last mark, which confirms the earlier blocks too
 	identity          identityState
 	index             uint64 // of the list; the centre needs a new report on a list that has returned
+	costID            string // of a finished update
 	// running changes only with its problems, so that pods which come and go cause no reports.
 	running sitelist.RunningSummary
 }
@@ -129,6 +130,8 @@ func (f *follower) runReports(ctx context.Context) {
 	var sent reportKey
 	var sentAt, changedAt time.Time
 	var retries retryDelays
+	var costAtCentre string // the ID of the Cost that the centre has received
+	var isCostWanted bool
 	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
 	blocks := blockConfirmer{site: f.Site}
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
@@ -152,6 +155,11 @@ func (f *follower) runReports(ctx context.Context) {
 		if n := len(report.Blocks); n > 0 {
 			key.newestBlock = report.Blocks[n-1]
 		}
+		cost, costID := f.buildCost()
+		key.costID = costID
+		if cost.IsUnfinished {
+			key.costID = sent.costID
+		}
 		if key.running.HasSameProblems(sent.running) {
 			key.running = sent.running
 		}
@@ -165,10 +173,14 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.refresh(ctx, report)
-		if time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) && !use.needsReport() {
+		if time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) && !use.needsReport() && !isCostWanted {
 			continue
 		}
 		report.Use = use.takeNext()
+		report.CostID = costID
+		if costID != costAtCentre || isCostWanted {
+			report.Cost = &cost
+		}
 		response, err := f.centre.report(ctx, link.as, report.Trim())
 		if err != nil {
 			f.cfg.Log.Debug("a report did not reach the centre", "error", err)
@@ -176,6 +188,8 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.recordResponse(report.Use, response)
+		costAtCentre = costID
+		isCostWanted = response.WantsCost && report.Cost == nil
 		sent = key
 		sentAt = time.Now()
 		changedAt = time.Time{}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -76,6 +77,9 @@ type SiteConfig struct {
 	Mirror    Mirror
 	NewCopier func(mirror.ListLimits) (CentreCopier, error)
 	Disk      func() Disk
+	Meter     *cost.Meter // counts this node's downloads
+	// DeltaFormats names the formats of deltas that this node accepts, if any.
+	DeltaFormats []string
 	// AddRunning, if set, adds to a report what the site's machines run. It must not block.
 	AddRunning func(*sitelist.Report)
 	// ListMachineImages returns the images that the site's machines run or have lately run. Without it, reports have no Use.
@@ -126,13 +130,14 @@ func (s *Site) scale(d time.Duration) time.Duration {
 	return time.Duration(d.Seconds() * float64(s.cfg.Second))
 }
 
-// follower is the state of the poller while it uses one route. Four goroutines share it: they poll, copy, report,
-// and try offered addresses.
+// follower is the state of the poller while it uses one route. Five goroutines share it: they poll, copy, report,
+// try offered addresses, and store the cost.
 type follower struct {
 	*Site
 	route      route
 	centre     *centreClient
 	usage      *usageMeter
+	costs      *cost.Recorder
 	wakeCopy   chan struct{}
 	wakeReport chan struct{}
 
@@ -150,6 +155,7 @@ func (f *follower) follow(ctx context.Context) {
 	loops.Go(func() { f.runCopies(ctx) })
 	loops.Go(func() { f.runReports(ctx) })
 	loops.Go(func() { f.runMoves(ctx) })
+	loops.Go(func() { f.costs.Run(ctx, f.scale(costSaveInterval)) })
 	loops.Wait()
 }
 
@@ -157,6 +163,7 @@ func (s *Site) newFollower(via route) *follower {
 	f := &follower{Site: s, route: via, wakeCopy: make(chan struct{}, 1), wakeReport: make(chan struct{}, 1)}
 	f.centre = newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	f.usage = newUsageMeter(s.cfg.Settings)
+	f.costs = s.newCostRecorder()
 	f.usage.observe(s.cfg.NodeID, f.receivedHere())
 	f.wait = sitelist.DefaultWait
 	return f

@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -72,6 +73,7 @@ func newTestSite(t *testing.T) *testSite {
 
 func (s *testSite) start() {
 	s.site = NewSite(SiteConfig{
+		Meter:   &cost.Meter{},
 		Network: network.New(simnet.Of(s.t)),
 		URL:     s.server.URL, Name: "shop-1", CA: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.server.Certificate().Raw}),
 		ReadToken: func() (string, error) { return "token", nil },

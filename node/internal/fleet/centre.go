@@ -159,7 +159,7 @@ func (c *Centre) Stop(ctx context.Context) {
 	c.stopOnce.Do(func() { close(c.stopping) })
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	for c.storeSummaries(ctx, 0) == maxSummariesPerEntry {
+	for c.storeSummaries(ctx, 0) >= minFullEntry {
 	}
 }
 

@@ -34,6 +34,7 @@
 //	without_image.go  pinned tags for which a site gets no image
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label
+//	cost.go       what updates have taken on the links of sites
 //	blocks.go     which sites have confirmed each block
 //	retention.go  the images that sites still need at the centre
 //

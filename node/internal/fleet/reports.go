@@ -67,13 +67,14 @@ func (o observation) merge(other observation) observation {
 	}
 	if !other.Reported.IsZero() && !other.Reported.Before(o.Reported) {
 		o.Reported = other.Reported
-		o.Report = other.Report
+		o.Report = completeCost(other.Report, o.Report)
 		o.IsItemized = other.IsItemized
 		o.FormerInstances = other.FormerInstances
 		o.SentCount = other.SentCount
 		o.Inventory = other.Inventory
 		o.Centre = other.Centre
 	}
+	o.Report = completeCost(o.Report, other.Report)
 	return o
 }
 
@@ -108,7 +109,8 @@ func (o observation) hasSameState(other observation) bool {
 	return a.Instance == b.Instance && a.Complete == b.Complete && a.Current == b.Current && a.Reason == b.Reason && a.LeavingCount == b.LeavingCount &&
 		a.Directives == b.Directives && (a.IncompleteCount == 0) == (b.IncompleteCount == 0) && o.Cloned.Equal(other.Cloned) && o.SentCount == other.SentCount &&
 		o.Centre == other.Centre && a.Identity == b.Identity && (a.IdentityProblem == "") == (b.IdentityProblem == "") &&
-		a.Running.HasSameProblems(b.Running) && a.Use.Hash == b.Use.Hash && (a.Use.Omitted == 0) == (b.Use.Omitted == 0)
+		a.Running.HasSameProblems(b.Running) && a.Use.Hash == b.Use.Hash && (a.Use.Omitted == 0) == (b.Use.Omitted == 0) &&
+		getFinishedCostID(a) == getFinishedCostID(b)
 }
 
 // silenceLimit returns how long the site may be silent before it is offline.
@@ -215,7 +217,7 @@ func (c *Centre) observeReport(s *site, summary, received observation) {
 		heard.FormerInstances = append(former[max(0, len(former)+1-maxFormerInstances):], previous)
 	}
 	heard.Reported = heard.LastContact
-	heard.Report = report
+	heard.Report = completeCost(report, before.Report)
 	heard.SentCount = received.SentCount
 	heard.Centre = received.Centre
 	if !heard.Reported.After(before.Reported) { // the node that stored the summary may have a clock that is ahead

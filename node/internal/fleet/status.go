@@ -246,18 +246,22 @@ func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.Si
 	}
 	list := admin.SiteList{Sites: []admin.Site{}, Counts: map[string]int{}, Silent: found.silent}
 	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
+	costs := newCostTally()
 	for _, v := range found.sites {
 		state, _ := v.state()
 		list.Counts[state]++
+		costs.addLastUpdate(v)
 		switch {
 		case v.site.name <= query.After, len(query.States) > 0 && !slices.Contains(query.States, state):
 		case len(list.Sites) < limit:
 			v.known = v.known.withoutImages()
+			v.known.Report.Cost = nil
 			list.Sites = append(list.Sites, v.describe())
 		default:
 			list.Next = list.Sites[limit-1].Name
 		}
 	}
+	list.LastUpdates = costs.summarize()
 	return list, nil
 }
 
@@ -274,6 +278,11 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	details := admin.SiteDetails{Site: v.describe(), Pins: []admin.SitePin{}, Listed: append([]sitelist.Image{}, v.list.content.images...), Silent: found.silent}
 	details.Report.Use.Images = v.listAllowedUse()
 	details.UseUnknown = v.explainUnknownUse()
+	if v.site.isEnrolled() {
+		costs := newCostTally()
+		costs.addLastUpdate(v)
+		details.LastUpdate = new(costs.summarize())
+	}
 	details.Listed = slices.DeleteFunc(details.Listed, sitelist.Image.IsBlocked)
 	details.LastServed = map[string]digest.Digest{}
 	for _, image := range details.Listed {

@@ -14,7 +14,11 @@ import (
 )
 
 const (
-	maxSummariesPerEntry = 900             // each has at most 4.5 KiB, so that an entry stays below 4 MiB
+	maxSummariesPerEntry = 900
+	maxSummarySize       = 7 << 10
+	// minFullEntry is the fewest summaries in an entry that has no room for another within its 4 MiB.
+	minFullEntry = (4<<20)/maxSummarySize - 1
+
 	minSummaryAge        = 5 * time.Minute // before a site's summary is replaced for a change of state
 	maxSummaryAge        = 6 * time.Hour   // before it is replaced to renew the last contact
 	offlineCheckInterval = 5 * time.Minute
@@ -32,7 +36,7 @@ func (c *Centre) runSummaries(ctx context.Context) {
 		if age := c.burst.Load().ageAt(time.Now()); age == 0 || age > minSummaryAge { // enrolments come first, because sites wait for them
 			c.storeSummaries(ctx, minSummaryAge)
 		}
-		if now := c.cfg.Now(); status.Leader == c.cfg.ID && !now.Before(nextOfflineCheck) && c.markOfflineSites(ctx) < maxSummariesPerEntry {
+		if now := c.cfg.Now(); status.Leader == c.cfg.ID && !now.Before(nextOfflineCheck) && c.markOfflineSites(ctx) < minFullEntry {
 			nextOfflineCheck = now.Add(offlineCheckInterval)
 		}
 	}
@@ -67,13 +71,25 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 			hasNewBlocks := !hasSameBlocks(next.Report, stored.Report) // the other nodes warn until they know
 			if isFirstReport || hasNewBlocks || (isChanged && age >= minAge) || (hasNewContact && (age >= maxSummaryAge || isLastChance)) {
 				changes = append(changes, newSummaryChange(s, next, now))
-				if len(changes) == maxSummariesPerEntry {
+				if isEntryFull(changes) {
 					return
 				}
 			}
 		}
 	})
 	return c.commitSummaries(ctx, changes, err)
+}
+
+// isEntryFull reports whether a log entry with these summaries may have no room for another.
+func isEntryFull(changes []metadata.SiteChange) bool {
+	if len(changes) < minFullEntry {
+		return false
+	}
+	size := 0
+	for _, change := range changes {
+		size += len(change.Key) + len(change.Requires) + len(change.Value)
+	}
+	return len(changes) == maxSummariesPerEntry || size >= minFullEntry*maxSummarySize
 }
 
 // newSummaryChange returns a change that writes the site's summary regardless of its stored revision. If that
@@ -130,7 +146,7 @@ func (c *Centre) markOfflineSites(ctx context.Context) int {
 			}
 			summary.IsOffline = true
 			changes = append(changes, newSummaryChange(s, summary, now))
-			if len(changes) == maxSummariesPerEntry {
+			if isEntryFull(changes) {
 				return
 			}
 		}

@@ -36,9 +36,14 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 	}
 	result := admin.ImageAtSites{Repository: repo, Reference: ref.String(), Digest: image.digest, Sites: len(found.sites), Silent: found.silent}
 	tally := newRolloutTally()
+	costs := newCostTally()
 	for _, v := range found.sites {
 		entries := image.findEntries(v.list.content)
-		if slices.ContainsFunc(entries, v.serves) {
+		isServed := slices.ContainsFunc(entries, v.serves)
+		if len(entries) > 0 {
+			costs.addImage(v, image, isServed || v.isStaged())
+		}
+		if isServed {
 			result.Complete++
 			tally.countSite(v.site.Labels, admin.PhaseServing)
 			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *offer.Result) bool {
@@ -74,6 +79,7 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		return admin.ImageAtSites{}, lookupErr
 	}
 	result.Rollout = tally.summarize()
+	result.Rollout.Cost = costs.summarize()
 	return result, nil
 }
 
