@@ -57,6 +57,17 @@ func (dl *download) HasTimeToSpare() bool {
 	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.b.self.Members.Ring().Owners(dl.digest), dl.b.self.ID)
 }
 
+// minimisesBytes reports whether the download would rather wait than take more bytes.
+func (dl *download) minimisesBytes() bool { return dl.CountsEveryByte() || dl.HasTimeToSpare() }
+
+// minDeltaSize returns the size of the smallest blob for which a transfer uses a delta.
+func minDeltaSize(minimisesBytes bool) int64 {
+	if minimisesBytes {
+		return deltas.MinBlobSize
+	}
+	return deltas.MinAwaitedBlobSize
+}
+
 // classifyLink returns the class of the link to zone for this download, and the speed with which a delta must
 // keep up. That is 0 if it is unknown, or if the download minimises bytes.
 func (dl *download) classifyLink(zone string) (link.Class, int64) {
@@ -77,7 +88,7 @@ func (dl *download) classifyLink(zone string) (link.Class, int64) {
 // dependsOnBlobKind reports whether the link to zone may be too fast for the delta of a compressed blob, and
 // yet slow enough for that of a raw one.
 func (dl *download) dependsOnBlobKind(zone string) bool {
-	if dl.CountsEveryByte() || dl.HasTimeToSpare() {
+	if dl.minimisesBytes() {
 		return false
 	}
 	compressed, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.CompressedBlob))

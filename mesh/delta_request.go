@@ -42,7 +42,8 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 	if len(b.suspects.forBlob(dl.digest)) > 0 {
 		return nil, 0, deltas.ResultBroken
 	}
-	if !s.basesLoaded && (dl.size < 0 || dl.size-off >= deltas.MinBlobSize || s.HasSaved()) {
+	minSize = minDeltaSize(dl.minimisesBytes())
+	if !s.basesLoaded && (dl.size < 0 || dl.size-off >= minSize || s.HasSaved()) {
 		dl.loadBases(ctx, zone, sender)
 	}
 	if len(s.bases) > 0 {
@@ -51,7 +52,7 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 	class, rate := dl.classifyLink(zone)
 	// The first bytes of a delta take about a second, so the blob must take longer than that on the
 	// link.
-	minSize = max(deltas.MinBlobSize, rate)
+	minSize = max(minSize, rate)
 	if s.HasSaved() {
 		minSize = 0 // however little of the blob is missing, less of its delta is
 	}
@@ -69,10 +70,7 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 	if rate >= link.FastRate && !s.HasSaved() { // a long search in vain would take longer than this link
 		offered = offered[:min(len(offered), deltas.LeadingBases)]
 	}
-	for _, from := range offered {
-		bases = append(bases, from.Digest)
-	}
-	return bases, minSize, ""
+	return deltas.ListDigests(offered), minSize, ""
 }
 
 // loadBases finds the download's bases, and predicts the blob's kind from its earlier version. The search delays
@@ -88,6 +86,10 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	if class == link.Fast && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
 		return
 	}
+	if s.expectedSize > 0 && s.expectedSize < minDeltaSize(dl.minimisesBytes()) {
+		return
+	}
+	c.Size = s.expectedSize
 	s.basesLoaded, s.bases = true, dl.b.deltas.FindBasesInZone(ctx, dl.digest, c, sender)
 	if len(s.bases) > 0 && slices.Contains(c.Earlier, s.bases[0].Digest) && dl.dependsOnBlobKind(zone) {
 		s.PredictKind(ctx, s.bases[0])
@@ -123,7 +125,7 @@ func (dl *download) decodeRemoteBody(ctx context.Context, body link.Body, resp d
 	switch {
 	case resp.IsDelta():
 		return dl.delta.Rebuild(ctx, body, q.node, resp, dl.delta.bases, q.off, dl.size)
-	case resp.Result == deltas.ResultProbing, resp.Result == deltas.ResultFastLink && dl.size-q.off >= deltas.MinBlobSize:
+	case resp.Result == deltas.ResultProbing, resp.Result == deltas.ResultFastLink && dl.size-q.off >= deltas.MinAwaitedBlobSize:
 		t := speedProbeBody{Body: body, dl: dl, node: q.node}
 		if q.end > 0 {
 			return &speedSampleBody{speedProbeBody: t}
@@ -139,7 +141,7 @@ func (dl *download) countAsWholeLayer(body link.Body, node, reason string) link.
 	if reason == "" {
 		return body
 	}
-	if dl.size < deltas.MinBlobSize {
+	if dl.size < minDeltaSize(dl.minimisesBytes()) || (reason == deltas.ResultFastLink && dl.size < deltas.MinAwaitedBlobSize) {
 		reason = deltas.ResultTooSmall // this reason takes precedence over all others
 	}
 	return &wholeLayerBody{body, dl, node, reason}
@@ -189,7 +191,7 @@ func (b *speedProbeBody) Read(p []byte) (int, error) {
 		if class == link.Fast { // a fast link may slow down; an unknown one is checked again on the next Read
 			b.nextCheck = time.Now().Add(link.SpeedProbeInterval)
 		}
-		if left := b.dl.size - b.dl.position.offset.Load(); class == link.Slow && left > max(deltas.MinBlobSize, 2*rate) {
+		if left := b.dl.size - b.dl.position.offset.Load(); class == link.Slow && left > max(deltas.MinAwaitedBlobSize, 2*rate) {
 			b.dl.AllowRetry(b.node) // the same node should serve the delta
 			return 0, errSlowLink
 		}

@@ -63,6 +63,15 @@ func (t deltaTransport) Obtain(ctx context.Context, d digest.Digest) error {
 
 func (t deltaTransport) ReceivedBytes(d digest.Digest) int64 { return t.localProgress(d).At }
 
+func (t deltaTransport) LookUpSizes(ds []digest.Digest) []int64 {
+	if names := completeNames(t.names); names != nil {
+		if sizes, err := names.Sizes(ds); err == nil && len(sizes) == len(ds) {
+			return sizes
+		}
+	}
+	return make([]int64, len(ds))
+}
+
 func (t deltaTransport) MarkSuspect(node string, d digest.Digest, reason string) {
 	t.markSuspect(node, d, reason)
 }

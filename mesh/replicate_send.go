@@ -17,7 +17,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -417,7 +416,7 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		offer.stagedID = ""
 		return b.offerCopyOnce(ctx, node, d, offer)
 	}
-	offer.offersDelta = b.deltas.CanSend() && size >= deltas.MinBlobSize
+	offer.offersDelta = b.deltas.CanSend() && size >= minDeltaSize(b.alwaysDeltas)
 	if offer.savesRoundTrips && size <= tinyBlobSize && !offer.offersDelta {
 		return b.putCopy(ctx, node, d, offer, f, size)
 	}

@@ -48,6 +48,7 @@
 //	query_space.go          bytes and untagged images of a repository
 //	query_delta_bases.go    layers that are probably earlier versions of another
 //	query_delta_bases_other.go  other layers that may resemble it
+//	query_delta_bases_referrers.go  the same for the layers of SBOMs and other referrers
 //	query_expiry.go         candidates for expiry
 //	query_deletion.go       what a deletion needs to know: relations, sizes and untagged manifests
 //	query_deleted.go        deleted manifests, tags and blobs

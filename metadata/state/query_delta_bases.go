@@ -75,8 +75,9 @@ type targetImage struct {
 	layerIndex int // position of the layer in layers; -1 if no manifest references it yet
 	config     v1.Descriptor
 	platform   *v1.Platform
-	tags       []string // tags of the image, or of its parent index
-	baseImage  string   // value of the base image annotation
+	tags       []string  // tags of the image, or of its parent index
+	baseImage  string    // value of the base image annotation
+	subject    rawDigest // the manifest that it refers to, if it is a referrer
 }
 
 // baseSearch is the state of one search for delta bases.
@@ -166,7 +167,10 @@ func (k *baseSearch) searchRelatedImages(p manifestLocation) error {
 		return err
 	}
 	k.targets = append(k.targets, im)
-	if err := k.collectFromLists(im, im, k.previousImagesOfTags, k.earlierVersionImages, k.recentlyTaggedImages, k.adjacentTagImages); err != nil {
+	if err := k.collectFromLists(im, im, k.earlierReferrers); err != nil {
+		return err
+	}
+	if err := k.collectFromLists(im, im, k.listsOfRelatedImages()...); err != nil {
 		return err
 	}
 	// The layer may come from the base image, so also search earlier versions of that image.
@@ -179,9 +183,17 @@ func (k *baseSearch) searchRelatedImages(p manifestLocation) error {
 	return nil
 }
 
+// imageLister finds images that are related to the given one.
+type imageLister func(targetImage) ([]manifestLocation, error)
+
+// listsOfRelatedImages returns the ways to find other versions of an image, most promising first.
+func (k *baseSearch) listsOfRelatedImages() []imageLister {
+	return []imageLister{k.previousImagesOfTags, k.earlierVersionImages, k.recentlyTaggedImages, k.adjacentTagImages}
+}
+
 // collectFromLists calls each of lists with other to find related images, and adds the layers of those images
 // as candidates for im.
-func (k *baseSearch) collectFromLists(im, other targetImage, lists ...func(targetImage) ([]manifestLocation, error)) error {
+func (k *baseSearch) collectFromLists(im, other targetImage, lists ...imageLister) error {
 	for _, list := range lists {
 		places, err := list(other)
 		if err != nil {
@@ -201,6 +213,7 @@ type manifestJSON struct {
 	Config      v1.Descriptor     `json:"config"`
 	Layers      []v1.Descriptor   `json:"layers"`
 	Manifests   []v1.Descriptor   `json:"manifests"`
+	Subject     v1.Descriptor     `json:"subject"`
 	Annotations map[string]string `json:"annotations"`
 }
 
@@ -235,6 +248,9 @@ func (k *baseSearch) loadTargetImage(p manifestLocation) (im targetImage, err er
 		return im, err
 	}
 	im.layers, im.config, im.baseImage = doc.Layers, doc.Config, doc.Annotations[v1.AnnotationBaseImageName]
+	if subject, ok := parseDigest(string(doc.Subject.Digest)); ok {
+		im.subject = subject
+	}
 	im.layerIndex = slices.IndexFunc(im.layers, func(l v1.Descriptor) bool { return l.Digest == k.layer })
 	if im.tags, err = mostSpecificTags(k.r, p); err != nil || len(im.tags) > 0 {
 		return im, err

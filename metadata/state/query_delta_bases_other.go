@@ -31,7 +31,7 @@ type DeltaBases = struct {
 }
 
 // DeltaBases returns the result of Relatives together with other layers that may resemble d. It reads
-// at most 2n manifests.
+// little more than 2n manifests.
 func (s *State) DeltaBases(d digest.Digest, repo string, n int) (found DeltaBases, err error) {
 	err = s.searchBases(d, repo, n, func(k *baseSearch) (err error) {
 		found, err = k.collectAllKinds(n)
@@ -62,6 +62,11 @@ func (k *baseSearch) collectAllKinds(n int) (found DeltaBases, err error) {
 		found.Size = im.config.Size
 	}
 	own := im.otherLayers()
+	if im.digest == "" {
+		if own, err = k.latestReferrerLayers(im); err != nil {
+			return found, err
+		}
+	}
 	for i := range maxNearbyLayers { // alternate, because the caller may take only the first few
 		for _, list := range [][]digest.Digest{unreferenced, own} {
 			if i < len(list) {

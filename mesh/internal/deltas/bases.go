@@ -1,12 +1,15 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
 	"io"
+	"maps"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -22,6 +25,11 @@ const (
 	// nearbyBases other layers of the image, so that neither kind crowds out the other.
 	LeadingBases = 4
 	nearbyBases  = 4
+	// lastResortBases is how many places earlier versions leave to other repositories and to layers of a similar size. What
+	// the metadata takes for an earlier version may have nothing in common with the blob.
+	lastResortBases = 3
+	// bytesPerBase limits the offer for a small blob, because each base adds about 150 bytes of headers.
+	bytesPerBase = 16 << 10
 )
 
 // Relatives finds layers that are probably earlier versions of another layer.
@@ -62,10 +70,65 @@ func (s *Service) FindCandidates(d digest.Digest, repo string) Candidates {
 	return c
 }
 
-// FindBasesInZone returns up to MaxBases of the candidates for d that this zone holds, most promising
-// first. If the zone holds no earlier version of the image, it also considers layers of other repositories
-// and recently fetched layers. A wrong guess only costs time, because the sender compares contents. A blob
-// that is known to be too small for a delta gets no bases, because the search delays its first byte.
+// baseHolder is the receiver of a delta, as the search for bases sees it.
+type baseHolder interface {
+	// listLayers returns layers that the receiver probably has, newest first, whatever the metadata says of them.
+	listLayers(ctx context.Context) []recentLayer
+	// locate returns those of ds that can be bases for the receiver.
+	locate(ctx context.Context, ds []digest.Digest) []Base
+}
+
+// searchBases returns the layers of holder that may resemble d, most promising first. It is the search of zones, sites,
+// mirrors and bundles. A wrong guess only costs time, because the sender compares contents.
+func searchBases(ctx context.Context, d digest.Digest, c Candidates, holder baseHolder) []Base {
+	others := chooseLastResort(holder.listLayers(ctx), d, c)
+	held := holder.locate(ctx, slices.Concat(c.Earlier, c.Nearby, c.Foreign, others.similar, others.newest))
+	return rankBases(d, c, others, held)
+}
+
+// lastResort holds layers that only their size or their age suggests as bases.
+type lastResort struct {
+	similar []digest.Digest // closest in size first, so that receivers with the same layers make the same offer
+	newest  []digest.Digest
+}
+
+// chooseLastResort returns up to maxRecentLayers of layers in each order. It leaves out d and the rest of its image.
+func chooseLastResort(layers []recentLayer, d digest.Digest, c Candidates) (chosen lastResort) {
+	takeFirst := func() (ds []digest.Digest) {
+		for i := 0; i < len(layers) && len(ds) < maxRecentLayers; i++ {
+			if l := layers[i].Digest; l != d && !slices.Contains(ds, l) && !slices.Contains(c.Nearby, l) {
+				ds = append(ds, l)
+			}
+		}
+		return ds
+	}
+	chosen.newest = takeFirst()
+	if c.Size > 0 {
+		ratio := func(l recentLayer) float64 { return float64(max(l.Size, c.Size)) / float64(min(l.Size, c.Size)) }
+		slices.SortFunc(layers, func(a, b recentLayer) int {
+			return cmp.Or(cmp.Compare(ratio(a), ratio(b)), cmp.Compare(a.Digest, b.Digest))
+		})
+	}
+	chosen.similar = takeFirst()
+	return chosen
+}
+
+// zoneHolder is this zone as the receiver of a delta.
+type zoneHolder struct{ *Service }
+
+func (z zoneHolder) listLayers(ctx context.Context) []recentLayer {
+	if !z.offersRecentLayers {
+		return nil
+	}
+	return z.recentLayersInZone(ctx)
+}
+
+func (z zoneHolder) locate(ctx context.Context, ds []digest.Digest) []Base {
+	return z.LocateInZone(ctx, ds)
+}
+
+// FindBasesInZone returns the bases for d that this zone holds, most promising first. A blob that is known to be too small
+// for a delta gets none, because the search delays its first byte.
 //
 // sender is the node that will be asked for d, or "". It is contacted while this zone's other nodes answer.
 func (s *Service) FindBasesInZone(ctx context.Context, d digest.Digest, c Candidates, sender string) []Base {
@@ -75,14 +138,51 @@ func (s *Service) FindBasesInZone(ctx context.Context, d digest.Digest, c Candid
 	if sender != "" && sender != peers.UpstreamID && len(s.peers.ZonePeers()) > 0 {
 		s.peers.ConnectAhead(ctx, sender)
 	}
-	held := s.LocateInZone(ctx, slices.Concat(c.Earlier, c.Nearby))
-	hasEarlier := slices.ContainsFunc(held, func(from Base) bool { return from.Digest != d && slices.Contains(c.Earlier, from.Digest) })
-	var recent []digest.Digest
-	if s.offersRecentLayers && !hasEarlier {
-		recent = s.recentLayersInZone(ctx, c.Size)
-		held = append(held, s.LocateInZone(ctx, slices.Concat(c.Foreign, recent))...)
+	return searchBases(ctx, d, c, zoneHolder{s})
+}
+
+// inventoryHolder is a receiver without a link, which has listed its blobs. A base must also be in this mesh.
+type inventoryHolder struct {
+	*Service
+	has map[digest.Digest]bool
+}
+
+// listLayers begins with this zone's recent layers, because the metadata has no size for one that is only cached.
+func (h inventoryHolder) listLayers(ctx context.Context) []recentLayer {
+	layers := slices.DeleteFunc(h.recentLayersInZone(ctx), func(l recentLayer) bool { return !h.has[l.Digest] })
+	ds := slices.Sorted(maps.Keys(h.has))
+	for i, size := range h.transport.LookUpSizes(ds) {
+		if size >= MinBlobSize {
+			layers = append(layers, recentLayer{Digest: ds[i], Size: size})
+		}
 	}
-	return rankBases(d, c, recent, held)
+	return layers
+}
+
+func (h inventoryHolder) locate(ctx context.Context, ds []digest.Digest) (shared []Base) {
+	isChecked := map[digest.Digest]bool{}
+	for _, d := range ds {
+		if h.has[d] && !isChecked[d] && h.transport.HasLiveCopy(ctx, d) {
+			shared = append(shared, Base{Digest: d})
+		}
+		isChecked[d] = true
+	}
+	return shared
+}
+
+// findSharedBases returns the bases for a blob of repo that both the receiver and this mesh have, most promising first.
+func (s *Service) findSharedBases(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) []digest.Digest {
+	c := s.FindCandidates(blob.Digest, repo)
+	c.Size = blob.Size
+	return ListDigests(searchBases(ctx, blob.Digest, c, inventoryHolder{s, receiverHas}))
+}
+
+// ListDigests returns the digests of bases, in their order.
+func ListDigests(bases []Base) (ds []digest.Digest) {
+	for _, from := range bases {
+		ds = append(ds, from.Digest)
+	}
+	return ds
 }
 
 // FindEarlierInZone returns the probable earlier versions of d that this zone holds.
@@ -94,31 +194,42 @@ func (s *Service) FindEarlierInZone(ctx context.Context, d digest.Digest, repo s
 	return s.LocateInZone(ctx, earlier)
 }
 
-// rankBases returns up to MaxBases of the layers in held, with the most promising for d first.
-func rankBases(d digest.Digest, c Candidates, recent []digest.Digest, held []Base) []Base {
+// rankBases returns the most promising of the layers in held, best first. It leaves one of MaxBases for the empty base.
+func rankBases(d digest.Digest, c Candidates, others lastResort, held []Base) []Base {
+	limit := MaxBases - 1
+	if c.Size > 0 {
+		limit = int(min(int64(limit), LeadingBases+c.Size/bytesPerBase))
+	}
 	var offer []Base
 	add := func(ds []digest.Digest, most int) {
 		for _, base := range ds {
 			isBase := func(from Base) bool { return from.Digest == base }
-			if i := slices.IndexFunc(held, isBase); i >= 0 && most > 0 && len(offer) < MaxBases && base != d &&
+			if i := slices.IndexFunc(held, isBase); i >= 0 && most > 0 && len(offer) < limit && base != d &&
 				!slices.ContainsFunc(offer, isBase) {
 				offer = append(offer, held[i])
 				most--
 			}
 		}
 	}
-	add(c.Earlier, LeadingBases)
+	usual := limit - lastResortBases
+	add(c.Earlier, min(LeadingBases, usual))
 	hasEarlier := len(offer) > 0
-	add(c.Nearby, nearbyBases)
-	add(c.Earlier, MaxBases)
-	if !hasEarlier {
-		add(c.Foreign, LeadingBases)
-		add(recent, LeadingBases)
-		add(c.Nearby, nearbyBases)
-		add(c.Foreign, LeadingBases)
-		add(recent, MaxBases)
+	add(c.Nearby, min(nearbyBases, usual-len(offer)))
+	if hasEarlier {
+		add(c.Earlier, usual-len(offer))
+		add(c.Foreign, 1)
+		add(others.similar, lastResortBases-1)
+		add(c.Earlier, limit)
+		add(c.Nearby, limit)
+		add(others.similar, lastResortBases-1) // each further guess makes it less likely that receivers share a delta
+		return offer
 	}
-	add(c.Nearby, MaxBases)
+	for range limit { // in turns, so that no kind crowds out the others
+		add(c.Foreign, 1)
+		add(others.similar, 1)
+		add(others.newest, 1)
+		add(c.Nearby, 1)
+	}
 	return offer
 }
 

@@ -14,7 +14,7 @@
 //	file.go            encodes and rebuilds deltas for bundles
 //	stats.go           counts the outcomes
 //
-//	bases.go           finds the layers that a zone can offer as bases
+//	bases.go           the search for bases, in a zone or in an inventory
 //	recent.go          the layers that a zone fetched lately, as bases of last resort
 //	select.go          chooses among the offered bases, by content
 //	join.go            decompresses and verifies the parts of layers that form a base

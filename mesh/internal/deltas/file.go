@@ -35,7 +35,7 @@ func (s *Service) EncodeDelta(
 	if blob.Size < MinBlobSize {
 		return nil, nil
 	}
-	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob.Digest, receiverHas)}
+	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas)}
 	if len(q.bases) == 0 {
 		return nil, context.Cause(ctx)
 	}
@@ -45,23 +45,6 @@ func (s *Service) EncodeDelta(
 		return nil, context.Cause(ctx)
 	}
 	return file, nil
-}
-
-// findSharedBases returns up to MaxBases layers that may resemble d, and that both the receiver and this mesh have.
-func (s *Service) findSharedBases(
-	ctx context.Context, repo string, d digest.Digest, receiverHas map[digest.Digest]bool,
-) (bases []digest.Digest) {
-	c := s.FindCandidates(d, repo)
-	var shared []Base
-	for _, base := range slices.Concat(c.Earlier, c.Nearby, c.Foreign) {
-		if receiverHas[base] && s.transport.HasLiveCopy(ctx, base) {
-			shared = append(shared, Base{Digest: base})
-		}
-	}
-	for _, from := range rankBases(d, c, nil, shared) {
-		bases = append(bases, from.Digest)
-	}
-	return bases
 }
 
 // fetchIntoZone returns the blobs in ds with a holder in this zone. It downloads those that only other zones have.

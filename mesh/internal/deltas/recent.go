@@ -1,7 +1,6 @@
 package deltas
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"net/http"
@@ -18,7 +17,7 @@ import (
 )
 
 const (
-	// maxRecentLayers is how many layers a node remembers.
+	// maxRecentLayers is how many large layers a node remembers, and how many small ones.
 	maxRecentLayers = 64
 	// maxRecentLayerScan limits the stored blobs that a node examines once after its start, to find
 	// the layers that it used last.
@@ -33,13 +32,14 @@ type recentLayer struct {
 }
 
 // recentLayers lists a node's latest layers. They are the delta bases of last resort, for a layer of
-// which the metadata knows no earlier version. A listed layer may be gone. The zero value is ready to
+// which the metadata knows no earlier version, or a wrong one. A listed layer may be gone. The zero value is ready to
 // use.
 type recentLayers struct {
 	scanOnce sync.Once
 
-	mu     sync.Mutex
-	layers []recentLayer // newest first
+	mu sync.Mutex
+	// Both lists have the newest layer first. They are apart, so that many small layers do not displace the large ones.
+	large, small []recentLayer
 }
 
 func (r *recentLayers) add(l recentLayer) {
@@ -48,16 +48,20 @@ func (r *recentLayers) add(l recentLayer) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.layers = slices.DeleteFunc(r.layers, func(old recentLayer) bool { return old.Digest == l.Digest })
-	at, _ := slices.BinarySearchFunc(r.layers, l, newestFirst)
-	r.layers = slices.Insert(r.layers, at, l)
-	r.layers = r.layers[:min(len(r.layers), maxRecentLayers)]
+	list := &r.large
+	if l.Size < MinAwaitedBlobSize {
+		list = &r.small
+	}
+	layers := slices.DeleteFunc(*list, func(old recentLayer) bool { return old.Digest == l.Digest })
+	at, _ := slices.BinarySearchFunc(layers, l, newestFirst)
+	layers = slices.Insert(layers, at, l)
+	*list = layers[:min(len(layers), maxRecentLayers)]
 }
 
 func newestFirst(a, b recentLayer) int { return b.Used.Compare(a.Used) }
 
-// list returns a copy of the recent layers, newest first. The first call scans local to add the layers that
-// were stored before the node started.
+// list returns a copy of the recent layers. The large ones come first, because an older node reads only maxRecentLayers.
+// The first call scans local to add the layers that were stored before the node started.
 func (r *recentLayers) list(ctx context.Context, local Store) []recentLayer {
 	r.scanOnce.Do(func() {
 		left := maxRecentLayerScan
@@ -69,7 +73,7 @@ func (r *recentLayers) list(ctx context.Context, local Store) []recentLayer {
 	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.layers)
+	return slices.Concat(r.large, r.small)
 }
 
 // ServeRecentLayers answers GET /blobs/recent.
@@ -79,9 +83,8 @@ func (s *Service) ServeRecentLayers(w http.ResponseWriter, r *http.Request) erro
 	return nil
 }
 
-// recentLayersInZone returns up to maxRecentLayers layers that this zone fetched recently, newest first. If
-// size is not 0, layers of about that size come before all others.
-func (s *Service) recentLayersInZone(ctx context.Context, size int64) (ds []digest.Digest) {
+// recentLayersInZone returns the layers that the nodes of this zone fetched recently, newest first.
+func (s *Service) recentLayersInZone(ctx context.Context) []recentLayer {
 	all := s.recentLayers.list(ctx, s.local)
 	fetchLayers := func(ctx context.Context, n ring.Node) (layers []recentLayer, err error) {
 		err = s.peers.CallJSON(ctx, s.self.Timeouts.Answer, n.ID, "/blobs/recent", nil, &layers)
@@ -89,21 +92,14 @@ func (s *Service) recentLayersInZone(ctx context.Context, size int64) (ds []dige
 	}
 	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers) // older nodes lack the route
 	for _, a := range answers {
-		all = append(all, a.Value[:min(len(a.Value), maxRecentLayers)]...)
+		all = append(all, a.Value[:min(len(a.Value), 2*maxRecentLayers)]...)
 	}
-	sizeClass := func(l recentLayer) int {
-		if larger, smaller := max(l.Size, size), min(l.Size, size); larger <= smaller+smaller/4 {
-			return 0
-		}
-		return 1
-	}
-	slices.SortFunc(all, func(x, y recentLayer) int { return cmp.Or(sizeClass(x)-sizeClass(y), newestFirst(x, y)) })
-	for _, l := range all {
-		if _, err := oci.ParseDigest(string(l.Digest)); err == nil && len(ds) < maxRecentLayers && !slices.Contains(ds, l.Digest) {
-			ds = append(ds, l.Digest)
-		}
-	}
-	return ds
+	all = slices.DeleteFunc(all, func(l recentLayer) bool {
+		_, err := oci.ParseDigest(string(l.Digest))
+		return err != nil || l.Size < MinBlobSize
+	})
+	slices.SortStableFunc(all, newestFirst)
+	return all
 }
 
 // NoteLayer records that this node has fetched a layer, which may become a base.

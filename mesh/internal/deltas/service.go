@@ -12,8 +12,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// MinBlobSize is the size of the smallest layer that is sent as a delta.
-const MinBlobSize = 256 << 10
+const (
+	// MinBlobSize is the size of the smallest layer that is sent as a delta. Below it, the headers take much of the savings.
+	MinBlobSize = 16 << 10
+	// MinAwaitedBlobSize replaces MinBlobSize where time counts more than bytes.
+	MinAwaitedBlobSize = 256 << 10
+)
 
 // Store is this node's disk. mesh.Local describes Open, Has and Walk.
 type Store interface {
@@ -35,6 +39,8 @@ type Transport interface {
 	ReceivedBytes(d digest.Digest) int64
 	// HasLiveCopy reports whether a node that is up may hold d.
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
+	// LookUpSizes returns the size of each of ds according to the metadata, or 0 if that is unknown.
+	LookUpSizes(ds []digest.Digest) []int64
 	// MarkSuspect makes node the last source to try for d.
 	MarkSuspect(node string, d digest.Digest, reason string)
 }

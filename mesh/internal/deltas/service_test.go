@@ -106,9 +106,9 @@ func transferDelta(t *testing.T, sender *Service, rx *Receiver, blob []byte, tam
 const addedBytes = 40_000
 
 func newVersions() (base, blob []byte) {
-	blob = make([]byte, MinBlobSize+addedBytes)
+	blob = make([]byte, MinAwaitedBlobSize+addedBytes)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(blob)
-	return blob[:MinBlobSize], blob
+	return blob[:MinAwaitedBlobSize], blob
 }
 
 func TestInterruptedDeltaResumesAtAnotherSender(t *testing.T) {
