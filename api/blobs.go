@@ -65,8 +65,8 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	// bases unless it passes the check for a base itself.
 	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.mirror.HasHere(r.Context(), repo, d) })
 	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
-	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
-		return nil
+	if isServed, err := s.serveDelta(w, r, oci.Descriptor{Digest: d, Size: link.Size}, readable, open); isServed || err != nil {
+		return err
 	}
 	content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(announceRanges(r, d, link.Size), repo), d, link.Size, open)
 	if err != nil {
@@ -84,11 +84,32 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 // openBlobFunc opens a blob and returns its content and size.
 type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
 
+// serveDelta answers r with a delta if it can. A delta needs the whole blob, so it may call open. An error of that is
+// the answer, as it would be without a delta: the client then asks for a delta again, and a failing upstream is asked once.
+func (s *server) serveDelta(
+	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, readable func(digest.Digest) bool, open openBlobFunc,
+) (isServed bool, openErr error) {
+	if s.Deltas == nil || r.Header["A-Im"] == nil {
+		return false, nil
+	}
+	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
+		content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(ctx, mux.Vars(r)["name"]), blob.Digest, blob.Size, open)
+		if ctx.Err() == nil { // otherwise Deltas has stopped waiting
+			openErr = err
+		}
+		return content, err
+	})
+	if s.Deltas(w, r.WithContext(ctx), blob.Digest, blob.Size, readable) {
+		return true, nil
+	}
+	return false, openErr
+}
+
 // mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob base
 // with the same credentials. Only then does a delta against base reveal nothing new. A base that fails this
 // check is treated as unknown.
 func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Digest) bool {
-	if s.localMetadataHasBlob(r.Context(), repo, base) {
+	if base == oci.EmptyDeltaBase || s.localMetadataHasBlob(r.Context(), repo, base) {
 		return true
 	}
 	const maxRepositories = 32 // if none of these is readable, the delta does without the base

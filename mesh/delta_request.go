@@ -64,7 +64,7 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 	}
 	s.bases = s.PreferSavedBases(ctx, s.bases)
 	if len(s.bases) == 0 {
-		return nil, 0, deltas.ResultNoBase
+		return nil, minSize, deltas.ResultNoBase
 	}
 	offered := s.bases
 	if rate >= link.FastRate && !s.HasSaved() { // a long search in vain would take longer than this link
@@ -113,8 +113,17 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 		}
 		return deltas.ResultProbing
 	}
+	// The empty base is no reason to measure the link, because most blobs are compressed already.
+	if class == link.Slow && (len(bases) > 0 || (reason == deltas.ResultNoBase && dl.mayBeAsLargeAs(minSize))) {
+		bases = deltas.OfferEmptyBase(bases)
+	}
 	q.delta = dl.delta.NewRequest(bases, minSize, rate)
 	return reason
+}
+
+// mayBeAsLargeAs reports whether the blob has at least size bytes, or no manifest says otherwise.
+func (dl *download) mayBeAsLargeAs(size int64) bool {
+	return dl.delta.expectedSize == 0 || dl.delta.expectedSize >= size
 }
 
 // decodeRemoteBody returns a reader of the blob's bytes for a response from another zone or an upstream. It

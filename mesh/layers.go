@@ -63,6 +63,23 @@ func (t deltaTransport) Obtain(ctx context.Context, d digest.Digest) error {
 
 func (t deltaTransport) ReceivedBytes(d digest.Digest) int64 { return t.localProgress(d).At }
 
+func (t deltaTransport) IsArriving(d digest.Digest) bool {
+	return t.chains.lookup(d) != nil && t.IsReceiving(d)
+}
+
+func (t deltaTransport) OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {
+	f, _, err := t.Open(ctx, d)
+	return f, err
+}
+
+func (t deltaTransport) OpenGrowing(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {
+	if f, _, isGrowing := t.local.Follow(ctx, d, 0); isGrowing {
+		return f, nil
+	}
+	f, _, err := t.local.Open(ctx, d)
+	return f, err
+}
+
 func (t deltaTransport) LookUpSizes(ds []digest.Digest) []int64 {
 	if names := completeNames(t.names); names != nil {
 		if sizes, err := names.Sizes(ds); err == nil && len(sizes) == len(ds) {

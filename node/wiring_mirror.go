@@ -73,6 +73,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Rate:       n.cfg.sizes.repairRate,
 		Log:        n.log,
 
+		IsSiteMetered:      func() bool { return n.site.IsMetered() },
 		IsReadOnly:         n.catalog.IsReadOnly,
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },

@@ -15,6 +15,7 @@
 //	error.go       errors with the specification's codes
 //	blocked.go     the refusal of a blocked image
 //	release.go     which version has a feature level
+//	delta.go       what the public port, the mirror and the mesh share for delta transfers
 //	request.go     request IDs, loop detection between meshes, and upload sessions
 //
 // Client input is validated once, on arrival, and is trusted afterwards. CheckName, CheckTag,

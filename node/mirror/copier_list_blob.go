@@ -154,10 +154,18 @@ func (m *Mirror) clientForJob(j *fetchJob, isAwaited bool) (*upstreamClient, err
 	return j.list.session.client, nil
 }
 
-// PrefersDeltas reports whether the download of d should ask for a delta however fast the link is.
+// PrefersDeltas reports whether the download of d should ask for a delta however fast the link is. A site's rate or
+// budget makes all its downloads from the centre do so, whoever waits for them.
 func (m *Mirror) PrefersDeltas(d digest.Digest) bool {
 	j := m.localFetches.leastTried(d, nil)
-	return j != nil && j.isOnlyForList() && j.list.limits.PrefersDeltas
+	switch {
+	case j == nil:
+		return false
+	case j.list != nil:
+		return j.list.limits.PrefersDeltas
+	}
+	u := m.upstreams.Current().Lookup(j.Repo)
+	return u != nil && u.IsCentre() && m.IsSiteMetered != nil && m.IsSiteMetered()
 }
 
 // IsLinkAlive reports whether d is downloaded for a site list of which any download has lately received bytes.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -34,7 +36,7 @@ func (m *Mirror) ExpectedSize(d digest.Digest) int64 {
 }
 
 // restrictBases returns the headers of a delta request with only those bases that an image of
-// u's repositories names, or nil if no base is left. hasForeign reports whether one of them is
+// u's repositories names and the empty base, or nil if no base is left. hasForeign reports whether one of them is
 // from another repository than target.
 //
 // The mesh finds bases by following annotations that the upstream controls, so they can be layers
@@ -50,15 +52,21 @@ func (m *Mirror) restrictBases(u *upstreamConfig, target string, request http.He
 		bases[i] = digest.Digest(strings.Trim(quoted, `"`))
 	}
 	upstreams := m.upstreams.Current() // before Homes, whose callback must not read the settings
-	var allowed []string
+	isAllowed := map[digest.Digest]bool{oci.EmptyDeltaBase: true}
 	err = m.Catalog.Homes(bases, func(i int, repo, _ string) metadata.Look {
 		if owner := upstreams.Lookup(repo); owner == nil || owner.Host != u.Host {
 			return metadata.Elsewhere
 		}
-		allowed = append(allowed, candidates[i])
+		isAllowed[bases[i]] = true
 		hasForeign = hasForeign || repo != target
 		return metadata.Enough
 	})
+	var allowed []string
+	for i, base := range bases {
+		if isAllowed[base] {
+			allowed = append(allowed, candidates[i])
+		}
+	}
 	if err != nil || len(allowed) == 0 {
 		return nil, false, err
 	}
@@ -75,13 +83,28 @@ const maxBlobToBasesRatio = 32
 func (m *Mirror) areBasesTooSmall(ctx context.Context, j *fetchJob, offer http.Header) bool {
 	var total int64
 	for _, quoted := range offer.Values(offeredBasesHeader) {
-		size, err := m.blobSizeFromMetadata(ctx, j.Repo, digest.Digest(strings.Trim(quoted, `"`)))
+		base := digest.Digest(strings.Trim(quoted, `"`))
+		if base == oci.EmptyDeltaBase {
+			continue
+		}
+		size, err := m.blobSizeFromMetadata(ctx, j.Repo, base)
 		if err != nil || size < 0 { // the base is of another repository
 			return false
 		}
 		total += size
 	}
 	return total < j.Size/maxBlobToBasesRatio
+}
+
+// keepOnlyEmptyBase returns offer without its layers, or nil if it has no other base.
+func keepOnlyEmptyBase(offer http.Header) http.Header {
+	empty := strconv.Quote(oci.EmptyDeltaBase.String())
+	if !slices.Contains(offer.Values(offeredBasesHeader), empty) {
+		return nil
+	}
+	offer = offer.Clone()
+	offer.Set(offeredBasesHeader, empty)
+	return offer
 }
 
 // adjustDeltaResponse corrects the upstream's response headers for a delta request whose bases were filtered.

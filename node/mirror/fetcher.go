@@ -418,7 +418,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 		ctx = upstream.WithForeignBases(ctx)
 	}
 	if j.isOnlyForList() && !j.list.limits.PrefersDeltas && m.areBasesTooSmall(ctx, j, offer) {
-		offer = nil
+		offer = keepOnlyEmptyBase(offer)
 	}
 	stats := m.statsFor(u.Host)
 	cause := j.statsCause()

@@ -98,6 +98,8 @@ type Config struct {
 	// SiteLimits is optional. It returns the bytes per second, or 0, at which this node may download from its centre
 	// what no client waits for, or the reason why it must not now.
 	SiteLimits func() (rate int64, err error)
+	// IsSiteMetered is optional. It reports whether the link to this site's centre has a rate or a budget.
+	IsSiteMetered func() bool
 	// Public reports whether anonymous clients may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool

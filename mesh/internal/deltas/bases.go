@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -238,7 +239,7 @@ func rankBases(d digest.Digest, c Candidates, others lastResort, held []Base) []
 func (s *Service) LocateInZone(ctx context.Context, ds []digest.Digest) []Base {
 	holder := make([]string, len(ds))
 	for i, d := range ds {
-		if s.local.Has(d) {
+		if d == oci.EmptyDeltaBase || s.local.Has(d) {
 			holder[i] = s.self.ID
 		}
 	}
@@ -271,6 +272,9 @@ func (s *Service) openBase(ctx context.Context, from Base) (io.ReadCloser, error
 
 // openBasePrefix is openBase for a caller that reads only up to the offset end. An end of 0 means all bytes.
 func (s *Service) openBasePrefix(ctx context.Context, from Base, end int64) (io.ReadCloser, error) {
+	if from.isEmpty() {
+		return io.NopCloser(strings.NewReader(emptyBaseContent)), nil
+	}
 	if from.node == s.self.ID {
 		f, _, err := s.local.Open(ctx, from.Digest)
 		return f, err

@@ -85,6 +85,7 @@ func (r *rebuildReader) isPatient() bool {
 // checks the time budget. Time in which this node was computing too is not counted twice. Time within
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
+	r.rx.service.waitDepths.set(r.rx.digest, status.waitDepth())
 	if r.shouldBypassDisk(status) {
 		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
 	}

@@ -15,11 +15,13 @@
 //	stats.go           counts the outcomes
 //
 //	bases.go           the search for bases, in a zone or in an inventory
+//	empty_base.go      the built-in base from which a delta only compresses its blob
 //	recent.go          the layers that a zone fetched lately, as bases of last resort
 //	select.go          chooses among the offered bases, by content
 //	join.go            decompresses and verifies the parts of layers that form a base
 //
 //	serve.go           answers the requests of members, and of other meshes on the public port
+//	arrival.go         waits for a blob that the sender is still fetching
 //	send.go            encodes a delta and sends it
 //	gate.go            keeps a delta from costing more than its blob
 //	checkpoint.go      limits the cost of a delta for a receiver that has the start of the blob
@@ -57,5 +59,6 @@
 // bytes that the store has.
 //
 // Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
-// reading a base never makes one download wait for another.
+// reading a base never makes one download wait for another. A sender that lacks the blob fetches it before it starts the
+// delta, and defers the request meanwhile; see arrival.go.
 package deltas

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -74,6 +75,8 @@ type Request struct {
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
 	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta
 	waitsForDelta bool            // the requester would rather wait for a busy sender than get the blob
+
+	maxHeaderDelay time.Duration // how long the requester can wait without a deferral; set only at the sender
 }
 
 // OffersBases reports whether the requester accepts a delta.
@@ -150,6 +153,9 @@ func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 	}
 	resp := Response{Result: sanitizeDeltaResult(result)}
 	if !isDelta {
+		if slices.Equal(q.bases, []digest.Digest{oci.EmptyDeltaBase}) { // whatever else kept the sender from compressing the blob
+			resp.Result = ResultNoBase
+		}
 		return resp, nil
 	}
 	resp.offset, resp.hasPreamble = parseDeltaOffset(h.Get(deltaOffsetHeader)), h.Get(deltaPreambleHeader) != ""

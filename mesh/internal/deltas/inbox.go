@@ -229,7 +229,7 @@ func (in *deltaInbox) consumeKeepAlives(body *bufio.Reader) error {
 		in.update(func() {
 			in.status &= senderAdvanced
 			if len(payload) > 0 {
-				in.status |= senderStatus(payload[0]) & (senderAdvanced | senderQueued | senderStalled | senderDelayed)
+				in.status |= senderStatus(payload[0]) & (senderAdvanced | senderQueued | senderStalled | senderDelayed | waitDepthMask)
 			}
 			in.keepAlives++
 			in.isWanted = false

@@ -84,7 +84,7 @@ func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, re
 		rx: rx, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.Result, size: size, off: off, waits: rx.WaitsForDelta(),
 	}
 	r.beganInBackground = !rx.download.CountsEveryByte() && rx.download.HasTimeToSpare()
-	r.from = resp.base.selectFrom(bases)
+	r.from = resp.base.selectFrom(append([]Base{{Digest: oci.EmptyDeltaBase}}, bases...))
 	r.format = resp.format
 	r.inbox = newDeltaInbox(body, &rx.partial, r.waits)
 	rx.startReceiving(ctx, r.inbox, node, resp, off, size)
@@ -285,6 +285,7 @@ func (r *rebuildReader) releaseUnlessReading() {
 // r.reading.
 func (r *rebuildReader) releaseResources() {
 	r.release(&r.rx.service.rebuilds)
+	r.rx.service.waitDepths.set(r.rx.digest, 0)
 	if r.hasSlot {
 		<-r.rx.service.rebuilds.slots
 		r.hasSlot = false

@@ -111,14 +111,21 @@ func (rx *Receiver) PredictKind(ctx context.Context, earlier Base) {
 func (s *Service) detectBlobKind(ctx context.Context, blob Base) BlobKind {
 	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
 	defer cancel()
-	const magicSize = 4
 	f, err := s.openBasePrefix(ctx, blob, magicSize)
 	if err != nil {
 		return CompressedBlob
 	}
 	defer f.Close()
+	return readBlobKind(f)
+}
+
+// magicSize is the number of bytes that show a blob's kind.
+const magicSize = 4
+
+// readBlobKind reads the first bytes of a blob, and returns its kind. An unreadable blob counts as compressed.
+func readBlobKind(blob io.Reader) BlobKind {
 	var magic [magicSize]byte
-	if _, err := io.ReadFull(f, magic[:]); err != nil {
+	if _, err := io.ReadFull(blob, magic[:]); err != nil {
 		return CompressedBlob
 	}
 	recipe, err := recode.RecogniseExpanded(bytes.NewReader(magic[:]), magicSize, recode.ExpandNone)

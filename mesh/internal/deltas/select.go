@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 
@@ -76,6 +77,9 @@ func (s *Service) selectBases(ctx context.Context, blob io.Reader, size int64, f
 	selection := sample.Select(maxExpansionRatio * size)
 	if len(selection.Excerpts) == 0 && baseErr != nil {
 		return joinedBase{}, fmt.Errorf("read base: %w", baseErr) // not ResultNoBase, which is cached
+	}
+	if len(selection.Excerpts) == 0 && slices.ContainsFunc(candidates, Base.isEmpty) {
+		return emptyJoinedBase(), nil
 	}
 	if len(selection.Excerpts) == 0 {
 		return joinedBase{}, noDeltaError{ResultNoBase, errors.New("no offered layer resembles this one")}

@@ -38,6 +38,9 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	if !s.local.Has(q.digest) { // this node is still downloading the blob
 		return nil, ResultBusy
 	}
+	if q = s.dropUselessEmptyBase(ctx, q, size); !q.OffersBases() {
+		return nil, ResultNoBase
+	}
 	if from := s.locateResumedBases(ctx, q); from != nil {
 		m, result = s.startDelta(ctx, q, size, from)
 	} else if m, result = s.cache.acquireIfCached(q); m == nil && result == "" {

@@ -2,12 +2,15 @@ package deltas
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
@@ -17,13 +20,27 @@ import (
 const (
 	// clientWriteTimeout is how long a client may accept no bytes of a delta.
 	clientWriteTimeout = time.Minute
-	// zoneFetchTimeout is how long a client's delta request waits while this node fetches the blob
-	// from its zone.
-	zoneFetchTimeout = 10 * time.Second
+	// maxFetchedBaseRatio is how many times larger than its blob a base may be for a sender to fetch it from another zone.
+	maxFetchedBaseRatio = 4
 )
 
+// exchange is a request for a delta, with what differs between members and clients.
+type exchange struct {
+	Request
+	size int64 // of the blob
+	w    http.ResponseWriter
+	r    *http.Request
+	// open opens the blob while this node lacks it.
+	open oci.BlobOpener
+	// mayFetchBase lets the sender fetch a base from another zone.
+	mayFetchBase bool
+	// beginBody is called before the header of a delta or a deferral, and returns the writer for its body.
+	beginBody func() io.Writer
+}
+
 // ServeClient answers a client's GET of the blob d with a delta, if the client accepts one and one
-// can be made. Otherwise it returns false, and the caller must send the blob.
+// can be made. Otherwise it returns false, and the caller must send the blob. If this node lacks the blob, the
+// oci.BlobOpener of the request fetches it, and by default the other members are asked.
 //
 // readable reports whether the client may read a blob. Bases that it may not read are ignored
 // without a lookup: a delta reveals which parts of its base are in d, and even the reason for no
@@ -38,61 +55,122 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 		return false
 	}
 	q.bases = slices.DeleteFunc(q.bases, func(d digest.Digest) bool { return !readable(d) })
-	m, result := s.openDeltaForClient(r.Context(), q, size)
-	// Waiting is of no use for a blob that only the caller's Open would bring into this zone.
-	if m == nil && (result != ResultBusy || !q.waitsForDelta || len(s.LocateInZone(r.Context(), []digest.Digest{d})) == 0) {
-		w.Header().Set(deltaResultHeader, result)
-		return false
+	q.maxHeaderDelay = maxUndeferredWait
+	// A client may reach any zone, whereas a member asks the nodes that hold its layers.
+	x := exchange{Request: q, size: size, w: w, r: r, open: oci.BlobOpenerOf(r.Context()), mayFetchBase: s.self.HasOtherZones()}
+	if x.open == nil {
+		x.open = s.openerFromMembers(d)
 	}
-	// The delta depends on this client's bases, so proxies must not cache it.
-	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("Vary", "A-IM, If-None-Match, "+newerFormatsHeader)
-	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold back the keep-alives
-	out := peers.NewDeadlineWriter(w, clientWriteTimeout)
-	if m == nil {
-		s.deferDelta(w, r, out, q, size, s.openDeltaForClient)
-		return true
+	x.beginBody = func() io.Writer {
+		// The delta depends on this client's bases, so proxies must not cache it.
+		w.Header().Set("Cache-Control", "no-store")
+		w.Header().Set("Vary", "A-IM, If-None-Match, "+newerFormatsHeader)
+		w.Header().Set("X-Accel-Buffering", "no") // nginx would hold back the keep-alives
+		return peers.NewDeadlineWriter(w, clientWriteTimeout)
 	}
-	defer s.cache.release(m)
-	s.sendDelta(w, r, out, q, m, result, size)
-	return true
+	_, isServed := s.serve(x)
+	return isServed
 }
 
-// openDeltaForClient is openDelta for a client, which may have reached any node of the zone. If only
-// another node of the zone has the blob, this node fetches it first.
-func (s *Service) openDeltaForClient(ctx context.Context, q Request, size int64) (m *cachedDelta, result string) {
-	switch {
-	case len(q.bases) == 0:
-		return nil, ResultNoBase
-	case q.isTooSmallForDelta(size):
-		return nil, ResultTooSmall
-	case !s.local.Has(q.digest) && len(s.LocateInZone(ctx, []digest.Digest{q.digest})) > 0:
-		ctx, cancel := context.WithTimeout(ctx, zoneFetchTimeout)
-		defer cancel()
-		if err := s.transport.Obtain(ctx, q.digest); err != nil {
-			return nil, ResultBusy
-		}
-	}
-	return s.openDelta(ctx, q, size)
+func (s *Service) openerFromMembers(d digest.Digest) oci.BlobOpener {
+	return func(ctx context.Context) (io.ReadCloser, error) { return s.transport.OpenAnywhere(ctx, d) }
 }
 
 // ServePeer answers a member's request q for a blob of the given size with a delta, if the member accepts one and
-// one can be made. Otherwise it returns false, and the caller must send the blob.
+// one can be made. Otherwise it returns false, and the caller must send the blob. The caller has the blob open, and a
+// growing copy is ahead of the member's, so no two members wait for each other.
 func (s *Service) ServePeer(w http.ResponseWriter, r *http.Request, q Request, size int64) bool {
 	if !q.OffersBases() || !s.CanSend() {
 		return false
 	}
-	m, result := s.openDelta(r.Context(), q, size)
-	if m != nil {
-		defer s.cache.release(m)
-		sent := s.sendDelta(w, r, s.links.BlobResponseWriter(w, r), q, m, result, size)
-		s.self.Stats.Update(func(s *peers.Stats) { s.BytesToPeers += sent })
-		return true
+	sent, isServed := s.serve(exchange{
+		Request: q, size: size, w: w, r: r,
+		open:      func(ctx context.Context) (io.ReadCloser, error) { return s.transport.OpenGrowing(ctx, q.digest) },
+		beginBody: func() io.Writer { return s.links.BlobResponseWriter(w, r) },
+	})
+	s.self.Stats.Update(func(s *peers.Stats) { s.BytesToPeers += sent })
+	return isServed
+}
+
+// serve answers x with a delta or a deferral, and returns the bytes of the delta that it has sent. If it does neither, it
+// sets the reason in the response's header. This is the one place where a sender decides whether a requester waits.
+func (s *Service) serve(x exchange) (sent int64, isServed bool) {
+	ctx := x.r.Context()
+	isDeferred, result := s.awaitInputs(ctx, x)
+	if isDeferred {
+		return 0, true
 	}
-	if result == ResultBusy && q.waitsForDelta && s.local.Has(q.digest) { // waiting for a growing copy could form a cycle
-		s.deferDelta(w, r, s.links.BlobResponseWriter(w, r), q, size, s.openDelta)
-		return true
+	if result == "" {
+		var m *cachedDelta
+		if m, result = s.openDelta(ctx, x.Request, x.size); m != nil {
+			defer s.cache.release(m)
+			return s.sendDelta(x.w, x.r, x.beginBody(), x.Request, m, result, x.size), true
+		}
+		if result == ResultBusy && x.waitsForDelta {
+			s.deferDelta(x, s.cache.progress.read, func() int { return 0 }, func(ctx context.Context) error {
+				s.awaitDeltaStart(ctx, x.Request, x.size)
+				return nil
+			})
+			return 0, true
+		}
 	}
-	w.Header().Set(deltaResultHeader, result)
-	return false
+	x.w.Header().Set(deltaResultHeader, result)
+	return 0, false
+}
+
+// awaitInputs waits until this node has the blob of x, and its zone the best base. It may defer the request for that.
+// Otherwise it returns the result that rules out a delta, or "".
+func (s *Service) awaitInputs(ctx context.Context, x exchange) (isDeferred bool, result string) {
+	switch {
+	case len(x.bases) == 0:
+		return false, ResultNoBase
+	case x.isTooSmallForDelta(x.size):
+		return false, ResultTooSmall
+	}
+	remoteBase := s.findRemoteBase(ctx, x)
+	if !s.local.Has(x.digest) {
+		usable := s.LocateInZone(ctx, x.bases)
+		hasLayerBase := remoteBase != "" || slices.ContainsFunc(usable, func(from Base) bool { return !from.isEmpty() })
+		if !hasLayerBase && len(usable) == 0 {
+			return false, ResultNoBase
+		}
+		switch s.awaitBlob(ctx, x, x.digest, x.open, hasLayerBase) {
+		case deferRequest:
+			return true, ""
+		case skipWait:
+			return false, ResultBusy
+		case skipEmptyBase:
+			return false, ResultNoBase
+		case hasArrived:
+		}
+	}
+	if remoteBase != "" { // without it, another base may do
+		return s.awaitBlob(ctx, x, remoteBase, s.openerFromMembers(remoteBase), true) == deferRequest, ""
+	}
+	return false, ""
+}
+
+// findRemoteBase returns the best base of x if it is worth fetching from another zone, and otherwise "".
+func (s *Service) findRemoteBase(ctx context.Context, x exchange) digest.Digest {
+	best := x.bases[:1]
+	if !x.mayFetchBase || !x.waitsForDelta || len(s.LocateInZone(ctx, best)) > 0 {
+		return ""
+	}
+	if s.transport.LookUpSizes(best)[0] > maxFetchedBaseRatio*x.size || !s.transport.HasProvenCopy(ctx, best[0]) {
+		return ""
+	}
+	return best[0]
+}
+
+// awaitBlob fetches the blob d, which the delta of x needs. If it returns deferRequest, it has answered x.
+func (s *Service) awaitBlob(ctx context.Context, x exchange, d digest.Digest, open oci.BlobOpener, hasLayerBase bool) waitDecision {
+	a := s.startArrival(ctx, d, open)
+	defer a.close()
+	decision := a.decideWait(ctx, x.Request, hasLayerBase)
+	if decision == deferRequest {
+		var progress atomic.Int64
+		readDepth := func() int { return min(s.waitDepths.get(d)+1, maxWaitDepth) }
+		s.deferDelta(x, progress.Load, readDepth, func(ctx context.Context) error { return a.await(ctx, &progress) })
+	}
+	return decision
 }

@@ -37,6 +37,14 @@ type Transport interface {
 	Obtain(ctx context.Context, d digest.Digest) error
 	// ReceivedBytes returns how far this node's running download of d has come.
 	ReceivedBytes(d digest.Digest) int64
+	// IsArriving reports whether that download is to a local copy, and makes progress.
+	IsArriving(d digest.Digest) bool
+	// OpenAnywhere opens d as for a client, and downloads it from other members if necessary.
+	OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
+	// OpenGrowing opens this node's copy of d, which may be growing. It starts no download.
+	OpenGrowing(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
+	// HasProvenCopy reports whether a node that is up says that it holds d.
+	HasProvenCopy(ctx context.Context, d digest.Digest) bool
 	// HasLiveCopy reports whether a node that is up may hold d.
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
 	// LookUpSizes returns the size of each of ds according to the metadata, or 0 if that is unknown.
@@ -77,6 +85,7 @@ type Service struct {
 
 	rebuilds     rebuildPool
 	lostDeltas   lostDeltas
+	waitDepths   waitDepths
 	deltaSavings link.TrafficCounters // bytes that deltas kept off the links
 	deltaResults deltaCounters
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,6 +19,14 @@ const (
 	senderStalled                           // the sender's disk has held up a write for writeStallTimeout
 	senderDelayed                           // the sender's disk has held up a write for writeDelayTimeout
 )
+
+// The upper half of a senderStatus says how many senders in a row wait for the blob itself, see maxWaitDepth.
+const (
+	waitDepthShift              = 4
+	waitDepthMask  senderStatus = maxWaitDepth << waitDepthShift
+)
+
+func (s senderStatus) waitDepth() int { return int(s & waitDepthMask >> waitDepthShift) }
 
 // errDeltaDeferred means that the sender asks the receiver to repeat its request for a delta.
 var errDeltaDeferred = errors.New("the sender has deferred the delta")
@@ -134,6 +141,7 @@ type keepAliveWriter struct {
 	format       deltaFormat
 	readProgress func() int64
 	writes       *scratchWrites
+	waitDepth    int
 	lastProgress int64
 	hasAdvanced  bool // the response itself has made progress since the last keep-alive
 	lastSent     time.Time
@@ -160,7 +168,7 @@ func (w *keepAliveWriter) send(isQueued bool) error {
 	if isQueued {
 		status |= senderQueued
 	}
-	status |= w.writes.readStatus()
+	status |= w.writes.readStatus() | senderStatus(w.waitDepth<<waitDepthShift)
 	w.lastProgress = progress
 	w.hasAdvanced = false
 	return w.records.writeRecord(recKeepAlive, []byte{byte(status)})
@@ -176,34 +184,31 @@ func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
 	return w.send(isQueued)
 }
 
-// deferDelta answers a requester that is willing to wait for a delta which this node cannot start yet,
-// because its queue is full or it is still fetching the blob. The response body is only a preamble. The
-// response stays open until open has started the delta or ruled it out, so that the requester's next request
-// gets a final answer.
-func (s *Service) deferDelta(
-	w http.ResponseWriter, r *http.Request, out io.Writer, q Request, size int64,
-	open func(context.Context, Request, int64) (*cachedDelta, string),
-) {
+// deferDelta answers a requester that waits for a delta which this node cannot start yet. The response body is only a
+// preamble, with keep-alives until wait returns. The requester then repeats its request, or after an error asks for the blob.
+func (s *Service) deferDelta(x exchange, readProgress func() int64, readWaitDepth func() int, wait func(context.Context) error) {
+	out := x.beginBody()
 	// The receiver accepts a delta only with a base that it offered.
-	base := newBaseList([]Base{{Digest: q.bases[0]}})
-	writeDeltaHeader(w, Response{base: base, format: q.format, Result: ResultBusy, hasPreamble: true}, size)
-	ctx, cancel := context.WithCancel(r.Context())
-	var opening sync.WaitGroup
-	defer opening.Wait()
+	base := newBaseList([]Base{{Digest: x.bases[0]}})
+	writeDeltaHeader(x.w, Response{base: base, format: x.format, Result: ResultBusy, hasPreamble: true}, x.size)
+	keepAlives := newKeepAliveWriter(out, x.format, s.writes, readProgress)
+	ctx, cancel := context.WithCancel(x.r.Context())
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
 	defer cancel()
-	opening.Go(func() {
-		defer cancel()
-		s.awaitDeltaStart(ctx, q, size, open)
-	})
-	keepAlives := newKeepAliveWriter(out, q.format, s.writes, func() int64 {
-		return s.cache.progress.read() + s.transport.ReceivedBytes(q.digest)
-	})
+	ended := make(chan error, 1)
+	waiting.Go(func() { ended <- wait(ctx) })
 	for {
 		select {
-		case <-ctx.Done():
-			_ = keepAlives.records.writeRecord(recDeferred, nil) // without it, the receiver retries after a pause
+		case err := <-ended: // without a last record, the receiver retries after a pause
+			if err != nil {
+				_ = keepAlives.records.writeRecord(recEnd, []byte(ResultBusy))
+			} else {
+				_ = keepAlives.records.writeRecord(recDeferred, nil)
+			}
 			return
 		case <-time.After(deltaKeepAliveInterval):
+			keepAlives.waitDepth = readWaitDepth()
 			if keepAlives.send(true) != nil {
 				return
 			}
@@ -211,11 +216,9 @@ func (s *Service) deferDelta(
 	}
 }
 
-// awaitDeltaStart calls open whenever the queue has room, until the result is not ResultBusy or ctx
-// ends.
-func (s *Service) awaitDeltaStart(
-	ctx context.Context, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string),
-) {
+// awaitDeltaStart opens the delta whenever the queue has room, until that has started it or ruled it out, or ctx ends.
+// The requester's next request then gets a final answer.
+func (s *Service) awaitDeltaStart(ctx context.Context, q Request, size int64) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -225,11 +228,11 @@ func (s *Service) awaitDeltaStart(
 		if s.cache.isQueueFullFor(q.digest) {
 			continue
 		}
-		m, result := open(ctx, q, size)
+		m, result := s.openDelta(ctx, q, size)
 		if m != nil {
 			s.cache.release(m)
 		}
-		if result != ResultBusy {
+		if result != ResultBusy || !s.local.Has(q.digest) {
 			return
 		}
 	}

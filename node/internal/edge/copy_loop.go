@@ -114,7 +114,7 @@ func (c *copyLoop) readConditions() conditions {
 		c.schedule = newSchedule(limits, c.as.name)
 	}
 	c.mu.Unlock()
-	return conditions{stored.List.Hash, stored.Hold, stored.Losses, c.checkMayCopy(), limits.Rate, limits.Rate > 0 || limits.Budget > 0, gracePeriod(stored.List), stored.Withdrawals, stored.List.Directed().Hash}
+	return conditions{stored.List.Hash, stored.Hold, stored.Losses, c.checkMayCopy(), limits.Rate, isMetered(limits), gracePeriod(stored.List), stored.Withdrawals, stored.List.Directed().Hash}
 }
 
 // checkMayCopy returns why the site must not download now, or nil. It waits for the first contact,
@@ -135,6 +135,11 @@ func (f *follower) checkMayCopy() error {
 	}
 	return schedule.checkOpen(f.clock.now(), f.usedToday())
 }
+
+// IsMetered reports whether the link to the centre has a rate or a budget, so that every byte counts.
+func (s *Site) IsMetered() bool { return isMetered(s.storedScope().List.Settings) }
+
+func isMetered(limits sitelist.Settings) bool { return limits.Rate > 0 || limits.Budget > 0 }
 
 // BackgroundLimits returns the bytes per second, or 0, at which this node may download unlisted blobs that no client
 // waits for, or the reason why it must not now. Only the poller knows what is left of the limits.

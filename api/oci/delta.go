@@ -1,0 +1,30 @@
+package oci
+
+import (
+	"context"
+	"io"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// EmptyDeltaBase is a base that is built into flotilla, and has nothing in common with any layer. A delta from it is the
+// compressed blob. A receiver offers it like a layer, and a sender that does not know it ignores it like any that it lacks.
+// It is not the empty blob, which an older receiver may offer without being able to use it.
+const EmptyDeltaBase digest.Digest = "sha256:355fe921be8c38ed14b88981c464fd2be5b315de2319c59d77a227fac1a24566"
+
+// BlobOpener opens one blob that may still be arriving, and starts its download if necessary.
+type BlobOpener func(context.Context) (io.ReadCloser, error)
+
+type blobOpenerKey struct{}
+
+// WithBlobOpener returns the context of a request for a delta. open is how the request would get the whole blob, so it
+// applies the same checks, such as CheckPassed.
+func WithBlobOpener(ctx context.Context, open BlobOpener) context.Context {
+	return context.WithValue(ctx, blobOpenerKey{}, open)
+}
+
+// BlobOpenerOf returns the BlobOpener in ctx, or nil if there is none.
+func BlobOpenerOf(ctx context.Context) BlobOpener {
+	open, _ := ctx.Value(blobOpenerKey{}).(BlobOpener)
+	return open
+}
