@@ -12,8 +12,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// MinBlobSize is the size of the smallest layer that is sent as a delta.
-const MinBlobSize = 256 << 10
+const (
+	// MinBlobSize is the size of the smallest layer that is sent as a delta. Below it, the headers take much of the savings.
+	MinBlobSize = 16 << 10
+	// MinAwaitedBlobSize replaces MinBlobSize where time counts more than bytes.
+	MinAwaitedBlobSize = 256 << 10
+)
 
 // Store is this node's disk. mesh.Local describes Open, Has and Walk.
 type Store interface {
@@ -33,8 +37,18 @@ type Transport interface {
 	Obtain(ctx context.Context, d digest.Digest) error
 	// ReceivedBytes returns how far this node's running download of d has come.
 	ReceivedBytes(d digest.Digest) int64
+	// IsArriving reports whether that download is to a local copy, and makes progress.
+	IsArriving(d digest.Digest) bool
+	// OpenAnywhere opens d as for a client, and downloads it from other members if necessary.
+	OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
+	// OpenGrowing opens this node's copy of d, which may be growing. It starts no download.
+	OpenGrowing(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
+	// HasProvenCopy reports whether a node that is up says that it holds d.
+	HasProvenCopy(ctx context.Context, d digest.Digest) bool
 	// HasLiveCopy reports whether a node that is up may hold d.
 	HasLiveCopy(ctx context.Context, d digest.Digest) bool
+	// LookUpSizes returns the size of each of ds according to the metadata, or 0 if that is unknown.
+	LookUpSizes(ds []digest.Digest) []int64
 	// MarkSuspect makes node the last source to try for d.
 	MarkSuspect(node string, d digest.Digest, reason string)
 }
@@ -71,6 +85,7 @@ type Service struct {
 
 	rebuilds     rebuildPool
 	lostDeltas   lostDeltas
+	waitDepths   waitDepths
 	deltaSavings link.TrafficCounters // bytes that deltas kept off the links
 	deltaResults deltaCounters
 }
