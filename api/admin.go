@@ -102,6 +102,8 @@ type Admin struct {
 	MirrorEditor  MirrorEditor  // optional
 	WebhookEditor WebhookEditor // optional
 
+	// Forecast tells what images will take on the links of sites. It is optional.
+	Forecast func(ctx context.Context, query admin.ForecastQuery) (admin.Forecast, error)
 	// WriteDiagnostics writes a tar archive of all nodes for a bug report. It is optional.
 	WriteDiagnostics func(ctx context.Context, w io.Writer, cpuProfile time.Duration) error
 	// DescribeNeeds names the signatures and attestations that a tag needs. It is optional.

@@ -74,6 +74,7 @@
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
 //	admin_site_losses.go  which sites lose which tags by a change
+//	admin_site_forecast.go  what images will take on the links of sites
 //	admin_sites.go      sites, their tokens and their pins
 //	admin_site_trust.go the centre's names, URL and authorities for its sites
 //	admin_syncs.go      syncs

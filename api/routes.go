@@ -163,6 +163,7 @@ func (s *server) newRouter() http.Handler {
 			"GET": s.requireFleetAdmin(http.StatusOK, s.describeSite), "DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSite),
 		}},
 		{"admin", "/flotilla/v1/site-losses", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.previewSiteLosses)}},
+		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.forecastCost)}},
 		{"admin", "/flotilla/v1/site-inventory", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.recordSiteInventory)}},
 		{"admin", "/flotilla/v1/site-pause", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.pauseSites)}},
 		{"admin", "/flotilla/v1/site-resume", methodHandlers{

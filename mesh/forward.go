@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 )
 
 // These methods of Blobs belong to its layers. Embedding the layers would export all their other methods too.
@@ -118,6 +119,19 @@ func (b *Blobs) OpenDelta(ctx context.Context, content io.Reader, size int64, ba
 func (b *Blobs) Deltas() (list []DeltaResult, saved []Traffic) {
 	return b.deltas.Results()
 }
+
+// ServedDeltas returns how this node has answered the requests of other meshes for deltas, by their result.
+func (b *Blobs) ServedDeltas() map[string]deltas.ServedDeltas { return b.deltas.ServedResults() }
+
+type (
+	// DeltaEstimator tells what blobs will take on the link to another mesh.
+	DeltaEstimator = deltas.Estimator
+	// DeltaReceiver describes that mesh.
+	DeltaReceiver = deltas.RemoteReceiver
+)
+
+// NewDeltaEstimator returns an estimator that encodes each delta once. It is not safe for concurrent use.
+func (b *Blobs) NewDeltaEstimator() *DeltaEstimator { return b.deltas.NewEstimator() }
 
 // Stats returns a snapshot of the counters.
 func (b *Blobs) Stats() Stats { return b.self.Stats.Snapshot() }

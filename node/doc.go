@@ -18,6 +18,7 @@
 //	wiring_prefetch.go        connects package prefetch
 //	wiring_edge.go            connects package edge
 //	wiring_fleet.go           connects package fleet
+//	wiring_forecast.go        connects package forecast
 //	wiring_retention.go       connects packages retention and deletion
 //	wiring_bundles.go         connects package bundle
 //	wiring_rejoin.go          connects package rejoin

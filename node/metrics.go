@@ -251,6 +251,10 @@ func (p *componentCollector) collectZoneTraffic(out scrape) {
 	for _, d := range deltas {
 		out.count("deltas_total", "Layers received from other zones as a difference (made, reused), or the reason why they crossed whole.", float64(d.Layers), label{"from", d.From}, label{"to", d.To}, label{"result", d.Result})
 	}
+	for result, served := range p.n.blobs.ServedDeltas() {
+		out.count("deltas_served_total", "Requests of sites and other meshes for a delta, by whether they got one (made, reused), or the reason why not.", float64(served.Layers), label{"result", result})
+		out.count("deltas_served_saved_bytes_total", "Bytes of blobs that these deltas have kept off the links.", float64(served.SavedBytes), label{"result", result})
+	}
 }
 
 // collectReplication exports the results of this node's reconcile passes and scrubs. Each blob of

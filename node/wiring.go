@@ -281,6 +281,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Verifier:  n.verifier,
 			Blocks:    n.blocks,
 			Releases:  n.newReleaseService(),
+			Forecast:  n.newForecastService().Forecast,
 			Secrets:   n.secrets,
 			Machines:  n.machines,
 			Findings:  n.findings,

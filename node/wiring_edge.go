@@ -115,6 +115,9 @@ func (n *Node) openSite() (*edge.Site, error) {
 		ListMachineImages: n.machines.ListImages,
 		Day:               n.catalog.LinkAge(),
 	}
+	if n.cfg.Deltas != "never" {
+		cfg.DeltaFormats = []string{"flotilla-delta-2"}
+	}
 	return edge.NewSite(cfg), nil
 }
 

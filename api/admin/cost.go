@@ -32,7 +32,7 @@ func (c LinkCost) Summarize() string {
 		return "not reported"
 	case c.Sites == 0:
 		return "no download reported"
-	case c.Unfinished == c.Sites:
+	case c.Unfinished == c.Sites, c.Size == 0:
 		return FormatSize(c.Bytes) + " crossed so far"
 	}
 	return fmt.Sprintf("%s crossed for %s (%s)", FormatSize(c.Bytes), FormatSize(c.Size), FormatShare(c.Bytes, c.Size))
@@ -58,16 +58,18 @@ func (c LinkCost) SummarizeSites() string {
 
 // FormatShare returns part as a percentage of whole, such as "1.9 %".
 func FormatShare(part, whole int64) string {
-	switch percent := 100 * float64(part) / float64(max(whole, 1)); {
-	case whole == 0:
-		return "-"
-	case part > 0 && percent < 0.1:
-		return "under 0.1 %"
-	case part > 0 && percent < 10:
-		return fmt.Sprintf("%.1f %%", percent)
-	default:
+	return FormatPercent(100 * float64(part) / float64(max(whole, 1)))
+}
+
+// FormatPercent returns a percentage such as "1.9 %". One above zero never shows as zero.
+func FormatPercent(percent float64) string {
+	switch {
+	case percent <= 0, percent >= 10:
 		return fmt.Sprintf("%.0f %%", percent)
+	case percent < 0.1:
+		return fmt.Sprintf("%.2f %%", max(percent, 0.01))
 	}
+	return fmt.Sprintf("%.1f %%", percent)
 }
 
 // WholeLayer is a layer of which all or a part crosses links without a delta.

@@ -98,15 +98,15 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 	if err != nil {
 		return err
 	}
-	if content.lacksPlatforms {
+	if content.LacksPlatforms {
 		return oci.ErrManifestUnknown.Because("%s cannot be exported, because it has no image for %s; flotilla inspect lists its platforms", image.Name(), strings.Join(image.Platforms, " or "))
 	}
 	if block, isBlocked := content.dropIfBlocked(b.draft.List); isBlocked {
 		b.blocked[image.Name()] = true
 		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its layers are not included", image.Name(), block.Reason))
 	}
-	if len(content.missing) > 0 {
-		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s lacks %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.missing, ", ")))
+	if len(content.Missing) > 0 {
+		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s lacks %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.Missing, ", ")))
 	}
 	for _, blob := range content.Blobs {
 		if err := b.addBlob(ctx, image.Repo, blob.Digest); errors.Is(err, oci.ErrBlobUnknown) {

@@ -35,8 +35,8 @@ type Content struct {
 	// Optional are the non-distributable layers, without which the image is still complete.
 	Optional []oci.Descriptor
 
-	lacksPlatforms bool     // the entry is an index that has images only for other platforms
-	missing        []string // the selected platforms that the index lists and the source lacks
+	LacksPlatforms bool     // the entry is an index that has images only for other platforms
+	Missing        []string // the selected platforms that the index lists and the source lacks
 }
 
 // CollectContent returns the content of an image. A child that source lacks is left out, because an
@@ -59,11 +59,11 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 		manifests := parts.Present(oci.PartManifest)
 		if len(parts.Parts) == 0 { // the tag still needs its index
 			manifests = roots[:1]
-			c.lacksPlatforms = true
+			c.LacksPlatforms = true
 		}
 		if roots[0] == image.Digest {
 			for _, child := range parts.MissingImages() {
-				c.missing = append(c.missing, cmp.Or(oci.PlatformName(child.Platform), child.Digest.String()))
+				c.Missing = append(c.Missing, cmp.Or(oci.PlatformName(child.Platform), child.Digest.String()))
 			}
 		}
 		if slices.ContainsFunc(manifests, func(d digest.Digest) bool { return !seen[d] }) {

@@ -70,6 +70,14 @@ func (c *Client) WhereAtSites(ctx context.Context, repo, ref string, sites admin
 	return callJSON[admin.ImageAtSites](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-where", query: query})
 }
 
+// Forecast tells what images will take on the links of the selected sites. It may take minutes, and changes nothing.
+func (c *Client) Forecast(ctx context.Context, q admin.ForecastQuery) (admin.Forecast, error) {
+	query := siteQuery(q.SiteSelector, nil)
+	query["image"] = q.Images
+	query["platform"] = q.Platforms
+	return callJSON[admin.Forecast](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-forecast", query: query})
+}
+
 // SiteTrust returns what sites are told about their centre, and which of the selected ones have not confirmed it.
 func (c *Client) SiteTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error) {
 	return callJSON[admin.SiteTrust](ctx, c, request{method: http.MethodGet, path: apiPrefix + "/site-trust", query: siteQuery(sites, nil)})

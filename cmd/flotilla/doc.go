@@ -50,6 +50,7 @@
 //	edge.go               edge add, token, set, remove and resume
 //	edge_list.go          edge list and show
 //	edge_cost.go          what updates have taken on the links, for several commands
+//	edge_forecast.go      edge forecast
 //	edge_trust.go         edge trust
 //	gc.go                 gc
 //	space.go              space, and the untagged images in the output of gc

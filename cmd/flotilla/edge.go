@@ -30,7 +30,7 @@ that the site stores. For trusted datacenters, use zones instead.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeRemoveCommand(), edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand())
+	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeTrustCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeForecastCommand(), edgeRemoveCommand(), edgePauseCommand(), edgeResumeCommand(), edgeStatusCommand())
 	return c
 }
 

@@ -57,6 +57,11 @@ func checkPlatform(has *v1.Platform, wanted []v1.Platform) error {
 	return oci.ErrManifestUnknown.Because("it is an image for %s only, and the pin selects other platforms", oci.PlatformName(has)).Wrap(errOtherPlatforms)
 }
 
+// CheckPlatform returns the error with which a site refuses a single image that has this config, if it wants other platforms.
+func (m *Mirror) CheckPlatform(ctx context.Context, config v1.Descriptor, wanted []v1.Platform) error {
+	return checkPlatform(m.readConfigPlatform(ctx, config), wanted)
+}
+
 // readConfigPlatform returns the platform in an image's config blob, or nil if it has none or
 // cannot be read.
 func (m *Mirror) readConfigPlatform(ctx context.Context, config v1.Descriptor) *v1.Platform {

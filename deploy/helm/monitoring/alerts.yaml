@@ -389,6 +389,16 @@ groups:
         annotations:
           summary: 'Sites that hold back a change of their list: {{ $value }}.'
           description: '"flotilla edge list --state held" shows why. "flotilla edge resume" releases them.'
+      # A first version has no base, and a fast link needs no delta, so these reasons do not count.
+      - alert: FlotillaSitesWithoutDeltas
+        expr: |
+          max by (job) (sum by (job, instance) (flotilla_sites_update_whole_bytes{reason=~"unknown_encoder|unreadable_base|busy|broken|disk_full"}))
+            > 0.5 * max by (job) (flotilla_sites_update_size_bytes)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'Deltas have failed for most of the last updates of the sites; {{ $value | humanize1024 }}B crossed whole.'
+          description: '"flotilla edge list" names the layers, with their reasons and remedies.'
       - alert: FlotillaSitesCloned
         expr: max by (job) (flotilla_sites{state="cloned"}) > 0
         for: 5m

@@ -77,3 +77,16 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"Flotilla(Sites|Edge).*"})
         eval_time: 27h
         exp_samples: []
+  - name: a first version crosses whole in one fleet, and deltas fail in another
+    interval: 4m
+    input_series:
+      - {series: 'flotilla_sites_update_size_bytes{job="first", instance="a"}', values: '1000x40'}
+      - {series: 'flotilla_sites_update_whole_bytes{job="first", instance="a", reason="no_base"}', values: '900x40'}
+      - {series: 'flotilla_sites_update_whole_bytes{job="first", instance="a", reason="broken"}', values: '100x40'}
+      - {series: 'flotilla_sites_update_size_bytes{job="failing", instance="a"}', values: '1000x40'}
+      - {series: 'flotilla_sites_update_whole_bytes{job="failing", instance="a", reason="unknown_encoder"}', values: '900x40'}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertstate="firing", alertname="FlotillaSitesWithoutDeltas"})
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{job="failing"}', value: 1}

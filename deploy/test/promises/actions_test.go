@@ -174,4 +174,6 @@ var actions = map[string]action{
 	"await-synced-tag": {run: (*world).awaitSyncedTag},
 	"await-tag":        {run: (*world).awaitTag},
 	"check-old-key":    {run: (*world).checkReplacedKey},
+
+	"forecast": {run: (*world).forecastAndRelease},
 }

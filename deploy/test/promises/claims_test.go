@@ -58,12 +58,15 @@ const (
 	claimOutcomes     claim = "status follows clients"
 	claimExitCode     claim = "exit code"
 	claimNoFinding    claim = "no finding"
+	claimCost         claim = "cost of an update"
+	claimForecast     claim = "forecast"
 )
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
+	claimCost, claimForecast,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

@@ -21,6 +21,7 @@ type link struct {
 	requestHold, responseHold atomic.Pointer[hold] // nil while all bytes pass
 
 	silence silence
+	sent    atomic.Int64 // bytes of responses
 
 	mu      sync.Mutex
 	target  string          // address of the node; "" while the link is cut
@@ -98,7 +99,7 @@ func (l *link) relay(near net.Conn) {
 		defer closeBoth()
 		_, _ = io.Copy(heldWriter{lossyWriter{far, isLost}, &l.requestHold}, near)
 	})
-	_, _ = io.Copy(heldWriter{lossyWriter{near, isLost}, &l.responseHold}, far)
+	_, _ = io.Copy(heldWriter{lossyWriter{near, isLost}, &l.responseHold}, io.TeeReader(far, byteCounter{&l.sent}))
 	if isLost() { // the client must not learn that the server has given up
 		<-nearEnded
 	}

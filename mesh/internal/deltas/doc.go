@@ -12,6 +12,7 @@
 //	wire.go            the record format of a delta's body
 //	resume.go          how two nodes agree on the byte at which a delta resumes
 //	file.go            encodes and rebuilds deltas for bundles
+//	estimate.go        tells with the same code what a blob will take on a link
 //	stats.go           counts the outcomes
 //
 //	bases.go           the search for bases, in a zone or in an inventory

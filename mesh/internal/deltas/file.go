@@ -104,13 +104,13 @@ func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64)
 	}
 	m, result := s.openDelta(ctx, q, size)
 	if m == nil {
-		return nil, errors.New(result)
+		return nil, refusedDelta{result: result}
 	}
 	for err == nil || errors.Is(err, errNoDataYet) {
 		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
 	}
 	if failure := s.cache.failureOf(m); failure != "" {
-		err = errors.New(failure)
+		err = refusedDelta{failure, m.countSavings()}
 	}
 	if err != io.EOF {
 		s.cache.release(m)

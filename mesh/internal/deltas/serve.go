@@ -34,6 +34,8 @@ type exchange struct {
 	open oci.BlobOpener
 	// mayFetchBase lets the sender fetch a base from another zone.
 	mayFetchBase bool
+	// isForClient has the result counted here. A member counts it itself.
+	isForClient bool
 	// beginBody is called before the header of a delta or a deferral, and returns the writer for its body.
 	beginBody func() io.Writer
 }
@@ -58,6 +60,7 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 	q.maxHeaderDelay = maxUndeferredWait
 	// A client may reach any zone, whereas a member asks the nodes that hold its layers.
 	x := exchange{Request: q, size: size, w: w, r: r, open: oci.BlobOpenerOf(r.Context()), mayFetchBase: s.self.HasOtherZones()}
+	x.isForClient = true
 	if x.open == nil {
 		x.open = s.openerFromMembers(d)
 	}
@@ -104,6 +107,7 @@ func (s *Service) serve(x exchange) (sent int64, isServed bool) {
 		var m *cachedDelta
 		if m, result = s.openDelta(ctx, x.Request, x.size); m != nil {
 			defer s.cache.release(m)
+			defer s.countResult(x, m, result)
 			return s.sendDelta(x.w, x.r, x.beginBody(), x.Request, m, result, x.size), true
 		}
 		if result == ResultBusy && x.waitsForDelta {
@@ -114,6 +118,7 @@ func (s *Service) serve(x exchange) (sent int64, isServed bool) {
 			return 0, true
 		}
 	}
+	s.countResult(x, nil, result)
 	x.w.Header().Set(deltaResultHeader, result)
 	return 0, false
 }

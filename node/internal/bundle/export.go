@@ -18,7 +18,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -56,6 +55,7 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		draft.Have[d] = true
 	}
 	source := &exportSource{cfg: s.cfg, unlinkedIn: map[digest.Digest]string{}, have: draft.Have, deltas: map[digest.Digest]mesh.Scratch{}}
+	source.StoredManifests = StoredManifests{Catalog: s.cfg.Catalog, ReadManifest: s.cfg.ReadManifest}
 	defer source.closeDeltas()
 	if req.Deltas {
 		draft.EncodeDelta = source.encodeDelta
@@ -146,6 +146,7 @@ func (s *Service) describeUnmatched(ctx context.Context, scope admin.BundleReque
 // exportSource implements format.Source for a mesh. A mirrored repository may hold only a part of an
 // image, so the mirror is asked for what the metadata lacks.
 type exportSource struct {
+	StoredManifests
 	cfg        Config
 	unlinkedIn map[digest.Digest]string       // the mirrored repository of each blob that has no link
 	have       map[digest.Digest]bool         // the blobs of the site
@@ -159,31 +160,16 @@ func (e *exportSource) isMirrored(repo string) bool {
 
 // LoadManifest implements format.Source.
 func (e *exportSource) LoadManifest(ctx context.Context, repo string, d digest.Digest) (m format.Manifest, err error) {
-	load := metadata.NewLoader(e.cfg.Catalog, repo, e.cfg.ReadManifest)
-	if m.Manifest, m.Body, err = load(ctx, d); !errors.Is(err, oci.ErrManifestUnknown) || !e.isMirrored(repo) {
+	if m, err = e.StoredManifests.LoadManifest(ctx, repo, d); !errors.Is(err, oci.ErrManifestUnknown) || !e.isMirrored(repo) {
 		return m, err
 	}
 	if _, _, err = e.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Digest: d}); err == nil {
 		err = e.cfg.Catalog.Sync(ctx) // another node may have stored it
 	}
 	if err == nil {
-		m.Manifest, m.Body, err = load(ctx, d)
+		m, err = e.StoredManifests.LoadManifest(ctx, repo, d)
 	}
 	return m, err
-}
-
-// ListReferrers implements format.Source.
-func (e *exportSource) ListReferrers(ctx context.Context, repo string, subject digest.Digest) (referrers []digest.Digest, _ error) {
-	for page := (metadata.Page{N: -1}); ; {
-		list, err := e.cfg.Catalog.Referrers(ctx, repo, subject, "", page)
-		for _, referrer := range list.Items {
-			referrers = append(referrers, referrer.Digest)
-			page.Last = referrer.Digest.String()
-		}
-		if err != nil || !list.More || len(referrers) > oci.MaxWalkManifests { // the caller refuses so many
-			return referrers, err
-		}
-	}
 }
 
 // StatBlob implements format.Source.

@@ -35,6 +35,7 @@
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label
 //	cost.go       what updates have taken on the links of sites
+//	forecast.go   what sites have, and what they would download for new images
 //	blocks.go     which sites have confirmed each block
 //	retention.go  the images that sites still need at the centre
 //

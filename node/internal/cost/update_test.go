@@ -1,0 +1,87 @@
+package cost
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// download counts a blob of 100,000 bytes for the image REPO:VERSION.
+func (r *record) download(name string, bytes int64, result string) {
+	repo, _, _ := strings.Cut(name, ":")
+	image := sitelist.Image{Repo: repo, Tag: "stable", Digest: digest.FromString(name)}
+	blob := digest.FromString(fmt.Sprint(name, bytes))
+	r.addTransfer(image, blob, transfer{Bytes: bytes}, time.Now())
+	r.finishBlob(image, sitelist.WholeLayer{Digest: blob, Size: 100_000, Bytes: bytes, Reason: result})
+}
+
+func TestWhichUpdateABlobCountsFor(t *testing.T) {
+	var r record
+	for _, step := range []struct {
+		what      string
+		images    []string // each takes 10 bytes
+		wantBytes int64
+		wantNames string // an earlier image is in brackets
+	}{
+		{"a release", []string{"till:1", "pay:1"}, 20, "pay=10 till=10"},
+		{"a late signature", []string{"till:1"}, 30, "till=20 pay=10"},
+		{"a release of one image", []string{"pay:2"}, 10, "pay=10 (till=20)"},
+		{"a repair of an earlier image", []string{"till:1"}, 10, "pay=10 (till=30)"},
+		{"two versions at once", []string{"till:2", "till:3"}, 20, "till=10 till=10 (pay=10)"},
+	} {
+		for _, name := range step.images {
+			r.download(name, 10, "made")
+		}
+		r.IsUnfinished = false
+		var names []string
+		for _, image := range r.Trim().Images {
+			name := fmt.Sprint(image.Repo, "=", image.Bytes)
+			if image.IsEarlier {
+				name = "(" + name + ")"
+			}
+			names = append(names, name)
+		}
+		if got := strings.Join(names, " "); r.Bytes != step.wantBytes || got != step.wantNames {
+			t.Errorf("%s: %d bytes, %s", step.what, r.Bytes, got)
+		}
+	}
+}
+
+func TestLargeUpdateKeepsItsSumsAndItsLargestLayers(t *testing.T) {
+	var r record
+	for i := range int64(5000) {
+		r.download(fmt.Sprint("service-", i/5, ":1"), 1+(i*7)%5000, "no_base")
+		r.addTransfer(sitelist.Image{Repo: "service-0"}, digest.FromString(fmt.Sprint(i)), transfer{}, time.Now())
+	}
+	const sum = 5000 * 5001 / 2
+	stored, _ := json.Marshal(r)
+	got := r.Trim()
+	if got.Bytes != sum || got.WholeBytes["no_base"] != sum || got.Size != 5000*100_000 || len(stored) > 100<<10 {
+		t.Errorf("%d bytes are stored: %+v", len(stored), got)
+	}
+	if first := got.Images[0]; first.Bytes < 24_000 || len(first.Whole) != 3 || first.Whole[0].Bytes < first.Whole[2].Bytes {
+		t.Errorf("the first image: %+v", first)
+	}
+}
+
+func TestMeterIsBoundedAndCountsOnce(t *testing.T) {
+	var m Meter
+	running := digest.FromString("running")
+	for i := range 5 * meterGeneration {
+		m.CountBytes(digest.FromString(fmt.Sprint(i)), 1)
+		m.CountBytes(running, 1)
+	}
+	m.NoteResult(running, "made")
+	if got := m.take(running); got != (transfer{5 * meterGeneration, "made"}) || m.take(running) != (transfer{}) {
+		t.Errorf("got %+v", got)
+	}
+	if n := len(m.newer) + len(m.older); n > 2*meterGeneration {
+		t.Errorf("it has %d blobs", n)
+	}
+}

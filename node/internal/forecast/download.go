@@ -1,0 +1,132 @@
+package forecast
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/cost"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+)
+
+// minDeltaRate is the speed, in bytes of a blob per second, below which work on its delta counts as stalled.
+const minDeltaRate = 128 << 10
+
+// download is what each site of a class will download.
+type download struct {
+	size, bytes int64
+	platforms   []string // nil if the sites take all of any image
+	whole       []wholeLayer
+}
+
+type wholeLayer struct {
+	admin.WholeLayer
+	isChunked bool
+}
+
+// missingBlob is a blob that a class of sites lacks.
+type missingBlob struct {
+	oci.Descriptor
+	repo, image string
+	manifests   []bundle.Manifest // of the image
+}
+
+// predictDownload returns what each site of a class will download. step names the class in the progress.
+func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, step string) (download, error) {
+	has, err := r.listStoredBlobs(ctx, class)
+	if err != nil {
+		return download{}, err
+	}
+	missing, err := r.listMissingBlobs(ctx, class, has)
+	if err != nil {
+		return download{}, err
+	}
+	d := download{platforms: listPlatforms(class)}
+	for _, blob := range missing {
+		d.size += blob.Size
+	}
+	receiver := mesh.DeltaReceiver{Has: has, Formats: strings.Fields(class.Formats), IsOlder: class.IsOlder}
+	var done int64
+	for _, blob := range missing {
+		limit := progress.MaxWait + time.Duration(blob.Size/minDeltaRate)*time.Second
+		progress.BeginWait(ctx, fmt.Sprintf("computing the deltas for %s", step), limit)
+		progress.Set(ctx, done, d.size)
+		done += blob.Size
+		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.HasFastLink)
+		if err != nil {
+			return download{}, fmt.Errorf("delta for %s of %s: %w", blob.Digest, blob.image, err)
+		}
+		d.bytes += bytes
+		if cost.IsWholeLayer(blob.Size, result) {
+			isChunked := slices.ContainsFunc(blob.manifests, func(m bundle.Manifest) bool { return cost.IsChunked(m.Body, blob.Digest) })
+			layer := admin.WholeLayer{Image: blob.image, Digest: blob.Digest, Size: blob.Size, Bytes: bytes, Reason: result}
+			d.whole = append(d.whole, wholeLayer{layer, isChunked})
+		}
+	}
+	return d, nil
+}
+
+// listMissingBlobs returns each blob once that the sites of a class want, and that is not in has.
+func (r *run) listMissingBlobs(ctx context.Context, class *fleet.ReceiverClass, has map[digest.Digest]bool) (missing []missingBlob, _ error) {
+	isListed := map[digest.Digest]bool{}
+	for i, entries := range class.Wanted {
+		for _, entry := range entries {
+			content, err := r.collectWanted(ctx, r.images[i].Name, entry)
+			if err != nil {
+				return nil, err
+			}
+			supplied := slices.DeleteFunc(slices.Clone(content.Optional), func(b oci.Descriptor) bool { return !r.isAtCentre(ctx, b.Digest) })
+			for _, blob := range slices.Concat(content.Blobs, supplied) {
+				if !has[blob.Digest] && !isListed[blob.Digest] {
+					isListed[blob.Digest] = true
+					missing = append(missing, missingBlob{blob, entry.Repo, r.images[i].Name, content.Manifests})
+				}
+			}
+		}
+	}
+	return missing, nil
+}
+
+// predictBlob returns the bytes that will cross for a blob, and the result of its delta.
+func (r *run) predictBlob(ctx context.Context, blob missingBlob, receiver mesh.DeltaReceiver, hasFastLink bool) (int64, string, error) {
+	switch {
+	case hasFastLink:
+		return blob.Size, admin.WholeFastLink, nil
+	case !r.isAtCentre(ctx, blob.Digest):
+		return blob.Size, admin.WholeNotFetched, context.Cause(ctx)
+	}
+	return r.estimator.Estimate(ctx, blob.repo, blob.Descriptor, receiver)
+}
+
+func (r *run) isAtCentre(ctx context.Context, d digest.Digest) bool {
+	isHeld, isKnown := r.isHeld[d]
+	if !isKnown {
+		isHeld = r.Blobs.HasProvenCopy(ctx, d)
+		r.isHeld[d] = isHeld
+	}
+	return isHeld
+}
+
+// listPlatforms returns the platforms that the sites of a class take, or nil if they take all of any image.
+func listPlatforms(class *fleet.ReceiverClass) (platforms []string) {
+	for _, entry := range slices.Concat(class.Wanted...) {
+		if oci.SubjectOfTag(entry.Tag, entry.Digest) != "" {
+			continue
+		}
+		if len(entry.Platforms) == 0 {
+			return nil
+		}
+		platforms = append(platforms, entry.Platforms...)
+	}
+	slices.Sort(platforms)
+	return slices.Compact(platforms)
+}
