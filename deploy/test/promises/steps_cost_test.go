@@ -66,7 +66,9 @@ func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	if forecast.Size != shown.Size || max(forecast.Bytes-shown.Bytes, shown.Bytes-forecast.Bytes) > shown.Bytes/10 {
 		return &violation{claimForecast, fmt.Errorf("it was %+v, and the release took %+v", forecast, shown)}
 	}
-	return cmp.Or(w.judge(claimCost, nil), w.judge(claimForecast, nil))
+	w.tally.add(string(claimCost), 1, 1)
+	w.tally.add(string(claimForecast), 1, 1)
+	return nil
 }
 
 func (w *world) awaitCompleteShop(ctx context.Context) error {
