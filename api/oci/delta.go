@@ -28,3 +28,14 @@ func BlobOpenerOf(ctx context.Context) BlobOpener {
 	open, _ := ctx.Value(blobOpenerKey{}).(BlobOpener)
 	return open
 }
+
+type patientReadKey struct{}
+
+// WithPatientRead returns the context of a read for a requester that would rather wait than take more bytes. A download
+// for it takes the smallest delta, as one for a pin does.
+func WithPatientRead(ctx context.Context) context.Context {
+	return context.WithValue(ctx, patientReadKey{}, true)
+}
+
+// IsPatientRead reports whether ctx comes from WithPatientRead.
+func IsPatientRead(ctx context.Context) bool { return ctx.Value(patientReadKey{}) != nil }

@@ -21,10 +21,11 @@ const (
 )
 
 // AssumesSlowLink reports whether the download of d should ask for a delta unless the link is known to be
-// fast. It should while no client waits for d in any repository, as with a site list, a pin or a sync.
+// fast. It should while no client waits for d in any repository, as with a site list, a pin or a sync, or only
+// meshes that wait for a delta themselves.
 func (m *Mirror) AssumesSlowLink(d digest.Digest) bool {
 	jobs := m.localFetches.list(d)
-	return len(jobs) > 0 && !slices.ContainsFunc(jobs, func(j *fetchJob) bool { return j.hasClient.Load() })
+	return len(jobs) > 0 && !slices.ContainsFunc(jobs, (*fetchJob).isHurried)
 }
 
 // ExpectedSize returns the size of a blob that this node is downloading, or 0 if that is unknown.

@@ -12,6 +12,7 @@
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_ranges.go     parts of a blob, and whether a client waits for the rest
+//	fetcher_circle.go     downloads of meshes that mirror each other do not wait in a circle
 //	fetcher_replicate.go  a background download with durable copies
 //	completion.go         fetching the layers of a pulled image that the client did not ask for
 //	completion_start.go   telling the coordinator that a pull has started

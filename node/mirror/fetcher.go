@@ -39,6 +39,8 @@ type fetchRequest struct {
 	FromMesh bool `json:"fromMesh,omitempty"`
 	// Partial is set if the client wants only ranges, which it then requests through the mesh.
 	Partial bool `json:"partial,omitempty"`
+	// Patient is set if the client is another mesh that waits for a delta; see oci.WithPatientRead.
+	Patient bool `json:"patient,omitempty"`
 
 	list *ListCopier // set for a download that a site list needs; such a request stays on this node
 
@@ -123,6 +125,9 @@ type fetchJob struct {
 	hasClient  atomic.Bool // a client is waiting for the blob, so it is not throttled
 	isRequired atomic.Bool // a pin, a sync or a site list needs the whole blob
 
+	hadPatientClient atomic.Bool // a client has asked with fetchRequest.Patient
+	hadHurriedClient atomic.Bool // a client has asked without it
+
 	requests    atomic.Int32                // number of requests to the upstream
 	bodyStarted atomic.Bool                 // the upstream has answered a request with the blob
 	lastErr     atomic.Pointer[storedError] // the error of the last request; nil if that succeeded
@@ -135,12 +140,22 @@ type fetchJob struct {
 
 // recordInterest notes who has asked for the job. For a reader of ranges, the mesh decides; see SetAwaited.
 func (j *fetchJob) recordInterest(req fetchRequest) {
+	if req.Patient {
+		j.hadPatientClient.Store(true)
+	} else if req.Cause == "" {
+		j.hadHurriedClient.Store(true)
+	}
 	switch {
 	case req.Cause == "" && (!req.Partial || (j.Partial && !j.hasStarted.Load())):
 		j.hasClient.Store(true)
 	case req.Cause != "" && req.Cause != causeCompletion:
 		j.isRequired.Store(true)
 	}
+}
+
+// isHurried reports whether a client waits for the job that is not known to be patient.
+func (j *fetchJob) isHurried() bool {
+	return j.hasClient.Load() && (j.hadHurriedClient.Load() || !j.hadPatientClient.Load())
 }
 
 // storedError boxes an error for atomic.Pointer.
@@ -255,7 +270,9 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 		}
 		return err
 	})
-	if req.isForClient() && !j.isForClient() && !j.hasClient.Swap(true) {
+	isFirstClient := req.isForClient() && !j.isForClient() && !j.hasClient.Swap(true)
+	isFirstInHurry := req.isForClient() && !req.Patient && (j.Patient || !j.isForClient()) && !j.hadHurriedClient.Swap(true)
+	if isFirstClient || isFirstInHurry {
 		// The fetcher learns of the client when this request joins its job. j reports the result.
 		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
 	}

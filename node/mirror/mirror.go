@@ -469,24 +469,29 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	wasReadable := false
 	fetched := false
 	if u.IsOnline() && !m.Held(d) {
-		if err = oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err == nil {
-			req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
-			_, req.Partial = oci.PartialReadOf(ctx, d)
-			if req.Loose {
-				m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
-			}
-			awaitAnnouncement := m.announcePull(ctx, u, req)
-			j, err = m.requestFetch(ctx, u, req)
-			wasReadable, fetched = err == nil, j.hasStarted.Load()
-			if wasReadable {
-				m.lastFetches.Put(d, req, servedManifestTTL)
-			}
-			if wasReadable && fetched {
-				awaitAnnouncement()
-			}
-			if fetched && req.Loose {
-				m.provenance.Confirm(repo, d)
-			}
+		if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
+			return nil, 0, err // a download that is running in this mesh waits for this very request
+		}
+		req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
+		_, req.Partial = oci.PartialReadOf(ctx, d)
+		req.Patient = oci.IsPatientRead(ctx)
+		if req.Loose {
+			m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
+		}
+		awaitAnnouncement := m.announcePull(ctx, u, req)
+		j, err = m.requestFetchUnlessCircular(ctx, u, req)
+		if err == error(errCircle) {
+			return nil, 0, err
+		}
+		wasReadable, fetched = err == nil, j.hasStarted.Load()
+		if wasReadable {
+			m.lastFetches.Put(d, req, servedManifestTTL)
+		}
+		if wasReadable && fetched {
+			awaitAnnouncement()
+		}
+		if fetched && req.Loose {
+			m.provenance.Confirm(repo, d)
 		}
 	}
 	if u.IsOnline() {

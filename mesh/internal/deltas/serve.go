@@ -164,6 +164,9 @@ func (s *Service) findRemoteBase(ctx context.Context, x exchange) digest.Digest 
 
 // awaitBlob fetches the blob d, which the delta of x needs. If it returns deferRequest, it has answered x.
 func (s *Service) awaitBlob(ctx context.Context, x exchange, d digest.Digest, open oci.BlobOpener, hasLayerBase bool) waitDecision {
+	if x.waitsForDelta {
+		ctx = oci.WithPatientRead(ctx)
+	}
 	a := s.startArrival(ctx, d, open)
 	defer a.close()
 	decision := a.decideWait(ctx, x.Request, hasLayerBase)
