@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 )
 
 // These methods of Blobs belong to its layers. Embedding the layers would export all their other methods too.
@@ -103,8 +104,19 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 // EncodeDelta returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil if
 // no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
 func (b *Blobs) EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) (*DeltaFile, error) {
-	return b.deltas.EncodeDelta(ctx, repo, blob, receiverHas)
+	return b.EncodeDeltaInFormats(ctx, repo, blob, receiverHas, nil)
 }
+
+// EncodeDeltaInFormats is like EncodeDelta, which uses only the format that all versions read. formats is the
+// receiver's result of ListDeltaFormats.
+func (b *Blobs) EncodeDeltaInFormats(
+	ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string,
+) (*DeltaFile, error) {
+	return b.deltas.EncodeDelta(ctx, repo, blob, receiverHas, formats)
+}
+
+// ListDeltaFormats returns the names of the formats that Blobs.OpenDelta reads.
+func ListDeltaFormats() []string { return deltas.ListFileFormats() }
 
 // OpenDelta returns the blob of the given size that a delta from EncodeDelta yields. It first reads all of
 // content, so that a reader which verifies it fails before anything is decoded. The caller must verify the

@@ -21,6 +21,8 @@ type BundleRequest struct {
 	Attachments []string `json:"attachments,omitempty"`
 	// Deltas replaces blobs by deltas from those in Have. Sites of earlier versions refuse such a bundle.
 	Deltas bool `json:"deltas,omitempty"`
+	// DeltaFormats is that of the site's Inventory. Without it, the deltas have the format that all versions read.
+	DeltaFormats []string `json:"deltaFormats,omitempty"`
 	// OmitBlobs ends the archive after the manifests, which is enough for a preview.
 	OmitBlobs bool `json:"omitBlobs,omitempty"`
 	// ClientSigns says that the client replaces the signature, so the mesh's key is not used.
@@ -40,6 +42,8 @@ type Inventory struct {
 	Created time.Time       `json:"created"`
 	Blobs   []digest.Digest `json:"blobs"`
 	Receipt *Receipt        `json:"receipt,omitempty"` // nil from older sites
+	// DeltaFormats names the formats of deltas that the site can rebuild. It is nil from older sites.
+	DeltaFormats []string `json:"deltaFormats,omitempty"`
 }
 
 // Receipt is a site's report in a form that may reach the centre weeks later, and out of order.

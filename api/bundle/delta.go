@@ -14,6 +14,8 @@ import (
 const (
 	// deltasFeature is in Header.Requires if and only if the header has Deltas.
 	deltasFeature = "deltas"
+	// tokensFeature follows it if and only if one of them has tokens.
+	tokensFeature = "deltas-of-tokens"
 	// maxDeltas limits the deltas of a bundle, each of which is an open file during the export.
 	maxDeltas     = 1000
 	maxDeltaBases = 16
@@ -26,6 +28,8 @@ type Delta struct {
 	Bases  []digest.Digest `json:"bases"`  // the blobs that the site must have for that
 	// BaseBytes is the temporary disk space that the decompressed bases take.
 	BaseBytes int64 `json:"baseBytes"`
+	// HasTokens marks a delta of DEFLATE tokens, for a gzip layer whose encoder cannot be reproduced.
+	HasTokens bool `json:"hasTokens,omitempty"`
 }
 
 // SuppliedBlobs returns the blobs that an import gets from the bundle: Blobs, with each delta replaced by its target.
@@ -43,8 +47,19 @@ func (h Header) SuppliedBlobs() []File {
 	return supplied
 }
 
+// listRequiredFeatures returns the value of Requires for the deltas of h.
+func (h Header) listRequiredFeatures() []string {
+	switch {
+	case slices.ContainsFunc(h.Deltas, func(delta Delta) bool { return delta.HasTokens }):
+		return []string{deltasFeature, tokensFeature}
+	case len(h.Deltas) > 0:
+		return []string{deltasFeature}
+	}
+	return nil
+}
+
 func (h Header) checkDeltas() error {
-	if slices.Contains(h.Requires, deltasFeature) != (len(h.Deltas) > 0) {
+	if !slices.Equal(h.Requires, h.listRequiredFeatures()) {
 		return errors.New("the header's deltas do not match the features that it requires")
 	}
 	isUnclaimed := map[File]bool{}
@@ -75,7 +90,9 @@ func (b *builder) replaceBlobsByDeltas(ctx context.Context) error {
 			return fmt.Errorf("delta for %s: %w", blob.Digest, err)
 		}
 		if delta != nil && b.repoOf[delta.File.Digest] == "" { // an image may hold this very delta as a layer
-			h.Blobs[i], h.Deltas, h.Requires = delta.File, append(h.Deltas, *delta), []string{deltasFeature}
+			h.Blobs[i] = delta.File
+			h.Deltas = append(h.Deltas, *delta)
+			h.Requires = h.listRequiredFeatures()
 		}
 	}
 	return nil

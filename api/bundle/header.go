@@ -54,7 +54,8 @@ var (
 // Header is the signed part of a bundle.
 type Header struct {
 	Format int `json:"format"`
-	// Requires names the features without which a reader must refuse the bundle. Only "deltas" exists.
+	// Requires names the features without which a reader must refuse the bundle. Only "deltas" and
+	// "deltas-of-tokens" exist.
 	Requires []string  `json:"requires,omitempty"`
 	Created  time.Time `json:"created"` // only for people; List.Index orders bundles
 	Scope    Scope     `json:"scope"`
@@ -120,7 +121,7 @@ func damagedError(format string, args ...any) error {
 func decodeHeader(body []byte) (h Header, _ error) {
 	var version struct {
 		Format   int
-		Requires [2]string // one more than the known features
+		Requires [3]string // one more than the known features
 	}
 	if err := json.Unmarshal(body, &version); err != nil {
 		return h, damagedError("%s is not valid: %v", HeaderFile, err)
@@ -129,7 +130,7 @@ func decodeHeader(body []byte) (h Header, _ error) {
 		return h, fmt.Errorf("%w: it has format %d, and this version reads format %d", ErrNewerFormat, version.Format, Format)
 	}
 	for _, feature := range version.Requires {
-		if feature != "" && feature != deltasFeature {
+		if feature != "" && feature != deltasFeature && feature != tokensFeature {
 			return h, fmt.Errorf("%w: it uses the feature %.40q", ErrNewerFormat, feature)
 		}
 	}
@@ -172,7 +173,7 @@ func checkCounts(manifests, referrers, blobs int) error {
 }
 
 func (h Header) check() error {
-	if len(h.Requires) > 1 || slices.Contains(h.Requires, "") || h.List.Base != "" {
+	if len(h.Requires) > 2 || slices.Contains(h.Requires, "") || h.List.Base != "" {
 		return errors.New("the header requires an unnamed feature, or its site list is not whole")
 	}
 	err := cmp.Or(h.List.Check(), h.Scope.Check(), checkFiles("index", []File{h.Index}, maxIndexBytes),

@@ -114,7 +114,7 @@ func (h *headerCoder) countTokens(tokens []token) {
 		if t.isLiteral() {
 			h.freqs[t]++
 		} else {
-			h.freqs[endOfBlock+1+int(lengthSymbol[t.length()-3])]++
+			h.freqs[endOfBlock+1+t.lengthSymbol()]++
 			h.freqs[numLitLenSymbols+symbolForDistance(t.distance())]++
 		}
 	}

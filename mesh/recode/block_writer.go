@@ -30,9 +30,8 @@ type tokenizer interface {
 // blockWriter writes a DEFLATE stream. It takes the tokens from a tokenizer, and the block
 // boundaries and Huffman codes from the layout.
 type blockWriter struct {
-	w         io.Writer
+	blockEncoder
 	tokenizer tokenizer
-	out       bitWriter
 
 	tokens        []token // tokens that are not written yet
 	scannedTokens int     // number of tokens that scannedOffset covers
@@ -52,10 +51,6 @@ type blockWriter struct {
 	// A tokenizer is only tested by blocks that are written from its tokens.
 	hasWrittenTokens bool
 	longestLiteral   int // size of the longest block without matches that was written
-
-	headers headerCoder
-	header  blockHeader
-	codes   [288 + numDistSymbols]uint32 // Huffman codes of the block being written, each as code<<8 | length
 }
 
 // pendingBlock is a block whose data has been received. It is written once the tokenizer has emitted
@@ -198,11 +193,7 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 	literal, encodedHeader := queued[:block.literalSize], queued[block.literalSize:]
 	b.longestLiteral = max(b.longestLiteral, len(literal))
 	b.hasWrittenTokens = b.hasWrittenTokens || (!block.isLiteral && len(tokens) > 0)
-	final := uint64(0)
-	if block.final {
-		final = 1
-	}
-	b.out.writeBits(final|uint64(block.kind)<<1, 3)
+	b.writeBlockType(block.kind, block.final)
 	if block.kind == kindStored {
 		return b.writeStoredBlock(literal, len(tokens))
 	}
@@ -230,73 +221,8 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 			}
 		}
 	}
-	b.out.writeBits(uint64(b.codes[endOfBlock]>>8), int(b.codes[endOfBlock]&0xff))
+	b.writeEndOfBlock()
 	return b.flushBytes(block.final)
-}
-
-func (b *blockWriter) writeStoredBlock(data []byte, tokens int) error {
-	if len(data) > maxStoredSize || (len(data) == 0 && tokens > 0) {
-		return fmt.Errorf("%w: a stored block without its data", errCorruptLayout)
-	}
-	b.out.alignToByte()
-	b.out.writeBits(uint64(len(data))|uint64(^uint16(len(data)))<<16, 32)
-	b.out.buf = append(b.out.buf, data...)
-	return b.flushBytes(false)
-}
-
-// flushBytes writes the complete bytes to w. After the final block it pads the last byte first.
-func (b *blockWriter) flushBytes(final bool) error {
-	if final {
-		b.out.alignToByte()
-	}
-	_, err := b.w.Write(b.out.buf)
-	b.out.buf = b.out.buf[:0]
-	return err
-}
-
-func (b *blockWriter) prepareHuffmanCodes(kind int, encodedHeader []byte) error {
-	litLengths, distLengths := fixedLengths[:288], fixedLengths[288:]
-	if kind == kindDynamic {
-		if err := b.headers.decode(encodedHeader, &b.header); err != nil {
-			return err
-		}
-		if err := b.header.writeTo(&b.out); err != nil {
-			return err
-		}
-		litLengths, distLengths = b.header.storedLengths()
-	}
-	clear(b.codes[:])
-	if err := assignCanonicalCodes(litLengths, func(s int, code uint32, n uint8) { b.codes[s] = code<<8 | uint32(n) }); err != nil {
-		return err
-	}
-	return assignCanonicalCodes(distLengths, func(s int, code uint32, n uint8) { b.codes[288+s] = code<<8 | uint32(n) })
-}
-
-func (b *blockWriter) writeToken(t token) error {
-	if t.isLiteral() {
-		c := b.codes[t]
-		b.out.writeBits(uint64(c>>8), int(c&0xff))
-		if c == 0 {
-			return errLiteralHasNoCode
-		}
-		return nil
-	}
-	s := int(lengthSymbol[t.length()-3])
-	c := b.codes[endOfBlock+1+s]
-	n := int(c & 0xff)
-	v := uint64(c>>8) | uint64(t.length()-int(lengthBase[s]))<<n
-	n += int(lengthExtra[s])
-
-	s = symbolForDistance(t.distance())
-	d := b.codes[288+s]
-	v |= uint64(d>>8) << n
-	n += int(d & 0xff)
-	v |= uint64(t.distance()-int(distanceBase[s])) << n
-	b.out.writeBits(v, n+int(distanceExtra[s]))
-	if c == 0 || d == 0 {
-		return errMatchHasNoCode
-	}
-	return nil
 }
 
 // Close writes the rest of the stream. It does not close w.

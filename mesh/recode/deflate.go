@@ -12,6 +12,9 @@ func (t token) isLiteral() bool { return t < 1<<16 }
 func (t token) length() int     { return int(t >> 16) }
 func (t token) distance() int   { return int(t & 0xffff) }
 
+// lengthSymbol returns the symbol of a match's length, minus 257.
+func (t token) lengthSymbol() int { return int(lengthSymbol[t.length()-3]) }
+
 // uncompressedSize returns the number of bytes that the token expands to.
 func (t token) uncompressedSize() int { return max(1, int(t>>16)) }
 
@@ -23,6 +26,10 @@ const (
 	numLitLenSymbols = 286      // size of the literal/length alphabet
 	numDistSymbols   = 30
 )
+
+// aliasOfMaxMatch is the length of a token for a match of maxMatch bytes that is not coded with the symbol for that
+// length, but with the symbol before it and all extra bits set. RFC 1951 does not list that form, but decoders accept it.
+const aliasOfMaxMatch = maxMatch + 1
 
 // Block types (BTYPE), RFC 1951 section 3.2.3.
 const (
@@ -42,12 +49,13 @@ var (
 	codeLengthOrder = [19]uint8{16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15}
 
 	// lengthSymbol maps a match length minus 3 to its symbol minus 257.
-	lengthSymbol = func() (of [maxMatch - 2]uint8) {
+	lengthSymbol = func() (of [aliasOfMaxMatch - 2]uint8) {
 		for s, from := range lengthBase {
 			for n := int(from) - 3; n < len(of); n++ {
 				of[n] = uint8(s)
 			}
 		}
+		of[aliasOfMaxMatch-3] = of[maxMatch-3] - 1
 		return of
 	}()
 

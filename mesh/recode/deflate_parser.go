@@ -1,6 +1,7 @@
 package recode
 
 import (
+	"bufio"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -27,6 +28,8 @@ var (
 type deflateParser struct {
 	tokens []token   // valid after next has returned gotTokens
 	block  blockInfo // the current or most recent block
+	// keepsAliases makes the parser return aliasOfMaxMatch, which is no real length, where the stream has it.
+	keepsAliases bool
 
 	in          []byte // current input; consumed up to pos
 	pos         int
@@ -44,6 +47,8 @@ type blockInfo struct {
 	kind   int
 	final  bool
 	header blockHeader // valid for dynamic blocks only
+	// padding has the ignored bits before the length of a stored block, or after another block that is final.
+	padding byte
 }
 
 // Results of deflateParser.next.
@@ -98,6 +103,9 @@ func (f *deflateParser) releaseInput() int {
 func (f *deflateParser) next() (int, error) {
 	if f.state == atBlockEnd {
 		f.state = atHeader
+		if f.block.final {
+			f.block.padding = byte(f.acc & (1<<(f.n%8) - 1))
+		}
 		return gotBlock, nil
 	}
 	if f.state == atHeader {
@@ -117,6 +125,47 @@ func (f *deflateParser) next() (int, error) {
 	return f.decodeTokens()
 }
 
+// parseStream parses a whole stream after reset, and leaves in at the byte that follows it. It calls addTokens for
+// each batch of tokens, and endBlock after each block.
+func (f *deflateParser) parseStream(in *bufio.Reader, addTokens func([]token) error, endBlock func() error) error {
+	for {
+		event, err := f.next()
+		if err != nil {
+			return err
+		}
+		switch event {
+		case needMore:
+			err = f.feedFrom(in)
+		case gotTokens:
+			err = addTokens(f.tokens)
+		case gotBlock:
+			err = endBlock()
+		case gotEnd:
+			_, err = in.Discard(f.releaseInput())
+			return err
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// feedFrom discards the consumed bytes of in, and feeds the parser those that follow.
+func (f *deflateParser) feedFrom(in *bufio.Reader) error {
+	if f.isLastInput {
+		return io.ErrUnexpectedEOF
+	}
+	if _, err := in.Discard(f.releaseInput()); err != nil {
+		return err
+	}
+	piece, err := in.Peek(in.Size())
+	if err != nil && err != io.EOF {
+		return err
+	}
+	f.feed(piece, err == io.EOF)
+	return nil
+}
+
 // readBits returns the next k bits, at most 16. Past the end of the stream they are zeros.
 func (f *deflateParser) readBits(k int) uint32 {
 	for f.n < k && f.pos < len(f.in) {
@@ -133,10 +182,11 @@ func (f *deflateParser) readBits(k int) uint32 {
 func (f *deflateParser) readBlockHeader() error {
 	f.block.final = f.readBits(1) == 1
 	f.block.kind = int(f.readBits(2))
+	f.block.padding = 0
 	f.state = inCodes
 	switch f.block.kind {
 	case kindStored:
-		f.readBits(max(f.n, 0) % 8)
+		f.block.padding = byte(f.readBits(max(f.n, 0) % 8))
 		n := f.readBits(16)
 		if n^f.readBits(16) != 0xffff {
 			return errStoredLength
@@ -284,6 +334,9 @@ func (f *deflateParser) decodeTokens() (int, error) {
 		length := int(lengthBase[symbol]) + int(f.acc&(1<<extra-1))
 		f.acc >>= extra
 		f.n -= int(extra)
+		if length == maxMatch && extra > 0 && f.keepsAliases {
+			length = aliasOfMaxMatch
+		}
 
 		e = f.distance.lookup(f.acc)
 		if e == 0 || e>>8 >= numDistSymbols {

@@ -26,6 +26,10 @@
 //	zstd_block_writer.go    rebuilds a block from its data and its tables
 //	zstd_entropy.go         the FSE and Huffman codes of RFC 8878
 //
+//	token_format.go         the segments of a token stream
+//	token_encoder.go        undoes the Huffman coding of any gzip blob
+//	token_decoder.go        applies it again
+//
 //	layout.go               the record format of a layout
 //	gzip_header.go          reads the headers of gzip members
 //	block_header.go         headers of dynamic blocks, coded against a prediction
@@ -36,7 +40,8 @@
 //	huffman.go              canonical Huffman codes and their decoder
 //	bit_writer.go           packs bits into bytes
 //	deflate_parser.go       parses a DEFLATE stream into tokens and blocks
-//	block_writer.go         writes tokens and blocks as a DEFLATE stream
+//	block_encoder.go        writes the bits of a block
+//	block_writer.go         joins a tokenizer's tokens and a layout's blocks into a DEFLATE stream
 //	tokenizer_klauspost.go  finds the klauspost family's tokens by running its encoder
 //	tokenizer_zlib.go       finds the tokens of zlib, GNU gzip and pigz
 //
@@ -60,6 +65,13 @@
 //
 // zstd is handled alike. All versions of klauspost's encoder find the same sequences, so
 // the receiver runs its own version, and the layout has each block's entropy tables.
+//
+// # Token streams
+//
+// For any other gzip encoder, only the Huffman coding is undone, and the tokens themselves are
+// the data. One encoder finds the same tokens again soon after a change, so the token streams of
+// two versions resemble each other. Those of different encoders hardly do. The receiver needs no
+// tokenizer, and archives within the layer stay closed.
 //
 // # Expanded streams
 //

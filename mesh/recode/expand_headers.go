@@ -68,7 +68,7 @@ func parseStreamHeader(in *lookahead) streamHeader {
 			return streamHeader{zipEntryHeader, size, 1, 9}
 		}
 	case string(h[:3]) == "\x1f\x8b\x08" && h[3] < flagComment<<1:
-		if raw, err := readGzipHeader(bufio.NewReaderSize(bytes.NewReader(in.peek(maxGzipHeaderSize)), 16)); err == nil {
+		if raw, err := readGzipHeader(bufio.NewReaderSize(bytes.NewReader(in.peek(maxGzipHeaderSize)), 16), maxRecordSize); err == nil {
 			return gzipStreamHeader(raw)
 		}
 	case h[0] == 0x78 && h[1]&0x20 == 0 && binary.BigEndian.Uint16(h)%31 == 0:

@@ -14,14 +14,17 @@ const (
 	flagComment
 )
 
+// gzipTrailerSize is the size of the checksum and the length that end a gzip member.
+const gzipTrailerSize = 8
+
 // hasGzipMagic reports whether a gzip member starts at r's position.
 func hasGzipMagic(r *bufio.Reader) bool {
 	b, _ := r.Peek(3)
 	return len(b) == 3 && b[0] == 0x1f && b[1] == 0x8b && b[2] == 8
 }
 
-// readGzipHeader returns the raw bytes of a gzip member's header.
-func readGzipHeader(r *bufio.Reader) ([]byte, error) {
+// readGzipHeader returns the raw bytes of a gzip member's header, of at most maxSize bytes.
+func readGzipHeader(r *bufio.Reader, maxSize int) ([]byte, error) {
 	h := make([]byte, 10, 64)
 	if _, err := io.ReadFull(r, h); err != nil {
 		return nil, noEOF(err)
@@ -46,8 +49,8 @@ func readGzipHeader(r *bufio.Reader) ([]byte, error) {
 			if err := readMore(1); err != nil {
 				return nil, err
 			}
-			if len(h) > maxRecordSize {
-				return nil, fmt.Errorf("gzip header above %d bytes: %w", maxRecordSize, ErrUnknown)
+			if len(h) > maxSize {
+				return nil, fmt.Errorf("gzip header above %d bytes: %w", maxSize, ErrUnknown)
 			}
 		}
 	}
@@ -56,8 +59,8 @@ func readGzipHeader(r *bufio.Reader) ([]byte, error) {
 			return nil, err
 		}
 	}
-	if len(h) > maxRecordSize {
-		return nil, fmt.Errorf("gzip header above %d bytes: %w", maxRecordSize, ErrUnknown)
+	if len(h) > maxSize {
+		return nil, fmt.Errorf("gzip header above %d bytes: %w", maxSize, ErrUnknown)
 	}
 	return h, nil
 }

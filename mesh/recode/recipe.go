@@ -26,6 +26,9 @@ const (
 	// use. Its levels are those of zstd.EncoderLevel. The name has the first version that finds
 	// today's sequences: a version that finds others needs a new name.
 	KlauspostZstd Family = "klauspost-zstd1.15"
+	// Tokens stands for every gzip encoder. The data of its recipe is not the uncompressed stream but the
+	// result of TokenStream, and it has no layout.
+	Tokens Family = "gzip-tokens"
 )
 
 // Expansion selects the DEFLATE streams within a layer that are inflated. Its value follows a "+" in
@@ -58,7 +61,7 @@ func (r Recipe) String() string {
 	switch {
 	case r.Expand != ExpandNone:
 		return r.withoutExpand().String() + "+" + string(r.Expand)
-	case r.Family == Plain:
+	case r.Family == Plain, r.Family == Tokens:
 		return string(r.Family)
 	case r.Cut == 0:
 		return fmt.Sprintf("%s/%d", r.Family, r.Level)
@@ -94,6 +97,8 @@ func (r Recipe) isSupported() bool {
 	switch r.Family {
 	case Plain:
 		return r.Level == 0 && r.Cut == 0
+	case Tokens:
+		return r == Recipe{Family: Tokens}
 	case KlauspostZstd: // the best level is left out: its tables take 34 MiB, and most versions differ
 		return 1 <= r.Level && r.Level <= 3 && maxZstdBlockSize <= r.Cut && r.Cut <= maxRebuiltZstdWindow && r.Cut&(r.Cut-1) == 0
 	case Go126, GNUGzip:

@@ -48,6 +48,25 @@ func RecogniseExpanded(blob io.ReaderAt, size int64, expand Expansion) (Recipe, 
 	return r, nil
 }
 
+// RecogniseOrTokens is like RecogniseExpanded, but returns the recipe of Tokens for a valid gzip blob whose
+// sample no known encoder reproduces to its end.
+func RecogniseOrTokens(blob io.ReaderAt, size int64, expand Expansion) (Recipe, error) {
+	head, err := readHead(blob, size)
+	if err != nil {
+		return Recipe{}, err
+	}
+	candidates := listGzipCandidates(head)
+	if len(candidates) == 0 {
+		return RecogniseExpanded(blob, size, expand)
+	}
+	r, isPartial, err := selectRecipe(blob, size, candidates, (*trial).runGzip)
+	r.Expand = expand
+	if isPartial || errors.As(err, new(mismatchError)) {
+		r, _, err = selectRecipe(blob, size, []Recipe{{Family: Tokens}}, (*trial).runTokens)
+	}
+	return r, err
+}
+
 func readHead(blob io.ReaderAt, size int64) ([]byte, error) {
 	head := make([]byte, min(size, headSize))
 	if _, err := blob.ReadAt(head, 0); err != nil && err != io.EOF {
@@ -61,7 +80,7 @@ func recogniseTarOrGzip(blob io.ReaderAt, size int64, head []byte) (Recipe, erro
 	if len(head) == headSize && (string(head[257:262]) == "ustar" || bytes.Count(head, []byte{0}) == headSize) {
 		return Recipe{Family: Plain}, nil
 	}
-	r, err := selectRecipe(blob, size, listGzipCandidates(head), (*trial).runGzip)
+	r, _, err := selectRecipe(blob, size, listGzipCandidates(head), (*trial).runGzip)
 	if errors.As(err, new(mismatchError)) {
 		return Recipe{}, fmt.Errorf("%w: it begins with %x", ErrUnknown, head[:min(len(head), 10)])
 	}
@@ -139,5 +158,6 @@ func recogniseZstd(blob io.ReaderAt, size int64, head []byte) (Recipe, error) {
 	if !candidates[0].isSupported() {
 		return Recipe{}, errOtherZstdEncoder
 	}
-	return selectRecipe(blob, size, candidates, (*trial).runZstd)
+	r, _, err := selectRecipe(blob, size, candidates, (*trial).runZstd)
+	return r, err
 }

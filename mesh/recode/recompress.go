@@ -20,6 +20,8 @@ func (r Recipe) NewWriter(blob io.Writer, layout io.Reader) io.WriteCloser {
 		return newCollapser(r.withoutExpand().NewWriter(blob, layout))
 	case r.Family == KlauspostZstd && r.isSupported():
 		return newZstdRecompressor(r, blob, layout)
+	case r.Family == Tokens && r.isSupported():
+		return &tokenDecoder{blockEncoder: blockEncoder{w: blob}}
 	}
 	w := &recompressor{recipe: r, blob: blob, layout: layoutReader{r: bufio.NewReader(layout)}}
 	if !r.isSupported() {
@@ -144,7 +146,7 @@ func (r Recipe) newEncoder(w io.Writer) (deflateEncoder, error) {
 		encoder, err := flate126.NewWriter(w, r.Level)
 		return &alignedEncoder{encoder: encoder}, err
 	}
-	b := &blockWriter{w: w, headers: headerCoder{recipe: r}}
+	b := &blockWriter{blockEncoder: blockEncoder{w: w, headers: headerCoder{recipe: r}}}
 	if r.Family == Zlib || r.Family == GNUGzip {
 		b.tokenizer = newZlibTokenizer(r, b.addTokens)
 		return b, nil

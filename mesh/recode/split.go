@@ -28,6 +28,8 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 	case r.Family == Plain:
 		_, err := io.Copy(data, blob)
 		return err
+	case r.Family == Tokens:
+		return writeTokenStream(data, blob)
 	case r.Family == KlauspostZstd:
 		return (&zstdSplitter{data: data, layout: layout}).split(r, blob)
 	}
@@ -91,40 +93,20 @@ func (s *splitter) startStream() {
 }
 
 func (s *splitter) splitGzipMember() error {
-	header, err := readGzipHeader(s.in)
+	header, err := readGzipHeader(s.in, maxRecordSize)
 	if err != nil {
 		return err
 	}
 	s.layout.writeRecord(opHeader, len(header), header)
 	s.startStream()
 	s.marksTails = true
-	for last, event := false, needMore; event != gotEnd; {
-		if event, err = s.parser.next(); err != nil {
-			return err
-		}
-		switch event {
-		case needMore:
-			if last {
-				return io.ErrUnexpectedEOF
-			}
-			if last, err = s.feedParser(); err != nil {
-				return err
-			}
-		case gotTokens:
-			err = s.expandTokens(s.parser.tokens)
-		case gotBlock:
-			err = s.endBlock()
-		case gotEnd:
-			err = s.flushData(opData)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if _, err := s.in.Discard(s.parser.releaseInput()); err != nil {
+	if err := s.parser.parseStream(s.in, s.expandTokens, s.endBlock); err != nil {
 		return err
 	}
-	var trailer [8]byte
+	if err := s.flushData(opData); err != nil {
+		return err
+	}
+	var trailer [gzipTrailerSize]byte
 	if _, err := io.ReadFull(s.in, trailer[:]); err != nil {
 		return noEOF(err)
 	}
@@ -133,20 +115,6 @@ func (s *splitter) splitGzipMember() error {
 	}
 	s.layout.writeRecord(opEnd, 0, nil)
 	return s.layout.err
-}
-
-// feedParser gives the parser its next input, and reports whether that is the end of the blob.
-func (s *splitter) feedParser() (last bool, err error) {
-	if _, err := s.in.Discard(s.parser.releaseInput()); err != nil {
-		return false, err
-	}
-	piece, err := s.in.Peek(s.in.Size())
-	last = err == io.EOF
-	if err != nil && !last {
-		return false, err
-	}
-	s.parser.feed(piece, last)
-	return last, nil
 }
 
 // expandTokens decompresses tokens into out.

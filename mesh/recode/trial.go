@@ -43,9 +43,9 @@ func (e mismatchError) Error() string {
 
 func (mismatchError) Unwrap() error { return ErrUnknown }
 
-// selectRecipe returns the first candidate that reproduces its whole sample, or else the one that comes furthest.
+// selectRecipe returns the first candidate that reproduces its whole sample, or else, with isPartial, the one that comes furthest.
 // The trials run one after another, so that only one encoder is in memory. A wrong one ends at its first difference.
-func selectRecipe(blob io.ReaderAt, size int64, candidates []Recipe, run func(*trial) error) (Recipe, error) {
+func selectRecipe(blob io.ReaderAt, size int64, candidates []Recipe, run func(*trial) error) (_ Recipe, isPartial bool, _ error) {
 	var furthest trial
 	var totalBytes int64
 	mismatch := mismatchError{ErrUnknown}
@@ -54,9 +54,9 @@ func selectRecipe(blob io.ReaderAt, size int64, candidates []Recipe, run func(*t
 		err := run(&t)
 		switch {
 		case t.readErr != nil:
-			return Recipe{}, t.readErr
+			return Recipe{}, false, t.readErr
 		case err == nil:
-			return r, nil
+			return r, false, nil
 		case t.isUseful() && t.reproduced > furthest.reproduced:
 			furthest = t
 		}
@@ -67,9 +67,9 @@ func selectRecipe(blob io.ReaderAt, size int64, candidates []Recipe, run func(*t
 		}
 	}
 	if !furthest.isUseful() {
-		return Recipe{}, mismatch
+		return Recipe{}, false, mismatch
 	}
-	return furthest.recipe, nil
+	return furthest.recipe, true, nil
 }
 
 // trial compresses a sample of a blob again with one recipe.
@@ -141,6 +141,21 @@ func (t *trial) runGzip() error {
 	}
 	if err == nil && t.reproduced != t.size {
 		return errOutputDiffers
+	}
+	return err
+}
+
+// runTokens returns nil if the start of the blob is valid gzip. Tokens reproduce whatever they can parse.
+func (t *trial) runTokens() error {
+	err := writeTokenStream(writerFunc(func(data []byte) (int, error) {
+		t.uncompressed += int64(len(data))
+		if t.uncompressed >= minUsefulCompressed {
+			return 0, errSampleDone
+		}
+		return len(data), nil
+	}), t.openBlob())
+	if errors.Is(err, errSampleDone) {
+		return nil
 	}
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 const (
@@ -38,6 +39,8 @@ type deltaKey struct {
 	blob   digest.Digest
 	base   baseList
 	format deltaFormat
+	// acceptsTokens is that of the request. It decides what becomes of a gzip layer from an unknown encoder.
+	acceptsTokens bool
 }
 
 // cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
@@ -49,14 +52,24 @@ type cachedDelta struct {
 	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
 	wasCancelled  atomic.Bool   // the encoding ended because this node stops
 	lacksEnd      atomic.Bool   // the encoding failed, and the spool has no recEnd that says so
+	hasEncoder    atomic.Bool   // the recipe is known and is not recode.Tokens, so acceptsTokens does not matter
 	checkpoints   checkpointLog
 
 	// deltaCache.mu guards the fields below.
 	failure   string // the delta result that says why encoding failed, or ""
+	isPartial bool   // the delta saves bytes before its failure, so it is sent like a complete one
 	done      bool
-	selection [sha256.Size]byte // hash of the joinedBase; zero until that is selected
+	selection [sha256.Size]byte // hash of the recipe and the joinedBase; zero until that is selected
 	users     int
 	lastUsed  time.Time
+}
+
+// refusal returns the delta result that says why m is not sent, or "". The caller holds deltaCache.mu.
+func (m *cachedDelta) refusal() string {
+	if m.isPartial {
+		return ""
+	}
+	return m.failure
 }
 
 func newDeltaCache() deltaCache {
@@ -77,8 +90,9 @@ func (c *deltaCache) acquireIfCached(q Request) (*cachedDelta, string) {
 	for _, m := range c.entries {
 		switch {
 		case m.blob != q.digest || m.format != q.format || !m.base.isSubsetOf(q.bases):
+		case m.acceptsTokens != q.acceptsTokens && !m.hasEncoder.Load():
 		case m.format != deltaFormat1 && len(m.base.digests()) < len(q.bases): // a further base may give a smaller delta
-		case m.failure == "":
+		case m.refusal() == "":
 			m.users++
 			m.lastUsed = time.Now()
 			return m, ResultReused
@@ -90,12 +104,12 @@ func (c *deltaCache) acquireIfCached(q Request) (*cachedDelta, string) {
 }
 
 // acquireEquivalentDelta records that m is encoded from base. It returns a complete delta with the same blob,
-// format and base, which the caller must release, or nil. Sites offer different candidate bases, depending on
+// format, recipe and base, which the caller must release, or nil. Sites offer different candidate bases, depending on
 // what else they hold, but the sender usually selects the same base from them.
-func (c *deltaCache) acquireEquivalentDelta(m *cachedDelta, base joinedBase) *cachedDelta {
+func (c *deltaCache) acquireEquivalentDelta(m *cachedDelta, recipe recode.Recipe, base joinedBase) *cachedDelta {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.selection = sha256.Sum256(base.marshal())
+	m.selection = sha256.Sum256(append([]byte(recipe.String()+"\n"), base.marshal()...))
 	for _, twin := range c.entries {
 		if twin.done && twin.failure == "" && twin.blob == m.blob && twin.format == m.format && twin.selection == m.selection {
 			twin.users++
@@ -123,7 +137,7 @@ func (c *deltaCache) remove(m *cachedDelta) {
 // freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
 // caller holds c.mu.
 func (c *deltaCache) freeIfUseless(m *cachedDelta) {
-	if m.done && m.users == 0 && (m.failure != "" || c.entries[m.deltaKey] != m) {
+	if m.done && m.users == 0 && (m.refusal() != "" || c.entries[m.deltaKey] != m) {
 		m.spool.close()
 	}
 }
@@ -202,6 +216,12 @@ func (c *deltaCache) failureOf(m *cachedDelta) string {
 	return m.failure
 }
 
+func (c *deltaCache) refusalOf(m *cachedDelta) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return m.refusal()
+}
+
 // close deletes all deltas. The encoding goroutines must have ended.
 func (c *deltaCache) close() {
 	c.mu.Lock()
@@ -214,10 +234,11 @@ func (c *deltaCache) close() {
 
 // markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
 // are removed, so that the next request retries.
-func (c *deltaCache) markDone(m *cachedDelta, failure string) {
+func (c *deltaCache) markDone(m *cachedDelta, failure string, isPartial bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m.failure = failure
+	m.isPartial = isPartial
 	m.done = true
 	m.lastUsed = time.Now()
 	m.spool.markEnded()

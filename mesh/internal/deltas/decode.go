@@ -1,6 +1,7 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -21,6 +22,8 @@ type deltaDecoder struct {
 	uncompressed *delta.Reader
 	compressor   io.WriteCloser // compresses the uncompressed stream into the pieceVerifier
 	buf          []byte
+	// hasCompressorFailed means that the delta yielded data, which the recipe did not turn into the blob.
+	hasCompressorFailed bool
 	pieceVerifier
 }
 
@@ -40,7 +43,7 @@ func (d *deltaDecoder) readHead(format deltaFormat, from []Base) error {
 // open decompresses the base, and prepares to rebuild a blob of the given size from offset off. The caller
 // holds a rebuild slot. observer is passed to decompressBases.
 func (d *deltaDecoder) open(ctx context.Context, s *Service, format deltaFormat, size, off int64, observer io.Writer) (err error) {
-	if d.base, err = s.decompressBases(ctx, d.joined, format, size, observer); err != nil {
+	if d.base, err = s.decompressBases(ctx, d.joined, format.forRecipe(d.recipe), size, observer); err != nil {
 		return err
 	}
 	d.pieceVerifier = pieceVerifier{size: size, skip: off, checksums: d.records.streamOf(recChecksums)}
@@ -56,6 +59,7 @@ func (d *deltaDecoder) decodeChunk() error {
 	n, err := d.uncompressed.Read(d.buf)
 	if n > 0 {
 		if _, err := d.compressor.Write(d.buf[:n]); err != nil {
+			d.hasCompressorFailed = true
 			return err
 		}
 		if d.verified == d.size {
@@ -65,13 +69,17 @@ func (d *deltaDecoder) decodeChunk() error {
 	if err != io.EOF {
 		return err
 	}
-	if err := d.compressor.Close(); err != nil {
-		return err
+	err = d.compressor.Close()
+	if err == nil && d.verified != d.size {
+		err = fmt.Errorf("%w: it ends at %d of %d bytes", errPieceChecksum, d.verified, d.size)
 	}
-	if d.verified != d.size {
-		return fmt.Errorf("%w: it ends at %d of %d bytes", errPieceChecksum, d.verified, d.size)
-	}
-	return io.EOF
+	d.hasCompressorFailed = err != nil
+	return cmp.Or(err, io.EOF)
+}
+
+// mayNeedTokens reports whether decodeChunk has failed in a way that a delta in deltaFormatTokens avoids.
+func (d *deltaDecoder) mayNeedTokens() bool {
+	return d.hasCompressorFailed && hasTokenFallback(d.recipe)
 }
 
 // release frees the frame reader and the base file. Verified bytes stay readable.

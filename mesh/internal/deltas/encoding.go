@@ -11,9 +11,14 @@ import (
 
 // detectRecipe returns the recipe that reproduces the blob's compression, among the recipes that f supports.
 // deltaFormat2 also supports zstd and uncompressed blobs, and expands the archives within a layer.
-func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64) (recode.Recipe, error) {
-	if f == deltaFormat1 {
+func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64, acceptsTokens bool) (recode.Recipe, error) {
+	switch {
+	case f == deltaFormat1:
 		return recode.Recognise(blob, size)
+	case f == deltaFormatTokens:
+		return recode.Recipe{Family: recode.Tokens}, nil
+	case acceptsTokens:
+		return recode.RecogniseOrTokens(blob, size, f.streamsToExpand())
 	}
 	return recode.RecogniseExpanded(blob, size, f.streamsToExpand())
 }
@@ -31,11 +36,11 @@ func (f deltaFormat) streamsToExpand() recode.Expansion {
 
 // detectRecipeSerially detects the recipe of a blob, for only one blob at a time. Trying a zstd encoder takes
 // tens of MiB, and every queued delta begins with such a trial.
-func (c *deltaCache) detectRecipeSerially(ctx context.Context, format deltaFormat, blob io.ReaderAt, size int64) (recode.Recipe, error) {
+func (c *deltaCache) detectRecipeSerially(ctx context.Context, key deltaKey, blob io.ReaderAt, size int64) (recode.Recipe, error) {
 	select {
 	case c.recipeSlot <- struct{}{}:
 		defer func() { <-c.recipeSlot }()
-		return format.detectRecipe(cancellableReaderAt{ctx, blob}, size)
+		return key.format.detectRecipe(cancellableReaderAt{ctx, blob}, size, key.acceptsTokens)
 	case <-ctx.Done():
 		return recode.Recipe{}, context.Cause(ctx)
 	}
@@ -57,12 +62,20 @@ func (c cancellableReaderAt) ReadAt(p []byte, off int64) (int, error) {
 // uncompress returns the uncompressed stream of a layer, in the form that deltas of format f are computed
 // from. The older part of a large zstd window is spilled to scratch files, which Close deletes.
 func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch NewScratch) (io.ReadCloser, error) {
-	if f == deltaFormat1 {
+	switch f {
+	case deltaFormat1:
 		return recode.Text(layer)
+	case deltaFormatTokens:
+		return recode.TokenStream(layer), nil
 	}
 	return recode.ExpandedText(layer, f.streamsToExpand(), func(data []byte) (recode.SpillFile, error) {
 		return scratch(ctx, bytes.NewReader(data), int64(len(data)))
 	}), nil
+}
+
+// hasTokenFallback reports whether a blob that recipe fails to reproduce can cross in deltaFormatTokens.
+func hasTokenFallback(recipe recode.Recipe) bool {
+	return recipe.Family != recode.Plain && recipe.Family != recode.KlauspostZstd && recipe.Family != recode.Tokens
 }
 
 // codecFor returns the codec for the frames of a delta with the given recipe. recipe.Expand is ExpandAll

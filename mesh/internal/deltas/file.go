@@ -11,23 +11,30 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// A delta file holds the records of a complete delta in deltaFormat2, for a receiver without a link.
+// A delta file holds the records of a complete delta in deltaFormat2, for a receiver without a link. Its recipe
+// is recode.Tokens only if the receiver has named deltaFormatTokens.
+
+// ListFileFormats returns the names of the formats that OpenDelta reads.
+func ListFileFormats() []string { return []string{deltaFormat2.String(), deltaFormatTokens.String()} }
 
 // DeltaFile is the result of EncodeDelta.
 type DeltaFile struct {
 	Content   Scratch         // the caller closes it
 	Bases     []digest.Digest // the blobs that OpenDelta needs
 	BaseBytes int64           // the temporary disk space that OpenDelta needs for them
+	HasTokens bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
 }
 
 var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas never: use another node, or a bundle without deltas")
 
 // EncodeDelta returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil if
 // no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
+// formats is the receiver's result of ListFileFormats, or nil if that is unknown.
 func (s *Service) EncodeDelta(
-	ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool,
+	ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string,
 ) (*DeltaFile, error) {
 	if s.scratch == nil || s.relatives == nil {
 		return nil, errDeltasDisabled
@@ -39,7 +46,12 @@ func (s *Service) EncodeDelta(
 	if len(q.bases) == 0 {
 		return nil, context.Cause(ctx)
 	}
+	q.acceptsTokens = slices.Contains(formats, deltaFormatTokens.String())
 	file, err := s.writeDeltaFile(ctx, q, blob.Size)
+	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
+		q.format = deltaFormatTokens
+		file, err = s.writeDeltaFile(ctx, q, blob.Size)
+	}
 	if err != nil {
 		s.self.Log.Info("a blob is exported whole, not as a delta", "digest", blob.Digest, "error", err)
 		return nil, context.Cause(ctx)
@@ -79,6 +91,9 @@ func (s *Service) fetchIntoZone(ctx context.Context, ds []digest.Digest) ([]Base
 	return located, nil
 }
 
+// errWrongRecipe means that a recipe for gzip fits the start of a blob, but not all of it.
+var errWrongRecipe = errors.New("its recipe does not reproduce it")
+
 // writeDeltaFile encodes the delta for q, copies it out of the cache, and verifies it.
 func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*DeltaFile, error) {
 	if _, err := s.fetchIntoZone(ctx, q.bases[:min(len(q.bases), LeadingBases)]); err != nil {
@@ -94,12 +109,14 @@ func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*D
 		return nil, err
 	}
 	defer rebuilt.Close()
-	if got, err := q.digest.Algorithm().FromReader(rebuilt); err != nil {
+	if got, err := q.digest.Algorithm().FromReader(rebuilt); rebuilt.mayNeedTokens() {
+		return nil, fmt.Errorf("%w: %w", errWrongRecipe, err)
+	} else if err != nil {
 		return nil, err
 	} else if got != q.digest {
 		return nil, fmt.Errorf("its delta yields %s", got)
 	}
-	file := &DeltaFile{BaseBytes: rebuilt.base.Size()}
+	file := &DeltaFile{BaseBytes: rebuilt.base.Size(), HasTokens: rebuilt.recipe.Family == recode.Tokens}
 	for _, part := range rebuilt.joined.parts {
 		file.Bases = append(file.Bases, part.Digest)
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // deltaFormat is the version of a delta's records and of their content. A receiver offers the format
@@ -20,36 +22,64 @@ const (
 	// deltaFormat2Fast trades bytes for CPU time: it leaves archives closed, and uses the codec of
 	// deltaFormat1. Its headers, records and bases are those of deltaFormat2.
 	deltaFormat2Fast
+	// deltaFormatTokens compares the DEFLATE tokens of gzip layers, so it works with every encoder. Its headers,
+	// records and bases are those of deltaFormat2. If the receiver lists it after its preferred format, a delta
+	// of that format may have the recipe recode.Tokens, and is then one of tokens.
+	deltaFormatTokens
 )
 
 // deltaFormatNames holds each format's name in the headers of RFC 3229.
 var deltaFormatNames = []string{
-	deltaFormat1:     "flotilla-delta-1",
-	deltaFormat2:     "flotilla-delta-2",
-	deltaFormat2Fast: "flotilla-delta-2-fast",
+	deltaFormat1:      "flotilla-delta-1",
+	deltaFormat2:      "flotilla-delta-2",
+	deltaFormat2Fast:  "flotilla-delta-2-fast",
+	deltaFormatTokens: "flotilla-delta-tokens",
 }
 
 // newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
-// in A-IM, because a node that knows only deltaFormat1 compares that header's whole value.
+// in A-IM, because a node that knows only deltaFormat1 compares that header's whole value. In a response
+// it names deltaFormatTokens, to say that the receiver may ask for that if the rebuild fails.
 const newerFormatsHeader = "Flotilla-A-IM"
 
 func (f deltaFormat) String() string { return deltaFormatNames[f] }
 
-// offerDeltaFormats adds the headers that offer preferred and deltaFormat1 to a request.
+// forRecipe returns the format of the content of a delta that was negotiated as f, and has the given recipe.
+func (f deltaFormat) forRecipe(recipe recode.Recipe) deltaFormat {
+	if recipe.Family == recode.Tokens {
+		return deltaFormatTokens
+	}
+	return f
+}
+
+// offerDeltaFormats adds the headers that offer preferred, deltaFormatTokens and deltaFormat1 to a request.
 func offerDeltaFormats(h http.Header, preferred deltaFormat) {
 	h.Set("A-IM", deltaFormat1.String())
 	h.Set(newerFormatsHeader, preferred.String())
+	if preferred == deltaFormat2 || preferred == deltaFormat2Fast {
+		h.Add(newerFormatsHeader, deltaFormatTokens.String())
+	}
 }
+
+// listKnownFormats returns the formats in the newerFormatsHeader of h that this node supports, in their order.
+func listKnownFormats(h http.Header) (formats []deltaFormat) {
+	for _, value := range h.Values(newerFormatsHeader) {
+		for name := range strings.SplitSeq(value, ",") {
+			if format, isKnown := parseDeltaFormat(strings.TrimSpace(name)); isKnown {
+				formats = append(formats, format)
+			}
+		}
+	}
+	return formats
+}
+
+// listsTokens reports whether the node that sent the request or response with the header h knows deltaFormatTokens.
+func listsTokens(h http.Header) bool { return slices.Contains(listKnownFormats(h), deltaFormatTokens) }
 
 // negotiateDeltaFormat returns the first of the requester's formats that this node supports. h is the header
 // of a delta request, whose A-IM field always offers deltaFormat1.
 func negotiateDeltaFormat(h http.Header) deltaFormat {
-	for _, value := range h.Values(newerFormatsHeader) {
-		for name := range strings.SplitSeq(value, ",") {
-			if format, isKnown := parseDeltaFormat(strings.TrimSpace(name)); isKnown {
-				return format
-			}
-		}
+	if formats := listKnownFormats(h); len(formats) > 0 {
+		return formats[0]
 	}
 	return deltaFormat1
 }
@@ -68,7 +98,7 @@ func (f deltaFormat) startupFactor() int64 {
 	switch f {
 	case deltaFormat1:
 		return 1
-	case deltaFormat2Fast: // the sender also reads the layer and the candidates, to select the bases
+	case deltaFormat2Fast, deltaFormatTokens: // the sender also reads the layer and the candidates, to select the bases
 		return 2
 	}
 	return 4 // every read of a layer or a base compresses its archives again

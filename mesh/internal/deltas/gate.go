@@ -28,6 +28,8 @@ type costGate struct {
 	ctx      context.Context // context of the encoding, for writes to held
 	scratch  NewScratch
 	blobSize int64
+	// allowsNoExcess removes the tolerance, for tokens: after a change of encoder, their delta is often no shorter than the blob.
+	allowsNoExcess bool
 	// onFrame, if not nil, is called after each frame with the bytes of the blob that the passed records yield.
 	onFrame func(rebuildable int64)
 
@@ -44,7 +46,11 @@ func (g *costGate) heldBytes() int64 {
 }
 
 func (g *costGate) canAfford(n, rebuildable int64) bool {
-	return g.sent+g.heldBytes()+n <= rebuildable+g.blobSize/maxExcessDivisor
+	limit := rebuildable
+	if !g.allowsNoExcess {
+		limit += g.blobSize / maxExcessDivisor
+	}
+	return g.sent+g.heldBytes()+n <= limit
 }
 
 // Write implements io.Writer.

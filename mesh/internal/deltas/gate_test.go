@@ -162,7 +162,7 @@ func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			size := int64(len(row.layer))
-			recipe, err := deltaFormat2Fast.detectRecipe(bytes.NewReader(row.layer), size)
+			recipe, err := deltaFormat2Fast.detectRecipe(bytes.NewReader(row.layer), size, true)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -70,6 +70,7 @@ type Request struct {
 
 	bases         []digest.Digest // layers that the requester can apply a delta to
 	format        deltaFormat     // the delta format that the requester prefers; at the sender, the negotiated one
+	acceptsTokens bool            // the requester knows deltaFormatTokens; set only at the sender
 	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
 	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta
@@ -86,6 +87,7 @@ func ParseRequest(r *http.Request, d digest.Digest, off int64) (Request, error) 
 		return Request{}, err
 	}
 	q := Request{digest: d, off: off, bases: bases, format: negotiateDeltaFormat(r.Header), minDeltaSize: minSize}
+	q.acceptsTokens = listsTokens(r.Header)
 	q.parseResumeHeaders(r.Header)
 	return q, nil
 }
@@ -136,6 +138,8 @@ type Response struct {
 	Result string      // how the delta was made, or why there is none
 	// hasPreamble means that the body says where it starts, see deltaPreambleHeader.
 	hasPreamble bool
+	// offersTokens means that the sender knows deltaFormatTokens.
+	offersTokens bool
 }
 
 // IsDelta reports whether the body is a delta, and not the blob itself.
@@ -153,6 +157,7 @@ func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 		return resp, nil
 	}
 	resp.offset, resp.hasPreamble = parseDeltaOffset(h.Get(deltaOffsetHeader)), h.Get(deltaPreambleHeader) != ""
+	resp.offersTokens = listsTokens(h)
 	format, isKnown := parseDeltaFormat(h.Get("IM"))
 	resp.format, resp.base = format, baseList(h.Get("Delta-Base"))
 	if !isKnown || !resp.base.isSubsetOf(q.bases) || len(resp.base.digests()) > format.maxJoinedBases() {

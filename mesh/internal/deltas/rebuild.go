@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 const (
@@ -53,6 +54,8 @@ type rebuildReader struct {
 	off    int64  // offset of the first byte to return
 	inbox  *deltaInbox
 	waits  bool // the delta is not abandoned for being slower than the link, see Receiver.WaitsForDelta
+	// offersTokens means that the sender knows deltaFormatTokens.
+	offersTokens bool
 	// beganInBackground limits waits to the time until a client needs the blob.
 	beganInBackground bool
 
@@ -86,6 +89,7 @@ func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, re
 	r.beganInBackground = !rx.download.CountsEveryByte() && rx.download.HasTimeToSpare()
 	r.from = resp.base.selectFrom(bases)
 	r.format = resp.format
+	r.offersTokens = resp.offersTokens
 	r.inbox = newDeltaInbox(body, &rx.partial, r.waits)
 	rx.startReceiving(ctx, r.inbox, node, resp, off, size)
 	return r
@@ -154,6 +158,9 @@ func (r *rebuildReader) openDecoder() error {
 	if err := r.readHead(r.format, r.from); err != nil {
 		return err
 	}
+	if r.rx.needsTokens && r.format != deltaFormatTokens { // a load balancer has chosen an older node
+		return noDeltaError{ResultUnsupported, errors.New("the sender knows no deltas of tokens")}
+	}
 	if kind := kindOfRecipe(r.recipe); kind == CompressedBlob && r.rx.kind == RawBlob { // the earlier version has misled
 		if !r.isPatient() && r.linkRate() >= r.rx.service.rebuilds.breakEvenLinkRate(kind) {
 			return noDeltaError{ResultFastLink, errors.New("the link is faster than the blob's compression")}
@@ -191,7 +198,8 @@ func (r *rebuildReader) acquireSlot() error {
 }
 
 // finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
-// link the delta can resume; any other failure disables deltas for this download.
+// link the delta can resume, and after a wrong recipe one of tokens can follow. Any other failure disables deltas for
+// this download.
 func (r *rebuildReader) finishAndRecordOutcome() {
 	r.releaseResources()
 	rx, result := r.rx, r.result
@@ -206,7 +214,8 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 	}
 	switch {
 	case r.err == io.EOF: // the store deletes the saved delta once the blob's digest is verified
-		if !r.beganInBackground { // opening archives is so slow that it would rule out deltas for clients
+		// Opening archives is so slow that it would rule out deltas for clients. Tokens say nothing about compressing.
+		if !r.beganInBackground && r.recipe.Family != recode.Tokens {
 			rx.service.rebuilds.recordSpeed(kindOfRecipe(r.recipe), r.format, r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		}
 		rx.RecordResult(r.node, result)
@@ -215,6 +224,9 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 		result = declined.reason
 	case errors.As(r.err, &stopped):
 		result = sanitizeDeltaResult(stopped.reason)
+		if isCausedByLayer(result) && r.netSavings() > (r.size-r.off)/2 { // the layer has mostly crossed as a delta
+			rx.RecordResult(r.node, r.result)
+		}
 	case errors.Is(r.err, oci.ErrDiskFull):
 		result = ResultDiskFull
 	case isInterrupted:
@@ -222,6 +234,13 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 			return
 		}
 		result = ResultBroken
+	case r.offersTokens && r.mayNeedTokens():
+		rx.service.self.Log.Info("a layer's encoder differs from the one that its start suggests; asking for a delta of its tokens",
+			"digest", rx.digest, "recipe", r.recipe, "offset", r.verified, "error", r.err)
+		rx.needsTokens = true
+		rx.partial.discard()
+		rx.download.AllowRetry(r.node)
+		return
 	default:
 		result = ResultBroken
 		rx.service.self.Log.Warn("a layer could not be made from a delta; the rest crosses the link as it is",

@@ -35,6 +35,7 @@ type Receiver struct {
 	partial        partialDelta // the received part of the latest delta
 	emptyAttempts  int          // consecutive deltas that broke off without new bytes
 	disabledReason string       // the delta result that rules out further deltas, or ""
+	needsTokens    bool         // a recipe has failed to reproduce the blob, so only deltaFormatTokens can
 	reported       bool         // the outcome has been counted
 }
 
@@ -69,11 +70,13 @@ func (rx *Receiver) NewRequest(bases []digest.Digest, minSize, linkRate int64) R
 }
 
 // chooseDeltaFormat returns the format to request over a link of linkRate bytes per second. linkRate is 0
-// if only the bytes count, or the link is assumed to be slow. A saved delta keeps its variant of deltaFormat2,
-// because the other would restart it.
+// if only the bytes count, or the link is assumed to be slow. A saved delta keeps its format, unless that is
+// deltaFormat1, because another would restart it.
 func (rx *Receiver) chooseDeltaFormat(linkRate int64) deltaFormat {
 	switch saved := rx.partial.label.Format; {
-	case rx.partial.length() > 0 && (saved == deltaFormat2 || saved == deltaFormat2Fast):
+	case rx.needsTokens:
+		return deltaFormatTokens
+	case rx.partial.length() > 0 && (saved == deltaFormat2 || saved == deltaFormat2Fast || saved == deltaFormatTokens):
 		return saved
 	case rx.service.rebuilds.needsFastFormat(linkRate):
 		return deltaFormat2Fast
@@ -93,6 +96,9 @@ func (rx *Receiver) RecordResult(node, result string) {
 	zone, other := rx.service.self.RemoteZoneOf(node)
 	if rx.reported || !other || result == "" {
 		return
+	}
+	if rx.needsTokens && result != ResultMade && result != ResultReused { // the first failure is the cause
+		result = ResultBroken
 	}
 	rx.reported = true
 	rx.service.deltaResults.add(DeltaResult{From: zone, To: rx.service.self.Zone, Result: result})

@@ -53,7 +53,7 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	case <-time.After(peers.ProbeTimeout):
 	case <-ctx.Done():
 	}
-	if why := s.cache.failureOf(m); why != "" {
+	if why := s.cache.refusalOf(m); why != "" {
 		s.cache.release(m)
 		return nil, why
 	}
@@ -94,10 +94,10 @@ func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []
 	}
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
-	p := deltaKey{q.digest, newBaseList(from), q.format}
+	p := deltaKey{q.digest, newBaseList(from), q.format, q.acceptsTokens}
 	if m := cache.entries[p]; m != nil { // a concurrent request has added it
-		if m.failure != "" {
-			return nil, m.failure
+		if why := m.refusal(); why != "" {
+			return nil, why
 		}
 		m.users++
 		return m, ResultReused
@@ -134,6 +134,7 @@ func (s *Service) produceDelta(ctx context.Context, m *cachedDelta, size int64, 
 	began := time.Now()
 	err := s.writeDeltaRecords(ctx, m, size, from)
 	failure := ""
+	isPartial := false
 	if err != nil {
 		failure = ResultBroken
 		m.wasCancelled.Store(ctx.Err() != nil)
@@ -150,6 +151,9 @@ func (s *Service) produceDelta(ctx context.Context, m *cachedDelta, size int64, 
 		p := recordWriter{w: spoolWriter{ctx, m.spool}}
 		if m.spool.length() == 0 || p.writeRecord(recEnd, []byte(failure)) != nil {
 			m.lacksEnd.Store(!m.wasCancelled.Load())
+		} else if isCausedByLayer(failure) {
+			_, hasSavings := m.checkpoints.findLast(m.spool.length(), size/maxExcessDivisor+1)
+			isPartial = hasSavings && m.spool.flushToDisk(ctx) == nil
 		}
 	} else {
 		s.self.Log.Debug("made a delta",
@@ -159,7 +163,12 @@ func (s *Service) produceDelta(ctx context.Context, m *cachedDelta, size int64, 
 			failure = ResultDiskFull
 		}
 	}
-	s.cache.markDone(m, failure)
+	s.cache.markDone(m, failure, isPartial)
+}
+
+// isCausedByLayer reports whether a delta that its sender ends with the given result would end at the same place again.
+func isCausedByLayer(result string) bool {
+	return result == ResultUnknownEncoder || result == ResultNotWorthIt
 }
 
 // writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, selects and
@@ -175,10 +184,12 @@ func (s *Service) writeDeltaRecords(ctx context.Context, m *cachedDelta, size in
 		io.Reader
 		io.Seeker
 	}{meterProgress(ctx, file), file}
-	recipe, err := s.cache.detectRecipeSerially(ctx, m.format, seekingReaderAt{blob}, size)
+	recipe, err := s.cache.detectRecipeSerially(ctx, m.deltaKey, seekingReaderAt{blob}, size)
 	if err != nil {
 		return err
 	}
+	format := m.format.forRecipe(recipe)
+	m.hasEncoder.Store(format != deltaFormatTokens)
 	out := spoolWriter{ctx, m.spool}
 	p := recordWriter{w: out}
 	if err := p.writeRecord(recRecipe, []byte(recipe.String())); err != nil {
@@ -196,16 +207,19 @@ func (s *Service) writeDeltaRecords(ctx context.Context, m *cachedDelta, size in
 	if _, err := blob.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	base, err := s.selectBases(ctx, blob, size, m.format, from)
+	base, err := s.selectBases(ctx, blob, size, format, from)
+	if declined, ok := errors.AsType[noDeltaError](err); ok && declined.reason == ResultNoBase && format == deltaFormatTokens {
+		return noDeltaError{ResultUnknownEncoder, err} // the tokens of an earlier version differ if its encoder does
+	}
 	if err != nil {
 		return err
 	}
-	if twin := s.cache.acquireEquivalentDelta(m, base); twin != nil {
+	if twin := s.cache.acquireEquivalentDelta(m, recipe, base); twin != nil {
 		defer s.cache.release(twin)
 		m.checkpoints.add(twin.checkpoints.list()...)
 		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
 	}
-	gate := &costGate{to: out, ctx: ctx, scratch: s.scratch, blobSize: size}
+	gate := &costGate{to: out, ctx: ctx, scratch: s.scratch, blobSize: size, allowsNoExcess: format == deltaFormatTokens}
 	gate.onFrame = func(rebuildable int64) { m.checkpoints.add(deltaCheckpoint{m.spool.length(), rebuildable}) }
 	defer gate.discard()
 	if m.format != deltaFormat1 {
@@ -213,7 +227,7 @@ func (s *Service) writeDeltaRecords(ctx context.Context, m *cachedDelta, size in
 			return err
 		}
 	}
-	baseFile, err := s.decompressBases(ctx, base, m.format, size, io.Discard)
+	baseFile, err := s.decompressBases(ctx, base, format, size, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -284,6 +298,7 @@ func writeDeltaHeader(w http.ResponseWriter, resp Response, size int64) {
 	h := w.Header()
 	h.Set("Content-Type", "application/octet-stream")
 	h.Set("IM", resp.format.String())
+	h.Set(newerFormatsHeader, deltaFormatTokens.String())
 	h.Set("Delta-Base", string(resp.base))
 	h.Set(oci.SizeHeader, strconv.FormatInt(size, 10))
 	h.Set(deltaResultHeader, resp.Result)

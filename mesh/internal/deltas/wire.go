@@ -47,9 +47,9 @@ const (
 	// maxReadAhead is more than the bytes of a blob that the sender reads before it has passed their
 	// content to the delta encoder.
 	maxReadAhead = 256 << 10
-	// scanReadAhead is added for a recipe that looks for embedded streams, and expandReadAhead instead once it
-	// has probed one. Records wait in the costGate for as long as these bytes take to encode, and the receiver
-	// idles meanwhile.
+	// scanReadAhead is added for a recipe that collects tokens or looks for embedded streams, and expandReadAhead
+	// instead once it has probed one. Records wait in the costGate for as long as these bytes take to encode, and
+	// the receiver idles meanwhile.
 	scanReadAhead   = 256 << 10
 	expandReadAhead = 3 << 20
 )
@@ -196,7 +196,7 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 	p := &recordWriter{w: to}
 	hasher := newPieceHasher(p, size)
 	frames := &frameWriter{recordWriter: p, gate: to, blob: hasher, readAhead: maxReadAhead}
-	if recipe.Expand != recode.ExpandNone {
+	if recipe.Expand != recode.ExpandNone || recipe.Family == recode.Tokens {
 		frames.readAhead += scanReadAhead
 	}
 	uncompressed := baseIndex.NewWriterWith(frames, codecFor(recipe))

@@ -36,7 +36,7 @@ func (e *exportSource) encodeDelta(ctx context.Context, repo string, blob format
 			return nil, err
 		}
 	}
-	file, err := e.cfg.Deltas.EncodeDelta(ctx, repo, oci.Descriptor{Digest: blob.Digest, Size: blob.Size}, e.have)
+	file, err := e.cfg.Deltas.EncodeDeltaInFormats(ctx, repo, oci.Descriptor{Digest: blob.Digest, Size: blob.Size}, e.have, e.deltaFormats)
 	if file == nil {
 		return nil, err
 	}
@@ -46,7 +46,9 @@ func (e *exportSource) encodeDelta(ctx context.Context, repo string, blob format
 		return nil, errors.Join(err, file.Content.Close())
 	}
 	e.deltas[d] = file.Content
-	return &format.Delta{File: format.File{Digest: d, Size: size}, Target: blob, Bases: file.Bases, BaseBytes: file.BaseBytes}, nil
+	return &format.Delta{
+		File: format.File{Digest: d, Size: size}, Target: blob, Bases: file.Bases, BaseBytes: file.BaseBytes, HasTokens: file.HasTokens,
+	}, nil
 }
 
 func (e *exportSource) closeDeltas() {

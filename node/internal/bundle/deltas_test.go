@@ -117,9 +117,11 @@ type wrongTarget struct {
 	target digest.Digest
 }
 
-func (w wrongTarget) EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, have map[digest.Digest]bool) (*mesh.DeltaFile, error) {
+func (w wrongTarget) EncodeDeltaInFormats(
+	ctx context.Context, repo string, blob oci.Descriptor, have map[digest.Digest]bool, formats []string,
+) (*mesh.DeltaFile, error) {
 	blob.Digest = w.target
-	return w.Deltas.EncodeDelta(ctx, repo, blob, have)
+	return w.Deltas.EncodeDeltaInFormats(ctx, repo, blob, have, formats)
 }
 
 func TestUnusableDeltaMovesNoTag(t *testing.T) {

@@ -58,6 +58,7 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	source := &exportSource{cfg: s.cfg, unlinkedIn: map[digest.Digest]string{}, have: draft.Have, deltas: map[digest.Digest]mesh.Scratch{}}
 	defer source.closeDeltas()
 	if req.Deltas {
+		source.deltaFormats = req.DeltaFormats
 		draft.EncodeDelta = source.encodeDelta
 	}
 	b, err := format.Build(ctx, source, draft)
@@ -150,6 +151,8 @@ type exportSource struct {
 	unlinkedIn map[digest.Digest]string       // the mirrored repository of each blob that has no link
 	have       map[digest.Digest]bool         // the blobs of the site
 	deltas     map[digest.Digest]mesh.Scratch // by their own digests
+
+	deltaFormats []string // those that the site can rebuild
 }
 
 func (e *exportSource) isMirrored(repo string) bool {

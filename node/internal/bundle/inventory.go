@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 // Inventory lists the linked blobs of the tagged images, and of what is attached to them, in the
@@ -19,6 +20,7 @@ import (
 // the site's whole list.
 func (s *Service) Inventory(ctx context.Context, matches func(repo string) bool) (admin.Inventory, error) {
 	inventory := admin.Inventory{Format: admin.InventoryFormat, Created: time.Now().UTC().Truncate(time.Second)}
+	inventory.DeltaFormats = mesh.ListDeltaFormats()
 	if err := s.cfg.Catalog.Sync(ctx); err != nil {
 		return inventory, err
 	}

@@ -50,7 +50,9 @@ type Blobs interface {
 
 // Deltas encodes deltas and rebuilds blobs from them; mesh.Blobs implements it.
 type Deltas interface {
-	EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) (*mesh.DeltaFile, error)
+	EncodeDeltaInFormats(
+		ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string,
+	) (*mesh.DeltaFile, error)
 	OpenDelta(ctx context.Context, content io.Reader, size int64, bases []digest.Digest) (io.ReadCloser, error)
 }
 

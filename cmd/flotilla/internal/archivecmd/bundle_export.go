@@ -43,7 +43,8 @@ type exportOptions struct {
 
 	key          ed25519.PrivateKey // from keyFile; nil if the node signs
 	maxFileBytes int64
-	byDigest     []string // the values of --repo that are not patterns
+	byDigest     []string   // the values of --repo that are not patterns
+	deltaFormats [][]string // those of each inventory in have
 }
 
 func bundleExportCommand() *cobra.Command {
@@ -150,6 +151,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	if req.Have, err = o.readBlobsKnownAtSite(c); err != nil {
 		return err
 	}
+	req.DeltaFormats = findCommonNames(o.deltaFormats)
 	body, err := o.Client().ExportBundle(c.Context(), req)
 	if err != nil {
 		return err
@@ -306,6 +308,19 @@ func (o *exportOptions) readBlobsKnownAtSite(c *cobra.Command) ([]digest.Digest,
 	return slices.Sorted(maps.Keys(have)), nil
 }
 
+// findCommonNames returns the names that are in each of lists, and nil without lists.
+func findCommonNames(lists [][]string) (common []string) {
+	if len(lists) == 0 {
+		return nil
+	}
+	for _, name := range lists[0] {
+		if !slices.ContainsFunc(lists, func(list []string) bool { return !slices.Contains(list, name) }) {
+			common = append(common, name)
+		}
+	}
+	return common
+}
+
 // readInventoryOrBundle returns the digests of the blobs that the inventory at path lists. If path is a
 // bundle, it returns the blobs that a site has after importing that bundle. An export for a site also records
 // an inventory as its report.
@@ -317,6 +332,7 @@ func (o *exportOptions) readInventoryOrBundle(c *cobra.Command, path string) (bl
 				cli.PrintWarnings(c, []string{fmt.Sprintf("%s was not recorded as the site's report: %v", path, err)})
 			}
 		}
+		o.deltaFormats = append(o.deltaFormats, inventory.DeltaFormats)
 		return inventory.Blobs, err
 	}
 	in, err := openArchiveInput(c, path, false)
