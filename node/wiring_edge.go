@@ -116,7 +116,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Day:               n.catalog.LinkAge(),
 	}
 	if n.cfg.Deltas != "never" {
-		cfg.DeltaFormats = []string{"flotilla-delta-2"}
+		cfg.DeltaFormats = n.blobs.DeltaFormats()
 	}
 	return edge.NewSite(cfg), nil
 }

@@ -58,6 +58,8 @@ copy() { skopeo copy --quiet --src-tls-verify=false --dest-tls-verify=false "$1"
 # Space is sampled soon after the first scrape, and then rarely, so a repository must exist by then.
 layout "$work/image0" 1 1 amd64
 copy "oci:$work/image0:v1" "docker://${public[1]}/app:v0"
+skopeo copy --quiet --dest-tls-verify=false --dest-creds 'ann:a password of ann' "oci:$work/image0:v1" "docker://$centre/pos/till:v0"
+at_centre pin add --site shop --repo pos/till # an update, whose cost the centre shows
 manage quota set app 1GiB
 manage apply -f - <<<'retention: [{repositories: [app], newest: 100}]'
 free_port && manage webhook add deploy --url "http://127.0.0.1:$port" --registry registry.example

@@ -46,6 +46,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 		return blob.Size, ResultUnsupported, nil
 	}
 	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, to.Has)}
+	q.acceptsTokens = slices.Contains(to.Formats, deltaFormatTokens.String())
 	hasLayerBase := len(q.bases) > 0
 	if !to.IsOlder {
 		q.bases = OfferEmptyBase(q.bases)
@@ -53,7 +54,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 	if !q.OffersBases() {
 		return blob.Size, ResultNoBase, context.Cause(ctx)
 	}
-	key := deltaKey{blob: q.digest, format: q.format}
+	key := deltaKey{blob: q.digest, format: q.format, acceptsTokens: q.acceptsTokens}
 	for _, base := range q.bases {
 		key.base += baseList(base)
 	}
@@ -73,7 +74,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 
 // measureDelta encodes the delta for q. It fails where the result says nothing of a later download.
 func (s *Service) measureDelta(ctx context.Context, q Request, size int64) (estimate, error) {
-	file, err := s.writeDeltaFile(ctx, q, size)
+	file, err := s.writeDeltaFileWithFallback(ctx, q, size)
 	if err == nil {
 		defer file.Content.Close()
 		return estimate{file.Content.Size(), ResultMade}, nil

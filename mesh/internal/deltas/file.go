@@ -47,16 +47,22 @@ func (s *Service) EncodeDelta(
 		return nil, context.Cause(ctx)
 	}
 	q.acceptsTokens = slices.Contains(formats, deltaFormatTokens.String())
-	file, err := s.writeDeltaFile(ctx, q, blob.Size)
-	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
-		q.format = deltaFormatTokens
-		file, err = s.writeDeltaFile(ctx, q, blob.Size)
-	}
+	file, err := s.writeDeltaFileWithFallback(ctx, q, blob.Size)
 	if err != nil {
 		s.self.Log.Info("a blob is exported whole, not as a delta", "digest", blob.Digest, "error", err)
 		return nil, context.Cause(ctx)
 	}
 	return file, nil
+}
+
+// writeDeltaFileWithFallback is writeDeltaFile, with a second attempt in deltaFormatTokens if the blob's recipe is wrong.
+func (s *Service) writeDeltaFileWithFallback(ctx context.Context, q Request, size int64) (*DeltaFile, error) {
+	file, err := s.writeDeltaFile(ctx, q, size)
+	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
+		q.format = deltaFormatTokens
+		return s.writeDeltaFile(ctx, q, size)
+	}
+	return file, err
 }
 
 // fetchIntoZone returns the blobs in ds with a holder in this zone. It downloads those that only other zones have.
