@@ -15,7 +15,7 @@ import (
 
 // listReadablePaths returns every path of the API and of the pages that takes GET, with arguments that name pos/app:stable.
 func listReadablePaths(img image) (routes, pages []string) {
-	query := "?repo=pos/app&ref=stable&tag=stable&was=" + img.digest.String()
+	query := "?repo=pos/app&ref=stable&tag=stable&image=pos/app:stable&was=" + img.digest.String()
 	for _, operation := range slices.Sorted(maps.Keys(openapi.Operations())) {
 		if path, isGet := strings.CutPrefix(operation, "GET "); isGet {
 			routes = append(routes, strings.ReplaceAll(path, "{site}", "shop-1")+query+"&site=*")

@@ -38,6 +38,9 @@ func TestPagesFollowARelease(t *testing.T) {
 
 		const page = "/images/team-a/api:v1"
 		root.await(page, "complete at 1 of 2 sites").want(200, "1 serving", "1 waiting", ">ring=1<", "/sites/shop-2").lacks("/sites/shop-1")
+		root.get(page).want(200, "On the links", "(100 %) at 1 site")
+		root.get("/sites").want(200, "Last updates", "(100 %) at 1 site")
+		root.get("/sites/shop-1").want(200, "Last update", "crossed for")
 		root.get("/images/team-b/secret:v1").want(200).lacks("Rollout")
 		root.get("/").want(200, ">1</strong> complete", ">1</strong> pending")
 		root.follow(root.get("/pins").want(200, "team-a/**").lacks("Nothing is pinned"), "shop-*").want(200, "/sites/shop-1")

@@ -314,6 +314,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"edge set shop --every 1h", 0, "changed 1 site", `"sites":1`},
 		{"edge show shop", 0, "01:00-05:00", `"everySeconds":3600`},
 		{"edge list", 0, "shop", `"shop"`},
+		{"edge forecast app:v1", 0, "nothing will cross", `"groups":[]`},
+		{"edge forecast", exitUsage, "images", ""},
 		{"edge forecast app:none", exitFailed, "has no image app:none", ""},
 		{"edge pause shop", 0, "pause", `"everywhere":true`},
 		{"edge resume shop", 0, "resumed", `"everywhere":true`},

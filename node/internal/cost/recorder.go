@@ -28,8 +28,9 @@ const (
 	unknownResult = "other"
 )
 
-func recordTable() settings.Table[record] {
-	return settings.Table[record]{Prefix: "edge-cost/", Noun: "costs of updates", Max: 1}
+// recordTable holds the encoded record.
+func recordTable() settings.Table[json.RawMessage] {
+	return settings.Table[json.RawMessage]{Prefix: "edge-cost/", Noun: "costs of updates", Max: 1}
 }
 
 // Config holds the dependencies of a Recorder. All fields are required.
@@ -61,8 +62,8 @@ type Recorder struct {
 // NewRecorder returns a Recorder that continues the stored record.
 func NewRecorder(cfg Config) *Recorder {
 	r := &Recorder{cfg: cfg, imagesOf: map[digest.Digest]sitelist.Image{}}
-	if rows, _ := recordTable().Rows(cfg.Settings); len(rows) > 0 { // a record that cannot be read starts anew
-		r.record = rows[0].Value
+	if rows, _ := recordTable().Rows(cfg.Settings); len(rows) > 0 && json.Unmarshal(rows[0].Value, &r.record) != nil {
+		r.record = record{} // one that cannot be read starts anew
 	}
 	r.stored, _ = json.Marshal(r.record) // it has only plain fields
 	return r
@@ -72,6 +73,9 @@ func NewRecorder(cfg Config) *Recorder {
 // includes the pulls of clients that came first, on any node. A blob that the site had already counts for nothing.
 func (r *Recorder) Track(ctx context.Context, image sitelist.Image, blob oci.Descriptor, download func() error) error {
 	r.mu.Lock()
+	if first, isShared := r.imagesOf[blob.Digest]; isShared { // the bytes and the size of a blob must count for the same image
+		image = first
+	}
 	r.imagesOf[blob.Digest] = image
 	r.mu.Unlock()
 	if err := download(); err != nil {
@@ -169,8 +173,7 @@ func (r *Recorder) save(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	table := settings.Table[json.RawMessage]{Prefix: recordTable().Prefix, Noun: recordTable().Noun, Max: 1}
-	_, err := settings.Update(ctx, r.cfg.Settings, r.cfg.Actor, func(p *settings.Plan) error { return table.Put(p, "last", encoded) })
+	_, err := settings.Update(ctx, r.cfg.Settings, r.cfg.Actor, func(p *settings.Plan) error { return recordTable().Put(p, "last", encoded) })
 	if err != nil {
 		r.cfg.Log.Debug("could not store the cost of the update; retrying", "error", err)
 		return

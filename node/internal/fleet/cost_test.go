@@ -101,7 +101,7 @@ func TestLargestSummariesFitIntoAnEntry(t *testing.T) {
 	for _, size := range []int{500, maxSummarySize} {
 		var changes []metadata.SiteChange
 		for !isEntryFull(changes) {
-			changes = append(changes, metadata.SiteChange{Value: make([]byte, size)})
+			changes = append(changes, putRecord("", strings.Repeat("x", size-2), 0))
 		}
 		if n := len(changes); n*size > 4<<20 || n < minFullEntry || (size == 500 && n != maxSummariesPerEntry) {
 			t.Errorf("an entry has %d summaries of %d bytes", n, size)

@@ -58,7 +58,7 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 	var done int64
 	for _, blob := range missing {
 		limit := progress.MaxWait + time.Duration(blob.Size/minDeltaRate)*time.Second
-		progress.BeginWait(ctx, fmt.Sprintf("computing the deltas for %s", step), limit)
+		progress.BeginWait(ctx, "computing the deltas for "+step, limit)
 		progress.Set(ctx, done, d.size)
 		done += blob.Size
 		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.HasFastLink)
