@@ -234,6 +234,17 @@ func (s *server) branchOnOperatorToken(forOperator, forOthers handler) handler {
 	}
 }
 
+// authenticateFor authenticates the client of a route whose repositories are in the request's body. The handler must
+// check the right to the action in each of them.
+func (s *server) authenticateFor(action auth.Action, h handler) handler {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, action.String(), true); err != nil {
+			return s.addAuthChallenge(w, r, err)
+		}
+		return h(w, r)
+	}
+}
+
 // withOptionalLogin authenticates the client but also allows anonymous ones. The handler must filter
 // its response by the client's permissions.
 func (s *server) withOptionalLogin(h handler) handler {

@@ -26,14 +26,6 @@ type Deleter interface {
 	Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
 }
 
-// authenticateAndDeleteMany is deleteMany for a client without an operator token.
-func (s *server) authenticateAndDeleteMany(w http.ResponseWriter, r *http.Request) error {
-	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Delete.String(), true); err != nil {
-		return s.addAuthChallenge(w, r, err)
-	}
-	return s.deleteMany(w, r)
-}
-
 // deleteMany handles POST /flotilla/v1/deletions. Until all members support the route, it responds with 404
 // like a node of an earlier release, so that a client behind a load balancer gets the same answer from every
 // node.

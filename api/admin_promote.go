@@ -18,14 +18,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// authenticateAndPromoteImage is promoteImage for a client without an operator token.
-func (s *server) authenticateAndPromoteImage(w http.ResponseWriter, r *http.Request) error {
-	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Push.String(), true); err != nil {
-		return s.addAuthChallenge(w, r, err)
-	}
-	return s.limitConcurrentUploads(s.promoteImage)(w, r)
-}
-
 // promoteImage handles POST /flotilla/v1/tags/promote.
 func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	req, ref, err := s.parsePromotion(w, r)

@@ -155,14 +155,6 @@ func (s *server) planAndCheckRollback(w http.ResponseWriter, r *http.Request, re
 	return plan, s.checkRequirements(r.Context(), p)
 }
 
-// authenticateAndRollBack is rollBackRelease for a client without an operator token.
-func (s *server) authenticateAndRollBack(w http.ResponseWriter, r *http.Request) error {
-	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Push.String(), true); err != nil {
-		return s.addAuthChallenge(w, r, err)
-	}
-	return s.rollBackRelease(w, r)
-}
-
 // rollBackRelease handles POST /flotilla/v1/releases/rollback.
 func (s *server) rollBackRelease(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Releases == nil {

@@ -20,14 +20,6 @@ type TagSetter interface {
 	Cluster() metadata.Cluster
 }
 
-// authenticateAndSetTagBatch is setTagBatch for a client without an operator token.
-func (s *server) authenticateAndSetTagBatch(w http.ResponseWriter, r *http.Request) error {
-	if err := s.syncAndAuthenticate(requestStateFrom(r), w, r, auth.Push.String(), true); err != nil {
-		return s.addAuthChallenge(w, r, err)
-	}
-	return s.setTagBatch(w, r)
-}
-
 // setTagBatch handles POST /flotilla/v1/tags/batch. It sets all tags or none, so that no site list
 // holds half a release. The client needs the right to push to each repository.
 func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {

@@ -81,7 +81,7 @@ func TestOperationsMatchRoutes(t *testing.T) {
 		forListers:          `requireActionOrOperator\(auth\.List,`,
 		forPushers:          `requireActionOrOperator\(auth\.Push,`,
 		forDeleters:         `requireActionOrOperator\(auth\.Delete,`,
-		forRightsByBody:     `branchOnOperatorToken\(s\.\w+, s\.authenticateAnd`,
+		forRightsByBody:     `branchOnOperatorToken\(s\.\w+, s\.authenticateFor\(`,
 		forListersOfAny:     `branchOnOperatorToken\(s\.\w+, s\.withOptionalLogin\(`,
 		forAnyone:           `withOptionalLogin\(`,
 		forSites:            `requireSite\(`,
