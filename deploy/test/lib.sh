@@ -316,6 +316,15 @@ layout() {
     "$(descriptor "$type" "$digest" "$bytes" '"annotations":{"org.opencontainers.image.ref.name":"v1"}')" >"$folder/index.json"
 }
 
+# push_new IMAGE MIB ARCHITECTURE...: pushes to node 1 an image with one new layer for each architecture. If the mesh has
+# accounts, set push_as to NAME:PASSWORD.
+push_new() {
+  local folder
+  folder=$(mktemp -d "$work/image.XXXXXX")
+  layout "$folder" 1 "${@:2}"
+  skopeo copy --quiet --all --dest-tls-verify=false ${push_as:+"--dest-creds=$push_as"} "oci:$folder:v1" "docker://${public[1]}/$1"
+}
+
 # held FOLDER: the digests in an OCI layout.
 held() { (cd "$1/blobs/sha256" && sha256sum -- * | awk '$1 != $2 { exit 1 } { print "sha256:" $1 }' | sort); }
 

@@ -36,11 +36,7 @@ expect_at_shop() {
 read_digest() { manage inspect "$1" --json | jq -er .digest; }
 
 mesh_start
-for image in pos/{till,pay}:v{1,2,3} pos/menu:v{1,2}; do
-  folder=$(mktemp -d "$work/image.XXXXXX")
-  layout "$folder" 1 1 amd64
-  skopeo copy --quiet --dest-tls-verify=false "oci:$folder:v1" "docker://${public[1]}/$image"
-done
+for image in pos/{till,pay}:v{1,2,3} pos/menu:v{1,2}; do push_new "$image" 1 amd64; done
 manage user add ann --admin --password-stdin <<<"${login#*:}"
 manage pin add --site 'shop-*' --repo 'pos/**' --tag stable --together
 manage edge add shop-1 --allow 'pos/**' >"$work/shop.token" 2>"$work/enrol.log"

@@ -23,14 +23,6 @@ mkdir -p "$pictures"
 # browse: follows the story on its input as the administrator.
 browse() { "$WEBCHECK" -out "$pictures" -login 'ann:a password of ann' "http://registry.localhost:${public[1]##*:}"; }
 
-# push_new IMAGE MIB: pushes an image with one new layer.
-push_new() {
-  local folder
-  folder=$(mktemp -d "$work/image.XXXXXX")
-  layout "$folder" 1 "$2" amd64
-  skopeo copy --quiet --dest-tls-verify=false "oci:$folder:v1" "docker://${public[1]}/$1"
-}
-
 # start_shop NUMBER: enrols a shop. Ring 1 has the first four, and ring 2 the next twelve.
 start_shop() {
   local name ring=$((1 + ($1 > 4) + ($1 > 16)))
@@ -50,8 +42,8 @@ await_centre() {
 }
 
 mesh_start
-push_new pos/till:stable 1
-push_new staging/till:2.8 4
+push_new pos/till:stable 1 amd64
+push_new staging/till:2.8 4 amd64
 manage user add ann --admin --password-stdin <<<'a password of ann'
 manage pin add --site 'shop-*' --repo 'pos/**' --tag stable
 where=(where pos/till:stable --site 'shop-*')

@@ -25,14 +25,6 @@ login='ann:a password of ann'
 # browse [PATH...]: checks the pages as the administrator, or follows the story on its input.
 browse() { "$WEBCHECK" -out "$pictures" -login "$login" "http://registry.localhost:${public[1]##*:}" "$@"; }
 
-# push_new IMAGE ARCHITECTURE...
-push_new() {
-  local folder
-  folder=$(mktemp -d "$work/image.XXXXXX")
-  layout "$folder" 1 1 "${@:2}"
-  skopeo copy --quiet --all --dest-tls-verify=false --dest-creds "$login" "oci:$folder:v1" "docker://${public[1]}/$1"
-}
-
 # report IMAGE ARCHITECTURE FIRST END: that platform has the findings with these numbers. The lower ones are more severe.
 report() {
   jq -n --argjson first "$3" --argjson last "$4" '{SchemaVersion: 2,
@@ -57,8 +49,9 @@ rules:
 scanning: {robot: scanner}
 END
 long=platform-engineering/payments/reconciliation-service:pr-1842-4f53cda18c2baa0c0354bb5f9a3ecbe5
-push_new pos/till:stable amd64 arm64 s390x
-for image in pos/till:{1.0,2.9,static,java} "$long"; do push_new "$image" amd64; done
+push_as=$login
+push_new pos/till:stable 1 amd64 arm64 s390x
+for image in pos/till:{1.0,2.9,static,java} "$long"; do push_new "$image" 1 amd64; done
 report pos/till:stable amd64 3 18
 report pos/till:stable arm64 0 18
 report pos/till:2.9 amd64 0 0
@@ -88,7 +81,7 @@ END
 say "web: from a tag to its findings, and on to the sites that have one"
 PATH=$work/path:$PATH TRIVY_REPORTS=$work/reports "$flotilla" scan --server "http://${public[1]}" --username scanner \
   --password-file "$work/scanner" || say "web: two images have no report, so their scans fail"
-push_new pos/till:3.0 amd64
+push_new pos/till:3.0 1 amd64
 browse <<END
 open /images/pos/till
 see not scanned
