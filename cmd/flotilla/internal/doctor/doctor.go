@@ -96,6 +96,8 @@ func (d *doctor) runChecks(ctx context.Context) {
 	d.onFinding = report
 	if isReached {
 		d.runStages(ctx, [][]check{{{"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}})
+	} else if d.hasFound(causeClientsRefused) { // such a node may still serve its status, which has the remedy
+		d.runStages(ctx, [][]check{{{"mesh", d.checkMesh}}})
 	}
 }
 

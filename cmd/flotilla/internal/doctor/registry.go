@@ -11,6 +11,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
+// causeClientsRefused marks a node that answers every request of the registry API with 503, before the handlers that add its name:
+// its data directory is outdated or was empty, it waits for the file of --apply, or it was drained.
+const causeClientsRefused = "clients-refused"
+
 func (d *doctor) checkRegistry(context.Context) []finding {
 	ping, host := d.ping, d.server.Host
 	isPage := strings.Contains(ping.Header.Get("Content-Type"), "html")
@@ -29,6 +33,10 @@ func (d *doctor) checkRegistry(context.Context) []finding {
 			withRemedy("check the name and port; open it in a browser, in case a captive portal or a firewall answers; a proxy must pass /v2/ on unchanged"))
 	}
 	d.client = d.newHTTPClient(d.skipsVerify)
+	if reason := ping.registryError(); !ping.isFromNode() && ping.StatusCode == http.StatusServiceUnavailable && reason != "" {
+		return one(fault(causeClientsRefused, "%s refuses all clients: %s", host, reason).
+			withRemedy("use another node, and ask an administrator to run flotilla status at this node"))
+	}
 	if !ping.isFromNode() {
 		return one(warning("not-flotilla", "%s answers like a registry, but not like a flotilla node", host).withRemedy("if a proxy is in between, let it pass on all requests and headers, and leave logins to the nodes"))
 	}
