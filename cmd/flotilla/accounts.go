@@ -139,7 +139,8 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			}
 			for _, a := range list.Accounts {
 				if a.Kind == kind && a.Ending(time.Now()) {
-					fmt.Fprintf(c.ErrOrStderr(), "warning: %s %s; flotilla robot rotate %s issues a new secret with the same lifetime\n", a.Name, formatExpiry(a.Expires), a.Name)
+					fmt.Fprintf(c.ErrOrStderr(), "warning: %s %s; %s issues a new secret with the same lifetime\n",
+						a.Name, formatExpiry(a.Expires), cli.FormatCommand(c, "robot rotate "+a.Name))
 				}
 				if !a.OldSecretExpires.IsZero() {
 					fmt.Fprintf(c.ErrOrStderr(), "note: an old secret of %s works until %s\n", a.Name, formatTimestamp(a.OldSecretExpires))
@@ -279,7 +280,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier release, which ignores --expires here\n", args[0])
 				}
 				if until := made.Account.OldSecretExpires; !until.IsZero() {
-					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; flotilla robot revoke-old %s ends it earlier\n", formatTimestamp(until), args[0])
+					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; %s ends it earlier\n", formatTimestamp(until), cli.FormatCommand(c, "robot revoke-old "+args[0]))
 				} else if keepOld > 0 {
 					cli.PrintWarnings(c, []string{"the old secret had expired, so it was not kept"})
 				}

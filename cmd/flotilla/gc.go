@@ -83,10 +83,10 @@ func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
 			return nil
 		}
 	}
-	return r.printGarbageWithUntagged(c, asJSON, g, printCollected)
+	return r.printGarbageWithUntagged(c, asJSON, g, func(out io.Writer, g admin.Garbage) error { return printCollected(c, out, g) })
 }
 
-func printCollected(out io.Writer, g admin.Garbage) error {
+func printCollected(c *cobra.Command, out io.Writer, g admin.Garbage) error {
 	names := 0
 	copies := 0
 	bytes := int64(0)
@@ -105,7 +105,7 @@ func printCollected(out io.Writer, g admin.Garbage) error {
 	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, cli.Pluralize(copies, "stored blob"), cli.FormatSize(bytes), cli.Pluralize(names, "name"))
 	printPendingGarbage(out, g)
 	if g.LaterBytes > 0 {
-		fmt.Fprintln(out, "to delete them now, use flotilla gc --deleted")
+		fmt.Fprintln(out, "to delete them now, use", cli.FormatCommand(c, "gc --deleted"))
 	}
 	return nil
 }

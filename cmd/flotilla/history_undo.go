@@ -2,14 +2,16 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // maxUndoSteps limits the undos that flotilla history offers.
@@ -123,7 +125,8 @@ func formatUndoCommands(changes []admin.ReleaseChange) (commands []string) {
 }
 
 // print ends with the commands, because scripts take all that follows "To undo:".
-func (a *undoAdvice) print(out io.Writer) error {
+func (a *undoAdvice) print(c *cobra.Command) error {
+	out := c.OutOrStdout()
 	if len(a.commands) == 0 {
 		return nil
 	}
@@ -136,6 +139,10 @@ func (a *undoAdvice) print(out io.Writer) error {
 	if a.hasMore {
 		fmt.Fprintf(out, "\nOnly the first %d undos follow; name an image to see others.", maxUndoSteps)
 	}
-	_, err := fmt.Fprintf(out, "\nTo undo:\n  flotilla %s\n", strings.Join(a.commands, "\n  flotilla "))
+	lines := []string{"\nTo undo:"}
+	for _, command := range a.commands {
+		lines = append(lines, "  "+cli.FormatCommand(c, command))
+	}
+	_, err := fmt.Fprintln(out, strings.Join(lines, "\n"))
 	return err
 }

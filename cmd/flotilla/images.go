@@ -295,7 +295,7 @@ printed only for the last release; flotilla rollback goes further back.`,
 				return r.Client().PreviewRollback(c.Context(), admin.RollbackRequest{Change: number})
 			})
 			cli.PrintWarnings(c, advice.warnings)
-			return advice.print(c.OutOrStdout())
+			return advice.print(c)
 		},
 	}
 	r.AddFlags(c)

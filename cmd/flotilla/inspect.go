@@ -56,7 +56,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			case client.StatusCode(err) == http.StatusNotFound && r.isUpstreamName(c.Context(), i.repo):
 				return fmt.Errorf("%w; inspect asks no upstream, so pull a mirrored image first", r.explainMissingTag(c.Context(), err, i))
 			case client.StatusCode(err) == http.StatusNotFound && r.canUndeleteTag(c.Context(), i):
-				return fmt.Errorf("the tag is deleted; bring it back with flotilla undelete %s", i)
+				return fmt.Errorf("the tag is deleted; bring it back with %s", cli.FormatCommand(c, "undelete "+i.String()))
 			case err != nil:
 				return r.explainMissingTag(c.Context(), err, i)
 			case download != "":

@@ -237,7 +237,7 @@ with the node; flotilla broken then lists their images.`,
 				return err
 			}
 			if !confirm.Yes {
-				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(member))
+				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(c, member))
 			}
 			fmt.Fprintln(cli.MessageWriter(c, asJSON), describeSoleCopies(member))
 			if err := r.Client().RemoveMember(c.Context(), member.Name); err != nil {
@@ -256,11 +256,11 @@ with the node; flotilla broken then lists their images.`,
 	return c
 }
 
-func describeNodeRemoval(m admin.MemberStatus) string {
+func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {
 	text := fmt.Sprintf("%s\n%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
 		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", describeSoleCopies(m), m.Name, m.ID, m.State)
 	if m.State == "up" {
-		text += fmt.Sprintf("\nThe node is up: use flotilla drain %s instead, so that it hands over its blobs first.", m.Name)
+		text += fmt.Sprintf("\nThe node is up: use %s instead, so that it hands over its blobs first.", cli.FormatCommand(c, "drain "+m.Name))
 	}
 	return text
 }

@@ -63,7 +63,8 @@ left, and "back to ID" the rollback itself.`,
 				noMatch = fmt.Errorf("no release matches %s; name a moving tag or the patterns of a pin, or a list with --list", args[0])
 			}
 			cli.PrintWarnings(c, list.Warnings)
-			return cli.PrintMatches(c, asJSON, list, printReleases, noMatch)
+			printText := func(out io.Writer, list admin.ReleaseList) error { return printReleases(c, out, list) }
+			return cli.PrintMatches(c, asJSON, list, printText, noMatch)
 		},
 	}
 	r.AddFlags(c)
@@ -109,7 +110,7 @@ func (r *remote) fetchReleases(ctx context.Context, query admin.ReleaseQuery) (a
 	return list, nil
 }
 
-func printReleases(out io.Writer, list admin.ReleaseList) error {
+func printReleases(c *cobra.Command, out io.Writer, list admin.ReleaseList) error {
 	if len(list.Groups) == 0 {
 		_, err := fmt.Fprintln(out, "no pin for sites has a release; name the tags, as in flotilla releases 'pos/**:stable'")
 		return err
@@ -130,7 +131,7 @@ func printReleases(out io.Writer, list admin.ReleaseList) error {
 			fmt.Fprintf(out, "there are older releases; --before %s shows them\n", g.Next)
 		}
 		if len(g.Releases) > 1 && g.Releases[0].Current {
-			fmt.Fprintln(out, "To go back:", cmp.Or(g.DescribeWayBack(), "flotilla rollback '"+g.Name()+"' [--to ID]"))
+			fmt.Fprintln(out, "To go back:", cmp.Or(g.DescribeWayBack(), cli.FormatCommand(c, "rollback '"+g.Name()+"'")+" [--to ID]"))
 		}
 	}
 	return nil

@@ -309,7 +309,7 @@ func TestRollbacksGoBackOneReleaseAfterAnother(t *testing.T) {
 	c.awaitVersions(c.pipeline, "443")
 	c.awaitSites(1, 0)
 
-	c.ok(rollback+" --yes", `pos/till:stable v4 v2 .* 1 release back 1 `, "another rollback goes further back", "--to "+before[0].ID)
+	c.ok(rollback+" --yes", `pos/till:stable v4 v2 .* 1 release back 1 `, "another rollback goes further back", "--to "+before[0].ID+" --server "+c.addr)
 	c.awaitShop(1, "232")
 	c.ok(rollback+" --yes", `pos/pay:stable v3 v2 `) // (kubernetes/website#6921)
 	c.awaitShop(1, "222")

@@ -44,7 +44,8 @@ func retentionStatusCommand() *cobra.Command {
 		Long: `Show the retention rules, and the tags that they would remove now. The command fails
 (exit code 1) while a mass deletion waits for flotilla retention confirm.`,
 	}
-	return reportCommand(c, (*client.Client).RetentionStatus, printRetentionStatus, func(s admin.RetentionStatus) error {
+	printText := func(out io.Writer, s admin.RetentionStatus) error { return printRetentionStatus(c, out, s) }
+	return reportCommand(c, (*client.Client).RetentionStatus, printText, func(s admin.RetentionStatus) error {
 		if s.State == admin.RetentionHeld && s.Large != nil {
 			return fmt.Errorf("the removal of %s waits for a confirmation", s.Large)
 		} else if s.State == admin.RetentionHeld {
@@ -84,7 +85,7 @@ func retentionConfirmCommand() *cobra.Command {
 // maxPrintedDueTags limits the table of due tags.
 const maxPrintedDueTags = 50
 
-func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
+func printRetentionStatus(c *cobra.Command, out io.Writer, s admin.RetentionStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(s.Rules) == 0 {
 		fmt.Fprintln(w, "no retention rules: all tags stay")
@@ -106,15 +107,16 @@ func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
 	if len(s.Unreachable) > 0 {
 		fmt.Fprintf(w, "Deletions wait for %s, where images may have been pulled.\n", formatShortList(s.Unreachable))
 	}
+	confirm := cli.FormatCommand(c, fmt.Sprint("retention confirm ", s.NumberToConfirm()))
 	switch {
 	case s.State == admin.RetentionHeld:
-		fmt.Fprintf(w, "Nothing is deleted until you run: flotilla retention confirm %d\n", s.NumberToConfirm())
+		fmt.Fprintln(w, "Nothing is deleted until you run:", confirm)
 	case !s.Starts.IsZero():
 		fmt.Fprintf(w, "The rules or what they protect have changed. Deletions begin at %s.\n", formatLocalTime(s.Starts))
 	case s.State == admin.RetentionWaiting:
 		fmt.Fprintln(w, "Deletions have not begun: they wait for an hour after a change, and for the leader's next pass.")
 	case s.Large != nil && !s.Large.Confirmed:
-		fmt.Fprintf(w, "To allow that now: flotilla retention confirm %d\n", s.NumberToConfirm())
+		fmt.Fprintln(w, "To allow that now:", confirm)
 	}
 	return w.Flush()
 }

@@ -26,9 +26,9 @@ func printPreview(c *cobra.Command, all []removal, preview admin.Deletion, isCon
 	for _, one := range all {
 		switch {
 		case one.image.ref.Tag != "":
-			fmt.Fprintln(c.ErrOrStderr(), one.describeTag(would))
+			fmt.Fprintln(c.ErrOrStderr(), one.describeTag(c, would))
 		case one.target.Tag != "":
-			fmt.Fprintln(c.ErrOrStderr(), one.describePattern(would))
+			fmt.Fprintln(c.ErrOrStderr(), one.describePattern(c, would))
 		default:
 			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeSideEffects(would))
 		}
@@ -62,7 +62,7 @@ func listFirstNames(names []string, total int) string {
 	return strings.Join(names, ", ")
 }
 
-func (one removal) describeTag(would string) string {
+func (one removal) describeTag(c *cobra.Command, would string) string {
 	text := fmt.Sprintf("The tag %s %s be removed. ", one.image, would)
 	switch {
 	case one.result.Final:
@@ -72,22 +72,24 @@ func (one removal) describeTag(would string) string {
 	case len(one.outline.Indexes) > 0:
 		return text + "Its image stays part of an index."
 	}
+	text += fmt.Sprintf("Its image%s then has no tag; ", formatSizeSuffix(one.outline.Size))
+	image := one.image.repo + "@" + one.Digest.String()
 	if one.result.HasEarlierReleases {
-		return text + fmt.Sprintf("Its image%s then has no tag; to see whether a rollback needs it: flotilla inspect %s@%s", formatSizeSuffix(one.outline.Size), one.image.repo, one.Digest)
+		return text + "to see whether a rollback needs it: " + cli.FormatCommand(c, "inspect "+image)
 	}
-	return text + fmt.Sprintf("Its image%s then has no tag; to delete it too: flotilla rm %s@%s", formatSizeSuffix(one.outline.Size), one.image.repo, one.Digest)
+	return text + "to delete it too: " + cli.FormatCommand(c, "rm "+image)
 }
 
-func (one removal) describePattern(would string) string {
+func (one removal) describePattern(c *cobra.Command, would string) string {
 	result := one.result
 	text := fmt.Sprintf("%s of %s %s be removed: %s", cli.Pluralize(result.TagCount, "tag"), result.Repository, would, listFirstNames(one.Tags, result.TagCount))
 	if result.Final {
 		text += "\n  They are mirrored, and cannot be put back: they return only if the upstream still has them."
 	}
 	if result.HasEarlierReleases {
-		return text + "\n  The images stay. Pins keep earlier releases in this repository; to see which: flotilla space --untagged " + result.Repository
+		return text + "\n  The images stay. Pins keep earlier releases in this repository; to see which: " + cli.FormatCommand(c, "space --untagged "+result.Repository)
 	}
-	return text + "\n  The images stay; to delete those that then have no tag: flotilla rm --untagged " + result.Repository
+	return text + "\n  The images stay; to delete those that then have no tag: " + cli.FormatCommand(c, "rm --untagged "+result.Repository)
 }
 
 func (one removal) describeImages(would string) string {

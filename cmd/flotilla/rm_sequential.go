@@ -34,7 +34,7 @@ func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOpti
 	if proceed, err := previewAndConfirmRemovals(c, all, admin.Deletion{}, opts); !proceed {
 		return err
 	}
-	done, err := r.removeImages(c.Context(), all)
+	done, err := r.removeImages(c, all)
 	return errors.Join(err, cli.PrintResult(c, opts.asJSON, done, printRemoved))
 }
 
@@ -135,14 +135,15 @@ func (g removalSet) countSurvivors(one removal) (n int) {
 
 // removeImages carries out the plan. It stops at the first error, and returns what was removed until
 // then.
-func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, error) {
+func (r *remote) removeImages(c *cobra.Command, all []removal) ([]removal, error) {
+	ctx := c.Context()
 	done := []removal{}
 	for _, one := range all {
 		if err := r.removeImage(ctx, one.image); err != nil {
 			return done, fmt.Errorf("%s: %w", one.Image, err)
 		}
 		var err error
-		one.Manifests, err = r.removeOrphanedManifests(ctx, one.image.repo, one.Manifests)
+		one.Manifests, err = r.removeOrphanedManifests(c, one.image.repo, one.Manifests)
 		done = append(done, one)
 		if err != nil {
 			return done, err
@@ -153,7 +154,8 @@ func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, er
 
 // removeOrphanedManifests deletes the child manifests of a deleted index. It checks each again,
 // because a push may have started to use it while the prompt was shown.
-func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all []digest.Digest) (done []digest.Digest, err error) {
+func (r *remote) removeOrphanedManifests(c *cobra.Command, repo string, all []digest.Digest) (done []digest.Digest, err error) {
+	ctx := c.Context()
 	for n, d := range all {
 		o, err := r.fetchOutline(ctx, imageByDigest(repo, d))
 		if len(o.Tags) > 0 || len(o.Indexes) > 0 {
@@ -167,7 +169,7 @@ func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all [
 			for _, d := range all[n:] {
 				rest = append(rest, repo+"@"+cli.ShortDigest(d))
 			}
-			return done, fmt.Errorf("%w; to delete the rest of the index: flotilla rm %s", err, strings.Join(rest, " "))
+			return done, fmt.Errorf("%w; to delete the rest of the index: %s", err, cli.FormatCommand(c, "rm "+strings.Join(rest, " ")))
 		}
 		done = append(done, d)
 	}

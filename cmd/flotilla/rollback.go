@@ -85,5 +85,6 @@ func (r *remote) rollBackRelease(c *cobra.Command, request admin.RollbackRequest
 		text += "; another rollback goes further back"
 	}
 	name := admin.ReleaseGroup{Repository: request.Repository, Tag: request.Tag}.Name()
-	return cli.PrintChangeResult(c, asJSON, result, fmt.Sprintf("%s\nTo undo: flotilla rollback '%s' --to %s", text, name, plan.From))
+	undo := cli.FormatCommand(c, fmt.Sprintf("rollback '%s' --to %s", name, plan.From))
+	return cli.PrintChangeResult(c, asJSON, result, text+"\nTo undo: "+undo)
 }

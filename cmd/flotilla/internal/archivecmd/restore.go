@@ -221,7 +221,7 @@ func (o *restoreOptions) restoreWhole(c *cobra.Command, r io.Reader, size int64)
 	if err != nil {
 		return err
 	}
-	err = cli.PrintResult(c, o.asJSON, got, printRestored)
+	err = cli.PrintResult(c, o.asJSON, got, func(out io.Writer, got admin.Restored) error { return printRestored(c, out, got) })
 	cli.PrintWarnings(c, strings.FieldsFunc(got.Warning, func(r rune) bool { return r == '\n' }))
 	o.warnUnreadablePasswords(c)
 	return err
@@ -247,14 +247,14 @@ func (o *restoreOptions) warnUnreadablePasswords(c *cobra.Command) {
 	}
 }
 
-func printRestored(out io.Writer, got admin.Restored) error {
+func printRestored(c *cobra.Command, out io.Writer, got admin.Restored) error {
 	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", cli.Pluralize(got.Blobs, "blob"), cli.FormatSize(got.Bytes))
 	if got.Damaged > 0 {
 		fmt.Fprintf(out, "skipped %s whose content was damaged\n", cli.Pluralize(got.Damaged, "blob"))
 	}
 	if got.Sites > 0 {
 		fmt.Fprintf(out, "The backup holds %s. Sites that were removed or replaced after it was made are valid again: remove them again. "+
-			"Sites move and remove no tags until you have checked their lists and run flotilla edge resume '*'.\n", cli.Pluralize(got.Sites, "site"))
+			"Sites move and remove no tags until you have checked their lists and run %s.\n", cli.Pluralize(got.Sites, "site"), cli.FormatCommand(c, "edge resume '*'"))
 	}
 	if got.Opened {
 		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")

@@ -22,6 +22,7 @@
 //	remote_progress.go   progress that a node reports for a long request
 //	remote_warnings.go   warnings that a node sends with a response
 //	suggest.go           "did you mean" for mistyped commands and settings
+//	suggested_command.go commands that are printed for the user to paste
 //	transport.go         the HTTP transport of a command
 //	user_*.go            switching from root to the node's user
 package cli
