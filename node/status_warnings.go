@@ -16,7 +16,22 @@ import (
 func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnapshot, links []health.Warning) []health.Warning {
 	s.Votes = health.SummarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	found := slices.Concat(links, memberAndReplicationWarnings(s, snapshot.backlog), n.secretWarnings(snapshot.reports))
-	return health.Collect(ctx, s, found, n.warningSources(), func(id string) health.Report { return snapshot.reports[id].Report })
+	all := health.Collect(ctx, s, found, n.warningSources(), func(id string) health.Report { return snapshot.reports[id].Report })
+	addDiskFaultToLostBlobs(all, s.Copies.Lost)
+	return all
+}
+
+// addDiskFaultToLostBlobs rewords the warning of lost blobs if a member reports a failing disk. A file that cannot be opened
+// counts as missing, so such blobs may return without a push, for example when their permissions are corrected.
+func addDiskFaultToLostBlobs(warnings []health.Warning, lostBlobs int64) {
+	lost := slices.IndexFunc(warnings, func(w health.Warning) bool { return health.Code(w.Code) == health.BlobsLost })
+	fault := slices.IndexFunc(warnings, func(w health.Warning) bool { return health.Code(w.Code) == health.DiskFailing })
+	if lost < 0 || fault < 0 {
+		return
+	}
+	problem := admin.Pluralize(lostBlobs, "blob is unreadable or lost", "blobs are unreadable or lost")
+	message := fmt.Sprintf("%s: on %s, %s; if a repair does not help, push the images again", problem, warnings[fault].Node, warnings[fault].Message)
+	warnings[lost] = health.New(health.BlobsLost, message).WithProblem(problem)
 }
 
 // memberAndReplicationWarnings warns of members that are down, of a two-node mesh with one voter,

@@ -91,7 +91,8 @@ func (s *Store) verifySuspects(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case d := <-s.newlyUnopenable:
-			s.log.Error("a stored blob cannot be opened", "digest", d)
+			cause, _ := s.unopenable.Load(d)
+			s.log.Error("a stored blob cannot be opened", "digest", d, "error", cause)
 			if s.cfg.Bad != nil {
 				s.cfg.Bad(d)
 			}

@@ -80,7 +80,7 @@ func (s *Store) noteOpenResult(d digest.Digest, err error) {
 	if !isFileFault(err) {
 		return
 	}
-	if _, isKnown := s.unopenable.LoadOrStore(d, true); !isKnown {
+	if _, isKnown := s.unopenable.LoadOrStore(d, err); !isKnown {
 		s.damageLog.add(d, time.Now())
 		select {
 		case s.newlyUnopenable <- d:
@@ -97,6 +97,22 @@ func (s *Store) isUnopenable(d digest.Digest) bool {
 	return isKnown
 }
 
+// explainUnopenable says why files cannot be opened. It omits their paths, which the log has, because every account may read
+// a warning, and a path contains a digest.
+func (s *Store) explainUnopenable() string {
+	explanation := "the file system is damaged, or their permissions are wrong"
+	for _, value := range s.unopenable.Range {
+		errno, isErrno := errors.AsType[syscall.Errno](value.(error))
+		switch {
+		case isErrno && errors.Is(errno, fs.ErrPermission):
+			return fmt.Sprintf("%v; let the node's user own and read all files in blobs/ of the data directory", errno)
+		case isErrno:
+			explanation = fmt.Sprintf("%v; the file system may be damaged", errno)
+		}
+	}
+	return explanation
+}
+
 // DescribeDamage says why the disk seems to be failing, or returns "" if it does not.
 func (s *Store) DescribeDamage() string {
 	unusable := map[digest.Digest]bool{}
@@ -109,7 +125,7 @@ func (s *Store) DescribeDamage() string {
 	case s.damageLog.isScrubAborted.Load():
 		return "the check of the stored blobs has stopped at a run of damaged ones: the disk or the memory of this machine may be failing"
 	case len(unusable) > 0:
-		return fmt.Sprintf("%d of the blob files cannot be opened: the file system is damaged, or their permissions are wrong", len(unusable))
+		return fmt.Sprintf("%d of the blob files cannot be opened: %s", len(unusable), s.explainUnopenable())
 	case recent >= minFailingBlobs:
 		return fmt.Sprintf("%d stored blobs were found damaged within a day: the disk may be failing", recent)
 	}

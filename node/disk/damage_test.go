@@ -77,6 +77,9 @@ func TestPassingFaultHidesNoBlob(t *testing.T) {
 		_, _, err := s.Open(t.Context(), d)
 		wantErr(t, err, fault)
 		counted := s.Has(d)
+		if warning := s.DescribeDamage(); strings.Contains(warning, fault.Error()) == countsMeanwhile {
+			t.Errorf("%v: the warning is %q", fault, warning)
+		}
 		isFailing.Store(false)
 		if counted != countsMeanwhile || !s.Has(d) || s.DescribeDamage() != "" {
 			t.Errorf("%v: the blob counted: %t, and counts: %t; %s", fault, counted, s.Has(d), s.DescribeDamage())

@@ -138,7 +138,7 @@ type Store struct {
 
 	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
 	hidden      sync.Map    // set of paths, see isDamagedButUnremovable
-	unopenable  sync.Map    // set of the digests whose files could not be opened at the last attempt
+	unopenable  sync.Map    // by digest, the error of each file that could not be opened at the last attempt
 	relocated   sync.Map    // digest -> path in relocatedDir
 
 	// isPermissionProven is set by a probe of checkPermitted, until the file system forbids a change.
