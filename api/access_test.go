@@ -641,7 +641,7 @@ func TestTooManyOperatorsTokens(t *testing.T) {
 	})
 }
 
-// unsyncedSettings is what a process knows that has yet to hear from its mesh.
+// unsyncedSettings are the settings of a process that has yet to hear from its mesh.
 type unsyncedSettings struct{ noSettings }
 
 func (unsyncedSettings) Sync(context.Context) error { return oci.ErrUnavailable }

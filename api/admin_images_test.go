@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// secret is what holders of the mesh's secret show in these tests.
+// secret is the credential that holders of the mesh's secret send in these tests.
 var secret = head{"Authorization": "Bearer 1.good"}
 
 func withSecret(cfg *api.Config, _ *metadata.Cluster) {

@@ -20,7 +20,7 @@ const (
 	ssoLoginOperation  = "finishSSOLogin"
 )
 
-// machineReportRoute is what the agent of every machine calls twice a minute.
+// machineReportRoute is the route that the agent of every machine calls twice a minute.
 const machineReportRoute = "POST /flotilla/v1/machines"
 
 var variablePattern = regexp.MustCompile(`:[^}]+`)

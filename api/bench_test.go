@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// BenchmarkSmall is what the requests that clients make most cost here, from
+// BenchmarkSmall measures the most frequent requests of clients, from
 // the router to the log line, without net/http around it.
 func BenchmarkSmall(b *testing.B) {
 	n := newNode(b, func(cfg *api.Config, _ *metadata.Cluster) {
@@ -68,7 +68,7 @@ func (w *discardWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// BenchmarkWho is what it costs to find out who pulls a manifest: nobody in a
+// BenchmarkWho measures the time to find out who pulls a manifest: nobody in a
 // mesh without accounts, nobody where anybody may pull, an account with a token,
 // and one with its password each time.
 func BenchmarkWho(b *testing.B) {
@@ -117,7 +117,7 @@ func BenchmarkWho(b *testing.B) {
 	}
 }
 
-// BenchmarkLists is what the lists that people read take, through the router, with
+// BenchmarkLists measures the lists that people read, through the router, with
 // 100,000 tags in 1,000 repositories.
 func BenchmarkLists(b *testing.B) {
 	const repos, each = 1000, 100

@@ -48,7 +48,7 @@ type node struct {
 	served []api.Served
 }
 
-// health is what a test says about it.
+// health is set by the test.
 type health struct{ read, write error }
 
 func (h health) Ready() error                   { return h.read }

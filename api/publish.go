@@ -22,7 +22,7 @@ type publication struct {
 	loadAdded oci.ManifestLoader
 	// images must be complete and durable before the commit.
 	images []publishedImage
-	// charges is what the publication adds to one repository, and the last has all its manifests. A tag on a stored
+	// charges is the space that the publication adds to one repository, and the last has all its manifests. A tag on a stored
 	// manifest adds nothing.
 	charges []quotaCharge
 	// linkCached, if set, links the blobs that the images have only as cached content of an upstream, or that

@@ -55,7 +55,7 @@ func ConfirmImage(ctx context.Context, catalog *metadata.Catalog, blobs Blobs, r
 	return err
 }
 
-// imageParts is what the local replica has of some images.
+// imageParts has those parts of some images that the local replica knows.
 type imageParts struct {
 	needed       []digest.Digest // linked blobs that a pull needs, and manifests that are stored as blobs
 	foreign      []digest.Digest // linked non-distributable layers

@@ -15,7 +15,7 @@ const MaxAuditDetailsSize = state.MaxAuditDetailsSize
 // clusterEditKey is the Edit.Key of the settings that are fields of Cluster.
 const clusterEditKey = "settings"
 
-// Edit is what a write does to one setting or site record. The values may contain secrets, and are nil for a
+// Edit is the change that a write makes to one setting or site record. The values may contain secrets, and are nil for a
 // record that does not exist.
 type Edit struct {
 	Key           string

@@ -70,7 +70,7 @@ func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
 }
 
 // VisitUnlinked calls visit, in the order of the digests, with the blobs that the backup's manifests
-// reference and Wanted omits. A Size is what a manifest claims, or -1.
+// reference and Wanted omits. A Size is the size that a manifest claims, or -1.
 func (b *Backup) VisitUnlinked(visit func(Want) error) error {
 	return b.checkpoint.VisitUnlinked(visit)
 }

@@ -117,7 +117,7 @@ func TestThreeNodes(t *testing.T) {
 				if !everywhere {
 					t.Fatal("not deleted everywhere")
 				}
-				for _, n := range m.nodes { // the local state alone, which is what a read by digest sees
+				for _, n := range m.nodes { // the local state alone, as a read by digest sees it
 					if _, ok, err := n.state.Manifest("going", img.Digest); ok || err != nil {
 						t.Fatalf("%s still has it (%v)", n.id, err)
 					}

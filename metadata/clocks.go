@@ -31,7 +31,7 @@ const (
 	firstPlausibleYear = 2020
 )
 
-// clockState is what a leader remembers about checking its clock against the voters'.
+// clockState has a leader's results from checking its clock against the voters'.
 type clockState struct {
 	lock.Mutex                 // held while commandTimestamp queries the voters
 	distrustUntil time.Time    // most voters disagreed, and are not asked again before this time

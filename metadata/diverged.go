@@ -26,10 +26,10 @@ import (
 //   - A sole voter whose member knows other voters is a second leader. It withdraws.
 
 // refusalTicks is how long, in Timing.Tick, a member refuses its leader before that is reported. A member that has
-// just joined, or was away, needs a while to learn the leader's key.
+// just joined, or was offline, needs a while to learn the leader's key.
 const refusalTicks = 30
 
-// historyState is what a Catalog knows of a history that differs from its own.
+// historyState is a Catalog's record of a history that differs from its own.
 type historyState struct {
 	suspect    atomic.Pointer[suspectLeader] // nil unless this node refuses a leader
 	suspectDue chan struct{}                 // capacity 1; wakes divergenceLoop

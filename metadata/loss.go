@@ -16,8 +16,8 @@ import (
 )
 
 // Any member may hold the last copy of a blob whose tag is lost. So each member stores every loss itself, and passes it
-// on to the members that are not known to have it. The record is no part of the replicated state, which is what a
-// loss has set back, and which a restore replaces.
+// on to the members that are not known to have it. The record is no part of the replicated state, because a
+// loss sets that state back, and a restore replaces it.
 
 // Loss says that confirmed changes may be lost.
 type Loss = repair.Loss

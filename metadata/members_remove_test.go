@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// removed checks that n is gone for good: from the members, from raft's
+// removed checks that n is permanently gone: from the members, from raft's
 // configuration, and from what the others talk to.
 func (m *testMesh) removed(t *testing.T, n *testNode) {
 	t.Helper()
@@ -202,7 +202,7 @@ func TestNameAfterRemoval(t *testing.T) {
 	})
 }
 
-// What a member holds is kept from the ring while it is away, and only then.
+// What a member holds is kept from the ring while it is offline, and only then.
 func TestOutAndIn(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -256,7 +256,7 @@ func (m *testMesh) mayConnect(from, to string) bool {
 		(a.pins == nil || a.pins[to]) && (b.pins == nil || b.pins[from])
 }
 
-// pin is what a node does when it is told the members. Requests of others are
+// pin acts as a node does when it learns the members. Requests of others are
 // refused one by one, raft's streams only when they are opened.
 func (n *testNode) pin(members []Member) {
 	m := n.mesh
@@ -423,7 +423,7 @@ func (m *testMesh) body(_ context.Context, d digest.Digest) ([]byte, error) {
 	return nil, oci.ErrBlobUnknown
 }
 
-// alive is what a member's gossip would say.
+// alive stands in for a member's gossip.
 func (m *testMesh) alive(from string) []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -86,7 +86,7 @@ func TestPeerHandler(t *testing.T) {
 	})
 }
 
-// roundTripper is what a broken peer or a thing in between does.
+// roundTripper simulates a broken peer or a faulty intermediary.
 type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
@@ -134,7 +134,7 @@ func TestPostErrors(t *testing.T) {
 	}
 }
 
-// A leader takes the write, and the answer is lost on its way: the repeat is
+// A leader takes the write, and the answer is lost in transit: the repeat is
 // taken for what it is.
 func TestAnswerLost(t *testing.T) {
 	t.Parallel()

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// Use is what the mesh knows of the pulls of a manifest, and Uses has that for a whole repository.
+// Use is the mesh's record of the pulls of a manifest, and Uses has that for a whole repository.
 type (
 	Use  = state.Use
 	Uses = state.Uses

@@ -29,7 +29,7 @@ func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 		must(t, leader.push("app", "v1", 1))
 		must(t, site.pull("app", "v1", 1))
 		killed := filepath.Join(t.TempDir(), "killed")
-		must(t, os.CopyFS(killed, os.DirFS(site.dir))) // the files of a running process are what kill -9 leaves
+		must(t, os.CopyFS(killed, os.DirFS(site.dir))) // the files of a running process equal those after kill -9
 		must(t, leader.push("app", "v2", 2))
 		must(t, site.pull("app", "v2", 2))
 		var second raft.Log

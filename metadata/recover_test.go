@@ -56,7 +56,7 @@ func (n *testNode) opens(t *testing.T, dir string, epoch Epoch) error {
 	return c.Close()
 }
 
-// Two of three are gone for good: the third goes on alone with all it had. When
+// Two of three are permanently gone: the third goes on alone with all it had. When
 // the two come back they are a mesh of their own, of the past, and nothing of
 // it gets into this one. One that gives up its past comes back.
 func TestRecover(t *testing.T) {

@@ -78,7 +78,7 @@ func TestSoleVoterRecoversFromMostAdvancedMember(t *testing.T) {
 	})
 }
 
-// What the voter can still read is newer than the copy of a member that was away.
+// What the voter can still read is newer than the copy of a member that was offline.
 func TestSoleVoterKeepsItsRemains(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestInterruptedRecoveryOfSoleVoter(t *testing.T) {
 	})
 }
 
-// A member that was away while the mesh grew still takes the first node for the only voter.
+// A member that was offline while the mesh grew still takes the first node for the only voter.
 func TestFormerSoleVoterDoesNotLead(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

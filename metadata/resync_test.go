@@ -231,7 +231,7 @@ func TestNoRenewalAlone(t *testing.T) {
 	})
 }
 
-// A damaged block of the database ends no start and no read for ever: the node
+// A damaged block of the database blocks no start and no read indefinitely: the node
 // gets its metadata from the leader.
 func TestDamagedDatabase(t *testing.T) {
 	t.Parallel()

@@ -71,7 +71,7 @@ func (c *Catalog) openWaitingStores(found *repair.Findings, fatal func(error)) (
 	return nil
 }
 
-// newWaitingRaftStores omits the vote of a sole voter, which would otherwise campaign for ever.
+// newWaitingRaftStores omits the vote of a sole voter, which would otherwise campaign indefinitely.
 func (c *Catalog) newWaitingRaftStores() (raftStores, error) {
 	voters := c.wait.found.ListVoters()
 	if slices.Equal(voters, []string{c.cfg.ID}) {

@@ -109,7 +109,7 @@ func TestFailedReadReopens(t *testing.T) {
 	})
 }
 
-// Either member of two serves its whole database while the other is away, and is repaired when that returns.
+// Either member of two serves its whole database while the other is offline, and is repaired when that returns.
 func TestWaitingMemberServes(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 )
 
 type (
-	// Space is what a repository stores.
+	// Space measures the content of a repository.
 	Space = state.Space
 	// UntaggedImage is an image that no tag keeps.
 	UntaggedImage = state.UntaggedImage

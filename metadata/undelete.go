@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// DeletedManifest and DeletedTag are what a deletion leaves behind, so that it can be undone.
+// DeletedManifest and DeletedTag are the records that a deletion leaves behind, so that it can be undone.
 type (
 	DeletedManifest = state.DeletedManifest
 	DeletedTag      = state.DeletedTag

@@ -55,7 +55,7 @@ func without(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(id string) bool { return slices.Contains(b, id) })
 }
 
-// reconcileState is what the leader remembers between reconcile passes within one term.
+// reconcileState is the state that the leader keeps between reconcile passes within one term.
 type reconcileState struct {
 	term          uint64
 	liveness      map[string]memberLiveness

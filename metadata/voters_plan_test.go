@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestElectorate is what operators may expect of the votes of a mesh, and of the
+// TestElectorate checks what operators may expect of the votes of a mesh, and of the
 // zones where the lead belongs.
 func TestElectorate(t *testing.T) {
 	const shops = " b1 c1 d1 e1"

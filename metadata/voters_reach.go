@@ -120,7 +120,7 @@ func (r *reachRanking) observe(reach map[string]int, now time.Time) {
 	r.history = history
 }
 
-// observeSlowMembers records which members are slow now. Followers call it too: if leading is what makes a
+// observeSlowMembers records which members are slow now. Followers call it too: if leading itself makes a
 // node slow, each new leader must know that its predecessors were.
 func (r *reachRanking) observeSlowMembers(slow []string, now time.Time) {
 	slowness := make(map[string]outageHistory, len(r.slowness))

@@ -140,7 +140,7 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 	})
 }
 
-// shownBy is what a node shows in every handshake.
+// shownBy returns the identity that a node shows in every handshake.
 func shownBy(t *trust.Trust) tls.Certificate {
 	cert, _ := t.Config(nil, nil).GetCertificate(nil) // which never fails
 	return *cert

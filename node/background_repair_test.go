@@ -182,7 +182,7 @@ func TestRepair(t *testing.T) {
 	})
 }
 
-// TestOutAndBack: the copies of a member that stays away are made elsewhere,
+// TestOutAndBack: the copies of a member that stays offline are made elsewhere,
 // and go when it is back.
 func TestOutAndBack(t *testing.T) {
 	t.Parallel()

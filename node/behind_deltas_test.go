@@ -177,7 +177,7 @@ func TestBehindPinnedUpgrade(t *testing.T) {
 	})
 }
 
-// TestBehindUpgradeFails: whatever happens to a difference on its way from another mesh, the
+// TestBehindUpgradeFails: whatever happens to a difference in transit from another mesh, the
 // client gets the right bytes.
 func TestBehindUpgradeFails(t *testing.T) {
 	t.Parallel()

@@ -213,7 +213,7 @@ func TestBehindPowerCut(t *testing.T) {
 }
 
 // TestPinBehindIsIncomplete: a pinned image is complete only when all of it has come from the
-// upstream. Until then its status says what is missing, also while the upstream is away.
+// upstream. Until then its status says what is missing, also while the upstream is offline.
 func TestPinBehindIsIncomplete(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -255,7 +255,7 @@ func TestPinBehindIsIncomplete(t *testing.T) {
 
 // TestTenShops: ten shops of one node each behind a head office of three. Its account may pull
 // the shops' images, and no others. What they pin is there before anybody pulls it, and is
-// served while the head office is away.
+// served while the head office is offline.
 func TestTenShops(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

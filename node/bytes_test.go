@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
-// byteStore is what api asks of whatever keeps bytes.
+// byteStore is the interface that api needs from a store of bytes.
 type byteStore interface {
 	api.Blobs
 	api.Uploads

@@ -90,7 +90,7 @@ func (c *cluster) collectOldBlobs(nodes ...int) {
 	<-time.After(time.Second)
 }
 
-// diskFault is what happens to the data directory of one node.
+// diskFault is a fault of the data directory of one node.
 type diskFault string
 
 const (

@@ -36,7 +36,7 @@ type storedFile struct {
 // diskImage holds the files of a data directory, by their relative paths with slashes.
 type diskImage map[string]storedFile
 
-// readDiskImage reads the directory of an idle node, which is what kill -9 would leave.
+// readDiskImage reads the directory of an idle node, as kill -9 would leave it.
 func readDiskImage(dir string) (diskImage, error) {
 	files := diskImage{}
 	return files, fs.WalkDir(os.DirFS(dir), ".", func(name string, e fs.DirEntry, err error) error {

@@ -27,7 +27,7 @@ func founderWithoutDisk(t *testing.T) (c *cluster, empty Config) {
 	t.Helper()
 	c = newCluster(t, 3)
 	c.cfgs[0].PeerListen = c.nodes[0].peerPort.Addr().String()
-	for i := range c.cfgs { // the data folder of the founder may be away
+	for i := range c.cfgs { // the data folder of the founder may be missing
 		secret := filepath.Join(c.dir, "secret")
 		if i == 0 {
 			b, err := os.ReadFile(filepath.Join(c.cfgs[0].Data, "mesh.secret"))

@@ -177,7 +177,7 @@ func (l *deletionLab) replaceUnderPinnedTag(s specimen) {
 	l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"depot","repo":%q,"tag":"stable"}`, s.repo))
 }
 
-// serveAtSite has a site copy the specimen, and removes the pin while that site is away.
+// serveAtSite has a site copy the specimen, and removes the pin while that site is offline.
 func (l *deletionLab) serveAtSite(s specimen) {
 	l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop-1","repo":%q,"tag":"v1"}`, s.repo))
 	shop := l.newShopForAllRepositories()

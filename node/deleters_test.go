@@ -95,7 +95,7 @@ func listStayReasons() []stayReason {
 	}
 }
 
-// deletionTarget is what a deleter takes from a specimen.
+// deletionTarget is the part of a specimen that a deleter removes.
 type deletionTarget string
 
 const (

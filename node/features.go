@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// feature is what one component adds to the shared machinery of a node. Every field is optional.
+// feature lists the parts that one component adds to the shared machinery of a node. Every field is optional.
 // Constructing, starting and stopping the component is left to node.go, where the order is visible.
 //
 // Building a row must not call a component: the checks of a document read the rows of a Node that has

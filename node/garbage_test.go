@@ -31,7 +31,7 @@ func (c *cluster) pushBlob(i int, repo string, size int) digest.Digest {
 	return d
 }
 
-// garbage is what node i would collect: which nodes' bytes, and which names.
+// garbage lists the data that node i would collect: which nodes' bytes, and which names.
 func (c *cluster) garbage(i int) (entries map[string]int) {
 	c.t.Helper()
 	var g Garbage

@@ -321,7 +321,7 @@ func TestMembersRefused(t *testing.T) {
 	})
 }
 
-// TestRemove: a member is removed while it runs, and one while it is away. Both
+// TestRemove: a member is removed while it runs, and one while it is offline. Both
 // end with the reason, the second as soon as it is back. Replaced hardware
 // takes the name over, which it could not before.
 func TestRemove(t *testing.T) {

@@ -24,7 +24,7 @@ func (n *Node) collectBackupMetrics(out scrape) {
 
 func (n *Node) collectPinMetrics(out scrape) {
 	if pins, isKnown := n.prefetch.IncompletePins(context.Background()); isKnown {
-		out.gauge("pins_incomplete", "Pins that match no image, lack images of their upstream, or have too few nodes in their zone. Every node knows all of them. Blobs that are on their way to a zone are in flotilla_blobs_unkept.", float64(len(pins)))
+		out.gauge("pins_incomplete", "Pins that match no image, lack images of their upstream, or have too few nodes in their zone. Every node knows all of them. Blobs that are in transit to a zone are in flotilla_blobs_unkept.", float64(len(pins)))
 	}
 }
 

@@ -275,7 +275,7 @@ func (s *scene) unavailable(rest, why string) {
 	}
 }
 
-// TestMirrorBytes: whatever becomes of the bytes on their way, no client sees the end
+// TestMirrorBytes: whatever becomes of the bytes in transit, no client sees the end
 // of a wrong blob, and what breaks off is resumed.
 func TestMirrorBytes(t *testing.T) {
 	t.Parallel()

@@ -26,7 +26,7 @@ type modelClient struct {
 	made int                  // manifests
 }
 
-// modelTag is what a client knows of one of its tags.
+// modelTag is a client's record of one of its tags.
 type modelTag struct {
 	repo, tag string
 	image     *modelImage // nil: it was deleted

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// modelFate is what happens to the mesh, besides what clients do.
+// modelFate produces the events in the mesh that clients do not cause.
 type modelFate struct {
 	m       *model
 	rnd     *rand.Rand

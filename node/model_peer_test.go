@@ -250,7 +250,7 @@ func (c lateConn) Read(b []byte) (int, error) {
 }
 
 // transport carries requests to members by UUID, without the TLS of a node.
-// Questions about blobs do not reach who is away; the metadata's always do.
+// Questions about blobs do not reach offline members; the metadata's always do.
 func (p *modelPeer) transport() http.RoundTripper {
 	return peerTransport{&http.Transport{
 		DialContext: func(ctx context.Context, network, host string) (net.Conn, error) {
@@ -312,7 +312,7 @@ func (p *modelPeer) Changed() <-chan struct{} {
 	return p.view.changed
 }
 
-// hear tells p of rosters up to this one, and who is away now.
+// hear tells p of rosters up to this one, and who is offline now.
 func (p *modelPeer) hear(roster int) {
 	p.view.Lock()
 	defer p.view.Unlock()

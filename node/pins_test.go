@@ -52,7 +52,7 @@ func (c *cluster) pin(i int, p Pin) []string {
 	return done.Warnings
 }
 
-// pinStatus is what node i says of its only pin.
+// pinStatus returns the status at node i of its only pin.
 func (c *cluster) pinStatus(i int) PinStatus {
 	c.t.Helper()
 	c.nodes[i].prefetch.SetStatusExpiry(time.Time{}) // let no cached status answer
@@ -254,8 +254,8 @@ func TestPinCutOff(t *testing.T) {
 	})
 }
 
-// TestPinOut: what a keeper kept that stays away, another node of its zone keeps
-// until it is back.
+// TestPinOut: if a keeper stays offline, another node of its zone keeps its blobs
+// until the keeper is back.
 func TestPinOut(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

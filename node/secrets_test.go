@@ -158,7 +158,7 @@ func TestSiteKeepsItsCredentialUntilItHasANewOne(t *testing.T) {
 		shop.awaitOpenSecrets()
 		stolen(http.StatusUnauthorized)
 
-		shop.restartWithSecrets(secretLine(3, 32)) // the second is lost for good
+		shop.restartWithSecrets(secretLine(3, 32)) // the second is permanently lost
 		replaceToken()
 		h.deliver()
 		tryCredential()(http.StatusOK)

@@ -316,7 +316,7 @@ func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
 		const (
 			rate = 64 << 10
 			size = 64 * rate // takes longer than patience, so the window closes in mid-download on any machine
-			// unpaced is what may cross ahead of the rate: a receive window, a burst, and the polls and handshakes.
+			// unpaced is the number of bytes that may cross ahead of the rate: a receive window, a burst, and the polls and handshakes.
 			unpaced = rate + rate/8 + 32<<10
 		)
 		h := newHeadOffice(t)

@@ -29,7 +29,7 @@ func (c *cluster) sync(i int, s Sync) {
 	}
 }
 
-// syncStatus is what node i says of the sync of these repositories. It returns an error during an
+// syncStatus returns the status at node i of the sync of these repositories. It returns an error during an
 // election, which callers wait out.
 func (c *cluster) syncStatus(i int, repo string) (SyncStatus, error) {
 	a, err := c.try(i, http.MethodGet, "/flotilla/v1/syncs/status", nil, "Authorization", "Bearer "+c.token(time.Now()))

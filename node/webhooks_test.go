@@ -30,7 +30,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// webhookRecord is what .tools/webhookcheck reads.
+// webhookRecord is the record that .tools/webhookcheck reads.
 type webhookRecord struct {
 	Secret, Registry string
 	Expected         []webhookChange

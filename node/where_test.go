@@ -80,7 +80,7 @@ func indexOf(img image, nowhere digest.Digest) string {
 		v1.MediaTypeImageManifest, img.digest, len(img.manifest), v1.MediaTypeImageManifest, nowhere)
 }
 
-// TestWhere: what is told of an image is what lies on the disks, at every node,
+// TestWhere: the reported location of an image matches the disks, at every node,
 // by zone; and what cannot be known is said to be so.
 func TestWhere(t *testing.T) {
 	t.Parallel()

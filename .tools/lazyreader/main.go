@@ -71,7 +71,7 @@ func convertLayer(tarPath, layerPath string) error {
 	return nil
 }
 
-// remoteLayer is what containerd tells a snapshotter about a layer, in the labels of its snapshot.
+// remoteLayer describes a layer as containerd passes it to a snapshotter, in the labels of its snapshot.
 type remoteLayer struct{ image, digest, tocDigest string }
 
 func resolvePlainHTTP(image reference.Spec) ([]docker.RegistryHost, error) {

@@ -56,7 +56,7 @@ func main() {
 	fmt.Printf("%d pages are as they should be\n", n)
 }
 
-// complaints is what the browser reported since they were last taken.
+// complaints collects the problems that the browser has reported since they were last taken.
 type complaints struct {
 	mu   sync.Mutex
 	list []string

@@ -22,7 +22,7 @@ import (
 // patience is how long a page may take to show what a line of a story waits for.
 const patience = 30 * time.Second
 
-// A story is what a user does, a line for each step:
+// A story lists the actions of a user, a line for each step:
 //
 //	open PATH        goes to a page
 //	see TEXT         waits until the page shows the text

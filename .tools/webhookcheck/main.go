@@ -31,7 +31,7 @@ type record struct {
 	Requests         map[string][]request // by webhook, in the order in which they were accepted
 }
 
-// change is what an event says. Kind is tagged, untagged or deleted.
+// change is the content of an event. Kind is tagged, untagged or deleted.
 type change struct{ Kind, Repository, Tag, Digest string }
 
 type request struct {

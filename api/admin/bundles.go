@@ -71,7 +71,7 @@ type ImportOptions struct {
 	AllowOlder bool
 }
 
-// BundleImport is what an import has done, or for a dry run would do.
+// BundleImport lists the changes that an import has made, or for a dry run would make.
 type BundleImport struct {
 	Tags int `json:"tags"` // on the bundle's list
 	// Blobs are those of the bundle that the mesh needed, and Bytes is their size. A delta counts with its own digest and size.

@@ -45,7 +45,7 @@ type Deletion struct {
 	UndoFor string `json:"undoFor,omitempty"`
 }
 
-// DeletionResult is what goes for one target. What several targets select counts for one of them.
+// DeletionResult describes the deletions for one target. An item that several targets select counts for one of them.
 type DeletionResult struct {
 	Repository string          `json:"repository"`
 	Digest     digest.Digest   `json:"digest,omitempty"`    // the image of a target that is one tag or one digest

@@ -7,7 +7,7 @@ import "time"
 // the headers Docker-Content-Digest, as a blob does, and Location, which names the route as that of an upload would.
 const ProbePath = "/v2/_flotilla/mesh/probe"
 
-// Probe is what a node has received of a request for ProbePath.
+// Probe describes a request for ProbePath as the node has received it.
 type Probe struct {
 	HasAuthorization bool `json:"hasAuthorization"` // the header Authorization arrived, whatever its value
 }
@@ -36,7 +36,7 @@ type DiagnosticsGap struct {
 // the right to push, and takes the optional parameter tag. Its response is a PushCheck.
 const PushCheckSuffix = "/_flotilla/push/check"
 
-// PushCheck is what decides about a push, apart from the sender's rights and the image itself.
+// PushCheck lists the conditions that can refuse a push, apart from the sender's rights and the image itself.
 type PushCheck struct {
 	Unavailable string      `json:"unavailable,omitempty"` // why the node takes no pushes now
 	IsImmutable bool        `json:"immutable"`             // the tag exists, and cannot be moved

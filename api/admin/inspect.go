@@ -33,7 +33,7 @@ type ImageDetails struct {
 	Files    []ImageFile   `json:"files,omitempty"`  // the layers of any other kind
 
 	Attachments []Attachment `json:"attachments"`
-	// Verified is what the mesh's signers have signed about Digest itself, or nil if there is nothing.
+	// Verified has the statements of the mesh's signers about Digest itself, or nil if there are none.
 	Verified *Verification `json:"verified,omitempty"`
 	// Blocked is the refusal that pulls of the image, or of one of its platforms, get.
 	Blocked string `json:"blocked,omitempty"`
@@ -90,7 +90,7 @@ func (p PlatformImage) Name() string {
 	return p.Platform + ":" + p.OSVersion
 }
 
-// ImageConfig is what the config of an image says about running it.
+// ImageConfig has the runtime settings from the config of an image.
 type ImageConfig struct {
 	Platform   string            `json:"platform,omitempty"`
 	OSVersion  string            `json:"osVersion,omitempty"`

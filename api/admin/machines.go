@@ -20,7 +20,7 @@ const (
 	MachineUnknown      = "unknown" // the files are written, but the agent cannot reach the runtime
 )
 
-// MachineReport is what the agent of one machine of a Kubernetes cluster tells the mesh.
+// MachineReport is the report that the agent of one machine of a Kubernetes cluster sends to the mesh.
 type MachineReport struct {
 	Cluster string `json:"cluster,omitempty"` // tells apart the clusters that share a mesh
 	Machine string `json:"machine"`

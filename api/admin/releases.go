@@ -64,7 +64,7 @@ func (g ReleaseGroup) DescribeWayBack() string {
 	return ""
 }
 
-// Release is what the tags of a group named at one time.
+// Release is the set of images that the tags of a group named at one time.
 type Release struct {
 	// ID stands for the transaction that ended the release, and so for the same images whatever follows.
 	ID      string         `json:"id"`

@@ -89,7 +89,7 @@ type RetentionStatus struct {
 
 	KeptByPins int `json:"keptByPins,omitempty"` // tags that would be due without their pins
 	DueImages  int `json:"dueImages,omitempty"`  // untagged images that have outlasted their period
-	// EarlierReleases is what pins keep now for rollbacks, whatever the rules say.
+	// EarlierReleases counts the images that pins keep now for rollbacks, whatever the rules say.
 	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
 	// DueEarlierReleases is the part of Bytes that does not expire, because pins keep it for rollbacks.
 	DueEarlierReleases EarlierReleases `json:"dueEarlierReleases,omitzero"`

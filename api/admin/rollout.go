@@ -41,7 +41,7 @@ type Straggler struct {
 	Name  string       `json:"name"`
 	Phase RolloutPhase `json:"phase"`
 	Why   string       `json:"why,omitempty"`
-	// MissingBytes is what the image lacked at the site's last report; zero if that is not known.
+	// MissingBytes is the number of bytes that the image lacked at the site's last report; zero if that is not known.
 	MissingBytes int64 `json:"missingBytes,omitempty"`
 	// Platforms are those that the site copies; empty means all.
 	Platforms []string `json:"platforms,omitempty"`

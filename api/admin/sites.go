@@ -67,7 +67,7 @@ func (s SiteSelector) String() string {
 	return s.Site + "[" + strings.Join(s.Labels, ",") + "]"
 }
 
-// SiteProfile is what an administrator decides about a site. A site never chooses any of it.
+// SiteProfile has the settings that an administrator chooses for a site. A site never chooses any of it.
 type SiteProfile struct {
 	Labels   []string          `json:"labels,omitempty"` // each KEY=VALUE
 	Allow    []string          `json:"allow,omitempty"`  // patterns of the repositories that the site may pull and list
@@ -275,7 +275,7 @@ type LackingSite struct {
 	LastServed digest.Digest `json:"lastServed,omitempty"`
 }
 
-// SiteUse is what a site's last report says of one image.
+// SiteUse describes the use of one image, according to a site's last report.
 type SiteUse struct {
 	Name     string    `json:"name"`
 	Reported time.Time `json:"reported"`

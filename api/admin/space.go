@@ -8,7 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Space is what one or more repositories store. A blob counts once in each repository that has it,
+// Space measures the content of one or more repositories. A blob counts once in each repository that has it,
 // whatever the number of copies.
 type Space struct {
 	// Bytes is the size of all manifests and of the stored blobs that they refer to. Quotas limit it.
@@ -103,7 +103,7 @@ type UntaggedList struct {
 type UntaggedImage struct {
 	Digest digest.Digest `json:"digest"`
 	Since  time.Time     `json:"since,omitzero"` // when it was pushed, or lost its last tag
-	// Bytes is what the image, its platforms and its attachments hold beyond the tagged images and the
+	// Bytes is the size of the data that the image, its platforms and its attachments hold beyond the tagged images and the
 	// newer untagged ones.
 	Bytes int64 `json:"bytes"`
 	// Retention says why the image stays, or when it goes. It is nil if the node cannot tell.

@@ -121,7 +121,7 @@ type RegistryList struct {
 	NameIsCentre bool `json:"nameIsCentre,omitempty"`
 	// Denied reports that the client may pull no repository at all.
 	Denied bool `json:"denied,omitempty"`
-	// ProbeReceipt is what this mesh answers to a probe with the client's login. It is empty while a member runs a
+	// ProbeReceipt is this mesh's answer to a probe with the client's login. It is empty while a member runs a
 	// release that knows no probes.
 	ProbeReceipt string `json:"probeReceipt,omitempty"`
 }

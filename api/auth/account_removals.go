@@ -18,7 +18,7 @@ import (
 // maxRemovalsPerShard lets the mesh remember 6,400 removed names.
 const maxRemovalsPerShard = 100
 
-// removalRecord is what remains of a removed account.
+// removalRecord is the record that the mesh keeps of a removed account.
 type removalRecord struct {
 	At              time.Time `json:"at"`
 	EndsCertificate bool      `json:"certificate,omitempty"`

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 )
 
-// BenchmarkRequest is what a request costs: who asks, and whether it may.
+// BenchmarkRequest measures the authentication and authorization of a request.
 func BenchmarkRequest(b *testing.B) {
 	n := house(b)
 	var rules strings.Builder
@@ -43,7 +43,7 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// BenchmarkNewToken is what a token costs that is made and then met first.
+// BenchmarkNewToken measures issuing a token and verifying it for the first time.
 func BenchmarkNewToken(b *testing.B) {
 	n := house(b)
 	b.ReportAllocs()

@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
-// agreed is what a mesh agrees on, in memory: the log's order is the order of
+// agreed is the replicated state of a mesh, in memory: the log's order is the order of
 // the lock.
 type agreed struct {
 	mu     sync.Mutex
@@ -255,7 +255,7 @@ func bearer(token string) *http.Request {
 	return r
 }
 
-// tokens is what the token endpoint answers.
+// tokens is the response of the token endpoint.
 type tokens struct {
 	Token     string    `json:"token"`
 	Access    string    `json:"access_token"`

@@ -42,7 +42,7 @@ func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 	switch {
 	case r.TLS != nil && !proxy.isProxied:
 		// A proxy that connects with TLS usually sends another server name than the Host, or none.
-		// If the two match, the request is what a direct client would send.
+		// If the two match, the request looks like that of a direct client.
 		return "https://" + r.Host, name != "" && strings.EqualFold(name, r.TLS.ServerName)
 	case r.TLS != nil || proxy.isHTTPS:
 		if proxy.isHTTPS && ((proxy.host != "" && !strings.EqualFold(proxy.host, r.Host)) || r.Host == localAddress(r)) {
@@ -114,7 +114,7 @@ func localAddress(r *http.Request) string {
 	return ""
 }
 
-// forwardedInfo is what the outermost proxy reports about the client's request.
+// forwardedInfo describes the client's request, as the outermost proxy reports it.
 type forwardedInfo struct {
 	isProxied  bool // the request has some proxy header
 	isHTTPS    bool

@@ -195,7 +195,7 @@ func TestHerdOfOneRobot(t *testing.T) {
 }
 
 // TestAttackManyPasswordsAtOnce has more passwords come than may wait, from
-// clients of whom some leave: each is answered, and none holds a place for ever.
+// clients of whom some leave: each is answered, and none holds a place indefinitely.
 func TestAttackManyPasswordsAtOnce(t *testing.T) {
 	n := house(t)
 	tries := 3 * runtime.GOMAXPROCS(0) * 151

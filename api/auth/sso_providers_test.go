@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
-// providerForm is what a provider sends for a developer, and the changes that make her an outsider.
+// providerForm has the claims that a provider sends for a developer, and the changes that make her an outsider.
 type providerForm struct {
 	name            string // of her account
 	token, userInfo idptest.Claims

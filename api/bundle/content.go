@@ -25,7 +25,7 @@ type ManifestSource interface {
 	ListReferrers(ctx context.Context, repo string, subject digest.Digest) ([]digest.Digest, error)
 }
 
-// Content is what one entry of a site list needs: the image for the entry's platforms, and the
+// Content lists the data that one entry of a site list needs: the image for the entry's platforms, and the
 // selected referrers of its manifests.
 type Content struct {
 	// Manifests ends with the entry's own manifest. If they are stored in this order, a repository

@@ -82,7 +82,7 @@ func responseError(req *http.Request, resp *http.Response) error {
 	return &Error{resp.StatusCode, body.Errors[0].Code, body.Errors[0].Message}
 }
 
-// isTLSPortMessage reports whether body is what a TLS port of Go's server or of nginx
+// isTLSPortMessage reports whether body is the message that a TLS port of Go's server or of nginx
 // answers to a plain HTTP request.
 func isTLSPortMessage(body []byte) bool {
 	text := strings.ToLower(string(body))

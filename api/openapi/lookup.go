@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Operation is what the audit log needs to know about an operation.
+// Operation describes an operation for the audit log.
 type Operation struct {
 	ID string
 	// Params and Switches are the declared parameters in the query. Switches are the boolean ones.

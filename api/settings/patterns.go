@@ -35,7 +35,7 @@ func (resolve PatternResolver) ResolveRule(p *Plan, patterns []string, isStored 
 }
 
 // ResolveFolderRule is ResolveRule for a rule that is confined to the folder of a team or an upstream. Its warnings
-// reveal no repository outside that folder. prefix is what the rule's patterns leave out of the mesh's names.
+// reveal no repository outside that folder. prefix is the part that the rule's patterns leave out of the mesh's names.
 func (resolve PatternResolver) ResolveFolderRule(p *Plan, prefix string, patterns []string, isStored bool) []string {
 	return resolve.resolveAndCheck(p, patterns, isStored, patternUse{prefix: prefix})
 }

@@ -9,7 +9,7 @@ import (
 // NoDirectives is the hash of empty directives.
 const NoDirectives = "0"
 
-// Directives are what a centre tells all its sites beside their images. A site stores them at once, whatever hold,
+// Directives are the instructions that a centre sends to all its sites beside their images. A site stores them at once, whatever hold,
 // pause, window or budget it has. List.Hash does not cover them, because older sites verify it.
 type Directives struct {
 	// Hash differs for other content, and for content that was withdrawn and given again. Sites only repeat it.

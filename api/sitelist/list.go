@@ -30,7 +30,7 @@ const (
 	hashBytes   = 16  // a site sends a hash with every poll, so it is kept short
 )
 
-// List is what a site must hold. If Base is set, it is only the difference from an earlier list;
+// List names the images that a site must hold. If Base is set, it is only the difference from an earlier list;
 // see Patch.
 type List struct {
 	Format int `json:"format"`

@@ -31,7 +31,7 @@ type Settings struct {
 	Resume Resume        `json:"resume,omitzero"`
 }
 
-// Resume is what `flotilla edge resume` last released from a hold; see List.IsCentreResumed and
+// Resume identifies the state that `flotilla edge resume` last released from a hold; see List.IsCentreResumed and
 // List.IsContentResumed.
 type Resume struct {
 	Centre string `json:"centre,omitempty"`

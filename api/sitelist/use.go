@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// MaxUseBytes is what Use.Images may add to MaxReportBytes.
+// MaxUseBytes is the size that Use.Images may add to MaxReportBytes.
 const MaxUseBytes = 128 << 10
 
 const maxUsedImages = 250

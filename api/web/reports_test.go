@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
-// These are what users report of the pages of other registries.
+// These tests cover faults that users report in the pages of other registries.
 
 // TestAnyName: every name that can be pushed can be listed, opened, deleted and put back,
 // also those that look like a part of an address.

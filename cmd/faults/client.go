@@ -230,7 +230,7 @@ func (c *client) list(ctx context.Context, n *rig.Node, path, field string) ([]s
 	}
 }
 
-// status is what this program reads of a node's own status.
+// status has the fields of a node's own status that this program reads.
 type status struct {
 	Leader  string `json:"leader"`
 	Term    uint64 `json:"term"`

@@ -14,7 +14,7 @@ import (
 
 // copies: members get their disks back from copies, which were taken one after
 // the other while the mesh ran. With one such member nothing is lost. With a
-// majority of them the mesh is what the later copy held, to the last write, and
+// majority of them the mesh has the state of the later copy, to the last write, and
 // the member that has more than that does not answer by it.
 func copies(ctx context.Context, w *world, _ options) error {
 	first := int(w.seed % 3)

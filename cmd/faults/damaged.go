@@ -78,7 +78,7 @@ func (w *world) damageState(n *rig.Node, images bool) error {
 	return rig.FlipByte(tables[0].File, at)
 }
 
-// reason is what a node that ends for damage must say.
+// reason is the message that a node must print when it exits because of damage.
 var reason = regexp.MustCompile(`(?i)damaged|corrupt|checksum`)
 
 // overcomes has a node read all its names, again and again, until it is whole or

@@ -95,7 +95,7 @@ func (w *world) scrubbed(ctx context.Context) {
 const healLimit = time.Minute
 
 // heal: of three nodes one is gone: the other two serve everything. Then its
-// disk is lost for good, and it is removed: every blob has two copies again
+// disk is permanently lost, and it is removed: every blob has two copies again
 // within a minute for each GiB that they had to copy.
 func heal(ctx context.Context, w *world, _ options) error {
 	const small, large, size = 24, 16, 64 << 20

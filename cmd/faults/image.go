@@ -140,7 +140,7 @@ func (l *ledger) all() (kept, deleted []*image) {
 	return slices.Clone(l.kept), slices.Clone(l.deleted)
 }
 
-// moment is what must be there, and what must not, at one time.
+// moment lists the content that must exist, and that must not, at one time.
 type moment struct{ kept, deleted []*image }
 
 func (l *ledger) now() moment {

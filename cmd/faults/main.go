@@ -37,7 +37,7 @@ type options struct {
 	isFull     bool     // every case of the claims and of the broken links, not a seeded few
 }
 
-// older is what an upgrade begins with, beside what rig.Lacks tells about.
+// older describes the version that an upgrade begins with, in addition to rig.Lacks.
 const older = "a binary of an older feature level"
 
 // lacking reports whether the machine lacks what is needed, and what.

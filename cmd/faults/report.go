@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// report is what a whole run found.
+// report has the findings of a whole run.
 type report struct {
 	out io.Writer
 

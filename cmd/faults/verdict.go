@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// figures is what the invariants are judged by, beside what was found wrong.
+// figures has the measurements by which the invariants are judged, in addition to the faults found.
 type figures struct {
 	images      int             // acknowledged pushes
 	pulls       int             // images pulled whole and hashed at the end

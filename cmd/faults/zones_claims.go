@@ -48,7 +48,7 @@ func possibleLosses(mesh []*rig.Node, r *rand.Rand) (all []loss) {
 	return all
 }
 
-// claim is what status promises about a loss.
+// claim is the forecast of the status for a loss.
 type claim struct {
 	pushesGoOn    bool
 	nothingIsLost bool

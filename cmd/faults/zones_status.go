@@ -40,7 +40,7 @@ type meshStatus struct {
 	} `json:"brokenLinks"`
 }
 
-// zoneStatus is what status says about one zone. A nil number is unknown.
+// zoneStatus is the status of one zone. A nil number is unknown.
 type zoneStatus struct {
 	Name          string `json:"name"`
 	PushesSurvive bool   `json:"pushesSurvive"`

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/faults/rig"
 )
 
-// defaultLink is slow enough that a copy which no push waits for is still on its way when the
+// defaultLink is slow enough that a copy which no push waits for is still in transit when the
 // push is confirmed.
 func defaultLink() rig.Link { return rig.Link{RoundTrip: 30 * time.Millisecond, Mbit: 20} }
 

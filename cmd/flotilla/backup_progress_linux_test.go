@@ -46,7 +46,7 @@ func TestProgress(t *testing.T) {
 		if !strings.Contains(text, row.want) {
 			t.Errorf("%s: the terminal shows %q, want %q", row.args[0], text, row.want)
 		}
-		// What stays there is what the command says: the bar is taken away.
+		// Only the command's messages remain there: the bar is erased.
 		if last := text[strings.LastIndexByte(text, '\r')+1:]; !row.fail && last != "\x1b[K\a" {
 			t.Errorf("%s: it leaves %q", row.args[0], last)
 		}

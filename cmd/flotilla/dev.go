@@ -46,7 +46,7 @@ type devNode struct {
 	name string
 }
 
-// devFleet is what `flotilla dev` has started so far.
+// devFleet tracks the nodes that `flotilla dev` has started so far.
 type devFleet struct {
 	nodes, sites []devNode
 	samples      []string // names of the pushed images

@@ -17,7 +17,7 @@ import (
 // maxUndoSteps limits the undos that flotilla history offers.
 const maxUndoSteps = 5
 
-// undoAdvice is what flotilla history prints below its table.
+// undoAdvice has the commands that flotilla history prints below its table.
 type undoAdvice struct {
 	commands []string
 	changes  []admin.ReleaseChange // that the commands make to existing tags

@@ -123,7 +123,7 @@ func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
 	return w.Flush()
 }
 
-// untaggedTotal is what gc reports of the untagged images of all repositories.
+// untaggedTotal is the sum that gc reports for the untagged images of all repositories.
 type untaggedTotal struct {
 	UntaggedImages int   `json:"untaggedImages,omitempty"`
 	UntaggedBytes  int64 `json:"untaggedBytes,omitempty"`

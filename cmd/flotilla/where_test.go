@@ -94,7 +94,7 @@ of the listed blobs, a: complete; b: 1 of 2 blobs, 8.0 MiB missing; c: at least 
 	}
 }
 
-// TestWhereAsks: the question is what the node takes, and may be asked with a
+// TestWhereAsks: the request has the form that the node accepts, and may be asked with a
 // password of one's own.
 func TestWhereAsks(t *testing.T) {
 	t.Parallel()

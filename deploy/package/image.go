@@ -52,7 +52,7 @@ type manifest struct {
 	Annotations   map[string]string `json:"annotations,omitempty"`
 }
 
-// config is what a container runtime reads of an image.
+// config is the configuration that a container runtime reads from an image.
 type config struct {
 	platform
 	Created time.Time `json:"created"`

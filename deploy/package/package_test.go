@@ -189,7 +189,7 @@ func TestPackageVersion(t *testing.T) {
 	}
 }
 
-// Each package must upgrade those before it. The first two are what the releases 0.2.0 and 0.3.0 called themselves.
+// Each package must upgrade those before it. The first two are the versions that 0.2.0 and 0.3.0 reported.
 func TestPackageManagersOrderVersions(t *testing.T) {
 	versions := []string{
 		"0.0.0-20261225113430-7bb974572ef7", "0.0.0-20261228114602-878880970829",

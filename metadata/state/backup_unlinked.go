@@ -10,7 +10,7 @@ import (
 )
 
 // VisitUnlinked calls visit, in the order of the digests, with the blobs that a manifest references and
-// Wanted omits, such as the layers of cached images. Size is what the manifest claims, or -1 if the
+// Wanted omits, such as the layers of cached images. Size is the size that the manifest claims, or -1 if the
 // manifest's body is not in the metadata.
 func (c *Checkpoint) VisitUnlinked(visit func(Want) error) error {
 	cursor, err := newDigestCursor(c.db, []byte{keyDigest})

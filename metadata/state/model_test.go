@@ -515,7 +515,7 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	return c
 }
 
-// TestModel: whatever is applied, the state is what the model says, and it is
+// TestModel: whatever is applied, the state matches the model, and it is
 // the same bytes however the log was cut into batches, replayed after
 // restarts, and carried over by a snapshot midway.
 func TestModel(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// Space is what a repository stores. It counts each digest once, whatever the number of copies.
+// Space measures the content of a repository. It counts each digest once, whatever the number of copies.
 type Space struct {
 	// Bytes is the size of the manifests, and of the linked blobs that they reference.
 	Bytes int64
@@ -39,7 +39,7 @@ func (s *Space) Add(other Space) {
 type UntaggedImage struct {
 	Digest digest.Digest
 	Since  time.Time // when it was pushed or lost its last tag; zero below level 2
-	// Bytes is what the image, its children and its attachments hold beyond the tagged images and
+	// Bytes is the size of the data that the image, its children and its attachments hold beyond the tagged images and
 	// the newer untagged ones. The sum for a repository is Space.UntaggedBytes.
 	Bytes int64
 }

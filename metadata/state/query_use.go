@@ -8,7 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Use is what the mesh knows of the pulls of a manifest. It is zero below level 8.
+// Use is the mesh's record of the pulls of a manifest. It is zero below level 8.
 type Use struct {
 	// Pulled is the first pull on the last day that had one, or zero if none is known.
 	Pulled time.Time

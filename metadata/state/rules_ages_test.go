@@ -273,7 +273,7 @@ func TestLevelOne(t *testing.T) {
 }
 
 // TestLevelTwo: while a member of level 2 remains, and later if nothing of level
-// 3 is asked for, the state is what it makes of the log.
+// 3 is asked for, the state equals the one that it derives from the log.
 func TestLevelTwo(t *testing.T) {
 	r := newReplica(t)
 	newer := joined("2", "two", "k2")

@@ -79,8 +79,8 @@ func TestLateRetry(t *testing.T) {
 	}
 }
 
-// TestLevelThree: while a member of level 3 remains, the state is what it makes
-// of the log, though it knows nothing of names that come too late.
+// TestLevelThree: while a member of level 3 remains, the state equals the one that it derives
+// from the log, though it knows nothing of names that come too late.
 func TestLevelThree(t *testing.T) {
 	newer := joined("2", "two", "k2")
 	newer.Level = FeatureLevel

@@ -19,7 +19,7 @@ func by(account string, c *wire.Command) *wire.Command {
 	return c
 }
 
-// memberAtLevel is what the only member of a mesh says when it knows a level.
+// memberAtLevel is the announcement of a mesh's only member when it knows a level.
 func memberAtLevel(level uint32) *wire.Member {
 	m := joined("1", "n1", "k1")
 	m.Level = level

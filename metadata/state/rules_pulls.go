@@ -16,7 +16,7 @@ const (
 	maxIndexesPerPull = 100
 )
 
-// useRecord is what is known of the use of a manifest. Both fields are log times, or 0.
+// useRecord is the stored record of the use of a manifest. Both fields are log times, or 0.
 type useRecord struct {
 	pulled int64
 	copied int64 // when it was restored, put back or migrated; its pulls before that are not known

@@ -308,7 +308,7 @@ func (s *newManifestSizes) record(manifest repoDigest, size int64, wasStored boo
 	(*s)[manifest] = size
 }
 
-// holding is what one digest adds to Space.Bytes of a repository, before and after a batch.
+// holding is the size that one digest adds to Space.Bytes of a repository, before and after a batch.
 type holding struct {
 	repo          string
 	before, after int64

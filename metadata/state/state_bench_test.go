@@ -55,7 +55,7 @@ func BenchmarkApplyBatch(b *testing.B) {
 	}
 }
 
-// BenchmarkHistory is what a push costs without the history, and with it: in a mesh
+// BenchmarkHistory measures a push without the history, and with it: in a mesh
 // whose history is full, so that each push drops what another made.
 func BenchmarkHistory(b *testing.B) {
 	for _, level := range []uint32{LevelHistory - 1, LevelHistory} {
@@ -93,7 +93,7 @@ func BenchmarkLink(b *testing.B) {
 	}
 }
 
-// BenchmarkRestore is what a follower does with a stream of 10,000 images, and
+// BenchmarkRestore measures how a follower restores a stream of 10,000 images, and
 // what it costs to make one.
 func BenchmarkRestore(b *testing.B) {
 	r := sparse(b)
@@ -126,7 +126,7 @@ func BenchmarkRestore(b *testing.B) {
 	})
 }
 
-// BenchmarkRead is what a pull by tag, and one by digest, asks of the state.
+// BenchmarkRead measures the reads of the state for a pull by tag, and for a pull by digest.
 func BenchmarkRead(b *testing.B) {
 	const images = 20_000
 	r := sparse(b)
@@ -184,7 +184,7 @@ func BenchmarkRead(b *testing.B) {
 	})
 }
 
-// BenchmarkHomes is what pins cost a pass for each blob, in a mesh of 20,000
+// BenchmarkHomes measures the cost of pins for each blob of a pass, in a mesh of 20,000
 // images: of a repository that no pin is about, of one of which all is pinned,
 // and of one of which a tag is.
 func BenchmarkHomes(b *testing.B) {
@@ -213,7 +213,7 @@ func BenchmarkHomes(b *testing.B) {
 	}
 }
 
-// BenchmarkLists is what the lists of people cost that has 100,000 tags in 1,000
+// BenchmarkLists measures the listings of a mesh that has 100,000 tags in 1,000
 // repositories, and a full history.
 func BenchmarkLists(b *testing.B) {
 	const repos, each = 1000, 100

@@ -357,7 +357,7 @@ func TestSkip(t *testing.T) {
 }
 
 // TestUnknown: an entry that this version does not know ends the state at the
-// entry before it, for good.
+// entry before it, permanently.
 func TestUnknown(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"no protobuf":  []byte("\xff\xff\xff"),

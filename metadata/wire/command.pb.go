@@ -1,4 +1,4 @@
-// The entries of the Raft log. Field numbers are for ever: a log written by an
+// The entries of the Raft log. Field numbers are permanent: a log written by an
 // old node is applied by a new one, and in a rolling upgrade the other way
 // round. A field may be added only where an old node may ignore it, or where all
 // do until every member has the level that brought it; anything else is a new
@@ -2370,10 +2370,10 @@ func (x *Standing) GetDomain() string {
 	return ""
 }
 
-// Policy is what the mesh does with names by itself.
+// Policy has the rules for the mesh's automatic changes to names.
 type Policy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	UntaggedAfter int64                  `protobuf:"varint,1,opt,name=untagged_after,json=untaggedAfter,proto3" json:"untagged_after,omitempty"` // nanoseconds that a manifest without a tag is kept; 0 keeps it for ever
+	UntaggedAfter int64                  `protobuf:"varint,1,opt,name=untagged_after,json=untaggedAfter,proto3" json:"untagged_after,omitempty"` // nanoseconds that a manifest without a tag is kept; 0 keeps it indefinitely
 	Replicas      *int64                 `protobuf:"varint,2,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`                          // level 6; the new number of copies of each blob, and nothing else changes
 	SurviveZone   *bool                  `protobuf:"varint,3,opt,name=survive_zone,json=surviveZone,proto3,oneof" json:"survive_zone,omitempty"` // level 7; whether pushes must survive the loss of a zone, and nothing else changes
 	MainZone      *string                `protobuf:"bytes,4,opt,name=main_zone,json=mainZone,proto3,oneof" json:"main_zone,omitempty"`           // level 7; the zone that should lead, or "" for none, and nothing else changes

@@ -16,7 +16,7 @@ import (
 // offsets (start, end), zeros, and the CRC-32 of all that in the last four bytes. It is cut off before the commit.
 const (
 	rangeEntrySize = 16
-	// maxTableRanges is what fits into one block. Of more ranges, the shortest are fetched again.
+	// maxTableRanges is the number of ranges that fit into one block. Of more ranges, the shortest are fetched again.
 	maxTableRanges = (blockSize - crc32.Size) / rangeEntrySize
 )
 

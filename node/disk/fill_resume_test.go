@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// link is a source over a link that breaks after so many bytes, for ever.
+// link is a source over a link that breaks after so many bytes, again and again.
 type link struct {
 	blob  []byte
 	left  int

@@ -24,7 +24,7 @@ type Client struct {
 	IsUnidentified bool
 }
 
-// Budget is what all requests together may use. It is safe for concurrent use.
+// Budget limits the resources that all requests together may use. It is safe for concurrent use.
 type Budget struct {
 	total Weight
 
@@ -38,7 +38,7 @@ func NewBudget(total Weight) *Budget {
 	return &Budget{total: total, free: total, held: map[Client]Weight{}}
 }
 
-// Lease is what one request holds. The zero value belongs to no budget, and is granted everything.
+// Lease is the part of a Budget that one request holds. The zero value belongs to no budget, and is granted everything.
 type Lease struct {
 	budget *Budget
 	client Client

@@ -81,7 +81,7 @@ func (a *Attempt) Silence() time.Duration {
 	return a.recorder.readClock() - time.Duration(a.advancedAt.Load())
 }
 
-// isAwaitingTransfer reports whether the request waits for a blob that is on its way to this node.
+// isAwaitingTransfer reports whether the request waits for a blob that is in transit to this node.
 func (a *Attempt) isAwaitingTransfer() bool {
 	return a.request.Step == PullBlob && a.recorder.isArriving(a.request.Reference)
 }

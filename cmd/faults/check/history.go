@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Kind is what a request does to a tag.
+// Kind is the operation of a request on a tag.
 type Kind string
 
 // The requests on a tag.
@@ -44,7 +44,7 @@ func (o Op) String() string {
 	return fmt.Sprintf("%9.3f %s client %d at %s: %s %.19s found=%v", o.Call.Seconds(), end, o.Client, o.Where, o.Kind, o.Digest, o.Found)
 }
 
-// History is what happened, from many clients at once.
+// History records the requests of many concurrent clients.
 type History struct {
 	mu    sync.Mutex
 	begun time.Time

@@ -76,7 +76,7 @@ func TestShortest(t *testing.T) {
 	}
 }
 
-// A tag that cannot be decided in time is not taken for good.
+// A tag that cannot be decided in time does not count as correct.
 func TestUndecided(t *testing.T) {
 	h := NewHistory()
 	for i := range 200 {

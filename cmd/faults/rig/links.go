@@ -43,7 +43,7 @@ type links struct {
 	running sync.WaitGroup
 }
 
-// packet is an IP packet on its way across a link.
+// packet is an IP packet in transit across a link.
 type packet struct {
 	data []byte
 	due  time.Time

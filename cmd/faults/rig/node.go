@@ -219,7 +219,7 @@ func (n *Node) mayEnd() *process {
 	return n.run
 }
 
-// Ended waits until the process has ended by itself, which is what is expected
+// Ended waits until the process has ended by itself, as is expected
 // of it now.
 func (n *Node) Ended(ctx context.Context) error {
 	p := n.mayEnd()

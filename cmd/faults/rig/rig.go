@@ -12,7 +12,7 @@ import (
 	"sync"
 )
 
-// Config is what a mesh is made of.
+// Config describes a mesh.
 type Config struct {
 	Binary   string   // flotilla
 	Dir      string   // for disks and logs; exists

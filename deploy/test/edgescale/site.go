@@ -42,7 +42,7 @@ type site struct {
 	retryAfter time.Duration // that the last answer asked for
 }
 
-// siteState is what the simulation may see of a site.
+// siteState is the part of a site's state that the simulation may read.
 type siteState struct {
 	changingDigest string // of changingRepo in the site's list
 	blocks         int

@@ -102,7 +102,7 @@ func (d drawer) drawPull() step {
 	return s
 }
 
-// drawRead often adds a new image, whose layer is still on its way or only at the upstream.
+// drawRead often adds a new image, whose layer is still in transit or only at the upstream.
 func (d drawer) drawRead() step {
 	s := d.pickImage()
 	if d.steps[len(d.steps)-1].action != "read" && drawBelow(d.t, 3) > 0 {

@@ -73,7 +73,7 @@ type signature struct {
 	tag string
 }
 
-// imageEntry is what the ledger knows of an image. Each image is in one repository.
+// imageEntry is the ledger's record of an image. Each image is in one repository.
 type imageEntry struct {
 	image
 	label, repo string
@@ -108,7 +108,7 @@ func (e imageEntry) listManifests() []image {
 	return all
 }
 
-// tagEntry is what the ledger knows of a tag other than a signature's.
+// tagEntry is the ledger's record of a tag other than a signature's.
 type tagEntry struct {
 	image      string // label
 	previous   string // label of the image to which a recall would return it, or "" if that is not certain

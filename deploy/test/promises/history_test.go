@@ -18,7 +18,7 @@ import (
 
 const (
 	historyDays = 400
-	// openingDays outlasts every period of the rules. So long, the shop stays away and the centre is not replaced,
+	// openingDays outlasts every period of the rules. So long, the shop stays offline and the centre is not replaced,
 	// and each witness comes to depend on its one reason.
 	openingDays = 60
 	// closingDay is the day from which nothing is purged or restored, so that housekeeping alone frees the bytes.

@@ -20,7 +20,7 @@ import (
 // expiringTag is the only tag that the retention rules of the scripts remove.
 const expiringTag = "nightly"
 
-// model is what a user would know who has seen all steps and their answers.
+// model is the state expected by a user who has seen all steps and their answers.
 type model struct {
 	confirmed map[name]confirmedTag
 	// sent has, for each repository, the manifests that may have reached it.
@@ -201,7 +201,7 @@ func (w *world) readInventory(ctx context.Context) (inventory, error) {
 	return v, nil
 }
 
-// selection is what a pin, a sync or a bundle asks for.
+// selection describes the images that a pin, a sync or a bundle asks for.
 type selection struct {
 	repo, tag string // patterns; an empty tag selects all
 	platform  string // as in the API, such as linux/arm64

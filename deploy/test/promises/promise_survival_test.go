@@ -55,7 +55,7 @@ func (w *world) pullWithout(ctx context.Context, s step, c claim, targets []targ
 	return w.pullTargets(ctx, c, w.upOutside(s.at)[0], targets)
 }
 
-// forecast is what the status says about the loss of a place.
+// forecast is the prediction of the status for the loss of a place.
 type forecast struct {
 	claim              claim
 	pushesSurvive      bool

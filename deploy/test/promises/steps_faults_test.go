@@ -92,7 +92,7 @@ func (w *world) loseFile(ctx context.Context, s step) error {
 		return err
 	}
 	layer, files := buildImage(s.image).topLayer(), map[*machine]string{}
-	err := poll(ctx, time.Second, func() error { // a copy may be on its way
+	err := poll(ctx, time.Second, func() error { // a copy may be in transit
 		for _, m := range w.machinesAt(s.at) {
 			if file := m.findFile(layer); file != "" {
 				files[m] = file

@@ -40,7 +40,7 @@ type Config struct {
 	IsResyncing bool
 	// Distrust, unless nil, is a reason to replace all stores, whatever their checksums say.
 	Distrust error
-	// KeepsOldFiles says that the stores have confirmed changes which the mesh lacks, so a repair must keep them for good.
+	// KeepsOldFiles says that the stores have confirmed changes which the mesh lacks, so a repair must keep them permanently.
 	KeepsOldFiles bool
 	Limits        raftstore.Limits
 	Fatal         func(error) // receives the failed writes of a repair

@@ -17,7 +17,7 @@ import (
 const (
 	// LossFile, within Config.Dir, holds a lossRecord.
 	LossFile = "loss.json"
-	// reseededFile, within Config.Dir, is what release 0.5.0 wrote in place of a Loss with EndsWithList.
+	// reseededFile, within Config.Dir, is the file that version 0.5.0 wrote in place of a Loss with EndsWithList.
 	reseededFile = "reseeded"
 	// maxLosses limits the record. The oldest go first, whose holds end first.
 	maxLosses = 8

@@ -12,7 +12,7 @@ import (
 )
 
 // remainsDir, within Config.Dir, has a snapshot stream of what a sole voter could still read before a Refetch. The other
-// members may have been away for long, and have less.
+// members may have been offline for long, and have less.
 const (
 	remainsDir  = "remains"
 	remainsFile = "stream"

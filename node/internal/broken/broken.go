@@ -46,7 +46,7 @@ type Service struct {
 	// CheckMirrored returns nil if the cache or the upstream supplies a mirrored image.
 	CheckMirrored func(ctx context.Context, repo string, d digest.Digest) error
 	// CheckRequirements returns ErrDenied if the image lacks a signature or an attestation that the tag needs. The further
-	// arguments are what an undeletion would bring back before; see api.Verifier.
+	// arguments name the content that an undeletion would bring back before; see api.Verifier.
 	CheckRequirements func(context.Context, metadata.TagTarget, []metadata.TagTarget, []oci.Manifest, oci.ManifestLoader) error
 	PlanUndelete      func(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error)
 	// ListLostBlocks returns the blocks that sites enforce, and that this mesh has lost in a restore.

@@ -102,7 +102,7 @@ func newCounts() Counts {
 	return Counts{OnlyInZone: map[string]Tally{}, OnlyOnNode: map[string]int64{}}
 }
 
-// risk is what is wrong with one blob. The zero value means that nothing is.
+// risk describes the problems of one blob. The zero value means that it has none.
 type risk struct {
 	onlyZone, onlyNode string // see Counts
 	availability       Availability
@@ -115,7 +115,7 @@ type risk struct {
 	dependsOnRoster bool
 }
 
-// standInWindow is how long after a push a copy may still be on its way to a node that stands in for
+// standInWindow is how long after a push a copy may still be in transit to a node that stands in for
 // an owner that is down.
 const standInWindow = 10 * time.Minute
 

@@ -76,7 +76,7 @@ func containsNode(nodes []ring.Node, id string) bool {
 	return slices.ContainsFunc(nodes, func(n ring.Node) bool { return n.ID == id })
 }
 
-// location is what the members answered about one blob.
+// location has the members' answers about one blob.
 type location struct {
 	digest    digest.Digest
 	owners    []ring.Node    // the homes that it has while all members have room

@@ -130,7 +130,7 @@ func (p Protection) checkSteps(view *metadata.TagView, steps []step) error {
 }
 
 // checkNotListed returns ErrDenied if one of the manifests is a listed image, or a platform or attachment
-// of one. name is what the client wants to delete.
+// of one. name is the name that the client wants to delete.
 func (p Protection) checkNotListed(view *metadata.TagView, repo, name string, manifests ...digest.Digest) error {
 	refuse := func(image string) error {
 		return oci.ErrDenied.Because("%s is needed for %s, which is %s; %s", name, image, Listed, p.ListedAdvice)

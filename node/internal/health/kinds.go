@@ -93,7 +93,7 @@ const (
 	LevelHeld          Code = "level-held"
 )
 
-// Kind is what all warnings with one Code have in common.
+// Kind has the properties that all warnings with one Code share.
 type Kind struct {
 	Code     Code
 	Severity string   // see admin.Warning

@@ -3,7 +3,7 @@ package health
 import "github.com/flotilla-registry/flotilla/api/admin"
 
 const failoverRemedy = "start or reconnect the voters that are down; " +
-	"if they are lost for good, fail over as flotilla recover --help describes"
+	"if they are lost permanently, fail over as flotilla recover --help describes"
 
 // Remedy says what an operator should do about warnings of this kind. Every row of Kinds has one.
 func (k Kind) Remedy() string {

@@ -31,7 +31,7 @@ type follower struct {
 	epoch     int // counts the calls of makeAllDue, so that a check which is running stays due
 }
 
-// followSchedule is what the leader remembers of the last check of a rule. A new leader has none, and
+// followSchedule is the leader's record of the last check of a rule. A new leader has none, and
 // checks at once.
 type followSchedule struct {
 	due         time.Time

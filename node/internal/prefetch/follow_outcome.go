@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// followRule is what a pin on mirrored names selects at the upstream. Pins that differ only in their
+// followRule describes the tags that a pin on mirrored names selects at the upstream. Pins that differ only in their
 // zone or their copies share a rule, and so share its checks.
 type followRule struct{ repo, tag, platform string }
 

@@ -59,7 +59,7 @@ func (s *Service) AddLinkFailures(failures []mesh.Failure) []mesh.Failure {
 	return failures
 }
 
-// keeperReport is what a keeper that lacks pinned blobs reports about itself.
+// keeperReport is the progress report of a keeper that lacks pinned blobs.
 type keeperReport struct {
 	health   mesh.Health
 	failures []mesh.Failure // the latest first; empty for a node of an earlier version

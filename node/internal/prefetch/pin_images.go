@@ -48,7 +48,7 @@ func (c *pinCheck) findIncompleteImages(ctx context.Context) error {
 }
 
 // explainLackingPart names a part that p requires of an image and that is lacking, or returns "".
-// countUnlinkedBlobs counts the blobs of mirrored images instead, since these are on their way.
+// countUnlinkedBlobs counts the blobs of mirrored images instead, since these are in transit.
 func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredImage) string {
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
 	defer cancel()

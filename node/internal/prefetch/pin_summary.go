@@ -22,14 +22,14 @@ const (
 	idleSummaryTTL = time.Minute
 )
 
-// pinSummary is what the metadata alone shows of the pins.
+// pinSummary is the state of the pins according to the metadata alone.
 type pinSummary struct {
 	incomplete []admin.Pin
 	unheld     int // see admin.PinsStatus.UnheldCount
 }
 
 // IncompletePins returns the pins that this replica's metadata shows to be incomplete. Unlike
-// PinStatus it asks no member, so it omits those whose linked blobs are still on their way to the
+// PinStatus it asks no member, so it omits those whose linked blobs are still in transit to the
 // zone; see mesh.Health.Unkept. isKnown is false until the first summary has ended.
 func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown bool) {
 	summary, isKnown := s.awaitSummary(ctx)

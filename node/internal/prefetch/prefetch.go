@@ -83,7 +83,7 @@ type Members interface {
 	Down(id string) bool
 }
 
-// Config is what the package needs from its node. All fields but the durations are required.
+// Config has the dependencies that the node supplies. All fields but the durations are required.
 type Config struct {
 	ID       string // this node's UUID
 	Zone     string

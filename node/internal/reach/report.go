@@ -24,7 +24,7 @@ const (
 	delaysMark = '.'
 )
 
-// report is what a node has published about its links and delays. The zero value reports no problem.
+// report has the measurements that a node has published about its links and delays. The zero value reports no problem.
 type report struct {
 	isBehind  bool
 	isInverse bool

@@ -10,7 +10,7 @@
 //	guess.go       how far a plan rests on a guess
 //	keep.go        the images of the releases that stay for recalls, and the mirrored tags that have returned
 //
-// A release is what all tags of a group named at one time. A tag that no --together pin selects is a group of its own.
+// A release is the set of images that all tags of a group named at one time. A tag that no --together pin selects is a group of its own.
 // Three cases have rules of their own, because no single walk gives their released plans:
 //
 //	new_tag.go     the group of a tag that has no earlier image

@@ -20,7 +20,7 @@ type Guess struct {
 	MayBeGood []Move
 }
 
-// GuessWarning is what users are told about a release that is a guess.
+// GuessWarning is the warning about a release that is a guess.
 const GuessWarning = "the earlier release is a guess from the times of pushes; one flotilla tag command with all images records a release"
 
 // Describe returns a warning with the commands that correct the guess, or "" if none was made.

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Release is what the slots of a Series named after one transaction.
+// Release is the set of images that the slots of a Series named after one transaction.
 type Release struct {
 	// ID is derived from the transaction, so it stands for the same images whatever follows.
 	ID     string

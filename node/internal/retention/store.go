@@ -61,7 +61,7 @@ func progressTable() settings.Table[progressRecord] {
 	return settings.Table[progressRecord]{Prefix: "retention-progress/", Noun: "records of retention", Max: 1}
 }
 
-// basis is what a policy rests on beside its rules.
+// basis has the inputs of a policy other than its rules.
 type basis struct {
 	KeepUntagged time.Duration `json:"keepUntagged,omitempty"`
 	Protections  string        `json:"protections,omitempty"` // a hash of each line of Protection.Basis, separated by spaces

@@ -31,7 +31,7 @@ const (
 	capacityPercent = 75
 )
 
-// fetchState is what the leader remembers of an entry.
+// fetchState is the leader's record of the fetches for an entry.
 type fetchState struct {
 	due     time.Time
 	backoff time.Duration

@@ -19,7 +19,7 @@ const (
 	maxMemberViewSize = 64 << 20
 )
 
-// memberView is what only one member knows. It has each image once, because most machines run the same ones.
+// memberView has the reports that only one member knows. It has each image once, because most machines run the same ones.
 type memberView struct {
 	Images   []reportedImage `json:"images,omitempty"`
 	Machines []machineView   `json:"machines,omitempty"`

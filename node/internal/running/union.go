@@ -28,7 +28,7 @@ const (
 	calendarRowID = "current"
 )
 
-// image is what a zone must hold so that a pod can start again. It has a tag, a digest or both.
+// image is an image that a zone must hold so that a pod can start again. It has a tag, a digest or both.
 type image struct {
 	Zone     string        `json:"zone,omitempty"`
 	Repo     string        `json:"repo,omitempty"`

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// Member is what a member says about the files that it has loaded. Only Name is set if it has not answered.
+// Member is a member's report about the files that it has loaded. Only Name is set if it has not answered.
 type Member struct {
 	Name               string    `json:"-"`
 	SecretIDs          []string  `json:"secretIDs"` // see trust.Trust.SecretIDs
@@ -51,7 +51,7 @@ type Service struct {
 // New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
-// valueFindings is what follows from this node's replica and secrets alone. It is immutable.
+// valueFindings has the findings that follow from this node's replica and secrets alone. It is immutable.
 type valueFindings struct {
 	stolen stolenSet
 	open   []admin.OpenSecret // without accepted ones

@@ -31,7 +31,7 @@ const (
 	maxEnvelopeSignatures = 8
 )
 
-// claim is what a signer has stated about an image.
+// claim is a signer's statement about an image.
 type claim struct {
 	signer, predicateType string
 	time                  time.Time // zero if the predicate has none

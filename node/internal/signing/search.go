@@ -40,7 +40,7 @@ func (l limits) String() string {
 	return fmt.Sprintf("%d files and %s", l.maxFiles, admin.FormatSize(l.maxNewestBytes))
 }
 
-// transaction is what becomes visible together with a tag; see api.Verifier.
+// transaction is the content that becomes visible together with a tag; see api.Verifier.
 type transaction struct {
 	tags      []metadata.TagTarget
 	added     []oci.Manifest

@@ -14,7 +14,7 @@ import (
 // certificateWarningPeriod is how long before its expiry a client certificate causes a warning.
 const certificateWarningPeriod = 14 * 24 * time.Hour
 
-// Health is what the settings alone show about an upstream. It is the same on every node that has
+// Health is the state of an upstream according to the settings alone. It is the same on every node that has
 // the same secrets.
 type Health struct {
 	// SecretError is set if the password or the client key cannot be decrypted.

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
-// meshView is what this node knows of the members at one moment.
+// meshView is this node's view of the members at one moment.
 type meshView struct {
 	leader  string            // UUID; empty if none is known
 	members []metadata.Member // sorted by UUID

@@ -15,7 +15,7 @@ import (
 // pageSize is the number of changes that one read of the history returns.
 const pageSize = 256
 
-// event is what happened to one tag, or to a deleted image that had none.
+// event is a change of one tag, or of a deleted image that had none.
 type event struct {
 	change metadata.NameChange
 	kind   string // such as admin.EventTagged

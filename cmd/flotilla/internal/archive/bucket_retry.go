@@ -45,7 +45,7 @@ func newRetryRule(timeout time.Duration, warn func(cause error)) *retryRule {
 	return &retryRule{timeout: timeout, warn: warn, warnings: rate.Sometimes{Interval: time.Minute}}
 }
 
-// send calls request until it succeeds, fails for good, or has used up its time.
+// send calls request until it succeeds, fails permanently, or has used up its time.
 func (r *retryRule) send(ctx context.Context, request func(context.Context) error) error {
 	tries := attempts{rule: r}
 	return tries.send(ctx, request)

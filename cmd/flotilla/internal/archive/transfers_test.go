@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-// farBucket delays each request, and records the most blobs and bytes that were on their way at once.
+// farBucket delays each request, and records the most blobs and bytes that were in transit at once.
 type farBucket struct {
 	s3 *fakeS3
 

@@ -22,7 +22,7 @@ func (r *recorder) Do(req *http.Request) (*http.Response, error) {
 }
 
 // TestTokenInPlainText: the operator's token is not made for a request that others could read
-// on its way. No request is sent here.
+// in transit. No request is sent here.
 func TestTokenInPlainText(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(strings.Repeat("QUFB", 11)), 0o600); err != nil {

@@ -18,7 +18,7 @@ import (
 
 const (
 	expiryWarningPeriod = 7 * 24 * time.Hour
-	// maxClockSkew is what nodes allow for tokens.
+	// maxClockSkew is the difference between clocks that nodes allow for tokens.
 	maxClockSkew = 5 * time.Minute
 	clockRemedy  = "synchronise the clock of this machine, and those of the nodes, with NTP"
 )

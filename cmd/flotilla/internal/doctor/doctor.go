@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
-// machine is what the checks know of the client's machine.
+// machine describes the client's machine for the checks.
 type machine struct {
 	network     network.Network
 	lookupHost  func(ctx context.Context, host string) ([]string, error)

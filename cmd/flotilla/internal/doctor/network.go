@@ -209,7 +209,7 @@ func (d *doctor) checkProtocol(ctx context.Context) []finding {
 	return one(passed("plain HTTP"))
 }
 
-// isMemberCertificate reports whether c is what a node shows to other nodes, which package trust names by a URI.
+// isMemberCertificate reports whether c is the certificate that a node shows to other nodes, which package trust names by a URI.
 func isMemberCertificate(c *x509.Certificate) bool {
 	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "flotilla" })
 }

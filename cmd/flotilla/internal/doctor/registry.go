@@ -72,7 +72,7 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 		remedy := "see which members are down or cut off with flotilla status"
 		if status.Leader == "" {
 			// The words are those of the warning no-quorum, so that they are printed once.
-			remedy = "start or reconnect the voters that are down; if they are lost for good, fail over as flotilla recover --help describes"
+			remedy = "start or reconnect the voters that are down; if they are lost permanently, fail over as flotilla recover --help describes"
 		}
 		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("%s", remedy)), found...)
 	}

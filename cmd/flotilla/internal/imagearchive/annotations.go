@@ -52,7 +52,7 @@ func sourceNameOf(entry oci.Descriptor) sourceName {
 	return sourceName{nameOf(entry), digest.Digest(d)}
 }
 
-// entryKind is what cosign save and Hauler say that an entry is, such as "image" or "sigs". It is empty for other programs.
+// entryKind is the kind that cosign save and Hauler record for an entry, such as "image" or "sigs". It is empty for other programs.
 type entryKind string
 
 func kindOf(entry oci.Descriptor) entryKind {

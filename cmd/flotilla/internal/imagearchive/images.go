@@ -46,7 +46,7 @@ type blob struct {
 	position int64
 }
 
-// Contents is what an archive holds.
+// Contents lists the content of an archive.
 type Contents struct {
 	Images []Image
 	// HasNewDigests is true if an image is only in the older format of docker save, so that its manifest is made here.

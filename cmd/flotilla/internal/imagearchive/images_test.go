@@ -130,7 +130,7 @@ func push(file io.ReaderAt, naming Naming) (*Contents, *memoryRegistry, error) {
 	return contents, registry, err
 }
 
-// legacyArchive is what docker save wrote before Docker 25. Two images share a layer through a link.
+// legacyArchive has the format that docker save wrote before Docker 25. Two images share a layer through a link.
 func legacyArchive(layer string) files {
 	f := files{"a/layer.tar": layer, "b/layer.tar": "->../a/layer.tar", "c/layer.tar": "second layer"}
 	addConfig := func(layers ...string) string {

@@ -67,7 +67,7 @@ type CronJob struct {
 // Container is a container in the specification of a pod. Its name is unique within the pod.
 type Container struct{ Name, Image string }
 
-// ContainerStatus is what the kubelet says of a container. ImageID is empty until the image has been pulled.
+// ContainerStatus is the kubelet's status of a container. ImageID is empty until the image has been pulled.
 type ContainerStatus struct{ Name, ImageID string }
 
 // ListPods returns the pods of a node in all namespaces, from the API server's cache.

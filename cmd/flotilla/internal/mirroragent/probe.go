@@ -27,7 +27,7 @@ const (
 	proofTTL, maxProbeRetryDelay = 6 * time.Hour, 10 * time.Minute
 )
 
-// probeInputs is what the result of the probes depends on.
+// probeInputs has the values on which the result of the probes depends.
 type probeInputs struct {
 	runtime runtimeInfo
 	files   [sha256.Size]byte

@@ -18,7 +18,7 @@ const defaultContainerdHostsDir = "/etc/containerd/certs.d"
 // The plugin sections that have config_path in versions 1, 2 and 3 of config.toml.
 const criSectionV1, criSectionV2, criSectionV3 = "cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
 
-// Diagnosis is what containerd's configuration files say about its directory of hosts.toml files. They cannot
+// Diagnosis has the findings from containerd's configuration files about its directory of hosts.toml files. They cannot
 // show that pulls use the directory: that also depends on containerd's version, and on when it was started.
 type Diagnosis struct {
 	HostsDir string // absolute path on the machine

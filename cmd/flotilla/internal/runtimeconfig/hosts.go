@@ -93,7 +93,7 @@ func (s Setup) hostEntry(registry string, node *url.URL) (address, settings stri
 	return quoteString(address), settings
 }
 
-// hostFolder is what others have put into a registry's folder.
+// hostFolder describes the files that others have put into a registry's folder.
 type hostFolder struct {
 	file            string         // path of its hosts.toml
 	settings        map[string]any // the content of that file
