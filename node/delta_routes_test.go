@@ -74,7 +74,7 @@ func (h *headOffice) carryBundle(ship *headOffice, repo, tag string) int64 {
 	export := func(omitBlobs bool) []byte {
 		request, err := json.Marshal(admin.BundleRequest{
 			List: strings.NewReplacer("/", "-", ".", "-").Replace(repo) + "-" + tag, Names: admin.NameList(repo + ":" + tag),
-			Have: inventory.Blobs, Deltas: true, OmitBlobs: omitBlobs,
+			Have: inventory.Blobs, Deltas: true, DeltaFormats: inventory.DeltaFormats, OmitBlobs: omitBlobs,
 		})
 		if err != nil {
 			h.t.Fatal(err)

@@ -274,6 +274,11 @@ func TestShapesOfReleases(t *testing.T) {
 		model, _ := newTextVersions(3 << 20)
 		release(60, "pos/model", "v1", model)
 		release(101, "pos/encrypted", "v1", newImage(1<<20))
+
+		forOlderSite := h.administer(http.MethodPost, "bundles/export", `{"repos":["pos/model"],"deltas":true}`)
+		if !bytes.Contains(forOlderSite, model.blobs[model.layer()]) {
+			t.Error("a site that has not named the empty base gets a compressed blob")
+		}
 	})
 }
 

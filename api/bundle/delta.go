@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,7 +84,15 @@ func (h Header) checkDeltas() error {
 // replaceBlobsByDeltas puts a delta in the place of each blob for which Draft.EncodeDelta returns one.
 func (b *builder) replaceBlobsByDeltas(ctx context.Context) error {
 	h := &b.bundle.Header
-	for i := 0; i < len(h.Blobs) && len(h.Deltas) < maxDeltas; i++ {
+	largestFirst := make([]int, len(h.Blobs)) // so that small blobs do not use up maxDeltas
+	for i := range largestFirst {
+		largestFirst[i] = i
+	}
+	slices.SortStableFunc(largestFirst, func(i, j int) int { return cmp.Compare(h.Blobs[j].Size, h.Blobs[i].Size) })
+	for _, i := range largestFirst {
+		if len(h.Deltas) == maxDeltas {
+			break
+		}
 		blob := h.Blobs[i]
 		delta, err := b.draft.EncodeDelta(ctx, b.repoOf[blob.Digest], blob)
 		if err != nil {

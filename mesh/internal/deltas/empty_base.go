@@ -16,6 +16,9 @@ import (
 // emptyBaseContent is the content of oci.EmptyDeltaBase. The records of a delta cannot name a part without bytes.
 const emptyBaseContent = "the empty base of flotilla"
 
+// emptyBaseFeature is among the formats of a receiver of delta files that knows oci.EmptyDeltaBase.
+const emptyBaseFeature = "flotilla-delta-empty-base"
+
 const (
 	// A sender judges by compressionSamples parts of a blob, each of compressionSampleSize bytes, whether to compress it.
 	compressionSamples    = 16
@@ -49,6 +52,16 @@ func (s *Service) dropUselessEmptyBase(ctx context.Context, q Request, size int6
 		q.bases = slices.Delete(slices.Clone(q.bases), i, i+1)
 	}
 	return q
+}
+
+// isUncompressed reports whether the blob d is neither gzip nor zstd. It stores no copy on this node.
+func (s *Service) isUncompressed(ctx context.Context, d digest.Digest) bool {
+	blob, err := s.transport.OpenAnywhere(oci.WithPassiveRead(ctx, true), d)
+	if err != nil {
+		return false
+	}
+	defer blob.Close()
+	return readBlobKind(blob) == RawBlob
 }
 
 // isWorthCompressing reports whether the blob of q is uncompressed, and samples of it shrink. Without this test, an

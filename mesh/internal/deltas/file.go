@@ -18,7 +18,9 @@ import (
 // is recode.Tokens only if the receiver has named deltaFormatTokens.
 
 // ListFileFormats returns the names of the formats that OpenDelta reads.
-func ListFileFormats() []string { return []string{deltaFormat2.String(), deltaFormatTokens.String()} }
+func ListFileFormats() []string {
+	return []string{deltaFormat2.String(), deltaFormatTokens.String(), emptyBaseFeature}
+}
 
 // DeltaFile is the result of EncodeDelta.
 type DeltaFile struct {
@@ -43,6 +45,9 @@ func (s *Service) EncodeDelta(
 		return nil, nil
 	}
 	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas)}
+	if slices.Contains(formats, emptyBaseFeature) && (len(q.bases) > 0 || s.isUncompressed(ctx, blob.Digest)) {
+		q.bases = OfferEmptyBase(q.bases)
+	}
 	if len(q.bases) == 0 {
 		return nil, context.Cause(ctx)
 	}
