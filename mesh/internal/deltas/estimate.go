@@ -13,9 +13,9 @@ import (
 // RemoteReceiver describes a mesh that will download from this one in the background.
 type RemoteReceiver struct {
 	Has     map[digest.Digest]bool // its blobs
-	Formats []string               // the formats that it accepts; none if it takes no deltas
-	// IsOlder says that it is of release 0.5, which names no formats. That one accepts deltaFormat2, offers no empty
-	// base, and asks for no delta below MinAwaitedBlobSize.
+	Formats []string               // its result of ListFileFormats; none if it takes no deltas
+	// IsOlder says that it is of release 0.5, which names no formats. That one accepts only deltaFormat2, and asks
+	// for no delta below MinAwaitedBlobSize.
 	IsOlder bool
 }
 
@@ -45,12 +45,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 	case !s.CanReceive(), !to.IsOlder && !slices.Contains(to.Formats, deltaFormat2.String()):
 		return blob.Size, ResultUnsupported, nil
 	}
-	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, to.Has)}
-	q.acceptsTokens = slices.Contains(to.Formats, deltaFormatTokens.String())
-	hasLayerBase := len(q.bases) > 0
-	if !to.IsOlder {
-		q.bases = OfferEmptyBase(q.bases)
-	}
+	q := s.newFileRequest(ctx, repo, blob, to.Has, to.Formats)
 	if !q.OffersBases() {
 		return blob.Size, ResultNoBase, context.Cause(ctx)
 	}
@@ -64,7 +59,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 		if found, err = s.measureDelta(ctx, q, blob.Size); err != nil {
 			return 0, "", err
 		}
-		if found.result != ResultMade && !hasLayerBase { // as in Request.ParseResponse
+		if found.result != ResultMade && slices.Equal(q.bases, []digest.Digest{oci.EmptyDeltaBase}) { // as in Request.ParseResponse
 			found.result = ResultNoBase
 		}
 		e.known[key] = found

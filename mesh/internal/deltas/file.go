@@ -44,20 +44,26 @@ func (s *Service) EncodeDelta(
 	if blob.Size < MinBlobSize {
 		return nil, nil
 	}
-	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas)}
-	if slices.Contains(formats, emptyBaseFeature) && (len(q.bases) > 0 || s.isUncompressed(ctx, blob.Digest)) {
-		q.bases = OfferEmptyBase(q.bases)
-	}
+	q := s.newFileRequest(ctx, repo, blob, receiverHas, formats)
 	if len(q.bases) == 0 {
 		return nil, context.Cause(ctx)
 	}
-	q.acceptsTokens = slices.Contains(formats, deltaFormatTokens.String())
 	file, err := s.writeDeltaFileWithFallback(ctx, q, blob.Size)
 	if err != nil {
 		s.self.Log.Info("a blob is exported whole, not as a delta", "digest", blob.Digest, "error", err)
 		return nil, context.Cause(ctx)
 	}
 	return file, nil
+}
+
+// newFileRequest returns the request that a receiver with these blobs and formats would make for a blob of repo.
+func (s *Service) newFileRequest(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string) Request {
+	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas)}
+	if slices.Contains(formats, emptyBaseFeature) && (len(q.bases) > 0 || s.isUncompressed(ctx, blob.Digest)) {
+		q.bases = OfferEmptyBase(q.bases)
+	}
+	q.acceptsTokens = slices.Contains(formats, deltaFormatTokens.String())
+	return q
 }
 
 // writeDeltaFileWithFallback is writeDeltaFile, with a second attempt in deltaFormatTokens if the blob's recipe is wrong.
