@@ -24,8 +24,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
-// newTextVersions returns images of one gzip layer with 1 MiB of text. Each has 100 KB that the one before lacks.
-func newTextVersions(n int) (versions []image) {
+// newSuccessiveVersions returns images of one gzip layer with 1 MiB of text. Each has 100 KB that the one before lacks.
+func newSuccessiveVersions(n int) (versions []image) {
 	random := make([]byte, 1<<19)
 	rand.Read(random)
 	for i := range n {
@@ -129,7 +129,7 @@ func TestCentreShowsWhatAnUpdateCost(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
-		versions := newTextVersions(2)
+		versions := newSuccessiveVersions(2)
 		shop := h.newMeteredShop(1)
 		h.publish("pos/till", "stable", versions[0])
 		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/**","tag":"stable"}`)
@@ -225,7 +225,7 @@ func TestForecastMatchesWhatCrosses(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
-		versions := newTextVersions(3)
+		versions := newSuccessiveVersions(3)
 		for i, img := range versions {
 			h.publish("pos/till", fmt.Sprint("v", i+1), img)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
@@ -116,7 +117,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Day:               n.catalog.LinkAge(),
 	}
 	if n.cfg.Deltas != "never" {
-		cfg.DeltaFormats = n.blobs.DeltaFormats()
+		cfg.DeltaFormats = mesh.ListDeltaFormats()
 	}
 	return edge.NewSite(cfg), nil
 }
