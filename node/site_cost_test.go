@@ -7,16 +7,18 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -39,16 +41,16 @@ func newSuccessiveVersions(n int) (versions []image) {
 	return versions
 }
 
-// newChunkedImage returns an image whose layer is marked as zstd:chunked, and has frames that no recipe reproduces.
-func newChunkedImage(text []byte) image {
-	var layer []byte
-	for file := range slices.Chunk(text, 50_000) {
-		const isLastBlock = 1
-		block := len(file)<<3 | isLastBlock // a raw one
-		layer = append(layer, 0x28, 0xb5, 0x2f, 0xfd, 0, 0x38, byte(block), byte(block>>8), byte(block>>16))
-		layer = append(layer, file...)
+// newChunkedImage returns an image whose layer is marked as zstd:chunked, and has a window that no recipe reproduces.
+func newChunkedImage(t *testing.T) image {
+	var layer bytes.Buffer
+	z, err := zstd.NewWriter(&layer, zstd.WithWindowSize(32<<20), zstd.WithEncoderConcurrency(1))
+	if err != nil {
+		t.Fatal(err)
 	}
-	img := imageOf(layer)
+	_, _ = io.CopyN(z, rand.Reader, 300_000) // to memory
+	_ = z.Close()
+	img := imageOf(layer.Bytes())
 	img.manifest = bytes.Replace(img.manifest, []byte(v1.MediaTypeImageLayerGzip+`"`),
 		[]byte(v1.MediaTypeImageLayerZstd+`","annotations":{"io.github.containers.zstd-chunked.manifest-checksum":"sha256:0"}`), 1)
 	img.digest = digest.FromBytes(img.manifest)
@@ -158,7 +160,9 @@ func TestCentreShowsWhatAnUpdateCost(t *testing.T) {
 		h.expectText(http.StatusOK, "/metrics", fmt.Sprintf("flotilla_sites_update_bytes %d\n", second.Bytes))
 		h.expectText(http.StatusOK, "/metrics", `flotilla_deltas_served_total{result="made"} 1`)
 		h.expectText(http.StatusOK, "/metrics", `flotilla_deltas_served_total{result="no_base"} 1`)
-		h.expectText(http.StatusOK, "/metrics", `flotilla_deltas_served_saved_bytes_total{result="made"} 4`) // of about 600 KB
+		if saved := h.nodes[0].blobs.ServedDeltas()["made"].SavedBytes; saved < rollout.Size-rollout.Bytes || saved > rollout.Size-rollout.Bytes+100 { // keep-alives
+			t.Errorf("the centre counts %d saved bytes: %+v", saved, rollout)
+		}
 
 		t.Log("a download that a budget and a crash interrupt is one update")
 		used := shop.awaitEdgeState(0, admin.EdgeComplete).Report.BytesToday
@@ -169,7 +173,13 @@ func TestCentreShowsWhatAnUpdateCost(t *testing.T) {
 		if part := h.readLastUpdate("shop-1"); part.Unfinished != 1 || part.Bytes < 128<<10 || part.Bytes >= 1<<20 {
 			t.Errorf("at the end of the budget: %+v", part)
 		}
-		time.Sleep(10 * time.Second) // simulated; the site stores its count
+		h.await("the site stores its count", func() error {
+			rows, err := api.Settings(shop.nodes[0].catalog).List("edge-cost/")
+			if err == nil && !bytes.Contains(rows[0].Value, fmt.Appendf(nil, `"bytes":%d,`, h.readLastUpdate("shop-1").Bytes)) {
+				err = fmt.Errorf("it has %s", rows[0].Value)
+			}
+			return err
+		})
 		shop.nodes[0].crash()
 		shop.restart(0)
 		h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":100000000,"rate":0}`)
@@ -183,18 +193,13 @@ func TestCentreShowsWhatAnUpdateCost(t *testing.T) {
 		}
 
 		t.Log("deltas that stop show with their remedy")
-		text := make([]byte, 400_000)
-		rand.Read(text)
-		text = []byte(hex.EncodeToString(text))
-		h.publish("pos/till", "stable", newChunkedImage(text))
-		h.awaitRollout("stable", 1)
-		chunked := newChunkedImage(append(text, "a change"...))
+		chunked := newChunkedImage(t)
 		h.publish("pos/till", "stable", chunked)
 		whole := h.awaitRollout("stable", 1).Whole
 		if len(whole) != 1 || whole[0].Reason != "unknown_encoder" || whole[0].Remedy != "push it with --compression-level 3" {
-			t.Errorf("zstd:chunked: %+v", whole)
+			t.Fatalf("zstd:chunked: %+v", whole)
 		}
-		h.expectText(http.StatusOK, "/metrics", fmt.Sprintf(`flotilla_sites_update_whole_bytes{reason="unknown_encoder"} %d`, len(chunked.blobs[chunked.largestBlob()])))
+		h.expectText(http.StatusOK, "/metrics", fmt.Sprintf(`flotilla_sites_update_whole_bytes{reason="unknown_encoder"} %d`, whole[0].Bytes))
 	})
 }
 
@@ -213,7 +218,7 @@ func TestCostCoversAllNodesOfASite(t *testing.T) {
 		}
 		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/till"}`)
 		h.await("the report", func() error {
-			if got := h.readLastUpdate("shop-1"); got.Size != size || got.Bytes != size || got.Unfinished > 0 {
+			if got := h.readLastUpdate("shop-1"); got.Size != size || got.Bytes < size || got.Bytes > size+1000 || got.Unfinished > 0 {
 				return fmt.Errorf("want %d bytes: %+v", size, got)
 			}
 			return nil

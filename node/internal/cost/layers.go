@@ -12,8 +12,10 @@ const minWholeLayerSize = 16 << 10
 
 // IsWholeLayer reports whether a blob with this delta result is worth naming as a whole layer.
 func IsWholeLayer(size int64, result string) bool {
-	return size >= minWholeLayerSize && result != "made" && result != "reused"
+	return size >= minWholeLayerSize && !isDelta(result)
 }
+
+func isDelta(result string) bool { return result == "made" || result == "reused" }
 
 // Each zstd:chunked layer has one of these annotations.
 const (

@@ -1,10 +1,8 @@
 package cost
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"encoding/json"
+	"crypto/rand"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -18,19 +16,15 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
 	peerTimeout = 3 * time.Second
 	saveTimeout = 3 * time.Second
-	// unknownResult stands for the delta result of a download that ended just before a crash.
-	unknownResult = "other"
 )
 
-// recordTable holds the encoded record.
-func recordTable() settings.Table[json.RawMessage] {
-	return settings.Table[json.RawMessage]{Prefix: "edge-cost/", Noun: "costs of updates", Max: 1}
+func recordTable() settings.Table[record] {
+	return settings.Table[record]{Prefix: "edge-cost/", Noun: "costs of updates", Max: 1}
 }
 
 // Config holds the dependencies of a Recorder. All fields are required.
@@ -47,52 +41,50 @@ type Config struct {
 }
 
 // Recorder adds up what the blobs of a site's list take. The node that polls the centre has one. The sums are a setting
-// of the site's mesh, so they outlast a restart and a change of that node.
+// of the site's mesh, so they outlast a restart. Two nodes poll for a moment when that role moves, so a Recorder keeps
+// only its changes, and applies them to whatever is stored.
 type Recorder struct {
 	cfg Config
+	id  string
 
-	saving lock.Mutex // keeps the writes in order; guards stored
-	stored []byte
-
-	mu       sync.Mutex // guards the fields below
-	record   record
-	imagesOf map[digest.Digest]sitelist.Image // for each blob whose download has begun and not succeeded
+	mu      sync.Mutex                    // guards the fields below
+	changes []func(*record)               // those that this node's replica does not contain yet
+	applied int                           // how many changes precede them
+	running map[digest.Digest]pendingBlob // the blobs whose download has begun and not succeeded, without their transfers
 }
 
 // NewRecorder returns a Recorder that continues the stored record.
 func NewRecorder(cfg Config) *Recorder {
-	r := &Recorder{cfg: cfg, imagesOf: map[digest.Digest]sitelist.Image{}}
-	if rows, _ := recordTable().Rows(cfg.Settings); len(rows) > 0 && json.Unmarshal(rows[0].Value, &r.record) != nil {
-		r.record = record{} // one that cannot be read starts anew
-	}
-	r.stored, _ = json.Marshal(r.record) // it has only plain fields
-	return r
+	return &Recorder{cfg: cfg, id: rand.Text()[:12], running: map[digest.Digest]pendingBlob{}}
 }
 
 // Track calls download, which brings a blob of image into the mesh, and counts what has crossed for the blob. That
 // includes the pulls of clients that came first, on any node. A blob that the site had already counts for nothing.
 func (r *Recorder) Track(ctx context.Context, image sitelist.Image, blob oci.Descriptor, download func() error) error {
-	r.mu.Lock()
-	if first, isShared := r.imagesOf[blob.Digest]; isShared { // the bytes and the size of a blob must count for the same image
-		image = first
+	tracked := pendingBlob{
+		Image: sitelist.Image{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest}, Size: blob.Size, IsChunked: r.isChunked(ctx, image, blob),
 	}
-	r.imagesOf[blob.Digest] = image
+	r.mu.Lock()
+	r.running[blob.Digest] = tracked
 	r.mu.Unlock()
 	if err := download(); err != nil {
 		return err
 	}
-	fromPeers := r.takeFromPeers(ctx, blob.Digest)
-	isChunked := r.isChunked(ctx, image, blob)
+	fromPeers := r.takeFromPeers(context.WithoutCancel(ctx), blob.Digest) // no later pass will ask for this blob
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.imagesOf, blob.Digest)
-	r.record.addTransfer(image, blob.Digest, fromPeers.add(r.cfg.Meter.take(blob.Digest)), r.cfg.Now())
-	if sum, hasCrossed := r.record.Pending[blob.Digest]; hasCrossed {
-		r.record.finishBlob(image, sitelist.WholeLayer{
-			Digest: blob.Digest, Size: blob.Size, Bytes: sum.Bytes, Reason: cmp.Or(sum.Result, unknownResult), IsChunked: isChunked,
-		})
-	}
+	delete(r.running, blob.Digest)
+	tracked.transfer = fromPeers.add(r.cfg.Meter.take(blob.Digest))
+	r.addTransfer(blob.Digest, tracked)
+	r.changes = append(r.changes, func(sums *record) { sums.finishBlob(blob.Digest) })
 	return nil
+}
+
+// addTransfer notes a part of a download. The caller holds r.mu.
+func (r *Recorder) addTransfer(d digest.Digest, part pendingBlob) {
+	if now := r.cfg.Now(); part.transfer != (transfer{}) {
+		r.changes = append(r.changes, func(sums *record) { sums.addTransfer(d, part, now) })
+	}
 }
 
 // takeFromPeers returns what the other nodes have downloaded of d. Those of an older version have counted nothing.
@@ -128,28 +120,46 @@ func (r *Recorder) isChunked(ctx context.Context, image sitelist.Image, blob oci
 
 // collectRunning counts the bytes that this node has received for unfinished blobs. The caller holds r.mu.
 func (r *Recorder) collectRunning() {
-	for d, image := range r.imagesOf {
-		r.record.addTransfer(image, d, r.cfg.Meter.take(d), r.cfg.Now())
+	for d, blob := range r.running {
+		blob.transfer = r.cfg.Meter.take(d)
+		r.addTransfer(d, blob)
 	}
+}
+
+// applyChanges returns the record in from with all of this Recorder's changes, and whether it lacked any.
+func (r *Recorder) applyChanges(from settings.Reader) (sums record, isChanged bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.collectRunning()
+	if rows, _ := recordTable().Rows(from); len(rows) > 0 { // a record that cannot be read starts anew
+		sums = rows[0].Value
+	}
+	contained := min(max(0, sums.Applied[r.id]-r.applied), len(r.changes))
+	r.changes = r.changes[contained:]
+	r.applied += contained
+	for _, change := range r.changes {
+		change(&sums)
+	}
+	sums.Applied = putWithinLimit(sums.Applied, r.id, r.applied+len(r.changes), maxRecorders)
+	return sums, len(r.changes) > 0
 }
 
 // FinishUpdate ends the update, and stores it. The next new image begins another one.
 func (r *Recorder) FinishUpdate(ctx context.Context) {
+	sums, _ := r.applyChanges(r.cfg.Settings)
 	r.mu.Lock()
-	r.collectRunning()
-	clear(r.imagesOf)
-	r.record.Pending = nil
-	r.record.IsUnfinished = false
+	clear(r.running)
+	if sums.IsUnfinished || len(sums.Pending) > 0 { // an idle site writes nothing
+		r.changes = append(r.changes, (*record).finishUpdate)
+	}
 	r.mu.Unlock()
 	r.save(ctx)
 }
 
 // Summarize returns the sums, within the limits of a report.
 func (r *Recorder) Summarize() sitelist.Cost {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.collectRunning()
-	return r.record.Trim()
+	sums, _ := r.applyChanges(r.cfg.Settings)
+	return sums.Trim()
 }
 
 // Run stores the record after each interval in which it has changed, and once more when ctx ends. So a crash loses the
@@ -162,21 +172,16 @@ func (r *Recorder) Run(ctx context.Context, interval time.Duration) {
 }
 
 func (r *Recorder) save(ctx context.Context) {
-	r.saving.Lock()
-	defer r.saving.Unlock()
-	r.mu.Lock()
-	r.collectRunning()
-	encoded, _ := json.Marshal(r.record) // it has only plain fields
-	r.mu.Unlock()
-	if bytes.Equal(encoded, r.stored) {
+	if _, isChanged := r.applyChanges(r.cfg.Settings); !isChanged {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	_, err := settings.Update(ctx, r.cfg.Settings, r.cfg.Actor, func(p *settings.Plan) error { return recordTable().Put(p, "last", encoded) })
+	_, err := settings.Update(ctx, r.cfg.Settings, r.cfg.Actor, func(p *settings.Plan) error {
+		sums, _ := r.applyChanges(p)
+		return recordTable().Put(p, "last", sums)
+	})
 	if err != nil {
 		r.cfg.Log.Debug("could not store the cost of the update; retrying", "error", err)
-		return
 	}
-	r.stored = encoded
 }

@@ -1,6 +1,8 @@
 package cost
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -12,44 +14,83 @@ import (
 // Limits that keep a record within one setting.
 const (
 	maxImages       = 64
-	maxPendingBlobs = 256
+	maxPendingBlobs = 128
 	maxWholeLayers  = 3 // of one image
+	maxRecorders    = 8
 )
 
-// record is the stored state of a Recorder.
+// unknownResult stands for the delta result of a download that ended just before a crash.
+const unknownResult = "other"
+
+// record is the stored state of a site's Recorders.
 type record struct {
 	sitelist.Cost
-	// Pending has the blobs of which only a part has arrived. Their bytes are in the sums already.
-	Pending map[digest.Digest]transfer `json:"pending,omitempty"`
+	// Pending has the blobs that are not known to have arrived. Their bytes are in the sums already.
+	Pending map[digest.Digest]pendingBlob `json:"pending,omitempty"`
+	// Applied has, for the last few Recorders, how many of their changes the record contains.
+	Applied map[string]int `json:"applied,omitempty"`
 }
 
-// addTransfer counts a part of the download of the blob d for an image.
-func (r *record) addTransfer(image sitelist.Image, d digest.Digest, part transfer, now time.Time) {
-	if _, isPending := r.Pending[d]; part.Bytes == 0 && !isPending {
+// pendingBlob is a blob that is downloaded for an image.
+type pendingBlob struct {
+	transfer
+	Image     sitelist.Image `json:"image"` // only with its name and digest
+	Size      int64          `json:"size"`
+	IsChunked bool           `json:"chunked,omitempty"`
+}
+
+// addTransfer counts a part of the download of the blob d. A blob of several images counts for the first.
+func (r *record) addTransfer(d digest.Digest, part pendingBlob, now time.Time) {
+	if earlier, isPending := r.Pending[d]; isPending {
+		part.Image = earlier.Image
+	} else if part.Bytes == 0 {
 		return
 	}
-	entry := r.findOrAddImage(image)
+	entry := r.findOrAddImage(part.Image)
 	entry.Bytes += part.Bytes
 	if !entry.IsEarlier && part.Bytes > 0 {
 		r.Bytes += part.Bytes
 		r.Updated = now
 		r.IsUnfinished = true
 	}
-	if r.Pending == nil {
-		r.Pending = map[digest.Digest]transfer{}
-	}
-	r.Pending[d] = r.Pending[d].add(part)
-	for other := range r.Pending {
-		if len(r.Pending) > maxPendingBlobs && other != d {
-			delete(r.Pending, other)
-		}
-	}
+	part.transfer = r.Pending[d].add(part.transfer)
+	r.Pending = putWithinLimit(r.Pending, d, part, maxPendingBlobs)
 }
 
-// finishBlob counts the size of a pending blob that has arrived, and names it if it came whole.
-func (r *record) finishBlob(image sitelist.Image, layer sitelist.WholeLayer) {
-	delete(r.Pending, layer.Digest)
-	entry := r.findOrAddImage(image)
+// putWithinLimit sets a key of m, which may be nil, and removes any other if there are too many.
+func putWithinLimit[K comparable, V any](m map[K]V, key K, value V, limit int) map[K]V {
+	if m == nil {
+		m = map[K]V{}
+	}
+	m[key] = value
+	for other := range m {
+		if len(m) > limit && other != key {
+			delete(m, other)
+		}
+	}
+	return m
+}
+
+// finishUpdate ends the update. A blob stays pending although it has arrived if its copy was interrupted at the very end.
+func (r *record) finishUpdate() {
+	for _, d := range slices.Sorted(maps.Keys(r.Pending)) {
+		if blob := r.Pending[d]; blob.Bytes >= blob.Size || isDelta(blob.Result) {
+			r.finishBlob(d)
+		}
+	}
+	r.Pending = nil
+	r.IsUnfinished = false
+}
+
+// finishBlob counts the size of the blob d if it is pending, and names it if it came whole.
+func (r *record) finishBlob(d digest.Digest) {
+	blob, isPending := r.Pending[d]
+	if !isPending {
+		return
+	}
+	delete(r.Pending, d)
+	layer := sitelist.WholeLayer{Digest: d, Size: blob.Size, Bytes: blob.Bytes, Reason: cmp.Or(blob.Result, unknownResult), IsChunked: blob.IsChunked}
+	entry := r.findOrAddImage(blob.Image)
 	isWhole := IsWholeLayer(layer.Size, layer.Reason)
 	entry.Size += layer.Size
 	if isWhole {

@@ -17,8 +17,8 @@ func (r *record) download(name string, bytes int64, result string) {
 	repo, _, _ := strings.Cut(name, ":")
 	image := sitelist.Image{Repo: repo, Tag: "stable", Digest: digest.FromString(name)}
 	blob := digest.FromString(fmt.Sprint(name, bytes))
-	r.addTransfer(image, blob, transfer{Bytes: bytes}, time.Now())
-	r.finishBlob(image, sitelist.WholeLayer{Digest: blob, Size: 100_000, Bytes: bytes, Reason: result})
+	r.addTransfer(blob, pendingBlob{transfer: transfer{bytes, result}, Image: image, Size: 100_000}, time.Now())
+	r.finishBlob(blob)
 }
 
 func TestWhichUpdateABlobCountsFor(t *testing.T) {
@@ -38,7 +38,7 @@ func TestWhichUpdateABlobCountsFor(t *testing.T) {
 		for _, name := range step.images {
 			r.download(name, 10, "made")
 		}
-		r.IsUnfinished = false
+		r.finishUpdate()
 		var names []string
 		for _, image := range r.Trim().Images {
 			name := fmt.Sprint(image.Repo, "=", image.Bytes)
@@ -57,7 +57,6 @@ func TestLargeUpdateKeepsItsSumsAndItsLargestLayers(t *testing.T) {
 	var r record
 	for i := range int64(5000) {
 		r.download(fmt.Sprint("service-", i/5, ":1"), 1+(i*7)%5000, "no_base")
-		r.addTransfer(sitelist.Image{Repo: "service-0"}, digest.FromString(fmt.Sprint(i)), transfer{}, time.Now())
 	}
 	const sum = 5000 * 5001 / 2
 	stored, _ := json.Marshal(r)
@@ -67,6 +66,17 @@ func TestLargeUpdateKeepsItsSumsAndItsLargestLayers(t *testing.T) {
 	}
 	if first := got.Images[0]; first.Bytes < 24_000 || len(first.Whole) != 3 || first.Whole[0].Bytes < first.Whole[2].Bytes {
 		t.Errorf("the first image: %+v", first)
+	}
+}
+
+func TestInterruptedBlobsCountTheirSizeOnlyIfTheyHaveArrived(t *testing.T) {
+	var r record
+	for name, crossed := range map[string]transfer{"abandoned": {10, ""}, "rebuilt": {10, "made"}, "whole": {100, "no_base"}} {
+		r.addTransfer(digest.FromString(name), pendingBlob{transfer: crossed, Size: 100}, time.Now())
+	}
+	r.finishUpdate()
+	if r.Bytes != 120 || r.Size != 200 || r.Pending != nil {
+		t.Errorf("got %+v", r)
 	}
 }
 
