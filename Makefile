@@ -7,7 +7,7 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -110,6 +110,7 @@ promises: ## use all features together, in directed and random order, and check 
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh
+	@deploy/test/encoders.sh older
 
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 	@deploy/test/kill.sh
@@ -216,7 +217,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 	@deploy/test/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
-.PHONY: bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge-scale
+.PHONY: bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
 	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))
@@ -239,6 +240,9 @@ far-node: ## check that nodes 150 and 600 ms from the leader keep up with the lo
 
 delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several bases or nested archives, and the cost of 60 random deltas
 	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/internal/deltas ./mesh/recode
+
+encoders: ## send a Python update that zlib-ng and eStargz have compressed to a site, by link and by bundle (ENCODER_CASES)
+	@deploy/test/encoders.sh $(ENCODER_CASES)
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/scale.sh $(BASE)

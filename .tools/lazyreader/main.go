@@ -1,20 +1,17 @@
-// Command lazyreader makes and reads eStargz layers with the code of stargz-snapshotter, for "make lazy".
+// Command lazyreader reads eStargz layers with the code of stargz-snapshotter, for "make lazy".
 //
-//	lazyreader convert TAR LAYER
 //	lazyreader read IMAGE LAYER-DIGEST TOC-DIGEST WORK-DIR ORIGINAL-DIR FILE...
 //
-// "convert" prints the digest of the layer's table of contents. "read" mounts the snapshotter's FUSE file system with its
-// default settings, compares each file with its original, and prints the seconds until the first and the last were read.
+// It mounts the snapshotter's FUSE file system with its default settings, compares each file with its original, and
+// prints the seconds until the first and the last were read.
 //
 // It is a module of its own, so that the other tools do not depend on containerd and gRPC.
 package main
 
 import (
-	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log"
 	"os"
 	"os/exec"
@@ -30,45 +27,13 @@ import (
 )
 
 func main() {
-	var err error
-	switch args := os.Args[1:]; {
-	case len(args) == 3 && args[0] == "convert":
-		err = convertLayer(args[1], args[2])
-	case len(args) > 6 && args[0] == "read":
-		err = readFiles(context.Background(), remoteLayer{args[1], args[2], args[3]}, args[4], args[5], args[6:])
-	default:
-		err = errors.New("usage: lazyreader convert TAR LAYER | read IMAGE LAYER-DIGEST TOC-DIGEST WORK-DIR ORIGINAL-DIR FILE [FILE...]")
+	args := os.Args[1:]
+	if len(args) < 7 || args[0] != "read" {
+		log.Fatal("usage: lazyreader read IMAGE LAYER-DIGEST TOC-DIGEST WORK-DIR ORIGINAL-DIR FILE [FILE...]")
 	}
-	if err != nil {
+	if err := readFiles(context.Background(), remoteLayer{args[1], args[2], args[3]}, args[4], args[5], args[6:]); err != nil {
 		log.Fatal(err)
 	}
-}
-
-func convertLayer(tarPath, layerPath string) error {
-	in, err := os.Open(tarPath)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	info, err := in.Stat()
-	if err != nil {
-		return err
-	}
-	blob, err := estargz.Build(io.NewSectionReader(in, 0, info.Size()), estargz.WithCompressionLevel(gzip.BestSpeed))
-	if err != nil {
-		return fmt.Errorf("convert %s: %w", tarPath, err)
-	}
-	defer blob.Close()
-	out, err := os.Create(layerPath)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, blob)
-	if err := errors.Join(err, out.Close()); err != nil {
-		return err
-	}
-	fmt.Println(blob.TOCDigest())
-	return nil
 }
 
 // remoteLayer is what containerd tells a snapshotter about a layer, in the labels of its snapshot.

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # what lib.sh sets
-# How builders compress layers. An upgrade crosses a slow link as a difference only if mesh/recode can make the same bytes
+# How builders compress layers. An upgrade crosses a slow link as the smallest delta only if mesh/recode can make the same bytes
 # again. So each builder packs real files here, and its layer is taken apart and made again. Sourced by clients.sh and mirror.sh.
 
 # What mesh/recode says of each builder's layers: family and level of the encoder, and how the text is cut. Programs that use
-# Go's own gzip have two, for builds with Go up to 1.26 and later ones. "none" is not covered: such layers cross whole.
-# docs/design/deltas.md tells users.
+# Go's own gzip have two, for builds with Go up to 1.26 and later ones. "none" is not covered: such layers cross as
+# a larger delta of their tokens if they are gzip, and else whole. docs/design/deltas.md tells users.
 declare -A recipes=(
   [docker]='go1.26/6 klauspost/6' # Debian's engine with its own builder. Newer engines build with BuildKit
   [buildkit]=go1.26/6             # checked by "make mirror", as is eStargz
@@ -150,7 +150,7 @@ packs() {
   fi
   say "$program has packed a layer with the recipe \"$found\". Expected: \"$want\"."
   if [[ $found == none ]]; then
-    say "Its layers now cross slow links whole. Teach mesh/recode this encoder. Until then, set [$1]=none in deploy/test/builders.sh, and say so in docs/design/deltas.md."
+    say "Its layers now cross slow links as a larger delta of their tokens if they are gzip, and else whole. Set [$1]=none in deploy/test/builders.sh, and say so in docs/design/deltas.md."
   elif [[ $want == none ]]; then
     say "Its layers are covered now. Set [$1]=$found in deploy/test/builders.sh, and say so in docs/design/deltas.md."
   else

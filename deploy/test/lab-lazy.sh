@@ -13,7 +13,7 @@ make_lazy_layer() {
   head -c 48M /dev/urandom | split -d -a 1 -b 6M - "$lazy_tree/large."
   head -c 144M /dev/urandom | split -d -a 3 -b 192K - "$lazy_tree/small."
   tar -C "$lazy_tree" --sort=name -cf "$work/lazy.tar" .
-  lazy_toc_digest=$("$root/bin/lazyreader" convert "$work/lazy.tar" "$shared_layer")
+  lazy_toc_digest=$("$root/bin/estargz" -level 1 "$work/lazy.tar" "$shared_layer")
   lazy_digest=$(hash "$shared_layer")
   rm "$work/lazy.tar"
 }
@@ -46,7 +46,7 @@ lazy_measure() {
   local place places labs=() figures verdict=''
   [[ " $* " == *" lazy "* ]] || return 0
   [[ -c /dev/fuse ]] || die "INCOMPLETE: nothing was read: this machine has no FUSE"
-  go_build "$root/.tools/lazyreader" -o "$root/bin/" .
+  go_build "$root/.tools/lazyreader" -o "$root/bin/" . ./estargz
   unpack_old_registry
   make_lazy_layer
   read -ra places <<<"${LAB_CASES:-zone site mirror}"

@@ -9,6 +9,8 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
+# shellcheck source=deploy/test/lib-layers.sh
+source "$root/deploy/test/lib-layers.sh"
 
 nodes=(1 2)
 every=(--deltas always --replicas 1)
@@ -26,26 +28,6 @@ make_layers() {
     sed -i '0~20000s/$/ changed/' "$folder/text"
   done
 }
-
-# upload NODE REPOSITORY TYPE FILE: pushes a blob, and prints its descriptor.
-upload() {
-  ask -sSf -o /dev/null --data-binary "@$4" -H 'Content-Type: application/octet-stream' \
-    "http://${public[$1]}/v2/$2/blobs/uploads/?digest=$(hash "$4")"
-  descriptor "$3" "$(hash "$4")" "$(stat -c %s "$4")"
-}
-
-# push_version NODE NAME VERSION: pushes an image with that version of the layer.
-push_version() {
-  local type=application/vnd.oci.image config layer
-  printf '{"architecture":"amd64","os":"linux","config":{"Labels":{"version":"%s"}}}' "$3" >"$work/config"
-  config=$(upload "$1" "$2" "$type.config.v1+json" "$work/config")
-  layer=$(upload "$1" "$2" "$type.layer.v1.tar+gzip" "$work/$2/layer.$3")
-  ask -sSf -o /dev/null -X PUT -H "Content-Type: $type.manifest.v1+json" "http://${public[$1]}/v2/$2/manifests/v$3" \
-    -d "{\"schemaVersion\":2,\"mediaType\":\"$type.manifest.v1+json\",\"config\":$config,\"layers\":[$layer]}"
-}
-
-# sum_metric NODE PATTERN
-sum_metric() { ask -sSf "http://${public[$1]}/metrics" | awk -v pattern="^$2" '$0 ~ pattern { n += $NF } END { printf "%d", n }'; }
 
 # is_stored NODE FILE: the node has the blob on its disk, and can use it as a base.
 is_stored() { [[ -n $(find "$work/data/$1/blobs" -name "*$(hash "$2" | tail -c 40)") ]]; }

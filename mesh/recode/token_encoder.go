@@ -10,7 +10,13 @@ import (
 // of Tokens. Bytes that are not gzip stay as they are. The reader does not verify gzip's checksums, and closing it
 // does not close blob.
 func TokenStream(blob io.Reader) io.ReadCloser {
-	return newPullReader(func(w io.Writer) error { return writeTokenStream(w, blob) })
+	return newPullReader(func(w io.Writer) error {
+		buffered := bufio.NewWriterSize(w, maxRecordSize) // each gzip member has several tiny segments
+		if err := writeTokenStream(buffered, blob); err != nil {
+			return err
+		}
+		return buffered.Flush()
+	})
 }
 
 // tokenEncoder writes the token stream of a blob. See token_format.go.

@@ -1,6 +1,6 @@
 // Command packer compresses the archive on its standard input as a builder of images packs a layer: as docker and BuildKit
-// do, with the encoder that Go had up to 1.26, as podman, buildah and skopeo do, with pgzip, or with the gzip of the
-// Go that built it. The network lab upgrades layers of each kind.
+// do, with the encoder that Go had up to 1.26, as podman, buildah and skopeo do, with pgzip, as older versions of umoci
+// do, with smaller chunks, or with the gzip of the Go that built it. The network lab upgrades layers of each kind.
 // It also says which encoder made a layer, for the check of what real builders write.
 package main
 
@@ -27,7 +27,7 @@ func main() {
 		found, err = recipe(os.Args[2])
 		fmt.Fprintln(out, found)
 	default:
-		fmt.Fprintln(os.Stderr, "usage: packer docker|podman|go <ARCHIVE >LAYER\n       packer recipe LAYER")
+		fmt.Fprintln(os.Stderr, "usage: packer docker|podman|umoci|go <ARCHIVE >LAYER\n       packer recipe LAYER")
 		os.Exit(2)
 	}
 	if err == nil {
@@ -46,6 +46,12 @@ func pack(builder string, out io.Writer, archive io.Reader) error {
 		compressor = stablegzip.NewWriter(out)
 	case "podman":
 		compressor = pgzip.NewWriter(out)
+	case "umoci":
+		parallel := pgzip.NewWriter(out)
+		if err := parallel.SetConcurrency(256<<10, 2); err != nil {
+			return err
+		}
+		compressor = parallel
 	case "go":
 		compressor = gzip.NewWriter(out)
 	default:

@@ -3,7 +3,10 @@
 package promises
 
 import (
+	"bytes"
+	"compress/gzip"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -54,10 +57,22 @@ func buildLayer(seed string, size int) blob {
 	return newBlob(v1.MediaTypeImageLayerGzip, body)
 }
 
+// compressFlushed returns a gzip layer with the parts in hexadecimal. No known encoder reproduces the flush after each.
+func compressFlushed(parts ...[]byte) blob {
+	var body bytes.Buffer
+	z := gzip.NewWriter(&body)
+	for _, part := range parts { // writes to memory do not fail
+		_, _ = z.Write(hex.AppendEncode(nil, part))
+		_ = z.Flush()
+	}
+	_ = z.Close()
+	return newBlob(v1.MediaTypeImageLayerGzip, body.Bytes())
+}
+
 // buildImage returns the image of a name such as "index-3". The kinds are "plain", "medium", "large" and "foreign" (with a
 // non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer.
-// The top layers of the kind "similar" differ only in their first bytes. In the kinds "largeconfig", "largemanifest",
-// "largeforeign" and "largeindex" (for the arm64 layer), a hold stops only that part.
+// The top layers of the kind "similar" differ only in their first bytes, and so do those of "flushed", which are gzip.
+// In the kinds "largeconfig", "largemanifest", "largeforeign" and "largeindex" (for the arm64 layer), a hold stops only that part.
 func buildImage(name string) image {
 	kind, _, _ := strings.Cut(name, "-")
 	top := buildLayer(name, 600)
@@ -66,6 +81,8 @@ func buildImage(name string) image {
 		top = buildLayer(name, mediumSize)
 	case "similar":
 		top = newBlob(top.MediaType, append(top.body, buildLayer(kind, 300<<10).body...))
+	case "flushed":
+		top = compressFlushed(top.body, buildLayer(kind, 300<<10).body)
 	case "large":
 		top = buildLayer(name, largeSize)
 	case "foreign":

@@ -50,7 +50,7 @@ type model struct {
 	backedUp     map[name]confirmedTag
 	shopLists    map[string][]target // what each list of the shop stands for, by its hash
 	imported     []target            // what the last import called complete
-	shipBlobs    []digest.Digest     // the ship's inventory after that import
+	shipHolds    admin.Inventory     // the ship's inventory after that import
 	oldKeyBundle []byte              // for the shop, signed with a key that was replaced
 	firstBundle  []byte
 }

@@ -163,7 +163,8 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 	}
 	request.Deltas = s.how == "deltas"
 	if request.Deltas || s.how == "incremental" {
-		request.Have = w.shipBlobs
+		request.Have = w.shipHolds.Blobs
+		request.DeltaFormats = w.shipHolds.DeltaFormats
 	}
 	v, err := w.readInventory(ctx)
 	if err != nil {
@@ -186,6 +187,6 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 		return w.confirmViolation(ctx, v, err)
 	}
 	held, err := w.ship.admin.Inventory(ctx, "")
-	w.imported, w.shipBlobs = targets, held.Blobs
+	w.imported, w.shipHolds = targets, held
 	return err
 }

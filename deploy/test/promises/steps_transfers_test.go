@@ -9,17 +9,20 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing/iotest"
 )
 
 func (d drawer) drawDeltaBundle() step {
-	s := step{repo: d.pickRepo(), tag: d.pickTag(), image: fmt.Sprint("similar-", len(d.images)+1), at: "ship"}
+	kind := []string{"flushed-", "similar-"}[len(d.images)%2]
+	s := step{repo: d.pickRepo(), tag: d.pickTag(), image: fmt.Sprint(kind, len(d.images)+1), at: "ship"}
 	return d.noteImage(s.repo, s)
 }
 
 // carryDeltaBundle brings an image to the ship, and then the step's image, which resembles it, in a bundle with deltas.
 func (w *world) carryDeltaBundle(ctx context.Context, s step) error {
-	for _, release := range []struct{ image, how string }{{"similar-base", ""}, {s.image, "deltas"}} {
+	kind, _, _ := strings.Cut(s.image, "-")
+	for _, release := range []struct{ image, how string }{{kind + "-base", ""}, {s.image, "deltas"}} {
 		s.how = release.how
 		if err := w.pushRelease(ctx, s, buildImage(release.image)); err != nil {
 			return err

@@ -47,8 +47,11 @@
 //	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
 //	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)
 //
+// For a gzip layer from an unknown encoder, its DEFLATE tokens take the place of the tar (recode.TokenStream).
+// The receiver also asks for that after a recipe has failed to reproduce the blob.
+//
 // Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
-// any failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
+// any other failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
 // so they do not protect against a dishonest one; the blob's digest does, as always.
 //
 // The receiver saves a delta in the download's journal. After an interruption it sends the length and
