@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/klauspost/compress/zstd"
-
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -51,7 +49,7 @@ func TestAnyGzipEncoder(t *testing.T) {
 	known := gzipOf(t, words)
 	lateBreak := upgrade{slices.Concat(known, byFile.v1), slices.Concat(known, byFile.v2)}
 	otherEncoder := upgrade{gzipByFile(t, gzip.HuffmanOnly, editedFiles(1, 1)), byFile.v2}
-	afterZstd := upgrade{zstdOf(t, zstd.WithEncoderLevel(zstd.SpeedDefault), editedFiles(1, 1)...), byFile.v2}
+	unlike := upgrade{gzipByFile(t, 2, editedFiles(2, 1)), byFile.v2}
 	for name, row := range map[string]struct {
 		u             upgrade
 		isSenderOlder bool
@@ -64,7 +62,7 @@ func TestAnyGzipEncoder(t *testing.T) {
 		"a recipe that breaks late":      {lateBreak, false, "made 1", 3, true},
 		"an older sender gets the retry": {lateBreak, true, "broken 1", 101, true},
 		"a change of encoder":            {otherEncoder, false, "made 1", 100, false},
-		"a change from zstd":             {afterZstd, false, "unknown_encoder 1", 100, false},
+		"a base with other tokens":       {unlike, false, "unknown_encoder 1", 100, false},
 	} {
 		simulateCase(t, name, func(t *testing.T) {
 			hub, ship := hubAndShip(t, row.u, option{config: func(cfg *mesh.BlobsConfig) { cfg.AlwaysDeltas = true }})
