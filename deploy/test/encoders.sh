@@ -39,15 +39,18 @@ pack_python() {
   done
 }
 
+# manage_quietly COMMAND...: like manage, but shows the command's hints and warnings only if it fails.
+manage_quietly() { manage "$@" 2>"$work/hints" || die "$(<"$work/hints")"; }
+
 # start_fleet CENTRE SITES: starts the centre and the sites "linked" and "offline" with these programs.
 start_fleet() {
   asking=() flotilla=$1
   mesh_start
   say 'a secret of root' | manage user add root --admin --password-stdin >/dev/null
   asking=(-u 'root:a secret of root')
-  manage edge token add all --names '*' --allow '**' >"$work/sites.token"
-  manage edge add offline --allow '**' >/dev/null
-  manage pin add --site '*' --repo '**' >/dev/null
+  manage_quietly edge token add all --names '*' --uses 1 --allow '**' >"$work/sites.token"
+  manage_quietly edge add offline --allow '**' >/dev/null
+  manage_quietly pin add --site '*' --repo '**' >/dev/null
   FLOTILLA_DELTAS=always site_start linked "$2"
   site_start offline "$2"
   at_site offline bundle trust "$(manage bundle key | grep -o 'ed25519:[^ ]*')" --allow '**' >/dev/null
@@ -65,7 +68,7 @@ stop_fleet() {
 carry_bundle() {
   at_site offline bundle inventory >"$work/inventory.json"
   rm -f "$work/bundle.tar"
-  manage bundle export "$work/bundle.tar" --site offline --have "$work/inventory.json" --deltas >/dev/null
+  manage_quietly bundle export "$work/bundle.tar" --site offline --have "$work/inventory.json" --deltas >/dev/null
   at_site offline bundle import "$work/bundle.tar" >/dev/null
 }
 
