@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
-// machine is what the checks know of the client's machine.
+// machine describes the client's machine for the checks.
 type machine struct {
 	network     network.Network
 	lookupHost  func(ctx context.Context, host string) ([]string, error)
@@ -96,6 +96,8 @@ func (d *doctor) runChecks(ctx context.Context) {
 	d.onFinding = report
 	if isReached {
 		d.runStages(ctx, [][]check{{{"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}})
+	} else if d.hasFound(causeClientsRefused) { // such a node may still serve its status, which has the remedy
+		d.runStages(ctx, [][]check{{{"mesh", d.checkMesh}}})
 	}
 }
 
