@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -182,7 +183,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 			_ = body.Close()
 			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
 				"digest", dl.digest, "error", parseErr)
-			dl.delta.Disable(peers.UpstreamID, deltas.ResultBroken)
+			dl.delta.Disable(peers.UpstreamID, cmp.Or(result, deltas.ResultBroken)) // with only the empty base, the cause is no_base
 			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
 		}
 	}

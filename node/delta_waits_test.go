@@ -166,7 +166,6 @@ func TestMeshesThatMirrorEachOtherDoNotWaitInACircle(t *testing.T) {
 				})
 			}
 			asking.Wait()
-			t.Logf("%d requests failed after %v", len(askers), time.Since(began))
 			if took := time.Since(began); took > patience/4 {
 				t.Errorf("%d requests failed only after %v", len(askers), took)
 			}
