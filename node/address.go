@@ -57,3 +57,9 @@ func (n *Node) watchAddress(ctx context.Context) {
 		n.fail(err)
 	}
 }
+
+// Addr returns the address of the public port.
+func (n *Node) Addr() string { return n.publicLn.Addr().String() }
+
+// GossipAddr returns the address that other nodes pass to --join.
+func (n *Node) GossipAddr() string { return n.members.Address() }

@@ -551,12 +551,6 @@ func (n *Node) stopComponents() {
 	n.log.Info("stopped")
 }
 
-// Addr returns the address of the public port.
-func (n *Node) Addr() string { return n.publicLn.Addr().String() }
-
-// GossipAddr returns the address that other nodes pass to --join.
-func (n *Node) GossipAddr() string { return n.members.Address() }
-
 // Ready implements api.Health. It returns nil if the node can serve reads, otherwise the reason.
 func (n *Node) Ready() error {
 	if n.shutdownDelay.isActive.Load() || n.shutdownDelay.isLeaving.Load() {

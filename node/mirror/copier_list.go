@@ -47,7 +47,7 @@ func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms [
 	if config, isSingle := findRootConfig(diff.parts); err == nil && isSingle && len(platforms) > 0 {
 		listed.IsPlatformUnknown = config.State != oci.PartPresent
 		if !listed.IsPlatformUnknown {
-			err = c.mirror.CheckPlatform(ctx, config.Descriptor, platforms)
+			err = checkPlatform(c.mirror.readConfigPlatform(ctx, config.Descriptor), platforms)
 		}
 	}
 	return listed, err
