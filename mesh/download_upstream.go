@@ -1,7 +1,6 @@
 package mesh
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -183,7 +182,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 			_ = body.Close()
 			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
 				"digest", dl.digest, "error", parseErr)
-			dl.delta.Disable(peers.UpstreamID, cmp.Or(result, deltas.ResultBroken)) // with only the empty base, the cause is no_base
+			dl.delta.Disable(peers.UpstreamID, resp.Result)
 			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -19,6 +18,9 @@ const (
 	chosenBaseHeader   = "Delta-Base"     // the bases that the upstream chose: quoted, and separated by commas
 	deltaResultHeader  = "Flotilla-Delta" // how a delta was made, or why there is none
 )
+
+// quotedEmptyBase is oci.EmptyDeltaBase as a value of offeredBasesHeader.
+const quotedEmptyBase = `"` + string(oci.EmptyDeltaBase) + `"`
 
 // AssumesSlowLink reports whether the download of d should ask for a delta unless the link is known to be
 // fast. It should while no client waits for d in any repository, as with a site list, a pin or a sync, or only
@@ -99,12 +101,11 @@ func (m *Mirror) areBasesTooSmall(ctx context.Context, j *fetchJob, offer http.H
 
 // keepOnlyEmptyBase returns offer without its layers, or nil if it has no other base.
 func keepOnlyEmptyBase(offer http.Header) http.Header {
-	empty := strconv.Quote(oci.EmptyDeltaBase.String())
-	if !slices.Contains(offer.Values(offeredBasesHeader), empty) {
+	if !slices.Contains(offer.Values(offeredBasesHeader), quotedEmptyBase) {
 		return nil
 	}
 	offer = offer.Clone()
-	offer.Set(offeredBasesHeader, empty)
+	offer.Set(offeredBasesHeader, quotedEmptyBase)
 	return offer
 }
 
@@ -112,12 +113,14 @@ func keepOnlyEmptyBase(offer http.Header) http.Header {
 // request holds the headers that the mesh asked with, and offer the headers that were actually sent. The mesh
 // does not know about the filtering.
 func adjustDeltaResponse(response, request, offer http.Header) {
+	offered := offer.Values(offeredBasesHeader)
 	for chosen := range strings.SplitSeq(response.Get(chosenBaseHeader), ",") {
-		if !slices.Contains(offer.Values(offeredBasesHeader), chosen) {
+		if !slices.Contains(offered, chosen) {
 			response.Del(chosenBaseHeader) // so the mesh refuses a delta from a base that was withheld
 		}
 	}
-	if len(request) > 0 && len(offer) == 0 {
+	hasNoLayers := len(offered) == 0 || slices.Equal(offered, []string{quotedEmptyBase})
+	if len(request) > 0 && hasNoLayers && response.Get(chosenBaseHeader) == "" {
 		response.Set(deltaResultHeader, "no_base")
 	}
 }

@@ -149,7 +149,7 @@ type Response struct {
 func (r Response) IsDelta() bool { return r.base != "" }
 
 // ParseResponse parses the delta headers of a response. It fails if the response is a delta in
-// an unknown format, or from a base that was not offered.
+// an unknown format, or from a base that was not offered. The Response then has only the result to count.
 func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 	result := h.Get(deltaResultHeader)
 	if result == "" {
@@ -167,7 +167,10 @@ func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 	format, isKnown := parseDeltaFormat(h.Get("IM"))
 	resp.format, resp.base = format, baseList(h.Get("Delta-Base"))
 	if !isKnown || !resp.base.isSubsetOf(q.bases) || len(resp.base.digests()) > format.maxJoinedBases() {
-		return Response{}, fmt.Errorf("the answer is a delta %.40q from %.80q", h.Get("IM"), resp.base)
+		if resp.Result != ResultNoBase { // which the mirror sets if it has withheld all layers
+			resp.Result = ResultBroken
+		}
+		return Response{Result: resp.Result}, fmt.Errorf("the answer is a delta %.40q from %.80q", h.Get("IM"), resp.base)
 	}
 	return resp, nil
 }
