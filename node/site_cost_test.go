@@ -321,6 +321,34 @@ func TestForecastOfRollbacksAndPlatforms(t *testing.T) {
 	})
 }
 
+func TestForecastOfAnUnknownGzipEncoder(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.newMeteredShop(1)
+		var versions []image
+		for _, img := range newSuccessiveVersions(2) {
+			text, err := gzip.NewReader(bytes.NewReader(img.blobs[img.layer()]))
+			var layer bytes.Buffer
+			for z := gzip.NewWriter(&layer); err == nil; z.Reset(&layer) { // one member for each file, as in eStargz
+				_, err = io.CopyN(z, text, 30_000)
+				_ = z.Close() // to memory
+			}
+			versions = append(versions, imageOf(layer.Bytes()))
+		}
+		h.publish("pos/till", "stable", versions[0])
+		h.publish("pos/till", "v2", versions[1])
+		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/till","tag":"stable"}`)
+		h.awaitRollout("stable", 1)
+		forecast := h.forecast("*", "pos/till:v2")
+		if forecast.Bytes > forecast.Size/3 {
+			t.Errorf("the site's formats were not used: %+v", forecast)
+		}
+		h.publish("pos/till", "stable", versions[1])
+		expectWithinTenPercent(t, "the forecast and the report", forecast.Bytes, h.awaitRollout("stable", 1).Bytes)
+	})
+}
+
 func TestForecastAsksNoUpstream(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

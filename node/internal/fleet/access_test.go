@@ -102,7 +102,7 @@ func TestSiteCredential(t *testing.T) {
 		m.want(get("GET", "/v2/pos/till/blobs/"+secretBlob), 404, "")
 		m.want(get("GET", "/v2/_catalog"), 200, `["pos/till"]`)
 		for base, want := range map[string]string{ownBlob: "true", secretBlob: "false"} {
-			if got := get("GET", "/v2/pos/till/blobs/"+ownBlob, "Base", base).header.Get("Base-Readable"); got != want {
+			if got := get("GET", "/v2/pos/till/blobs/"+ownBlob, "A-IM", "flotilla-delta-1", "Base", base).header.Get("Base-Readable"); got != want {
 				m.Errorf("%s as the base of a delta: %s", base, got)
 			}
 		}
