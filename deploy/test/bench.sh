@@ -5,11 +5,12 @@
 #   start   the time to the first answer
 #   file    one large blob with curl, beside nginx with the same file
 #   one     idle memory, and every workload of "flotilla bench" over HTTP/1.1 and HTTP/2
+#   open    the same workloads with TLS but no login, so that neither registry checks a password
 #   three   the same workloads for a mesh of three
 #   mesh    what only a mesh has: reads at a follower, and the first pull of a blob
 #
 # ROUNDS (5) is the number of rounds. BENCH_FLAGS goes to "flotilla bench", such as "--quick". BENCH_COMMITS adds the builds of
-# these commits to the parts "file" and "one".
+# these commits to the parts "file", "one" and "open".
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -17,7 +18,7 @@ source "$(dirname "$0")/lib.sh"
 source "$(dirname "$0")/reference.sh"
 rounds=${ROUNDS:-5}
 read -ra bench_flags <<<"--rounds $rounds ${BENCH_FLAGS:-}"
-read -ra parts <<<"${BENCH_PARTS:-start file one three mesh}"
+read -ra parts <<<"${BENCH_PARTS:-start file one open three mesh}"
 read -ra commits <<<"${BENCH_COMMITS:-}"
 password='password-of-the-benchmark'
 login=bench:$password
@@ -213,6 +214,19 @@ measure_one() {
   compare_protocols "${targets[@]}"
   say "  memory while 1 GiB is pushed and pulled, 8 at a time:"
   "$flotilla" bench --rounds 1 --workloads push-parallel,pull-parallel --parts 16 --part-size 64MiB --workers 8 "${targets[@]: -3}"
+  stop_servers "${servers[@]}"
+}
+
+measure_open() {
+  local name targets=() asking=() reference_is_open=1
+  say "== a mesh of one beside the reference registry, without a login"
+  for name in "${servers[@]}"; do
+    start_server "$name"
+    await 30 answers "${address[$name]}"
+    [[ $name == reference ]] || await 30 ask -sf "https://${address[$name]}/readyz?write"
+    targets+=(--pid "${pid[$name]}" "$name=https://${address[$name]}")
+  done
+  compare_protocols "${targets[@]}"
   stop_servers "${servers[@]}"
 }
 

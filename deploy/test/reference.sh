@@ -2,12 +2,12 @@
 # The registry that the benchmarks compare with.
 
 # reference_start: the reference registry with a file system below it, deletes on, and nothing that costs it time.
-# With the scheme https, it uses $work/server.crt, and requires a login from $work/htpasswd.
+# With the scheme https, it uses $work/server.crt, and requires a login from $work/htpasswd unless $reference_is_open is set.
 reference_start() {
   local tls='' auth=''
   if [[ $scheme == https ]]; then
     tls=", tls: {certificate: $work/server.crt, key: $work/server.key}"
-    auth="auth: {htpasswd: {realm: bench, path: $work/htpasswd}}"
+    [[ -n ${reference_is_open:-} ]] || auth="auth: {htpasswd: {realm: bench, path: $work/htpasswd}}"
   fi
   free_port && reference=127.0.0.1:$port
   cat >"$work/reference.yml" <<END
