@@ -48,7 +48,10 @@ type BlobsConfig struct {
 	Scratch   NewScratch
 	// AlwaysDeltas requests deltas on fast links too, for links that are billed by the byte.
 	AlwaysDeltas bool
-	Log          *slog.Logger
+	// FindPulledImage, if set, returns the image that a client is pulling when it requests a layer of repo. Nodes that
+	// pull one image together then plan its layers as a whole.
+	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
+	Log             *slog.Logger
 
 	// The remaining fields configure Reconcile, which does nothing without Names.
 	Names      Names
@@ -82,6 +85,7 @@ type Blobs struct {
 	buffers      sync.Pool // of *[peers.CopyBufferSize]byte
 
 	chains        chainRegistry
+	imagePulls    imagePulls
 	demands       demandTable
 	inbound       inboundTransfers
 	history       schedule.History
@@ -109,6 +113,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		started:        time.Now(),
 		buffers:        sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 		chains:         newChainRegistry(cfg.ID),
+		imagePulls:     newImagePulls(cfg.FindPulledImage),
 		rangeSlots:     newRangeSlots(),
 		verifiedSizes:  newVerifiedSizes(),
 		placementSlots: make(chan struct{}, maxPlacements),
@@ -183,6 +188,9 @@ func (b *Blobs) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSee
 func (b *Blobs) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
 	dl := b.newDownload(d, true)
 	dl.isForClient = true
+	if want.ranges == nil {
+		dl.image = b.joinImagePull(oci.RequestRepository(ctx), d)
+	}
 	f, size, err := b.local.FillFrom(ctx, d, dl)
 	if want.ranges == nil {
 		b.unthrottle(d)

@@ -29,6 +29,8 @@
 //
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head
+//	download_image.go      the images that clients are pulling; starts their later layers in a crowd
+//	download_queue.go      one neighbour for all layers of an image; closes its queue to a ring
 //	download_source.go     the stream from one source; when to tolerate its silence
 //	download_failover.go   leaves a source whose zone has vanished; ends when all holders are down
 //	download_referral.go   switches to a less busy source in another zone
@@ -120,6 +122,18 @@
 // once. A repair is throttled to the repair rate until a client waits for the blob, on that node or
 // further down the chain. It then asks its own source, which may be another repair, for full speed.
 //
+// # Images
+//
+// Chains that are planned singly overload some links: a client requests a few layers at a time and gets those that
+// its node owns at once, so an owner sends an early layer beside all that it relays. And TCP shares a link unevenly
+// among streams with different ends. So the nodes that pull one image join a queue at the zone head of its manifest.
+// Each takes every layer from its predecessor, with one place for all chains, and starts all layers at once. A link
+// then has one receiver, and is busy while its sender has any byte that the receiver lacks.
+//
+// An owner in the queue sends the layer from its disk. The first node gets each layer from that layer's head. If all
+// nodes have arrived within a second, it switches to the last node, so that no head feeds two: the queue is a ring.
+// A neighbour that refuses, fails or is slow is replaced by the layer's head, as in any chain.
+//
 // # Ranges
 //
 // The copy of a large blob is a sparse file. Each reader registers a demand for the bytes that it will read, and
@@ -132,7 +146,7 @@
 //
 // # Why downloads cannot deadlock
 //
-// Only five kinds of node may start a download of a blob: a node whose client requests it, the head
+// Only five kinds of node may start a download of a blob: a node whose client pulls it, the head
 // of that node's zone, a node that repairs its own copy, a node that is being sent a copy, and the
 // mirror's fetcher, whose upstream waits for no node of this mesh. All other nodes serve only what
 // they have. A copy is sent by a node that holds it durably, and so waits for no other node.
@@ -153,6 +167,8 @@
 // had more bytes than its A, which contradicts the equality. So it began by rule 2: its A has no
 // bytes, and therefore no node in the cycle has any. Then none of the waits began by rule 1, and
 // around the cycle each place comes before the previous one, which is impossible in a total order.
+//
+// The first node of a ring follows the last by rule 1, and only polls until then, for a limited time.
 //
 // A fetch of a range is outside these rules. It goes to a complete copy, or to the source that the download
 // found by the rules. A node refuses to wait for its own source, and every fetch has a timeout.

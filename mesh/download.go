@@ -37,6 +37,7 @@ type download struct {
 	clientWaiting atomic.Bool // a client waits for the stream
 	wasDemoted    atomic.Bool // the stream is background work unless clientWaiting is set, as that of a repair is
 	announcing    lock.Mutex  // keeps the requests of announcePriority in order
+	sharesLink    atomic.Bool // see line.Step.SharesLink
 	isProbing     atomic.Bool // abandonIfZoneIsSilent is checking the current source
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
@@ -58,6 +59,9 @@ type download struct {
 	storesCopy bool          // the bytes go to a local copy that others can follow; false when proxying
 	position   chainPosition // position in the zone's chain
 	delta      deltaState
+
+	image         *imagePull // the pull that the blob belongs to; may be nil
+	ringNeighbour string     // the last node of the image's ring, once the download has decided to switch to it
 
 	isForClient   bool                         // a reader has started the download, here or at another node
 	startsPartial bool                         // the first reader wants only ranges, so the download begins with a probe

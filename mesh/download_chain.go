@@ -24,6 +24,9 @@ import (
 // source by itself.
 const maxNeighbourAttempts = 4
 
+// inflowSeconds is the time over which a node measures line.Step.Inflow. It outlasts the stalls of TCP on a full link.
+const inflowSeconds = 3
+
 // smallBlobSize is the size up to which a node does not report a finished download to the zone head,
 // which saves one request per blob. The head still assigns the node to those that start just after
 // it.
@@ -32,11 +35,23 @@ const smallBlobSize = 1 << 20
 // chainRegistry holds this node's chain state: its running downloads, which other nodes can follow,
 // and the ledger of the chains for which it is the zone head.
 type chainRegistry struct {
-	ledger *line.Ledger
+	ledger        *line.Ledger
+	relays        atomic.Int64                  // the streams that this node is sending to nodes behind it in chains
+	slowNeighbour atomic.Pointer[slowNeighbour] // the last one; may be nil
 
 	mu        sync.Mutex
 	downloads map[digest.Digest]*download // running downloads
 	added     chan struct{}               // closed and replaced whenever a download is added
+}
+
+// slowNeighbour is a node that this one has left in some chain, see line.Turn.Slow.
+type slowNeighbour struct {
+	node  string
+	until time.Time
+}
+
+func (s *slowNeighbour) is(node string, now time.Time) bool {
+	return s != nil && s.node == node && now.Before(s.until)
 }
 
 func newChainRegistry(self string) chainRegistry {
@@ -107,7 +122,7 @@ func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 
 // localProgress returns a progress report for the zone head's ledger that says how much of d this node has.
 func (b *Blobs) localProgress(d digest.Digest) line.Step {
-	s := line.Step{Node: b.self.ID}
+	s := line.Step{Node: b.self.ID, Inflow: b.inbound.all.RateOver(inflowSeconds, time.Now())}
 	if b.local.Has(d) {
 		s.Done = true
 		return s
@@ -129,6 +144,7 @@ var errWaitForZone = errors.New("another node of the zone brings it in")
 // neighbour if that fails. An error means that no node in the chain is ahead of this one.
 func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCloser, error) {
 	dl.register(ctx, off)
+	dl.takeImagePlace(ctx)
 	suspects := dl.b.suspects.forBlob(dl.digest)
 	for range maxNeighbourAttempts {
 		head := dl.b.self.ID
@@ -154,7 +170,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		isBehind := false
 		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.self.Zone) {
 			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
-			body, err := dl.openFromNode(ctx, q)
+			body, err := dl.openOnceAhead(ctx, q)
 			if err == nil {
 				return body, nil
 			}
@@ -267,6 +283,12 @@ func (p *chainPosition) assign(place int64, from string) {
 	}
 }
 
+func (p *chainPosition) setNextNeighbour(node string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.nextNeighbour = node
+}
+
 // forgetSource records that no member sends a stream, so that none is told of its priority.
 func (p *chainPosition) forgetSource() {
 	p.mu.Lock()
@@ -298,13 +320,29 @@ func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 // head's instructions.
 func (b *Blobs) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
 	if head == b.self.ID {
-		return b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()), nil
+		return b.answerProgressReport(d, s), nil
 	}
 	var t line.Turn
 	if err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
 		return line.Turn{}, err
 	}
 	return t, nil
+}
+
+// answerProgressReport returns this node's instructions, as the zone head, for the download that has sent s. If this
+// node holds the blob, the other owners in its zone probably do too.
+func (b *Blobs) answerProgressReport(d digest.Digest, s line.Step) line.Turn {
+	own := b.localProgress(d)
+	if own.Done {
+		var owners []string
+		for _, n := range b.self.Members.Ring().Owners(d) {
+			if n.ID != s.Node && b.isUsableSource(n.ID, b.self.Zone) {
+				owners = append(owners, n.ID)
+			}
+		}
+		b.chains.ledger.AddOwners(d, owners, time.Now())
+	}
+	return b.chains.ledger.Step(d, s, own, time.Now())
 }
 
 // serveProgressReport answers a progress report from a node that considers this one the zone head. The
@@ -332,7 +370,7 @@ func (b *Blobs) serveProgressReport(w http.ResponseWriter, r *http.Request) erro
 	// The head's link usually feeds the chain, and these headers would be half of each response.
 	w.Header()["Date"] = nil
 	w.Header()["Content-Type"] = nil
-	_ = json.NewEncoder(w).Encode(b.chains.ledger.Step(d, s, b.localProgress(d), time.Now())) // fails only if the peer has gone
+	_ = json.NewEncoder(w).Encode(b.answerProgressReport(d, s)) // fails only if the peer has gone
 	return nil
 }
 
@@ -397,11 +435,16 @@ func (dl *download) reportProgressAsync(done bool) {
 	p.lastReport = now
 	step := line.Step{
 		Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
+		Inflow: dl.b.inbound.all.RateOver(inflowSeconds, now), SharesLink: dl.sharesLink.Load(),
+		FromIsSlow: dl.b.chains.slowNeighbour.Load().is(p.neighbour, now),
 	}
 	source := p.source
 	referralDue := p.referral.tryStartRequest(now)
 	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
 		t := dl.reportToZoneHead(ctx, step)
+		if t.Slow != "" {
+			dl.b.chains.slowNeighbour.Store(&slowNeighbour{node: t.Slow, until: time.Now().Add(line.SlowTTL)})
+		}
 		neighbour, referred := t.From, ""
 		if neighbour == "" && referralDue {
 			referred = dl.requestReferral(ctx, source, step.At)

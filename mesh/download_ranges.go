@@ -149,7 +149,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,
-		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta,
+		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: dl.b.chains.relays.Load() > 0,
 	}
 	stream, route := f.stream, f.route
 	state.Offset = state.Present.RunAt(0)

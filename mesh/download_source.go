@@ -94,12 +94,16 @@ func (src *sourceStream) isIdleButAlive() bool {
 }
 
 func (src *sourceStream) Read(p []byte) (int, error) {
+	if src.dl.switchToRing(src.node) {
+		return 0, errRingClosed
+	}
 	n, err := src.Body.Read(p)
 	if n > 0 {
 		now := time.Now()
 		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
 		src.hasDelivered.Store(true)
 		src.meter.Add(n, now)
+		src.dl.b.inbound.all.Add(n, now)
 		if src.isRemote {
 			src.dl.b.inbound.remote.Add(n, now)
 		}

@@ -30,6 +30,8 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/fingerprints":       b.serveFingerprint,
 		"GET /blobs/recent":             b.deltas.ServeRecentLayers,
 		"POST /blobs/{digest}/line":     b.serveProgressReport,
+		"POST /blobs/{digest}/queue":    b.serveQueueJoin,
+		"POST /blobs/{digest}/ring":     b.serveQueueClose,
 		"POST /blobs/{digest}/check":    b.serveSizeCheck,
 		"POST /blobs/{digest}/mismatch": b.serveMismatchNotice,
 		"PATCH /blobs/staged/{id}":      b.serveStageStream,
@@ -124,6 +126,10 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	_ = http.NewResponseController(w).Flush() // the requester learns the size even if no byte is here yet
+	if q.place > 0 {
+		b.chains.relays.Add(1)
+		defer b.chains.relays.Add(-1)
+	}
 	sent, err := b.copyBuffered(b.links.BlobResponseWriter(w, r), f, length)
 	b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
 	if err != nil {
@@ -183,6 +189,9 @@ func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func(
 // openForPeer opens the blob that a peer requests: a durable copy, else a growing one, else a new
 // download if the request allows that.
 func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
+	if q.place > 0 && q.off == 0 && q.needsStream() && !q.mayFill {
+		b.awaitLayerForNeighbour(ctx, q.digest)
+	}
 	f, size, err := b.local.Open(ctx, q.digest)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
 		return f, size, err

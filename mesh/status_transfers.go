@@ -31,6 +31,7 @@ const MaxTransfers = 100
 // inboundTransfers tracks the streams that this node is receiving. The zero value is ready to use.
 type inboundTransfers struct {
 	remote linkqueue.Meter // rate of all streams from outside the zone
+	all    linkqueue.Meter // rate of all streams
 
 	mu     sync.Mutex
 	active map[*sourceStream]struct{} // at most one stream per download
@@ -43,6 +44,11 @@ func (in *inboundTransfers) add(src *sourceStream) {
 		in.active = map[*sourceStream]struct{}{}
 	}
 	in.active[src] = struct{}{}
+	if len(in.active) > 1 {
+		for stream := range in.active {
+			stream.dl.sharesLink.Store(true)
+		}
+	}
 }
 
 // remoteRate returns the bytes per second that arrive from outside the zone, or 0 if no download is

@@ -93,10 +93,11 @@ type Node struct {
 	space    *space.Sampler
 	webhooks *webhook.Service
 
-	retention *retention.Service
-	pulls     *pulls.Recorder
-	machines  *running.Service
-	findings  *findings.Service
+	retention   *retention.Service
+	pulls       *pulls.Recorder
+	recentPulls *pulls.Recent
+	machines    *running.Service
+	findings    *findings.Service
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
@@ -270,6 +271,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.blocks = n.openBlocks()
 	n.mirror = n.openMirror()
 	n.pulls = n.openPullRecorder()
+	n.recentPulls = pulls.NewRecent(n.catalog)
 	n.retention.Connect(n.retentionConfig())
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err

@@ -43,6 +43,8 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 
 		IsUnreachable: n.links.IsUnreachable,
 
+		FindPulledImage: n.recentPulls.FindImage,
+
 		Names:      catalogAdapter{n.catalog, n.members},
 		Pins:       n.prefetch,
 		CacheSize:  max(n.cfg.sizes.cache.bytesFor(total), 1), // 0 would mean no limit
@@ -305,7 +307,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
 		Outcomes:         n.outcomes,
-		OnPull:           n.pulls.Note,
+		OnPull:           n.notePull,
 		OpenLocal:        n.disk.Open,
 		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
 		Observe: func(s api.Served) {

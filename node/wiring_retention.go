@@ -78,6 +78,11 @@ func (n *Node) openPullRecorder() *pulls.Recorder {
 	})
 }
 
+func (n *Node) notePull(repo string, d digest.Digest) {
+	n.pulls.Note(repo, d)
+	n.recentPulls.Note(repo, d)
+}
+
 func (n *Node) flushPulls(ctx context.Context) {
 	if err := n.pulls.Flush(ctx); err != nil && ctx.Err() == nil {
 		n.log.Debug("pulls are not recorded yet; retrying", "error", err)

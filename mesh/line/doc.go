@@ -3,8 +3,10 @@
 // is still downloading, and serves one child. Every link then carries the blob once,
 // however many nodes there are, and each further node adds only the latency of one hop.
 //
+//	queue.go        Queues: the order of the nodes that pull one image, for all its layers
 //	ledger.go       Ledger: the zone head's state of each chain
 //	parent.go       chooses and changes a node's parent
+//	inflow.go       judges a node by all its downloads together
 //	pace.go         how often the nodes of a chain report
 //	speed_trial.go  finds a slow node directly behind a finished one
 //	source_load.go  tells a slow node from a source that is busy with other blobs
@@ -17,8 +19,9 @@
 //
 // # Choosing a parent
 //
-// A new node gets a parent that is strictly ahead of it, preferably one that is not
-// slow and has no child; chain.chooseParent has the full order. If no node in the zone
+// A node with a Ticket starts at its predecessor, without asking. Any other new node
+// gets a parent that is strictly ahead of it, preferably one that is not slow and has no
+// child. Each owner of the blob starts a branch; chain.chooseParent has the full order. If no node in the zone
 // is ahead, the node fetches from outside the zone. Only one node does so at a time, so
 // the blob enters the zone once: normally through the head or, if the head died,
 // through the node with the most bytes. A fetcher without progress yields to the next
@@ -30,6 +33,8 @@
 //   - A node behind a slow parent gets its grandparent, and the slow node moves to the
 //     end of the chain.
 //   - A node that lacks much of a large blob and has a slow link gets an idle parent.
+//
+// A node that downloads several blobs counts as slow only by their sum (inflow.go).
 //
 // Reports cannot show that a node directly behind a finished one is slow. So its child
 // occasionally fetches a sample from the finished node, and bypasses its parent if the

@@ -40,6 +40,10 @@ type Step struct {
 	Done  bool   `json:"done,omitempty"`  // the node has the whole blob
 	Idle  bool   `json:"idle,omitempty"`  // the source outside the zone is alive, but is computing and sends nothing
 
+	Inflow     int64 `json:"inflow,omitempty"` // bytes per second of all the node's downloads; 0 if not measured yet
+	SharesLink bool  `json:"shares,omitempty"` // other downloads have run beside this one
+	FromIsSlow bool  `json:"slow,omitempty"`   // the head of another blob has found From slow; see Turn.Slow
+
 	Tried string  `json:"tried,omitempty"` // the node tested in a speed trial; see Turn.Try
 	Speed float64 `json:"speed,omitempty"` // result of the speed trial, in bytes per second
 
@@ -61,6 +65,9 @@ type Turn struct {
 	Stay  bool   `json:"stay,omitempty"`
 	Try   string `json:"try,omitempty"` // a node to run a speed trial against; see chain.startTrial
 
+	// Slow is the parent that the node leaves, if that has proved slow. The node then tells the heads of its other blobs, which
+	// cannot measure a parent that has finished theirs.
+	Slow string `json:"slow,omitempty"`
 	// Delay lengthens the time to the next report beyond StepEvery, as long as bytes arrive.
 	Delay time.Duration `json:"delay,omitempty"`
 }
@@ -75,8 +82,8 @@ type Ledger struct {
 	slowUntil    map[string]time.Time  // nodes that slowed down others, with the expiry of that mark
 	failedTrials map[string]time.Time  // nodes whose speed trial found no faster source, with the expiry of that mark
 	trialRounds  map[string]trialRound // by the finished node that is tested
-	lastPlace    int64                 // the last position assigned, initially headPlace
-	headPlace    int64                 // the head's own position, before all that it assigns
+	lastPlace    int64                 // the last position assigned
+	headPlace    int64                 // the head's own position, before all that it assigns, and any Ticket whatever the clocks say
 }
 
 // chain holds the nodes that are downloading one blob or have finished it.
@@ -95,13 +102,16 @@ type follower struct {
 	place             int64
 	offset            int64
 	parent            string
+	parentSince       time.Time
 	done              bool
+	isOwner           bool                 // it had the blob before the chain began; see Ledger.AddOwners
 	lastSeen          time.Time            // time of its last report
 	reportDelay       time.Duration        // the last Turn.Delay
 	unreachable       bool                 // another node has failed to download from it since its last report
 	avoidUntil        map[string]time.Time // nodes that must not be its parent, with the expiry of each entry
 	formerGrandparent string               // the parent of the parent that it just left
 	timesAssigned     int                  // how often it has been assigned as a parent
+	wasParent         bool                 // a report has named it, whether or not the head had assigned it
 	slowReports       int                  // consecutive reports in which its parent looked slow
 	slowLinkMoves     int                  // how often it has been moved because of a slow link
 	bypassed          string               // the parent that it bypassed; confirmOrRevertBypass decides whether that one is slow
@@ -115,6 +125,8 @@ type follower struct {
 	sampleStart  time.Time // start of the period that rate covers
 	sampleTime   time.Time // when rate was measured
 	sampleOffset int64     // offset when rate was measured
+	inflow       float64   // see Step.Inflow
+	sharesLink   bool      // see Step.SharesLink
 	laggingSince time.Time // see chain.updateLag; zero while it keeps up
 	lastMoved    time.Time // when the head last changed its parent
 }
@@ -122,7 +134,7 @@ type follower struct {
 // New returns an empty ledger for the zone head self.
 func New(self string, now time.Time) *Ledger {
 	return &Ledger{
-		self: self, chains: map[digest.Digest]*chain{}, headPlace: now.UnixNano(), lastPlace: now.UnixNano(),
+		self: self, chains: map[digest.Digest]*chain{}, headPlace: now.UnixNano() / 2, lastPlace: now.UnixNano(),
 		slowUntil: map[string]time.Time{}, failedTrials: map[string]time.Time{}, trialRounds: map[string]trialRound{},
 	}
 }
@@ -145,7 +157,7 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	switch {
 	case s.Done:
 	case s.Ask:
-		t.From = assignAsParent(n.chooseParent(f, n.countChildren(f, 0, now), l.self, l.usualParent(s.Node, d, now), now))
+		t.From = assignAsParent(n.chooseParent(f, n.countChildren(f, 0, now), l.self, now))
 		f.isWaiting = t.From == "" && n.shouldWaitForFetcher(f, now)
 		if t.From == "" && !f.isWaiting && now.Sub(f.fetchStarted) >= silenceTimeout {
 			f.fetchStarted = now
@@ -155,7 +167,11 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 		n.updateLag(f, now)
 		t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now))
 		if t.From != "" {
+			if f.sharesLink && now.Before(n.slowUntil[f.parent]) && !s.FromIsSlow {
+				t.Slow = f.parent
+			}
 			f.parent = t.From
+			f.parentSince = now
 			f.lastMoved = now
 		} else {
 			t.Try, t.Stay = n.startTrial(f, now), n.isZoneStalled(f, now)
@@ -166,10 +182,24 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	return t
 }
 
+// AddOwners tells the ledger which nodes of the zone should hold d, besides the head. Each of them starts a branch of
+// the chain. One that lacks the blob refuses its first child, and is not assigned again.
+func (l *Ledger) AddOwners(d digest.Digest, owners []string, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	n := l.getOrCreateChain(d, now)
+	for _, node := range owners {
+		if n.nodes[node] == nil && node != l.self && len(n.nodes) < maxChainNodes {
+			n.nodes[node] = &follower{node: node, done: true, isOwner: true, lastSeen: now}
+		}
+	}
+}
+
 // chainPositionFor returns the chain position of the node that sent s. A new node goes last.
 func (l *Ledger) chainPositionFor(s Step, now time.Time) int64 {
 	switch {
 	case s.Place != 0:
+		l.lastPlace = max(l.lastPlace, s.Place) // a place from a Ticket follows another node's clock
 		return s.Place
 	case s.Node == l.self:
 		return l.headPlace
@@ -207,24 +237,6 @@ func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 	return n
 }
 
-// usualParent returns the parent that node uses for most of its other blobs. Using one parent for
-// all layers of an image gives their chains the same order, which keeps every link busy.
-func (l *Ledger) usualParent(node string, except digest.Digest, now time.Time) string {
-	usual := ""
-	counts := map[string]int{}
-	for d, n := range l.chains {
-		f := n.nodes[node]
-		if d == except || f == nil || f.parent == "" || now.Sub(f.lastSeen) >= silenceTimeout {
-			continue
-		}
-		counts[f.parent]++
-		if c := cmp.Compare(counts[f.parent], counts[usual]); c > 0 || (c == 0 && f.parent < usual) {
-			usual = f.parent
-		}
-	}
-	return usual
-}
-
 // recordProgressReport updates the state of the node that sent the progress report s, and returns that state.
 func (n *chain) recordProgressReport(s Step, place int64, now time.Time) *follower {
 	f := n.nodes[s.Node]
@@ -243,12 +255,20 @@ func (n *chain) recordProgressReport(s Step, place int64, now time.Time) *follow
 		f.lastProgress = now
 	}
 	f.offset = s.At
+	if s.From != f.parent || s.Ask {
+		f.parentSince = now
+	}
 	f.parent = s.From
+	if parent := n.nodes[s.From]; parent != nil {
+		parent.wasParent = true
+	}
 	f.done = s.Done
 	f.isSourceIdle = s.Idle
 	f.lastSeen = now
 	f.unreachable = false
 	f.updateRate(now)
+	f.inflow = float64(s.Inflow)
+	f.sharesLink = s.SharesLink
 	for _, suspect := range s.Doubts {
 		if n.nodes[suspect] != nil {
 			f.avoid(suspect, now.Add(silenceTimeout))

@@ -129,13 +129,27 @@ func TestNeighbours(t *testing.T) {
 			c.say("blob", Step{Node: "b", At: 10, From: "a"})
 			return c.say("blob", Step{Node: "a", At: 9, Left: "h", Ask: true})
 		}, ""},
-		{"the usual neighbour", func(c *crowd) string {
-			c.say("other", Step{Node: "a", Ask: true})
-			c.say("other", Step{Node: "b", Ask: true})
-			c.say("blob", Step{Node: "a", At: 5, From: "x"})
-			c.say("blob", Step{Node: "z", At: 9, From: "x"})
-			return c.ask("b")
-		}, "a"},
+		{"each owner starts a branch, the head first", func(c *crowd) string {
+			c.head.Done = true
+			c.AddOwners(digest.FromString("blob"), []string{"o"}, c.now)
+			return c.ask("a") + c.ask("b") + c.ask("c") + c.ask("d") + c.ask("e")
+		}, "hobad"},
+		{"no owner that feeds its successor in a queue", func(c *crowd) string {
+			c.head.Done = true
+			c.AddOwners(digest.FromString("blob"), []string{"o"}, c.now)
+			c.ask("a")
+			c.say("blob", Step{Node: "b", At: 9, From: "o", Done: true})
+			return c.ask("c")
+		}, "b"},
+		{"no owner that lacks the blob", func(c *crowd) string {
+			c.head.Done = true
+			c.AddOwners(digest.FromString("blob"), []string{"o"}, c.now)
+			c.ask("a")
+			c.ask("b")
+			c.say("blob", Step{Node: "b", Left: "o", Early: true, Ask: true})
+			c.AddOwners(digest.FromString("blob"), []string{"o"}, c.now)
+			return c.ask("c")
+		}, "b"},
 		{"out of the chain only while nobody is ahead", func(c *crowd) string {
 			c.say("blob", Step{Node: "a", At: 50, From: "x"})
 			return c.say("blob", Step{Node: "h", At: 20})
@@ -177,7 +191,7 @@ func TestNeighbours(t *testing.T) {
 		}, "a"},
 		{"a slow one as any other after a while", func(c *crowd) string {
 			c.past(24 << 20)
-			c.now = c.now.Add(slowTTL)
+			c.now = c.now.Add(SlowTTL)
 			c.say("other", Step{Node: "a", Ask: true})
 			c.say("other", Step{Node: "b", Ask: true})
 			return c.say("other", Step{Node: "c", Ask: true})

@@ -16,6 +16,9 @@ func (n *chain) chooseReportDelay(f *follower, now time.Time) time.Duration {
 	if f.parent == "" || f.slowReports > 0 || now.Sub(f.lastMoved) < 4*StepEvery {
 		return 0
 	}
+	if f.sharesLink && (f.inflow == 0 || n.isStarved(f, now)) {
+		return 0
+	}
 	if f.offset < 2*TrialBytes && n.isAtFront(f) { // the first speed trial waits for these reports
 		return 0
 	}

@@ -17,9 +17,9 @@ const (
 	// maxSlowLinkMoves limits how often a node is moved away from a parent that has data for it.
 	// After that, the node itself is assumed to be slow.
 	maxSlowLinkMoves = 2
-	// slowTTL is how long a slow node stays the last choice as a parent. The mark applies to all
+	// SlowTTL is how long a slow node stays the last choice as a parent. The mark applies to all
 	// chains, because an image has many blobs.
-	slowTTL = time.Minute
+	SlowTTL = time.Minute
 )
 
 // countChildren returns the number of downloading children of each node. It ignores f, and children
@@ -36,36 +36,72 @@ func (n *chain) countChildren(f *follower, minOffset int64, now time.Time) map[s
 
 // chooseParent returns the best parent among the nodes strictly ahead of f, or nil. children is the
 // result of countChildren. In order of priority, it prefers a node that is not slow, has fewer
-// children, is not the head, and has been assigned less often, so that no link carries the blob
-// twice while another is idle. Ties go to the usual parent, then to a finished node, then to the
-// node with the most bytes.
-func (n *chain) chooseParent(f *follower, children map[string]int, head, usual string, now time.Time) *follower {
+// children, has a better role (see rankAsSource), and has been assigned less often, so that no link
+// carries the blob twice while another is idle. Ties go to the node with the
+// fewest hops from a complete copy, then to the one with the most bytes.
+func (n *chain) chooseParent(f *follower, children map[string]int, head string, now time.Time) *follower {
 	descendants := n.descendants(f)
 	var best *follower
 	for _, c := range n.nodes {
 		if !c.canServe(f, descendants, now) {
 			continue
 		}
-		if best == nil || cmp.Or(
+		if best == nil {
+			best = c
+			continue
+		}
+		order := cmp.Or(
 			falseFirst(now.Before(n.slowUntil[c.node]), now.Before(n.slowUntil[best.node])),
 			cmp.Compare(children[c.node], children[best.node]),
-			falseFirst(c.node == head, best.node == head),
+			cmp.Compare(c.rankAsSource(head), best.rankAsSource(head)),
 			cmp.Compare(c.timesAssigned, best.timesAssigned),
-			falseFirst(c.node != usual, best.node != usual),
-			falseFirst(!c.done, !best.done),
-			-cmp.Compare(c.offset, best.offset),
-			-cmp.Compare(c.place, best.place),
-		) < 0 {
+		)
+		if order == 0 { // counting hops is slow
+			order = cmp.Or(cmp.Compare(n.countHops(c), n.countHops(best)), -cmp.Compare(c.offset, best.offset), -cmp.Compare(c.place, best.place))
+		}
+		if order < 0 {
 			best = c
 		}
 	}
 	return best
 }
 
+// sourceRank orders the candidates for a parent by their role, the best first.
+type sourceRank int
+
+const (
+	// Each owner sends a blob once, which shortens the chain. The head is first, because it has just answered.
+	unusedHead sourceRank = iota
+	unusedOwner
+	puller
+	// After that, an owner is the last choice, because it may have other layers to send.
+	usedOwner
+)
+
+func (c *follower) rankAsSource(head string) sourceRank {
+	switch {
+	case c.node != head && !c.isOwner:
+		return puller
+	case c.timesAssigned > 0 || c.wasParent || !c.done:
+		return usedOwner
+	case c.isOwner:
+		return unusedOwner
+	}
+	return unusedHead
+}
+
+// countHops returns how many downloads the blob passes to reach f, including f's own.
+func (n *chain) countHops(f *follower) (hops int) {
+	for ; f != nil && !f.done && hops < len(n.nodes); f = n.nodes[f.parent] { // stale reports may form a cycle
+		hops++
+	}
+	return hops
+}
+
 // chooseIdleParent returns the best parent for f among the nodes ahead of it. It returns nil if there is
 // none, or if the best node is slow, has children, or is already f's parent.
 func (n *chain) chooseIdleParent(f *follower, children map[string]int, head string, now time.Time) *follower {
-	to := n.chooseParent(f, children, head, "", now)
+	to := n.chooseParent(f, children, head, now)
 	if to == nil || to.node == f.parent || now.Before(n.slowUntil[to.node]) || children[to.node] > 0 {
 		return nil
 	}
@@ -122,6 +158,12 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 	if to := n.confirmOrRevertBypass(f, now); to != nil {
 		return to
 	}
+	if s.FromIsSlow && n.nodes[f.parent] != nil {
+		n.slowUntil[f.parent] = now.Add(SlowTTL)
+		if to := n.chooseIdleParent(f, n.countChildren(f, 0, now), head, now); to != nil {
+			return to
+		}
+	}
 	return n.findBetterParent(f, head, now)
 }
 
@@ -132,13 +174,13 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 //   - If f's parent is slow: see grandparentIfParentIsSlow and idleParentIfLinkIsSlow.
 func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follower {
 	if f.parent == "" {
-		return n.chooseParent(f, n.countChildren(f, 0, now), head, "", now)
+		return n.chooseParent(f, n.countChildren(f, 0, now), head, now)
 	}
 	parent := n.nodes[f.parent]
 	if parent == nil || now.Sub(f.lastMoved) < 2*StepEvery || f.rate == 0 {
 		return nil
 	}
-	if n.countChildren(f, 0, now)[f.parent] > 0 {
+	if n.sharesParent(f, now) {
 		if to := n.chooseIdleParent(f, n.countChildren(f, f.offset, now), head, now); to != nil && to.node != head {
 			return to
 		}
@@ -160,23 +202,41 @@ func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follo
 		return nil
 	}
 	f.slowReports = 0
-	if slowLink {
+	switch {
+	case slowLink:
 		f.slowLinkMoves++
 		f.avoid(parent.node, now.Add(chainTTL))
-	} else {
+	case n.isStarved(parent, now): // its inflow is proof, so the bypass needs no confirmation
+		n.slowUntil[parent.node] = now.Add(SlowTTL)
+	default:
 		f.bypassed = parent.node
 	}
 	return to
 }
 
-// grandparentIfParentIsSlow returns f's grandparent if the parent downloads much slower than the grandparent,
-// and f has nearly caught up with the parent. Otherwise it returns nil.
+// sharesParent reports whether the parent of f has another child. On a link that is full of other layers, reports
+// arrive late, so a child must have confirmed its parent: the first node of a ring leaves it at once.
+func (n *chain) sharesParent(f *follower, now time.Time) bool {
+	for _, o := range n.nodes {
+		isConfirmed := !f.sharesLink || o.lastSeen.Sub(o.parentSince) >= maxRingSpan+ringQuietTime
+		if o != f && o.parent == f.parent && !o.done && o.isActive(now) && isConfirmed {
+			return true
+		}
+	}
+	return false
+}
+
+// grandparentIfParentIsSlow returns f's grandparent if the parent lags behind it in all layers, or downloads this one much
+// slower while f has nearly caught up. Otherwise it returns nil.
 func (n *chain) grandparentIfParentIsSlow(f, parent *follower, now time.Time) *follower {
 	grandparent := n.nodes[parent.parent]
-	if parent.done || grandparent == nil || grandparent.done {
+	if parent.done || grandparent == nil || n.isWellFed(parent, now) || !grandparent.canServe(f, n.descendants(f), now) {
 		return nil
 	}
-	if parent.rate == 0 || slowFactor*parent.rate >= grandparent.rate || !grandparent.canServe(f, n.descendants(f), now) {
+	if n.lagsInAllLayers(parent, grandparent, now) {
+		return grandparent
+	}
+	if grandparent.done || parent.rate == 0 || slowFactor*parent.rate >= grandparent.rate {
 		return nil
 	}
 	behind := parent.estimatedOffset(now) - f.estimatedOffset(now)
@@ -190,6 +250,9 @@ func (n *chain) grandparentIfParentIsSlow(f, parent *follower, now time.Time) *f
 // much slower than another node downloads. Otherwise it returns nil.
 func (n *chain) idleParentIfLinkIsSlow(f, parent *follower, head string, now time.Time) *follower {
 	if (!parent.done && parent.estimatedOffset(now)-f.estimatedOffset(now) < slowGap) || f.slowLinkMoves >= maxSlowLinkMoves {
+		return nil
+	}
+	if n.isWellFed(f, now) {
 		return nil
 	}
 	for _, o := range n.nodes {

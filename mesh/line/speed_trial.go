@@ -51,6 +51,11 @@ func (n *chain) startTrial(f *follower, now time.Time) string {
 	if first == nil || now.Before(n.failedTrials[f.node]) {
 		return ""
 	}
+	// The inflow tells whether a node with several downloads is slow, unless it starves all others alike in the only branch.
+	isJudgedByInflow := first.inflow == 0 || n.isStarved(first, now) || n.countBranches(now) > 1
+	if first.sharesLink && isJudgedByInflow {
+		return ""
+	}
 	if f.parent != first.node && !now.Before(n.failedTrials[f.parent]) && !n.nodes[f.parent].foundSourceBusy {
 		return ""
 	}
@@ -124,7 +129,7 @@ func (n *chain) evaluateTrial(f *follower, s Step, now time.Time) *follower {
 		n.trialRounds[s.Tried] = round
 	}
 	first := n.findFirstDownloader(f, now)
-	if first == nil || first.parent != s.Tried || s.Speed <= trialFactor*first.rate {
+	if first == nil || first.parent != s.Tried || s.Speed <= trialFactor*max(first.rate, first.inflow) {
 		n.failedTrials[f.node] = now.Add(trialInterval)
 		return nil
 	}
@@ -150,7 +155,7 @@ func (n *chain) confirmOrRevertBypass(f *follower, now time.Time) *follower {
 	}
 	f.bypassed = ""
 	if f.rate > trialFactor*bypassed.rate {
-		n.slowUntil[bypassed.node] = now.Add(slowTTL)
+		n.slowUntil[bypassed.node] = now.Add(SlowTTL)
 		return nil
 	}
 	if bypassed.node == f.parent || !bypassed.canServe(f, n.descendants(f), now) {

@@ -30,6 +30,7 @@ var actions = map[string]action{
 	"publish":   {(*world).pushImage, drawer.drawPublish, mirroring, 3, "pull sync"},
 	"sign":      {(*world).signImage, drawer.drawSignature, 0, 2, ""},
 	"pull":      {(*world).pullImage, drawer.drawPull, 0, 2, "upstream"},
+	"crowd":     {(*world).pullImageEverywhere, nil, 0, 0, ""},
 	"read":      {(*world).readLayerInRanges, drawer.drawRead, 0, 3, "read restart"},
 	"tag":       {(*world).setTag, drawer.drawTag, 0, 2, "lose"},
 	"tag-batch": {(*world).setTagBatch, drawer.drawTag, 0, 1, "lose"},

@@ -55,7 +55,8 @@ func buildLayer(seed string, size int) blob {
 }
 
 // buildImage returns the image of a name such as "index-3". The kinds are "plain", "medium", "large" and "foreign" (with a
-// non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer.
+// non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer,
+// except those of the kind "layered", which has two medium ones below its top.
 // The top layers of the kind "similar" differ only in their first bytes. In the kinds "largeconfig", "largemanifest",
 // "largeforeign" and "largeindex" (for the arm64 layer), a hold stops only that part.
 func buildImage(name string) image {
@@ -66,6 +67,9 @@ func buildImage(name string) image {
 		top = buildLayer(name, mediumSize)
 	case "similar":
 		top = newBlob(top.MediaType, append(top.body, buildLayer(kind, 300<<10).body...))
+	case "layered":
+		config := encodeBlob(v1.MediaTypeImageConfig, v1.Image{Author: name})
+		return buildManifest(v1.Manifest{}, config, buildLayer("system", mediumSize), buildLayer(name+" libraries", mediumSize), top)
 	case "large":
 		top = buildLayer(name, largeSize)
 	case "foreign":

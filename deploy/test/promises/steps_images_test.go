@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
@@ -97,6 +98,17 @@ func (w *world) pullImage(ctx context.Context, s step) error {
 		return &violation{"pull", err}
 	}
 	return err
+}
+
+// pullImageEverywhere pulls at all nodes of the centre at once.
+func (w *world) pullImageEverywhere(ctx context.Context, s step) error {
+	var pulling errgroup.Group
+	for _, place := range []string{"a1", "a2", "b1", "c1"} {
+		here := s
+		here.at = place
+		pulling.Go(func() error { return w.pullImage(ctx, here) })
+	}
+	return pulling.Wait()
 }
 
 func (w *world) setTag(ctx context.Context, s step) error {

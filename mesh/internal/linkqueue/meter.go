@@ -45,16 +45,19 @@ func (m *Meter) Add(n int, now time.Time) {
 
 // Rate returns the current bytes per second. It returns 0 during the first second, which is too
 // short to measure.
-func (m *Meter) Rate(now time.Time) int64 {
+func (m *Meter) Rate(now time.Time) int64 { return m.RateOver(meterSeconds, now) }
+
+// RateOver is Rate for the last seconds of the window, including the current one.
+func (m *Meter) RateOver(seconds int, now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.slideWindow(now) || m.second == 0 {
 		return 0
 	}
+	forgotten := max(0, m.second+1-min(seconds, meterSeconds))
 	sum := int64(0)
-	for _, n := range m.bytes {
-		sum += n
+	for second := forgotten; second <= m.second; second++ {
+		sum += m.bytes[second%meterSeconds]
 	}
-	forgotten := max(0, m.second+1-meterSeconds)
 	return int64(float64(sum) / max(now.Sub(m.began).Seconds()-float64(forgotten), 1))
 }

@@ -55,6 +55,7 @@ type State struct {
 	Offset      int64 // of the stream's next byte; read after Present, so that it is past all that the stream has written
 	IsThrottled bool  // a rate limit holds the download back
 	MayUseDelta bool  // a new stream could be a delta
+	IsRelaying  bool  // the node feeds another in a chain, with this blob or any other
 }
 
 // Plan is what a download must do after a Step.

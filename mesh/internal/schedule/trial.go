@@ -65,8 +65,12 @@ func (p *planner) hasIdleConnection(src *source) bool {
 	return src.fetches < limit
 }
 
-// canSplit reports whether a client waits for throughput, and there is another holder or connection to try.
+// canSplit reports whether a client waits for throughput, and there is another holder or connection to try. In a
+// chain, the other holders of the zone feed neighbours of their own.
 func (p *planner) canSplit() bool {
+	if p.state.IsRelaying && !p.route.IsRemote {
+		return false
+	}
 	hasOtherHolder := false
 	for _, src := range p.sources[1:] {
 		hasOtherHolder = hasOtherHolder || !src.hasFailed

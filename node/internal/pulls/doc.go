@@ -2,6 +2,7 @@
 //
 //	recorder.go  Recorder: notes pulls in memory, and commits them in batches
 //	collect.go   asks all members for the pulls that they have not committed
+//	recent.go    Recent: the images that clients are pulling now
 //
 // # Cost
 //

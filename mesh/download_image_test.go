@@ -1,0 +1,151 @@
+package mesh_test
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh"
+)
+
+const imageLayerSize = 256 << 10
+
+// imageCluster is a cluster whose clients pull one image of four layers. Its first node owns them.
+type imageCluster struct {
+	*cluster
+	layers [][]byte
+}
+
+func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageCluster {
+	c := &imageCluster{}
+	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{Digest: digest.FromString("config")}}}
+	for i := range uint64(4) {
+		layer := bytesOf(70+i, imageLayerSize)
+		c.layers = append(c.layers, layer)
+		image.Blobs = append(image.Blobs, oci.Descriptor{Digest: digest.FromBytes(layer), Size: imageLayerSize})
+	}
+	c.cluster = newCluster(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) {
+		cfg.CacheSize = cacheSize
+		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
+	}}, zones...)
+	for _, layer := range c.layers {
+		c.nodes[0].hold(t, layer)
+	}
+	return c
+}
+
+// pullLayers has each of peers request the layers at the given indexes, one after another.
+func (c *imageCluster) pullLayers(peers []*peer, indexes ...int) {
+	var pulling sync.WaitGroup
+	for _, p := range peers {
+		pulling.Go(func() {
+			for _, i := range indexes {
+				got, err := p.read(oci.WithRequestRepository(c.t.Context(), "app"), digest.FromBytes(c.layers[i]))
+				if err != nil || !bytes.Equal(got, c.layers[i]) {
+					c.t.Errorf("layer %d at node %s: %d bytes, %v", i, p.id, len(got), err)
+				}
+			}
+		})
+	}
+	pulling.Wait()
+}
+
+// listHeldLayers returns the indexes of the layers that p stores once all downloads have ended.
+func (c *imageCluster) listHeldLayers(p *peer) string {
+	time.Sleep(time.Minute) // simulated
+	var held string
+	for i, layer := range c.layers {
+		if p.holds(digest.FromBytes(layer)) {
+			held += fmt.Sprint(i)
+		}
+	}
+	return held
+}
+
+func TestReadAhead(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name      string
+		zones     []string
+		cacheSize int64
+		pullers   int
+		want      string // the layers at each puller, whose client has requested only layer 1
+	}{
+		{"a crowd gets the later layers", []string{"a", "-a", "-a", "-a"}, 0, 3, "123"},
+		{"a lone client gets what it asks for", []string{"a", "-a", "-a", "-a"}, 0, 1, "1"},
+		{"nothing crosses a link unasked", []string{"a", "-b", "-b", "-b"}, 0, 3, "1"},
+		{"nothing that the cache cannot hold", []string{"a", "-a", "-a", "-a"}, imageLayerSize, 3, "1"},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newImageCluster(t, row.cacheSize, row.zones...)
+				pullers := c.nodes[1:][:row.pullers]
+				c.pullLayers(pullers, 1)
+				for _, p := range pullers {
+					if got := c.listHeldLayers(p); got != row.want {
+						t.Errorf("node %s holds the layers %q, want %q", p.id, got, row.want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// TestImageCrossesALinkOnce has a zone without owners pull all layers. Each layer has a head of its own there.
+func TestImageCrossesALinkOnce(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newImageCluster(t, 0, "a", "-b", "-b", "-b", "-b", "-b")
+		c.pullLayers(c.nodes[1:], 0, 1, 2, 3)
+		if crossed, size := c.crossZoneBytes.Load(), int64(len(c.layers)*imageLayerSize); crossed > size*11/10 {
+			t.Errorf("%d bytes crossed for an image of %d", crossed, size)
+		}
+	})
+}
+
+// TestQueueWithFaultyNodes has a node pull after another, and breaks what the queue relies on.
+func TestQueueWithFaultyNodes(t *testing.T) {
+	t.Parallel()
+	onQueue := func(c *imageCluster, answer http.HandlerFunc) {
+		c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if strings.HasSuffix(r.URL.Path, "/queue") {
+				next = answer
+			}
+			next.ServeHTTP(w, r)
+		})
+	}
+	for name, breakQueue := range map[string]func(c *imageCluster){
+		"the predecessor is gone": func(c *imageCluster) { c.nodes[1].kill() },
+		"the predecessor is silent": func(c *imageCluster) {
+			c.nodes[1].setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
+		},
+		"the predecessor skips layers":    func(*imageCluster) {},
+		"the head is of an older version": func(c *imageCluster) { onQueue(c, http.NotFound) },
+		"the head names a stranger": func(c *imageCluster) {
+			onQueue(c, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"place":7,"predecessors":["nobody"]}`) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newImageCluster(t, 0, "a", "-a", "-a")
+				c.pullLayers(c.nodes[1:2], 3)
+				breakQueue(c)
+				start := time.Now()
+				c.pullLayers(c.nodes[2:], 0, 1, 2, 3)
+				if took := time.Since(start); took > 5*time.Second {
+					t.Errorf("the pull took %v", took)
+				}
+			})
+		})
+	}
+}
