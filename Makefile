@@ -138,7 +138,7 @@ faults-status: ## apply every loss that status calls survivable, and break every
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
-lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS, LAB_BASE, LAB_CROWDS)
+lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS, LAB_MESHES, LAB_BASE, LAB_CROWDS)
 	@$(if $(LAB_CROWDS),FLOTILLA_TEST_CROWDS='$(LAB_CROWDS)' go test -count=1 -timeout $(GOTEST_TIMEOUT) -v -run TestCrowd ./deploy/test/puller)
 	@deploy/test/lab.sh $(LAB_RUNS)
 
@@ -254,7 +254,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
-	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='24,1,50,100 100,1,150,300' \
+	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='100,1,150,300 100,all,150,300' \
 		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)

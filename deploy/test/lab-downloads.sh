@@ -57,14 +57,19 @@ await_node() { await 60 on "$1" curl -sf 'http://127.0.0.1:5000/readyz?write' ||
 # manage_at HOST COMMAND...: one of flotilla's commands at a host's node.
 manage_at() { on "$1" env FLOTILLA_SERVER=http://127.0.0.1:5000 FLOTILLA_SECRET_FILE="$work/data/$1/mesh.secret" "$flotilla" "${@:2}"; }
 
+# start_old_registry HOST: CNCF distribution serves on the host.
+start_old_registry() {
+  say "{version: 0.1, storage: {filesystem: {rootdirectory: $work/data/$1}}, http: {addr: ':5000'}}" >"$work/registry.yml"
+  spawn "$1" ip netns exec "$lab-$1" "$old_registry" serve "$work/registry.yml"
+  await 60 on "$1" curl -sf http://127.0.0.1:5000/v2/ || die "the registry does not start; $(tail -n 5 "$work/$1.log")"
+}
+
 # start_source PLACE: h0 has app:v1 with the shared layer, and h1 is behind 20 Mbit/s. A mirror's source is CNCF distribution.
 start_source() {
   sites=1,1 rate=1000 thin=20 fault=-
   lab_up
   if [[ $1 == mirror ]]; then
-    say "{version: 0.1, storage: {filesystem: {rootdirectory: $work/data/h0}}, http: {addr: ':5000'}}" >"$work/registry.yml"
-    spawn h0 ip netns exec "$lab-h0" "$old_registry" serve "$work/registry.yml"
-    await 60 on h0 curl -sf http://127.0.0.1:5000/v2/ || die "the registry does not start; $(tail -n 5 "$work/h0.log")"
+    start_old_registry h0
   else
     node_up h0
     await_node h0

@@ -4,6 +4,7 @@
 
 lab=flotilla-lab-$$
 declare -A deltas_of=() # what a host has instead of "auto"
+declare -A binary_of=() # what a host runs instead of $flotilla
 hosts=() # h0 is the seed: it alone owns blobs, but for "copies"
 site_names=()
 
@@ -83,7 +84,7 @@ node_up() {
   *) if [[ $host == h0 ]]; then flags=(--replicas 1); else flags+=(--weight 0); fi ;;
   esac
   flags+=(--deltas "${deltas_of[$host]:-auto}")
-  spawn "$host" ip netns exec "$lab-$host" "$flotilla" serve --name "$host" --data "$work/data/$host" --listen :5000 \
+  spawn "$host" ip netns exec "$lab-$host" "${binary_of[$host]:-$flotilla}" serve --name "$host" --data "$work/data/$host" --listen :5000 \
     --peer-listen :5001 --gossip-listen :5002 --advertise "$(address "$host")" --zone "site${site_of[$host]}" "${flags[@]}"
 }
 
@@ -106,13 +107,13 @@ located() {
   say "http://127.0.0.1:5000/v2/${location#*/v2/}"
 }
 
-# put FILE TYPE: uploads a blob to the seed, for $repository, and prints its descriptor. The URL that ends the upload goes to
+# put FILE TYPE: uploads a blob to the seed or $pusher, for $repository, and prints its descriptor. The URL that ends the upload goes to
 # $work/ends.
 put() {
   local digest location
   digest=$(hash "$1")
-  location=$(on h0 curl "${asking[@]}" -sSf -X POST -D - -o /dev/null "http://127.0.0.1:5000/v2/${repository:-lab/image}/blobs/uploads/" | located)
-  location=$(on h0 curl "${asking[@]}" -sSf -X PATCH -T "$1" -H 'Content-Type: application/octet-stream' -D - -o /dev/null "$location" | located)
+  location=$(on "${pusher:-h0}" curl "${asking[@]}" -sSf -X POST -D - -o /dev/null "http://127.0.0.1:5000/v2/${repository:-lab/image}/blobs/uploads/" | located)
+  location=$(on "${pusher:-h0}" curl "${asking[@]}" -sSf -X PATCH -T "$1" -H 'Content-Type: application/octet-stream' -D - -o /dev/null "$location" | located)
   [[ $location == *\?* ]] && location+="&digest=$digest" || location+="?digest=$digest"
   say "$location" >>"$work/ends"
   descriptor "$2" "$digest" "$(stat -c %s "$1")"
@@ -131,8 +132,8 @@ push_image() {
   config=$(put "$work/config" "$type.config.v1+json")
   printf '{"schemaVersion":2,"mediaType":"%s","config":%s,"layers":[%s]}' "$type.manifest.v1+json" "$config" "${layers#,}" >"$work/manifest"
   [[ $fault != link ]] || before=$(wire "$lab-core" to1)
-  on h0 xargs curl "${asking[@]}" -sSf --fail-early -X PUT -H 'Content-Length: 0' <"$work/ends"
-  on h0 curl "${asking[@]}" -sSf -T "$work/manifest" -H "Content-Type: $type.manifest.v1+json" -o /dev/null \
+  on "${pusher:-h0}" xargs curl "${asking[@]}" -sSf --fail-early -X PUT -H 'Content-Length: 0' <"$work/ends"
+  on "${pusher:-h0}" curl "${asking[@]}" -sSf -T "$work/manifest" -H "Content-Type: $type.manifest.v1+json" -o /dev/null \
     "http://127.0.0.1:5000/v2/${repository:-lab/image}/manifests/$1"
   rm -f "$work/layer"
 }

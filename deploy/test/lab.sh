@@ -3,8 +3,8 @@
 # the same instant through it. Times are given as multiples of what the slowest link needs for the image's bytes; headers
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
-#   lab.sh [RUN...]    the runs named, else all: see the tables below and in links.sh, lab-deltas.sh, lab-uploads.sh,
-#                      lab-downloads.sh, pairs.sh and shops.sh
+#   lab.sh [RUN...]    the runs named, else all: see the tables below and in lab-crowds.sh, links.sh, lab-deltas.sh,
+#                      lab-uploads.sh, lab-downloads.sh, pairs.sh and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2.
 # Where no namespace can be made it says INCOMPLETE and fails, unless LAB_OPTIONAL=1.
@@ -18,6 +18,8 @@ source "$(dirname "$0")/lab-hosts.sh"
 source "$(dirname "$0")/links.sh"
 # shellcheck source=deploy/test/pairs.sh
 source "$(dirname "$0")/pairs.sh"
+# shellcheck source=deploy/test/lab-crowds.sh
+source "$(dirname "$0")/lab-crowds.sh"
 # shellcheck source=deploy/test/lab-deltas.sh
 source "$(dirname "$0")/lab-deltas.sh"
 # shellcheck source=deploy/test/lab-uploads.sh
@@ -33,6 +35,8 @@ source "$(dirname "$0")/lab-pushes.sh"
 # shellcheck source=deploy/test/shops.sh
 source "$(dirname "$0")/shops.sh"
 
+# In these runs, the first host alone owns the blobs, except with "copies". lab-crowds.sh has the default settings.
+#
 # Name, pulling hosts, Mbit/s of each host, MiB, layers, seconds between starts, fault, sites of hosts ("-": one), Mbit/s
 # between sites; then what must hold: slowest, bytes out of the seed, all bytes out per host, first byte, each line. The
 # fault "gateway" kills the node of the last site that takes the image over the line; "copies" is none: all nodes own
@@ -191,6 +195,7 @@ while read -r name n rate mib layer_count gap fault sites thin must; do
   [[ -z $verdict ]] || missed=$((missed + 1))
   say "| $name | $slowest | $(cut -d ' ' -f 1 "$work/rounds" | sort -n | tr '\n' ' ')| $median | $seed | $all | $first | $line | ${verdict:+MISSED:}${verdict:-ok} |"
 done <<<"$runs"
+crowds_measure "$@"
 links_measure "$@"
 deltas_measure "$@"
 uploads_measure "$@"
