@@ -8,14 +8,6 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-// printLastUpdates prints nothing before the first update of any site.
-func printLastUpdates(out io.Writer, cost admin.LinkCost) {
-	if cost.Sites+cost.Unreported > 0 {
-		fmt.Fprintln(out, "last updates:", cost.SummarizeSites())
-		printWholeLayers(out, cost.Whole)
-	}
-}
-
 func printImageCost(out io.Writer, cost admin.LinkCost) {
 	fmt.Fprintln(out, "on the links:", cost.SummarizeSites())
 	printWholeLayers(out, cost.Whole)

@@ -20,7 +20,7 @@ import (
 
 func edgeListCommand() *cobra.Command {
 	var r remote
-	var asJSON bool
+	var asJSON, showsCost bool
 	var query admin.SiteQuery
 	var limit int
 	c := &cobra.Command{
@@ -53,15 +53,22 @@ is complete only if it has reported that it stores all images that are now pinne
 				all = page
 				query.After = page.Next
 				if page.Next == "" || len(all.Sites) == limit {
-					return cli.PrintResult(c, asJSON, all, printSites)
+					break
 				}
 			}
+			err := cli.PrintResult(c, asJSON, all, printSites)
+			if showsCost && !asJSON {
+				fmt.Fprintln(c.OutOrStdout(), "last updates:", all.LastUpdates.SummarizeSites())
+				printWholeLayers(c.OutOrStdout(), all.LastUpdates.Whole)
+			}
+			return err
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	addLabelSelectorFlag(c, &query.Labels)
 	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
+	c.Flags().BoolVar(&showsCost, "cost", false, "also print what the last updates have taken on the sites' links")
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
 	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
 	return c
@@ -81,7 +88,6 @@ func printSites(out io.Writer, list admin.SiteList) error {
 		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
 	}
 	fmt.Fprintln(out, formatSiteCounts(list.Counts))
-	printLastUpdates(out, list.LastUpdates)
 	printSilentMembers(out, list.Silent)
 	return nil
 }

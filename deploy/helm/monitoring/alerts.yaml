@@ -398,7 +398,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Deltas have failed for most of the last updates of the sites; {{ $value | humanize1024 }}B crossed whole.'
-          description: '"flotilla edge list" names the layers, with their reasons and remedies.'
+          description: '"flotilla edge list --cost" names the layers, with their reasons and remedies.'
       - alert: FlotillaSitesCloned
         expr: max by (job) (flotilla_sites{state="cloned"}) > 0
         for: 5m
