@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/gorilla/mux"
@@ -65,10 +66,16 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	// bases unless it passes the check for a base itself.
 	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.mirror.HasHere(r.Context(), repo, d) })
 	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
-	if isServed, err := s.serveDelta(w, r, oci.Descriptor{Digest: d, Size: link.Size}, readable, open); isServed || err != nil {
+	blob := oci.Descriptor{Digest: d, Size: link.Size}
+	isServed, wasOpened, err := s.serveDelta(w, r, blob, readable, open)
+	if isServed || err != nil {
 		return err
 	}
-	content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(announceRanges(r, d, link.Size), repo), d, link.Size, open)
+	ctx := oci.WithRequestRepository(announceRanges(r, d, link.Size), repo)
+	if wasOpened {
+		ctx = oci.WithRepeatedRead(ctx)
+	}
+	content, err := s.openForResponse(ctx, blob, open)
 	if err != nil {
 		return err
 	}
@@ -77,6 +84,9 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 		// Ollama versions before 2026 expect a redirect and fail without this header. Other clients
 		// ignore it in a 200 response.
 		w.Header().Set("Location", r.URL.Path)
+	}
+	if _, isFile := content.(syscall.Conn); !isFile { // its first byte may take long
+		w = headerFlusher{w}
 	}
 	return serveContent(w, r, d, content)
 }
@@ -88,21 +98,22 @@ type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int
 // the answer, as it would be without a delta: the client then asks for a delta again, and a failing upstream is asked once.
 func (s *server) serveDelta(
 	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, readable func(digest.Digest) bool, open openBlobFunc,
-) (isServed bool, openErr error) {
+) (isServed, wasOpened bool, openErr error) {
 	if s.Deltas == nil || r.Header["A-Im"] == nil {
-		return false, nil
+		return false, false, nil
 	}
 	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
 		content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(ctx, mux.Vars(r)["name"]), blob.Digest, blob.Size, open)
+		wasOpened = err == nil
 		if ctx.Err() == nil { // otherwise Deltas has stopped waiting
 			openErr = err
 		}
 		return content, err
 	})
 	if s.Deltas(w, r.WithContext(ctx), blob.Digest, blob.Size, readable) {
-		return true, nil
+		return true, wasOpened, nil
 	}
-	return false, openErr
+	return false, wasOpened, openErr
 }
 
 // mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob base
@@ -115,9 +126,19 @@ func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Dig
 	const maxRepositories = 32 // if none of these is readable, the delta does without the base
 	others, err := s.Catalog.Linking(base, "", maxRepositories)
 	return err == nil && slices.ContainsFunc(others, func(other string) bool {
-		// Access to a mirrored repository may also depend on its upstream, which is not asked here.
-		return !s.isMirrored(other) && (s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil)
+		mayPull := s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil
+		return mayPull && (!s.isMirrored(other) || s.servesMirroredBlob(r.Context(), other, base))
 	})
+}
+
+// servesMirroredBlob reports whether a mirrored repository would serve the blob d without a wait for its upstream. It
+// does not if the upstream has withdrawn the mesh's access, or has never shown that the repository has the blob.
+func (s *server) servesMirroredBlob(ctx context.Context, repo string, d digest.Digest) bool {
+	if !s.mirror.HasHere(ctx, repo, d) {
+		return false
+	}
+	_, err := s.mirror.Blob(ctx, repo, d)
+	return err == nil
 }
 
 // localMetadataHasBlob reports whether this node's metadata shows the blob in repo.

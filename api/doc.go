@@ -28,6 +28,7 @@
 //	manifests.go        getting, pushing and deleting manifests
 //	blobs.go            getting and deleting blobs
 //	blob_ranges.go      tells the download of a blob which ranges a request will read
+//	blob_pending.go     the headers of a blob whose first byte takes long
 //	uploads.go          blob uploads and mounts
 //	lists.go            lists of tags, repositories and referrers
 //	push.go             the order of a push: store the content, then commit the metadata

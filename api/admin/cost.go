@@ -103,7 +103,7 @@ func listExplanations() map[string]explanation {
 		"not_worth_it":      {"it differs too much from what the site has", "put files that rarely change into layers of their own, and do not compress or encrypt files inside a layer"},
 		"small":             {"it is too small for a delta", "none needed"},
 		WholeFastLink:       {"the link was faster than a delta", "if its bytes cost money, give the site a --budget with flotilla edge set"},
-		"busy":              {"a node was busy, or still fetching the layer", "give the site a --budget with flotilla edge set, so that it always waits for the delta"},
+		"busy":              {"a node was busy, or still fetching the layer", "give the site a --budget with flotilla edge set, so that it waits for the delta, and pin the image before clients pull it"},
 		"disk_full":         {"a disk had no room for the unpacked layers", "free disk space at the site and at the centre"},
 		"broken":            {"the delta failed", "read the site's log, and check whether a proxy cuts or changes responses"},
 		"unsupported":       {"the site or the centre makes no deltas", "remove --deltas never from their nodes, and upgrade old ones"},

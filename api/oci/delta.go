@@ -2,6 +2,7 @@ package oci
 
 import (
 	"context"
+	"errors"
 	"io"
 
 	"github.com/opencontainers/go-digest"
@@ -39,3 +40,27 @@ func WithPatientRead(ctx context.Context) context.Context {
 
 // IsPatientRead reports whether ctx comes from WithPatientRead.
 func IsPatientRead(ctx context.Context) bool { return ctx.Value(patientReadKey{}) != nil }
+
+// ErrDeltaPending means that a blob is coming as a delta, which has yielded no byte yet. A reader gets it only if it has
+// asked with WithPendingNotice, and then opens the blob again to wait for it.
+var ErrDeltaPending = errors.New("the delta of the blob has not begun")
+
+type pendingNoticeKey struct{}
+
+// WithPendingNotice returns the context of a read that must answer its client before a slow delta begins.
+func WithPendingNotice(ctx context.Context) context.Context {
+	return context.WithValue(ctx, pendingNoticeKey{}, true)
+}
+
+// WantsPendingNotice reports whether ctx comes from WithPendingNotice.
+func WantsPendingNotice(ctx context.Context) bool { return ctx.Value(pendingNoticeKey{}) != nil }
+
+type repeatedReadKey struct{}
+
+// WithRepeatedRead returns the context of a read whose request has opened the blob before, and so has been counted.
+func WithRepeatedRead(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repeatedReadKey{}, true)
+}
+
+// IsRepeatedRead reports whether ctx comes from WithRepeatedRead.
+func IsRepeatedRead(ctx context.Context) bool { return ctx.Value(repeatedReadKey{}) != nil }

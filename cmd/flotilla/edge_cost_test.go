@@ -1,6 +1,9 @@
 package main
 
 import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -38,5 +41,39 @@ func TestCostAndForecastAsText(t *testing.T) {
 		if !strings.Contains(text, want) {
 			t.Errorf("the output lacks %q:\n%s", want, &out)
 		}
+	}
+}
+
+func TestEdgeListPrintsTheCostOnRequest(t *testing.T) {
+	t.Parallel()
+	layer := admin.WholeLayer{Image: "pos/till:v2", Digest: "sha256:0123456789abcdef", Sites: 2, Bytes: 2 << 20, Reason: "unknown_encoder"}.Explain(true)
+	var list admin.SiteList
+	list.Counts = map[string]int{"complete": 3}
+	list.LastUpdates = admin.LinkCost{Sites: 2, Unreported: 1, Size: 8 << 20, Bytes: 2 << 20, Whole: []admin.WholeLayer{layer}}
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(list) }))
+	defer srv.Close()
+	run := func(flags ...string) string {
+		var out strings.Builder
+		c := edgeListCommand()
+		c.SetOut(&out)
+		c.SetArgs(append(flags, "--server", srv.URL))
+		if err := c.ExecuteContext(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return out.String()
+	}
+	plain := run()
+	if !strings.HasSuffix(plain, "3 sites: 3 complete\n") {
+		t.Errorf("without --cost, the counts are not the last line:\n%s", plain)
+	}
+	want := plain + `last updates: 2.0 MiB crossed for 8.0 MiB (25 %) at 2 sites; not reported by 1 site
+  whole at 2 sites: 2.0 MiB of pos/till:v2, layer sha256:0123456789ab: it is zstd:chunked at a level that the site cannot reproduce
+    remedy: push it with --compression-level 3
+`
+	if got := run("--cost"); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+	if got := run("--cost", "--json"); !json.Valid([]byte(got)) {
+		t.Errorf("with --json, the output is not JSON:\n%s", got)
 	}
 }

@@ -34,7 +34,7 @@ func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs 
 			if n.Down || n.Leaves || slices.Contains(holders[d], n.ID) {
 				continue
 			}
-			if err := o.m.fetchOnNode(ctx, n.ID, fetchRequest{Repo: repo, Digest: d, Cause: causeCompletion, FromMesh: true}, func() {}); err != nil {
+			if err := o.m.fetchOnNode(ctx, n.ID, fetchRequest{Repo: repo, Digest: d, Cause: causeCompletion, FromMesh: true}, newProgress()); err != nil {
 				o.m.Log.Info("a node cannot cache a further copy of a mirrored blob", "node", n.ID, "digest", d, "error", err)
 				continue
 			}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -41,6 +42,8 @@ type fetchRequest struct {
 	Partial bool `json:"partial,omitempty"`
 	// Patient is set if the client is another mesh that waits for a delta; see oci.WithPatientRead.
 	Patient bool `json:"patient,omitempty"`
+	// ReportsDelta asks for lineDelta, which an earlier version would take for an error.
+	ReportsDelta bool `json:"reportsDelta,omitempty"`
 
 	list *ListCopier // set for a download that a site list needs; such a request stays on this node
 
@@ -60,6 +63,7 @@ func (r fetchRequest) statsCause() string {
 
 // progress tracks a download that outlives the request that started it.
 type progress struct {
+	isDelta    atomic.Bool   // the upstream's last answer was a delta, or the promise of one
 	readable   chan struct{} // closed when readers can follow the blob, or when the download has ended
 	done       chan struct{} // closed when the download has ended
 	err        error         // valid once done is closed
@@ -69,6 +73,27 @@ type progress struct {
 
 func newProgress() *progress {
 	return &progress{readable: make(chan struct{}), done: make(chan struct{})}
+}
+
+// pendingNoticeDelay is how long a client waits for the first byte of a delta before it gets the headers alone. Until
+// then, a failure still has its own status.
+const pendingNoticeDelay = 10 * time.Second
+
+// checkPending waits until the download is readable or ctx ends. It returns oci.ErrDeltaPending instead if that takes
+// pendingNoticeDelay, and the upstream has answered with a delta.
+func (s *progress) checkPending(ctx context.Context) error {
+	for delay := pendingNoticeDelay; ; delay = heartbeatInterval {
+		select {
+		case <-s.readable:
+			return nil
+		case <-ctx.Done():
+			return nil
+		case <-time.After(delay):
+			if s.isDelta.Load() {
+				return oci.ErrDeltaPending
+			}
+		}
+	}
 }
 
 func (s *progress) markStarted() {
@@ -259,6 +284,24 @@ func (j *fetchJob) failureForClients(err error) error {
 // requestFetch has a fetcher download a blob from the upstream, and returns once the blob can be
 // opened in the mesh. If that fetcher fails, the next one continues the download.
 func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
+	j := m.startOrJoinFetch(ctx, u, req)
+	return j, j.waitReadable(ctx)
+}
+
+// requestFetchForReader is requestFetch for Open, and may return oci.ErrDeltaPending. Background work must never get that
+// error, although its context has the values of the request that started it.
+func (m *Mirror) requestFetchForReader(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
+	j := m.startOrJoinFetch(ctx, u, req)
+	if oci.WantsPendingNotice(ctx) {
+		if err := j.checkPending(ctx); err != nil {
+			return j, err
+		}
+	}
+	return j, j.waitReadable(ctx)
+}
+
+// startOrJoinFetch returns the job that has a fetcher download the blob of req.
+func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fetchRequest) *fetchJob {
 	j := m.requestedFetches.startOrJoin(ctx, m, req, func(ctx context.Context, j *fetchJob) error {
 		m.abandonedBlobs.Remove(req.Digest)
 		allGaveUp, err := m.fetchOnAnyNode(ctx, u, req, j.progress)
@@ -276,7 +319,7 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 		// The fetcher learns of the client when this request joins its job. j reports the result.
 		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
 	}
-	return j, j.waitReadable(ctx)
+	return j
 }
 
 // fetchOnAnyNode sends req to one fetcher after another until the blob is fetched or turns out not to exist.
@@ -288,7 +331,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req.Digest) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
 		req.Resume = state.hasStarted.Load() || (req.Hold && failures > 0)
-		err = m.fetchOnNode(ctx, id, req, state.markStarted)
+		err = m.fetchOnNode(ctx, id, req, state)
 		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !state.hasStarted.Load()
 		hasOldFetcher = hasOldFetcher || errors.Is(err, errNoVerifyPath)
 		if err != nil && !errors.Is(err, upstreams.ErrNoEgress) {
@@ -380,6 +423,7 @@ func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHea
 		tried = append(tried, j)
 		body, size, header, err := m.openUpstreamBlob(ctx, j, off, deltaHeader)
 		j.requests.Add(1)
+		j.isDelta.Store(header.Get(chosenBaseHeader) != "")
 		if err == nil {
 			j.bodyStarted.Store(true)
 			j.lastErr.Store(nil)

@@ -480,7 +480,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		}
 		awaitAnnouncement := m.announcePull(ctx, u, req)
 		j, err = m.requestFetchUnlessCircular(ctx, u, req)
-		if err == error(errCircle) {
+		if err == error(errCircle) || err == oci.ErrDeltaPending {
 			return nil, 0, err
 		}
 		wasReadable, fetched = err == nil, j.hasStarted.Load()
@@ -510,7 +510,9 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		if m.Held(d) {
 			m.provenance.RecordIfAuthorized(ctx, repo, d, fetched)
 		}
-		m.statsFor(u.Host).countServed(fetched, false)
+		if !oci.IsRepeatedRead(ctx) {
+			m.statsFor(u.Host).countServed(fetched, false)
+		}
 		return f, size, nil
 	}
 	if m.HasLiveCopy != nil && m.isLinked(repo, oci.Descriptor{Digest: d}, false) {

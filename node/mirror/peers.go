@@ -232,6 +232,7 @@ func (m *Mirror) postToPeer(ctx context.Context, id, path string, request any) (
 // The lines of a fetcher's progress stream. Any other line is an error in JSON, and ends the stream.
 const (
 	lineHeartbeat = "."
+	lineDelta     = "delta" // a heartbeat while progress.isDelta is set
 	lineStarted   = "grows"
 	lineComplete  = "whole"
 )
@@ -242,24 +243,29 @@ const (
 )
 
 // fetchOnNode sends req to the node id, which may be this one, and returns nil once the mesh has the
-// complete blob. It calls onStarted as soon as readers can follow the download.
-func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, onStarted func()) error {
+// complete blob. It marks state as started as soon as readers can follow the download.
+func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, state *progress) error {
 	if id == m.ID {
 		if !m.Outside && !req.FromMesh {
 			m.noEgressNodes.Put(m.ID, struct{}{}, noEgressTTL)
 			return upstreams.ErrNoEgress
 		}
 		j := m.startLocalFetch(ctx, req)
-		select {
-		case <-j.readable:
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		for isReadable := false; !isReadable; {
+			select {
+			case <-j.readable:
+				isReadable = true
+			case <-time.After(heartbeatInterval):
+				state.isDelta.Store(j.isDelta.Load())
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
 		}
 		if err := j.waitReadable(ctx); err != nil {
 			return err
 		}
 		if j.hasStarted.Load() {
-			onStarted()
+			state.markStarted()
 		}
 		select {
 		case <-j.done:
@@ -273,6 +279,7 @@ func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, o
 	idle := time.AfterFunc(peerIdleTimeout, cancel)
 	defer idle.Stop()
 	req.Passed = oci.Passed(ctx)
+	req.ReportsDelta = true
 	path := fetchPath
 	if req.verifyOnly {
 		path = verifyPath
@@ -285,9 +292,10 @@ func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, o
 	for lines := bufio.NewScanner(body); lines.Scan(); {
 		idle.Reset(peerIdleTimeout)
 		switch line := lines.Text(); line {
-		case lineHeartbeat:
+		case lineHeartbeat, lineDelta:
+			state.isDelta.Store(line == lineDelta)
 		case lineStarted:
-			onStarted()
+			state.markStarted()
 		case lineComplete:
 			return nil
 		default:
@@ -357,7 +365,7 @@ func (m *Mirror) serveFetch(refuse func(http.ResponseWriter, error)) http.Handle
 			w.WriteHeader(http.StatusMisdirectedRequest)
 		default:
 			req.Name = name
-			streamProgress(w, r, m.startLocalFetch(oci.WithPassed(r.Context(), req.Passed), req))
+			streamProgress(w, r, m.startLocalFetch(oci.WithPassed(r.Context(), req.Passed), req), req.ReportsDelta)
 		}
 	}
 }
@@ -395,7 +403,7 @@ func startHeartbeat(w http.ResponseWriter) (stop func()) {
 
 // streamProgress writes a line for each change in j's state, and a heartbeat in between, until j
 // ends.
-func streamProgress(w http.ResponseWriter, r *http.Request, j *fetchJob) {
+func streamProgress(w http.ResponseWriter, r *http.Request, j *fetchJob, reportsDelta bool) {
 	control := http.NewResponseController(w)
 	writeLine := func(line string) bool {
 		_, err := io.WriteString(w, line+"\n")
@@ -423,6 +431,9 @@ func streamProgress(w http.ResponseWriter, r *http.Request, j *fetchJob) {
 			}
 		case <-tick.C:
 			line = lineHeartbeat
+			if reportsDelta && j.isDelta.Load() {
+				line = lineDelta
+			}
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 const (
@@ -20,6 +21,9 @@ const (
 	rebuildStallTimeout = time.Minute
 	// shortTransferTime is the time on the link up to which a whole blob is worth less than a wait of writeStallTimeout.
 	shortTransferTime = 30 * time.Second
+	// maxClientArrivalWait limits how long a download with a waiting client gets no byte because its sender lacks the blob.
+	// containerd cancels a pull after five minutes without progress.
+	maxClientArrivalWait = 4 * time.Minute
 )
 
 // timedInboxReader reads the delta's records, and counts the time blocked there as waiting instead of
@@ -89,6 +93,12 @@ func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	if r.shouldBypassDisk(status) {
 		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
 	}
+	if status.waitDepth() > 0 {
+		r.rx.arrivalWait += deltaKeepAliveInterval
+		if r.rx.arrivalWait >= maxClientArrivalWait && r.hasWaitingClient() {
+			return noDeltaError{ResultBusy, errors.New("a client waits, and the sender is still fetching the blob")}
+		}
+	}
 	waited := min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
 	rate := r.linkRate()
@@ -102,6 +112,11 @@ func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	}
 	r.recordProgress()
 	return r.checkBudget()
+}
+
+// hasWaitingClient reports whether a pull needs the blob now. An owner's repair has no time to spare either, but no timeout.
+func (r *rebuildReader) hasWaitingClient() bool {
+	return !r.rx.download.HasTimeToSpare() && (r.node == peers.UpstreamID || r.rx.download.CurrentCause() == link.CausePull)
 }
 
 // shouldBypassDisk reports whether to ask for the blob itself, which the sender needs no write for. Where that is

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -37,6 +38,8 @@ type Receiver struct {
 	disabledReason string       // the delta result that rules out further deltas, or ""
 	needsTokens    bool         // a recipe has failed to reproduce the blob, so only deltaFormatTokens can
 	reported       bool         // the outcome has been counted
+
+	arrivalWait time.Duration // how long senders have deferred the delta because they lacked the blob
 }
 
 // NewReceiver returns the Receiver for a download of the blob d.
