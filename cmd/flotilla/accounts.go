@@ -26,7 +26,10 @@ func userCommand() *cobra.Command {
 
 A mesh without accounts lets anyone do everything. Once it has an account, a client
 may do only what the access policy allows (see flotilla apply). Administrators
-may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), userRevokeCommand(),
+may do everything.
+
+If the mesh has no account yet, flotilla user add creates an administrator even
+without --admin, unless login.admins names groups of administrators.`, userAddCommand(), userRevokeCommand(),
 		userBlockCommand(), userUnblockCommand(), userReleaseCommand(), cli.PasswordCommand())
 }
 
@@ -36,11 +39,12 @@ func robotCommand() *cobra.Command {
 robot's secret and shows it once, unless you supply one with --secret-stdin. A robot
 account can have an expiry date.
 
-The first account of a mesh becomes an administrator, unless login.admins names some.
-Add a user before you add a robot that should be limited by the access policy.
+If the mesh has no account yet, flotilla robot add creates an administrator even
+without --admin, unless login.admins names groups of administrators. So add a user
+before you add a robot that should be limited by the access policy.
 
 A name such as shop+ci is a robot of the team shop, which that team's administrators
-manage too; see flotilla team.`, robotAddCommand(), robotRevokeOldCommand())
+manage too; see flotilla team. A team's robot is never an administrator.`, robotAddCommand(), robotRevokeOldCommand())
 }
 
 // accountCommands builds the user or robot command, with the subcommands that both share.
