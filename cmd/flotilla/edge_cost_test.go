@@ -56,7 +56,7 @@ func TestEdgeListPrintsTheCostOnRequest(t *testing.T) {
 		var out strings.Builder
 		c := edgeListCommand()
 		c.SetOut(&out)
-		c.SetArgs(append(flags, "--server", srv.URL))
+		c.SetArgs(append(flags, "--server", strings.Replace(srv.URL, "://", "://ann:secret@", 1)))
 		if err := c.ExecuteContext(t.Context()); err != nil {
 			t.Fatal(err)
 		}
