@@ -58,7 +58,7 @@ func TestClientsDoNotTimeOutWhileADeltaWaits(t *testing.T) {
 		size, nodes int
 		offsets     []int // a range of a large blob would get no delta
 		maxPercent  int64
-	}{"two minutes": {600 << 10, 2, []int{0, 1000}, 3}, "seven minutes": {2 << 20, 1, []int{0}, 102}} {
+	}{"one minute": {600 << 10, 2, []int{0, 1000}, 3}, "six minutes": {7 << 19, 1, []int{0}, 102}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			simnet.RunSimulated(t, func(t *testing.T) { // takes minutes
