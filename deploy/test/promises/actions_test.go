@@ -176,5 +176,7 @@ var actions = map[string]action{
 	"await-tag":        {run: (*world).awaitTag},
 	"check-old-key":    {run: (*world).checkReplacedKey},
 
-	"forecast": {run: (*world).forecastAndRelease},
+	"forecast":   {run: (*world).forecastAndRelease},
+	"meter":      {run: (*world).meterShop},
+	"took-delta": {run: (*world).checkDeltaCrossed},
 }

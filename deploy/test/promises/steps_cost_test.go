@@ -28,7 +28,7 @@ func (c byteCounter) Write(p []byte) (int, error) {
 func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	sites := admin.SiteSelector{Site: "shop"}
 	isComplete := func(found admin.ImageAtSites) bool { return found.Complete == 1 }
-	if _, err := w.operator().EditSites(ctx, sites, admin.SiteEdit{Budget: new(int64(1 << 30))}); err != nil { // for deltas on loopback
+	if err := w.meterShop(ctx, s); err != nil {
 		return err
 	}
 	next := buildImage(s.image)
@@ -68,6 +68,27 @@ func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	}
 	w.tally.add(string(claimCost), 1, 1)
 	w.tally.add(string(claimForecast), 1, 1)
+	return nil
+}
+
+// meterShop gives the shop a budget that no script uses up, so that it takes deltas on loopback.
+func (w *world) meterShop(ctx context.Context, _ step) error {
+	_, err := w.operator().EditSites(ctx, admin.SiteSelector{Site: "shop"}, admin.SiteEdit{Budget: new(int64(1 << 30))})
+	return err
+}
+
+// checkDeltaCrossed requires that the step's image, which is of the kind "similar", has taken under 5 % of its size at the shop.
+func (w *world) checkDeltaCrossed(ctx context.Context, s step) error {
+	found, err := w.operator().WhereAtSites(ctx, s.repo, s.tag, admin.SiteSelector{Site: "shop"})
+	if err != nil {
+		return err
+	}
+	switch cost := found.Rollout.Cost; {
+	case found.Complete != 1 || cost.Sites != 1 || cost.Unfinished > 0:
+		return fmt.Errorf("the shop has not reported the cost: %+v", cost)
+	case cost.Bytes*20 >= cost.Size:
+		return &violation{claimExpected, fmt.Errorf("no delta has crossed: %+v", cost)}
+	}
 	return nil
 }
 
