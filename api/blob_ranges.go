@@ -19,13 +19,19 @@ const (
 	maxAnnouncedRanges = 1024
 )
 
-// announceRanges returns the context of r, with a partial read if r asks for only a part of the blob d.
-func announceRanges(r *http.Request, d digest.Digest, size int64) context.Context {
+// announceRead returns the context of r with its repository, and with a partial read if r asks for only a part of the
+// blob d. For a part of a small blob it adds neither: the node would take the request for the pull of a whole image of
+// repo, and download the later layers ahead of a lazy puller.
+func announceRead(r *http.Request, repo string, d digest.Digest, size int64) context.Context {
+	ctx := oci.WithRequestRepository(r.Context(), repo)
 	ranges, ok := parseRanges(r.Header.Get("Range"), size)
-	if !ok || size <= minPartialBlobSize || ranges.Len() == size {
+	switch {
+	case !ok || ranges.Len() == size:
+		return ctx
+	case size <= minPartialBlobSize:
 		return r.Context()
 	}
-	return oci.WithPartialRead(r.Context(), d, oci.PartialRead{Size: size, Ranges: ranges})
+	return oci.WithPartialRead(ctx, d, oci.PartialRead{Size: size, Ranges: ranges})
 }
 
 // parseRanges returns the bytes that a Range header selects (RFC 9110, 14.1.2). http.ServeContent parses the

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -40,4 +42,26 @@ func FuzzParseRanges(f *testing.F) {
 			t.Errorf("%q announces %v, and reads %v", header, ranges, content.read)
 		}
 	})
+}
+
+// TestAnnounceRead checks that no request for a range looks like the pull of an image: a repository without a partial read.
+func TestAnnounceRead(t *testing.T) {
+	d := digest.FromString("layer")
+	for _, row := range []struct {
+		header    string
+		size      int64
+		repo      string
+		isPartial bool
+	}{
+		{"", 100, "app", false},
+		{"bytes=0-", 100, "app", false},
+		{"bytes=-51", 100, "", false},
+		{"bytes=-51", minPartialBlobSize + 1, "app", true},
+	} {
+		ctx := announceRead(&http.Request{Header: http.Header{"Range": {row.header}}}, "app", d, row.size)
+		_, isPartial := oci.PartialReadOf(ctx, d)
+		if repo := oci.RequestRepository(ctx); repo != row.repo || isPartial != row.isPartial {
+			t.Errorf("%+v: repository %q, partial read %v", row, repo, isPartial)
+		}
+	}
 }

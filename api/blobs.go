@@ -68,7 +68,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if isServed, err := s.serveDelta(w, r, oci.Descriptor{Digest: d, Size: link.Size}, readable, open); isServed || err != nil {
 		return err
 	}
-	content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(announceRanges(r, d, link.Size), repo), d, link.Size, open)
+	content, _, err := s.blobs.OpenSized(announceRead(r, repo, d, link.Size), d, link.Size, open)
 	if err != nil {
 		return err
 	}
