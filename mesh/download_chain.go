@@ -152,7 +152,8 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			head = dl.b.localZoneHead(dl.digest)
 		}
 		node := dl.takeNextNeighbour()
-		if node != "" {
+		isPreassigned := node != ""
+		if isPreassigned {
 			clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		} else {
 			t, err := dl.requestNeighbour(ctx, head, off)
@@ -181,7 +182,8 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		dl.position.failedNeighbour = node
 		dl.position.neighbourBehind = isBehind
 		dl.position.mu.Unlock()
-		if node == head || ctx.Err() != nil {
+		// A head that offers itself knows no better source in the zone. As a neighbour in a queue, it has not been asked yet.
+		if (node == head && !isPreassigned) || ctx.Err() != nil {
 			break
 		}
 	}
@@ -224,6 +226,7 @@ func (dl *download) register(ctx context.Context, off int64) {
 
 // unregister removes the download from the chainRegistry.
 func (dl *download) unregister() {
+	dl.b.imagePulls.noteDownloadEnd(dl.digest)
 	dl.b.chains.mu.Lock()
 	defer dl.b.chains.mu.Unlock()
 	if dl.b.chains.downloads[dl.digest] == dl {

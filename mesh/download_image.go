@@ -28,6 +28,10 @@ const (
 	// earlierLayerTimeout is how long a node keeps its neighbour waiting for a layer before those that its own client has
 	// requested. The client probably has that layer, but its requests may arrive in any order.
 	earlierLayerTimeout = line.StepEvery
+	// pullIdleTimeout is how long after its last request or download a client is expected to request another layer.
+	pullIdleTimeout = line.StepEvery
+	// pullCheckInterval is how often a node checks whether its neighbour still has a reason to wait.
+	pullCheckInterval = 50 * time.Millisecond
 )
 
 // imagePulls holds the images that this node's clients are pulling, and the queues for which it is the zone head.
@@ -55,19 +59,23 @@ type imagePull struct {
 	// imagePulls.mu guards the fields below.
 	requestedAt    time.Time // when a client last requested a layer that this node lacked
 	firstRequested int       // the lowest index of such a layer
+	activeAt       time.Time // requestedAt, or the later end of a layer's download
+	readAheads     int       // running calls of downloadAhead
 	readAheadFrom  int       // the layers from this index on have been read ahead
 	isInCrowd      bool      // another node of the zone pulls the image too
 }
 
 // joinImagePull returns the pull that a client's request for a layer of repo belongs to, or nil if that is unknown. The
-// first request of a pull joins the image's queue in the background.
+// first request of a pull joins the image's queue in the background. A node without room for the layer stays out of
+// the queue, because it could not relay the layer.
 func (b *Blobs) joinImagePull(repo string, layer digest.Digest) *imagePull {
 	pulls := &b.imagePulls
 	if pulls.findImage == nil || repo == "" || len(b.peers.ZonePeers()) == 0 {
 		return nil
 	}
 	image, isKnown := pulls.findImage(repo, layer)
-	if !isKnown {
+	i := slices.IndexFunc(image.Blobs, func(l oci.Descriptor) bool { return l.Digest == layer })
+	if !isKnown || i < 0 || !b.local.Fits(image.Blobs[i].Size) {
 		return nil
 	}
 	pulls.mu.Lock()
@@ -86,6 +94,7 @@ func (b *Blobs) joinImagePull(repo string, layer digest.Digest) *imagePull {
 		b.self.Tasks.Start(context.Background(), func(ctx context.Context) { b.joinQueue(ctx, p) })
 	}
 	p.requestedAt = time.Now()
+	p.activeAt = p.requestedAt
 	if i := p.indexOf(layer); i >= 0 && p.layers[i].Size > maxEmptyLayerSize {
 		p.firstRequested = min(p.firstRequested, i)
 	}
@@ -100,7 +109,8 @@ func (p *imagePull) indexOf(layer digest.Digest) int {
 }
 
 // awaitLayerForNeighbour is called when a node of the chain requests the layer d from its start. If a client here pulls an
-// image with d, the pull is then in a crowd, and the call waits briefly for the download of d to start.
+// image with d, the pull is then in a crowd, and the call waits briefly for the download of d to start. It does not
+// wait for a client that has finished or given up.
 func (b *Blobs) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
 	var latest *imagePull
 	b.imagePulls.mu.Lock()
@@ -114,16 +124,41 @@ func (b *Blobs) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
 		return
 	}
 	b.noteCrowd(latest)
-	if b.local.CanRead(d) {
-		return
-	}
 	timeout := earlierLayerTimeout
 	if b.imagePulls.expectsLayer(latest, d) {
 		timeout = b.self.Timeouts.Answer
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	b.chains.waitForDownload(ctx, d)
+	for ctx.Err() == nil && !b.local.CanRead(d) && b.isPullActive(latest) {
+		checkCtx, cancelCheck := context.WithTimeout(ctx, pullCheckInterval)
+		dl := b.chains.waitForDownload(checkCtx, d)
+		cancelCheck()
+		if dl != nil {
+			return
+		}
+	}
+}
+
+// isPullActive reports whether this node may soon start another download for p.
+func (b *Blobs) isPullActive(p *imagePull) bool {
+	if slices.ContainsFunc(p.layers, func(l oci.Descriptor) bool { return b.chains.lookup(l.Digest) != nil }) {
+		return true
+	}
+	b.imagePulls.mu.Lock()
+	defer b.imagePulls.mu.Unlock()
+	return p.readAheads > 0 || time.Since(p.activeAt) < pullIdleTimeout
+}
+
+// noteDownloadEnd keeps the pulls with the layer d active, because their clients now request the next one.
+func (pulls *imagePulls) noteDownloadEnd(d digest.Digest) {
+	pulls.mu.Lock()
+	defer pulls.mu.Unlock()
+	for _, p := range pulls.byImage {
+		if p.indexOf(d) >= 0 {
+			p.activeAt = time.Now()
+		}
+	}
 }
 
 // expectsLayer reports whether the client of p has requested the layer d, or one before it.
@@ -153,7 +188,13 @@ func (b *Blobs) readAheadLocked(p *imagePull) {
 	}
 	layers := p.layers[from:p.readAheadFrom]
 	p.readAheadFrom = from
-	b.self.Tasks.Start(context.Background(), func(ctx context.Context) { b.downloadAhead(ctx, p, layers) })
+	p.readAheads++
+	b.self.Tasks.Start(context.Background(), func(ctx context.Context) {
+		b.downloadAhead(ctx, p, layers)
+		b.imagePulls.mu.Lock()
+		defer b.imagePulls.mu.Unlock()
+		p.readAheads--
+	})
 }
 
 // downloadAhead stores the layers on this node, unless they would evict each other. A client that requests one joins its

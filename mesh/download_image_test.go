@@ -25,6 +25,10 @@ type imageCluster struct {
 }
 
 func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageCluster {
+	return newImageClusterWithFullDisks(t, cacheSize, nil, zones...)
+}
+
+func newImageClusterWithFullDisks(t *testing.T, cacheSize int64, full []int, zones ...string) *imageCluster {
 	c := &imageCluster{}
 	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{Digest: digest.FromString("config")}}}
 	for i := range uint64(4) {
@@ -32,7 +36,7 @@ func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageClust
 		c.layers = append(c.layers, layer)
 		image.Blobs = append(image.Blobs, oci.Descriptor{Digest: digest.FromBytes(layer), Size: imageLayerSize})
 	}
-	c.cluster = newCluster(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) {
+	c.cluster = newCluster(t, option{replicas: 1, full: full, config: func(cfg *mesh.BlobsConfig) {
 		cfg.CacheSize = cacheSize
 		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
 	}}, zones...)

@@ -146,13 +146,18 @@ func (dl *download) switchToRing(source string) bool {
 	return true
 }
 
-// openOnceAhead is openFromNode, but waits for the last node of a ring to have more bytes than this one.
+// openOnceAhead is openFromNode, but waits for the last node of a ring to have more bytes than this one. If it waits in
+// vain, it gives up the ring, or each later layer would wait as long.
 func (dl *download) openOnceAhead(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
 	deadline := time.Now().Add(ringWaitTimeout)
 	for {
 		body, err := dl.openFromNode(ctx, q)
-		if q.node != dl.ringNeighbour || !errors.Is(err, oci.ErrBlobUnknown) || time.Now().After(deadline) {
+		if q.node != dl.ringNeighbour || !errors.Is(err, oci.ErrBlobUnknown) {
 			return body, err
+		}
+		if time.Now().After(deadline) {
+			dl.image.ring.Store(nil)
+			return nil, err
 		}
 		dl.reportProgressAsync(false) // or the head would take the previous source for shared
 		select {
