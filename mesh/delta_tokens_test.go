@@ -1,35 +1,23 @@
 package mesh_test
 
 import (
-	"bytes"
 	"compress/gzip"
-	"errors"
 	"net/http"
 	"slices"
 	"sync/atomic"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 // gzipByFile compresses as eStargz does: each file is a member, whose encoder is flushed before it is closed.
-func gzipByFile(t *testing.T, level int, files [][]byte) []byte {
-	var b bytes.Buffer
-	z, err := gzip.NewWriterLevel(&b, level)
-	if err != nil {
-		t.Fatal(err)
-	}
+func gzipByFile(level int, files [][]byte) (layer []byte) {
 	for _, file := range files {
-		z.Reset(&b)
 		half := len(file) / 2
-		_, firstErr := z.Write(file[:half])
-		flushErr := z.Flush()
-		_, secondErr := z.Write(file[half:])
-		if err := errors.Join(firstErr, flushErr, secondErr, z.Flush(), z.Close()); err != nil {
-			t.Fatal(err)
-		}
+		layer = append(layer, flushedgzip.Compress(level, file[:half], file[half:])...)
 	}
-	return b.Bytes()
+	return layer
 }
 
 // TestAnyGzipEncoder: a layer whose compression no recipe reproduces crosses as a delta of tokens, unless a node
@@ -39,7 +27,7 @@ func TestAnyGzipEncoder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compresses large layers")
 	}
-	byFile := upgrade{gzipByFile(t, 2, editedFiles(1, 1)), gzipByFile(t, 2, editedFiles(1, 2))}
+	byFile := upgrade{gzipByFile(2, editedFiles(1, 1)), gzipByFile(2, editedFiles(1, 2))}
 	// The first member has so many matches that the sample for the recipe ends within it.
 	var words []byte
 	vocabulary := bytesOf(3, 256*8)
@@ -48,8 +36,8 @@ func TestAnyGzipEncoder(t *testing.T) {
 	}
 	known := gzipOf(t, words)
 	lateBreak := upgrade{slices.Concat(known, byFile.v1), slices.Concat(known, byFile.v2)}
-	otherEncoder := upgrade{gzipByFile(t, gzip.HuffmanOnly, editedFiles(1, 1)), byFile.v2}
-	unlike := upgrade{gzipByFile(t, 2, editedFiles(2, 1)), byFile.v2}
+	otherEncoder := upgrade{gzipByFile(gzip.HuffmanOnly, editedFiles(1, 1)), byFile.v2}
+	unlike := upgrade{gzipByFile(2, editedFiles(2, 1)), byFile.v2}
 	for name, row := range map[string]struct {
 		u             upgrade
 		isSenderOlder bool

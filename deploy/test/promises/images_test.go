@@ -3,7 +3,6 @@
 package promises
 
 import (
-	"bytes"
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/hex"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
 )
 
 const (
@@ -59,14 +60,11 @@ func buildLayer(seed string, size int) blob {
 
 // compressFlushed returns a gzip layer with the parts in hexadecimal. No known encoder reproduces the flush after each.
 func compressFlushed(parts ...[]byte) blob {
-	var body bytes.Buffer
-	z := gzip.NewWriter(&body)
-	for _, part := range parts { // writes to memory do not fail
-		_, _ = z.Write(hex.AppendEncode(nil, part))
-		_ = z.Flush()
+	var texts [][]byte
+	for _, part := range parts {
+		texts = append(texts, hex.AppendEncode(nil, part))
 	}
-	_ = z.Close()
-	return newBlob(v1.MediaTypeImageLayerGzip, body.Bytes())
+	return newBlob(v1.MediaTypeImageLayerGzip, flushedgzip.Compress(gzip.DefaultCompression, texts...))
 }
 
 // buildImage returns the image of a name such as "index-3". The kinds are "plain", "medium", "large" and "foreign" (with a

@@ -2,7 +2,6 @@ package deltas
 
 import (
 	"bytes"
-	"compress/gzip"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -16,31 +15,19 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 )
 
 // compressFlushed compresses text with a flush after every 10,000 bytes, which no recipe reproduces.
-func compressFlushed(t *testing.T, text []byte) []byte {
-	var b bytes.Buffer
-	z, err := gzip.NewWriterLevel(&b, 2)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for piece := range slices.Chunk(text, 10_000) {
-		if _, err := z.Write(piece); errors.Join(err, z.Flush()) != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := z.Close(); err != nil {
-		t.Fatal(err)
-	}
-	return b.Bytes()
+func compressFlushed(text []byte) []byte {
+	return flushedgzip.Compress(2, slices.Collect(slices.Chunk(text, 10_000))...)
 }
 
 // newFlushedVersions returns the versions of newVersions in hexadecimal, from an unknown encoder.
-func newFlushedVersions(t *testing.T) (base, blob []byte) {
+func newFlushedVersions() (base, blob []byte) {
 	base, blob = newVersions()
-	return compressFlushed(t, hex.AppendEncode(nil, base)), compressFlushed(t, hex.AppendEncode(nil, blob))
+	return compressFlushed(hex.AppendEncode(nil, base)), compressFlushed(hex.AppendEncode(nil, blob))
 }
 
 func keepBody(body []byte) []byte { return body }
@@ -62,7 +49,7 @@ func askForDelta(t *testing.T, sender *Service, base, blob []byte, formats strin
 // TestOnlyReceiversThatListTokensGetThem: neither kind of receiver gets what the sender has cached for the other.
 func TestOnlyReceiversThatListTokensGetThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		base, blob := newFlushedVersions(t)
+		base, blob := newFlushedVersions()
 		sender := newMemoryService(t, base, blob)
 		for _, row := range []struct{ formats, wantFormat, wantResult string }{
 			{"flotilla-delta-2", "", ResultUnknownEncoder},
@@ -96,7 +83,7 @@ func TestKnownEncoderHasOneDeltaForAllReceivers(t *testing.T) {
 
 func TestDeltaOfTokensResumesAtAnotherSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		base, blob := newFlushedVersions(t)
+		base, blob := newFlushedVersions()
 		s := newMemoryService(t, base)
 		download := &fakeDownload{isMetered: true}
 		rx := s.NewReceiver(digest.FromBytes(blob), download)
@@ -124,7 +111,7 @@ func TestDeltaOfTokensResumesAtAnotherSender(t *testing.T) {
 
 func TestDamagedDeltaOfTokensFallsBackToBlob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		base, blob := newFlushedVersions(t)
+		base, blob := newFlushedVersions()
 		sender := newMemoryService(t, base, blob)
 		for _, at := range []int{4, 30, 105, 1000, 30_000} { // the recipe, the bases, a checksum and a frame
 			rx := newMemoryService(t, base).NewReceiver(digest.FromBytes(blob), &fakeDownload{})

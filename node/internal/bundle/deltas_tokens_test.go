@@ -3,12 +3,12 @@ package bundle
 import (
 	"bytes"
 	"compress/gzip"
-	"errors"
 	"slices"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/deploy/test/flushedgzip"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -22,17 +22,12 @@ func spellWords(numbers string) (text []byte) {
 }
 
 // compressWords compresses the words for each part, with a flush after it. No recipe reproduces a flush.
-func compressWords(t *testing.T, parts ...string) string {
-	var b bytes.Buffer
-	z, err := gzip.NewWriterLevel(&b, gzip.BestSpeed)
-	for i := 0; i < len(parts) && err == nil; i++ {
-		_, err = z.Write(spellWords(parts[i]))
-		err = errors.Join(err, z.Flush())
+func compressWords(parts ...string) string {
+	var texts [][]byte
+	for _, part := range parts {
+		texts = append(texts, spellWords(part))
 	}
-	if err != nil || z.Close() != nil {
-		t.Fatal(err)
-	}
-	return b.String()
+	return string(flushedgzip.Compress(gzip.BestSpeed, texts...))
 }
 
 func TestInventoryDecidesOnDeltasOfTokens(t *testing.T) {
@@ -48,9 +43,9 @@ func TestInventoryDecidesOnDeltasOfTokens(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
 				centre, site, _ := newDeltaPair(t, 0)
-				centre.release("config 2", compressWords(t, start, end, "version 2"))
+				centre.release("config 2", compressWords(start, end, "version 2"))
 				site.importArchive(centre.export(site.inventory()), admin.ImportOptions{})
-				third := centre.release("config 3", compressWords(t, start, end, "version 3"))
+				third := centre.release("config 3", compressWords(start, end, "version 3"))
 				inventory, err := site.Inventory(t.Context(), nil)
 				site.must(err)
 				if _, b := centre.exportDeltas(inventory.Blobs); len(b.Requires) > 0 {
