@@ -102,7 +102,7 @@ var (
 		"mesh/internal/peers":        {"mesh/ring"},
 		"mesh/internal/peerstest":    {"mesh/ring", "mesh/internal/peers"},
 		"mesh/internal/link":         {"mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
-		"mesh/internal/deltas":       {"mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
+		"mesh/internal/deltas":       {"api/stablegzip", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
 		"mesh/internal/reconcile":    {"mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
 		"mesh/internal/linkqueue":    {},
 		"mesh/internal/schedule":     {},

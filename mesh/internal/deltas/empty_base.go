@@ -2,7 +2,6 @@ package deltas
 
 import (
 	"bytes"
-	"compress/flate"
 	"context"
 	"io"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/stablegzip"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 )
 
@@ -76,7 +76,7 @@ func (s *Service) isWorthCompressing(ctx context.Context, q Request, size int64)
 		return false
 	}
 	var compressed bytes.Buffer
-	compressor, _ := flate.NewWriter(&compressed, flate.BestSpeed) // the level is valid
+	compressor := stablegzip.NewWriter(&compressed) // the fast levels of Go 1.27 leave text without repeats as it is
 	var sampled int64
 	for off := int64(0); off < size; off += max(compressionSampleSize, size/compressionSamples+1) {
 		n, err := io.Copy(compressor, io.NewSectionReader(seekingReaderAt{file}, off, compressionSampleSize))
