@@ -71,7 +71,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if isServed || err != nil {
 		return err
 	}
-	ctx := oci.WithRequestRepository(announceRanges(r, d, link.Size), repo)
+	ctx := announceRead(r, repo, d, link.Size)
 	if wasOpened {
 		ctx = oci.WithRepeatedRead(ctx)
 	}
