@@ -101,7 +101,7 @@ func listExplanations() map[string]explanation {
 		wholeUnknownEncoder: {"the site cannot reproduce its compression", "upgrade the centre and the site, or push the layer with gzip"},
 		"unreadable_base":   {"its earlier version needs a zstd dictionary or a very large window", "push with gzip, or with zstd at its default level"},
 		"not_worth_it":      {"it differs too much from what the site has", "put files that rarely change into layers of their own, and do not compress or encrypt files inside a layer"},
-		"small":             {"it is too small for a delta", "none needed"},
+		"small":             {"it is too small for a delta", "none needed; a site of version 0.5 gets deltas only from 256 KiB, and later ones from 16 KiB"},
 		WholeFastLink:       {"the link was faster than a delta", "if its bytes cost money, give the site a --budget with flotilla edge set"},
 		"busy":              {"a node was busy, or still fetching the layer", "give the site a --budget with flotilla edge set, so that it waits for the delta, and pin the image before clients pull it"},
 		"disk_full":         {"a disk had no room for the unpacked layers", "free disk space at the site and at the centre"},
