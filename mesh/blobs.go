@@ -189,7 +189,8 @@ func (b *Blobs) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSee
 func (b *Blobs) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
 	dl := b.newDownload(d, true)
 	dl.isForClient = true
-	if want.ranges == nil {
+	// No node is ahead of the others with an arriving blob. In a queue, its fetcher would feed the zone head and a successor.
+	if want.ranges == nil && !oci.IsArrivingBlob(ctx) {
 		dl.image = b.joinImagePull(oci.RequestRepository(ctx), d)
 	}
 	f, size, err := b.local.FillFrom(ctx, d, dl)

@@ -104,6 +104,22 @@ func TestReadAhead(t *testing.T) {
 	}
 }
 
+func TestArrivingLayerJoinsNoQueue(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newImageCluster(t, 0, "a", "-a", "-a")
+		for _, p := range c.nodes[1:] {
+			ctx := oci.WithArrivingBlob(oci.WithRequestRepository(t.Context(), "app"))
+			if _, err := p.read(ctx, digest.FromBytes(c.layers[1])); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := c.listHeldLayers(c.nodes[2]); got != "1" {
+			t.Errorf("the second node holds the layers %q, want only the one that it was asked for", got)
+		}
+	})
+}
+
 // TestImageCrossesALinkOnce has a zone without owners pull all layers. Each layer has a head of its own there.
 func TestImageCrossesALinkOnce(t *testing.T) {
 	t.Parallel()

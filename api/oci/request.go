@@ -28,6 +28,16 @@ func WithRequestRepository(ctx context.Context, repo string) context.Context {
 	return context.WithValue(ctx, repositoryKey{}, repo)
 }
 
+type arrivingBlobKey struct{}
+
+// WithArrivingBlob returns the context of a read whose blob a node of the mesh is still fetching from an upstream.
+func WithArrivingBlob(ctx context.Context) context.Context {
+	return context.WithValue(ctx, arrivingBlobKey{}, true)
+}
+
+// IsArrivingBlob reports whether ctx comes from WithArrivingBlob.
+func IsArrivingBlob(ctx context.Context) bool { return ctx.Value(arrivingBlobKey{}) != nil }
+
 type passiveReadKey struct{}
 
 // WithPassiveRead returns a context that says whether reads of blobs must leave the caches as they are: no copy counts as

@@ -489,6 +489,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		}
 		if wasReadable && fetched {
 			awaitAnnouncement()
+			ctx = oci.WithArrivingBlob(ctx)
 		}
 		if fetched && req.Loose {
 			m.provenance.Confirm(repo, d)
