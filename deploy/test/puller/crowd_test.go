@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	defaultCrowds = "8,1,24,10 8,all,24,10,layers=4 8,all,24,10 8,1,24,10,layers=4,case=slow"
+	defaultCrowds = "8,1,24,10 8,all,24,10,layers=4,meshes=3 8,1,24,10,layers=4,case=slow"
 	// maxSlowdown bounds the slowest pull, as a multiple of the time that the links allow. Packet headers alone make it 1.045.
 	maxSlowdown = 1.15
 	// goalOfCase replaces maxSlowdown for a crowd with a case, or with more than largeCrowd nodes. Such a figure depends on
@@ -117,11 +117,15 @@ func TestCrowd(t *testing.T) {
 			}
 			slowdowns := make([]float64, spec.meshes)
 			for i := range slowdowns {
+				var timeline string
 				t.Run("mesh", func(t *testing.T) {
 					simnet.RunSimulated(t, func(t *testing.T) { // limits bandwidth
-						slowdowns[i] = startCrowd(t, spec).measureSlowdown(goal)
+						slowdowns[i], timeline = startCrowd(t, spec).measureSlowdown()
 					})
 				})
+				if slowdowns[i] > goal || os.Getenv("FLOTILLA_TEST_TIMELINE") != "" {
+					t.Logf("a mesh with %.3f has this %s", slowdowns[i], timeline)
+				}
 			}
 			slices.Sort(slowdowns)
 			median := slowdowns[spec.meshes/2]
@@ -134,7 +138,7 @@ func TestCrowd(t *testing.T) {
 }
 
 // measureSlowdown plays the crowd, and returns the time of its slowest pull as a multiple of the link's time.
-func (c *crowd) measureSlowdown(goal float64) float64 {
+func (c *crowd) measureSlowdown() (slowest float64, timeline string) {
 	images := c.prepareImages()
 	c.limitBandwidth()
 	stopRecording := c.recordTimeline()
@@ -146,17 +150,14 @@ func (c *crowd) measureSlowdown(goal float64) float64 {
 		})
 	}
 	pulling.Wait()
-	timeline := stopRecording()
+	timeline = stopRecording()
 	slices.Sort(slowdowns)
-	slowest := slices.Max(slowdowns)
+	slowest = slices.Max(slowdowns)
 	c.t.Logf("time / link's time: fastest %.3f, median %.3f, slowest %.3f", slowdowns[0], slowdowns[c.pullers/2], slowest)
-	if slowest > goal || os.Getenv("FLOTILLA_TEST_TIMELINE") != "" {
-		c.t.Log(timeline)
-	}
 	if c.owners == 1 && c.variant == "" {
 		c.checkSeedTraffic()
 	}
-	return slowest
+	return slowest, timeline
 }
 
 // prepareImages brings the mesh into the state before the pulls, and returns the repositories to pull.
