@@ -73,7 +73,10 @@ func TestClientsDoNotTimeOutWhileADeltaWaits(t *testing.T) {
 						}
 					})
 				})
-				shop.behind(head)
+				shop.behind(head, func(u *Upstream) {
+					// Go 1.27 drains a closed body for reuse. Behind a pending Read it waits for a mutex, which stops the simulated clock.
+					u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) { resp.Header.Set("Connection", "close") })
+				})
 				shop.has(0, "app", "v1", old)
 				shop.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
 				shop.expectShare("the pulls", row.maxPercent, renewed, func() {
