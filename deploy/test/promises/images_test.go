@@ -5,6 +5,7 @@ package promises
 import (
 	"compress/gzip"
 	"crypto/sha256"
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -58,6 +59,11 @@ func buildLayer(seed string, size int) blob {
 	return newBlob(v1.MediaTypeImageLayerGzip, body)
 }
 
+// buildPadding returns text that still has largeSize bytes when a link compresses it.
+func buildPadding(seed string) string {
+	return base64.StdEncoding.EncodeToString(buildLayer(seed+" padding", largeSize).body)
+}
+
 // compressFlushed returns a gzip layer with the parts in hexadecimal. No known encoder reproduces the flush after each.
 func compressFlushed(parts ...[]byte) blob {
 	var texts [][]byte
@@ -92,10 +98,10 @@ func buildImage(name string) image {
 	case "largeforeign":
 		top = newBlob(foreignLayerType, buildLayer(name, largeSize).body)
 	case "largeconfig":
-		name += strings.Repeat(" ", largeSize)
+		name += buildPadding(name)
 	case "largemanifest":
 		small := buildPlatform(name, "amd64", top)
-		padded := v1.Manifest{Annotations: map[string]string{"padding": strings.Repeat(" ", largeSize)}}
+		padded := v1.Manifest{Annotations: map[string]string{"padding": buildPadding(name)}}
 		return buildManifest(padded, small.blobs[0], small.blobs[1:]...)
 	case "index", "largeindex":
 		size := 600
