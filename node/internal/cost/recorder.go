@@ -60,9 +60,13 @@ func NewRecorder(cfg Config) *Recorder {
 
 // Track calls download, which brings a blob of image into the mesh, and counts what has crossed for the blob. That
 // includes the pulls of clients that came first, on any node. A blob that the site had already counts for nothing.
-func (r *Recorder) Track(ctx context.Context, image sitelist.Image, blob oci.Descriptor, download func() error) error {
+// list is the hash of the list that names image.
+func (r *Recorder) Track(ctx context.Context, list string, image sitelist.Image, blob oci.Descriptor, download func() error) error {
 	tracked := pendingBlob{
-		Image: sitelist.Image{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest}, Size: blob.Size, IsChunked: r.isChunked(ctx, image, blob),
+		Image:     sitelist.Image{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest},
+		List:      list,
+		Size:      blob.Size,
+		IsChunked: r.isChunked(ctx, image, blob),
 	}
 	r.mu.Lock()
 	r.running[blob.Digest] = tracked
@@ -144,13 +148,14 @@ func (r *Recorder) applyChanges(from settings.Reader) (sums record, isChanged bo
 	return sums, len(r.changes) > 0
 }
 
-// FinishUpdate ends the update, and stores it. The next new image begins another one.
-func (r *Recorder) FinishUpdate(ctx context.Context) {
+// FinishUpdate ends the update with the list of this hash, and stores it. The next new image of another list begins
+// another update.
+func (r *Recorder) FinishUpdate(ctx context.Context, list string) {
 	sums, _ := r.applyChanges(r.cfg.Settings)
 	r.mu.Lock()
 	clear(r.running)
 	if sums.IsUnfinished || len(sums.Pending) > 0 { // an idle site writes nothing
-		r.changes = append(r.changes, (*record).finishUpdate)
+		r.changes = append(r.changes, func(sums *record) { sums.finishUpdate(list) })
 	}
 	r.mu.Unlock()
 	r.save(ctx)

@@ -15,6 +15,7 @@ import (
 const (
 	maxImages       = 64
 	maxPendingBlobs = 128
+	maxArrivedBlobs = 256
 	maxWholeLayers  = 3 // of one image
 	maxRecorders    = 8
 )
@@ -22,9 +23,15 @@ const (
 // unknownResult stands for the delta result of a download that ended just before a crash.
 const unknownResult = "other"
 
-// record is the stored state of a site's Recorders.
+// record is the stored state of a site's Recorders. While two nodes poll, each counts a part of an update, or even of a
+// blob, and their changes arrive in any order.
 type record struct {
 	sitelist.Cost
+	// FinishedList is the hash of the list with which the last update ended. A part that arrives later for that list joins
+	// the update.
+	FinishedList string `json:"finishedList,omitempty"`
+	// Arrived has the ReferrerID of the last blobs whose size is in the sums, so that a further part adds only its bytes.
+	Arrived []string `json:"arrived,omitempty"`
 	// Pending has the blobs that are not known to have arrived. Their bytes are in the sums already.
 	Pending map[digest.Digest]pendingBlob `json:"pending,omitempty"`
 	// Applied has, for the last few Recorders, how many of their changes the record contains.
@@ -34,7 +41,8 @@ type record struct {
 // pendingBlob is a blob that is downloaded for an image.
 type pendingBlob struct {
 	transfer
-	Image     sitelist.Image `json:"image"` // only with its name and digest
+	Image     sitelist.Image `json:"image"`          // only with its name and digest
+	List      string         `json:"list,omitempty"` // hash of the list that names the image
 	Size      int64          `json:"size"`
 	IsChunked bool           `json:"chunked,omitempty"`
 }
@@ -46,15 +54,23 @@ func (r *record) addTransfer(d digest.Digest, part pendingBlob, now time.Time) {
 	} else if part.Bytes == 0 {
 		return
 	}
-	entry := r.findOrAddImage(part.Image)
+	entry := r.findOrAddImage(part)
 	entry.Bytes += part.Bytes
 	if !entry.IsEarlier && part.Bytes > 0 {
 		r.Bytes += part.Bytes
 		r.Updated = now
-		r.IsUnfinished = true
+		r.IsUnfinished = r.IsUnfinished || !r.isLate(part)
+	}
+	if slices.Contains(r.Arrived, sitelist.ReferrerID(d)) {
+		return
 	}
 	part.transfer = r.Pending[d].add(part.transfer)
 	r.Pending = putWithinLimit(r.Pending, d, part, maxPendingBlobs)
+}
+
+// isLate reports whether part belongs to the update that has ended last.
+func (r *record) isLate(part pendingBlob) bool {
+	return r.FinishedList != "" && part.List == r.FinishedList
 }
 
 // putWithinLimit sets a key of m, which may be nil, and removes any other if there are too many.
@@ -71,8 +87,9 @@ func putWithinLimit[K comparable, V any](m map[K]V, key K, value V, limit int) m
 	return m
 }
 
-// finishUpdate ends the update. A blob stays pending although it has arrived if its copy was interrupted at the very end.
-func (r *record) finishUpdate() {
+// finishUpdate ends the update with the list of this hash. A blob stays pending although it has arrived if its copy was
+// interrupted at the very end.
+func (r *record) finishUpdate(list string) {
 	for _, d := range slices.Sorted(maps.Keys(r.Pending)) {
 		if blob := r.Pending[d]; blob.Bytes >= blob.Size || isDelta(blob.Result) {
 			r.finishBlob(d)
@@ -80,6 +97,7 @@ func (r *record) finishUpdate() {
 	}
 	r.Pending = nil
 	r.IsUnfinished = false
+	r.FinishedList = list
 }
 
 // finishBlob counts the size of the blob d if it is pending, and names it if it came whole.
@@ -90,7 +108,9 @@ func (r *record) finishBlob(d digest.Digest) {
 	}
 	delete(r.Pending, d)
 	layer := sitelist.WholeLayer{Digest: d, Size: blob.Size, Bytes: blob.Bytes, Reason: cmp.Or(blob.Result, unknownResult), IsChunked: blob.IsChunked}
-	entry := r.findOrAddImage(blob.Image)
+	entry := r.findOrAddImage(blob)
+	r.Arrived = append(r.Arrived, sitelist.ReferrerID(d))
+	r.Arrived = r.Arrived[max(0, len(r.Arrived)-maxArrivedBlobs):]
 	isWhole := IsWholeLayer(layer.Size, layer.Reason)
 	entry.Size += layer.Size
 	if isWhole {
@@ -113,15 +133,17 @@ func (r *record) finishBlob(d digest.Digest) {
 	}
 }
 
-// findOrAddImage returns the sums of an image. Only a new image begins a new update, so that a signature which follows
-// its image, or the repair of a lost blob, does not hide what the release has cost.
-func (r *record) findOrAddImage(image sitelist.Image) *sitelist.ImageCost {
+// findOrAddImage returns the sums of the image of blob. Only a new image of a new list begins a new update, so that a
+// signature which follows its image, or the repair of a lost blob, does not hide what the release has cost.
+func (r *record) findOrAddImage(blob pendingBlob) *sitelist.ImageCost {
+	image := blob.Image
 	id := sitelist.ReferrerID(image.Digest)
 	if i := slices.IndexFunc(r.Images, func(c sitelist.ImageCost) bool { return c.Repo == image.Repo && c.ID == id }); i >= 0 {
 		return &r.Images[i]
 	}
-	if !r.IsUnfinished {
+	if !r.IsUnfinished && !r.isLate(blob) {
 		r.Cost = sitelist.Cost{IsUnfinished: true, Images: r.Images}
+		r.Arrived = nil
 		for i := range r.Images {
 			r.Images[i].IsEarlier = true
 		}

@@ -38,7 +38,7 @@ func TestWhichUpdateABlobCountsFor(t *testing.T) {
 		for _, name := range step.images {
 			r.download(name, 10, "made")
 		}
-		r.finishUpdate()
+		r.finishUpdate("list")
 		var names []string
 		for _, image := range r.Trim().Images {
 			name := fmt.Sprint(image.Repo, "=", image.Bytes)
@@ -50,6 +50,28 @@ func TestWhichUpdateABlobCountsFor(t *testing.T) {
 		if got := strings.Join(names, " "); r.Bytes != step.wantBytes || got != step.wantNames {
 			t.Errorf("%s: %d bytes, %s", step.what, r.Bytes, got)
 		}
+	}
+}
+
+func TestPartsOfASecondPollerJoinTheUpdateOfTheirList(t *testing.T) {
+	var r record
+	count := func(list, name string, bytes int64) digest.Digest {
+		d := digest.FromString(name)
+		image := sitelist.Image{Repo: name, Tag: "stable", Digest: d}
+		r.addTransfer(d, pendingBlob{transfer: transfer{bytes, "no_base"}, Image: image, List: list, Size: 100}, time.Now())
+		return d
+	}
+	r.finishBlob(count("first", "till", 60))
+	r.finishUpdate("first")
+
+	count("first", "till", 40) // the other poller has taken this part of the blob, and is stopped
+	r.finishBlob(count("first", "pay", 100))
+	if r.Bytes != 200 || r.Size != 200 || r.IsUnfinished || len(r.Pending) > 0 {
+		t.Errorf("after the late parts: %+v", r)
+	}
+	r.finishBlob(count("second", "scale", 100))
+	if r.Bytes != 100 || r.Size != 100 || !r.IsUnfinished {
+		t.Errorf("with the next list: %+v", r)
 	}
 }
 
@@ -74,7 +96,7 @@ func TestInterruptedBlobsCountTheirSizeOnlyIfTheyHaveArrived(t *testing.T) {
 	for name, crossed := range map[string]transfer{"abandoned": {10, ""}, "rebuilt": {10, "made"}, "whole": {100, "no_base"}} {
 		r.addTransfer(digest.FromString(name), pendingBlob{transfer: crossed, Size: 100}, time.Now())
 	}
-	r.finishUpdate()
+	r.finishUpdate("list")
 	if r.Bytes != 120 || r.Size != 200 || r.Pending != nil {
 		t.Errorf("got %+v", r)
 	}

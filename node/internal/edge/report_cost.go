@@ -34,7 +34,7 @@ func (c *entryCopy) copyBlob(ctx context.Context, b oci.Descriptor) error {
 	if c.costs == nil {
 		return download()
 	}
-	return c.costs.Track(ctx, c.entry.Image, b, download)
+	return c.costs.Track(ctx, c.list.Hash, c.entry.Image, b, download)
 }
 
 // finishUpdate ends the update whose cost is being recorded, unless a later pass will download more of it by itself.
@@ -43,7 +43,7 @@ func (p *pass) finishUpdate(ctx context.Context) {
 		return tag.Reason == sitelist.ReasonWindow || tag.Reason == sitelist.ReasonBudget || (tag.Reason == sitelist.ReasonError && tag.MissingBytes > 0)
 	})
 	if p.costs != nil && !willContinue {
-		p.costs.FinishUpdate(ctx)
+		p.costs.FinishUpdate(ctx, p.list.Hash)
 	}
 }
 
