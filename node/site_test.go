@@ -310,6 +310,47 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	})
 }
 
+func TestClientOfThePollerLiftsTheRateOfItsDownload(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const rate, size = 16 << 10, 1 << 20
+		h := newHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		shop := h.newShop(3)
+		shop.awaitEdgeState(0, admin.EdgeComplete)
+		h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"rate":%d}`, rate))
+		var poller int
+		shop.await("a single poller", func() error {
+			pollers := slices.DeleteFunc(shop.others(), func(i int) bool {
+				_, isPoller := shop.nodes[i].site.LocalStatus()
+				return !isPoller
+			})
+			if len(pollers) != 1 {
+				return fmt.Errorf("the nodes %v poll", pollers)
+			}
+			poller = pollers[0]
+			return nil
+		})
+		img := newImage(size)
+		for shop.nodes[poller].members.Ring().Rank(img.layer())[0].ID == shop.nodes[poller].id() { // another node fetches for clients
+			img = newImage(size)
+		}
+		before := h.bytes.Load()
+		h.publish("pos/till", "stable", img)
+		shop.await("a part of the layer", func() error {
+			if n := h.bytes.Load() - before; n < 4*rate {
+				return fmt.Errorf("%d bytes", n)
+			}
+			return nil
+		})
+		began := time.Now()
+		shop.pull(poller, "pos/till", "stable", img)
+		if took, crossed := time.Since(began), h.bytes.Load()-before; took > size/rate/2*time.Second || crossed > size*3/2 {
+			t.Errorf("the pull took %v, and %d bytes have crossed", took, crossed)
+		}
+	})
+}
+
 func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -203,10 +203,8 @@ func (f finalError) Unwrap() error { return f.error }
 func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest, run func(context.Context, *fetchJob) error) *fetchJob {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, j := range w.byDigest[req.Digest] {
-		if j.Repo == req.Repo {
-			return j
-		}
+	if j := w.findLocked(req); j != nil {
+		return j
 	}
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
 	if w.byDigest == nil {
@@ -250,6 +248,22 @@ func (w *jobGroup) removeLocked(j *fetchJob) {
 	if len(left) == 0 {
 		delete(w.byDigest, j.Digest)
 	}
+}
+
+// find returns the job for req's blob and repository, or nil.
+func (w *jobGroup) find(req fetchRequest) *fetchJob {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.findLocked(req)
+}
+
+func (w *jobGroup) findLocked(req fetchRequest) *fetchJob {
+	for _, j := range w.byDigest[req.Digest] {
+		if j.Repo == req.Repo {
+			return j
+		}
+	}
+	return nil
 }
 
 // list returns the jobs for d, which the caller must not modify.
@@ -328,7 +342,7 @@ func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fe
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
 	isUnknown, hasOldFetcher := false, false
-	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req.Digest) }, func(id string) (isFinal bool, err error) {
+	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchersForRequest(u, req) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
 		req.Resume = state.hasStarted.Load() || (req.Hold && failures > 0)
 		err = m.fetchOnNode(ctx, id, req, state)
@@ -346,6 +360,17 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		err = errFetchersTooOld
 	}
 	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
+}
+
+// rankFetchersForRequest is rankFetchers, but a client's request joins a download that runs on this node. The client
+// will read that copy whichever node is asked.
+func (m *Mirror) rankFetchersForRequest(u *upstreamConfig, req fetchRequest) []string {
+	ids := m.rankFetchers(u, req.Digest)
+	i := slices.Index(ids, m.ID)
+	if i <= 0 || !req.isForClient() || req.verifyOnly || m.localFetches.find(req) == nil {
+		return ids
+	}
+	return slices.Concat(ids[i:i+1], ids[:i], ids[i+1:])
 }
 
 // startLocalFetch starts or joins the job for req on this node.

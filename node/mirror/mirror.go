@@ -499,6 +499,11 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		m.reportPull(ctx, u, req, j)
 	}
 	f, size, openErr := m.blobs.Open(ctx, d)
+	if j != nil {
+		if local := m.localFetches.find(req); local != nil { // it may have begun since the request, and f reads its copy
+			local.recordInterest(req)
+		}
+	}
 	if openErr != nil && m.mustStream(u, j, openErr) {
 		f, size, fetched, openErr = m.streamBlob(ctx, req)
 	}
