@@ -41,7 +41,7 @@ func Open(cfg Config) (*Catalog, error) {
 }
 
 func defaultLimits() limits {
-	return limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 32 << 20, expireKeysPerPass: 250_000}
+	return limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 4 << 20, expireKeysPerPass: 250_000}
 }
 
 func open(cfg Config, b limits) (*Catalog, error) {
