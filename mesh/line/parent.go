@@ -41,6 +41,7 @@ func (n *chain) countChildren(f *follower, minOffset int64, now time.Time) map[s
 // fewest hops from a complete copy, then to the one with the most bytes.
 func (n *chain) chooseParent(f *follower, children map[string]int, head string, now time.Time) *follower {
 	descendants := n.descendants(f)
+	hops := map[*follower]int{}
 	var best *follower
 	for _, c := range n.nodes {
 		if !c.canServe(f, descendants, now) {
@@ -57,7 +58,7 @@ func (n *chain) chooseParent(f *follower, children map[string]int, head string, 
 			cmp.Compare(c.timesAssigned, best.timesAssigned),
 		)
 		if order == 0 { // counting hops is slow
-			order = cmp.Or(cmp.Compare(n.countHops(c), n.countHops(best)), -cmp.Compare(c.offset, best.offset), -cmp.Compare(c.place, best.place))
+			order = cmp.Or(cmp.Compare(n.countHops(c, hops), n.countHops(best, hops)), -cmp.Compare(c.offset, best.offset), -cmp.Compare(c.place, best.place))
 		}
 		if order < 0 {
 			best = c
@@ -90,12 +91,18 @@ func (c *follower) rankAsSource(head string) sourceRank {
 	return unusedHead
 }
 
-// countHops returns how many downloads the blob passes to reach f, including f's own.
-func (n *chain) countHops(f *follower) (hops int) {
-	for ; f != nil && !f.done && hops < len(n.nodes); f = n.nodes[f.parent] { // stale reports may form a cycle
-		hops++
+// countHops returns how many downloads the blob passes to reach f, including f's own. known holds the earlier
+// results, so that counting all nodes of a chain takes linear time.
+func (n *chain) countHops(f *follower, known map[*follower]int) int {
+	if f == nil || f.done {
+		return 0
 	}
-	return hops
+	if hops, isKnown := known[f]; isKnown {
+		return hops
+	}
+	known[f] = len(n.nodes) // the result for a cycle, which stale reports may form
+	known[f] = min(1+n.countHops(n.nodes[f.parent], known), len(n.nodes))
+	return known[f]
 }
 
 // chooseIdleParent returns the best parent for f among the nodes ahead of it. It returns nil if there is
