@@ -54,7 +54,7 @@ type imagePull struct {
 	layers    []oci.Descriptor
 	hasTicket chan struct{} // closed once ticket is set, or known to stay empty
 	ticket    line.Ticket
-	ring      atomic.Pointer[[]string] // set if this node is the first of a closed queue; see line.Queues.Close
+	ring      atomic.Pointer[imageRing] // set if this node is the first of a closed queue; see line.Queues.Close
 
 	// imagePulls.mu guards the fields below.
 	requestedAt    time.Time // when a client last requested a layer that this node lacked

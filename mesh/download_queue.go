@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/line"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -26,6 +28,15 @@ const (
 
 // errRingClosed ends a stream, so that the download continues at the last node of its image's ring.
 var errRingClosed = errors.New("the nodes that pull the image have formed a ring")
+
+// imageRing is a closed queue, as its first node knows it.
+type imageRing struct {
+	nodes []string // in the order of the queue
+	// heldLayers have their zone head outside the ring, and a confirmed copy inside it. That head may be busy with another image.
+	heldLayers []digest.Digest
+}
+
+func (r *imageRing) lastNode() string { return r.nodes[len(r.nodes)-1] }
 
 // joinQueue gets the ticket of p from the zone head of the image. A head of an older version has no queues.
 func (b *Blobs) joinQueue(ctx context.Context, p *imagePull) {
@@ -66,8 +77,34 @@ func (b *Blobs) closeQueue(ctx context.Context, p *imagePull) {
 		return
 	}
 	if len(ring) > 1 {
-		p.ring.Store(&ring)
+		p.ring.Store(&imageRing{nodes: ring, heldLayers: b.findLayersHeldByRing(ctx, p.layers, ring)})
 	}
+}
+
+// findLayersHeldByRing returns imageRing.heldLayers. It asks the owners, because a new or cached layer lacks some of its copies.
+func (b *Blobs) findLayersHeldByRing(ctx context.Context, layers []oci.Descriptor, nodes []string) (held []digest.Digest) {
+	owned := map[string][]digest.Digest{}
+	for _, layer := range layers {
+		if slices.Contains(nodes, b.localZoneHead(layer.Digest)) {
+			continue
+		}
+		for _, owner := range b.self.Members.Ring().Owners(layer.Digest) {
+			if owner.ID != b.self.ID && slices.Contains(nodes, owner.ID) {
+				owned[owner.ID] = append(owned[owner.ID], layer.Digest)
+			}
+		}
+	}
+	answers, _ := peer.Gather(ctx, slices.Collect(maps.Keys(owned)), nil, peers.ProbeTimeout, func(ctx context.Context, id string) ([]bool, error) {
+		return b.peers.RequestHoldings(ctx, id, owned[id])
+	})
+	for _, answer := range answers {
+		for i, isHeld := range answer.Value {
+			if isHeld {
+				held = append(held, owned[answer.Member][i])
+			}
+		}
+	}
+	return held
 }
 
 // awaitRing closes the image's queue once no more nodes arrive, and returns its nodes. It returns nil if the queue stays open.
@@ -77,9 +114,7 @@ func (b *Blobs) awaitRing(ctx context.Context, image digest.Digest, first string
 		if retryAfter == 0 {
 			return ring
 		}
-		select {
-		case <-time.After(retryAfter):
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, retryAfter) {
 			return nil
 		}
 	}
@@ -110,8 +145,11 @@ func (b *Blobs) serveQueueClose(w http.ResponseWriter, r *http.Request) error {
 // takeImagePlace gives a new download the place and the neighbour of its image's ticket. The zone head of a layer keeps
 // its own place, because it may have to fetch the layer into the zone.
 func (dl *download) takeImagePlace(ctx context.Context) {
+	if dl.image == nil || dl.position.place != 0 {
+		return
+	}
 	head := dl.b.localZoneHead(dl.digest)
-	if dl.image == nil || dl.position.place != 0 || head == dl.b.self.ID {
+	if head == dl.b.self.ID {
 		return
 	}
 	ticket, ok := dl.image.awaitTicket(ctx)
@@ -129,16 +167,19 @@ func (dl *download) takeImagePlace(ctx context.Context) {
 }
 
 // switchToRing reports whether the download should leave source for the last node of its image's ring, and makes that
-// its next neighbour. It should once, if source has the layer from outside the ring, and feeds a successor too.
+// its next neighbour. It should once, if a node of the ring has the layer, because every node then gets it from its predecessor.
 func (dl *download) switchToRing(source string) bool {
 	if dl.image == nil || dl.ringNeighbour != "" {
 		return false
 	}
 	ring := dl.image.ring.Load()
-	if ring == nil || !slices.Contains((*ring)[:len(*ring)-1], source) {
+	if ring == nil || source == ring.lastNode() {
 		return false
 	}
-	dl.ringNeighbour = (*ring)[len(*ring)-1]
+	if !slices.Contains(ring.nodes, source) && !slices.Contains(ring.heldLayers, dl.digest) {
+		return false
+	}
+	dl.ringNeighbour = ring.lastNode()
 	if dl.size-dl.position.offset.Load() < line.TrialBytes { // the rest takes less than a new connection
 		return false
 	}
@@ -160,9 +201,7 @@ func (dl *download) openOnceAhead(ctx context.Context, q blobRequest) (io.ReadCl
 			return nil, err
 		}
 		dl.reportProgressAsync(false) // or the head would take the previous source for shared
-		select {
-		case <-time.After(ringRetryInterval):
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, ringRetryInterval) {
 			return nil, context.Cause(ctx)
 		}
 	}
