@@ -103,7 +103,7 @@
 // each owner stops its stream, and the ordinary copy carries the digest and the bytes that it still
 // lacks. A stream that is slow, breaks or is refused therefore only leaves more for that copy. If the
 // owners are not known yet, or are in another zone that the quorum needs, the stream goes to one entry
-// node, which confirms the push and then relays the blob to the owners in its zone.
+// node, which confirms the push and then relays the blob to the owners in its zone, through one after the other.
 //
 // # The chain
 //
@@ -133,6 +133,7 @@
 //
 // An owner in the queue sends the layer from its disk. The first node gets each layer from that layer's head. If all
 // nodes have arrived within a second, it switches to the last node, so that no head feeds two: the queue is a ring.
+// Only a layer that no node of the ring holds keeps coming from its head.
 // A neighbour that refuses, fails or is slow is replaced by the layer's head, as in any chain.
 //
 // # Ranges

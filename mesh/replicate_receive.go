@@ -97,6 +97,9 @@ func (b *Blobs) refuseIfDraining() error {
 // relayCopy starts sending the local copy to the nodes of this zone that the request lists, and
 // lists them in the response header. If no placement slot is free, it relays nothing, and the sender
 // must send those copies itself.
+//
+// Only the first of these nodes gets the copy from here, and relays it in turn. An entry node has all layers of an image,
+// and clients that pull at once would wait for three copies of each on its link.
 func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) {
 	named := splitIDs(r.Header.Get(relayHeader))
 	var targets, fallbacks []ring.Node
@@ -117,7 +120,8 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	default:
 		return
 	}
-	p := b.newPlacement(d, targets, fallbacks)
+	p := b.newPlacement(d, targets, fallbacks, targets[0])
+	p.isRelay = true
 	if repair, cause := parseRepairHeader(r); repair {
 		p.limiter = b.repairLimiter
 		p.cause = cause

@@ -46,6 +46,7 @@ type placement struct {
 	staged           stagedUpload  // the streams that carried bytes during the upload
 	limiter          *rate.Limiter // nil means unthrottled
 	needsTwoZones    bool          // the push always waits for a link, so round trips matter more than bytes
+	isRelay          bool          // this node passes on a copy within its zone, so a slow node is bypassed
 	wanted           int           // number of copies to make on other nodes
 	lanes            [][]ring.Node // the target nodes, grouped by lane
 	changed          chan struct{} // signals a change of transfers to the waiting push
@@ -87,8 +88,8 @@ func (p *placement) isPushWaitingForRemote() bool {
 
 // newPlacement plans the replication of d to targets, with fallbacks replacing those that fail. Each
 // target in this zone gets its own lane. The targets in another zone share a lane: one copy crosses
-// the link, and the first node that accepts it relays it to the others. An entry node, which has a staged
-// copy, heads such a lane in any zone, even if it is no target.
+// the link, and the first node that accepts it relays it to the others. Each of entries, such as a node with a
+// staged copy, heads such a lane in any zone, even if it is no target.
 func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node, entries ...ring.Node) *placement {
 	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks}
 	p.changed = make(chan struct{}, 1)
@@ -143,6 +144,20 @@ func (p *placement) markSlow(n ring.Node) {
 		t.state = copySlow
 		backoff.Wake(p.changed)
 	}
+}
+
+// bypassSlowNode starts a lane for those of the nodes behind a slow one that are still untried.
+func (p *placement) bypassSlowNode(ctx context.Context, behind []ring.Node) {
+	p.mu.Lock()
+	lane := slices.DeleteFunc(slices.Clone(behind), func(n ring.Node) bool { return p.transferTo(n).state != copyUntried })
+	if len(lane) == 0 {
+		p.mu.Unlock()
+		return
+	}
+	p.markSending(lane[0])
+	p.activeLanes.Add(1) // the slow node's lane is still active, because it has untried nodes
+	p.mu.Unlock()
+	p.startLane(ctx, lane, false)
 }
 
 // receivers returns the nodes to which a copy is being sent. The caller holds p.mu.
@@ -306,7 +321,13 @@ func (p *placement) takeFallback() (n ring.Node, ok bool) {
 // sendToNode sends the blob to one node. For a node in another zone, it first waits for a slot on
 // the link, unless the bytes are staged there. It returns the nodes to which the receiver relays the copy.
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
-	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() { p.markSlow(n) }}
+	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo}
+	o.onSlow = func() {
+		p.markSlow(n)
+		if p.isRelay {
+			p.bypassSlowNode(ctx, relayTo)
+		}
+	}
 	// A stream to another zone is not cut, because its bytes in flight would cross the link twice.
 	if s := p.staged.streamTo(n.ID); s != nil && (n.Zone == p.b.self.Zone || s.waitForDelivery(ctx)) {
 		o.stagedID = s.chain.id

@@ -86,6 +86,23 @@ func TestEntryNode(t *testing.T) {
 		s.awaitCopies(owners)
 	})
 
+	simulateCase(t, "it sends one copy, which the owners pass on", func(t *testing.T) {
+		s, entry, owners := begin(t, func(*cluster) {})
+		s.confirm()
+		s.awaitCopies(owners)
+		until(t, "the end of the relays", func() bool { return owners[0].blobs.Stats().CopiesPlaced == 1 })
+		if sent := entry.blobs.Stats().BytesToPeers; sent > stagedBlobSize {
+			t.Errorf("the entry node sent %d bytes for a blob of %d", sent, stagedBlobSize)
+		}
+	})
+
+	simulateCase(t, "the first owner hangs", func(t *testing.T) {
+		s, _, owners := begin(t, func(*cluster) {})
+		holdCopies(t, owners[0])
+		s.confirm()
+		s.awaitCopies(owners[1:])
+	})
+
 	simulateCase(t, "it hangs", func(t *testing.T) {
 		s, entry, owners := begin(t, func(*cluster) {})
 		holdCopies(t, entry)
