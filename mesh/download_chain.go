@@ -85,7 +85,8 @@ func (r *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *d
 
 // chainPosition is a download's position in its zone's chain.
 type chainPosition struct {
-	offset atomic.Int64 // bytes of the blob received so far
+	offset       atomic.Int64              // bytes of the blob received so far
+	lastDelivery atomic.Pointer[time.Time] // when a stream that has since ended last returned bytes
 
 	mu              sync.Mutex
 	requestID       string // ID of the client request that started the download, for logs

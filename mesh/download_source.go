@@ -117,6 +117,9 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 // Close implements io.Closer. The reader calls it exactly once, even if a switch of source has
 // already closed the underlying body.
 func (src *sourceStream) Close() error {
+	if src.hasDelivered.Load() {
+		src.dl.position.lastDelivery.Store(new(time.Now().Add(-src.idleTime())))
+	}
 	src.dl.b.inbound.remove(src)
 	src.heartbeatTimer.Stop()
 	src.dl.position.mu.Lock()

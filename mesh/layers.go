@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -66,8 +67,15 @@ func (t deltaTransport) Obtain(ctx context.Context, d digest.Digest) error {
 
 func (t deltaTransport) ReceivedBytes(d digest.Digest) int64 { return t.localProgress(d).At }
 
+// IsArriving also holds for a short time between two streams, as after a speed sample. The next source may delay its
+// headers while it decides about a delta itself.
 func (t deltaTransport) IsArriving(d digest.Digest) bool {
-	return t.chains.lookup(d) != nil && t.IsReceiving(d)
+	dl := t.chains.lookup(d)
+	if dl == nil {
+		return false
+	}
+	lastDelivery := dl.position.lastDelivery.Load()
+	return t.IsReceiving(d) || (lastDelivery != nil && time.Since(*lastDelivery) < t.self.Timeouts.Stall)
 }
 
 func (t deltaTransport) OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {

@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -184,8 +186,13 @@ func TestEveryRouteToASiteCarriesADelta(t *testing.T) {
 				return max(first, second)
 			},
 		}
-		for from, arrive := range arrivals {
-			for to, deliver := range deliveries {
+		// In the first cell, the centre's zones also measure their link, so the download of the arriving layer changes its stream.
+		origins := slices.Sorted(maps.Keys(arrivals))
+		first := slices.Index(origins, "mirror")
+		for _, from := range slices.Concat(origins[first:], origins[:first]) {
+			for _, to := range slices.Sorted(maps.Keys(deliveries)) {
+				arrive := arrivals[from]
+				deliver := deliveries[to]
 				const text = 800 << 10 // its layer takes the vendor's link more than a second
 				old, renewed := newUpgrade(text, text/100)
 				name := from + "-" + to
