@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/line"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
@@ -68,51 +68,47 @@ func (b *Blobs) closeQueue(ctx context.Context, p *imagePull) {
 	if ticket, ok := p.awaitTicket(ctx); !ok || len(ticket.Predecessors) > 0 {
 		return
 	}
-	var ring []string
+	var nodes []string
 	head := b.localZoneHead(p.digest)
 	if head == b.self.ID {
-		ring = b.awaitRing(ctx, p.digest, b.self.ID)
-	} else if err := b.peers.CallJSON(ctx, b.self.Timeouts.Stall, head, "/blobs/"+p.digest.String()+"/ring", struct{}{}, &ring); err != nil {
+		nodes = b.awaitRing(ctx, p.digest, b.self.ID)
+	} else if err := b.peers.CallJSON(ctx, b.self.Timeouts.Stall, head, "/blobs/"+p.digest.String()+"/ring", struct{}{}, &nodes); err != nil {
 		b.self.Log.Debug("the zone head of an image does not close its queue", "node", head, "digest", p.digest, "error", err)
 		return
 	}
-	if len(ring) > 1 {
-		p.ring.Store(&imageRing{nodes: ring, heldLayers: b.findLayersHeldByRing(ctx, p.layers, ring)})
+	if len(nodes) > 1 {
+		p.ring.Store(&imageRing{nodes: nodes, heldLayers: b.findLayersHeldByRing(ctx, p.layers, nodes)})
 	}
 }
 
 // findLayersHeldByRing returns imageRing.heldLayers. It asks the owners, because a new or cached layer lacks some of its copies.
 func (b *Blobs) findLayersHeldByRing(ctx context.Context, layers []oci.Descriptor, nodes []string) (held []digest.Digest) {
-	owned := map[string][]digest.Digest{}
+	owned := map[ring.Node][]digest.Digest{}
 	for _, layer := range layers {
 		if slices.Contains(nodes, b.localZoneHead(layer.Digest)) {
 			continue
 		}
 		for _, owner := range b.self.Members.Ring().Owners(layer.Digest) {
 			if owner.ID != b.self.ID && slices.Contains(nodes, owner.ID) {
-				owned[owner.ID] = append(owned[owner.ID], layer.Digest)
+				owned[owner] = append(owned[owner], layer.Digest)
 			}
 		}
 	}
-	answers, _ := peer.Gather(ctx, slices.Collect(maps.Keys(owned)), nil, peers.ProbeTimeout, func(ctx context.Context, id string) ([]bool, error) {
-		return b.peers.RequestHoldings(ctx, id, owned[id])
+	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
+	defer cancel()
+	b.askForHoldings(ctx, owned, func(_ ring.Node, confirmed []digest.Digest) bool {
+		held = append(held, confirmed...)
+		return false
 	})
-	for _, answer := range answers {
-		for i, isHeld := range answer.Value {
-			if isHeld {
-				held = append(held, owned[answer.Member][i])
-			}
-		}
-	}
 	return held
 }
 
 // awaitRing closes the image's queue once no more nodes arrive, and returns its nodes. It returns nil if the queue stays open.
 func (b *Blobs) awaitRing(ctx context.Context, image digest.Digest, first string) []string {
 	for {
-		ring, retryAfter := b.imagePulls.queues.Close(image, first, time.Now())
+		nodes, retryAfter := b.imagePulls.queues.Close(image, first, time.Now())
 		if retryAfter == 0 {
-			return ring
+			return nodes
 		}
 		if !backoff.Sleep(ctx, retryAfter) {
 			return nil
@@ -172,14 +168,14 @@ func (dl *download) switchToRing(source string) bool {
 	if dl.image == nil || dl.ringNeighbour != "" {
 		return false
 	}
-	ring := dl.image.ring.Load()
-	if ring == nil || source == ring.lastNode() {
+	closed := dl.image.ring.Load()
+	if closed == nil || source == closed.lastNode() {
 		return false
 	}
-	if !slices.Contains(ring.nodes, source) && !slices.Contains(ring.heldLayers, dl.digest) {
+	if !slices.Contains(closed.nodes, source) && !slices.Contains(closed.heldLayers, dl.digest) {
 		return false
 	}
-	dl.ringNeighbour = ring.lastNode()
+	dl.ringNeighbour = closed.lastNode()
 	if dl.size-dl.position.offset.Load() < line.TrialBytes { // the rest takes less than a new connection
 		return false
 	}
