@@ -203,7 +203,7 @@ func (f finalError) Unwrap() error { return f.error }
 func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest, run func(context.Context, *fetchJob) error) *fetchJob {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if j := w.findLocked(req); j != nil {
+	if j := w.findJobLocked(req); j != nil {
 		return j
 	}
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
@@ -250,14 +250,14 @@ func (w *jobGroup) removeLocked(j *fetchJob) {
 	}
 }
 
-// find returns the job for req's blob and repository, or nil.
-func (w *jobGroup) find(req fetchRequest) *fetchJob {
+// findJob returns the job for req's blob and repository, or nil.
+func (w *jobGroup) findJob(req fetchRequest) *fetchJob {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.findLocked(req)
+	return w.findJobLocked(req)
 }
 
-func (w *jobGroup) findLocked(req fetchRequest) *fetchJob {
+func (w *jobGroup) findJobLocked(req fetchRequest) *fetchJob {
 	for _, j := range w.byDigest[req.Digest] {
 		if j.Repo == req.Repo {
 			return j
@@ -367,7 +367,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 func (m *Mirror) rankFetchersForRequest(u *upstreamConfig, req fetchRequest) []string {
 	ids := m.rankFetchers(u, req.Digest)
 	i := slices.Index(ids, m.ID)
-	if i <= 0 || !req.isForClient() || req.verifyOnly || m.localFetches.find(req) == nil {
+	if i <= 0 || !req.isForClient() || req.verifyOnly || m.localFetches.findJob(req) == nil {
 		return ids
 	}
 	return slices.Concat(ids[i:i+1], ids[:i], ids[i+1:])

@@ -500,7 +500,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	}
 	f, size, openErr := m.blobs.Open(ctx, d)
 	if j != nil {
-		if local := m.localFetches.find(req); local != nil { // it may have begun since the request, and f reads its copy
+		if local := m.localFetches.findJob(req); local != nil { // it may have begun since the request, and f reads its copy
 			local.recordInterest(req)
 		}
 	}
