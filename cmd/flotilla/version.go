@@ -33,7 +33,7 @@ func versionCommand() *cobra.Command {
 
 // sourceVersion names the program, and through it the packages and the image. A test compares the chart with it.
 // A release is the commit with the tag "v" + sourceVersion; the commit after it raises the number.
-const sourceVersion = "0.6.0"
+const sourceVersion = "0.7.0"
 
 // version returns the version of this binary.
 func version() string { return parseBuildInfo(debug.ReadBuildInfo()).version }
