@@ -7,7 +7,8 @@
 # held, and goes back to the release with everything that was pushed meanwhile.
 #
 # That is the part "mesh". The parts "commands" and "sites" are in upgrade-commands.sh and upgrade-sites.sh; UPGRADE_PARTS
-# selects some. The check runs for all released commits side by side, built from the git history. RELEASES names other commits.
+# selects some. The check runs for all released commits side by side, built from the git history. RELEASES names other commits,
+# or is "oldest-and-newest".
 # RELEASED names a binary to use instead of building one, and RELEASES then says which release it is (default: the latest).
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
@@ -720,6 +721,7 @@ report_total() {
   ((failed == 0))
 }
 
+[[ ${RELEASES:-} != oldest-and-newest ]] || RELEASES="${releases[0]} ${releases[-1]}"
 [[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
 for command in curl jq git openssl; do need "$command"; done
 [[ -n ${FLOTILLA:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla
