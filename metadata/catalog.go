@@ -178,7 +178,7 @@ type Config struct {
 	KeepDeleted func() (time.Duration, error)
 	// Body reads a manifest body that is stored as a blob. Only Expire calls it.
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
-	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
+	// Fatal is called at most once, when the disk hangs for minutes or fails a sync, or the log contains an
 	// entry unknown to this version. The process must then exit. Fatal must not call the Catalog,
 	// because Close may wait for that disk. A disk that is read-only or full is not fatal, unless
 	// Close then hangs; see Catalog.IsReadOnly. After ErrReopen, Close and Open replace the exit.
@@ -359,6 +359,9 @@ func (c *Catalog) Status() Status {
 	}
 	s.Voters, s.Replicas = c.votersAndNonVoters()
 	s.IsAbstaining = c.isAbstaining()
+	if c.isSuspended() {
+		s.State = "follower" // Raft itself cannot step down before its write has ended
+	}
 	if c.IsReadOnly() {
 		s.State, s.Commit, s.Applied = "shutdown", c.state.Applied(), c.state.Applied()
 	}
@@ -372,8 +375,7 @@ func (c *Catalog) Status() Status {
 	return s
 }
 
-// IsOneOfSeveralVoters reports whether this node votes together with others. Only then can the mesh
-// gain from its exit when its disk hangs.
+// IsOneOfSeveralVoters reports whether this node votes together with others.
 func (c *Catalog) IsOneOfSeveralVoters() bool {
 	if c.startedRaft.Load() == nil || c.IsReadOnly() {
 		return false

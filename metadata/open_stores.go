@@ -73,7 +73,7 @@ func (c *Catalog) openStores(found *repair.Findings, fatal func(error)) (err err
 		c.logs.WAL = c.cfg.wrapLog(c.logs.WAL)
 	}
 	c.logs.OnAppend, c.logs.OnStableWrite = c.observeAppend, c.observeStableWrite
-	c.logs.ToleratesStall = func() bool { return !c.IsOneOfSeveralVoters() }
+	c.logs.OnStall = c.logStall
 	if c.state, err = state.Open(c.stateConfig(fatal)); err != nil {
 		return err
 	}

@@ -99,6 +99,9 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 		if err := c.checkTakesPart(); err != nil {
 			return proposalResult{}, err
 		}
+		if c.isSuspended() {
+			return proposalResult{}, errStalled
+		}
 		leader := hint
 		if leader == "" {
 			leader = c.leader()
@@ -186,7 +189,7 @@ func (c *Catalog) proposeAsLeader(ctx context.Context, cmd *wire.Command) (propo
 	if err := c.checkFeatureLevel(cmd); err != nil {
 		return proposalResult{}, err
 	}
-	if c.raft.State() != raft.Leader || c.IsReadOnly() {
+	if c.raft.State() != raft.Leader || c.IsReadOnly() || c.isSuspended() {
 		return proposalResult{}, errNotLeader.WithDetail(c.leader())
 	}
 	if m := cmd.GetMember(); m.GetRemoved() {
@@ -249,7 +252,7 @@ func (c *Catalog) leader() string {
 		return ""
 	}
 	_, id := c.raft.LeaderWithID()
-	if c.history.isSuspect(string(id)) {
+	if c.history.isSuspect(string(id)) || c.isSuspended() {
 		return ""
 	}
 	return string(id)

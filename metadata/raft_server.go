@@ -50,6 +50,8 @@ func (s raftServer) HasPreferredVoter() bool { return s.c.hasBetterLeaderCandida
 
 func (s raftServer) ObserveVoteReply(took time.Duration) { s.c.observeVoteReply(took) }
 
+func (s raftServer) IsSuspended() bool { return s.c.isSuspended() }
+
 func (s raftServer) IsAbstaining() bool { return s.c.isAbstaining() }
 
 func (s raftServer) RefusesSender(id string) bool {

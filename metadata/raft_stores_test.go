@@ -23,8 +23,9 @@ import (
 
 // logFaults slows down or fails the log of a running node.
 type logFaults struct {
-	stableDelay atomic.Int64  // nanoseconds that each write of a term or vote takes
-	appendErrno atomic.Uint64 // error of each append; 0 for none
+	stableDelay atomic.Int64                  // nanoseconds that each write of a term or vote takes
+	appendErrno atomic.Uint64                 // error of each append; 0 for none
+	appendGate  atomic.Pointer[chan struct{}] // each append waits until it is closed; nil for no wait
 }
 
 func (f *logFaults) wrap(s raftstore.WAL) raftstore.WAL { return faultyLog{s, f} }
@@ -35,6 +36,9 @@ type faultyLog struct {
 }
 
 func (l faultyLog) StoreLogs(logs []*raft.Log) error {
+	if gate := l.faults.appendGate.Load(); gate != nil {
+		<-*gate
+	}
 	if errno := l.faults.appendErrno.Load(); errno != 0 {
 		return &os.PathError{Op: "write", Path: "log", Err: syscall.Errno(errno)}
 	}
@@ -165,38 +169,28 @@ func openTestLog(t *testing.T, fatal func(error)) *raftstore.Log {
 	return s
 }
 
-// A stalled write ends only a node whose exit lets another voter take over. The others report it, and
-// wait much longer.
-func TestStalledWriteWithoutVote(t *testing.T) {
+// A stalled write is reported, and ends the node only after minutes.
+func TestStalledWriteIsFatalAfterMinutes(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		m := newSettledMesh(t, 4, 3)
-		for _, n := range append(m.running(), newMesh(t).add("z")) {
-			voters := n.Status().Voters
-			died := make(chan error, 1)
-			s := openTestLog(t, func(err error) { died <- err })
-			disk := hangingLog{s.WAL, make(chan struct{}), make(chan struct{})}
-			s.WAL, s.ToleratesStall = disk, n.logs.ToleratesStall
-			stored := make(chan error)
-			go func() { stored <- s.StoreLog(&raft.Log{Index: 1, Term: 1}) }()
-			<-disk.begun
-			ticks := make(chan time.Time, 2*raftstore.StalledTicks)
-			for range cap(ticks) {
-				ticks <- time.Time{}
-			}
-			s.RunWatchdog(t.Context(), ticks)
-			want := raftstore.StalledTicks
-			if len(voters) > 1 && contains(voters, n.id) {
-				want = raftstore.HungTicks
-			}
-			if age := cap(ticks) - len(ticks); age != want || !errors.Is(<-died, raftstore.ErrHung) {
-				t.Errorf("%s, with the voters %v, ended after %d ticks, want %d", n.id, voters, age, want)
-			}
-			if err := (&Catalog{cfg: n.cfg, logs: s}).CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {
-				t.Errorf("the stall is reported as %v", err)
-			}
-			close(disk.resume)
-			must(t, <-stored)
-		}
-	})
+	died := make(chan error, 1)
+	s := openTestLog(t, func(err error) { died <- err })
+	disk := hangingLog{s.WAL, make(chan struct{}), make(chan struct{})}
+	s.WAL = disk
+	stored := make(chan error)
+	go func() { stored <- s.StoreLog(&raft.Log{Index: 1, Term: 1}) }()
+	<-disk.begun
+	ticks := make(chan time.Time, 2*raftstore.StalledTicks)
+	for range cap(ticks) {
+		ticks <- time.Time{}
+	}
+	s.RunWatchdog(t.Context(), ticks)
+	if age := cap(ticks) - len(ticks); age != raftstore.StalledTicks || !errors.Is(<-died, raftstore.ErrHung) {
+		t.Errorf("the node ended after %d ticks", age)
+	}
+	c := &Catalog{cfg: Config{IsDiskReadOnly: func() bool { return false }}, logs: s}
+	if err := c.CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {
+		t.Errorf("the stall is reported as %v", err)
+	}
+	close(disk.resume)
+	must(t, <-stored)
 }

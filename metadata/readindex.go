@@ -44,6 +44,9 @@ type readState struct {
 // catchUpOrFailFast waits until this replica has everything that was committed before the call, or
 // returns ErrUnavailable after timeout. For a short time after a failure, it fails without trying.
 func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) error {
+	if c.isSuspended() {
+		return errStalled
+	}
 	c.readState.Lock()
 	retryAfter, lastErr := c.readState.retryAfter, c.readState.lastErr
 	c.readState.Unlock()
@@ -114,7 +117,7 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	}
 	ctx, stop := c.tasks.WithShutdown(ctx)
 	defer stop()
-	if c.isLeaderUnreachable() {
+	if c.isLeaderUnreachable() || c.isSuspended() {
 		return c.catchUpOrFailFast(ctx, c.readIndexTimeout())
 	}
 	limited, cancel := context.WithTimeout(ctx, c.leaderWaitTimeout())

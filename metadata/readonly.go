@@ -73,7 +73,7 @@ func (c *Catalog) CheckDisk() error {
 		return err
 	}
 	if c.logs.IsStalled() {
-		return oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
+		return errStalled
 	}
 	return nil
 }

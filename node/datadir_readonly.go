@@ -45,13 +45,6 @@ func (n *Node) failUnlessReadOnly(err error) {
 	}
 }
 
-// toleratesDiskStalls reports whether the node should outwait a stalled disk instead of ending. Only
-// the exit of a voter lets another node take over.
-func (n *Node) toleratesDiskStalls() bool {
-	catalog := n.openedCatalog.Load()
-	return catalog == nil || !catalog.IsOneOfSeveralVoters()
-}
-
 // restartIfWritableAgain stops a read-only node with errWritableAgain, so that it restarts, once its disk has
 // been repaired or has enough free space.
 func (n *Node) restartIfWritableAgain(ctx context.Context) {

@@ -59,7 +59,7 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		FreeInodes:      func() { n.mirror.DropUnheldProvenance() },      // evictions begin after n.mirror is set
 		Log:             n.log,
 		Fatal:           n.failUnlessReadOnly,
-		ToleratesStalls: n.toleratesDiskStalls,
+		ToleratesStalls: func() bool { return true }, // an exit would end the pulls, and the stall may be that of all nodes
 		Bad:             n.onDamagedBlob,
 	})
 	if err != nil {

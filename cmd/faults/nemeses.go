@@ -312,11 +312,28 @@ func syncFails(ctx context.Context, w *world, e event) error {
 	return w.ends(ctx, e, "its fsync fails", 30*time.Second, func(n *rig.Node) (func(), error) { return n.FailSyncs(ctx) })
 }
 
-// syncHangs: raft does not notice that its leader's disk hangs. The process
-// must end, after ten ticks of a second and a grace of five for all else; it may
-// have to wait for the disk with that.
-func syncHangs(ctx context.Context, w *world, e event) error {
-	return w.ends(ctx, e, "its fsync hangs", 20*time.Second, func(n *rig.Node) (func(), error) { return n.HangSyncs(ctx, time.Minute) })
+// syncHangs: Raft does not notice that its leader's disk hangs. After ten ticks of a second, the leader must let
+// another node lead, and must keep running.
+func syncHangs(ctx context.Context, w *world, _ event) error {
+	leader, followers, _, err := w.roles(ctx)
+	if err != nil {
+		return err
+	}
+	heal, err := leader.HangSyncs(ctx, time.Minute)
+	if err != nil {
+		return err
+	}
+	defer heal()
+	begun := time.Now()
+	err = await(ctx, 30*time.Second, "another node leads", func() bool {
+		voters := w.voters(ctx, followers[0])
+		return len(voters) > 0 && voters[0] != leader
+	})
+	if err != nil && ctx.Err() == nil {
+		w.fail("progress", "the fsync of the leader %s hangs: %v", leader.Name, err)
+	}
+	w.say("  %s led for %.1f s while its fsync hung", leader.Name, time.Since(begun).Seconds())
+	return ctx.Err()
 }
 
 // ends hurts a voter for so long and expects that its process ends.

@@ -47,9 +47,9 @@ func partialPrefixOf(d digest.Digest) string {
 // as a partial file.
 func (s *Store) createFillFile(f *fill, size int64) (*os.File, error) {
 	if !f.resumable || size < minResumableSize {
-		return s.createTemp(fillPrefix)
+		return s.createUnlessStalled(fillPrefix)
 	}
-	return s.createTemp(partialPrefixOf(f.digest) + strconv.FormatInt(size, 10) + "-")
+	return s.createUnlessStalled(partialPrefixOf(f.digest) + strconv.FormatInt(size, 10) + "-")
 }
 
 // resumedPartial describes the partial file that a download continues.

@@ -18,15 +18,15 @@ func readOnlyError() error {
 // checkReadOnly returns an error if the file system is read-only. Ext4 may refuse writes after an
 // error without changing its mount flags, so a refused write counts too, until one succeeds.
 func (s *Store) checkReadOnly() error {
-	if s.sys.isMountedReadOnly(s.cfg.Dir) || (s.sawReadOnly.Load() && errors.Is(s.probeCreate(), ErrReadOnly)) {
+	if s.sys.isMountedReadOnly(s.cfg.Dir) || (s.sawReadOnly.Load() && errors.Is(s.probeCreate(s.fillsDir), ErrReadOnly)) {
 		return readOnlyError()
 	}
 	return nil
 }
 
-// probeCreate creates and removes an empty file.
-func (s *Store) probeCreate() error {
-	f, err := s.createTemp("probe-")
+// probeCreate creates and removes an empty file in dir.
+func (s *Store) probeCreate(dir string) error {
+	f, err := s.createFile(dir + "probe-" + randomID())
 	if err != nil {
 		return err
 	}
@@ -35,11 +35,23 @@ func (s *Store) probeCreate() error {
 	return nil
 }
 
-// noteWriteResult records for checkReadOnly and checkPermitted whether a change to the file system was
+// CanCreateFiles reports whether uploads and downloads can create their files, whatever might prevent it. It probes
+// only from a failed change until a probe succeeds.
+func (s *Store) CanCreateFiles() bool {
+	if !s.hasFailedWrite.Swap(false) {
+		return true
+	}
+	return s.probeCreate(s.fillsDir) == nil && s.probeCreate(s.uploadsDir) == nil
+}
+
+// noteWriteResult records for checkReadOnly, checkPermitted and CanCreateFiles whether a change to the file system was
 // refused, and returns err.
 func (s *Store) noteWriteResult(err error) error {
 	if err == nil || isReadOnly(err) {
 		s.sawReadOnly.Store(err != nil)
+	}
+	if err != nil {
+		s.hasFailedWrite.Store(true)
 	}
 	if isForbidden(err) {
 		s.isPermissionProven.Store(false)

@@ -96,7 +96,7 @@ func (s *Store) measureRoomLocked() (room, error) {
 // nevertheless.
 func (s *Store) detectInodeLimit() bool {
 	free, total := s.sys.diskInodes(s.cfg.Dir)
-	return total > 0 && (free > 0 || s.probeCreate() != nil)
+	return total > 0 && (free > 0 || s.probeCreate(s.fillsDir) != nil)
 }
 
 // claimSpace claims n bytes for w's next write, and has cached blobs evicted if they do not fit or

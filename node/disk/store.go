@@ -73,6 +73,7 @@ type osHooks struct {
 	bootID     func() string
 	beforeStep func(name string) // called before each step of a commit, and before an upload's state is saved
 
+	createFile        func(path string) (*os.File, error)
 	openBlob          func(path string) (*os.File, error)
 	setTimes          func(path string, accessed, modified time.Time) error
 	diskInodes        func(path string) (free, total uint64)
@@ -88,6 +89,9 @@ func (hooks osHooks) withDefaults() osHooks {
 	}
 	if hooks.rename == nil {
 		hooks.rename = rename
+	}
+	if hooks.createFile == nil {
+		hooks.createFile = func(path string) (*os.File, error) { return openFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL) }
 	}
 	if hooks.openBlob == nil {
 		hooks.openBlob = openWithoutAccessTime
@@ -136,10 +140,11 @@ type Store struct {
 	readMarks readMarks
 	damageLog damageLog
 
-	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
-	hidden      sync.Map    // set of paths, see isDamagedButUnremovable
-	unopenable  sync.Map    // by digest, the error of each file that could not be opened at the last attempt
-	relocated   sync.Map    // digest -> path in relocatedDir
+	hasFailedWrite atomic.Bool // see CanCreateFiles
+	sawReadOnly    atomic.Bool // the last change was refused because the file system is read-only
+	hidden         sync.Map    // set of paths, see isDamagedButUnremovable
+	unopenable     sync.Map    // by digest, the error of each file that could not be opened at the last attempt
+	relocated      sync.Map    // digest -> path in relocatedDir
 
 	// isPermissionProven is set by a probe of checkPermitted, until the file system forbids a change.
 	isPermissionProven atomic.Bool
@@ -476,7 +481,12 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 // createTemp creates an empty file with a random name in fills/. The next Open removes it, unless it
 // is a partial download.
 func (s *Store) createTemp(prefix string) (*os.File, error) {
-	f, err := openFile(s.fillsDir+prefix+randomID(), os.O_RDWR|os.O_CREATE|os.O_EXCL)
+	return s.createFile(s.fillsDir + prefix + randomID())
+}
+
+func (s *Store) createFile(path string) (*os.File, error) {
+	defer s.watchdog.track("create a file")() // a frozen file system blocks here, before any sync
+	f, err := s.sys.createFile(path)
 	if s.noteWriteResult(err) != nil {
 		return nil, asDiskError(err)
 	}

@@ -249,7 +249,7 @@ func (s *Store) openUploadWriter(ctx context.Context, up *upload, off int64) (*h
 		return nil, err
 	}
 	f, err := openFile(s.uploadPath(up), os.O_RDWR|os.O_CREATE)
-	if err != nil {
+	if s.noteWriteResult(err) != nil {
 		return nil, asDiskError(err)
 	}
 	if up.hash == nil {

@@ -65,7 +65,7 @@ func (s *Store) saveUploadState(up *upload) error {
 	b = append(b, bytes.Repeat([]byte{' '}, stateFileSize-len(b))...)
 	s.sys.beforeStep("record upload")
 	f, err := openFile(s.uploadStatePath(up), os.O_WRONLY|os.O_CREATE)
-	if err != nil {
+	if s.noteWriteResult(err) != nil {
 		return asDiskError(err)
 	}
 	_, err = f.WriteAt(b, 0)

@@ -17,7 +17,11 @@ const hungTicks = 10
 // stalledTicks is how long the watchdog waits for its probe if Config.ToleratesStalls allows it.
 const stalledTicks = 300
 
-var errStalled = oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
+// fillCreateTicks is how long a download waits for the creation of its file.
+const fillCreateTicks = 5
+
+// errStalled is also ErrDiskFull, for which callers pass a pull through.
+var errStalled = oci.ErrUnavailable.Because("this node's disk does not complete writes").Wrap(oci.ErrDiskFull.Because("check the disk"))
 
 // watchdog detects a hung disk, on which a sync blocks forever instead of failing. A long operation
 // alone proves nothing, since it may be writing gigabytes to a slow disk. So after hungTicks the
@@ -132,6 +136,40 @@ func (w *watchdog) instrument(hooks osHooks) osHooks {
 		return rename(root, from, to)
 	}
 	return hooks
+}
+
+// IsStalled reports whether the disk has stopped completing writes.
+func (s *Store) IsStalled() bool { return s.watchdog.isStalled.Load() }
+
+// createUnlessStalled is createTemp for a download, whose readers can do without the file. It stops waiting after
+// fillCreateTicks. The file is removed if it is created after that.
+func (s *Store) createUnlessStalled(prefix string) (*os.File, error) {
+	type result struct {
+		file *os.File
+		err  error
+	}
+	created := make(chan result)
+	abandoned := make(chan struct{})
+	s.watchdog.running.Go(func() {
+		file, err := s.createTemp(prefix)
+		select {
+		case created <- result{file, err}:
+		case <-abandoned:
+			if err == nil {
+				_ = file.Close()
+				_ = os.Remove(file.Name())
+			}
+		}
+	})
+	for range fillCreateTicks {
+		select {
+		case r := <-created:
+			return r.file, r.err
+		case <-time.After(time.Second):
+		}
+	}
+	close(abandoned)
+	return nil, errStalled
 }
 
 // startWatchdog runs the watchdog in the background until ctx ends.

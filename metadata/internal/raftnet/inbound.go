@@ -10,7 +10,7 @@ import (
 
 // The texts of these errors are part of the protocol: the leader recognizes them.
 var (
-	// ErrReadOnly is the response of a read-only replica to every Raft RPC, and of an abstaining one to heartbeats.
+	// ErrReadOnly is the response of a read-only or suspended replica to every Raft RPC, and of an abstaining one to heartbeats.
 	ErrReadOnly = errors.New("the member cannot write to its disk")
 	// ErrOtherHistory is the response of a replica that will not follow the sender, because their logs have diverged.
 	ErrOtherHistory = errors.New("the member has another history of the mesh")
@@ -48,11 +48,13 @@ func (t *Transport) filterInboundRPCs(intercept func(raft.RPC) bool) {
 func (t *Transport) refuseIfReadOnly(rpc raft.RPC) (isRefused bool) {
 	select {
 	case <-t.cfg.ReadOnly:
-		rpc.Respond(nil, ErrReadOnly)
-		return true
 	default:
-		return false
+		if !t.cfg.Server.IsSuspended() {
+			return false
+		}
 	}
+	rpc.Respond(nil, ErrReadOnly)
+	return true
 }
 
 // Consumer implements raft.Transport.

@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -12,6 +13,8 @@ import (
 
 // rpcTimeout is the base timeout of a Raft RPC. Sending data extends it (conns.go).
 const rpcTimeout = 10 * time.Second
+
+var errSuspended = errors.New("this node's disk is stalled")
 
 // Config configures a Transport. All fields are required.
 type Config struct {
@@ -43,6 +46,8 @@ type Server interface {
 	ObserveLogEnd(id raft.ServerID, index uint64)
 	// IsAbstaining reports whether this node must count towards no quorum.
 	IsAbstaining() bool
+	// IsSuspended reports whether this node must neither lead nor follow for now. It does not block.
+	IsSuspended() bool
 	// RefusesSender reports whether the RPCs of member id must not reach Raft.
 	RefusesSender(id string) bool
 
@@ -120,6 +125,9 @@ func (t *Transport) IsRemote(id string) bool { return t.heartbeats.isRemote(id) 
 
 // AppendEntries implements raft.Transport for both heartbeats and replication.
 func (t *Transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.cfg.Server.IsSuspended() {
+		return errSuspended
+	}
 	if args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0 && len(args.Entries) == 0 { // Raft's own test for a heartbeat
 		if t.heartbeats.canSkip(id, args.Term) {
 			resp.Term = args.Term

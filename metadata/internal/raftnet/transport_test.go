@@ -91,6 +91,7 @@ func (s fakeServer) IsLeaderInTerm(term uint64) bool        { return term == s.t
 func (fakeServer) PrepareAppend(*raft.AppendEntriesRequest) {}
 func (fakeServer) IsNonVoter(raft.ServerID) bool            { return false }
 func (fakeServer) IsAbstaining() bool                       { return false }
+func (fakeServer) IsSuspended() bool                        { return false }
 func (fakeServer) RefusesSender(string) bool                { return false }
 func (fakeServer) ObserveLogEnd(raft.ServerID, uint64)      {}
 func (fakeServer) HasPreferredVoter() bool                  { return true }

@@ -21,9 +21,9 @@ import (
 
 // Log is Raft's log store and stable store: raft-wal with a watchdog.
 //
-// Raft handles disk errors, but a leader whose append hangs keeps sending heartbeats while nothing
-// commits (hashicorp/raft#503). So a write that lasts HungTicks is fatal where another voter can take
-// over. A failed write is fatal too, because a second fsync may falsely succeed after a failed one. A
+// Raft handles disk errors, but does not notice a write that hangs. The log is stalled once a write has
+// lasted HungTicks, and StalledTicks are fatal.
+// A failed write is fatal too, because a second fsync may falsely succeed after a failed one. A
 // full disk is not fatal: Raft steps down and retries. The owner decides whether a fatal
 // error ends the process, or only its part in Raft.
 //
@@ -33,13 +33,13 @@ type Log struct {
 	WAL
 
 	// The owner sets these hooks before it shares the log. Each may be nil.
-	SyncState      func() error        // makes the state durable before the log drops old entries
-	Applied        func() uint64       // returns the state's applied index
-	LastDispatched func() uint64       // returns the index of the last command that Raft has passed to the state
-	OnAppend       func(time.Duration) // receives the duration of each append
-	OnStableWrite  func(time.Duration) // receives the duration of each write of a term or vote
-	ToleratesStall func() bool         // reports whether StalledTicks applies instead of HungTicks
-	OnOverwrite    func(error)         // receives the refusal to replace applied entries, which is fatal without it
+	SyncState      func() error         // makes the state durable before the log drops old entries
+	Applied        func() uint64        // returns the state's applied index
+	LastDispatched func() uint64        // returns the index of the last command that Raft has passed to the state
+	OnAppend       func(time.Duration)  // receives the duration of each append
+	OnStableWrite  func(time.Duration)  // receives the duration of each write of a term or vote
+	OnStall        func(isStalled bool) // is called when the watchdog finds that a stall has begun or ended
+	OnOverwrite    func(error)          // receives the refusal to replace applied entries, which is fatal without it
 
 	mark           *markFile
 	fatal          func(error)
@@ -54,6 +54,7 @@ type Log struct {
 	stableMu     sync.Mutex        // held during such a write
 	stableValues map[string]string // what this process has made durable, by key; guarded by stableMu
 
+	isStalled     atomic.Bool // a pending write has lasted HungTicks; changed under watchdogMu
 	watchdogMu    sync.Mutex
 	pendingWrites map[*string]int // watchdog ticks elapsed for each write in progress
 
@@ -82,7 +83,7 @@ type entryInfo struct {
 	size        uint32
 }
 
-const HungTicks = 10 // watchdog ticks, one second each, after which a write counts as hung
+const HungTicks = 10 // watchdog ticks, one second each, after which a write counts as stalled
 
 // TermKey is the stable store key under which Raft keeps its current term.
 const TermKey = "CurrentTerm"
@@ -93,8 +94,8 @@ const (
 	voteTermKey = "LastVoteTerm"
 )
 
-// StalledTicks replaces HungTicks on a node whose exit would help no other, and only stop its pulls.
-// Flash cards stall for tens of seconds and then work again.
+// StalledTicks is the number of ticks after which a write is fatal.
+// Flash cards and shared storage stall for tens of seconds and then work again.
 const StalledTicks = 300
 
 // ErrHung is the fatal error for a write that the watchdog gave up on.
@@ -319,6 +320,7 @@ func (s *Log) watchedWrite(what string, f func() error) error {
 	err := f()
 	s.watchdogMu.Lock()
 	delete(s.pendingWrites, &what)
+	s.agePendingWritesLocked(0)
 	s.watchdogMu.Unlock()
 	if isDiskFailure(err) {
 		s.fatal(fmt.Errorf("%s: %w", what, err))
@@ -339,41 +341,43 @@ func isDiskFailure(err error) bool {
 	}
 }
 
-// RunWatchdog reports a fatal error when a write has lasted HungTicks, or StalledTicks if ToleratesStall
-// returns true. It counts ticks rather than elapsed time, so that a process that was suspended for a minute
-// sees only one tick.
+// RunWatchdog reports a fatal error when a write has lasted StalledTicks. It counts ticks rather than elapsed
+// time, so that a process that was suspended for a minute sees only one tick.
 func (s *Log) RunWatchdog(ctx context.Context, ticks <-chan time.Time) {
+	wasStalled := false
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticks:
 		}
-		what, age := s.agePendingWrites(1)
-		if age >= StalledTicks || (age >= HungTicks && (s.ToleratesStall == nil || !s.ToleratesStall())) {
+		s.watchdogMu.Lock()
+		what, age := s.agePendingWritesLocked(1)
+		s.watchdogMu.Unlock()
+		if age >= StalledTicks {
 			s.fatal(fmt.Errorf("%s: %w for %d s", what, ErrHung, age))
 			return
+		}
+		if isStalled := age >= HungTicks; isStalled != wasStalled && s.OnStall != nil {
+			s.OnStall(isStalled)
+			wasStalled = isStalled
 		}
 	}
 }
 
 // IsStalled reports whether a write in progress has lasted HungTicks.
-func (s *Log) IsStalled() bool {
-	_, age := s.agePendingWrites(0)
-	return age >= HungTicks
-}
+func (s *Log) IsStalled() bool { return s.isStalled.Load() }
 
-// agePendingWrites adds elapsed ticks to the age of each write in progress, and returns the description and
-// age of the oldest.
-func (s *Log) agePendingWrites(elapsed int) (what string, age int) {
-	s.watchdogMu.Lock()
-	defer s.watchdogMu.Unlock()
+// agePendingWritesLocked adds elapsed ticks to the age of each write in progress, updates isStalled, and returns
+// the description and age of the oldest.
+func (s *Log) agePendingWritesLocked(elapsed int) (what string, age int) {
 	for w := range s.pendingWrites {
 		s.pendingWrites[w] += elapsed
 		if s.pendingWrites[w] > age {
 			what, age = *w, s.pendingWrites[w]
 		}
 	}
+	s.isStalled.Store(age >= HungTicks)
 	return what, age
 }
 

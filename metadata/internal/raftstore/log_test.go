@@ -140,6 +140,9 @@ func TestWatchdog(t *testing.T) {
 			go func() { stored <- s.StoreLog(logEntry(index, raft.LogCommand, 1)) }()
 			for i := range n {
 				must(t, lasted(i))
+				if s.IsStalled() != (i >= HungTicks) {
+					t.Errorf("after %d ticks, stalled is %v", i, s.IsStalled())
+				}
 				ticks <- time.Time{}
 			}
 			must(t, lasted(n))
@@ -147,12 +150,12 @@ func TestWatchdog(t *testing.T) {
 			must(t, <-stored)
 		}
 		for range 3 {
-			hung(HungTicks - 1)
+			hung(StalledTicks - 1)
 		}
 		if len(died) > 0 {
 			t.Fatalf("ended by %v", <-died)
 		}
-		hung(HungTicks)
+		hung(StalledTicks)
 		if err := <-died; err == nil {
 			t.Error("ended without a reason")
 		}
