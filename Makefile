@@ -7,7 +7,7 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -101,7 +101,7 @@ repeat-changed: ## run the tests that differ from main twenty times, beside busy
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh changed
 
 ##@ Promises under faults
-.PHONY: promises upgrade kill webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
+.PHONY: promises upgrade kill outages webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
 
 promises: ## use all features together, in directed and random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_FIRST, PROMISE_SEED)
 	@PROMISE_DIRECTED=$${PROMISE_DIRECTED:-$(if $(PROMISE_SEED),0,1)} PROMISE_SEEDS=$${PROMISE_SEEDS:-200} \
@@ -114,6 +114,9 @@ upgrade: ## upgrade a mesh of each released build to this one, with clients at w
 
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 	@deploy/test/kill.sh
+
+outages: ## make one of three nodes sick in many ways, and push and pull through HAProxy (as root on Debian; OUTAGE_CASES)
+	@deploy/test/outages.sh $(OUTAGE_CASES)
 
 webhooks: ## send the events of 10,000 pushes while leaders crash and the receiver fails, and decode them with the receivers' libraries (WEBHOOK_PUSHES)
 	@deploy/test/webhooks.sh

@@ -104,6 +104,9 @@ type Config struct {
 	// use. No account or address gets more than remains free. Zero means 1 GiB and 65,536.
 	RequestMemory, RequestFiles int64
 
+	// CheckFitness, if set, returns the node's lasting fault or "", and whether load balancers should prefer another node.
+	CheckFitness func() (fault string, isYielding bool)
+
 	// IdleUploadBytes, if set, returns the size of the idle uploads on all nodes.
 	IdleUploadBytes func(context.Context) int64
 

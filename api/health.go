@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"time"
@@ -22,7 +23,8 @@ func (s *server) getLiveness(w http.ResponseWriter, _ *http.Request) error {
 
 // getReadiness handles GET /readyz. It checks whether reads can be served, and with ?write also
 // writes. A site says whether it holds its images, but fails for that only with ?site: an empty site must be
-// reachable for an import, and its installation must end without a link.
+// reachable for an import, and its installation must end without a link. With ?preferred, the node names its
+// fault, but fails for that only if another node serves better.
 //
 // The response has only the public message of a failure; the cause goes to the log.
 func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
@@ -38,6 +40,13 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 		if werr := s.Health.Writable(ctx); werr != nil {
 			checks["write"] = toClientError(werr).Message
 			err = werr
+		}
+	}
+	if isSwitchOn(r, "preferred") && s.CheckFitness != nil {
+		fault, isYielding := s.CheckFitness()
+		checks["preferred"] = cmp.Or(fault, "ok")
+		if isYielding {
+			err = oci.ErrUnavailable.Because("%s", fault)
 		}
 	}
 	if s.stock != nil {

@@ -63,6 +63,9 @@ type Config struct {
 	Log     *slog.Logger     // nil discards the log
 	Reload  <-chan os.Signal // each signal triggers Node.Reload; optional
 
+	// LogDrops, if set, returns how many lines Log has dropped, and whether its output is stalled now.
+	LogDrops func() (lines uint64, isStalled bool)
+
 	// Quick shortens the timeouts of elections, suspicion and stabilization for nodes that share a
 	// machine, as in `flotilla dev` and tests. It also skips creating the blob directories in
 	// advance. Never use it across machines.

@@ -4,6 +4,7 @@
 // Lifecycle and wiring:
 //
 //	node.go                   Start, Wait and Stop; the order of startup and shutdown
+//	readiness.go              whether the node serves pulls, and takes pushes
 //	features.go               the list of features, and what each adds to a node
 //	wiring.go                 constructs the components and connects them
 //	wiring_core.go            the rows of the status, membership and blobs
@@ -25,6 +26,8 @@
 //	wiring_repair.go          reports repairs of the data directory; chooses the settings of a site's seed
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
+//	wiring_fitness.go         connects package fitness, and lists the faults for which a node yields its clients
+//	wiring_log.go             the metric and the warning of a stalled log
 //	wiring_space.go           connects the packages quota and space
 //	wiring_signing.go         connects package signing
 //	wiring_releases.go        connects package release

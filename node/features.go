@@ -69,6 +69,8 @@ func (n *Node) listFeatures() []feature {
 		n.findingsFeature(),
 		n.outcomesFeature(),
 		n.warningMetricsFeature(),
+		n.fitnessFeature(),
+		n.logFeature(),
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -33,6 +32,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/findings"
+	"github.com/flotilla-registry/flotilla/node/internal/fitness"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
@@ -130,7 +130,9 @@ type Node struct {
 	clients      *port.ConnLimiter
 	overload     overloadRecord
 	outcomes     *api.Outcomes
-	certs        *port.CertReloader // nil if the public port has no TLS
+	fitness      *fitness.Monitor
+	pushes       port.RequestTracker // requests of both ports that write to the disk
+	certs        *port.CertReloader  // nil if the public port has no TLS
 	auth         *auth.Authority
 	audit        *port.AuditWriter // nil without an audit log
 
@@ -309,6 +311,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	}
 	n.findings = openFindings(n)
 	n.outcomes = api.NewOutcomes(n.cfg.timing().outcomeWindow, n.isBlobArriving)
+	n.fitness = n.openFitness()
 	n.features = n.listFeatures()
 	n.metrics = newMetrics(n)
 	n.diagnostics = n.openDiagnostics()
@@ -341,6 +344,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.processDisplacementNotices(lifetime) })
 	n.running.Go(func() { n.probeMissingMembers(lifetime) })
 	n.running.Go(func() { n.runLinkMonitor(lifetime) })
+	n.running.Go(func() { n.fitness.Run(lifetime) })
 	n.running.Go(func() { n.watchAddress(lifetime) })
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
 	n.running.Go(func() { n.machines.Run(lifetime) })
@@ -551,48 +555,4 @@ func (n *Node) stopComponents() {
 		n.dataDir.Close()
 	}
 	n.log.Info("stopped")
-}
-
-// Ready implements api.Health. It returns nil if the node can serve reads, otherwise the reason.
-func (n *Node) Ready() error {
-	if n.shutdownDelay.isActive.Load() || n.shutdownDelay.isLeaving.Load() {
-		return oci.ErrUnavailable.Because("this node is stopping")
-	}
-	if why := n.displacedErr.Load(); why != nil {
-		return *why
-	}
-	if why := n.joinErr.Load(); why != nil && !n.catalog.ServesAlone() {
-		return oci.ErrUnavailable.Because("this node has not joined the mesh yet: %v", *why)
-	}
-	if err := n.rejoin.Ready(); err != nil && !n.catalog.IsReadOnly() { // a read-only node cannot catch up
-		return err
-	}
-	if err := n.catalog.Ready(); err != nil {
-		return err
-	}
-	if err := n.applier.CheckOpen(); err != nil {
-		return err
-	}
-	if len(n.members.Ring().Nodes()) == 0 { // onMembersChanged fills the ring shortly after the entry is applied
-		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
-	}
-	return nil
-}
-
-// Writable implements api.Health. It returns nil if the node can accept pushes, otherwise the
-// reason.
-func (n *Node) Writable(ctx context.Context) error {
-	if why := n.displacedErr.Load(); why != nil {
-		return *why
-	}
-	if err := n.checkDisk(); err != nil {
-		return err
-	}
-	if err := n.catalog.Writable(ctx); err != nil {
-		return err
-	}
-	if n.isResealDue() { // an operator takes a 200 from /readyz?write as the sign to go on with the next round
-		return oci.ErrUnavailable.Because("this node is encrypting the stored passwords and keys with its first secret")
-	}
-	return n.catalog.CheckSecondZone()
 }

@@ -23,9 +23,13 @@ type peerFirewall struct {
 	conns   map[net.Conn]string
 }
 
+func newPeerFirewall() *peerFirewall {
+	return &peerFirewall{zones: map[string]string{}, conns: map[net.Conn]string{}}
+}
+
 // newFirewalledCluster starts one node for each letter of zones.
 func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *peerFirewall) {
-	f := &peerFirewall{zones: map[string]string{}, conns: map[net.Conn]string{}}
+	f := newPeerFirewall()
 	place := func(zone string) func(*Config) {
 		return func(cfg *Config) {
 			cfg.Zone = zone

@@ -10,6 +10,9 @@ import (
 // package api/auth, beyond which nodes reject each other's tokens.
 const maxClockSkew = time.Minute
 
+// tokenLeeway is the clock difference that package api/auth allows between the issuer of a token and its receiver.
+const tokenLeeway = 5 * time.Minute
+
 const clockAdvice = "set it by NTP; logins fail at a difference of 5 minutes"
 
 // measureClockSkew stores how far this node's clock is ahead of most voters' clocks, and logs a

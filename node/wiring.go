@@ -248,6 +248,7 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 func (n *Node) servePeers() {
 	n.peerServer = port.NewServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
 	n.peerServer.ConnContext = trust.ConnContext
+	n.pushes.Attach(n.peerServer)
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
@@ -309,6 +310,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
 		Outcomes:         n.outcomes,
+		CheckFitness:     n.fitness.Check,
 		OnPull:           n.notePull,
 		OpenLocal:        n.disk.Open,
 		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
@@ -322,9 +324,10 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h)), n.log)
+	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(h))), n.log)
 	n.publicServer.ConnState = n.clients.TrackConnState
 	n.publicServer.ConnContext = api.WithConn
+	n.pushes.Attach(n.publicServer)
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.certs.Attach(n.publicServer)

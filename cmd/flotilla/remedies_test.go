@@ -327,7 +327,7 @@ const noCommand = "the remedy is work on a machine, a file or the network, and n
 func listUntestedRemedies() map[string][]string {
 	return map[string][]string{
 		noCommand: {
-			"link-broken", "isolated", "recovery-loss", "metadata-repaired", "overloaded", "certificate-expiry", "certificate-defect", "tls-reload",
+			"link-broken", "isolated", "recovery-loss", "metadata-repaired", "overloaded", "certificate-expiry", "certificate-defect", "tls-reload", "log-stalled",
 			"secret-rotation", "metadata-unwritable", "upstream-down", "unclassified", "member-duplicate", "mesh-of-two", "zone-spelling",
 			"issuer-keys", "node-accounts", "node-token-server", "token-server", "audit-log", "blocked-names", "clock-skew", "level-held",
 			"metadata-mismatch", "metadata-waiting", "metadata-outdated", "leader-refused",

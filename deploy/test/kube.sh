@@ -39,7 +39,7 @@ source "$root/deploy/test/scan-databases.sh"
 # Each case can run alone. In this order, most find the release that they need already installed.
 cases=(running_images edge_online edge_offline new_machine pod_network pod_security silent_upstream agent_verdicts
   install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan
-  rolling_upgrade drain lost_volume scale_up votes_apart scale_down old_volume recovery
+  rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
   rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide)
 
 # run_case NAME: runs in a shell of its own, which ends the processes that the case leaves.

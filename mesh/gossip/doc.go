@@ -7,6 +7,7 @@
 //	join.go        joins, rejoins after a partition, and the file of known members
 //	meta.go        the metadata that a node announces
 //	report.go      a short text that a node publishes with its metadata
+//	datagram.go    short messages to one node
 //	conflicts.go   detects one node ID at two addresses
 //	log.go         forwards memberlist's log, and detects blocked UDP
 //	compat.go      deprecated names that a release exported

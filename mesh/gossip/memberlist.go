@@ -155,7 +155,6 @@ func (c delegate) NodeMeta(int) []byte {
 	return c.m.encodedMeta
 }
 
-func (delegate) NotifyMsg([]byte)                {}
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }
 func (delegate) MergeRemoteState([]byte, bool)   {}

@@ -120,6 +120,8 @@ type Members struct {
 	ring      atomic.Pointer[ring.Ring]
 	logLimit  *loglimit.Limit // limits log messages that other nodes can trigger
 
+	datagramHandler atomic.Pointer[func([]byte)] // see HandleDatagrams
+
 	// mu guards the fields of this group. memberlist holds its own locks during the callbacks that
 	// take mu, so never call memberlist with mu held.
 	mu            sync.Mutex

@@ -93,8 +93,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe:
-            httpGet: { path: /readyz, port: registry, scheme: {{ $scheme }} }
+          readinessProbe: # an older image ignores the query
+            httpGet: { path: "/readyz?preferred", port: registry, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

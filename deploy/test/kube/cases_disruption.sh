@@ -170,3 +170,47 @@ case_recovery() {
   check_confirmed "$(server)"
   summarize "two of three voters lost their volumes; recover=first brought pushes back, and all $(wc -l <"$load/confirmed") images"
 }
+
+# drop_to_pod POD MATCH...: drops these packets to a pod, on its machine.
+drop_to_pod() {
+  local machine address
+  machine=$(pod_machine "$1")
+  address=$(pod_address "$1")
+  on_machine "${machine#n}" iptables -t raw -A PREROUTING -d "${address%:*}" "${@:2}" -j DROP
+}
+
+# case_cut_off_pod blocks the peer port of a follower, which must leave the Service. It then blocks its gossip too. The pod may
+# now be the only one that its machine reaches, so it must be ready again.
+case_cut_off_pod() {
+  local pod machine started
+  need_release
+  pod=$(query_status 'first(.members[] | select(.role == "voter").name)')
+  machine=$(pod_machine "$pod")
+  push_app kept
+  serves "$(pod_address "$pod")" team/kept "$work/images/kept" latest
+  drop_to_pod "$pod" -p tcp --dport 5001
+  started=$SECONDS
+  kubectl wait --for=condition=Ready=false "pod/$pod" --timeout=60s
+  started=$((SECONDS - started))
+  eventually 30 lacks_endpoint "$(pod_address "$pod")"
+  start_load
+  push_app masked
+  run_app masked registry.internal/team/masked "${machines[@]}"
+  stop_load
+  equal "$(grep -vcx ok "$load/pushes")" 0
+
+  drop_to_pod "$pod" -p tcp ! --dport 5000
+  drop_to_pod "$pod" -p udp
+  kubectl wait --for=condition=Ready "pod/$pod" --timeout=60s
+  on_machine "${machine#n}" ctr -n cut-off images pull --plain-http --user "ci:$robot_secret" "$(pod_address "$pod")/team/kept:latest"
+  on_machine "${machine#n}" iptables -t raw -F PREROUTING
+  delete_app masked
+  await_healthy 3
+  summarize "a pod with a blocked peer port left the Service after $started s: $load_summary; cut off from all, it served its machine"
+}
+
+# lacks_endpoint ADDRESS: no machine sends the clients of a Service there.
+lacks_endpoint() {
+  local n
+  for n in "${machines[@]}"; do on_machine "$n" iptables -t nat -S; done | sed -n "/--to-destination $1\$/p" | diff - /dev/null
+}

@@ -89,6 +89,7 @@ const (
 	SecretRotation     Code = "secret-rotation"
 	TLSReload          Code = "tls-reload"
 	AuditLog           Code = "audit-log"
+	LogStalled         Code = "log-stalled"
 	ClockSkew          Code = "clock-skew"
 	LevelHeld          Code = "level-held"
 )
@@ -218,6 +219,7 @@ var Kinds = []Kind{
 	{Code: SealedValues, Severity: warning, Scope: node, Summary: "stored keys or passwords depend on another secret", More: seeSecrets},
 	{Code: SecretRotation, Severity: warning, Scope: wholeMesh, Summary: "a change of the mesh's secret is not finished", More: seeSecrets},
 	{Code: TLSReload, Severity: warning, Scope: node, Summary: "new TLS files cannot be loaded", More: seeStatus},
+	{Code: LogStalled, Severity: warning, Scope: node, Summary: "the log is not being read", More: seeStatus},
 	{Code: AuditLog, Severity: warning, Scope: node, Summary: "the audit log cannot be written or reopened", More: seeStatus},
 	{Code: ClockSkew, Severity: warning, Scope: wholeMesh, Summary: "a clock is wrong", More: seeNodes},
 	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "--feature-level keeps the upgrade from finishing", More: seeNodes},

@@ -139,6 +139,8 @@ func (k Kind) Remedy() string {
 		return "move these tags to a fixed image, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
 	case BundleKey:
 		return "put the old secret in the second line of the secret file and restart the node, or run flotilla bundle key --replace"
+	case LogStalled:
+		return "check the program that reads the node's standard error, such as journald or the container runtime"
 	case AuditLog:
 		return "make the file of --audit-log writable or free some space, then send the node SIGHUP"
 	case BlockedNames:

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -54,6 +55,8 @@ type AuditWriter struct {
 	path string // file to reopen on Reload; "" for standard output
 	log  *slog.Logger
 
+	writingSince atomic.Pointer[time.Time] // nil between writes
+
 	mu              sync.Mutex // guards the fields below
 	out             io.Writer
 	lastWriteFailed bool  // the last line was lost
@@ -75,7 +78,9 @@ func (w *AuditWriter) Write(line []byte) (int, error) {
 		}
 		_ = to.SetWriteDeadline(time.Now().Add(timeout)) // regular files neither support nor need deadlines
 	}
+	w.writingSince.Store(new(time.Now()))
 	n, err := w.out.Write(line)
+	w.writingSince.Store(nil)
 	w.hasPartialLine = n < len(line) && (n > 0 || w.hasPartialLine)
 	switch {
 	case err != nil && !w.lastWriteFailed:
@@ -87,8 +92,21 @@ func (w *AuditWriter) Write(line []byte) (int, error) {
 	return n, err
 }
 
-// IsFailing reports whether the last line was lost.
+// IsBlocked reports whether audited requests wait for an output that has no deadline, such as a file or standard
+// output. w may be nil.
+func (w *AuditWriter) IsBlocked() bool {
+	if w == nil {
+		return false
+	}
+	since := w.writingSince.Load()
+	return since != nil && time.Since(*since) > 2*auditWriteTimeout
+}
+
+// IsFailing reports whether the last line was lost, or is blocked.
 func (w *AuditWriter) IsFailing() bool {
+	if w.IsBlocked() {
+		return true
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.lastWriteFailed
@@ -98,6 +116,9 @@ func (w *AuditWriter) IsFailing() bool {
 func (w *AuditWriter) Warnings() (lines []string) {
 	if w == nil {
 		return nil
+	}
+	if w.IsBlocked() { // the write holds w.mu
+		return []string{"a write to this node's audit log does not end, and audited requests wait for it: check its reader or its disk"}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

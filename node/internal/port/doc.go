@@ -5,5 +5,6 @@
 //	memory.go        the memory for clients and their socket buffers
 //	os_linux.go      system calls for that; os_notlinux.go does without
 //	certificates.go  reloads the certificate and the clients' authorities when their files change
+//	requests.go      disconnects the clients of stuck requests
 //	audit.go         the file of the audit log
 package port

@@ -10,6 +10,7 @@
 //	relay.go    tunnels through a member that reaches both ends
 //	report.go   the compact form in which gossip carries a node's broken links and delays
 //	view.go     View: the broken links of the whole mesh
+//	cutoff.go   whether this node has lost all links to the voters
 //	status.go   the broken links in the status, and their warnings
 //	delays.go   measures the delays of this node's disk, link and process
 //	outliers.go decides which members are slow

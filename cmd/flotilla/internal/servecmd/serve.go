@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/logqueue"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -37,10 +38,18 @@ run flotilla config validate.
 
 On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS files again.`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
-			mistakes, err := completeConfig(c.Flags(), &cfg, logs, os.Stderr)
+			stderr := logqueue.New(os.Stderr)
+			defer func() {
+				if !stderr.Close() && err != nil { // printing the error would block the exit
+					err = cli.NewLoggedError(err)
+				}
+			}()
+			mistakes, err := completeConfig(c.Flags(), &cfg, logs, stderr)
 			if err != nil {
 				return err
 			}
+			cfg.Log = stderr.WrapLogger(cfg.Log)
+			cfg.LogDrops = stderr.ReadDrops
 			for _, u := range unknown {
 				cfg.Log.Warn("a setting has no effect", "reason", u.String())
 			}
