@@ -6,7 +6,7 @@ set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-# The structs that stopped being comparable after the first release, as docs/reference/release-notes.md lists them. Add no more.
+# The structs that stopped being comparable after the first release, as docs/reference/api.md lists them. Add no more.
 declare -A incomparable=([8d3898f]='api/auth.Applied api/auth.Done api/auth.MadeAccount mesh.BlobsConfig node.ZoneTraffic')
 
 # is_accepted RELEASE CHANGE: the change is a known exception.
