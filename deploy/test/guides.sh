@@ -8,6 +8,7 @@
 #
 #   systemctl, scp, sudo, make   the scripts in guides/, each of which says what it does instead
 #   Docker Hub                   a node with the names of its hosts, and images of random content
+#   Harbor                       Debian's distribution, with TLS and passwords
 #   DNS, a USB drive             /etc/hosts, and a folder that all machines share
 #   cron, Prometheus             this script runs the command of the crontab, and asks the targets for their metrics
 set -euo pipefail
@@ -88,6 +89,28 @@ start_hub() {
   done
 }
 
+# start_harbor: starts the reader's own registry, with the accounts and images that keep-your-registry.md requires.
+start_harbor() {
+  local service image
+  certificate hub-authority harbor serverAuth DNS:harbor.example
+  htpasswd -Bbc "$lab/htpasswd" builder builder-password
+  htpasswd -Bb "$lab/htpasswd" flotilla mirror-password
+  cat >"$lab/harbor.yaml" <<END
+version: 0.1
+storage: {filesystem: {rootdirectory: $lab/harbor/data}}
+auth: {htpasswd: {realm: harbor, path: $lab/htpasswd}}
+http: {addr: ":443", tls: {certificate: $work/harbor.crt, key: $work/harbor.key}}
+END
+  spawn harbor-registry on harbor "$old_registry" serve "$lab/harbor.yaml"
+  await 60 on workstation docker login harbor.example --username builder --password builder-password
+  for service in till pay; do
+    for image in alpine:v1 alpine:stable busybox:v2; do
+      on workstation skopeo copy --quiet "oci:$work/${image%:*}:v1" "docker://harbor.example/pos/$service:${image#*:}"
+    done
+  done
+  say mirror-password >"$lab/workstation/home/registry/harbor.password"
+}
+
 # start_docker MACHINE...: starts an engine on each.
 start_docker() {
   local name
@@ -139,11 +162,14 @@ list_machines() {
   esac
 }
 
-# run_page PAGE: runs all blocks of a page in order, and fails with the first command that does.
+# run_page PAGE [HEADING]: runs the blocks of a page in order, up to the heading, and fails with the first command that does.
 run_page() {
-  local block name
-  write_blocks "$1" "$lab/blocks"
-  for block in "$lab"/blocks/*; do
+  local block name last_line blocks=$lab/blocks-${1##*/} blocks_before=$blocks_run
+  last_line=$(wc -l <"$root/$1")
+  [[ -z ${2:-} ]] || last_line=$(grep -nxF "$2" "$root/$1" | cut -d : -f 1)
+  write_blocks "$1" "$blocks"
+  for block in "$blocks"/*; do
+    ((10#${block##*/} < last_line)) || break
     if grep -q '^bin/flotilla upstream add' "$block"; then cat "$work/export-line" >>"$lab/workstation/session"; fi
     for name in $(list_machines "$block"); do
       say "== $1:$((10#${block##*/})) on $name, after $((SECONDS - started)) s"
@@ -151,7 +177,7 @@ run_page() {
     done
     blocks_run=$((blocks_run + 1))
   done
-  ((blocks_run > 0))
+  ((blocks_run > blocks_before))
 }
 
 # check_crontab MACHINE: the guide's crontab adds a second snapshot, with only the variables that the file sets.
@@ -183,6 +209,22 @@ check_silent_zone() {
   say 'timeout 5 flotilla images' >"$lab/query"
   await 60 run_block workstation "$lab/query" # the others may have to elect a leader first
   for name; do on "$name" iptables -D INPUT -i eth0 -j DROP; done
+}
+
+# start_centre MACHINE...: sets up the centre of thin-links.md, beside these machines.
+start_centre() {
+  registry=(hq-{1,2,3})
+  boot_machines workstation "${registry[@]}" "$@"
+  enter_clone workstation
+  run_page docs/guides/thin-links.md '## 3. Enrol the shops'
+}
+
+# check_pull MACHINE IMAGE LAYOUT FLAGS...: skopeo, which has no store, pulls the whole image. It has the layers of the layout in $work.
+check_pull() {
+  local folder
+  folder=$(mktemp -d "$lab/pulled.XXXXXX")
+  on "$1" skopeo copy --quiet --src-tls-verify=false "${@:4}" "docker://$2" "dir:$folder"
+  equal "$(skopeo inspect --config "dir:$folder" | jq -c .rootfs)" "$(skopeo inspect --config "oci:$work/$3:v1" | jq -c .rootfs)"
 }
 
 guide_readme() {
@@ -225,6 +267,33 @@ guide_thin-links() {
   holds '[.sites[].state] == ["complete", "complete", "complete"]' edge list
 }
 
+guide_keep-your-registry() {
+  local repo
+  need htpasswd apache2-utils
+  unpack_old_registry
+  start_centre harbor shop-1
+  start_docker workstation shop-1
+  start_harbor
+  run_page docs/guides/keep-your-registry.md
+  on shop-1 ip link set eth0 down
+  on shop-1 systemctl restart flotilla
+  for repo in harbor.example/pos/till pos/till pos/pay; do check_pull shop-1 "127.0.0.1:5000/$repo:stable" busybox; done
+}
+
+# The page's backup and its way back end in a pull from every node. The version stays the same: "make upgrade" changes versions.
+guide_upgrading() {
+  local page=docs/guides/operate/upgrading.md login name
+  start_centre
+  login=ci:$(<"$lab/workstation/home/registry/ci.secret")
+  local push=(on workstation skopeo copy --quiet --dest-tls-verify=false --dest-creds "$login")
+  "${push[@]}" "oci:$work/alpine:v1" docker://registry.example/pos/till:stable
+  grep '^ *flotilla backup' "$root/$page" >"$lab/backup-step" # run_page skips the blocks inside lists
+  run_block hq-1 "$lab/backup-step"
+  "${push[@]}" "oci:$work/busybox:v1" docker://registry.example/pos/till:stable
+  run_page "$page"
+  for name in "${registry[@]}"; do check_pull workstation "$name.example/pos/till:stable" alpine --src-creds "$login"; done
+}
+
 # run_guide NAME: runs in a shell of its own.
 run_guide() {
   local started=$SECONDS
@@ -234,7 +303,7 @@ run_guide() {
   say "ran $blocks_run blocks in $((SECONDS - started)) s" >"$work/summary"
 }
 
-read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links}"
+read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry upgrading}"
 for name in "${guides[@]}"; do declare -F "guide_$name" >/dev/null || die "there is no guide $name"; done
 ((EUID == 0)) || { say "guides: SKIPPED: needs root" && exit 0; }
 for name in ip/iproute2 iptables pgrep/procps curl jq openssl skopeo make; do need "${name%/*}" "${name#*/}"; done
