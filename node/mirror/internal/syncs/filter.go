@@ -24,6 +24,8 @@ type tagFilter struct {
 	excluded *oci.Selector       // nil if no tag is excluded
 	versions *semver.Constraints // nil if tags need not be versions
 	newest   int                 // versions to select in each repository; 0 for all
+
+	ignoresBuilds bool // a tag such as 21.0.5_11 is no version; selectTags decides this for each repository
 }
 
 func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
@@ -83,7 +85,24 @@ func (f tagFilter) parseVersion(tag string) *semver.Version {
 			text, _, _ = strings.Cut(text, "-"+variant)
 		}
 	}
+	if f.ignoresBuilds && buildSeparator.MatchString(text) {
+		return nil
+	}
 	return parseTagVersion(text)
+}
+
+// isDotted reports whether tag is a version of more than one number.
+func (f tagFilter) isDotted(tag string) bool {
+	version := f.parseVersion(tag)
+	return version != nil && strings.Contains(strings.SplitN(version.Original(), "-", 2)[0], ".")
+}
+
+// followsBareNumbers reports whether the filter selects a bare number in a repository whose only versions with dots have a "_".
+// Such a repository, like eclipse-temurin with 21 and 21.0.5_11, moves its bare numbers. A chart's versions have three numbers.
+func (f tagFilter) followsBareNumbers(tags []string) bool {
+	f.ignoresBuilds = true
+	isSelectedVersion := func(tag string) bool { return f.mustBeVersion(tag) && f.matches(tag) }
+	return slices.ContainsFunc(tags, isSelectedVersion) && !slices.ContainsFunc(tags, f.isDotted)
 }
 
 // buildSeparator matches a version of three numbers up to the "_" that Helm writes for "+", which no tag may contain.
@@ -100,17 +119,14 @@ func parseTagVersion(tag string) *semver.Version {
 
 // selectTags returns the tags of one repository that the sync copies, in their order. The blocked ones take no rank.
 func (f tagFilter) selectTags(tags []string, blocked ...string) []string {
+	f.ignoresBuilds = f.followsBareNumbers(tags)
 	selected := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !f.matches(tag) || slices.Contains(blocked, tag) })
 	if f.versions == nil {
 		return selected
 	}
 	// Beside versions with dots, a bare number is a date, a build or a commit, and would outrank them all.
-	isDotted := func(tag string) bool {
-		version := f.parseVersion(tag)
-		return version != nil && strings.Contains(strings.SplitN(version.Original(), "-", 2)[0], ".")
-	}
-	if slices.ContainsFunc(tags, isDotted) {
-		selected = slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && !isDotted(tag) })
+	if slices.ContainsFunc(tags, f.isDotted) {
+		selected = slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && !f.isDotted(tag) })
 	}
 	var versions []*semver.Version
 	for _, tag := range selected {
