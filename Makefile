@@ -175,6 +175,7 @@ quotas: ## show that docker, podman and others print the message of a quota; pro
 
 signatures: ## set tags that need a signature and a scan, with cosign in both of its formats (COSIGN names the program)
 	@deploy/test/signatures.sh
+	@deploy/test/signatures-import.sh
 
 mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
 	@deploy/test/mirror.sh

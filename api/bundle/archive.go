@@ -3,6 +3,8 @@ package bundle
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"path"
@@ -31,13 +33,17 @@ type Archive interface {
 	CheckEnd() error
 }
 
-// ListBlobs returns the SHA-256 digests that name the files in the archive's folder for blobs, sorted. A stream has none.
+// folderLister is an Archive that can be read in any order.
+type folderLister interface {
+	listFolder(folder string) ([]string, error)
+}
+
+// ListBlobs returns the SHA-256 digests that name the files in the archive's folder for blobs, sorted. It returns
+// errors.ErrUnsupported unless the archive itself comes from OpenFolder or OpenTar.
 func ListBlobs(archive Archive) (blobs []digest.Digest, _ error) {
-	lister, canList := archive.(interface {
-		listFolder(folder string) ([]string, error)
-	})
+	lister, canList := archive.(folderLister)
 	if !canList {
-		return nil, nil
+		return nil, fmt.Errorf("list the blobs of the archive: %w", errors.ErrUnsupported)
 	}
 	names, err := lister.listFolder("blobs/sha256")
 	slices.Sort(names)

@@ -87,3 +87,29 @@ func (p *Pusher) PushManifest(ctx context.Context, repo, tag, mediaType string, 
 		body: bytes.NewReader(body), contentType: mediaType,
 	})
 }
+
+// FetchManifest returns the manifest that tag names in repo, or nil if there is no such tag.
+func (p *Pusher) FetchManifest(ctx context.Context, repo, tag string) (body []byte, err error) {
+	if p.isOperator {
+		body, err = p.fetchManifestAsOperator(ctx, repo, tag)
+	} else {
+		body, err = p.client.callBytes(ctx, request{method: http.MethodGet, path: "/v2/" + repo + "/manifests/" + tag})
+	}
+	if StatusCode(err) == http.StatusNotFound {
+		return nil, nil
+	}
+	return body, err
+}
+
+func (p *Pusher) fetchManifestAsOperator(ctx context.Context, repo, tag string) ([]byte, error) {
+	outline, err := p.client.Outline(ctx, repo, tag)
+	if err != nil {
+		return nil, err
+	}
+	content, err := p.client.OpenFile(ctx, repo, outline.Digest, outline.Digest)
+	if err != nil {
+		return nil, err
+	}
+	defer content.Close()
+	return io.ReadAll(io.LimitReader(content, maxResponseSize))
+}

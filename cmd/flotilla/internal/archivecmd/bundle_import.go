@@ -52,7 +52,7 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 			}
 			defer in.close()
 			if o.isUnsigned {
-				return in.annotateError(o.importUnsigned(c, in))
+				return in.annotateError(o.importUnsigned(c, in.Archive))
 			}
 			return in.annotateError(o.importBundle(c, in))
 		},

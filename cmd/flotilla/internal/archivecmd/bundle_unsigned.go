@@ -35,6 +35,11 @@ func (o *importOptions) importUnsigned(c *cobra.Command, archive bundle.Archive)
 		result.Pushed, err = contents.Push(c.Context(), o.Client().Pusher(), progress)
 	}
 	progress.bar.End()
+	for _, image := range contents.Images { // also after a failure, since a repeated import finds the tags moved
+		if image.Warning != "" {
+			cli.Warnf(c, "%s", image.Warning)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -50,6 +55,9 @@ func printUnsignedImport(out io.Writer, r unsignedImport, isDryRun bool) error {
 		line := image.Name()
 		if image.Tag != "" {
 			line += " " + cli.ShortDigest(image.Digest)
+		}
+		if image.IsTagKept {
+			line += ", only by digest"
 		}
 		if len(image.Omitted) > 0 {
 			line += ", without " + strings.Join(image.Omitted, ", ")

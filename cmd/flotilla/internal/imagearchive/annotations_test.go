@@ -2,10 +2,12 @@ package imagearchive
 
 import (
 	"bytes"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -133,5 +135,20 @@ func TestSignaturesThatCosignSaveDoesNotList(t *testing.T) {
 		if !slices.Equal(names, want) {
 			t.Errorf("kind %q: got %v, want %v", kind, names, want)
 		}
+	}
+}
+
+func TestStoreOfCosignMustBeListable(t *testing.T) {
+	f := files{}
+	image := f.addImage("image", nil)
+	image.Annotations = map[string]string{"kind": "dev.cosignproject.cosign/image"}
+	f["index.json"] = indexOf(image)
+	archive, err := bundle.OpenTar(bytes.NewReader(f.toTar()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wrapped := struct{ bundle.Archive }{archive}
+	if _, err := Read(t.Context(), wrapped, Naming{Repo: "app", Tag: "v1"}); !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("got %v for an archive that hides its signatures", err)
 	}
 }

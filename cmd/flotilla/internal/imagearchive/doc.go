@@ -9,4 +9,5 @@
 //	legacy.go       the older format of docker save, which has no manifests
 //	names.go        the repository and tag that an image gets
 //	push.go         uploading the images, with their tags last
+//	attachments.go  tags of signatures that the registry already has
 package imagearchive

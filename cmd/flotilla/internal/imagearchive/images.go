@@ -26,6 +26,10 @@ type Image struct {
 	Digest digest.Digest `json:"digest"`
 	// Omitted names the platforms that the image's index lists, and the archive does not hold.
 	Omitted []string `json:"omitted,omitempty"`
+	// IsTagKept says that Push has left the tag of an attachment at another manifest.
+	IsTagKept bool `json:"tagKept,omitempty"`
+	// Warning is set by Push if the tag of an attachment named another manifest, or may have.
+	Warning string `json:"warning,omitempty"`
 
 	manifests []bundle.Manifest // children first
 	blobs     []blob
@@ -38,6 +42,8 @@ func (i Image) Name() string {
 	}
 	return i.Repo + ":" + i.Tag
 }
+
+func (i Image) rootManifest() bundle.Manifest { return i.manifests[len(i.manifests)-1] }
 
 // blob is a config or a layer in an archive.
 type blob struct {
@@ -52,8 +58,9 @@ type Contents struct {
 	// HasNewDigests is true if an image is only in the older format of docker save, so that its manifest is made here.
 	HasNewDigests bool
 
-	archive bundle.Archive
-	parts   int
+	archive  bundle.Archive
+	parts    int
+	hasKinds bool // index.json comes from Hauler or cosign save, and so lists every image
 }
 
 // Read finds the images of an archive, which must allow reading its files in any order.
@@ -70,6 +77,9 @@ func Read(ctx context.Context, archive bundle.Archive, naming Naming) (*Contents
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
+	}
+	if err == nil && c.hasKinds { // hauler store save leaves a manifest.json behind, which later changes do not update
+		return c, c.sortAndCheckNames()
 	}
 	legacy, err := bundle.ReadFile(archive, legacyManifestFile, maxListBytes)
 	switch {

@@ -110,6 +110,11 @@ func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType st
 	return nil
 }
 
+// FetchManifest finds no tag, as in a first import.
+func (*memoryRegistry) FetchManifest(context.Context, string, string) ([]byte, error) {
+	return nil, nil
+}
+
 var errRefused = errors.New("the registry refuses the manifest")
 
 type noProgress struct{}

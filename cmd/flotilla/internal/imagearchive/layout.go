@@ -66,6 +66,7 @@ func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Nami
 		}
 		r.sizes[entry.Digest] = entry.Size
 		r.mediaTypes[entry.Digest] = entry.MediaType
+		c.hasKinds = c.hasKinds || kindOf(entry) != ""
 	}
 	if err := r.addEntries(ctx, entries, naming); err != nil {
 		return nil, err

@@ -22,6 +22,8 @@ type Registry interface {
 	PushBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error
 	// PushManifest stores a manifest, and sets tag unless that is empty.
 	PushManifest(ctx context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error
+	// FetchManifest returns the manifest that tag names, or nil if there is no such tag.
+	FetchManifest(ctx context.Context, repo, tag string) ([]byte, error)
 }
 
 // Progress follows a push.
@@ -116,18 +118,33 @@ func (c *Contents) Push(ctx context.Context, registry Registry, progress Progres
 			}
 		}
 	}
-	for _, isAttachment := range []bool{true, false} {
-		for _, image := range c.Images {
-			if image.Tag == "" || isAttachment != (oci.AttachedTo(image.Tag) != "") {
-				continue
-			}
-			m := image.manifests[len(image.manifests)-1]
-			if err := registry.PushManifest(ctx, image.Repo, image.Tag, m.MediaType, m.Digest, m.Body); err != nil {
-				return pushed, fmt.Errorf("%s: %w", image.Name(), err)
+	return pushed, c.setTags(ctx, registry)
+}
+
+func (c *Contents) setTags(ctx context.Context, registry Registry) error {
+	for n, image := range c.Images {
+		if oci.AttachedTo(image.Tag) != "" {
+			if err := c.Images[n].setAttachmentTag(ctx, registry); err != nil {
+				return err
 			}
 		}
 	}
-	return pushed, nil
+	for _, image := range c.Images {
+		if image.Tag != "" && oci.AttachedTo(image.Tag) == "" {
+			if err := image.setTag(ctx, registry); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (i Image) setTag(ctx context.Context, registry Registry) error {
+	m := i.rootManifest()
+	if err := registry.PushManifest(ctx, i.Repo, i.Tag, m.MediaType, m.Digest, m.Body); err != nil {
+		return fmt.Errorf("%s: %w", i.Name(), err)
+	}
+	return nil
 }
 
 func (c *Contents) pushBlob(ctx context.Context, registry Registry, u *upload, progress Progress) (isUploaded bool, _ error) {
