@@ -32,6 +32,8 @@ type Account struct {
 	// Blocked is true if the name cannot log in: it is blocked, or is that of an htpasswd line and of a removed account.
 	Blocked  bool `json:"blocked,omitempty"`
 	Released bool `json:"released,omitempty"` // the account goes to the next subject of the identity provider that has its name
+	// Added is Made of the earliest password or secret on record. Only lists have it, and only once that one was replaced.
+	Added time.Time `json:"added,omitzero"`
 	// AddedBy and SecretSetBy name who added the account, and who set its current password or secret. They are
 	// empty if that is not on record.
 	AddedBy     string `json:"addedBy,omitempty"`

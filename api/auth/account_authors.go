@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -13,7 +14,8 @@ import (
 // authorRecord tells who added a user or robot, and who set each of its stored secrets. Names are those of
 // ActorName.
 type authorRecord struct {
-	AddedBy string `json:"addedBy,omitempty"`
+	AddedBy string    `json:"addedBy,omitempty"`
+	Added   time.Time `json:"added,omitzero"` // see admin.Account.Added
 	// Secrets has the fingerprints of hashes as keys, so that a secret from a released node, which does
 	// not update this record, is not credited to the author of an earlier one.
 	Secrets map[string]string `json:"secrets,omitempty"`
@@ -35,14 +37,17 @@ func (rec accountRecord) listFingerprints() []string {
 	return all
 }
 
-// stageAuthor records the plan's actor as the author of rec's current secret, and of the account if it is new.
-func stageAuthor(p *settings.Plan, name string, rec accountRecord, isNew bool) error {
+// stageAuthor records the plan's actor as the author of rec's current secret, and of the account if replaced is nil.
+func stageAuthor(p *settings.Plan, name string, rec accountRecord, replaced *account) error {
 	return authorsTable().edit(p, name, func(entries map[string]authorRecord) {
 		old := entries[name]
 		fingerprints := rec.listFingerprints()
-		next := authorRecord{AddedBy: old.AddedBy, Secrets: map[string]string{fingerprints[0]: p.Actor()}}
-		if isNew {
+		next := authorRecord{AddedBy: old.AddedBy, Added: old.Added, Secrets: map[string]string{fingerprints[0]: p.Actor()}}
+		if replaced == nil {
 			next.AddedBy = p.Actor()
+			next.Added = time.Time{}
+		} else if next.Added.IsZero() {
+			next.Added = replaced.createdAt
 		}
 		for _, kept := range fingerprints[1:] {
 			if by, ok := old.Secrets[kept]; ok {

@@ -110,7 +110,7 @@ func editRemoval(p *settings.Plan, name string, change func(*removalRecord)) err
 func stageNewAccount(p *settings.Plan, name string, rec accountRecord) error {
 	reset, err := changesToResetLastUse(p, name)
 	p.Stage(reset...)
-	return cmp.Or(err, stageAuthor(p, name, rec, true))
+	return cmp.Or(err, stageAuthor(p, name, rec, nil))
 }
 
 // findOwnerToRemember returns the removalRecord.Owner for an account of s.

@@ -120,7 +120,7 @@ func (a *Authority) Accounts() ([]admin.Account, error) {
 			Name: name, Kind: acc.kind, Admin: acc.isAdmin, Made: acc.createdAt, Expires: acc.expiresAt, Broken: acc.isBroken,
 			Team: acc.team, LastUsed: lastUse[name].toTime(), OldSecretExpires: acc.record.oldSecretExpiry(a.now()),
 			Blocked: s.isShutOut(name, acc), Released: isReleased,
-			AddedBy: authors[name].AddedBy, SecretSetBy: authors[name].Secrets[fingerprintHash(acc.record.Hash)],
+			Added: authors[name].Added, AddedBy: authors[name].AddedBy, SecretSetBy: authors[name].Secrets[fingerprintHash(acc.record.Hash)],
 		})
 	}
 	for name, acc := range s.accounts {
@@ -203,7 +203,7 @@ func stageAccount(p *settings.Plan, name string, old *account, rosterRevision ui
 	if old == nil {
 		err = stageNewAccount(p, name, rec)
 	} else if revision = old.revision; rec.Hash != old.record.Hash {
-		err = stageAuthor(p, name, rec, false)
+		err = stageAuthor(p, name, rec, old)
 	}
 	if err != nil {
 		return err
@@ -275,7 +275,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 		}
 		changes, err := replaceRecord(name, acc, rec)
 		p.Stage(changes...)
-		return cmp.Or(err, stageAuthor(p, name, rec, false))
+		return cmp.Or(err, stageAuthor(p, name, rec, acc))
 	})
 	return rec.toPublicAccount(name), result.Everywhere, err
 }

@@ -188,7 +188,7 @@ func printAccounts(out io.Writer, list admin.AccountList) error {
 		if !a.LastUsed.IsZero() {
 			lastUsed = a.LastUsed.UTC().Format(time.DateOnly)
 		}
-		fmt.Fprintf(w, "%s\t%t\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", a.Name, a.Admin, formatTimestamp(a.Made), formatTimestamp(a.Expires), lastUsed,
+		fmt.Fprintf(w, "%s\t%t\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", a.Name, a.Admin, formatTimestamp(cmp.Or(a.Added, a.Made)), formatTimestamp(a.Expires), lastUsed,
 			joinOrDash(list.Groups[a.Name]), cmp.Or(a.AddedBy, "-"), cmp.Or(a.SecretSetBy, "-"), describeAccountState(a))
 	}
 	if err := w.Flush(); err != nil || len(list.Blocked) == 0 {
