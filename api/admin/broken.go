@@ -26,6 +26,8 @@ type BrokenImage struct {
 	Digest      digest.Digest `json:"digest"`
 	Lost        int           `json:"lost"`        // blobs that no member holds, and deleted layers and platforms
 	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold
+	// LacksAllPlatforms says that the image is an index which was pushed without any of its images. Lost counts those.
+	LacksAllPlatforms bool `json:"lacksAllPlatforms,omitempty"`
 	// LastComplete is the tag's image in the newest earlier release that can be pulled and tagged, if any.
 	// Replaced is when the tag left that image.
 	LastComplete digest.Digest `json:"lastComplete,omitempty"`

@@ -27,7 +27,8 @@ func brokenCommand() *cobra.Command {
 		Long: `List the images that cannot be pulled, each tag with the last complete image from its
 history. A blob is lost if no member has it. It is unavailable if only a member that
 is down may have it; the image works again when that member returns. A layer or platform
-that a client has deleted counts as lost.
+that a client has deleted counts as lost. So do the platforms of a tagged index that
+was pushed without any of them.
 
 With --rollback, the command moves these tags back to their last complete images, after
 it has shown them and asked for confirmation. It does not move a tag that was pushed in
@@ -51,6 +52,10 @@ one tag or image.`,
 			list, err := r.fetchBrokenImages(c.Context(), filter)
 			if err != nil {
 				return err
+			}
+			isUnmatched := len(list.Images) == 0 && !list.Degraded && r.warnIfUnmatched(c, filter)
+			if isUnmatched && !asJSON {
+				return nil
 			}
 			if rollback {
 				return r.rollBackTags(c, list, confirm, asJSON)
@@ -124,17 +129,21 @@ func printPlannedTogether(out io.Writer, move admin.Rollback) {
 
 // describeRemedy says what makes a broken image's name usable again.
 func describeRemedy(b admin.BrokenImage) string {
+	push := "push again"
+	if b.LacksAllPlatforms {
+		push = "push its platforms"
+	}
 	switch {
 	case b.Restriction == admin.RestrictionMirrored:
 		return "pull or sync again (mirrored)"
 	case b.Restriction == admin.RestrictionSignature:
 		return "sign again"
 	case b.Restriction == admin.RestrictionImmutable:
-		return "push again (immutable)"
+		return push + " (immutable)"
 	case b.CanRollBack():
-		return "push again, or roll back"
+		return push + ", or roll back"
 	}
-	return "push again, or delete"
+	return push + ", or delete"
 }
 
 func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
@@ -144,10 +153,13 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 }) {
 		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
 	}
+	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.LacksAllPlatforms }) {
+		fmt.Fprintln(out, "An index was pushed without its platforms. Copy them with skopeo copy --all; crane and oras skip an index that exists.")
+	}
 	if moves := slices.Concat(groupRollbacks(list)...); len(moves) > 0 {
 		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
 	}
-	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 }) {
+	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
 		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
 	}
 	return nil

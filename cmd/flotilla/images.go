@@ -91,6 +91,33 @@ func (r *remote) filterImagesByRef(ctx context.Context, all []admin.ImageSummary
 	return kept, nil
 }
 
+// warnIfUnmatched warns if filter selects no repository or no image, and reports whether it has warned. It is for commands
+// whose empty result reads as good news. They have their result already, so a failed look-up is no error.
+func (r *remote) warnIfUnmatched(c *cobra.Command, filter imageName) bool {
+	if filter.repo == "" {
+		return false
+	}
+	all, err := r.Client().Images(c.Context(), filter.repo)
+	if err != nil {
+		return false
+	}
+	if len(all.Images) == 0 {
+		cli.Warnf(c, "no repository matches %s among those that you may list; see flotilla images", filter.repo)
+		return true
+	}
+	if !filter.hasRef {
+		return false
+	}
+	for _, image := range all.Images {
+		_, err := r.Client().Outline(c.Context(), image.Repository, cmp.Or(filter.ref.Digest.String(), filter.ref.Tag))
+		if !hasErrorCode(err, oci.ErrManifestUnknown) {
+			return false
+		}
+	}
+	cli.Warnf(c, "no image matches %s", filter)
+	return true
+}
+
 // formatLocalTime formats t for a table, or returns "-" for the zero time.
 func formatLocalTime(t time.Time) string {
 	if t.IsZero() {
@@ -287,6 +314,10 @@ printed only for the last release; flotilla rollback goes further back.`,
 			list, err := r.fetchHistory(c.Context(), filter, n)
 			if err != nil {
 				return err
+			}
+			isUnmatched := len(list.Changes) == 0 && r.warnIfUnmatched(c, filter)
+			if isUnmatched && !asJSON {
+				return nil
 			}
 			if err := cli.PrintResult(c, asJSON, list, printHistory); err != nil || asJSON {
 				return err

@@ -27,6 +27,8 @@ type image struct {
 	blocked digest.Digest // the first of its manifests that is blocked, if any
 
 	lost, unavailable, unproven int // blobs in each state; see census.Availability
+
+	lacksAllPlatforms bool // its only damage is that it is an index without any of its images
 }
 
 func (i *image) isBlocked() bool { return i.blocked != "" }
@@ -75,7 +77,7 @@ func (s *Service) loadImageParts(ctx context.Context, i *image) (err error) {
 
 // countDamage asks the members about the parts of all images at once, and counts those that cannot
 // be pulled. A config or layer without a link counts as lost, unless an upstream supplies it. So does a
-// platform that a client has deleted.
+// platform that a client has deleted, and each platform of an index that has none.
 func (s *Service) countDamage(ctx context.Context, images []*image) error {
 	var ds []digest.Digest
 	for _, i := range images {
@@ -106,8 +108,25 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 				i.unproven++
 			}
 		}
+		if !i.isBroken() && !s.IsMirrored(i.repo) {
+			i.lost = countPlatformsIfAllAbsent(i.parts)
+			i.lacksAllPlatforms = i.lost > 0
+		}
 	}
 	return nil
+}
+
+// countPlatformsIfAllAbsent returns the number of images that a stored index lists, if the repository has none of them, and
+// otherwise 0. An index with some of its platforms is not broken, because clients copy only those that they need.
+func countPlatformsIfAllAbsent(c oci.Completeness) int {
+	if len(c.Parts) == 0 || c.Parts[0].State != oci.PartPresent {
+		return 0
+	}
+	mayBePulled := func(p oci.Part) bool { return p.State == oci.PartUnknown || (len(p.Blobs) > 0 && !p.IsAttestation()) }
+	if slices.ContainsFunc(c.Parts, mayBePulled) {
+		return 0
+	}
+	return len(c.MissingImages())
 }
 
 // inspect lists the parts of images, and counts their damage.

@@ -33,7 +33,10 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 	if err != nil {
 		return list, err
 	}
-	images = slices.DeleteFunc(images, func(i *image) bool { return !i.isBroken() })
+	images = slices.DeleteFunc(images, func(i *image) bool {
+		isUnusedIndex := i.lacksAllPlatforms && len(i.tags) == 0 // a rollback leaves one behind, and nothing of it was lost
+		return !i.isBroken() || isUnusedIndex
+	})
 	list.Next = next
 	if len(images) > maxPageBroken {
 		images = images[:maxPageBroken]
@@ -47,7 +50,7 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 		for _, tag := range tags {
 			list.Images = append(list.Images, admin.BrokenImage{
 				Repository: i.repo, Tag: tag, Digest: i.digest, Lost: i.lost, Unavailable: i.unavailable + i.unproven,
-				Restriction: s.rollbackRestriction(i.repo, tag, i.isBlocked()),
+				Restriction: s.rollbackRestriction(i.repo, tag, i.isBlocked()), LacksAllPlatforms: i.lacksAllPlatforms,
 			})
 		}
 	}
