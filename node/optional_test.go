@@ -10,13 +10,20 @@ import (
 var (
 	_ optionalsOfNames = catalogAdapter{}
 	_ mesh.PinCopies   = new(Node).prefetch
+
+	_ optionalsOfSiteList = new(Node).siteLedger
 )
 
-// These interfaces stand for private ones of mesh. Keep them equal to their copies in
-// optional_test.go of that package.
+// These interfaces stand for private ones of mesh and mirror. Keep them equal to their copies in
+// optional_test.go of those packages.
 type (
 	optionalsOfNames interface {
 		Sizes([]digest.Digest) ([]int64, error)
 		UnappliedBlobs() (map[digest.Digest]bool, error)
+	}
+	optionalsOfSiteList interface {
+		FollowedRepositories() map[string]bool
+		CentreNames() ([]string, bool)
+		IsCurrentImage(string, digest.Digest) bool
 	}
 )

@@ -1,6 +1,8 @@
 package mirror
 
 import (
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -9,4 +11,13 @@ import (
 var (
 	_ blobCacher  = (*mesh.Blobs)(nil)
 	_ linkCatalog = (*metadata.Catalog)(nil)
+
+	_ followedList = optionalsOfSiteList(nil)
 )
+
+// optionalsOfSiteList stands for the ledger of a site. Keep it equal to its copy in optional_test.go of package node.
+type optionalsOfSiteList interface {
+	FollowedRepositories() map[string]bool
+	CentreNames() ([]string, bool)
+	IsCurrentImage(string, digest.Digest) bool
+}
