@@ -104,6 +104,7 @@ func (s *server) requireAction(act auth.Action, h handler) handler {
 		if err := state.authorize(); err != nil {
 			return err
 		}
+		s.allowCachingOfPull(w, r, repo, act)
 		return h(w, r)
 	}
 }

@@ -22,7 +22,7 @@ func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.action = "login"
 	requireMinBodyRate(r, 0)
-	principal, err := s.Auth.TokenIf(w, r, func(principal auth.Principal) error {
+	principal, err := s.Auth.ServeToken(w, r, s.newScopeResolver(w, r), func(principal auth.Principal) error {
 		state.principal = principal // rate-limit a login by account, because many clients may share an address
 		return s.applyRateLimit(state, w, r)
 	})
@@ -36,7 +36,6 @@ func (s *server) exchangeToken(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
-	w.Header().Set("Cache-Control", "no-store")
 	return writeJSON(w, http.StatusOK, password)
 }
 

@@ -38,7 +38,6 @@ func (s *server) refuseIfBlocked(w http.ResponseWriter, r *http.Request, repo st
 		return err
 	}
 	addWarningHeader(w, toClientError(err).Message) // the answer to a HEAD has no body
-	w.Header().Set("Cache-Control", "no-store")
 	if isCheckBeforePush(r) {
 		return oci.ErrManifestUnknown
 	}

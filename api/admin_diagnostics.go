@@ -34,6 +34,5 @@ func (s *server) serveProbe(w http.ResponseWriter, r *http.Request) error {
 	s.setLocation(w, r, admin.ProbePath)
 	w.Header().Set("Flotilla-Mesh-Id", s.Catalog.Cluster().ID)
 	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Cache-Control", "no-store")
 	return serveBytes(w, r, digest.FromBytes(body), body)
 }

@@ -108,7 +108,6 @@ func (w *downloadWriter) WriteHeader(status int) {
 	h.Set("Content-Disposition", disposition+`; filename="`+w.name+`"`)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Content-Security-Policy", "sandbox; default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'") // browsers style plain text inline
-	h.Set("Cache-Control", "no-store")
 	w.ResponseWriter.WriteHeader(status)
 }
 

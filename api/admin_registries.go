@@ -59,7 +59,6 @@ func (s *server) folderOfUpstream(host string) string {
 func (s *server) answerProbe(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Docker-Content-Digest", s.probeReceipt(r))
 	w.Header().Set("Content-Type", v1.MediaTypeImageManifest)
-	w.Header().Set("Cache-Control", "no-store")
 	return writeJSON(w, http.StatusOK, struct{}{})
 }
 

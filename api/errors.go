@@ -68,6 +68,7 @@ func toClientError(err error) *oci.Error {
 
 // writeError sends err in the JSON format of the distribution specification.
 func writeError(w http.ResponseWriter, err error) {
+	forbidCaching(w) // a stored refusal would outlast the push or the change that ends it
 	e := toClientError(err)
 	status, retryAfter := httpStatusFor(e.Kind)
 	if retryAfter > 0 && e.Wait > 0 {

@@ -45,9 +45,6 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 	if err != nil {
 		return err
 	}
-	if ref.Tag != "" { // a caching proxy would serve a tag that has moved
-		w.Header().Set("Cache-Control", "no-cache")
-	}
 	repo := mux.Vars(r)["name"]
 	if s.isMirrored(repo) {
 		if err := s.refuseIfBlocked(w, r, repo, ref.Digest); err != nil { // before the upstream is asked
@@ -108,9 +105,6 @@ func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo st
 	}
 	if warning != "" {
 		addWarningHeader(w, warning)
-		if err != nil {
-			w.Header().Set("Cache-Control", "no-store")
-		}
 	}
 	return d, err
 }

@@ -208,28 +208,23 @@ func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, r
 // the path of a mirror's URL before /v2.
 func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if u, ok := s.moveHostIntoRepoName(r.URL); ok {
-			moved := *r
-			moved.URL = u
-			r = &moved
+		if u, host := s.moveHostIntoRepoName(r.URL); u != nil {
+			r = r.WithContext(auth.WithService(r.Context(), host))
+			r.URL = u
 		}
 		h.ServeHTTP(w, r)
 	})
 }
 
-// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and reports false for any other URL.
-func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
+// moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and returns nil for any other URL.
+func (s *server) moveHostIntoRepoName(u *url.URL) (_ *url.URL, host string) {
 	if strings.HasPrefix(u.Path, "/v2/") {
-		return nil, false
+		return nil, ""
 	}
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
-	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
-	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT
-	if !found || !looksLikeHost || strings.Contains(host, "/") || (rest != "" && rest[0] != '/') {
-		return nil, false
-	}
-	if _, isTakenOver := s.mirror.TakenOverName("", host+"/any"); !isTakenOver && !s.isMirrored(host+"/any") {
-		return nil, false
+	host = strings.ReplaceAll(host, ":", "_") // repository names write a port as _PORT
+	if !found || (rest != "" && rest[0] != '/') || !s.isHostPrefix(host) {
+		return nil, ""
 	}
 	moved := *u
 	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
@@ -240,7 +235,7 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	if !hasOnlyAllowedEscapes(u, true, false) {
 		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
 	}
-	return &moved, true
+	return &moved, host
 }
 
 // isPublicMirrorRead reports whether r reads a mirrored repository that anonymous clients may read.

@@ -50,6 +50,35 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 	return repo, nil
 }
 
+// newScopeResolver returns the resolver for the token request r. It passes each name to resolveRepository as the
+// client's pull will, so that the token covers the repository for which access is then checked.
+func (s *server) newScopeResolver(w http.ResponseWriter, r *http.Request) auth.ScopeResolver {
+	return func(service, name string) string {
+		pull := *r
+		pull.URL = &url.URL{Path: "/v2/"}
+		if _, isTakenOver := s.mirror.TakenOverName(service, ""); isTakenOver {
+			pull.Host = service
+		} else if s.takenOverHost(&pull) == "" && s.isHostPrefix(service) {
+			name = service + "/" + strings.TrimPrefix(name, service+"/")
+		}
+		repo, err := s.resolveRepository(w, &pull, name)
+		if err != nil {
+			return ""
+		}
+		return repo
+	}
+}
+
+// isHostPrefix reports whether /HOST/v2/ is a path of the registry API. host has its port as _PORT.
+func (s *server) isHostPrefix(host string) bool {
+	looksLikeHost := host == "localhost" || strings.ContainsAny(host, "._") // needed because the wildcard upstream matches any name
+	if !looksLikeHost || strings.ContainsAny(host, "/:") {
+		return false
+	}
+	_, isTakenOver := s.mirror.TakenOverName("", host+"/any")
+	return isTakenOver || s.isMirrored(host+"/any")
+}
+
 // setNamespaceHeader confirms the ns parameter of a read, if it has one.
 func setNamespaceHeader(w http.ResponseWriter, r *http.Request, registry string) {
 	if registry != "" && (r.Method == http.MethodGet || r.Method == http.MethodHead) {

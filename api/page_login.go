@@ -84,10 +84,9 @@ func sanitizeRedirectPath(text string) string {
 	return text
 }
 
-// redirectSeeOther sends an uncached 303, which the browser follows with GET.
+// redirectSeeOther sends a 303, which the browser follows with GET.
 func redirectSeeOther(w http.ResponseWriter, to string) error {
 	w.Header().Set("Location", to)
-	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(http.StatusSeeOther)
 	return nil
 }

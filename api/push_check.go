@@ -47,6 +47,5 @@ func (s *server) getPushCheck(w http.ResponseWriter, r *http.Request) error {
 		}
 		check.IsImmutable = current.Digest != "" && s.Auth.Immutable(repo, tag)
 	}
-	w.Header().Set("Cache-Control", "no-store")
 	return writeJSON(w, http.StatusOK, check)
 }

@@ -200,7 +200,6 @@ func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site strin
 	if err := cmp.Or(s.Auth.Enter(requestStateFrom(r).principal), err); err != nil { // the site may have been revoked meanwhile
 		return s.addAuthChallenge(w, r, err)
 	}
-	w.Header().Set("Cache-Control", "no-store")
 	if compressed == nil {
 		writeBareNoContent(w)
 		return nil

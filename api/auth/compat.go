@@ -121,9 +121,25 @@ func (a *Authority) ResealClientSecret(ctx context.Context) error {
 	return settings.Reseal(ctx, a.settings, ListClientSecret, a.sso.sealer.Seal, a.sso.sealer.Unseal)
 }
 
+// TokenIf is ServeToken with a resolver that knows only the registries that were taken over.
+//
+// Deprecated: use ServeToken.
+func (a *Authority) TokenIf(w http.ResponseWriter, r *http.Request, admit func(Principal) error) (Principal, error) {
+	resolve := func(service, name string) string {
+		for _, host := range []string{service, r.Host} {
+			if a.isTakenOver(host) {
+				repo, _ := a.takenOverName(host, name)
+				return repo
+			}
+		}
+		return name
+	}
+	return a.ServeToken(w, r, resolve, admit)
+}
+
 // Token serves the token endpoint for every sender.
 //
-// Deprecated: use TokenIf.
+// Deprecated: use ServeToken.
 func (a *Authority) Token(w http.ResponseWriter, r *http.Request) (Principal, error) {
 	return a.TokenIf(w, r, func(Principal) error { return nil })
 }

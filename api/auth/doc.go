@@ -54,7 +54,7 @@
 //	token_endpoint.go       the token endpoint
 //	challenge.go            the WWW-Authenticate header
 //	scope.go                token scopes
-//	scope_takeover.go       scopes under the host name of a registry that was taken over
+//	scope_names.go          the mesh's names for the repositories of scopes
 //	token_server.go         tokens of an external token server, and the challenge that names it
 //	token_server_section.go  the external token server as a section of the configuration document
 //	origin.go               the URL with which a client reaches the registry

@@ -275,6 +275,15 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	return nil
 }
 
+// IsPublic reports whether anonymous clients may pull and list repo. It returns false if the settings cannot be read.
+func (a *Authority) IsPublic(repo string) bool {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return false
+	}
+	return a.hasNoAccounts(s) || (len(s.policy.anonymous) > 0 && matchAny(s.policy.anonymous, oci.Components(repo)))
+}
+
 // Enter returns nil if p may access /v2/, where clients find out whether they must log in. That
 // requires an account or a token, which may be an anonymous one.
 func (a *Authority) Enter(p Principal) error {

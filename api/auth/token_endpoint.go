@@ -39,7 +39,7 @@ type tokenResponse struct {
 	Refresh   string `json:"refresh_token,omitempty"`
 }
 
-// TokenIf serves the token endpoint, which behaves the same on every node. GET takes a name and
+// ServeToken serves the token endpoint, which behaves the same on every node. GET takes a name and
 // password by Basic authentication. POST takes them, or a refresh token, in a form (RFC 6749,
 // sections 4.3 and 6). The token covers the requested actions that the policy allows, which may be
 // none. An anonymous client gets a token only if the policy allows anonymous pulls. A client with
@@ -49,21 +49,21 @@ type tokenResponse struct {
 // instead of the password. A pull secret made from Docker's file would have no password, and because
 // kubelet does not support refresh tokens, pulls would fail once the token expired.
 //
-// TokenIf returns the sender for logging, even with an error if the sender is known. The caller must
+// ServeToken returns the sender for logging, even with an error if the sender is known. The caller must
 // write the error response. For ErrUnauthorized, WWW-Authenticate is already set.
 //
-// TokenIf first calls admit with the sender, and fails if admit does. The sender is anonymous if
+// ServeToken first calls admit with the sender, and fails if admit does. The sender is anonymous if
 // authentication failed.
-func (a *Authority) TokenIf(w http.ResponseWriter, r *http.Request, admit func(Principal) error) (Principal, error) {
+func (a *Authority) ServeToken(w http.ResponseWriter, r *http.Request, resolve ScopeResolver, admit func(Principal) error) (Principal, error) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Pragma", "no-cache")
 	var req tokenRequest
 	var err error
 	switch r.Method {
 	case http.MethodGet:
-		req, err = a.parseTokenGet(r)
+		req, err = a.parseTokenGet(r, resolve)
 	case http.MethodPost:
-		req, err = a.parseTokenPost(w, r)
+		req, err = a.parseTokenPost(w, r, resolve)
 	default:
 		w.Header().Set("Allow", "GET, POST")
 		return Principal{}, oci.ErrMethodNotAllowed
@@ -95,7 +95,7 @@ func (a *Authority) TokenIf(w http.ResponseWriter, r *http.Request, admit func(P
 	return req.principal, nil
 }
 
-func (a *Authority) parseTokenGet(r *http.Request) (req tokenRequest, err error) {
+func (a *Authority) parseTokenGet(r *http.Request, resolve ScopeResolver) (req tokenRequest, err error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return req, oci.ErrUnsupported.Because("the query string is malformed")
@@ -105,7 +105,7 @@ func (a *Authority) parseTokenGet(r *http.Request) (req tokenRequest, err error)
 		return req, oci.ErrUnauthorized.Because("send an account name and password to get a token")
 	}
 	requested, scopeErr := parseScopes(query["scope"])
-	req.requested = a.addTakenOverNames(requested, r, query.Get("service"))
+	req.requested = requested.withResolvedNames(resolve, query.Get("service"))
 	if req.principal, err = a.Identify(r); err != nil && scopeErr == nil {
 		name, password, _ := readBasicCredentials(r)
 		req.principal, err = a.reconsiderWorkload(r, name, password, req.requested, err)
@@ -113,7 +113,7 @@ func (a *Authority) parseTokenGet(r *http.Request) (req tokenRequest, err error)
 	return req, cmp.Or(err, scopeErr)
 }
 
-func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req tokenRequest, err error) {
+func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request, resolve ScopeResolver) (req tokenRequest, err error) {
 	form, err := parseForm(w, r)
 	if err != nil {
 		return req, err
@@ -123,7 +123,7 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req 
 	if req.requested, err = parseScopes(form["scope"]); err != nil {
 		return req, err
 	}
-	req.requested = a.addTakenOverNames(req.requested, r, form.Get("service"))
+	req.requested = req.requested.withResolvedNames(resolve, form.Get("service"))
 	if a.Open() { // without accounts every client is anonymous, as in Identify
 		return req, nil
 	}

@@ -2,6 +2,7 @@
 # Real proxies that end TLS before a mesh of three processes, on loopback: nginx and haproxy as docs/guides/operate/proxies.md shows them,
 # and set up otherwise. Through each, an upload by curl follows every Location as it is given, and a login the realm that the
 # node names: without accounts, with accounts, and with --public-url. As root on Debian: what is missing is installed.
+# An nginx with a cache must store public layers, and nothing that needed a login.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -78,6 +79,37 @@ login() {
   through "${origin[$1]}/v2/" -f -H "Authorization: Bearer $token"
 }
 
+# stays_private PATH: after an account has read the path through the cache, a client without one is still refused.
+stays_private() {
+  local url=${origin[nginx-caching]}$1 code
+  through "$url" -f "${who[@]}" -o /dev/null || return
+  code=$(through "$url" -o /dev/null -w '%{http_code}') || return
+  [[ $code == 401 ]] || { say "without a login: $code, want 401" && return 1; }
+}
+
+# is_cached PATH: the cache serves the second request.
+is_cached() {
+  through "${origin[nginx-caching]}$1" -f "${who[@]}" -o /dev/null || return
+  through "${origin[nginx-caching]}$1" -f -o /dev/null -D "$work/header" || return
+  grep -i '^x-cache: HIT' "$work/header"
+}
+
+# check_cache: nginx, unlike a cache that follows RFC 9111, also stores the responses to requests with credentials.
+check_cache() {
+  local repo path manifest blob
+  proxy nginx-caching "1i proxy_cache_path $work/cache keys_zone=all:1m;
+    s/proxy_buffering off;/proxy_cache all; proxy_cache_valid any 1h; add_header X-Cache \$upstream_cache_status;/"
+  manage apply -f - <<<'anonymous: {pull: ["public/**"]}' >/dev/null
+  layout "$work/layout" 1 1 amd64
+  for repo in public/app secret/app; do manage bundle import --unsigned "$work/layout" --repo "$repo" >/dev/null; done
+  manifest=$(jq -r '.manifests[0].digest' "$work/layout/index.json")
+  blob=$(jq -r '.layers[0].digest' "$work/layout/blobs/${manifest/://}")
+  for path in /v2/ /v2/secret/app/{"blobs/$blob","manifests/$manifest",manifests/v1,"referrers/$manifest",tags/list} /flotilla/v1/{accounts,policy,status}; do
+    check "nginx-caching, $path" stays_private "$path"
+  done
+  check "nginx-caching, a public layer" is_cached "/v2/public/app/blobs/$blob"
+}
+
 # check WHAT COMMAND...: counts how it went.
 check() {
   local what=$1
@@ -115,6 +147,7 @@ for name in "${!origin[@]}"; do
   check "$name, with accounts" upload "$name"
   [[ $name == *-silent ]] || check "$name, login" login "$name" "${origin[$name]}" # a silent one needs --public-url
 done
+check_cache
 
 every=(--public-url "${origin[haproxy-silent]}")
 for i in "${nodes[@]}"; do

@@ -1,0 +1,69 @@
+package api_test
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/openapi"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+func TestSharedCachesStoreOnlyPublicContent(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		for _, row := range []struct{ repo, account, byDigest, byTag string }{
+			{"team-a/app", alice, "private", "private, no-cache"},
+			{"public/app", alice, "", "no-cache"},
+			{"public/app", "", "", "no-cache"},
+		} {
+			manifest, layer := n.stock(t, row.repo, "latest")
+			base := "/v2/" + row.repo
+			for _, login := range []head{as(row.account), n.token(t, row.account, "repository:"+row.repo+":pull")} {
+				for _, method := range []string{"GET", "HEAD"} {
+					for _, path := range []string{"/blobs/" + layer.String(), "/manifests/" + manifest.String(), "/referrers/" + manifest.String(), "/tags/list"} {
+						n.do(t, method, base+path, login, nil).want(t, 200, head{"Cache-Control": row.byDigest})
+					}
+					n.do(t, method, base+"/manifests/latest", login, nil).want(t, 200, head{"Cache-Control": row.byTag})
+					n.do(t, method, base+"/manifests/absent", login, nil).want(t, 404, head{"Cache-Control": "no-store"})
+				}
+				login["Range"] = "bytes=1-2"
+				n.do(t, "GET", base+"/blobs/"+layer.String(), login, nil).want(t, 206, head{"Cache-Control": row.byDigest})
+				login["Range"] = "bytes=1000-"
+				n.do(t, "GET", base+"/blobs/"+layer.String(), login, nil).want(t, 416, head{"Cache-Control": "no-store"})
+			}
+		}
+	})
+}
+
+// The requests name a public repository, because its details differ from account to account.
+func TestNoCacheStoresOtherRoutes(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		n.stock(t, "public/app", "latest")
+		upload := n.do(t, "POST", "/v2/public/app/blobs/uploads/", as(root), nil).want(t, 202, nil).header.Get("Location")
+		routes := []string{
+			"GET /v2/", "GET /v2/_catalog", "GET /v2/token", "GET /v2/_oci/ext/discover", "GET /v2/_flotilla/mesh/status", "GET /v2/_flotilla/mesh/probe",
+			"GET /v2/public/app/_flotilla/push/check", "GET " + upload, "GET /metrics", "GET /healthz", "GET /readyz", "GET /download", "GET /unknown",
+		}
+		variable := regexp.MustCompile(`\{\w+\}`)
+		for route := range openapi.Operations() {
+			routes = append(routes, variable.ReplaceAllString(route, "x"))
+		}
+		for _, route := range routes {
+			method, path, _ := strings.Cut(route, " ")
+			accounts := []string{"", carol}
+			if method == "GET" {
+				accounts = append(accounts, root)
+			}
+			for _, account := range accounts {
+				got := n.do(t, method, path+"?repo=public/app&ref=latest", as(account), nil)
+				if value := got.header.Get("Cache-Control"); value != "no-store" {
+					t.Errorf("%s as %q: %d with Cache-Control %q", route, account, got.status, value)
+				}
+			}
+		}
+	})
+}
