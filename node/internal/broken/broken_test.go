@@ -336,9 +336,11 @@ func TestDeletedParts(t *testing.T) {
 			}
 		}
 
-		// Neither an index that was stored without a platform nor an untagged one is damage.
+		// Neither an index that was stored with only some platforms nor an untagged one is damage.
 		absent := descriptor(oci.TypeImage, digest.FromString("absent"))
-		r.put("app", "sparse", oci.TypeIndex, `{"schemaVersion":2,"manifests":[`+absent+`]}`, []string{"sparse"})
+		r.push("app", "present")
+		present := descriptor(oci.TypeImage, r.digests["present"])
+		r.put("app", "sparse", oci.TypeIndex, `{"schemaVersion":2,"manifests":[`+absent+","+present+`]}`, []string{"sparse"})
 		r.pushIndex("app", "i1", "latest", "i1a", "i1b")
 		r.pushIndex("app", "i2", "latest", "i2a", "i2b")
 		r.pushIndex("app", "i3", "latest", "i3a", "i3b")
