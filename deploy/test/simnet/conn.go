@@ -56,7 +56,7 @@ func (c *conn) Write(p []byte) (int, error) {
 	c.fabric.writes.Add(1)
 	var latency time.Duration
 	if !c.isSending.Swap(true) { // net/http holds a mutex while it reads a body, so the rest must not need the clock
-		latency = c.fabric.latency()
+		latency = c.fabric.latency() + c.link.drawLossDelay(1, dataTimeout)
 	}
 	n, err := c.out.write(p, latency)
 	return n, c.wrapError("write", err)
@@ -87,14 +87,13 @@ func (c *conn) CloseWrite() error {
 
 // Retransmissions returns how often Linux would have repeated the first packet that a dropped connection has lost.
 func (c *conn) Retransmissions() int {
-	const firstTimeout = 200 * time.Millisecond // doubles each time
 	c.out.mu.Lock()
 	defer c.out.mu.Unlock()
 	if !c.out.isDropped.Load() || len(c.out.segments) == 0 {
 		return 0
 	}
 	waited := max(time.Since(c.out.segments[0].arrival), 0)
-	return bits.Len64(uint64(waited/firstTimeout)+1) - 1
+	return bits.Len64(uint64(waited/dataTimeout)+1) - 1
 }
 
 func (c *conn) reset() {

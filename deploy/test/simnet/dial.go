@@ -71,7 +71,7 @@ var errRefused = os.NewSyscallError("connect", syscall.ECONNREFUSED)
 func (n *Network) connect(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	target := n.findBinding("tcp", to)
 	l := n.findLink(n.name, target.host)
-	err := sleep(ctx, 2*(n.latency()+time.Duration(l.delay.Load())))
+	err := sleep(ctx, 2*(n.latency()+time.Duration(l.delay.Load()))+l.drawLossDelay(2, synTimeout))
 	for err == nil && (l.isHeld.Load() || n.isVacant(to.Addr())) {
 		err = sleep(ctx, redialInterval)
 	}

@@ -1,6 +1,7 @@
 package simnet
 
 import (
+	"math/rand/v2"
 	"sync/atomic"
 	"time"
 )
@@ -12,6 +13,7 @@ type link struct {
 	isCut         atomic.Bool
 	isHeld        atomic.Bool
 	delay         atomic.Int64 // nanoseconds, one way
+	lossPercent   atomic.Int64 // of the packets in each direction
 }
 
 func (f *fabric) findLink(a, b string) *link {
@@ -44,6 +46,37 @@ func (n *Network) Delay(a, b string, oneWay time.Duration) {
 	n.findLink(a, b).delay.Store(int64(oneWay))
 }
 
+// LosePackets drops this share of the packets between two hosts at random, in both directions. Datagrams are lost. Dials, and
+// the first bytes of each request and response, wait for TCP's retransmissions.
+func (n *Network) LosePackets(a, b string, percent int) {
+	n.findLink(a, b).lossPercent.Store(int64(percent))
+}
+
+// These are Linux's first timeouts for a lost packet. Each further one is twice as long.
+const (
+	synTimeout               = time.Second
+	dataTimeout              = 200 * time.Millisecond
+	maxRetransmissionTimeout = 2 * time.Minute
+)
+
+// drawLoss decides whether any of so many packets is lost.
+func (l *link) drawLoss(packets int) bool {
+	for range packets {
+		if rand.Int64N(100) < l.lossPercent.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// drawLossDelay returns the time until so many packets in a row get through.
+func (l *link) drawLossDelay(packets int, timeout time.Duration) (delay time.Duration) {
+	for ; timeout < maxRetransmissionTimeout && l.drawLoss(packets); timeout *= 2 {
+		delay += timeout
+	}
+	return delay
+}
+
 // These are the sizes of packets over IPv4 and Ethernet, in bytes.
 const (
 	interfaceMTU  = 1500
@@ -73,11 +106,12 @@ func (n *Network) DropConnections(a, b string) {
 	}
 }
 
-// Heal undoes Cut, Hold and LimitPacketSize.
+// Heal undoes Cut, Hold, LosePackets and LimitPacketSize.
 func (n *Network) Heal(a, b string) {
 	l := n.findLink(a, b)
 	l.isCut.Store(false)
 	l.isHeld.Store(false)
+	l.lossPercent.Store(0)
 	l.maxPacketSize.Store(0)
 	for _, c := range n.listConns() {
 		c.in.update(func() {})

@@ -46,7 +46,7 @@ func (c linkedPacketConn) WriteTo(p []byte, addr net.Addr) (int, error) {
 	target := c.host.findBinding("udp", to)
 	l := c.host.findLink(c.host.name, target.host)
 	isRouted := to.Addr().IsLoopback() || len(c.host.LocalIPs()) > 0
-	if !isRouted || l.isCut.Load() || l.isHeld.Load() || l.isTooLarge(len(p)+udpHeaderSize) {
+	if !isRouted || l.isCut.Load() || l.isHeld.Load() || l.drawLoss(1) || l.isTooLarge(len(p)+udpHeaderSize) {
 		return len(p), nil
 	}
 	c.host.chargeDatagram(target.host, len(p))

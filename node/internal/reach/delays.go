@@ -1,9 +1,7 @@
 package reach
 
 import (
-	"cmp"
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -17,7 +15,7 @@ type DelayKind int
 // The kinds, in the order of a report.
 const (
 	DiskDelay    DelayKind = iota // an append to the Raft log, with its sync
-	LinkDelay                     // a round trip to the nearest members, less the distance between zones
+	LinkDelay                     // a round trip to the nearest members with its lost packets, less the distance between zones
 	ProcessDelay                  // a pause of the whole process
 	delayKinds
 )
@@ -39,8 +37,8 @@ const (
 	delayTTLSamples = 300
 	// activeSamples is for how many samples after a write the link is measured. An idle mesh sends no probes.
 	activeSamples = 3
-	// distanceTTL is how long the shortest round trip to a member counts as its distance. Routes change.
-	distanceTTL = time.Hour
+	// lossyActiveSamples replaces activeSamples while packets are lost, because the loss itself makes writes rare.
+	lossyActiveSamples = 10
 )
 
 // countSteps returns the number of the highest step that d reaches, or 0.
@@ -125,14 +123,14 @@ func (m *Monitor) ObserveLogWrite(took time.Duration) { m.delays.observe(DiskDel
 
 // sampleDelays takes one sample of each kind per Timing.Sample, until ctx ends.
 func (m *Monitor) sampleDelays(ctx context.Context) {
-	for probesLeft := 0; ctx.Err() == nil; {
+	for idleSamples := lossyActiveSamples; ctx.Err() == nil; idleSamples++ {
 		m.delays.observe(ProcessDelay, measureLongestPause(ctx, m.cfg.Timing.Sample))
 		if m.delays.endInterval() {
-			probesLeft = activeSamples
+			idleSamples = 0
 		}
-		if probesLeft > 0 {
-			probesLeft--
-			m.tasks.Go(func() { m.sampleLinkDelay(ctx) }) // Timing.Stall limits how many overlap
+		isBurst := m.isBurstDue()
+		if idleSamples < activeSamples || (isBurst && idleSamples < lossyActiveSamples) {
+			m.tasks.Go(func() { m.sampleLinkDelay(ctx, isBurst) }) // Timing.Connect limits how many overlap
 		}
 	}
 }
@@ -146,63 +144,4 @@ func measureLongestPause(ctx context.Context, interval time.Duration) (longest t
 		longest = max(longest, time.Since(due))
 	}
 	return longest
-}
-
-// sampleLinkDelay probes two members, and records the shorter delay: only what both have in common is due to
-// this node's link. The peer's kernel answers a probe, so its process and disk play no part.
-func (m *Monitor) sampleLinkDelay(ctx context.Context) {
-	view := m.View()
-	self := view.byID[m.cfg.ID].Member
-	peers := view.listReferencePeers(self)
-	if len(peers) < 2 {
-		return
-	}
-	var delays []time.Duration
-	for _, o := range peers[:2] {
-		began := time.Now()
-		if m.probeOnce(ctx, o.ID, m.cfg.Timing.Stall) != nil { // the link may be broken rather than slow
-			return
-		}
-		delay := time.Since(began)
-		if o.Zone != self.Zone {
-			delay -= m.distanceTo(o.ID)
-		}
-		delays = append(delays, delay)
-		if delay < minDelayStep { // a second probe could not change the result
-			break
-		}
-	}
-	m.delays.observe(LinkDelay, slices.Min(delays))
-}
-
-// listReferencePeers returns the members against which self can measure its link, those of its zone first,
-// and otherwise in random order. Only voters probe across zones.
-func (v View) listReferencePeers(self Member) []Member {
-	var near, far []Member
-	for _, i := range rand.Perm(len(v.members)) {
-		switch o := v.members[i]; {
-		case o.ID == self.ID || !o.IsUp || v.IsBroken(self.ID, o.ID):
-		case o.Zone == self.Zone:
-			near = append(near, o)
-		case o.IsVoter && self.IsVoter:
-			far = append(far, o)
-		}
-	}
-	return append(near, far...)
-}
-
-// recordRoundTrip updates the distance to a member.
-func (m *Monitor) recordRoundTrip(id string, took time.Duration) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if l := m.links[id]; l != nil && (took < l.distance || time.Since(l.distanceAt) > distanceTTL) {
-		l.distance = took
-		l.distanceAt = time.Now()
-	}
-}
-
-func (m *Monitor) distanceTo(id string) time.Duration {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return cmp.Or(m.links[id], new(link)).distance
 }

@@ -12,6 +12,7 @@
 //	view.go     View: the broken links of the whole mesh
 //	status.go   the broken links in the status, and their warnings
 //	delays.go   measures the delays of this node's disk, link and process
+//	delays_link.go  probes for the delay of the link, and for lost packets
 //	outliers.go decides which members are slow
 //
 // A link has a direction: it is broken if one member cannot open a TCP connection to the peer port

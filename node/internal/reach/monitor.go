@@ -84,6 +84,7 @@ type Monitor struct {
 
 	relayedBytes atomic.Int64
 	delays       delayMeter
+	burstsEndAt  atomic.Int64 // uptime until which the link is measured with bursts of probes
 
 	mu           sync.Mutex
 	isStopped    bool
@@ -144,6 +145,14 @@ func (m *Monitor) IsUnreachable(id string) bool {
 	defer m.mu.Unlock()
 	l := m.links[id]
 	return l != nil && l.isBroken()
+}
+
+// IsReachable reports whether this node watches its link to the member, and has not found it broken.
+func (m *Monitor) IsReachable(id string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.links[id]
+	return l != nil && l.member.IsUp && !l.isBroken()
 }
 
 // Stats describes the work of this node as a relay.

@@ -58,11 +58,16 @@ func (m *Monitor) Outliers() []Outlier {
 	return slices.DeleteFunc(slices.Clone(m.outliers), func(o Outlier) bool { return !o.isSustained })
 }
 
+// IsSlow reports whether this node is among the Outliers. It reads only memory.
+func (m *Monitor) IsSlow() bool {
+	return slices.ContainsFunc(m.Outliers(), func(o Outlier) bool { return o.ID == m.cfg.ID })
+}
+
 // Describe returns the warning about o, whose member has this name.
 func (o Outlier) Describe(name string) string {
 	return fmt.Sprintf("%s is much slower than the other members: "+[delayKinds]string{
 		DiskDelay:    "a write to its disk takes %v or more; check the disk, and what else uses it",
-		LinkDelay:    "its network adds %v or more to a round trip; check the speed and the load of its link",
+		LinkDelay:    "its network adds %v or more to a round trip, by delay or packet loss; check the errors, the speed and the load of its link",
 		ProcessDelay: "its process keeps pausing for %v or more; check its CPU limit, swapping, and the load of its host",
 	}[o.Kind], name, o.Delay)
 }
