@@ -15,7 +15,7 @@ type DelayKind int
 // The kinds, in the order of a report.
 const (
 	DiskDelay    DelayKind = iota // an append to the Raft log, with its sync
-	LinkDelay                     // a round trip to the nearest members with its lost packets, less the distance between zones
+	LinkDelay                     // a round trip to the nearest members with its queues and lost packets, less the distance between zones
 	ProcessDelay                  // a pause of the whole process
 	delayKinds
 )

@@ -21,6 +21,9 @@ const (
 	lossTimeout = 500 * time.Millisecond
 	// lossDelay is the delay that a lost probe stands for: TCP's timeouts of one second and more, and its smaller window.
 	lossDelay = 2 * time.Second
+	// queueWeight is how many times the wait in a queue counts inside a zone. A saturated link drops what its queue cannot
+	// hold, so one round trip stays short, but a push needs at least so many. Between zones, queues are normal.
+	queueWeight = 4
 	// distanceTTL is how long the shortest round trip to a member counts as its distance. Routes change.
 	distanceTTL = time.Hour
 )
@@ -29,7 +32,7 @@ const (
 type linkSample struct {
 	isAnswered bool          // if not, the member may be dead, or the link broken rather than slow
 	hasLoss    bool          // some probes were answered, and others lost
-	delay      time.Duration // the shortest round trip, plus lossDelay times the share of lost probes
+	delay      time.Duration // that of the first answer, plus lossDelay times the share of lost probes
 }
 
 // sampleLinkDelay probes two members, and records the shorter delay: only what both have in common is due to
@@ -68,27 +71,32 @@ func (m *Monitor) measureLink(ctx context.Context, self, peer Member, probes int
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	began := time.Now()
-	results := make(chan error, probes)
+	type result struct {
+		roundTrip time.Duration
+		err       error
+	}
+	results := make(chan result, probes)
 	for range probes {
-		m.tasks.Go(func() { results <- m.probeOnce(ctx, peer.ID, m.cfg.Timing.Connect) })
+		m.tasks.Go(func() {
+			roundTrip, err := m.probeRoundTrip(ctx, peer.ID, m.cfg.Timing.Connect)
+			results <- result{roundTrip, err}
+		})
 	}
 	overdue := time.NewTimer(m.distanceTo(peer.ID) + lossTimeout)
 	defer overdue.Stop()
 	var sample linkSample
 	for pending := probes; pending > 0; {
 		select {
-		case err := <-results:
-			if err != nil {
+		case r := <-results:
+			if r.err != nil {
 				return sample
 			}
 			pending--
 			if sample.isAnswered {
 				continue
 			}
-			sample = linkSample{isAnswered: true, delay: time.Since(began)}
-			if peer.Zone != self.Zone {
-				sample.delay -= m.distanceTo(peer.ID)
-			}
+			sample.isAnswered = true
+			sample.delay = rateProbe(time.Since(began), r.roundTrip, m.distanceTo(peer.ID), peer.Zone == self.Zone)
 			overdue.Reset(lossTimeout)
 		case <-overdue.C:
 			if sample.isAnswered {
@@ -102,6 +110,14 @@ func (m *Monitor) measureLink(ctx context.Context, self, peer Member, probes int
 		}
 	}
 	return sample
+}
+
+// rateProbe returns the delay that an answered probe shows, from its duration for this process and for the kernel.
+func rateProbe(took, kernelRoundTrip, distance time.Duration, isSameZone bool) time.Duration {
+	if !isSameZone {
+		return took - distance
+	}
+	return max(took, queueWeight*(kernelRoundTrip-distance))
 }
 
 func (m *Monitor) isBurstDue() bool { return m.uptime() < m.burstsEndAt.Load() }

@@ -55,7 +55,19 @@ func findOutliers(v View, earlier []Outlier, now time.Time, hold time.Duration) 
 func (m *Monitor) Outliers() []Outlier {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(m.outliers), func(o Outlier) bool { return !o.isSustained })
+	return dropEffectsOfPauses(slices.DeleteFunc(slices.Clone(m.outliers), func(o Outlier) bool { return !o.isSustained }))
+}
+
+// dropEffectsOfPauses omits the link of a member whose process keeps pausing, because the pauses delay its probes too.
+func dropEffectsOfPauses(all []Outlier) []Outlier {
+	return slices.DeleteFunc(slices.Clone(all), func(o Outlier) bool {
+		return o.Kind == LinkDelay && IsPausing(all, o.ID)
+	})
+}
+
+// IsPausing reports whether outliers has the process of this member.
+func IsPausing(outliers []Outlier, id string) bool {
+	return slices.ContainsFunc(outliers, func(o Outlier) bool { return o.ID == id && o.Kind == ProcessDelay })
 }
 
 // IsSlow reports whether this node is among the Outliers. It reads only memory.
@@ -67,7 +79,7 @@ func (m *Monitor) IsSlow() bool {
 func (o Outlier) Describe(name string) string {
 	return fmt.Sprintf("%s is much slower than the other members: "+[delayKinds]string{
 		DiskDelay:    "a write to its disk takes %v or more; check the disk, and what else uses it",
-		LinkDelay:    "its network adds %v or more to a round trip, by delay or packet loss; check the errors, the speed and the load of its link",
+		LinkDelay:    "its network adds %v or more to a push, by delay or packet loss; check the errors, the speed and the load of its link",
 		ProcessDelay: "its process keeps pausing for %v or more; check its CPU limit, swapping, and the load of its host",
 	}[o.Kind], name, o.Delay)
 }

@@ -68,3 +68,14 @@ func TestOutliersMustLast(t *testing.T) {
 		}
 	}
 }
+
+func TestPausesAreNotBlamedOnTheLink(t *testing.T) {
+	m := Monitor{outliers: []Outlier{
+		{ID: "a", Kind: LinkDelay, isSustained: true},
+		{ID: "b", Kind: LinkDelay, isSustained: true},
+		{ID: "a", Kind: ProcessDelay, isSustained: true},
+	}}
+	if got := m.Outliers(); len(got) != 2 || got[0].ID != "b" || got[1].Kind != ProcessDelay {
+		t.Errorf("got %+v", got)
+	}
+}

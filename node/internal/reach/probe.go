@@ -60,13 +60,20 @@ func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken, 
 
 // probeOnce opens and closes a TCP connection. It costs a tenth of the bytes of probeWithHandshake.
 func (m *Monitor) probeOnce(ctx context.Context, id string, timeout time.Duration) error {
+	_, err := m.probeRoundTrip(ctx, id, timeout)
+	return err
+}
+
+// probeRoundTrip is probeOnce with the round trip that the kernel has measured, or 0 if that is unknown.
+func (m *Monitor) probeRoundTrip(ctx context.Context, id string, timeout time.Duration) (time.Duration, error) {
 	began := time.Now()
 	c, err := m.dialMember(ctx, id, timeout)
-	if err == nil {
-		m.recordRoundTrip(id, time.Since(began))
-		_ = c.Close()
+	if err != nil {
+		return 0, err
 	}
-	return err
+	defer c.Close()
+	m.recordRoundTrip(id, time.Since(began))
+	return readRoundTrip(c), nil
 }
 
 // The caller of each method below holds m.mu.
