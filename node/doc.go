@@ -80,6 +80,8 @@
 //	status.go                 builds the status
 //	status_collect.go         collects and caches data from all members
 //	status_member.go          each member's report of its version, disk and problems
+//	status_silent.go          members that are up, but report late or not at all
+//	status_headline.go        which warning becomes the health
 //	status_warnings.go        assembles the warnings
 //	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
 //	status_outcomes.go        warns when most pushes or pulls fail

@@ -40,7 +40,7 @@ func (p *componentCollector) collectCensus(out scrape, pass mesh.Health) {
 // currentVotes returns Status.Votes without asking other nodes.
 func (p *componentCollector) currentVotes() VotesStatus {
 	s := Status{Members: p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{})}
-	p.n.addLinksAndFaultTolerance(&s)
+	p.n.addLinksAndFaultTolerance(&s, meshSnapshot{})
 	return s.Votes
 }
 

@@ -34,6 +34,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/findings"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/pulls"
@@ -163,6 +164,7 @@ type Node struct {
 	snapshots  cached.Value[meshSnapshot]
 	assessment meshAssessment
 	lastUp     lastUpTimes
+	silences   health.Silences
 	clockAhead atomic.Int64 // nanoseconds by which this clock was last ahead of most voters' clocks
 
 	// Background work and shutdown.

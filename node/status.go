@@ -50,7 +50,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Applied: raft.Applied,
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
-	linkWarnings, refusal := n.addLinksAndFaultTolerance(&s)
+	linkWarnings, refusal := n.addLinksAndFaultTolerance(&s, snapshot)
 	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk = n.describeDisk()
 	if err := n.Ready(); err != nil {
@@ -61,24 +61,11 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		s.Health = "no leader: pulls are served, pushes are refused"
 	}
 	atRisk.Fill(&s)
-	if problem := atRisk.Problem(s.Copies); problem != "" && s.Health == "ok" {
-		s.Health = problem
-		s.IsMeshProblem = true
-	}
-	if problem := n.newBrokenImageService().Problem(ctx); problem != "" && s.Health == "ok" {
-		s.Health = problem
-		s.IsMeshProblem = true
-	}
+	setMeshProblem(&s, atRisk.Problem(s.Copies))
+	setMeshProblem(&s, n.newBrokenImageService().Problem(ctx))
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
-	if len(linkWarnings) > 0 && s.Health == "ok" {
-		s.Health = linkWarnings[0].Problem
-		s.IsMeshProblem = true
-	}
-	if refusal != "" && s.Health == "ok" { // a mesh problem, because restarting this node would not help
-		s.Health = refusal + ": pulls are served, pushes are refused"
-		s.IsMeshProblem = true
-	}
-	warnings := n.collectWarnings(ctx, s, snapshot, linkWarnings)
+	causes, others := splitCausesOfLag(n.collectWarnings(ctx, s, snapshot, linkWarnings), s.Members)
+	warnings := slices.Concat(causes, others)
 	n.assessment.store(warnings)
 	var notes []health.Warning
 	for _, w := range warnings {
@@ -88,10 +75,17 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 			s.Notes = append(s.Notes, w.Note)
 		}
 	}
-	if problem := describeFailingRequests(warnings, s.Node.Name); problem != "" && s.Health == "ok" {
-		s.Health = problem
-		s.IsMeshProblem = true // the cause may be anywhere, so a container's health check must not restart the node for it
+	if len(causes) > 0 {
+		setMeshProblem(&s, causes[0].Note)
 	}
+	if len(linkWarnings) > 0 {
+		setMeshProblem(&s, linkWarnings[0].Problem)
+	}
+	if refusal != "" {
+		setMeshProblem(&s, refusal+": pulls are served, pushes are refused")
+	}
+	setMeshProblem(&s, describeFailingRequests(warnings, s.Node.Name))
+	setMeshProblem(&s, describeUncountedFailures(warnings, !n.auth.Open()))
 	return statusReport{Status: s, warnings: notes}
 }
 
@@ -169,9 +163,12 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 
 // addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
 // links, and the reason why the mesh refuses pushes, or "" if it accepts them.
-func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []health.Warning, refusal string) {
+func (n *Node) addLinksAndFaultTolerance(s *Status, snapshot meshSnapshot) (notes []health.Warning, refusal string) {
 	links := n.links.View()
-	for _, w := range links.AddToStatus(s) {
+	hasOwnFault := func(id string) bool {
+		return slices.ContainsFunc(n.findWarningsOf(id, snapshot).Warnings, health.CanExplainLag)
+	}
+	for _, w := range links.AddToStatus(s, hasOwnFault) {
 		notes = append(notes, health.New(health.LinkBroken, w.Line).WithProblem(w.Problem))
 	}
 	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)

@@ -10,6 +10,9 @@ import (
 // package api/auth, beyond which nodes reject each other's tokens.
 const maxClockSkew = time.Minute
 
+// tokenLeeway is the clock difference that package api/auth allows between the issuer of a token and its receiver.
+const tokenLeeway = 5 * time.Minute
+
 const clockAdvice = "set it by NTP; logins fail at a difference of 5 minutes"
 
 // measureClockSkew stores how far this node's clock is ahead of most voters' clocks, and logs a
@@ -33,6 +36,16 @@ func clockSkewWarnings(s Status) (lines []string) {
 		}
 	}
 	return lines
+}
+
+// exceedsTokenLeeway reports whether the clocks of two members differ so much that one rejects the other's tokens.
+func exceedsTokenLeeway(s Status) bool {
+	var earliest, latest time.Duration
+	for _, m := range s.Members {
+		earliest = min(earliest, m.ClockAhead)
+		latest = max(latest, m.ClockAhead)
+	}
+	return latest > earliest+tokenLeeway
 }
 
 func formatClockSkew(ahead time.Duration) string {

@@ -45,6 +45,10 @@ func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
 		var wg sync.WaitGroup
 		wg.Go(func() { s.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
 		reports, silent := n.gatherSelfReports(ctx, n.members.Alive(), true)
+		for id := range reports {
+			n.silences.Forget(id)
+		}
+		n.recordMissedReports(silent)
 		blobs, uncounted := n.blobs.SumReports(ctx, collectBlobReports(ctx, reports, silent, n.blobs.ReportOf))
 		s.reports = reports
 		s.copies, s.backlog = describeCopies(blobs.Health, uncounted, n.catalog.Members())

@@ -16,7 +16,7 @@ import (
 func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnapshot, links []health.Warning) []health.Warning {
 	s.Votes = health.SummarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	found := slices.Concat(links, memberAndReplicationWarnings(s, snapshot.backlog), n.secretWarnings(snapshot.reports))
-	all := health.Collect(ctx, s, found, n.warningSources(), func(id string) health.Report { return snapshot.reports[id].Report })
+	all := health.Collect(ctx, s, found, n.warningSources(), func(id string) health.Report { return n.findWarningsOf(id, snapshot) })
 	addDiskFaultToLostBlobs(all, s.Copies.Lost)
 	return all
 }

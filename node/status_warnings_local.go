@@ -53,6 +53,8 @@ func (n *Node) publicCertificate() *x509.Certificate {
 	return pair.Leaf
 }
 
+func hasExpired(c *x509.Certificate, now time.Time) bool { return c != nil && !now.Before(c.NotAfter) }
+
 // certExpiryProblem returns a message if c has expired or expires soon, otherwise "". Automatic
 // renewal happens when a third of the lifetime is left, so the message appears only in the last
 // sixth, when renewal is overdue.

@@ -17,15 +17,18 @@ func (n *Node) statusFeature() feature {
 		jobs: []job{
 			{name: "compare clocks", interval: 10 * time.Minute, run: n.measureClockSkew},
 			{name: "note members that are up", interval: lastUpInterval, run: n.updateLastUpTimes},
+			{name: "ask silent members again", interval: lateReportInterval, run: n.fetchLateReports},
 		},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
 		},
 		warnings: []health.Source{
-			health.FromStatus(health.ClockSkew, clockSkewWarnings),
+			health.FromStatus(health.ClockSkew, clockSkewWarnings).CriticalIf(exceedsTokenLeeway),
 			health.FromLines(health.CertificateDefect, func() []string { return certDefectWarnings(n.publicCertificate(), time.Now()) }),
+			health.FromStatus(health.MemberSilent, n.silentMemberWarnings),
 			health.FromStatus(health.NoQuorum, health.QuorumWarnings),
-			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.publicCertificate(), time.Now()) }),
+			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.publicCertificate(), time.Now()) }).
+				CriticalIf(func(Status) bool { return hasExpired(n.publicCertificate(), time.Now()) }),
 		},
 	}
 }

@@ -27,7 +27,9 @@ func statusCommand() *cobra.Command {
 The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
 a leader and has free disk space, enough members are up to confirm a push, no blob is
 lost or without a live copy, no tagged image lacks a part that a client has deleted, and
-on no member do most pulls or pushes fail. With --fail-on, warnings make it fail too.
+on no member do most pulls or pushes fail. A member that is up must also answer, and have
+no expired certificate and no clock that breaks logins. With --fail-on, warnings make it
+fail too.
 
 In a mesh with several zones, a table shows for each zone whether pushes go on without
 it, how many blobs exist only there, and how many log entries it is behind.`,

@@ -4,6 +4,7 @@
 //	remedies.go  what to do about each kind
 //	warning.go   sources of warnings, and their collection for the status and the log
 //	report.go    the warnings that members tell each other
+//	silences.go  the members whose reports are late or missing
 //	quorum.go    which failures the quorum survives
 //	survival.go  which losses pushes survive, and why they are refused
 //

@@ -40,6 +40,7 @@ const (
 	MemberDuplicate    Code = "member-duplicate"
 	MembersDown        Code = "members-down"
 	MemberSlow         Code = "member-slow"
+	MemberSilent       Code = "member-silent"
 	MeshOfTwo          Code = "mesh-of-two"
 	BlobsLost          Code = "blobs-lost"
 	BlobsUnavailable   Code = "blobs-unavailable"
@@ -171,6 +172,7 @@ var Kinds = []Kind{
 	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "most voters are down", More: seeNodes},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,
 		recovery: "no member is slow any more"},
+	{Code: MemberSilent, Severity: critical, Scope: wholeMesh, Summary: "a member is up, but does not answer", More: seeNodes},
 	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter"},
 	{Code: BlobsLost, Severity: critical, Scope: wholeMesh, Summary: "blobs are lost", More: seeBroken},
 	{Code: BlobsUnavailable, Severity: critical, Scope: wholeMesh, Summary: "blobs have no live copy", More: seeBroken},

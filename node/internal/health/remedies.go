@@ -68,6 +68,8 @@ func (k Kind) Remedy() string {
 		return "start the members, or remove those that will not return with flotilla remove"
 	case MemberSlow:
 		return "repair its disk or link, or take it out of service with flotilla drain"
+	case MemberSilent:
+		return "check its CPU limit, memory, open files and link, and read its log; keep clients away from it until it answers"
 	case MeshOfTwo:
 		return "add a third node"
 	case BlobsUnavailable:

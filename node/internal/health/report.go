@@ -34,7 +34,7 @@ func BuildReport(ctx context.Context, sources []Source) (r Report) {
 			messages = append(messages[:last:last], fmt.Sprintf("%d more warnings of the kind %s are omitted", len(messages)-last, source.Code))
 		}
 		for _, message := range messages {
-			w := New(source.Code, mesh.OneLine(message)).Warning
+			w := source.newWarning(mesh.OneLine(message), admin.Status{}).Warning
 			r.Warnings = append(r.Warnings, w)
 			if w.Scope == node {
 				r.Troubles = append(r.Troubles, w.Message)

@@ -42,6 +42,17 @@ func (w Warning) IsAboutFailingRequests() bool {
 	return Code(w.Code) == PullsFailing || Code(w.Code) == PushesFailing
 }
 
+// CanExplainLag reports whether w is a fault on a member's own machine that may keep it from taking the leader's log.
+func CanExplainLag(w admin.Warning) bool {
+	switch Code(w.Code) {
+	case PullsFailing, PushesFailing, Isolated: // effects of a broken link
+		return false
+	case RecoveryLoss, CertificateExpiry: // Raft goes on
+		return false
+	}
+	return w.Scope == node && w.Severity == critical
+}
+
 // CompareUrgency orders warnings from the worst to the mildest. A member that is down precedes the other warnings of
 // its severity, because it is often their cause.
 func CompareUrgency(a, b Warning) int { return b.rateUrgency() - a.rateUrgency() }
@@ -67,7 +78,23 @@ type Source struct {
 	Code Code
 	find func(context.Context, admin.Status) []string
 
-	readsLocalState bool // find needs neither the status nor other nodes
+	readsLocalState bool                    // find needs neither the status nor other nodes
+	isCritical      func(admin.Status) bool // nil if the severity is always that of the kind
+}
+
+// CriticalIf returns a source whose warnings are critical while isCritical holds. For a source that reads local state,
+// the status may be empty.
+func (s Source) CriticalIf(isCritical func(admin.Status) bool) Source {
+	s.isCritical = isCritical
+	return s
+}
+
+func (s Source) newWarning(message string, status admin.Status) Warning {
+	w := New(s.Code, message)
+	if s.isCritical != nil && s.isCritical(status) {
+		w.Severity = critical
+	}
+	return w
 }
 
 // FromLine returns a source with one message, or with none while find returns "".
@@ -102,7 +129,7 @@ func Collect(ctx context.Context, s admin.Status, found []Warning, sources []Sou
 	isOwn := map[string]bool{}
 	for _, source := range sources {
 		for _, message := range source.find(ctx, s) {
-			w := New(source.Code, message)
+			w := source.newWarning(message, s)
 			w.IsFromLocalState = source.readsLocalState
 			if w.Scope == node {
 				w.Node = s.Node.Name

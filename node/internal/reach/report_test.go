@@ -75,7 +75,7 @@ func TestStatusNamesLinksAndIsBounded(t *testing.T) {
 		for _, m := range members {
 			s.Members = append(s.Members, admin.MemberStatus{ID: m.ID, Name: m.ID, Zone: m.Zone, State: "up"})
 		}
-		warnings := newView(members).AddToStatus(&s)
+		warnings := newView(members).AddToStatus(&s, func(string) bool { return false })
 		return s, warnings
 	}
 	members := manyMembers(3, 2)
@@ -91,6 +91,21 @@ func TestStatusNamesLinksAndIsBounded(t *testing.T) {
 	members[2].Report = encodeReport(members[1:2], []Member{members[0], members[2]}, false, 100)
 	_, warnings = statusOf(members)
 	if len(warnings) != 1 || warnings[0].Problem != "z0-1, z0-2 cannot connect to each other" {
+		t.Errorf("got %q", warnings)
+	}
+
+	members = manyMembers(1, 3)
+	members[1].Report = encodeReport(members[:1], members[1:], false, 100)
+	members[2].Report = members[1].Report
+	_, warnings = statusOf(members)
+	if len(warnings) != 1 || warnings[0].Problem != "z0-0 cannot be reached by z0-1, z0-2" {
+		t.Errorf("got %q", warnings)
+	}
+
+	members = viewWithDelays(LinkDelay, 1000, 0, 0).members
+	members[1].Report = encodeReport(nil, members, true, 100)
+	_, warnings = statusOf(members)
+	if len(warnings) != 1 || warnings[0].Problem != "0 has a slow or lossy link" {
 		t.Errorf("got %q", warnings)
 	}
 

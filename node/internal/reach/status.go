@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -20,8 +21,8 @@ type Warning struct {
 }
 
 // AddToStatus sets the broken links of s and marks the members that are behind. It returns the
-// warnings about both. s.Members and s.Leader must be set.
-func (v View) AddToStatus(s *admin.Status) (warnings []Warning) {
+// warnings about both, except for a member whose lag has a known cause on its own machine. s.Members and s.Leader must be set.
+func (v View) AddToStatus(s *admin.Status, hasOwnFault func(id string) bool) (warnings []Warning) {
 	names := map[string]admin.NodeName{}
 	var behind []string
 	for i, m := range s.Members {
@@ -29,7 +30,9 @@ func (v View) AddToStatus(s *admin.Status) (warnings []Warning) {
 		// Without a leader all members are behind, and Health says why.
 		if s.Leader != "" && m.ID != s.Leader && m.ID != s.Node.ID && m.State == "up" && v.IsBehind(m.ID) {
 			s.Members[i].Behind = true
-			behind = append(behind, m.Name)
+			if !hasOwnFault(m.ID) {
+				behind = append(behind, m.Name)
+			}
 		}
 	}
 	var links []admin.BrokenLink
@@ -48,11 +51,65 @@ func (v View) AddToStatus(s *admin.Status) (warnings []Warning) {
 		problem := "the leader's log does not reach " + listNames(behind)
 		warnings = append(warnings, Warning{problem, problem + ": pushes are refused there, and tags may be stale; check the peer port between there and the leader, " + names[s.Leader].Name})
 	}
+	for _, o := range dropEffectsOfPauses(findOutliers(v, nil, time.Time{}, 0)) {
+		name := names[o.ID].Name
+		explainsLag := o.ID == s.Leader || len(behind) == 0 || slices.Equal(behind, []string{name})
+		if o.Kind == LinkDelay && name != "" && explainsLag && isInEveryLink(name, links) {
+			return addCause(warnings, name+" has a slow or lossy link")
+		}
+	}
 	return warnings
 }
 
-// describeLinks returns one warning for each direction between two zones. links is sorted by zones.
+// addCause puts cause before each of the warnings, which would otherwise point to healthy members as well.
+func addCause(warnings []Warning, cause string) []Warning {
+	for i, w := range warnings {
+		warnings[i] = Warning{cause, cause + ", so " + w.Line}
+	}
+	return warnings
+}
+
+func isInEveryLink(name string, links []admin.BrokenLink) bool {
+	return !slices.ContainsFunc(links, func(l admin.BrokenLink) bool { return l.From.Name != name && l.To.Name != name })
+}
+
+// describeCommonEnd returns the problem of the only member that is in every link, or "" if there is no such member.
+func describeCommonEnd(links []admin.BrokenLink) string {
+	if len(links) == 0 {
+		return ""
+	}
+	ends := slices.DeleteFunc([]admin.NodeName{links[0].From, links[0].To}, func(n admin.NodeName) bool { return !isInEveryLink(n.Name, links) })
+	if len(ends) != 1 {
+		return ""
+	}
+	subject := ends[0].Name
+	if slices.ContainsFunc(links, func(l admin.BrokenLink) bool { return l.From.Zone != l.To.Zone }) {
+		subject += " in zone " + ends[0].Zone
+	}
+	var from, to []string
+	for _, l := range links {
+		if l.From == ends[0] {
+			to = append(to, l.To.Name)
+		} else {
+			from = append(from, l.From.Name)
+		}
+	}
+	switch {
+	case len(from) == 0: // the warnings for each pair of zones begin with this member already
+		return ""
+	case len(to) == 0:
+		return subject + " cannot be reached by " + listNames(from)
+	}
+	return subject + " has broken links with " + listNames(slices.Concat(from, to))
+}
+
+// describeLinks returns one warning if one member is the common end of all links, and otherwise one for each direction
+// between two zones. links is sorted by zones.
 func describeLinks(links []admin.BrokenLink) (warnings []Warning) {
+	const advice = " on the peer port: check routes, firewalls and the MTU; a member that reaches both, if there is one, relays the traffic"
+	if problem := describeCommonEnd(links); problem != "" {
+		return []Warning{{problem, problem + advice}}
+	}
 	for len(links) > 0 && len(warnings) < maxLinkWarnings {
 		fromZone, toZone := links[0].From.Zone, links[0].To.Zone
 		var from, to []string
@@ -66,8 +123,7 @@ func describeLinks(links []admin.BrokenLink) (warnings []Warning) {
 		} else if listNames(from) == listNames(to) {
 			problem = listNames(from) + " cannot connect to each other"
 		}
-		warnings = append(warnings, Warning{problem, problem + " on the peer port: check routes, firewalls and the MTU; " +
-			"a member that reaches both, if there is one, relays the traffic"})
+		warnings = append(warnings, Warning{problem, problem + advice})
 	}
 	if len(links) > 0 {
 		warnings = append(warnings, Warning{"more links are broken", fmt.Sprintf("broken links between further members: %d; see flotilla status --json", len(links))})

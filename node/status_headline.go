@@ -1,0 +1,54 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+)
+
+// setMeshProblem makes problem the health of s, unless it is "" or s has a problem already. Restarting the responding
+// node would not end such a problem, so a container's health check ignores it.
+func setMeshProblem(s *Status, problem string) {
+	if problem != "" && s.Health == "ok" {
+		s.Health = problem
+		s.IsMeshProblem = true
+	}
+}
+
+// splitCausesOfLag separates the warnings that explain why a member is behind, or why its requests fail, from the
+// others, which include those effects.
+func splitCausesOfLag(warnings []health.Warning, members []MemberStatus) (causes, others []health.Warning) {
+	isAffected := map[string]bool{}
+	for _, m := range members {
+		isAffected[m.Name] = m.Behind
+	}
+	for _, w := range warnings {
+		if w.IsAboutFailingRequests() {
+			isAffected[w.Node] = true
+		}
+	}
+	for _, w := range warnings {
+		if isAffected[w.Node] && health.CanExplainLag(w.Warning) {
+			causes = append(causes, w)
+		} else {
+			others = append(others, w)
+		}
+	}
+	return causes, others
+}
+
+// describeUncountedFailures returns the value of Status.Health if the clients of a member fail in a way that no report
+// of failing requests shows, and otherwise "". Clocks matter only if clients need tokens.
+func describeUncountedFailures(warnings []health.Warning, needsTokens bool) string {
+	codes := []health.Code{health.CertificateExpiry, health.MemberSilent}
+	if needsTokens {
+		codes = append(codes, health.ClockSkew)
+	}
+	for _, w := range warnings {
+		if w.Severity == admin.SeverityCritical && slices.Contains(codes, health.Code(w.Code)) {
+			return w.Note
+		}
+	}
+	return ""
+}
