@@ -38,6 +38,16 @@ func clockSkewWarnings(s Status) (lines []string) {
 	return lines
 }
 
+// exceedsTokenLeeway reports whether the clocks of two members differ so much that one rejects the other's tokens.
+func exceedsTokenLeeway(s Status) bool {
+	var earliest, latest time.Duration
+	for _, m := range s.Members {
+		earliest = min(earliest, m.ClockAhead)
+		latest = max(latest, m.ClockAhead)
+	}
+	return latest > earliest+tokenLeeway
+}
+
 func formatClockSkew(ahead time.Duration) string {
 	if ahead < 0 {
 		return (-ahead).Round(time.Second).String() + " behind"

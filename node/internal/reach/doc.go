@@ -13,6 +13,7 @@
 //	cutoff.go   whether this node has lost all links to the voters
 //	status.go   the broken links in the status, and their warnings
 //	delays.go   measures the delays of this node's disk, link and process
+//	delays_link.go  probes for the delay of the link, and for lost packets
 //	outliers.go decides which members are slow
 //
 // A link has a direction: it is broken if one member cannot open a TCP connection to the peer port
