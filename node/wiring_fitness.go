@@ -81,7 +81,7 @@ func (n *Node) findFault() fitness.Fault {
 		return fitness.Fault{Grade: fitness.Stale, Reason: "this node's links to the voters are broken"}
 	case n.disk.Full() != nil || !n.disk.CanCreateFiles():
 		return fitness.Fault{Grade: fitness.NoPushes, Reason: "this node cannot store blobs"}
-	case slices.Contains(n.listSlowMembers(), n.id()):
+	case n.links.IsSlow():
 		return fitness.Fault{Grade: fitness.Slow, Reason: "this node is much slower than the others"}
 	}
 	return fitness.Fault{}
