@@ -33,10 +33,16 @@ func (c *Catalog) RecordLoss(loss Loss) error {
 	return repair.RecordLoss(c.cfg.Dir, loss, c.cfg.Now())
 }
 
-func (c *Catalog) listLosses() []Loss { return repair.ListLosses(c.cfg.Dir, c.cfg.Now()) }
+func (c *Catalog) listLosses() []Loss {
+	losses, _ := repair.ListLosses(c.cfg.Dir, c.cfg.Now()) // an unreadable directory is no sign of a loss
+	return losses
+}
 
 // MayLackReferences reports whether the tags of stored blobs may be lost, so that none must be collected.
-func (c *Catalog) MayLackReferences() bool { return len(c.listLosses()) > 0 }
+func (c *Catalog) MayLackReferences() bool {
+	losses, err := repair.ListLosses(c.cfg.Dir, c.cfg.Now())
+	return len(losses) > 0 || err != nil
+}
 
 // IsReseeded reports whether a site lacks the tags of its blobs, and FinishReseed has not been called since.
 func (c *Catalog) IsReseeded() bool {

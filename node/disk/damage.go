@@ -81,11 +81,19 @@ func (s *Store) noteOpenResult(d digest.Digest, err error) {
 		return
 	}
 	if _, isKnown := s.unopenable.LoadOrStore(d, err); !isKnown {
-		s.damageLog.add(d, time.Now())
 		select {
 		case s.newlyUnopenable <- d:
 		default: // the reconcile pass that the queued blobs cause finds this one too
 		}
+	}
+}
+
+// noteReplacement records that d has a new file. Only now does an old one that could not be opened count as damaged,
+// because it might have opened again. Wrong permissions say nothing about the disk.
+func (s *Store) noteReplacement(d digest.Digest) {
+	cause, wasUnopenable := s.unopenable.LoadAndDelete(d)
+	if wasUnopenable && !errors.Is(cause.(error), fs.ErrPermission) {
+		s.damageLog.add(d, time.Now())
 	}
 }
 

@@ -150,3 +150,35 @@ func TestReadsWaitForNoWrite(t *testing.T) {
 		t.Errorf("eviction does not see the read: removed: %t, last used %v; %v", removed, used, err)
 	}
 }
+
+func TestOnlyReplacedFilesCountAsDamaged(t *testing.T) {
+	for _, row := range []struct {
+		fault                 syscall.Errno
+		isReplaced, isDamaged bool
+	}{{syscall.EACCES, false, false}, {syscall.EACCES, true, false}, {syscall.EIO, false, false}, {syscall.EIO, true, true}} {
+		var isFailing atomic.Bool
+		s := newStore(t, Config{sys: osHooks{openBlob: func(path string) (*os.File, error) {
+			if isFailing.Load() {
+				return nil, row.fault
+			}
+			return openWithoutAccessTime(path)
+		}}})
+		for i := range minFailingBlobs {
+			b, d := content(10 + i)
+			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+			isFailing.Store(true)
+			_, _, err := s.Open(t.Context(), d)
+			wantErr(t, err, row.fault)
+			if row.isReplaced {
+				must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+			}
+			isFailing.Store(false)
+			if !s.Has(d) {
+				t.Errorf("%+v: the blob is missing", row)
+			}
+		}
+		if warning := s.DescribeDamage(); (warning != "") != row.isDamaged {
+			t.Errorf("%+v: the warning is %q", row, warning)
+		}
+	}
+}

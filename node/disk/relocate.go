@@ -35,7 +35,7 @@ func (s *Store) renameOrRelocate(from string, d digest.Digest, path string) (dir
 		}
 	}
 	if err == nil {
-		s.unopenable.Delete(d)
+		s.noteReplacement(d)
 	}
 	return filepath.Dir(path), err
 }

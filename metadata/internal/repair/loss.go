@@ -82,7 +82,10 @@ func RecordLoss(dir string, loss Loss, now time.Time) error {
 	if loss.At.IsZero() {
 		loss.At = now
 	}
-	losses := readLossFile(dir, now)
+	losses, err := readLossFile(dir, now)
+	if err != nil {
+		return err
+	}
 	i := slices.IndexFunc(losses, loss.isSameEvent)
 	if i < 0 {
 		return writeLossFile(dir, append(losses, loss))
@@ -113,27 +116,41 @@ func writeLossFile(dir string, losses []Loss) error {
 	return durable.WriteFile(name, b)
 }
 
-// ListLosses returns the losses in dir that have not ended, including those that release 0.5.0 has recorded.
-func ListLosses(dir string, now time.Time) []Loss {
-	losses := readLossFile(dir, now)
+// ListLosses returns the losses in dir that have not ended, including those that release 0.5.0 has recorded. An error
+// means that dir cannot be read, so that it may have others.
+func ListLosses(dir string, now time.Time) ([]Loss, error) {
+	losses, readErr := readLossFile(dir, now)
 	for _, r := range ListReports(dir, now) {
 		if r.HasLostChanges {
 			losses = append(losses, Loss{At: r.At, To: r.At, Cause: "this node " + r.Repair, OldFile: r.Dir})
 		}
 	}
 	name := filepath.Join(dir, reseededFile)
-	if _, err := durable.StatWithCopy(name); !errors.Is(err, fs.ErrNotExist) {
+	switch _, err := durable.StatWithCopy(name); {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil && !isListed(name):
+		return losses, err
+	default:
 		losses = append(losses, Loss{Cause: "the site lost its metadata", EndsWithList: true, OldFile: name + "*"})
 	}
-	return losses
+	return losses, readErr
+}
+
+// isListed reports whether a file is certainly in its directory, even if its inode cannot be read.
+func isListed(name string) bool {
+	entries, _ := os.ReadDir(filepath.Dir(name))
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == filepath.Base(name) })
 }
 
 // readLossFile returns the losses of LossFile that have not ended. A damaged file counts as one, from the time of the file.
-func readLossFile(dir string, now time.Time) []Loss {
+func readLossFile(dir string, now time.Time) ([]Loss, error) {
 	name := filepath.Join(dir, LossFile)
 	info, err := os.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return nil, nil
+	}
+	if err != nil && !isListed(name) {
+		return nil, err
 	}
 	record := lossRecord{At: now, Problem: LossFile + ", which has the details, cannot be read"}
 	if err == nil {
@@ -145,7 +162,7 @@ func readLossFile(dir string, now time.Time) []Loss {
 	if len(record.Losses) == 0 {
 		record.Losses = []Loss{{At: record.At, Cause: record.Problem, OldFile: name}}
 	}
-	return slices.DeleteFunc(record.Losses, func(l Loss) bool { return !l.EndsWithList && now.Sub(l.At) >= reportTTL })
+	return slices.DeleteFunc(record.Losses, func(l Loss) bool { return !l.EndsWithList && now.Sub(l.At) >= reportTTL }), nil
 }
 
 // EndListLosses deletes the losses with EndsWithList. Like RecordLoss, it must not be called concurrently.
@@ -153,5 +170,9 @@ func EndListLosses(dir string, now time.Time) error {
 	if err := durable.RemoveWithCopy(filepath.Join(dir, reseededFile)); err != nil {
 		return err
 	}
-	return writeLossFile(dir, slices.DeleteFunc(readLossFile(dir, now), func(l Loss) bool { return l.EndsWithList }))
+	losses, err := readLossFile(dir, now)
+	if err != nil {
+		return err
+	}
+	return writeLossFile(dir, slices.DeleteFunc(losses, func(l Loss) bool { return l.EndsWithList }))
 }

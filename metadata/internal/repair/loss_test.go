@@ -24,8 +24,8 @@ func TestLossesOfEarlierRelease(t *testing.T) {
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(content), 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		now := ListLosses(dir, noon.Add(time.Hour))
-		later := ListLosses(dir, noon.Add(reportTTL))
+		now, _ := ListLosses(dir, noon.Add(time.Hour))
+		later, _ := ListLosses(dir, noon.Add(reportTTL))
 		if len(now) != 1 || (len(later) == 1) != (name == reseededFile) {
 			t.Errorf("%s: %+v, and after a week %+v", name, now, later)
 		}
@@ -40,7 +40,7 @@ func TestRecordLoss(t *testing.T) {
 		RecordLoss(dir, Loss{Cause: "a seed", EndsWithList: true}, noon),
 		EndListLosses(dir, noon),
 	)
-	losses := ListLosses(dir, noon)
+	losses, _ := ListLosses(dir, noon)
 	if err != nil || len(losses) != 1 || !slices.Equal(losses[0].Told, []string{"a", "b"}) {
 		t.Fatalf("%+v, %v", losses, err)
 	}
@@ -72,5 +72,20 @@ func TestDroppedHistoryIsNeverDeleted(t *testing.T) {
 	err := DeleteExpired(dir, noon.Add(2*reportTTL))
 	if _, statErr := os.Stat(kept); errors.Join(err, statErr) != nil || len(listAsides(dir)) != 1 {
 		t.Errorf("%v, %v; left are %q", err, statErr, listAsides(dir))
+	}
+}
+
+// A link to itself cannot be read even by root. In place of the directory it proves no loss, unlike in place of the record.
+func TestUnreadableDirectoryIsNoLoss(t *testing.T) {
+	dir := t.TempDir()
+	loop := filepath.Join(dir, LossFile)
+	if err := os.Symlink(loop, loop); err != nil {
+		t.Skip(err)
+	}
+	if losses, err := ListLosses(loop, noon); len(losses) != 0 || err == nil {
+		t.Errorf("an unreadable directory: %+v, %v", losses, err)
+	}
+	if losses, err := ListLosses(dir, noon); len(losses) != 1 || err != nil {
+		t.Errorf("an unreadable record: %+v, %v", losses, err)
 	}
 }
