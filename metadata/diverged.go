@@ -134,7 +134,8 @@ func (c *Catalog) isFollowedByKnownVoters(ctx context.Context, leader string) bo
 	followers := 0
 	for _, a := range answers {
 		hasSameVoters := a.Value.Leader != nil || slices.Equal(a.Value.Voters, led.Voters)
-		if a.Value.Term == led.Term && mayFollow(a.Value, leader) && hasSameVoters {
+		hasTakenEntry := a.Value.End.Term == led.Term // a voter names its leader after a heartbeat, and may still refuse the log
+		if a.Value.Term == led.Term && hasTakenEntry && mayFollow(a.Value, leader) && hasSameVoters {
 			followers++
 		}
 	}

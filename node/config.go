@@ -43,6 +43,7 @@ type Config struct {
 	Join         []string      // gossip addresses of any members
 	Expect       []string      // names of the initial nodes, for orchestrators that start them together
 	Found        bool          // keeps a new mesh even if another mesh has a member with this name and address
+	IgnoreStrays []string      // names of nodes from another copy of the mesh, which never make this node outdated
 	Zone         string        // site or datacenter
 	Weight       int64         // share of the blobs that the node owns, in GiB; 0 owns none, OfDisk uses the disk size or Capacity
 	NoOutside    bool          // the node never contacts upstream registries

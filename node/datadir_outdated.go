@@ -7,43 +7,28 @@ package node
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
-// checkForUnknownMembers refuses clients if this leader meets a node of its mesh and epoch that it has never admitted.
-// It sends nothing unless gossip shows such a node. attempts limits the requests to one that does not answer.
-func (n *Node) checkForUnknownMembers(ctx context.Context, attempts *backoff.Schedule) {
-	own := n.dataDir.CurrentState()
-	if !own.IsMember() || n.catalog.Renewing() != "" {
+// checkForUnknownMembers refuses clients if a node that this leader has never admitted has a later history of the mesh.
+func (n *Node) checkForUnknownMembers(ctx context.Context) {
+	if !n.dataDir.CurrentState().IsMember() || n.catalog.Renewing() != "" {
 		return
 	}
-	for _, p := range n.members.Peers() {
-		if p.Cluster != own.Cluster || !n.isUnknownNode(p.ID) || !attempts.Allow(p.ID, time.Now()) {
-			continue
-		}
-		limited, cancel := context.WithTimeout(ctx, joinTimeout)
-		hello, err := n.fetchHello(limited, p.ID)
-		isAdmitted := err == nil && hello.Cluster == own.Cluster && hello.Epoch == own.Epoch
-		isProven := isAdmitted && n.catalog.Sync(limited) == nil && n.isUnknownNode(p.ID) // current metadata has every admission
-		cancel()
-		if isProven {
-			n.refuseClientsAsOutdated(p.Name)
-			return
-		}
+	if witness := n.strays.FindWitness(ctx); witness != "" {
+		n.refuseClientsAsOutdated(witness)
 	}
 }
 
-// isUnknownNode reports whether id is certainly neither a member nor a removed one, according to the local metadata.
-func (n *Node) isUnknownNode(id string) bool {
-	if slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == id }) {
-		return false
+// clearMarkOfIgnoredStray returns a node to service that took itself for outdated because of a node in --ignore-stray.
+func (n *Node) clearMarkOfIgnoredStray() error {
+	witness := n.dataDir.CurrentState().OutdatedBy
+	if witness == "" || !slices.Contains(n.cfg.IgnoreStrays, witness) {
+		return nil
 	}
-	isRemoved, err := n.catalog.WasRemoved(id)
-	return err == nil && !isRemoved
+	n.log.Warn("this node no longer counts as outdated, because of --ignore-stray", "stray", witness)
+	return n.dataDir.SaveOutdatedBy("")
 }
 
 // refuseClientsAsOutdated takes this node out of service, also after restarts, because witness has a later history.
@@ -73,7 +58,8 @@ func (n *Node) outdatedError() error {
 
 func (n *Node) explainOutdated(witness string) error {
 	return oci.ErrUnavailable.Because("%s runs on an old copy of its data folder, and %s has a later history of this mesh: "+
-		"to continue with that, run flotilla remove %[1]s there, delete everything but mesh.secret and blobs/ in this data folder, and start %[1]s with --join; "+
+		"if %[1]s was never reset, and %[2]s comes from a copy of the mesh, restart %[1]s with --ignore-stray %[2]s, which keeps all data; "+
+		"to continue with the history of %[2]s, run flotilla remove %[1]s there, delete everything but mesh.secret and blobs/ in this data folder, and start %[1]s with --join; "+
 		"if %[2]s has no leader, or to keep this copy, see \"Virtual machine snapshots\" in docs/guides/operate/backup.md", n.cfg.Name, witness)
 }
 

@@ -22,6 +22,7 @@
 //	wiring_retention.go       connects packages retention and deletion
 //	wiring_bundles.go         connects package bundle
 //	wiring_rejoin.go          connects package rejoin
+//	wiring_strays.go          connects package stray
 //	wiring_repair.go          reports repairs of the data directory; chooses the settings of a site's seed
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach

@@ -48,6 +48,7 @@ func (n *Node) listFeatures() []feature {
 		n.rejoinFeature(),
 		n.repairFeature(),
 		n.failoverFeature(),
+		n.straysFeature(),
 		n.backupFeature(),
 		n.applyFeature(),
 		n.auditFeature(),

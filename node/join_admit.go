@@ -12,18 +12,19 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
 // Paths of the join protocol. Callers need the mesh secret, but not membership.
 const (
-	helloPath   = "/node/hello"
+	helloPath   = stray.HelloPath
 	joinPath    = "/node/join"
 	promisePath = "/node/promise"
 )
 
 func isJoinPath(path string) bool {
-	return path == helloPath || path == joinPath || path == promisePath || path == failover.Path
+	return path == helloPath || path == joinPath || path == promisePath || path == failover.Path || path == stray.StandingPath
 }
 
 // joinHandler serves the join protocol to nodes that have the mesh secret.
@@ -56,7 +57,9 @@ func (n *Node) joinHandler() http.Handler {
 		}
 		writeJSON(w, admitted)
 	})
-	mux.Handle(failover.Path, n.failover.Handler(func(r *http.Request) string { return callerFromContext(r.Context()).ID }, writePeerError))
+	identify := func(r *http.Request) string { return callerFromContext(r.Context()).ID }
+	mux.Handle(failover.Path, n.failover.Handler(identify, writePeerError))
+	mux.Handle("POST "+stray.StandingPath, n.strays.StandingHandler(identify, writePeerError))
 	return mux
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -130,7 +129,7 @@ func (n *Node) failIfRemoved(ctx context.Context) {
 }
 
 // isRemoved reports whether this node was removed from the mesh, according to its own metadata or to a peer.
-// It stops asking after three peers have answered. A single confirmation is enough, because a peer confirms a
+// It stops asking after three peers have answered. One credible confirmation is enough, because a peer confirms a
 // removal only when it is certain.
 func (n *Node) isRemoved(ctx context.Context) bool {
 	if isRemoved, err := n.catalog.WasRemoved(n.id()); isRemoved && err == nil {
@@ -146,7 +145,7 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 			continue
 		}
 		if hello, err := n.fetchHello(ctx, p.ID); err == nil {
-			if hello.Gone {
+			if hello.Gone && n.strays.IsRemovalCredible(ctx, p.ID) {
 				return true
 			}
 			got++
@@ -155,8 +154,18 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 	return false
 }
 
-// failOnNewerEpoch fences and stops a node whose mesh was recovered without it. The old epoch may still
+// failOnLaterEpoch fences and stops the node once its mesh was recovered without it. The old epoch may still
 // have a quorum of running nodes, and any pushes that they accepted would be lost.
-func (n *Node) failOnNewerEpoch(epoch metadata.Epoch) {
-	n.fail(n.dataDir.Fence(epoch))
+func (n *Node) failOnLaterEpoch(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case member := <-n.laterEpochs:
+			isClone := n.clones.IsRecoveredClone(ctx, member.ID, n.dataDir.CurrentState().Epoch, member.Epoch)
+			if !isClone && ctx.Err() == nil {
+				n.fail(n.dataDir.Fence(member.Epoch))
+			}
+		}
+	}
 }

@@ -45,6 +45,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
 	"github.com/flotilla-registry/flotilla/node/internal/space"
+	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -159,6 +160,12 @@ type Node struct {
 	probeDue     sync.Map                // UUID -> true for members whose connection ended or could not be opened
 	notices      chan displacementNotice // queue of processDisplacementNotices
 
+	// Detection of strays and clones.
+	prober      stray.Prober
+	strays      *stray.Judge
+	clones      *stray.Clones
+	laterEpochs chan trust.Identity // queue of failOnLaterEpoch
+
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]
 	assessment meshAssessment
@@ -216,6 +223,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		latency:    newLatencyMetrics(),
 	}
 	n.log = slog.New(memberNameHandler{n.recentLog.Tee(cfg.Log.Handler()), &n.logNames})
+	n.laterEpochs = make(chan trust.Identity, 1)
 	n.fingerprint = machineFingerprint(cfg.Name)
 	n.stopOnce = sync.OnceFunc(n.stopComponents)
 	var lifetime context.Context
@@ -250,6 +258,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	if err := n.openPorts(ctx); err != nil {
+		return err
+	}
+	if err := n.clearMarkOfIgnoredStray(); err != nil {
 		return err
 	}
 	if n.disk, err = n.openDisk(); err != nil {
@@ -290,6 +301,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.census.Connect(n.censusConfig())
 	n.fleet.Connect(n.fleetConfig())
 	n.archiver = n.openArchiver()
+	n.strays = &stray.Judge{ID: n.id(), Catalog: n.catalog, Gossip: n.members, Client: n.joinClient, Ignored: n.cfg.IgnoreStrays}
+	n.clones = &stray.Clones{Prober: n.prober, Catalog: n.catalog, Gossip: n.members}
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
@@ -339,6 +352,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		})
 	}
 	n.running.Go(func() { n.processDisplacementNotices(lifetime) })
+	n.running.Go(func() { n.failIfClone(lifetime) })
+	n.running.Go(func() { n.failOnLaterEpoch(lifetime) })
 	n.running.Go(func() { n.probeMissingMembers(lifetime) })
 	n.running.Go(func() { n.runLinkMonitor(lifetime) })
 	n.running.Go(func() { n.watchAddress(lifetime) })

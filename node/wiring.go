@@ -77,7 +77,12 @@ func (n *Node) openTrust() error {
 	if n.trust, err = trust.New(secrets, n.dataDir.CurrentState().ID, n.dataDir.Key); err != nil {
 		return err
 	}
-	n.trust.Outlived, n.trust.Left = n.failOnNewerEpoch, n.markForProbe
+	n.trust.OutlivedBy = n.queueLaterEpoch
+	n.trust.Left = n.markForProbe
+	n.prober.Network = n.cfg.Network
+	if n.prober.Trust, err = trust.New(secrets, n.id(), n.dataDir.Key); err != nil {
+		return err
+	}
 	n.sealer = sealed.NewSealer(n.trust, n.listSecretKinds())
 	state := n.dataDir.CurrentState()
 	return n.trust.Enter(metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch})
@@ -95,6 +100,9 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 		}
 	}
 	n.address = n.chooseAddress(ctx)
+	if err := n.refuseToStartAsClone(ctx); err != nil {
+		return err
+	}
 	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.address.ResolveListen(n.cfg.Listen)); err != nil {
 		return err
 	}
@@ -108,6 +116,9 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
 	_, peerPort, _ := net.SplitHostPort(ln.Addr().String())
 	n.peerAddr = net.JoinHostPort(n.address.Host(), peerPort)
+	if err := n.dataDir.SaveLastRun(net.JoinHostPort(n.address.IP().String(), peerPort)); err != nil {
+		n.log.Debug("could not store this node's peer address", "error", err) // a full or read-only disk has its own warning
+	}
 	n.peerNetwork = n.cfg.Network.WithKnownIPs(func(addr string) netip.Addr { return address.FindPeerIP(n.members.KnownPeers(), addr) })
 	n.links = n.openLinkMonitor()
 	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.peerNetwork}

@@ -23,7 +23,6 @@ import (
 
 // repairFeature reports what repairs and recoveries have done to the data directory.
 func (n *Node) repairFeature() feature {
-	var attempts backoff.Schedule
 	return feature{
 		name: "repair",
 		jobs: []job{
@@ -31,9 +30,6 @@ func (n *Node) repairFeature() feature {
 				if err := finishReseed(ctx, n.catalog, n.site); err != nil {
 					n.log.Warn("cannot record that the site has its images again", "error", err)
 				}
-			}},
-			{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: func(ctx context.Context) {
-				n.checkForUnknownMembers(ctx, &attempts)
 			}},
 		},
 		warnings: []health.Source{

@@ -330,7 +330,7 @@ func listUntestedRemedies() map[string][]string {
 			"link-broken", "isolated", "recovery-loss", "metadata-repaired", "overloaded", "certificate-expiry", "certificate-defect", "tls-reload",
 			"secret-rotation", "metadata-unwritable", "upstream-down", "unclassified", "member-duplicate", "mesh-of-two", "zone-spelling",
 			"issuer-keys", "node-accounts", "node-token-server", "token-server", "audit-log", "blocked-names", "clock-skew", "level-held",
-			"metadata-mismatch", "metadata-waiting", "metadata-outdated", "leader-refused",
+			"metadata-mismatch", "metadata-waiting", "metadata-outdated", "leader-refused", "stray-node",
 			"pulls-failing", "pushes-failing", "disk-unwritable",
 		},
 		"the command only shows details, and changes nothing": {

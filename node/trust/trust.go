@@ -65,6 +65,9 @@ type Trust struct {
 	// later epoch than this node's. It must return quickly. Set it before the first connection.
 	Outlived func(epoch metadata.Epoch)
 
+	// OutlivedBy is like Outlived, but also names the member.
+	OutlivedBy func(member Identity)
+
 	id   string
 	key  ed25519.PrivateKey
 	keys []derivedKeys // one per secret; the first signs our certificate, and all are accepted from peers
@@ -230,7 +233,7 @@ var (
 )
 
 // laterEpochError rejects a certificate that has a member's key and a later epoch than this node's.
-type laterEpochError struct{ epoch metadata.Epoch }
+type laterEpochError struct{ member Identity }
 
 func (laterEpochError) Error() string { return errOtherEpoch.Error() }
 
@@ -277,7 +280,7 @@ func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
 		}
 		if peer.Epoch != t.cluster.Epoch {
 			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch {
-				return Identity{}, laterEpochError{peer.Epoch}
+				return Identity{}, laterEpochError{peer}
 			}
 			return Identity{}, errOtherEpoch
 		}
@@ -382,7 +385,10 @@ func (t *Trust) Handshake(ctx context.Context, newConn func(net.Conn, *tls.Confi
 		return tc, err
 	}
 	if t.Outlived != nil {
-		t.Outlived(later.epoch)
+		t.Outlived(later.member.Epoch)
+	}
+	if t.OutlivedBy != nil {
+		t.OutlivedBy(later.member)
 	}
 	if tc.ConnectionState().NegotiatedProtocol == ProtoCall {
 		return tc, nil

@@ -112,6 +112,8 @@ var actions = map[string]action{
 	"silence":           {run: (*world).silenceLink},
 	"flow":              {run: (*world).releaseTransfers},
 	"kill":              {run: (*world).killPlace},
+	"clone":             {run: (*world).startClone},
+	"stray":             {run: (*world).startStray},
 	"crash":             {run: (*world).crashAfterAnswer},
 	"check-dispensable": {run: (*world).checkDispensable},
 	"check-copies":      {run: (*world).checkCopies},

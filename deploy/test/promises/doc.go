@@ -129,6 +129,7 @@
 //	steps_losses_test.go      a removed pin, and a centre that returns to a disk snapshot
 //	steps_faults_test.go      cut links, restarts, passing days and lost files
 //	steps_metadata_test.go    damaged metadata
+//	steps_strays_test.go      stray and cloned machines
 //	steps_outcomes_test.go    pushes that fail for an unknown cause
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_limits_test.go      a paused shop without budget

@@ -22,6 +22,16 @@ func FindPeerIP(peers []gossip.Peer, hostPort string) netip.Addr {
 	return netip.Addr{}
 }
 
+// ResolvePeerAddr returns hostPort with the result of FindPeerIP as its host, if there is one.
+func ResolvePeerAddr(peers []gossip.Peer, hostPort string) string {
+	ip := FindPeerIP(peers, hostPort)
+	if !ip.IsValid() {
+		return hostPort
+	}
+	_, port, _ := net.SplitHostPort(hostPort)
+	return net.JoinHostPort(ip.String(), port)
+}
+
 // listPeerHosts returns the distinct hosts of peers, sorted. They are IP addresses where gossip has usable ones.
 func listPeerHosts(peers []gossip.Peer) (hosts []string) {
 	for _, p := range peers {

@@ -38,6 +38,7 @@ import (
 //   - applied.json: the last version of the file of --apply
 //   - pulls.json: pulls that the metadata does not have yet
 //   - address.json: the address that this node chose last
+//   - last-run.json: the peer address of the last run
 //   - limited: present if the node first started with --capacity or --volume-size
 //   - site.seed: the identity and settings of a site of one node
 //   - sole-voter.json: the members, while this node is the only voter of several
@@ -93,7 +94,7 @@ type State struct {
 	// Node.refuseClientsIfDisplaced.
 	Displaced string `json:"displaced,omitempty"`
 	// OutdatedBy is the name of a node that has shown this directory to be an old copy; see
-	// Node.refuseClientsAsOutdated. A recovery clears it.
+	// Node.refuseClientsAsOutdated. A recovery or --ignore-stray clears it.
 	OutdatedBy string `json:"outdatedBy,omitempty"`
 	// HasHeldBlobs is true once this node has recorded a loss for blobs that it brought into an empty mesh. It does
 	// so only once, so that the hold can end.
@@ -233,7 +234,8 @@ func (f *Dir) SaveDisplacedMeshID(mesh string) error {
 	return f.saveIfChanged(next)
 }
 
-// SaveOutdatedBy records that the named node has a later history of the mesh than this directory.
+// SaveOutdatedBy records that the named node has a later history of the mesh than this directory. An empty name clears
+// the record.
 func (f *Dir) SaveOutdatedBy(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -5,6 +5,7 @@
 //	copies.go    second copies of the files that cannot be derived again
 //	mount.go     detects an empty directory whose disk is not mounted
 //	fence.go     keeps a node from starting after a recovery without it
+//	last_run.go  where the node last ran, so that a copy finds its original
 //	prepare.go   the steps before a start: planned recoveries and new identities
 //	recovery.go  starts a new epoch, and records where the log ended
 package datadir

@@ -37,6 +37,7 @@ const (
 	UpstreamAccount    Code = "upstream-account"
 	UpstreamDown       Code = "upstream-down"
 	Unclassified       Code = "unclassified"
+	StrayNode          Code = "stray-node"
 	MemberDuplicate    Code = "member-duplicate"
 	MembersDown        Code = "members-down"
 	MemberSlow         Code = "member-slow"
@@ -167,6 +168,7 @@ var Kinds = []Kind{
 		recovery: "the upstreams answer again"},
 	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member with another version reports a problem", More: seeNodes},
 	{Code: MemberDuplicate, Severity: critical, Scope: wholeMesh, Summary: "a node runs twice", More: seeNodes, isWitnessed: true},
+	{Code: StrayNode, Severity: warning, Scope: wholeMesh, Summary: "a node of another copy of the mesh is refused", More: seeStatus, isWitnessed: true},
 	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes},
 	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "most voters are down", More: seeNodes},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,

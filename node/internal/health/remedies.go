@@ -62,6 +62,8 @@ func (k Kind) Remedy() string {
 		return "enter the credentials again with flotilla upstream set HOST --password-stdin"
 	case Unclassified:
 		return "read the log of that member"
+	case StrayNode:
+		return "stop the node that the warning names, and see \"A stray node\" in docs/guides/operate/backup.md before you empty its data directory"
 	case MemberDuplicate:
 		return "stop the node that runs on a copy of the other's data directory, and empty that copy before the node starts again"
 	case MembersDown, PinMembersDown, RepairBlocked:

@@ -126,6 +126,7 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *cli.LogOptions {
 	f.StringSliceVar(&cfg.Join, "join", nil, "gossip addresses (HOST:5002) of any members; a DNS name may have several addresses; retried until one answers")
 	f.StringSliceVar(&cfg.Expect, "expect", nil, "names of the initial nodes; if they have no mesh yet, the alphabetically first creates it")
 	f.BoolVar(&cfg.Found, "found", false, "keep the new mesh that this node has created, although another mesh lists it as a member")
+	f.StringSliceVar(&cfg.IgnoreStrays, "ignore-stray", nil, "names of nodes from another copy of this mesh; a node that they have marked as outdated serves again")
 	f.BoolVar(&cfg.Managed, "managed", false, "an orchestrator keeps the node's name unique: the node replaces a dead member of its name, joins again after a removal, and idles after a drain")
 	f.StringVar(&cfg.Recover, "recover", "", "recover from the permanent loss of the quorum, once for each ID that you give here; with several zones, ID@ZONE names the one that recovers; needs --managed")
 	f.StringVar(&cfg.Zone, "zone", cfg.Zone, "datacenter or other trusted place of the node")
