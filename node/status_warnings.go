@@ -138,5 +138,5 @@ func (n *Node) duplicateMemberWarnings() (lines []string) {
 	for _, r := range n.members.Rivals() {
 		lines = append(lines, fmt.Sprintf("%s is announced at %s and at %s: one runs on a copy of the other's data folder; stop the copy, delete everything but mesh.secret in its folder, and start it with --join and another --name", r.Name, r.Addrs[0], r.Addrs[1]))
 	}
-	return lines
+	return append(lines, n.clones.DescribeRecoveredClones()...)
 }

@@ -12,12 +12,9 @@ import (
 
 func (n *Node) straysFeature() feature {
 	return feature{
-		name: "strays",
-		jobs: []job{{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: n.checkForUnknownMembers}},
-		warnings: []health.Source{
-			health.FromLines(health.StrayNode, n.strays.DescribeStrays),
-			health.FromLines(health.MemberDuplicate, n.clones.DescribeRecoveredClones),
-		},
+		name:     "strays",
+		jobs:     []job{{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: n.checkForUnknownMembers}},
+		warnings: []health.Source{health.FromLines(health.StrayNode, n.strays.DescribeStrays)},
 	}
 }
 
