@@ -38,6 +38,7 @@
 //	background_repair.go      jobs that expire metadata, and replicate and scrub blobs
 //	timing.go                 intervals and timeouts, with and without Config.Quick
 //	reload.go                 what a node does on SIGHUP
+//	shutdown.go               stops a node that has failed, within a time limit
 //	shutdown_delay.go         keeps serving while clients move to other nodes
 //
 // Configuration and data directory:
