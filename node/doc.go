@@ -23,6 +23,7 @@
 //	wiring_retention.go       connects packages retention and deletion
 //	wiring_bundles.go         connects package bundle
 //	wiring_rejoin.go          connects package rejoin
+//	wiring_strays.go          connects package stray
 //	wiring_repair.go          reports repairs of the data directory; chooses the settings of a site's seed
 //	wiring_failover.go        connects package failover
 //	wiring_reach.go           connects package reach
@@ -40,6 +41,7 @@
 //	background_repair.go      jobs that expire metadata, and replicate and scrub blobs
 //	timing.go                 intervals and timeouts, with and without Config.Quick
 //	reload.go                 what a node does on SIGHUP
+//	shutdown.go               stops a node that has failed, within a time limit
 //	shutdown_delay.go         keeps serving while clients move to other nodes
 //
 // Configuration and data directory:

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +45,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
 	"github.com/flotilla-registry/flotilla/node/internal/space"
+	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -162,6 +162,12 @@ type Node struct {
 	probeDue     sync.Map                // UUID -> true for members whose connection ended or could not be opened
 	notices      chan displacementNotice // queue of processDisplacementNotices
 
+	// Detection of strays and clones.
+	prober      stray.Prober
+	strays      *stray.Judge
+	clones      *stray.Clones
+	laterEpochs chan trust.Identity // queue of failOnLaterEpoch
+
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]
 	assessment meshAssessment
@@ -220,6 +226,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		latency:    newLatencyMetrics(),
 	}
 	n.log = slog.New(memberNameHandler{n.recentLog.Tee(cfg.Log.Handler()), &n.logNames})
+	n.laterEpochs = make(chan trust.Identity, 1)
 	n.fingerprint = machineFingerprint(cfg.Name)
 	n.stopOnce = sync.OnceFunc(n.stopComponents)
 	var lifetime context.Context
@@ -254,6 +261,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	if err := n.openPorts(ctx); err != nil {
+		return err
+	}
+	if err := n.clearMarkOfIgnoredStray(); err != nil {
 		return err
 	}
 	if n.disk, err = n.openDisk(); err != nil {
@@ -294,6 +304,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.census.Connect(n.censusConfig())
 	n.fleet.Connect(n.fleetConfig())
 	n.archiver = n.openArchiver()
+	n.strays = &stray.Judge{ID: n.id(), Catalog: n.catalog, Gossip: n.members, Client: n.joinClient, Ignored: n.cfg.IgnoreStrays}
+	n.clones = &stray.Clones{Prober: n.prober, Catalog: n.catalog, Gossip: n.members}
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
@@ -344,6 +356,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		})
 	}
 	n.running.Go(func() { n.processDisplacementNotices(lifetime) })
+	n.running.Go(func() { n.failIfClone(lifetime) })
+	n.running.Go(func() { n.failOnLaterEpoch(lifetime) })
 	n.running.Go(func() { n.probeMissingMembers(lifetime) })
 	n.running.Go(func() { n.runLinkMonitor(lifetime) })
 	n.running.Go(func() { n.fitness.Run(lifetime) })
@@ -379,87 +393,6 @@ func (n *Node) Wait(ctx context.Context) error {
 		return n.stopUnlessStuck()
 	case err := <-n.fatal:
 		return n.stopAfterFailure(err)
-	}
-}
-
-// stopUnlessStuck stops the node, and returns nil once it has stopped. If the node fails meanwhile, it
-// waits only failureShutdownTimeout longer, and then returns that failure.
-func (n *Node) stopUnlessStuck() error {
-	stopped := n.stopInBackground()
-	for {
-		select {
-		case <-stopped:
-			return nil
-		case err := <-n.fatal: // most likely a hung disk, which also blocks the shutdown
-			if errors.Is(err, errWritableAgain) || errors.Is(err, metadata.ErrReopen) {
-				continue
-			}
-			if n.stopWithTimeout() {
-				return nil
-			}
-			return err
-		}
-	}
-}
-
-// stopAfterFailure stops the node after the fatal error err, and returns the error for Wait to return. That
-// is nil if err only reports the removal at the end of a drain.
-func (n *Node) stopAfterFailure(err error) error {
-	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
-		if err := n.dataDir.RetireIdentity(); err != nil {
-			n.log.Warn("could not record that this node has left the mesh; the next start finds that out again", "error", err)
-		}
-	}
-	if errors.Is(err, ErrRemoved) && n.isDrained.Load() {
-		n.log.Info("drained: this node has left the mesh")
-		n.stopOnce()
-		return nil
-	}
-	if moved := (address.ChangedError{}); errors.As(err, &moved) {
-		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.From, "new", moved.To)
-		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
-		n.stopOnce()
-		return err
-	}
-	if n.isRepairedAtStart(err) {
-		n.log.Warn("this node was removed, or the mesh is being recovered; restarting the node")
-		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // the mesh no longer answers this node
-		return cmp.Or(n.stopUnlessStuck(), err)
-	}
-	if errors.Is(err, errWritableAgain) {
-		n.log.Info("the disk takes writes again; restarting the node")
-		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // new clients are refused meanwhile
-		return cmp.Or(n.stopUnlessStuck(), err)
-	}
-	if errors.Is(err, metadata.ErrReopen) {
-		return n.stopForReopen(err)
-	}
-	n.stopWithTimeout()
-	return err
-}
-
-// stopInBackground starts the shutdown and returns a channel that is closed when it is complete.
-func (n *Node) stopInBackground() <-chan struct{} {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		n.stopOnce()
-	}()
-	return done
-}
-
-// failureShutdownTimeout limits the graceful shutdown of a node that has failed.
-const failureShutdownTimeout = 5 * time.Second
-
-// stopWithTimeout stops the node and reports whether that finished within failureShutdownTimeout.
-// Goroutines that are blocked on a hung disk are left to end with the process.
-func (n *Node) stopWithTimeout() bool {
-	select {
-	case <-n.stopInBackground():
-		return true
-	case <-time.After(failureShutdownTimeout):
-		n.log.Error("graceful shutdown timed out; exiting")
-		return false
 	}
 }
 
