@@ -5,6 +5,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
@@ -32,6 +33,8 @@ type (
 	DeltaFile = deltas.DeltaFile
 	// DeltaResult counts the layers sent from one zone to another with the same outcome: as a delta, or whole for one reason.
 	DeltaResult = deltas.DeltaResult
+	// Sender supplies the bytes of a download.
+	Sender = download.Sender
 	// Names is the metadata as a reconcile pass uses it.
 	Names = reconcile.Names
 	// Wanted is a blob that some node must hold.

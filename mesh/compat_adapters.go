@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"errors"
 	"io"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 )
 
@@ -97,15 +99,15 @@ func (s basicStore) Backdate(d digest.Digest, _ time.Duration) (time.Time, bool)
 // Room is all or nothing for a Local, which tells only whether it is full.
 func (s basicStore) Room() (int64, error) { return 1 << 60, s.Full() }
 
-func (s basicStore) CanRead(d digest.Digest) bool                { return s.Has(d) }
-func (basicStore) Now() time.Time                                { return time.Now() }
-func (basicStore) Fits(int64) bool                               { return true }
-func (basicStore) SparseCopy(digest.Digest) (sparseCopy, error)  { return nil, errBasicStore }
-func (basicStore) Journal(digest.Digest) (deltas.Journal, error) { return nil, errBasicStore }
-func (basicStore) Check(context.Context, digest.Digest) error    { return errBasicStore }
-func (basicStore) Fingerprint(io.ReaderAt) (uint64, error)       { return 0, errBasicStore }
-func (basicStore) MoveUpload(oci.Upload, string) (string, error) { return "", errBasicStore }
-func (basicStore) SpareRoom() (spare, total int64, err error)    { return 0, 0, errBasicStore }
+func (s basicStore) CanRead(d digest.Digest) bool                        { return s.Has(d) }
+func (basicStore) Now() time.Time                                        { return time.Now() }
+func (basicStore) Fits(int64) bool                                       { return true }
+func (basicStore) SparseCopy(digest.Digest) (download.SparseCopy, error) { return nil, errBasicStore }
+func (basicStore) Journal(digest.Digest) (deltas.Journal, error)         { return nil, errBasicStore }
+func (basicStore) Check(context.Context, digest.Digest) error            { return errBasicStore }
+func (basicStore) Fingerprint(io.ReaderAt) (uint64, error)               { return 0, errBasicStore }
+func (basicStore) MoveUpload(oci.Upload, string) (string, error)         { return "", errBasicStore }
+func (basicStore) SpareRoom() (spare, total int64, err error)            { return 0, 0, errBasicStore }
 
 func (basicStore) Stage(context.Context, digest.Algorithm) (stagedBlob, error) {
 	return nil, errBasicStore
@@ -147,7 +149,7 @@ func completeUpstreams(o Outside) upstreamSource {
 type noRanges struct{}
 
 func (noRanges) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
-	return nil, errNoSource
+	return nil, errors.ErrUnsupported
 }
 
 // basicUpstreams stands in for upstreams that treat all blobs alike.

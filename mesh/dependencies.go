@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 )
 
@@ -62,22 +63,26 @@ type store interface {
 	reconcile.UseClock
 }
 
+// sparseStore is a Local whose downloads can have gaps. disk.Store implements it.
+type sparseStore interface {
+	SparseCopy(d digest.Digest) (download.SparseCopy, error)
+	// Fits reports whether n bytes can be written without eviction.
+	Fits(n int64) bool
+}
+
+// blobVerifier is a Local that can verify a stored blob, and quarantines it if it is damaged.
+type blobVerifier interface {
+	Check(ctx context.Context, d digest.Digest) error
+}
+
+// readProber is a Local that can tell whether it serves a blob without waiting for a write. disk.Store implements it.
+type readProber interface {
+	CanRead(d digest.Digest) bool
+}
+
 // roomMeter is a Local that knows how many bytes it can write without eviction. disk.Store implements it.
 type roomMeter interface {
 	Room() (int64, error)
-}
-
-// upstreamSource is all that Blobs needs of the upstreams. mirror.Mirror implements it, and completeUpstreams adapts
-// any other Outside.
-type upstreamSource interface {
-	Outside
-	upstreamRangeFetcher
-	backgroundFetcher
-	sharedLinkWatcher
-	deltaPreferrer
-	slowLinkAssumer
-	fetchSizer
-	EvictionRanker
 }
 
 // downloader is a Local that downloads from a Sender, and so can use the Sender's methods besides
@@ -85,26 +90,6 @@ type upstreamSource interface {
 type downloader interface {
 	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
 	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
-}
-
-// Sender supplies the bytes of a download. Package disk declares the same interface, so that neither
-// package imports the other.
-type Sender = interface {
-	// Next returns the blob's bytes from offset off, and the size of the whole blob. It gives up
-	// when ctx ends. When the returned body fails, ends early or stalls, Next is called again with
-	// the offset reached, and should switch to another source. An error from Next ends the download.
-	Next(ctx context.Context, off int64) (body io.ReadCloser, size int64, err error)
-	// Held reports whether the current body is stalled through no fault of its source, for example
-	// by a rate limit. It is called while a Read is blocked.
-	Held() bool
-	// Lied is called once, after the last body is closed, if the complete blob does not match its
-	// digest. The caller does not know which source sent the wrong bytes.
-	Lied()
-	// Resumes reports whether the first body may start in the middle of the blob, where an earlier
-	// download stopped.
-	Resumes() bool
-	// Stored is called once the blob is stored durably.
-	Stored(size int64)
 }
 
 // Pins tells which blobs this node's zone must hold, whichever nodes own them.

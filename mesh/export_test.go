@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -15,16 +16,7 @@ func (b *Blobs) RecordFastLink(zone string) {
 }
 
 // AbandonDownload ends the download of d as if its readers had come a moment too late.
-func (b *Blobs) AbandonDownload(d digest.Digest) bool {
-	f := b.demands.summarize(d).fetcher
-	if f != nil {
-		f.mu.Lock()
-		f.endErr = errAbandoned
-		f.mu.Unlock()
-		f.wake()
-	}
-	return f != nil
-}
+func (b *Blobs) AbandonDownload(d digest.Digest) bool { return b.downloads.Abandon(d) }
 
 var _ disk.WriteObserver = observedBody{}
 
@@ -33,6 +25,6 @@ type (
 	Store            = store
 	EvictingStore    = evictingStore
 	UpstreamSource   = upstreamSource
-	GrowingCopy      = growingCopy
+	GrowingCopy      = download.GrowingCopy
 	VerifiableReader = verifiableReader
 )

@@ -13,6 +13,53 @@ import (
 
 // These methods of Blobs belong to its layers. Embedding the layers would export all their other methods too.
 
+// OpenUncached is like Open, but leaves a copy neither on this node nor on the zone head. It is for
+// readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
+// that gossip reports as down are not asked, because each blob would wait for their timeouts.
+func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return b.downloads.OpenUncached(ctx, d)
+}
+
+// OpenSized calls open, which must lead to Open, for a blob that has want bytes according to the
+// metadata. If the copy has another size, its digest decides, because a mirrored manifest may be
+// wrong too. Damaged copies are quarantined, here and on other members, and open is called again.
+func (b *Blobs) OpenSized(
+	ctx context.Context, d digest.Digest, want int64, open func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error),
+) (io.ReadSeekCloser, int64, error) {
+	return b.downloads.OpenSized(ctx, d, want, open)
+}
+
+// HasLiveCopy reports whether a node that is up may hold d, which must be linked. It is false only if
+// all such nodes deny having d, because a node that does not answer may merely be behind a busy link.
+// A pushing client should then upload the blob again.
+func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
+	return b.downloads.HasLiveCopy(ctx, d)
+}
+
+// HasProvenCopy reports whether a node that is up says that it holds d. Unlike HasLiveCopy it trusts
+// neither the link nor silence, so it may cost a request to another zone. It is for callers that are about
+// to call an image complete.
+func (b *Blobs) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
+	return b.downloads.HasProvenCopy(ctx, d)
+}
+
+// HeldBy returns those of ds that a member, which may be this node, holds durably. With an error,
+// the result may be partial.
+func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
+	return b.downloads.HeldBy(ctx, node, ds)
+}
+
+// IsReceiving reports whether the download of d makes progress: its source has sent bytes within Patience.Link,
+// or shows that it computes a delta or is throttled.
+func (b *Blobs) IsReceiving(d digest.Digest) bool {
+	return b.downloads.IsReceiving(d)
+}
+
+// SlowHolders returns the IDs of the nodes in this zone that have lately sent blobs far more slowly than other holders.
+func (b *Blobs) SlowHolders() []string {
+	return b.downloads.SlowHolders()
+}
+
 // Reconcile makes one pass over all local blobs and all blobs that the metadata requires:
 //
 //  1. It deletes garbage while it scans.

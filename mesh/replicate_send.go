@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -33,7 +33,7 @@ const (
 	// slowReceiverDelay is how long a node may accept no bytes before a waiting push sends a copy
 	// to another one. It is longer than a handshake plus the answer that a download is already
 	// running.
-	slowReceiverDelay = 3 * runningDownloadWait
+	slowReceiverDelay = 3 * download.OfferTimeout
 )
 
 // placement is the replication of one blob from this disk, where it is durable, to the nodes that
@@ -44,7 +44,7 @@ type placement struct {
 	cause            Cause         // cause under which cross-zone bytes are counted
 	repo             string        // repository of the push, if known
 	staged           stagedUpload  // the streams that carried bytes during the upload
-	limiter          *rate.Limiter // nil means unthrottled
+	isRepair         bool          // the bytes keep the repair rate
 	needsTwoZones    bool          // the push always waits for a link, so round trips matter more than bytes
 	isRelay          bool          // this node passes on a copy within its zone, so a slow node is bypassed
 	wanted           int           // number of copies to make on other nodes
@@ -321,7 +321,7 @@ func (p *placement) takeFallback() (n ring.Node, ok bool) {
 // sendToNode sends the blob to one node. For a node in another zone, it first waits for a slot on
 // the link, unless the bytes are staged there. It returns the nodes to which the receiver relays the copy.
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
-	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo}
+	o := copyOffer{cause: p.cause, repo: p.repo, isRepair: p.isRepair, relayTo: relayTo}
 	o.onSlow = func() {
 		p.markSlow(n)
 		if p.isRelay {
@@ -337,7 +337,7 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		return relayed, err
 	}
 	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone,
-		&linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.self.Timeouts.Durable)
+		&linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.isRepair}, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
@@ -352,14 +352,14 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 
 // copyOffer holds the options for sending a copy to another node.
 type copyOffer struct {
-	cause         Cause         // cause under which cross-zone bytes are counted
-	repo          string        // repository of the push, if known
-	limiter       *rate.Limiter // nil means unthrottled
-	relayTo       []ring.Node   // nodes in the receiver's zone to which it should relay the copy
-	onSlow        func()        // called periodically while the receiver is slow
-	isLowPriority bool          // no push waits for the copy
-	stagedID      string        // the receiver may have a staged copy with this ID
-	offersDelta   bool          // the receiver may pull a delta instead
+	cause         Cause       // cause under which cross-zone bytes are counted
+	repo          string      // repository of the push, if known
+	isRepair      bool        // the bytes keep the repair rate
+	relayTo       []ring.Node // nodes in the receiver's zone to which it should relay the copy
+	onSlow        func()      // called periodically while the receiver is slow
+	isLowPriority bool        // no push waits for the copy
+	stagedID      string      // the receiver may have a staged copy with this ID
+	offersDelta   bool        // the receiver may pull a delta instead
 
 	// savesRoundTrips sends a tiny blob without an empty offer first, and any blob without waiting
 	// for "100 Continue".
@@ -437,8 +437,8 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		offer.stagedID = ""
 		return b.offerCopyOnce(ctx, node, d, offer)
 	}
-	offer.offersDelta = b.deltas.CanSend() && size >= minDeltaSize(b.alwaysDeltas)
-	if offer.savesRoundTrips && size <= tinyBlobSize && !offer.offersDelta {
+	offer.offersDelta = b.deltas.CanSend() && size >= download.MinDeltaSize(b.alwaysDeltas)
+	if offer.savesRoundTrips && size <= download.TinyBlobSize && !offer.offersDelta {
 		return b.putCopy(ctx, node, d, offer, f, size)
 	}
 	resp, err = b.putCopy(ctx, node, d, offer, nil, 0)
@@ -459,12 +459,10 @@ func (b *Blobs) putCopy(
 	if err != nil {
 		return nil, err
 	}
-	if offer.limiter != nil && size > 0 {
-		// Concurrent repair copies of one blob share the flag. The first to finish removes it from
-		// the map, after which the others cannot be unthrottled.
-		clientWaiting, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
-		defer b.repairSends.CompareAndDelete(d, clientWaiting)
-		r = throttledReader{ctx, r, offer.limiter, clientWaiting.(*atomic.Bool)}
+	if offer.isRepair && size > 0 {
+		throttled, release := b.downloads.ThrottleCopy(ctx, d, r)
+		defer release()
+		r = throttled
 	}
 	body := peers.NewOutgoingBody(r, peers.SendTimeouts{
 		Stall: b.self.Timeouts.Stall, Answer: b.self.Timeouts.Durable,
@@ -481,7 +479,7 @@ func (b *Blobs) putCopy(
 		sent, _ := body.Finish()
 		b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
 	}()
-	resp, err := b.peers.DoWithBody(req, body, size, size > tinyBlobSize && !offer.savesRoundTrips)
+	resp, err := b.peers.DoWithBody(req, body, size, size > download.TinyBlobSize && !offer.savesRoundTrips)
 	if err != nil && body.HasStarted() && ctx.Err() == nil {
 		return nil, fmt.Errorf("%w: %w", errConnectionBroke, err)
 	}
@@ -505,12 +503,12 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set(senderHeader, b.self.ID)
+	req.Header.Set(peers.SenderHeader, b.self.ID)
 	if len(offer.relayTo) > 0 {
 		req.Header.Set(relayHeader, joinIDs(offer.relayTo))
 	}
-	if offer.limiter != nil {
-		req.Header.Set(repairHeader, string(offer.cause))
+	if offer.isRepair {
+		req.Header.Set(peers.RepairHeader, string(offer.cause))
 	}
 	if offer.stagedID != "" {
 		req.Header.Set(stagedHeader, offer.stagedID)
@@ -519,7 +517,7 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 		req.Header.Set(link.LowPriorityHeader, "1")
 	}
 	if offer.offersDelta {
-		req.Header.Set(deltaOfferHeader, strconv.Quote(offer.repo))
+		req.Header.Set(peers.DeltaOfferHeader, strconv.Quote(offer.repo))
 	}
 	return req, nil
 }

@@ -51,7 +51,7 @@ type fingerprintMatches struct {
 // offerComparison adds the headers by which the receiver of s finds similar layers.
 func (b *Blobs) offerComparison(h http.Header, s *stageStream) {
 	if b.deltas.CanSend() {
-		h.Set(deltaOfferHeader, strconv.Quote(s.chain.repo))
+		h.Set(peers.DeltaOfferHeader, strconv.Quote(s.chain.repo))
 	}
 	if s.chain.digest == "" {
 		if fingerprint, err := b.local.Fingerprint(s.file); err == nil {
@@ -91,7 +91,7 @@ func (b *Blobs) declinesRemoteStream(response http.Header, r *http.Request, chai
 
 // findBasesForStream returns this zone's layers of the stream's repository, unless the link is too fast for a delta.
 func (b *Blobs) findBasesForStream(r *http.Request, zone string, chain stageChain) []deltas.Base {
-	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
+	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
 	if err != nil || !b.deltas.CanReceive() {
 		return nil
 	}

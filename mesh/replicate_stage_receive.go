@@ -56,20 +56,20 @@ type stageStopRequest struct {
 // copy yet: nothing reads or counts it before a PUT has brought the rest and the digest.
 type stagedCopy struct {
 	began    time.Time
-	body     *copyRequestBody // the stream; nil if the stop request came first
-	limited  io.Reader        // body, at the rate that its link allows
-	received atomic.Int64     // bytes read from body
-	isCut    atomic.Bool      // a stop request has closed body
-	ended    chan struct{}    // closed when the stream is over and size is set
-	size     int64            // bytes kept
-	taken    chan struct{}    // closed when the entry leaves stagedCopies
+	body     *peers.CopyRequestBody // the stream; nil if the stop request came first
+	limited  io.Reader              // body, at the rate that its link allows
+	received atomic.Int64           // bytes read from body
+	isCut    atomic.Bool            // a stop request has closed body
+	ended    chan struct{}          // closed when the stream is over and size is set
+	size     int64                  // bytes kept
+	taken    chan struct{}          // closed when the entry leaves stagedCopies
 
 	// blob is nil if nothing was kept. The stream's handler owns it until ended is closed, and then
 	// the caller that takes the entry owns it.
 	blob stagedBlob
 }
 
-func newStagedCopy(body *copyRequestBody) *stagedCopy {
+func newStagedCopy(body *peers.CopyRequestBody) *stagedCopy {
 	return &stagedCopy{began: time.Now(), body: body, ended: make(chan struct{}), taken: make(chan struct{})}
 }
 
@@ -193,7 +193,7 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) ||
+	if (chain.digest != "" && (b.local.Has(chain.digest) || b.downloads.IsRunning(chain.digest))) ||
 		b.declinesRemoteStream(w.Header(), r, chain) {
 		return oci.ErrUnsupported.Because("this node needs no staged copy")
 	}
@@ -205,7 +205,7 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	// The sender gives up first, after Patience.Link without bytes from its client.
-	c := newStagedCopy(newCopyRequestBody(w, r, b.self.Timeouts.Link+b.self.Timeouts.Stall))
+	c := newStagedCopy(peers.NewCopyRequestBody(w, r, b.self.Timeouts.Link+b.self.Timeouts.Stall))
 	if b.stagedCopies.getOrAdd(chain.id, c) != c {
 		b.stagedCopies.discard(blob)
 		return oci.ErrUnsupported.Because("the upload has ended, or is staged here already")
@@ -214,7 +214,7 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	c.limited = limited
 	err = b.receiveStagedCopy(r.Context(), chain, c, blob)
 	_ = limited.Close()
-	c.body.finish(w) // a stop request must not touch the connection after the handler has returned
+	c.body.Finish(w) // a stop request must not touch the connection after the handler has returned
 	b.endStagedCopy(r.Context(), chain.id, c)
 	if err != nil {
 		// net/http would keep the connection for a while, and the sender's buffers would fill the link.
@@ -300,8 +300,8 @@ func (b *Blobs) commitStagedCopy(w http.ResponseWriter, r *http.Request, blob st
 	}
 	staged := blob.Size()
 	if r.ContentLength != 0 {
-		body := newCopyRequestBody(w, r, b.self.Timeouts.Stall)
-		defer body.finish(w)
+		body := peers.NewCopyRequestBody(w, r, b.self.Timeouts.Stall)
+		defer body.Finish(w)
 		limited := b.links.LimitRequestBody(w, r, body, func() Cause { return CausePush })
 		defer limited.Close()
 		if err := blob.Append(r.Context(), limited); err != nil {

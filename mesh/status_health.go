@@ -50,7 +50,7 @@ func addHealth(h *Health, o Health) {
 func (b *Blobs) Health() Health {
 	h := b.reconciler.Health()
 	h.ZoneRate = b.links.Rate()
-	h.Inflow = b.inbound.remoteRate()
+	h.Inflow = b.downloads.RemoteRate()
 	h.Received, _ = b.links.Traffic()
 	h.Deltas, h.Saved = b.deltas.Results()
 	return h

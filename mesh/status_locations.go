@@ -67,24 +67,6 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	return w, nil
 }
 
-// HeldBy returns those of ds that a member, which may be this node, holds durably. With an error,
-// the result may be partial.
-func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
-	var held []digest.Digest
-	for part := range slices.Chunk(ds, peers.MaxHoldingsDigests) {
-		yes, err := b.holdingsOfNode(ctx, node, part)
-		if err != nil {
-			return held, err
-		}
-		for i, d := range part {
-			if yes[i] {
-				held = append(held, d)
-			}
-		}
-	}
-	return held, nil
-}
-
 // CopyStates returns the state of the copy of each of ds on a member, which may be this node.
 func (b *Blobs) CopyStates(ctx context.Context, node string, ds []digest.Digest) (states []ring.CopyState, _ error) {
 	for part := range slices.Chunk(ds, peers.MaxHoldingsDigests) {
@@ -95,16 +77,4 @@ func (b *Blobs) CopyStates(ctx context.Context, node string, ds []digest.Digest)
 		states = append(states, answer...)
 	}
 	return states, nil
-}
-
-// holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
-func (b *Blobs) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
-	if node != b.self.ID {
-		return b.peers.RequestHoldings(ctx, node, ds)
-	}
-	held := make([]bool, len(ds))
-	for i, d := range ds {
-		held[i] = b.local.Has(d)
-	}
-	return held, ctx.Err()
 }

@@ -387,7 +387,7 @@ func (c *crowd) slowLink(moves int) string {
 
 // TestNobodyIsNamedInACircle lets crowds of nodes ask, report, move, die and
 // come back in any order, at two heads that share them where the membership is
-// in doubt, and holds every wait that results against the rule in package mesh. No
+// in doubt, and holds every wait that results against the rule in package download. No
 // node may ever wait for itself, over however many others.
 func TestNobodyIsNamedInACircle(t *testing.T) {
 	for seed := range uint64(300) {
@@ -495,7 +495,7 @@ func (w *waits) step(n *filler) {
 	if to == nil || to == n || s.Done {
 		return
 	}
-	// What the node that is asked checks: see openGrowingCopy in package mesh.
+	// What the node that is asked checks: see openGrowingCopy in package download.
 	if to.at > n.at || (n.at == 0 && to.place != 0 && to.place < n.place) {
 		n.from = to
 	} else {

@@ -104,3 +104,13 @@ func (d deadlineWriter) Write(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// AsOCIError returns err if it is an oci.Error, and wraps any other error, such as a timeout, in
+// ErrUnavailable so that clients get a known error code.
+func AsOCIError(err error) error {
+	var known *oci.Error
+	if errors.As(err, &known) {
+		return err
+	}
+	return oci.ErrUnavailable.Wrap(err)
+}

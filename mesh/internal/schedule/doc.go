@@ -1,5 +1,5 @@
 // Package schedule decides which bytes of a blob a node fetches next, and from where. It does no I/O and
-// reads no clock: package mesh calls Scheduler.Step with the state of a download, and carries out the Plan.
+// reads no clock: package download calls Scheduler.Step with the state of a download, and carries out the Plan.
 //
 //	scheduler.go     the inputs and outputs; whether the stream runs
 //	fetches.go       which ranges are fetched, in which size, and when one is overtaken

@@ -1,0 +1,511 @@
+package download
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
+	"github.com/flotilla-registry/flotilla/mesh/line"
+)
+
+// maxNeighbourAttempts is how many neighbours from the zone head a node tries before it looks for a
+// source by itself.
+const maxNeighbourAttempts = 4
+
+// inflowSeconds is the time over which a node measures line.Step.Inflow. It outlasts the stalls of TCP on a full link.
+const inflowSeconds = 3
+
+// smallBlobSize is the size up to which a node does not report a finished download to the zone head,
+// which saves one request per blob. The head still assigns the node to those that start just after
+// it.
+const smallBlobSize = 1 << 20
+
+// chainRegistry holds this node's chain state: its running downloads, which other nodes can follow,
+// and the ledger of the chains for which it is the zone head.
+type chainRegistry struct {
+	ledger        *line.Ledger
+	relays        atomic.Int64                  // the streams that this node is sending to nodes behind it in chains
+	slowNeighbour atomic.Pointer[slowNeighbour] // the last one; may be nil
+
+	mu        sync.Mutex
+	downloads map[digest.Digest]*download // running downloads
+	added     chan struct{}               // closed and replaced whenever a download is added
+}
+
+// slowNeighbour is a node that this one has left in some chain, see line.Turn.Slow.
+type slowNeighbour struct {
+	node  string
+	until time.Time
+}
+
+func (s *slowNeighbour) is(node string, now time.Time) bool {
+	return s != nil && s.node == node && now.Before(s.until)
+}
+
+func newChainRegistry(self string) chainRegistry {
+	return chainRegistry{ledger: line.New(self, time.Now()), downloads: map[digest.Digest]*download{}, added: make(chan struct{})}
+}
+
+// lookup returns the running download of d, or nil.
+func (r *chainRegistry) lookup(d digest.Digest) *download {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.downloads[d]
+}
+
+// waitForDownload waits until a download of d is running, and returns it. It returns nil when ctx
+// ends.
+func (r *chainRegistry) waitForDownload(ctx context.Context, d digest.Digest) *download {
+	for {
+		r.mu.Lock()
+		dl, begun := r.downloads[d], r.added
+		r.mu.Unlock()
+		if dl != nil {
+			return dl
+		}
+		select {
+		case <-begun:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// chainPosition is a download's position in its zone's chain.
+type chainPosition struct {
+	offset       atomic.Int64              // bytes of the blob received so far
+	lastDelivery atomic.Pointer[time.Time] // when a stream that has since ended last returned bytes
+
+	mu              sync.Mutex
+	requestID       string // ID of the client request that started the download, for logs
+	place           int64
+	placeKnown      chan struct{} // closed once place is assigned, or known to remain 0
+	neighbour       string        // the node in this zone that the download reads from; "" outside the chain
+	failedNeighbour string        // the neighbour that failed, until the head has been told
+	neighbourBehind bool          // failedNeighbour is alive, but does not have the next byte yet
+	nextNeighbour   string        // the neighbour that the head wants the download to switch to
+	stream          *sourceStream // the stream being read, or nil
+	source          string        // the node that sends the current stream, or sent the last one
+	lastToldToStay  time.Time     // when the head last said to keep waiting for a silent neighbour
+	lastReport      time.Time
+	reportDelay     time.Duration // see line.Turn.Delay
+	isReporting     bool
+	referral        referral // the search for a better source in another zone
+}
+
+// localZoneHead returns the node that assigns neighbours in this zone's chain for d.
+func (b *Service) localZoneHead(d digest.Digest) string {
+	return cmp.Or(b.zoneHead(b.self.Zone, d), b.self.ID)
+}
+
+// zoneHead returns the first live, responsive node among a zone's head candidates for d, or "" if
+// there is none.
+func (b *Service) zoneHead(zone string, d digest.Digest) string {
+	for _, n := range b.self.Members.Ring().Head(d, zone) {
+		if n.ID == b.self.ID || (!n.Down && !b.peers.IsUnresponsive(n.ID)) {
+			return n.ID
+		}
+	}
+	return ""
+}
+
+// localProgress returns a progress report for the zone head's ledger that says how much of d this node has.
+func (b *Service) localProgress(d digest.Digest) line.Step {
+	s := line.Step{Node: b.self.ID, Inflow: b.inbound.all.RateOver(inflowSeconds, time.Now())}
+	if b.local.Has(d) {
+		s.Done = true
+		return s
+	}
+	if dl := b.chains.lookup(d); dl != nil {
+		s.At = dl.position.offset.Load()
+		dl.position.mu.Lock()
+		s.Place, s.From, s.Idle = dl.position.place, dl.position.neighbour, dl.position.stream.isIdleButAlive()
+		dl.position.mu.Unlock()
+	}
+	return s
+}
+
+// errWaitForZone means that the download must wait until another node has brought more of the blob
+// into the zone.
+var errWaitForZone = errors.New("another node of the zone brings it in")
+
+// openFromNeighbour opens the blob at the neighbour that the zone head assigns, and asks for another
+// neighbour if that fails. An error means that no node in the chain is ahead of this one.
+func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCloser, error) {
+	dl.register(ctx, off)
+	dl.takeImagePlace(ctx)
+	suspects := dl.b.suspects.forBlob(dl.digest)
+	for range maxNeighbourAttempts {
+		head := dl.b.self.ID
+		if dl.usesZoneHead {
+			head = dl.b.localZoneHead(dl.digest)
+		}
+		node := dl.takeNextNeighbour()
+		isPreassigned := node != ""
+		if isPreassigned {
+			clear(dl.tried) // the previous sources did not fail, so they may be asked again
+		} else {
+			t, err := dl.requestNeighbour(ctx, head, off)
+			if err != nil && dl.b.peers.IsUnresponsive(head) {
+				continue // the next candidate becomes the head
+			}
+			if t.Wait {
+				return nil, errWaitForZone
+			}
+			node = t.From
+		}
+		if node == "" || node == dl.b.self.ID {
+			break
+		}
+		isBehind := false
+		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.self.Zone) {
+			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
+			body, err := dl.openOnceAhead(ctx, q)
+			if err == nil {
+				return body, nil
+			}
+			isBehind = errors.Is(err, oci.ErrBlobUnknown)
+		}
+		dl.position.mu.Lock()
+		dl.position.neighbour = ""
+		dl.position.failedNeighbour = node
+		dl.position.neighbourBehind = isBehind
+		dl.position.mu.Unlock()
+		// A head that offers itself knows no better source in the zone. As a neighbour in a queue, it has not been asked yet.
+		if (node == head && !isPreassigned) || ctx.Err() != nil {
+			break
+		}
+	}
+	dl.position.assign(dl.position.place, "")
+	return nil, errNoSource
+}
+
+// isUsableSource reports whether node, which a zone head suggested, is another live and responsive
+// member of zone. The head may be wrong, or have an outdated view.
+func (b *Service) isUsableSource(node, zone string) bool {
+	n, known := b.self.Members.Ring().Node(node)
+	return known && n.Zone == zone && n.ID != b.self.ID && !n.Down && !b.peers.IsUnresponsive(node)
+}
+
+// publish adds the download to the chainRegistry, so that requests from other nodes can find it.
+func (dl *download) publish(ctx context.Context, off int64) {
+	dl.b.chains.mu.Lock()
+	dl.b.chains.downloads[dl.digest] = dl
+	close(dl.b.chains.added)
+	dl.b.chains.added = make(chan struct{})
+	dl.b.chains.mu.Unlock()
+	dl.position.offset.Store(off)
+	dl.position.mu.Lock()
+	defer dl.position.mu.Unlock()
+	dl.position.requestID = oci.RequestID(ctx)
+}
+
+// register publishes a download that looks for a source. Its last neighbour counts as failed, unless the head has
+// replaced it.
+func (dl *download) register(ctx context.Context, off int64) {
+	dl.publish(ctx, off)
+	dl.position.mu.Lock()
+	defer dl.position.mu.Unlock()
+	if dl.position.nextNeighbour == "" && dl.position.neighbour != "" {
+		dl.position.failedNeighbour = dl.position.neighbour
+		dl.position.neighbour = ""
+		dl.position.neighbourBehind = false
+	}
+}
+
+// unregister removes the download from the chainRegistry.
+func (dl *download) unregister() {
+	dl.b.imagePulls.noteDownloadEnd(dl.digest)
+	dl.b.chains.mu.Lock()
+	defer dl.b.chains.mu.Unlock()
+	if dl.b.chains.downloads[dl.digest] == dl {
+		delete(dl.b.chains.downloads, dl.digest)
+	}
+}
+
+// takeNextNeighbour switches to the neighbour that the head has assigned in place of the current
+// one, and returns it. It returns "" if no switch is pending.
+func (dl *download) takeNextNeighbour() string {
+	dl.position.mu.Lock()
+	defer dl.position.mu.Unlock()
+	node := dl.position.nextNeighbour
+	if node != "" {
+		dl.position.nextNeighbour = ""
+		dl.position.neighbour = node
+	}
+	return node
+}
+
+// requestNeighbour asks the zone head which node to read from, and records the answer.
+func (dl *download) requestNeighbour(ctx context.Context, head string, off int64) (line.Turn, error) {
+	dl.position.mu.Lock()
+	s := line.Step{
+		Node: dl.b.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour,
+		Early: dl.position.neighbourBehind, Ask: true,
+	}
+	dl.position.mu.Unlock()
+	for node := range dl.b.suspects.forBlob(dl.digest) {
+		s.Doubts = append(s.Doubts, node)
+	}
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, s)
+	if err != nil {
+		dl.b.self.Log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+		return line.Turn{}, err
+	}
+	dl.position.assign(t.Place, t.From)
+	return t, nil
+}
+
+// assign records the place and neighbour that the zone head assigned. A download keeps its first
+// place: the deadlock proof in doc.go depends on this.
+func (p *chainPosition) assign(place int64, from string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.place == 0 {
+		p.place = max(0, place)
+	}
+	p.neighbour = from
+	p.failedNeighbour = ""
+	p.lastReport = time.Now()
+	p.reportDelay = 0
+	select {
+	case <-p.placeKnown:
+	default:
+		close(p.placeKnown)
+	}
+}
+
+func (p *chainPosition) setNextNeighbour(node string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.nextNeighbour = node
+}
+
+// forgetSource records that no member sends a stream, so that none is told of its priority.
+func (p *chainPosition) forgetSource() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.source = ""
+}
+
+// progress returns the download's offset and its neighbour.
+func (p *chainPosition) progress() (at int64, from string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.offset.Load(), p.neighbour
+}
+
+// isBefore waits until the download's place is known, and reports whether it comes before place. The
+// wait is short, because a head assigns places without blocking.
+func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
+	select {
+	case <-p.placeKnown:
+	case <-ctx.Done():
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.place != 0 && p.place < place
+}
+
+// sendProgressReport sends the progress report s to the zone head, which may be this node, and returns the
+// head's instructions.
+func (b *Service) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
+	if head == b.self.ID {
+		return b.answerProgressReport(d, s), nil
+	}
+	var t line.Turn
+	if err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
+		return line.Turn{}, err
+	}
+	return t, nil
+}
+
+// answerProgressReport returns this node's instructions, as the zone head, for the download that has sent s. If this
+// node holds the blob, the other owners in its zone probably do too.
+func (b *Service) answerProgressReport(d digest.Digest, s line.Step) line.Turn {
+	own := b.localProgress(d)
+	if own.Done {
+		var owners []string
+		for _, n := range b.self.Members.Ring().Owners(d) {
+			if n.ID != s.Node && b.isUsableSource(n.ID, b.self.Zone) {
+				owners = append(owners, n.ID)
+			}
+		}
+		b.chains.ledger.AddOwners(d, owners, time.Now())
+	}
+	return b.chains.ledger.Step(d, s, own, time.Now())
+}
+
+// serveProgressReport answers a progress report from a node that considers this one the zone head. The
+// report applies to the authenticated caller, whichever node it names.
+func (b *Service) serveProgressReport(w http.ResponseWriter, r *http.Request) error {
+	d, err := oci.ParseDigest(r.PathValue("digest"))
+	if err != nil {
+		return err
+	}
+	var s line.Step
+	if err := json.NewDecoder(io.LimitReader(r.Body, peers.MaxMessageSize)).Decode(&s); err != nil {
+		return oci.ErrUnsupported.Because("the report of a download cannot be parsed")
+	}
+	s.Node = peer.Caller(r.Context())
+	n, known := b.self.Members.Ring().Node(s.Node)
+	switch {
+	case !known || s.Node == b.self.ID || s.At < 0:
+		return oci.ErrUnsupported.Because("the report of a download is not from another member")
+	case n.Zone != b.self.Zone:
+		return peers.WriteJSON(w, b.chains.ledger.Refer(d, s, time.Now()))
+	}
+	if _, known := b.self.Members.Ring().Node(s.From); !known {
+		s.From = ""
+	}
+	// The head's link usually feeds the chain, and these headers would be half of each response.
+	w.Header()["Date"] = nil
+	w.Header()["Content-Type"] = nil
+	_ = json.NewEncoder(w).Encode(b.answerProgressReport(d, s)) // fails only if the peer has gone
+	return nil
+}
+
+// openGrowingCopy opens the local copy that is still being downloaded, if it has more bytes than the
+// requester. A requester without any bytes may also wait for the first one, if this node comes
+// before it in the chain.
+func (b *Service) openGrowingCopy(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
+	if q.off == 0 && q.place > 0 {
+		if dl := b.chains.lookup(q.digest); dl != nil && dl.position.isBefore(ctx, q.place) {
+			return b.local.Follow(ctx, q.digest, -1)
+		}
+	}
+	return b.local.Follow(ctx, q.digest, q.off)
+}
+
+// downloadAsZoneHead joins or starts a download for a node of this zone that considers this one the
+// head. It waits for the first byte only if the requester comes after this node in the chain.
+func (b *Service) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	if q.place > 0 { // no node waits for a requester without a place, so no cycle can form
+		watching.Go(func() {
+			if dl := b.chains.waitForDownload(ctx, q.digest); dl != nil && !dl.position.isBefore(ctx, q.place) {
+				cancel()
+			}
+		})
+	}
+	own := b.newDownload(q.digest, false)
+	own.isRepair, own.isForClient, own.cause = q.isRepair, !q.isRepair, q.cause
+	fillCtx := ctx
+	if q.partial != schedule.Unwanted {
+		fillCtx = oci.WithPartialRead(ctx, q.digest, oci.PartialRead{})
+	}
+	f, size, err := b.local.FillFrom(fillCtx, q.digest, own)
+	cancel()
+	watching.Wait()
+	return f, size, err
+}
+
+// isReportDueLocked reports whether the zone head expects the next progress report. A download that receives nothing
+// ignores the head's delay, because it must learn in time whether to keep waiting.
+func (p *chainPosition) isReportDueLocked(now time.Time) bool {
+	elapsed := now.Sub(p.lastReport)
+	if p.isReporting || elapsed < line.StepEvery {
+		return false
+	}
+	return elapsed >= line.StepEvery+p.reportDelay || p.stream == nil || p.stream.idleTime() >= heartbeatInterval
+}
+
+// reportProgressAsync reports the download's offset to the zone head in the background, at most four
+// times a second. The final report (done) is always sent. If the head or a referral names a better
+// source, the current stream is closed so that the download switches.
+func (dl *download) reportProgressAsync(done bool) {
+	p := &dl.position
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	if p.place == 0 || (!done && !p.isReportDueLocked(now)) {
+		return
+	}
+	p.isReporting = true
+	p.lastReport = now
+	step := line.Step{
+		Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
+		Inflow: dl.b.inbound.all.RateOver(inflowSeconds, now), SharesLink: dl.sharesLink.Load(),
+		FromIsSlow: dl.b.chains.slowNeighbour.Load().is(p.neighbour, now),
+	}
+	source := p.source
+	referralDue := p.referral.tryStartRequest(now)
+	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
+		t := dl.reportToZoneHead(ctx, step)
+		if t.Slow != "" {
+			dl.b.chains.slowNeighbour.Store(&slowNeighbour{node: t.Slow, until: time.Now().Add(line.SlowTTL)})
+		}
+		neighbour, referred := t.From, ""
+		if neighbour == "" && referralDue {
+			referred = dl.requestReferral(ctx, source, step.At)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.isReporting = false
+		p.reportDelay = t.Delay
+		if t.Stay {
+			p.lastToldToStay = time.Now()
+		}
+		switch {
+		case p.stream == nil:
+			return
+		case neighbour != p.neighbour && dl.b.isUsableSource(neighbour, dl.b.self.Zone):
+			p.nextNeighbour = neighbour
+		case referred != "" && source == p.source:
+			p.referral.node = referred
+		default:
+			return
+		}
+		_ = p.stream.Body.Close() // the store then calls Next, which opens the new source
+	})
+}
+
+// reportToZoneHead sends a progress report to the zone head. If the head asks for a speed
+// measurement of another node, it also reports the result of that.
+func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.Turn {
+	head := dl.b.localZoneHead(dl.digest)
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, step)
+	if err == nil && t.Try != "" {
+		step.Tried, step.Speed = t.Try, dl.measureSourceSpeed(ctx, t.Try, step.At)
+		step.At, step.From = dl.position.progress()
+		t, err = dl.b.sendProgressReport(ctx, head, dl.digest, step)
+	}
+	if err != nil {
+		dl.b.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+	}
+	return t
+}
+
+// measureSourceSpeed fetches a small range from node, for at most a second, and returns the speed in
+// bytes per second. It returns 0 on failure.
+func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int64) float64 {
+	if !dl.b.isUsableSource(node, dl.b.self.Zone) || dl.CurrentCause() != link.CausePull {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, 4*line.StepEvery)
+	defer cancel()
+	begun := time.Now()
+	body, _, err := dl.b.requestBlob(ctx, http.MethodGet,
+		blobRequest{node: node, digest: dl.digest, off: off, end: off + line.TrialBytes, cause: link.CausePull})
+	if err != nil {
+		return 0
+	}
+	defer func() { _ = body.Close() }()
+	got, _ := io.Copy(io.Discard, io.LimitReader(body, line.TrialBytes)) // an older node may ignore the end of the range
+	return float64(got) / time.Since(begun).Seconds()
+}

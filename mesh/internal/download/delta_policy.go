@@ -1,0 +1,109 @@
+package download
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+)
+
+// A download minimises either bytes or time. It minimises bytes on every link if they are metered, and on
+// every link but a LAN while it runs in the background. Otherwise it takes a delta only where that is faster.
+
+// minFloorBlobSize is the size of the smallest blob for which a link's floor is measured. The delta of a
+// smaller one takes little time even where it is needless.
+const minFloorBlobSize = 2 << 20
+
+// refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
+// how large its blob is.
+func (dl *download) refreshLinkAssumptions() {
+	dl.isMetered = dl.b.upstreams.PrefersDeltas(dl.digest)
+	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, dl.b.upstreams.ExpectedSize(dl.digest))
+}
+
+// CountsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
+func (dl *download) CountsEveryByte() bool { return dl.b.alwaysDeltas || dl.isMetered }
+
+// HasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
+// because the blob lacks a durable copy until it ends, and a drain may wait for it.
+func (dl *download) HasTimeToSpare() bool {
+	if dl.isImport {
+		return dl.b.upstreams.AssumesSlowLink(dl.digest)
+	}
+	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.b.self.Members.Ring().Owners(dl.digest), dl.b.self.ID)
+}
+
+// minimisesBytes reports whether the download would rather wait than take more bytes.
+func (dl *download) minimisesBytes() bool { return dl.CountsEveryByte() || dl.HasTimeToSpare() }
+
+// MinDeltaSize returns the size of the smallest blob for which a transfer uses a delta.
+func MinDeltaSize(minimisesBytes bool) int64 {
+	if minimisesBytes {
+		return deltas.MinBlobSize
+	}
+	return deltas.MinAwaitedBlobSize
+}
+
+// classifyLink returns the class of the link to zone for this download, and the speed with which a delta must
+// keep up. That is 0 if it is unknown, or if the download minimises bytes.
+func (dl *download) classifyLink(zone string) (link.Class, int64) {
+	switch {
+	case dl.CountsEveryByte():
+		return link.Slow, 0
+	case !dl.HasTimeToSpare():
+		return dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(dl.delta.Kind()))
+	}
+	class, _ := dl.b.links.Classify(zone, link.LANRate)
+	floor, _ := dl.b.links.Speed(zone).Floor(link.ResampleInterval)
+	if class == link.Fast || (class == link.Unknown && floor >= link.LANRate) {
+		return link.Fast, 0
+	}
+	return link.Slow, 0
+}
+
+// dependsOnBlobKind reports whether the link to zone may be too fast for the delta of a compressed blob, and
+// yet slow enough for that of a raw one.
+func (dl *download) dependsOnBlobKind(zone string) bool {
+	if dl.minimisesBytes() {
+		return false
+	}
+	compressed, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.CompressedBlob))
+	raw, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.RawBlob))
+	return compressed != link.Slow && raw != link.Fast
+}
+
+// refreshLinkFloor measures the link to sender with ranges of the blob, if a background download knows nothing
+// else about its speed.
+func (dl *download) refreshLinkFloor(ctx context.Context, zone, sender string) {
+	switch class, _ := dl.b.links.Classify(zone, link.LANRate); {
+	case class != link.Unknown, dl.CountsEveryByte(), !dl.HasTimeToSpare():
+	case max(dl.size, dl.delta.expectedSize) < minFloorBlobSize, dl.delta.HasSaved():
+	case sender == "", sender == peers.UpstreamID && !dl.b.upstreams.GivesDeltas(ctx, dl.digest):
+	default:
+		dl.b.links.Speed(zone).RefreshFloor(ctx, func(ctx context.Context, n int64) error {
+			return dl.discardPrefix(ctx, zone, sender, n)
+		})
+	}
+}
+
+// discardPrefix fetches the first n bytes of the blob from sender, and only counts them.
+func (dl *download) discardPrefix(ctx context.Context, zone, sender string, n int64) (err error) {
+	var body io.ReadCloser
+	q := blobRequest{node: sender, digest: dl.digest, end: n, isRepair: true, cause: dl.CurrentCause(), durableOnly: true}
+	if sender == peers.UpstreamID {
+		body, err = dl.b.fetchUpstreamRange(ctx, q)
+	} else {
+		body, _, err = dl.b.requestBlob(ctx, http.MethodGet, q)
+	}
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	received, err := io.CopyN(io.Discard, body, n)
+	dl.b.links.CountReceived(zone, q.cause, received)
+	return err
+}

@@ -1,0 +1,138 @@
+package download
+
+import (
+	"context"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
+)
+
+const megabit = 125_000 // bytes
+
+func newBackgroundDownload(b *Service) *download {
+	dl := b.newDownload(digest.FromString("a layer"), false)
+	dl.isRepair, dl.cause = true, link.CauseRepair
+	return dl
+}
+
+// pinningNode returns a node that owns no blobs.
+func pinningNode(t *testing.T) *Service {
+	b := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
+	return b
+}
+
+// TestFloorTellsLANFromOtherLinks measures simulated links, whose shaper lets a burst pass.
+func TestFloorTellsLANFromOtherLinks(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		rate, burst int64
+		roundTrip   time.Duration
+		want        link.Class
+		maxBytes    int64
+	}{
+		"10 Mbit/s":              {10 * megabit, 16 << 10, 20 * time.Millisecond, link.Slow, 65 << 10},
+		"50 Mbit/s":              {50 * megabit, 16 << 10, 0, link.Slow, 65 << 10},
+		"50 Mbit/s, large burst": {50 * megabit, 256 << 10, 0, link.Slow, 449 << 10},
+		"satellite":              {2 * megabit, 0, 600 * time.Millisecond, link.Slow, 1},
+		"LAN":                    {1000 * megabit, 0, time.Millisecond, link.Fast, 1 << 20},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b, sent := pinningNode(t), int64(0)
+			for range 2 { // the second download reuses the measurement
+				b.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
+					sent += n
+					time.Sleep(row.roundTrip + time.Duration(min(n, max(0, sent-row.burst)))*time.Second/time.Duration(row.rate))
+					return nil
+				})
+			}
+			if got, _ := newBackgroundDownload(b).classifyLink("b"); got != row.want || sent > row.maxBytes {
+				t.Errorf("%s: class %d after %d bytes", name, got, sent)
+			}
+		})
+	}
+}
+
+func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
+	t.Parallel()
+	b := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a", Weight: 1}})
+	if newBackgroundDownload(b).delta.WaitsForDelta() {
+		t.Error("a missing durable copy waits for the smallest delta")
+	}
+}
+
+// TestSlowerMidway: where a quick link becomes slower while a layer crosses, the download asks for
+// a delta for the rest.
+func TestSlowerMidway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneService(t, peerstest.TwoZones())
+		b.links.Speed("b").RecordCapacity(100<<20, time.Now())
+		dl := b.newDownload(digest.FromString("a layer"), false)
+		dl.size = 100 << 20
+		slow := &steadyBody{left: 100 << 20, delay: 40 * time.Millisecond}
+		line := b.links.LimitResponseBody(t.Context(), slow, "far", dl.size, dl.CurrentCause, func() {})
+		body := dl.decodeRemoteBody(t.Context(), line, deltas.Response{Result: deltas.ResultFastLink}, blobRequest{node: "far"})
+		began, buf := time.Now(), make([]byte, 10_000)
+		var err error
+		for err == nil && time.Since(began) < time.Minute {
+			_, err = body.Read(buf)
+		}
+		if took := time.Since(began); err != errSlowLink || took < 10*time.Second || took > 20*time.Second {
+			t.Errorf("%v after %v", err, took)
+		}
+		if err := body.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// TestQuickAgain: a link that was thin a while ago is tried with a sample, and is no longer taken
+// for thin once that came quickly.
+func TestQuickAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneService(t, peerstest.TwoZones())
+		pace := b.links.Speed("b")
+		pace.RecordCapacity(250_000, time.Now())
+		ask := func() (*download, blobRequest, string) {
+			dl, q := b.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
+			dl.size = 100 << 20
+			dl.delta.basesLoaded, dl.delta.bases = true, []deltas.Base{{Digest: digest.FromString("its base")}}
+			return dl, q, dl.prepareDeltaRequest(t.Context(), "b", &q)
+		}
+		if _, q, how := ask(); how != "" || !q.delta.OffersBases() {
+			t.Errorf("right after: %q", how)
+		}
+		time.Sleep(link.ResampleInterval)
+		b.alwaysDeltas = true
+		if _, q, how := ask(); how != "" || q.end != 0 {
+			t.Errorf("where deltas are always taken: %q, up to %d", how, q.end)
+		}
+		b.alwaysDeltas = false
+		dl, q, how := ask()
+		if how != deltas.ResultProbing || q.end != link.SpeedSampleSize {
+			t.Fatalf("later: %q, up to %d", how, q.end)
+		}
+		q.end = link.SpeedSampleSize
+		body := dl.decodeRemoteBody(t.Context(), &steadyBody{left: link.SpeedSampleSize}, deltas.Response{Result: how}, q)
+		if _, err := io.Copy(io.Discard, body); err != nil {
+			t.Fatal(err)
+		}
+		if class, _ := b.links.Classify("b", link.FastRate); class != link.Unknown {
+			t.Errorf("after a quick sample the link is %v", class)
+		}
+	})
+}
+
+type noRelatives struct{}
+
+func (noRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) { return nil, nil }
+
+func (noRelatives) DeltaBases(digest.Digest, string, int) (deltas.Candidates, error) {
+	return deltas.Candidates{}, nil
+}

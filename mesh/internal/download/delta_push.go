@@ -1,0 +1,70 @@
+package download
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strconv"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+)
+
+// acceptsDeltaOffer reports whether this node should pull a blob from the sender of r, an empty PUT that
+// offers the blob as a delta. It should if this zone has a base for the delta. After a long idle period the
+// link's speed is unknown, and the download measures it first.
+func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
+	zone, cause, other := dl.b.links.RemoteZoneAndCause(r)
+	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
+	if !other || err != nil || dl.b.peers.IsUnresponsive(peer.Caller(r.Context())) {
+		return false
+	}
+	dl.isPush, dl.isLowPriority = cause == link.CausePush, r.Header.Get(link.LowPriorityHeader) != ""
+	dl.delta.repo = repo
+	bases, _, _ := dl.deltaBases(r.Context(), zone, "", 0)
+	return len(bases) > 0
+}
+
+// noDeltaReason returns why the PUT r carries the whole blob instead of a delta. It returns "" if
+// the sender is in this zone.
+func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
+	zone, _, other := dl.b.links.RemoteZoneAndCause(r)
+	if !other {
+		return ""
+	}
+	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
+	dl.delta.repo = repo
+	switch bases, _, why := dl.deltaBases(ctx, zone, "", 0); {
+	case err != nil && (len(bases) > 0 || why == deltas.ResultNoBase): // the sender offered no delta, and without its repository bases may be missed
+		return deltas.ResultUnsupported
+	case len(bases) > 0:
+		return deltas.ResultBroken // there is a base, but this node could not pull from the sender
+	default:
+		return why
+	}
+}
+
+// pullFromOfferer is a download whose first source is the node that offered the blob.
+type pullFromOfferer struct {
+	*download
+	offerer string
+}
+
+// Next implements Sender.
+func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+	if f.size < 0 {
+		f.joinChainAsOrigin(ctx, off)
+	}
+	if body, err := f.continueWithRanges(ctx, off); body != nil || err != nil {
+		return body, f.size, err
+	}
+	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
+		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
+			f.b.deltas.NoteLayer(f.digest, f.size)
+			return f.throttleInBackground(ctx, body), f.size, nil
+		}
+	}
+	return f.openStream(ctx, off)
+}

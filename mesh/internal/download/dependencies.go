@@ -1,0 +1,78 @@
+package download
+
+import (
+	"context"
+	"io"
+	"net/http"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// Store is this node's disk. mesh.Local and the optional interfaces beside it describe the methods.
+type Store interface {
+	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
+	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
+	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
+	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
+	Follow(ctx context.Context, d digest.Digest, ahead int64) (io.ReadSeekCloser, int64, bool)
+	SparseCopy(d digest.Digest) (SparseCopy, error)
+	Has(d digest.Digest) bool
+	CanRead(d digest.Digest) bool
+	Touch(d digest.Digest) (size int64, held bool)
+	Check(ctx context.Context, d digest.Digest) error
+	Fits(n int64) bool
+	Full() error
+}
+
+// Sender supplies the bytes of a download. Package disk declares the same interface, so that neither
+// package imports the other.
+type Sender = interface {
+	// Next returns the blob's bytes from offset off, and the size of the whole blob. It gives up
+	// when ctx ends. When the returned body fails, ends early or stalls, Next is called again with
+	// the offset reached, and should switch to another source. An error from Next ends the download.
+	Next(ctx context.Context, off int64) (body io.ReadCloser, size int64, err error)
+	// Held reports whether the current body is stalled through no fault of its source, for example
+	// by a rate limit. It is called while a Read is blocked.
+	Held() bool
+	// Lied is called once, after the last body is closed, if the complete blob does not match its
+	// digest. The caller does not know which source sent the wrong bytes.
+	Lied()
+	// Resumes reports whether the first body may start in the middle of the blob, where an earlier
+	// download stopped.
+	Resumes() bool
+	// Stored is called once the blob is stored durably.
+	Stored(size int64)
+}
+
+// SparseCopy is the file of a running download. Package disk declares the same interface, and describes it.
+type SparseCopy = interface {
+	WriteAt(ctx context.Context, p []byte, off int64) error
+	ReadPresent(p []byte, off int64) (int, error)
+	Present() oci.RangeSet
+	Done() <-chan struct{}
+}
+
+// GrowingCopy is a local copy that can be read while it is being downloaded.
+type GrowingCopy interface {
+	io.ReadSeekCloser
+	// AllowRanges lets Read return bytes beyond a gap, and the end of the blob before it is verified. The byte that
+	// arrives last of all still waits for that.
+	AllowRanges()
+}
+
+// Upstreams supplies the blobs of mirrored repositories. mesh.Outside and the optional interfaces beside it describe
+// the methods.
+type Upstreams interface {
+	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
+	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+	FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+	GivesDeltas(ctx context.Context, d digest.Digest) bool
+	SetAwaited(d digest.Digest, isAwaited bool)
+	BackgroundPolicy(d digest.Digest) (isRequired, isAllowed bool)
+	PrefersDeltas(d digest.Digest) bool
+	AssumesSlowLink(d digest.Digest) bool
+	ExpectedSize(d digest.Digest) int64
+	IsLinkAlive(d digest.Digest) bool
+}

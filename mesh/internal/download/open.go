@@ -1,0 +1,84 @@
+package download
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+)
+
+// Open returns the blob d: either the local file, or a copy that grows while it is downloaded from
+// other nodes. ErrBlobUnknown means that every member denied having the blob, and ErrUnavailable
+// that some could not be asked.
+//
+// A read tries these steps, and stops at the first that has the blob:
+//
+//  1. A complete copy on the local disk (Store.Open). If a read of it fails, step 4 supplies the rest.
+//  2. A download of d that is already running here (Store.FillFrom joins it), unless no live node can
+//     complete it (refuseIfNoLiveHolder).
+//  3. A new download, which the store writes and the reader follows. The store calls download.Next
+//     for a source, and again with the offset reached whenever one fails. The order is:
+//     a. the neighbour that the zone head assigns (openFromNeighbour);
+//     b. the node that another zone referred this one to;
+//     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
+//     d. all other live members, several at once, and then those that seem down or silent;
+//     e. nodes that recently sent wrong bytes of d;
+//     f. the upstream, if this node is assigned to fetch d (openUpstream).
+//  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
+//
+// Bytes from another zone are subject to the zone's rate limit (package link). If ctx announces a partial
+// read (oci.WithPartialRead), only those ranges are fetched at once, and the rest in the background.
+func (b *Service) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if oci.IsPassiveRead(ctx) {
+		return b.OpenUncached(ctx, d)
+	}
+	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
+		b.reconciler.NoteRangeRead(d, read.Size)
+	}
+	return openLocalOrRemote(ctx, b.local, d, b.openDownload, b.openProxied)
+}
+
+// openDownload is Open for a blob that the local disk does not serve.
+func (b *Service) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
+	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
+		return nil, 0, fmt.Errorf("fetch blob: %w", err)
+	}
+	if err := b.verifyIfSuspect(ctx, d); err != nil {
+		return nil, 0, fmt.Errorf("fetch blob: %w", err)
+	}
+	want := newClientDemand(ctx, d)
+	remove := b.demands.add(d, want)
+	open := func() (io.ReadSeekCloser, int64, error) { return b.downloadForClient(ctx, d, want) }
+	if f, size, err = open(); errors.Is(err, errNoReader) {
+		f, size, err = open()
+	}
+	if err != nil {
+		remove()
+		return nil, 0, fmt.Errorf("fetch blob: %w", peers.AsOCIError(err))
+	}
+	return b.holdDemand(f, size, d, want, remove, open), size, nil
+}
+
+// downloadForClient joins or starts a download of d, or passes the blob through if it does not fit.
+func (b *Service) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
+	dl := b.newDownload(d, true)
+	dl.isForClient = true
+	// No node is ahead of the others with an arriving blob. In a queue, its fetcher would feed the zone head and a successor.
+	if want.ranges == nil && !oci.IsArrivingBlob(ctx) {
+		dl.image = b.joinImagePull(oci.RequestRepository(ctx), d)
+	}
+	f, size, err := b.local.FillFrom(ctx, d, dl)
+	if want.ranges == nil {
+		b.unthrottle(d)
+	}
+	if errors.Is(err, oci.ErrDiskFull) {
+		b.reconciler.Wake()
+		return b.openProxied(ctx, d)
+	}
+	return f, size, err
+}

@@ -1,0 +1,90 @@
+package download
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
+)
+
+// inboundTransfers tracks the streams that this node is receiving. The zero value is ready to use.
+type inboundTransfers struct {
+	remote linkqueue.Meter // rate of all streams from outside the zone
+	all    linkqueue.Meter // rate of all streams
+
+	mu     sync.Mutex
+	active map[*sourceStream]struct{} // at most one stream per download
+}
+
+func (in *inboundTransfers) add(src *sourceStream) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.active == nil {
+		in.active = map[*sourceStream]struct{}{}
+	}
+	in.active[src] = struct{}{}
+	if len(in.active) > 1 {
+		for stream := range in.active {
+			stream.dl.sharesLink.Store(true)
+		}
+	}
+}
+
+// RemoteRate returns the bytes per second that arrive from outside the zone, or 0 if no download is
+// running.
+func (b *Service) RemoteRate() int64 {
+	in := &b.inbound
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.active) == 0 {
+		return 0
+	}
+	return in.remote.Rate(time.Now())
+}
+
+func (in *inboundTransfers) remove(src *sourceStream) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	delete(in.active, src)
+}
+
+// Transfers returns the transfers that this node is receiving, in no order.
+func (b *Service) Transfers() []reconcile.Transfer {
+	b.inbound.mu.Lock()
+	list := make([]reconcile.Transfer, 0, len(b.inbound.active))
+	for src := range b.inbound.active {
+		received := src.dl.position.offset.Load()
+		if f := src.dl.fetcher.Load(); f != nil {
+			received = max(received, f.received.Load())
+		}
+		list = append(list, reconcile.Transfer{
+			Digest: src.dl.digest, From: src.node, To: b.self.ID, Repair: src.dl.isRepair,
+			Received: min(received, src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
+		})
+	}
+	b.inbound.mu.Unlock()
+	return list
+}
+
+// IsReceiving reports whether the download of d makes progress: its source has sent bytes within Patience.Link,
+// or shows that it computes a delta or is throttled.
+func (b *Service) IsReceiving(d digest.Digest) bool {
+	b.inbound.mu.Lock()
+	streams := slices.Collect(maps.Keys(b.inbound.active))
+	b.inbound.mu.Unlock()
+	return slices.ContainsFunc(streams, func(src *sourceStream) bool {
+		isFlowing := src.hasDelivered.Load() && src.idleTime() < b.self.Timeouts.Link
+		return src.dl.digest == d && (isFlowing || src.isIdleButAlive())
+	})
+}
+
+// IsRunning reports whether this node has a download of d that others can follow.
+func (b *Service) IsRunning(d digest.Digest) bool { return b.chains.lookup(d) != nil }
+
+// ReceivedBytes returns how far the running download of d has come.
+func (b *Service) ReceivedBytes(d digest.Digest) int64 { return b.localProgress(d).At }

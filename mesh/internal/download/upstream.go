@@ -1,0 +1,216 @@
+package download
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
+	"github.com/flotilla-registry/flotilla/mesh/line"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// Blobs of mirrored repositories come from upstreams. For each blob, package node/mirror chooses one
+// node to fetch it; the other nodes follow that node's growing copy like any other. An upstream
+// never waits for a node of this mesh, so a download from it cannot be part of a deadlock.
+
+// Import downloads d from its upstream to this node, unless another live member has a copy. It calls
+// grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
+// durable, here or on that member. resume means that members may already have a partial copy, which
+// is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
+func (b *Service) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
+	if b.local.Has(d) || (!resume && b.isHeldByOtherMember(ctx, d)) {
+		return nil
+	}
+	dl := b.newDownload(d, true)
+	dl.isImport = true
+	dl.resumesImport = resume
+	f, _, err := b.local.FillFrom(ctx, d, dl)
+	if errors.Is(err, oci.ErrDiskFull) {
+		b.reconciler.Wake()
+	}
+	if err != nil {
+		return fmt.Errorf("import blob: %w", peers.AsOCIError(err))
+	}
+	if running := b.chains.lookup(d); running != nil && running.isRepair {
+		running.promote() // the upstreams have their own limits for background work
+	}
+	stopClosing := context.AfterFunc(ctx, func() { _ = f.Close() })
+	_, err = f.Read(make([]byte, 1)) // other nodes can follow the copy only once it has a byte
+	if stopClosing() {
+		_ = f.Close()
+	}
+	if err != nil && err != io.EOF {
+		return fmt.Errorf("import blob: %w", peers.AsOCIError(err))
+	}
+	grows()
+	return b.local.ObtainFrom(ctx, d, dl)
+}
+
+// isHeldByOtherMember reports whether another member confirms within peers.ProbeTimeout that it holds d.
+func (b *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	others := slices.DeleteFunc(b.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == b.self.ID })
+	answers, _ := peer.Gather(ctx, others, b.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
+		held, err := b.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d})
+		if err != nil || !held[0] {
+			return false, err
+		}
+		cancel() // one holder is enough
+		return true, nil
+	})
+	return slices.ContainsFunc(answers, func(a peer.Answer[ring.Node, bool]) bool { return a.Value })
+}
+
+// openSourceOnce makes one round over all sources, with the upstream last, and opens the first that serves
+// the bytes from off. An import skips the members, except to resume from a partial copy that an earlier
+// import left.
+func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
+	find := dl.openFromMembers
+	if dl.isImport {
+		find = dl.resumeFromPeer
+	}
+	body, err := find(ctx, off)
+	if err == nil || !dl.b.hasUpstreams {
+		return body, err
+	}
+	return dl.openUpstream(ctx, off)
+}
+
+// resumeFromPeer opens a live member's copy that has more than off bytes. It tries only if this
+// download resumes another node's import.
+func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadCloser, error) {
+	if !dl.resumesImport || dl.requestEnd > 0 {
+		return nil, errNoSource
+	}
+	var ids []string
+	for _, n := range dl.b.self.Members.Ring().Nodes() {
+		if n.ID != dl.b.self.ID && !n.Down && !dl.b.peers.IsUnresponsive(n.ID) {
+			ids = append(ids, n.ID)
+		}
+	}
+	asking, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
+	id, ok := dl.findHolder(asking, ids, off)
+	cancel()
+	if !ok {
+		return nil, errNoSource
+	}
+	dl.joinChainAsOrigin(ctx, off)
+	ctx, stop := context.WithCancel(ctx)
+	body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off})
+	if err != nil {
+		stop()
+		return nil, err
+	}
+	// At the end of its partial copy the other node waits for this one, which must then fetch the
+	// rest from the upstream. So a short silence ends the body.
+	return idleTimeoutReader{body, peers.ProbeTimeout, stop}, nil
+}
+
+// openUpstream requests the bytes from offset off from the upstream. An upstream that is a mesh may
+// send a delta.
+func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser, error) {
+	var info sourceInfo
+	if dl.requestEnd > 0 {
+		if body, err := dl.openUpstreamRange(ctx, off); err == nil {
+			return body, nil
+		}
+		info.refusesRanges = true // if the stream works; otherwise its error is the one to report
+	}
+	q := blobRequest{node: peers.UpstreamID, off: off}
+	reqHeader := http.Header{}
+	var resp deltas.Response
+	dl.refreshLinkAssumptions()
+	result := dl.prepareDeltaRequest(ctx, peers.UpstreamID, &q)
+	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
+	if q.delta.OffersBases() && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
+		q.delta = deltas.Request{}
+	}
+	q.delta.SetHeaders(reqHeader)
+	traced, latency := traceLatency(ctx)
+	body, size, respHeader, err := dl.b.upstreams.Fetch(traced, dl.digest, off, reqHeader)
+	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // known only now, from the upstream's response
+		resp.Result = result
+	}
+	if err == nil && q.delta.OffersBases() {
+		var parseErr error
+		resp, parseErr = q.delta.ParseResponse(respHeader, respHeader.Get("IM") != "")
+		if parseErr != nil {
+			_ = body.Close()
+			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
+				"digest", dl.digest, "error", parseErr)
+			dl.delta.Disable(peers.UpstreamID, resp.Result)
+			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
+		}
+	}
+	if err == nil && dl.size >= 0 && size != dl.size {
+		_ = body.Close()
+		dl.sizeMismatch = true
+		err = fmt.Errorf("the blob has %d bytes outside and %d here", size, dl.size)
+	}
+	if err != nil {
+		dl.upstreamErr = err
+		return nil, err
+	}
+	dl.size, dl.requestEnd, info.latency = size, 0, latency()
+	stream := dl.decodeRemoteBody(ctx, dl.b.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
+	return dl.trackUpstream(ctx, stream, q, info, resp), nil
+}
+
+// openUpstreamRange requests the bytes from off to dl.requestEnd from the upstream.
+func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCloser, error) {
+	size := dl.size
+	if read, _ := oci.PartialReadOf(ctx, dl.digest); size < 0 {
+		size = read.Size
+	}
+	if size < dl.requestEnd {
+		return nil, errNoSource
+	}
+	q := blobRequest{
+		node: peers.UpstreamID, digest: dl.digest, off: off, end: dl.requestEnd, partial: schedule.ShortRead,
+		cause: dl.CurrentCause(), isRepair: dl.isInBackground(),
+	}
+	traced, latency := traceLatency(ctx)
+	body, err := dl.b.requestUpstreamRange(traced, q)
+	if err != nil {
+		return nil, err
+	}
+	dl.size = size
+	return dl.trackUpstream(ctx, body, q, sourceInfo{latency: latency()}, deltas.Response{}), nil
+}
+
+// trackUpstream makes an upstream's body the download's stream. Only another mesh is asked over several connections,
+// because public registries count requests.
+func (dl *download) trackUpstream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) io.ReadCloser {
+	if dl.storesCopy {
+		dl.joinChainAsOrigin(ctx, q.off)
+		info.isComplete = dl.size > smallBlobSize && dl.b.upstreams.GivesDeltas(ctx, dl.digest)
+	}
+	defer dl.position.forgetSource()
+	return dl.trackSource(dl.scheduleStream(ctx, body, q, info, resp), peers.UpstreamID)
+}
+
+// joinChainAsOrigin registers a download that has its own source and needs no neighbour. If this
+// node is the zone head, the download also gets a place in the chain. Otherwise other nodes can
+// follow it only for the bytes that it already has.
+func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
+	dl.register(ctx, off)
+	place := dl.position.place
+	if place == 0 && dl.b.localZoneHead(dl.digest) == dl.b.self.ID {
+		s := line.Step{Node: dl.b.self.ID, At: off}
+		place = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now()).Place
+	}
+	dl.position.assign(place, "")
+}

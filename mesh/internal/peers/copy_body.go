@@ -1,0 +1,83 @@
+package peers
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// CopyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender
+// stalls. Bodies that come from clients have no such timeout, because clients may be slow. Close
+// unblocks a pending Read.
+type CopyRequestBody struct {
+	r           io.Reader
+	control     *http.ResponseController
+	idleTimeout time.Duration
+
+	mu        sync.Mutex
+	remaining int64 // bytes still expected; negative if unknown
+	ended     bool  // the body reached its end or failed before Close
+	closed    bool
+}
+
+// NewCopyRequestBody wraps the body of r. The handler must call Finish before it writes its response.
+func NewCopyRequestBody(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *CopyRequestBody {
+	return &CopyRequestBody{r: r.Body, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: idleTimeout}
+}
+
+// Read implements io.Reader.
+func (o *CopyRequestBody) Read(p []byte) (int, error) {
+	if err := o.extendDeadline(); err != nil {
+		return 0, err
+	}
+	n, err := o.r.Read(p)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.remaining >= 0 {
+		o.remaining -= int64(n)
+	}
+	if (err != nil || o.remaining == 0) && !o.closed {
+		// Clear the deadline: net/http keeps reading from the connection while the disk syncs.
+		o.ended = true
+		_ = o.control.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}
+
+// extendDeadline sets the deadline for the next Read, if the transport supports deadlines.
+func (o *CopyRequestBody) extendDeadline() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.closed {
+		return fmt.Errorf("read the body of a copy: %w", http.ErrBodyReadAfterClose)
+	}
+	if !o.ended {
+		_ = o.control.SetReadDeadline(time.Now().Add(o.idleTimeout))
+	}
+	return nil
+}
+
+// Close implements io.Closer.
+func (o *CopyRequestBody) Close() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.closed && !o.ended {
+		_ = o.control.SetReadDeadline(time.Unix(1, 0))
+	}
+	o.closed = true
+	return nil
+}
+
+// Finish closes the body and, if the body was interrupted, prevents reuse of the connection. Reuse is unsafe
+// because Close expires the read deadline. If that happens just after the last byte, when net/http is already
+// watching for a disconnect, the context of every later request on the connection is cancelled.
+func (o *CopyRequestBody) Finish(w http.ResponseWriter) {
+	_ = o.Close()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.ended {
+		w.Header().Set("Connection", "close")
+	}
+}

@@ -1,0 +1,13 @@
+package peers
+
+// RepairHeader marks a transfer that no client waits for. Its value is the Cause.
+const RepairHeader = "Flotilla-Repair"
+
+// SenderHeader marks a PUT from a node that understands status 202. Its value is the sender's
+// ID, but the receiver trusts only the identity of the TLS connection.
+const SenderHeader = "Flotilla-Node"
+
+// DeltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value
+// is the quoted repository of the push: the receiver needs it to find bases, because no manifest may
+// reference the blob yet.
+const DeltaOfferHeader = "Flotilla-Delta-Offer"
