@@ -107,15 +107,15 @@ type chainPosition struct {
 }
 
 // localZoneHead returns the node that assigns neighbours in this zone's chain for d.
-func (b *Service) localZoneHead(d digest.Digest) string {
-	return cmp.Or(b.zoneHead(b.self.Zone, d), b.self.ID)
+func (svc *Service) localZoneHead(d digest.Digest) string {
+	return cmp.Or(svc.zoneHead(svc.self.Zone, d), svc.self.ID)
 }
 
 // zoneHead returns the first live, responsive node among a zone's head candidates for d, or "" if
 // there is none.
-func (b *Service) zoneHead(zone string, d digest.Digest) string {
-	for _, n := range b.self.Members.Ring().Head(d, zone) {
-		if n.ID == b.self.ID || (!n.Down && !b.peers.IsUnresponsive(n.ID)) {
+func (svc *Service) zoneHead(zone string, d digest.Digest) string {
+	for _, n := range svc.self.Members.Ring().Head(d, zone) {
+		if n.ID == svc.self.ID || (!n.Down && !svc.peers.IsUnresponsive(n.ID)) {
 			return n.ID
 		}
 	}
@@ -123,13 +123,13 @@ func (b *Service) zoneHead(zone string, d digest.Digest) string {
 }
 
 // localProgress returns a progress report for the zone head's ledger that says how much of d this node has.
-func (b *Service) localProgress(d digest.Digest) line.Step {
-	s := line.Step{Node: b.self.ID, Inflow: b.inbound.all.RateOver(inflowSeconds, time.Now())}
-	if b.local.Has(d) {
+func (svc *Service) localProgress(d digest.Digest) line.Step {
+	s := line.Step{Node: svc.self.ID, Inflow: svc.inbound.all.RateOver(inflowSeconds, time.Now())}
+	if svc.local.Has(d) {
 		s.Done = true
 		return s
 	}
-	if dl := b.chains.lookup(d); dl != nil {
+	if dl := svc.chains.lookup(d); dl != nil {
 		s.At = dl.position.offset.Load()
 		dl.position.mu.Lock()
 		s.Place, s.From, s.Idle = dl.position.place, dl.position.neighbour, dl.position.stream.isIdleButAlive()
@@ -147,11 +147,11 @@ var errWaitForZone = errors.New("another node of the zone brings it in")
 func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCloser, error) {
 	dl.register(ctx, off)
 	dl.takeImagePlace(ctx)
-	suspects := dl.b.suspects.forBlob(dl.digest)
+	suspects := dl.svc.suspects.forBlob(dl.digest)
 	for range maxNeighbourAttempts {
-		head := dl.b.self.ID
+		head := dl.svc.self.ID
 		if dl.usesZoneHead {
-			head = dl.b.localZoneHead(dl.digest)
+			head = dl.svc.localZoneHead(dl.digest)
 		}
 		node := dl.takeNextNeighbour()
 		isPreassigned := node != ""
@@ -159,7 +159,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		} else {
 			t, err := dl.requestNeighbour(ctx, head, off)
-			if err != nil && dl.b.peers.IsUnresponsive(head) {
+			if err != nil && dl.svc.peers.IsUnresponsive(head) {
 				continue // the next candidate becomes the head
 			}
 			if t.Wait {
@@ -167,11 +167,11 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			}
 			node = t.From
 		}
-		if node == "" || node == dl.b.self.ID {
+		if node == "" || node == dl.svc.self.ID {
 			break
 		}
 		isBehind := false
-		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.self.Zone) {
+		if suspects[node].IsZero() && dl.svc.isUsableSource(node, dl.svc.self.Zone) {
 			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
 			body, err := dl.openOnceAhead(ctx, q)
 			if err == nil {
@@ -195,18 +195,18 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 
 // isUsableSource reports whether node, which a zone head suggested, is another live and responsive
 // member of zone. The head may be wrong, or have an outdated view.
-func (b *Service) isUsableSource(node, zone string) bool {
-	n, known := b.self.Members.Ring().Node(node)
-	return known && n.Zone == zone && n.ID != b.self.ID && !n.Down && !b.peers.IsUnresponsive(node)
+func (svc *Service) isUsableSource(node, zone string) bool {
+	n, known := svc.self.Members.Ring().Node(node)
+	return known && n.Zone == zone && n.ID != svc.self.ID && !n.Down && !svc.peers.IsUnresponsive(node)
 }
 
 // publish adds the download to the chainRegistry, so that requests from other nodes can find it.
 func (dl *download) publish(ctx context.Context, off int64) {
-	dl.b.chains.mu.Lock()
-	dl.b.chains.downloads[dl.digest] = dl
-	close(dl.b.chains.added)
-	dl.b.chains.added = make(chan struct{})
-	dl.b.chains.mu.Unlock()
+	dl.svc.chains.mu.Lock()
+	dl.svc.chains.downloads[dl.digest] = dl
+	close(dl.svc.chains.added)
+	dl.svc.chains.added = make(chan struct{})
+	dl.svc.chains.mu.Unlock()
 	dl.position.offset.Store(off)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
@@ -228,11 +228,11 @@ func (dl *download) register(ctx context.Context, off int64) {
 
 // unregister removes the download from the chainRegistry.
 func (dl *download) unregister() {
-	dl.b.imagePulls.noteDownloadEnd(dl.digest)
-	dl.b.chains.mu.Lock()
-	defer dl.b.chains.mu.Unlock()
-	if dl.b.chains.downloads[dl.digest] == dl {
-		delete(dl.b.chains.downloads, dl.digest)
+	dl.svc.imagePulls.noteDownloadEnd(dl.digest)
+	dl.svc.chains.mu.Lock()
+	defer dl.svc.chains.mu.Unlock()
+	if dl.svc.chains.downloads[dl.digest] == dl {
+		delete(dl.svc.chains.downloads, dl.digest)
 	}
 }
 
@@ -253,16 +253,16 @@ func (dl *download) takeNextNeighbour() string {
 func (dl *download) requestNeighbour(ctx context.Context, head string, off int64) (line.Turn, error) {
 	dl.position.mu.Lock()
 	s := line.Step{
-		Node: dl.b.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour,
+		Node: dl.svc.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour,
 		Early: dl.position.neighbourBehind, Ask: true,
 	}
 	dl.position.mu.Unlock()
-	for node := range dl.b.suspects.forBlob(dl.digest) {
+	for node := range dl.svc.suspects.forBlob(dl.digest) {
 		s.Doubts = append(s.Doubts, node)
 	}
-	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, s)
+	t, err := dl.svc.sendProgressReport(ctx, head, dl.digest, s)
 	if err != nil {
-		dl.b.self.Log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+		dl.svc.self.Log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 		return line.Turn{}, err
 	}
 	dl.position.assign(t.Place, t.From)
@@ -323,12 +323,12 @@ func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 
 // sendProgressReport sends the progress report s to the zone head, which may be this node, and returns the
 // head's instructions.
-func (b *Service) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
-	if head == b.self.ID {
-		return b.answerProgressReport(d, s), nil
+func (svc *Service) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
+	if head == svc.self.ID {
+		return svc.answerProgressReport(d, s), nil
 	}
 	var t line.Turn
-	if err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
+	if err := svc.peers.CallJSON(ctx, svc.self.Timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
 		return line.Turn{}, err
 	}
 	return t, nil
@@ -336,23 +336,23 @@ func (b *Service) sendProgressReport(ctx context.Context, head string, d digest.
 
 // answerProgressReport returns this node's instructions, as the zone head, for the download that has sent s. If this
 // node holds the blob, the other owners in its zone probably do too.
-func (b *Service) answerProgressReport(d digest.Digest, s line.Step) line.Turn {
-	own := b.localProgress(d)
+func (svc *Service) answerProgressReport(d digest.Digest, s line.Step) line.Turn {
+	own := svc.localProgress(d)
 	if own.Done {
 		var owners []string
-		for _, n := range b.self.Members.Ring().Owners(d) {
-			if n.ID != s.Node && b.isUsableSource(n.ID, b.self.Zone) {
+		for _, n := range svc.self.Members.Ring().Owners(d) {
+			if n.ID != s.Node && svc.isUsableSource(n.ID, svc.self.Zone) {
 				owners = append(owners, n.ID)
 			}
 		}
-		b.chains.ledger.AddOwners(d, owners, time.Now())
+		svc.chains.ledger.AddOwners(d, owners, time.Now())
 	}
-	return b.chains.ledger.Step(d, s, own, time.Now())
+	return svc.chains.ledger.Step(d, s, own, time.Now())
 }
 
 // serveProgressReport answers a progress report from a node that considers this one the zone head. The
 // report applies to the authenticated caller, whichever node it names.
-func (b *Service) serveProgressReport(w http.ResponseWriter, r *http.Request) error {
+func (svc *Service) serveProgressReport(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
@@ -362,54 +362,54 @@ func (b *Service) serveProgressReport(w http.ResponseWriter, r *http.Request) er
 		return oci.ErrUnsupported.Because("the report of a download cannot be parsed")
 	}
 	s.Node = peer.Caller(r.Context())
-	n, known := b.self.Members.Ring().Node(s.Node)
+	n, known := svc.self.Members.Ring().Node(s.Node)
 	switch {
-	case !known || s.Node == b.self.ID || s.At < 0:
+	case !known || s.Node == svc.self.ID || s.At < 0:
 		return oci.ErrUnsupported.Because("the report of a download is not from another member")
-	case n.Zone != b.self.Zone:
-		return peers.WriteJSON(w, b.chains.ledger.Refer(d, s, time.Now()))
+	case n.Zone != svc.self.Zone:
+		return peers.WriteJSON(w, svc.chains.ledger.Refer(d, s, time.Now()))
 	}
-	if _, known := b.self.Members.Ring().Node(s.From); !known {
+	if _, known := svc.self.Members.Ring().Node(s.From); !known {
 		s.From = ""
 	}
 	// The head's link usually feeds the chain, and these headers would be half of each response.
 	w.Header()["Date"] = nil
 	w.Header()["Content-Type"] = nil
-	_ = json.NewEncoder(w).Encode(b.answerProgressReport(d, s)) // fails only if the peer has gone
+	_ = json.NewEncoder(w).Encode(svc.answerProgressReport(d, s)) // fails only if the peer has gone
 	return nil
 }
 
 // openGrowingCopy opens the local copy that is still being downloaded, if it has more bytes than the
 // requester. A requester without any bytes may also wait for the first one, if this node comes
 // before it in the chain.
-func (b *Service) openGrowingCopy(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
+func (svc *Service) openGrowingCopy(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
 	if q.off == 0 && q.place > 0 {
-		if dl := b.chains.lookup(q.digest); dl != nil && dl.position.isBefore(ctx, q.place) {
-			return b.local.Follow(ctx, q.digest, -1)
+		if dl := svc.chains.lookup(q.digest); dl != nil && dl.position.isBefore(ctx, q.place) {
+			return svc.local.Follow(ctx, q.digest, -1)
 		}
 	}
-	return b.local.Follow(ctx, q.digest, q.off)
+	return svc.local.Follow(ctx, q.digest, q.off)
 }
 
 // downloadAsZoneHead joins or starts a download for a node of this zone that considers this one the
 // head. It waits for the first byte only if the requester comes after this node in the chain.
-func (b *Service) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
+func (svc *Service) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	if q.place > 0 { // no node waits for a requester without a place, so no cycle can form
 		watching.Go(func() {
-			if dl := b.chains.waitForDownload(ctx, q.digest); dl != nil && !dl.position.isBefore(ctx, q.place) {
+			if dl := svc.chains.waitForDownload(ctx, q.digest); dl != nil && !dl.position.isBefore(ctx, q.place) {
 				cancel()
 			}
 		})
 	}
-	own := b.newDownload(q.digest, false)
+	own := svc.newDownload(q.digest, false)
 	own.isRepair, own.isForClient, own.cause = q.isRepair, !q.isRepair, q.cause
 	fillCtx := ctx
 	if q.partial != schedule.Unwanted {
 		fillCtx = oci.WithPartialRead(ctx, q.digest, oci.PartialRead{})
 	}
-	f, size, err := b.local.FillFrom(fillCtx, q.digest, own)
+	f, size, err := svc.local.FillFrom(fillCtx, q.digest, own)
 	cancel()
 	watching.Wait()
 	return f, size, err
@@ -439,16 +439,16 @@ func (dl *download) reportProgressAsync(done bool) {
 	p.isReporting = true
 	p.lastReport = now
 	step := line.Step{
-		Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
-		Inflow: dl.b.inbound.all.RateOver(inflowSeconds, now), SharesLink: dl.sharesLink.Load(),
-		FromIsSlow: dl.b.chains.slowNeighbour.Load().is(p.neighbour, now),
+		Node: dl.svc.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
+		Inflow: dl.svc.inbound.all.RateOver(inflowSeconds, now), SharesLink: dl.sharesLink.Load(),
+		FromIsSlow: dl.svc.chains.slowNeighbour.Load().is(p.neighbour, now),
 	}
 	source := p.source
 	referralDue := p.referral.tryStartRequest(now)
-	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
+	dl.svc.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
 		t := dl.reportToZoneHead(ctx, step)
 		if t.Slow != "" {
-			dl.b.chains.slowNeighbour.Store(&slowNeighbour{node: t.Slow, until: time.Now().Add(line.SlowTTL)})
+			dl.svc.chains.slowNeighbour.Store(&slowNeighbour{node: t.Slow, until: time.Now().Add(line.SlowTTL)})
 		}
 		neighbour, referred := t.From, ""
 		if neighbour == "" && referralDue {
@@ -464,7 +464,7 @@ func (dl *download) reportProgressAsync(done bool) {
 		switch {
 		case p.stream == nil:
 			return
-		case neighbour != p.neighbour && dl.b.isUsableSource(neighbour, dl.b.self.Zone):
+		case neighbour != p.neighbour && dl.svc.isUsableSource(neighbour, dl.svc.self.Zone):
 			p.nextNeighbour = neighbour
 		case referred != "" && source == p.source:
 			p.referral.node = referred
@@ -478,15 +478,15 @@ func (dl *download) reportProgressAsync(done bool) {
 // reportToZoneHead sends a progress report to the zone head. If the head asks for a speed
 // measurement of another node, it also reports the result of that.
 func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.Turn {
-	head := dl.b.localZoneHead(dl.digest)
-	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, step)
+	head := dl.svc.localZoneHead(dl.digest)
+	t, err := dl.svc.sendProgressReport(ctx, head, dl.digest, step)
 	if err == nil && t.Try != "" {
 		step.Tried, step.Speed = t.Try, dl.measureSourceSpeed(ctx, t.Try, step.At)
 		step.At, step.From = dl.position.progress()
-		t, err = dl.b.sendProgressReport(ctx, head, dl.digest, step)
+		t, err = dl.svc.sendProgressReport(ctx, head, dl.digest, step)
 	}
 	if err != nil {
-		dl.b.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+		dl.svc.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 	}
 	return t
 }
@@ -494,13 +494,13 @@ func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.T
 // measureSourceSpeed fetches a small range from node, for at most a second, and returns the speed in
 // bytes per second. It returns 0 on failure.
 func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int64) float64 {
-	if !dl.b.isUsableSource(node, dl.b.self.Zone) || dl.CurrentCause() != link.CausePull {
+	if !dl.svc.isUsableSource(node, dl.svc.self.Zone) || dl.CurrentCause() != link.CausePull {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*line.StepEvery)
 	defer cancel()
 	begun := time.Now()
-	body, _, err := dl.b.requestBlob(ctx, http.MethodGet,
+	body, _, err := dl.svc.requestBlob(ctx, http.MethodGet,
 		blobRequest{node: node, digest: dl.digest, off: off, end: off + line.TrialBytes, cause: link.CausePull})
 	if err != nil {
 		return 0

@@ -21,20 +21,20 @@ const minFloorBlobSize = 2 << 20
 // refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
 // how large its blob is.
 func (dl *download) refreshLinkAssumptions() {
-	dl.isMetered = dl.b.upstreams.PrefersDeltas(dl.digest)
-	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, dl.b.upstreams.ExpectedSize(dl.digest))
+	dl.isMetered = dl.svc.upstreams.PrefersDeltas(dl.digest)
+	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, dl.svc.upstreams.ExpectedSize(dl.digest))
 }
 
 // CountsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
-func (dl *download) CountsEveryByte() bool { return dl.b.alwaysDeltas || dl.isMetered }
+func (dl *download) CountsEveryByte() bool { return dl.svc.alwaysDeltas || dl.isMetered }
 
 // HasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
 // because the blob lacks a durable copy until it ends, and a drain may wait for it.
 func (dl *download) HasTimeToSpare() bool {
 	if dl.isImport {
-		return dl.b.upstreams.AssumesSlowLink(dl.digest)
+		return dl.svc.upstreams.AssumesSlowLink(dl.digest)
 	}
-	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.b.self.Members.Ring().Owners(dl.digest), dl.b.self.ID)
+	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.svc.self.Members.Ring().Owners(dl.digest), dl.svc.self.ID)
 }
 
 // minimisesBytes reports whether the download would rather wait than take more bytes.
@@ -55,10 +55,10 @@ func (dl *download) classifyLink(zone string) (link.Class, int64) {
 	case dl.CountsEveryByte():
 		return link.Slow, 0
 	case !dl.HasTimeToSpare():
-		return dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(dl.delta.Kind()))
+		return dl.svc.links.Classify(zone, dl.svc.deltas.BreakEvenRate(dl.delta.Kind()))
 	}
-	class, _ := dl.b.links.Classify(zone, link.LANRate)
-	floor, _ := dl.b.links.Speed(zone).Floor(link.ResampleInterval)
+	class, _ := dl.svc.links.Classify(zone, link.LANRate)
+	floor, _ := dl.svc.links.Speed(zone).Floor(link.ResampleInterval)
 	if class == link.Fast || (class == link.Unknown && floor >= link.LANRate) {
 		return link.Fast, 0
 	}
@@ -71,20 +71,20 @@ func (dl *download) dependsOnBlobKind(zone string) bool {
 	if dl.minimisesBytes() {
 		return false
 	}
-	compressed, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.CompressedBlob))
-	raw, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.RawBlob))
+	compressed, _ := dl.svc.links.Classify(zone, dl.svc.deltas.BreakEvenRate(deltas.CompressedBlob))
+	raw, _ := dl.svc.links.Classify(zone, dl.svc.deltas.BreakEvenRate(deltas.RawBlob))
 	return compressed != link.Slow && raw != link.Fast
 }
 
 // refreshLinkFloor measures the link to sender with ranges of the blob, if a background download knows nothing
 // else about its speed.
 func (dl *download) refreshLinkFloor(ctx context.Context, zone, sender string) {
-	switch class, _ := dl.b.links.Classify(zone, link.LANRate); {
+	switch class, _ := dl.svc.links.Classify(zone, link.LANRate); {
 	case class != link.Unknown, dl.CountsEveryByte(), !dl.HasTimeToSpare():
 	case max(dl.size, dl.delta.expectedSize) < minFloorBlobSize, dl.delta.HasSaved():
-	case sender == "", sender == peers.UpstreamID && !dl.b.upstreams.GivesDeltas(ctx, dl.digest):
+	case sender == "", sender == peers.UpstreamID && !dl.svc.upstreams.GivesDeltas(ctx, dl.digest):
 	default:
-		dl.b.links.Speed(zone).RefreshFloor(ctx, func(ctx context.Context, n int64) error {
+		dl.svc.links.Speed(zone).RefreshFloor(ctx, func(ctx context.Context, n int64) error {
 			return dl.discardPrefix(ctx, zone, sender, n)
 		})
 	}
@@ -95,15 +95,15 @@ func (dl *download) discardPrefix(ctx context.Context, zone, sender string, n in
 	var body io.ReadCloser
 	q := blobRequest{node: sender, digest: dl.digest, end: n, isRepair: true, cause: dl.CurrentCause(), durableOnly: true}
 	if sender == peers.UpstreamID {
-		body, err = dl.b.fetchUpstreamRange(ctx, q)
+		body, err = dl.svc.fetchUpstreamRange(ctx, q)
 	} else {
-		body, _, err = dl.b.requestBlob(ctx, http.MethodGet, q)
+		body, _, err = dl.svc.requestBlob(ctx, http.MethodGet, q)
 	}
 	if err != nil {
 		return err
 	}
 	defer body.Close()
 	received, err := io.CopyN(io.Discard, body, n)
-	dl.b.links.CountReceived(zone, q.cause, received)
+	dl.svc.links.CountReceived(zone, q.cause, received)
 	return err
 }

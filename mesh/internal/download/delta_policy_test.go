@@ -16,16 +16,16 @@ import (
 
 const megabit = 125_000 // bytes
 
-func newBackgroundDownload(b *Service) *download {
-	dl := b.newDownload(digest.FromString("a layer"), false)
+func newBackgroundDownload(svc *Service) *download {
+	dl := svc.newDownload(digest.FromString("a layer"), false)
 	dl.isRepair, dl.cause = true, link.CauseRepair
 	return dl
 }
 
 // pinningNode returns a node that owns no blobs.
 func pinningNode(t *testing.T) *Service {
-	b := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
-	return b
+	svc := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
+	return svc
 }
 
 // TestFloorTellsLANFromOtherLinks measures simulated links, whose shaper lets a burst pass.
@@ -44,15 +44,15 @@ func TestFloorTellsLANFromOtherLinks(t *testing.T) {
 		"LAN":                    {1000 * megabit, 0, time.Millisecond, link.Fast, 1 << 20},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b, sent := pinningNode(t), int64(0)
+			svc, sent := pinningNode(t), int64(0)
 			for range 2 { // the second download reuses the measurement
-				b.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
+				svc.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
 					sent += n
 					time.Sleep(row.roundTrip + time.Duration(min(n, max(0, sent-row.burst)))*time.Second/time.Duration(row.rate))
 					return nil
 				})
 			}
-			if got, _ := newBackgroundDownload(b).classifyLink("b"); got != row.want || sent > row.maxBytes {
+			if got, _ := newBackgroundDownload(svc).classifyLink("b"); got != row.want || sent > row.maxBytes {
 				t.Errorf("%s: class %d after %d bytes", name, got, sent)
 			}
 		})
@@ -61,8 +61,8 @@ func TestFloorTellsLANFromOtherLinks(t *testing.T) {
 
 func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
 	t.Parallel()
-	b := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a", Weight: 1}})
-	if newBackgroundDownload(b).delta.WaitsForDelta() {
+	svc := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a", Weight: 1}})
+	if newBackgroundDownload(svc).delta.WaitsForDelta() {
 		t.Error("a missing durable copy waits for the smallest delta")
 	}
 }
@@ -71,12 +71,12 @@ func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
 // a delta for the rest.
 func TestSlowerMidway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newLoneService(t, peerstest.TwoZones())
-		b.links.Speed("b").RecordCapacity(100<<20, time.Now())
-		dl := b.newDownload(digest.FromString("a layer"), false)
+		svc := newLoneService(t, peerstest.TwoZones())
+		svc.links.Speed("b").RecordCapacity(100<<20, time.Now())
+		dl := svc.newDownload(digest.FromString("a layer"), false)
 		dl.size = 100 << 20
 		slow := &steadyBody{left: 100 << 20, delay: 40 * time.Millisecond}
-		line := b.links.LimitResponseBody(t.Context(), slow, "far", dl.size, dl.CurrentCause, func() {})
+		line := svc.links.LimitResponseBody(t.Context(), slow, "far", dl.size, dl.CurrentCause, func() {})
 		body := dl.decodeRemoteBody(t.Context(), line, deltas.Response{Result: deltas.ResultFastLink}, blobRequest{node: "far"})
 		began, buf := time.Now(), make([]byte, 10_000)
 		var err error
@@ -96,11 +96,11 @@ func TestSlowerMidway(t *testing.T) {
 // for thin once that came quickly.
 func TestQuickAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newLoneService(t, peerstest.TwoZones())
-		pace := b.links.Speed("b")
+		svc := newLoneService(t, peerstest.TwoZones())
+		pace := svc.links.Speed("b")
 		pace.RecordCapacity(250_000, time.Now())
 		ask := func() (*download, blobRequest, string) {
-			dl, q := b.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
+			dl, q := svc.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
 			dl.size = 100 << 20
 			dl.delta.basesLoaded, dl.delta.bases = true, []deltas.Base{{Digest: digest.FromString("its base")}}
 			return dl, q, dl.prepareDeltaRequest(t.Context(), "b", &q)
@@ -109,11 +109,11 @@ func TestQuickAgain(t *testing.T) {
 			t.Errorf("right after: %q", how)
 		}
 		time.Sleep(link.ResampleInterval)
-		b.alwaysDeltas = true
+		svc.alwaysDeltas = true
 		if _, q, how := ask(); how != "" || q.end != 0 {
 			t.Errorf("where deltas are always taken: %q, up to %d", how, q.end)
 		}
-		b.alwaysDeltas = false
+		svc.alwaysDeltas = false
 		dl, q, how := ask()
 		if how != deltas.ResultProbing || q.end != link.SpeedSampleSize {
 			t.Fatalf("later: %q, up to %d", how, q.end)
@@ -123,7 +123,7 @@ func TestQuickAgain(t *testing.T) {
 		if _, err := io.Copy(io.Discard, body); err != nil {
 			t.Fatal(err)
 		}
-		if class, _ := b.links.Classify("b", link.FastRate); class != link.Unknown {
+		if class, _ := svc.links.Classify("b", link.FastRate); class != link.Unknown {
 			t.Errorf("after a quick sample the link is %v", class)
 		}
 	})

@@ -16,9 +16,9 @@ import (
 // offers the blob as a delta. It should if this zone has a base for the delta. After a long idle period the
 // link's speed is unknown, and the download measures it first.
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
-	zone, cause, other := dl.b.links.RemoteZoneAndCause(r)
+	zone, cause, other := dl.svc.links.RemoteZoneAndCause(r)
 	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
-	if !other || err != nil || dl.b.peers.IsUnresponsive(peer.Caller(r.Context())) {
+	if !other || err != nil || dl.svc.peers.IsUnresponsive(peer.Caller(r.Context())) {
 		return false
 	}
 	dl.isPush, dl.isLowPriority = cause == link.CausePush, r.Header.Get(link.LowPriorityHeader) != ""
@@ -30,7 +30,7 @@ func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 // noDeltaReason returns why the PUT r carries the whole blob instead of a delta. It returns "" if
 // the sender is in this zone.
 func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
-	zone, _, other := dl.b.links.RemoteZoneAndCause(r)
+	zone, _, other := dl.svc.links.RemoteZoneAndCause(r)
 	if !other {
 		return ""
 	}
@@ -62,7 +62,7 @@ func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, i
 	}
 	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
 		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
-			f.b.deltas.NoteLayer(f.digest, f.size)
+			f.svc.deltas.NoteLayer(f.digest, f.size)
 			return f.throttleInBackground(ctx, body), f.size, nil
 		}
 	}

@@ -32,14 +32,14 @@ type deltaState struct {
 // this download never uses deltas, whatever the link. sender is the node that will be asked, or "" if
 // it is the one that waits for the result.
 func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int64) (bases []digest.Digest, minSize int64, reason string) {
-	b, s := dl.b, &dl.delta
+	svc, s := dl.svc, &dl.delta
 	if !dl.storesCopy || (dl.isImport && zone != peers.UpstreamID) {
 		return nil, 0, ""
 	}
 	if reason := s.DisabledReason(); reason != "" {
 		return nil, 0, reason
 	}
-	if len(b.suspects.forBlob(dl.digest)) > 0 {
+	if len(svc.suspects.forBlob(dl.digest)) > 0 {
 		return nil, 0, deltas.ResultBroken
 	}
 	minSize = MinDeltaSize(dl.minimisesBytes())
@@ -81,7 +81,7 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	if class == link.Fast && !dl.dependsOnBlobKind(zone) {
 		return
 	}
-	c := dl.b.deltas.FindCandidates(dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
+	c := dl.svc.deltas.FindCandidates(dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
 	s.expectedSize = cmp.Or(s.expectedSize, c.Size)
 	if class == link.Fast && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
 		return
@@ -90,7 +90,7 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 		return
 	}
 	c.Size = s.expectedSize
-	s.basesLoaded, s.bases = true, dl.b.deltas.FindBasesInZone(ctx, dl.digest, c, sender)
+	s.basesLoaded, s.bases = true, dl.svc.deltas.FindBasesInZone(ctx, dl.digest, c, sender)
 	if len(s.bases) > 0 && slices.Contains(c.Earlier, s.bases[0].Digest) && dl.dependsOnBlobKind(zone) {
 		s.PredictKind(ctx, s.bases[0])
 	}
@@ -105,7 +105,7 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 	}
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.node, q.off)
 	class, rate := dl.classifyLink(zone)
-	needsResample := !dl.delta.WaitsForDelta() && !dl.delta.sampled && zone != peers.UpstreamID && dl.b.links.Speed(zone).NeedsResample(time.Now())
+	needsResample := !dl.delta.WaitsForDelta() && !dl.delta.sampled && zone != peers.UpstreamID && dl.svc.links.Speed(zone).NeedsResample(time.Now())
 	if len(bases) > 0 && !dl.delta.HasSaved() && (class == link.Unknown || needsResample) {
 		if !dl.delta.sampled {
 			dl.delta.sampled = true
@@ -169,7 +169,7 @@ type wholeLayerBody struct {
 func (w *wholeLayerBody) Read(p []byte) (int, error) {
 	n, err := w.Body.Read(p)
 	if w.dl.isCompleteAfter(n) {
-		zone, _ := w.dl.b.self.RemoteZoneOf(w.node)
+		zone, _ := w.dl.svc.self.RemoteZoneOf(w.node)
 		if class, _ := w.dl.classifyLink(zone); class == link.Fast && (w.reason == deltas.ResultNoBase || w.reason == deltas.ResultUnsupported) {
 			w.reason = deltas.ResultFastLink // this transfer may just have shown that the link is fast
 		}
@@ -194,7 +194,7 @@ type speedProbeBody struct {
 // Read implements io.Reader.
 func (b *speedProbeBody) Read(p []byte) (int, error) {
 	if !b.decided && !b.nextCheck.IsZero() && time.Since(b.nextCheck) > 0 {
-		zone, _ := b.dl.b.self.RemoteZoneOf(b.node)
+		zone, _ := b.dl.svc.self.RemoteZoneOf(b.node)
 		class, rate := b.dl.classifyLink(zone)
 		b.decided = class == link.Slow
 		if class == link.Fast { // a fast link may slow down; an unknown one is checked again on the next Read
@@ -235,10 +235,10 @@ func (b *speedSampleBody) Read(p []byte) (int, error) {
 		b.dl.delta.RecordResult(b.node, deltas.ResultTooSmall)
 	case err == io.EOF:
 		b.dl.AllowRetry(b.node) // the same node should serve the rest
-		zone, _ := b.dl.b.self.RemoteZoneOf(b.node)
-		speed := b.dl.b.links.Speed(zone)
+		zone, _ := b.dl.svc.self.RemoteZoneOf(b.node)
+		speed := b.dl.svc.links.Speed(zone)
 		switch rate, known := b.arrivals.PeakRate(); {
-		case known && rate < b.dl.b.deltas.BreakEvenRate(deltas.CompressedBlob): // a sample is too short for higher speeds
+		case known && rate < b.dl.svc.deltas.BreakEvenRate(deltas.CompressedBlob): // a sample is too short for higher speeds
 			speed.RecordCapacity(rate, time.Now())
 		case known:
 			speed.Reset()
@@ -255,8 +255,8 @@ func (dl *download) previousDeltaSender(crossesLink bool) string {
 	}
 	dl.delta.LoadSaved()
 	node := dl.delta.SavedSender()
-	_, isRemote := dl.b.self.RemoteZoneOf(node)
-	if !isRemote || node == peers.UpstreamID || dl.b.self.Members.Down(node) || dl.b.silentZones.HasNode(node) {
+	_, isRemote := dl.svc.self.RemoteZoneOf(node)
+	if !isRemote || node == peers.UpstreamID || dl.svc.self.Members.Down(node) || dl.svc.silentZones.HasNode(node) {
 		return ""
 	}
 	return node

@@ -167,14 +167,14 @@ type demandReader struct {
 type blobOpener func() (io.ReadSeekCloser, int64, error)
 
 // holdDemand returns a reader of f that calls remove when it is closed. If f is complete, it calls remove at once.
-func (b *Service) holdDemand(
+func (svc *Service) holdDemand(
 	f io.ReadSeekCloser, size int64, d digest.Digest, one *demand, remove func(), reopen blobOpener,
 ) io.ReadSeekCloser {
 	if _, isGrowing := f.(GrowingCopy); !isGrowing {
 		remove()
 		return f
 	}
-	return &demandReader{f: f, reopen: reopen, demands: &b.demands, digest: d, demand: one, removeDemand: remove, size: size}
+	return &demandReader{f: f, reopen: reopen, demands: &svc.demands, digest: d, demand: one, removeDemand: remove, size: size}
 }
 
 // Read implements io.Reader. A client that reads other bytes than it announced is taken to want all from there on.

@@ -27,7 +27,7 @@ import (
 // the blob to disk. The goroutine that writes the blob owns it; only the atomic fields, position
 // and announcing are shared with other goroutines.
 type download struct {
-	b             *Service
+	svc           *Service
 	digest        digest.Digest
 	usesZoneHead  bool       // ask the zone head for a neighbour; false if this node was itself asked as the head
 	isRepair      bool       // no client was waiting when the download started
@@ -73,13 +73,13 @@ type download struct {
 }
 
 // newDownload returns a download of d that has not started. The store starts it by calling Next.
-func (b *Service) newDownload(d digest.Digest, usesZoneHead bool) *download {
+func (svc *Service) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	dl := &download{
-		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true,
+		svc: svc, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true,
 		position: chainPosition{placeKnown: make(chan struct{})},
 		tried:    map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
-	dl.delta.Receiver = b.deltas.NewReceiver(d, dl)
+	dl.delta.Receiver = svc.deltas.NewReceiver(d, dl)
 	return dl
 }
 
@@ -91,7 +91,7 @@ func (dl *download) NoteProgress() { dl.maxOffset = -1 }
 
 // Resumes implements Sender. A download resumes a partial file if its bytes may have come from an
 // upstream or another zone, so that they do not cross the link again.
-func (dl *download) Resumes() bool { return dl.isImport || dl.b.self.HasOtherZones() }
+func (dl *download) Resumes() bool { return dl.isImport || dl.svc.self.HasOtherZones() }
 
 // Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -112,7 +112,7 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 	if dl.storesCopy && dl.fetcher.Load() == nil {
 		_, isPartial := oci.PartialReadOf(ctx, dl.digest)
 		dl.requestEnd = 0
-		if isFirst && dl.b.hasSparseCopies && isPartial {
+		if isFirst && dl.svc.hasSparseCopies && isPartial {
 			dl.startsPartial = true
 			dl.requestEnd = off + 1
 		}
@@ -128,7 +128,7 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 		return nil, 0, err
 	}
 	if dl.storesCopy {
-		dl.b.deltas.NoteLayer(dl.digest, size)
+		dl.svc.deltas.NoteLayer(dl.digest, size)
 	}
 	return dl.throttleInBackground(ctx, body), size, nil
 }
@@ -149,9 +149,9 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 		return nil, 0, dl.missError(ctx)
 	}
 	if off > dl.maxOffset {
-		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.self.Timeouts.Persist)
+		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.svc.self.Timeouts.Persist)
 	}
-	pauses := backoff.Exponential{First: dl.b.self.Timeouts.Pause, Max: 16 * dl.b.self.Timeouts.Pause}
+	pauses := backoff.Exponential{First: dl.svc.self.Timeouts.Pause, Max: 16 * dl.svc.self.Timeouts.Pause}
 	for pause, began := pauses.First, time.Now(); ; pause = pauses.Next(pause) {
 		if err := dl.fetcher.Load().checkNotEnded(); err != nil {
 			return nil, 0, err
@@ -170,7 +170,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			// The contributors are marked after the nodes that contradicted them, so the next
 			// download tries those nodes first.
 			for id := range dl.contributors {
-				dl.b.markSuspect(id, dl.digest, "the others have the blob in another size")
+				dl.svc.markSuspect(id, dl.digest, "the others have the blob in another size")
 			}
 			return nil, 0, oci.ErrUnavailable.Because("the nodes disagree about the size of the blob")
 		}
@@ -178,7 +178,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
-		isTooLateForShortReads := time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()
+		isTooLateForShortReads := time.Since(began) > dl.svc.self.Timeouts.Stall && dl.svc.demands.summarize(dl.digest).hasOnlyShortReads()
 		if time.Now().After(dl.deadline) || isTooLateForShortReads {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
 		}
@@ -204,17 +204,17 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 			return body, err
 		}
 	}
-	suspects := dl.b.suspects.forBlob(dl.digest)
+	suspects := dl.svc.suspects.forBlob(dl.digest)
 	if to := dl.takeReferral(); to != "" && suspects[to].IsZero() {
 		clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		if body, err := dl.openFromNode(ctx, blobRequest{node: to, off: off}); err == nil {
 			return body, nil
 		}
 	}
-	r := dl.b.self.Members.Ring()
+	r := dl.svc.self.Members.Ring()
 	var likely, others, down, suspected []string
 	gateway := ""
-	for _, s := range r.Sources(dl.digest, dl.b.self.ID, dl.b.self.Zone) {
+	for _, s := range r.Sources(dl.digest, dl.svc.self.ID, dl.svc.self.Zone) {
 		if dl.tried[s.ID] {
 			continue
 		}
@@ -224,7 +224,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		switch {
 		case !suspects[s.ID].IsZero():
 			suspected = append(suspected, s.ID)
-		case s.Down || dl.b.peers.IsUnresponsive(s.ID) || dl.b.silentZones.HasNode(s.ID):
+		case s.Down || dl.svc.peers.IsUnresponsive(s.ID) || dl.svc.silentZones.HasNode(s.ID):
 			down = append(down, s.ID)
 		case len(likely) <= 2*r.Replicas():
 			likely = append(likely, s.ID)
@@ -233,7 +233,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		}
 	}
 	for _, id := range likely {
-		if dl.b.silentZones.HasNode(id) { // found out during this round
+		if dl.svc.silentZones.HasNode(id) { // found out during this round
 			down = append(down, id)
 			continue
 		}
@@ -261,22 +261,22 @@ func (dl *download) missError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
-	nodes := dl.b.self.Members.Ring().Nodes()
+	nodes := dl.svc.self.Members.Ring().Nodes()
 	silent := 0
 	for _, n := range nodes {
-		if n.ID != dl.b.self.ID && !dl.denied[n.ID] {
+		if n.ID != dl.svc.self.ID && !dl.denied[n.ID] {
 			silent++
 		}
 	}
 	switch {
 	case len(nodes) == 0:
-		dl.b.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
+		dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	case silent > 0:
-		dl.b.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
+		dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("%d nodes that may hold the blob cannot be asked", silent)
 	}
-	dl.b.self.Stats.Update(func(s *peers.Stats) { s.MissUnknown++ })
+	dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnknown++ })
 	return oci.ErrBlobUnknown
 }
 
@@ -287,7 +287,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	dl.tried[id] = true
 	q.digest, q.cause = dl.digest, dl.CurrentCause()
 	q.isRepair = dl.isInBackground()
-	zone, isRemote := dl.b.self.RemoteZoneOf(id)
+	zone, isRemote := dl.svc.self.RemoteZoneOf(id)
 	cause := dl.CurrentCause
 	if dl.requestEnd > 0 {
 		// No node waits for a reader without a copy, so it may wait for any range.
@@ -318,11 +318,11 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		_ = body.Close()
 		err = fmt.Errorf("it has %d bytes there and %d elsewhere", size, dl.size)
 		dl.sizeMismatch = true
-		dl.b.markSuspect(id, dl.digest, err.Error())
+		dl.svc.markSuspect(id, dl.digest, err.Error())
 	}
 	if err == nil {
 		if q.mayFill {
-			dl.b.self.Stats.Update(func(s *peers.Stats) { s.GatewayServed++ })
+			dl.svc.self.Stats.Update(func(s *peers.Stats) { s.GatewayServed++ })
 		}
 		if dl.size < 0 {
 			dl.size = size
@@ -330,7 +330,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		}
 		// While the body is throttled, the zone head must still hear that the download is alive.
 		idle := func() { dl.reportProgressAsync(false) }
-		stream := dl.b.links.LimitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
+		stream := dl.svc.links.LimitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
 		if isRemote {
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		}
@@ -343,7 +343,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		}
 		return src, nil
 	}
-	if end := dl.requestEnd; end > 0 && ctx.Err() == nil && !errors.Is(err, oci.ErrBlobUnknown) && !dl.b.peers.IsUnresponsive(id) {
+	if end := dl.requestEnd; end > 0 && ctx.Err() == nil && !errors.Is(err, oci.ErrBlobUnknown) && !dl.svc.peers.IsUnresponsive(id) {
 		// The node has answered, and may be too old for a range with an end.
 		dl.requestEnd = 0
 		body, err := dl.openFromNode(ctx, blobRequest{node: id, off: q.off, mayFill: q.mayFill, place: q.place})
@@ -363,7 +363,7 @@ func (dl *download) recordSourceError(ctx context.Context, id string, err error)
 		dl.denied[id] = true
 		return
 	}
-	dl.b.self.Log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+	dl.svc.self.Log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 }
 
 // openFromAny probes the nodes in ids, and opens the blob at the first that has it. If that fails,
@@ -393,7 +393,7 @@ func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (i
 func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if dl.size < 0 && !slices.ContainsFunc(ids, func(id string) bool { return !dl.b.self.Members.Down(id) }) {
+	if dl.size < 0 && !slices.ContainsFunc(ids, func(id string) bool { return !dl.svc.self.Members.Down(id) }) {
 		defer time.AfterFunc(downProbeTimeout, cancel).Stop()
 	}
 	var mu sync.Mutex
@@ -409,7 +409,7 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 			if dl.requestEnd > 0 {
 				q.partial = schedule.ShortRead
 			}
-			_, _, err := dl.b.requestBlob(ctx, http.MethodHead, q)
+			_, _, err := dl.svc.requestBlob(ctx, http.MethodHead, q)
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
@@ -430,6 +430,6 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 // Stored implements Sender.
 func (dl *download) Stored(size int64) {
 	if !dl.isRepair && !dl.isPush {
-		dl.b.reconciler.RecordCacheGrowth(size)
+		dl.svc.reconciler.RecordCacheGrowth(size)
 	}
 }

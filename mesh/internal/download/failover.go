@@ -34,21 +34,21 @@ var errNoLiveHolder = oci.ErrUnavailable.Because("no node that is up holds the w
 // A source that computes a delta sends nothing either. So a source is abandoned only if it does not
 // answer a ping, and a node outside its zone holds the blob.
 func (dl *download) abandonIfZoneIsSilent(node string, isWaiting func() bool, abandon func()) {
-	b := dl.b
-	zone, isRemote := b.self.RemoteZoneOf(node)
+	svc := dl.svc
+	zone, isRemote := svc.self.RemoteZoneOf(node)
 	if !isRemote || node == peers.UpstreamID || dl.CurrentCause() != link.CausePull || !dl.isProbing.CompareAndSwap(false, true) {
 		return
 	}
-	b.self.Tasks.Start(context.Background(), func(ctx context.Context) {
+	svc.self.Tasks.Start(context.Background(), func(ctx context.Context) {
 		defer dl.isProbing.Store(false)
-		r := b.self.Members.Ring()
-		others := slices.DeleteFunc(r.Rank(dl.digest), func(n ring.Node) bool { return n.Zone == zone || n.Down || n.ID == b.self.ID })
+		r := svc.self.Members.Ring()
+		others := slices.DeleteFunc(r.Rank(dl.digest), func(n ring.Node) bool { return n.Zone == zone || n.Down || n.ID == svc.self.ID })
 		if len(others) == 0 {
 			return
 		}
-		hasOtherHolder := func() bool { return b.isHeldByAny(ctx, others[:min(2*r.Replicas(), len(others))], dl.digest) }
-		if b.silentZones.IsSilent(ctx, zone, []string{node}, hasOtherHolder) && isWaiting() {
-			b.silentZones.Announce(ctx, zone)
+		hasOtherHolder := func() bool { return svc.isHeldByAny(ctx, others[:min(2*r.Replicas(), len(others))], dl.digest) }
+		if svc.silentZones.IsSilent(ctx, zone, []string{node}, hasOtherHolder) && isWaiting() {
+			svc.silentZones.Announce(ctx, zone)
 			abandon()
 		}
 	})
@@ -58,9 +58,9 @@ func (dl *download) abandonIfZoneIsSilent(node string, isWaiting func() bool, ab
 // respond, it lets abandonIfZoneIsSilent cancel the request. That happens only if a client is waiting, q.node
 // does not answer a ping, and a node outside its zone holds the blob.
 func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest) (io.ReadCloser, int64, error) {
-	zone, isRemote := dl.b.self.RemoteZoneOf(q.node)
+	zone, isRemote := dl.svc.self.RemoteZoneOf(q.node)
 	if !isRemote {
-		return dl.b.requestBlob(ctx, http.MethodGet, q)
+		return dl.svc.requestBlob(ctx, http.MethodGet, q)
 	}
 	ctx, cancel := context.WithCancelCause(ctx) // released with its parent, which ends with the body
 	var isDecided atomic.Bool                   // set by whichever comes first: the response, or the verdict
@@ -68,7 +68,7 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 		dl.abandonIfZoneIsSilent(q.node, func() bool { return !isDecided.Swap(true) }, func() { cancel(errZoneSilent) })
 	})
 	defer timer.Stop()
-	body, size, err := dl.b.requestBlob(ctx, http.MethodGet, q)
+	body, size, err := dl.svc.requestBlob(ctx, http.MethodGet, q)
 	wasAbandoned := isDecided.Swap(true)
 	switch {
 	case err != nil:
@@ -77,7 +77,7 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 		_ = body.Close()
 		return nil, 0, errZoneSilent
 	default:
-		dl.b.silentZones.Remove(zone)
+		dl.svc.silentZones.Remove(zone)
 	}
 	return body, size, err
 }
@@ -89,28 +89,28 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 // Patience.Link. It waits as long as for any source if half of the members seem down, because then
 // this node may be the one that is cut off.
 func (dl *download) recordFailedRound() error {
-	nodes := dl.b.self.Members.Ring().Nodes()
+	nodes := dl.svc.self.Members.Ring().Nodes()
 	down := 0
 	isStranded := !dl.isImport
 	for _, n := range nodes {
 		switch {
-		case n.ID == dl.b.self.ID || dl.denied[n.ID]:
+		case n.ID == dl.svc.self.ID || dl.denied[n.ID]:
 		case n.Down:
 			down++
 		default:
 			isStranded = false
 		}
 	}
-	if !isStranded || !dl.b.reconciler.IsPushed(dl.digest) {
+	if !isStranded || !dl.svc.reconciler.IsPushed(dl.digest) {
 		dl.isStranded.Store(false)
 		return nil
 	}
 	if !dl.isStranded.Swap(true) {
 		dl.strandedAt = time.Now()
 	}
-	timeout := dl.b.self.Timeouts.Link
+	timeout := dl.svc.self.Timeouts.Link
 	if down == 0 {
-		timeout = dl.b.self.Timeouts.Answer
+		timeout = dl.svc.self.Timeouts.Answer
 	}
 	if 2*down < len(nodes) && time.Since(dl.strandedAt) >= timeout {
 		return errNoLiveHolder
@@ -119,16 +119,16 @@ func (dl *download) recordFailedRound() error {
 }
 
 // isStranded reports whether this node has a download of d that no live node can complete.
-func (b *Service) isStranded(d digest.Digest) bool {
-	dl := b.chains.lookup(d)
+func (svc *Service) isStranded(d digest.Digest) bool {
+	dl := svc.chains.lookup(d)
 	return dl != nil && dl.isStranded.Load()
 }
 
 // refuseIfNoLiveHolder returns errNoLiveHolder if the running download of d has no live source for its
 // remaining bytes, so that a reader that joined it would get a part of the blob and then hang. It asks the
 // members again, because the download may not have noticed yet that a holder is back.
-func (b *Service) refuseIfNoLiveHolder(ctx context.Context, d digest.Digest) error {
-	if b.isStranded(d) && !b.isHeldByAny(ctx, b.self.Members.Ring().Nodes(), d) {
+func (svc *Service) refuseIfNoLiveHolder(ctx context.Context, d digest.Digest) error {
+	if svc.isStranded(d) && !svc.isHeldByAny(ctx, svc.self.Members.Ring().Nodes(), d) {
 		return errNoLiveHolder
 	}
 	return nil

@@ -22,36 +22,36 @@ const maxHoldingsRequests = 64
 // In a healthy mesh this costs at most one request to each owner in this zone, and none to another
 // zone: a zone without an owner trusts the link, because a blob that no member holds is recorded as
 // lost.
-func (b *Service) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
-	if b.local.CanRead(d) {
+func (svc *Service) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
+	if svc.local.CanRead(d) {
 		return true
 	}
-	r := b.self.Members.Ring()
-	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == b.self.Zone })
+	r := svc.self.Members.Ring()
+	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == svc.self.Zone })
 	isFailing := func(n ring.Node) bool {
-		return (n.Zone != b.self.Zone && n.Weight > 0 && b.silentZones.Has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
+		return (n.Zone != svc.self.Zone && n.Weight > 0 && svc.silentZones.Has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
 	}
 	if !hasLocalOwner && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
 	}
-	return b.searchForCopy(ctx, r, d, true)
+	return svc.searchForCopy(ctx, r, d, true)
 }
 
 // HasProvenCopy reports whether a node that is up says that it holds d. Unlike HasLiveCopy it trusts
 // neither the link nor silence, so it may cost a request to another zone. It is for callers that are about
 // to call an image complete.
-func (b *Service) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
-	return b.local.Has(d) || b.searchForCopy(ctx, b.self.Members.Ring(), d, false)
+func (svc *Service) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
+	return svc.local.Has(d) || svc.searchForCopy(ctx, svc.self.Members.Ring(), d, false)
 }
 
 // searchForCopy asks the other nodes for d. The owners come first, those in this zone before all, so that
 // a member that stays down does not make every HEAD ask the whole mesh.
-func (b *Service) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest, isSilenceEnough bool) bool {
-	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.self.Zone })
+func (svc *Service) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest, isSilenceEnough bool) bool {
+	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != svc.self.Zone })
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
 		group = slices.DeleteFunc(group, func(n ring.Node) bool { return peers.ContainsNode(asked, n.ID) })
-		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || (isSilenceEnough && unanswered > 0) {
+		if isHeld, unanswered := svc.askPeersForCopy(ctx, group, d); isHeld || (isSilenceEnough && unanswered > 0) {
 			return true
 		}
 		asked = append(asked, group...)
@@ -61,22 +61,22 @@ func (b *Service) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Dige
 
 // isHeldByAny reports whether another live node among nodes says within link.SilenceTimeout that it holds
 // d.
-func (b *Service) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
-	isHeld, _ := b.askPeersForCopy(ctx, nodes, d)
+func (svc *Service) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
+	isHeld, _ := svc.askPeersForCopy(ctx, nodes, d)
 	return isHeld
 }
 
 // askPeersForCopy asks the given nodes whether they hold d, and returns as soon as one does. It skips this
 // node and nodes that are down. unanswered counts the asked nodes that had not replied by then.
-func (b *Service) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
+func (svc *Service) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
 	byNode := map[ring.Node][]digest.Digest{}
 	for _, n := range nodes {
-		if n.ID != b.self.ID && !n.Down {
+		if n.ID != svc.self.ID && !n.Down {
 			byNode[n] = []digest.Digest{d}
 		}
 	}
 	unanswered = len(byNode)
-	b.AskForHoldings(ctx, byNode, func(_ ring.Node, held []digest.Digest) bool {
+	svc.AskForHoldings(ctx, byNode, func(_ ring.Node, held []digest.Digest) bool {
 		unanswered--
 		isHeld = len(held) > 0
 		return isHeld
@@ -90,7 +90,7 @@ func (b *Service) askPeersForCopy(ctx context.Context, nodes []ring.Node, d dige
 //
 // Requests that are under way then finish in the background, because cancelling one would close a
 // connection that the next push needs.
-func (b *Service) AskForHoldings(
+func (svc *Service) AskForHoldings(
 	ctx context.Context, byNode map[ring.Node][]digest.Digest, onAnswer func(n ring.Node, held []digest.Digest) (isEnough bool),
 ) {
 	type answer struct {
@@ -113,14 +113,14 @@ func (b *Service) AskForHoldings(
 			}
 			asking.Go(func() {
 				defer func() { <-slots }()
-				if held, err := b.HeldBy(ctx, n.ID, ds); err == nil {
-					b.silentZones.Remove(n.Zone)
+				if held, err := svc.HeldBy(ctx, n.ID, ds); err == nil {
+					svc.silentZones.Remove(n.Zone)
 					answers <- answer{n, held}
 				}
 			})
 		}
 	}
-	if len(byNode) == 0 || !b.self.Tasks.Start(ctx, askAll) {
+	if len(byNode) == 0 || !svc.self.Tasks.Start(ctx, askAll) {
 		return
 	}
 	for {
@@ -137,10 +137,10 @@ func (b *Service) AskForHoldings(
 
 // HeldBy returns those of ds that a member, which may be this node, holds durably. With an error,
 // the result may be partial.
-func (b *Service) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
+func (svc *Service) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
 	for part := range slices.Chunk(ds, peers.MaxHoldingsDigests) {
-		yes, err := b.holdingsOfNode(ctx, node, part)
+		yes, err := svc.holdingsOfNode(ctx, node, part)
 		if err != nil {
 			return held, err
 		}
@@ -154,13 +154,13 @@ func (b *Service) HeldBy(ctx context.Context, node string, ds []digest.Digest) (
 }
 
 // holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
-func (b *Service) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
-	if node != b.self.ID {
-		return b.peers.RequestHoldings(ctx, node, ds)
+func (svc *Service) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
+	if node != svc.self.ID {
+		return svc.peers.RequestHoldings(ctx, node, ds)
 	}
 	held := make([]bool, len(ds))
 	for i, d := range ds {
-		held[i] = b.local.Has(d)
+		held[i] = svc.local.Has(d)
 	}
 	return held, ctx.Err()
 }

@@ -68,14 +68,14 @@ type imagePull struct {
 // joinImagePull returns the pull that a client's request for a layer of repo belongs to, or nil if that is unknown. The
 // first request of a pull joins the image's queue in the background. A node without room for the layer stays out of
 // the queue, because it could not relay the layer.
-func (b *Service) joinImagePull(repo string, layer digest.Digest) *imagePull {
-	pulls := &b.imagePulls
-	if pulls.findImage == nil || repo == "" || len(b.peers.ZonePeers()) == 0 {
+func (svc *Service) joinImagePull(repo string, layer digest.Digest) *imagePull {
+	pulls := &svc.imagePulls
+	if pulls.findImage == nil || repo == "" || len(svc.peers.ZonePeers()) == 0 {
 		return nil
 	}
 	image, isKnown := pulls.findImage(repo, layer)
 	i := slices.IndexFunc(image.Blobs, func(l oci.Descriptor) bool { return l.Digest == layer })
-	if !isKnown || i < 0 || !b.local.Fits(image.Blobs[i].Size) {
+	if !isKnown || i < 0 || !svc.local.Fits(image.Blobs[i].Size) {
 		return nil
 	}
 	pulls.mu.Lock()
@@ -91,14 +91,14 @@ func (b *Service) joinImagePull(repo string, layer digest.Digest) *imagePull {
 			digest: image.Digest, layers: layers, hasTicket: make(chan struct{}), firstRequested: len(layers), readAheadFrom: len(layers),
 		}
 		pulls.byImage[image.Digest] = p
-		b.self.Tasks.Start(context.Background(), func(ctx context.Context) { b.joinQueue(ctx, p) })
+		svc.self.Tasks.Start(context.Background(), func(ctx context.Context) { svc.joinQueue(ctx, p) })
 	}
 	p.requestedAt = time.Now()
 	p.activeAt = p.requestedAt
 	if i := p.indexOf(layer); i >= 0 && p.layers[i].Size > maxEmptyLayerSize {
 		p.firstRequested = min(p.firstRequested, i)
 	}
-	b.readAheadLocked(p)
+	svc.readAheadLocked(p)
 	return p
 }
 
@@ -111,28 +111,28 @@ func (p *imagePull) indexOf(layer digest.Digest) int {
 // awaitLayerForNeighbour is called when a node of the chain requests the layer d from its start. If a client here pulls an
 // image with d, the pull is then in a crowd, and the call waits briefly for the download of d to start. It does not
 // wait for a client that has finished or given up.
-func (b *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
+func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
 	var latest *imagePull
-	b.imagePulls.mu.Lock()
-	for _, p := range b.imagePulls.byImage {
+	svc.imagePulls.mu.Lock()
+	for _, p := range svc.imagePulls.byImage {
 		if !p.isOver() && p.indexOf(d) >= 0 && (latest == nil || p.requestedAt.After(latest.requestedAt)) {
 			latest = p
 		}
 	}
-	b.imagePulls.mu.Unlock()
+	svc.imagePulls.mu.Unlock()
 	if latest == nil {
 		return
 	}
-	b.noteCrowd(latest)
+	svc.noteCrowd(latest)
 	timeout := earlierLayerTimeout
-	if b.imagePulls.expectsLayer(latest, d) {
-		timeout = b.self.Timeouts.Answer
+	if svc.imagePulls.expectsLayer(latest, d) {
+		timeout = svc.self.Timeouts.Answer
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for ctx.Err() == nil && !b.local.CanRead(d) && b.isPullActive(latest) {
+	for ctx.Err() == nil && !svc.local.CanRead(d) && svc.isPullActive(latest) {
 		checkCtx, cancelCheck := context.WithTimeout(ctx, pullCheckInterval)
-		dl := b.chains.waitForDownload(checkCtx, d)
+		dl := svc.chains.waitForDownload(checkCtx, d)
 		cancelCheck()
 		if dl != nil {
 			return
@@ -141,12 +141,12 @@ func (b *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
 }
 
 // isPullActive reports whether this node may soon start another download for p.
-func (b *Service) isPullActive(p *imagePull) bool {
-	if slices.ContainsFunc(p.layers, func(l oci.Descriptor) bool { return b.chains.lookup(l.Digest) != nil }) {
+func (svc *Service) isPullActive(p *imagePull) bool {
+	if slices.ContainsFunc(p.layers, func(l oci.Descriptor) bool { return svc.chains.lookup(l.Digest) != nil }) {
 		return true
 	}
-	b.imagePulls.mu.Lock()
-	defer b.imagePulls.mu.Unlock()
+	svc.imagePulls.mu.Lock()
+	defer svc.imagePulls.mu.Unlock()
 	return p.readAheads > 0 || time.Since(p.activeAt) < pullIdleTimeout
 }
 
@@ -168,20 +168,20 @@ func (pulls *imagePulls) expectsLayer(p *imagePull, d digest.Digest) bool {
 	return p.indexOf(d) >= p.firstRequested
 }
 
-func (b *Service) noteCrowd(p *imagePull) {
-	b.imagePulls.mu.Lock()
-	defer b.imagePulls.mu.Unlock()
+func (svc *Service) noteCrowd(p *imagePull) {
+	svc.imagePulls.mu.Lock()
+	defer svc.imagePulls.mu.Unlock()
 	if p.isInCrowd {
 		return
 	}
 	p.isInCrowd = true
-	b.readAheadLocked(p)
-	b.self.Tasks.Start(context.Background(), func(ctx context.Context) { b.closeQueue(ctx, p) })
+	svc.readAheadLocked(p)
+	svc.self.Tasks.Start(context.Background(), func(ctx context.Context) { svc.closeQueue(ctx, p) })
 }
 
 // readAheadLocked starts the layers after the first that a client has requested, if the pull is in a crowd. A runtime
 // stores layers as a stack, so one that lacks a layer requests all later ones.
-func (b *Service) readAheadLocked(p *imagePull) {
+func (svc *Service) readAheadLocked(p *imagePull) {
 	from := p.firstRequested + 1
 	if !p.isInCrowd || from >= p.readAheadFrom {
 		return
@@ -189,55 +189,55 @@ func (b *Service) readAheadLocked(p *imagePull) {
 	layers := p.layers[from:p.readAheadFrom]
 	p.readAheadFrom = from
 	p.readAheads++
-	b.self.Tasks.Start(context.Background(), func(ctx context.Context) {
-		b.downloadAhead(ctx, p, layers)
-		b.imagePulls.mu.Lock()
-		defer b.imagePulls.mu.Unlock()
+	svc.self.Tasks.Start(context.Background(), func(ctx context.Context) {
+		svc.downloadAhead(ctx, p, layers)
+		svc.imagePulls.mu.Lock()
+		defer svc.imagePulls.mu.Unlock()
 		p.readAheads--
 	})
 }
 
 // downloadAhead stores the layers on this node, unless they would evict each other. A client that requests one joins its
 // download.
-func (b *Service) downloadAhead(ctx context.Context, p *imagePull, layers []oci.Descriptor) {
-	layers = slices.DeleteFunc(slices.Clone(layers), func(l oci.Descriptor) bool { return b.local.CanRead(l.Digest) })
+func (svc *Service) downloadAhead(ctx context.Context, p *imagePull, layers []oci.Descriptor) {
+	layers = slices.DeleteFunc(slices.Clone(layers), func(l oci.Descriptor) bool { return svc.local.CanRead(l.Digest) })
 	var size int64
 	for _, layer := range layers {
 		size += layer.Size
 	}
-	if !b.reconciler.FitsCache(size) || !b.local.Fits(size) {
+	if !svc.reconciler.FitsCache(size) || !svc.local.Fits(size) {
 		return
 	}
 	var downloading sync.WaitGroup
 	defer downloading.Wait()
 	for _, layer := range layers {
 		select {
-		case b.imagePulls.readAheadSlots <- struct{}{}:
+		case svc.imagePulls.readAheadSlots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 		downloading.Go(func() {
-			defer func() { <-b.imagePulls.readAheadSlots }()
-			if !b.isHeldByZoneHead(ctx, layer.Digest) { // only a client's request may bring a layer over a link
+			defer func() { <-svc.imagePulls.readAheadSlots }()
+			if !svc.isHeldByZoneHead(ctx, layer.Digest) { // only a client's request may bring a layer over a link
 				return
 			}
-			dl := b.newDownload(layer.Digest, true)
+			dl := svc.newDownload(layer.Digest, true)
 			dl.image = p
 			if err := dl.obtain(ctx, dl); err != nil && ctx.Err() == nil {
-				b.self.Log.Debug("a layer is not downloaded ahead of its client", "digest", layer.Digest, "error", err)
+				svc.self.Log.Debug("a layer is not downloaded ahead of its client", "digest", layer.Digest, "error", err)
 			}
 		})
 	}
 }
 
 // isHeldByZoneHead reports whether the zone head of d, if that is another node, confirms that it holds d.
-func (b *Service) isHeldByZoneHead(ctx context.Context, d digest.Digest) bool {
-	head := b.localZoneHead(d)
-	if head == b.self.ID {
+func (svc *Service) isHeldByZoneHead(ctx context.Context, d digest.Digest) bool {
+	head := svc.localZoneHead(d)
+	if head == svc.self.ID {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.self.Timeouts.Stall)
+	ctx, cancel := context.WithTimeout(ctx, svc.self.Timeouts.Stall)
 	defer cancel()
-	held, err := b.peers.RequestHoldings(ctx, head, []digest.Digest{d})
+	held, err := svc.peers.RequestHoldings(ctx, head, []digest.Digest{d})
 	return err == nil && held[0]
 }

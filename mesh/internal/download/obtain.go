@@ -11,36 +11,36 @@ import (
 )
 
 // Repair stores a durable copy of d on this node, as background work.
-func (b *Service) Repair(ctx context.Context, d digest.Digest, cause link.Cause) error {
-	dl := b.newRepair(d, cause)
+func (svc *Service) Repair(ctx context.Context, d digest.Digest, cause link.Cause) error {
+	dl := svc.newRepair(d, cause)
 	return dl.obtain(ctx, dl)
 }
 
 // Prefetch is Repair for a copy that counts towards the cache's size.
-func (b *Service) Prefetch(ctx context.Context, d digest.Digest) error {
-	dl := b.newRepair(d, link.CauseRepair)
+func (svc *Service) Prefetch(ctx context.Context, d digest.Digest) error {
+	dl := svc.newRepair(d, link.CauseRepair)
 	return dl.obtain(ctx, prefetchDownload{dl})
 }
 
-func (b *Service) newRepair(d digest.Digest, cause link.Cause) *download {
-	dl := b.newDownload(d, true)
+func (svc *Service) newRepair(d digest.Digest, cause link.Cause) *download {
+	dl := svc.newDownload(d, true)
 	dl.isRepair = true
 	dl.cause = cause
 	return dl
 }
 
 // ObtainForPush stores a durable copy of d on this node, for a push that waits for it.
-func (b *Service) ObtainForPush(ctx context.Context, d digest.Digest) error {
-	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
+func (svc *Service) ObtainForPush(ctx context.Context, d digest.Digest) error {
+	if err := svc.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return err
 	}
-	b.unthrottle(d)
-	return b.obtainNow(ctx, d)
+	svc.unthrottle(d)
+	return svc.obtainNow(ctx, d)
 }
 
 // obtainNow stores a durable copy of d on this node, for a caller that waits.
-func (b *Service) obtainNow(ctx context.Context, d digest.Digest) error {
-	dl := b.newDownload(d, true)
+func (svc *Service) obtainNow(ctx context.Context, d digest.Digest) error {
+	dl := svc.newDownload(d, true)
 	return dl.obtain(ctx, dl)
 }
 
@@ -51,15 +51,15 @@ func (dl *download) obtain(ctx context.Context, from Sender) error {
 	if dl.isRepair || dl.isLowPriority {
 		one.priority = schedule.Background
 	}
-	defer dl.b.demands.add(dl.digest, one)()
-	if err := dl.b.local.ObtainFrom(ctx, dl.digest, from); !errors.Is(err, errNoReader) || dl.fetcher.Load() != nil {
+	defer dl.svc.demands.add(dl.digest, one)()
+	if err := dl.svc.local.ObtainFrom(ctx, dl.digest, from); !errors.Is(err, errNoReader) || dl.fetcher.Load() != nil {
 		return err
 	}
-	return dl.b.local.ObtainFrom(ctx, dl.digest, from) // another's download has ended, and this one has not started
+	return dl.svc.local.ObtainFrom(ctx, dl.digest, from) // another's download has ended, and this one has not started
 }
 
 // prefetchDownload is a background download whose copy counts towards the cache's size, unlike a repair's.
 type prefetchDownload struct{ *download }
 
 // Stored implements Sender.
-func (p prefetchDownload) Stored(size int64) { p.b.reconciler.RecordCacheGrowth(size) }
+func (p prefetchDownload) Stored(size int64) { p.svc.reconciler.RecordCacheGrowth(size) }

@@ -33,27 +33,27 @@ import (
 //
 // Bytes from another zone are subject to the zone's rate limit (package link). If ctx announces a partial
 // read (oci.WithPartialRead), only those ranges are fetched at once, and the rest in the background.
-func (b *Service) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (svc *Service) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if oci.IsPassiveRead(ctx) {
-		return b.OpenUncached(ctx, d)
+		return svc.OpenUncached(ctx, d)
 	}
 	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
-		b.reconciler.NoteRangeRead(d, read.Size)
+		svc.reconciler.NoteRangeRead(d, read.Size)
 	}
-	return openLocalOrRemote(ctx, b.local, d, b.openDownload, b.openProxied)
+	return openLocalOrRemote(ctx, svc.local, d, svc.openDownload, svc.openProxied)
 }
 
 // openDownload is Open for a blob that the local disk does not serve.
-func (b *Service) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
-	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
+func (svc *Service) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
+	if err := svc.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
-	if err := b.verifyIfSuspect(ctx, d); err != nil {
+	if err := svc.verifyIfSuspect(ctx, d); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
 	want := newClientDemand(ctx, d)
-	remove := b.demands.add(d, want)
-	open := func() (io.ReadSeekCloser, int64, error) { return b.downloadForClient(ctx, d, want) }
+	remove := svc.demands.add(d, want)
+	open := func() (io.ReadSeekCloser, int64, error) { return svc.downloadForClient(ctx, d, want) }
 	if f, size, err = open(); errors.Is(err, errNoReader) {
 		f, size, err = open()
 	}
@@ -61,24 +61,24 @@ func (b *Service) openDownload(ctx context.Context, d digest.Digest) (f io.ReadS
 		remove()
 		return nil, 0, fmt.Errorf("fetch blob: %w", peers.AsOCIError(err))
 	}
-	return b.holdDemand(f, size, d, want, remove, open), size, nil
+	return svc.holdDemand(f, size, d, want, remove, open), size, nil
 }
 
 // downloadForClient joins or starts a download of d, or passes the blob through if it does not fit.
-func (b *Service) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
-	dl := b.newDownload(d, true)
+func (svc *Service) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
+	dl := svc.newDownload(d, true)
 	dl.isForClient = true
 	// No node is ahead of the others with an arriving blob. In a queue, its fetcher would feed the zone head and a successor.
 	if want.ranges == nil && !oci.IsArrivingBlob(ctx) {
-		dl.image = b.joinImagePull(oci.RequestRepository(ctx), d)
+		dl.image = svc.joinImagePull(oci.RequestRepository(ctx), d)
 	}
-	f, size, err := b.local.FillFrom(ctx, d, dl)
+	f, size, err := svc.local.FillFrom(ctx, d, dl)
 	if want.ranges == nil {
-		b.unthrottle(d)
+		svc.unthrottle(d)
 	}
 	if errors.Is(err, oci.ErrDiskFull) {
-		b.reconciler.Wake()
-		return b.openProxied(ctx, d)
+		svc.reconciler.Wake()
+		return svc.openProxied(ctx, d)
 	}
 	return f, size, err
 }

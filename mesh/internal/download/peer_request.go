@@ -65,17 +65,17 @@ type blobRequest struct {
 // that the node has more than q.off bytes. The response header has a timeout; the caller must detect
 // a stalled body. ErrBlobUnknown means that the node lacks the blob, and any other error that it
 // cannot serve now.
-func (b *Service) requestBlob(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
-	body, size, err := b.requestBlobWithTimeout(ctx, method, q)
+func (svc *Service) requestBlob(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
+	body, size, err := svc.requestBlobWithTimeout(ctx, method, q)
 	switch {
 	case err == nil:
-		b.self.Stats.Update(func(s *peers.Stats) { s.FetchServed++ })
+		svc.self.Stats.Update(func(s *peers.Stats) { s.FetchServed++ })
 	case errors.Is(err, oci.ErrBlobUnknown):
-		b.self.Stats.Update(func(s *peers.Stats) { s.FetchDenied++ })
+		svc.self.Stats.Update(func(s *peers.Stats) { s.FetchDenied++ })
 	case ctx.Err() == nil:
-		b.self.Stats.Update(func(s *peers.Stats) { s.FetchFailed++ })
+		svc.self.Stats.Update(func(s *peers.Stats) { s.FetchFailed++ })
 		if answered := (*oci.Error)(nil); !errors.As(err, &answered) {
-			b.peers.MarkUnresponsive(q.node)
+			svc.peers.MarkUnresponsive(q.node)
 		}
 	}
 	return body, size, err
@@ -101,20 +101,20 @@ func (q blobRequest) lastByte(size int64) int64 {
 
 // requestBlobWithTimeout sends q and waits for the response header. Each "102 Processing" extends
 // the timeout, up to Patience.Gateway in total.
-func (b *Service) requestBlobWithTimeout(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
+func (svc *Service) requestBlobWithTimeout(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	wait := b.self.Timeouts.Answer
-	if _, other := b.self.RemoteZoneOf(q.node); other {
+	wait := svc.self.Timeouts.Answer
+	if _, other := svc.self.RemoteZoneOf(q.node); other {
 		wait *= 2 // on a busy link the handshake alone may take seconds
 	}
 	timer := time.AfterFunc(wait, func() { cancel(peers.ErrNoAnswer) })
-	deadline := time.Now().Add(b.self.Timeouts.Gateway)
+	deadline := time.Now().Add(svc.self.Timeouts.Gateway)
 	alive := func(int, textproto.MIMEHeader) error {
-		timer.Reset(min(b.self.Timeouts.Answer, time.Until(deadline)))
+		timer.Reset(min(svc.self.Timeouts.Answer, time.Until(deadline)))
 		return nil
 	}
 	traced, latency := traceLatency(ctx)
-	resp, err := b.sendBlobRequest(httptrace.WithClientTrace(traced, &httptrace.ClientTrace{Got1xxResponse: alive}), method, q)
+	resp, err := svc.sendBlobRequest(httptrace.WithClientTrace(traced, &httptrace.ClientTrace{Got1xxResponse: alive}), method, q)
 	if !timer.Stop() && err == nil { // the timeout fired just as the response arrived
 		_ = resp.Body.Close()
 		err = peers.ErrNoAnswer
@@ -135,7 +135,7 @@ func (b *Service) requestBlobWithTimeout(ctx context.Context, method string, q b
 	if q.sourceInfo != nil {
 		*q.sourceInfo = sourceInfo{isComplete: resp.Header.Get(durableOnlyHeader) != "", latency: latency()}
 	}
-	return &incomingBody{ReadCloser: resp.Body, cancel: cancel, stats: &b.self.Stats}, size, nil
+	return &incomingBody{ReadCloser: resp.Body, cancel: cancel, stats: &svc.self.Stats}, size, nil
 }
 
 // traceLatency returns a context for HTTP requests, and a function that returns how long the last of them waited for
@@ -160,7 +160,7 @@ func traceLatency(ctx context.Context) (context.Context, func() time.Duration) {
 
 // sendBlobRequest encodes q as an HTTP request and sends it. It turns an unsuccessful response into
 // an error.
-func (b *Service) sendBlobRequest(ctx context.Context, method string, q blobRequest) (*http.Response, error) {
+func (svc *Service) sendBlobRequest(ctx context.Context, method string, q blobRequest) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+q.node+"/blobs/"+q.digest.String(), nil)
 	if err != nil {
 		return nil, err
@@ -179,7 +179,7 @@ func (b *Service) sendBlobRequest(ctx context.Context, method string, q blobRequ
 		req.Header.Set(peers.RepairHeader, string(q.cause))
 	}
 	if q.cause != "" {
-		b.links.SetCauseHeader(req.Header, q.node, q.cause)
+		svc.links.SetCauseHeader(req.Header, q.node, q.cause)
 	}
 	if q.place > 0 {
 		req.Header.Set(chainPlaceHeader, strconv.FormatInt(q.place, 10))
@@ -200,7 +200,7 @@ func (b *Service) sendBlobRequest(ctx context.Context, method string, q blobRequ
 		req.Header.Set(partialHeader, "long")
 	}
 	q.delta.SetHeaders(req.Header)
-	resp, err := b.peers.Do(req)
+	resp, err := svc.peers.Do(req)
 	if err != nil {
 		return nil, err
 	}

@@ -17,44 +17,44 @@ import (
 )
 
 // Routes returns the handlers of the peer API that belong to downloads, by their patterns.
-func (b *Service) Routes() map[string]func(http.ResponseWriter, *http.Request) error {
+func (svc *Service) Routes() map[string]func(http.ResponseWriter, *http.Request) error {
 	return map[string]func(http.ResponseWriter, *http.Request) error{
-		"GET /blobs/{digest}":           b.serveBlob, // also matches HEAD
-		"POST /blobs/{digest}/line":     b.serveProgressReport,
-		"POST /blobs/{digest}/queue":    b.serveQueueJoin,
-		"POST /blobs/{digest}/ring":     b.serveQueueClose,
-		"POST /blobs/{digest}/check":    b.serveSizeCheck,
-		"POST /blobs/{digest}/mismatch": b.serveMismatchNotice,
+		"GET /blobs/{digest}":           svc.serveBlob, // also matches HEAD
+		"POST /blobs/{digest}/line":     svc.serveProgressReport,
+		"POST /blobs/{digest}/queue":    svc.serveQueueJoin,
+		"POST /blobs/{digest}/ring":     svc.serveQueueClose,
+		"POST /blobs/{digest}/check":    svc.serveSizeCheck,
+		"POST /blobs/{digest}/mismatch": svc.serveMismatchNotice,
 	}
 }
 
 // serveBlob sends a blob, a range of the blob or a delta to a peer. It serves a complete copy, or a growing
 // copy that already extends past the requested offset. It starts a download only for a node of this zone that
 // considers this node the gateway.
-func (b *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
+func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseBlobRequest(r)
 	if err != nil {
 		return err
 	}
-	if f := b.demands.summarize(q.digest).fetcher; f != nil && q.partial != schedule.Unwanted && f.isFedBy(peers.UpstreamID) {
+	if f := svc.demands.summarize(q.digest).fetcher; f != nil && q.partial != schedule.Unwanted && f.isFedBy(peers.UpstreamID) {
 		q.mayBeAhead = true // an upstream waits for no member, so even a probe may wait for it
 	}
-	want := b.applyPeerPriority(r, q)
+	want := svc.applyPeerPriority(r, q)
 	if q.mayFill && q.partial == schedule.Unwanted { // before the download starts, which would else find no reader
-		defer b.demands.add(q.digest, new(*want))()
+		defer svc.demands.add(q.digest, new(*want))()
 	}
-	stopKeepAlive := b.startKeepAlive(w, q)
+	stopKeepAlive := svc.startKeepAlive(w, q)
 	ctx := oci.WithPassiveRead(withRepositoryHint(r), r.Header.Get(passiveReadHeader) != "")
-	f, size, err := b.openForPeer(ctx, q)
+	f, size, err := svc.openForPeer(ctx, q)
 	stopKeepAlive()
 	if err != nil {
 		if q.needsStream() && q.off > 0 { // it will ask again, once this copy has passed its own
-			b.demands.update(q.digest, func(all *blobDemands) { all.awaitedUntil = time.Now().Add(quietDelay(b.self.Timeouts)) })
+			svc.demands.update(q.digest, func(all *blobDemands) { all.awaitedUntil = time.Now().Add(quietDelay(svc.self.Timeouts)) })
 		}
 		return err
 	}
 	if q.partial != schedule.Unwanted {
-		b.reconciler.NoteRangeRead(q.digest, size)
+		svc.reconciler.NoteRangeRead(q.digest, size)
 	}
 	if growing, isGrowing := f.(GrowingCopy); !isGrowing {
 		w.Header().Set(durableOnlyHeader, "1")
@@ -64,7 +64,7 @@ func (b *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		if q.place > 0 && size > smallBlobSize {
 			growing.AllowRanges()
 		}
-		f = b.holdDemand(f, size, q.digest, want, b.demands.add(q.digest, want), nil) // the peer asks again by itself
+		f = svc.holdDemand(f, size, q.digest, want, svc.demands.add(q.digest, want), nil) // the peer asks again by itself
 	}
 	// Closing f unblocks a Read that waits for the copy to grow.
 	stopClosing := context.AfterFunc(r.Context(), func() { _ = f.Close() })
@@ -76,7 +76,7 @@ func (b *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if q.off >= size && q.off > 0 {
 		return oci.ErrSizeInvalid.Because("the blob has only %d bytes", size)
 	}
-	if b.deltas.ServePeer(w, r, q.delta, size) {
+	if svc.deltas.ServePeer(w, r, q.delta, size) {
 		return nil
 	}
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {
@@ -96,13 +96,13 @@ func (b *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	_ = http.NewResponseController(w).Flush() // the requester learns the size even if no byte is here yet
 	if q.place > 0 {
-		b.chains.relays.Add(1)
-		defer b.chains.relays.Add(-1)
+		svc.chains.relays.Add(1)
+		defer svc.chains.relays.Add(-1)
 	}
-	sent, err := b.copyBuffered(b.links.BlobResponseWriter(w, r), f, length)
-	b.self.Stats.Update(func(s *peers.Stats) { s.BytesToPeers += sent })
+	sent, err := svc.copyBuffered(svc.links.BlobResponseWriter(w, r), f, length)
+	svc.self.Stats.Update(func(s *peers.Stats) { s.BytesToPeers += sent })
 	if err != nil {
-		b.self.Log.Debug("a peer did not get all of a blob",
+		svc.self.Log.Debug("a peer did not get all of a blob",
 			"digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
 	return nil // the header is already sent, so the short body signals the error
@@ -110,7 +110,7 @@ func (b *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 
 // applyPeerPriority passes the priority of a peer's request on to this node's download of the blob, and returns the
 // peer's demand.
-func (b *Service) applyPeerPriority(r *http.Request, q blobRequest) *demand {
+func (svc *Service) applyPeerPriority(r *http.Request, q blobRequest) *demand {
 	want := &demand{priority: schedule.LongRead, isReader: true, peer: peer.Caller(r.Context())}
 	if q.partial != schedule.Unwanted && q.end > 0 {
 		want.ranges = oci.RangeSet{{Start: q.off, End: q.end}}
@@ -120,10 +120,10 @@ func (b *Service) applyPeerPriority(r *http.Request, q blobRequest) *demand {
 		want.priority = schedule.Background
 	}
 	if r.Method == http.MethodHead && q.off == 0 && q.partial == schedule.Unwanted { // see announcePriority
-		b.demands.setPeerPriority(q.digest, want.peer, want.priority)
+		svc.demands.setPeerPriority(q.digest, want.peer, want.priority)
 	}
 	if q.needsStream() {
-		b.unthrottle(q.digest)
+		svc.unthrottle(q.digest)
 	}
 	return want
 }
@@ -131,14 +131,14 @@ func (b *Service) applyPeerPriority(r *http.Request, q blobRequest) *demand {
 // startKeepAlive sends "102 Processing" periodically until stop is called, if the request may block. This
 // lets the requester tell a busy node from a frozen process. An older requester accepts at most five such
 // responses, but times out after four, before reaching that limit.
-func (b *Service) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
+func (svc *Service) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
 	if !q.mayBlock() {
 		return func() {}
 	}
 	over := make(chan struct{})
 	var telling sync.WaitGroup
 	telling.Go(func() {
-		tick := time.NewTicker(b.self.Timeouts.Answer / 2)
+		tick := time.NewTicker(svc.self.Timeouts.Answer / 2)
 		defer tick.Stop()
 		for {
 			select {
@@ -157,40 +157,40 @@ func (b *Service) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop fun
 
 // openForPeer opens the blob that a peer requests: a durable copy, else a growing one, else a new
 // download if the request allows that.
-func (b *Service) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
+func (svc *Service) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, error) {
 	if q.place > 0 && q.off == 0 && q.needsStream() && !q.mayFill {
-		b.awaitLayerForNeighbour(ctx, q.digest)
+		svc.awaitLayerForNeighbour(ctx, q.digest)
 	}
-	f, size, err := b.local.Open(ctx, q.digest)
+	f, size, err := svc.local.Open(ctx, q.digest)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
 		return f, size, err
 	}
-	if b.isStranded(q.digest) { // the requester would get a part of the blob, and then hang too
+	if svc.isStranded(q.digest) { // the requester would get a part of the blob, and then hang too
 		return nil, 0, err
 	}
-	if f, size, ok := b.openAheadForPeer(ctx, q); ok {
+	if f, size, ok := svc.openAheadForPeer(ctx, q); ok {
 		return f, size, nil
 	}
-	if f, size, ok := b.openGrowingCopy(ctx, q); ok {
+	if f, size, ok := svc.openGrowingCopy(ctx, q); ok {
 		return f, size, nil
 	}
 	if !q.mayFill || q.off > 0 {
 		return nil, 0, err
 	}
-	b.self.Stats.Update(func(s *peers.Stats) { s.GatewayFills++ })
-	if f, size, err = b.downloadAsZoneHead(ctx, q); err == nil {
+	svc.self.Stats.Update(func(s *peers.Stats) { s.GatewayFills++ })
+	if f, size, err = svc.downloadAsZoneHead(ctx, q); err == nil {
 		return f, size, nil
 	}
-	b.self.Log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
+	svc.self.Log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
 	// The requester goes on to search the other nodes itself. From this node it needs only a clear
 	// answer to whether the blob is here.
-	return b.local.Open(ctx, q.digest)
+	return svc.local.Open(ctx, q.digest)
 }
 
 // copyBuffered copies exactly n bytes from f to w through a large pooled buffer.
-func (b *Service) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
-	buf := b.buffers.Get().(*[peers.CopyBufferSize]byte)
-	defer b.buffers.Put(buf)
+func (svc *Service) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
+	buf := svc.buffers.Get().(*[peers.CopyBufferSize]byte)
+	defer svc.buffers.Put(buf)
 	sent, err := io.CopyBuffer(w, struct{ io.Reader }{io.LimitReader(f, n)}, buf[:])
 	if err == nil && sent < n {
 		err = io.ErrUnexpectedEOF

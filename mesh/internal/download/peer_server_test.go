@@ -36,9 +36,9 @@ func TestKeepAlive(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := &Service{self: &peers.Self{Timeouts: peers.Patience{Answer: 4 * time.Second}}}
+				svc := &Service{self: &peers.Self{Timeouts: peers.Patience{Answer: 4 * time.Second}}}
 				statuses := make(statusRecorder, 10)
-				quiet := b.startKeepAlive(statuses, row.q)
+				quiet := svc.startKeepAlive(statuses, row.q)
 				<-time.After(5 * time.Second)
 				quiet()
 				<-time.After(5 * time.Second)

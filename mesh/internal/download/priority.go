@@ -27,8 +27,8 @@ var errNoReader = errors.New("no client was reading it")
 
 // Abandon ends the download of d as if its readers had come a moment too late, and reports whether it was running.
 // It lets tests cause that race.
-func (b *Service) Abandon(d digest.Digest) bool {
-	f := b.demands.summarize(d).fetcher
+func (svc *Service) Abandon(d digest.Digest) bool {
+	f := svc.demands.summarize(d).fetcher
 	if f != nil {
 		f.mu.Lock()
 		f.endErr = errAbandoned
@@ -64,14 +64,14 @@ func (dl *download) backgroundCause() link.Cause {
 
 // backgroundPolicy asks the upstreams about an import, see backgroundFetcher. Without a policy, every import is required.
 func (dl *download) backgroundPolicy() (isRequired, isAllowed bool) {
-	isRequired, isAllowed = dl.b.upstreams.BackgroundPolicy(dl.digest)
-	return isRequired || (dl.isImport && !dl.b.hasBackgroundPolicy), isAllowed
+	isRequired, isAllowed = dl.svc.upstreams.BackgroundPolicy(dl.digest)
+	return isRequired || (dl.isImport && !dl.svc.hasBackgroundPolicy), isAllowed
 }
 
 // refuseIfItWouldEvict returns ErrDiskFull if the blob could not stay in the cache, and others would have to make
 // room for it. Its clients are then served without a copy.
 func (dl *download) refuseIfItWouldEvict(missing int64) error {
-	if dl.b.reconciler.FitsCache(dl.size) || dl.b.local.Fits(missing) || dl.b.demands.summarize(dl.digest).mustStore {
+	if dl.svc.reconciler.FitsCache(dl.size) || dl.svc.local.Fits(missing) || dl.svc.demands.summarize(dl.digest).mustStore {
 		return nil
 	}
 	if isRequired, _ := dl.backgroundPolicy(); isRequired {
@@ -82,11 +82,11 @@ func (dl *download) refuseIfItWouldEvict(missing int64) error {
 
 // unthrottle lifts the repair rate limit and the low priority from this node's transfers of d,
 // because a client waits for the blob.
-func (b *Service) unthrottle(d digest.Digest) {
-	if dl := b.chains.lookup(d); dl != nil {
+func (svc *Service) unthrottle(d digest.Digest) {
+	if dl := svc.chains.lookup(d); dl != nil {
 		dl.promote()
 	}
-	if clientWaiting, ok := b.repairSends.Load(d); ok {
+	if clientWaiting, ok := svc.repairSends.Load(d); ok {
 		clientWaiting.(*atomic.Bool).Store(true)
 	}
 }
@@ -116,15 +116,15 @@ func (dl *download) announcePriority() {
 	if source == "" {
 		return // the next request carries its own priority
 	}
-	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
+	dl.svc.self.Tasks.Start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
 		dl.announcing.Lock()
 		defer dl.announcing.Unlock()
 		q := blobRequest{node: source, digest: dl.digest}
 		if dl.isInBackground() {
 			q.isRepair, q.cause = true, dl.backgroundCause()
 		}
-		if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, q); err != nil {
-			dl.b.self.Log.Debug("could not change the priority of a download at its source",
+		if _, _, err := dl.svc.requestBlob(ctx, http.MethodHead, q); err != nil {
+			dl.svc.self.Log.Debug("could not change the priority of a download at its source",
 				"node", source, "digest", dl.digest, "error", err, "request", request)
 		}
 	})
@@ -132,7 +132,7 @@ func (dl *download) announcePriority() {
 
 // throttleInBackground limits body to the repair rate whenever the download is background work.
 func (dl *download) throttleInBackground(ctx context.Context, body io.ReadCloser) io.ReadCloser {
-	return backgroundBody{body, throttledReader{ctx, body, dl.b.repairLimiter, &dl.clientWaiting}, dl}
+	return backgroundBody{body, throttledReader{ctx, body, dl.svc.repairLimiter, &dl.clientWaiting}, dl}
 }
 
 type backgroundBody struct {
@@ -157,10 +157,10 @@ func newRepairLimiter(perSecond int64) *rate.Limiter {
 
 // ThrottleCopy limits r, a copy of d that this node sends, to the repair rate until a client waits for d. Concurrent
 // copies of one blob share that flag. Once the first has called release, the others cannot be unthrottled.
-func (b *Service) ThrottleCopy(ctx context.Context, d digest.Digest, r io.Reader) (throttled io.Reader, release func()) {
-	clientWaiting, _ := b.repairSends.LoadOrStore(d, new(atomic.Bool))
-	throttled = throttledReader{ctx, r, b.repairLimiter, clientWaiting.(*atomic.Bool)}
-	return throttled, func() { b.repairSends.CompareAndDelete(d, clientWaiting) }
+func (svc *Service) ThrottleCopy(ctx context.Context, d digest.Digest, r io.Reader) (throttled io.Reader, release func()) {
+	clientWaiting, _ := svc.repairSends.LoadOrStore(d, new(atomic.Bool))
+	throttled = throttledReader{ctx, r, svc.repairLimiter, clientWaiting.(*atomic.Bool)}
+	return throttled, func() { svc.repairSends.CompareAndDelete(d, clientWaiting) }
 }
 
 // throttledReader reads at the repair rate until a client waits for the same blob.

@@ -18,17 +18,17 @@ import (
 // openProxied streams d from its sources to one client without storing a copy, so that a full disk
 // fails pushes but not pulls. If the content is wrong, a client that reads sequentially gets an
 // error instead of the last bytes. Clients that seek must verify the content themselves.
-func (b *Service) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	f, size, err := b.newDownload(d, true).openProxyReader(ctx)
+func (svc *Service) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	f, size, err := svc.newDownload(d, true).openProxyReader(ctx)
 	if err == nil {
-		b.self.Stats.Update(func(s *peers.Stats) { s.PassedThrough++ })
+		svc.self.Stats.Update(func(s *peers.Stats) { s.PassedThrough++ })
 	}
 	return f, size, err
 }
 
 // openProxyReader starts the download, and returns a reader of its bytes instead of storing them.
 func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int64, error) {
-	b, d := dl.b, dl.digest
+	svc, d := dl.svc, dl.digest
 	dl.storesCopy = false
 	read, isPartial := oci.PartialReadOf(ctx, d)
 	if isPartial {
@@ -57,7 +57,7 @@ func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int
 		return oci.ErrUnavailable.Because("the content could not be verified").Wrap(oci.ErrDigestInvalid)
 	}
 	return &proxyReader{
-		open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.self.Timeouts.Stall,
+		open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: svc.self.Timeouts.Stall,
 	}, size, nil
 }
 

@@ -33,21 +33,21 @@ var ErrRunning = errors.New("the blob comes from elsewhere")
 // AnswerEmptyOffer handles a PUT without a body for a blob that is not stored here. Normally it returns
 // ErrBlobUnknown, which asks the sender for the bytes. If the blob is already being downloaded, or can be
 // pulled from the sender as a delta, it waits briefly for that download instead.
-func (b *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
-	if err := b.local.Full(); err != nil {
+func (svc *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
+	if err := svc.local.Full(); err != nil {
 		return err
 	}
-	dl := b.newDownload(d, true) // needed even if a download is running, which may end at any moment
+	dl := svc.newDownload(d, true) // needed even if a download is running, which may end at any moment
 	dl.isRepair, dl.cause = ParseRepairHeader(r)
 	from := Sender(dl)
-	if b.chains.lookup(d) == nil {
+	if svc.chains.lookup(d) == nil {
 		if !dl.acceptsDeltaOffer(r) {
 			return oci.ErrBlobUnknown
 		}
 		from = &pullFromOfferer{download: dl, offerer: peer.Caller(r.Context())}
 	}
 	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
-		b.unthrottle(d)
+		svc.unthrottle(d)
 	}
 	ctx, cancel := context.WithTimeoutCause(r.Context(), OfferTimeout, ErrRunning)
 	defer cancel()
@@ -65,27 +65,27 @@ func (b *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
 
 // ReceiveCopy stores the body of a PUT as a durable copy of d. Unless the blob is tiny, it runs as
 // an ordinary download whose first source is the body, so that other nodes can follow it.
-func (b *Service) ReceiveCopy(w http.ResponseWriter, r *http.Request, d digest.Digest) error {
-	if err := b.local.Full(); err != nil {
+func (svc *Service) ReceiveCopy(w http.ResponseWriter, r *http.Request, d digest.Digest) error {
+	if err := svc.local.Full(); err != nil {
 		return err
 	}
-	dl := b.newDownload(d, true)
+	dl := svc.newDownload(d, true)
 	dl.isRepair, dl.cause = ParseRepairHeader(r)
-	requestBody := peers.NewCopyRequestBody(w, r, b.self.Timeouts.Stall)
+	requestBody := peers.NewCopyRequestBody(w, r, svc.self.Timeouts.Stall)
 	defer requestBody.Finish(w)
-	body := b.links.LimitRequestBody(w, r, requestBody, func() link.Cause {
+	body := svc.links.LimitRequestBody(w, r, requestBody, func() link.Cause {
 		if !dl.isRepair && (r.Header.Get(link.LowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
 			return link.CausePush
 		}
 		return dl.CurrentCause() // link.CausePull, once a client waits for a low-priority copy
 	})
 	defer body.Close()
-	from, known := b.self.Members.Ring().Node(peer.Caller(r.Context()))
+	from, known := svc.self.Members.Ring().Node(peer.Caller(r.Context()))
 	if !known || r.Header.Get(peers.SenderHeader) == "" || r.ContentLength <= TinyBlobSize { // an older sender, or a blob too small to follow
-		return b.local.Put(r.Context(), d, r.ContentLength, body)
+		return svc.local.Put(r.Context(), d, r.ContentLength, body)
 	}
 	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
-		b.unthrottle(d) // the push waits, so a repair download of d must not stay throttled
+		svc.unthrottle(d) // the push waits, so a repair download of d must not stay throttled
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
@@ -130,14 +130,14 @@ func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body li
 	dl.register(ctx, 0)
 	var t line.Turn
 	neighbour := "" // only a node in this zone is a neighbour
-	if from.Zone == dl.b.self.Zone {
+	if from.Zone == dl.svc.self.Zone {
 		neighbour = from.ID
 	} else {
-		dl.b.deltas.NoteLayer(dl.digest, dl.size)
+		dl.svc.deltas.NoteLayer(dl.digest, dl.size)
 	}
-	if dl.b.localZoneHead(dl.digest) == dl.b.self.ID {
-		s := line.Step{Node: dl.b.self.ID, From: neighbour}
-		t = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now())
+	if dl.svc.localZoneHead(dl.digest) == dl.svc.self.ID {
+		s := line.Step{Node: dl.svc.self.ID, From: neighbour}
+		t = dl.svc.chains.ledger.Step(dl.digest, s, s, time.Now())
 	}
 	dl.position.assign(t.Place, neighbour)
 	return dl.trackSource(dl.scheduleStream(ctx, body, blobRequest{node: from.ID}, sourceInfo{}, deltas.Response{}), from.ID)

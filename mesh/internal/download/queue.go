@@ -39,17 +39,17 @@ type imageRing struct {
 func (r *imageRing) lastNode() string { return r.nodes[len(r.nodes)-1] }
 
 // joinQueue gets the ticket of p from the zone head of the image. A head of an older version has no queues.
-func (b *Service) joinQueue(ctx context.Context, p *imagePull) {
+func (svc *Service) joinQueue(ctx context.Context, p *imagePull) {
 	defer close(p.hasTicket)
-	head := b.localZoneHead(p.digest)
-	if head == b.self.ID {
-		p.ticket = b.imagePulls.queues.Join(p.digest, b.self.ID, time.Now())
-	} else if err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, head, "/blobs/"+p.digest.String()+"/queue", struct{}{}, &p.ticket); err != nil {
+	head := svc.localZoneHead(p.digest)
+	if head == svc.self.ID {
+		p.ticket = svc.imagePulls.queues.Join(p.digest, svc.self.ID, time.Now())
+	} else if err := svc.peers.CallJSON(ctx, svc.self.Timeouts.Answer, head, "/blobs/"+p.digest.String()+"/queue", struct{}{}, &p.ticket); err != nil {
 		p.ticket = line.Ticket{}
-		b.self.Log.Debug("the zone head of an image gives no place in its queue", "node", head, "digest", p.digest, "error", err)
+		svc.self.Log.Debug("the zone head of an image gives no place in its queue", "node", head, "digest", p.digest, "error", err)
 	}
 	if len(p.ticket.Predecessors) > 0 {
-		b.noteCrowd(p)
+		svc.noteCrowd(p)
 	}
 }
 
@@ -64,39 +64,39 @@ func (p *imagePull) awaitTicket(ctx context.Context) (line.Ticket, bool) {
 }
 
 // closeQueue asks the zone head of the image for a ring, if this node is the first of its queue.
-func (b *Service) closeQueue(ctx context.Context, p *imagePull) {
+func (svc *Service) closeQueue(ctx context.Context, p *imagePull) {
 	if ticket, ok := p.awaitTicket(ctx); !ok || len(ticket.Predecessors) > 0 {
 		return
 	}
 	var nodes []string
-	head := b.localZoneHead(p.digest)
-	if head == b.self.ID {
-		nodes = b.awaitRing(ctx, p.digest, b.self.ID)
-	} else if err := b.peers.CallJSON(ctx, b.self.Timeouts.Stall, head, "/blobs/"+p.digest.String()+"/ring", struct{}{}, &nodes); err != nil {
-		b.self.Log.Debug("the zone head of an image does not close its queue", "node", head, "digest", p.digest, "error", err)
+	head := svc.localZoneHead(p.digest)
+	if head == svc.self.ID {
+		nodes = svc.awaitRing(ctx, p.digest, svc.self.ID)
+	} else if err := svc.peers.CallJSON(ctx, svc.self.Timeouts.Stall, head, "/blobs/"+p.digest.String()+"/ring", struct{}{}, &nodes); err != nil {
+		svc.self.Log.Debug("the zone head of an image does not close its queue", "node", head, "digest", p.digest, "error", err)
 		return
 	}
 	if len(nodes) > 1 {
-		p.ring.Store(&imageRing{nodes: nodes, heldLayers: b.findLayersHeldByRing(ctx, p.layers, nodes)})
+		p.ring.Store(&imageRing{nodes: nodes, heldLayers: svc.findLayersHeldByRing(ctx, p.layers, nodes)})
 	}
 }
 
 // findLayersHeldByRing returns imageRing.heldLayers. It asks the owners, because a new or cached layer lacks some of its copies.
-func (b *Service) findLayersHeldByRing(ctx context.Context, layers []oci.Descriptor, nodes []string) (held []digest.Digest) {
+func (svc *Service) findLayersHeldByRing(ctx context.Context, layers []oci.Descriptor, nodes []string) (held []digest.Digest) {
 	owned := map[ring.Node][]digest.Digest{}
 	for _, layer := range layers {
-		if slices.Contains(nodes, b.localZoneHead(layer.Digest)) {
+		if slices.Contains(nodes, svc.localZoneHead(layer.Digest)) {
 			continue
 		}
-		for _, owner := range b.self.Members.Ring().Owners(layer.Digest) {
-			if owner.ID != b.self.ID && slices.Contains(nodes, owner.ID) {
+		for _, owner := range svc.self.Members.Ring().Owners(layer.Digest) {
+			if owner.ID != svc.self.ID && slices.Contains(nodes, owner.ID) {
 				owned[owner] = append(owned[owner], layer.Digest)
 			}
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
 	defer cancel()
-	b.AskForHoldings(ctx, owned, func(_ ring.Node, confirmed []digest.Digest) bool {
+	svc.AskForHoldings(ctx, owned, func(_ ring.Node, confirmed []digest.Digest) bool {
 		held = append(held, confirmed...)
 		return false
 	})
@@ -104,9 +104,9 @@ func (b *Service) findLayersHeldByRing(ctx context.Context, layers []oci.Descrip
 }
 
 // awaitRing closes the image's queue once no more nodes arrive, and returns its nodes. It returns nil if the queue stays open.
-func (b *Service) awaitRing(ctx context.Context, image digest.Digest, first string) []string {
+func (svc *Service) awaitRing(ctx context.Context, image digest.Digest, first string) []string {
 	for {
-		nodes, retryAfter := b.imagePulls.queues.Close(image, first, time.Now())
+		nodes, retryAfter := svc.imagePulls.queues.Close(image, first, time.Now())
 		if retryAfter == 0 {
 			return nodes
 		}
@@ -117,25 +117,25 @@ func (b *Service) awaitRing(ctx context.Context, image digest.Digest, first stri
 }
 
 // serveQueueJoin puts the calling member into the queue of an image.
-func (b *Service) serveQueueJoin(w http.ResponseWriter, r *http.Request) error {
+func (svc *Service) serveQueueJoin(w http.ResponseWriter, r *http.Request) error {
 	image, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
 	}
-	n, isKnown := b.self.Members.Ring().Node(peer.Caller(r.Context()))
-	if !isKnown || n.Zone != b.self.Zone {
+	n, isKnown := svc.self.Members.Ring().Node(peer.Caller(r.Context()))
+	if !isKnown || n.Zone != svc.self.Zone {
 		return oci.ErrUnsupported.Because("only a member of this zone can join the queue of an image")
 	}
-	return peers.WriteJSON(w, b.imagePulls.queues.Join(image, n.ID, time.Now()))
+	return peers.WriteJSON(w, svc.imagePulls.queues.Join(image, n.ID, time.Now()))
 }
 
 // serveQueueClose answers the first node of an image's queue with the result of awaitRing.
-func (b *Service) serveQueueClose(w http.ResponseWriter, r *http.Request) error {
+func (svc *Service) serveQueueClose(w http.ResponseWriter, r *http.Request) error {
 	image, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
 	}
-	return peers.WriteJSON(w, b.awaitRing(r.Context(), image, peer.Caller(r.Context())))
+	return peers.WriteJSON(w, svc.awaitRing(r.Context(), image, peer.Caller(r.Context())))
 }
 
 // takeImagePlace gives a new download the place and the neighbour of its image's ticket. The zone head of a layer keeps
@@ -144,8 +144,8 @@ func (dl *download) takeImagePlace(ctx context.Context) {
 	if dl.image == nil || dl.position.place != 0 {
 		return
 	}
-	head := dl.b.localZoneHead(dl.digest)
-	if head == dl.b.self.ID {
+	head := dl.svc.localZoneHead(dl.digest)
+	if head == dl.svc.self.ID {
 		return
 	}
 	ticket, ok := dl.image.awaitTicket(ctx)

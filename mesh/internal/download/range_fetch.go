@@ -34,11 +34,11 @@ func newRangeSlots() map[schedule.Priority]chan struct{} {
 
 // runFetch copies one range into the download's file, and has the download planned again.
 func (f *rangeFetcher) runFetch(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) {
-	b := f.dl.b
+	svc := f.dl.svc
 	defer f.wake()
 	defer fetch.Finish()
 	// A request to a growing copy may wait for a fetch there. If it held a slot, two nodes could block each other.
-	if slots := b.rangeSlots[fetch.Priority]; route.MaySplit || route.Source == peers.UpstreamID {
+	if slots := svc.rangeSlots[fetch.Priority]; route.MaySplit || route.Source == peers.UpstreamID {
 		select {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
@@ -47,12 +47,12 @@ func (f *rangeFetcher) runFetch(ctx context.Context, fetch *schedule.Fetch, rout
 		}
 	}
 	if err := f.copyRange(ctx, fetch, route); err != nil && ctx.Err() == nil {
-		b.self.Log.Debug("a source does not send a part of a blob", "node", fetch.Source, "digest", f.dl.digest, "offset", fetch.Start, "error", err)
+		svc.self.Log.Debug("a source does not send a part of a blob", "node", fetch.Source, "digest", f.dl.digest, "offset", fetch.Start, "error", err)
 	}
 }
 
 func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) error {
-	b := f.dl.b
+	svc := f.dl.svc
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	body, err := f.openRange(ctx, fetch, route)
@@ -61,12 +61,12 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 	}
 	defer body.Close()
 	var reads atomic.Int64
-	b.self.Tasks.Start(ctx, func(context.Context) { f.cancelIfSilent(ctx, cancel, fetch, body, &reads) })
+	svc.self.Tasks.Start(ctx, func(context.Context) { f.cancelIfSilent(ctx, cancel, fetch, body, &reads) })
 	var from io.Reader = body
 	if fetch.Priority == schedule.Background {
-		from = throttledReader{ctx, body, b.repairLimiter, new(atomic.Bool)}
+		from = throttledReader{ctx, body, svc.repairLimiter, new(atomic.Bool)}
 	}
-	meter := b.history.Link(route.Zone)
+	meter := svc.history.Link(route.Zone)
 	buf := make([]byte, min(rangeBufferSize, fetch.Len()))
 	for off := fetch.Start; off < fetch.End; {
 		n, err := from.Read(buf[:min(int64(len(buf)), fetch.End-off)])
@@ -101,12 +101,12 @@ func (f *rangeFetcher) recordSender(node string) {
 // cancelIfSilent watches a fetch until ctx ends, and cancels it once reads has stood still for too long. The limits
 // are those of a stream, see isSilenceExpected.
 func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch *schedule.Fetch, body link.Body, reads *atomic.Int64) {
-	b := f.dl.b
-	timeout := b.self.Timeouts.Stall
-	if _, isRemote := b.self.RemoteZoneOf(fetch.Source); isRemote {
-		timeout = b.self.Timeouts.Link
+	svc := f.dl.svc
+	timeout := svc.self.Timeouts.Stall
+	if _, isRemote := svc.self.RemoteZoneOf(fetch.Source); isRemote {
+		timeout = svc.self.Timeouts.Link
 	} else if fetch.Priority == schedule.Background {
-		timeout = b.self.Timeouts.Persist
+		timeout = svc.self.Timeouts.Persist
 	}
 	tick := time.NewTicker(2 * schedule.StepInterval)
 	defer tick.Stop()
@@ -123,7 +123,7 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 		case n > seen || isHeld:
 			seen = n
 			since = time.Now()
-		case silence > timeout, silence > b.self.Timeouts.Answer && fetch.Source != peers.UpstreamID && b.self.Members.Down(fetch.Source):
+		case silence > timeout, silence > svc.self.Timeouts.Answer && fetch.Source != peers.UpstreamID && svc.self.Members.Down(fetch.Source):
 			cancel()
 		}
 	}
@@ -131,7 +131,7 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 
 // openRange sends the request of a fetch. Only the source that the download chose may answer from a growing copy.
 func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) (link.Body, error) {
-	b := f.dl.b
+	svc := f.dl.svc
 	isChosen := fetch.Source == route.Source
 	q := blobRequest{
 		node: fetch.Source, digest: f.dl.digest, off: fetch.Start, end: fetch.End, cause: link.CausePull,
@@ -144,9 +144,9 @@ func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, rou
 		q.cause = link.CausePush
 	}
 	if q.node == peers.UpstreamID {
-		return b.requestUpstreamRange(ctx, q)
+		return svc.requestUpstreamRange(ctx, q)
 	}
-	body, size, err := b.requestBlob(ctx, http.MethodGet, q)
+	body, size, err := svc.requestBlob(ctx, http.MethodGet, q)
 	if err != nil {
 		return nil, err
 	}
@@ -154,34 +154,34 @@ func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, rou
 		_ = body.Close()
 		return nil, fmt.Errorf("it has %d bytes there and %d elsewhere", size, f.size)
 	}
-	return b.links.LimitResponseBody(ctx, body, q.node, fetch.Len(), func() link.Cause { return q.cause }, func() {}), nil
+	return svc.links.LimitResponseBody(ctx, body, q.node, fetch.Len(), func() link.Cause { return q.cause }, func() {}), nil
 }
 
 // fetchUpstreamRange requests the bytes from q.off to q.end from the upstream.
-func (b *Service) fetchUpstreamRange(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
+func (svc *Service) fetchUpstreamRange(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
 	if q.isRepair {
-		return b.upstreams.FetchRangeInBackground(ctx, q.digest, q.off, q.end)
+		return svc.upstreams.FetchRangeInBackground(ctx, q.digest, q.off, q.end)
 	}
-	return b.upstreams.FetchRange(ctx, q.digest, q.off, q.end)
+	return svc.upstreams.FetchRange(ctx, q.digest, q.off, q.end)
 }
 
 // requestUpstreamRange is fetchUpstreamRange within the zone's rate limit.
-func (b *Service) requestUpstreamRange(ctx context.Context, q blobRequest) (link.Body, error) {
-	body, err := b.fetchUpstreamRange(ctx, q)
+func (svc *Service) requestUpstreamRange(ctx context.Context, q blobRequest) (link.Body, error) {
+	body, err := svc.fetchUpstreamRange(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	return b.links.LimitUpstreamBody(ctx, body, q.end-q.off, func() link.Cause { return q.cause }), nil
+	return svc.links.LimitUpstreamBody(ctx, body, q.end-q.off, func() link.Cause { return q.cause }), nil
 }
 
 // openAheadForPeer opens the growing copy of a blob for a node that requests a range which the copy may lack. It
 // refuses where the two could end up waiting for each other.
-func (b *Service) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
+func (svc *Service) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
 	if !q.mayBeAhead {
 		return nil, 0, false
 	}
-	if f := b.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || (f.isSeekingSource() && !f.isFedBy(peers.UpstreamID))) {
+	if f := svc.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || (f.isSeekingSource() && !f.isFedBy(peers.UpstreamID))) {
 		return nil, 0, false
 	}
-	return b.local.Follow(ctx, q.digest, -1)
+	return svc.local.Follow(ctx, q.digest, -1)
 }

@@ -48,15 +48,15 @@ func AbandonDelay(p peers.Patience) time.Duration { return p.Persist / 5 }
 // newRangeFetcher returns the fetcher for dl, which has found its first source. It returns nil if the blob is small,
 // or is not being stored in a sparse file.
 func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *rangeFetcher {
-	b := dl.b
+	svc := dl.svc
 	if !dl.storesCopy || dl.size <= smallBlobSize {
 		return nil
 	}
-	file, err := b.local.SparseCopy(dl.digest)
+	file, err := svc.local.SparseCopy(dl.digest)
 	if err != nil {
 		return nil
 	}
-	cfg := schedule.Config{Size: dl.size, History: &b.history, QuietDelay: quietDelay(b.self.Timeouts), KeepAliveInterval: b.self.Timeouts.Stall / 4}
+	cfg := schedule.Config{Size: dl.size, History: &svc.history, QuietDelay: quietDelay(svc.self.Timeouts), KeepAliveInterval: svc.self.Timeouts.Stall / 4}
 	f := &rangeFetcher{
 		dl: dl, size: dl.size, createdAt: time.Now(), copy: file, planDue: make(chan struct{}, 1), progressed: make(chan struct{}, 1),
 		scheduler: schedule.New(cfg, time.Now(), route), senders: map[string]bool{}, usedAt: time.Now(),
@@ -66,10 +66,10 @@ func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *r
 		f.mayUseDelta = route.IsRemote
 	}
 	f.start = sync.OnceFunc(func() {
-		b.demands.update(dl.digest, func(all *blobDemands) {
+		svc.demands.update(dl.digest, func(all *blobDemands) {
 			all.fetcher, all.hadClient = f, all.hadClient || dl.isForClient || dl.startsPartial
 		})
-		b.self.Tasks.Start(ctx, f.run)
+		svc.self.Tasks.Start(ctx, f.run)
 	})
 	return f
 }
@@ -114,7 +114,7 @@ func (f *rangeFetcher) run(ctx context.Context) {
 }
 
 func (f *rangeFetcher) finish() {
-	f.dl.b.demands.update(f.dl.digest, func(all *blobDemands) {
+	f.dl.svc.demands.update(f.dl.digest, func(all *blobDemands) {
 		if all.fetcher == f {
 			all.fetcher = nil
 		}
@@ -132,7 +132,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,
-		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: dl.b.chains.relays.Load() > 0,
+		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: dl.svc.chains.relays.Load() > 0,
 	}
 	stream, route := f.stream, f.route
 	state.Offset = state.Present.RunAt(0)
@@ -144,7 +144,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	if demands.hasClient || demands.whole != schedule.Unwanted || len(demands.wants) > 0 {
 		f.usedAt = now
 	}
-	if min(now.Sub(f.usedAt), now.Sub(demands.clientLeftAt)) > AbandonDelay(dl.b.self.Timeouts) && f.endErr == nil {
+	if min(now.Sub(f.usedAt), now.Sub(demands.clientLeftAt)) > AbandonDelay(dl.svc.self.Timeouts) && f.endErr == nil {
 		f.endErr = errAbandoned
 	}
 	if f.endErr != nil {
@@ -166,21 +166,21 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 
 // readDemands returns who waits for the blob, with the rest of it as background work where that is allowed.
 func (f *rangeFetcher) readDemands(now time.Time) demandSummary {
-	b := f.dl.b
-	demands := b.demands.summarize(f.dl.digest)
+	svc := f.dl.svc
+	demands := svc.demands.summarize(f.dl.digest)
 	switch isRequired, isAllowed := f.dl.backgroundPolicy(); {
 	case demands.whole == schedule.LongRead:
 	case !isAllowed && demands.hadClient: // without readers, the stream ends with the upstream's own error
 		demands.whole = schedule.Unwanted
 		demands.wants = slices.DeleteFunc(demands.wants, func(w schedule.Want) bool { return w.Priority == schedule.Background })
-	case isRequired, b.reconciler.FitsCache(f.size), !demands.hadClient && now.Sub(f.createdAt) < quietDelay(b.self.Timeouts): // the first reader may be on its way
+	case isRequired, svc.reconciler.FitsCache(f.size), !demands.hadClient && now.Sub(f.createdAt) < quietDelay(svc.self.Timeouts): // the first reader may be on its way
 		demands.whole = schedule.Background
 	}
 	return demands
 }
 
 func (f *rangeFetcher) setStreamPriority(isAwaited bool) {
-	f.dl.b.upstreams.SetAwaited(f.dl.digest, isAwaited)
+	f.dl.svc.upstreams.SetAwaited(f.dl.digest, isAwaited)
 	if isAwaited {
 		f.dl.promote()
 	} else {
@@ -213,4 +213,4 @@ func (f *rangeFetcher) checkNotEnded() error {
 }
 
 // SlowHolders returns the IDs of the nodes in this zone that have lately sent blobs far more slowly than other holders.
-func (b *Service) SlowHolders() []string { return b.history.SlowHolders(time.Now()) }
+func (svc *Service) SlowHolders() []string { return svc.history.SlowHolders(time.Now()) }

@@ -47,20 +47,20 @@ func (r *referral) tryStartRequest(now time.Time) bool {
 // requestReferral asks the head of source's zone for a better source there. It returns "" if the
 // download should keep its source.
 func (dl *download) requestReferral(ctx context.Context, source string, off int64) string {
-	zone, other := dl.b.self.RemoteZoneOf(source)
-	head := dl.b.zoneHead(zone, dl.digest)
+	zone, other := dl.svc.self.RemoteZoneOf(source)
+	head := dl.svc.zoneHead(zone, dl.digest)
 	if !other || head == "" {
 		return ""
 	}
-	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.b.self.ID, At: off, From: source})
-	if err != nil || !dl.b.isUsableSource(t.From, zone) {
+	t, err := dl.svc.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.svc.self.ID, At: off, From: source})
+	if err != nil || !dl.svc.isUsableSource(t.From, zone) {
 		return ""
 	}
 	cause := dl.CurrentCause()
 	q := blobRequest{node: t.From, digest: dl.digest, off: off, isRepair: cause != link.CausePull, cause: cause}
 	// The HEAD request proves that the node serves the blob, and opens a connection, which shortens
 	// the pause during the switch.
-	if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, q); err != nil {
+	if _, _, err := dl.svc.requestBlob(ctx, http.MethodHead, q); err != nil {
 		return ""
 	}
 	return t.From

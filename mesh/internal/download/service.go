@@ -71,7 +71,7 @@ type Service struct {
 
 // New returns a Service without downloads.
 func New(cfg Config) *Service {
-	b := &Service{
+	svc := &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, silentZones: cfg.SilentZones, reconciler: cfg.Reconciler,
 		local: cfg.Store, hasSparseCopies: cfg.HasSparseCopies, sizes: cfg.Sizes,
 		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams, hasBackgroundPolicy: cfg.HasBackgroundPolicy,
@@ -84,10 +84,10 @@ func New(cfg Config) *Service {
 		verifiedSizes: newVerifiedSizes(),
 		repairLimiter: newRepairLimiter(cfg.RepairRate),
 	}
-	cfg.Deltas.Transport = deltaTransport{b}
-	b.deltas = deltas.New(cfg.Deltas)
-	return b
+	cfg.Deltas.Transport = deltaTransport{svc}
+	svc.deltas = deltas.New(cfg.Deltas)
+	return svc
 }
 
 // Deltas returns the service for deltas, which gets the blobs of other nodes through this one. The caller must close it.
-func (b *Service) Deltas() *deltas.Service { return b.deltas }
+func (svc *Service) Deltas() *deltas.Service { return svc.deltas }

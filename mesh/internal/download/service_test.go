@@ -59,8 +59,8 @@ func (*steadyBody) LinkState() (crosses, held bool) { return false, false }
 
 func TestTransferReportsBytesAndRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newLoneService(t, peerstest.TwoZones())
-		dl := newBackgroundDownload(b)
+		svc := newLoneService(t, peerstest.TwoZones())
+		dl := newBackgroundDownload(svc)
 		dl.size = 10_000
 		body := dl.trackSource(&steadyBody{left: 10_000}, "near")
 		defer body.Close()
@@ -70,7 +70,7 @@ func TestTransferReportsBytesAndRate(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		if list := b.Transfers(); len(list) != 1 || list[0].Rate != 1000 || list[0].Received != 5000 {
+		if list := svc.Transfers(); len(list) != 1 || list[0].Rate != 1000 || list[0].Received != 5000 {
 			t.Errorf("transfers %+v", list)
 		}
 	})

@@ -35,14 +35,14 @@ type sourceStream struct {
 // trackSource wraps body, which node sends, in a sourceStream and makes it the download's current
 // stream.
 func (dl *download) trackSource(body link.Body, node string) *sourceStream {
-	_, isRemote := dl.b.self.RemoteZoneOf(node)
+	_, isRemote := dl.svc.self.RemoteZoneOf(node)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
 	src := &sourceStream{Body: body, dl: dl, node: node, size: dl.size, isRemote: isRemote}
 	dl.position.stream = src
 	dl.position.source = node
-	src.lastRead.Store(int64(time.Since(dl.b.started)))
-	dl.b.inbound.add(src)
+	src.lastRead.Store(int64(time.Since(dl.svc.started)))
+	dl.svc.inbound.add(src)
 	src.heartbeatTimer = time.AfterFunc(heartbeatInterval, src.heartbeat)
 	return src
 }
@@ -78,7 +78,7 @@ func (src *sourceStream) isStalled() bool {
 
 // idleTime returns how long ago the last bytes arrived.
 func (src *sourceStream) idleTime() time.Duration {
-	return time.Since(src.dl.b.started) - time.Duration(src.lastRead.Load())
+	return time.Since(src.dl.svc.started) - time.Duration(src.lastRead.Load())
 }
 
 // isIdleButAlive reports whether a source outside the zone sends nothing although it is alive,
@@ -98,12 +98,12 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 	n, err := src.Body.Read(p)
 	if n > 0 {
 		now := time.Now()
-		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
+		src.lastRead.Store(int64(now.Sub(src.dl.svc.started)))
 		src.hasDelivered.Store(true)
 		src.meter.Add(n, now)
-		src.dl.b.inbound.all.Add(n, now)
+		src.dl.svc.inbound.all.Add(n, now)
 		if src.isRemote {
-			src.dl.b.inbound.remote.Add(n, now)
+			src.dl.svc.inbound.remote.Add(n, now)
 		}
 		src.dl.contributors[src.node] = true
 		src.dl.position.offset.Add(int64(n))
@@ -118,7 +118,7 @@ func (src *sourceStream) Close() error {
 	if src.hasDelivered.Load() {
 		src.dl.position.lastDelivery.Store(new(time.Now().Add(-src.idleTime())))
 	}
-	src.dl.b.inbound.remove(src)
+	src.dl.svc.inbound.remove(src)
 	src.heartbeatTimer.Stop()
 	src.dl.position.mu.Lock()
 	src.dl.position.stream = nil
@@ -149,23 +149,23 @@ func (dl *download) Held() bool {
 //   - for a neighbour in the background, up to Patience.Persist: the neighbour may be throttled, and
 //     asking elsewhere would send the blob over a link again.
 func (src *sourceStream) isSilenceExpected() bool {
-	b := src.dl.b
+	svc := src.dl.svc
 	crosses, held := src.LinkState()
-	if held || (src.node == peers.UpstreamID && b.upstreams.IsLinkAlive(src.dl.digest)) {
+	if held || (src.node == peers.UpstreamID && svc.upstreams.IsLinkAlive(src.dl.digest)) {
 		return true
 	}
 	silent := src.idleTime()
-	timeout := b.self.Timeouts.Persist
+	timeout := svc.self.Timeouts.Persist
 	switch {
 	case crosses:
-		timeout = b.self.Timeouts.Link
+		timeout = svc.self.Timeouts.Link
 	case src.dl.CurrentCause() == link.CausePull:
 		src.dl.position.mu.Lock()
 		silent = time.Since(src.dl.position.lastToldToStay)
-		timeout = b.self.Timeouts.Answer
+		timeout = svc.self.Timeouts.Answer
 		src.dl.position.mu.Unlock()
 	}
-	return silent < timeout && !b.self.Members.Down(src.node)
+	return silent < timeout && !svc.self.Members.Down(src.node)
 }
 
 // idleTimeoutReader is a response body that cancels its request if a Read blocks for longer than

@@ -33,20 +33,20 @@ type sourceInfo struct {
 // describeRoute returns the route of a download that has chosen node. While any node is a suspect, all bytes come from
 // one, so that another mismatch names it.
 func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Response) schedule.Route {
-	b := dl.b
+	svc := dl.svc
 	if dl.isImport {
 		node = peers.UpstreamID // a member with a partial copy is waiting for this node
 	}
 	route := schedule.Route{Source: node, Latency: info.latency, RefusesRanges: info.refusesRanges}
-	route.Zone, route.IsRemote = b.self.RemoteZoneOf(node)
-	route.IsLimited = route.IsRemote && b.links.IsLimited(route.Zone)
-	if len(b.suspects.forBlob(dl.digest)) > 0 {
+	route.Zone, route.IsRemote = svc.self.RemoteZoneOf(node)
+	route.IsLimited = route.IsRemote && svc.links.IsLimited(route.Zone)
+	if len(svc.suspects.forBlob(dl.digest)) > 0 {
 		return route
 	}
 	route.MaySplit = info.isComplete && resp.Result != deltas.ResultProbing
-	r := b.self.Members.Ring()
-	for _, s := range r.Sources(dl.digest, b.self.ID, b.self.Zone) {
-		if len(route.Holders) < r.Replicas() && s.ID != node && !dl.denied[s.ID] && b.isUsableSource(s.ID, route.Zone) {
+	r := svc.self.Members.Ring()
+	for _, s := range r.Sources(dl.digest, svc.self.ID, svc.self.Zone) {
+		if len(route.Holders) < r.Replicas() && s.ID != node && !dl.denied[s.ID] && svc.isUsableSource(s.ID, route.Zone) {
 			route.Holders = append(route.Holders, s.ID)
 		}
 	}
@@ -72,7 +72,7 @@ func (dl *download) scheduleStream(ctx context.Context, body link.Body, q blobRe
 	if resp.Result == deltas.ResultProbing {
 		dl.noDeltaResult = deltas.ResultFastLink // on a slow link, a delta would have replaced this stream
 	}
-	s := &limitedStream{Body: body, fetcher: f, link: dl.b.history.Link(route.Zone)}
+	s := &limitedStream{Body: body, fetcher: f, link: dl.svc.history.Link(route.Zone)}
 	s.off.Store(q.off)
 	s.end.Store(dl.size)
 	f.mu.Lock()
@@ -178,7 +178,7 @@ func (dl *download) continueWithRanges(ctx context.Context, off int64) (io.ReadC
 
 // hasDeltaBase reports whether a stream from off could be a delta. If not, no plan asks for that again.
 func (dl *download) hasDeltaBase(ctx context.Context, route schedule.Route, off int64) bool {
-	if route.Source != peers.UpstreamID || dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
+	if route.Source != peers.UpstreamID || dl.svc.upstreams.GivesDeltas(ctx, dl.digest) {
 		dl.refreshLinkAssumptions()
 		bases, _, reason := dl.deltaBases(ctx, route.Zone, route.Source, off)
 		dl.noDeltaResult = reason

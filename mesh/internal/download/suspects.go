@@ -85,9 +85,9 @@ func (l *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 }
 
 // markSuspect makes node the last source to try for d. It logs a warning if the suspicion is new.
-func (b *Service) markSuspect(node string, d digest.Digest, reason string) {
-	if b.suspects.add(suspectKey{node, d}, time.Now()) {
-		b.self.Log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob",
+func (svc *Service) markSuspect(node string, d digest.Digest, reason string) {
+	if svc.suspects.add(suspectKey{node, d}, time.Now()) {
+		svc.self.Log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob",
 			"node", node, "digest", d, "why", reason)
 	}
 }
@@ -96,7 +96,7 @@ func (b *Service) markSuspect(node string, d digest.Digest, reason string) {
 // least one was wrong. If there were several, each is asked to verify its copy, which removes a damaged one. The
 // next download takes the whole blob from one node, which also finds one that damages bytes in transit.
 func (dl *download) Lied() {
-	dl.b.announceMismatch(dl.digest)
+	dl.svc.announceMismatch(dl.digest)
 	if f := dl.fetcher.Load(); f != nil {
 		f.mu.Lock()
 		maps.Copy(dl.contributors, f.senders)
@@ -108,9 +108,9 @@ func (dl *download) Lied() {
 		why = fmt.Sprintf("it or another of %d nodes sent wrong bytes", len(dl.contributors))
 	}
 	for id := range dl.contributors {
-		dl.b.markSuspect(id, dl.digest, why)
+		dl.svc.markSuspect(id, dl.digest, why)
 		if isShared && id != peers.UpstreamID {
-			dl.b.self.Tasks.Start(context.Background(), func(ctx context.Context) { dl.b.requestCheck(ctx, id, dl.digest, noSize) })
+			dl.svc.self.Tasks.Start(context.Background(), func(ctx context.Context) { dl.svc.requestCheck(ctx, id, dl.digest, noSize) })
 		}
 	}
 }
@@ -121,29 +121,29 @@ var errSourceMismatch = oci.ErrUnavailable.Because("the content could not be ver
 
 // announceMismatch tells the members that have read ranges of this node's download of d to discard them. A reader of
 // the stream finds the mismatch by itself, but these might never have the whole blob.
-func (b *Service) announceMismatch(d digest.Digest) {
+func (svc *Service) announceMismatch(d digest.Digest) {
 	var readers []string
-	b.demands.update(d, func(all *blobDemands) { readers = slices.Collect(maps.Keys(all.peers)) })
+	svc.demands.update(d, func(all *blobDemands) { readers = slices.Collect(maps.Keys(all.peers)) })
 	for _, node := range readers {
-		b.self.Tasks.Start(context.Background(), func(ctx context.Context) {
-			if _, err := b.peers.Call(ctx, b.self.Timeouts.Link, peer.Request{Node: node, Path: "/blobs/" + d.String() + "/mismatch"}); err != nil {
-				b.self.Log.Debug("a member was not told of wrong bytes", "node", node, "digest", d, "error", err)
+		svc.self.Tasks.Start(context.Background(), func(ctx context.Context) {
+			if _, err := svc.peers.Call(ctx, svc.self.Timeouts.Link, peer.Request{Node: node, Path: "/blobs/" + d.String() + "/mismatch"}); err != nil {
+				svc.self.Log.Debug("a member was not told of wrong bytes", "node", node, "digest", d, "error", err)
 			}
 		})
 	}
 }
 
 // serveMismatchNotice ends this node's download of a blob if it has ranges from the caller, and passes the notice on.
-func (b *Service) serveMismatchNotice(w http.ResponseWriter, r *http.Request) error {
+func (svc *Service) serveMismatchNotice(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
 	}
 	sender := peer.Caller(r.Context())
-	if f := b.demands.summarize(d).fetcher; f != nil {
-		b.markSuspect(sender, d, "the copy of which it sent parts was wrong")
+	if f := svc.demands.summarize(d).fetcher; f != nil {
+		svc.markSuspect(sender, d, "the copy of which it sent parts was wrong")
 		if f.discardIfFrom(sender) {
-			b.announceMismatch(d)
+			svc.announceMismatch(d)
 		}
 	}
 	w.WriteHeader(http.StatusNoContent)
@@ -162,11 +162,11 @@ func (f *rangeFetcher) discardIfFrom(node string) bool {
 }
 
 // verifyIfSuspect stores and verifies all of d before a partial read, if wrong bytes of it have arrived lately.
-func (b *Service) verifyIfSuspect(ctx context.Context, d digest.Digest) error {
-	if _, isPartial := oci.PartialReadOf(ctx, d); !isPartial || len(b.suspects.forBlob(d)) == 0 {
+func (svc *Service) verifyIfSuspect(ctx context.Context, d digest.Digest) error {
+	if _, isPartial := oci.PartialReadOf(ctx, d); !isPartial || len(svc.suspects.forBlob(d)) == 0 {
 		return nil
 	}
-	if err := b.obtainNow(ctx, d); err != nil && !errors.Is(err, oci.ErrDiskFull) {
+	if err := svc.obtainNow(ctx, d); err != nil && !errors.Is(err, oci.ErrDiskFull) {
 		return peers.AsOCIError(err)
 	}
 	return nil

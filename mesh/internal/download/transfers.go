@@ -37,8 +37,8 @@ func (in *inboundTransfers) add(src *sourceStream) {
 
 // RemoteRate returns the bytes per second that arrive from outside the zone, or 0 if no download is
 // running.
-func (b *Service) RemoteRate() int64 {
-	in := &b.inbound
+func (svc *Service) RemoteRate() int64 {
+	in := &svc.inbound
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(in.active) == 0 {
@@ -54,37 +54,37 @@ func (in *inboundTransfers) remove(src *sourceStream) {
 }
 
 // Transfers returns the transfers that this node is receiving, in no order.
-func (b *Service) Transfers() []reconcile.Transfer {
-	b.inbound.mu.Lock()
-	list := make([]reconcile.Transfer, 0, len(b.inbound.active))
-	for src := range b.inbound.active {
+func (svc *Service) Transfers() []reconcile.Transfer {
+	svc.inbound.mu.Lock()
+	list := make([]reconcile.Transfer, 0, len(svc.inbound.active))
+	for src := range svc.inbound.active {
 		received := src.dl.position.offset.Load()
 		if f := src.dl.fetcher.Load(); f != nil {
 			received = max(received, f.received.Load())
 		}
 		list = append(list, reconcile.Transfer{
-			Digest: src.dl.digest, From: src.node, To: b.self.ID, Repair: src.dl.isRepair,
+			Digest: src.dl.digest, From: src.node, To: svc.self.ID, Repair: src.dl.isRepair,
 			Received: min(received, src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
 		})
 	}
-	b.inbound.mu.Unlock()
+	svc.inbound.mu.Unlock()
 	return list
 }
 
 // IsReceiving reports whether the download of d makes progress: its source has sent bytes within Patience.Link,
 // or shows that it computes a delta or is throttled.
-func (b *Service) IsReceiving(d digest.Digest) bool {
-	b.inbound.mu.Lock()
-	streams := slices.Collect(maps.Keys(b.inbound.active))
-	b.inbound.mu.Unlock()
+func (svc *Service) IsReceiving(d digest.Digest) bool {
+	svc.inbound.mu.Lock()
+	streams := slices.Collect(maps.Keys(svc.inbound.active))
+	svc.inbound.mu.Unlock()
 	return slices.ContainsFunc(streams, func(src *sourceStream) bool {
-		isFlowing := src.hasDelivered.Load() && src.idleTime() < b.self.Timeouts.Link
+		isFlowing := src.hasDelivered.Load() && src.idleTime() < svc.self.Timeouts.Link
 		return src.dl.digest == d && (isFlowing || src.isIdleButAlive())
 	})
 }
 
 // IsRunning reports whether this node has a download of d that others can follow.
-func (b *Service) IsRunning(d digest.Digest) bool { return b.chains.lookup(d) != nil }
+func (svc *Service) IsRunning(d digest.Digest) bool { return svc.chains.lookup(d) != nil }
 
 // ReceivedBytes returns how far the running download of d has come.
-func (b *Service) ReceivedBytes(d digest.Digest) int64 { return b.localProgress(d).At }
+func (svc *Service) ReceivedBytes(d digest.Digest) int64 { return svc.localProgress(d).At }

@@ -12,14 +12,14 @@ import (
 // OpenUncached is like Open, but leaves a copy neither on this node nor on the zone head. It is for
 // readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
 // that gossip reports as down are not asked, because each blob would wait for their timeouts.
-func (b *Service) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	return openLocalOrRemote(ctx, b.local, d, b.streamFromLiveMembers, b.streamFromLiveMembers)
+func (svc *Service) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return openLocalOrRemote(ctx, svc.local, d, svc.streamFromLiveMembers, svc.streamFromLiveMembers)
 }
 
-func (b *Service) streamFromLiveMembers(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
-	dl := b.newDownload(d, false)
-	for _, n := range b.self.Members.Ring().Nodes() {
-		if b.self.Members.Down(n.ID) {
+func (svc *Service) streamFromLiveMembers(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
+	dl := svc.newDownload(d, false)
+	for _, n := range svc.self.Members.Ring().Nodes() {
+		if svc.self.Members.Down(n.ID) {
 			dl.tried[n.ID] = true
 		}
 	}

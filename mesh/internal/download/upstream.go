@@ -29,21 +29,21 @@ import (
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
-func (b *Service) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	if b.local.Has(d) || (!resume && b.isHeldByOtherMember(ctx, d)) {
+func (svc *Service) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
+	if svc.local.Has(d) || (!resume && svc.isHeldByOtherMember(ctx, d)) {
 		return nil
 	}
-	dl := b.newDownload(d, true)
+	dl := svc.newDownload(d, true)
 	dl.isImport = true
 	dl.resumesImport = resume
-	f, _, err := b.local.FillFrom(ctx, d, dl)
+	f, _, err := svc.local.FillFrom(ctx, d, dl)
 	if errors.Is(err, oci.ErrDiskFull) {
-		b.reconciler.Wake()
+		svc.reconciler.Wake()
 	}
 	if err != nil {
 		return fmt.Errorf("import blob: %w", peers.AsOCIError(err))
 	}
-	if running := b.chains.lookup(d); running != nil && running.isRepair {
+	if running := svc.chains.lookup(d); running != nil && running.isRepair {
 		running.promote() // the upstreams have their own limits for background work
 	}
 	stopClosing := context.AfterFunc(ctx, func() { _ = f.Close() })
@@ -55,16 +55,16 @@ func (b *Service) Import(ctx context.Context, d digest.Digest, resume bool, grow
 		return fmt.Errorf("import blob: %w", peers.AsOCIError(err))
 	}
 	grows()
-	return b.local.ObtainFrom(ctx, d, dl)
+	return svc.local.ObtainFrom(ctx, d, dl)
 }
 
 // isHeldByOtherMember reports whether another member confirms within peers.ProbeTimeout that it holds d.
-func (b *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
+func (svc *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	others := slices.DeleteFunc(b.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == b.self.ID })
-	answers, _ := peer.Gather(ctx, others, b.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
-		held, err := b.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d})
+	others := slices.DeleteFunc(svc.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == svc.self.ID })
+	answers, _ := peer.Gather(ctx, others, svc.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
+		held, err := svc.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d})
 		if err != nil || !held[0] {
 			return false, err
 		}
@@ -83,7 +83,7 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
-	if err == nil || !dl.b.hasUpstreams {
+	if err == nil || !dl.svc.hasUpstreams {
 		return body, err
 	}
 	return dl.openUpstream(ctx, off)
@@ -96,8 +96,8 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 		return nil, errNoSource
 	}
 	var ids []string
-	for _, n := range dl.b.self.Members.Ring().Nodes() {
-		if n.ID != dl.b.self.ID && !n.Down && !dl.b.peers.IsUnresponsive(n.ID) {
+	for _, n := range dl.svc.self.Members.Ring().Nodes() {
+		if n.ID != dl.svc.self.ID && !n.Down && !dl.svc.peers.IsUnresponsive(n.ID) {
 			ids = append(ids, n.ID)
 		}
 	}
@@ -135,13 +135,13 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	dl.refreshLinkAssumptions()
 	result := dl.prepareDeltaRequest(ctx, peers.UpstreamID, &q)
 	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
-	if q.delta.OffersBases() && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
+	if q.delta.OffersBases() && !dl.svc.upstreams.GivesDeltas(ctx, dl.digest) {
 		q.delta = deltas.Request{}
 	}
 	q.delta.SetHeaders(reqHeader)
 	traced, latency := traceLatency(ctx)
-	body, size, respHeader, err := dl.b.upstreams.Fetch(traced, dl.digest, off, reqHeader)
-	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // known only now, from the upstream's response
+	body, size, respHeader, err := dl.svc.upstreams.Fetch(traced, dl.digest, off, reqHeader)
+	if err == nil && result != "" && dl.svc.upstreams.GivesDeltas(ctx, dl.digest) { // known only now, from the upstream's response
 		resp.Result = result
 	}
 	if err == nil && q.delta.OffersBases() {
@@ -149,7 +149,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		resp, parseErr = q.delta.ParseResponse(respHeader, respHeader.Get("IM") != "")
 		if parseErr != nil {
 			_ = body.Close()
-			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
+			dl.svc.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
 				"digest", dl.digest, "error", parseErr)
 			dl.delta.Disable(peers.UpstreamID, resp.Result)
 			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
@@ -165,7 +165,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		return nil, err
 	}
 	dl.size, dl.requestEnd, info.latency = size, 0, latency()
-	stream := dl.decodeRemoteBody(ctx, dl.b.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
+	stream := dl.decodeRemoteBody(ctx, dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil
 }
 
@@ -183,7 +183,7 @@ func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCl
 		cause: dl.CurrentCause(), isRepair: dl.isInBackground(),
 	}
 	traced, latency := traceLatency(ctx)
-	body, err := dl.b.requestUpstreamRange(traced, q)
+	body, err := dl.svc.requestUpstreamRange(traced, q)
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +196,7 @@ func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCl
 func (dl *download) trackUpstream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) io.ReadCloser {
 	if dl.storesCopy {
 		dl.joinChainAsOrigin(ctx, q.off)
-		info.isComplete = dl.size > smallBlobSize && dl.b.upstreams.GivesDeltas(ctx, dl.digest)
+		info.isComplete = dl.size > smallBlobSize && dl.svc.upstreams.GivesDeltas(ctx, dl.digest)
 	}
 	defer dl.position.forgetSource()
 	return dl.trackSource(dl.scheduleStream(ctx, body, q, info, resp), peers.UpstreamID)
@@ -208,9 +208,9 @@ func (dl *download) trackUpstream(ctx context.Context, body link.Body, q blobReq
 func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
 	dl.register(ctx, off)
 	place := dl.position.place
-	if place == 0 && dl.b.localZoneHead(dl.digest) == dl.b.self.ID {
-		s := line.Step{Node: dl.b.self.ID, At: off}
-		place = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now()).Place
+	if place == 0 && dl.svc.localZoneHead(dl.digest) == dl.svc.self.ID {
+		s := line.Step{Node: dl.svc.self.ID, At: off}
+		place = dl.svc.chains.ledger.Step(dl.digest, s, s, time.Now()).Place
 	}
 	dl.position.assign(place, "")
 }
