@@ -77,7 +77,7 @@ func (c *ListCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor
 		if err := m.authorizeBlob(ctx, u, req, true); err != nil {
 			return err
 		}
-		j := m.startLocalFetch(ctx, req)
+		j := m.startLocalFetch(ctx, req) // a list is copied at the poller, which rankFetchers puts first
 		defer j.listWaiters.add()()
 		if err := j.wait(ctx); err != nil {
 			return err

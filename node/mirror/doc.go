@@ -11,6 +11,7 @@
 //	coordinator_backoff.go  pausing requests after the upstream has failed
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
+//	fetcher_rank.go       which node downloads a blob
 //	fetcher_ranges.go     parts of a blob, and whether a client waits for the rest
 //	fetcher_circle.go     downloads of meshes that mirror each other do not wait in a circle
 //	fetcher_replicate.go  a background download with durable copies
@@ -24,7 +25,7 @@
 //	throttle.go           background downloads yield to clients
 //	provenance*.go        connects package provenance, and verifies blobs at their upstream
 //	delta_bases.go        which delta bases an upstream may be offered
-//	peers.go              choosing the coordinator and fetcher, and requests to them
+//	peers.go              choosing the coordinator; requests to it and to fetchers
 //	silence.go            probes of an upstream that does not answer, so that no client waits for it twice
 //	failover.go           trying the next node when one fails
 //	revocation.go         refusing copies after the upstream has refused the account
@@ -73,7 +74,8 @@
 // skipped for a while.
 //
 // Each blob has one fetcher: the first node in ring order that is up and may contact other
-// registries. The node that serves the client tells the fetcher to start, and then opens the blob
+// registries. For a site's centre, the poller comes first.
+// The node that serves the client tells the fetcher to start, and then opens the blob
 // in the mesh like any other; the fetcher's copy is readable while it grows. If the fetcher fails,
 // the next one resumes from the bytes that other nodes have. A download for one repository never
 // shares its result with another repository, which may have a different upstream or different

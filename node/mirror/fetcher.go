@@ -342,7 +342,7 @@ func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fe
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
 	isUnknown, hasOldFetcher := false, false
-	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchersForRequest(u, req) }, func(id string) (isFinal bool, err error) {
+	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
 		req.Resume = state.hasStarted.Load() || (req.Hold && failures > 0)
 		err = m.fetchOnNode(ctx, id, req, state)
@@ -360,17 +360,6 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		err = errFetchersTooOld
 	}
 	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
-}
-
-// rankFetchersForRequest is rankFetchers, but a client's request joins a download that runs on this node. The client
-// will read that copy whichever node is asked.
-func (m *Mirror) rankFetchersForRequest(u *upstreamConfig, req fetchRequest) []string {
-	ids := m.rankFetchers(u, req.Digest)
-	i := slices.Index(ids, m.ID)
-	if i <= 0 || !req.isForClient() || req.verifyOnly || m.localFetches.findJob(req) == nil {
-		return ids
-	}
-	return slices.Concat(ids[i:i+1], ids[:i], ids[i+1:])
 }
 
 // startLocalFetch starts or joins the job for req on this node.

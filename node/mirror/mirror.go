@@ -100,6 +100,8 @@ type Config struct {
 	SiteLimits func() (rate int64, err error)
 	// IsSiteMetered is optional. It reports whether the link to this site's centre has a rate or a budget.
 	IsSiteMetered func() bool
+	// RankPollers is optional. It returns the node that polls this site's centre, and then those that would succeed it.
+	RankPollers func() []string
 	// Public reports whether anonymous clients may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool
@@ -499,11 +501,6 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		m.reportPull(ctx, u, req, j)
 	}
 	f, size, openErr := m.blobs.Open(ctx, d)
-	if j != nil {
-		if local := m.localFetches.findJob(req); local != nil { // it may have begun since the request, and f reads its copy
-			local.recordInterest(req)
-		}
-	}
 	if openErr != nil && m.mustStream(u, j, openErr) {
 		f, size, fetched, openErr = m.streamBlob(ctx, req)
 	}

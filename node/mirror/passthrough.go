@@ -203,7 +203,7 @@ func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest) (f io.ReadSee
 // mustStream reports whether this node should call streamBlob after the download j: no disk had room
 // for the blob, or it was evicted before the client could open it.
 func (m *Mirror) mustStream(u *upstreamConfig, j *fetchJob, openErr error) bool {
-	if j == nil || !m.Outside || !slices.Contains(m.rankFetchers(u, j.Digest), m.ID) {
+	if j == nil || !m.Outside || !slices.Contains(m.rankFetchers(u, j.fetchRequest), m.ID) {
 		return false
 	}
 	select {

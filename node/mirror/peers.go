@@ -14,8 +14,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -82,16 +80,6 @@ func (m *Mirror) rankCoordinators(u *upstreamConfig) []string {
 	nodes := m.Ring().Nodes()
 	sortByRendezvous(u.Folder, nodes)
 	return m.eligibleNodes(u, nodes)
-}
-
-// rankFetchers returns the nodes that can download d from u, in order of preference: nodes that own
-// blobs in ring order, then the others.
-func (m *Mirror) rankFetchers(u *upstreamConfig, d digest.Digest) []string {
-	r := m.Ring()
-	nodes := r.Rank(d)
-	others := slices.DeleteFunc(r.Nodes(), func(n ring.Node) bool { return slices.Contains(nodes, n) })
-	sortByRendezvous(d.String(), others)
-	return m.eligibleNodes(u, append(nodes, others...))
 }
 
 // rankCoordinatorsByHealth returns the coordinator candidates for u in order of preference. Nodes that

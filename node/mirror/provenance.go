@@ -123,9 +123,11 @@ func (p recordPeers) ListMembers() []ring.Node { return p.m.Ring().Nodes() }
 // may have come from another upstream than u, whose fetchers are in other zones.
 func (p recordPeers) ListLikelyFetchers(u *upstreamConfig, d digest.Digest) (ids []string) {
 	for _, source := range append([]*upstreamConfig{u}, p.m.upstreams.Current().All()...) {
-		if source == u || !slices.Equal(source.Zones, u.Zones) {
-			fetchers := p.m.rankFetchers(source, d)
-			ids = append(ids, fetchers[:min(len(fetchers), maxNodeFailures)]...)
+		if source == u || source.IsCentre() || !slices.Equal(source.Zones, u.Zones) {
+			// A node that knew no poller, or ran an earlier version, chose by the digest.
+			for _, fetchers := range [][]string{p.m.rankFetchers(source, fetchRequest{Digest: d}), p.m.rankByDigest(source, d)} {
+				ids = append(ids, fetchers[:min(len(fetchers), maxNodeFailures)]...)
+			}
 		}
 	}
 	slices.Sort(ids)

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -104,7 +105,7 @@ func (s *Site) Run(ctx context.Context) {
 		if canPoll && f == nil {
 			s.relieveCutOffPoller(ctx, via, peers, &probes)
 		}
-		switch isPoller := canPoll && !s.hasPrecedingPoller(peers); {
+		switch isPoller := s.electPoller(peers) == s.cfg.NodeID; {
 		case isPoller && (f == nil || f.route != via):
 			stop()
 			f = s.newFollower(via)
@@ -165,15 +166,28 @@ func (s *Site) relieveCutOffPoller(ctx context.Context, via route, peers map[str
 	s.term = highest + 1
 }
 
-func (s *Site) hasPrecedingPoller(peers map[string]peerState) bool {
+// electPoller ranks this node and its peers, and returns the poller, or "" if no node can poll.
+func (s *Site) electPoller(peers map[string]peerState) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for id, state := range peers {
-		if state.CanPoll && (state.Term > s.term || (state.Term == s.term && id < s.cfg.NodeID)) {
-			return true
-		}
+	states := maps.Clone(peers)
+	states[s.cfg.NodeID] = peerState{CanPoll: s.canPoll, Term: s.term}
+	maps.DeleteFunc(states, func(_ string, state peerState) bool { return !state.CanPoll })
+	s.pollers = slices.SortedFunc(maps.Keys(states), func(a, b string) int {
+		return cmp.Or(cmp.Compare(states[b].Term, states[a].Term), cmp.Compare(a, b))
+	})
+	if len(s.pollers) == 0 {
+		return ""
 	}
-	return false
+	return s.pollers[0]
+}
+
+// RankPollers returns the poller of the last election, and then the nodes that would succeed it. The caller must not
+// modify the result.
+func (s *Site) RankPollers() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.pollers
 }
 
 // startFollower makes this node the poller until stop is called.

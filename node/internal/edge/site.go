@@ -112,6 +112,7 @@ type Site struct {
 	mu       sync.Mutex // guards the fields below
 	canPoll  bool
 	term     uint64    // ranks this node in the election of the poller
+	pollers  []string  // see RankPollers
 	follower *follower // nil unless this node is the poller
 }
 
