@@ -16,14 +16,15 @@ import (
 // wait far longer for a body than for headers: containerd 2.3 gives those 30 s. So the headers leave first.
 
 // openForResponse opens a blob. If its delta is slow to begin, it returns content whose first Read waits for that.
-func (s *server) openForResponse(ctx context.Context, blob oci.Descriptor, open openBlobFunc) (io.ReadSeekCloser, error) {
-	content, _, err := s.blobs.OpenSized(oci.WithPendingNotice(ctx), blob.Digest, blob.Size, open)
+func (s *server) openForResponse(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
+	first := read
+	first.WantsPendingNotice = true
+	content, err := s.openBlob(ctx, blob, first, open)
 	if !errors.Is(err, oci.ErrDeltaPending) {
 		return content, err
 	}
 	return &pendingBlob{position: io.NewSectionReader(nil, 0, blob.Size), open: func() (io.ReadSeekCloser, error) {
-		content, _, err := s.blobs.OpenSized(ctx, blob.Digest, blob.Size, open)
-		return content, err
+		return s.openBlob(ctx, blob, read, open)
 	}}, nil
 }
 

@@ -1,12 +1,9 @@
 package api
 
 import (
-	"context"
 	"net/http"
 	"strconv"
 	"strings"
-
-	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -19,19 +16,15 @@ const (
 	maxAnnouncedRanges = 1024
 )
 
-// announceRead returns the context of r with its repository, and with a partial read if r asks for only a part of the
-// blob d. For a part of a small blob it adds neither: the node would take the request for the pull of a whole image of
-// repo, and download the later layers ahead of a lazy puller.
-func announceRead(r *http.Request, repo string, d digest.Digest, size int64) context.Context {
-	ctx := oci.WithRequestRepository(r.Context(), repo)
+// describeRead returns what the request r wants of a blob of repo that has the given size.
+func describeRead(r *http.Request, repo string, size int64) oci.Read {
+	read := oci.Read{Repository: repo}
 	ranges, ok := parseRanges(r.Header.Get("Range"), size)
-	switch {
-	case !ok || ranges.Len() == size:
-		return ctx
-	case size <= minPartialBlobSize:
-		return r.Context()
+	read.IsRanged = ok && ranges.Len() != size
+	if read.IsRanged && size > minPartialBlobSize {
+		read.Partial = &oci.PartialRead{Size: size, Ranges: ranges}
 	}
-	return oci.WithPartialRead(ctx, d, oci.PartialRead{Size: size, Ranges: ranges})
+	return read
 }
 
 // parseRanges returns the bytes that a Range header selects (RFC 9110, 14.1.2). http.ServeContent parses the

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -44,24 +42,21 @@ func FuzzParseRanges(f *testing.F) {
 	})
 }
 
-// TestAnnounceRead checks that no request for a range looks like the pull of an image: a repository without a partial read.
-func TestAnnounceRead(t *testing.T) {
-	d := digest.FromString("layer")
+func TestDescribeRead(t *testing.T) {
 	for _, row := range []struct {
 		header    string
 		size      int64
-		repo      string
+		isRanged  bool
 		isPartial bool
 	}{
-		{"", 100, "app", false},
-		{"bytes=0-", 100, "app", false},
-		{"bytes=-51", 100, "", false},
-		{"bytes=-51", minPartialBlobSize + 1, "app", true},
+		{"", 100, false, false},
+		{"bytes=0-", 100, false, false},
+		{"bytes=-51", 100, true, false},
+		{"bytes=-51", minPartialBlobSize + 1, true, true},
 	} {
-		ctx := announceRead(&http.Request{Header: http.Header{"Range": {row.header}}}, "app", d, row.size)
-		_, isPartial := oci.PartialReadOf(ctx, d)
-		if repo := oci.RequestRepository(ctx); repo != row.repo || isPartial != row.isPartial {
-			t.Errorf("%+v: repository %q, partial read %v", row, repo, isPartial)
+		read := describeRead(&http.Request{Header: http.Header{"Range": {row.header}}}, "app", row.size)
+		if read.Repository != "app" || read.IsRanged != row.isRanged || (read.Partial != nil) != row.isPartial {
+			t.Errorf("%+v: %+v", row, read)
 		}
 	}
 }

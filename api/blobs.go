@@ -32,9 +32,6 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
 		link.Size, err = s.mirror.Blob(r.Context(), repo, d)
 		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-			if s.isFromScanRobot(r) {
-				ctx = oci.WithPassiveRead(ctx, true)
-			}
 			return s.mirror.Open(ctx, repo, d)
 		}
 	} else {
@@ -67,15 +64,14 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.mirror.HasHere(r.Context(), repo, d) })
 	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
 	blob := oci.Descriptor{Digest: d, Size: link.Size}
-	isServed, wasOpened, err := s.serveDelta(w, r, blob, readable, open)
+	read := describeRead(r, repo, blob.Size)
+	read.IsPassive = s.isMirrored(repo) && s.isFromScanRobot(r)
+	isServed, wasOpened, err := s.serveDelta(w, r, blob, read, readable, open)
 	if isServed || err != nil {
 		return err
 	}
-	ctx := announceRead(r, repo, d, link.Size)
-	if wasOpened {
-		ctx = oci.WithRepeatedRead(ctx)
-	}
-	content, err := s.openForResponse(ctx, blob, open)
+	read.IsRepeated = wasOpened
+	content, err := s.openForResponse(r.Context(), blob, read, open)
 	if err != nil {
 		return err
 	}
@@ -94,16 +90,23 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 // openBlobFunc opens a blob and returns its content and size.
 type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
 
+// openBlob passes read to open, and checks the size of the content.
+func (s *server) openBlob(ctx context.Context, blob oci.Descriptor, read oci.Read, open openBlobFunc) (io.ReadSeekCloser, error) {
+	content, _, err := s.blobs.OpenSized(oci.WithRead(ctx, blob.Digest, read), blob.Digest, blob.Size, open)
+	return content, err
+}
+
 // serveDelta answers r with a delta if it can. A delta needs the whole blob, so it may call open. An error of that is
 // the answer, as it would be without a delta: the client then asks for a delta again, and a failing upstream is asked once.
 func (s *server) serveDelta(
-	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, readable func(digest.Digest) bool, open openBlobFunc,
+	w http.ResponseWriter, r *http.Request, blob oci.Descriptor, read oci.Read, readable func(digest.Digest) bool, open openBlobFunc,
 ) (isServed, wasOpened bool, openErr error) {
 	if s.Deltas == nil || r.Header["A-Im"] == nil {
 		return false, false, nil
 	}
 	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
-		content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(ctx, mux.Vars(r)["name"]), blob.Digest, blob.Size, open)
+		whole := oci.Read{Repository: read.Repository, IsPassive: read.IsPassive, IsPatient: oci.IsPatientRead(ctx)}
+		content, err := s.openBlob(ctx, blob, whole, open)
 		wasOpened = err == nil
 		if ctx.Err() == nil { // otherwise Deltas has stopped waiting
 			openErr = err

@@ -109,10 +109,10 @@ func (b *Blobs) Close() {
 
 // Open returns the blob d: either the local file, or a copy that grows while it is downloaded from
 // other nodes. ErrBlobUnknown means that every member denied having the blob, and ErrUnavailable
-// that some could not be asked. If ctx announces a partial read (oci.WithPartialRead), only those ranges
-// are fetched at once, and the rest in the background.
+// that some could not be asked. ctx may say what the reader wants, see oci.Read.
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	return b.downloads.Open(ctx, d)
+	ctx, read := oci.TakeRead(ctx, d)
+	return b.downloads.Open(ctx, d, read)
 }
 
 // Put stores the blob d on this node and replicates it to its owners. After ErrUnavailable the local
@@ -139,7 +139,8 @@ func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
 
 // Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
-	if err := b.downloads.Repair(ctx, d, CauseRepair); err != nil {
+	ctx, read := oci.TakeRead(ctx, d)
+	if err := b.downloads.Repair(ctx, d, read, CauseRepair); err != nil {
 		return fmt.Errorf("copy blob: %w", peers.AsOCIError(err))
 	}
 	return b.replicate(ctx, d, "")

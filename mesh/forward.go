@@ -17,7 +17,8 @@ import (
 // readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
 // that gossip reports as down are not asked, because each blob would wait for their timeouts.
 func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	return b.downloads.OpenUncached(ctx, d)
+	ctx, read := oci.TakeRead(ctx, d)
+	return b.downloads.OpenUncached(ctx, d, read)
 }
 
 // OpenSized calls open, which must lead to Open, for a blob that has want bytes according to the

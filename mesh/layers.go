@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
@@ -58,11 +59,13 @@ func (s deltaStore) Has(d digest.Digest) bool { return s.CanRead(d) }
 type repairCopier struct{ b *Blobs }
 
 func (c repairCopier) Download(ctx context.Context, d digest.Digest, cause Cause) error {
-	return c.b.downloads.Repair(ctx, d, cause)
+	ctx, read := oci.TakeRead(ctx, d)
+	return c.b.downloads.Repair(ctx, d, read, cause)
 }
 
 func (c repairCopier) Prefetch(ctx context.Context, d digest.Digest) error {
-	return c.b.downloads.Prefetch(ctx, d)
+	ctx, read := oci.TakeRead(ctx, d)
+	return c.b.downloads.Prefetch(ctx, d, read)
 }
 
 func (c repairCopier) Send(ctx context.Context, d digest.Digest, to []ring.Node, cause Cause) int {

@@ -6,6 +6,8 @@ import (
 	"net/http"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Outside gives access to the upstreams that this mesh mirrors.
@@ -90,5 +92,6 @@ type fetchSizer interface {
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	return b.downloads.Import(ctx, d, resume, grows)
+	ctx, read := oci.TakeRead(ctx, d)
+	return b.downloads.Import(ctx, d, read, resume, grows)
 }

@@ -1,12 +1,9 @@
 package oci
 
 import (
-	"context"
 	"iter"
 	"slices"
 	"sort"
-
-	"github.com/opencontainers/go-digest"
 )
 
 // ByteRange is the bytes of a blob from Start up to, but not including, End.
@@ -75,17 +72,4 @@ func (s RangeSet) Len() (n int64) {
 type PartialRead struct {
 	Size   int64    // of the whole blob, according to the metadata
 	Ranges RangeSet // empty if the reader is at another node
-}
-
-type partialReadKey digest.Digest
-
-// WithPartialRead returns a context that announces a partial read of the blob d.
-func WithPartialRead(ctx context.Context, d digest.Digest, read PartialRead) context.Context {
-	return context.WithValue(ctx, partialReadKey(d), read)
-}
-
-// PartialReadOf returns the partial read of the blob d that ctx announces, if any.
-func PartialReadOf(ctx context.Context, d digest.Digest) (PartialRead, bool) {
-	read, ok := ctx.Value(partialReadKey(d)).(PartialRead)
-	return read, ok
 }

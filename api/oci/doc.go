@@ -17,6 +17,7 @@
 //	release.go     which version has a feature level
 //	delta.go       what the public port, the mirror and the mesh share for delta transfers
 //	request.go     request IDs, loop detection between meshes, and upload sessions
+//	read*.go       what the reader of a blob wants
 //
 // Client input is validated once, on arrival, and is trusted afterwards. CheckName, CheckTag,
 // ParseDigest, ParseReference and ParseManifest accept exactly what the specification allows, so

@@ -20,44 +20,6 @@ func RequestID(ctx context.Context) string {
 	return id
 }
 
-type repositoryKey struct{}
-
-// WithRequestRepository returns a context with the repository for which a blob is fetched. It is
-// only a hint of where to look for earlier versions of the blob, and grants no access.
-func WithRequestRepository(ctx context.Context, repo string) context.Context {
-	return context.WithValue(ctx, repositoryKey{}, repo)
-}
-
-type arrivingBlobKey struct{}
-
-// WithArrivingBlob returns the context of a read whose blob a node of the mesh is still fetching from an upstream.
-func WithArrivingBlob(ctx context.Context) context.Context {
-	return context.WithValue(ctx, arrivingBlobKey{}, true)
-}
-
-// IsArrivingBlob reports whether ctx comes from WithArrivingBlob.
-func IsArrivingBlob(ctx context.Context) bool { return ctx.Value(arrivingBlobKey{}) != nil }
-
-type passiveReadKey struct{}
-
-// WithPassiveRead returns a context that says whether reads of blobs must leave the caches as they are: no copy counts as
-// used, and none is added.
-func WithPassiveRead(ctx context.Context, isPassive bool) context.Context {
-	return context.WithValue(ctx, passiveReadKey{}, isPassive)
-}
-
-// IsPassiveRead returns the value of WithPassiveRead, or false.
-func IsPassiveRead(ctx context.Context) bool {
-	isPassive, _ := ctx.Value(passiveReadKey{}).(bool)
-	return isPassive
-}
-
-// RequestRepository returns the repository in ctx, or "" if there is none.
-func RequestRepository(ctx context.Context) string {
-	repo, _ := ctx.Value(repositoryKey{}).(string)
-	return repo
-}
-
 // PassedHeader is sent to an upstream. It lists the meshes that the request has passed through, in
 // order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"

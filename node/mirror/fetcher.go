@@ -40,7 +40,7 @@ type fetchRequest struct {
 	FromMesh bool `json:"fromMesh,omitempty"`
 	// Partial is set if the client wants only ranges, which it then requests through the mesh.
 	Partial bool `json:"partial,omitempty"`
-	// Patient is set if the client is another mesh that waits for a delta; see oci.WithPatientRead.
+	// Patient is set if the client is another mesh that waits for a delta; see oci.Read.IsPatient.
 	Patient bool `json:"patient,omitempty"`
 	// ReportsDelta asks for lineDelta, which an earlier version would take for an error.
 	ReportsDelta bool `json:"reportsDelta,omitempty"`
@@ -296,17 +296,11 @@ func (j *fetchJob) failureForClients(err error) error {
 }
 
 // requestFetch has a fetcher download a blob from the upstream, and returns once the blob can be
-// opened in the mesh. If that fetcher fails, the next one continues the download.
-func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
+// opened in the mesh. If that fetcher fails, the next one continues the download. It returns
+// oci.ErrDeltaPending only if read asks for that.
+func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchRequest, read oci.Read) (*fetchJob, error) {
 	j := m.startOrJoinFetch(ctx, u, req)
-	return j, j.waitReadable(ctx)
-}
-
-// requestFetchForReader is requestFetch for Open, and may return oci.ErrDeltaPending. Background work must never get that
-// error, although its context has the values of the request that started it.
-func (m *Mirror) requestFetchForReader(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
-	j := m.startOrJoinFetch(ctx, u, req)
-	if oci.WantsPendingNotice(ctx) {
+	if read.WantsPendingNotice {
 		if err := j.checkPending(ctx); err != nil {
 			return j, err
 		}
@@ -391,11 +385,12 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 func (m *Mirror) importBlob(ctx context.Context, j *fetchJob) error {
 	const tries = 3
 	j.recordInterest(j.fetchRequest) // startLocalFetch may not have got that far
+	read := oci.Read{Repository: j.Repo}
 	if j.Partial {
-		ctx = oci.WithPartialRead(ctx, j.Digest, oci.PartialRead{Size: j.Size})
+		read.Partial = &oci.PartialRead{Size: j.Size}
 	}
 	for try := 1; ; try++ {
-		err := m.blobs.Import(oci.WithRequestRepository(ctx, j.Repo), j.Digest, j.Resume, j.markStarted)
+		err := m.blobs.Import(oci.WithRead(ctx, j.Digest, read), j.Digest, j.Resume, j.markStarted)
 		if err == nil {
 			m.recordDownload(ctx, j)
 		}

@@ -18,10 +18,10 @@ const circleProbeDelay = 5 * time.Second
 
 var errCircle = oci.ErrBlobUnknown.Because("this registry does not have the blob, and its upstreams lead back to the one that asks")
 
-// requestFetchUnlessCircular is requestFetchForReader, but returns errCircle if the download waits for a mesh that the request has passed.
-func (m *Mirror) requestFetchUnlessCircular(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
+// requestFetchUnlessCircular is requestFetch, but returns errCircle if the download waits for a mesh that the request has passed.
+func (m *Mirror) requestFetchUnlessCircular(ctx context.Context, u *upstreamConfig, req fetchRequest, read oci.Read) (*fetchJob, error) {
 	if len(oci.Passed(ctx)) == 0 || !m.Outside {
-		return m.requestFetchForReader(ctx, u, req)
+		return m.requestFetch(ctx, u, req, read)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var probing sync.WaitGroup
@@ -36,7 +36,7 @@ func (m *Mirror) requestFetchUnlessCircular(ctx context.Context, u *upstreamConf
 			}
 		}
 	})
-	j, err := m.requestFetchForReader(ctx, u, req)
+	j, err := m.requestFetch(ctx, u, req, read)
 	if err != nil && context.Cause(ctx) == error(errCircle) {
 		err = errCircle
 	}

@@ -68,7 +68,7 @@ func (m *Mirror) fetchAgain(ctx context.Context, d digest.Digest) {
 	m.lastFetches.Remove(d)
 	req.Partial = true
 	if u, _, err := m.upstreamFor(req.Repo); err == nil && u.IsOnline() {
-		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.requestFetch(ctx, u, req) }) // Fetch reports a failure
+		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.requestFetch(ctx, u, req, oci.Read{}) }) // Fetch reports a failure
 	}
 }
 

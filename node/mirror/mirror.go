@@ -455,10 +455,11 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	if err != nil {
 		return nil, 0, err
 	}
+	ctx, read := oci.TakeRead(ctx, d)
 	var j *fetchJob
 	req := fetchRequest{Repo: repo, Name: name, Digest: d}
-	if oci.IsPassiveRead(ctx) {
-		if f, size, err := m.blobs.Open(ctx, d); err == nil {
+	if read.IsPassive {
+		if f, size, err := m.blobs.Open(oci.WithRead(ctx, d, read), d); err == nil {
 			req.Size = size
 			if err := m.authorizeBlob(ctx, u, req, true); err != nil {
 				_ = f.Close()
@@ -466,7 +467,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			}
 			return f, size, nil
 		}
-		ctx = oci.WithPassiveRead(ctx, false) // a blob that the mesh lacks is fetched as for any client
+		read.IsPassive = false // a blob that the mesh lacks is fetched as for any client
 	}
 	wasReadable := false
 	fetched := false
@@ -475,13 +476,13 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			return nil, 0, err // a download that is running in this mesh waits for this very request
 		}
 		req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
-		_, req.Partial = oci.PartialReadOf(ctx, d)
-		req.Patient = oci.IsPatientRead(ctx)
+		req.Partial = read.Partial != nil
+		req.Patient = read.IsPatient
 		if req.Loose {
 			m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
 		}
 		awaitAnnouncement := m.announcePull(ctx, u, req)
-		j, err = m.requestFetchUnlessCircular(ctx, u, req)
+		j, err = m.requestFetchUnlessCircular(ctx, u, req, read)
 		if err == error(errCircle) || err == oci.ErrDeltaPending {
 			return nil, 0, err
 		}
@@ -491,7 +492,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		}
 		if wasReadable && fetched {
 			awaitAnnouncement()
-			ctx = oci.WithArrivingBlob(ctx)
+			read.IsArriving = true
 		}
 		if fetched && req.Loose {
 			m.provenance.Confirm(repo, d)
@@ -500,9 +501,9 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	if u.IsOnline() {
 		m.reportPull(ctx, u, req, j)
 	}
-	f, size, openErr := m.blobs.Open(ctx, d)
+	f, size, openErr := m.blobs.Open(oci.WithRead(ctx, d, read), d)
 	if openErr != nil && m.mustStream(u, j, openErr) {
-		f, size, fetched, openErr = m.streamBlob(ctx, req)
+		f, size, fetched, openErr = m.streamBlob(ctx, req, read)
 	}
 	if openErr == nil {
 		// Check again: Blob could not know whether another node had a copy.
@@ -513,7 +514,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		if m.Held(d) {
 			m.provenance.RecordIfAuthorized(ctx, repo, d, fetched)
 		}
-		if !oci.IsRepeatedRead(ctx) {
+		if !read.IsRepeated {
 			m.statsFor(u.Host).countServed(fetched, false)
 		}
 		return f, size, nil

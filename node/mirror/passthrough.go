@@ -189,11 +189,11 @@ func (o *upstreamClient) storePassedThrough(ctx context.Context, q lookupRequest
 // streamBlob opens a blob that no fetcher could keep on its disk, by streaming it from the upstream. While f
 // is open, Mirror.Fetch supplies the upstream's bytes to the mesh, which verifies them as usual. fetched
 // reports that the upstream has begun to send the blob.
-func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest) (f io.ReadSeekCloser, size int64, fetched bool, err error) {
+func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest, read oci.Read) (f io.ReadSeekCloser, size int64, fetched bool, err error) {
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
 	j.hasClient.Store(true)
 	remove := m.streamedBlobs.add(j)
-	if f, size, err = m.blobs.Open(ctx, req.Digest); err != nil {
+	if f, size, err = m.blobs.Open(oci.WithRead(ctx, req.Digest, read), req.Digest); err != nil {
 		remove()
 		return nil, 0, false, err
 	}

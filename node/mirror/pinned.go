@@ -172,7 +172,7 @@ func (m *Mirror) isFirstLiveKeeper(d digest.Digest) bool {
 // offline, the blob must already be in the mesh.
 func (m *Mirror) replicatePinnedBlob(ctx context.Context, u *upstreamConfig, request fetchRequest) error {
 	if u.IsOnline() && !m.Held(request.Digest) {
-		j, err := m.requestFetch(ctx, u, request)
+		j, err := m.requestFetch(ctx, u, request, oci.Read{})
 		if err != nil {
 			return err
 		}

@@ -17,7 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
-	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
@@ -150,7 +149,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 	suspects := dl.svc.suspects.forBlob(dl.digest)
 	for range maxNeighbourAttempts {
 		head := dl.svc.self.ID
-		if dl.usesZoneHead {
+		if !dl.skipsZoneHead {
 			head = dl.svc.localZoneHead(dl.digest)
 		}
 		node := dl.takeNextNeighbour()
@@ -403,13 +402,11 @@ func (svc *Service) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.R
 			}
 		})
 	}
-	own := svc.newDownload(q.digest, false)
-	own.isRepair, own.isForClient, own.cause = q.isRepair, !q.isRepair, q.cause
-	fillCtx := ctx
-	if q.partial != schedule.Unwanted {
-		fillCtx = oci.WithPartialRead(ctx, q.digest, oci.PartialRead{})
+	why := purpose{kind: forClient, read: q.toRead(), cause: q.cause, skipsZoneHead: true}
+	if q.isRepair {
+		why.kind = forRepair
 	}
-	f, size, err := svc.local.FillFrom(fillCtx, q.digest, own)
+	f, size, err := svc.local.FillFrom(ctx, q.digest, svc.newDownload(q.digest, why))
 	cancel()
 	watching.Wait()
 	return f, size, err

@@ -31,7 +31,7 @@ func (dl *download) CountsEveryByte() bool { return dl.svc.alwaysDeltas || dl.is
 // HasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
 // because the blob lacks a durable copy until it ends, and a drain may wait for it.
 func (dl *download) HasTimeToSpare() bool {
-	if dl.isImport {
+	if dl.isImport() {
 		return dl.svc.upstreams.AssumesSlowLink(dl.digest)
 	}
 	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.svc.self.Members.Ring().Owners(dl.digest), dl.svc.self.ID)

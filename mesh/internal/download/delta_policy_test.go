@@ -17,9 +17,7 @@ import (
 const megabit = 125_000 // bytes
 
 func newBackgroundDownload(svc *Service) *download {
-	dl := svc.newDownload(digest.FromString("a layer"), false)
-	dl.isRepair, dl.cause = true, link.CauseRepair
-	return dl
+	return svc.newDownload(digest.FromString("a layer"), purpose{kind: forRepair})
 }
 
 // pinningNode returns a node that owns no blobs.
@@ -73,7 +71,7 @@ func TestSlowerMidway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc := newLoneService(t, peerstest.TwoZones())
 		svc.links.Speed("b").RecordCapacity(100<<20, time.Now())
-		dl := svc.newDownload(digest.FromString("a layer"), false)
+		dl := svc.newDownload(digest.FromString("a layer"), purpose{kind: forClient})
 		dl.size = 100 << 20
 		slow := &steadyBody{left: 100 << 20, delay: 40 * time.Millisecond}
 		line := svc.links.LimitResponseBody(t.Context(), slow, "far", dl.size, dl.CurrentCause, func() {})
@@ -100,7 +98,7 @@ func TestQuickAgain(t *testing.T) {
 		pace := svc.links.Speed("b")
 		pace.RecordCapacity(250_000, time.Now())
 		ask := func() (*download, blobRequest, string) {
-			dl, q := svc.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
+			dl, q := svc.newDownload(digest.FromString("a layer"), purpose{kind: forClient}), blobRequest{node: "far"}
 			dl.size = 100 << 20
 			dl.delta.basesLoaded, dl.delta.bases = true, []deltas.Base{{Digest: digest.FromString("its base")}}
 			return dl, q, dl.prepareDeltaRequest(t.Context(), "b", &q)

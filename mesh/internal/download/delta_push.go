@@ -8,21 +8,24 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
-	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
+
+// parseDeltaOffer returns the repository in the peers.DeltaOfferHeader of r, and whether r has that header.
+func parseDeltaOffer(r *http.Request) (repo string, isOffered bool) {
+	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
+	return repo, err == nil
+}
 
 // acceptsDeltaOffer reports whether this node should pull a blob from the sender of r, an empty PUT that
 // offers the blob as a delta. It should if this zone has a base for the delta. After a long idle period the
 // link's speed is unknown, and the download measures it first.
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
-	zone, cause, other := dl.svc.links.RemoteZoneAndCause(r)
-	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
-	if !other || err != nil || dl.svc.peers.IsUnresponsive(peer.Caller(r.Context())) {
+	zone, _, other := dl.svc.links.RemoteZoneAndCause(r)
+	_, isOffered := parseDeltaOffer(r)
+	if !other || !isOffered || dl.svc.peers.IsUnresponsive(peer.Caller(r.Context())) {
 		return false
 	}
-	dl.isPush, dl.isLowPriority = cause == link.CausePush, r.Header.Get(link.LowPriorityHeader) != ""
-	dl.delta.repo = repo
 	bases, _, _ := dl.deltaBases(r.Context(), zone, "", 0)
 	return len(bases) > 0
 }
@@ -34,10 +37,9 @@ func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
 	if !other {
 		return ""
 	}
-	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
-	dl.delta.repo = repo
+	_, isOffered := parseDeltaOffer(r)
 	switch bases, _, why := dl.deltaBases(ctx, zone, "", 0); {
-	case err != nil && (len(bases) > 0 || why == deltas.ResultNoBase): // the sender offered no delta, and without its repository bases may be missed
+	case !isOffered && (len(bases) > 0 || why == deltas.ResultNoBase): // the sender offered no delta, and without its repository bases may be missed
 		return deltas.ResultUnsupported
 	case len(bases) > 0:
 		return deltas.ResultBroken // there is a base, but this node could not pull from the sender

@@ -10,7 +10,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -20,7 +19,6 @@ import (
 // it.
 type deltaState struct {
 	*deltas.Receiver
-	repo         string // repository of the push; "" if the metadata already references the blob
 	basesLoaded  bool
 	bases        []deltas.Base // candidate bases that this zone holds
 	expectedSize int64         // size of the blob according to a manifest; 0 if unknown
@@ -33,7 +31,7 @@ type deltaState struct {
 // it is the one that waits for the result.
 func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int64) (bases []digest.Digest, minSize int64, reason string) {
 	svc, s := dl.svc, &dl.delta
-	if !dl.storesCopy || (dl.isImport && zone != peers.UpstreamID) {
+	if !dl.storesCopy() || (dl.isImport() && zone != peers.UpstreamID) {
 		return nil, 0, ""
 	}
 	if reason := s.DisabledReason(); reason != "" {
@@ -81,7 +79,7 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	if class == link.Fast && !dl.dependsOnBlobKind(zone) {
 		return
 	}
-	c := dl.svc.deltas.FindCandidates(dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
+	c := dl.svc.deltas.FindCandidates(dl.digest, dl.read.Repository)
 	s.expectedSize = cmp.Or(s.expectedSize, c.Size)
 	if class == link.Fast && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
 		return
@@ -100,7 +98,7 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 // If the link's speed is unknown or outdated, it requests the blob itself to measure it: first a
 // short sample, then the rest (see speedProbeBody).
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
-	if dl.storesCopy {
+	if dl.storesCopy() {
 		dl.delta.LoadSaved()
 	}
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.node, q.off)
@@ -250,7 +248,7 @@ func (b *speedSampleBody) Read(p []byte) (int, error) {
 // previousDeltaSender returns the member that sent the saved part of a delta, or "" if there is no such
 // member or it is not worth asking. crossesLink says whether the download is about to ask another zone.
 func (dl *download) previousDeltaSender(crossesLink bool) string {
-	if !crossesLink || !dl.storesCopy {
+	if !crossesLink || !dl.storesCopy() {
 		return ""
 	}
 	dl.delta.LoadSaved()

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // deltaTransport gives package deltas the blobs of other nodes.
@@ -38,7 +40,8 @@ func (t deltaTransport) IsArriving(d digest.Digest) bool {
 }
 
 func (t deltaTransport) OpenAnywhere(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {
-	f, _, err := t.Open(ctx, d)
+	ctx, read := oci.TakeRead(ctx, d)
+	f, _, err := t.Open(ctx, d, read)
 	return f, err
 }
 

@@ -1,7 +1,6 @@
 package download
 
 import (
-	"context"
 	"errors"
 	"hash/crc32"
 	"io"
@@ -135,15 +134,14 @@ func (s demandSummary) hasOnlyShortReads() bool {
 	})
 }
 
-// newClientDemand returns the demand of a client's request for d.
-func newClientDemand(ctx context.Context, d digest.Digest) *demand {
-	read, isPartial := oci.PartialReadOf(ctx, d)
-	if !isPartial {
-		return &demand{priority: schedule.LongRead, isReader: true}
+// newClientDemand returns the demand of a client's read.
+func newClientDemand(read oci.Read) *demand {
+	want := &demand{priority: schedule.LongRead, isReader: true}
+	if part := read.Partial; part != nil {
+		want.ranges = append(oci.RangeSet{}, part.Ranges...)
+		want.priority = schedule.ClassifyRead(part.Ranges.Len(), part.Size)
 	}
-	return &demand{
-		ranges: append(oci.RangeSet{}, read.Ranges...), priority: schedule.ClassifyRead(read.Ranges.Len(), read.Size), isReader: true,
-	}
+	return want
 }
 
 // demandReader reads a growing copy, and keeps its demand registered and true until it is closed.

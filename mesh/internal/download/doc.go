@@ -7,6 +7,7 @@
 //
 //	service.go          Service and its configuration
 //	dependencies.go     the interfaces to the disk and the upstreams
+//	purpose.go          why a download has started
 //	open.go             a client's read
 //	local_read.go       reads the local copy, and goes on from another node if that fails
 //	proxy.go            serves a client without a local copy when the disk is full

@@ -24,16 +24,12 @@ import (
 )
 
 // download is the Sender that finds sources for one blob, one after another, while the store writes
-// the blob to disk. The goroutine that writes the blob owns it; only the atomic fields, position
+// the blob to disk. The goroutine that writes the blob owns it; only purpose, the atomic fields, position
 // and announcing are shared with other goroutines.
 type download struct {
-	svc           *Service
-	digest        digest.Digest
-	usesZoneHead  bool       // ask the zone head for a neighbour; false if this node was itself asked as the head
-	isRepair      bool       // no client was waiting when the download started
-	cause         link.Cause // the kind of repair, if isRepair
-	isPush        bool       // a push offered the blob
-	isLowPriority bool       // the push does not wait for this copy, so client traffic goes first
+	purpose
+	svc    *Service
+	digest digest.Digest
 
 	clientWaiting atomic.Bool // a client waits for the stream
 	wasDemoted    atomic.Bool // the stream is background work unless clientWaiting is set, as that of a repair is
@@ -43,10 +39,8 @@ type download struct {
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
-	isImport      bool  // this node fetches the blob from an upstream, see Import
-	resumesImport bool  // another node began the import, so members may have a partial copy
-	isMetered     bool  // every byte from the upstream counts, see deltaPreferrer
-	upstreamErr   error // the last error from the upstream
+	isMetered   bool  // every byte from the upstream counts, see deltaPreferrer
+	upstreamErr error // the last error from the upstream
 
 	size         int64           // size of the blob; -1 until a source has reported it
 	tried        map[string]bool // nodes already asked in the current round
@@ -57,14 +51,11 @@ type download struct {
 	maxOffset    int64
 	deadline     time.Time // the download fails unless it gets past maxOffset by then
 
-	storesCopy bool          // the bytes go to a local copy that others can follow; false when proxying
-	position   chainPosition // position in the zone's chain
-	delta      deltaState
+	position chainPosition // position in the zone's chain
+	delta    deltaState
 
-	image         *imagePull // the pull that the blob belongs to; may be nil
-	ringNeighbour string     // the last node of the image's ring, once the download has decided to switch to it
+	ringNeighbour string // the last node of the image's ring, once the download has decided to switch to it
 
-	isForClient   bool                         // a reader has started the download, here or at another node
 	startsPartial bool                         // the first reader wants only ranges, so the download begins with a probe
 	requestEnd    int64                        // if not 0, the next request asks only for the bytes up to here
 	fetcher       atomic.Pointer[rangeFetcher] // nil for a small blob, and until a source has answered
@@ -73,9 +64,9 @@ type download struct {
 }
 
 // newDownload returns a download of d that has not started. The store starts it by calling Next.
-func (svc *Service) newDownload(d digest.Digest, usesZoneHead bool) *download {
+func (svc *Service) newDownload(d digest.Digest, why purpose) *download {
 	dl := &download{
-		svc: svc, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true,
+		svc: svc, digest: d, purpose: why, size: -1, maxOffset: -1,
 		position: chainPosition{placeKnown: make(chan struct{})},
 		tried:    map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
@@ -91,7 +82,7 @@ func (dl *download) NoteProgress() { dl.maxOffset = -1 }
 
 // Resumes implements Sender. A download resumes a partial file if its bytes may have come from an
 // upstream or another zone, so that they do not cross the link again.
-func (dl *download) Resumes() bool { return dl.isImport || dl.svc.self.HasOtherZones() }
+func (dl *download) Resumes() bool { return dl.isImport() || dl.svc.self.HasOtherZones() }
 
 // Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -109,16 +100,15 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 	}
 	dl.lastOffset = off
 	isFirst := dl.size < 0
-	if dl.storesCopy && dl.fetcher.Load() == nil {
-		_, isPartial := oci.PartialReadOf(ctx, dl.digest)
+	if dl.storesCopy() && dl.fetcher.Load() == nil {
 		dl.requestEnd = 0
-		if isFirst && dl.svc.hasSparseCopies && isPartial {
+		if isFirst && dl.svc.hasSparseCopies && dl.read.Partial != nil {
 			dl.startsPartial = true
 			dl.requestEnd = off + 1
 		}
 	}
 	body, size, err := dl.openSourceWithRetry(ctx, off)
-	if err == nil && isFirst && dl.storesCopy {
+	if err == nil && isFirst && dl.storesCopy() {
 		if err = dl.refuseIfItWouldEvict(size - off); err != nil {
 			_ = body.Close()
 		}
@@ -127,7 +117,7 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 		dl.unregister()
 		return nil, 0, err
 	}
-	if dl.storesCopy {
+	if dl.storesCopy() {
 		dl.svc.deltas.NoteLayer(dl.digest, size)
 	}
 	return dl.throttleInBackground(ctx, body), size, nil
@@ -143,7 +133,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 		switch {
 		case err == nil:
 			return body, dl.size, nil
-		case dl.isImport:
+		case dl.isImport():
 			return nil, 0, dl.upstreamErr
 		}
 		return nil, 0, dl.missError(ctx)
@@ -198,7 +188,7 @@ var errNoSource = errors.New("no node serves it")
 // other live members, several at once; members that seem down, because gossip may be wrong; and
 // members suspected of sending wrong bytes, oldest suspicion first.
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
-	if dl.storesCopy {
+	if dl.storesCopy() {
 		body, err := dl.openFromNeighbour(ctx, off)
 		if err == nil || (errors.Is(err, errWaitForZone) && dl.size >= 0) {
 			return body, err
@@ -218,7 +208,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		if dl.tried[s.ID] {
 			continue
 		}
-		if s.Gateway && dl.usesZoneHead && !dl.storesCopy && dl.size < 0 {
+		if s.Gateway && !dl.skipsZoneHead && !dl.storesCopy() && dl.size < 0 {
 			gateway = s.ID
 		}
 		switch {
@@ -287,13 +277,15 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	dl.tried[id] = true
 	q.digest, q.cause = dl.digest, dl.CurrentCause()
 	q.isRepair = dl.isInBackground()
+	q.repo = dl.read.Repository
+	q.isPassive = dl.read.IsPassive
 	zone, isRemote := dl.svc.self.RemoteZoneOf(id)
 	cause := dl.CurrentCause
 	if dl.requestEnd > 0 {
 		// No node waits for a reader without a copy, so it may wait for any range.
 		q.end = dl.requestEnd
 		q.partial = schedule.ShortRead
-		q.mayBeAhead = !dl.storesCopy
+		q.mayBeAhead = !dl.storesCopy()
 		cause = func() link.Cause { return q.cause }
 	}
 	if first := dl.previousDeltaSender(isRemote); first != "" && first != id {
@@ -405,7 +397,7 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 			if ctx.Err() != nil {
 				return nil
 			}
-			q := blobRequest{node: id, digest: dl.digest, off: off, isRepair: cause != link.CausePull, cause: cause}
+			q := blobRequest{node: id, digest: dl.digest, off: off, isRepair: cause != link.CausePull, cause: cause, isPassive: dl.read.IsPassive}
 			if dl.requestEnd > 0 {
 				q.partial = schedule.ShortRead
 			}
@@ -429,7 +421,7 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 
 // Stored implements Sender.
 func (dl *download) Stored(size int64) {
-	if !dl.isRepair && !dl.isPush {
+	if dl.kind != forRepair && dl.kind != forPush {
 		dl.svc.reconciler.RecordCacheGrowth(size)
 	}
 }

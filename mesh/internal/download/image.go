@@ -65,12 +65,20 @@ type imagePull struct {
 	isInCrowd      bool      // another node of the zone pulls the image too
 }
 
+// joinsQueue reports whether read counts as the pull of a whole image. A range does not, or the node would download the later
+// layers ahead of a lazy puller. Nor does an arriving blob: no node is ahead of the others with it, and in a queue its
+// fetcher would feed both the zone head and a successor.
+func joinsQueue(read oci.Read) bool {
+	isWhole := !read.IsRanged && read.Partial == nil
+	return read.Repository != "" && isWhole && !read.IsArriving
+}
+
 // joinImagePull returns the pull that a client's request for a layer of repo belongs to, or nil if that is unknown. The
 // first request of a pull joins the image's queue in the background. A node without room for the layer stays out of
 // the queue, because it could not relay the layer.
 func (svc *Service) joinImagePull(repo string, layer digest.Digest) *imagePull {
 	pulls := &svc.imagePulls
-	if pulls.findImage == nil || repo == "" || len(svc.peers.ZonePeers()) == 0 {
+	if pulls.findImage == nil || len(svc.peers.ZonePeers()) == 0 {
 		return nil
 	}
 	image, isKnown := pulls.findImage(repo, layer)
@@ -221,8 +229,7 @@ func (svc *Service) downloadAhead(ctx context.Context, p *imagePull, layers []oc
 			if !svc.isHeldByZoneHead(ctx, layer.Digest) { // only a client's request may bring a layer over a link
 				return
 			}
-			dl := svc.newDownload(layer.Digest, true)
-			dl.image = p
+			dl := svc.newDownload(layer.Digest, purpose{kind: forCopy, image: p})
 			if err := dl.obtain(ctx, dl); err != nil && ctx.Err() == nil {
 				svc.self.Log.Debug("a layer is not downloaded ahead of its client", "digest", layer.Digest, "error", err)
 			}

@@ -14,27 +14,37 @@ import (
 )
 
 // openFunc opens a blob, and returns its size.
-type openFunc func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
+type openFunc func(context.Context, digest.Digest, oci.Read) (io.ReadSeekCloser, int64, error)
 
 // openLocalOrRemote opens the local copy of d. If there is none, or it cannot be opened, it calls fetch. If the disk
 // has failed and fetch fails too, or if a read of the local copy fails, the bytes come from stream, which must not
 // need the disk.
-func openLocalOrRemote(ctx context.Context, local Store, d digest.Digest, fetch, stream openFunc) (io.ReadSeekCloser, int64, error) {
-	f, size, localErr := local.Open(ctx, d)
+func (svc *Service) openLocalOrRemote(
+	ctx context.Context, d digest.Digest, read oci.Read, fetch, stream openFunc,
+) (io.ReadSeekCloser, int64, error) {
+	f, size, localErr := svc.openLocal(ctx, d, read)
 	switch {
 	case localErr == nil:
-		return &failoverReader{source: f, size: size, reopen: func() (io.ReadSeekCloser, int64, error) { return stream(ctx, d) }}, size, nil
+		return &failoverReader{source: f, size: size, reopen: func() (io.ReadSeekCloser, int64, error) { return stream(ctx, d, read) }}, size, nil
 	case errors.Is(localErr, oci.ErrBlobUnknown):
-		return fetch(ctx, d)
+		return fetch(ctx, d, read)
 	case errors.Is(localErr, oci.ErrDigestInvalid):
 		return nil, 0, localErr
 	}
 	for _, open := range []openFunc{fetch, stream} {
-		if f, size, err := open(ctx, d); err == nil {
+		if f, size, err := open(ctx, d, read); err == nil {
 			return f, size, nil
 		}
 	}
 	return nil, 0, localErr // that the others lack the blob proves no miss
+}
+
+// openLocal opens this node's complete copy of d. The store marks it as used, unless the read is passive.
+func (svc *Service) openLocal(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
+	if read.IsPassive {
+		ctx = oci.WithRead(ctx, d, read)
+	}
+	return svc.local.Open(ctx, d)
 }
 
 // failoverReader reads a local copy, and continues from another node where that fails or ends early. It has one

@@ -6,27 +6,21 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
 // Repair stores a durable copy of d on this node, as background work.
-func (svc *Service) Repair(ctx context.Context, d digest.Digest, cause link.Cause) error {
-	dl := svc.newRepair(d, cause)
+func (svc *Service) Repair(ctx context.Context, d digest.Digest, read oci.Read, cause link.Cause) error {
+	dl := svc.newDownload(d, purpose{kind: forRepair, read: read, cause: cause})
 	return dl.obtain(ctx, dl)
 }
 
 // Prefetch is Repair for a copy that counts towards the cache's size.
-func (svc *Service) Prefetch(ctx context.Context, d digest.Digest) error {
-	dl := svc.newRepair(d, link.CauseRepair)
-	return dl.obtain(ctx, prefetchDownload{dl})
-}
-
-func (svc *Service) newRepair(d digest.Digest, cause link.Cause) *download {
-	dl := svc.newDownload(d, true)
-	dl.isRepair = true
-	dl.cause = cause
-	return dl
+func (svc *Service) Prefetch(ctx context.Context, d digest.Digest, read oci.Read) error {
+	dl := svc.newDownload(d, purpose{kind: forPrefetch, read: read})
+	return dl.obtain(ctx, dl)
 }
 
 // ObtainForPush stores a durable copy of d on this node, for a push that waits for it.
@@ -40,7 +34,7 @@ func (svc *Service) ObtainForPush(ctx context.Context, d digest.Digest) error {
 
 // obtainNow stores a durable copy of d on this node, for a caller that waits.
 func (svc *Service) obtainNow(ctx context.Context, d digest.Digest) error {
-	dl := svc.newDownload(d, true)
+	dl := svc.newDownload(d, purpose{kind: forCopy})
 	return dl.obtain(ctx, dl)
 }
 
@@ -48,7 +42,7 @@ func (svc *Service) obtainNow(ctx context.Context, d digest.Digest) error {
 // download is running. That download then completes, whatever its readers do.
 func (dl *download) obtain(ctx context.Context, from Sender) error {
 	one := &demand{priority: schedule.LongRead}
-	if dl.isRepair || dl.isLowPriority {
+	if dl.startsInBackground() || dl.isLowPriority {
 		one.priority = schedule.Background
 	}
 	defer dl.svc.demands.add(dl.digest, one)()
@@ -57,9 +51,3 @@ func (dl *download) obtain(ctx context.Context, from Sender) error {
 	}
 	return dl.svc.local.ObtainFrom(ctx, dl.digest, from) // another's download has ended, and this one has not started
 }
-
-// prefetchDownload is a background download whose copy counts towards the cache's size, unlike a repair's.
-type prefetchDownload struct{ *download }
-
-// Stored implements Sender.
-func (p prefetchDownload) Stored(size int64) { p.svc.reconciler.RecordCacheGrowth(size) }

@@ -31,29 +31,29 @@ import (
 //     f. the upstream, if this node is assigned to fetch d (openUpstream).
 //  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
 //
-// Bytes from another zone are subject to the zone's rate limit (package link). If ctx announces a partial
-// read (oci.WithPartialRead), only those ranges are fetched at once, and the rest in the background.
-func (svc *Service) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	if oci.IsPassiveRead(ctx) {
-		return svc.OpenUncached(ctx, d)
+// Bytes from another zone are subject to the zone's rate limit (package link). Of a partial read, only its
+// ranges are fetched at once, and the rest in the background.
+func (svc *Service) Open(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
+	if read.IsPassive {
+		return svc.OpenUncached(ctx, d, read)
 	}
-	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
-		svc.reconciler.NoteRangeRead(d, read.Size)
+	if read.Partial != nil {
+		svc.reconciler.NoteRangeRead(d, read.Partial.Size)
 	}
-	return openLocalOrRemote(ctx, svc.local, d, svc.openDownload, svc.openProxied)
+	return svc.openLocalOrRemote(ctx, d, read, svc.openDownload, svc.openProxied)
 }
 
 // openDownload is Open for a blob that the local disk does not serve.
-func (svc *Service) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
+func (svc *Service) openDownload(ctx context.Context, d digest.Digest, read oci.Read) (f io.ReadSeekCloser, size int64, err error) {
 	if err := svc.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
-	if err := svc.verifyIfSuspect(ctx, d); err != nil {
+	if err := svc.verifyIfSuspect(ctx, d, read); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
-	want := newClientDemand(ctx, d)
+	want := newClientDemand(read)
 	remove := svc.demands.add(d, want)
-	open := func() (io.ReadSeekCloser, int64, error) { return svc.downloadForClient(ctx, d, want) }
+	open := func() (io.ReadSeekCloser, int64, error) { return svc.downloadForClient(ctx, d, read, want) }
 	if f, size, err = open(); errors.Is(err, errNoReader) {
 		f, size, err = open()
 	}
@@ -65,20 +65,18 @@ func (svc *Service) openDownload(ctx context.Context, d digest.Digest) (f io.Rea
 }
 
 // downloadForClient joins or starts a download of d, or passes the blob through if it does not fit.
-func (svc *Service) downloadForClient(ctx context.Context, d digest.Digest, want *demand) (io.ReadSeekCloser, int64, error) {
-	dl := svc.newDownload(d, true)
-	dl.isForClient = true
-	// No node is ahead of the others with an arriving blob. In a queue, its fetcher would feed the zone head and a successor.
-	if want.ranges == nil && !oci.IsArrivingBlob(ctx) {
-		dl.image = svc.joinImagePull(oci.RequestRepository(ctx), d)
+func (svc *Service) downloadForClient(ctx context.Context, d digest.Digest, read oci.Read, want *demand) (io.ReadSeekCloser, int64, error) {
+	why := purpose{kind: forClient, read: read}
+	if joinsQueue(read) {
+		why.image = svc.joinImagePull(read.Repository, d)
 	}
-	f, size, err := svc.local.FillFrom(ctx, d, dl)
+	f, size, err := svc.local.FillFrom(ctx, d, svc.newDownload(d, why))
 	if want.ranges == nil {
 		svc.unthrottle(d)
 	}
 	if errors.Is(err, oci.ErrDiskFull) {
 		svc.reconciler.Wake()
-		return svc.openProxied(ctx, d)
+		return svc.openProxied(ctx, d, read)
 	}
 	return f, size, err
 }

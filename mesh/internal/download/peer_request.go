@@ -53,6 +53,8 @@ type blobRequest struct {
 	place       int64      // the requester's place in the chain, or 0
 	durableOnly bool       // a growing copy is not acceptable
 	mayBeAhead  bool       // see aheadHeader
+	isPassive   bool       // see passiveReadHeader
+	repo        string     // see repositoryHintHeader
 
 	partial    schedule.Priority // see partialHeader; Unwanted for a stream
 	sourceInfo *sourceInfo       // receives what the response reveals about the node; may be nil
@@ -89,6 +91,15 @@ func (q blobRequest) mayBlock() bool { return q.mayFill || (q.place > 0 && q.off
 // byte does too, because it is served only once the copy has passed it.
 func (q blobRequest) needsStream() bool {
 	return !q.isRepair && !q.durableOnly && (q.partial == schedule.Unwanted || (q.off > 0 && !q.mayBeAhead))
+}
+
+// toRead returns the read for which the receiver opens or downloads the blob.
+func (q blobRequest) toRead() oci.Read {
+	read := oci.Read{Repository: q.repo, IsPassive: q.isPassive}
+	if q.partial != schedule.Unwanted {
+		read.Partial = &oci.PartialRead{}
+	}
+	return read
 }
 
 // lastByte returns the offset of the last requested byte in a blob of the given size.
@@ -173,7 +184,9 @@ func (svc *Service) sendBlobRequest(ctx context.Context, method string, q blobRe
 	}
 	if q.mayFill {
 		req.Header.Set(mayFillHeader, "1")
-		setRepositoryHint(ctx, req.Header)
+	}
+	if q.mayFill && q.repo != "" {
+		req.Header.Set(repositoryHintHeader, q.repo)
 	}
 	if q.isRepair {
 		req.Header.Set(peers.RepairHeader, string(q.cause))
@@ -187,7 +200,7 @@ func (svc *Service) sendBlobRequest(ctx context.Context, method string, q blobRe
 	if q.durableOnly {
 		req.Header.Set(durableOnlyHeader, "1")
 	}
-	if oci.IsPassiveRead(req.Context()) {
+	if q.isPassive {
 		req.Header.Set(passiveReadHeader, "1")
 	}
 	if q.mayBeAhead {
@@ -238,6 +251,8 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	}
 	q.mayFill = r.Method == http.MethodGet && r.Header.Get(mayFillHeader) != ""
 	q.durableOnly = r.Header.Get(durableOnlyHeader) != ""
+	q.isPassive = r.Header.Get(passiveReadHeader) != ""
+	q.repo = r.Header.Get(repositoryHintHeader)
 	q.mayBeAhead = r.Header.Get(aheadHeader) != ""
 	q.isRepair, q.cause = ParseRepairHeader(r)
 	switch kind := r.Header.Get(partialHeader); {
@@ -316,20 +331,9 @@ func (i *incomingBody) Close() error {
 	return i.ReadCloser.Close()
 }
 
-// passiveReadHeader carries oci.IsPassiveRead.
+// passiveReadHeader carries oci.Read.IsPassive.
 const passiveReadHeader = "Flotilla-Passive"
 
-// repositoryHintHeader carries oci.RequestRepository to a node that may download the blob for the
+// repositoryHintHeader carries oci.Read.Repository to a node that may download the blob for the
 // requester.
 const repositoryHintHeader = "Flotilla-Repository"
-
-func setRepositoryHint(ctx context.Context, h http.Header) {
-	if repo := oci.RequestRepository(ctx); repo != "" {
-		h.Set(repositoryHintHeader, repo)
-	}
-}
-
-// withRepositoryHint returns the context of r, with the repository of setRepositoryHint.
-func withRepositoryHint(r *http.Request) context.Context {
-	return oci.WithRequestRepository(r.Context(), r.Header.Get(repositoryHintHeader))
-}

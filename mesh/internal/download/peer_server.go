@@ -44,8 +44,7 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		defer svc.demands.add(q.digest, new(*want))()
 	}
 	stopKeepAlive := svc.startKeepAlive(w, q)
-	ctx := oci.WithPassiveRead(withRepositoryHint(r), r.Header.Get(passiveReadHeader) != "")
-	f, size, err := svc.openForPeer(ctx, q)
+	f, size, err := svc.openForPeer(r.Context(), q)
 	stopKeepAlive()
 	if err != nil {
 		if q.needsStream() && q.off > 0 { // it will ask again, once this copy has passed its own
@@ -161,7 +160,7 @@ func (svc *Service) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeek
 	if q.place > 0 && q.off == 0 && q.needsStream() && !q.mayFill {
 		svc.awaitLayerForNeighbour(ctx, q.digest)
 	}
-	f, size, err := svc.local.Open(ctx, q.digest)
+	f, size, err := svc.openLocal(ctx, q.digest, q.toRead())
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) || q.durableOnly {
 		return f, size, err
 	}
@@ -184,7 +183,7 @@ func (svc *Service) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeek
 	svc.self.Log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
 	// The requester goes on to search the other nodes itself. From this node it needs only a clear
 	// answer to whether the blob is here.
-	return svc.local.Open(ctx, q.digest)
+	return svc.openLocal(ctx, q.digest, q.toRead())
 }
 
 // copyBuffered copies exactly n bytes from f to w through a large pooled buffer.

@@ -40,14 +40,14 @@ func (svc *Service) Abandon(d digest.Digest) bool {
 
 // isInBackground reports whether the download's stream is background work now.
 func (dl *download) isInBackground() bool {
-	return (dl.isRepair || dl.wasDemoted.Load()) && !dl.clientWaiting.Load()
+	return (dl.startsInBackground() || dl.wasDemoted.Load()) && !dl.clientWaiting.Load()
 }
 
 // CurrentCause returns the cause under which the download's cross-zone bytes are counted and
 // prioritised. It is link.CausePull while a client waits.
 func (dl *download) CurrentCause() link.Cause {
 	switch {
-	case dl.isPush && (!dl.isLowPriority || !dl.clientWaiting.Load()):
+	case dl.kind == forPush && (!dl.isLowPriority || !dl.clientWaiting.Load()):
 		return link.CausePush
 	case dl.isInBackground():
 		return dl.backgroundCause()
@@ -56,7 +56,7 @@ func (dl *download) CurrentCause() link.Cause {
 }
 
 func (dl *download) backgroundCause() link.Cause {
-	if dl.isRepair {
+	if dl.startsInBackground() {
 		return cmp.Or(dl.cause, link.CauseRepair)
 	}
 	return link.CauseRepair
@@ -65,7 +65,7 @@ func (dl *download) backgroundCause() link.Cause {
 // backgroundPolicy asks the upstreams about an import, see backgroundFetcher. Without a policy, every import is required.
 func (dl *download) backgroundPolicy() (isRequired, isAllowed bool) {
 	isRequired, isAllowed = dl.svc.upstreams.BackgroundPolicy(dl.digest)
-	return isRequired || (dl.isImport && !dl.svc.hasBackgroundPolicy), isAllowed
+	return isRequired || (dl.isImport() && !dl.svc.hasBackgroundPolicy), isAllowed
 }
 
 // refuseIfItWouldEvict returns ErrDiskFull if the blob could not stay in the cache, and others would have to make
@@ -93,7 +93,7 @@ func (svc *Service) unthrottle(d digest.Digest) {
 
 // promote gives the stream a client's priority.
 func (dl *download) promote() {
-	if !dl.clientWaiting.Swap(true) && (dl.isRepair || dl.wasDemoted.Load()) {
+	if !dl.clientWaiting.Swap(true) && (dl.startsInBackground() || dl.wasDemoted.Load()) {
 		dl.announcePriority()
 	}
 }

@@ -18,8 +18,8 @@ import (
 // openProxied streams d from its sources to one client without storing a copy, so that a full disk
 // fails pushes but not pulls. If the content is wrong, a client that reads sequentially gets an
 // error instead of the last bytes. Clients that seek must verify the content themselves.
-func (svc *Service) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	f, size, err := svc.newDownload(d, true).openProxyReader(ctx)
+func (svc *Service) openProxied(ctx context.Context, d digest.Digest, read oci.Read) (io.ReadSeekCloser, int64, error) {
+	f, size, err := svc.newDownload(d, purpose{kind: forProxy, read: read}).openProxyReader(ctx)
 	if err == nil {
 		svc.self.Stats.Update(func(s *peers.Stats) { s.PassedThrough++ })
 	}
@@ -29,9 +29,9 @@ func (svc *Service) openProxied(ctx context.Context, d digest.Digest) (io.ReadSe
 // openProxyReader starts the download, and returns a reader of its bytes instead of storing them.
 func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int64, error) {
 	svc, d := dl.svc, dl.digest
-	dl.storesCopy = false
-	read, isPartial := oci.PartialReadOf(ctx, d)
-	if isPartial {
+	var ranges oci.RangeSet
+	if dl.read.Partial != nil {
+		ranges = dl.read.Partial.Ranges
 		dl.requestEnd = 1 // a probe, for the size
 	}
 	body, size, err := dl.Next(ctx, 0)
@@ -43,8 +43,8 @@ func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int
 			clear(dl.tried)
 		}
 		dl.requestEnd = 0
-		if read.Ranges.RunAt(off) > 0 {
-			dl.requestEnd = off + read.Ranges.RunAt(off)
+		if ranges.RunAt(off) > 0 {
+			dl.requestEnd = off + ranges.RunAt(off)
 		}
 		body, _, err := dl.Next(ctx, off)
 		return body, err

@@ -30,6 +30,17 @@ const (
 // offers it.
 var ErrRunning = errors.New("the blob comes from elsewhere")
 
+// parseCopyPurpose returns the purpose of a download for the PUT r.
+func parseCopyPurpose(r *http.Request) purpose {
+	repo, _ := parseDeltaOffer(r)
+	why := purpose{kind: forCopy, read: oci.Read{Repository: repo}}
+	if isRepair, cause := ParseRepairHeader(r); isRepair {
+		why.kind = forRepair
+		why.cause = cause
+	}
+	return why
+}
+
 // AnswerEmptyOffer handles a PUT without a body for a blob that is not stored here. Normally it returns
 // ErrBlobUnknown, which asks the sender for the bytes. If the blob is already being downloaded, or can be
 // pulled from the sender as a delta, it waits briefly for that download instead.
@@ -37,16 +48,23 @@ func (svc *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
 	if err := svc.local.Full(); err != nil {
 		return err
 	}
-	dl := svc.newDownload(d, true) // needed even if a download is running, which may end at any moment
-	dl.isRepair, dl.cause = ParseRepairHeader(r)
+	isRunning := svc.IsRunning(d)
+	why := parseCopyPurpose(r)
+	if !isRunning {
+		why.isLowPriority = r.Header.Get(link.LowPriorityHeader) != ""
+		if _, cause, _ := svc.links.RemoteZoneAndCause(r); cause == link.CausePush {
+			why.kind = forPush
+		}
+	}
+	dl := svc.newDownload(d, why) // needed even if a download is running, which may end at any moment
 	from := Sender(dl)
-	if svc.chains.lookup(d) == nil {
+	if !isRunning {
 		if !dl.acceptsDeltaOffer(r) {
 			return oci.ErrBlobUnknown
 		}
 		from = &pullFromOfferer{download: dl, offerer: peer.Caller(r.Context())}
 	}
-	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
+	if !dl.startsInBackground() && r.Header.Get(link.LowPriorityHeader) == "" {
 		svc.unthrottle(d)
 	}
 	ctx, cancel := context.WithTimeoutCause(r.Context(), OfferTimeout, ErrRunning)
@@ -69,12 +87,11 @@ func (svc *Service) ReceiveCopy(w http.ResponseWriter, r *http.Request, d digest
 	if err := svc.local.Full(); err != nil {
 		return err
 	}
-	dl := svc.newDownload(d, true)
-	dl.isRepair, dl.cause = ParseRepairHeader(r)
+	dl := svc.newDownload(d, parseCopyPurpose(r))
 	requestBody := peers.NewCopyRequestBody(w, r, svc.self.Timeouts.Stall)
 	defer requestBody.Finish(w)
 	body := svc.links.LimitRequestBody(w, r, requestBody, func() link.Cause {
-		if !dl.isRepair && (r.Header.Get(link.LowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
+		if !dl.startsInBackground() && (r.Header.Get(link.LowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
 			return link.CausePush
 		}
 		return dl.CurrentCause() // link.CausePull, once a client waits for a low-priority copy
@@ -84,7 +101,7 @@ func (svc *Service) ReceiveCopy(w http.ResponseWriter, r *http.Request, d digest
 	if !known || r.Header.Get(peers.SenderHeader) == "" || r.ContentLength <= TinyBlobSize { // an older sender, or a blob too small to follow
 		return svc.local.Put(r.Context(), d, r.ContentLength, body)
 	}
-	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
+	if !dl.startsInBackground() && r.Header.Get(link.LowPriorityHeader) == "" {
 		svc.unthrottle(d) // the push waits, so a repair download of d must not stay throttled
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())

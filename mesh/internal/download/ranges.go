@@ -49,7 +49,7 @@ func AbandonDelay(p peers.Patience) time.Duration { return p.Persist / 5 }
 // or is not being stored in a sparse file.
 func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *rangeFetcher {
 	svc := dl.svc
-	if !dl.storesCopy || dl.size <= smallBlobSize {
+	if !dl.storesCopy() || dl.size <= smallBlobSize {
 		return nil
 	}
 	file, err := svc.local.SparseCopy(dl.digest)
@@ -67,7 +67,7 @@ func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *r
 	}
 	f.start = sync.OnceFunc(func() {
 		svc.demands.update(dl.digest, func(all *blobDemands) {
-			all.fetcher, all.hadClient = f, all.hadClient || dl.isForClient || dl.startsPartial
+			all.fetcher, all.hadClient = f, all.hadClient || dl.kind == forClient || dl.startsPartial
 		})
 		svc.self.Tasks.Start(ctx, f.run)
 	})

@@ -34,7 +34,7 @@ type sourceInfo struct {
 // one, so that another mismatch names it.
 func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Response) schedule.Route {
 	svc := dl.svc
-	if dl.isImport {
+	if dl.isImport() {
 		node = peers.UpstreamID // a member with a partial copy is waiting for this node
 	}
 	route := schedule.Route{Source: node, Latency: info.latency, RefusesRanges: info.refusesRanges}
@@ -56,7 +56,7 @@ func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Resp
 // scheduleStream makes body, the response to q, the stream of the download's plan. It returns body unchanged if the
 // download needs no plan.
 func (dl *download) scheduleStream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) link.Body {
-	if dl.size <= smallBlobSize || !dl.storesCopy {
+	if dl.size <= smallBlobSize || !dl.storesCopy() {
 		return body
 	}
 	route := dl.describeRoute(q.node, info, resp)

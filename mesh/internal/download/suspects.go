@@ -162,8 +162,8 @@ func (f *rangeFetcher) discardIfFrom(node string) bool {
 }
 
 // verifyIfSuspect stores and verifies all of d before a partial read, if wrong bytes of it have arrived lately.
-func (svc *Service) verifyIfSuspect(ctx context.Context, d digest.Digest) error {
-	if _, isPartial := oci.PartialReadOf(ctx, d); !isPartial || len(svc.suspects.forBlob(d)) == 0 {
+func (svc *Service) verifyIfSuspect(ctx context.Context, d digest.Digest, read oci.Read) error {
+	if read.Partial == nil || len(svc.suspects.forBlob(d)) == 0 {
 		return nil
 	}
 	if err := svc.obtainNow(ctx, d); err != nil && !errors.Is(err, oci.ErrDiskFull) {

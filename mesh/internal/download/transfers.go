@@ -63,7 +63,7 @@ func (svc *Service) Transfers() []reconcile.Transfer {
 			received = max(received, f.received.Load())
 		}
 		list = append(list, reconcile.Transfer{
-			Digest: src.dl.digest, From: src.node, To: svc.self.ID, Repair: src.dl.isRepair,
+			Digest: src.dl.digest, From: src.node, To: svc.self.ID, Repair: src.dl.startsInBackground(),
 			Received: min(received, src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
 		})
 	}

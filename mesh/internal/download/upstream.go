@@ -29,13 +29,11 @@ import (
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
-func (svc *Service) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
+func (svc *Service) Import(ctx context.Context, d digest.Digest, read oci.Read, resume bool, grows func()) error {
 	if svc.local.Has(d) || (!resume && svc.isHeldByOtherMember(ctx, d)) {
 		return nil
 	}
-	dl := svc.newDownload(d, true)
-	dl.isImport = true
-	dl.resumesImport = resume
+	dl := svc.newDownload(d, purpose{kind: forImport, read: read, resumesImport: resume})
 	f, _, err := svc.local.FillFrom(ctx, d, dl)
 	if errors.Is(err, oci.ErrDiskFull) {
 		svc.reconciler.Wake()
@@ -43,7 +41,7 @@ func (svc *Service) Import(ctx context.Context, d digest.Digest, resume bool, gr
 	if err != nil {
 		return fmt.Errorf("import blob: %w", peers.AsOCIError(err))
 	}
-	if running := svc.chains.lookup(d); running != nil && running.isRepair {
+	if running := svc.chains.lookup(d); running != nil && running.startsInBackground() {
 		running.promote() // the upstreams have their own limits for background work
 	}
 	stopClosing := context.AfterFunc(ctx, func() { _ = f.Close() })
@@ -79,7 +77,7 @@ func (svc *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bo
 // import left.
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
 	find := dl.openFromMembers
-	if dl.isImport {
+	if dl.isImport() {
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
@@ -172,8 +170,8 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 // openUpstreamRange requests the bytes from off to dl.requestEnd from the upstream.
 func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCloser, error) {
 	size := dl.size
-	if read, _ := oci.PartialReadOf(ctx, dl.digest); size < 0 {
-		size = read.Size
+	if size < 0 && dl.read.Partial != nil {
+		size = dl.read.Partial.Size
 	}
 	if size < dl.requestEnd {
 		return nil, errNoSource
@@ -194,7 +192,7 @@ func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCl
 // trackUpstream makes an upstream's body the download's stream. Only another mesh is asked over several connections,
 // because public registries count requests.
 func (dl *download) trackUpstream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) io.ReadCloser {
-	if dl.storesCopy {
+	if dl.storesCopy() {
 		dl.joinChainAsOrigin(ctx, q.off)
 		info.isComplete = dl.size > smallBlobSize && dl.svc.upstreams.GivesDeltas(ctx, dl.digest)
 	}
