@@ -271,9 +271,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.confirmations = newConfirmations(n)
 	n.blocks = n.openBlocks()
+	n.recentPulls = pulls.NewRecent(n.catalog)
 	n.mirror = n.openMirror()
 	n.pulls = n.openPullRecorder()
-	n.recentPulls = pulls.NewRecent(n.catalog)
 	n.retention.Connect(n.retentionConfig())
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err

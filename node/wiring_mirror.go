@@ -73,6 +73,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Rate:       n.cfg.sizes.repairRate,
 		Log:        n.log,
 
+		RecentPulls:        n.recentPulls,
 		RankPollers:        func() []string { return n.site.RankPollers() },
 		IsSiteMetered:      func() bool { return n.site.IsMetered() },
 		IsReadOnly:         n.catalog.IsReadOnly,

@@ -56,8 +56,8 @@ const (
 	completionAttempts = 10 // with the default delays, they take about 20 minutes
 	// pullReportPauses is how long a reported image is not reported again, as a multiple of
 	// Config.Pause: a minute by default.
-	pullReportPauses  = 12
-	servedManifestTTL = time.Hour // longer than a pull takes
+	pullReportPauses = 12
+	pullTTL          = time.Hour // longer than a pull takes
 )
 
 // reportPull tells the coordinator, in the background, that a client has requested a blob of an image.
@@ -113,18 +113,12 @@ func (m *Mirror) classifyPull(ctx context.Context, req fetchRequest, image diges
 // guessPulledImage returns the image that a client is probably pulling when it requests the blob d. If
 // several images share d, it picks the image whose manifest this node served last. If this node served none
 // of them, it returns "", and the request for another blob will identify the image.
-func (m *Mirror) guessPulledImage(repo string, d digest.Digest) (image digest.Digest) {
+func (m *Mirror) guessPulledImage(repo string, d digest.Digest) digest.Digest {
 	candidates, _ := m.Catalog.NamedBy(repo, d) // an error leaves no candidate
 	if len(candidates) == 1 {
 		return candidates[0]
 	}
-	var latest time.Time
-	for _, c := range candidates {
-		if at, _ := m.servedManifests.Get(reference{repo, c.String()}); at.After(latest) {
-			image, latest = c, at
-		}
-	}
-	return image
+	return m.RecentPulls.FindPulled(repo, func(image digest.Digest) bool { return slices.Contains(candidates, image) })
 }
 
 // completePulledImageAsync handles a pull report at the coordinator, and returns at once. In the background

@@ -39,7 +39,7 @@ func (m *Mirror) announcePull(ctx context.Context, u *upstreamConfig, req fetchR
 
 // recordStartedPull notes a pull at the coordinator. The note outlasts a pull that fails, which only delays a tag's move.
 func (m *Mirror) recordStartedPull(repo string, image digest.Digest, event pullEvent) {
-	m.startedPulls.Put(imagePull{repo, image, event}, struct{}{}, servedManifestTTL)
+	m.startedPulls.Put(imagePull{repo, image, event}, struct{}{}, pullTTL)
 }
 
 // isBeingPulled reports whether a pull that has started will complete an image. That of a layer does, because the

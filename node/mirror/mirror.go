@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/pulls"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
@@ -133,6 +134,8 @@ type Config struct {
 	// Touch marks this node's copy of a blob as used, if it has one. It is optional; without it, a runtime's
 	// request for a manifest is no pull.
 	Touch func(digest.Digest)
+	// RecentPulls knows the manifests that this node served last. By default, it has only those of the mirror.
+	RecentPulls *pulls.Recent
 	// RuntimePullDelay is how long a runtime has to pull an image itself before the mesh completes it. The default
 	// is twice Pause.
 	RuntimePullDelay time.Duration
@@ -190,7 +193,6 @@ type Mirror struct {
 	privateRepos *markSet // repositories that only the upstream's account may read
 	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
 
-	servedManifests            work.Cache[reference, time.Time]  // when this node last served each manifest
 	reportedPulls              work.Cache[pullMessage, struct{}] // pulls that the coordinator was told of recently
 	startedPulls               work.Cache[imagePull, struct{}]   // pulls that this node was told of as the coordinator
 	announcements              work.Tasks[imagePull]
@@ -223,6 +225,7 @@ func New(cfg Config) *Mirror {
 	m.Loose = cmp.Or(m.Loose, defaultMaxUntagged)
 	m.untaggedBlobs.MaxEntries = maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
+	m.RecentPulls = cmp.Or(m.RecentPulls, pulls.NewRecent(cfg.Catalog))
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
 	m.Catalog, m.unguarded, m.links = guardedCatalog{cfg.Catalog, m}, cfg.Catalog, newLinkCatalog(cfg.Catalog)
@@ -279,7 +282,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 
 // recordServed notes that a client gets the manifest f.Digest.
 func (m *Mirror) recordServed(u *upstreamConfig, repo string, f lookupResult) {
-	m.servedManifests.Put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
+	m.RecentPulls.Note(repo, f.Digest)
 	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
 }
 
@@ -488,7 +491,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		}
 		wasReadable, fetched = err == nil, j.hasStarted.Load()
 		if wasReadable {
-			m.lastFetches.Put(d, req, servedManifestTTL)
+			m.lastFetches.Put(d, req, pullTTL)
 		}
 		if wasReadable && fetched {
 			awaitAnnouncement()

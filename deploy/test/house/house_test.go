@@ -185,7 +185,7 @@ var (
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/internal/upstreams", "api/sitelist", "node/internal/deletion",
+			"node/internal/upstreams", "api/sitelist", "node/internal/deletion", "node/internal/pulls",
 			"node/mirror/internal/provenance", "node/mirror/internal/syncs", "node/mirror/internal/work",
 		},
 		"node/mirror/internal/provenance": {

@@ -14,9 +14,9 @@ import (
 
 const (
 	// maxRecentImages is how many images a Recent remembers. A node rarely serves more pulls at once.
-	maxRecentImages = 32
+	maxRecentImages = 256
 	// recentImageTTL is how long after its manifest a client may still request the layers of an image.
-	recentImageTTL = 15 * time.Minute
+	recentImageTTL = time.Hour
 )
 
 // ManifestReader is the part of metadata.Catalog that a Recent uses.
@@ -58,24 +58,41 @@ func (r *Recent) Note(repo string, d digest.Digest) {
 	r.served[0] = servedImage{image, time.Now()}
 }
 
-// FindImage returns the image of repo with the given layer that was served last. An image's config is no layer, because
-// tools that only inspect an image read it too.
-func (r *Recent) FindImage(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool) {
+// FindPulled returns the image that a client is probably pulling when it requests a blob of repo: of those that have
+// the blob, the one that was served last. It returns "" if there is none.
+func (r *Recent) FindPulled(repo string, hasBlob func(image digest.Digest) bool) digest.Digest {
+	served := r.listServed(repo)
+	if i := slices.IndexFunc(served, hasBlob); i >= 0 {
+		return served[i]
+	}
+	return ""
+}
+
+// listServed returns the recent images of repo, the latest first.
+func (r *Recent) listServed(repo string) (images []digest.Digest) {
 	r.mu.Lock()
-	served := slices.Clone(r.served)
-	r.mu.Unlock()
-	for _, s := range served {
-		if s.Repository != repo || time.Since(s.at) > recentImageTTL {
-			continue
-		}
-		stored, err := r.catalog.ManifestHere(repo, s.Digest)
-		if err != nil {
-			continue
-		}
-		m, err := oci.ParseManifest(stored.MediaType, stored.Digest, stored.Body) // fails if the body is too large for the metadata
-		if err == nil && slices.IndexFunc(m.Blobs, func(b oci.Descriptor) bool { return b.Digest == layer }) > 0 {
-			return m, true
+	defer r.mu.Unlock()
+	for _, s := range r.served {
+		if s.Repository == repo && time.Since(s.at) <= recentImageTTL {
+			images = append(images, s.Digest)
 		}
 	}
-	return oci.Manifest{}, false
+	return images
+}
+
+// FindImage is FindPulled for a layer, and returns the manifest. An image's config is no layer, because tools that only
+// inspect an image read it too.
+func (r *Recent) FindImage(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool) {
+	hasLayer := func(d digest.Digest) bool {
+		stored, err := r.catalog.ManifestHere(repo, d)
+		if err != nil {
+			return false
+		}
+		image, err = oci.ParseManifest(stored.MediaType, stored.Digest, stored.Body) // fails if the body is too large for the metadata
+		return err == nil && slices.IndexFunc(image.Blobs, func(b oci.Descriptor) bool { return b.Digest == layer }) > 0
+	}
+	if r.FindPulled(repo, hasLayer) == "" {
+		return oci.Manifest{}, false
+	}
+	return image, true
 }
