@@ -33,6 +33,10 @@ type (
 	DeltaFile = deltas.DeltaFile
 	// DeltaResult counts the layers sent from one zone to another with the same outcome: as a delta, or whole for one reason.
 	DeltaResult = deltas.DeltaResult
+	// Interest records who has asked an upstream's job for a blob.
+	Interest = download.Interest
+	// FetchState is what the upstreams know about this node's download of a blob.
+	FetchState = download.FetchState
 	// Sender supplies the bytes of a download.
 	Sender = download.Sender
 	// Names is the metadata as a reconcile pass uses it.

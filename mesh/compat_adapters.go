@@ -2,9 +2,7 @@ package mesh
 
 import (
 	"context"
-	"errors"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -20,17 +18,19 @@ import (
 
 // capabilities records what no adapter can stand in for.
 type capabilities struct {
-	upstreams        bool                   // BlobsConfig.Outside is set
-	backgroundPolicy bool                   // it is a backgroundFetcher
-	sparseCopies     bool                   // BlobsConfig.Local is a sparseStore
-	wideBaseSearch   bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
-	lister           reconcile.DigestLister // BlobsConfig.Local, or nil
-	evictor          evictingStore          // BlobsConfig.Local, or nil
+	upstreams      bool                   // BlobsConfig.Outside is set
+	basicJobs      *basicJobs             // its adapter; nil if it is a jobRunner
+	sparseCopies   bool                   // BlobsConfig.Local is a sparseStore
+	wideBaseSearch bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
+	lister         reconcile.DigestLister // BlobsConfig.Local, or nil
+	evictor        evictingStore          // BlobsConfig.Local, or nil
 }
 
 func detectCapabilities(cfg BlobsConfig) capabilities {
 	has := capabilities{upstreams: cfg.Outside != nil}
-	_, has.backgroundPolicy = cfg.Outside.(backgroundFetcher)
+	if _, runsJobs := cfg.Outside.(jobRunner); !runsJobs {
+		has.basicJobs = newBasicJobs(cfg.Outside)
+	}
 	_, has.sparseCopies = cfg.Local.(sparseStore)
 	_, has.wideBaseSearch = cfg.Relatives.(deltas.Index)
 	has.lister, _ = cfg.Local.(reconcile.DigestLister)
@@ -119,55 +119,6 @@ func (basicStore) FindByFingerprint(context.Context, uint64) (found []digest.Dig
 
 func (basicStore) SpillUpload(context.Context, oci.Upload, int64, func(io.Reader) (string, error)) (io.ReadCloser, string, error) {
 	return nil, "", errBasicStore
-}
-
-// completeUpstreams accepts a nil o. The methods of Outside itself must then not be called.
-func completeUpstreams(o Outside) upstreamSource {
-	basic := basicUpstreams{resolve[upstreamRangeFetcher](o, noRanges{})}
-	return struct {
-		Outside
-		upstreamRangeFetcher
-		backgroundFetcher
-		sharedLinkWatcher
-		deltaPreferrer
-		slowLinkAssumer
-		fetchSizer
-		EvictionRanker
-	}{
-		o,
-		resolve[upstreamRangeFetcher](o, basic),
-		resolve[backgroundFetcher](o, basic),
-		resolve[sharedLinkWatcher](o, basic),
-		resolve[deltaPreferrer](o, basic),
-		resolve[slowLinkAssumer](o, basic),
-		resolve[fetchSizer](o, basic),
-		resolve[EvictionRanker](o, basic),
-	}
-}
-
-// noRanges stands in for upstreams that send only whole blobs.
-type noRanges struct{}
-
-func (noRanges) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// basicUpstreams stands in for upstreams that treat all blobs alike.
-type basicUpstreams struct{ upstreamRangeFetcher }
-
-func (basicUpstreams) SetAwaited(digest.Digest, bool)              {}
-func (basicUpstreams) BackgroundPolicy(digest.Digest) (bool, bool) { return false, true }
-func (basicUpstreams) IsLinkAlive(digest.Digest) bool              { return false }
-func (basicUpstreams) PrefersDeltas(digest.Digest) bool            { return false }
-func (basicUpstreams) AssumesSlowLink(digest.Digest) bool          { return false }
-func (basicUpstreams) ExpectedSize(digest.Digest) int64            { return 0 }
-
-func (u basicUpstreams) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
-	return u.FetchRange(ctx, d, off, end)
-}
-
-func (basicUpstreams) EvictionRanks(ds []digest.Digest) ([]EvictionRank, error) {
-	return slices.Repeat([]EvictionRank{RankTagged}, len(ds)), nil
 }
 
 func completeNames(n Names) reconcile.Catalog {

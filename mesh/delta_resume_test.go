@@ -558,7 +558,7 @@ type sharedLink struct {
 }
 
 func (l *sharedLink) IsLinkAlive(digest.Digest) bool {
-	if l.checks.Add(1) == 2 {
+	if l.fetches.Load() > 0 && l.checks.Add(1) == 2 {
 		close(l.resumed)
 	}
 	return true

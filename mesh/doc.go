@@ -27,6 +27,7 @@
 //	uploads_spill.go       moves an upload to an owner before it evicts the cache
 //	compat.go              exported names of the layers, and deprecated ones
 //	compat_adapters.go     completes dependencies that have only the methods of an exported interface
+//	compat_upstreams.go    the same for the upstreams
 //
 //	replicate_send.go      sends the copies of a pushed blob to its owners
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs

@@ -34,13 +34,14 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 	b.downloads = download.New(download.Config{
 		Self: b.self, Peers: b.peers, Links: b.links, SilentZones: b.silentZones, Reconciler: b.reconciler,
 		Store: b.local, HasSparseCopies: b.has.sparseCopies, Sizes: completeNames(cfg.Names),
-		Upstreams: upstreams, HasUpstreams: b.has.upstreams, HasBackgroundPolicy: b.has.backgroundPolicy,
+		Upstreams: upstreams, HasUpstreams: b.has.upstreams,
 		FindPulledImage: cfg.FindPulledImage, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
 		Deltas: deltas.Config{
 			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local},
 			Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
 		},
 	})
+	upstreams.AttachDemands(func(d digest.Digest, job *Interest) func() { return b.downloads.AddImporter(d, job) })
 	b.deltas = b.downloads.Deltas()
 	if cfg.Observer != nil {
 		b.deltas.ObserveUpstreamResults(cfg.Observer.NoteResult)

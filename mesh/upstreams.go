@@ -38,11 +38,7 @@ type Outside interface {
 type upstreamSource interface {
 	Outside
 	upstreamRangeFetcher
-	backgroundFetcher
-	sharedLinkWatcher
-	deltaPreferrer
-	slowLinkAssumer
-	fetchSizer
+	jobRunner
 	EvictionRanker
 }
 
@@ -52,39 +48,13 @@ type upstreamRangeFetcher interface {
 	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
 }
 
-// backgroundFetcher is an Outside that has its own limits for what no client waits for.
-type backgroundFetcher interface {
-	// SetAwaited says whether a client waits for the body that Fetch returns for d.
-	SetAwaited(d digest.Digest, isAwaited bool)
-	// BackgroundPolicy reports whether d must be stored even if the cache is too small for it, and whether bytes
-	// that no client waits for may be fetched now.
-	BackgroundPolicy(d digest.Digest) (isRequired, isAllowed bool)
-	// FetchRangeInBackground is FetchRange within those limits.
+// jobRunner is an Outside whose jobs share their record of who waits with the downloads.
+type jobRunner interface {
+	// AttachDemands is called once, before any download. Each job then calls add before it calls Import.
+	AttachDemands(add func(digest.Digest, *Interest) (remove func()))
+	DescribeFetch(d digest.Digest) FetchState
+	// FetchRangeInBackground is FetchRange within the limits for what no client waits for.
 	FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
-}
-
-// sharedLinkWatcher is an Outside whose downloads can share one connection. A download is then silent
-// while it is the others' turn, and asking again would waste its bytes that are already queued.
-type sharedLinkWatcher interface {
-	IsLinkAlive(d digest.Digest) bool
-}
-
-// deltaPreferrer is an Outside that can have single downloads behave as with AlwaysDeltas, such as
-// those of a site with a budget.
-type deltaPreferrer interface {
-	PrefersDeltas(d digest.Digest) bool
-}
-
-// slowLinkAssumer is an Outside that knows for which downloads no client waits.
-type slowLinkAssumer interface {
-	// AssumesSlowLink reports whether no client waits for d.
-	AssumesSlowLink(d digest.Digest) bool
-}
-
-// fetchSizer is an Outside that knows the size of a blob before any manifest of the mesh names it.
-type fetchSizer interface {
-	// ExpectedSize returns 0 if the size is unknown.
-	ExpectedSize(d digest.Digest) int64
 }
 
 // Import downloads d from its upstream to this node, unless another live member has a copy. It calls
@@ -92,6 +62,9 @@ type fetchSizer interface {
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
+	if b.has.basicJobs != nil {
+		defer b.downloads.AddImporter(d, &basicImporter{b.has.basicJobs, d})()
+	}
 	ctx, read := oci.TakeRead(ctx, d)
 	return b.downloads.Import(ctx, d, read, resume, grows)
 }

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/opencontainers/go-digest"
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -111,7 +110,7 @@ func (w *listWaiters) haveLeft() bool {
 }
 
 // isOnlyForList reports whether j runs for a site list, and no client has joined it.
-func (j *fetchJob) isOnlyForList() bool { return j.list != nil && !j.hasClient.Load() }
+func (j *fetchJob) isOnlyForList() bool { return j.list != nil && !j.interest.IsAwaited() }
 
 // checkListAllows returns an error if a download for a site list must end.
 func (j *fetchJob) checkListAllows() error {
@@ -154,27 +153,19 @@ func (m *Mirror) clientForJob(j *fetchJob, isAwaited bool) (*upstreamClient, err
 	return j.list.session.client, nil
 }
 
-// PrefersDeltas reports whether the download of d should ask for a delta however fast the link is. A site's rate or
-// budget makes all its downloads from the centre do so, whoever waits for them.
-func (m *Mirror) PrefersDeltas(d digest.Digest) bool {
-	j := m.localFetches.leastTried(d, nil)
-	switch {
-	case j == nil:
-		return false
-	case j.list != nil:
+// isMetered reports whether j should ask for a delta however fast the link is. A site's rate or budget makes all its
+// downloads from the centre do so, whoever waits for them.
+func (m *Mirror) isMetered(j *fetchJob) bool {
+	if j.list != nil {
 		return j.list.limits.PrefersDeltas
 	}
 	u := m.upstreams.Current().Lookup(j.Repo)
 	return u != nil && u.IsCentre() && m.IsSiteMetered != nil && m.IsSiteMetered()
 }
 
-// IsLinkAlive reports whether d is downloaded for a site list of which any download has lately received bytes.
-func (m *Mirror) IsLinkAlive(d digest.Digest) bool {
-	j := m.localFetches.leastTried(d, nil)
-	if j == nil || !j.isOnlyForList() || j.checkListAllows() != nil {
-		return false
-	}
-	last := j.list.lastReceived.Load()
+// isReceiving reports whether any download of the list has lately received bytes.
+func (c *ListCopier) isReceiving() bool {
+	last := c.lastReceived.Load()
 	return last != nil && time.Since(*last) < linkSilenceTimeout
 }
 

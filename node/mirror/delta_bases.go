@@ -22,22 +22,6 @@ const (
 // quotedEmptyBase is oci.EmptyDeltaBase as a value of offeredBasesHeader.
 const quotedEmptyBase = `"` + string(oci.EmptyDeltaBase) + `"`
 
-// AssumesSlowLink reports whether the download of d should ask for a delta unless the link is known to be
-// fast. It should while no client waits for d in any repository, as with a site list, a pin or a sync, or only
-// meshes that wait for a delta themselves.
-func (m *Mirror) AssumesSlowLink(d digest.Digest) bool {
-	jobs := m.localFetches.list(d)
-	return len(jobs) > 0 && !slices.ContainsFunc(jobs, (*fetchJob).isHurried)
-}
-
-// ExpectedSize returns the size of a blob that this node is downloading, or 0 if that is unknown.
-func (m *Mirror) ExpectedSize(d digest.Digest) int64 {
-	if j := m.localFetches.leastTried(d, nil); j != nil {
-		return j.Size
-	}
-	return 0
-}
-
 // restrictBases returns the headers of a delta request with only those bases that an image of
 // u's repositories names and the empty base, or nil if no base is left. hasForeign reports whether one of them is
 // from another repository than target.

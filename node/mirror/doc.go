@@ -12,7 +12,8 @@
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
 //	fetcher_rank.go       which node downloads a blob
-//	fetcher_ranges.go     parts of a blob, and whether a client waits for the rest
+//	fetcher_ranges.go     parts of a blob
+//	fetcher_state.go      what a job shares with the download in package mesh
 //	fetcher_circle.go     downloads of meshes that mirror each other do not wait in a circle
 //	fetcher_replicate.go  a background download with durable copies
 //	completion.go         fetching the layers of a pulled image that the client did not ask for
@@ -59,6 +60,7 @@
 //	blocks.go             images that this mesh or an upstream has blocked
 //	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
+//	compat.go             released methods that the mesh no longer needs
 //
 // Three parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
 // repository may use a blob, and internal/work has the caches and owns the goroutines.

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -147,11 +148,10 @@ type jobGroup struct {
 type fetchJob struct {
 	fetchRequest
 	*progress
-	hasClient  atomic.Bool // a client is waiting for the blob, so it is not throttled
-	isRequired atomic.Bool // a pin, a sync or a site list needs the whole blob
+	interest mesh.Interest // who waits; for a job of localFetches, it is in the mesh's table of demands
 
-	hadPatientClient atomic.Bool // a client has asked with fetchRequest.Patient
-	hadHurriedClient atomic.Bool // a client has asked without it
+	// A job of requestedFetches tells its fetcher of the first client that joins it, and of the first one in a hurry.
+	hasAnnouncedClient, hasAnnouncedHurry atomic.Bool
 
 	requests    atomic.Int32                // number of requests to the upstream
 	bodyStarted atomic.Bool                 // the upstream has answered a request with the blob
@@ -163,24 +163,18 @@ type fetchJob struct {
 	restarts   atomic.Int32 // responses in a row that ignored Range and restarted before that offset
 }
 
-// recordInterest notes who has asked for the job. For a reader of ranges, the mesh decides; see SetAwaited.
+// recordInterest notes who has asked for the job. Whether a reader of ranges waits for the stream, the download decides.
 func (j *fetchJob) recordInterest(req fetchRequest) {
-	if req.Patient {
-		j.hadPatientClient.Store(true)
-	} else if req.Cause == "" {
-		j.hadHurriedClient.Store(true)
+	switch req.Cause {
+	case "":
+		j.interest.NoteClient(req.Patient)
+		if !req.Partial || (j.Partial && !j.hasStarted.Load()) {
+			j.interest.SetAwaited(true)
+		}
+	case causeCompletion:
+	default:
+		j.interest.Require()
 	}
-	switch {
-	case req.Cause == "" && (!req.Partial || (j.Partial && !j.hasStarted.Load())):
-		j.hasClient.Store(true)
-	case req.Cause != "" && req.Cause != causeCompletion:
-		j.isRequired.Store(true)
-	}
-}
-
-// isHurried reports whether a client waits for the job that is not known to be patient.
-func (j *fetchJob) isHurried() bool {
-	return j.hasClient.Load() && (j.hadHurriedClient.Load() || !j.hadPatientClient.Load())
 }
 
 // storedError boxes an error for atomic.Pointer.
@@ -321,8 +315,8 @@ func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fe
 		}
 		return err
 	})
-	isFirstClient := req.isForClient() && !j.isForClient() && !j.hasClient.Swap(true)
-	isFirstInHurry := req.isForClient() && !req.Patient && (j.Patient || !j.isForClient()) && !j.hadHurriedClient.Swap(true)
+	isFirstClient := req.isForClient() && !j.isForClient() && !j.hasAnnouncedClient.Swap(true)
+	isFirstInHurry := req.isForClient() && !req.Patient && (j.Patient || !j.isForClient()) && !j.hasAnnouncedHurry.Swap(true)
 	if isFirstClient || isFirstInHurry {
 		// The fetcher learns of the client when this request joins its job. j reports the result.
 		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
@@ -361,7 +355,7 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 	if req.verifyOnly {
 		j := m.verifications.startOrJoin(ctx, m, req, m.verifyBlob)
 		if req.Cause == "" {
-			j.hasClient.Store(true)
+			j.interest.SetAwaited(true)
 		}
 		return j
 	}
@@ -385,6 +379,9 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 func (m *Mirror) importBlob(ctx context.Context, j *fetchJob) error {
 	const tries = 3
 	j.recordInterest(j.fetchRequest) // startLocalFetch may not have got that far
+	if m.addDemand != nil {
+		defer m.addDemand(j.Digest, &j.interest)()
+	}
 	read := oci.Read{Repository: j.Repo}
 	if j.Partial {
 		read.Partial = &oci.PartialRead{Size: j.Size}
@@ -418,7 +415,7 @@ var errNotFetcher = oci.ErrUnavailable.Because("this node does not fetch the blo
 func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHeader http.Header) (io.ReadCloser, int64, http.Header, error) {
 	var tried []*fetchJob
 	var failed error = errNotFetcher
-	if _, isGivenUp := m.abandonedBlobs.Get(d); isGivenUp && m.requestedFetches.leastTried(d, nil) == nil { // no fetcher will supply the rest
+	if _, isGivenUp := m.abandonedBlobs.Get(d); isGivenUp && len(m.requestedFetches.list(d)) == 0 { // no fetcher will supply the rest
 		failed = finalError{oci.ErrUnavailable.Because("the download of the blob failed: try again")}
 	}
 	for {
@@ -445,11 +442,11 @@ func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHea
 
 // GivesDeltas implements mesh.Outside.
 func (m *Mirror) GivesDeltas(ctx context.Context, d digest.Digest) bool {
-	j := m.localFetches.leastTried(d, nil)
+	j := m.findSourceJob(d)
 	if j == nil {
 		return false
 	}
-	o, err := m.clientForJob(j, j.hasClient.Load())
+	o, err := m.clientForJob(j, j.interest.IsAwaited())
 	return err == nil && o.storage.IsMesh(ctx)
 }
 
@@ -469,7 +466,7 @@ func (m *Mirror) availableClient(repo string) (*upstreamClient, error) {
 // openUpstreamBlob requests j's blob from its upstream at the given offset. The body may be a delta
 // if deltaHeader offers bases.
 func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, deltaHeader http.Header) (io.ReadCloser, int64, http.Header, error) {
-	o, err := m.clientForJob(j, j.hasClient.Load())
+	o, err := m.clientForJob(j, j.interest.IsAwaited())
 	if err != nil {
 		return nil, 0, nil, err
 	}
@@ -513,7 +510,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	}
 	adjustDeltaResponse(header, deltaHeader, offer)
 	stats.countReceived(cause, 0, off == 0)
-	return m.throttle(ctx, j, &countingBody{body, stats, cause}, j.hasClient.Load), size, header, nil
+	return m.throttle(ctx, j, &countingBody{body, stats, cause}, j.interest.IsAwaited), size, header, nil
 }
 
 // checkBlobSize returns the size of j's blob. announced is the size that the upstream reported, or

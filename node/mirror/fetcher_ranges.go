@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -22,10 +21,8 @@ func (m *Mirror) FetchRangeInBackground(ctx context.Context, d digest.Digest, of
 	return m.fetchRange(ctx, d, oci.ByteRange{Start: off, End: end}, false)
 }
 
-// fetchRange asks the upstream of the oldest job for d. A repository that joins a download cannot slip its own bytes
-// into the ranges of another.
 func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRange, isAwaited bool) (io.ReadCloser, error) {
-	j := cmp.Or(findRangeJob(m.localFetches.list(d)), findRangeJob(m.streamedBlobs.list(d)))
+	j := m.findSourceJob(d)
 	if j == nil {
 		return nil, errNotFetcher
 	}
@@ -48,16 +45,6 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 	return m.throttle(ctx, j, &countingBody{body, stats, cause}, func() bool { return isAwaited }), nil
 }
 
-// findRangeJob returns the first job whose upstream has not refused the blob, or nil.
-func findRangeJob(jobs []*fetchJob) *fetchJob {
-	for i, j := range jobs {
-		if j.lastErr.Load() == nil || i == len(jobs)-1 {
-			return j
-		}
-	}
-	return nil
-}
-
 // fetchAgain has d fetched once more in the background, for a download that has lost its source although the fetch
 // has succeeded: the fetcher has died or evicted its copy.
 func (m *Mirror) fetchAgain(ctx context.Context, d digest.Digest) {
@@ -70,27 +57,6 @@ func (m *Mirror) fetchAgain(ctx context.Context, d digest.Digest) {
 	if u, _, err := m.upstreamFor(req.Repo); err == nil && u.IsOnline() {
 		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.requestFetch(ctx, u, req, oci.Read{}) }) // Fetch reports a failure
 	}
-}
-
-// SetAwaited records whether a client waits for the body that Fetch returns for d.
-func (m *Mirror) SetAwaited(d digest.Digest, isAwaited bool) {
-	for _, j := range m.localFetches.list(d) {
-		j.hasClient.Store(isAwaited)
-	}
-}
-
-// BackgroundPolicy reports whether a pin, a sync or a site list needs all of d, and whether bytes that no client waits
-// for may be downloaded now.
-func (m *Mirror) BackgroundPolicy(d digest.Digest) (isRequired, isAllowed bool) {
-	jobs := m.localFetches.list(d)
-	for _, j := range jobs {
-		isRequired = isRequired || j.isRequired.Load()
-	}
-	if j := findRangeJob(jobs); j != nil {
-		_, err := m.checkSiteLimits(j)
-		return isRequired, err == nil
-	}
-	return false, true
 }
 
 // isAbandoned reports whether a download has ended only because no client waited for it.

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -166,6 +167,7 @@ type Config struct {
 type Mirror struct {
 	Config
 	blobs             Blobs
+	addDemand         func(digest.Digest, *mesh.Interest) (remove func()) // see AttachDemands; may be nil
 	links             linkCatalog
 	unguarded         Catalog // links blobs without the checks of provenance.go
 	settings          settings.Store

@@ -191,7 +191,7 @@ func (o *upstreamClient) storePassedThrough(ctx context.Context, q lookupRequest
 // reports that the upstream has begun to send the blob.
 func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest, read oci.Read) (f io.ReadSeekCloser, size int64, fetched bool, err error) {
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
-	j.hasClient.Store(true)
+	j.interest.SetAwaited(true)
 	remove := m.streamedBlobs.add(j)
 	if f, size, err = m.blobs.Open(oci.WithRead(ctx, req.Digest, read), req.Digest); err != nil {
 		remove()

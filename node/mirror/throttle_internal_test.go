@@ -14,7 +14,7 @@ import (
 func TestTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j, client := &fetchJob{}, new(atomic.Int64)
-		body := throttledBody{io.NopCloser(bytes.NewReader(make([]byte, 1<<20))), t.Context(), j.hasClient.Load, client, nil}
+		body := throttledBody{io.NopCloser(bytes.NewReader(make([]byte, 1<<20))), t.Context(), j.interest.IsAwaited, client, nil}
 		for _, row := range []struct {
 			what   string
 			before func()
@@ -26,7 +26,7 @@ func TestTurns(t *testing.T) {
 			{"a client just now", func() {}, 64 << 10, clientPriorityTTL - maxYieldDelay},
 			{"a client for the same", func() {
 				client.Store(time.Now().UnixNano())
-				j.hasClient.Store(true)
+				j.interest.SetAwaited(true)
 			}, 64 << 10, 0},
 		} {
 			row.before()

@@ -21,8 +21,9 @@ const minFloorBlobSize = 2 << 20
 // refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
 // how large its blob is.
 func (dl *download) refreshLinkAssumptions() {
-	dl.isMetered = dl.svc.upstreams.PrefersDeltas(dl.digest)
-	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, dl.svc.upstreams.ExpectedSize(dl.digest))
+	fetch := dl.svc.upstreams.DescribeFetch(dl.digest)
+	dl.isMetered = fetch.IsMetered
+	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, fetch.Size)
 }
 
 // CountsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
@@ -32,7 +33,7 @@ func (dl *download) CountsEveryByte() bool { return dl.svc.alwaysDeltas || dl.is
 // because the blob lacks a durable copy until it ends, and a drain may wait for it.
 func (dl *download) HasTimeToSpare() bool {
 	if dl.isImport() {
-		return dl.svc.upstreams.AssumesSlowLink(dl.digest)
+		return dl.svc.demands.summarize(dl.digest).hasOnlyPatientImporters()
 	}
 	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.svc.self.Members.Ring().Owners(dl.digest), dl.svc.self.ID)
 }

@@ -25,8 +25,9 @@ type demand struct {
 
 // blobDemands is all interest in one blob.
 type blobDemands struct {
-	list    []*demand
-	fetcher *rangeFetcher // nil unless a large download is running
+	list      []*demand
+	importers []Importer    // replaced at each change, because summaries share it
+	fetcher   *rangeFetcher // nil unless a large download is running
 	// hadClient is set once a client has read the blob, here or through a peer. Only such a download changes its
 	// priority when clients come and go.
 	hadClient bool
@@ -36,8 +37,8 @@ type blobDemands struct {
 	peers        map[string]bool // the members that have read ranges, which may keep them for long
 }
 
-// demandTable records who waits for which blobs. An entry lasts as long as it has a demand or a download. The zero
-// value is ready to use.
+// demandTable records who waits for which blobs. An entry lasts as long as it has a demand, an importer or a download.
+// The zero value is ready to use.
 type demandTable struct {
 	mu       sync.Mutex
 	byDigest map[digest.Digest]*blobDemands
@@ -58,7 +59,7 @@ func (t *demandTable) update(d digest.Digest, change func(*blobDemands)) {
 	change(all)
 	if all.fetcher != nil {
 		all.fetcher.wake()
-	} else if len(all.list) == 0 {
+	} else if len(all.list) == 0 && len(all.importers) == 0 {
 		delete(t.byDigest, d)
 	}
 }
@@ -96,6 +97,7 @@ func (t *demandTable) setPeerPriority(d digest.Digest, peer string, priority sch
 // demandSummary is the interest in a blob at one moment.
 type demandSummary struct {
 	wants        []schedule.Want
+	importers    []Importer
 	whole        schedule.Priority
 	hasClient    bool
 	hadClient    bool
@@ -104,6 +106,7 @@ type demandSummary struct {
 	clientLeftAt time.Time
 }
 
+// summarize returns who waits for d now.
 func (t *demandTable) summarize(d digest.Digest) demandSummary {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -111,7 +114,7 @@ func (t *demandTable) summarize(d digest.Digest) demandSummary {
 	if all == nil {
 		return demandSummary{}
 	}
-	sum := demandSummary{hadClient: all.hadClient, fetcher: all.fetcher, clientLeftAt: all.clientLeftAt}
+	sum := demandSummary{importers: all.importers, hadClient: all.hadClient, fetcher: all.fetcher, clientLeftAt: all.clientLeftAt}
 	if time.Now().Before(all.awaitedUntil) {
 		sum.whole = schedule.LongRead
 	}

@@ -69,10 +69,17 @@ type Upstreams interface {
 	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
 	FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
 	GivesDeltas(ctx context.Context, d digest.Digest) bool
-	SetAwaited(d digest.Digest, isAwaited bool)
-	BackgroundPolicy(d digest.Digest) (isRequired, isAllowed bool)
-	PrefersDeltas(d digest.Digest) bool
-	AssumesSlowLink(d digest.Digest) bool
-	ExpectedSize(d digest.Digest) int64
-	IsLinkAlive(d digest.Digest) bool
+	DescribeFetch(d digest.Digest) FetchState
+}
+
+// FetchState is what the upstreams know about this node's download of a blob. It is the zero value if they have none.
+type FetchState struct {
+	Size int64 // of the blob, perhaps before any manifest of the mesh names it; 0 if unknown
+	// IsMetered makes the download behave as with Config.AlwaysDeltas, as at a site with a budget.
+	IsMetered bool
+	// IsBackgroundPaused is set while only bytes that a client waits for may be fetched.
+	IsBackgroundPaused bool
+	// IsLinkAlive is set if other downloads on the same connection receive bytes. This one is then silent only because it is
+	// their turn, and asking again would waste its bytes that are already queued.
+	IsLinkAlive bool
 }

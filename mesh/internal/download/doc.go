@@ -20,6 +20,7 @@
 // Who waits:
 //
 //	demand.go           who waits for which bytes of a blob
+//	interest.go         the entries of the mirror's jobs in that table
 //	priority.go         what no client waits for is background work
 //	image.go            the images that clients are pulling; starts their later layers in a crowd
 //	transfers.go        the streams that are arriving

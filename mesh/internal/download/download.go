@@ -39,7 +39,7 @@ type download struct {
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
-	isMetered   bool  // every byte from the upstream counts, see deltaPreferrer
+	isMetered   bool  // every byte from the upstream counts, see FetchState
 	upstreamErr error // the last error from the upstream
 
 	size         int64           // size of the blob; -1 until a source has reported it

@@ -62,19 +62,13 @@ func (dl *download) backgroundCause() link.Cause {
 	return link.CauseRepair
 }
 
-// backgroundPolicy asks the upstreams about an import, see backgroundFetcher. Without a policy, every import is required.
-func (dl *download) backgroundPolicy() (isRequired, isAllowed bool) {
-	isRequired, isAllowed = dl.svc.upstreams.BackgroundPolicy(dl.digest)
-	return isRequired || (dl.isImport() && !dl.svc.hasBackgroundPolicy), isAllowed
-}
-
 // refuseIfItWouldEvict returns ErrDiskFull if the blob could not stay in the cache, and others would have to make
 // room for it. Its clients are then served without a copy.
 func (dl *download) refuseIfItWouldEvict(missing int64) error {
-	if dl.svc.reconciler.FitsCache(dl.size) || dl.svc.local.Fits(missing) || dl.svc.demands.summarize(dl.digest).mustStore {
+	if dl.svc.reconciler.FitsCache(dl.size) || dl.svc.local.Fits(missing) {
 		return nil
 	}
-	if isRequired, _ := dl.backgroundPolicy(); isRequired {
+	if demands := dl.svc.demands.summarize(dl.digest); demands.mustStore || demands.isRequired() {
 		return nil
 	}
 	return oci.ErrDiskFull

@@ -158,7 +158,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 		stream.setEnd(plan.StreamEnd) // first, or a limit for background work could end it like a failure
 	}
 	if demands.hadClient {
-		f.setStreamPriority(plan.IsStreamAwaited || (plan.NeedsSource && demands.hasClient))
+		f.setStreamPriority(demands.importers, plan.IsStreamAwaited || (plan.NeedsSource && demands.hasClient))
 	}
 	backoff.Wake(f.progressed)
 	return plan, route
@@ -168,19 +168,23 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 func (f *rangeFetcher) readDemands(now time.Time) demandSummary {
 	svc := f.dl.svc
 	demands := svc.demands.summarize(f.dl.digest)
-	switch isRequired, isAllowed := f.dl.backgroundPolicy(); {
+	mayGetFirstReader := !demands.hadClient && now.Sub(f.createdAt) < quietDelay(svc.self.Timeouts)
+	switch {
 	case demands.whole == schedule.LongRead:
-	case !isAllowed && demands.hadClient: // without readers, the stream ends with the upstream's own error
+	case demands.hadClient && svc.upstreams.DescribeFetch(f.dl.digest).IsBackgroundPaused:
+		// Without readers, the stream ends with the upstream's own error.
 		demands.whole = schedule.Unwanted
 		demands.wants = slices.DeleteFunc(demands.wants, func(w schedule.Want) bool { return w.Priority == schedule.Background })
-	case isRequired, svc.reconciler.FitsCache(f.size), !demands.hadClient && now.Sub(f.createdAt) < quietDelay(svc.self.Timeouts): // the first reader may be on its way
+	case demands.isRequired(), svc.reconciler.FitsCache(f.size), mayGetFirstReader:
 		demands.whole = schedule.Background
 	}
 	return demands
 }
 
-func (f *rangeFetcher) setStreamPriority(isAwaited bool) {
-	f.dl.svc.upstreams.SetAwaited(f.dl.digest, isAwaited)
+func (f *rangeFetcher) setStreamPriority(importers []Importer, isAwaited bool) {
+	for _, one := range importers {
+		one.SetAwaited(isAwaited)
+	}
 	if isAwaited {
 		f.dl.promote()
 	} else {

@@ -24,12 +24,11 @@ type Config struct {
 	Reconciler  *reconcile.Reconciler // keeps the cache within its size
 	Deltas      deltas.Config         // without Transport, which the Service provides
 
-	Store               Store
-	HasSparseCopies     bool                 // Store.SparseCopy works
-	Sizes               reconcile.SizeReader // nil without metadata
-	Upstreams           Upstreams
-	HasUpstreams        bool // Upstreams.Fetch and Upstreams.GivesDeltas may be called
-	HasBackgroundPolicy bool // without one, every import is required
+	Store           Store
+	HasSparseCopies bool                 // Store.SparseCopy works
+	Sizes           reconcile.SizeReader // nil without metadata
+	Upstreams       Upstreams
+	HasUpstreams    bool // Upstreams.Fetch and Upstreams.GivesDeltas may be called
 
 	// mesh.BlobsConfig describes the remaining fields.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
@@ -47,15 +46,14 @@ type Service struct {
 	deltas      *deltas.Service
 	reconciler  *reconcile.Reconciler
 
-	local               Store
-	hasSparseCopies     bool
-	sizes               reconcile.SizeReader
-	upstreams           Upstreams
-	hasUpstreams        bool
-	hasBackgroundPolicy bool
-	alwaysDeltas        bool
-	started             time.Time
-	buffers             sync.Pool // of *[peers.CopyBufferSize]byte
+	local           Store
+	hasSparseCopies bool
+	sizes           reconcile.SizeReader
+	upstreams       Upstreams
+	hasUpstreams    bool
+	alwaysDeltas    bool
+	started         time.Time
+	buffers         sync.Pool // of *[peers.CopyBufferSize]byte
 
 	chains        chainRegistry
 	imagePulls    imagePulls
@@ -74,7 +72,7 @@ func New(cfg Config) *Service {
 	svc := &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, silentZones: cfg.SilentZones, reconciler: cfg.Reconciler,
 		local: cfg.Store, hasSparseCopies: cfg.HasSparseCopies, sizes: cfg.Sizes,
-		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams, hasBackgroundPolicy: cfg.HasBackgroundPolicy,
+		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams,
 		alwaysDeltas:  cfg.AlwaysDeltas,
 		started:       time.Now(),
 		buffers:       sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},

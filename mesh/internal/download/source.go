@@ -139,7 +139,7 @@ func (dl *download) Held() bool {
 }
 
 // isSilenceExpected reports whether the download should keep waiting for a source that sends
-// nothing. It should if the body is throttled (see package link), or if a sharedLinkWatcher says so.
+// nothing. It should if the body is throttled (see package link), or if FetchState.IsLinkAlive says so.
 // Otherwise, unless the source is down, it waits:
 //
 //   - for a source in another zone, up to Patience.Link: the link may be slow, and another source
@@ -151,7 +151,7 @@ func (dl *download) Held() bool {
 func (src *sourceStream) isSilenceExpected() bool {
 	svc := src.dl.svc
 	crosses, held := src.LinkState()
-	if held || (src.node == peers.UpstreamID && svc.upstreams.IsLinkAlive(src.dl.digest)) {
+	if held || (src.node == peers.UpstreamID && svc.upstreams.DescribeFetch(src.dl.digest).IsLinkAlive) {
 		return true
 	}
 	silent := src.idleTime()

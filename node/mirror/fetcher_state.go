@@ -1,0 +1,43 @@
+package mirror
+
+import (
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh"
+)
+
+// AttachDemands is called by mesh.NewBlobs. Each download from an upstream then uses add to share its record of who waits.
+func (m *Mirror) AttachDemands(add func(digest.Digest, *mesh.Interest) (remove func())) {
+	m.addDemand = add
+}
+
+// findSourceJob returns the job that stands for this node's download of d, or nil. It is the oldest whose upstream has not
+// refused the blob, so a repository that joins a download cannot slip its own bytes into the ranges of another. Only Fetch
+// goes on to the other jobs.
+func (m *Mirror) findSourceJob(d digest.Digest) *fetchJob {
+	jobs := m.localFetches.list(d)
+	if len(jobs) == 0 {
+		jobs = m.streamedBlobs.list(d)
+	}
+	for i, j := range jobs {
+		if j.lastErr.Load() == nil || i == len(jobs)-1 {
+			return j
+		}
+	}
+	return nil
+}
+
+// DescribeFetch tells the mesh the size of a blob that this node is downloading, and the state of its link.
+func (m *Mirror) DescribeFetch(d digest.Digest) mesh.FetchState {
+	j := m.findSourceJob(d)
+	if j == nil {
+		return mesh.FetchState{}
+	}
+	_, limitErr := m.checkSiteLimits(j)
+	return mesh.FetchState{
+		Size:               j.Size,
+		IsMetered:          m.isMetered(j),
+		IsBackgroundPaused: limitErr != nil,
+		IsLinkAlive:        limitErr == nil && j.isOnlyForList() && j.list.isReceiving(),
+	}
+}
