@@ -3,10 +3,11 @@
 // stores which registries are mirrored, and package mesh/upstream is the registry client.
 //
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
-// to fetcher.go. For syncs, begin with internal/syncs.
+// to open.go and fetcher.go. For syncs, begin with internal/syncs.
 //
 //	upstreams.go          the admin API of upstreams, status warnings, and lookups of names
-//	mirror.go             Config, Mirror, and pulls of manifests and blobs
+//	mirror.go             Config, Mirror, and lookups of manifests and blobs
+//	open.go               the read of a blob: fetch, open, authorize, record
 //	coordinator.go        tag and manifest lookups at the upstream, with cached results and 404s
 //	coordinator_backoff.go  pausing requests after the upstream has failed
 //	coordinator_lists.go  lists of tags and referrers

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -443,107 +442,6 @@ func (m *Mirror) blobSizeFromMetadata(ctx context.Context, repo string, d digest
 // upstream.
 func (m *Mirror) readManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
 	return m.localLoader(repo)(ctx, d)
-}
-
-// Open implements api.Mirror. A blob that the mesh has is served even if the upstream fails. The
-// steps are:
-//
-// 1. Unless this disk has the blob, requestFetch asks a fetcher, which may be this node, to download
-// it.
-//
-// 2. The fetcher calls Blobs.Import. If no member has the blob, the mesh calls back Fetch for the
-// upstream's bytes.
-//
-// 3. Once the first bytes are stored, Blobs.Open follows the growing copy like any other.
-func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	u, name, err := m.upstreamFor(repo)
-	if err != nil {
-		return nil, 0, err
-	}
-	ctx, read := oci.TakeRead(ctx, d)
-	var j *fetchJob
-	req := fetchRequest{Repo: repo, Name: name, Digest: d}
-	if read.IsPassive {
-		if f, size, err := m.blobs.Open(oci.WithRead(ctx, d, read), d); err == nil {
-			req.Size = size
-			if err := m.authorizeBlob(ctx, u, req, true); err != nil {
-				_ = f.Close()
-				return nil, 0, err
-			}
-			return f, size, nil
-		}
-		read.IsPassive = false // a blob that the mesh lacks is fetched as for any client
-	}
-	wasReadable := false
-	fetched := false
-	if u.IsOnline() && !m.Held(d) {
-		if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
-			return nil, 0, err // a download that is running in this mesh waits for this very request
-		}
-		req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
-		req.Partial = read.Partial != nil
-		req.Patient = read.IsPatient
-		if req.Loose {
-			m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
-		}
-		awaitAnnouncement := m.announcePull(ctx, u, req)
-		j, err = m.requestFetchUnlessCircular(ctx, u, req, read)
-		if err == error(errCircle) || err == oci.ErrDeltaPending {
-			return nil, 0, err
-		}
-		wasReadable, fetched = err == nil, j.hasStarted.Load()
-		if wasReadable {
-			m.lastFetches.Put(d, req, pullTTL)
-		}
-		if wasReadable && fetched {
-			awaitAnnouncement()
-			read.IsArriving = true
-		}
-		if fetched && req.Loose {
-			m.provenance.Confirm(repo, d)
-		}
-	}
-	if u.IsOnline() {
-		m.reportPull(ctx, u, req, j)
-	}
-	f, size, openErr := m.blobs.Open(oci.WithRead(ctx, d, read), d)
-	if openErr != nil && m.mustStream(u, j, openErr) {
-		f, size, fetched, openErr = m.streamBlob(ctx, req, read)
-	}
-	if openErr == nil {
-		// Check again: Blob could not know whether another node had a copy.
-		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, !fetched); err != nil {
-			_ = f.Close()
-			return nil, 0, err
-		}
-		if m.Held(d) {
-			m.provenance.RecordIfAuthorized(ctx, repo, d, fetched)
-		}
-		if !read.IsRepeated {
-			m.statsFor(u.Host).countServed(fetched, false)
-		}
-		return f, size, nil
-	}
-	if m.HasLiveCopy != nil && m.isLinked(repo, oci.Descriptor{Digest: d}, false) {
-		m.HasLiveCopy(ctx, d) // records a loss, which a failing upstream would otherwise hide
-	}
-	if err != nil {
-		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, clientError(u, err))
-	}
-	if wasReadable && errors.Is(openErr, oci.ErrBlobUnknown) { // the partial copy was lost, and another fetcher starts over
-		return nil, 0, oci.ErrUnavailable.Because("the download of the blob from %s broke off: try again", u.Host)
-	}
-	return nil, 0, openErr
-}
-
-// expectedBlobSize returns the size that Blob found for d, or 0 if that is no longer cached. It also
-// reports whether d is untagged, meaning that no stored manifest names it.
-func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Digest) (size int64, isUntagged bool) {
-	if size, err := m.blobSizeFromMetadata(ctx, repo, d); err != nil || size >= 0 {
-		return max(0, size), false
-	}
-	size, _ = m.blobSizes.Get(reference{repo, d.String()})
-	return size, true
 }
 
 // clientError converts an upstream failure into the error for a client, when there is no copy to
