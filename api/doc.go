@@ -25,20 +25,23 @@
 //
 // The registry API:
 //
-//	manifests.go        getting, pushing and deleting manifests
-//	blobs.go            getting and deleting blobs
-//	blob_ranges.go      tells the download of a blob which ranges a request will read
-//	blob_pending.go     the headers of a blob whose first byte takes long
-//	uploads.go          blob uploads and mounts
-//	lists.go            lists of tags, repositories and referrers
-//	push.go             the order of a push: store the content, then commit the metadata
-//	push_check.go       what would refuse a push, for flotilla doctor
-//	push_existing.go    whether a client may skip the upload of a blob
+//	registry_manifests.go        getting, pushing and deleting manifests
+//	registry_blobs.go            getting and deleting blobs
+//	registry_blob_ranges.go      what a request wants of a blob, such as its ranges
+//	registry_blob_pending.go     the headers of a blob whose first byte takes long
+//	registry_uploads.go          blob uploads and mounts
+//	registry_lists.go            lists of tags, repositories and referrers
+//	registry_push.go             the order of a push: store the content, then commit the metadata
+//	registry_push_check.go       what would refuse a push, for flotilla doctor
+//	registry_push_existing.go    whether a client may skip the upload of a blob
+//	registry_mirror.go           requests for repositories of upstreams
+//	registry_location_header.go  the Location header
+//
+// What it shares with the admin API, and the routes for sites and probes:
+//
 //	publish.go          the one path on which requests set tags and store manifests
 //	publish_confirm.go  its checks that images are complete, and in two zones
 //	immutable.go        protection of immutable and listed tags, and their content, from deletion
-//	mirror.go           requests for repositories of upstreams
-//	location_header.go  the Location header
 //	site_names.go       who may see the names of sites
 //	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh
 //	health.go           probes, metrics, status and extension discovery
