@@ -29,16 +29,36 @@ type handler func(http.ResponseWriter, *http.Request) error
 // HEAD.
 type methodHandlers map[string]handler
 
+// routeRow is one path of the route table. Its name labels requests in logs and metrics.
+type routeRow struct {
+	name, path string
+	on         methodHandlers
+}
+
 // newRouter builds the route table. The mux router matches only paths. The HTTP method is selected later, by
 // dispatch, because mux would not set the Allow header in a 405 response.
 func (s *server) newRouter() http.Handler {
 	// Refuse unclean paths. Cleaning would redirect the client to a path that it did not request.
 	m := mux.NewRouter().SkipClean(true)
 	m.NotFoundHandler = s.wrapEndpoint("none", nil)
-	for _, row := range []struct {
-		name, path string
-		on         methodHandlers
-	}{
+	for _, row := range slices.Concat(s.listRegistryRoutes(), s.listAdminRoutes()) {
+		route := m.NewRoute()
+		if rest, ok := strings.CutPrefix(row.path, "/v2/{name}"); ok {
+			route.MatcherFunc(matchRepositoryPath(rest))
+		} else if path, asks := strings.CutSuffix(row.path, "?repo={name}&ref={reference}"); asks {
+			route.Path(path).MatcherFunc(setVarsFromQuery)
+		} else {
+			route.Path(row.path)
+		}
+		route.Handler(s.wrapEndpoint(row.name, row.on))
+	}
+	s.addPageRoutes(m)
+	return m
+}
+
+// listRegistryRoutes returns the routes of the distribution specification and its extensions.
+func (s *server) listRegistryRoutes() []routeRow {
+	return []routeRow{
 		{"status", probePath, methodHandlers{"GET": s.withOptionalLogin(s.answerProbe)}}, // must precede "manifest"
 		// mux tries routes in order, so the most frequent come first.
 		{"manifest", "/v2/{name}/manifests/{reference}", methodHandlers{
@@ -65,7 +85,12 @@ func (s *server) newRouter() http.Handler {
 		{"status", "/v2/_flotilla/mesh/status", methodHandlers{"GET": s.requireAccount(s.getStatus)}},
 		{"base", "/v2/_flotilla/mesh/probe", methodHandlers{"GET": s.serveProbe}},
 		{"extensions", "/v2/{name}/_flotilla/push/check", methodHandlers{"GET": s.requireAction(auth.Push, s.getPushCheck)}},
+	}
+}
 
+// listAdminRoutes returns the routes for sites, probes and the admin API.
+func (s *server) listAdminRoutes() []routeRow {
+	return []routeRow{
 		{SiteListRoute, sitelist.ListPath, methodHandlers{"GET": s.requireSite(s.pollSiteList)}},
 		{siteReportRoute, sitelist.ReportPath, methodHandlers{"PUT": s.requireSite(s.putSiteReport)}},
 		{siteEnrolRoute, sitelist.EnrolPath, methodHandlers{"POST": s.requireFleet(s.enrolSite)}},
@@ -211,19 +236,7 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/blocked-names", methodHandlers{"POST": s.requireAdmin(s.blockName), "DELETE": s.requireAdmin(s.unblockName)}},
 		{"admin", "/flotilla/v1/released-names", methodHandlers{"POST": s.requireAdmin(s.releaseNames)}},
 		{"admin", "/flotilla/v1/tokens", methodHandlers{"DELETE": s.requireAdmin(s.revokeTokens)}},
-	} {
-		route := m.NewRoute()
-		if rest, ok := strings.CutPrefix(row.path, "/v2/{name}"); ok {
-			route.MatcherFunc(matchRepositoryPath(rest))
-		} else if path, asks := strings.CutSuffix(row.path, "?repo={name}&ref={reference}"); asks {
-			route.Path(path).MatcherFunc(setVarsFromQuery)
-		} else {
-			route.Path(row.path)
-		}
-		route.Handler(s.wrapEndpoint(row.name, row.on))
 	}
-	s.addPageRoutes(m)
-	return m
 }
 
 // matchRepositoryPath matches "/v2/" + a repository name + suffix. The last segment of suffix may be

@@ -48,7 +48,7 @@ func readRoutes(t *testing.T) map[string]route {
 	routes := map[string]route{}
 	for node := range ast.Preorder(file) {
 		table, ok := node.(*ast.CompositeLit)
-		if !ok || table.Type == nil || !strings.HasSuffix(types.ExprString(table.Type), "methodHandlers}") {
+		if !ok || table.Type == nil || types.ExprString(table.Type) != "[]routeRow" {
 			continue
 		}
 		for _, row := range table.Elts {
