@@ -160,9 +160,8 @@ func (r blockResult) hasRow(repo, tag string) bool {
 	return slices.ContainsFunc(r.Changes, func(c admin.ReleaseChange) bool { return c.Repository == repo && c.Tag == tag })
 }
 
-// printChanges prints the rows that are in force, those that need --rollback, and those of paused sites.
-func (r blockResult) printChanges(out io.Writer) error {
-	var made, planned []admin.ReleaseChange
+// splitChanges returns the rows that are in force, and those that need --rollback.
+func (r blockResult) splitChanges() (made, planned []admin.ReleaseChange) {
 	for _, c := range r.Changes {
 		if c.Tag == "" || r.hasMoved(c.Repository, c.Tag) { // a pin falls back to an earlier version by itself
 			made = append(made, c)
@@ -170,6 +169,12 @@ func (r blockResult) printChanges(out io.Writer) error {
 			planned = append(planned, c)
 		}
 	}
+	return made, planned
+}
+
+// printChanges prints the rows that are in force, those that need --rollback, and those of paused sites.
+func (r blockResult) printChanges(out io.Writer) error {
+	made, planned := r.splitChanges()
 	atPausedSites := "Paused sites that serve the image switch:"
 	if len(planned) > 0 || r.DryRun {
 		atPausedSites = "Paused sites that serve the image would then switch:"
@@ -200,20 +205,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	}
 	fmt.Fprintf(out, "%s %s blocked in all repositories%s\n", cli.ShortDigest(b.Digest), verb, parts)
 	for _, t := range result.Tags {
-		name := t.Repository + ":" + t.Tag
-		if t.Digest != b.Digest {
-			name += ", which shares a platform,"
-		}
-		switch {
-		case result.hasMoved(t.Repository, t.Tag):
-			fmt.Fprintf(out, "%s was moved back to %s\n", name, cli.ShortDigest(t.LastComplete))
-		case t.CanRollBack():
-			fmt.Fprintf(out, "%s %s refused; --rollback moves it back to %s\n", name, verb, cli.ShortDigest(t.LastComplete))
-		case len(result.listSitesWithOtherVersion(t)) > 0, isUnpinnedVersion(t):
-			fmt.Fprintf(out, "%s %s refused\n", name, verb)
-		default:
-			fmt.Fprintf(out, "%s %s refused, and cannot be moved back (%s)\n", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
-		}
+		fmt.Fprintln(out, result.describeTag(t, verb))
 		if t.Remark != "" && t.Restriction == "" {
 			fmt.Fprintf(out, "  %s\n", t.Remark)
 		}
@@ -236,6 +228,24 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	}
 	_, err := fmt.Fprintln(out, "Machines keep what they have pulled, and containerd may get a mirrored image from its origin.\nflotilla block list names the sites that have not confirmed.")
 	return err
+}
+
+// describeTag says what the block does to the tag t. verb is "is", or "would be" in a dry run.
+func (r blockResult) describeTag(t admin.BrokenImage, verb string) string {
+	name := t.Repository + ":" + t.Tag
+	if t.Digest != r.Block.Digest {
+		name += ", which shares a platform,"
+	}
+	switch {
+	case r.hasMoved(t.Repository, t.Tag):
+		return fmt.Sprintf("%s was moved back to %s", name, cli.ShortDigest(t.LastComplete))
+	case t.CanRollBack():
+		return fmt.Sprintf("%s %s refused; --rollback moves it back to %s", name, verb, cli.ShortDigest(t.LastComplete))
+	case len(r.listSitesWithOtherVersion(t)) > 0, isUnpinnedVersion(t):
+		return fmt.Sprintf("%s %s refused", name, verb)
+	default:
+		return fmt.Sprintf("%s %s refused, and cannot be moved back (%s)", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
+	}
 }
 
 func printBlocks(out io.Writer, list admin.BlockList) error {
