@@ -23,19 +23,27 @@ func (a *Authority) resolvePatterns(p *settings.Plan, d, stored Document) (Docum
 	if err != nil {
 		return d, err
 	}
-	storedLines := stored.linesForDiff()
-	isStored := func(entry Document) bool { return slices.Contains(storedLines, entry.linesForDiff()[0]) }
-	d.Rules, d.Immutable, d.Anonymous.Pull = slices.Clone(d.Rules), slices.Clone(d.Immutable), slices.Clone(d.Anonymous.Pull)
+	d.Rules = slices.Clone(d.Rules)
+	d.Immutable = slices.Clone(d.Immutable)
+	d.Anonymous.Pull = slices.Clone(d.Anonymous.Pull)
 	for i, r := range d.Rules {
-		d.Rules[i].Repositories = resolve.ResolveRule(p, r.Repositories, isStored(Document{Rules: []Rule{r}}))
+		d.Rules[i].Repositories = resolve.ResolveRule(p, r.Repositories, slices.ContainsFunc(stored.Rules, r.equals))
 	}
 	for i, im := range d.Immutable {
-		d.Immutable[i].Repositories = resolve.ResolveRule(p, im.Repositories, isStored(Document{Immutable: []Immutable{im}}))
+		d.Immutable[i].Repositories = resolve.ResolveRule(p, im.Repositories, slices.ContainsFunc(stored.Immutable, im.equals))
 	}
 	for i, pattern := range d.Anonymous.Pull {
 		d.Anonymous.Pull[i] = resolve.ResolveRule(p, []string{pattern}, slices.Contains(stored.Anonymous.Pull, pattern))[0]
 	}
 	return d, nil
+}
+
+func (r Rule) equals(other Rule) bool {
+	return slices.Equal(r.Who, other.Who) && slices.Equal(r.Repositories, other.Repositories) && slices.Equal(r.Allow, other.Allow)
+}
+
+func (im Immutable) equals(other Immutable) bool {
+	return slices.Equal(im.Repositories, other.Repositories) && slices.Equal(im.Tags, other.Tags) && slices.Equal(im.Except, other.Except)
 }
 
 // normalizeTeamRules resolves and validates the rules that replace those of t.
@@ -44,10 +52,9 @@ func (a *Authority) normalizeTeamRules(p *settings.Plan, t *team, rules []Rule) 
 	if err != nil {
 		return nil, err
 	}
-	storedLines := Document{Rules: t.record.Rules}.linesForDiff()
 	rules = slices.Clone(rules)
 	for i, r := range rules {
-		isStored := slices.Contains(storedLines, Document{Rules: []Rule{r}}.linesForDiff()[0])
+		isStored := slices.ContainsFunc(t.record.Rules, r.equals)
 		rules[i].Repositories = resolve.ResolveFolderRule(p, "", r.Repositories, isStored)
 	}
 	return rules, cmp.Or(checkTeamRules(t.record.Folder, rules), a.checkRulesLevel(rules))
