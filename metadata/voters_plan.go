@@ -68,7 +68,12 @@ func newVoterPlan(cluster Cluster, members []Member, voters []string) voterPlan 
 		}
 	}
 	zones := slices.SortedFunc(maps.Keys(size), func(a, b string) int { // most preferred zone first
-		return cmp.Or(cmp.Compare(size[b], size[a]), cmp.Compare(votes[b], votes[a]), btoi(b == leader)-btoi(a == leader), cmp.Compare(a, b))
+		return cmp.Or(
+			cmp.Compare(size[b], size[a]),
+			cmp.Compare(votes[b], votes[a]),
+			cmp.Compare(btoi(b == leader), btoi(a == leader)),
+			cmp.Compare(a, b),
+		)
 	})
 	e = e.allocateVotes(zones, size, len(weighted))
 	if cluster.SurviveZone && countZones(members, hasWeight) >= 2 && countZones(e.members, nil) >= 3 {
@@ -100,9 +105,10 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted i
 		e.largeZones[z] = true
 		inLarge += size[z]
 	}
-	// The last bound keeps members without weight a minority of the voters, even in a mesh with few
-	// other members.
-	e.totalVoters = min(targetVoterCount(len(e.members)), max(3, targetVoterCount(inLarge)), 2*weighted-1)
+	limitByMembers := targetVoterCount(len(e.members))
+	limitByLargeZones := max(3, targetVoterCount(inLarge))
+	limitByWeights := 2*weighted - 1 // keeps members without weight a minority of the voters
+	e.totalVoters = min(limitByMembers, limitByLargeZones, limitByWeights)
 	e.maxPerZone = e.totalVoters
 	if spread {
 		e.maxPerZone = max(1, e.totalVoters/2)
@@ -114,7 +120,10 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted i
 // if they fit with at most two failure domains per zone, and otherwise three. At least three zones must be
 // eligible. If only two of them have members with weight, one member of another zone votes as the witness.
 func (e voterPlan) spreadOverZones(size map[string]int) voterPlan {
-	seats := btoi(len(size) < 3)
+	seats := 0
+	if len(size) < 3 {
+		seats++ // the witness
+	}
 	largest := 0
 	for _, domains := range size {
 		seats += min(2, domains)
@@ -236,6 +245,11 @@ func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int
 	votesIn := func(zone string) int { return countMembers(picked, func(p Member) bool { return p.Zone == zone }) }
 	isZoneFull := votesIn(m.Zone) >= e.maxPerZone
 	isOutsideMain := e.mainZone != "" && m.Zone != e.mainZone
+	// The main zone gets the leader and, unless voters are spread, a quorum, even on one machine:
+	// the operator may be about to stop the other zone.
+	isSpread := e.maxPerZone != e.totalVoters
+	mainLacksQuorum := 2*votesIn(e.mainZone) < e.totalVoters
+	mainNeedsVote := votesIn(e.mainZone) == 0 || (!isSpread && mainLacksQuorum)
 	incumbency := 2 // 0 for the leader, 1 for other voters, 2 for non-voters
 	if i := slices.Index(voters, m.ID); i >= 0 {
 		incumbency = min(i, 1)
@@ -244,9 +258,7 @@ func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int
 		btoi(isZoneFull && e.survivesZone),
 		btoi(e.isLastResort(m)),
 		btoi(isZoneFull),
-		// The main zone gets the leader and, unless voters are spread, a quorum, even on one machine:
-		// the operator may be about to stop the other zone.
-		btoi(isOutsideMain && (votesIn(e.mainZone) == 0 || (e.maxPerZone == e.totalVoters && 2*votesIn(e.mainZone) < e.totalVoters))),
+		btoi(isOutsideMain && mainNeedsVote),
 		countMembers(picked, m.SharesDomain),
 		btoi(isOutsideMain),
 		btoi(!e.largeZones[m.Zone]),
