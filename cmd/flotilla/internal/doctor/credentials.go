@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // login is a saved account.
@@ -37,7 +39,7 @@ type loginFile struct{ program, path string }
 
 // listLoginFiles returns the files of docker and podman, those of each in the order of their precedence.
 func listLoginFiles(home string) []loginFile {
-	files := []loginFile{{"docker", filepath.Join(cmp.Or(os.Getenv("DOCKER_CONFIG"), filepath.Join(home, ".docker")), "config.json")}}
+	files := []loginFile{{"docker", cli.DockerConfigPath(home)}}
 	if file := os.Getenv("REGISTRY_AUTH_FILE"); file != "" {
 		return append(files, loginFile{"podman", file})
 	}
@@ -49,11 +51,8 @@ func listLoginFiles(home string) []loginFile {
 	return append(files, loginFile{"podman", runtimeFile}, loginFile{"podman", filepath.Join(configDir, "containers", "auth.json")})
 }
 
-type dockerConfig struct {
-	Auths       map[string]struct{ Auth, IdentityToken string }
-	CredsStore  string
-	CredHelpers map[string]string
-}
+// dockerConfig adds the searches for a login to the content of a loginFile.
+type dockerConfig cli.DockerConfig
 
 // findLogins returns the login of each runtime for the server, and what is wrong with their files.
 func (d *doctor) findLogins(ctx context.Context) (logins []login, problems []finding) {
@@ -74,7 +73,7 @@ func (d *doctor) findLogins(ctx context.Context) (logins []login, problems []fin
 			continue
 		}
 		l := config.findLogin(d.registryHost, d.repo)
-		if helper := cmp.Or(config.CredHelpers[d.registryHost], config.CredsStore); helper != "" {
+		if helper := cmp.Or(config.Helpers[d.registryHost], config.Store); helper != "" {
 			if l, err = d.askHelper(ctx, helper); err != nil {
 				problems = append(problems, fault("credential-helper", "the credential helper %.80q fails: %v", helper, err).
 					withRemedy("install or unlock it, or remove credsStore and credHelpers from %s and log in again", file.path))

@@ -1,7 +1,7 @@
 package scan
 
 import (
-	"cmp"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // registryAccess holds the settings with which a scanner pulls from the mesh.
@@ -59,31 +60,18 @@ func (s *scanner) pullAs(robot string) error {
 	return registryAccess{host: s.host, account: robot, password: "none"}.writeDockerConfig(s.dir)
 }
 
-type dockerConfig struct {
-	Auths   map[string]dockerLogin `json:"auths"`
-	Helpers map[string]string      `json:"credHelpers"`
-	Store   string                 `json:"credsStore,omitempty"`
-}
-
-type dockerLogin struct {
-	Auth          []byte `json:"auth,omitempty"`
-	Username      string `json:"username,omitempty"`
-	Password      string `json:"password,omitempty"`
-	IdentityToken string `json:"identitytoken,omitempty"`
-}
-
 // writeDockerConfig binds the login to the mesh's host. With TRIVY_PASSWORD, Trivy would also send it to the registry
 // of its database. The user's other logins are kept, because that registry may need one.
 func (a registryAccess) writeDockerConfig(dir string) error {
-	var own dockerConfig
+	var own cli.DockerConfig
 	home, _ := os.UserHomeDir()
-	file := filepath.Join(cmp.Or(os.Getenv("DOCKER_CONFIG"), filepath.Join(home, ".docker")), "config.json")
+	file := cli.DockerConfigPath(home)
 	if text, _ := os.ReadFile(file); len(text) > 0 {
 		if err := json.Unmarshal(text, &own); err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
 	}
-	config := dockerConfig{Auths: map[string]dockerLogin{}, Helpers: map[string]string{}}
+	config := cli.DockerConfig{Auths: map[string]cli.DockerLogin{}, Helpers: map[string]string{}}
 	if own.Store != "" { // as the default, it would also be asked for the mesh
 		for host := range own.Auths {
 			config.Helpers[host] = own.Store
@@ -91,7 +79,7 @@ func (a registryAccess) writeDockerConfig(dir string) error {
 	}
 	maps.Copy(config.Auths, own.Auths)
 	maps.Copy(config.Helpers, own.Helpers)
-	config.Auths[a.host] = dockerLogin{Auth: []byte(a.account + ":" + a.password)}
+	config.Auths[a.host] = cli.DockerLogin{Auth: base64.StdEncoding.EncodeToString([]byte(a.account + ":" + a.password))}
 	delete(config.Helpers, a.host)
 	text, err := json.Marshal(config)
 	if err != nil {
