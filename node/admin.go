@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -140,10 +141,7 @@ func (n *Node) KeepUntagged(ctx context.Context, d time.Duration) error {
 
 // BeginScrub implements api.Checker. If a scrub is running, another one follows it.
 func (n *Node) BeginScrub() {
-	select {
-	case n.scrubDue <- struct{}{}:
-	default: // a scrub is already pending
-	}
+	backoff.Wake(n.scrubDue)
 }
 
 // StateHash implements api.Checker.

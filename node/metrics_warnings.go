@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -80,10 +81,7 @@ func (n *Node) loadAssessment() []health.Warning {
 		return nil
 	}
 	n.assessment.isWanted.Store(true)
-	select {
-	case n.assessment.due <- struct{}{}:
-	default:
-	}
+	backoff.Wake(n.assessment.due)
 	if age >= interval+maxScrapeInterval {
 		return nil
 	}

@@ -230,10 +230,7 @@ func (p Peer) listGossipAddrs() []string {
 
 // triggerRejoin wakes rejoinLoop. The caller holds m.mu.
 func (m *Members) triggerRejoin() {
-	select {
-	case m.rejoinCh <- struct{}{}:
-	default:
-	}
+	backoff.Wake(m.rejoinCh)
 }
 
 // saveStateLoop saves the state file after each change until ctx ends. It also ends the startup

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/lock"
 	"github.com/flotilla-registry/flotilla/node/loglimit"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -420,10 +421,7 @@ func (m *Members) publishChange() {
 	m.rebuildRing()
 	close(m.changed)
 	m.changed = make(chan struct{})
-	select {
-	case m.dirty <- struct{}{}:
-	default:
-	}
+	backoff.Wake(m.dirty)
 }
 
 func (m *Members) rebuildRing() {

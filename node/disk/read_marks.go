@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // readTouchInterval limits how often reads update a blob's last use, which is its file's
@@ -34,10 +36,7 @@ func (m *readMarks) add(d digest.Digest, at time.Time) {
 	if _, isKnown := m.byDigest[d]; isKnown || len(m.byDigest) < maxReadMarks {
 		m.byDigest[d] = at
 	}
-	select {
-	case m.due <- struct{}{}:
-	default:
-	}
+	backoff.Wake(m.due)
 }
 
 func (m *readMarks) get(d digest.Digest) (at time.Time, isPending bool) {

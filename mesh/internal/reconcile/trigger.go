@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // minWakeInterval is the minimum time between passes that one kind of event triggers, such as nudges
@@ -22,10 +23,7 @@ func (rc *Reconciler) Due() <-chan struct{} { return rc.passDue }
 
 // Wake makes a pass due.
 func (rc *Reconciler) Wake() {
-	select {
-	case rc.passDue <- struct{}{}:
-	default: // a signal is already pending
-	}
+	backoff.Wake(rc.passDue)
 }
 
 // evictionDelay is the time from cache growth to the pass that it triggers. A pass scans every blob,

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -68,10 +69,7 @@ func (s *Service) awaitResult(ctx context.Context) (*result, error) {
 		if isCurrent(last, wanted) {
 			return last.Value, nil
 		}
-		select {
-		case s.resultWanted <- struct{}{}:
-		default:
-		}
+		backoff.Wake(s.resultWanted)
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -130,10 +130,7 @@ func (q *queue) pushLocked(t task) {
 }
 
 func (q *queue) wakeWorker(kind taskKind) {
-	select {
-	case q.wake[kind] <- struct{}{}:
-	default:
-	}
+	backoff.Wake(q.wake[kind])
 }
 
 // taskHandler runs a task. isRetry is true if the task failed before and has waited since.

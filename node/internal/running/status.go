@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -61,10 +62,7 @@ func (s *Service) requestAssessment(since time.Time) (last assessment, updated <
 	if !entry.Value.began.Before(since) {
 		return entry.Value, nil
 	}
-	select {
-	case s.statusWanted <- struct{}{}:
-	default:
-	}
+	backoff.Wake(s.statusWanted)
 	return entry.Value, updated
 }
 
