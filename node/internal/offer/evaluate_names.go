@@ -3,7 +3,6 @@ package offer
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -56,9 +55,5 @@ func (p *Result) listAbsentImages() (absent []string) {
 // DescribeAbsentImages returns a line that names the first of p.Absent.
 func (p *Result) DescribeAbsentImages() string {
 	const maxNamed = 5
-	line := fmt.Sprintf("the pin %s names images that the centre lacks: %s", p.SitePin, strings.Join(p.Absent[:min(len(p.Absent), maxNamed)], ", "))
-	if more := len(p.Absent) - maxNamed; more > 0 {
-		line += fmt.Sprintf(" and %d more", more)
-	}
-	return line
+	return fmt.Sprintf("the pin %s names images that the centre lacks: %s", p.SitePin, admin.AbbreviateNames(p.Absent, maxNamed))
 }
