@@ -50,25 +50,25 @@ func TestUpstreamIsOfferedOnlyItsOwnBases(t *testing.T) {
 						offered.Store(true)
 					}
 				}, nil)
-				shop.behind(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
+				shop.mirrorMesh(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
 				switch row.repo {
 				case "local/pay":
 					shop.push(0, row.repo, "v1", base)
 				case "other.test/pay":
 					other := newCluster(t, 1)
 					other.push(0, "pay", "v1", base)
-					shop.behind(other, func(u *Upstream) { u.Host = "other.test" })
+					shop.mirrorMesh(other, func(u *Upstream) { u.Host = "other.test" })
 				default:
 					head.push(0, row.repo, "v1", base)
 				}
-				shop.has(0, row.repo, "v1", base)
+				shop.pullAndStore(0, row.repo, "v1", base)
 				derived = builtOn(t, derived, row.repo+":v2")
 				head.push(0, "apps/till", "v1", derived)
 				shop.pull(0, "apps/till", "v1", derived)
 				if offered.Load() != row.offered {
 					t.Errorf("the upstream was offered the layer of %s: %t", row.repo, offered.Load())
 				}
-				if results, _ := shop.cameBy(0); strings.Contains(results, "unsupported") {
+				if results, _ := shop.describeDeltas(0); strings.Contains(results, "unsupported") {
 					t.Errorf("results: %s", results)
 				}
 			})
@@ -87,10 +87,10 @@ func TestBaseFromAnotherRepositoryOfTheUpstream(t *testing.T) {
 		head.push(0, "apps/till", "v1", old)
 		head.push(0, "apps/checkout", "v2", renewed)
 		password := head.accounts()
-		shop.behind(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
-		shop.has(0, "apps/till", "v1", old)
-		shop.has(0, "apps/checkout", "v2", renewed)
-		if results, _ := shop.cameBy(0); results != "made 1, no_base 1" {
+		shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+		shop.pullAndStore(0, "apps/till", "v1", old)
+		shop.pullAndStore(0, "apps/checkout", "v2", renewed)
+		if results, _ := shop.describeDeltas(0); results != "made 1, no_base 1" {
 			t.Errorf("results: %s", results)
 		}
 	})
@@ -114,11 +114,11 @@ func TestDeltaFromWithheldBaseIsRefused(t *testing.T) {
 				r.Header.Set("If-None-Match", strconv.Quote(private.layer().String()))
 			}
 		}, nil)
-		shop.behind(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
+		shop.mirrorMesh(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
 		shop.push(0, "local/pay", "v1", private)
-		shop.has(0, "apps/till", "v1", unrelated)
+		shop.pullAndStore(0, "apps/till", "v1", unrelated)
 		shop.pull(0, "apps/till", "v2", derived)
-		if results, saved := shop.cameBy(0); results != "broken 1, no_base 1" || saved > 0 {
+		if results, saved := shop.describeDeltas(0); results != "broken 1, no_base 1" || saved > 0 {
 			t.Errorf("results: %s, %d bytes saved", results, saved)
 		}
 	})

@@ -40,9 +40,9 @@ func newUpgrade(text, fresh int) (v1, v2 image) {
 	return pack(old), pack(renewed)
 }
 
-// has pulls an image at node i, and waits until its layer is stored there: only then it is a
+// pullAndStore pulls an image at node i, and waits until its layer is stored there: only then it is a
 // base.
-func (c *cluster) has(i int, repo, tag string, img image) {
+func (c *cluster) pullAndStore(i int, repo, tag string, img image) {
 	c.t.Helper()
 	c.pull(i, repo, tag, img)
 	c.await("the layer is stored", func() error {
@@ -81,9 +81,9 @@ func (c *cluster) throughProxy(ask func(*http.Request), answer func(resp *http.R
 	return proxy.URL
 }
 
-// cameBy returns how layers came to node i from outside, and what deltas saved of that. The
+// describeDeltas returns how layers came to node i from outside, and what deltas saved of that. The
 // small blobs, which come as they are, are left out.
-func (c *cluster) cameBy(i int) (results string, saved int64) {
+func (c *cluster) describeDeltas(i int) (results string, saved int64) {
 	list, routes := c.nodes[i].blobs.Deltas()
 	var all []string
 	for _, r := range list {
@@ -114,14 +114,14 @@ func TestBehindUpgrade(t *testing.T) {
 		shop := newCluster(t, 1, thin)
 		v1, v2 := newUpgrade(2<<20, 100)
 		head.push(1, "apps/till", "v1", v1)
-		shop.behind(head)
-		shop.has(0, "apps/till", "v1", v1)
+		shop.mirrorMesh(head)
+		shop.pullAndStore(0, "apps/till", "v1", v1)
 		head.push(1, "apps/till", "v2", v2)
 		before := shop.received(0)
 		shop.pull(0, "apps/till", "v2", v2)
 		layer := v2.blobs[v2.layer()]
 		came := shop.received(0) - before
-		results, saved := shop.cameBy(0)
+		results, saved := shop.describeDeltas(0)
 		t.Logf("%d bytes came for a layer of %d, %d were saved", came, len(layer), saved)
 		if whole := int64(len(layer)); came > whole/20 || saved < whole*9/10 || saved > whole {
 			t.Errorf("%d bytes came for a layer of %d, and %d were saved", came, whole, saved)
@@ -161,8 +161,8 @@ func TestBehindPinnedUpgrade(t *testing.T) {
 				hasClient.Store(!shop.nodes[0].mirror.AssumesSlowLink(v2.layer()))
 			}
 		}
-		shop.behind(head, func(u *Upstream) { u.URL = head.throughProxy(holdUntilClientWaits, nil) })
-		shop.has(0, "apps/till", "v1", v1)
+		shop.mirrorMesh(head, func(u *Upstream) { u.URL = head.throughProxy(holdUntilClientWaits, nil) })
+		shop.pullAndStore(0, "apps/till", "v1", v1)
 		shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v2"})
 		shop.await("the pin asks for the smallest delta", func() error {
 			if !isAsked.Load() {
@@ -231,15 +231,15 @@ func TestBehindUpgradeFails(t *testing.T) {
 				})
 				head.push(0, "apps/till", "v1", v1)
 				head.push(0, "apps/till", "v2", v2)
-				shop.behind(head, func(u *Upstream) { u.URL = head.throughProxy(row.ask, row.answer) })
-				shop.has(0, "apps/till", "v1", v1)
+				shop.mirrorMesh(head, func(u *Upstream) { u.URL = head.throughProxy(row.ask, row.answer) })
+				shop.pullAndStore(0, "apps/till", "v1", v1)
 				before := shop.received(0)
 				shop.pull(0, "apps/till", "v2", v2)
 				layer := v2.blobs[v2.layer()]
 				if came := shop.received(0) - before; row.short != (came < int64(len(layer)/2)) {
 					t.Errorf("%d bytes came for a layer of %d", came, len(layer))
 				}
-				if results, _ := shop.cameBy(0); results != row.want {
+				if results, _ := shop.describeDeltas(0); results != row.want {
 					t.Errorf("results: %q, want %q", results, row.want)
 				}
 			})
@@ -277,14 +277,14 @@ func TestBehindUpgradePowerCut(t *testing.T) {
 		head.push(0, "apps/till", "v1", v1)
 		head.push(0, "apps/till", "v2", v2)
 		gone := make(chan struct{})
-		shop.behind(head, func(u *Upstream) {
+		shop.mirrorMesh(head, func(u *Upstream) {
 			u.URL = head.throughProxy(nil, func(resp *http.Response, n int32) {
 				if n == 1 {
 					resp.Body = &stuck{ReadCloser: resp.Body, left: fresh / 2, gone: gone}
 				}
 			})
 		})
-		shop.has(0, "apps/till", "v1", v1)
+		shop.pullAndStore(0, "apps/till", "v1", v1)
 		pulled := make(chan error, 1)
 		go func() { pulled <- shop.tryPull(0, "apps/till", "v2", v2) }()
 		shop.await("some of the layer", func() error {
@@ -363,8 +363,8 @@ func TestDeltaRights(t *testing.T) {
 		}
 
 		// The shop has the old version from when it could read that.
-		shop.behind(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
-		shop.has(0, "apps/till", "v1", v1)
+		shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+		shop.pullAndStore(0, "apps/till", "v1", v1)
 		head.do(0, http.StatusAccepted, http.MethodDelete, "/v2/apps/till/manifests/"+v1.digest.String(), nil, as("ann")...)
 		head.do(0, http.StatusAccepted, http.MethodDelete, "/v2/apps/till/blobs/"+d1.String(), nil, as("ann")...)
 		secret, made := ask(http.StatusOK, http.MethodGet, d1), ask(http.StatusOK, http.MethodGet, digest.FromString("none"))
@@ -377,7 +377,7 @@ func TestDeltaRights(t *testing.T) {
 			t.Errorf("for what the account may not read the answer is %v, for what nobody has %v", secret.header, made.header)
 		}
 		shop.pull(0, "apps/till", "v2", v2)
-		if results, saved := shop.cameBy(0); results != "no_base 2" || saved > 0 {
+		if results, saved := shop.describeDeltas(0); results != "no_base 2" || saved > 0 {
 			t.Errorf("results: %s, %d bytes saved", results, saved)
 		}
 	})
@@ -454,12 +454,12 @@ func TestBehindUnknownLink(t *testing.T) {
 		v1, v2 := newUpgrade(4<<20, 100)
 		head.push(0, "apps/till", "v1", v1)
 		head.push(0, "apps/till", "v2", v2)
-		shop.behind(head, func(u *Upstream) {
+		shop.mirrorMesh(head, func(u *Upstream) {
 			u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) {
 				resp.Body = &trickle{resp.Body, time.NewTicker(50 * time.Millisecond)}
 			})
 		})
-		shop.has(0, "apps/till", "v1", v1)
+		shop.pullAndStore(0, "apps/till", "v1", v1)
 		shop.nodes[0].Stop()
 		shop.restart(0)
 		shop.pull(0, "apps/till", "v2", v2)
@@ -467,7 +467,7 @@ func TestBehindUnknownLink(t *testing.T) {
 		if came := shop.received(0); came > int64(len(layer)/2) {
 			t.Errorf("%d bytes came for a layer of %d", came, len(layer))
 		}
-		if results, _ := shop.cameBy(0); !strings.Contains(results, "made 1") { // the small one may have come before the link was known
+		if results, _ := shop.describeDeltas(0); !strings.Contains(results, "made 1") { // the small one may have come before the link was known
 			t.Errorf("results: %s", results)
 		}
 	})

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
-// behind adds a mesh as the upstream of this one for all names.
-func (c *cluster) behind(head *cluster, change ...func(*Upstream)) {
+// mirrorMesh adds a mesh as the upstream of this one for all names.
+func (c *cluster) mirrorMesh(head *cluster, change ...func(*Upstream)) {
 	c.t.Helper()
 	u := Upstream{Host: "*", URL: "http://" + head.nodes[0].Addr(), CheckAfter: time.Nanosecond}
 	for _, f := range change {
@@ -48,7 +48,7 @@ func TestBehindNames(t *testing.T) {
 		head.push(0, "tools", "v", other)
 		head.push(0, "own", "v", other)
 		shop.push(0, "own", "v", own)
-		shop.behind(head, func(u *Upstream) { u.Deny = []string{"local/**"} })
+		shop.mirrorMesh(head, func(u *Upstream) { u.Deny = []string{"local/**"} })
 		home := head.nodes[0].Addr()
 
 		for range 2 { // the second time from the copy
@@ -101,7 +101,7 @@ func TestBehindNames(t *testing.T) {
 		shop.pull(0, "apps/till", "v", app)
 		shop.do(0, http.StatusForbidden, http.MethodPost, "/v2/apps/till/blobs/uploads/", nil)
 		shop.push(0, "apps/new", "v", local)
-		shop.behind(head)
+		shop.mirrorMesh(head)
 		shop.pull(0, "apps/new", "v", local)
 		shop.push(0, "local/app", "w", own)
 	})
@@ -113,7 +113,7 @@ func TestBehindInCircle(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		a, b := newCluster(t, 1), newCluster(t, 1)
-		a.behind(a)
+		a.mirrorMesh(a)
 		image := newImage(1000)
 		b.push(0, "b", "v", image)
 		none := "/blobs/" + digest.FromString("none").String()
@@ -128,8 +128,8 @@ func TestBehindInCircle(t *testing.T) {
 			}
 		}
 		lacks(a)
-		b.behind(a)
-		a.behind(b)
+		b.mirrorMesh(a)
+		a.mirrorMesh(b)
 		answers := make(chan error)
 		for range 2 {
 			for i, c := range []*cluster{a, b} {
@@ -173,7 +173,7 @@ func TestBehindPowerCut(t *testing.T) {
 		shop := newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "1MiB" })
 		image := newImage(size)
 		head.push(0, "apps/till", "v", image)
-		shop.behind(head)
+		shop.mirrorMesh(head)
 		began := time.Now()
 		pulled := make(chan error, 1)
 		go func() { pulled <- shop.tryPull(0, "apps/till", "v", image) }()
@@ -221,7 +221,7 @@ func TestPinBehindIsIncomplete(t *testing.T) {
 		head := newCluster(t, 1)
 		shop := newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "1MiB" })
 		image := newImage(size)
-		shop.behind(head)
+		shop.mirrorMesh(head)
 		shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v"})
 		if s := shop.pinStatus(0); s.Holds || !strings.Contains(s.Why, "upstream") {
 			t.Errorf("an image that the upstream lacks: %+v", s)
@@ -269,7 +269,7 @@ func TestTenShops(t *testing.T) {
 		var shops []*cluster
 		for range 10 {
 			shop := newCluster(t, 1)
-			shop.behind(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+			shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
 			if warnings := shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v1"}); len(warnings) > 0 {
 				t.Errorf("the pin has warnings: %q", warnings)
 			}
@@ -319,7 +319,7 @@ func TestBehindForgedChain(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		head, shop := newCluster(t, 1), newCluster(t, 1)
 		hub := head.outside(0, registrytest.Plain)
-		shop.behind(head, func(u *Upstream) { u.CheckAfter = time.Hour })
+		shop.mirrorMesh(head, func(u *Upstream) { u.CheckAfter = time.Hour })
 		for name, chain := range map[string]string{
 			"long":   "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16",
 			"circle": head.nodes[0].catalog.Cluster().ID,

@@ -177,7 +177,7 @@ func TestAZonePinIsCompleteWithoutItsBlockedImages(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		head, mirror := newCluster(t, 1), newCluster(t, 1)
-		mirror.behind(head)
+		mirror.mirrorMesh(head)
 		var images []image
 		for i := range 6 {
 			images = append(images, newImage(100))

@@ -210,7 +210,7 @@ func TestAMirrorLearnsOfABlockThatNoTagNames(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		head, mirror, good, bad := newCluster(t, 1), newCluster(t, 2), newImage(100), newImage(100)
-		mirror.behind(head)
+		mirror.mirrorMesh(head)
 		head.push(0, "pos/till", "stable", bad)
 		mirror.pull(0, "pos/till", "stable", bad)
 		head.blockTill(bad.digest)
@@ -280,7 +280,7 @@ func TestAMirrorObeysItsOwnBlocksAndThoseOfItsUpstream(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		head, mirror, first, second := newCluster(t, 1), newCluster(t, 1), newImage(100), newImage(100)
-		mirror.behind(head)
+		mirror.mirrorMesh(head)
 		head.push(0, "pos/till", "stable", first)
 		mirror.pull(0, "pos/till", "stable", first)
 		mirror.blockTill(second.digest)

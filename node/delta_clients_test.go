@@ -66,18 +66,18 @@ func TestClientsDoNotTimeOutWhileADeltaWaits(t *testing.T) {
 				old, renewed := newUpgrade(row.size, 100)
 				vendor.push(0, "app", "v1", old)
 				vendor.push(0, "app", "v2", renewed)
-				head.behind(vendor, func(u *Upstream) {
+				head.mirrorMesh(vendor, func(u *Upstream) {
 					u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 						if strings.HasSuffix(resp.Request.URL.Path, renewed.layer().String()) {
-							resp.Body = &dribble{resp.Body}
+							resp.Body = &crawlingBody{resp.Body}
 						}
 					})
 				})
-				shop.behind(head, func(u *Upstream) {
+				shop.mirrorMesh(head, func(u *Upstream) {
 					// Go 1.27 drains a closed body for reuse. Behind a pending Read it waits for a mutex, which stops the simulated clock.
 					u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) { resp.Header.Set("Connection", "close") })
 				})
-				shop.has(0, "app", "v1", old)
+				shop.pullAndStore(0, "app", "v1", old)
 				shop.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
 				shop.expectShare("the pulls", row.maxPercent, renewed, func() {
 					var clients sync.WaitGroup
@@ -100,7 +100,7 @@ func TestMirroredBlobWithoutADeltaCountsOnce(t *testing.T) {
 		vendor, head := newCluster(t, 1), newCluster(t, 1)
 		img := newImage(300 << 10)
 		vendor.push(0, "app", "v1", img)
-		head.behind(vendor)
+		head.mirrorMesh(vendor)
 		head.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v1", nil)
 		before := head.nodes[0].mirror.Counts()[0]
 		head.do(0, http.StatusOK, http.MethodGet, "/v2/app/blobs/"+img.layer().String(), nil,

@@ -169,7 +169,7 @@ func TestEveryRouteToASiteCarriesADelta(t *testing.T) {
 				})
 			},
 			"pull": func(repo, tag string, img image) int64 {
-				return measure(metered, func() { metered.has(0, repo, tag, img) })
+				return measure(metered, func() { metered.pullAndStore(0, repo, tag, img) })
 			},
 			"bundle": func(repo, tag string, img image) int64 {
 				crossed := centre.carryBundle(ship, repo, tag)

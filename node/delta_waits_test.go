@@ -29,7 +29,7 @@ func (c *cluster) expectShare(what string, percent int64, img image, deliver fun
 	crossed, size := c.received(0)-before, int64(len(img.blobs[img.layer()]))
 	c.t.Logf("%s: %d of %d bytes", what, crossed, size)
 	if crossed*100 > size*percent {
-		results, _ := c.cameBy(0)
+		results, _ := c.describeDeltas(0)
 		c.t.Errorf("%s: %d bytes crossed for a layer of %d: %s", what, crossed, size, results)
 	}
 }
@@ -42,12 +42,12 @@ func TestPullWaitsOnlyForAFastArrival(t *testing.T) {
 		vendor, shop := newCluster(t, 1), newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
 		head := newCluster(t, 1)
 		var tick atomic.Int64
-		head.behind(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 				resp.Body = &trickle{resp.Body, time.NewTicker(time.Duration(tick.Load()))}
 			})
 		})
-		shop.behind(head)
+		shop.mirrorMesh(head)
 		for _, row := range []struct {
 			repo    string
 			tick    time.Duration // for 16 KiB
@@ -57,9 +57,9 @@ func TestPullWaitsOnlyForAFastArrival(t *testing.T) {
 			vendor.push(0, row.repo, "v1", old)
 			vendor.push(0, row.repo, "v2", renewed)
 			tick.Store(int64(row.tick))
-			shop.has(0, row.repo, "v1", old)
+			shop.pullAndStore(0, row.repo, "v1", old)
 			before := shop.received(0)
-			shop.has(0, row.repo, "v2", renewed)
+			shop.pullAndStore(0, row.repo, "v2", renewed)
 			if crossed := shop.received(0) - before; (crossed < 50<<10) != row.isDelta {
 				t.Errorf("%s: %d bytes crossed", row.repo, crossed)
 			}
@@ -76,16 +76,16 @@ func TestChainOfMeshesWaitsForASlowUpstream(t *testing.T) {
 		old, renewed := newUpgrade(1<<20, 100)
 		vendor.push(0, "app", "v1", old)
 		vendor.push(0, "app", "v2", renewed)
-		head.behind(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 				if strings.HasSuffix(resp.Request.URL.Path, renewed.layer().String()) {
-					resp.Body = &dribble{resp.Body}
+					resp.Body = &crawlingBody{resp.Body}
 				}
 			})
 		})
-		region.behind(head)
-		shop.behind(region)
-		shop.has(0, "app", "v1", old)
+		region.mirrorMesh(head)
+		shop.mirrorMesh(region)
+		shop.pullAndStore(0, "app", "v1", old)
 		began := time.Now()
 		region.expectShare("the region", 2, renewed, func() {
 			shop.expectShare("the shop", 2, renewed, func() { shop.pull(0, "app", "v2", renewed) })
@@ -96,10 +96,10 @@ func TestChainOfMeshesWaitsForASlowUpstream(t *testing.T) {
 	})
 }
 
-// dribble is a body that delivers 5 KiB per second.
-type dribble struct{ io.ReadCloser }
+// crawlingBody is a body that delivers 5 KiB per second.
+type crawlingBody struct{ io.ReadCloser }
 
-func (d dribble) Read(p []byte) (int, error) {
+func (d crawlingBody) Read(p []byte) (int, error) {
 	time.Sleep(time.Second / 5)
 	return d.ReadCloser.Read(p[:min(len(p), 1<<10)])
 }
@@ -113,15 +113,15 @@ func TestSilentUpstreamEndsTheWait(t *testing.T) {
 		vendor.push(0, "app", "v1", old)
 		vendor.push(0, "app", "v2", renewed)
 		var isSilent atomic.Bool
-		head.behind(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) {
 				if isSilent.Load() {
 					<-r.Context().Done()
 				}
 			}, nil)
 		})
-		shop.behind(head)
-		shop.has(0, "app", "v1", old)
+		shop.mirrorMesh(head)
+		shop.pullAndStore(0, "app", "v1", old)
 		shop.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
 		isSilent.Store(true)
 		began := time.Now()
@@ -146,12 +146,12 @@ func TestMeshesThatMirrorEachOtherDoNotWaitInACircle(t *testing.T) {
 		vendor.push(0, "app", "v1", old)
 		vendor.push(0, "app", "v2", renewed)
 		for _, c := range meshes {
-			c.behind(vendor)
-			c.has(0, "app", "v1", old)
+			c.mirrorMesh(vendor)
+			c.pullAndStore(0, "app", "v1", old)
 			c.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
 		}
 		for i, c := range meshes { // the delay lets both start their downloads before the other's request comes
-			c.behind(meshes[1-i], func(u *Upstream) {
+			c.mirrorMesh(meshes[1-i], func(u *Upstream) {
 				u.URL = meshes[1-i].throughProxy(func(*http.Request) { time.Sleep(time.Second / 10) }, nil)
 			})
 		}
@@ -170,7 +170,7 @@ func TestMeshesThatMirrorEachOtherDoNotWaitInACircle(t *testing.T) {
 				t.Errorf("%d requests failed only after %v", len(askers), took)
 			}
 		}
-		meshes[1].behind(vendor)
+		meshes[1].mirrorMesh(vendor)
 		meshes[0].expectShare("with a source", 2, renewed, func() {
 			meshes[0].await("the pull", func() error { return meshes[0].tryPull(0, "app", "v2", renewed) })
 		})
@@ -188,7 +188,7 @@ func TestCentreFetchesTheBaseFromItsOtherZone(t *testing.T) {
 		old, renewed := newUpgrade(1<<20, 100)
 		h.publish("pos/till", "v1", old)
 		h.publish("pos/till", "v2", renewed)
-		shop.has(0, "pos/till", "v1", old)
+		shop.pullAndStore(0, "pos/till", "v1", old)
 		h.target.Store(&url.URL{Scheme: "http", Host: h.nodes[1].Addr()})
 		shop.expectShare("the pull", 2, renewed, func() { shop.pull(0, "pos/till", "v2", renewed) })
 	})
@@ -209,7 +209,7 @@ func TestPullsAtAMeteredSiteTakeDeltas(t *testing.T) {
 			old, renewed := newUpgrade(1<<20, 100)
 			h.publish(repo, "v1", old)
 			h.publish(repo, "v2", renewed)
-			shop.has(0, repo, "v1", old)
+			shop.pullAndStore(0, repo, "v1", old)
 			shop.expectShare(limits, 2, renewed, func() { shop.pull(0, repo, "v2", renewed) })
 		}
 	})

@@ -114,7 +114,7 @@ func TestBehindEvicts(t *testing.T) {
 		head, shop := newCluster(t, 1), newCluster(t, 1, func(cfg *Config) { cfg.CacheSize = "1MiB" })
 		kept := map[string]image{"own": newImage(300 << 10), "apps/pinned": newImage(300 << 10), "apps/synced": newImage(300 << 10)}
 		shop.push(0, "own", "v", kept["own"])
-		shop.behind(head)
+		shop.mirrorMesh(head)
 		for repo, img := range kept {
 			head.push(0, repo, "v", img)
 			shop.pull(0, repo, "v", img)

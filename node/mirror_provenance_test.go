@@ -60,7 +60,7 @@ func TestLyingUpstreamOpensNoBlob(t *testing.T) {
 		c.lyingUpstream("portal.test", secret)
 		c.restrictTo("portal.test/**")
 		shop := newCluster(t, 1)
-		shop.behind(c)
+		shop.mirrorMesh(c)
 
 		assertClosed := func(repo string, d digest.Digest) {
 			t.Helper()
@@ -293,7 +293,7 @@ func TestLeftoverIsNotServedAsDelta(t *testing.T) {
 		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/hr/pay/blobs/"+d.String(), nil)
 		c.push(0, "apps/till", "v", base)
 		c.lyingUpstream("portal.test", base)
-		c.has(1, "portal.test/x", "v", base)
+		c.pullAndStore(1, "portal.test/x", "v", base)
 		c.do(1, http.StatusServiceUnavailable, http.MethodGet, "/v2/portal.test/x/blobs/"+d.String(), nil,
 			"A-IM", "flotilla-delta-1", "Flotilla-Least", "0", "If-None-Match", `"`+base.layer().String()+`"`)
 	})

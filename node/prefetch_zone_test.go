@@ -75,7 +75,7 @@ func TestFetchOnePlatform(t *testing.T) {
 		}
 		index := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[%s]}`, oci.TypeIndex, strings.Join(children, ","))
 		office.do(0, http.StatusCreated, http.MethodPut, "/v2/app/manifests/v1", index, "Content-Type", oci.TypeIndex)
-		shop.behind(office)
+		shop.mirrorMesh(office)
 
 		const path = "/flotilla/v1/where?repo=app&ref=v1&zone=shop&platform="
 		shop.do(0, http.StatusNotFound, http.MethodPost, path+"linux/mips", nil)

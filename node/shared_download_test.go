@@ -45,7 +45,7 @@ func newFarMirror(t *testing.T) farEnd {
 	vendor := newCluster(t, 1, steady)
 	link, crossed := vendor.startSlowLink()
 	c := newCluster(t, 3, steady)
-	c.behind(vendor, func(u *Upstream) { u.URL = link.String() })
+	c.mirrorMesh(vendor, func(u *Upstream) { u.URL = link.String() })
 	return farEnd{cluster: c, countCrossed: crossed.Load, publish: func(repo, tag string, img image) { vendor.push(0, repo, tag, img) }}
 }
 

@@ -61,7 +61,7 @@ func TestOnlyAuditorsLearnTheNamesOfSites(t *testing.T) {
 			if namesSite(ciLogin) {
 				t.Errorf("%s %s names a site to an account that may push", method, path)
 			}
-			if namesSite("Basic YW5uOmEgbG9uZyBwYXNzd29yZA==") { // ann
+			if namesSite(annLogin) {
 				path, _, _ := strings.Cut(path, "?")
 				namedToAdmin = append(namedToAdmin, path)
 			}
