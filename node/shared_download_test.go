@@ -239,6 +239,10 @@ func TestPullOutlivesThePoller(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
 				e := newFarSite(t)
 				img := e.publishImage("pos/app")
+				// A poller that is cut off from its site downloads until it has stopped. A dead one would not.
+				var afterDeath int64
+				countAll := e.countCrossed
+				e.countCrossed = func() int64 { return countAll() - afterDeath }
 				e.expectOneCopy(death, func() {
 					awaitList := e.request(byList, "pos/app", img)
 					poller, others := e.awaitFetcher(img)
@@ -254,7 +258,13 @@ func TestPullOutlivesThePoller(t *testing.T) {
 							simnet.Of(t).Hold(e.cfgs[poller].Name, e.cfgs[i].Name)
 						}
 					}
+					before := countAll()
+					began := time.Now()
 					e.nodes[poller].Stop()
+					if death == "silent" {
+						afterDeath = countAll() - before
+						t.Logf("the poller took %v to stop, and %d more bytes", time.Since(began), afterDeath)
+					}
 					awaitPulls()
 					awaitList()
 				})
