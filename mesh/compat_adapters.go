@@ -3,13 +3,13 @@ package mesh
 import (
 	"context"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 )
 
@@ -18,17 +18,19 @@ import (
 
 // capabilities records what no adapter can stand in for.
 type capabilities struct {
-	upstreams        bool                   // BlobsConfig.Outside is set
-	backgroundPolicy bool                   // it is a backgroundFetcher
-	sparseCopies     bool                   // BlobsConfig.Local is a sparseStore
-	wideBaseSearch   bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
-	lister           reconcile.DigestLister // BlobsConfig.Local, or nil
-	evictor          evictingStore          // BlobsConfig.Local, or nil
+	upstreams      bool                   // BlobsConfig.Outside is set
+	basicJobs      *basicJobs             // its adapter; nil if it is a jobRunner
+	sparseCopies   bool                   // BlobsConfig.Local is a sparseStore
+	wideBaseSearch bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
+	lister         reconcile.DigestLister // BlobsConfig.Local, or nil
+	evictor        evictingStore          // BlobsConfig.Local, or nil
 }
 
 func detectCapabilities(cfg BlobsConfig) capabilities {
 	has := capabilities{upstreams: cfg.Outside != nil}
-	_, has.backgroundPolicy = cfg.Outside.(backgroundFetcher)
+	if _, runsJobs := cfg.Outside.(jobRunner); !runsJobs {
+		has.basicJobs = newBasicJobs(cfg.Outside)
+	}
 	_, has.sparseCopies = cfg.Local.(sparseStore)
 	_, has.wideBaseSearch = cfg.Relatives.(deltas.Index)
 	has.lister, _ = cfg.Local.(reconcile.DigestLister)
@@ -97,15 +99,15 @@ func (s basicStore) Backdate(d digest.Digest, _ time.Duration) (time.Time, bool)
 // Room is all or nothing for a Local, which tells only whether it is full.
 func (s basicStore) Room() (int64, error) { return 1 << 60, s.Full() }
 
-func (s basicStore) CanRead(d digest.Digest) bool                { return s.Has(d) }
-func (basicStore) Now() time.Time                                { return time.Now() }
-func (basicStore) Fits(int64) bool                               { return true }
-func (basicStore) SparseCopy(digest.Digest) (sparseCopy, error)  { return nil, errBasicStore }
-func (basicStore) Journal(digest.Digest) (deltas.Journal, error) { return nil, errBasicStore }
-func (basicStore) Check(context.Context, digest.Digest) error    { return errBasicStore }
-func (basicStore) Fingerprint(io.ReaderAt) (uint64, error)       { return 0, errBasicStore }
-func (basicStore) MoveUpload(oci.Upload, string) (string, error) { return "", errBasicStore }
-func (basicStore) SpareRoom() (spare, total int64, err error)    { return 0, 0, errBasicStore }
+func (s basicStore) CanRead(d digest.Digest) bool                        { return s.Has(d) }
+func (basicStore) Now() time.Time                                        { return time.Now() }
+func (basicStore) Fits(int64) bool                                       { return true }
+func (basicStore) SparseCopy(digest.Digest) (download.SparseCopy, error) { return nil, errBasicStore }
+func (basicStore) Journal(digest.Digest) (deltas.Journal, error)         { return nil, errBasicStore }
+func (basicStore) Check(context.Context, digest.Digest) error            { return errBasicStore }
+func (basicStore) Fingerprint(io.ReaderAt) (uint64, error)               { return 0, errBasicStore }
+func (basicStore) MoveUpload(oci.Upload, string) (string, error)         { return "", errBasicStore }
+func (basicStore) SpareRoom() (spare, total int64, err error)            { return 0, 0, errBasicStore }
 
 func (basicStore) Stage(context.Context, digest.Algorithm) (stagedBlob, error) {
 	return nil, errBasicStore
@@ -117,55 +119,6 @@ func (basicStore) FindByFingerprint(context.Context, uint64) (found []digest.Dig
 
 func (basicStore) SpillUpload(context.Context, oci.Upload, int64, func(io.Reader) (string, error)) (io.ReadCloser, string, error) {
 	return nil, "", errBasicStore
-}
-
-// completeUpstreams accepts a nil o. The methods of Outside itself must then not be called.
-func completeUpstreams(o Outside) upstreamSource {
-	basic := basicUpstreams{resolve[upstreamRangeFetcher](o, noRanges{})}
-	return struct {
-		Outside
-		upstreamRangeFetcher
-		backgroundFetcher
-		sharedLinkWatcher
-		deltaPreferrer
-		slowLinkAssumer
-		fetchSizer
-		EvictionRanker
-	}{
-		o,
-		resolve[upstreamRangeFetcher](o, basic),
-		resolve[backgroundFetcher](o, basic),
-		resolve[sharedLinkWatcher](o, basic),
-		resolve[deltaPreferrer](o, basic),
-		resolve[slowLinkAssumer](o, basic),
-		resolve[fetchSizer](o, basic),
-		resolve[EvictionRanker](o, basic),
-	}
-}
-
-// noRanges stands in for upstreams that send only whole blobs.
-type noRanges struct{}
-
-func (noRanges) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
-	return nil, errNoSource
-}
-
-// basicUpstreams stands in for upstreams that treat all blobs alike.
-type basicUpstreams struct{ upstreamRangeFetcher }
-
-func (basicUpstreams) SetAwaited(digest.Digest, bool)              {}
-func (basicUpstreams) BackgroundPolicy(digest.Digest) (bool, bool) { return false, true }
-func (basicUpstreams) IsLinkAlive(digest.Digest) bool              { return false }
-func (basicUpstreams) PrefersDeltas(digest.Digest) bool            { return false }
-func (basicUpstreams) AssumesSlowLink(digest.Digest) bool          { return false }
-func (basicUpstreams) ExpectedSize(digest.Digest) int64            { return 0 }
-
-func (u basicUpstreams) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
-	return u.FetchRange(ctx, d, off, end)
-}
-
-func (basicUpstreams) EvictionRanks(ds []digest.Digest) ([]EvictionRank, error) {
-	return slices.Repeat([]EvictionRank{RankTagged}, len(ds)), nil
 }
 
 func completeNames(n Names) reconcile.Catalog {

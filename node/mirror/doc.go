@@ -3,15 +3,18 @@
 // stores which registries are mirrored, and package mesh/upstream is the registry client.
 //
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
-// to fetcher.go. For syncs, begin with internal/syncs.
+// to open.go and fetcher.go. For syncs, begin with internal/syncs.
 //
 //	upstreams.go          the admin API of upstreams, status warnings, and lookups of names
-//	mirror.go             Config, Mirror, and pulls of manifests and blobs
+//	mirror.go             Config, Mirror, and lookups of manifests and blobs
+//	open.go               the read of a blob: fetch, open, authorize, record
 //	coordinator.go        tag and manifest lookups at the upstream, with cached results and 404s
 //	coordinator_backoff.go  pausing requests after the upstream has failed
 //	coordinator_lists.go  lists of tags and referrers
 //	fetcher.go            blob downloads from the upstream
-//	fetcher_ranges.go     parts of a blob, and whether a client waits for the rest
+//	fetcher_rank.go       which node downloads a blob
+//	fetcher_ranges.go     parts of a blob
+//	fetcher_state.go      what a job shares with the download in package mesh
 //	fetcher_circle.go     downloads of meshes that mirror each other do not wait in a circle
 //	fetcher_replicate.go  a background download with durable copies
 //	completion.go         fetching the layers of a pulled image that the client did not ask for
@@ -24,7 +27,7 @@
 //	throttle.go           background downloads yield to clients
 //	provenance*.go        connects package provenance, and verifies blobs at their upstream
 //	delta_bases.go        which delta bases an upstream may be offered
-//	peers.go              choosing the coordinator and fetcher, and requests to them
+//	peers.go              choosing the coordinator; requests to it and to fetchers
 //	silence.go            probes of an upstream that does not answer, so that no client waits for it twice
 //	failover.go           trying the next node when one fails
 //	revocation.go         refusing copies after the upstream has refused the account
@@ -58,6 +61,7 @@
 //	blocks.go             images that this mesh or an upstream has blocked
 //	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
+//	compat.go             released methods that the mesh no longer needs
 //
 // Three parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
 // repository may use a blob, and internal/work has the caches and owns the goroutines.
@@ -73,7 +77,8 @@
 // skipped for a while.
 //
 // Each blob has one fetcher: the first node in ring order that is up and may contact other
-// registries. The node that serves the client tells the fetcher to start, and then opens the blob
+// registries. For a site's centre, the poller comes first.
+// The node that serves the client tells the fetcher to start, and then opens the blob
 // in the mesh like any other; the fetcher's copy is readable while it grows. If the fetcher fails,
 // the next one resumes from the bytes that other nodes have. A download for one repository never
 // shares its result with another repository, which may have a different upstream or different

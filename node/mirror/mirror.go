@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -18,9 +17,11 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/pulls"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
@@ -100,6 +101,8 @@ type Config struct {
 	SiteLimits func() (rate int64, err error)
 	// IsSiteMetered is optional. It reports whether the link to this site's centre has a rate or a budget.
 	IsSiteMetered func() bool
+	// RankPollers is optional. It returns the node that polls this site's centre, and then those that would succeed it.
+	RankPollers func() []string
 	// Public reports whether anonymous clients may pull from a repository. By default, none is
 	// public.
 	Public func(repo string) bool
@@ -131,6 +134,8 @@ type Config struct {
 	// Touch marks this node's copy of a blob as used, if it has one. It is optional; without it, a runtime's
 	// request for a manifest is no pull.
 	Touch func(digest.Digest)
+	// RecentPulls knows the manifests that this node served last. By default, it has only those of the mirror.
+	RecentPulls *pulls.Recent
 	// RuntimePullDelay is how long a runtime has to pull an image itself before the mesh completes it. The default
 	// is twice Pause.
 	RuntimePullDelay time.Duration
@@ -161,6 +166,7 @@ type Config struct {
 type Mirror struct {
 	Config
 	blobs             Blobs
+	addDemand         func(digest.Digest, *mesh.Interest) (remove func()) // see AttachDemands; may be nil
 	links             linkCatalog
 	unguarded         Catalog // links blobs without the checks of provenance.go
 	settings          settings.Store
@@ -188,7 +194,6 @@ type Mirror struct {
 	privateRepos *markSet // repositories that only the upstream's account may read
 	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
 
-	servedManifests            work.Cache[reference, time.Time]  // when this node last served each manifest
 	reportedPulls              work.Cache[pullMessage, struct{}] // pulls that the coordinator was told of recently
 	startedPulls               work.Cache[imagePull, struct{}]   // pulls that this node was told of as the coordinator
 	announcements              work.Tasks[imagePull]
@@ -221,6 +226,7 @@ func New(cfg Config) *Mirror {
 	m.Loose = cmp.Or(m.Loose, defaultMaxUntagged)
 	m.untaggedBlobs.MaxEntries = maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
+	m.RecentPulls = cmp.Or(m.RecentPulls, pulls.NewRecent(cfg.Catalog))
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
 	m.Catalog, m.unguarded, m.links = guardedCatalog{cfg.Catalog, m}, cfg.Catalog, newLinkCatalog(cfg.Catalog)
@@ -277,7 +283,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 
 // recordServed notes that a client gets the manifest f.Digest.
 func (m *Mirror) recordServed(u *upstreamConfig, repo string, f lookupResult) {
-	m.servedManifests.Put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
+	m.RecentPulls.Note(repo, f.Digest)
 	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
 }
 
@@ -436,111 +442,6 @@ func (m *Mirror) blobSizeFromMetadata(ctx context.Context, repo string, d digest
 // upstream.
 func (m *Mirror) readManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
 	return m.localLoader(repo)(ctx, d)
-}
-
-// Open implements api.Mirror. A blob that the mesh has is served even if the upstream fails. The
-// steps are:
-//
-// 1. Unless this disk has the blob, requestFetch asks a fetcher, which may be this node, to download
-// it.
-//
-// 2. The fetcher calls Blobs.Import. If no member has the blob, the mesh calls back Fetch for the
-// upstream's bytes.
-//
-// 3. Once the first bytes are stored, Blobs.Open follows the growing copy like any other.
-func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	u, name, err := m.upstreamFor(repo)
-	if err != nil {
-		return nil, 0, err
-	}
-	var j *fetchJob
-	req := fetchRequest{Repo: repo, Name: name, Digest: d}
-	if oci.IsPassiveRead(ctx) {
-		if f, size, err := m.blobs.Open(ctx, d); err == nil {
-			req.Size = size
-			if err := m.authorizeBlob(ctx, u, req, true); err != nil {
-				_ = f.Close()
-				return nil, 0, err
-			}
-			return f, size, nil
-		}
-		ctx = oci.WithPassiveRead(ctx, false) // a blob that the mesh lacks is fetched as for any client
-	}
-	wasReadable := false
-	fetched := false
-	if u.IsOnline() && !m.Held(d) {
-		if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
-			return nil, 0, err // a download that is running in this mesh waits for this very request
-		}
-		req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
-		_, req.Partial = oci.PartialReadOf(ctx, d)
-		req.Patient = oci.IsPatientRead(ctx)
-		if req.Loose {
-			m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
-		}
-		awaitAnnouncement := m.announcePull(ctx, u, req)
-		j, err = m.requestFetchUnlessCircular(ctx, u, req)
-		if err == error(errCircle) || err == oci.ErrDeltaPending {
-			return nil, 0, err
-		}
-		wasReadable, fetched = err == nil, j.hasStarted.Load()
-		if wasReadable {
-			m.lastFetches.Put(d, req, servedManifestTTL)
-		}
-		if wasReadable && fetched {
-			awaitAnnouncement()
-			ctx = oci.WithArrivingBlob(ctx)
-		}
-		if fetched && req.Loose {
-			m.provenance.Confirm(repo, d)
-		}
-	}
-	if u.IsOnline() {
-		m.reportPull(ctx, u, req, j)
-	}
-	f, size, openErr := m.blobs.Open(ctx, d)
-	if j != nil {
-		if local := m.localFetches.findJob(req); local != nil { // it may have begun since the request, and f reads its copy
-			local.recordInterest(req)
-		}
-	}
-	if openErr != nil && m.mustStream(u, j, openErr) {
-		f, size, fetched, openErr = m.streamBlob(ctx, req)
-	}
-	if openErr == nil {
-		// Check again: Blob could not know whether another node had a copy.
-		if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size}, !fetched); err != nil {
-			_ = f.Close()
-			return nil, 0, err
-		}
-		if m.Held(d) {
-			m.provenance.RecordIfAuthorized(ctx, repo, d, fetched)
-		}
-		if !oci.IsRepeatedRead(ctx) {
-			m.statsFor(u.Host).countServed(fetched, false)
-		}
-		return f, size, nil
-	}
-	if m.HasLiveCopy != nil && m.isLinked(repo, oci.Descriptor{Digest: d}, false) {
-		m.HasLiveCopy(ctx, d) // records a loss, which a failing upstream would otherwise hide
-	}
-	if err != nil {
-		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, clientError(u, err))
-	}
-	if wasReadable && errors.Is(openErr, oci.ErrBlobUnknown) { // the partial copy was lost, and another fetcher starts over
-		return nil, 0, oci.ErrUnavailable.Because("the download of the blob from %s broke off: try again", u.Host)
-	}
-	return nil, 0, openErr
-}
-
-// expectedBlobSize returns the size that Blob found for d, or 0 if that is no longer cached. It also
-// reports whether d is untagged, meaning that no stored manifest names it.
-func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Digest) (size int64, isUntagged bool) {
-	if size, err := m.blobSizeFromMetadata(ctx, repo, d); err != nil || size >= 0 {
-		return max(0, size), false
-	}
-	size, _ = m.blobSizes.Get(reference{repo, d.String()})
-	return size, true
 }
 
 // clientError converts an upstream failure into the error for a client, when there is no copy to

@@ -98,13 +98,14 @@ var (
 		"deploy/test/edgescale":   {"api/sitelist"},
 		"deploy/test/scale":       {"api/admin", "api/client", "node/trust"},
 
-		"mesh":                       {"mesh/gossip", "mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule"},
+		"mesh":                       {"mesh/gossip", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/download"},
 		"mesh/arith":                 {},
 		"mesh/internal/peers":        {"mesh/ring"},
 		"mesh/internal/peerstest":    {"mesh/ring", "mesh/internal/peers"},
 		"mesh/internal/link":         {"mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
 		"mesh/internal/deltas":       {"api/stablegzip", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
 		"mesh/internal/reconcile":    {"mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
+		"mesh/internal/download":     {"mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule"},
 		"mesh/internal/linkqueue":    {},
 		"mesh/internal/schedule":     {},
 		"mesh/delta":                 {"mesh/arith"},
@@ -187,7 +188,7 @@ var (
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/internal/upstreams", "api/sitelist", "node/internal/deletion",
+			"node/internal/upstreams", "api/sitelist", "node/internal/deletion", "node/internal/pulls",
 			"node/mirror/internal/provenance", "node/mirror/internal/syncs", "node/mirror/internal/work",
 		},
 		"node/mirror/internal/provenance": {
