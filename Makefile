@@ -173,8 +173,9 @@ sso: ## log in through a real OpenID provider in Chromium, and push with the iss
 quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
 	@deploy/test/quotas.sh
 
-signatures: ## set tags that need a signature and a scan, with cosign in both of its formats (COSIGN names the program)
+signatures: ## set tags that need a signature and a scan, with cosign in both of its formats, with and without keys (COSIGN names the program)
 	@deploy/test/signatures.sh
+	@deploy/test/keyless.sh
 
 mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
 	@deploy/test/mirror.sh

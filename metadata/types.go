@@ -33,6 +33,9 @@ const LevelLifecycle = state.LevelLifecycle
 // LevelRecall is the feature level from which a tag knows its earlier images.
 const LevelRecall = state.LevelRecall
 
+// LevelKeyless is the feature level from which a signer may be an identity.
+const LevelKeyless = state.LevelKeyless
+
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

@@ -8,10 +8,16 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Signer gives a name to public keys. It is an entry of the section "signers".
+// Signer gives a name to public keys, or to an identity that signs without keys. It is an entry of the section "signers".
 type Signer struct {
 	Name string `json:"name" yaml:"name"`
-	Keys string `json:"keys" yaml:"keys"` // in PEM; a signature by any of them counts
+	Keys string `json:"keys" yaml:"keys,omitempty"` // in PEM; a signature by any of them counts
+
+	// An identity has these fields instead of Keys. Subject and Source match by prefix if they end in "*".
+	Issuer      string `json:"issuer,omitempty" yaml:"issuer,omitempty"`           // the OIDC issuer that the certificate names
+	Subject     string `json:"subject,omitempty" yaml:"subject,omitempty"`         // the workflow or account that has signed
+	Source      string `json:"source,omitempty" yaml:"source,omitempty"`           // the repository for which the workflow ran
+	TrustedRoot string `json:"trustedRoot,omitempty" yaml:"trustedRoot,omitempty"` // one or more of Sigstore's trusted roots, in JSON
 }
 
 // Requirement says what an image needs before certain tags may name it. It is an entry of the section "require".

@@ -23,7 +23,7 @@ const referenceSuffix = "From"
 const maxReferencedSize = 128 << 10
 
 // referableFields are the fields whose value may come from a file or an environment variable.
-var referableFields = []string{"ca", "clientCert", "clientKey", "jwks", "keys", "password", "rootCertBundle", "secret", "url", "username"}
+var referableFields = []string{"ca", "clientCert", "clientKey", "jwks", "keys", "password", "rootCertBundle", "secret", "trustedRoot", "url", "username"}
 
 // LoadFile reads a configuration document and resolves its references, as Load does. Relative
 // paths start at the directory of the file.

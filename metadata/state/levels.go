@@ -8,7 +8,7 @@ import (
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 9
+const FeatureLevel = 10
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -38,6 +38,9 @@ const LevelLifecycle = 8
 
 // LevelRecall added the earlier images of a tag.
 const LevelRecall = 9
+
+// LevelKeyless added signers that are identities. They are settings, and have no operation of their own.
+const LevelKeyless = 10
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.

@@ -37,7 +37,7 @@ func treatmentOf(field string) treatment {
 		"host", "prefix", "username", "helper", "deny", "zones", "platforms", "excludeTags", "semver", "hours", // upstreams and syncs
 		"name", "names", "zone", "repo", "tag", "platform", "list", // pins
 		"events", "format", "registry", "contentType", "urlBy", // webhooks
-		"for", "untagged", "ignore", "signedBy", "by", "type", "within", // retention and signatures
+		"for", "untagged", "ignore", "signedBy", "by", "type", "within", "source", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
 		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles
 		"accepted", // the names of stolen secrets that stay in use
@@ -45,7 +45,7 @@ func treatmentOf(field string) treatment {
 		return showText
 	case "url":
 		return showOrigin
-	case "ca", "keys", "clientCert", "rootCertBundle", "jwks":
+	case "ca", "keys", "clientCert", "rootCertBundle", "jwks", "trustedRoot":
 		return showFingerprint
 	case "every", "checkAfter", "grace", "keepDeleted", "lifetime", "warnAfter":
 		return showDuration
@@ -122,6 +122,7 @@ func redactText(text string, t treatment) string {
 		return text
 	}
 	isPublicKey := (strings.Contains(text, "-----BEGIN") || strings.Contains(text, `"kty"`)) && !strings.Contains(text, "PRIVATE")
+	isTrustedRoot := strings.Contains(text, "vnd.dev.sigstore.trustedroot")
 	switch {
 	case t == showText:
 		return RedactURLs(text)
@@ -131,7 +132,7 @@ func redactText(text string, t treatment) string {
 			origin += Hidden
 		}
 		return origin
-	case t == showFingerprint && isPublicKey:
+	case t == showFingerprint && (isPublicKey || isTrustedRoot):
 		return admin.ShortDigest(digest.FromString(text))
 	}
 	return Hidden

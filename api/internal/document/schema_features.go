@@ -100,9 +100,13 @@ func describeQuotaSection(check func(admin.QuotaEntry) error) sectionSchema {
 
 func describeSignerSection(check func(admin.Signer) error) sectionSchema {
 	return newListSchema("signers", check, map[string]settings.FieldDoc{
-		"signers":      {Text: "All public keys whose cosign signatures and attestations the mesh verifies."},
-		"signers.name": {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
-		"signers.keys": {Text: "Up to 8 public keys in PEM, such as cosign.pub. A signature by any of them counts."},
+		"signers":             {Text: "All public keys and identities whose cosign signatures and attestations the mesh verifies."},
+		"signers.name":        {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+		"signers.keys":        {Text: "Up to 8 public keys in PEM, such as cosign.pub. A signature by any of them counts."},
+		"signers.issuer":      {Text: "For an identity instead of keys: the exact OIDC issuer in its certificates."},
+		"signers.subject":     {Text: "The workflow or account that signs. A final * matches any ending."},
+		"signers.source":      {Text: "The URL of the repository for which the workflow ran. A final * matches any ending. The default is the subject's repository."},
+		"signers.trustedRoot": {Text: "Sigstore's trusted root in JSON, or up to 4 on lines of their own, as gh attestation trusted-root prints them."},
 	})
 }
 

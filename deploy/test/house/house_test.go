@@ -196,6 +196,9 @@ var (
 		"node/mirror/internal/work": {},
 
 		"node/trust": {"metadata", "node/internal/tlsbatch"},
+
+		"internal/sigstoretest":   {},
+		"deploy/test/authorities": {"internal/sigstoretest"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
@@ -216,6 +219,8 @@ var (
 		"golang.org/x/crypto":                 {"api/auth"},
 		"github.com/prometheus/client_golang": {"node"},
 		"github.com/Masterminds/semver":       {"node/mirror/internal/syncs"},
+		"github.com/sigstore":                 {"node/internal/signing"},
+		"github.com/digitorus/timestamp":      {"internal/sigstoretest"},
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},

@@ -5,6 +5,11 @@
 //	policy.go    signers and rules in their compiled form
 //	sections.go  the sections "signers" and "require" of the configuration document
 //	keys.go      public keys and signature algorithms
+//	identity.go  signers without keys: issuer, subject and source
+//	roots.go     their trusted roots, and what each requires
+//	keyless.go   verifies their signatures with sigstore-go, offline
+//	bundles.go   reads bundles within limits, and rewrites cosign 2's layers as bundles
+//	reasons.go   why a keyless signature does not count
 //	formats.go   cosign's formats, and what their signed bytes claim
 //	search.go    finds and reads the signed files of an image, within limits
 //	report.go    who has signed an image; which existing tags fail; warnings

@@ -1,6 +1,7 @@
 package signing
 
 import (
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ed25519"
@@ -47,7 +48,10 @@ func signText(key, text string) string {
 }
 
 // layer is a signed file with its content.
-type layer struct{ mediaType, content, signature string }
+type layer struct {
+	mediaType, content, signature string
+	annotations                   string // in JSON; replaces the default ones
+}
 
 func buildStatement(image digest.Digest, predicateType string, made time.Time) string {
 	predicate := ""
@@ -78,7 +82,7 @@ func (f format) sign(key string, image digest.Digest) layer {
 		return f.attest(key, image, signaturePredicate, time.Time{})
 	}
 	payload := fmt.Sprintf(`{"critical":{"image":{"docker-manifest-digest":%q},"type":"cosign container image signature"}}`, image)
-	return layer{simpleSigningType, payload, signText(key, payload)}
+	return layer{mediaType: simpleSigningType, content: payload, signature: signText(key, payload)}
 }
 
 // bench is a mesh of one with the signers release and scanner, and an image in the repository app.
@@ -139,15 +143,15 @@ func (b *bench) apply(text string) error {
 	return err
 }
 
-// push stores a manifest without any check. Its annotations always claim a passed scan.
+// push stores a manifest without any check. Its default annotations claim a passed scan.
 func (b *bench) push(tag, moreFields string, layers ...layer) digest.Digest {
 	var entries []string
 	for _, l := range layers {
 		d := digest.FromString(l.content)
 		b.blobs[d] = l.content
 		b.must(b.cfg.Catalog.LinkBlob(b.t.Context(), "app", d, int64(len(l.content)), b.cfg.Catalog.LogTime()))
-		entries = append(entries, fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d,"annotations":{%q:%q,"predicateType":%q}}`,
-			l.mediaType, d, len(l.content), signatureAnnotation, l.signature, scanPassed))
+		annotations := cmp.Or(l.annotations, fmt.Sprintf(`{%q:%q,"predicateType":%q}`, signatureAnnotation, l.signature, scanPassed))
+		entries = append(entries, fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d,"annotations":%s}`, l.mediaType, d, len(l.content), annotations))
 	}
 	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]%s}`, entries[0], strings.Join(entries, ","), moreFields)
 	m, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)

@@ -43,6 +43,7 @@ type signedFile struct {
 	digest    digest.Digest
 	size      int64
 	signature string // in base64; only for simpleSigningType
+	proofs    layerProofs
 
 	// These come from annotations, which nobody has signed. They decide only in which order files are read.
 	declaredType string    // the predicate type, or ""
@@ -68,14 +69,19 @@ func listSignedFiles(manifest []byte) (files []signedFile) {
 		if l.MediaType == simpleSigningType {
 			declaredType = signaturePredicate
 		}
-		files = append(files, signedFile{l.MediaType, l.Digest, l.Size, l.Annotations[signatureAnnotation], declaredType, created})
+		proofs := layerProofs{l.Annotations[certificateAnnotation], l.Annotations[logEntryAnnotation], l.Annotations[timestampAnnotation]}
+		files = append(files, signedFile{l.MediaType, l.Digest, l.Size, l.Annotations[signatureAnnotation], proofs, declaredType, created})
 	}
 	return files
 }
 
-// verify returns what the signers claim about image in the file's content. It parses no payload before its
+// verify returns what the signers with keys claim about image in the file's content. It parses no payload before its
 // signature is verified.
 func (f signedFile) verify(ctx context.Context, content []byte, image digest.Digest, signers []*signer) (claims []claim) {
+	signers = slices.DeleteFunc(slices.Clone(signers), func(s *signer) bool { return len(s.keys) == 0 })
+	if len(signers) == 0 {
+		return nil
+	}
 	if f.mediaType == simpleSigningType {
 		signature, err := base64.StdEncoding.DecodeString(f.signature)
 		for _, s := range signers {

@@ -28,16 +28,20 @@ var (
 	errBadSignature = errors.New("no key of the signer has made the signature")
 )
 
-// signer is an admin.Signer with its keys parsed, and Keys in plain PEM.
+// signer is an admin.Signer with its keys or its roots parsed. Keys is in plain PEM, and TrustedRoot has a line for each root.
 type signer struct {
 	admin.Signer
 	keys         []crypto.PublicKey
-	fingerprints []string // the first half of the SHA-256 of each key's DER
+	roots        []*trustedRoot
+	fingerprints []string // the first half of the SHA-256 of each key's DER, or of each root
 }
 
 func compileSigner(spec admin.Signer) (*signer, error) {
 	if !signerName.MatchString(spec.Name) {
 		return nil, oci.ErrUnsupported.Because("a signer needs a name of up to 63 lower-case letters, digits, dots, underscores and hyphens, not %.80q", spec.Name)
+	}
+	if isIdentity(spec) {
+		return compileIdentity(spec)
 	}
 	blocks, err := textfile.PublicKeys([]byte(spec.Keys))
 	if err != nil {

@@ -112,7 +112,15 @@ func (r rule) describe() string {
 }
 
 func (s *signer) describe() string {
-	return "signer: " + s.Name + " keys " + strings.Join(s.fingerprints, ",")
+	fingerprints := strings.Join(s.fingerprints, ",")
+	if len(s.keys) > 0 {
+		return "signer: " + s.Name + " keys " + fingerprints
+	}
+	text := "signer: " + s.Name + " issuer " + s.Issuer + " subject " + s.Subject
+	if s.Source != "" {
+		text += " source " + s.Source
+	}
+	return text + " roots " + fingerprints
 }
 
 // policy holds all signers and rules. No image meets a rule whose signer is absent.

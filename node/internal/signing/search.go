@@ -61,6 +61,7 @@ type search struct {
 	isEnough func(claim) bool                // called with each claim; true ends the search
 
 	claims      []claim
+	rejections  []rejection // of keyless signatures; cached files add none
 	filesRead   int
 	isDone      bool  // isEnough has returned true
 	isTruncated bool  // a limit has kept something from being read, and nothing newer of its type was verified
@@ -70,6 +71,7 @@ type search struct {
 // claimKey is all that the claims of given signers in an envelope depend on.
 type claimKey struct {
 	image, file digest.Digest
+	proofs      digest.Digest // of the layerProofs
 	isBundle    bool
 }
 
@@ -149,7 +151,7 @@ func (s *search) readFiles(ctx context.Context, files []*candidate, budget int64
 }
 
 func (s *search) verifyFile(ctx context.Context, f signedFile) ([]claim, error) {
-	key := claimKey{s.image, f.digest, f.mediaType != envelopeType}
+	key := claimKey{s.image, f.digest, digest.FromString(fmt.Sprintf("%q", f.proofs)), f.mediaType != envelopeType}
 	usesCache := s.cache != nil && f.size > smallFileSize && f.mediaType != simpleSigningType // that signature is not in its file
 	if usesCache {
 		if claims, isCached := s.cache.Get(key); isCached {
@@ -166,7 +168,9 @@ func (s *search) verifyFile(ctx context.Context, f signedFile) ([]claim, error) 
 	if err != nil {
 		return nil, err
 	}
-	claims := f.verify(ctx, content, s.image, s.signers)
+	claims, rejections := f.verifyKeyless(ctx, content, s.image, s.signers)
+	s.rejections = append(s.rejections, rejections...)
+	claims = append(claims, f.verify(ctx, content, s.image, s.signers)...)
 	if usesCache && ctx.Err() == nil { // otherwise some signers may not have been tried
 		s.cache.Put(key, claims)
 	}

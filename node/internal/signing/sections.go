@@ -55,7 +55,7 @@ func CheckNotMirrored(from settings.Reader) error {
 
 // Sections returns the sections "signers" and "require" of the configuration document.
 func (v *Verifier) Sections() []settings.Section {
-	return []settings.Section{settings.ListSection("signers", signerKind{}), reviewedSection{settings.ListSection("require", ruleKind{}), v}}
+	return []settings.Section{settings.ListSection("signers", signerKind{v.cfg.FeatureLevel}), reviewedSection{settings.ListSection("require", ruleKind{}), v}}
 }
 
 // reviewedSection adds the checks that span both sections, of which a document may have only one.
@@ -119,7 +119,7 @@ func listValues[T any](table settings.Table[T], plan *settings.Plan, check func(
 }
 
 // signerKind validates and stages signers.
-type signerKind struct{}
+type signerKind struct{ featureLevel func() uint32 }
 
 // List implements settings.Kind.
 func (signerKind) List(plan *settings.Plan) ([]admin.Signer, error) {
@@ -142,7 +142,10 @@ func (signerKind) Describe(spec admin.Signer) (id, line string) {
 }
 
 // Put implements settings.Kind.
-func (signerKind) Put(_ context.Context, plan *settings.Plan, spec admin.Signer) error {
+func (k signerKind) Put(_ context.Context, plan *settings.Plan, spec admin.Signer) error {
+	if isIdentity(spec) && k.featureLevel() < metadata.LevelKeyless { // an older member would ignore the signer, and refuse its tags
+		return oci.ErrUnsupported.Because("a signer can be an identity only once all members run %s", oci.DescribeLevel(metadata.LevelKeyless))
+	}
 	return signerTable(nil).Put(plan, spec.Name, spec)
 }
 

@@ -179,6 +179,7 @@ func (v *Verifier) hasNamedBefore(ctx context.Context, t metadata.TagTarget) (bo
 // explainRefusal returns the error for a need that the search has not met.
 func (v *Verifier) explainRefusal(t metadata.TagTarget, n need, s *search) error {
 	text := fmt.Sprintf("tag %s:%s needs %s (rule %s)", t.Repo, t.Tag, n, n.scope)
+	rejected := selectReason(s.rejections, n)
 	switch {
 	case s.errUnread != nil: // it is not wrapped, because callers would take its kind for that of the image
 		v.cfg.Log.Warn("cannot read an attachment", "repository", t.Repo, "digest", t.Digest, "error", s.errUnread)
@@ -190,6 +191,10 @@ func (v *Verifier) explainRefusal(t metadata.TagTarget, n need, s *search) error
 	case slices.ContainsFunc(s.claims, n.matches):
 		return oci.ErrDenied.Because("%s, but that of %s has no time, so it counts as too old: "+
 			"add a field timestamp to its predicate, or remove within from the rule", text, t.Digest)
+	case rejected != nil:
+		return oci.ErrDenied.Because("%s, but what is attached to %s %s", text, t.Digest, rejected.text)
+	case s.filesRead > 0 && slices.ContainsFunc(s.signers, func(by *signer) bool { return by.Name == n.signer && len(by.roots) > 0 }):
+		return oci.ErrDenied.Because("%s, but what is attached to %s has another type, or was signed with a key: flotilla inspect lists it", text, t.Digest)
 	case s.filesRead > 0:
 		return oci.ErrDenied.Because("%s, but what is attached to %s has another key, digest or type", text, t.Digest)
 	}

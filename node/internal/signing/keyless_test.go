@@ -1,0 +1,288 @@
+package signing
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/sigstore/sigstore-go/pkg/fulcio/certificate"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/sigstoretest"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	ciIssuer   = "https://issuer.example"
+	ciWorkflow = "https://git.example/acme/flows/build.yml@refs/tags/"
+	ciSource   = "https://git.example/acme/till"
+)
+
+// pipeline is a CI job that signs without keys, and the signer that trusts it.
+type pipeline struct {
+	sigstoretest.Instance
+	id            sigstoretest.Identity
+	signer        admin.Signer
+	image         digest.Digest
+	predicateType string
+	padding       int // spaces after the statement
+}
+
+func newPipeline(image digest.Digest, predicateType string) *pipeline {
+	p := &pipeline{Instance: sigstoretest.New(), image: image, predicateType: predicateType}
+	p.id = sigstoretest.Identity{Issuer: ciIssuer, Subject: ciWorkflow + "v1", Source: ciSource}
+	p.signer = admin.Signer{Name: "ci", Issuer: ciIssuer, Subject: ciWorkflow + "*", Source: ciSource, TrustedRoot: p.TrustedRoot()}
+	return p
+}
+
+func (p *pipeline) sign(f format) sigstoretest.Layer {
+	statement := []byte(buildStatement(p.image, p.predicateType, time.Time{}) + strings.Repeat(" ", p.padding))
+	switch {
+	case f.isBundle:
+		return p.SignBundle(p.id, statement)
+	case p.predicateType == signaturePredicate:
+		return p.SignPayload(p.id, []byte(f.sign("any", p.image).content))
+	}
+	return p.SignEnvelope(p.id, statement)
+}
+
+// dropLogs makes the instance one with only timestamps, like GitHub's for private repositories.
+func (p *pipeline) dropLogs() {
+	p.LogKey = nil
+	p.CertificateLogKey = nil
+	p.signer.TrustedRoot = p.TrustedRoot()
+}
+
+// trust makes the tag "signed" need a signature by s, and "attested" an attestation.
+func (b *bench) trust(s admin.Signer) error {
+	encoded, _ := json.Marshal(s)
+	return b.apply(fmt.Sprintf(`{signers: [%s], require: [{repositories: [app], tags: [signed], signedBy: ci},
+		{repositories: [app], tags: [attested], attested: [{by: ci, type: %q}]}]}`, encoded, scanPassed))
+}
+
+func (b *bench) attachKeyless(l sigstoretest.Layer) {
+	annotations, _ := json.Marshal(l.Annotations)
+	b.attach(layer{mediaType: l.MediaType, content: string(l.Content), annotations: string(annotations)})
+}
+
+func (b *bench) useNewImage() {
+	b.image = b.push("", "", layer{mediaType: "text/plain", content: "after " + b.image.String()})
+}
+
+func TestKeylessVerdicts(t *testing.T) {
+	rows := []struct {
+		name    string
+		change  func(*pipeline)
+		refusal string
+	}{
+		{"the identity", func(*pipeline) {}, ""},
+		{"only a log", func(p *pipeline) { p.TimestampKey = nil }, ""},
+		{"only timestamps", (*pipeline).dropLogs, ""},
+		{"the second root", func(p *pipeline) {
+			p.signer.TrustedRoot = sigstoretest.New().TrustedRoot() + "\r\n" + p.signer.TrustedRoot
+		}, ""},
+		{"any source of the owner", func(p *pipeline) { p.signer.Source = "https://git.example/acme/*" }, ""},
+		{"the workflow's own repository", func(p *pipeline) { p.signer.Source, p.id.Source = "", "https://git.example/acme/flows" }, ""},
+		{"no CI job", func(p *pipeline) { p.signer.Source, p.id.Source = "", "" }, ""},
+		{"issuer", func(p *pipeline) { p.id.Issuer += "/\x1b" }, `another identity: issuer "https://issuer.example/\x1b"`},
+		{"subject", func(p *pipeline) { p.id.Subject = ciSource + "/x" }, `subject "` + ciSource + `/x"`},
+		{"longer subject", func(p *pipeline) { p.signer.Subject = ciWorkflow + "v" }, "another identity"},
+		{"source", func(p *pipeline) { p.id.Source += "2" }, `source "` + ciSource + `2"`},
+		{"no source", func(p *pipeline) { p.id.Source = "" }, "another identity"},
+		{"a caller of the workflow", func(p *pipeline) { p.signer.Source = "" }, `add source: "` + ciSource + `"`},
+		{"a caller with a shorter name", func(p *pipeline) { p.signer.Source, p.id.Source = "", "https://git.example/acme/flow" }, "add source"},
+		{"digest", func(p *pipeline) { p.image = digest.FromString("other") }, " digest"},
+		{"type", func(p *pipeline) { p.predicateType = scanPassed + "-not" }, "another type"},
+		{"no log entry", func(p *pipeline) { p.LogKey = nil }, "has no log entry"},
+		{"no log entry, and a second root without logs", func(p *pipeline) {
+			other := newPipeline("", "")
+			other.dropLogs()
+			p.signer.TrustedRoot = other.signer.TrustedRoot + p.signer.TrustedRoot
+			p.LogKey = nil
+		}, "has no log entry"},
+		{"no certificate timestamp", func(p *pipeline) { p.CertificateLogKey = nil }, "in no certificate log"},
+		{"no time", func(p *pipeline) { p.dropLogs(); p.TimestampKey = nil }, "has no timestamp"},
+		{"expired", func(p *pipeline) { p.id.IsExpired = true }, "after its certificate had expired"},
+		{"expired by the timestamp", func(p *pipeline) { p.dropLogs(); p.id.IsExpired = true }, "after its certificate had expired"},
+		{"new authority", func(p *pipeline) { p.Instance = sigstoretest.New() }, `lacks, "CN=test authority": the root is stale`},
+		{"new log", func(p *pipeline) { p.LogKey = sigstoretest.NewKey() }, "log that the trusted root lacks: the root is stale"},
+		{"new timestamp key", func(p *pipeline) { p.dropLogs(); p.TimestampKey = sigstoretest.NewKey() }, "stale trustedRoot"},
+	}
+	inBothFormats(t, "", func(b *bench) {
+		for _, row := range rows {
+			for tag, predicateType := range map[string]string{"signed": signaturePredicate, "attested": scanPassed} {
+				b.useNewImage()
+				p := newPipeline(b.image, predicateType)
+				row.change(p)
+				b.must(b.trust(p.signer))
+				b.attachKeyless(p.sign(b.format))
+				err := b.setTag(tag)
+				if (err == nil) != (row.refusal == "") || !strings.Contains(fmt.Sprint(err), row.refusal) {
+					b.t.Errorf("%s, %s: got %v, want %q", row.name, tag, err, row.refusal)
+				}
+			}
+		}
+	})
+}
+
+func TestKeylessSignatureOutlivesItsCertificateButNotItsRoot(t *testing.T) {
+	inBothFormats(t, "", func(b *bench) {
+		p := newPipeline(b.image, signaturePredicate)
+		b.must(b.trust(p.signer))
+		b.attach(b.sign("release", b.image))
+		b.attachKeyless(p.sign(b.format))
+		time.Sleep(11 * time.Minute)
+		b.must(b.setTag("signed"))
+		p.signer.TrustedRoot = sigstoretest.New().TrustedRoot()
+		b.must(b.trust(p.signer))
+		b.refuses("signed", oci.ErrDenied, "stale")
+		if report, err := b.VerifyAllTags(b.t.Context()); err != nil || report.Failed != 1 {
+			b.t.Errorf("got %+v, %v", report, err)
+		}
+	})
+}
+
+func TestKeylessProofsDoNotCoverAnotherPayload(t *testing.T) {
+	inBothFormats(t, "", func(b *bench) {
+		for tag, predicateType := range map[string]string{"signed": signaturePredicate, "attested": scanPassed} {
+			p := newPipeline(digest.FromString("other"), predicateType)
+			p.dropLogs() // so that only the signature binds the payload
+			b.must(b.trust(p.signer))
+			encodeStatement := func(d digest.Digest) string {
+				return base64.StdEncoding.EncodeToString([]byte(buildStatement(d, predicateType, time.Time{})))
+			}
+			l := p.sign(b.format)
+			l.Content = []byte(strings.NewReplacer(p.image.String(), b.image.String(), encodeStatement(p.image), encodeStatement(b.image)).Replace(string(l.Content)))
+			b.attachKeyless(l)
+			b.refuses(tag, oci.ErrDenied, "failed to verify signature")
+		}
+	})
+}
+
+func TestCachedClaimsDependOnTheAnnotations(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, "")
+		p := newPipeline(b.image, scanPassed)
+		p.padding = smallFileSize
+		b.must(b.trust(p.signer))
+		l := p.sign(b.format)
+		for _, entry := range []string{"", l.Annotations[logEntryAnnotation], ""} {
+			l.Annotations[logEntryAnnotation] = entry
+			b.attachKeyless(l)
+			if verified, _ := b.VerifyImage(t.Context(), "app", b.image); (verified != nil) != (entry != "") {
+				t.Errorf("with the log entry %.20q: %+v", entry, verified)
+			}
+		}
+	})
+}
+
+func TestMalformedKeylessFiles(t *testing.T) {
+	inBothFormats(t, "", func(b *bench) {
+		p := newPipeline(b.image, scanPassed)
+		b.must(b.trust(p.signer))
+		for _, text := range []string{"{", "{}"} {
+			b.useNewImage()
+			l := p.sign(b.format)
+			if b.isBundle {
+				l.Content = []byte(text)
+			} else {
+				l.Annotations[logEntryAnnotation] = text
+			}
+			b.attachKeyless(l)
+			b.refuses("attested", oci.ErrDenied, "cannot be read as a keyless signature")
+		}
+	})
+}
+
+func TestOversizedProofsAreNotDecoded(t *testing.T) {
+	t.Parallel()
+	text := `{"verificationMaterial":{"tlogEntries":[` + strings.Repeat("{},", maxProofsSize) + "{}]}}"
+	for _, f := range []signedFile{{mediaType: bundleTypePrefix}, {mediaType: envelopeType, proofs: layerProofs{logEntry: text}}} {
+		if _, err := f.parseBundle([]byte(text)); !errors.Is(err, errLargeProofs) {
+			t.Errorf("%s: %v", f.mediaType, err)
+		}
+	}
+}
+
+func TestMistakesInAnIdentity(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, "")
+		for _, row := range []struct {
+			change func(*pipeline)
+			want   string
+		}{
+			{func(p *pipeline) { p.signer.Keys = encodeKey(deriveKey("a")) }, "either keys"},
+			{func(p *pipeline) { p.signer.Subject = "" }, "either keys"},
+			{func(p *pipeline) { p.signer.Issuer = "https://*" }, "exact URL"},
+			{func(p *pipeline) { p.signer.Subject = "*" }, "owner open"},
+			{func(p *pipeline) { p.signer.Subject = "ann@acme.example*" }, "owner open"},
+			{func(p *pipeline) { p.signer.Subject = "https://git.example/acme*" }, "owner open"},
+			{func(p *pipeline) { p.signer.Source = "https://git.example/*" }, "owner open"},
+			{func(p *pipeline) { p.signer.Subject = "https://git.example/*/till/*" }, "only at its end"},
+			{func(p *pipeline) { p.signer.Subject = "a b" }, "no spaces"},
+			{func(p *pipeline) { p.signer.TrustedRoot = "root.json" }, "trustedRootFrom"},
+			{func(p *pipeline) { p.signer.TrustedRoot += "{" }, "is not JSON"},
+			{func(p *pipeline) { p.signer.TrustedRoot += `{"signed":{}}` }, "document 2: it is not a trusted_root.json"},
+			{func(p *pipeline) { p.signer.TrustedRoot = strings.Repeat(p.TrustedRoot(), 5) }, "more than 4"},
+			{func(p *pipeline) { p.signer.TrustedRoot += strings.Repeat("x", maxRootsSize) }, "larger than 128 KiB"},
+			{func(p *pipeline) { p.TimestampKey = nil; p.dropLogs() }, "neither a log nor"},
+			{func(*pipeline) { b.cfg.FeatureLevel = func() uint32 { return metadata.LevelKeyless - 1 } }, "all members run version 0.7.0"},
+		} {
+			p := newPipeline("", "")
+			row.change(p)
+			if err := b.trust(p.signer); !strings.Contains(fmt.Sprint(err), row.want) {
+				t.Errorf("got %v, want %q", err, row.want)
+			}
+		}
+	})
+}
+
+func TestOlderCertificatesNameTheirSource(t *testing.T) {
+	t.Parallel()
+	id := readIdentity(&certificate.Summary{SubjectAlternativeName: ciWorkflow, Extensions: certificate.Extensions{GithubWorkflowRepository: "acme/till"}})
+	if id.source != ciSource {
+		t.Errorf("got %s", id)
+	}
+}
+
+// FuzzKeylessFile checks that no change of a file or its annotations yields a claim that the identity has not made.
+func FuzzKeylessFile(f *testing.F) {
+	p := newPipeline(digest.FromString("image"), scanPassed)
+	ci, _ := compileSigner(p.signer)
+	stranger := *p
+	stranger.id.Source += "2"
+	stranger.predicateType = signaturePredicate
+	for _, l := range []sigstoretest.Layer{p.sign(format{true}), p.sign(format{}), stranger.sign(format{true}), stranger.sign(format{})} {
+		a := l.Annotations
+		f.Add(l.MediaType, l.Content, a[signatureAnnotation], a[certificateAnnotation], a[logEntryAnnotation], a[timestampAnnotation])
+	}
+	f.Fuzz(func(t *testing.T, mediaType string, content []byte, signature, leaf, entry, stamp string) {
+		file := signedFile{mediaType: mediaType, signature: signature, proofs: layerProofs{leaf, entry, stamp}}
+		claims, _ := file.verifyKeyless(t.Context(), content, p.image, []*signer{ci})
+		if len(claims) > 0 && claims[0] != (claim{signer: "ci", predicateType: scanPassed}) {
+			t.Errorf("forged %+v", claims)
+		}
+	})
+}
+
+func FuzzTrustedRoot(f *testing.F) {
+	f.Add(sigstoretest.New().TrustedRoot())
+	f.Fuzz(func(t *testing.T, text string) {
+		s, err := compileSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Subject: ciWorkflow, TrustedRoot: text})
+		if err != nil {
+			return
+		}
+		if stored, err := compileSigner(s.Signer); err != nil || stored.describe() != s.describe() {
+			t.Errorf("the stored form differs: %v", err)
+		}
+	})
+}
