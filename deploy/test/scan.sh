@@ -6,6 +6,8 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 # shellcheck source=deploy/test/scan-databases.sh
 source "$root/deploy/test/scan-databases.sh"
+# shellcheck source=deploy/test/scan-watch.sh
+source "$root/deploy/test/scan-watch.sh"
 
 guide=docs/guides/images/scanning.md
 type=application/vnd.oci.image
@@ -294,7 +296,7 @@ case_plaintext() {
   flotilla robot add scanner "${flags[@]}" >scan.secret
   flotilla apply -f mesh.yaml "${flags[@]}"
   refuses --plaintext scan true --server "http://192.0.2.1:${upstream##*:}"
-  scan '.scanned == 1' --server "http://192.0.2.1:${upstream##*:}" --plaintext
+  scan '.scanned == 2' --server "http://192.0.2.1:${upstream##*:}" --plaintext
   summarize "a mesh without TLS is scanned with --plaintext"
 }
 
@@ -307,6 +309,7 @@ run_story() {
   mkdir "$work/bin" "$work/tmp" "$HOME/.docker"
   say '{"credsStore":"not-installed"}' >"$HOME/.docker/config.json" # must not hide the robot's login
   ln -s "$flotilla" "$work/bin/flotilla"
+  ln -s "$(python3 -c 'import sys; print(sys.executable)')" "$work/bin/python3"
   ln -s "$(PATH=$cache/scanners/bin:$PATH command -v "$scanner")" "$work/bin/"
   export PATH=$work/bin:/usr/bin:/bin GRYPE_CHECK_FOR_APP_UPDATE=false
   cd "$work"
@@ -320,6 +323,7 @@ run_story() {
   export TMPDIR=$work/tmp
   for name in setup states privacy overlap recall sources gaps failures damage plaintext; do
     [[ $name != recall ]] || end shop-2 KILL || true
+    [[ $name != damage ]] || run_watch_cases
     try "$scanner-$name" "case_$name"
     ((failed == 0)) # each case builds on the previous ones
   done
@@ -330,7 +334,7 @@ if [[ ${1:-} == --story ]]; then
   exit
 fi
 (($# > 0)) || set -- trivy grype
-need jq && need sqlite3 && need ip iproute2
+need jq && need sqlite3 && need python3 && need ip iproute2
 if ! PATH=$cache/scanners/bin:$PATH type "$@" >/dev/null 2>&1; then
   command -v micromamba >/dev/null || die "install Trivy 0.70 and Grype 0.110 or later, or micromamba"
   micromamba create -q -y -p "$cache/scanners" -c conda-forge trivy grype

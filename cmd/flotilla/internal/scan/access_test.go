@@ -65,6 +65,7 @@ func TestAdviceFitsTheFailure(t *testing.T) {
 	} {
 		m := newFakeMesh(t, "a")
 		m.mustScan(fakeDriver{})
+		m.use("a", "new") // so that the run has something to save
 		j := m.newJob(fakeDriver{})
 		j.account = row.account
 		j.client = client.New(client.Config{Server: "https://mesh.test", HTTPClient: failingMesh{m, row.route, row.err}})

@@ -24,6 +24,7 @@ type options struct {
 	timeout      time.Duration
 	rescan       bool
 	reset        bool
+	watch        bool
 	asJSON       bool
 }
 
@@ -41,9 +42,13 @@ Log in as the robot that the section "scanning" of the configuration document na
 the mesh's secret. Configure the scanner with its own files and variables, such as TRIVY_SKIP_DB_UPDATE.
 
 Progress is saved every 5 minutes, and on an interrupt. A failed scan keeps the image's earlier findings.
-It causes exit code 1, unless the image is blocked or deleted. Findings do not change the exit code.`,
+It causes exit code 1, unless the image is blocked or deleted. Findings do not change the exit code.
+
+With --watch, the command keeps running, and scans each newly tagged image within seconds. It updates the database
+and retries failed scans every hour. Once it has logged in, errors do not end it, and an interrupt causes exit code 0.`,
 		Example: `  flotilla scan --server https://registry.example --username scanner --password-file scan.secret
-  flotilla scan --scanner grype --repo 'archive/**'`,
+  flotilla scan --scanner grype --repo 'archive/**'
+  flotilla scan --watch --username scanner --password-file scan.secret`,
 		Args: cli.NoArguments,
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
@@ -58,6 +63,7 @@ It causes exit code 1, unless the image is blocked or deleted. Findings do not c
 	cli.AddDurationFlag(f, &o.timeout, "timeout", 15*time.Minute, "time limit for each scan, and for the update of the database")
 	f.BoolVar(&o.rescan, "rescan", false, "skip no image, as after a change of the scanner's settings")
 	f.BoolVar(&o.reset, "reset", false, "discard the stored result, including the findings of blocked and deleted images")
+	f.BoolVar(&o.watch, "watch", false, "keep running, and scan after each push; --rescan and --reset apply once, at the start")
 	cli.AddJSONFlag(c, &o.asJSON)
 	return c
 }
@@ -86,12 +92,18 @@ func (o *options) run(c *cobra.Command) error {
 		client: client.New(config), account: config.Account, scanner: s, patterns: o.patterns, rescan: o.rescan, reset: o.reset,
 		log: c.ErrOrStderr(), bar: progress.On(terminal),
 	}
+	printSummary := func() error { return cli.PrintChangeResult(c, o.asJSON, j.summary, j.summary.String()) }
+	if o.watch {
+		defer j.bar.End()
+		w := &watcher{job: j, printSummary: printSummary, reloadLogin: func() error { return o.reloadLogin(j, config, access) }}
+		return w.watch(c.Context())
+	}
 	err = j.run(c.Context())
 	j.bar.End()
 	if err != nil {
 		return err
 	}
-	if err := cli.PrintChangeResult(c, o.asJSON, j.summary, j.summary.String()); err != nil {
+	if err := printSummary(); err != nil {
 		return err
 	}
 	if j.summary.Failed > 0 {
@@ -142,6 +154,23 @@ func (o *options) resolveLogin() (config client.Config, access registryAccess, e
 		caFile: o.remote.CA, isPlaintext: server.Scheme == "http", isInsecure: o.remote.Insecure,
 	}
 	return config, access, nil
+}
+
+// reloadLogin gives the job and its scanner the password that the file has now.
+func (o *options) reloadLogin(j *job, config client.Config, access registryAccess) error {
+	if o.passwordFile != "" {
+		password, err := readPassword(o.passwordFile)
+		if err != nil {
+			return fmt.Errorf("--password-file: %w", err)
+		}
+		config.Password = password
+		access.password = password
+	}
+	j.client = client.New(config)
+	if j.store != nil {
+		j.store.client = j.client
+	}
+	return access.writeDockerConfig(j.scanner.dir)
 }
 
 func readPassword(file string) (string, error) {

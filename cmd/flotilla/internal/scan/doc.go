@@ -3,6 +3,7 @@
 //
 //	command.go        flags, the robot's login, and output
 //	job.go            one run: what to scan, skip and drop, and when to save
+//	watch.go          --watch: when a round starts, what it scans first, and how often it saves
 //	store.go          reads and replaces the result, also beside other runs
 //	scanner.go        what all scanners share; whether the database covers an image's OS
 //	report.go         what is kept of a report, and its limits

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -29,7 +30,8 @@ type fakeMesh struct {
 	t         *testing.T
 	list      admin.ScanTargets
 	content   map[digest.Digest][]byte
-	history   []admin.TagChange // the newest first
+	history   []admin.TagChange // of the result, the newest first
+	changes   []admin.TagChange // of all repositories, the newest first
 	blocked   digest.Digest
 	onRequest func() error
 }
@@ -56,10 +58,18 @@ func indexOf(name string) digest.Digest { return digest.FromString("index of " +
 func (m *fakeMesh) tag(account string, manifest []byte) {
 	d := digest.FromBytes(manifest)
 	m.content[d] = manifest
+	m.recordChange("scans")
+	if account == "scanner" {
+		m.list.Result = d
+	}
 	if m.list.Open {
 		account = ""
 	}
 	m.history = slices.Insert(m.history, 0, admin.TagChange{Account: account, Digest: d})
+}
+
+func (m *fakeMesh) recordChange(repo string) {
+	m.changes = slices.Insert(m.changes, 0, admin.TagChange{Number: uint64(len(m.changes) + 1), Repository: repo})
 }
 
 func (m *fakeMesh) Do(r *http.Request) (*http.Response, error) {
@@ -80,6 +90,9 @@ func (m *fakeMesh) Do(r *http.Request) (*http.Response, error) {
 	switch route := path.Base(r.URL.Path); {
 	case route == "scan-targets":
 		json.NewEncoder(w).Encode(m.list)
+	case route == "history" && !r.URL.Query().Has("repo"):
+		limit, _ := strconv.Atoi(r.URL.Query().Get("n"))
+		json.NewEncoder(w).Encode(admin.HistoryList{Changes: append([]admin.TagChange{}, m.changes[:min(limit, len(m.changes))]...)})
 	case route == "history":
 		json.NewEncoder(w).Encode(admin.HistoryList{Changes: m.history})
 	case route == "uploads":

@@ -39,14 +39,19 @@ type summary struct {
 	Failed   int       `json:"failed"`
 	Refused  int       `json:"refused"` // blocked, or deleted during the run
 	Skipped  int       `json:"skipped"`
+	Waiting  int       `json:"waiting,omitempty"` // left for a later round of --watch
 }
 
 func (s summary) String() string {
-	return fmt.Sprintf("%d scanned, %d empty, %d failed, %d blocked or deleted, %d already scanned with this database; %s",
-		s.Scanned, s.Empty, s.Failed, s.Refused, s.Skipped, admin.ScanInfo{Database: s.Database}.DescribeAge(time.Now()))
+	waiting := ""
+	if s.Waiting > 0 {
+		waiting = fmt.Sprintf(", %d waiting", s.Waiting)
+	}
+	return fmt.Sprintf("%d scanned, %d empty, %d failed, %d blocked or deleted, %d already scanned with this database%s; %s",
+		s.Scanned, s.Empty, s.Failed, s.Refused, s.Skipped, waiting, admin.ScanInfo{Database: s.Database}.DescribeAge(time.Now()))
 }
 
-// job is one run of the command.
+// job is one run of the command. A watcher uses one job for all its rounds.
 type job struct {
 	client   *client.Client
 	account  string
@@ -68,24 +73,39 @@ func (j *job) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := j.openStore(ctx, list); err != nil {
+		return err
+	}
+	if err := j.prepareScanner(ctx); err != nil {
+		return err
+	}
+	queue := j.planScans(list.Targets, j.isDue)
+	j.store.dropped = j.findGoneImages(ctx, list)
+	return j.scanAll(ctx, queue)
+}
+
+// openStore loads the stored result. After an error, the job keeps the store that it had.
+func (j *job) openStore(ctx context.Context, list admin.ScanTargets) error {
 	if list.Open {
 		if err := j.scanner.pullAs(list.Scanning.Robot); err != nil {
 			return err
 		}
 	}
-	j.store = &store{client: j.client, repo: list.Scanning.Repository, robot: list.Scanning.Robot, isOpen: list.Open}
-	if err := j.store.load(ctx, list.Result, j.reset); err != nil {
+	s := &store{client: j.client, repo: list.Scanning.Repository, robot: list.Scanning.Robot, isOpen: list.Open}
+	if err := s.load(ctx, list.Result, j.reset); err != nil {
 		return err
 	}
+	j.store = s
+	return nil
+}
+
+func (j *job) prepareScanner(ctx context.Context) error {
 	j.bar.Show(0, 0, "preparing the scanner's database")
 	j.scanner.warn = j.warn
 	if err := j.scanner.prepare(ctx); err != nil {
 		return errors.New(cli.QuoteIfUnprintable(err.Error()))
 	}
-	j.summary = summary{Scanner: j.scanner.version.scanner, Database: j.scanner.version.databaseAt}
-	queue := j.planScans(list.Targets)
-	j.store.dropped = j.findGoneImages(ctx, list)
-	return j.scanAll(ctx, queue)
+	return nil
 }
 
 // fetchTargets returns what to scan, unless the mesh would ignore or refuse the result.
@@ -113,11 +133,11 @@ func explainRefusal(repo, reason string) error {
 
 // planScans returns the manifests to scan. New ones come first, and then those that have waited longest, so that
 // runs that are always cut short still reach every image.
-func (j *job) planScans(targets []admin.ScanTarget) (queue []digest.Digest) {
+func (j *job) planScans(targets []admin.ScanTarget, isDue func(digest.Digest) bool) (queue []digest.Digest) {
 	images := j.store.result.Images
 	j.targets = map[digest.Digest][]admin.ScanTarget{}
 	for _, t := range targets {
-		if j.targets[t.Digest] == nil && (j.rescan || !j.isCurrent(images[t.Digest])) {
+		if j.targets[t.Digest] == nil && isDue(t.Digest) {
 			queue = append(queue, t.Digest)
 		}
 		j.targets[t.Digest] = append(j.targets[t.Digest], t)
@@ -125,10 +145,12 @@ func (j *job) planScans(targets []admin.ScanTarget) (queue []digest.Digest) {
 	for d, image := range images {
 		images[d] = addNames(image, j.targets[d])
 	}
-	j.summary.Skipped = len(j.targets) - len(queue)
+	j.summary = summary{Scanner: j.scanner.version.scanner, Database: j.scanner.version.databaseAt, Skipped: len(j.targets) - len(queue)}
 	slices.SortStableFunc(queue, func(a, b digest.Digest) int { return images[a].AttemptedAt.Compare(images[b].AttemptedAt) })
 	return queue
 }
+
+func (j *job) isDue(d digest.Digest) bool { return j.rescan || !j.isCurrent(j.store.result.Images[d]) }
 
 // isCurrent reports whether this scanner has scanned the image with this database, or with a newer one. A database
 // with a date in the future is not newer.
@@ -176,34 +198,49 @@ func (j *job) findGoneImages(ctx context.Context, list admin.ScanTargets) map[di
 	return gone
 }
 
-func (j *job) scanAll(ctx context.Context, queue []digest.Digest) error {
+// newSaveContext returns a context that ends stopTimeout after ctx.
+func newSaveContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	saveCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(stopTimeout, cancel) })
-	defer stop()
+	return saveCtx, func() {
+		stop()
+		cancel()
+	}
+}
+
+func (j *job) scanAll(ctx context.Context, queue []digest.Digest) error {
+	saveCtx, cancel := newSaveContext(ctx)
+	defer cancel()
 
 	savedAt := time.Now()
-	for n, d := range queue {
+	for n := range queue {
 		if time.Since(savedAt) >= saveInterval {
 			if err := j.save(saveCtx); err != nil { // the next save includes these scans
 				j.warn(err)
 			}
 			savedAt = time.Now()
 		}
-		target := j.targets[d][0]
-		name := strings.TrimSpace(target.Repository + "@" + cli.ShortDigest(d) + " " + cli.QuoteIfUnprintable(target.Platform))
-		j.bar.Show(int64(n), int64(len(queue)), name)
-		outcome, isInterrupted := j.scanOne(ctx, target)
-		if isInterrupted {
+		if _, isInterrupted := j.scanAndLog(ctx, queue, n); isInterrupted {
 			if err := j.save(saveCtx); err != nil {
 				return err
 			}
 			return fmt.Errorf("interrupted after %d of %d scans, which are saved", n, len(queue))
 		}
+	}
+	return j.save(saveCtx)
+}
+
+// scanAndLog is scanOne for queue[n], with its progress and its line of output.
+func (j *job) scanAndLog(ctx context.Context, queue []digest.Digest, n int) (outcome scanresult.Image, isInterrupted bool) {
+	target := j.targets[queue[n]][0]
+	name := strings.TrimSpace(target.Repository + "@" + cli.ShortDigest(target.Digest) + " " + cli.QuoteIfUnprintable(target.Platform))
+	j.bar.Show(int64(n), int64(len(queue)), name)
+	outcome, isInterrupted = j.scanOne(ctx, target)
+	if !isInterrupted {
 		j.bar.Clear()
 		fmt.Fprintf(j.log, "[%d/%d] %s: %s\n", n+1, len(queue), name, describeOutcome(outcome))
 	}
-	return j.save(saveCtx)
+	return outcome, isInterrupted
 }
 
 // scanOne scans a manifest and records the outcome, unless the run is interrupted.
@@ -278,9 +315,14 @@ func describeOutcome(image scanresult.Image) string {
 	return findings + ", " + image.OS
 }
 
-func (j *job) save(ctx context.Context) error {
+// mergeScans moves the unsaved scans into the store's result, in memory.
+func (j *job) mergeScans() {
 	j.store.result = j.mergeWithinLimits()
 	j.unsaved = nil
+}
+
+func (j *job) save(ctx context.Context) error {
+	j.mergeScans()
 	err := j.store.save(ctx)
 	if client.StatusCode(err) == http.StatusForbidden {
 		return explainRefusal(j.store.repo, err.Error())

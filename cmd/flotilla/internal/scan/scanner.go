@@ -51,7 +51,7 @@ type scanner struct {
 	host     string
 	dir      string
 	version  version
-	coverage map[operatingSystem]coverage // the outcomes of this run's probes
+	coverage map[operatingSystem]coverage // the outcomes of the probes of this database
 	warn     func(error)                  // set before prepare
 }
 
@@ -79,6 +79,7 @@ func newScanner(name string, access registryAccess, dir string, timeout time.Dur
 // prepare lets the scanner update its database, and reads its date. It scans an empty SBOM for that, because the
 // scanners' commands for updates do not follow the settings for offline use.
 func (s *scanner) prepare(ctx context.Context) (err error) {
+	clear(s.coverage)
 	if _, updateErr := s.probe(ctx, operatingSystem{}, true); updateErr != nil {
 		if _, err := s.probe(ctx, operatingSystem{}, false); err != nil {
 			return fmt.Errorf("the scanner cannot start, or has no usable database: %w", updateErr)

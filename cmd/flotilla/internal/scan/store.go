@@ -8,7 +8,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"reflect"
 	"slices"
 	"time"
 
@@ -25,6 +27,8 @@ const (
 	historyLimit    = 100 // changes of the tag that are searched for unmerged results
 	maxSaveAttempts = 10
 	maxManifestSize = 64 << 10
+	// unchangedTTL is the age from which a result is saved again without a change, because status judges scans by its date.
+	unchangedTTL = 30 * time.Minute
 )
 
 // store holds the result of a run, and keeps it in the mesh.
@@ -41,6 +45,10 @@ type store struct {
 	result     *scanresult.Result
 	superseded []digest.Digest             // stored results that result includes or discards
 	dropped    map[digest.Digest]time.Time // images to omit, unless they have an attempt after this time
+
+	taggedDigest digest.Digest      // what the tag named at the last load or save; "" if that is uncertain
+	tagged       *scanresult.Result // the content of taggedDigest, or nil
+	pushedSize   int                // of the last result that this store has pushed, in bytes
 }
 
 // load merges the stored results, or discards them unread. current, if set, may be older than the history.
@@ -57,8 +65,49 @@ func (s *store) load(ctx context.Context, current digest.Digest, discard bool) e
 		s.superseded = stored
 		return nil
 	}
+	if current != "" && stored[0] == current {
+		hasMerged, err := s.mergeStored(ctx, stored[:1])
+		if err != nil {
+			return err
+		}
+		if hasMerged {
+			s.markAsTagged(current)
+		}
+	}
 	_, err = s.mergeStored(ctx, stored)
 	return err
+}
+
+// markAsTagged records that the tag names d, whose content is the present result.
+func (s *store) markAsTagged(d digest.Digest) {
+	s.taggedDigest = d
+	s.tagged = &scanresult.Result{UpdatedAt: s.result.UpdatedAt, Findings: s.result.Findings, Images: maps.Clone(s.result.Images)}
+}
+
+// hasChanges reports whether the result says anything that the tagged one does not. The result must come from scanresult.Merge.
+func (s *store) hasChanges() bool {
+	isSame := func(a, b scanresult.Image) bool {
+		return reflect.DeepEqual(omitVolatileFields(a), omitVolatileFields(b))
+	}
+	isSameFinding := func(a, b scanresult.Finding) bool { return reflect.DeepEqual(a, b) }
+	return s.tagged == nil || !maps.EqualFunc(s.result.Images, s.tagged.Images, isSame) ||
+		!slices.EqualFunc(s.result.Findings, s.tagged.Findings, isSameFinding)
+}
+
+// omitVolatileFields removes what differs between two attempts with the same outcome. A scanner's errors have times and
+// temporary paths.
+func omitVolatileFields(image scanresult.Image) scanresult.Image {
+	image.AttemptedAt = time.Time{}
+	image.ScannedAt = time.Time{}
+	if hasScannerFailed(image) {
+		image.Error = "failed"
+	}
+	return image
+}
+
+// hasScannerFailed reports whether the last attempt failed although the image was neither blocked nor deleted.
+func hasScannerFailed(image scanresult.Image) bool {
+	return image.Error != "" && !image.IsRefused()
 }
 
 // listResults returns the undeleted results that the robot has tagged, the newest first.
@@ -132,34 +181,49 @@ func suggestReset(err error) error {
 	return fmt.Errorf("%w; if this persists, flotilla scan --reset discards it", err)
 }
 
-// save tags a result that includes those of all other runs, and deletes these.
+// save leaves one result in the mesh. It pushes none that only repeats a recent one, because each push is an event that
+// may start the next run through a webhook.
 func (s *store) save(ctx context.Context) error {
+	if s.hasChanges() || time.Since(s.tagged.UpdatedAt).Abs() > unchangedTTL {
+		s.taggedDigest = ""
+		s.tagged = nil
+		own, err := s.tagMergedResult(ctx)
+		if err != nil {
+			return err
+		}
+		s.markAsTagged(own)
+	}
+	return s.deleteSuperseded(ctx, s.taggedDigest)
+}
+
+// tagMergedResult tags a result that includes those of all other runs.
+func (s *store) tagMergedResult(ctx context.Context) (digest.Digest, error) {
 	var own digest.Digest
 	for range maxSaveAttempts {
 		stored, err := s.listResults(ctx)
 		if err != nil {
-			return err
+			return "", err
 		}
 		if own != "" && len(stored) == 0 {
-			return fmt.Errorf("the history of %s lacks the new result; %s needs the right to list that repository", s.repo, s.robot)
+			return "", fmt.Errorf("the history of %s lacks the new result; %s needs the right to list that repository", s.repo, s.robot)
 		}
 		if own != "" && stored[0] != own { // the run that has displaced own merges it
-			return s.deleteSuperseded(ctx, own)
+			return own, nil
 		}
 		hasMerged, err := s.mergeStored(ctx, stored)
 		if err != nil {
-			return err
+			return "", err
 		}
 		if own != "" && !hasMerged {
-			return s.deleteSuperseded(ctx, own)
+			return own, nil
 		}
 		own, err = s.pushResult(ctx)
 		if err != nil {
-			return err
+			return "", err
 		}
 		s.superseded = append(s.superseded, own)
 	}
-	return errors.New("other runs keep replacing the result; the next run merges them all")
+	return "", errors.New("other runs keep replacing the result; the next run merges them all")
 }
 
 func (s *store) omitDropped(result *scanresult.Result) {
@@ -177,6 +241,7 @@ func (s *store) pushResult(ctx context.Context) (digest.Digest, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w; scan fewer images or let the scanner ignore more, and start again with --reset", err)
 	}
+	s.pushedSize = len(layer)
 	pusher := s.client.Pusher()
 	for _, blob := range [][]byte{v1.DescriptorEmptyJSON.Data, layer} {
 		if err := pusher.PushBlob(ctx, s.repo, digest.FromBytes(blob), bytes.NewReader(blob)); err != nil {
