@@ -56,6 +56,8 @@ func checkSelectors(objects []object) (errs []error) {
 		switch o := o.(type) {
 		case *apps.StatefulSet:
 			selector = o.Spec.Selector
+		case *apps.Deployment:
+			selector = o.Spec.Selector
 		case *apps.DaemonSet:
 			selector = o.Spec.Selector
 		case *policy.PodDisruptionBudget:

@@ -15,6 +15,8 @@ func podOf(o object) *core.PodTemplateSpec {
 	switch o := o.(type) {
 	case *apps.StatefulSet:
 		return &o.Spec.Template
+	case *apps.Deployment:
+		return &o.Spec.Template
 	case *apps.DaemonSet:
 		return &o.Spec.Template
 	case *batch.Job:

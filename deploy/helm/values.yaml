@@ -164,6 +164,7 @@ restore:
 scan:
   enabled: false
   schedule: "17 * * * *"
+  watch: false # a Deployment that scans after each push, instead of the CronJob
   scanner: trivy # or grype
   images: # append @sha256:... to pin one
     trivy: ghcr.io/aquasecurity/trivy:0.70.0

@@ -57,6 +57,16 @@ func TestScanServiceIsIsolatedAndOff(t *testing.T) {
 	if scan["WantedBy"] != nil || readDirectives(t, g, "flotilla-scan.timer")["WantedBy"] == nil {
 		t.Error("only the timer must be a unit that can be enabled")
 	}
+	watch := readDirectives(t, g, "flotilla-scan-watch.service")
+	for key, want := range scan {
+		mayDiffer := slices.Contains([]string{"Description", "Type", "ExecStart", "TimeoutStartSec"}, key)
+		if got, isSet := watch[key]; !mayDiffer && !strings.HasPrefix(key, "#") && (!isSet || !slices.Equal(got, want)) {
+			t.Errorf("the watcher's %s is %q, want %q", key, got, want)
+		}
+	}
+	if !slices.Equal(watch["ExecStart"], slices.Insert(scan["ExecStart"], 2, "--watch")) {
+		t.Errorf("the watcher runs %q", watch["ExecStart"])
+	}
 	hasPrivateSettings := slices.ContainsFunc(g.files, func(f *files.Content) bool {
 		return "-"+f.Destination == scan["EnvironmentFile"][0] && f.Type == files.TypeConfigNoReplace && f.FileInfo.Mode == 0o600
 	})

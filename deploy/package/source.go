@@ -135,7 +135,10 @@ func (s *source) documents() error {
 
 // readServiceFiles reads the units and their settings. Those of the scanner are private, because they may have its tokens.
 func (s *source) readServiceFiles(dir string) (err error) {
-	s.units = []file{{"flotilla.service", nil, 0o644}, {"flotilla-scan.service", nil, 0o644}, {"flotilla-scan.timer", nil, 0o644}}
+	s.units = []file{
+		{"flotilla.service", nil, 0o644},
+		{"flotilla-scan.service", nil, 0o644}, {"flotilla-scan.timer", nil, 0o644}, {"flotilla-scan-watch.service", nil, 0o644},
+	}
 	s.configs = []file{{"flotilla.env", nil, 0o644}, {"scan.env", nil, 0o600}}
 	for _, group := range [][]file{s.units, s.configs} {
 		for i, f := range group {

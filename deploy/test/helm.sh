@@ -345,6 +345,10 @@ understood "Grype" "${scan[@]}" --set 'scan.scanner=grype,scan.cache.existingCla
 holds "comes from its makers" 'image: "ghcr.io/anchore/grype:'
 holds "scans more, over TLS" '"--insecure-tls","--repo=base/\*"\]$'
 lacks "uses the existing claim" '^kind: PersistentVolumeClaim|component: bind'
+understood "a watcher" "${scan[@]}" -s templates/scan.yaml --set scan.watch=true
+holds "is a Deployment" '^kind: Deployment$'
+holds "that watches" '"--watch"'
+lacks "and has no job, and nothing of the nodes" '^kind: (Cron)?Job|restartPolicy: Never|flotilla-mesh|65532'
 refused "a scan without a robot" 'needs scanning.robot' --set scan.enabled=true
 refused "a scan without a secret" 'set scan.secretFrom' --set scan.enabled=true,scanning.robot=scanner
 refused "a scan as the nodes' user" 'must differ' "${scan[@]}" --set podSecurityContext.runAsUser=65533
@@ -407,6 +411,8 @@ understood "teams, groups and an auditor" --set admin.passwordFrom=admin \
   --set-json 'teams=[{"name": "shop", "admins": ["group:leads"]}],accounts=[{"name": "ann", "groups": ["leads"], "passwordFrom": "ann"}]' \
   --set-json 'policy.rules=[{"who": ["ann"], "repositories": ["**"], "allow": ["audit"]}]'
 holds "are in the document" '^    teams:$'
+understood "an identity" --set-json 'signers=[{"name": "ci", "issuer": "https://id.example", "subject": "a@b.example", "trustedRootFrom": "sigstore"}]'
+holds "has its root from a secret" 'file: secrets/sigstore/trusted_root.jsonl'
 understood "keys from secrets" --set-json 'signers=[{"name": "release", "keysFrom": "cosign"}]' \
   --set-json 'trust=[{"issuer": "https://id.example", "audience": "a", "keysFrom": "issuer", "robots": []}]'
 holds "a signer's are in the key cosign.pub" 'file: secrets/cosign/cosign.pub'

@@ -45,7 +45,7 @@ would need a section that they leave to commands.
 {{- $defaultKeys := dict
   "passwordFrom" "password" "usernameFrom" "username"
   "clientCertFrom" "tls.crt" "clientKeyFrom" "tls.key" "caFrom" "ca.crt" "urlFrom" "url"
-  "rootCertBundleFrom" "tls.crt" "jwksFrom" "jwks.json"
+  "rootCertBundleFrom" "tls.crt" "jwksFrom" "jwks.json" "trustedRootFrom" "trusted_root.jsonl"
 -}}
 {{- range $name := list "accounts" "robots" "upstreams" "signers" "webhooks" "login" "trust" "tokenServer" -}}
   {{- $_ := set $defaultKeys "keysFrom" (eq $name "signers" | ternary "cosign.pub" "jwks.json") -}}

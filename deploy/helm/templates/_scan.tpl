@@ -30,7 +30,9 @@
 {{- /* Fields of the spec of a pod that mounts the scanner's cache. */ -}}
 {{- define "flotilla.scanPodDefaults" -}}
 {{- $values := set (omit .Values "podSecurityContext") "podSecurityContext" .Values.scan.podSecurityContext -}}
-{{ include "flotilla.jobPodDefaults" (dict "Values" $values) }}
+{{- $defaults := include "flotilla.jobPodDefaults" (dict "Values" $values) -}}
+{{- if .Values.scan.watch }}{{ $defaults = set (fromYaml $defaults) "restartPolicy" "Always" | toYaml }}{{ end -}}
+{{ $defaults }}
 automountServiceAccountToken: false
 {{- end -}}
 
@@ -40,6 +42,7 @@ automountServiceAccountToken: false
 {{- $secret := include "flotilla.scanSecret" . | fromJson -}}
 {{- $args := list "scan" (print "--scanner=" $scan.scanner) (print "--username=" .Values.scanning.robot) "--password-file=/etc/flotilla/robot/secret" -}}
 {{- $args = concat $args (include "flotilla.serverArgs" . | fromYamlArray) -}}
+{{- if $scan.watch }}{{ $args = append $args "--watch" }}{{ end -}}
 {{- range $scan.repositories }}{{ $args = append $args (print "--repo=" .) }}{{ end -}}
 {{- /* The program of Grype's image is /grype. */ -}}
 {{- $env := dict "PATH" "/usr/local/bin:/usr/bin:/bin:/" "HOME" "/tmp" "XDG_CACHE_HOME" "/cache" -}}

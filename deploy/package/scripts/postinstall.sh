@@ -25,6 +25,7 @@ if [ -d /run/systemd/system ]; then
       systemctl restart flotilla.service
     fi || echo "flotilla did not start again: see journalctl -u flotilla" >&2
   fi
+  systemctl try-restart flotilla-scan-watch.service || echo "the scan did not start again: see journalctl -u flotilla-scan-watch" >&2
 fi
 
 # The first start creates a mesh, unless the settings say which one to join. So it waits for the administrator.

@@ -77,21 +77,23 @@ END
   publish_image "$work/images/trivy" trivy:1
 }
 
-# push_vulnerable_app: the robot pushes team/vulnerable, which has the lodash of CVE-2099-0001.
+# push_vulnerable_app NAME: the robot pushes team/NAME, which has the lodash of CVE-2099-0001.
 push_vulnerable_app() {
-  local folder=$work/images/vulnerable.files/app/node_modules/lodash
+  local folder=$work/images/$1.files/app/node_modules/lodash
   mkdir -p "$folder"
   say '{"name":"lodash","version":"4.17.20"}' >"$folder/package.json"
-  push_app vulnerable
+  push_app "$1"
 }
 
-names_vulnerable_app() { manage vulnerabilities CVE-2099-0001 | grep -F team/vulnerable; }
+names_vulnerable_app() { manage vulnerabilities CVE-2099-0001 | grep -F "team/$1"; }
+
+has_watcher_run() { kubectl logs deployment/flotilla-scan -c scan | grep -F 'already scanned'; }
 
 case_scan() {
   need_release
   forget_release # its values change
   publish_scanner
-  push_vulnerable_app
+  push_vulnerable_app vulnerable
   kubectl create secret generic scanner "--from-literal=password=$(openssl rand -hex 32)"
   cat >"$work/scan.yaml" <<END
 robots:
@@ -111,8 +113,15 @@ END
   eventually "$timeout" is_scanner_known
   upgrade_release --set 'scan.schedule=* * * * *'
   await_scheduled_run scan
-  eventually 60 names_vulnerable_app
-  summarize "the CronJob ran Trivy as the robot, and \"flotilla vulnerabilities\" names the image with its finding"
+  eventually 60 names_vulnerable_app vulnerable
+
+  upgrade_release --set scan.watch=true
+  equal "$(kubectl get cronjob flotilla-scan --ignore-not-found -o name)" ''
+  eventually "$timeout" has_watcher_run
+  push_vulnerable_app watched
+  eventually 120 names_vulnerable_app watched
+  kubectl logs deployment/flotilla-scan -c scan | grep -F team/watched@
+  summarize "the CronJob ran Trivy as the robot, the Deployment scanned a later push, and \"flotilla vulnerabilities\" names both images"
 }
 
 is_scanner_known() {

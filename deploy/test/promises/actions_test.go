@@ -147,6 +147,8 @@ var actions = map[string]action{
 	"run-promoted": {run: (*world).runPromotedImage},
 	"await-use":    {run: (*world).awaitUseAtSite},
 	"scan":         {run: (*world).scanImages},
+	"push-watched": {run: (*world).pushWhileWatching},
+	"release-as":   {run: (*world).releaseAsIdentity},
 	"scan-pull":    {run: (*world).pullAsScanner},
 	"vulnerable":   {run: (*world).findVulnerable},
 	"check-source": {run: (*world).checkSourceSearch},

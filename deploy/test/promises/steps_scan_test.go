@@ -3,6 +3,7 @@
 package promises
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -18,6 +19,7 @@ import (
 const (
 	plantedVulnerability = "CVE-2099-0001"
 	plantedSource        = "openssl"
+	scanCommand          = "scan --password-file scan.secret --username " + robotName
 )
 
 // fakeTrivy takes the date of its database, the digest of the only vulnerable manifest, the vulnerability, and whether the
@@ -34,17 +36,45 @@ echo '{"SchemaVersion":2,"Metadata":{"OS":{'$os'}},"Results":[{"Packages":['$pac
 // scanImages runs "flotilla scan" with a new database, in which only the last platform of the step's image is vulnerable.
 // With how=end-of-life, its OS gets no new advisories either.
 func (w *world) scanImages(ctx context.Context, s step) error {
-	m := w.nodeAt(s.at)
-	vulnerable := buildImage(s.image).lastPlatform().Digest
-	scanner := fmt.Appendf(nil, fakeTrivy, time.Now().Format(time.RFC3339Nano), vulnerable, plantedVulnerability, s.how == "end-of-life")
-	err := errors.Join(
-		os.WriteFile(filepath.Join(w.dir, "trivy"), scanner, 0o700),
-		os.WriteFile(filepath.Join(w.dir, "scan.secret"), []byte(m.registry.password), 0o600),
-	)
+	if err := w.installScanner(s); err != nil {
+		return err
+	}
+	return w.runCommandWith(ctx, w.nodeAt(s.at), []string{"PATH=" + w.dir}, scanCommand)
+}
+
+// pushWhileWatching pushes the step's image after the first round of "flotilla scan --watch", and waits for its finding.
+func (w *world) pushWhileWatching(ctx context.Context, s step) (err error) {
+	if err := w.installScanner(s); err != nil {
+		return err
+	}
+	watcher := w.prepareCommand(ctx, w.nodeAt(s.at), []string{"PATH=" + w.dir}, scanCommand+" --watch --json")
+	rounds, err := watcher.StdoutPipe()
 	if err != nil {
 		return err
 	}
-	return w.runCommandWith(ctx, m, []string{"PATH=" + w.dir}, "scan --password-file scan.secret --username "+robotName)
+	if err := watcher.Start(); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, watcher.Process.Signal(os.Interrupt), watcher.Wait()) }()
+	if _, err := bufio.NewReader(rounds).ReadString('\n'); err != nil {
+		return err
+	}
+	s.action = "push"
+	if err := w.pushImage(ctx, s); err != nil {
+		return err
+	}
+	return require(ctx, func() error { return w.findVulnerable(ctx, step{image: s.image, how: "anywhere"}) })
+}
+
+// installScanner writes the scanner of scanImages, and the robot's secret.
+func (w *world) installScanner(s step) error {
+	m := w.nodeAt(s.at)
+	vulnerable := buildImage(s.image).lastPlatform().Digest
+	scanner := fmt.Appendf(nil, fakeTrivy, time.Now().Format(time.RFC3339Nano), vulnerable, plantedVulnerability, s.how == "end-of-life")
+	return errors.Join(
+		os.WriteFile(filepath.Join(w.dir, "trivy"), scanner, 0o700),
+		os.WriteFile(filepath.Join(w.dir, "scan.secret"), []byte(m.registry.password), 0o600),
+	)
 }
 
 // pullAsScanner pulls with the robot's login, as a real scanner would.
