@@ -22,7 +22,7 @@ run_cosign() {
     bundles) flags=(--use-signing-config=false) ;;
     tags) flags=(--use-signing-config=false --new-bundle-format=false) ;;
   esac
-  "$program" "$1" --yes "${flags[@]}" --identity-token "$(encode <<<'{"alg":"ES256"}').$claims.AAAA" --allow-http-registry \
+  "$program" "$1" --yes "${flags[@]}" --identity-token "$(encode <<<'{"alg":"RS256"}').$claims.AAAA" --allow-http-registry \
     --fulcio-url "$sigstore" --rekor-url "$sigstore" --timestamp-server-url "$sigstore/api/v1/timestamp" "${@:2}" "${public[2]}/$image"
 }
 
@@ -87,7 +87,7 @@ case_refuses() {
 
 case_roots() {
   manage verify
-  manage get --all >exported.yaml
+  manage get --all | grep -v '^#' >exported.yaml
   manage apply -f exported.yaml 2>&1 | tee said
   equal "$(grep -c 'signer: ' said)" 0
   curl -sSf "$sigstore/trusted_root.json" >trusted_root.jsonl
