@@ -33,6 +33,7 @@ type dependencies struct {
 	rollbacks rollbackExpander
 	site      siteInspector  // nil if only EdgeSite tells of a site
 	space     spaceExplainer // nil if nothing says why space is not freed
+	versions  versionReader  // nil if pages name images only by their digests
 
 	canMoveUploads      bool // a session can move to a node that has room
 	canClassifyPatterns bool // the result of ClassifyPattern is exact
@@ -54,6 +55,7 @@ func resolveDependencies(cfg Config) dependencies {
 		rollbacks: resolve[rollbackExpander](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
 		site:      resolve[siteInspector](cfg.Log, cfg.Admin.Site, nil),
 		space:     resolve[spaceExplainer](cfg.Log, cfg.Admin.Explainer, nil),
+		versions:  resolve[versionReader](cfg.Log, cfg.Admin.Releases, nil),
 	}
 	_, d.canMoveUploads = cfg.Uploads.(fullUploads)
 	_, d.canClassifyPatterns = cfg.Mirror.(fullMirror)

@@ -106,6 +106,7 @@
 //	page_tag_forms.go   the forms that then do it
 //	page_releases.go    the page of releases, and the preview and form of a rollback or an undo
 //	page_mesh.go        the access and upstreams pages
+//	page_fleet.go       the rollouts and sites on the home page
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image
 //	page_vulnerabilities.go  the search for a vulnerability or a package
 //	page_space.go       space, quotas and untagged images

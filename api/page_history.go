@@ -51,7 +51,9 @@ func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error
 	if err != nil {
 		return err
 	}
-	for _, c := range s.toChangeViews(r, found.Items) {
+	changes := s.toChangeViews(r, found.Items)
+	s.addVersionTags(found.Items, changes)
+	for _, c := range changes {
 		date := c.Time.UTC().Truncate(24 * time.Hour)
 		if n := len(view.Days); n == 0 || !view.Days[n-1].Date.Equal(date) {
 			view.Days = append(view.Days, web.Day{Date: date})
@@ -69,9 +71,32 @@ func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// listRecentTags returns the most recently set tags that still exist, with the zones that hold their
+// versionReader names images by tags that have never moved.
+type versionReader interface {
+	ReadVersionTags(images []ImageID) (map[ImageID]string, error)
+}
+
+// addVersionTags names both images of each move. shown has the views of changes, whose tags the client may list.
+func (s *server) addVersionTags(changes []metadata.NameChange, shown []web.Change) {
+	if s.versions == nil {
+		return
+	}
+	var images []ImageID
+	for i, c := range changes {
+		if shown[i].Kind == admin.ChangeMoved {
+			images = append(images, ImageID{Repository: c.Repository, Digest: c.Before}, ImageID{Repository: c.Repository, Digest: c.Digest})
+		}
+	}
+	versions, _ := s.versions.ReadVersionTags(images) // the page is of use with digests
+	for i, c := range changes {
+		shown[i].BeforeVersion = versions[ImageID{Repository: c.Repository, Digest: c.Before}]
+		shown[i].Version = versions[ImageID{Repository: c.Repository, Digest: c.Digest}]
+	}
+}
+
+// listRecentTags returns the most recently set tags that still exist, and with showsZones the zones that hold their
 // images. It ignores errors, because the home page works without this list.
-func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
+func (s *server) listRecentTags(r *http.Request, showsZones bool) (shown []web.Latest) {
 	isVisible, err := s.Auth.Catalog(requestStateFrom(r).principal)
 	if err != nil {
 		return nil
@@ -94,7 +119,9 @@ func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
 			images = append(images, ImageID{Repository: c.Repository, Digest: c.Digest})
 		}
 	}
-	s.fillBytesHeldPerZone(r, shown, images)
+	if showsZones {
+		s.fillBytesHeldPerZone(r, shown, images)
+	}
 	return shown
 }
 
@@ -260,4 +287,5 @@ func (s *server) addTagHistory(view *web.Image, r *http.Request) {
 		return repo == view.Name && slices.Contains(tags, view.Tag)
 	})
 	view.Happened = s.toChangeViews(r, changes)
+	s.addVersionTags(changes, view.Happened)
 }

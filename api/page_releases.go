@@ -66,6 +66,9 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 		Effects: []string{tags + " would move in one step. No image would be blocked or deleted."},
 		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
 	}
+	for _, f := range plan.Following {
+		view.Effects = append(view.Effects, formatSentence(f.When.Describe()+": "+admin.Pluralize(f.Sites.Count, "site", "sites")))
+	}
 	for _, warning := range plan.Warnings {
 		view.Warnings = append(view.Warnings, formatSentence(warning))
 	}

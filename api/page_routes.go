@@ -147,7 +147,8 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Home{Plain: s.isRemotePlainHTTP(r)}
 	err := s.requireAccount(func(_ http.ResponseWriter, r *http.Request) error {
 		mesh := s.Web(r.Context())
-		view.Mesh, view.Latest = &mesh, s.listRecentTags(r)
+		view.Mesh = &mesh
+		view.Latest = s.listRecentTags(r, mesh.Zones() > 1)
 		return nil
 	})(w, r)
 	if err != nil && !errors.Is(err, oci.ErrUnauthorized) {
@@ -160,6 +161,10 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	s.addSiteState(r.Context(), &view)
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
 	view.Failing = s.Outcomes.nameFailingRequests()
+	if view.Mesh == nil && view.NoPush == "" { // without a leader, the history would keep the visitor waiting
+		view.Latest = s.listRecentTags(r, false)
+	}
+	s.addFleet(w, r, &view)
 	return s.pages.Write(w, http.StatusOK, view)
 }
 

@@ -70,7 +70,9 @@ type BlockChange struct {
 	Changes []ReleaseChange `json:"changes,omitempty"`
 	// PausedChanges has the tags that paused sites switch after that, because they serve a blocked image.
 	PausedChanges []ReleaseChange `json:"pausedChanges,omitempty"`
-	Guessed       bool            `json:"guessed,omitempty"` // a release that returns was inferred from pushes; see Warnings
+	// Following says when the sites will serve the images of Changes.
+	Following []FollowingSites `json:"following,omitempty"`
+	Guessed   bool             `json:"guessed,omitempty"` // a release that returns was inferred from pushes; see Warnings
 }
 
 // Fallback says what the sites of a pin with a list, a digest or --newest get in place of a blocked image. One without a

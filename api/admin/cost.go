@@ -21,7 +21,9 @@ type LinkCost struct {
 	// Size is that of the blobs which have arrived, and Bytes what has crossed. Both are absent if Sites is 0.
 	Size  int64 `json:"size,omitempty"`
 	Bytes int64 `json:"bytes,omitempty"`
-	// Whole has the five layers that have taken the most bytes without a delta.
+	// StoppedBytes is the part of Bytes for downloads that were given up, as after a rollback. Size lacks their blobs.
+	StoppedBytes int64 `json:"stoppedBytes,omitempty"`
+	// Whole has the five layers that have taken the most bytes without a delta, or with one that saved little.
 	Whole []WholeLayer `json:"whole,omitempty"`
 }
 
@@ -32,11 +34,21 @@ func (c LinkCost) Summarize() string {
 		return "not reported"
 	case c.Sites == 0:
 		return "no download reported"
-	case c.Unfinished == c.Sites, c.Size == 0:
+	case c.isDistortedByStops():
+		return fmt.Sprintf("%s crossed, %s of it for stopped downloads", FormatSize(c.Bytes), FormatSize(c.StoppedBytes))
+	case !c.HasShare():
 		return FormatSize(c.Bytes) + " crossed so far"
 	}
 	return fmt.Sprintf("%s crossed for %s (%s)", FormatSize(c.Bytes), FormatSize(c.Size), FormatShare(c.Bytes, c.Size))
 }
+
+// HasShare reports whether Bytes can be compared with Size.
+func (c LinkCost) HasShare() bool {
+	return c.Unfinished < c.Sites && c.Size > 0 && !c.isDistortedByStops()
+}
+
+// isDistortedByStops tolerates a tenth, so that one stopped site does not hide the share of a fleet.
+func (c LinkCost) isDistortedByStops() bool { return c.StoppedBytes > c.Bytes/10 }
 
 // SummarizeSites is Summarize with the numbers of sites.
 func (c LinkCost) SummarizeSites() string {

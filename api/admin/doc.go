@@ -42,6 +42,7 @@
 //	rollout.go    how far an image has come at the sites
 //	cost.go       what updates take on the links of sites, and why layers cross whole
 //	forecast.go   what new images will take there
+//	site_versions.go what a site serves, and when it follows a change
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

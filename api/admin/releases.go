@@ -42,6 +42,13 @@ type ReleaseGroup struct {
 	Sites      []string  `json:"sites,omitempty"` // the selectors of its pins; only for administrators and auditors
 	Releases   []Release `json:"releases"`        // newest first
 	Next       string    `json:"next,omitempty"`  // empty on the last page
+
+	// These sites follow the group, but count for no release of this page or a newer one.
+	Older     SiteCount `json:"older,omitzero"`     // they serve a release of a further page
+	Unmatched SiteCount `json:"unmatched,omitzero"` // they serve a mix of releases, or none yet
+	Unknown   SiteCount `json:"unknown,omitzero"`   // their reports do not tell
+	// Rollout is the progress of the current release, without its cost. Only administrators and auditors get more than All.
+	Rollout Rollout `json:"rollout,omitzero"`
 }
 
 // Name returns PATTERN:TAG, or "list NAME".
@@ -77,7 +84,7 @@ type Release struct {
 	Incomplete bool   `json:"incomplete,omitempty"` // one of its images is deleted, not recorded, or lacks a part
 	Guessed    bool   `json:"guessed,omitempty"`    // its end was inferred from the times of pushes
 	Pushes     int    `json:"pushes,omitempty"`     // its transactions, if it has several
-	TakenBack  bool   `json:"takenBack,omitempty"`  // the group has since returned to an earlier release
+	TakenBack  bool   `json:"takenBack,omitempty"`  // a tag has since returned from its image to an earlier one
 	ReturnsTo  string `json:"returnsTo,omitempty"`  // the ID of the earlier release whose images it has brought back
 	Recall     bool   `json:"recall,omitempty"`     // a block has caused it
 
@@ -151,8 +158,8 @@ type ReleaseChange struct {
 	ToState     string        `json:"toState,omitempty"` // see ReleaseImage.State
 
 	Released time.Time `json:"released,omitzero"` // the time of the release with To
-	// ReleasesBack counts the releases of the tag's group, without those that were taken back. It is negative for a later
-	// release, and zero if neither is earlier or that is not known.
+	// ReleasesBack counts the releases of the tag's group, without those from which the whole group has returned. It is negative
+	// for a later release, and zero if neither is earlier or that is not known.
 	ReleasesBack int       `json:"releasesBack"`
 	Sites        SiteCount `json:"sites"`           // that switch
 	Paused       SiteCount `json:"paused,omitzero"` // that have the tag, and wait for flotilla edge resume
@@ -205,14 +212,16 @@ type RollbackPlan struct {
 	Changes []ReleaseChange `json:"changes"`
 	Guessed bool            `json:"guessed,omitempty"` // the release To, or that it is the previous one, was inferred from pushes
 	// Plan changes whenever a tag of the group moves, or the changes would be others.
-	Plan     string   `json:"plan"`
-	Warnings []string `json:"warnings,omitempty"`
+	Plan      string           `json:"plan"`
+	Warnings  []string         `json:"warnings,omitempty"`
+	Following []FollowingSites `json:"following,omitempty"`
 }
 
 // ResumePreview is the response of GET /flotilla/v1/site-resume.
 type ResumePreview struct {
-	Sites    int             `json:"sites"`          // selected
-	Changes  []ReleaseChange `json:"changes"`        // at those that are paused or held; at most 200
-	More     int             `json:"more,omitempty"` // the omitted changes
-	Warnings []string        `json:"warnings,omitempty"`
+	Sites     int              `json:"sites"`               // selected
+	Changes   []ReleaseChange  `json:"changes"`             // at those that are paused or held; at most 200
+	More      int              `json:"more,omitempty"`      // the omitted changes
+	Following []FollowingSites `json:"following,omitempty"` // the paused or held sites that have a tag to switch
+	Warnings  []string         `json:"warnings,omitempty"`
 }

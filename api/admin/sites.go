@@ -172,6 +172,8 @@ type Site struct {
 	State string `json:"state"`
 	Why   string `json:"why,omitempty"`   // details of State, for people
 	Pause string `json:"pause,omitempty"` // empty unless the site was told to pause
+	// Serves names the versions of the last report and those that come next, such as "v1 → v2", for people.
+	Serves string `json:"serves,omitempty"`
 	// Trust is one of TrustStates, and TrustWhy explains any but TrustConfirmed.
 	Trust    string `json:"trust,omitempty"`
 	TrustWhy string `json:"trustWhy,omitempty"`
@@ -230,6 +232,8 @@ type SiteDetails struct {
 	// LastServed has the image that each listed REPO:TAG named at the last report, if that is known. It is
 	// empty for a complete site.
 	LastServed map[string]digest.Digest `json:"lastServed,omitempty"`
+	// Versions has each listed REPO:TAG that is no attachment.
+	Versions map[string]TagAtSite `json:"versions,omitempty"`
 	// Sparse names the listed indexes of which the centre lacks images, so that the site lacks them too.
 	Sparse []sitelist.Name `json:"sparse,omitempty"`
 	Silent []string        `json:"silent,omitempty"`

@@ -32,6 +32,8 @@ type Cost struct {
 	IsUnfinished bool      `json:"unfinished,omitempty"`
 	Size         int64     `json:"size,omitempty"`  // of the blobs that have arrived
 	Bytes        int64     `json:"bytes,omitempty"` // that have crossed, also in attempts that failed
+	// StoppedBytes is the part of Bytes for blobs that had not arrived when the update ended.
+	StoppedBytes int64 `json:"stoppedBytes,omitempty"`
 	// WholeBytes is the part of Bytes for layers that came without a delta, by WholeLayer.Reason.
 	WholeBytes map[string]int64 `json:"wholeBytes,omitempty"`
 	// Images begins with the most expensive images of the last update. Those of other repositories from earlier updates follow.
@@ -39,9 +41,12 @@ type Cost struct {
 
 	// Formats names the formats of deltas that the site accepts. It is empty if the site takes no deltas.
 	Formats []string `json:"formats,omitempty"`
-	// Kept has the ReferrerID of images that the site has served before, and still stores.
+	// Kept has the ReferrerID of images that the site has served or staged before, and still stores.
 	Kept []string `json:"kept,omitempty"`
 }
+
+// MayOmitKept reports whether Trim may have cut Kept.
+func (c Cost) MayOmitKept() bool { return len(c.Kept) >= maxKeptImages }
 
 // ImageCost is what one image has taken, with its attachments. A blob of several images counts for one of them.
 type ImageCost struct {
@@ -71,6 +76,7 @@ func (c Cost) Trim() Cost {
 	}
 	c.Size = clampBytes(c.Size)
 	c.Bytes = clampBytes(c.Bytes)
+	c.StoppedBytes = min(clampBytes(c.StoppedBytes), c.Bytes)
 	byReason := map[string]int64{}
 	for _, reason := range keepValid(slices.Sorted(maps.Keys(c.WholeBytes)), maxCostWords, isWord) {
 		byReason[reason] = clampBytes(c.WholeBytes[reason])

@@ -5,6 +5,7 @@
 //	web.go         template rendering, response headers and static files
 //	view.go        the data of each page
 //	view_sites.go  the data of the pages about edge sites
+//	navigation.go  the sections of the header, and their pages
 //	view_rollout.go  the bars of a rollout
 //	view_preview.go  the data of the page that asks before a change
 //	view_space.go  the data of the pages about space and quotas

@@ -46,6 +46,9 @@ type Home struct {
 	Mesh    *Mesh  // nil if the client may not see the mesh's status
 	Latest  []Latest
 
+	Releases []admin.ReleaseGroup // each with only its current release
+	Sites    *admin.SiteList      // with those that need attention; nil without Frame.HasSites, or if the survey has failed
+
 	IsSite bool              // the mesh follows a centre, or its bundles
 	Site   *admin.EdgeStatus // nil unless IsSite, and the client may see it
 	// RefusesExample says that the page's example of a push would be denied, because its repository is mirrored.
@@ -252,6 +255,20 @@ func (r Repository) Platforms() bool {
 	return slices.ContainsFunc(r.Tags, func(t Tag) bool { return len(t.Platforms) > 0 })
 }
 
+// listTagsOfSameImage returns the names of the first few other tags that name the image of tag.
+func listTagsOfSameImage(tags []Tag, tag Tag) (names []string) {
+	const maxNames = 3
+	for _, other := range tags {
+		if other.Digest == tag.Digest && other.Name != tag.Name {
+			names = append(names, other.Name)
+		}
+	}
+	if len(names) > maxNames {
+		return append(names[:maxNames], "more")
+	}
+	return names
+}
+
 // Activity is one page of the tag history.
 type Activity struct {
 	Frame
@@ -277,6 +294,8 @@ type Change struct {
 	Digest     string   // the tag's new target; empty if it has none
 	Before     string   // the tag's previous target, or the deleted image
 	MayUndo    bool     // the client may point the tag back at Before
+
+	Version, BeforeVersion string // the version tags of Digest and Before, if they have one
 
 	UndoURL     string // in place of MayUndo, the preview that undoes the move with its transaction or release
 	MayUndelete bool   // Before is deleted, and the client may bring it back

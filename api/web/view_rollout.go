@@ -1,7 +1,9 @@
 package web
 
 import (
+	"cmp"
 	"fmt"
+	"path"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -56,4 +58,34 @@ func measureDownload(image admin.ImageDetails, site admin.Straggler) *downloadPr
 		return nil
 	}
 	return &downloadProgress{Stored: max(total-site.MissingBytes, 0), Total: total} // attachments may be missing too
+}
+
+// maxHomeRollouts limits the groups of tags on the home page.
+const maxHomeRollouts = 3
+
+// selectRollouts returns the first groups that have sites, beginning with those that most sites have yet to follow.
+func selectRollouts(groups []admin.ReleaseGroup) []admin.ReleaseGroup {
+	countBehind := func(g admin.ReleaseGroup) int { return g.Rollout.All.Sites - g.Rollout.All.Phases[admin.PhaseServing] }
+	groups = slices.DeleteFunc(slices.Clone(groups), func(g admin.ReleaseGroup) bool { return g.Rollout.All.Sites == 0 })
+	slices.SortStableFunc(groups, func(a, b admin.ReleaseGroup) int { return countBehind(b) - countBehind(a) })
+	return groups[:min(len(groups), maxHomeRollouts)]
+}
+
+// nameRelease returns the version that all images of a release share, or else the first images that it has changed.
+func nameRelease(release admin.Release) string {
+	const maxNames = 3
+	var versions, changed []string
+	for _, image := range release.Images {
+		versions = append(versions, image.Label())
+		if image.Changed {
+			changed = append(changed, path.Base(image.Repository)+" "+image.Label())
+		}
+	}
+	if len(slices.Compact(versions)) == 1 {
+		return versions[0]
+	}
+	if more := len(changed) - maxNames; more > 0 {
+		changed = append(changed[:maxNames], fmt.Sprint(more, " more"))
+	}
+	return cmp.Or(formatList(changed), release.ID)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // maxSiteTags limits the listed tags on a site's page; a list may have 10,000.
@@ -74,18 +75,31 @@ type Site struct {
 // ShownTags returns how many of the listed tags the page shows.
 func (s Site) ShownTags() int { return min(len(s.Listed), maxSiteTags) }
 
-// cssClassOfSiteState returns the CSS class for a site's state: "" if the site is complete, "part" if it is
-// staged, copying or waiting, "warn" if it needs an operator's attention, and otherwise "soft".
+// maxSitesInTrouble limits the sites that the home page names.
+const maxSitesInTrouble = 6
+
+// listUnstagedTags returns the incomplete tags for which a site waits for more than the end of its pause.
+func listUnstagedTags(site admin.Site) []sitelist.IncompleteImage {
+	isStaged := func(image sitelist.IncompleteImage) bool { return image.Reason == sitelist.ReasonStaged }
+	return slices.DeleteFunc(slices.Clone(site.Report.Incomplete), isStaged)
+}
+
+// cssClassOfSiteState returns the classes that give a site's state the colour of its phase in the bar of a rollout.
 func cssClassOfSiteState(state string) string {
+	phase := admin.PhaseWaiting
 	switch state {
 	case admin.SiteComplete:
-		return ""
-	case admin.SiteStaged, admin.SiteCopying, admin.SiteWaiting:
-		return "part"
-	case admin.SiteHeld, admin.SiteFailing, admin.SiteCloned, admin.SiteOffline:
-		return "warn"
+		phase = admin.PhaseServing
+	case admin.SiteStaged:
+		phase = admin.PhaseStaged
+	case admin.SiteCopying:
+		phase = admin.PhaseDownloading
+	case admin.SiteOffline:
+		phase = admin.PhaseUnreachable
+	case admin.SiteHeld, admin.SiteFailing, admin.SiteCloned:
+		phase = admin.PhaseStuck
 	}
-	return "soft"
+	return "phase " + string(phase)
 }
 
 func (Sites) templateName() string { return "sites" }

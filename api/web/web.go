@@ -76,6 +76,14 @@ func (p *Pages) parseTemplates() (*template.Template, error) {
 		"siteStates": admin.SiteStates,
 		"sitesURL":   formatSitesURL,
 
+		"navigation": Frame.buildNavigation,
+		"sameImage":  listTagsOfSameImage,
+		"firstSites": func(sites []admin.Site) []admin.Site { return sites[:min(len(sites), maxSitesInTrouble)] },
+		"unstaged":   listUnstagedTags,
+		"savedBytes": func(cost admin.LinkCost) int64 { return max(cost.Size-cost.Bytes, 0) },
+
+		"firstRollouts":     selectRollouts,
+		"releaseName":       nameRelease,
 		"rolloutBar":        layOutRolloutBar,
 		"download":          measureDownload,
 		"unnamedStragglers": countUnnamedStragglers,

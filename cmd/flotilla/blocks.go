@@ -104,6 +104,7 @@ func (r *remote) confirmLongRecall(c *cobra.Command, request admin.NewBlock) err
 	if err := printReleaseChanges(c.ErrOrStderr(), preview.Changes); err != nil {
 		return err
 	}
+	printFollowing(c.ErrOrStderr(), preview.Following)
 	return cli.ConfirmOnTerminal(c)
 }
 
@@ -184,6 +185,9 @@ func (r blockResult) printChanges(out io.Writer) error {
 		if err := printReleaseChanges(out, table.rows); err != nil {
 			return err
 		}
+	}
+	if r.DryRun {
+		printFollowing(out, r.Following)
 	}
 	return nil
 }

@@ -27,7 +27,8 @@ func edgeListCommand() *cobra.Command {
 		Use:   "list [PATTERN]",
 		Short: "List the sites with their state",
 		Long: `List the sites with their state, followed by the number of sites in each state. A site
-is complete only if it has reported that it stores all images that are now pinned for it.`,
+is complete only if it has reported that it stores all images that are now pinned for it.
+DETAILS begins with the version that the site serves and the one that comes next: v1 → v2.`,
 		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
 		Args:    cli.AtMostOneArgument("pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -78,8 +79,12 @@ func printSites(out io.Writer, list admin.SiteList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SITE\tSTATE\tTAGS\tMISSING\tLAST CONTACT\tVERSION\tLABELS\tDETAILS")
 	for _, s := range list.Sites {
+		details := s.Why
+		if s.Serves != "" {
+			details = strings.TrimSuffix("serves "+s.Serves+"; "+s.Why, "; ")
+		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\n",
-			s.Name, s.State, s.Images, formatSiteMissing(s), formatLastContact(s.LastContact), cmp.Or(s.Report.Version, "-"), formatShortList(s.Labels), s.Why)
+			s.Name, s.State, s.Images, formatSiteMissing(s), formatLastContact(s.LastContact), cmp.Or(s.Report.Version, "-"), formatShortList(s.Labels), details)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -175,6 +180,7 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	limits, report := s.Settings, s.Report
 	row(true, "site", s.Name)
 	row(true, "state", strings.TrimSuffix(s.State+"; "+s.Why, "; "))
+	row(s.Serves != "", "serves", s.Serves)
 	row(true, "missing", formatSiteMissing(s.Site))
 	row(true, "last contact", formatLastContact(s.LastContact))
 	row(!s.Reported.IsZero(), "last report", formatTimestamp(s.Reported))
@@ -243,7 +249,14 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		} else if s.Complete || isItemized {
 			state = "yes"
 		}
-		if state != "yes" {
+		versions, hasVersions := s.Versions[image.Name().String()]
+		switch {
+		case state == "yes":
+		case hasVersions && isCurrent && incomplete[image.Name()].Reason == sitelist.ReasonStaged:
+			state = fmt.Sprintf("serves %s; %s is staged", versions.DescribeServed(), versions.DescribeListed())
+		case versions.ServedVersion != "":
+			state += formatLastServed(versions.Served) + " (" + versions.String() + ")"
+		default:
 			state += formatLastServed(s.LastServed[image.Name().String()])
 		}
 		platforms := "all"

@@ -42,9 +42,10 @@ may be out of date. This command ends both, so check with --dry-run first.`,
 // resumeResult is the JSON output of edge resume.
 type resumeResult struct {
 	admin.SitesChanged
-	Changes []admin.ReleaseChange `json:"changes"`
-	More    int                   `json:"more,omitempty"`
-	DryRun  bool                  `json:"dryRun,omitempty"`
+	Changes   []admin.ReleaseChange  `json:"changes"`
+	More      int                    `json:"more,omitempty"`
+	Following []admin.FollowingSites `json:"following,omitempty"`
+	DryRun    bool                   `json:"dryRun,omitempty"`
 }
 
 // resumeSites resumes the sites even if the node cannot tell what they switch, as scripts for earlier versions expect.
@@ -60,7 +61,7 @@ func (r *remote) resumeSites(c *cobra.Command, sites admin.SiteSelector, isDryRu
 	}
 	result := resumeResult{
 		SitesChanged: admin.SitesChanged{Sites: preview.Sites, Everywhere: true},
-		Changes:      append([]admin.ReleaseChange{}, preview.Changes...), More: preview.More, DryRun: isDryRun,
+		Changes:      append([]admin.ReleaseChange{}, preview.Changes...), More: preview.More, Following: preview.Following, DryRun: isDryRun,
 	}
 	if !isDryRun {
 		if result.SitesChanged, err = r.Client().ResumeSites(c.Context(), sites); err != nil {
@@ -80,6 +81,9 @@ func printResumeResult(out io.Writer, result resumeResult) error {
 	}
 	if result.More > 0 {
 		fmt.Fprintf(out, "and %d more; flotilla edge show has all tags of a site\n", result.More)
+	}
+	if result.DryRun {
+		printFollowing(out, result.Following)
 	}
 	sites := cli.Pluralize(result.Sites, "site")
 	text := "resumed " + sites

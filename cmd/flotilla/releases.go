@@ -35,8 +35,8 @@ sites, including pins with --newest and lists.
 One flotilla tag command with several images is one release. If the tags were pushed one
 by one, flotilla guesses which images belong together, and marks the release as a guess.
 An image is shown by its version tag, or else by its digest. SITES counts the sites that
-served the release at their last report. "taken back" marks a release that a rollback has
-left, and "back to ID" the rollback itself.`,
+served the release at their last report. "taken back" marks a release with an image that
+its tag has left for an earlier one, and "back to ID" a return to a whole release.`,
 		Example: `  flotilla releases 'pos/**:stable'
   flotilla releases --list images.txt`,
 		Args: cli.AtMostOneArgument("pattern"),
@@ -106,6 +106,7 @@ func (r *remote) fetchReleases(ctx context.Context, query admin.ReleaseQuery) (a
 		}
 		g.Releases = append(g.Releases, page.Groups[0].Releases...)
 		g.Next = page.Groups[0].Next
+		g.Older = page.Groups[0].Older
 	}
 	return list, nil
 }
@@ -129,6 +130,9 @@ func printReleases(c *cobra.Command, out io.Writer, list admin.ReleaseList) erro
 		}
 		if g.Next != "" {
 			fmt.Fprintf(out, "there are older releases; --before %s shows them\n", g.Next)
+		}
+		if g.Older.Count > 0 {
+			fmt.Fprintln(out, "sites that serve one of those:", g.Older)
 		}
 		if len(g.Releases) > 1 && g.Releases[0].Current {
 			fmt.Fprintln(out, "To go back:", cmp.Or(g.DescribeWayBack(), cli.FormatCommand(c, "rollback '"+g.Name()+"'")+" [--to ID]"))
@@ -240,4 +244,15 @@ func printReleaseChanges(out io.Writer, changes []admin.ReleaseChange) error {
 			c.Name(), c.DescribeFrom(), c.DescribeTo(), formatLocalTime(c.Released), c.DescribeDistance(), c.DescribeSites())
 	}
 	return w.Flush()
+}
+
+// printFollowing says when the sites will serve the images of a change.
+func printFollowing(out io.Writer, following []admin.FollowingSites) {
+	var parts []string
+	for _, f := range following {
+		parts = append(parts, f.Sites.String()+" "+f.When.Describe())
+	}
+	if len(parts) > 0 {
+		fmt.Fprintln(out, "sites follow:", strings.Join(parts, "; "))
+	}
 }

@@ -30,12 +30,14 @@ type releaseCentre struct {
 	pipeline              *client.Client
 	reader                *client.Client // may only list pos/till
 	shops                 []*process
+	centre                *process
 }
 
 func newReleaseCentre(t *testing.T, shops int) *releaseCentre {
 	c := &releaseCentre{T: t, bin: build(t)}
 	data := t.TempDir()
-	c.addr = serve(t, c.bin, "--data", data).addr
+	c.centre = serve(t, c.bin, "--data", data)
+	c.addr = c.centre.addr
 	c.secretFile = filepath.Join(data, "mesh.secret")
 	c.ok("robot add root --admin") // the first account is always an administrator
 	c.pipeline = c.addRobot("ci")
@@ -288,7 +290,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	c.awaitSites(1, 1)
 	c.ok("block add "+nameVersion("pos/pay", "v3")+" --reason bad --rollback", "paused sites: 1; none of them serves the image")
 	c.awaitSites(1, 1)
-	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nwould resume 2 sites`)
+	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nsites follow: 1 \(shop-2\) at once\nwould resume 2 sites`)
 	c.ok("edge list", "shop-2 staged")
 
 	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `served at 1, .*: shop-2`, `Paused sites .*\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)

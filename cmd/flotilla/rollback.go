@@ -23,6 +23,7 @@ func rollbackCommand() *cobra.Command {
 that --to names. The command shows what would change, and asks for confirmation. The tags
 then move in one step, with the checks of flotilla tag, and only if none has moved since.
 
+Without --to, no tag returns to an image from which it was taken back.
 A second rollback goes one release further back. To undo a rollback, run the command that
 it prints after "To undo". No image is blocked, and paused sites wait for flotilla edge resume;
 to keep an image from every site, use flotilla block add --rollback.`,
@@ -66,6 +67,7 @@ func (r *remote) rollBackRelease(c *cobra.Command, request admin.RollbackRequest
 	if err := printReleaseChanges(cli.MessageWriter(c, asJSON), plan.Changes); err != nil {
 		return err
 	}
+	printFollowing(cli.MessageWriter(c, asJSON), plan.Following)
 	cli.PrintWarnings(c, plan.Warnings)
 	tags := cli.Pluralize(len(plan.Changes), "tag")
 	if confirm.DryRun {

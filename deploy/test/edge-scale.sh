@@ -164,12 +164,22 @@ report_page() {
   row "$1, KiB" "$(calculate "$(wc -c <"$work/page.html") / 1024")" 64
 }
 
+# report_rollout WHAT PATH: times a page whose bar must count all sites.
+report_rollout() {
+  local seconds
+  seconds=$(browse "$2" -w '%{time_total}')
+  grep -qF ">$sites serving<" "$work/page.html" || die "$2 has no bar of $sites sites"
+  row "$1, s" "$(calculate "$seconds")" 1
+}
+
 report_lists() {
   local before=$EPOCHREALTIME
   administer edge list >/dev/null
   row "flotilla edge list, s" "$(calculate "$EPOCHREALTIME - $before")" 1
   report_page "the page of sites" /sites "$sites"
   report_page "the page of sites, filtered by name" "/sites?site=shop-*0" $(((sites + 9) / 10)) # the numbers start at 0
+  report_rollout "the first page" /
+  report_rollout "the page of releases" /releases
 }
 
 report_changes() {

@@ -55,6 +55,7 @@ see 1 site
 look releases
 press Roll back…
 see 1 release back
+see At once: 1 site
 look preview
 press Move 2 tags
 see taken back

@@ -42,7 +42,8 @@ await_centre() {
 }
 
 mesh_start
-push_new pos/till:stable 1 amd64
+push_new pos/till:2.7 1 amd64
+manage tag pos/till:2.7 stable
 push_new staging/till:2.8 4 amd64
 manage user add ann --admin --password-stdin <<<'a password of ann'
 manage pin add --site 'shop-*' --repo 'pos/**' --tag stable
@@ -72,6 +73,7 @@ look promote
 press Promote the image
 see complete at 0 of 40 sites
 END
+manage tag pos/till:stable 2.8
 await_centre '.staged == 35' "${where[@]}"
 
 say "web: two rings switch, and the thin links show their progress"
@@ -89,8 +91,15 @@ press shop-11
 see Incomplete tags
 look straggler
 open /
-see Sites
+see 20 staged
+see shop-23
 look overview
+press Fleet
+see 2.7 → 2.8
+look sites
+press Releases
+see 15 serving
+look releases
 open /pins
 see Pins for sites
 look pins

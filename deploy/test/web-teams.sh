@@ -110,6 +110,7 @@ say "web: the pages of a team's administrator, an administrator and an auditor"
 "$WEBCHECK" -out "$pictures/team" -login "$ann:a long password" "$site" '/teams/shop?who=eve&what=shop/api' /robots/shop+ci /account
 "$WEBCHECK" -out "$pictures/admin" -login 'root:a long password' "$site" /teams /access
 "$WEBCHECK" -out "$pictures/auditor" -login 'eve:a long password' "$site" <<END
+press Access
 press Teams
 press shop
 see shop+nightly-integration-tests

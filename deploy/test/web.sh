@@ -149,7 +149,7 @@ press Activity
 see team-b/till:2.8 pushed
 press Pins
 see team-a/**
-press Upstreams
+press Connections
 see flotilla upstream add
 press Access
 see flotilla user add
@@ -260,7 +260,7 @@ open /login?to=/images
 type Name=ann
 type Password=a password of ann
 enter
-press Sites
+press Fleet
 see shop-2
 press 1 complete
 miss shop-2

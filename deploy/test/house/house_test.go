@@ -37,7 +37,7 @@ var (
 		"api/settings": {},
 		"api/sitelist": {},
 		"api/textfile": {},
-		"api/web":      {"api/admin", "api/inspect"},
+		"api/web":      {"api/admin", "api/inspect", "api/sitelist"},
 
 		"api/internal/admission": {},
 		"api/internal/outcome":   {},

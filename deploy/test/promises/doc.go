@@ -59,6 +59,9 @@
 // "rollbacks" releases with batches. The listing must equal its model, and after a rollback the shop must serve the previewed
 // rows. It then releases by pushes, and each plan of a recall that misses the previous release must say that it is a guess.
 //
+// "incidents" mixes rollbacks of one service and of all, undos, a closed window, retention and restarts of the centre. No
+// rollback may bring back what was taken back, and pulls at the shop must show that it follows when the preview said.
+//
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
 //
@@ -159,6 +162,7 @@
 //	history_releases_test.go  its releases
 //	history_recalls_test.go   its recalls, and promise 5
 //	history_versions_test.go  lists and --newest: version tags, and their recalls
+//	history_incidents_test.go rollbacks of single services, undos, windows and restarts
 //	history_rollbacks_test.go the listing of releases, rollbacks, and plans that guess
 //	history_model_test.go     the ledger: why a tag or an image must stay
 //	history_check_test.go     compares the centre with the ledger

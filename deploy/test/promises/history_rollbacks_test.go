@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -23,9 +24,11 @@ var rollbackRepos = releaseSet{"pos/menu", "pos/pay", "pos/till"}
 // rollbackHistory is a short history in which releases are listed and rolled back. Its model follows the manual.
 type rollbackHistory struct {
 	*history
-	listed   []releaseSet // what the listing must show, oldest first
-	ids      []string     // of those that it has shown
-	standing []releaseSet // where rollbacks in a row lead; the last is the current release
+	listed []releaseSet // what the listing must show, oldest first
+	ids    []string     // of those that it has shown
+	// isTakenBack says for each of listed which tags have since returned from their image to an earlier one.
+	isTakenBack      [][3]bool
+	omitsVersionTags bool // only the pin then keeps earlier releases from retention
 }
 
 func toDigests(r releaseSet) (digests [3]digest.Digest) {
@@ -35,22 +38,49 @@ func toDigests(r releaseSet) (digests [3]digest.Digest) {
 	return digests
 }
 
-func (h *rollbackHistory) getCurrent() releaseSet { return h.standing[len(h.standing)-1] }
+func (h *rollbackHistory) getCurrent() releaseSet { return h.listed[len(h.listed)-1] }
 
-// record notes that the tags name r now. A return to a standing release takes the later ones back.
+// record notes that the tags name r now. A tag that returns to a standing image takes its later ones back.
 func (h *rollbackHistory) record(r releaseSet) {
-	if i := slices.Index(h.standing, r); i >= 0 {
-		h.standing = h.standing[:i]
+	for tag, image := range r {
+		hasReturned := false
+		for n, earlier := range h.listed {
+			if earlier[tag] == image && !h.isTakenBack[n][tag] {
+				hasReturned = true
+			} else if hasReturned {
+				h.isTakenBack[n][tag] = true
+			}
+		}
 	}
-	h.standing = append(h.standing, r)
 	h.listed = append(h.listed, r)
+	h.isTakenBack = append(h.isTakenBack, [3]bool{})
+}
+
+// isStanding reports whether a return to the release n would bring back nothing that was taken back.
+func (h *rollbackHistory) isStanding(n int) bool {
+	for tag, image := range h.listed[n] {
+		if h.isTakenBack[n][tag] && image != h.getCurrent()[tag] {
+			return false
+		}
+	}
+	return true
+}
+
+// listPrevious returns the standing releases that differ from the current one, newest first.
+func (h *rollbackHistory) listPrevious() (previous []releaseSet) {
+	for n, r := range slices.Backward(h.listed) {
+		if r != h.getCurrent() && h.isStanding(n) {
+			previous = append(previous, r)
+		}
+	}
+	return previous
 }
 
 // releaseNext releases new images for some repositories, with one batch or by pushing their tags in any order.
 func (h *rollbackHistory) releaseNext(ctx context.Context, isBatch bool) error {
 	var next releaseSet
 	changed := h.random.Perm(len(next))
-	if len(h.standing) > 0 {
+	if len(h.listed) > 0 {
 		next = h.getCurrent()
 		changed = changed[h.random.IntN(len(changed)):]
 	}
@@ -58,7 +88,9 @@ func (h *rollbackHistory) releaseNext(ctx context.Context, isBatch bool) error {
 		h.pushes++
 		next[i] = fmt.Sprintf("plain-%03d", h.pushes)
 		tag := "stable"
-		if isBatch {
+		if h.omitsVersionTags {
+			tag = ""
+		} else if isBatch {
 			tag = fmt.Sprint("v", h.pushes)
 		}
 		if err := require(ctx, func() error { return h.user().push(ctx, rollbackRepos[i], tag, buildImage(next[i])) }); err != nil {
@@ -104,8 +136,8 @@ func (h *rollbackHistory) rollBack(ctx context.Context) error {
 	request := admin.RollbackRequest{Repository: "pos/**", Tag: "stable"}
 	named := h.random.IntN(len(h.listed))
 	want := h.listed[named]
-	if len(h.standing) > 1 && h.random.IntN(3) > 0 {
-		want = h.standing[len(h.standing)-2]
+	if previous := h.listPrevious(); len(previous) > 0 && h.random.IntN(3) > 0 {
+		want = previous[0]
 	} else {
 		request.To = h.ids[named]
 	}
@@ -117,10 +149,11 @@ func (h *rollbackHistory) rollBack(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
+	hasSkipped := strings.Contains(fmt.Sprint(plan.Warnings), "skipped the release")
 	previewed := toDigests(h.getCurrent())
 	for _, c := range plan.Changes {
 		previewed[slices.Index(rollbackRepos[:], c.Repository)] = c.To
-		if c.Sites.Count != 1 || (request.To == "" && c.ReleasesBack != 1) {
+		if c.Sites.Count != 1 || (request.To == "" && c.ReleasesBack != 1 && !hasSkipped) {
 			return &violation{claimReleases, fmt.Errorf("the preview has the row %+v", c)}
 		}
 	}
@@ -146,7 +179,7 @@ func (h *rollbackHistory) rollBack(ctx context.Context) error {
 // before must say that it is a guess, and without mayGuess, none may.
 func (h *rollbackHistory) checkRecallPlans(ctx context.Context, mayGuess bool) error {
 	current := toDigests(h.getCurrent())
-	want := toDigests(h.standing[len(h.standing)-2])
+	want := toDigests(h.listed[len(h.listed)-2])
 	for i, d := range current {
 		if d == want[i] {
 			continue
@@ -199,7 +232,7 @@ func (h *rollbackHistory) releaseAndRollBack(ctx context.Context) error {
 	return nil
 }
 
-func runRollbackHistory(t *testing.T, seed int) {
+func runRollbackHistory(t *testing.T, seed int, live func(*rollbackHistory, context.Context) error) {
 	h := runInNewWorld(t, seed, func(h *history, ctx context.Context, seed uint64) error {
 		h.random = rand.New(rand.NewPCG(seed, 0))
 		h.keepReleases = defaultKeepReleases
@@ -210,7 +243,7 @@ func runRollbackHistory(t *testing.T, seed int) {
 		if err := runInTurn(ctx, h.foundCentre, h.addAccounts, h.applyFirstSettings, h.releaseSome, addPin, h.startShop); err != nil {
 			return err
 		}
-		return h.withShopConnected(func() error { return (&rollbackHistory{history: h}).releaseAndRollBack(ctx) })
+		return h.withShopConnected(func() error { return live(&rollbackHistory{history: h}, ctx) })
 	})
 	t.Logf("steps: %v", h.steps)
 }

@@ -300,7 +300,12 @@ func TestRandomHistories(t *testing.T) {
 				t.Run(fmt.Sprint("recalls-", short), func(t *testing.T) { runRecallHistory(t, short, byMovingTag) })
 			})
 		}
-		worlds.start(func() { t.Run(fmt.Sprint("rollbacks-", seed), func(t *testing.T) { runRollbackHistory(t, seed) }) })
+		worlds.start(func() {
+			t.Run(fmt.Sprint("rollbacks-", seed), func(t *testing.T) { runRollbackHistory(t, seed, (*rollbackHistory).releaseAndRollBack) })
+		})
+		worlds.start(func() {
+			t.Run(fmt.Sprint("incidents-", seed), func(t *testing.T) { runRollbackHistory(t, seed, liveThroughIncidents) })
+		})
 		worlds.start(func() { t.Run(fmt.Sprint("lists-", seed), func(t *testing.T) { runRecallHistory(t, seed, byList) }) })
 		worlds.start(func() { t.Run(fmt.Sprint("newest-", seed), func(t *testing.T) { runRecallHistory(t, seed, byNewest) }) })
 	}

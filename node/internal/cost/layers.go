@@ -1,6 +1,7 @@
 package cost
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 
@@ -10,9 +11,18 @@ import (
 // minWholeLayerSize keeps configurations and signatures out of the lists of whole layers. No remedy would make them cheaper.
 const minWholeLayerSize = 16 << 10
 
-// IsWholeLayer reports whether a blob with this delta result is worth naming as a whole layer.
-func IsWholeLayer(size int64, result string) bool {
-	return size >= minWholeLayerSize && !isDelta(result)
+// FindWholeReason returns why a blob with this delta result is worth naming as a whole layer, or "". A delta that takes more
+// than three quarters of its layer has the same cause and remedy as one that was not worth sending.
+func FindWholeReason(size, bytes int64, result string) string {
+	switch {
+	case size < minWholeLayerSize:
+		return ""
+	case !isDelta(result):
+		return cmp.Or(result, unknownResult)
+	case bytes > size/4*3:
+		return "not_worth_it"
+	}
+	return ""
 }
 
 func isDelta(result string) bool { return result == "made" || result == "reused" }

@@ -1,7 +1,6 @@
 package cost
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -16,6 +15,7 @@ const (
 	maxImages       = 64
 	maxPendingBlobs = 128
 	maxArrivedBlobs = 256
+	maxStoppedBlobs = 32
 	maxWholeLayers  = 3 // of one image
 	maxRecorders    = 8
 )
@@ -34,6 +34,8 @@ type record struct {
 	Arrived []string `json:"arrived,omitempty"`
 	// Pending has the blobs that are not known to have arrived. Their bytes are in the sums already.
 	Pending map[digest.Digest]pendingBlob `json:"pending,omitempty"`
+	// Stopped has the parts of Cost.StoppedBytes, which a resumed download takes back.
+	Stopped map[digest.Digest]int64 `json:"stopped,omitempty"`
 	// Applied has, for the last few Recorders, how many of their changes the record contains.
 	Applied map[string]int `json:"applied,omitempty"`
 }
@@ -93,6 +95,9 @@ func (r *record) finishUpdate(list string) {
 	for _, d := range slices.Sorted(maps.Keys(r.Pending)) {
 		if blob := r.Pending[d]; blob.Bytes >= blob.Size || isDelta(blob.Result) {
 			r.finishBlob(d)
+		} else if !r.findOrAddImage(blob).IsEarlier {
+			r.StoppedBytes += blob.Bytes
+			r.Stopped = putWithinLimit(r.Stopped, d, r.Stopped[d]+blob.Bytes, maxStoppedBlobs)
 		}
 	}
 	r.Pending = nil
@@ -107,11 +112,14 @@ func (r *record) finishBlob(d digest.Digest) {
 		return
 	}
 	delete(r.Pending, d)
-	layer := sitelist.WholeLayer{Digest: d, Size: blob.Size, Bytes: blob.Bytes, Reason: cmp.Or(blob.Result, unknownResult), IsChunked: blob.IsChunked}
+	r.StoppedBytes -= r.Stopped[d]
+	delete(r.Stopped, d)
+	reason := FindWholeReason(blob.Size, blob.Bytes, blob.Result)
+	layer := sitelist.WholeLayer{Digest: d, Size: blob.Size, Bytes: blob.Bytes, Reason: reason, IsChunked: blob.IsChunked}
 	entry := r.findOrAddImage(blob)
 	r.Arrived = append(r.Arrived, sitelist.ReferrerID(d))
 	r.Arrived = r.Arrived[max(0, len(r.Arrived)-maxArrivedBlobs):]
-	isWhole := IsWholeLayer(layer.Size, layer.Reason)
+	isWhole := reason != ""
 	entry.Size += layer.Size
 	if isWhole {
 		i := slices.IndexFunc(entry.Whole, func(other sitelist.WholeLayer) bool { return other.Bytes < layer.Bytes })
@@ -125,7 +133,7 @@ func (r *record) finishBlob(d digest.Digest) {
 		return
 	}
 	r.Size += layer.Size
-	if isWhole {
+	if isWhole && !isDelta(blob.Result) {
 		if r.WholeBytes == nil {
 			r.WholeBytes = map[string]int64{}
 		}
@@ -144,6 +152,7 @@ func (r *record) findOrAddImage(blob pendingBlob) *sitelist.ImageCost {
 	if !r.IsUnfinished && !r.isLate(blob) {
 		r.Cost = sitelist.Cost{IsUnfinished: true, Images: r.Images}
 		r.Arrived = nil
+		r.Stopped = nil
 		for i := range r.Images {
 			r.Images[i].IsEarlier = true
 		}

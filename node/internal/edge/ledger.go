@@ -114,6 +114,7 @@ type droppedImage struct {
 	imageRef
 	Since     time.Time `json:"since"`
 	WasServed bool      `json:"served,omitempty"`
+	WasStaged bool      `json:"staged,omitempty"` // it was complete, but its tag had not switched to it
 }
 
 // imageRef is a manifest in a repository.
@@ -186,7 +187,7 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 	t.IsWithdrawn = false
 	t.KeptFor = ""
 	if t.Wanted != image.Digest {
-		l.dropImage(image.Repo, t.Wanted, now)
+		l.dropWantedImage(image.Repo, t, now)
 		t.Ready = version{}
 		if !t.hasHad(image.Digest) && l.wasDroppedAfterServing(imageRef{image.Repo, image.Digest}) {
 			t.Ready.Digest = image.Digest
@@ -256,7 +257,7 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 // forgetTag drops a tag with all its images.
 func (l *ledger) forgetTag(name sitelist.Name, now time.Time) {
 	if t := l.Tags[name.String()]; t != nil {
-		l.dropImage(name.Repo, t.Wanted, now)
+		l.dropWantedImage(name.Repo, t, now)
 		l.dropServedImage(name.Repo, t.Previous.Digest, now)
 		l.dropServedImage(name.Repo, t.Current.Digest, now)
 		delete(l.Tags, name.String())
@@ -266,6 +267,13 @@ func (l *ledger) forgetTag(name sitelist.Name, now time.Time) {
 func (l *ledger) dropImage(repo string, d digest.Digest, now time.Time) {
 	if d != "" {
 		l.Dropped = append(l.Dropped, droppedImage{imageRef: imageRef{repo, d}, Since: now.UTC().Truncate(time.Second)})
+	}
+}
+
+func (l *ledger) dropWantedImage(repo string, t *ownedTag, now time.Time) {
+	l.dropImage(repo, t.Wanted, now)
+	if t.Wanted != "" {
+		l.Dropped[len(l.Dropped)-1].WasStaged = t.Ready.Digest == t.Wanted
 	}
 }
 

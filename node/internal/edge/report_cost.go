@@ -59,7 +59,7 @@ func (f *follower) buildCost() (_ sitelist.Cost, id string) {
 	return summary, digest.FromBytes(encoded).Encoded()[:8]
 }
 
-// listKeptImages returns sitelist.Cost.Kept: the previous image of each tag, and then the older ones, newest first.
+// listKeptImages returns sitelist.Cost.Kept: the previous image of each tag, and then the other complete ones, newest first.
 func (l *ledger) listKeptImages() []string {
 	previous := map[string]bool{}
 	for _, t := range l.Tags {
@@ -69,7 +69,7 @@ func (l *ledger) listKeptImages() []string {
 	}
 	ids := slices.Sorted(maps.Keys(previous))
 	for _, image := range slices.Backward(l.Dropped) {
-		if image.WasServed {
+		if image.WasServed || image.WasStaged {
 			ids = append(ids, sitelist.ReferrerID(image.Digest))
 		}
 	}

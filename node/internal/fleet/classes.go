@@ -19,16 +19,18 @@ type SiteClass struct {
 	IsHeld   bool
 	IsStaged bool
 
-	view       siteView // of the first site
+	view       siteView    // of the first site
+	members    []*siteView // in the order of Names
 	isUpToDate bool
 	reported   *content // the list of the last report, if the report tells which of its tags the site serves
 }
 
-// classKey has all that the methods of a SiteClass depend on.
+// classKey has all that the members of a SiteClass share.
 type classKey struct {
 	list, reported                         *content
 	exceptions                             string
 	isUpToDate, isPaused, isHeld, isStaged bool
+	isSelective                            bool // older sites may not say what an incomplete tag names
 }
 
 // SiteClasses is the result of ClassifySites.
@@ -47,29 +49,33 @@ func (c *Centre) ClassifySites(ctx context.Context, sites admin.SiteSelector) (S
 	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, WantsUse: true}) // only then do answers name all incomplete tags
 	result := SiteClasses{Selected: len(found.sites), Silent: found.silent}
 	byKey := map[classKey]*SiteClass{}
-	for _, v := range found.sites {
+	for i, v := range found.sites {
 		if !v.mayHaveImages() {
 			continue
 		}
 		key := v.buildClassKey()
 		class := byKey[key]
 		if class == nil {
-			class = &SiteClass{
-				IsPaused: key.isPaused, IsHeld: key.isHeld, IsStaged: key.isStaged, view: v, isUpToDate: key.isUpToDate, reported: key.reported,
-			}
+			class = v.newClass(key)
 			byKey[key] = class
 			result.Classes = append(result.Classes, class)
 		}
 		class.Names = append(class.Names, v.site.name)
+		class.members = append(class.members, &found.sites[i])
 	}
 	return result, err
+}
+
+// newClass returns the class of the site, without members.
+func (v siteView) newClass(key classKey) *SiteClass {
+	return &SiteClass{IsPaused: key.isPaused, IsHeld: key.isHeld, IsStaged: key.isStaged, view: v, isUpToDate: key.isUpToDate, reported: key.reported}
 }
 
 func (v siteView) buildClassKey() classKey {
 	report := &v.known.Report
 	pause := v.pause()
 	key := classKey{
-		list: v.list.content, isUpToDate: v.isUpToDate(), isStaged: v.isStaged(),
+		list: v.list.content, isUpToDate: v.isUpToDate(), isStaged: v.isStaged(), isSelective: report.Selective,
 		isPaused: pause == admin.PauseRequested || pause == admin.PauseConfirmed, isHeld: report.Reason == sitelist.ReasonHeld,
 	}
 	if v.known.IsItemized && !v.hasOtherMachine() {
@@ -88,6 +94,15 @@ func (v siteView) buildClassKey() classKey {
 
 // IsKnown reports whether FindServed tells about every tag of the list.
 func (c *SiteClass) IsKnown() bool { return c.isUpToDate || c.reported != nil }
+
+// IsKnownToLack reports whether an empty result of FindServed means that the tag names no image.
+func (c *SiteClass) IsKnownToLack(name sitelist.Name) bool {
+	_, isIncomplete := c.view.findIncomplete(name)
+	return c.IsKnown() && (!isIncomplete || c.view.known.Report.Selective)
+}
+
+// HasList is false if the centre cannot make a list for the sites, so that they may follow any tag.
+func (c *SiteClass) HasList() bool { return c.view.list.content.err == nil }
 
 // ListImages returns the current list, which the caller must not modify.
 func (c *SiteClass) ListImages() []sitelist.Image { return c.view.list.content.images }

@@ -50,6 +50,7 @@ func (t *costTally) addLastUpdate(v siteView) {
 		t.sum.Unreported++
 	case !cost.Updated.IsZero():
 		t.addSite(cost.Size, cost.Bytes, cost.IsUnfinished)
+		t.sum.StoppedBytes += cost.StoppedBytes
 		if cost.Updated.After(t.sum.Updated) {
 			t.sum.Updated = cost.Updated
 		}

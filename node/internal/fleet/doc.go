@@ -31,6 +31,8 @@
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
 //	classes.go    sites that have the same list and serve the same images
+//	served_versions.go  what each site serves and gets next, by version tag
+//	following.go  when each site will follow a planned change
 //	without_image.go  pinned tags for which a site gets no image
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label

@@ -123,14 +123,21 @@ func (v siteView) findUsedToday() int64 {
 		return 0
 	}
 	location, err := v.site.Settings.Location()
-	if err != nil || v.known.Reported.In(location).Format(time.DateOnly) != v.at.In(location).Format(time.DateOnly) {
+	if err != nil {
+		return 0
+	}
+	return v.findUsedTodayIn(location)
+}
+
+func (v siteView) findUsedTodayIn(location *time.Location) int64 {
+	if v.known.Reported.In(location).Format(time.DateOnly) != v.at.In(location).Format(time.DateOnly) {
 		return 0
 	}
 	return v.known.Report.BytesToday
 }
 
 func (v siteView) newReceiverClass(key receiverKey, wanted [][]sitelist.Image) *ReceiverClass {
-	tags := SiteClass{view: v, isUpToDate: key.isUpToDate, reported: key.reported}
+	tags := v.newClass(key.classKey)
 	class := &ReceiverClass{Wanted: wanted, IsKnown: tags.IsKnown(), ReceiverTraits: key.ReceiverTraits}
 	// An entry of a list tells which platforms and attachments of its image a site has.
 	entries := map[oci.ImageID]sitelist.Image{}

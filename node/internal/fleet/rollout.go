@@ -90,6 +90,30 @@ func (t rolloutTally) summarizeLabel(label string) admin.RolloutGroup {
 	return group
 }
 
+// SummarizeRollout returns how far the sites have come with the entries that findEntries selects from their list. It leaves
+// out the classes without any.
+func SummarizeRollout(classes []*SiteClass, findEntries func(*SiteClass) []sitelist.Image) admin.Rollout {
+	tally := newRolloutTally()
+	for _, class := range classes {
+		entries := findEntries(class)
+		if len(entries) == 0 {
+			continue
+		}
+		for _, v := range class.members {
+			isLacking := func(entry sitelist.Image) bool { return !v.serves(entry) }
+			switch {
+			case class.isUpToDate || !slices.ContainsFunc(entries, isLacking):
+				tally.countSite(v.site.Labels, admin.PhaseServing)
+			case class.IsStaged:
+				tally.countSite(v.site.Labels, admin.PhaseStaged)
+			default:
+				tally.addStraggler(v.site.Labels, v.describeStraggler(nil))
+			}
+		}
+	}
+	return tally.summarize()
+}
+
 // describeStraggler says why the site serves none of entries, which name one image in its list.
 func (v siteView) describeStraggler(entries []sitelist.Image) admin.Straggler {
 	state, why := v.state()

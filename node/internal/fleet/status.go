@@ -240,12 +240,13 @@ func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.Si
 			return admin.SiteList{}, oci.ErrUnsupported.Because("%.80q is not a state; there are: %s", state, strings.Join(admin.SiteStates(), ", "))
 		}
 	}
-	found, err := c.surveySites(ctx, surveyRequest{Sites: query.SiteSelector})
+	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
+	found, err := c.surveySites(ctx, surveyRequest{Sites: query.SiteSelector, Itemized: c.findPageRange(query, limit)})
 	if err != nil {
 		return admin.SiteList{}, err
 	}
 	list := admin.SiteList{Sites: []admin.Site{}, Counts: map[string]int{}, Silent: found.silent}
-	limit := min(cmp.Or(query.Limit, defaultPageSize), maxPageSize)
+	var page []siteView
 	costs := newCostTally()
 	for _, v := range found.sites {
 		state, _ := v.state()
@@ -254,6 +255,7 @@ func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.Si
 		switch {
 		case v.site.name <= query.After, len(query.States) > 0 && !slices.Contains(query.States, state):
 		case len(list.Sites) < limit:
+			page = append(page, v)
 			v.known = v.known.withoutImages()
 			v.known.Report.Cost = nil
 			list.Sites = append(list.Sites, v.describe())
@@ -262,7 +264,32 @@ func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.Si
 		}
 	}
 	list.LastUpdates = costs.summarize()
-	return list, nil
+	served, err := c.readServedVersions(page)
+	for i, v := range page {
+		list.Sites[i].Serves = served[i].describeAt(v)
+	}
+	return list, err
+}
+
+// findPageRange returns the names that a page of sites can have. States are not known before the survey.
+func (c *Centre) findPageRange(query admin.SiteQuery, limit int) *nameRange {
+	page := &nameRange{After: query.After}
+	if len(query.States) > 0 || query.Check() != nil {
+		return page
+	}
+	var names []string
+	_ = c.directory.read(func(r *records) { // the survey reports the error
+		for _, s := range r.selectSites(query.SiteSelector) {
+			if s.name > query.After {
+				names = append(names, s.name)
+			}
+		}
+	})
+	if len(names) > limit {
+		slices.Sort(names)
+		page.Before = names[limit]
+	}
+	return page
 }
 
 // DescribeSite implements api.Fleet.
@@ -300,7 +327,13 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	}
 	slices.SortFunc(details.Sparse, sitelist.Name.Compare)
 	details.Sparse = slices.Compact(details.Sparse)
-	return details, nil
+	served, err := c.readServedVersions(found.sites)
+	details.Serves = served[0].describeAt(v)
+	details.Versions = map[string]admin.TagAtSite{}
+	for _, tag := range served[0].tags {
+		details.Versions[tag.name.String()] = tag.TagAtSite
+	}
+	return details, err
 }
 
 // CountStates returns the number of sites in each state and with each admin.Site.Pause, or nil if there are no

@@ -34,6 +34,18 @@ type surveyRequest struct {
 	WantsNamesOnly bool               `json:"namesOnly,omitempty"`
 	// WantsUse asks for the images that the sites use beside their lists, and without Repo for all incomplete and leaving tags.
 	WantsUse bool `json:"use,omitempty"`
+	// Itemized asks for the incomplete and leaving tags of some sites. Nodes before version 0.7.0 ignore it.
+	Itemized *nameRange `json:"itemized,omitempty"`
+}
+
+// nameRange is the names between two, of which an empty one sets no limit. A nil range has no names.
+type nameRange struct {
+	After  string `json:"after,omitempty"`
+	Before string `json:"before,omitempty"`
+}
+
+func (r *nameRange) contains(name string) bool {
+	return r != nil && name > r.After && (r.Before == "" || name < r.Before)
 }
 
 type surveyResponse struct {
@@ -83,7 +95,7 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 				unnamed := heard.Report.LeavingCount - len(heard.Report.Leaving)
 				heard.Report.Leaving = slices.DeleteFunc(slices.Clone(heard.Report.Leaving), func(t sitelist.LeavingTag) bool { return t.Repo != request.Repo })
 				heard.Report.LeavingCount = unnamed + len(heard.Report.Leaving)
-			case !request.WantsUse:
+			case !request.WantsUse && !request.Itemized.contains(s.name):
 				heard = heard.withoutImages()
 			}
 			response.Heard[s.name] = heard

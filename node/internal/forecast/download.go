@@ -66,9 +66,9 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 			return download{}, fmt.Errorf("delta for %s of %s: %w", blob.Digest, blob.image, err)
 		}
 		d.bytes += bytes
-		if cost.IsWholeLayer(blob.Size, result) {
+		if reason := cost.FindWholeReason(blob.Size, bytes, result); reason != "" {
 			isChunked := slices.ContainsFunc(blob.manifests, func(m bundle.Manifest) bool { return cost.IsChunked(m.Body, blob.Digest) })
-			layer := admin.WholeLayer{Image: blob.image, Digest: blob.Digest, Size: blob.Size, Bytes: bytes, Reason: result}
+			layer := admin.WholeLayer{Image: blob.image, Digest: blob.Digest, Size: blob.Size, Bytes: bytes, Reason: reason}
 			d.whole = append(d.whole, wholeLayer{layer, isChunked})
 		}
 	}

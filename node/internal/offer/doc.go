@@ -13,6 +13,7 @@
 //	newest.go             the order of tags for --newest
 //	newest_together.go    reads the versions of several repositories
 //	fallbacks.go          tells a new block what sites get in place of its image
+//	version_tags.go       the tag by which people know an image
 //	releases.go           the releases of a list, and of a pin with --newest
 //	protect.go            the tags and images that must stay for the pins and their recalls
 package offer

@@ -65,6 +65,12 @@ func (h *History) isUnchangedSince(tag Tag, step uint64) bool {
 	return i >= 0 && h.moves[tag][i].Digest == h.GetCurrent(tag)
 }
 
+// isTakenBack reports whether no plan may return a tag from the image current to that of move. The listing, rollbacks,
+// recalls and retention all ask it, so that they agree on which releases stand.
+func isTakenBack(move metadata.TagMove, current digest.Digest) bool {
+	return move.IsTakenBack && move.Digest != current
+}
+
 // transaction is one log entry that moved tags of a group.
 type transaction struct {
 	step       uint64

@@ -135,7 +135,7 @@ func (s *groupState) setMove(tag Tag, i int) error {
 		s.unkept[tag] = moves[i].Digest
 	}
 	isUsable, err := s.isUsable(tag.Repo, moves[i].Digest)
-	if !isUsable || (isEarlier && moves[i].IsTakenBack) {
+	if !isUsable || isTakenBack(moves[i], s.planner.GetCurrent(tag)) {
 		s.isBad[tag] = true
 	}
 	return err

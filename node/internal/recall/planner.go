@@ -235,7 +235,7 @@ func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves 
 		case stack[i].Digest == "":
 			since := stack[i].Time.UTC().Format(time.DateOnly)
 			return nil, fmt.Sprintf("releases since %s, for which the image of %s is not recorded", since, tag), nil
-		case stack[i].IsTakenBack:
+		case isTakenBack(stack[i], p.GetCurrent(tag)):
 			obstacle = "the tag was taken back from it"
 		default:
 			obstacle, err = checks.FindObstacle(tag, stack[i].Digest)

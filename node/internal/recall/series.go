@@ -21,11 +21,11 @@ type Release struct {
 	Time   time.Time // of the transaction; zero if that is older than the history
 	Number uint64    // of its first change in the history, or 0
 	Index  int       // in Series.Releases
-	// Rank is the number of standing releases before it. A return to a release has the rank of that release.
+	// Rank is the number of releases on the line that led to it. A return to a release has the rank of that release.
 	Rank        int
 	Pushes      int           // its transactions, if it has several
 	IsGuessed   bool          // it ends between two pushes, where only findEnds tells it from the next
-	IsTakenBack bool          // the slots have since returned to an earlier release
+	IsTakenBack bool          // a slot has since returned from its image to an earlier one
 	ReturnsTo   string        // the ID of the earlier release whose images it has brought back
 	Recalled    digest.Digest // the manifest whose block caused it
 
@@ -39,7 +39,7 @@ type Series struct {
 
 	history      *History
 	transactions []transaction
-	standing     []int       // the indexes of the releases that were neither taken back nor brought back, oldest first
+	line         []int       // the indexes of the releases that lead to the last one, without the detours that a return has ended
 	returns      map[int]int // from the index of a release to that of the one which it has brought back
 }
 
@@ -71,15 +71,23 @@ func (h *History) ListReleases() *Series {
 			isKnown[Move{Tag: tag, To: d}] = true
 		}
 		if mayReturn {
-			r.ReturnsTo = s.takeBack(r, moved)
+			r.ReturnsTo = s.recordReturn(r, moved)
 		}
-		r.Rank = len(s.standing)
-		s.standing = append(s.standing, r.Index)
+		r.Rank = len(s.line)
+		s.line = append(s.line, r.Index)
 		s.Releases = append(s.Releases, r)
 		first = i + 1
 	}
+	if s.hasMovingTags() {
+		for i, r := range s.Releases {
+			s.Releases[i].IsTakenBack = len(s.ListTakenBack(r, s.GetCurrent())) > 0
+		}
+	}
 	return s
 }
+
+// hasMovingTags is false for a list and under --newest. Their slots have no marks, and no rollback moves them.
+func (s *Series) hasMovingTags() bool { return len(s.Slots) > 0 && s.Slots[0].Name != "" }
 
 // ListVersions returns the releases of a list, given the time and a hash of the lines of each version, oldest first. Their
 // order stays, whatever the clocks said.
@@ -105,10 +113,10 @@ func (s *Series) describeTransaction(i int) Release {
 // IDLength is the number of hexadecimal digits of Release.ID.
 const IDLength = 10
 
-// takeBack looks for a standing release to whose images r has returned the moved slots. If there is one, it returns its ID,
-// and that release and the later ones stand no longer. Slots that are newer than it have nothing to return to.
-func (s *Series) takeBack(r Release, moved []Tag) (id string) {
-	for rank, index := range slices.Backward(s.standing) {
+// recordReturn looks for a release on the line to whose images r has returned the moved slots. If there is one, it returns its ID,
+// and that release and the later ones leave the line. Slots that are newer than it have nothing to return to.
+func (s *Series) recordReturn(r Release, moved []Tag) (id string) {
+	for rank, index := range slices.Backward(s.line) {
 		earlier := s.Releases[index]
 		differs := func(tag Tag) bool {
 			then, existed := s.FindImage(earlier, tag)
@@ -118,13 +126,13 @@ func (s *Series) takeBack(r Release, moved []Tag) (id string) {
 		if slices.ContainsFunc(moved, differs) || slices.ContainsFunc(s.Slots, differs) {
 			continue
 		}
-		for _, later := range s.standing[rank+1:] {
-			for isReturn := true; isReturn; later, isReturn = s.returns[later] {
+		for _, later := range s.line[rank+1:] {
+			for isReturn := !s.hasMovingTags(); isReturn; later, isReturn = s.returns[later] {
 				s.Releases[later].IsTakenBack = true
 			}
 		}
 		s.returns[r.Index] = index
-		s.standing = s.standing[:rank]
+		s.line = s.line[:rank]
 		return earlier.ID
 	}
 	return ""
@@ -133,12 +141,67 @@ func (s *Series) takeBack(r Release, moved []Tag) (id string) {
 // GetCurrent returns the last release. The series must have a slot.
 func (s *Series) GetCurrent() Release { return s.Releases[len(s.Releases)-1] }
 
-// ListPrevious returns the releases to which rollbacks in a row lead, newest first.
-func (s *Series) ListPrevious() (previous []Release) {
-	for _, index := range slices.Backward(s.standing[:len(s.standing)-1]) {
-		previous = append(previous, s.Releases[index])
+// ListTakenBack returns those of the moves from the images of from to those of r that bring back what was taken back.
+func (s *Series) ListTakenBack(r, from Release) (moves []Move) {
+	for _, slot := range s.Slots {
+		i := s.FindMove(r, slot)
+		current, _ := s.FindImage(from, slot)
+		if i >= 0 && isTakenBack(s.history.moves[slot][i], current) {
+			moves = append(moves, Move{Tag: slot, From: current, To: s.history.moves[slot][i].Digest})
+		}
+	}
+	return moves
+}
+
+// ListPrevious returns the releases to which a rollback from a release may lead, newest first. A release that a later one
+// has brought back is there only as the later one.
+func (s *Series) ListPrevious(from Release) (previous []Release) {
+	isSeen := map[int]bool{s.findOrigin(from): true}
+	for _, r := range slices.Backward(s.Releases[:from.Index]) {
+		if len(s.ListTakenBack(r, from)) > 0 || s.hasSameImages(r, from) {
+			continue
+		}
+		if origin := s.findOrigin(r); !isSeen[origin] {
+			isSeen[origin] = true
+			previous = append(previous, r)
+		}
 	}
 	return previous
+}
+
+// ListPassed returns the releases between target and the current one that a plan passes without trying them, newest first:
+// those that were taken back, and those that target itself has left as a return.
+func (s *Series) ListPassed(target Release) (passed []Release) {
+	current := s.GetCurrent()
+	oldest := s.findOrigin(target)
+	for i := s.findOrigin(current) - 1; i > oldest; i-- {
+		r := s.Releases[i]
+		isRepeated := r.ReturnsTo != "" || s.hasSameImages(r, current) || s.hasSameImages(r, target)
+		if !isRepeated && (r.IsTakenBack || i < target.Index) {
+			passed = append(passed, r)
+		}
+	}
+	return passed
+}
+
+// findOrigin returns the index of the release that r has brought back through any number of returns, or else that of r.
+func (s *Series) findOrigin(r Release) int {
+	index := r.Index
+	for {
+		earlier, isReturn := s.returns[index]
+		if !isReturn {
+			return index
+		}
+		index = earlier
+	}
+}
+
+func (s *Series) hasSameImages(a, b Release) bool {
+	return !slices.ContainsFunc(s.Slots, func(slot Tag) bool {
+		first, _ := s.FindImage(a, slot)
+		second, _ := s.FindImage(b, slot)
+		return first != second
+	})
 }
 
 // FindImage returns the image of a slot in r, which is empty if it is not recorded, and whether the slot existed.

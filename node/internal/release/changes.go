@@ -43,7 +43,7 @@ func (r *reader) locateMoves(moves []recall.Move) (changes []admin.ReleaseChange
 				series := g.getSeries()
 				if _, isLocated := located[series]; !isLocated {
 					from := g.findRelease(moves, func(m recall.Move) digest.Digest { return m.From })
-					to := g.findRelease(moves, func(m recall.Move) digest.Digest { return m.To })
+					to := g.findRelease(moves, getTarget)
 					located[series] = ends{from, to}
 				}
 				found = located[series]
@@ -53,6 +53,8 @@ func (r *reader) locateMoves(moves []recall.Move) (changes []admin.ReleaseChange
 	}
 	return changes, nil
 }
+
+func getTarget(m recall.Move) digest.Digest { return m.To }
 
 // findRelease returns the release with one end of each of moves and the current images of the other tags, or the zero value.
 func (g tagGroup) findRelease(moves []recall.Move, getEnd func(recall.Move) digest.Digest) recall.Release {

@@ -6,6 +6,8 @@
 //	list.go      pages of releases, with the sites that serve each
 //	images.go    the version tags and states of images
 //	changes.go   the rows of every change: from, to, how far, at how many sites
+//	following.go when the sites follow a change
+//	omitted.go   the releases and deleted tags that a plan passes over
 //	rollback.go  the plan of a rollback
 //	undo.go      the plan that undoes a change in the history
 //	recall.go    the rows of a recall, also at paused sites

@@ -3,6 +3,8 @@ package release
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/opencontainers/go-digest"
@@ -29,7 +31,10 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 	}
 	var groups []group
 	err := s.read(viewer, func(r *reader) (err error) {
-		groups, err = r.readGroups(q)
+		if groups, err = r.readGroups(q); err != nil {
+			return err
+		}
+		list.Warnings, err = r.warnOfUnlistedTags(groups)
 		return err
 	})
 	if err != nil || len(groups) == 0 {
@@ -40,7 +45,7 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 	var survey sync.WaitGroup // asks the members while the images are inspected
 	survey.Go(func() { classes, warnings = s.surveySites(ctx, viewer) })
 	defer survey.Wait()
-	var counts []func()
+	var counts []func(*admin.ReleaseGroup)
 	for _, g := range groups {
 		newest := len(g.Series.Releases) - 1
 		if q.Before != "" {
@@ -51,7 +56,7 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 			newest = before.Index - 1
 		}
 		page := g.readPage(newest, cmp.Or(q.Limit, defaultPageSize), maxImagesPerResponse/len(groups))
-		counts = append(counts, func() { g.countSites(page.Releases, newest, classes, viewer) })
+		counts = append(counts, func(page *admin.ReleaseGroup) { g.countSites(page, newest, classes, viewer) })
 		if viewer.SeesAccounts {
 			s.addAuthors(g, page.Releases, newest)
 		}
@@ -62,10 +67,11 @@ func (s *Service) ListReleases(ctx context.Context, viewer api.ReleaseViewer, q 
 	}
 	err = s.addImageFacts(ctx, list.Groups)
 	survey.Wait()
-	for _, countSites := range counts {
-		countSites()
+	for i, countSites := range counts {
+		countSites(&list.Groups[i])
+		list.Warnings = append(list.Warnings, warnOfUncounted(list.Groups[i])...)
 	}
-	list.Warnings = warnings
+	list.Warnings = append(list.Warnings, warnings...)
 	return list, err
 }
 
@@ -134,12 +140,31 @@ func (s *Service) findChange(number uint64) (metadata.NameChange, bool) {
 }
 
 // countSites fills in the sites of a page whose first release has the index newest.
-func (g group) countSites(page []admin.Release, newest int, classes []*fleet.SiteClass, viewer api.ReleaseViewer) {
-	oldest := newest + 1 - len(page)
+func (g group) countSites(page *admin.ReleaseGroup, newest int, classes []*fleet.SiteClass, viewer api.ReleaseViewer) {
+	oldest := newest + 1 - len(page.Releases)
+	if len(classes) > 0 && len(page.Releases) > 0 && page.Releases[0].Current && !page.Releases[0].Blocked {
+		page.Rollout = fleet.SummarizeRollout(classes, g.findCurrentEntries)
+	}
+	if !viewer.SeesSiteNames {
+		page.Rollout = admin.Rollout{All: page.Rollout.All}
+	}
 	for _, class := range classes {
+		entries := g.findCurrentEntries(class)
+		isUnknown := func(entry sitelist.Image) bool {
+			return class.FindServed(entry.Name()) == "" && !class.IsKnownToLack(entry.Name())
+		}
 		served := g.findNewestAt(class, class.FindServed, oldest)
-		if oldest <= served && served <= newest {
-			addSites(&page[newest-served].Serving, class, viewer)
+		switch {
+		case served > newest: // an earlier page has counted the class
+		case served >= 0:
+			addSites(&page.Releases[newest-served].Serving, class, viewer)
+		case !class.HasList(), slices.ContainsFunc(entries, isUnknown):
+			addSites(&page.Unknown, class, viewer)
+		case len(entries) == 0: // the class does not follow the group
+		case g.findNewestAt(class, class.FindServed, 0) >= 0:
+			addSites(&page.Older, class, viewer)
+		default:
+			addSites(&page.Unmatched, class, viewer)
 		}
 		if !class.IsStaged {
 			continue
@@ -151,9 +176,34 @@ func (g group) countSites(page []admin.Release, newest int, classes []*fleet.Sit
 			return ""
 		}
 		if staged := g.findNewestAt(class, findListed, oldest); staged != served && oldest <= staged && staged <= newest {
-			addSites(&page[newest-staged].Staged, class, viewer)
+			addSites(&page.Releases[newest-staged].Staged, class, viewer)
 		}
 	}
+}
+
+// findCurrentEntries returns the entries that the list of a class has for the current release.
+func (g group) findCurrentEntries(class *fleet.SiteClass) (entries []sitelist.Image) {
+	for image := range g.ListImages(g.GetCurrent()) {
+		entry, isListed := class.FindListed(sitelist.Name{Repo: image.Repository, Tag: image.Tag})
+		if !isListed && image.Digest != "" && g.Kind == admin.ReleasesOfList { // a line may name the digest
+			entry, isListed = class.FindListed(sitelist.Name{Repo: image.Repository, Tag: sitelist.DigestTag(image.Digest)})
+		}
+		if isListed {
+			entries = append(entries, entry)
+		}
+	}
+	return entries
+}
+
+// warnOfUncounted names the sites that count for no release of a group.
+func warnOfUncounted(g admin.ReleaseGroup) (warnings []string) {
+	if g.Unknown.Count > 0 {
+		warnings = append(warnings, fmt.Sprintf("sites that may serve any release of %s, because their reports do not tell: %s", g.Name(), g.Unknown))
+	}
+	if g.Unmatched.Count > 0 {
+		warnings = append(warnings, fmt.Sprintf("sites that serve no whole release of %s: %s", g.Name(), g.Unmatched))
+	}
+	return warnings
 }
 
 // findNewestAt returns the index of the newest release, down to oldest, whose images findImage gives, or -1. The images

@@ -51,7 +51,9 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 		if change.Changes, err = r.locateMoves(moves); err != nil {
 			return err
 		}
-		return r.addFallbackChanges(change)
+		omissions, err := r.warnOfRecallOmissions(moves)
+		change.Warnings = append(change.Warnings, omissions...)
+		return cmp.Or(err, r.addFallbackChanges(change))
 	})
 	if err != nil {
 		return err
@@ -59,6 +61,10 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 	sortChanges(change.Changes)
 	waits := func(class *fleet.SiteClass) bool { return awaitsResume(class) && !servesAny(class, isBlocked) }
 	countFollowers(change.Changes, classes, newAuditor(), waits)
+	change.Following = predictFollowing(classes, newAuditor(), func(class *fleet.SiteClass) fleet.Switch {
+		isUrgent := servesAny(class, isBlocked)
+		return fleet.Switch{Targets: listTargets(class, change.Changes), IgnoresPause: isUrgent, IgnoresLimits: isUrgent}
+	})
 	var passing []siteMoves
 	for _, class := range classes {
 		if class.IsPaused {

@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
@@ -38,8 +41,24 @@ func (s *Service) PreviewResume(ctx context.Context, sites admin.SiteSelector) (
 	if unknown.Count > 0 {
 		preview.Warnings = append(preview.Warnings, fmt.Sprintf("sites that may switch further tags, because their reports do not tell: %s", unknown))
 	}
+	preview.Following = predictFollowing(found.Classes, newAuditor(), planResume)
+	preview.Warnings = append(preview.Warnings, warnOfWaits(preview.Following, adviseNoLimits)...)
 	preview.Changes, preview.More, err = s.describeSiteMoves(ctx, all)
 	return preview, err
+}
+
+// planResume returns the switch that a resume causes at the sites of a class.
+func planResume(class *fleet.SiteClass) fleet.Switch {
+	change := fleet.Switch{Targets: map[sitelist.Name]digest.Digest{}, IgnoresPause: true}
+	if !awaitsResume(class) {
+		return change
+	}
+	for _, image := range class.ListImages() {
+		if class.FindServed(image.Name()) != image.Digest && !image.IsBlocked() {
+			change.Targets[image.Name()] = image.Digest
+		}
+	}
+	return change
 }
 
 // describeSiteMoves returns the first rows for all, and the number of the others.

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
@@ -31,34 +32,45 @@ func (s *Service) PlanRollback(ctx context.Context, viewer api.ReleaseViewer, re
 	if request.Change > 0 {
 		return s.planUndo(ctx, viewer, request.Change)
 	}
-	var series *recall.Series
+	var g group
 	err := s.read(viewer, func(r *reader) (err error) {
-		series, err = r.readMovingTags(request)
+		g, err = r.readMovingTags(request)
 		return err
 	})
 	if err != nil {
 		return admin.RollbackPlan{}, err
 	}
+	series := g.Series
 	if request.To != "" {
-		return s.planNamedRelease(ctx, viewer, series, request.To)
+		return s.planNamedRelease(ctx, viewer, g, request.To)
 	}
 	target, skipped, err := s.findPreviousRelease(ctx, series)
 	if err != nil {
 		return admin.RollbackPlan{}, err
 	}
-	plan, err := s.buildPlan(ctx, viewer, series, target, series.CountPushesSince(target) > 0)
-	plan.Warnings = append(skipped, plan.Warnings...)
+	plan, err := s.buildPlan(ctx, viewer, series, target, series.CountPushesSince(target) > 0, groupPattern{g.Repository, g.Tag})
+	if err != nil {
+		return plan, err
+	}
+	for i := range plan.Changes { // the rank of a target beside the current release's line may be any
+		plan.Changes[i].ReleasesBack = max(plan.Changes[i].ReleasesBack, 1)
+	}
+	err = s.read(viewer, func(r *reader) error {
+		passed, err := r.describePassed(series, series.ListPassed(target))
+		plan.Warnings = slices.Concat(skipped, passed, plan.Warnings)
+		return err
+	})
 	return plan, err
 }
 
-// readMovingTags returns the releases of the one group of moving tags that a request names, or says what to do instead.
-func (r *reader) readMovingTags(request admin.RollbackRequest) (*recall.Series, error) {
+// readMovingTags returns the one group of moving tags that a request names, or says what to do instead.
+func (r *reader) readMovingTags(request admin.RollbackRequest) (group, error) {
 	if request.Repository == "" {
-		return nil, oci.ErrNameInvalid.Because("name the tags, such as 'pos/**:stable'")
+		return group{}, oci.ErrNameInvalid.Because("name the tags, such as 'pos/**:stable'")
 	}
 	groups, err := r.readGroups(admin.ReleaseQuery{Repository: request.Repository, Tag: request.Tag})
 	if err != nil {
-		return nil, err
+		return group{}, err
 	}
 	moving := slices.DeleteFunc(slices.Clone(groups), func(g group) bool { return g.Kind != admin.ReleasesOfTags })
 	if i := slices.IndexFunc(moving, func(g group) bool { return g.Name() == request.Repository+":"+request.Tag }); i >= 0 {
@@ -66,16 +78,16 @@ func (r *reader) readMovingTags(request admin.RollbackRequest) (*recall.Series, 
 	}
 	if len(moving) == 0 || len(moving[0].Series.Releases) == 1 {
 		if err := r.refuseVersionedPins(request); err != nil {
-			return nil, err
+			return group{}, err
 		}
 	}
 	switch {
 	case len(moving) == 0:
-		return nil, oci.ErrNameUnknown.Because("no moving tag that you may list matches %.255s:%.128s", request.Repository, cmp.Or(request.Tag, "*"))
+		return group{}, oci.ErrNameUnknown.Because("no moving tag that you may list matches %.255s:%.128s", request.Repository, cmp.Or(request.Tag, "*"))
 	case len(moving) > 1:
-		return nil, oci.ErrUnsupported.Because("name one group of tags, such as '%s' or '%s'", moving[0].Name(), moving[1].Name())
+		return group{}, oci.ErrUnsupported.Because("name one group of tags, such as '%s' or '%s'", moving[0].Name(), moving[1].Name())
 	}
-	return moving[0].Series, nil
+	return moving[0], nil
 }
 
 // refuseVersionedPins returns an error with the way back if a pin with a list or --newest has a repository of the request.
@@ -107,7 +119,7 @@ func (r *reader) refuseVersionedPins(request admin.RollbackRequest) error {
 // findPreviousRelease returns the newest earlier release whose images can be pulled, and a warning for those that it skips.
 // It passes the releases that were taken back, so that a second rollback goes further instead of undoing the first.
 func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series) (_ recall.Release, skipped []string, _ error) {
-	previous := series.ListPrevious()
+	previous := series.ListPrevious(series.GetCurrent())
 	for _, release := range previous[:min(len(previous), maxTriedReleases)] {
 		moves, newer := series.ListMovesTo(release)
 		if len(moves) == 0 {
@@ -159,12 +171,12 @@ func describeObstacle(changes []admin.ReleaseChange, tolerated ...string) string
 }
 
 // planNamedRelease leaves an incomplete image to the checks of the commit, which accept it in a mesh with sparse images.
-func (s *Service) planNamedRelease(ctx context.Context, viewer api.ReleaseViewer, series *recall.Series, id string) (admin.RollbackPlan, error) {
-	target, isFound := series.FindID(id)
+func (s *Service) planNamedRelease(ctx context.Context, viewer api.ReleaseViewer, g group, id string) (admin.RollbackPlan, error) {
+	target, isFound := g.FindID(id)
 	if !isFound {
 		return admin.RollbackPlan{}, newUnknownIDError(id)
 	}
-	plan, err := s.buildPlan(ctx, viewer, series, target, false)
+	plan, err := s.buildPlan(ctx, viewer, g.Series, target, false, groupPattern{g.Repository, g.Tag})
 	if err != nil {
 		return plan, err
 	}
@@ -178,9 +190,9 @@ func (s *Service) planNamedRelease(ctx context.Context, viewer api.ReleaseViewer
 }
 
 // buildPlan returns the plan that gives the tags of series the images of target. passesPushes says that the choice of target
-// has passed states between pushes.
+// has passed states between pushes. patterns are those that have selected the tags.
 func (s *Service) buildPlan(
-	ctx context.Context, viewer api.ReleaseViewer, series *recall.Series, target recall.Release, passesPushes bool,
+	ctx context.Context, viewer api.ReleaseViewer, series *recall.Series, target recall.Release, passesPushes bool, patterns ...groupPattern,
 ) (admin.RollbackPlan, error) {
 	current := series.GetCurrent()
 	moves, newer := series.ListMovesTo(target)
@@ -192,9 +204,8 @@ func (s *Service) buildPlan(
 	if len(moves) > metadata.MaxTagsAtOnce {
 		return plan, oci.ErrTooManyTags.Because("%d tags would move, but one transaction has at most %d", len(moves), metadata.MaxTagsAtOnce)
 	}
-	previous := series.ListPrevious()
-	if i := slices.Index(previous, target); i >= 0 && i+1 < len(previous) {
-		plan.Next = previous[i+1].ID
+	if previous := series.ListPrevious(target); len(previous) > 0 && len(moves) > 0 && !target.IsTakenBack {
+		plan.Next = previous[0].ID
 	}
 	if plan.Guessed {
 		plan.Warnings = append(plan.Warnings, recall.GuessWarning)
@@ -207,9 +218,10 @@ func (s *Service) buildPlan(
 		moved = append(moved, move.Tag)
 	}
 	err := s.read(viewer, func(r *reader) error {
-		split, err := r.warnOfSplit(moved, series.Slots)
-		plan.Warnings = append(plan.Warnings, split...)
-		return err
+		split, splitErr := r.warnOfSplit(moved, series.Slots)
+		deleted, err := r.warnOfDeletedTags(series, target, patterns...)
+		plan.Warnings = slices.Concat(plan.Warnings, deleted, split)
+		return cmp.Or(splitErr, err)
 	})
 	if err != nil {
 		return plan, err
@@ -219,7 +231,10 @@ func (s *Service) buildPlan(
 	}
 	classes, warnings := s.surveySites(ctx, viewer)
 	countFollowers(plan.Changes, classes, viewer, awaitsResume)
-	plan.Warnings = append(plan.Warnings, warnings...)
+	plan.Following = predictFollowing(classes, viewer, func(class *fleet.SiteClass) fleet.Switch {
+		return fleet.Switch{Targets: listTargets(class, plan.Changes)}
+	})
+	plan.Warnings = slices.Concat(plan.Warnings, warnOfWaits(plan.Following, adviseRecall), warnings)
 	return plan, nil
 }
 

@@ -78,9 +78,14 @@ func describeSilent(members []string) []string {
 
 // addSites adds a class to count.
 func addSites(count *admin.SiteCount, class *fleet.SiteClass, viewer api.ReleaseViewer) {
-	count.Count += len(class.Names)
+	addNames(count, class.Names, viewer)
+}
+
+// addNames adds the sites with these sorted names to count.
+func addNames(count *admin.SiteCount, added []string, viewer api.ReleaseViewer) {
+	count.Count += len(added)
 	if viewer.SeesSiteNames {
-		names := slices.Concat(count.Names, class.Names[:min(len(class.Names), maxNamedSites)])
+		names := slices.Concat(count.Names, added[:min(len(added), maxNamedSites)])
 		slices.Sort(names)
 		count.Names = names[:min(len(names), maxNamedSites)]
 	}

@@ -1,0 +1,137 @@
+package fleet
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// Switch is a planned change of the list of a SiteClass.
+type Switch struct {
+	Targets       map[sitelist.Name]digest.Digest
+	IgnoresPause  bool // it is a resume, or the recall of an image that the sites serve
+	IgnoresLimits bool // it is such a recall
+}
+
+// PredictFollowing returns the sorted names of the sites by when they will serve all targets.
+func (c *SiteClass) PredictFollowing(change Switch) map[admin.FollowTime][]string {
+	p := prediction{Switch: change, class: c, locations: map[string]*time.Location{}}
+	tagged := c.listTaggedImages()
+	for name, d := range c.addGroupMates(change.Targets) {
+		p.movesTag = p.movesTag || c.FindServed(name) != d
+		if !tagged[oci.ImageID{Repository: name.Repo, Digest: d}] {
+			p.untagged = append(p.untagged, sitelist.ReferrerID(d))
+		}
+	}
+	names := map[admin.FollowTime][]string{}
+	for _, v := range c.members {
+		when := p.predictSite(v)
+		names[when] = append(names[when], v.site.name)
+	}
+	return names
+}
+
+// addGroupMates returns targets with the listed images that switch together with one of them, and so can hold it up.
+func (c *SiteClass) addGroupMates(targets map[sitelist.Name]digest.Digest) map[sitelist.Name]digest.Digest {
+	isChanged := map[string]bool{}
+	for name := range targets {
+		image, _ := c.FindListed(name)
+		isChanged[image.Group] = image.Group != ""
+	}
+	all := map[sitelist.Name]digest.Digest{}
+	for _, image := range c.ListImages() {
+		if isChanged[image.Group] && !image.IsBlocked() && oci.SubjectOfTag(image.Tag, image.Digest) == "" {
+			all[image.Name()] = image.Digest
+		}
+	}
+	maps.Copy(all, targets)
+	return all
+}
+
+// listTaggedImages returns the images that the sites serve or have staged under any tag.
+func (c *SiteClass) listTaggedImages() map[oci.ImageID]bool {
+	tagged := map[oci.ImageID]bool{}
+	for _, image := range c.ListImages() {
+		tagged[oci.ImageID{Repository: image.Repo, Digest: c.FindServed(image.Name())}] = true
+		if c.IsStaged && !image.IsBlocked() {
+			tagged[oci.ImageID{Repository: image.Repo, Digest: image.Digest}] = true
+		}
+	}
+	for _, tag := range c.ListLeaving() {
+		tagged[oci.ImageID{Repository: tag.Repo, Digest: tag.Digest}] = true
+	}
+	return tagged
+}
+
+// prediction has what the sites of a class share in PredictFollowing.
+type prediction struct {
+	Switch
+	class     *SiteClass
+	movesTag  bool
+	untagged  []string                  // the ReferrerID of each target that a site stores only if it has kept it
+	locations map[string]*time.Location // by name, because loading a time zone is slow
+}
+
+func (p prediction) predictSite(v *siteView) admin.FollowTime {
+	isReportValid := p.class.IsKnown() && !v.sent.outdates(v.known)
+	switch {
+	case !p.class.HasList():
+		return admin.FollowsUnknown
+	case isReportValid && !p.movesTag && v.isAtRest():
+		return admin.FollowsAlready
+	case (p.class.IsPaused || p.class.IsHeld) && !p.IgnoresPause:
+		return admin.FollowsAfterResume
+	case !v.site.isEnrolled():
+		return admin.FollowsWithBundle
+	case !v.isOnline, !isReportValid:
+		return admin.FollowsUnknown
+	case !v.isReportCurrent() && v.site.Settings.Every == 0: // a site with a working link would have fetched the current list
+		return admin.FollowsUnknown
+	}
+	when := p.predictConnectedSite(v)
+	if v.site.Settings.Every > 0 && (when == admin.FollowsAtOnce || when == admin.FollowsAfterDownload) {
+		return admin.FollowsAtPoll
+	}
+	return when
+}
+
+// isAtRest is false if the site may have switched to the list of its last report since, without being able to say so.
+func (v siteView) isAtRest() bool {
+	report := &v.known.Report
+	return v.isOnline || report.Paused || report.IncompleteCount == 0
+}
+
+func (p prediction) predictConnectedSite(v *siteView) admin.FollowTime {
+	cost := v.known.Report.Cost
+	isMissing := func(id string) bool { return cost == nil || !slices.Contains(cost.Kept, id) }
+	if !slices.ContainsFunc(p.untagged, isMissing) {
+		return admin.FollowsAtOnce
+	}
+	if state, _ := v.state(); state == admin.SiteFailing || cost == nil || cost.MayOmitKept() {
+		return admin.FollowsUnknown
+	}
+	if p.IgnoresLimits || p.mayDownload(v) {
+		return admin.FollowsAfterDownload
+	}
+	return admin.FollowsAtWindow
+}
+
+// mayDownload reports whether the site's window is open, and some of its budget is left.
+func (p prediction) mayDownload(v *siteView) bool {
+	limits := v.site.Settings
+	if p.locations[limits.TimeZone] == nil {
+		location, _ := limits.Location() // a site uses UTC for a zone that it does not know
+		p.locations[limits.TimeZone] = cmp.Or(location, time.UTC)
+	}
+	location := p.locations[limits.TimeZone]
+	window, _ := sitelist.ParseWindow(limits.Window) // it was checked before it was stored
+	hasBudget := limits.Budget == 0 || v.findUsedTodayIn(location) < limits.Budget
+	return hasBudget && window.Contains(v.at.In(location))
+}

@@ -1,0 +1,157 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
+)
+
+// Limits of admin.Site.Serves.
+const (
+	maxNamedRepositories = 3
+	maxNamedVersions     = 3 // of one repository
+)
+
+// servedVersions is what the sites of one class serve, and what comes next.
+type servedVersions struct {
+	tags    []servedTag // in the order of the list
+	leaving []sitelist.LeavingTag
+	summary string
+}
+
+type servedTag struct {
+	name sitelist.Name
+	admin.TagAtSite
+}
+
+// readServedVersions returns an element for each of views. The sites of a class share theirs.
+func (c *Centre) readServedVersions(views []siteView) (all []*servedVersions, _ error) {
+	byClass := map[classKey]*servedVersions{}
+	images := map[oci.ImageID]bool{}
+	for _, v := range views {
+		if !v.mayHaveImages() {
+			all = append(all, &servedVersions{})
+			continue
+		}
+		key := v.buildClassKey()
+		if byClass[key] == nil {
+			byClass[key] = &servedVersions{tags: v.newClass(key).listServedTags(), leaving: v.known.Report.Leaving}
+			for _, tag := range byClass[key].tags {
+				images[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Served}] = true
+				images[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Listed}] = true
+			}
+		}
+		all = append(all, byClass[key])
+	}
+	return all, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		versions, err := offer.ReadVersionTags(view, slices.Collect(maps.Keys(images)))
+		for _, served := range byClass {
+			for i := range served.tags {
+				tag := &served.tags[i]
+				tag.ServedVersion = versions[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Served}]
+				tag.ListedVersion = versions[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Listed}]
+			}
+			served.summary = served.summarize()
+		}
+		return err
+	})
+}
+
+// listServedTags returns the listed tags without their versions. It omits attachments, and blocked tags that are not served.
+func (c *SiteClass) listServedTags() (tags []servedTag) {
+	for _, image := range c.ListImages() {
+		tag := servedTag{name: image.Name()}
+		tag.Served = c.FindServed(tag.name)
+		tag.Unknown = tag.Served == "" && !c.IsKnownToLack(tag.name)
+		if !image.IsBlocked() {
+			tag.Listed = image.Digest
+		}
+		if cmp.Or(tag.Served, tag.Listed) != "" && oci.SubjectOfTag(image.Tag, image.Digest) == "" {
+			tags = append(tags, tag)
+		}
+	}
+	return tags
+}
+
+// describeAt returns admin.Site.Serves.
+func (s *servedVersions) describeAt(v siteView) string {
+	if s.summary != "" && v.known.IsItemized && v.sent.outdates(v.known) {
+		return s.summary + " (unconfirmed)"
+	}
+	return s.summary
+}
+
+// summarize returns "v1 → v2" if that holds for all repositories. Otherwise it names them, those that will change first.
+func (s *servedVersions) summarize() string {
+	byRepo := map[string][]servedTag{}
+	for _, tag := range s.tags {
+		byRepo[tag.name.Repo] = append(byRepo[tag.name.Repo], tag)
+	}
+	repos := slices.Sorted(maps.Keys(byRepo))
+	hasOneFolder := !slices.ContainsFunc(repos, func(repo string) bool { return path.Dir(repo) != path.Dir(repos[0]) })
+	var texts, changing, staying []string
+	for _, repo := range repos {
+		text, willChange := s.summarizeRepository(byRepo[repo])
+		texts = append(texts, text)
+		if hasOneFolder {
+			repo = path.Base(repo)
+		}
+		if willChange {
+			changing = append(changing, repo+" "+text)
+		} else {
+			staying = append(staying, repo+" "+text)
+		}
+	}
+	if len(slices.Compact(texts)) == 1 {
+		return texts[0]
+	}
+	named := slices.Concat(changing, staying)
+	if more := len(named) - maxNamedRepositories; more > 0 {
+		named = append(named[:maxNamedRepositories], fmt.Sprint("and ", more, " more"))
+	}
+	return strings.Join(named, ", ")
+}
+
+// summarizeRepository describes the tags of one repository. Tags that move say more than the version tags beside them.
+func (s *servedVersions) summarizeRepository(tags []servedTag) (text string, willChange bool) {
+	var moving, fixed, replaced, next []string
+	for _, tag := range tags {
+		switch {
+		case tag.Served != tag.Listed:
+			next = append(next, tag.DescribeListed())
+			if tag.Served != "" || tag.Unknown {
+				replaced = append(replaced, tag.DescribeServed())
+			}
+		case tag.ServedVersion == tag.name.Tag:
+			fixed = append(fixed, tag.ServedVersion)
+		default:
+			moving = append(moving, tag.DescribeServed())
+		}
+	}
+	if len(next) == 0 {
+		return cmp.Or(joinVersions(moving), joinVersions(fixed)), false
+	}
+	for _, tag := range s.leaving {
+		if tag.Repo == tags[0].name.Repo && oci.SubjectOfTag(tag.Tag, tag.Digest) == "" {
+			fixed = append(fixed, tag.Tag)
+		}
+	}
+	return cmp.Or(joinVersions(replaced), joinVersions(moving), joinVersions(fixed), "none") + " → " + joinVersions(next), true
+}
+
+func joinVersions(versions []string) string {
+	versions = sortedSet(versions)
+	if len(versions) > maxNamedVersions {
+		return fmt.Sprint(len(versions), " versions")
+	}
+	return strings.Join(versions, " + ")
+}
