@@ -34,6 +34,7 @@ type dependencies struct {
 	site      siteInspector  // nil if only EdgeSite tells of a site
 	space     spaceExplainer // nil if nothing says why space is not freed
 	versions  versionReader  // nil if pages name images only by their digests
+	overview  overviewReader // nil if the home page has only the counts of sites
 
 	canMoveUploads      bool // a session can move to a node that has room
 	canClassifyPatterns bool // the result of ClassifyPattern is exact
@@ -56,6 +57,7 @@ func resolveDependencies(cfg Config) dependencies {
 		site:      resolve[siteInspector](cfg.Log, cfg.Admin.Site, nil),
 		space:     resolve[spaceExplainer](cfg.Log, cfg.Admin.Explainer, nil),
 		versions:  resolve[versionReader](cfg.Log, cfg.Admin.Releases, nil),
+		overview:  resolve[overviewReader](cfg.Log, cfg.Admin.Releases, nil),
 	}
 	_, d.canMoveUploads = cfg.Uploads.(fullUploads)
 	_, d.canClassifyPatterns = cfg.Mirror.(fullMirror)

@@ -68,6 +68,11 @@ func selectRollouts(groups []admin.ReleaseGroup) []admin.ReleaseGroup {
 	countBehind := func(g admin.ReleaseGroup) int { return g.Rollout.All.Sites - g.Rollout.All.Phases[admin.PhaseServing] }
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g admin.ReleaseGroup) bool { return g.Rollout.All.Sites == 0 })
 	slices.SortStableFunc(groups, func(a, b admin.ReleaseGroup) int { return countBehind(b) - countBehind(a) })
+	for i, g := range groups {
+		if countBehind(g) == 0 { // the bars of all labels would be full
+			groups[i].Rollout.ByLabel = nil
+		}
+	}
 	return groups[:min(len(groups), maxHomeRollouts)]
 }
 

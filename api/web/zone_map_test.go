@@ -31,11 +31,11 @@ func TestZones(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		r := newRegistry(t, nil)
 		b := r.browser()
-		b.get("/").want(200, "Transfers").lacks("<h2>Zones</h2>", "What needs attention")
+		b.get("/").want(200).lacks("Transfers", "<h2>Zones</h2>", "What needs attention")
 		ship, stop := r.addShip()
 		defer func() { stop() }()
 		r.pushImage("", "app", "v1", "")
-		b.await("/", "<h2>Zones</h2>", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
+		b.await("/", "<h2>Zones</h2>", "Transfers", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
 		ship.browser().await("/images/app:v1", "the first pull there fetches it")
 		layer := bytes.Repeat([]byte("a layer that has no earlier version"), 10_000)
 		path := "/v2/app/blobs/"

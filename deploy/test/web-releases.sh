@@ -44,6 +44,7 @@ spawn shop-1 "$flotilla" serve --name till --data "$work/data/shop-1" --listen 1
   --gossip-listen 127.0.0.1:0 --edge-of "http://${public[1]}" --edge-token-file "$work/shop.token"
 manage tag pos/till:v1 pos/pay:v1 pos/menu:v1 stable
 manage tag pos/till:v2 pos/pay:v2 pos/menu:v2 stable
+expect_at_shop pos/till:v2
 manage tag pos/till:v3 pos/pay:v3 pos/menu:v2 stable
 expect_at_shop pos/till:v3
 

@@ -200,8 +200,9 @@ func (h *incidentHistory) outlastRetention(ctx context.Context) error {
 	h.undo = nil
 	h.pushes++
 	witness := buildImage(fmt.Sprintf("plain-%03d", h.pushes))
-	repo := rollbackRepos[len(rollbackRepos)-1]
-	if err := require(ctx, func() error { return h.user().push(ctx, repo, "", witness) }); err != nil {
+	const repo = "witness/app" // a restarted centre keeps all images of the repositories of a shop that is behind
+	keepRepository := func() error { return h.user().push(ctx, repo, "v1", buildImage("plain-kept")) }
+	if err := require(ctx, keepRepository, func() error { return h.user().push(ctx, repo, "", witness) }); err != nil {
 		return err
 	}
 	checkGone := func() error {

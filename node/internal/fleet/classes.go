@@ -38,6 +38,8 @@ type SiteClasses struct {
 	Selected int          // sites, including those that have never had a list
 	Classes  []*SiteClass // of the others, in the order of their first names
 	Silent   []string     // the members that did not answer
+	// ListSites returns the first sites in some states, without another survey. It is nil if the mesh has no sites.
+	ListSites func(states []string, limit int) (admin.SiteList, error)
 }
 
 // ClassifySites asks all nodes about the selected sites. Thousands of sites fall into a few classes, so the caller can
@@ -48,6 +50,9 @@ func (c *Centre) ClassifySites(ctx context.Context, sites admin.SiteSelector) (S
 	}
 	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, WantsUse: true}) // only then do answers name all incomplete tags
 	result := SiteClasses{Selected: len(found.sites), Silent: found.silent}
+	result.ListSites = func(states []string, limit int) (admin.SiteList, error) {
+		return c.buildSiteList(found, admin.SiteQuery{States: states}, limit)
+	}
 	byKey := map[classKey]*SiteClass{}
 	for i, v := range found.sites {
 		if !v.mayHaveImages() {

@@ -245,6 +245,11 @@ func (c *Centre) ListSites(ctx context.Context, query admin.SiteQuery) (admin.Si
 	if err != nil {
 		return admin.SiteList{}, err
 	}
+	return c.buildSiteList(found, query, limit)
+}
+
+// buildSiteList returns up to limit of the surveyed sites, by the States and After of query.
+func (c *Centre) buildSiteList(found survey, query admin.SiteQuery, limit int) (admin.SiteList, error) {
 	list := admin.SiteList{Sites: []admin.Site{}, Counts: map[string]int{}, Silent: found.silent}
 	var page []siteView
 	costs := newCostTally()

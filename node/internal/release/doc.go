@@ -4,6 +4,7 @@
 //	service.go   Service, and the state of one request
 //	groups.go    which tags or which pin a request is about
 //	list.go      pages of releases, with the sites that serve each
+//	overview.go  the current releases, and the sites that need an operator
 //	images.go    the version tags and states of images
 //	changes.go   the rows of every change: from, to, how far, at how many sites
 //	following.go when the sites follow a change

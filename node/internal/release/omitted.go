@@ -57,7 +57,8 @@ type groupPattern struct{ repo, tag string }
 // deletedTag is a former member of a group that can still be undeleted.
 type deletedTag struct {
 	recall.Tag
-	created, deleted time.Time
+	created time.Time // zero for a tag that has never moved, because each batch renews its only time
+	deleted time.Time
 }
 
 // readDeletedTags returns the tags that readMatchingTags would also return if they were undeleted.
@@ -82,7 +83,7 @@ func (r *reader) readDeletedTags(pattern groupPattern) (all []deletedTag, _ erro
 			if isVersion || !selector.MatchesTag(tag.Name) || oci.AttachedTo(tag.Name) != "" {
 				continue
 			}
-			found := deletedTag{recall.Tag{Repo: repo, Name: tag.Name}, tag.Set, tag.Deleted}
+			found := deletedTag{Tag: recall.Tag{Repo: repo, Name: tag.Name}, deleted: tag.Deleted}
 			if len(moves) > 0 {
 				found.created = moves[0].Time
 			}
@@ -93,7 +94,7 @@ func (r *reader) readDeletedTags(pattern groupPattern) (all []deletedTag, _ erro
 	return all, err
 }
 
-// listDeletedNames returns the sorted deleted tags of patterns that existed at some time from first to last.
+// listDeletedNames returns the sorted deleted tags of patterns that may have existed at some time from first to last.
 func (r *reader) listDeletedNames(series *recall.Series, patterns []groupPattern, first, last time.Time) (names []string, _ error) {
 	for _, pattern := range patterns {
 		tags, err := r.readDeletedTags(pattern)
@@ -110,7 +111,7 @@ func (r *reader) listDeletedNames(series *recall.Series, patterns []groupPattern
 	return slices.Compact(names), nil
 }
 
-// warnOfDeletedTags names the tags that existed while target was current, and that no plan can move because they are
+// warnOfDeletedTags names the tags that may have existed while target was current, and that no plan can move because they are
 // deleted. It looks in patterns, and in the --together pins of series.
 func (r *reader) warnOfDeletedTags(series *recall.Series, target recall.Release, patterns ...groupPattern) ([]string, error) {
 	if target.Index == series.GetCurrent().Index {
