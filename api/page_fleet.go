@@ -1,0 +1,40 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+const (
+	// homeSurveyTimeout keeps a silent member from holding up the page that tells of it.
+	homeSurveyTimeout = 3 * time.Second
+	// largeFleetRefreshSeconds replaces homeRefreshSeconds beyond maxRefreshedSites.
+	largeFleetRefreshSeconds = 300
+)
+
+// overviewReader returns web.Home.Releases and web.Home.Sites.
+type overviewReader interface {
+	ReadOverview(ctx context.Context, viewer ReleaseViewer) ([]admin.ReleaseGroup, *admin.SiteList)
+}
+
+// addFleet adds the current releases and the sites that need attention, as far as the client may see them. The page is of
+// use without either.
+func (s *server) addFleet(w http.ResponseWriter, r *http.Request, view *web.Home) {
+	if !view.HasReleases || view.Mesh == nil || s.overview == nil {
+		return
+	}
+	viewer, err := s.newReleaseViewer(w, r)
+	if err != nil {
+		return
+	}
+	if s.fleet.CountSites() > maxRefreshedSites {
+		view.Every = largeFleetRefreshSeconds
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), homeSurveyTimeout)
+	defer cancel()
+	view.Releases, view.Sites = s.overview.ReadOverview(ctx, viewer)
+}
