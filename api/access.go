@@ -402,7 +402,7 @@ func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *htt
 			return s.Auth.IdentifyUploader(r, mux.Vars(r)["name"], state.uploadID)
 		}
 	}
-	principal, err := identify(r)
+	principal, err := identify(withoutDryRun(r))
 	state.principal, state.accountName = principal, auth.ActorName(principal.Name())
 	if _, isSite := principal.SiteName(); isSite && !state.isOpenToSites {
 		err = oci.ErrDenied.Because("%s may only pull images and follow its list", principal.Name())

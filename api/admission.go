@@ -76,6 +76,9 @@ func (s *server) admitAndDispatch(w http.ResponseWriter, r *http.Request, state 
 	if route == "health" || route == "ready" {
 		return s.dispatch(w, r, handlers)
 	}
+	if err := s.checkDryRunSupported(r); err != nil {
+		return err
+	}
 	defer state.lease.Release()
 	state.address = parseClientNetwork(r.RemoteAddr)
 	state.isMonitoring = route == "status" || route == "metrics"

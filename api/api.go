@@ -224,5 +224,5 @@ func New(cfg Config) (http.Handler, error) {
 			return nil, err
 		}
 	}
-	return s.withHostPrefixRewrite(s.newRouter()), nil
+	return s.withHostPrefixRewrite(withDryRunRewrite(s.newRouter())), nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/internal/audit"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 )
 
@@ -171,6 +172,9 @@ func listParameters(r *http.Request, op openapi.Operation) map[string]string {
 		if isSwitchOn(r, name) {
 			listed[name] = "true"
 		}
+	}
+	if oci.IsDryRun(r.Context()) {
+		listed["dry-run"] = "true"
 	}
 	return listed
 }

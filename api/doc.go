@@ -16,6 +16,7 @@
 //	namespace_takeover.go  the names of a registry that the mesh has taken over
 //	admission.go        weighs requests against the memory, with package internal/admission
 //	access.go           authentication and authorization middleware, built on package auth
+//	dry_run.go          changes that are checked, but not committed
 //	query_switch.go     boolean query parameters
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log

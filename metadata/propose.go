@@ -68,6 +68,9 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 			return proposalResult{}, err
 		}
 	}
+	if oci.IsDryRun(ctx) {
+		return proposalResult{}, c.checkWithoutProposing(ctx, cmd)
+	}
 	onCommit, err := c.attachAuditEntry(ctx, cmd)
 	if err != nil {
 		return proposalResult{}, err

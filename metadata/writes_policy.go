@@ -71,3 +71,18 @@ func (c *Catalog) checkFeatureLevel(cmd *wire.Command) error {
 	}
 	return oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet: it needs %s; upgrade %s, or release a hold by --feature-level", oci.DescribeLevel(need), strings.Join(names, ", "))
 }
+
+// checkWithoutProposing takes the place of the commit in a dry run. Of the checks of the state machine it runs only
+// those for the mesh's settings, because the callers of other operations have made them already.
+func (c *Catalog) checkWithoutProposing(ctx context.Context, cmd *wire.Command) error {
+	if cmd.GetPolicy() == nil && cmd.GetSites() == nil && cmd.GetMember() == nil { // other callers would take their data for stored
+		return oci.ErrUnsupported.Because("this change has no dry run")
+	}
+	if err := c.Sync(ctx); err != nil {
+		return err
+	}
+	if err := c.checkFeatureLevel(cmd); err != nil || cmd.GetPolicy() == nil {
+		return err
+	}
+	return c.state.CheckPolicies([]*wire.Policy{cmd.GetPolicy()})
+}

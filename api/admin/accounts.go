@@ -1,6 +1,9 @@
 package admin
 
-import "time"
+import (
+	"regexp"
+	"time"
+)
 
 // AccountKind tells how an account is created and how it authenticates.
 type AccountKind string
@@ -115,6 +118,15 @@ type Applied struct {
 	// Warnings point out parts of the document that may not have the intended effect.
 	Warnings []string `json:"warnings,omitempty"`
 }
+
+// DryRunPrefix takes the place of /flotilla/v1 in the path of a change that is only to be checked. It is no parameter,
+// because a node of an earlier version would ignore that and make the change.
+const DryRunPrefix = "/flotilla/v1/dry-run"
+
+var lossWarning = regexp.MustCompile(`^this (removes|replaces|lifts|widens) |^the stored .* is dropped`)
+
+// IsLossWarning reports whether the warning of a change says that it takes away a stored value or a protection.
+func IsLossWarning(warning string) bool { return lossWarning.MatchString(warning) }
 
 // RevisionComment starts the first line of an exported document. The rest of the line is the value
 // for If-Match when the document is applied again.

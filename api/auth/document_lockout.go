@@ -51,6 +51,7 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 			before.warnOfLiftedRestriction(p, name, acc.record)
 			continue
 		}
+		p.Warnf("this removes the %s %s with its credentials, because the document omits it; flotilla get --all prints a document with all accounts", before.accounts[name].kind, name)
 		if ActorName(name) == p.Actor() {
 			p.Warnf("the document removes %s, the account that applies it", name)
 		}

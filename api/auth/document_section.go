@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
@@ -51,10 +52,37 @@ func (s policySection) NewDraft() settings.Draft {
 			if d, err = s.authority.resolvePatterns(p, given, stored); err != nil {
 				return nil, err
 			}
+			warnOfOmittedFields(p, src, stored)
 			warnOfLiftedProtections(p, stored, d)
 			return d.linesForDiff(), src.Locate("rules", s.stagePolicy(p, d))
 		},
 		Verify: func(p *settings.Plan, _ *settings.Source) error { return s.warnOfRules(p, d) },
+	}
+}
+
+// warnOfOmittedFields warns of the access that ends because a document has only other fields of the policy.
+func warnOfOmittedFields(p *settings.Plan, src *settings.Source, old Document) {
+	const maxNamed = 5
+	warn := func(field, what string) {
+		if !src.Has(field) {
+			p.Warnf("this removes %s, because the document omits %s and the access policy is replaced as a whole; "+
+				"to change a part of it, edit and apply the output of flotilla get", what, field)
+		}
+	}
+	var who []string
+	for _, rule := range old.Rules {
+		who = append(who, rule.Who...)
+	}
+	if len(who) > 0 {
+		slices.Sort(who)
+		warn("rules", "all access rules (for "+admin.AbbreviateNames(slices.Compact(who), maxNamed)+")")
+	}
+	if len(old.Anonymous.Pull) > 0 {
+		warn("anonymous", "anonymous pulls of "+admin.AbbreviateNames(old.Anonymous.Pull, maxNamed))
+	}
+	if l := old.Limits; l.AccountRequests > defaultAccountRequests || l.AddressRequests > defaultAddressRequests ||
+		l.WrongPasswords > defaultWrongPasswords || l.Uploads > defaultUploads {
+		warn("limits", "the raised limits")
 	}
 }
 

@@ -43,6 +43,9 @@ func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry
 		if err != nil {
 			return err
 		}
+		if err := list.warnOfDroppedValues(p, resolved); err != nil {
+			return err
+		}
 		if err := list.Put(ctx, p, resolved); err != nil {
 			return err
 		}
@@ -59,6 +62,17 @@ func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry
 		return admin.Applied{}, err
 	}
 	return admin.Applied{Changes: changes, Everywhere: result.Everywhere, Warnings: result.Warnings}, nil
+}
+
+// warnOfDroppedValues names the folder and the administrators that a stored team loses if next replaces it.
+func (l teamList) warnOfDroppedValues(p *settings.Plan, next admin.TeamEntry) error {
+	stored, err := l.List(p)
+	for _, old := range stored {
+		if old.Name == next.Name {
+			settings.WarnOfDroppedValues(p, old, next, "if you did not mean that, add the team again with all its flags")
+		}
+	}
+	return err
 }
 
 // RemoveTeam removes a team together with its rules and robots, so that a later team of the same name

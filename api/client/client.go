@@ -16,6 +16,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
@@ -85,7 +86,10 @@ type Doer interface {
 
 // Client calls the admin API of one node. It is safe for concurrent use if the functions
 // in its Config are.
-type Client struct{ config Config }
+type Client struct {
+	config   Config
+	isDryRun bool
+}
 
 // New returns a client. It does not connect, so an invalid Config shows in the first call.
 func New(config Config) *Client {
@@ -97,8 +101,12 @@ func New(config Config) *Client {
 	if config.WrapError == nil {
 		config.WrapError = func(err error) error { return err }
 	}
-	return &Client{config}
+	return &Client{config: config}
 }
+
+// DryRun returns a client whose changes get the node's warnings and refusals, but are not made. A node refuses
+// operations that have no dry run, and before version 0.7.0 answers all with 404.
+func (c *Client) DryRun() *Client { return &Client{config: c.config, isDryRun: true} }
 
 // request is one call of the API.
 type request struct {
@@ -215,6 +223,9 @@ func (c *Client) newHTTPRequest(ctx context.Context, r request) (*http.Request, 
 			return nil, err
 		}
 		r.body = bytes.NewReader(b)
+	}
+	if c.isDryRun && r.method != http.MethodGet && r.method != http.MethodHead {
+		r.path = admin.DryRunPrefix + strings.TrimPrefix(r.path, apiPrefix)
 	}
 	target := c.config.Server + r.path
 	if len(r.query) > 0 {

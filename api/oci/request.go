@@ -20,6 +20,19 @@ func RequestID(ctx context.Context) string {
 	return id
 }
 
+type dryRunKey struct{}
+
+// WithDryRun returns a context in which changes of the metadata are checked but not committed, or with false are committed again.
+func WithDryRun(ctx context.Context, isDryRun bool) context.Context {
+	return context.WithValue(ctx, dryRunKey{}, isDryRun)
+}
+
+// IsDryRun reports whether ctx belongs to a request that must change nothing.
+func IsDryRun(ctx context.Context) bool {
+	isDryRun, _ := ctx.Value(dryRunKey{}).(bool)
+	return isDryRun
+}
+
 type repositoryKey struct{}
 
 // WithRequestRepository returns a context with the repository for which a blob is fetched. It is

@@ -48,7 +48,7 @@ func NewPlan(store Store) *Plan {
 
 // Update lets stage fill a plan, and commits the plan in one atomic write. If another request
 // changes one of the same settings first, Update calls stage again with a new plan. So stage must
-// leave side effects to Plan.AfterCommit.
+// leave side effects to Plan.AfterCommit. With a context from oci.WithDryRun, nothing is committed.
 func Update(ctx context.Context, store Store, actor string, stage func(*Plan) error) (Result, error) {
 	for range maxAttempts {
 		// A plan made from stale settings would conflict, or fail for a reason that no longer holds.
@@ -61,6 +61,9 @@ func Update(ctx context.Context, store Store, actor string, stage func(*Plan) er
 			return Result{}, err
 		}
 		result := Result{Everywhere: true, Warnings: p.warnings}
+		if oci.IsDryRun(ctx) {
+			return result, nil
+		}
 		if len(p.staged) > 0 {
 			var err error
 			result.Everywhere, err = store.Change(ctx, actor, p.sortedChanges()...)
@@ -151,7 +154,8 @@ func (p *Plan) Actor() string { return p.actor }
 // Options returns those of Document.Apply, or the zero value for a plan that has another origin.
 func (p *Plan) Options() ApplyOptions { return p.options }
 
-// Warnf adds a warning for the operator to the result, unless the result has it already.
+// Warnf adds a warning for the operator to the result, unless the result has it already. Word a warning of
+// something that the change takes away so that admin.IsLossWarning finds it.
 func (p *Plan) Warnf(format string, args ...any) {
 	if warning := fmt.Sprintf(format, args...); !slices.Contains(p.warnings, warning) {
 		p.warnings = append(p.warnings, warning)

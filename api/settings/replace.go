@@ -27,11 +27,16 @@ func Replace[T any](ctx context.Context, store Store, actor string, kind Kind[T]
 		after, err := section.loadItems(p) // in the same form as before, and without secrets
 		id, _ := kind.Describe(normalized)
 		old, next := before[id].value, after[id].value
-		if dropped := listDroppedValues(old, next); len(dropped) > 0 {
-			p.Warnf("this replaces the stored settings, and drops %s; %s", strings.Join(dropped, ", "), advise(old, next))
-		}
+		WarnOfDroppedValues(p, old, next, advise(old, next))
 		return err
 	})
+}
+
+// WarnOfDroppedValues adds a warning that names the values of the struct old that next lacks, if there are any.
+func WarnOfDroppedValues[T any](p *Plan, old, next T, advice string) {
+	if dropped := listDroppedValues(old, next); len(dropped) > 0 {
+		p.Warnf("this replaces the stored settings, and drops %s; %s", strings.Join(dropped, ", "), advice)
+	}
 }
 
 // listDroppedValues returns the values of the struct old that next lacks, each after its name in the document.

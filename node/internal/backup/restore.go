@@ -72,6 +72,9 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 		return nil, err
 	}
 	var restored admin.Restored
+	if oci.IsDryRun(ctx) { // reading the archive would store its blobs
+		return restored, nil
+	}
 	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
 	for archive := tar.NewReader(r); ; {
 		header, err := archive.Next()

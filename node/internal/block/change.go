@@ -67,18 +67,14 @@ func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewB
 		done.Block, err = s.stageBlock(p, b, !request.OnlyIndex)
 		return err
 	}
-	result := settings.Result{Everywhere: true}
-	if request.DryRun {
-		err = stage(settings.NewPlan(s.cfg.Settings))
-	} else {
-		result, err = settings.Update(ctx, s.cfg.Settings, actor, stage)
-	}
+	result, err := settings.Update(oci.WithDryRun(ctx, request.DryRun), s.cfg.Settings, actor, stage)
 	if err != nil {
 		return done, err
 	}
 	done.Everywhere = result.Everywhere
+	done.Warnings = result.Warnings
 	if partsErr != nil {
-		done.Warnings = []string{fmt.Sprintf("%s@%s cannot be read here: check the name, and if it is an index, block its platforms too", b.Repository, b.Digest)}
+		done.Warnings = append(done.Warnings, fmt.Sprintf("%s@%s cannot be read here: check the name, and if it is an index, block its platforms too", b.Repository, b.Digest))
 	}
 	if !request.DryRun {
 		done.Unconfirmed = s.ListUnconfirmedMembers(ctx)
@@ -114,6 +110,12 @@ func (s *Service) stageBlock(p *settings.Plan, b admin.Block, keepsParts bool) (
 		}
 		if old.Reason == b.Reason && slices.Equal(old.Parts, b.Parts) {
 			return old, nil
+		}
+		if old.Reason != b.Reason {
+			p.Warnf("the image is already blocked; its earlier reason was %q", old.Reason)
+		}
+		if len(old.Parts) > len(b.Parts) {
+			p.Warnf("this lifts the block of the image's platforms; to keep it, omit --only-index")
 		}
 	}
 	if err := sitelist.CheckBlocks(append(others, b.Block)); err != nil {
@@ -193,6 +195,9 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 	x, err := s.loadIndex()
 	for _, other := range x.byDigest[d] {
 		if s.isEcho(*other) { // it ends when the removal has gone round
+			continue
+		}
+		if oci.IsDryRun(ctx) && other.Digest == d && other.From != fromCentre { // the real run has removed it
 			continue
 		}
 		text := fmt.Sprintf("%s stays blocked as a part of %s", d, other.Digest)
