@@ -418,6 +418,9 @@ func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, nam
 	case confirm.DryRun && kind == "":
 		return fmt.Errorf("there is no account %q", name)
 	case confirm.DryRun:
+		if err := r.checkAccountRemoval(c, name); err != nil {
+			return err
+		}
 		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed. Its %s and tokens would stop working.", kind, name, credentialNoun(kind)))
 	case isUnexpected && !confirm.Yes && cli.IsInteractive(c):
 		if err := cli.ConfirmOnTerminal(c); err != nil {
@@ -436,7 +439,25 @@ func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, nam
 	}
 	printHandover(c.ErrOrStderr(), name, done.Handover)
 	cli.PrintWarnings(c, append(done.Warnings, describeUnconfirmed("removal", done.Unconfirmed)...))
-	return cli.WarnAndCheckPropagation(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
+	return cli.WarnAndCheckPropagation(c, prefixAll(staleRulePrefix, done.Rules), done.Everywhere)
+}
+
+const staleRulePrefix = "this rule still names the account, and will apply to a new account of that name: "
+
+// checkAccountRemoval prints the warnings of a removal, and says if it needs --yes.
+func (r *remote) checkAccountRemoval(c *cobra.Command, name string) error {
+	if r.UsesLoginOf(name) {
+		cli.Warnf(c, "without --yes, the real run would be refused: you are logged in as %s, and would lock yourself out", name)
+	}
+	return cli.CheckChange(c, func(mesh *client.Client) ([]string, error) {
+		done, err := mesh.RemoveAccount(c.Context(), name, false)
+		if client.StatusCode(err) == http.StatusConflict {
+			cli.Warnf(c, "without --yes, the real run would be refused: %v", err)
+			done, err = mesh.RemoveAccount(c.Context(), name, true)
+		}
+		printHandover(c.ErrOrStderr(), name, done.Handover)
+		return append(done.Warnings, prefixAll(staleRulePrefix, done.Rules)...), err
+	})
 }
 
 func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, printText func(admin.MadeAccount)) error {

@@ -61,7 +61,7 @@ Sites whose pin has a list or --newest also get the last release that can be pul
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			image, err := r.parseImageToChange(c.Context(), args[0])
+			image, err := r.parseImage(c.Context(), args[0], toChange)
 			switch {
 			case err != nil:
 				return err
@@ -75,8 +75,8 @@ Sites whose pin has a list or --newest also get the last release that can be pul
 			}
 			request.Repository = image.repo
 			request.Digest = image.ref.Digest
-			if rollback && !isConfirmed && !request.DryRun && cli.IsInteractive(c) {
-				if err := r.confirmLongRecall(c, request); err != nil {
+			if !isConfirmed && !request.DryRun && cli.IsInteractive(c) {
+				if err := r.confirmBlock(c, request, rollback); err != nil {
 					return err
 				}
 			}
@@ -88,17 +88,27 @@ Sites whose pin has a list or --newest also get the last release that can be pul
 	c.Flags().StringVar(&request.Reason, "reason", "", "the `text` that refused clients see")
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the image's tags back to their last complete images")
 	c.Flags().BoolVar(&request.OnlyIndex, "only-index", false, "block only the index of a multi-platform image, and not its platforms, which good images may share")
-	c.Flags().BoolVar(&isConfirmed, "yes", false, "do not ask for confirmation if --rollback goes back more than one release")
+	c.Flags().BoolVar(&isConfirmed, "yes", false, "do not ask for confirmation if --rollback goes back more than one release, or --only-index unblocks platforms")
 	c.Flags().BoolVar(&request.DryRun, "dry-run", false, "show the affected tags, and change nothing")
 	return c
 }
 
-// confirmLongRecall asks on the terminal if a recall would go back more than one release. It leaves errors to the block itself.
-func (r *remote) confirmLongRecall(c *cobra.Command, request admin.NewBlock) error {
+// confirmBlock asks on the terminal if a recall would go back more than one release, or if the block replaces a wider one.
+// It leaves errors to the block itself.
+func (r *remote) confirmBlock(c *cobra.Command, request admin.NewBlock, rollback bool) error {
+	if !rollback && !request.OnlyIndex {
+		return nil
+	}
 	request.DryRun = true
 	preview, err := r.Client().AddBlock(c.Context(), request)
-	if err != nil || !slices.ContainsFunc(preview.Changes, func(change admin.ReleaseChange) bool { return change.ReleasesBack > 1 }) {
+	losses := slices.DeleteFunc(preview.Warnings, func(warning string) bool { return !admin.IsLossWarning(warning) })
+	isLongRecall := rollback && slices.ContainsFunc(preview.Changes, func(change admin.ReleaseChange) bool { return change.ReleasesBack > 1 })
+	if err != nil || (!isLongRecall && len(losses) == 0) {
 		return nil
+	}
+	cli.PreviewWarnings(c, losses)
+	if !isLongRecall {
+		return cli.ConfirmOnTerminal(c)
 	}
 	fmt.Fprintln(c.ErrOrStderr(), "The recall would go back more than one release. Without --rollback, the command only blocks the image.")
 	if err := printReleaseChanges(c.ErrOrStderr(), preview.Changes); err != nil {
@@ -284,7 +294,11 @@ func blockRemoveCommand() *cobra.Command {
 	return remover[cli.Change]{
 		noun: "block of",
 		name: func(c *cobra.Command, r *remote, args []string) (string, error) {
-			return findBlockedDigest(c.Context(), r.Client(), args[0][strings.IndexByte(args[0], '@')+1:])
+			name, err := r.stripImageHost(c.Context(), args[0], toChange)
+			if err != nil {
+				return "", err
+			}
+			return findBlockedDigest(c.Context(), r.Client(), name[strings.IndexByte(name, '@')+1:])
 		},
 		exists: func(*client.Client, context.Context, string) (bool, error) { return true, nil }, // name has found it
 		send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {

@@ -44,7 +44,7 @@ one tag or image.`,
 			if confirm.Yes && !rollback {
 				return cli.NewUsageError(errors.New("--yes needs --rollback"))
 			}
-			filter, err := r.parseImageFilter(c.Context(), args)
+			filter, err := r.parseImageFilter(c.Context(), args, chooseImageUse(rollback))
 			if err != nil {
 				return err
 			}

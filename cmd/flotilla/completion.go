@@ -9,16 +9,19 @@ import (
 )
 
 // bashFallback is appended to cobra's bash completion, which needs a function of the package
-// bash-completion. Without that package, the first Tab would print an error.
+// bash-completion. Without that package, the first Tab would print an error. Bash splits words at ":" and "=",
+// so the fallback splits the line itself.
 const bashFallback = `
 if ! declare -F _init_completion _get_comp_words_by_ref >/dev/null; then
     __flotilla_init_completion()
     {
         COMPREPLY=()
-        words=("${COMP_WORDS[@]}")
-        cword=$COMP_CWORD
-        cur=${COMP_WORDS[COMP_CWORD]}
-        prev=${COMP_WORDS[COMP_CWORD-1]}
+        local line=${COMP_LINE:0:COMP_POINT}
+        IFS=$' \t\n' read -ra words <<<"$line"
+        [[ $line == *[[:space:]] ]] && words+=("")
+        cword=$((${#words[@]} - 1))
+        cur=${words[cword]}
+        prev=${words[cword-1]}
     }
 fi
 `

@@ -114,6 +114,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 	backup, document, rules := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "mesh.yaml"), filepath.Join(dir, "rules.yaml")
 	return []conventionRow{
 		{"status --node-only", 0, "n1", `"copies":3`},
+		{"whoami", 0, "(from --secret-file)", `"serverSource":"--server"`},
 		{"doctor", 0, "the node n1 answers", `"check":"registry","result":"ok"`},
 		{"doctor nope", exitFailed, "there is no ", `"cause":"image-unknown"`},
 		{"settings set keep-untagged 30d", exitFailed, "add --yes", ""},
@@ -194,6 +195,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"restore " + backup + " --repo app --dry-run", 0, "would be restored", "{"},
 		{"bundle key --replace --dry-run --yes", 0, "would be discarded", `"preview"`},
 		{"bundle trust", 0, "no trusted keys", `"keys"`},
+		{"bundle trust --dry-run", 0, "no trusted keys", `"keys"`},
 		{"bundle inventory", 0, `"blobs"`, `"blobs"`},
 		{"bundle export " + filepath.Join(dir, "b") + " --repo app --dry-run", 0, "app:v1", `"repositories":["app"]`},
 
@@ -223,6 +225,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook replay ci --from 1000000", 0, "has no event", `"events":0`},
 		{"webhook replay ci --since yesterday", exitUsage, "neither a duration", ""},
 		{"webhook replay ci", exitUsage, "either --since or --from", ""},
+		{"webhook add ci --dry-run", 0, "drops repositories [team/**]", `"preview"`},
 		{"webhook list", 0, "team/**", `"repositories":["team/**"]`},
 		{"webhook test ci", 0, "the receiver answered 200", `"delivered":true`},
 		{"webhook status", 0, "ci ", `"signed":true`},
@@ -246,6 +249,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"upstream set a.example --user bob --deny=", 0, "warning: this widens access", `username bob`},
 		{"upstream set a.example --username ann", 0, "+ upstream: a.example, username ann, checkAfter", `"everywhere":true`},
 		{"upstream set b.example --offline", exitFailed, "not mirrored", ""},
+		{"upstream add a.example --offline --dry-run", 0, "drops username ann", `"preview"`},
 		{"upstream list", 0, "ann", `"checkAfterSeconds":86400`},
 		{"upstream offline a.example", 0, "is offline", `"everywhere":true`},
 		{"upstream online b.example", exitFailed, "b.example", ""},
@@ -255,6 +259,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"sync set a.example/app --platform linux/arm64 --prune", 0, "every 24h0m0s, hours 01:00-05:00, tags [v*], platforms [linux/arm64], prune", `"changes":"- sync`},
 		{"sync set a.example/app --platform=", 0, "outside its former platforms", `"warnings"`},
 		{"sync set a.example/other --prune", exitFailed, "there is no sync", ""},
+		{"sync add a.example/app --dry-run", 0, "would be saved", `"preview"`},
 		{"sync list", 0, "24h0m0s in 01:00-05:00", `"everySeconds":86400`},
 		{"sync status", 0, "a.example/app", `"tagPatterns":["v*"]`},
 		{"sync run a.example/app", exitFailed, "offline", ""},
@@ -296,6 +301,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"team rules set shop -f " + document, exitFailed, "unknown field", ""},
 		{"access check ci pull shop/api", 0, "allowed: rule 1 of the team shop", `"team":"shop","rule":1`},
 		{"access check ci write shop/api", exitUsage, "pull, push, delete or list", ""},
+		{"team add shop --dry-run", 0, "drops admins [ann]", `"preview"`},
 		{"team list", 0, "shop", `"folder":"shop"`},
 		{"team remove shop", exitFailed, "add --yes", ""},
 		{"team remove shop --dry-run --yes", 0, "with 1 rule and 0 robots", `"preview"`},

@@ -45,7 +45,7 @@
 //	where_sites.go        where --site
 //	webhooks.go           webhook
 //	pins.go               pin
-//	site_losses.go        what a change takes from sites, and its confirmation
+//	site_losses.go        what a change takes from sites
 //	pins_sites.go         pin --site
 //	edge.go               edge add, token, set, remove and resume
 //	edge_list.go          edge list and show
@@ -75,5 +75,7 @@
 //	bench.go              bench: the flags for package bench
 //	version.go            version
 //	manual.go             man pages
-//	completion.go         shell completion
+//	completion.go         shell completion: the scripts
+//	completion_values.go  what each argument and flag completes to
+//	completion_names.go   the names that completion fetches from the mesh
 package main

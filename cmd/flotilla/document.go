@@ -23,15 +23,23 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-const applyHelp = `Apply a configuration document. Its sections are accounts, robots, the access policy
-(rules, anonymous, immutable and limits together), upstreams, syncs, pins and settings.
+const applyHelp = `Apply a configuration document. To change the configuration, edit the current one:
+
+    flotilla get --all >mesh.yaml
+    $EDITOR mesh.yaml
+    flotilla apply -f mesh.yaml
+
+The sections are the access policy (rules, addUpRules, anonymous, immutable and limits
+together), accounts, robots, teams, login, trust, tokenServer, upstreams, syncs, pins,
+sitePins, retention, quotas, signers, require, scanning, webhooks and settings.
 A section that is present replaces the current one completely; an omitted section is not
 changed. "pins: []" removes all pins, whereas "pins:" alone keeps them, with a warning.
 The document "{}" clears the access policy.
 
 The document is validated first, and is then applied completely or not at all. The
 command prints the changes; a second run makes none. With --dry-run it changes nothing.
-If edge sites lose tags, it names them, and on a terminal asks for confirmation.
+If stored entries are removed or replaced, or edge sites lose tags, it names them, and
+on a terminal asks first.
 
 Secrets can be references, {file: PATH} or {env: NAME}, which this command resolves.
 A relative path starts at the document's directory. An omitted secret is kept.
@@ -66,7 +74,7 @@ changed since, a document that would change it is refused, so that no change is 
     syncs:
       - {repo: docker.io/library/alpine, tags: ["3.*"]}
     pins:
-      - {zone: ship, repo: "base/**"}
+      - {zone: lisbon, repo: "base/**"}
     retention:                      # see flotilla retention
       - {repositories: ["team-a/**"], tags: ["pr-*"], newest: 5, for: 14d}
     settings:                       # an omitted setting is not changed
@@ -91,7 +99,7 @@ func applyCommand(short string) *cobra.Command {
 			if document, err = guardAgainstOldNodes(c.Context(), r.Client(), document); err != nil {
 				return err
 			}
-			if err := confirmDocumentLosses(c, r.Client(), cli.Confirmation{Yes: yes, DryRun: opts.DryRun}, document); err != nil {
+			if err := confirmDocumentLosses(c, r.Client(), document, opts, yes); err != nil {
 				return err
 			}
 			done, err := r.Client().ApplyDocument(c.Context(), document, opts)
@@ -105,9 +113,44 @@ func applyCommand(short string) *cobra.Command {
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
 	c.Flags().BoolVar(&opts.DryRun, "dry-run", false, "print what would change, and change nothing")
-	c.Flags().BoolVar(&yes, "yes", false, lossesYesUsage)
+	c.Flags().BoolVar(&yes, "yes", false, cli.LossesYesUsage)
 	c.Flags().IntVar(&opts.ConfirmedDeletions, "confirm-deletions", 0, "the number of tags that new retention rules remove; required for more than a tenth of all tags")
 	return c
+}
+
+// confirmDocumentLosses names the tags that sites lose by a document. On a terminal, it also shows the changes and asks,
+// if they take anything away. Without one it goes on, because scripts for earlier releases give no --yes.
+func confirmDocumentLosses(c *cobra.Command, mesh *client.Client, document []byte, opts client.ApplyOptions, isConfirmed bool) error {
+	if confirm := (cli.Confirmation{Yes: isConfirmed, DryRun: opts.DryRun}); !confirm.PrepareQuestion(c) {
+		_, err := reportSiteLossesOfDocument(c, mesh, document, opts.DryRun)
+		return err
+	}
+	opts.DryRun = true
+	preview, err := mesh.ApplyDocument(c.Context(), document, opts)
+	if err != nil {
+		return err
+	}
+	hasLosses := removesEntries(preview.Changes) || slices.ContainsFunc(preview.Warnings, admin.IsLossWarning)
+	if hasLosses {
+		fmt.Fprint(c.ErrOrStderr(), preview.Changes)
+		cli.PreviewWarnings(c, preview.Warnings)
+	}
+	sitesLoseTags, err := reportSiteLossesOfDocument(c, mesh, document, true)
+	if err != nil || (!hasLosses && !sitesLoseTags) {
+		return err
+	}
+	return cli.ConfirmOnTerminal(c)
+}
+
+// removesEntries reports whether changes remove or replace a stored entry. The section settings does not count,
+// because it changes only what the document names.
+func removesEntries(changes string) bool {
+	for line := range strings.Lines(changes) {
+		if strings.HasPrefix(line, "- ") && !strings.HasPrefix(line, "- setting: ") {
+			return true
+		}
+	}
+	return false
 }
 
 func loadDocument(c *cobra.Command, file string) ([]byte, error) {
@@ -184,7 +227,7 @@ func getCommand(short string) *cobra.Command {
 		Use:   "get",
 		Short: short,
 		Long: `Print the configuration in the format of flotilla apply: the access policy and the
-upstreams, and with --all also the syncs, pins, accounts, robots and settings.
+upstreams, and with --all every other section, such as accounts, pins and settings.
 
 Secrets are never printed; applying the document keeps them. The first line holds the
 revision, which lets apply detect a concurrent change.
@@ -208,7 +251,7 @@ revision, which lets apply detect a concurrent change.
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&all, "all", false, "include the syncs, pins, accounts, robots and settings")
+	c.Flags().BoolVar(&all, "all", false, "include all sections")
 	return c
 }
 

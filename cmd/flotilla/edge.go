@@ -266,16 +266,21 @@ func edgeSetCommand() *cobra.Command {
 				return admin.SitesChanged{}, cli.NewUsageError(errors.New("nothing to change: --label only selects sites, and --set-label sets a label"))
 			}
 			sites := admin.SiteSelector{Site: pattern, Labels: withLabels}
-			if err := confirmSiteLosses(c, mesh, confirm, admin.SiteProposal{Edit: &edit, Sites: sites}); err != nil {
-				return admin.SitesChanged{}, err
-			}
-			if confirm.DryRun {
-				asJSON, _ := c.Flags().GetBool("json")
-				return admin.SitesChanged{}, confirm.StopWithPreview(c, asJSON, "The sites "+sites.String()+" would be changed.")
-			}
-			return mesh.EditSites(c.Context(), sites, edit)
+			asJSON, _ := c.Flags().GetBool("json")
+			var done admin.SitesChanged
+			_, err = cli.Proposal[cli.Change]{
+				Preview: "The sites " + sites.String() + " would be changed.",
+				Send: func(mesh *client.Client) (_ cli.Change, err error) {
+					done, err = mesh.EditSites(c.Context(), sites, edit)
+					return cli.Change{Warnings: done.Warnings}, err
+				},
+				ReportLosses: func(isPreview bool) (bool, error) {
+					return reportSiteLosses(c, mesh, admin.SiteProposal{Edit: &edit, Sites: sites}, isPreview)
+				},
+			}.Submit(c, confirm, asJSON)
+			return done, err
 		})
-	confirm.AddFlags(c, lossesYesUsage)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Long = `Change the labels, rights or limits of the sites that exist now. Omitted flags change
 nothing, and --allow replaces all patterns. Sites that enrol later get what their token says.
 

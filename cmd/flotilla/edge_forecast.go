@@ -40,7 +40,7 @@ that may pull the repository count.`,
 				return cli.NewUsageError(errors.New("--site needs a name or a pattern; '*' selects all sites"))
 			}
 			for _, arg := range args {
-				image, err := r.parseImageArg(r.trimRegistryName(c.Context(), arg))
+				image, err := r.parseImage(c.Context(), arg, toRead)
 				if err == nil {
 					image, err = r.expandShortDigest(c.Context(), image)
 				}

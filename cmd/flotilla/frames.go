@@ -132,12 +132,11 @@ type remover[T cli.ChangeResponse] struct {
 	noun string
 	// name returns the setting's name as the list prints it. If it is nil, that is the only argument.
 	name func(c *cobra.Command, r *remote, args []string) (string, error)
-	// exists serves --dry-run. The node cannot do that, because an earlier release would ignore the
-	// parameter and remove the setting.
+	// exists serves --dry-run at a node of an earlier version, which cannot check the removal itself.
 	exists func(mesh *client.Client, ctx context.Context, name string) (bool, error)
 	send   func(mesh *client.Client, ctx context.Context, name string) (T, error)
-	// confirmLosses, if set, precedes the removal and the dry run; see confirmSiteLosses.
-	confirmLosses func(c *cobra.Command, mesh *client.Client, confirm cli.Confirmation) error
+	// reportLosses is optional; see cli.Proposal.ReportLosses.
+	reportLosses func(c *cobra.Command, mesh *client.Client, isPreview bool) (bool, error)
 	// report, if set, replaces cli.ReportChange.
 	report func(c *cobra.Command, asJSON bool, done T, name string) error
 }
@@ -156,20 +155,22 @@ func (m remover[T]) buildCommand(c *cobra.Command) *cobra.Command {
 		} else if name, err = m.name(c, &r, args); err != nil {
 			return err
 		}
-		if m.confirmLosses != nil {
-			if err := m.confirmLosses(c, r.Client(), confirm); err != nil {
-				return err
-			}
-		}
-		if confirm.DryRun {
-			if exists, err := m.exists(r.Client(), c.Context(), name); err != nil {
-				return err
-			} else if !exists {
+		change := cli.Proposal[T]{
+			Preview: fmt.Sprintf("The %s %s would be removed.", m.noun, name),
+			Send:    func(mesh *client.Client) (T, error) { return m.send(mesh, c.Context(), name) },
+			CheckAtOldNode: func() error {
+				if exists, err := m.exists(r.Client(), c.Context(), name); exists || err != nil {
+					return err
+				}
 				return fmt.Errorf("there is no %s %s; --dry-run needs the name as %s list prints it", m.noun, name, c.Parent().CommandPath())
-			}
-			return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed.", m.noun, name))
+			},
 		}
-		done, err := m.send(r.Client(), c.Context(), name)
+		if m.reportLosses == nil {
+			confirm.Yes = true // the command names all that it removes
+		} else {
+			change.ReportLosses = func(isPreview bool) (bool, error) { return m.reportLosses(c, r.Client(), isPreview) }
+		}
+		done, err := change.Submit(c, confirm, asJSON)
 		if err != nil {
 			return err
 		}
@@ -181,8 +182,8 @@ func (m remover[T]) buildCommand(c *cobra.Command) *cobra.Command {
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	yesUsage := "no effect: the command does not ask for confirmation"
-	if m.confirmLosses != nil {
-		yesUsage = lossesYesUsage
+	if m.reportLosses != nil {
+		yesUsage = cli.LossesYesUsage
 	}
 	confirm.AddFlags(c, yesUsage)
 	return c

@@ -161,6 +161,12 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm cli
 	if !confirm.DryRun && (d == 0 || confirm.Yes) {
 		return d, r.Client().SetUntaggedRetention(c.Context(), d)
 	}
+	if confirm.DryRun {
+		err := cli.CheckChange(c, func(mesh *client.Client) ([]string, error) { return nil, mesh.SetUntaggedRetention(c.Context(), d) })
+		if err != nil {
+			return 0, err
+		}
+	}
 	s, err := r.Client().Status(c.Context())
 	if err != nil {
 		return 0, err

@@ -2,26 +2,81 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-// checkImageHost refuses an image name whose host belongs to a registry other than the server's
+// imageUse says what a command does with the image that it is given.
+type imageUse int
+
+const (
+	toChange imageUse = iota
+	toRead
+	toPin // like toChange, but the name may begin with the HOST:PORT of an upstream
+)
+
+// chooseImageUse returns the use for a command that changes something only with a flag.
+func chooseImageUse(changes bool) imageUse {
+	if changes {
+		return toChange
+	}
+	return toRead
+}
+
+// readHostTimeout limits how long a command that only reads waits for a host in the image's name.
+const readHostTimeout = 3 * time.Second
+
+// stripImageHost returns an image name without the registry's host, which docker needs. If the host is not one of the
+// server's mesh, it refuses a change, and warns of a read.
+func (r *remote) stripImageHost(ctx context.Context, name string, use imageUse) (string, error) {
+	name = r.trimRegistryName(ctx, name)
+	if use == toPin {
+		name = r.escapeUpstreamPort(ctx, name)
+	}
+	host, rest := r.splitImageHost(name)
+	if host == "" {
+		return name, nil
+	}
+	if use != toRead {
+		return rest, r.checkImageHost(ctx, host)
+	}
+	ctx, cancel := context.WithTimeout(ctx, readHostTimeout)
+	defer cancel()
+	if err := r.checkImageHost(ctx, host); errors.As(err, new(cli.UsageError)) { // the command's own request reports a server that fails
+		r.Warn("the answer is from " + r.DisplayServer() + ": " + err.Error())
+	}
+	return rest, nil
+}
+
+// splitImageHost returns the host of an image name, or "". A first component with a port is always a host. Without a
+// port, only localhost and the host of --server count as hosts, because repositories may be named like hosts.
+func (r *remote) splitImageHost(name string) (host, rest string) {
+	host, rest, found := strings.Cut(name, "/")
+	server, err := url.Parse(cli.WithScheme(r.Server))
+	isServer := err == nil && strings.EqualFold(host, server.Hostname())
+	if found && (isServer || strings.Contains(host, ":") || host == "localhost") {
+		return host, rest
+	}
+	return "", name
+}
+
+// checkImageHost refuses a host that belongs to a registry other than the server's
 // mesh. A mesh has many host names: its nodes, their aliases, and proxies. A host that is neither
 // the server nor its public URL is therefore asked for its mesh ID.
-func (r *remote) checkImageHost(ctx context.Context, name string) error {
-	host, _, _ := strings.Cut(name, "/")
-	if r.trimRegistryHost(name) == name || urlHasHost(cli.WithScheme(r.Server), host) {
+func (r *remote) checkImageHost(ctx context.Context, host string) error {
+	if urlHasHost(cli.WithScheme(r.Server), host) {
 		return nil
 	}
-	if u, err := url.Parse("//" + host); err != nil || u.Host != host {
-		return cli.NewUsageError(fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.trimRegistryHost(name)))
+	if u, err := url.Parse("//" + host); err != nil || u.Host != host || strings.HasSuffix(host, ":") {
+		return cli.NewUsageError(errors.New("the name of an image must be HOST:PORT/NAME, or have no host"))
 	}
 	ours, err := r.Identify(ctx)
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,15 +35,6 @@ func (i imageName) String() string {
 	return i.repo + ":" + i.ref.Tag
 }
 
-// parseImageName parses an image reference, with or without this registry's host.
-func (r *remote) parseImageName(text string) (imageName, error) {
-	i, err := parseReference(r.trimRegistryHost(text))
-	if err != nil {
-		return i, cli.NewUsageError(err)
-	}
-	return i, nil
-}
-
 // digestPrefix matches a digest, or a prefix of at least four digits.
 var digestPrefix = regexp.MustCompile(`^(sha256:[0-9a-f]{4,64}|sha512:[0-9a-f]{4,128})$`)
 
@@ -70,34 +60,34 @@ func (i imageName) matchesTag(t admin.TagInfo) bool {
 	return t.Tag == i.ref.Tag || i.matchesDigest(t.Digest)
 }
 
-// parseImageArg parses an image reference, with or without this registry's host. Unlike parseImageName, it
-// accepts the short digests that tables print.
-func (r *remote) parseImageArg(text string) (imageName, error) {
-	named, sum, pinned := strings.Cut(text, "@")
-	i, err := r.parseImageName(named)
-	if err != nil || !pinned {
-		return i, err
-	}
-	return i.withDigest(sum)
-}
-
-// parseImageToChange parses an image argument and verifies that its host belongs to the server's mesh, so
-// that a command never changes an image in the wrong registry.
-func (r *remote) parseImageToChange(ctx context.Context, text string) (imageName, error) {
-	text = r.trimRegistryName(ctx, text)
-	i, err := r.parseImageArg(text)
+// parseImage parses an image reference, with or without this registry's host. It accepts the short digests that
+// tables print.
+func (r *remote) parseImage(ctx context.Context, text string, use imageUse) (imageName, error) {
+	text, err := r.stripImageHost(ctx, text, use)
 	if err != nil {
-		return i, err
+		return imageName{}, err
 	}
-	return i, r.checkImageHost(ctx, text)
+	named, sum, pinned := strings.Cut(text, "@")
+	i, err := parseReference(named)
+	if err != nil {
+		return i, cli.NewUsageError(err)
+	}
+	if pinned {
+		return i.withDigest(sum)
+	}
+	return i, nil
 }
 
 // parseImageFilter parses the optional argument of a list command. The repository may be a pattern.
-func (r *remote) parseImageFilter(ctx context.Context, args []string) (i imageName, err error) {
+func (r *remote) parseImageFilter(ctx context.Context, args []string, use imageUse) (i imageName, err error) {
 	if len(args) == 0 {
 		return i, nil
 	}
-	named, sum, pinned := strings.Cut(r.trimRegistryHost(r.trimRegistryName(ctx, args[0])), "@")
+	text, err := r.stripImageHost(ctx, args[0], use)
+	if err != nil {
+		return i, err
+	}
+	named, sum, pinned := strings.Cut(text, "@")
 	i.repo, i.ref.Tag, i.hasRef = cutTag(named)
 	if pinned {
 		return i.withDigest(sum)
@@ -150,23 +140,6 @@ func cutTag(name string) (repo, tag string, found bool) {
 		return name, "", false
 	}
 	return name[:colon], name[colon+1:], true
-}
-
-// trimRegistryHost removes the registry host, which docker needs, from an image name. A first component with
-// a port is always a host. Without a port, only localhost and the host of --server count as hosts, because
-// repositories may be named like hosts. Commands that change something also call checkImageHost.
-func (r *remote) trimRegistryHost(name string) string {
-	host, rest, found := strings.Cut(name, "/")
-	if !found {
-		return name
-	}
-	if strings.Contains(host, ":") || host == "localhost" {
-		return rest
-	}
-	if u, err := url.Parse(cli.WithScheme(r.Server)); err == nil && strings.EqualFold(host, u.Hostname()) {
-		return rest
-	}
-	return name
 }
 
 // explainMissingTag replaces a 404 for a tag by an error that lists the existing tags. It returns

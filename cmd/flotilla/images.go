@@ -43,7 +43,7 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 			if err := order.check(); err != nil {
 				return err
 			}
-			filter, err := r.parseImageFilter(c.Context(), args)
+			filter, err := r.parseImageFilter(c.Context(), args, toRead)
 			if err != nil {
 				return err
 			}
@@ -166,6 +166,7 @@ type listOrder struct {
 func (o *listOrder) addFlags(c *cobra.Command, allowed ...string) {
 	o.allowed = allowed
 	c.Flags().StringVar(&o.by, "sort", allowed[0], "order of the list: "+strings.Join(allowed, ", "))
+	_ = c.Flags().SetAnnotation("sort", valuesAnnotation, allowed) // fails only for an unknown flag
 	c.Flags().BoolVar(&o.isReverse, "reverse", false, "reverse the order")
 }
 
@@ -200,7 +201,7 @@ FINDINGS counts the vulnerabilities of those that you may pull.`,
 			if err := order.check(); err != nil {
 				return err
 			}
-			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
+			i, err := r.parseImage(c.Context(), args[0], toRead)
 			if err != nil {
 				return err
 			}
@@ -280,7 +281,7 @@ printed only for the last release; flotilla rollback goes further back.`,
 			if n < 1 {
 				return cli.NewUsageError(errors.New("--limit or --last must be 1 or more"))
 			}
-			filter, err := r.parseImageFilter(c.Context(), args)
+			filter, err := r.parseImageFilter(c.Context(), args, toRead)
 			if err != nil {
 				return err
 			}
@@ -394,7 +395,7 @@ To undo a push that overwrote a tag, run the command that flotilla history print
 			if last := len(args) - 1; last > 1 {
 				return r.tagSeveralImages(c, args[:last], args[last], asJSON)
 			}
-			i, err := r.parseImageToChange(c.Context(), args[0])
+			i, err := r.parseImage(c.Context(), args[0], toChange)
 			if err != nil {
 				return err
 			}
@@ -432,7 +433,7 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 	}
 	var batch admin.TagBatch
 	for _, text := range images {
-		i, err := r.parseImageToChange(c.Context(), text)
+		i, err := r.parseImage(c.Context(), text, toChange)
 		if err == nil {
 			i, err = r.expandShortDigest(c.Context(), i)
 		}
@@ -459,7 +460,7 @@ func (r *remote) parseNewTag(ctx context.Context, source, text string) (repo, ta
 	if !strings.ContainsAny(text, ":/") {
 		return source, text, checkTagArgument(text)
 	}
-	to, err := r.parseImageToChange(ctx, text)
+	to, err := r.parseImage(ctx, text, toChange)
 	if err == nil && (!to.hasRef || to.ref.Tag == "") {
 		err = cli.NewUsageError(fmt.Errorf("specify the tag to set, such as %s:latest", to.repo))
 	}

@@ -44,7 +44,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			if download != "" && !digestPrefix.MatchString(download) {
 				return cli.NewUsageError(fmt.Errorf("--download needs a digest that flotilla inspect prints, not %.160q", download))
 			}
-			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
+			i, err := r.parseImage(c.Context(), args[0], toRead)
 			if err == nil {
 				i, err = r.expandShortDigest(c.Context(), i)
 			}

@@ -12,8 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archivecmd"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/chartcmd"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
@@ -50,7 +48,7 @@ func rootCommand() *cobra.Command {
 	}{
 		{"Nodes:", []*cobra.Command{servecmd.ServeCommand(version()), devCommand(), statusCommand(), doctor.Command(version()), meshSettingsCommand(), servecmd.ConfigCommand(), drainCommand(), removeNodeCommand(), secretCommand(), chartcmd.ScaleCommand()}},
 		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), verifyCommand(), scan.Command(), vulnerabilitiesCommand(), historyCommand(), tagCommand(), releasesCommand(), rollbackCommand(), rmCommand(), undeleteCommand(), retentionCommand(), whereCommand(), brokenCommand(), blockCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
-		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand(), auditCommand(), mirrorcmd.CredentialProviderCommand()}},
+		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), cli.LoginsCommand(), cli.WhoamiCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand(), auditCommand(), mirrorcmd.CredentialProviderCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorcmd.MirrorCommand(), machinesCommand(), syncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{applyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
@@ -68,8 +66,9 @@ func rootCommand() *cobra.Command {
 	root.Args = cli.NoArguments
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cli.NewUsageError(err) })
+	root.SetFlagErrorFunc(cli.ExplainFlagError)
 	cli.RefuseUndeclaredArguments(root)
+	cli.ListConnectionFlagsApart(root)
 	addCompletionCommand(root)
 	return root
 }
@@ -78,6 +77,9 @@ func rootCommand() *cobra.Command {
 // stderr.
 func run(ctx context.Context, args []string) int {
 	root := rootCommand()
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // cobra never frees what this registers
+		addValueCompletion(root)
+	}
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
 	if err != nil && !errors.As(err, new(cli.LoggedError)) {
@@ -98,8 +100,7 @@ func exitCodeOf(err error) int {
 
 // explainUnknownRoute adds the likely cause if the node lacks the route of a command.
 func explainUnknownRoute(err error) error {
-	const firstReleaseMessage = "there is nothing at this address"
-	if refusal, ok := errors.AsType[*client.Error](err); ok && (refusal.Message == oci.ErrNotFound.Message || refusal.Message == firstReleaseMessage) {
+	if cli.IsUnknownRoute(err) {
 		return fmt.Errorf("%w; the node may run an earlier release: upgrade it, or choose another with --server", err)
 	}
 	return err

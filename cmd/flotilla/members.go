@@ -237,6 +237,9 @@ with the node; flotilla broken then lists their images.`,
 				return err
 			}
 			if !confirm.Yes {
+				if confirm.DryRun {
+					cli.WarnIfRefused(c, func(mesh *client.Client) error { return mesh.RemoveMember(c.Context(), member.Name) })
+				}
 				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(c, member))
 			}
 			fmt.Fprintln(cli.MessageWriter(c, asJSON), describeSoleCopies(member))

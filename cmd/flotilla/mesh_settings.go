@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -140,7 +141,7 @@ keep-releases NUMBER
 
 // setMeshSetting sends a setting that checkMeshSetting has accepted.
 func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cli.Confirmation, asJSON bool) error {
-	switch ctx := c.Context(); {
+	switch {
 	case name == "keep-untagged":
 		_, err := r.setUntaggedRetention(c, value, confirm, asJSON)
 		return err
@@ -150,14 +151,42 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cl
 		n, _ := strconv.Atoi(value)
 		return r.setKeepReleases(c, n, confirm, asJSON)
 	case confirm.DryRun:
+		if err := r.checkPlacementSetting(c, name, value); err != nil {
+			return err
+		}
 		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
-	case name == "copies":
-		copies, _ := strconv.Atoi(value)
-		return r.Client().SetCopies(ctx, copies)
-	case name == "survive":
-		return r.Client().SetSurvivalGoal(ctx, value)
 	}
-	return r.Client().SetMainZone(c.Context(), value)
+	return sendPlacementSetting(c.Context(), r.Client(), name, value)
+}
+
+// sendPlacementSetting sets copies, survive or main-zone.
+func sendPlacementSetting(ctx context.Context, mesh *client.Client, name, value string) error {
+	switch name {
+	case "copies":
+		copies, _ := strconv.Atoi(value)
+		return mesh.SetCopies(ctx, copies)
+	case "survive":
+		return mesh.SetSurvivalGoal(ctx, value)
+	}
+	return mesh.SetMainZone(ctx, value)
+}
+
+// checkPlacementSetting is the dry run of sendPlacementSetting. It lacks the warning about a main zone, which
+// depends on where the votes have moved.
+func (r *remote) checkPlacementSetting(c *cobra.Command, name, value string) error {
+	err := cli.CheckChange(c, func(mesh *client.Client) ([]string, error) {
+		return nil, sendPlacementSetting(c.Context(), mesh, name, value)
+	})
+	if err != nil || name != "copies" {
+		return err
+	}
+	s, err := r.Client().Status(c.Context())
+	if err != nil {
+		return err
+	}
+	s.Cluster.Replicas, _ = strconv.Atoi(value)
+	warnIfSettingIsLimited(c.ErrOrStderr(), name, s)
+	return nil
 }
 
 // setKeepDeleted needs --yes for a shorter time, because that destroys the images that were deleted before it.
@@ -226,10 +255,14 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 	}
 }
 
+func listMeshSettings() []string {
+	return []string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted", "keep-releases"}
+}
+
 // checkMeshSetting validates the arguments of flotilla settings set.
 func checkMeshSetting(_ *cobra.Command, args []string) error {
 	switch {
-	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted", "keep-releases"}, args[0]):
+	case len(args) != 2 || !slices.Contains(listMeshSettings(), args[0]):
 		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, " +
 			"set keep-untagged DURATION|forever, set keep-deleted DURATION, or set keep-releases NUMBER"))
 	case args[0] == "copies":

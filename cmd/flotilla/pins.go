@@ -71,11 +71,10 @@ func (f *pinFlags) resolvePinName(c *cobra.Command, r *remote, _ []string) (stri
 	if strings.ContainsAny(p.Zone, "*?,") {
 		return "", cli.NewUsageError(fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone))
 	}
-	p.Repo = r.escapeUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
-	if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
+	var err error
+	if p.Repo, err = r.stripImageHost(c.Context(), p.Repo, toPin); err != nil {
 		return "", err
 	}
-	p.Repo = r.trimRegistryHost(p.Repo)
 	if named, sum, found := strings.Cut(p.Repo, "@"); found && p.Tag == "" && strings.Contains(sum, ":") {
 		p.Repo, _, _ = cutTag(named)
 		p.Tag = sum
@@ -111,24 +110,29 @@ func pinAddCommand() *cobra.Command {
 		if f.pin.Names, err = f.images.ReadNames(c, &r.Remote); err != nil {
 			return err
 		}
-		var done admin.PinChange
+		change := cli.Proposal[admin.PinChange]{Preview: "The pin " + name + " would be saved."}
 		if f.isForSites() {
 			p := f.sitePin()
 			p.Platforms = platforms
 			p.Newest = newest
 			p.Together = together
 			p.Attachments = attachments
-			if err = confirmSiteLosses(c, r.Client(), confirm, admin.SiteProposal{AddPin: &p}); err == nil && !confirm.DryRun {
-				done, err = r.Client().AddSitePin(c.Context(), p)
+			change.Send = func(mesh *client.Client) (admin.PinChange, error) { return mesh.AddSitePin(c.Context(), p) }
+			change.ReportLosses = func(isPreview bool) (bool, error) {
+				return reportSiteLosses(c, r.Client(), admin.SiteProposal{AddPin: &p}, isPreview)
 			}
-		} else if !confirm.DryRun {
-			done, err = addZonePin(c.Context(), r.Client(), f.pin, copies, platforms)
+		} else {
+			if err := setZonePinOptions(&f.pin, copies, platforms); err != nil {
+				return err
+			}
+			change.Send = func(mesh *client.Client) (admin.PinChange, error) { return mesh.AddPin(c.Context(), f.pin) }
 		}
+		done, err := change.Submit(c, confirm, asJSON)
 		if err != nil {
 			return err
 		}
-		if confirm.DryRun {
-			return confirm.StopWithPreview(c, asJSON, "The pin "+name+" would be saved.")
+		if err := checkPinOptionsStored(c.Context(), r.Client(), f.pin); err != nil {
+			return err
 		}
 		if err := checkAttachmentsStored(c.Context(), r.Client(), attachments); err != nil {
 			return err
@@ -138,40 +142,40 @@ func pinAddCommand() *cobra.Command {
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	f.addFlags(c)
-	confirm.AddFlags(c, lossesYesUsage)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
-patterns or name of a list is replaced, and omitted flags return to their defaults.`
+patterns or name of a list is replaced, and omitted flags return to their defaults.
+The command names what that drops, and on a terminal asks first.`
 	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone still serves the images while one of its nodes is down")
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
 	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and always the highest version number (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin at once, when the site has all their images")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
-	c.Example = `  flotilla pin add --zone ship --repo 'base/**' --copies 2
-  flotilla pin add --zone shop-7 --repo pos/terminal --tag 'v2.*'
-  flotilla pin add --zone ship --repo docker.io/library/alpine --tag 3 --platform linux/arm64
+	c.Example = `  flotilla pin add --zone lisbon --repo 'base/**' --copies 2
+  flotilla pin add --zone oslo --repo pos/terminal --tag 'v2.*'
+  flotilla pin add --zone lisbon --repo docker.io/library/alpine --tag 3 --platform linux/arm64
   flotilla pin add --site 'shop-*' --label ring=1 --repo 'pos/**' --tag stable --together
   flotilla pin add --site 'ship-*' --images images.txt --attachments signature`
 	return c
 }
 
-func addZonePin(ctx context.Context, mesh *client.Client, p admin.Pin, copies int, platforms []string) (admin.PinChange, error) {
+func setZonePinOptions(p *admin.Pin, copies int, platforms []string) error {
 	if copies < 1 {
-		return admin.PinChange{}, cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
+		return cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
 	}
 	p.Platform = strings.Join(platforms, ",")
 	if copies > 1 {
 		p.Copies = copies
 	}
-	done, err := mesh.AddPin(ctx, p)
-	if err != nil || (p.Copies == 0 && p.Platform == "") {
-		return done, err
-	}
-	return done, checkPinOptionsStored(ctx, mesh, p)
+	return nil
 }
 
 // checkPinOptionsStored returns an error if the node stored a pin without its copies and platforms, as nodes
 // of earlier releases do.
 func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin.Pin) error {
+	if added.Copies == 0 && added.Platform == "" {
+		return nil
+	}
 	list, err := mesh.Pins(ctx)
 	hasOptions := func(p admin.Pin) bool { return p.Zone == added.Zone && (p.Copies > 0 || p.Platform != "") }
 	if err == nil && !slices.ContainsFunc(list.Pins, hasOptions) {
@@ -187,11 +191,11 @@ func pinRemoveCommand() *cobra.Command {
 	return remover[admin.PinChange]{
 		noun: "pin",
 		name: f.resolvePinName,
-		confirmLosses: func(c *cobra.Command, mesh *client.Client, confirm cli.Confirmation) error {
+		reportLosses: func(c *cobra.Command, mesh *client.Client, isPreview bool) (bool, error) {
 			if !f.isForSites() {
-				return nil
+				return false, nil
 			}
-			return confirmSiteLosses(c, mesh, confirm, admin.SiteProposal{RemovePin: new(f.sitePin())})
+			return reportSiteLosses(c, mesh, admin.SiteProposal{RemovePin: new(f.sitePin())}, isPreview)
 		},
 		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
 			all, err := fetchAllPins(mesh, ctx)

@@ -55,11 +55,18 @@ func quotaSetCommand() *cobra.Command {
 			if err := node.CheckQuota(quota); err != nil {
 				return cli.NewUsageError(err)
 			}
+			before, _ := r.Client().Quotas(c.Context()) // the change reports a server that fails
 			done, err := r.Client().SetQuota(c.Context(), quota)
 			if err != nil {
 				return err
 			}
-			return cli.ReportChange(c, asJSON, done, fmt.Sprintf("the quota %s is now %s", quota.Name(), cli.FormatSize(bytes)))
+			text := fmt.Sprintf("the quota %s is now %s", quota.Name(), cli.FormatSize(bytes))
+			for _, old := range before.Quotas {
+				if old.Bytes != bytes && slices.Equal(old.Repositories, slices.Sorted(slices.Values(quota.Repositories))) {
+					text += "; it was " + cli.FormatSize(old.Bytes)
+				}
+			}
+			return cli.ReportChange(c, asJSON, done, text)
 		},
 	}
 	r.AddFlags(c)

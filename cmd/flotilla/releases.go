@@ -47,7 +47,7 @@ left, and "back to ID" the rollback itself.`,
 			if query.List != "" && len(args) > 0 {
 				return cli.NewUsageError(errors.New("give either a pattern or --list"))
 			}
-			if query.Repository, query.Tag, err = r.parseTagPattern(c.Context(), args); err != nil {
+			if query.Repository, query.Tag, err = r.parseTagPattern(c.Context(), args, toRead); err != nil {
 				return err
 			}
 			list, err := r.fetchReleases(c.Context(), query)
@@ -76,8 +76,8 @@ left, and "back to ID" the rollback itself.`,
 }
 
 // parseTagPattern parses the optional argument PATTERN:TAG.
-func (r *remote) parseTagPattern(ctx context.Context, args []string) (repo, tag string, _ error) {
-	filter, err := r.parseImageFilter(ctx, args)
+func (r *remote) parseTagPattern(ctx context.Context, args []string, use imageUse) (repo, tag string, _ error) {
+	filter, err := r.parseImageFilter(ctx, args, use)
 	if err == nil && len(args) > 0 && (filter.ref.Digest != "" || filter.repo == "") {
 		err = cli.NewUsageError(fmt.Errorf("name tags, such as 'pos/**:stable', not %q", args[0]))
 	}

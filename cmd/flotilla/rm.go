@@ -204,7 +204,7 @@ func (r *remote) resolveBulkRemoval(ctx context.Context, arg, repo, tagPattern s
 	if strings.Contains(repo, "*") {
 		return removal{}, cli.NewUsageError(fmt.Errorf("%s: name each repository, because only a tag may be a pattern; flotilla images lists them", arg))
 	}
-	i, err := r.parseImageToChange(ctx, repo)
+	i, err := r.parseImage(ctx, repo, toChange)
 	if err != nil {
 		return removal{}, err
 	}
@@ -226,7 +226,7 @@ func (r *remote) resolveBulkRemoval(ctx context.Context, arg, repo, tagPattern s
 // resolveRemoval resolves one NAME:TAG or NAME@DIGEST argument to the digest and tags that rm would
 // remove. It fails if one of those tags is immutable.
 func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error) {
-	i, err := r.parseImageToChange(ctx, arg)
+	i, err := r.parseImage(ctx, arg, toChange)
 	if err != nil {
 		return removal{}, err
 	}

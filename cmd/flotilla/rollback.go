@@ -33,7 +33,7 @@ to keep an image from every site, use flotilla block add --rollback.`,
 			if c.Flags().Changed("to") && request.To == "" { // an unset variable must not choose another release
 				return cli.NewUsageError(errors.New("--to needs the ID of a release, which flotilla releases shows"))
 			}
-			if request.Repository, request.Tag, err = r.parseTagPattern(c.Context(), args); err != nil {
+			if request.Repository, request.Tag, err = r.parseTagPattern(c.Context(), args, toChange); err != nil {
 				return err
 			}
 			return r.rollBackRelease(c, request, confirm, asJSON)

@@ -73,6 +73,12 @@ the new secret. The procedure is in SECURITY.md.`,
 		Args: cli.NoArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if !confirm.Yes {
+				if err := cli.CheckChange(c, func(mesh *client.Client) ([]string, error) {
+					done, err := mesh.DeclareTheft(c.Context())
+					return done.Warnings, err
+				}); err != nil {
+					return err
+				}
 				return confirm.StopWithPreview(c, asJSON, "Every secret that a member accepts, and all stored keys and passwords, would count as stolen.\n"+
 					"This cannot be undone: the status would warn until the mesh has a new secret, and the rest is replaced or accepted.")
 			}

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,40 +15,26 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-const lossesYesUsage = "do not ask for confirmation if edge sites lose tags"
-
-// confirmSiteLosses prints what a proposal takes from sites. If that is anything, it asks on a terminal. Without
-// one it goes on, because scripts for earlier releases give no --yes.
-func confirmSiteLosses(c *cobra.Command, mesh *client.Client, confirm cli.Confirmation, proposal admin.SiteProposal) error {
+// reportSiteLosses prints what a proposal takes from sites, and reports whether that is anything.
+func reportSiteLosses(c *cobra.Command, mesh *client.Client, proposal admin.SiteProposal, isPreview bool) (bool, error) {
 	losses, err := mesh.PreviewSiteLosses(c.Context(), proposal)
-	if client.StatusCode(err) == http.StatusNotFound { // the route, or what the proposal names
-		if _, err := mesh.PreviewSiteLosses(c.Context(), admin.SiteProposal{}); client.StatusCode(err) == http.StatusNotFound {
-			fmt.Fprintln(c.ErrOrStderr(), "warning: the node runs an earlier release, which cannot tell what sites lose")
-			return nil
-		}
-		if !confirm.DryRun { // a load balancer may have chosen an older node; the change itself tells
-			return nil
-		}
+	if cli.IsUnknownRoute(err) {
+		cli.Warnf(c, "the node runs an earlier release, which cannot tell what sites lose")
+		return false, nil
 	}
 	if err != nil {
-		return err
+		return false, err
 	}
-	if confirm.DryRun { // the change itself prints them
-		for _, warning := range losses.Warnings {
-			fmt.Fprintln(c.ErrOrStderr(), "warning:", warning)
-		}
+	if isPreview {
+		cli.PreviewWarnings(c, losses.Warnings)
 	}
-	asks := losses.Sites > 0 && !confirm.Yes && !confirm.DryRun && cli.IsInteractive(c)
-	printSiteLosses(c.ErrOrStderr(), losses, !asks && !confirm.DryRun)
-	if asks {
-		return cli.ConfirmOnTerminal(c)
-	}
-	return nil
+	printSiteLosses(c.ErrOrStderr(), losses, !isPreview)
+	return losses.Sites > 0, nil
 }
 
-// confirmDocumentLosses is confirmSiteLosses for the section sitePins, if the document has it. It leaves mistakes
+// reportSiteLossesOfDocument is reportSiteLosses for the section sitePins, if the document has it. It leaves mistakes
 // to the request that applies the document, whose errors name the line.
-func confirmDocumentLosses(c *cobra.Command, mesh *client.Client, confirm cli.Confirmation, document []byte) error {
+func reportSiteLossesOfDocument(c *cobra.Command, mesh *client.Client, document []byte, isPreview bool) (bool, error) {
 	var sections map[string]yaml.Node
 	_ = yaml.Unmarshal(document, &sections)
 	for name, section := range sections {
@@ -57,13 +42,13 @@ func confirmDocumentLosses(c *cobra.Command, mesh *client.Client, confirm cli.Co
 		if !strings.EqualFold(name, "sitePins") || section.Decode(&proposal.Pins) != nil || proposal.Pins == nil {
 			continue
 		}
-		err := confirmSiteLosses(c, mesh, confirm, proposal)
+		hasLosses, err := reportSiteLosses(c, mesh, proposal, isPreview)
 		if client.StatusCode(err) == 0 {
-			return err
+			return hasLosses, err
 		}
 		fmt.Fprintln(c.ErrOrStderr(), "warning: it is not known what sites lose:", err)
 	}
-	return nil
+	return false, nil
 }
 
 func printSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {

@@ -36,7 +36,7 @@ the reason why it is kept, or the day on which it will be deleted.`,
   flotilla space --untagged team/app`,
 		Args: cli.AtMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
-			filter, err := r.parseImageFilter(c.Context(), args)
+			filter, err := r.parseImageFilter(c.Context(), args, toRead)
 			switch {
 			case err != nil:
 				return err

@@ -39,6 +39,9 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 			if err != nil {
 				return err
 			}
+			if !asJSON && !cli.IsOutputDiscarded(c) {
+				cli.PrintTarget(c)
+			}
 			if err := cli.PrintResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}

@@ -42,6 +42,7 @@ func syncAddCommand() *cobra.Command {
 	var s admin.Sync
 	var all string
 	var asJSON bool
+	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add IMAGE|PATTERN | --all HOST",
 		Short: "Add a sync, or replace its settings",
@@ -81,7 +82,10 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			if err := r.checkSyncSupported(c.Context(), s); err != nil {
 				return err
 			}
-			done, err := r.Client().AddSync(c.Context(), s)
+			done, err := cli.Proposal[admin.SyncChange]{
+				Preview: "The sync " + s.Repo + " would be saved.",
+				Send:    func(mesh *client.Client) (admin.SyncChange, error) { return mesh.AddSync(c.Context(), s) },
+			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
@@ -90,6 +94,7 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Flags().StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
 	addSyncFlags(c, &s)
 	return c

@@ -35,6 +35,7 @@ func teamAddCommand() *cobra.Command {
 	var r remote
 	var entry admin.TeamEntry
 	var asJSON bool
+	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:     "add NAME",
 		Short:   "Add a team, or replace its folder and administrators",
@@ -43,16 +44,23 @@ func teamAddCommand() *cobra.Command {
 		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			entry.Name = args[0]
-			applied, err := r.Client().PutTeam(c.Context(), entry)
+			done, err := cli.Proposal[cli.Change]{
+				Preview: "The team " + entry.Name + " would be saved.",
+				Send: func(mesh *client.Client) (cli.Change, error) {
+					applied, err := mesh.PutTeam(c.Context(), entry)
+					return cli.Change{Everywhere: applied.Everywhere, Warnings: applied.Warnings}, err
+				},
+			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
 			text := fmt.Sprintf("the team %s was saved, with the folder %s; administrators: %s", entry.Name, cmp.Or(entry.Folder, entry.Name), cmp.Or(strings.Join(entry.Admins, ", "), "none"))
-			return cli.ReportChange(c, asJSON, cli.Change{applied.Everywhere, applied.Warnings}, text)
+			return cli.ReportChange(c, asJSON, done, text)
 		},
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Flags().StringVar(&entry.Folder, "folder", "", "the team has this repository and all below it (default: the team's name)")
 	c.Flags().StringSliceVar(&entry.Admins, "admin", nil, "an account, or a group as group:NAME, that administers the team; can be repeated")
 	return c
@@ -99,6 +107,12 @@ func teamRemoveCommand() *cobra.Command {
 			if !confirm.Yes {
 				team, err := fetchTeam(c.Context(), r.Client(), args[0])
 				if err != nil {
+					return err
+				}
+				if err := cli.CheckChange(c, func(mesh *client.Client) ([]string, error) {
+					applied, err := mesh.RemoveTeam(c.Context(), team.Name)
+					return applied.Warnings, err
+				}); err != nil {
 					return err
 				}
 				return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The team %s would be removed, with %s and %s. Its images would stay.",

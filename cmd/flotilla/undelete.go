@@ -74,7 +74,7 @@ func (r *remote) parseUndeleteArgument(ctx context.Context, arg string, all bool
 		arg = name
 		q.Reference = tag
 	}
-	i, err := r.parseImageToChange(ctx, arg)
+	i, err := r.parseImage(ctx, arg, toChange)
 	if err != nil {
 		return q, err
 	}

@@ -130,6 +130,7 @@ func upstreamAddCommand() *cobra.Command {
 	var r remote
 	var flags upstreamFlags
 	var asJSON bool
+	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add HOST",
 		Short: "Start mirroring a registry, or replace its settings",
@@ -170,7 +171,10 @@ exclude.`,
 					return err
 				}
 			}
-			done, err := r.Client().AddUpstream(c.Context(), u)
+			done, err := cli.Proposal[admin.UpstreamChange]{
+				Preview: "The upstream " + u.Host + " would be saved.",
+				Send:    func(mesh *client.Client) (admin.UpstreamChange, error) { return mesh.AddUpstream(c.Context(), u) },
+			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
@@ -179,6 +183,7 @@ exclude.`,
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	flags.add(c)
 	return c
 }

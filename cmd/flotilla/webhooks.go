@@ -119,6 +119,7 @@ func webhookAddCommand() *cobra.Command {
 	var r remote
 	var flags webhookFlags
 	var asJSON bool
+	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a webhook, or replace its settings",
@@ -140,7 +141,10 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 			if err != nil {
 				return err
 			}
-			done, err := r.Client().AddWebhook(c.Context(), w)
+			done, err := cli.Proposal[admin.WebhookChange]{
+				Preview: "The webhook " + w.Name + " would be saved.",
+				Send:    func(mesh *client.Client) (admin.WebhookChange, error) { return mesh.AddWebhook(c.Context(), w) },
+			}.Submit(c, confirm, asJSON)
 			if err != nil {
 				return err
 			}
@@ -152,6 +156,7 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	flags.add(c)
 	return c
 }

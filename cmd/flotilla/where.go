@@ -44,7 +44,7 @@ repository. Only administrators and auditors see the names of the sites.`,
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
 		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			image, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
+			image, err := r.parseImage(c.Context(), args[0], chooseImageUse(until.fetch))
 			if err != nil {
 				return err
 			}

@@ -38,7 +38,8 @@ func TestParseImage(t *testing.T) {
 		{"docker.io/library/app", "docker.io/library/app", "latest"},
 		{"localhost:5000", "localhost", "5000"},
 	} {
-		i, err := (&remote{cli.Remote{Server: "https://ann:secret@Registry.example:443"}}).parseImageName(row.image)
+		_, name := (&remote{cli.Remote{Server: "https://ann:secret@Registry.example:443"}}).splitImageHost(row.image)
+		i, err := parseReference(name)
 		repo, ref := i.repo, i.ref
 		if row.repo == "" {
 			if err == nil {

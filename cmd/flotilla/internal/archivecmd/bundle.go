@@ -15,6 +15,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
@@ -137,6 +139,7 @@ func bundleTrustCommand() *cobra.Command {
 	var r cli.Remote
 	var patterns []string
 	var remove, asJSON bool
+	var confirm cli.Confirmation
 	c := &cobra.Command{
 		Use:   "trust [KEY --allow PATTERN | KEY --remove]",
 		Short: "Accept bundles that a key has signed, or list the trusted keys",
@@ -145,20 +148,20 @@ from "flotilla bundle key" at the centre, and not from the drive that holds the 
 Trusting a key again replaces its patterns. Without a key, list the trusted keys.`,
 		Args: cli.AtMostOneArgument("key"),
 		RunE: func(c *cobra.Command, args []string) (err error) {
+			var done cli.Change
 			switch hasPatterns := len(patterns) > 0; {
 			case len(args) == 0 && (remove || hasPatterns):
 				return cli.NewUsageError(errors.New("--allow and --remove need a key"))
 			case len(args) == 0:
 			case remove == hasPatterns:
 				return cli.NewUsageError(errors.New("give either --allow with the repositories that the key may change, such as 'pos/**', or --remove"))
-			case remove:
-				err = r.Client().DistrustKey(c.Context(), strings.TrimSpace(args[0]))
 			default:
-				err = r.Client().TrustKey(c.Context(), strings.TrimSpace(args[0]), patterns)
+				done, err = proposeTrust(c.Context(), strings.TrimSpace(args[0]), patterns).Submit(c, confirm, asJSON)
 			}
 			if err != nil {
 				return err
 			}
+			cli.PrintWarnings(c, done.Warnings)
 			list, err := r.Client().TrustedKeys(c.Context())
 			if err != nil {
 				return err
@@ -168,9 +171,30 @@ Trusting a key again replaces its patterns. Without a key, list the trusted keys
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Flags().StringSliceVar(&patterns, "allow", nil, "pattern of the repositories that the key's bundles may change; repeatable")
 	c.Flags().BoolVar(&remove, "remove", false, "stop trusting the key, which may be given by its ID")
 	return c
+}
+
+// proposeTrust returns the change that trusts a key for patterns, or without any stops trusting it.
+func proposeTrust(ctx context.Context, key string, patterns []string) cli.Proposal[cli.Change] {
+	if len(patterns) == 0 {
+		return cli.Proposal[cli.Change]{
+			Preview: "The key would no longer be trusted.",
+			Send:    func(mesh *client.Client) (cli.Change, error) { return cli.Change{}, mesh.DistrustKey(ctx, key) },
+		}
+	}
+	send := func(mesh *client.Client) (done cli.Change, _ error) {
+		list, _ := mesh.TrustedKeys(ctx) // the change reports a server that fails
+		for _, old := range list.Keys {
+			if lost := oci.UncoveredPatterns(old.Allow, patterns); old.Key == key && len(lost) > 0 {
+				done.Warnings = []string{"this replaces the key's patterns, and drops " + strings.Join(lost, ", ") + "; to keep them, repeat them with --allow"}
+			}
+		}
+		return done, mesh.TrustKey(ctx, key, patterns)
+	}
+	return cli.Proposal[cli.Change]{Preview: "The key would be trusted for " + strings.Join(patterns, ", ") + ".", Send: send}
 }
 
 func printTrustedKeys(out io.Writer, list admin.TrustedKeys) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
@@ -186,6 +188,7 @@ type preview struct {
 	archive.Summary
 	Snapshot string           `json:"snapshot,omitempty"` // for a directory
 	Archived archive.Archived `json:"archived,omitzero"`
+	Refusal  string           `json:"refusal,omitempty"` // why the mesh would not take the backup now
 }
 
 // confirmFullRestore returns nil if the whole backup may be restored. Without --yes it prints a preview and
@@ -193,6 +196,10 @@ type preview struct {
 func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backup preview) (err error) {
 	summary := backup.Summary
 	if !o.confirm.Yes {
+		backup.Refusal = cli.WarnIfRefused(c, func(mesh *client.Client) error {
+			_, err := mesh.Restore(c.Context(), http.NoBody)
+			return err
+		})
 		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
 			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Its mirrored images would give way.\n", name, describeContents(summary), o.DisplayServer())
 			if backup.Archived.Total > 0 {

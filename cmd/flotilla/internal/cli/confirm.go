@@ -30,6 +30,9 @@ func (f *Confirmation) AddFlags(c *cobra.Command, yesUsage string) {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		f.Yes = f.Yes && !f.DryRun
 		err := run(c, args)
+		if errors.Is(err, ErrNotConfirmed) {
+			PrintTarget(c)
+		}
 		if f.DryRun && errors.Is(err, ErrNotConfirmed) {
 			fmt.Fprintln(c.ErrOrStderr(), DryRunNote)
 			return nil
@@ -59,11 +62,12 @@ func IsInteractive(c *cobra.Command) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// ConfirmOnTerminal prompts for a yes. Without a terminal it returns ErrNotConfirmed.
+// ConfirmOnTerminal names the server and the account, and prompts for a yes. Without a terminal it returns ErrNotConfirmed.
 func ConfirmOnTerminal(c *cobra.Command) error {
 	if !IsInteractive(c) {
 		return ErrNotConfirmed
 	}
+	PrintTarget(c)
 	fmt.Fprint(c.ErrOrStderr(), "Proceed? [y/N] ")
 	stdin := NewCancelableReader(c.Context(), io.LimitReader(c.InOrStdin(), 100))
 	defer stdin.Close()

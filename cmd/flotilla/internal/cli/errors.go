@@ -1,5 +1,12 @@
 package cli
 
+import (
+	"errors"
+
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
 // UsageError marks a mistake in the command line or the settings, and causes exit code 2.
 type UsageError struct{ error }
 
@@ -15,3 +22,10 @@ type LoggedError struct{ error }
 func NewLoggedError(err error) error { return LoggedError{err} }
 
 func (l LoggedError) Unwrap() error { return l.error }
+
+// IsUnknownRoute reports whether the node lacks the route of a request, and not just what the request names.
+func IsUnknownRoute(err error) bool {
+	const firstReleaseMessage = "there is nothing at this address"
+	refusal, ok := errors.AsType[*client.Error](err)
+	return ok && (refusal.Message == oci.ErrNotFound.Message || refusal.Message == firstReleaseMessage)
+}

@@ -3,11 +3,10 @@ package cli
 import (
 	"bufio"
 	"cmp"
-	"encoding/json"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -15,141 +14,165 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
-
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// savedLogin is an account of a mesh, with the connection flags that were given at login.
-type savedLogin struct {
-	Account   string `json:"account"`
-	Password  string `json:"password"`
-	CA        string `json:"ca,omitempty"`
-	Plaintext bool   `json:"plaintext,omitempty"`
+// LoginCommand returns the command login.
+func LoginCommand() *cobra.Command {
+	var r Remote
+	var stdin, asJSON bool
+	account := ""
+	c := &cobra.Command{
+		Use:   "login [SERVER]",
+		Short: "Log in to a mesh or switch to a saved login, for later commands",
+		Long: `Log in to a mesh. Later commands use this server and account, so an administrator
+needs no copy of the mesh's secret. The account and its password are stored in a file
+that only you can read, until you run flotilla logout.
+
+Each server has one saved login. While it works, the command switches to it and asks for
+no password, unless --username names another account. flotilla logins lists them.
+
+--server and FLOTILLA_SERVER take precedence over the server of the last login, and the
+mesh's secret over any login. flotilla whoami shows what commands use.`,
+		Example: `  flotilla login https://registry.example --username ann
+  flotilla login https://staging.example    # switch to a saved login`,
+		Args: AtMostOneArgument("server"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				r.Server = args[0]
+			}
+			r.serverSource = sourceArgument // the last login does not choose where the next password goes
+			r.ignoreSecret()
+			if err := r.logIn(c, account, stdin); err != nil {
+				return err
+			}
+			if err := r.saveLogin(); err != nil {
+				return fmt.Errorf("store the login: %w", err)
+			}
+			err := PrintResult(c, asJSON, loginResult{r.loginOrigin, r.login.Account}, func(out io.Writer, l loginResult) error {
+				_, err := fmt.Fprintf(out, "logged in to %s as %s\n", l.Server, l.Account)
+				return err
+			})
+			return cmp.Or(err, r.warnIfLoginIsOverridden(c))
+		},
+	}
+	r.AddFlags(c)
+	AddJSONFlag(c, &asJSON)
+	c.PreRunE = func(c *cobra.Command, _ []string) error { return r.readConnectionFlags(c, "server", "ca") }
+	c.Flags().StringVarP(&account, "username", "u", "", "account name (default: that of the saved login, or prompt for it)")
+	AddFlagAlias(c.Flags(), "user", "username")
+	AddPasswordStdinFlag(c, &stdin)
+	return c
 }
 
-// savedLogins is the file that `flotilla login` writes. Only its owner can read it.
-type savedLogins struct {
-	Server string                `json:"server"` // the most recent login, which is the default server
-	Logins map[string]savedLogin `json:"logins"` // keyed by serverOrigin
-}
-
-func loginsFile() (string, error) {
-	dir, err := os.UserConfigDir()
-	return filepath.Join(dir, "flotilla", "logins.json"), err
-}
-
-// readLogins returns an empty set if the file or the user's config directory does not exist.
-func readLogins() (l savedLogins, err error) {
-	l.Logins = map[string]savedLogin{}
-	name, err := loginsFile()
-	if err != nil { // a service may have no home directory
-		return l, nil
-	}
-	b, err := os.ReadFile(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return l, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &l)
-	}
-	if err != nil {
-		return l, fmt.Errorf("read %s: %w; delete the file and log in again", name, err)
-	}
-	if l.Logins == nil {
-		l.Logins = map[string]savedLogin{}
-	}
-	return l, nil
-}
-
-func (l savedLogins) write() error {
-	name, err := loginsFile()
-	if err != nil {
+// logIn sets r.login to a login that the server has accepted: the saved one, or else one that the user enters.
+func (r *Remote) logIn(c *cobra.Command, account string, readsStdin bool) error {
+	if err := r.checkPasswordEncoding(); err != nil {
 		return err
 	}
-	b, err := json.MarshalIndent(l, "", "  ")
-	if err != nil {
+	u, err := url.Parse(WithScheme(r.Server))
+	if err != nil || u.Host == "" {
+		return NewUsageError(errors.New("the server must be HOST:PORT, or a URL such as https://registry.example"))
+	}
+	account = cmp.Or(account, u.User.Username())
+	saved := *r
+	if err := saved.chooseTarget(); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-		return err
-	}
-	return durable.WriteFile(name, b) // creates the file with mode 0600
-}
-
-// serverOrigin returns the scheme, host and port of a server, which is the key of its saved login.
-func serverOrigin(server string) string {
-	u, err := url.Parse(WithScheme(server))
-	if err != nil {
-		return server
-	}
-	return u.Scheme + "://" + strings.ToLower(u.Host)
-}
-
-// applySavedLogin switches to the saved server, unless a flag or environment variable names a server, and
-// uses the account saved for the chosen server. Saved logins are ignored on a machine that has the mesh's
-// secret: a script there must not reach another mesh, or lose permissions, just because its user has logged
-// in somewhere.
-func (r *Remote) applySavedLogin(isFlagSet func(flag string) bool) error {
-	all, err := readLogins()
-	r.hasSecret = isFlagSet("secret-file") || isReadable(r.SecretFile)
-	if r.hasSecret {
-		if err == nil && all.Server != "" && serverOrigin(all.Server) != serverOrigin(r.Server) && !isFlagSet("server") && !isFlagSet("secret-file") {
-			r.warnings.print(fmt.Sprintf("using the node on this machine, because %s exists; your login to %s is not used", r.SecretFile, serverOrigin(all.Server)))
+	if saved.login != nil && !readsStdin && (account == "" || account == saved.login.Account) {
+		saved.Server = saved.loginOrigin
+		err := saved.verifyLoginWithFallbackCA(c, saved.login.CA)
+		if err == nil {
+			*r = saved
+			return nil
 		}
+		if !IsInteractive(c) {
+			return fmt.Errorf("the saved login of %s failed: %w; to replace it, use --username and --password-stdin", saved.login.Account, err)
+		}
+		Warnf(c, "the saved login of %s failed: %v", saved.login.Account, err)
+	}
+	if err := r.enterLogin(c, account, readsStdin); err != nil {
+		return err
+	}
+	if saved.login == nil || serverOrigin(saved.Server) != r.Server {
+		return r.verifyLogin(c)
+	}
+	r.loginOrigin = saved.loginOrigin
+	return r.verifyLoginWithFallbackCA(c, saved.login.CA)
+}
+
+// enterLogin settles the server's scheme, and sets r.login to what the user enters.
+func (r *Remote) enterLogin(c *cobra.Command, account string, readsStdin bool) error {
+	r.Server = r.serverWithDefaultTLS()
+	if !strings.Contains(r.Server, "://") && RequiresTLS(c.Context(), serverOrigin(r.Server)) {
+		r.Server = "https://" + r.Server
+	}
+	r.Server = serverOrigin(r.Server)
+	r.loginOrigin = r.Server
+	u, err := url.Parse(r.Server)
+	if err != nil {
+		return NewUsageError(err)
+	}
+	if err := r.CheckPasswordTransport(u); err != nil { // before the password is asked for or sent
+		return err
+	}
+	password, err := promptCredentials(c, &account, readsStdin)
+	r.login = &savedLogin{Account: account, Password: password}
+	return err
+}
+
+// verifyLoginWithFallbackCA verifies the login. If the certificate's authority is unknown and --ca was not given, it
+// changes r.CA to the file that was saved for this server, and tries again.
+func (r *Remote) verifyLoginWithFallbackCA(c *cobra.Command, saved string) error {
+	err := r.verifyLogin(c)
+	if !errors.As(err, new(x509.UnknownAuthorityError)) || r.caSource == "--ca" || saved == "" || saved == r.CA {
+		return err
+	}
+	r.CA = saved
+	r.caSource = ""
+	return r.verifyLogin(c)
+}
+
+// saveLogin stores r.login with the flags that it needs, and makes its server the default.
+func (r *Remote) saveLogin() error {
+	all, err := readLogins()
+	if err != nil {
+		return err
+	}
+	r.login.Plaintext = r.plaintext
+	if r.CA != "" {
+		if r.login.CA, err = filepath.Abs(r.CA); err != nil {
+			return err
+		}
+	}
+	all.Server = r.loginOrigin
+	all.Logins[r.loginOrigin] = *r.login
+	return all.write()
+}
+
+// warnIfLoginIsOverridden names what keeps later commands from using the login that r has saved.
+func (r *Remote) warnIfLoginIsOverridden(c *cobra.Command) error {
+	later, err := chooseDefaultTarget(c.Context())
+	if err != nil {
+		Warnf(c, "later commands will fail: %v", err)
 		return nil
 	}
-	if err != nil {
-		return err
+	all, err := readLogins()
+	origin, _ := all.find(later.Server)
+	t := later.describeTarget()
+	if t.ServerSource == EnvVarName("server") && origin != r.loginOrigin {
+		Warnf(c, "commands still go to %s, because FLOTILLA_SERVER takes precedence; to use this login, run: unset FLOTILLA_SERVER", t.Server)
+	} else if t.CredentialsSource == sourceURL {
+		Warnf(c, "commands still use the account %s in FLOTILLA_SERVER; to use this login, run: unset FLOTILLA_SERVER", t.Account)
 	}
-	if !isFlagSet("server") && all.Server != "" {
-		r.Server = all.Server
+	if later.secretSource != "" {
+		Warnf(c, "commands ignore all logins while FLOTILLA_SECRET_FILE is set (to %q); to use this login, run: unset FLOTILLA_SECRET_FILE", later.SecretFile)
+	} else if later.hasSecret {
+		fmt.Fprintf(c.ErrOrStderr(), "note: %s holds the secret of a mesh; commands on this machine use that instead of the login\n", later.SecretFile)
 	}
-	if l, ok := all.Logins[serverOrigin(r.Server)]; ok {
-		r.login = &l
-		r.plaintext = r.plaintext || l.Plaintext
-		if !isFlagSet("ca") {
-			r.CA = l.CA
-		}
+	if later.caSource != "" && !isSameFile(later.CA, r.CA) {
+		Warnf(c, "commands trust %q and not the CA of this login, because FLOTILLA_CA takes precedence; run: unset FLOTILLA_CA", later.CA)
 	}
-	return nil
-}
-
-// SwitchServer makes host the server, with the login that is saved for it. It forgets the mesh's secret unless
-// keepsSecret is set, because another registry could use a token that is made from it.
-func (r *Remote) SwitchServer(host string, keepsSecret bool) {
-	if r.login != nil && r.CA == r.login.CA {
-		r.CA = ""
-	}
-	if r.login != nil && r.login.Plaintext {
-		r.plaintext = false
-	}
-	r.Server = host
-	r.login = nil
-	r.NeedsTLSProbe = false
-	if keepsSecret {
-		return
-	}
-	r.SecretFile = ""
-	all, _ := readLogins() // without the file there is no login
-	for _, origin := range []string{serverOrigin(host), serverOrigin("https://" + host)} {
-		if l, ok := all.Logins[origin]; ok {
-			r.login, r.CA, r.plaintext = &l, cmp.Or(r.CA, l.CA), r.plaintext || l.Plaintext
-		}
-	}
-}
-
-// UsesLoginOf reports whether requests are sent with the saved login of this account.
-func (r *Remote) UsesLoginOf(account string) bool {
-	return r.login != nil && r.login.Account == account
-}
-
-func isReadable(file string) bool {
-	f, err := os.Open(file)
-	if err != nil {
-		return false
-	}
-	_ = f.Close()
-	return true
+	return err
 }
 
 // serverWithDefaultTLS returns r.server with https:// added if it has no scheme, as docker login does. The
@@ -160,86 +183,6 @@ func (r *Remote) serverWithDefaultTLS() string {
 		return r.Server
 	}
 	return "https://" + r.Server
-}
-
-// LoginCommand returns the command login.
-func LoginCommand() *cobra.Command {
-	var r Remote
-	var stdin, asJSON bool
-	account := ""
-	c := &cobra.Command{
-		Use:   "login [SERVER]",
-		Short: "Log in to a mesh, and use that account for later commands",
-		Long: `Log in to a mesh. Later commands use this server and account, so an administrator
-needs no copy of the mesh's secret. The account and its password are stored in a file
-that only you can read, until you run flotilla logout.`,
-		Example: `  flotilla login https://registry.example --username ann`,
-		Args:    AtMostOneArgument("server"),
-		RunE: func(c *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				r.Server = args[0]
-			}
-			if err := r.checkPasswordEncoding(); err != nil {
-				return err
-			}
-			r.Server = r.serverWithDefaultTLS()
-			if !strings.Contains(r.Server, "://") && RequiresTLS(c.Context(), serverOrigin(r.Server)) {
-				r.Server = "https://" + r.Server
-			}
-			server := serverOrigin(r.Server)
-			u, err := url.Parse(WithScheme(r.Server))
-			if err != nil || u.Host == "" {
-				return NewUsageError(errors.New("the server must be HOST:PORT, or a URL such as https://registry.example"))
-			}
-			if account == "" {
-				account = u.User.Username()
-			}
-			if err := r.CheckPasswordTransport(u); err != nil { // before the password is asked for or sent
-				return err
-			}
-			password, err := promptCredentials(c, &account, stdin)
-			if err != nil {
-				return err
-			}
-			secret := r.SecretFile
-			r.Server = server
-			r.SecretFile = ""
-			r.login = &savedLogin{Account: account, Password: password, Plaintext: r.plaintext}
-			if r.CA != "" {
-				if r.login.CA, err = filepath.Abs(r.CA); err != nil {
-					return err
-				}
-			}
-			if err := r.verifyLogin(c); err != nil {
-				return err
-			}
-			all, err := readLogins()
-			if err != nil {
-				return err
-			}
-			all.Server, all.Logins[server] = server, *r.login
-			if err := all.write(); err != nil {
-				return fmt.Errorf("store the login: %w", err)
-			}
-			err = PrintResult(c, asJSON, loginResult{server, account}, func(out io.Writer, l loginResult) error {
-				_, err := fmt.Fprintf(out, "logged in to %s as %s\n", l.Server, l.Account)
-				return err
-			})
-			if c.Flags().Changed("secret-file") || isReadable(secret) {
-				fmt.Fprintf(c.ErrOrStderr(), "note: %s holds the secret of a mesh; commands on this machine use that instead of the login\n", secret)
-			}
-			return err
-		},
-	}
-	r.AddFlags(c)
-	AddJSONFlag(c, &asJSON)
-	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore saved logins
-		return SetFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"})
-	}
-	c.Flags().StringVarP(&account, "username", "u", "", "account name (default: prompt for it)")
-	AddFlagAlias(c.Flags(), "user", "username")
-	AddPasswordStdinFlag(c, &stdin)
-	return c
 }
 
 // loginResult is the JSON output of login and logout.
@@ -285,35 +228,39 @@ func promptCredentials(c *cobra.Command, account *string, stdin bool) (password 
 
 // LogoutCommand returns the command logout.
 func LogoutCommand() *cobra.Command {
+	var r Remote
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "logout [SERVER]",
 		Short: "Remove a saved login",
+		Long:  "Remove the saved login for SERVER. The default is the server in FLOTILLA_SERVER, or else\nthat of the last login.",
 		Args:  AtMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
-			all, err := readLogins()
-			if err != nil {
-				return err
-			}
-			server := all.Server
 			if len(args) > 0 {
-				server = serverOrigin(args[0])
-				if _, ok := all.Logins[server]; !ok && !strings.Contains(args[0], "://") {
-					server = serverOrigin("https://" + args[0])
-				}
+				r.Server = args[0]
+				r.serverSource = sourceArgument
+			} else if server := trimQuotes(strings.TrimSpace(os.Getenv(EnvVarName("server")))); server != "" {
+				r.Server = server
+				r.serverSource = EnvVarName("server")
 			}
-			old, ok := all.Logins[server]
-			if !ok {
-				return errors.New("you are not logged in there")
+			defer warnOfOtherCredentials(c)
+			all, err := readLogins()
+			switch err = cmp.Or(err, r.chooseTarget()); {
+			case err != nil:
+				return err
+			case r.serverSource == "":
+				return errors.New("you are not logged in to a default server; flotilla logins lists the saved logins")
+			case r.login == nil:
+				return fmt.Errorf("you are not logged in to %s (from %s); flotilla logins lists the saved logins", removeAccount(r.Server), r.serverSource)
 			}
-			delete(all.Logins, server)
-			if all.Server == server {
+			delete(all.Logins, r.loginOrigin)
+			if all.Server == r.loginOrigin {
 				all.Server = ""
 			}
 			if err := all.write(); err != nil {
 				return fmt.Errorf("remove the login: %w", err)
 			}
-			return PrintResult(c, asJSON, loginResult{server, old.Account}, func(out io.Writer, l loginResult) error {
+			return PrintResult(c, asJSON, loginResult{r.loginOrigin, r.login.Account}, func(out io.Writer, l loginResult) error {
 				_, err := fmt.Fprintf(out, "logged out of %s\n", l.Server)
 				return err
 			})
@@ -321,4 +268,12 @@ func LogoutCommand() *cobra.Command {
 	}
 	AddJSONFlag(c, &asJSON)
 	return c
+}
+
+// warnOfOtherCredentials names credentials that commands use, and that no logout can remove.
+func warnOfOtherCredentials(c *cobra.Command) {
+	later, err := chooseDefaultTarget(c.Context())
+	if t := later.describeTarget(); err == nil && t.CredentialsSource != "" && t.CredentialsSource != sourceLogin {
+		Warnf(c, "commands still use %s", t)
+	}
 }

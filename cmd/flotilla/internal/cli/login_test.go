@@ -28,7 +28,7 @@ func TestLoginMovesNoScript(t *testing.T) {
 		}
 		var said strings.Builder
 		r := Remote{Server: here, SecretFile: secret, warnings: &warningPrinter{out: &said}}
-		err := r.applySavedLogin(func(string) bool { return false })
+		err := r.chooseTarget()
 		if strings.Contains(said.String(), "your login to "+elsewhere+" is not used") != there {
 			t.Errorf("with a secret: %v; it says %q", there, said.String())
 		}

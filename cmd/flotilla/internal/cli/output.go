@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -76,9 +78,13 @@ func WarnAndCheckPropagation(c *cobra.Command, warnings []string, everywhere boo
 	return nil
 }
 
-// PrintWarnings writes each text to standard error on its own line.
+// PrintWarnings writes each text to standard error on its own line, unless a preview has shown it.
 func PrintWarnings(c *cobra.Command, texts []string) {
+	r := RemoteOf(c)
 	for _, text := range texts {
+		if r != nil && slices.Contains(r.warnings.previewed, text) {
+			continue
+		}
 		fmt.Fprintln(c.ErrOrStderr(), "warning:", text)
 	}
 }
@@ -150,4 +156,15 @@ func DescribeUnreadablePasswords(list admin.UpstreamList) (lines []string) {
 			"run flotilla upstream set '%s' with %s", secret, u.Host, u.Host, flags))
 	}
 	return lines
+}
+
+// IsOutputDiscarded reports whether standard output goes to the null device, as in a cron job that mails all other output.
+func IsOutputDiscarded(c *cobra.Command) bool {
+	out, isFile := c.OutOrStdout().(*os.File)
+	if !isFile {
+		return false
+	}
+	info, err := out.Stat()
+	null, nullErr := os.Stat(os.DevNull)
+	return err == nil && nullErr == nil && os.SameFile(info, null)
 }

@@ -37,7 +37,7 @@ web sessions end, and other clients must log in again.`,
 			if err != nil {
 				return err
 			}
-			if err := updateSavedPassword(serverOrigin(r.Server), account, password); err != nil {
+			if err := updateSavedPassword(r.loginOrigin, account, password); err != nil {
 				return fmt.Errorf("the password was changed, but the saved login has the old one; run flotilla login: %w", err)
 			}
 			return ReportChange(c, asJSON, Change{Everywhere: done.Everywhere}, "the password of "+account+" was changed")
@@ -47,14 +47,14 @@ web sessions end, and other clients must log in again.`,
 	AddJSONFlag(c, &asJSON)
 	AddPasswordStdinFlag(c, &stdin)
 	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore the mesh's secret, which is no account
-		if err := SetFlagsFromEnv(c.Flags(), []string{"server", "ca"}); err != nil {
+		if err := r.readConnectionFlags(c, "server", "ca"); err != nil {
 			return err
 		}
 		if _, err := url.Parse(WithScheme(r.Server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
-		r.SecretFile, r.warnings = "", &warningPrinter{out: c.ErrOrStderr()}
-		return r.applySavedLogin(func(flag string) bool { return flag != "secret-file" && c.Flags().Changed(flag) })
+		r.ignoreSecret()
+		return r.chooseTarget()
 	}
 	return c
 }

@@ -28,9 +28,13 @@ type Remote struct {
 	CA            string      // PEM file of trusted CAs; "" for the system's
 	Insecure      bool        // skip verification of the node's certificate
 	login         *savedLogin // saved account, used instead of the mesh's secret; nil if there is none
+	loginOrigin   string      // the key of login among the saved logins
 	hasSecret     bool        // the secret file is readable or was named; it takes precedence over an account in the URL
 	NeedsTLSProbe bool        // the server is the default, local node, and has not been probed for TLS yet
 	localAddress  string      // host and port from the settings of the node on this machine; see IsLocalNode
+
+	// These say what has named a value, such as a flag or a variable. They are "" for a default.
+	serverSource, secretSource, caSource string
 
 	warnings *warningPrinter // nil discards warnings
 
@@ -42,21 +46,21 @@ type Remote struct {
 // and the saved login.
 func (r *Remote) AddFlags(c *cobra.Command) {
 	r.transports = &transportCache{byKey: map[transportKey]*outbound.Transport{}}
-	c.Flags().StringVar(&r.SecretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if the default does not exist, the Linux package's file is used")
+	c.Flags().StringVar(&r.SecretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if the default does not exist, the Linux package's file is used (env FLOTILLA_SECRET_FILE)")
 	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "allow sending credentials over plain HTTP to another machine")
-	c.Flags().StringVar(&r.Server, "server", "http://127.0.0.1:5000", "URL of any node; on a node, the default follows its settings")
-	c.Flags().StringVar(&r.CA, "ca", "", "PEM file of the certificate authorities to trust (default: the system's)")
+	c.Flags().StringVar(&r.Server, "server", "http://127.0.0.1:5000", "URL of any node; the default follows the last flotilla login, or on a node its settings (env FLOTILLA_SERVER)")
+	c.Flags().StringVar(&r.CA, "ca", "", "PEM file of the certificate authorities to trust in place of the login's or the system's (env FLOTILLA_CA)")
 	c.Flags().BoolVar(&r.Insecure, "insecure-tls", false, "do not verify the node's certificate")
 	// Only these flags are read from the environment. A flag such as --yes must be given each time.
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
-		if err := SetFlagsFromEnv(c.Flags(), []string{"server", "secret-file", "ca"}); err != nil {
+		if err := r.readConnectionFlags(c, "server", "secret-file", "ca"); err != nil {
 			return err
 		}
 		if !c.Flags().Changed("secret-file") {
 			r.SecretFile = LocalOrServicePath(localSecretFile, filepath.Join(cmp.Or(os.Getenv("FLOTILLA_DATA"), packageDataDir), "mesh.secret"))
 		}
-		r.warnings = &warningPrinter{out: c.ErrOrStderr()}
-		if err := r.applySavedLogin(c.Flags().Changed); err != nil {
+		c.SetContext(context.WithValue(c.Context(), remoteKey{}, r))
+		if err := r.chooseTarget(); err != nil {
 			return err
 		}
 		r.NeedsTLSProbe = !c.Flags().Changed("server") && r.Server == c.Flags().Lookup("server").DefValue

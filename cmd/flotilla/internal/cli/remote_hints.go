@@ -29,13 +29,24 @@ func (r *Remote) addHint(err error) error {
 		if errors.Is(err, client.ErrPlaintext) {
 			err = errPlaintextToken
 		}
+		if r.secretSource != "" {
+			return fmt.Errorf("%w; %s names the secret file, and while it is set, the account from flotilla login is not used", err, r.secretSource)
+		}
 		return fmt.Errorf("%w; or use an account: flotilla login", err)
+	case client.StatusCode(err) == http.StatusUnauthorized && r.secretSource == EnvVarName("secret-file") && isReadable(r.SecretFile):
+		return fmt.Errorf("%w; the command has used %s", err, r.describeTarget())
 	case errors.Is(err, client.ErrPlaintext):
 		return errPlaintextPassword
 	case errors.Is(err, client.ErrInvalidServer):
 		return NewUsageError(fmt.Errorf("--server: %w", err))
+	case errors.Is(err, syscall.ECONNREFUSED) && r.serverSource == "" && r.secretSource == EnvVarName("secret-file"):
+		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, name another one with --server, or unset FLOTILLA_SECRET_FILE to use a saved login", r.DisplayServer())}
+	case errors.Is(err, syscall.ECONNREFUSED) && r.serverSource == EnvVarName("server"):
+		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, or name another one with --server; this one is from FLOTILLA_SERVER", r.DisplayServer())}
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, or name another one with --server", r.DisplayServer())}
+	case unknownCA && r.CA != "" && r.caSource == EnvVarName("ca"):
+		return fmt.Errorf("%w: the CA in %s did not sign it; pass the CA that did with --ca, or unset FLOTILLA_CA", err, r.CA)
 	case unknownCA && r.CA != "":
 		return fmt.Errorf("%w: the CA in %s did not sign it; pass the CA that did with --ca", err, r.CA)
 	case unknownCA:

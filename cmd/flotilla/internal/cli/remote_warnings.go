@@ -10,6 +10,7 @@ import (
 type warningPrinter struct {
 	out             io.Writer
 	nodeWarningOnce sync.Once // a command may send many requests, each with a slightly different warning
+	previewed       []string  // printed before a change, whose response repeats them
 }
 
 func (w *warningPrinter) print(text string) {

@@ -17,7 +17,7 @@ import (
 // login are left out, because they apply to the pasted command too.
 func FormatCommand(c *cobra.Command, arguments string) string {
 	words := []string{"flotilla", arguments}
-	for _, name := range []string{"server", "secret-file", "ca", "insecure-tls", "plaintext"} {
+	for _, name := range listConnectionFlags() {
 		flag := c.Flags().Lookup(name)
 		if flag == nil || !flag.Changed {
 			continue

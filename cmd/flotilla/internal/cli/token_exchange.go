@@ -52,13 +52,13 @@ password is valid for the passwordLifetime of the trust entry, and cannot be exc
 	r.AddFlags(c)
 	AddJSONFlag(c, &asJSON)
 	c.PreRunE = func(c *cobra.Command, _ []string) error { // unlike other commands, ignore the mesh's secret and saved logins
-		if err := SetFlagsFromEnv(c.Flags(), []string{"server", "ca"}); err != nil {
+		if err := r.readConnectionFlags(c, "server", "ca"); err != nil {
 			return err
 		}
 		if _, err := url.Parse(WithScheme(r.Server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
-		r.SecretFile, r.warnings = "", &warningPrinter{out: c.ErrOrStderr()}
+		r.ignoreSecret()
 		return nil
 	}
 	return c

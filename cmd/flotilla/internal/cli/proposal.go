@@ -1,0 +1,123 @@
+package cli
+
+import (
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+// LossesYesUsage is the help of --yes for a command that asks only if it takes something away.
+const LossesYesUsage = "do not ask for confirmation if the change takes something away"
+
+// Proposal is a change of a setting whose dry run is the real request, sent with client.DryRun.
+type Proposal[T ChangeResponse] struct {
+	Preview string // the output of a dry run that the node accepts
+	Send    func(*client.Client) (T, error)
+	// ReportLosses, if set, prints losses that are not among the warnings, and reports whether there are any.
+	// isPreview says that the user can still avoid them.
+	ReportLosses func(isPreview bool) (bool, error)
+	// CheckAtOldNode, if set, takes the place of the dry run at a node that has none.
+	CheckAtOldNode func() error
+}
+
+// Submit makes the change. If that takes something away, it first asks on a terminal. Without one it goes on, because
+// scripts for earlier releases give no --yes. A dry run ends with ErrNotConfirmed, or with the node's refusal.
+func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool) (done T, err error) {
+	mesh := RemoteOf(c).Client()
+	isPreview := confirm.DryRun || confirm.PrepareQuestion(c)
+	hasLosses := false
+	if isPreview {
+		done, err = p.Send(mesh.DryRun())
+		if IsUnknownRoute(err) {
+			err = p.checkAtOldNode(c, confirm)
+		}
+		if err != nil {
+			return done, err
+		}
+		PreviewWarnings(c, Change(done).Warnings)
+		hasLosses = slices.ContainsFunc(Change(done).Warnings, admin.IsLossWarning)
+	}
+	if p.ReportLosses != nil {
+		hasMore, err := p.ReportLosses(isPreview)
+		if err != nil {
+			return done, err
+		}
+		hasLosses = hasLosses || hasMore
+	}
+	if confirm.DryRun {
+		return done, confirm.StopWithPreview(c, asJSON, p.Preview)
+	}
+	if isPreview && hasLosses {
+		if err := ConfirmOnTerminal(c); err != nil {
+			return done, err
+		}
+	}
+	return p.Send(mesh)
+}
+
+const uncheckedWarning = "the node runs an earlier version, which cannot tell the warnings and refusals of this change in advance"
+
+func (p Proposal[T]) checkAtOldNode(c *cobra.Command, confirm Confirmation) error {
+	Warnf(c, uncheckedWarning)
+	if !confirm.DryRun || p.CheckAtOldNode == nil {
+		return nil
+	}
+	return p.CheckAtOldNode()
+}
+
+// CheckChange sends a change as a dry run, for a command that has a preview of its own. It prints the warnings that
+// send returns, and returns the node's refusal.
+func CheckChange(c *cobra.Command, send func(*client.Client) (warnings []string, _ error)) error {
+	warnings, err := send(RemoteOf(c).Client().DryRun())
+	if IsUnknownRoute(err) {
+		Warnf(c, uncheckedWarning)
+		return nil
+	}
+	PreviewWarnings(c, warnings)
+	return err
+}
+
+// WarnIfRefused is CheckChange for a preview that scripts also use by itself, such as the check of a backup. It prints
+// a refusal as a warning, so that the exit code stays that of the preview, and returns its text.
+func WarnIfRefused(c *cobra.Command, send func(*client.Client) error) (refusal string) {
+	err := CheckChange(c, func(mesh *client.Client) ([]string, error) { return nil, send(mesh) })
+	if err == nil {
+		return ""
+	}
+	Warnf(c, "the real run would be refused: %v", err)
+	return err.Error()
+}
+
+// PreviewWarnings prints the warnings of a change before it is made. PrintWarnings does not repeat them.
+func PreviewWarnings(c *cobra.Command, texts []string) {
+	PrintWarnings(c, texts)
+	printer := RemoteOf(c).warnings
+	printer.previewed = append(printer.previewed, texts...)
+}
+
+// PrepareQuestion reports whether the command may ask before it takes something away. Call it after standard input was
+// read: if a person has piped data into the command, it makes the terminal the input until the process ends.
+func (f Confirmation) PrepareQuestion(c *cobra.Command) bool {
+	if f.Yes || f.DryRun {
+		return false
+	}
+	if c.InOrStdin() == os.Stdin && !IsInteractive(c) && readsDataFromStdin(c) {
+		if terminal := openTerminalIfTyped(); terminal != nil {
+			c.SetIn(terminal)
+		}
+	}
+	return IsInteractive(c)
+}
+
+func readsDataFromStdin(c *cobra.Command) (reads bool) {
+	c.Flags().Visit(func(f *pflag.Flag) {
+		reads = reads || strings.HasSuffix(f.Name, "-stdin") || f.Value.String() == "-" || f.Value.String() == "/dev/stdin"
+	})
+	return reads
+}
