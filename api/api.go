@@ -227,5 +227,5 @@ func New(cfg Config) (http.Handler, error) {
 			return nil, err
 		}
 	}
-	return withNoStoreDefault(s.withHostPrefixRewrite(s.newRouter())), nil
+	return withNoStoreDefault(s.withHostPrefixRewrite(withDryRunRewrite(s.newRouter()))), nil
 }

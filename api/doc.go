@@ -17,6 +17,7 @@
 //	admission.go        weighs requests against the memory, with package internal/admission
 //	access.go           authentication and authorization middleware, built on package auth
 //	cache_control.go    which responses a cache may store
+//	dry_run.go          changes that are checked, but not committed
 //	query_switch.go     boolean query parameters
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log

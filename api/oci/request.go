@@ -20,6 +20,19 @@ func RequestID(ctx context.Context) string {
 	return id
 }
 
+type dryRunKey struct{}
+
+// WithDryRun returns a context in which changes of the metadata are checked but not committed, or with false are committed again.
+func WithDryRun(ctx context.Context, isDryRun bool) context.Context {
+	return context.WithValue(ctx, dryRunKey{}, isDryRun)
+}
+
+// IsDryRun reports whether ctx belongs to a request that must change nothing.
+func IsDryRun(ctx context.Context) bool {
+	isDryRun, _ := ctx.Value(dryRunKey{}).(bool)
+	return isDryRun
+}
+
 // PassedHeader is sent to an upstream. It lists the meshes that the request has passed through, in
 // order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"
