@@ -166,7 +166,8 @@ type Node struct {
 	prober      stray.Prober
 	strays      *stray.Judge
 	clones      *stray.Clones
-	laterEpochs chan trust.Identity // queue of failOnLaterEpoch
+	originals   atomic.Pointer[map[string]string] // the last result of Clones.FindOriginals
+	laterEpochs chan trust.Identity               // queue of failOnLaterEpoch
 
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]

@@ -246,6 +246,9 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 	if id == n.id() {
 		return n.peerPort.Addr().String(), true
 	}
+	if originals := n.originals.Load(); originals != nil && (*originals)[id] != "" { // gossip leads to a clone
+		return (*originals)[id], true
+	}
 	if addr, ok := n.members.Addr(id); ok {
 		return addr, true
 	}

@@ -12,8 +12,14 @@ import (
 
 func (n *Node) straysFeature() feature {
 	return feature{
-		name:     "strays",
-		jobs:     []job{{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: n.checkForUnknownMembers}},
+		name: "strays",
+		jobs: []job{
+			{name: "look for unknown members", interval: n.cfg.timing().memberProbeInterval, leaderOnly: true, run: n.checkForUnknownMembers},
+			{name: "prefer originals to their clones", interval: n.cfg.timing().rejoinInterval, run: func(ctx context.Context) {
+				originals := n.clones.FindOriginals(ctx)
+				n.originals.Store(&originals)
+			}},
+		},
 		warnings: []health.Source{health.FromLines(health.StrayNode, n.strays.DescribeStrays)},
 	}
 }

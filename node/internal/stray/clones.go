@@ -100,3 +100,16 @@ func (c *Clones) DescribeRecoveredClones() (lines []string) {
 	}
 	return lines
 }
+
+// FindOriginals returns, by UUID, the recorded addresses of the members that answer there although gossip shows them
+// elsewhere. Gossip switches to a running clone when the original restarts, and does not switch back.
+func (c *Clones) FindOriginals(ctx context.Context) map[string]string {
+	originals := map[string]string{}
+	for _, m := range c.Catalog.Members() {
+		announced, isKnown := c.Gossip.Addr(m.ID)
+		if isKnown && announced != m.Address && m.ID != c.Prober.Trust.ID() && c.runsInEpoch(ctx, m, c.Catalog.Cluster().Epoch) {
+			originals[m.ID] = m.Address
+		}
+	}
+	return originals
+}

@@ -30,6 +30,7 @@ type Catalog interface {
 // Gossip discovers the other nodes.
 type Gossip interface {
 	Peers() []gossip.Peer
+	Addr(id string) (string, bool)
 	Rivals() []gossip.Rival
 }
 
