@@ -94,6 +94,7 @@ case_roots() {
   manage apply -f mesh.yaml
   fails_with 'the root is stale' verify
   walk "${public[3]}" pos/till stable
+  fails_with 'the root is stale' rollback --yes pos/till:stable
   manage bundle export signed.tar --repo pos/bundles
   manage rm --yes pos/bundles:stable
   fails_with 'the root is stale' undelete pos/bundles:stable
@@ -101,7 +102,7 @@ case_roots() {
   manage apply -f exported.yaml
   manage bundle import --unsigned signed.tar
   walk "${public[3]}" pos/bundles stable
-  say "with another root, tags still pull, verify names them, and neither undelete nor an import sets them" >"$work/summary"
+  say "with another root, tags still pull, verify names them, and no rollback, undelete or import sets them" >"$work/summary"
 }
 
 case_older_member() {
