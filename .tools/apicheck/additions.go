@@ -9,9 +9,9 @@ import (
 )
 
 // mayGrowFreely reports whether a package gains names with every feature: the client that users are
-// meant to import, its JSON types, the generated format of the Raft log, and the network of the tests.
+// meant to import, its JSON types, the generated format of the Raft log, and the network and the Sigstore of the tests.
 func mayGrowFreely(path string) bool {
-	return path == "api/admin" || path == "api/client" || path == "metadata/wire" || path == "deploy/test/simnet"
+	return path == "api/admin" || path == "api/client" || path == "metadata/wire" || path == "deploy/test/simnet" || path == "deploy/test/sigstoretest"
 }
 
 // checkAdditions holds the names that newDir exports beyond oldDir against a list, whose rows are a name

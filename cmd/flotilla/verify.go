@@ -22,7 +22,7 @@ the key was removed. The age of attestations does not count here.
 The command changes nothing. It exits with 1 if a tag fails, or a rule is not enforced.`,
 	}, (*client.Client).VerifyAllTags, printRequirementReport, func(report admin.RequirementReport) error {
 		if report.Failed > 0 {
-			return errors.New("some tags do not meet their rules: sign their images, or move the tags")
+			return errors.New("some tags do not meet their rules: sign their images, update the signers, or move the tags")
 		}
 		if len(report.Warnings) > 0 {
 			return errors.New("some rules are not enforced")

@@ -197,8 +197,8 @@ var (
 
 		"node/trust": {"metadata", "node/internal/tlsbatch"},
 
-		"internal/sigstoretest":   {},
-		"deploy/test/authorities": {"internal/sigstoretest"},
+		"deploy/test/sigstoretest": {},
+		"deploy/test/authorities":  {"deploy/test/sigstoretest"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
@@ -220,7 +220,7 @@ var (
 		"github.com/prometheus/client_golang": {"node"},
 		"github.com/Masterminds/semver":       {"node/mirror/internal/syncs"},
 		"github.com/sigstore":                 {"node/internal/signing"},
-		"github.com/digitorus/timestamp":      {"internal/sigstoretest"},
+		"github.com/digitorus/timestamp":      {"deploy/test/sigstoretest"},
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},

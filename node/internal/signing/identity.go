@@ -13,6 +13,8 @@ import (
 
 var (
 	identityText = regexp.MustCompile(`^[!-~]{1,500}$`)
+	// regexpSyntax finds what people copy from cosign's --certificate-identity-regexp. A prefix such as "v1.*" is not among it.
+	regexpSyntax = regexp.MustCompile(`^\^|\$$|\\|\*.|[^0-9]\.[*+]$`)
 	// ownedURL matches a URL whose host and first path component are complete. Its group is the part before that component.
 	ownedURL = regexp.MustCompile(`^([a-z][a-z0-9+.-]*://[^/]+/)[^/]+/`)
 )
@@ -26,13 +28,19 @@ func compileIdentity(spec admin.Signer) (*signer, error) {
 	if spec.Keys != "" || spec.Issuer == "" || spec.Subject == "" || spec.TrustedRoot == "" {
 		return nil, oci.ErrUnsupported.Because("a signer needs either keys, or all of issuer, subject and trustedRoot")
 	}
-	if !identityText.MatchString(spec.Issuer) || strings.Contains(spec.Issuer, "*") {
+	if !identityText.MatchString(spec.Issuer) || strings.Contains(spec.Issuer, "*") || !strings.Contains(spec.Issuer, "://") {
 		return nil, oci.ErrUnsupported.Because("issuer must be one exact URL, such as https://token.actions.githubusercontent.com, not %.80q", spec.Issuer)
 	}
 	if err := checkPattern("subject", spec.Subject); err != nil {
 		return nil, err
 	}
+	if strings.HasPrefix(spec.Subject, "repo:") || strings.HasPrefix(spec.Subject, "project_path:") {
+		return nil, oci.ErrUnsupported.Because("subject must be the workflow's URL, as for cosign's --certificate-identity, not the token's claim %.80q", spec.Subject)
+	}
 	if spec.Source != "" {
+		if !strings.Contains(spec.Source, "://") {
+			return nil, oci.ErrUnsupported.Because("source must be a URL, such as https://github.com/acme/till, not %.80q", spec.Source)
+		}
 		if err := checkPattern("source", spec.Source); err != nil {
 			return nil, err
 		}
@@ -59,8 +67,8 @@ func checkPattern(field, pattern string) error {
 	switch {
 	case !identityText.MatchString(pattern):
 		return oci.ErrUnsupported.Because("%s must have up to 500 ASCII characters and no spaces, not %.80q", field, pattern)
-	case strings.Contains(prefix, "*") || strings.HasPrefix(prefix, "^"):
-		return oci.ErrUnsupported.Because("%s is not a regular expression, and can have a * only at its end, not as in %.80q", field, pattern)
+	case regexpSyntax.MatchString(pattern):
+		return oci.ErrUnsupported.Because("%s is not a regular expression, and can have a * only at its end and without a dot, not as in %.80q", field, pattern)
 	case isPrefix && !ownedURL.MatchString(prefix):
 		return oci.ErrUnsupported.Because("%s %.80q leaves the host or the owner open: a * must follow both, as in https://github.com/acme/*", field, pattern)
 	}

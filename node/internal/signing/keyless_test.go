@@ -14,8 +14,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/internal/sigstoretest"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -90,6 +90,7 @@ func TestKeylessVerdicts(t *testing.T) {
 		}, ""},
 		{"any source of the owner", func(p *pipeline) { p.signer.Source = "https://git.example/acme/*" }, ""},
 		{"the workflow's own repository", func(p *pipeline) { p.signer.Source, p.id.Source = "", "https://git.example/acme/flows" }, ""},
+		{"a major version", func(p *pipeline) { p.signer.Subject, p.id.Subject = ciWorkflow+"v1.*", ciWorkflow+"v1.2" }, ""},
 		{"no CI job", func(p *pipeline) { p.signer.Source, p.id.Source = "", "" }, ""},
 		{"issuer", func(p *pipeline) { p.id.Issuer += "/\x1b" }, `another identity: issuer "https://issuer.example/\x1b"`},
 		{"subject", func(p *pipeline) { p.id.Subject = ciSource + "/x" }, `subject "` + ciSource + `/x"`},
@@ -228,9 +229,13 @@ func TestMistakesInAnIdentity(t *testing.T) {
 			{func(p *pipeline) { p.signer.Subject = "https://git.example/acme*" }, "owner open"},
 			{func(p *pipeline) { p.signer.Source = "https://git.example/*" }, "owner open"},
 			{func(p *pipeline) { p.signer.Subject = "https://git.example/*/till/*" }, "only at its end"},
+			{func(p *pipeline) { p.signer.Subject = ciWorkflow + ".*" }, "not a regular expression"},
+			{func(p *pipeline) { p.signer.Subject = "repo:acme/till:ref:refs/heads/main" }, "the workflow's URL"},
+			{func(p *pipeline) { p.signer.Source = "acme/till" }, "must be a URL"},
+			{func(p *pipeline) { p.signer.Issuer = "issuer.example" }, "exact URL"},
 			{func(p *pipeline) { p.signer.Subject = "a b" }, "no spaces"},
 			{func(p *pipeline) { p.signer.TrustedRoot = "root.json" }, "trustedRootFrom"},
-			{func(p *pipeline) { p.signer.TrustedRoot += "{" }, "is not JSON"},
+			{func(p *pipeline) { p.signer.TrustedRoot += "{" }, "download the root again"},
 			{func(p *pipeline) { p.signer.TrustedRoot += `{"signed":{}}` }, "document 2: it is not a trusted_root.json"},
 			{func(p *pipeline) { p.signer.TrustedRoot = strings.Repeat(p.TrustedRoot(), 5) }, "more than 4"},
 			{func(p *pipeline) { p.signer.TrustedRoot += strings.Repeat("x", maxRootsSize) }, "larger than 128 KiB"},

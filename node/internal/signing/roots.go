@@ -39,8 +39,10 @@ func parseTrustedRoots(text string) (roots []*trustedRoot, _ error) {
 		switch err := decoder.Decode(&document); {
 		case errors.Is(err, io.EOF) && len(roots) > 0:
 			return roots, nil
+		case err != nil && !strings.ContainsAny(text, "{< \n"):
+			return nil, errors.New("is not JSON; to name a file, write trustedRootFrom: {file: PATH}")
 		case err != nil:
-			return nil, fmt.Errorf("is not JSON (%w); to name a file, write trustedRootFrom: {file: PATH}", err)
+			return nil, fmt.Errorf("is not JSON (%w); download the root again", err)
 		case len(roots) == maxRootsPerSigner:
 			return nil, fmt.Errorf("has more than %d roots", maxRootsPerSigner)
 		}
@@ -61,7 +63,7 @@ func parseTrustedRoot(document []byte) (*trustedRoot, error) {
 	material, err := root.NewTrustedRootFromJSON(document)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("it is not a trusted_root.json of Sigstore: %s", quoteError(err))
+		return nil, fmt.Errorf("it is not a trusted_root.json of Sigstore, or needs a newer flotilla: %s", quoteError(err))
 	case len(material.FulcioCertificateAuthorities()) == 0:
 		return nil, errors.New("it has no certificate authority")
 	case len(material.RekorLogs()) == 0 && len(material.TimestampingAuthorities()) == 0:
