@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -47,8 +48,14 @@ folder, and an auditor everything. Immutable tags and quotas can still refuse a 
 			}
 			return nil
 		},
-		RunE: func(c *cobra.Command, args []string) error {
-			check, err := r.Client().CheckAccess(c.Context(), args[0], args[2])
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			repo := r.escapeUpstreamPort(c.Context(), args[2])
+			if strings.Contains(repo, ":") { // a host without a port stays, because rules name a migrated registry by its host
+				if repo, err = r.stripImageHost(c.Context(), repo, toRead); err != nil {
+					return err
+				}
+			}
+			check, err := r.Client().CheckAccess(c.Context(), args[0], repo)
 			if err != nil {
 				return err
 			}

@@ -103,7 +103,8 @@ func (r *remote) confirmBlock(c *cobra.Command, request admin.NewBlock, rollback
 	preview, err := r.Client().AddBlock(c.Context(), request)
 	losses := slices.DeleteFunc(preview.Warnings, func(warning string) bool { return !admin.IsLossWarning(warning) })
 	isLongRecall := rollback && slices.ContainsFunc(preview.Changes, func(change admin.ReleaseChange) bool { return change.ReleasesBack > 1 })
-	if err != nil || (!isLongRecall && len(losses) == 0) {
+	asksOfLosses := len(losses) > 0 && cli.Confirmation{}.PrepareQuestion(c)
+	if err != nil || (!isLongRecall && !asksOfLosses) {
 		return nil
 	}
 	cli.PreviewWarnings(c, losses)

@@ -30,6 +30,7 @@ func TestTabCompletesValuesInBash(t *testing.T) {
 			{"settings set main-zone \t", "settings set main-zone berlin"},
 			{"edge list --state=stag\t", "edge list --state=staged"},
 			{"images --sort n\t", "images --sort name"},
+			{"webhook add a --event tagged,d\t", "webhook add a --event tagged,deleted"},
 			{"tags t\t", "tags team/app"},
 			{"rollback t\t\t", "rollback team/app:stable"},
 			{"where " + n.cfg.Listen + "/team/app:s\t--site \t", "where " + n.cfg.Listen + "/team/app:stable --site shop-1"},

@@ -140,7 +140,11 @@ func completeSettingValue(q completionQuery) []string {
 
 // chooseFlagCompleter returns nil for a flag whose value may be a file.
 func chooseFlagCompleter(path string, f *pflag.Flag) completer {
-	if values := listFixedValues(f); values != nil {
+	if values := listFixedValues(f); values != nil && f.Value.Type() == "stringSlice" {
+		return func(q completionQuery) []string {
+			return prefixAll(q.word[:strings.LastIndexByte(q.word, ',')+1], values)
+		}
+	} else if values != nil {
 		return completeFixed(values...)
 	}
 	switch name := f.Name; {
@@ -160,7 +164,7 @@ func chooseFlagCompleter(path string, f *pflag.Flag) completer {
 		return completeAccounts()
 	case name == "all" && path == "sync add":
 		return completeUpstreams
-	case f.Value.Type() == "int", f.Value.Type() == "duration":
+	case name == "to", name == "before", name == "reason", f.Value.Type() == "int", f.Value.Type() == "duration":
 		return completeFixed()
 	}
 	return nil

@@ -121,25 +121,25 @@ func applyCommand(short string) *cobra.Command {
 // confirmDocumentLosses names the tags that sites lose by a document. On a terminal, it also shows the changes and asks,
 // if they take anything away. Without one it goes on, because scripts for earlier releases give no --yes.
 func confirmDocumentLosses(c *cobra.Command, mesh *client.Client, document []byte, opts client.ApplyOptions, isConfirmed bool) error {
-	if confirm := (cli.Confirmation{Yes: isConfirmed, DryRun: opts.DryRun}); !confirm.PrepareQuestion(c) {
-		_, err := reportSiteLossesOfDocument(c, mesh, document, opts.DryRun)
-		return err
+	confirm := cli.Confirmation{Yes: isConfirmed, DryRun: opts.DryRun}
+	hasLosses := false
+	if confirm.PrepareQuestion(c) {
+		opts.DryRun = true
+		preview, err := mesh.ApplyDocument(c.Context(), document, opts)
+		if err != nil {
+			return err
+		}
+		hasLosses = removesEntries(preview.Changes) || slices.ContainsFunc(preview.Warnings, admin.IsLossWarning)
+		if hasLosses {
+			fmt.Fprint(c.ErrOrStderr(), preview.Changes)
+			cli.PreviewWarnings(c, preview.Warnings)
+		}
 	}
-	opts.DryRun = true
-	preview, err := mesh.ApplyDocument(c.Context(), document, opts)
-	if err != nil {
-		return err
+	sitesLoseTags, err := reportSiteLossesOfDocument(c, mesh, document, confirm.DryRun || confirm.MayAsk(c))
+	if err == nil && confirm.MayAsk(c) && (hasLosses || sitesLoseTags) {
+		return cli.ConfirmOnTerminal(c)
 	}
-	hasLosses := removesEntries(preview.Changes) || slices.ContainsFunc(preview.Warnings, admin.IsLossWarning)
-	if hasLosses {
-		fmt.Fprint(c.ErrOrStderr(), preview.Changes)
-		cli.PreviewWarnings(c, preview.Warnings)
-	}
-	sitesLoseTags, err := reportSiteLossesOfDocument(c, mesh, document, true)
-	if err != nil || (!hasLosses && !sitesLoseTags) {
-		return err
-	}
-	return cli.ConfirmOnTerminal(c)
+	return err
 }
 
 // removesEntries reports whether changes remove or replace a stored entry. The section settings does not count,

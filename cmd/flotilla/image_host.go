@@ -102,7 +102,11 @@ func (r *remote) checkImageHost(ctx context.Context, host string) error {
 		why = "is a different registry from"
 		break
 	}
-	return cli.NewUsageError(fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.DisplayServer()))
+	advice := "name it with --server, or leave the host out of the image's name"
+	if folder := r.escapeUpstreamPort(ctx, host+"/"); folder != host+"/" {
+		advice = "the names of its mirrored images begin with " + folder
+	}
+	return cli.NewUsageError(fmt.Errorf("%s %s the mesh at %s; %s", host, why, r.DisplayServer(), advice))
 }
 
 // trimRegistryName removes the mesh's --registry-name from the start of an image name. It asks the

@@ -132,8 +132,11 @@ func TestPipedDocumentAsksAtThePromptButNotInAScript(t *testing.T) {
 		t.Fatalf("no question: %s", shown)
 	}
 	s.typeUntil("n\n", "prompt>")
+	s.typeUntil("flotilla apply -f "+n.saveFile("rules: []")+"\n", "Proceed")
+	s.typeUntil("n\n", "prompt>")
 	n.run("access check ci push team/app")
-	if shown := s.typeUntil("bash "+n.saveFile(line)+"\n", "Proceed|prompt>"); strings.HasSuffix(shown, "Proceed") || !strings.Contains(shown, "this removes all access rules") {
+	script := "flotilla team add pos --admin ci; flotilla team add pos; flotilla apply -f " + n.saveFile("teams: []") + "; " + line
+	if shown := s.typeUntil("bash "+n.saveFile(script)+"\n", "Proceed|prompt>"); strings.HasSuffix(shown, "Proceed") || !strings.Contains(shown, "this removes all access rules") {
 		t.Errorf("in a script: %s", shown)
 	}
 }

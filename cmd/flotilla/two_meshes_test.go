@@ -29,7 +29,8 @@ func TestImageOfAnotherMeshIsRefusedOrWarnedOf(t *testing.T) {
 			t.Errorf("%s: %+v", line, got)
 		}
 	}
-	for _, line := range []string{"images %s", "tags %s", "history %s", "releases %s:stable", "inspect %s:stable", "where %s:stable", "space %s", "broken %s", "edge forecast %s:stable"} {
+	for _, line := range []string{"images %s", "tags %s", "history %s", "releases %s:stable", "inspect %s:stable", "where %s:stable", "space %s", "access check anonymous pull %s",
+		"broken %s", "edge forecast %s:stable"} {
 		own := a.try(fmt.Sprintf(line, proxy.Listener.Addr().String()+"/app"))
 		other := a.try(fmt.Sprintf(line, b.cfg.Listen+"/app"))
 		if other.code != own.code || !strings.Contains(other.stderr, b.cfg.Listen+message) || strings.Contains(own.stderr, "the answer is from") {
@@ -37,6 +38,10 @@ func TestImageOfAnotherMeshIsRefusedOrWarnedOf(t *testing.T) {
 		}
 	}
 	a.run("rollback " + proxy.Listener.Addr().String() + "/app:stable --yes")
+	a.run("upstream add --offline " + b.cfg.Listen)
+	if got := a.try("rm " + b.cfg.Listen + "/app:stable"); !strings.Contains(got.stderr, "begin with 127.0.0.1_") {
+		t.Errorf("the host of an upstream: %+v", got)
+	}
 }
 
 func TestCommandsSayWhichLoginTheyUse(t *testing.T) {
@@ -83,6 +88,11 @@ func TestCommandsSayWhichLoginTheyUse(t *testing.T) {
 	withBothLogins("a password in the URL", "FLOTILLA_SERVER=http://bob:a%20long%20password@"+b.cfg.Listen, func(l registry) {
 		l.ok("whoami", "server "+urlB+" (from FLOTILLA_SERVER), account bob (from the URL)")
 		l.ok("logout", "commands still use")
+	})
+	withBothLogins("another account", "", func(l registry) {
+		b.run("user add cy --password-stdin")
+		l.ok("login -u cy --password-stdin "+urlB+" --server "+hostA, "replaces the saved login of bob", "--server is ignored")
+		l.no("whoami --server "+urlB+"/v2/", "leave /v2/ out")
 	})
 	withBothLogins("switching", "", func(l registry) {
 		l.ok("login "+hostA, "logged in to "+front.URL+" as ann")

@@ -27,7 +27,7 @@
 //	suggest.go           "did you mean" for mistyped commands and settings
 //	suggested_command.go commands that are printed for the user to paste
 //	target.go            the choice of server and login, with their sources
-//	terminal_*.go        the terminal of a command whose input is a pipe
+//	terminal_*.go        whether a command was typed, or is in a script
 //	transport.go         the HTTP transport of a command
 //	user_*.go            switching from root to the node's user
 //	whoami.go            whoami and logins

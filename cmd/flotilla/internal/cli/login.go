@@ -38,6 +38,9 @@ mesh's secret over any login. flotilla whoami shows what commands use.`,
 		Args: AtMostOneArgument("server"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
+				if r.serverSource == "--server" && r.Server != args[0] {
+					Warnf(c, "--server is ignored, because the argument names the server")
+				}
 				r.Server = args[0]
 			}
 			r.serverSource = sourceArgument // the last login does not choose where the next password goes
@@ -143,6 +146,9 @@ func (r *Remote) saveLogin() error {
 		if r.login.CA, err = filepath.Abs(r.CA); err != nil {
 			return err
 		}
+	}
+	if old, ok := all.Logins[r.loginOrigin]; ok && old.Account != r.login.Account {
+		r.Warn("this replaces the saved login of " + old.Account + " for this server")
 	}
 	all.Server = r.loginOrigin
 	all.Logins[r.loginOrigin] = *r.login

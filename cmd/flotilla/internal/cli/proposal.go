@@ -20,7 +20,7 @@ type Proposal[T ChangeResponse] struct {
 	Preview string // the output of a dry run that the node accepts
 	Send    func(*client.Client) (T, error)
 	// ReportLosses, if set, prints losses that are not among the warnings, and reports whether there are any.
-	// isPreview says that the user can still avoid them.
+	// isPreview says that the user can still avoid them. They cause a question on any terminal, also in a script.
 	ReportLosses func(isPreview bool) (bool, error)
 	// CheckAtOldNode, if set, takes the place of the dry run at a node that has none.
 	CheckAtOldNode func() error
@@ -30,9 +30,8 @@ type Proposal[T ChangeResponse] struct {
 // scripts for earlier releases give no --yes. A dry run ends with ErrNotConfirmed, or with the node's refusal.
 func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool) (done T, err error) {
 	mesh := RemoteOf(c).Client()
-	isPreview := confirm.DryRun || confirm.PrepareQuestion(c)
 	hasLosses := false
-	if isPreview {
+	if confirm.DryRun || confirm.PrepareQuestion(c) {
 		done, err = p.Send(mesh.DryRun())
 		if IsUnknownRoute(err) {
 			err = p.checkAtOldNode(c, confirm)
@@ -44,7 +43,7 @@ func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool)
 		hasLosses = slices.ContainsFunc(Change(done).Warnings, admin.IsLossWarning)
 	}
 	if p.ReportLosses != nil {
-		hasMore, err := p.ReportLosses(isPreview)
+		hasMore, err := p.ReportLosses(confirm.DryRun || confirm.MayAsk(c))
 		if err != nil {
 			return done, err
 		}
@@ -53,7 +52,7 @@ func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool)
 	if confirm.DryRun {
 		return done, confirm.StopWithPreview(c, asJSON, p.Preview)
 	}
-	if isPreview && hasLosses {
+	if hasLosses && confirm.MayAsk(c) {
 		if err := ConfirmOnTerminal(c); err != nil {
 			return done, err
 		}
@@ -101,19 +100,26 @@ func PreviewWarnings(c *cobra.Command, texts []string) {
 	printer.previewed = append(printer.previewed, texts...)
 }
 
-// PrepareQuestion reports whether the command may ask before it takes something away. Call it after standard input was
-// read: if a person has piped data into the command, it makes the terminal the input until the process ends.
+// PrepareQuestion reports whether the command may ask before it drops stored values. A script is never asked that, even
+// on a terminal. Call it after standard input was read: if a person has piped data into the command, it makes the
+// terminal the input until the process ends.
 func (f Confirmation) PrepareQuestion(c *cobra.Command) bool {
-	if f.Yes || f.DryRun {
+	if c.InOrStdin() != os.Stdin {
+		return f.MayAsk(c)
+	}
+	if !isTypedAtPrompt() {
 		return false
 	}
-	if c.InOrStdin() == os.Stdin && !IsInteractive(c) && readsDataFromStdin(c) {
-		if terminal := openTerminalIfTyped(); terminal != nil {
+	if !IsInteractive(c) && readsDataFromStdin(c) {
+		if terminal, err := os.Open("/dev/tty"); err == nil {
 			c.SetIn(terminal)
 		}
 	}
-	return IsInteractive(c)
+	return f.MayAsk(c)
 }
+
+// MayAsk reports whether the input is a terminal, and no flag rules out a question.
+func (f Confirmation) MayAsk(c *cobra.Command) bool { return !f.Yes && !f.DryRun && IsInteractive(c) }
 
 func readsDataFromStdin(c *cobra.Command) (reads bool) {
 	c.Flags().Visit(func(f *pflag.Flag) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"syscall"
 
 	"github.com/flotilla-registry/flotilla/api/client"
@@ -37,6 +38,8 @@ func (r *Remote) addHint(err error) error {
 		return fmt.Errorf("%w; the command has used %s", err, r.describeTarget())
 	case errors.Is(err, client.ErrPlaintext):
 		return errPlaintextPassword
+	case IsUnknownRoute(err) && strings.HasSuffix(strings.TrimSuffix(r.Server, "/"), "/v2"):
+		return fmt.Errorf("%v: leave /v2/ out of the server's URL", err)
 	case errors.Is(err, client.ErrInvalidServer):
 		return NewUsageError(fmt.Errorf("--server: %w", err))
 	case errors.Is(err, syscall.ECONNREFUSED) && r.serverSource == "" && r.secretSource == EnvVarName("secret-file"):

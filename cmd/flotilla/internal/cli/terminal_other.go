@@ -2,9 +2,7 @@
 
 package cli
 
-import (
-	"os"
-)
+import ()
 
-// openTerminalIfTyped returns nil, because this system cannot tell a typed pipeline from that of a script.
-func openTerminalIfTyped() *os.File { return nil }
+// isTypedAtPrompt returns false, because this system cannot tell a typed command from that of a script.
+func isTypedAtPrompt() bool { return false }

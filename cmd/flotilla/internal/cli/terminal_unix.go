@@ -8,19 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTerminalIfTyped returns the terminal at whose prompt the command was entered, or nil. An interactive shell gives
+// isTypedAtPrompt reports whether a person has entered the command, and sees its messages. An interactive shell gives
 // each pipeline a process group of its own, whereas the commands of a script stay in the group of its shell.
-func openTerminalIfTyped() *os.File {
+func isTypedAtPrompt() bool {
 	parentGroup, err := unix.Getpgid(os.Getppid())
 	ownGroup, _ := unix.Getpgid(0)
 	if err != nil || parentGroup == ownGroup {
-		return nil
+		return false
 	}
 	// This fails unless standard error is the controlling terminal. Programs such as timeout make a group in the background.
 	foreground, err := unix.IoctlGetInt(unix.Stderr, unix.TIOCGPGRP)
-	if err != nil || foreground != ownGroup {
-		return nil
-	}
-	terminal, _ := os.Open("/dev/tty")
-	return terminal
+	return err == nil && foreground == ownGroup
 }
