@@ -155,3 +155,18 @@ func TestSitesShowWhatTheyServeAndWhatComesNext(t *testing.T) {
 		}
 	}
 }
+
+func TestPlansKnowThatAKeptImageServesOnlyItsRepository(t *testing.T) {
+	t.Parallel()
+	c := newReleaseCentre(t, 1)
+	for _, versions := range []string{"111", "211", "311"} {
+		c.release(versions)
+		c.awaitSites(1, 0)
+	}
+	opens := time.Now().UTC().Add(6 * time.Hour)
+	c.ok("edge set shop-1 --window " + opens.Format("15:04-") + opens.Add(time.Hour).Format("15:04"))
+	c.ok("tag pos/till:v1 pos/gift:stable")
+	c.awaitOutput("edge list", "shop-1 waiting .* gift none → sha256:")
+	c.ok(rollbackAll+" --dry-run", `1 \(shop-1\) when the window`)
+	c.ok("block add "+nameVersion("pos/till", "v3")+" --reason bad --rollback --dry-run", "not moved.*pos/gift:stable")
+}

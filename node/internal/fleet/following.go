@@ -27,9 +27,10 @@ func (c *SiteClass) PredictFollowing(change Switch) map[admin.FollowTime][]strin
 	for name, d := range c.addGroupMates(change.Targets) {
 		p.movesTag = p.movesTag || c.FindServed(name) != d
 		if !tagged[oci.ImageID{Repository: name.Repo, Digest: d}] {
-			p.untagged = append(p.untagged, sitelist.ReferrerID(d))
+			p.untagged = append(p.untagged, oci.ImageID{Repository: name.Repo, Digest: d})
 		}
 	}
+	p.isKeptAmbiguous = c.hasListedElsewhere(p.untagged)
 	names := map[admin.FollowTime][]string{}
 	for _, v := range c.members {
 		when := p.predictSite(v)
@@ -70,13 +71,22 @@ func (c *SiteClass) listTaggedImages() map[oci.ImageID]bool {
 	return tagged
 }
 
+// hasListedElsewhere reports whether a remembered list has the digest of one of images in another repository.
+func (c *SiteClass) hasListedElsewhere(images []oci.ImageID) bool {
+	return slices.ContainsFunc(c.view.site.lists.listEntries(), func(entry sitelist.Image) bool {
+		return slices.ContainsFunc(images, func(image oci.ImageID) bool { return image.Digest == entry.Digest && image.Repository != entry.Repo })
+	})
+}
+
 // prediction has what the sites of a class share in PredictFollowing.
 type prediction struct {
 	Switch
 	class     *SiteClass
 	movesTag  bool
-	untagged  []string                  // the ReferrerID of each target that a site stores only if it has kept it
+	untagged  []oci.ImageID             // the targets that a site stores only if it has kept them
 	locations map[string]*time.Location // by name, because loading a time zone is slow
+	// isKeptAmbiguous says that a site may have kept a target only in another repository, which its report does not name.
+	isKeptAmbiguous bool
 }
 
 func (p prediction) predictSite(v *siteView) admin.FollowTime {
@@ -110,8 +120,10 @@ func (v siteView) isAtRest() bool {
 
 func (p prediction) predictConnectedSite(v *siteView) admin.FollowTime {
 	cost := v.known.Report.Cost
-	isMissing := func(id string) bool { return cost == nil || !slices.Contains(cost.Kept, id) }
-	if !slices.ContainsFunc(p.untagged, isMissing) {
+	if !slices.ContainsFunc(p.untagged, v.mayLack) {
+		if p.isKeptAmbiguous && !p.IgnoresLimits && !p.mayDownload(v) {
+			return admin.FollowsUnknown
+		}
 		return admin.FollowsAtOnce
 	}
 	if state, _ := v.state(); state == admin.SiteFailing || cost == nil || cost.MayOmitKept() {
@@ -121,6 +133,15 @@ func (p prediction) predictConnectedSite(v *siteView) admin.FollowTime {
 		return admin.FollowsAfterDownload
 	}
 	return admin.FollowsAtWindow
+}
+
+// mayLack reports whether the last report waits for an image, or does not name it as kept.
+func (v siteView) mayLack(image oci.ImageID) bool {
+	report := &v.known.Report
+	isAwaited := slices.ContainsFunc(report.Incomplete, func(i sitelist.IncompleteImage) bool {
+		return i.Repo == image.Repository && i.Digest == image.Digest && i.Reason != "" && i.Reason != sitelist.ReasonStaged
+	})
+	return isAwaited || report.Cost == nil || !slices.Contains(report.Cost.Kept, sitelist.ReferrerID(image.Digest))
 }
 
 // mayDownload reports whether the site's window is open, and some of its budget is left.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -57,13 +59,23 @@ func (c *Centre) readServedVersions(views []siteView) (all []*servedVersions, _ 
 		for _, served := range byClass {
 			for i := range served.tags {
 				tag := &served.tags[i]
-				tag.ServedVersion = versions[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Served}]
-				tag.ListedVersion = versions[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Listed}]
+				tag.ServedVersion = findVersion(versions, tag.name, tag.Served)
+				tag.ListedVersion = findVersion(versions, tag.name, tag.Listed)
 			}
 			served.summary = served.summarize()
 		}
 		return err
 	})
+}
+
+// findVersion returns the version tag of the image d of a listed tag. A tag such as v3 is its own version, but one such as
+// stable is not, even before its first move.
+func findVersion(versions map[oci.ImageID]string, name sitelist.Name, d digest.Digest) string {
+	version := versions[oci.ImageID{Repository: name.Repo, Digest: d}]
+	if version == name.Tag && !strings.ContainsAny(version, "0123456789") {
+		return ""
+	}
+	return version
 }
 
 // listServedTags returns the listed tags without their versions. It omits attachments, and blocked tags that are not served.

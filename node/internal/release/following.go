@@ -60,7 +60,7 @@ func warnOfWaits(following []admin.FollowingSites, windowAdvice string) (warning
 		case admin.FollowsWithBundle:
 			warnings = append(warnings, fmt.Sprintf("sites without a link, which need a new bundle from flotilla bundle export: %s", f.Sites))
 		case admin.FollowsUnknown:
-			const text = "sites that may not follow soon, because they are offline or failing, or their reports do not tell: %s; see flotilla edge list"
+			const text = "sites that may not follow soon, because they have yet to report what they store, or are offline or failing: %s; see flotilla edge list"
 			warnings = append(warnings, fmt.Sprintf(text, f.Sites))
 		}
 	}

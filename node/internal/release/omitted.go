@@ -51,6 +51,14 @@ func (r *reader) explainTakenBack(series *recall.Series, release recall.Release)
 	return text, err
 }
 
+// warnOfNewerTags names the tags that were created after the target of a plan.
+func warnOfNewerTags(newer []recall.Tag) []string {
+	if len(newer) == 0 {
+		return nil
+	}
+	return []string{"not moved, because that release lacks them: " + health.AbbreviateNames(listNames(newer))}
+}
+
 // groupPattern selects the tags of a group.
 type groupPattern struct{ repo, tag string }
 
@@ -179,7 +187,8 @@ func (r *reader) warnOfRecallOmissions(moves []recall.Move) (warnings []string, 
 		if err := cmp.Or(passedErr, err); err != nil {
 			return nil, err
 		}
-		warnings = slices.Concat(warnings, passed, deleted)
+		_, newer := series.ListMovesTo(target)
+		warnings = slices.Concat(warnings, passed, warnOfNewerTags(newer), deleted)
 	}
 	return warnings, nil
 }

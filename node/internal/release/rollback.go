@@ -210,9 +210,7 @@ func (s *Service) buildPlan(
 	if plan.Guessed {
 		plan.Warnings = append(plan.Warnings, recall.GuessWarning)
 	}
-	if len(newer) > 0 {
-		plan.Warnings = append(plan.Warnings, "not moved, because that release lacks them: "+health.AbbreviateNames(listNames(newer)))
-	}
+	plan.Warnings = append(plan.Warnings, warnOfNewerTags(newer)...)
 	var moved []recall.Tag
 	for _, move := range moves {
 		moved = append(moved, move.Tag)
