@@ -188,6 +188,7 @@ func (r *reader) warnOfRecallOmissions(moves []recall.Move) (warnings []string, 
 			return nil, err
 		}
 		_, newer := series.ListMovesTo(target)
+		newer = slices.DeleteFunc(newer, func(tag recall.Tag) bool { return len(g.moves[tag]) > 1 }) // the plan names those
 		warnings = slices.Concat(warnings, passed, warnOfNewerTags(newer), deleted)
 	}
 	return warnings, nil
