@@ -453,7 +453,7 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 		level = slog.LevelDebug
 	}
 	path := truncateForLog(r.URL.Path)
-	const maxAttrs = 11 // a known capacity keeps them off the heap
+	const maxAttrs = 12 // a known capacity keeps them off the heap
 	attrs := append(make([]slog.Attr, 0, maxAttrs),
 		slog.String("request", id), slog.String("route", served.Route),
 		slog.String("method", served.Method), slog.String("path", path),
@@ -462,6 +462,9 @@ func (s *server) logRequest(r *http.Request, id string, state *requestState, ser
 	)
 	if state.accountName != "" {
 		attrs = append(attrs, slog.String("account", truncateForLog(state.accountName)))
+	}
+	if oci.IsDryRun(r.Context()) {
+		attrs = append(attrs, slog.Bool("dryRun", true))
 	}
 	if err != nil {
 		attrs = append(attrs, slog.String("error", err.Error()))

@@ -2,7 +2,5 @@
 
 package cli
 
-import ()
-
 // isTypedAtPrompt returns false, because this system cannot tell a typed command from that of a script.
 func isTypedAtPrompt() bool { return false }
