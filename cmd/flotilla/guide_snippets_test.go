@@ -18,6 +18,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -91,9 +92,10 @@ func (n *operatedNode) localizeSnippet(snippet string, server *httptest.Server) 
 	certificate := server.Certificate()
 	modulus := base64.RawURLEncoding.EncodeToString(certificate.PublicKey.(*rsa.PublicKey).N.Bytes())
 	contents := map[string]string{
-		".crt":  string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})),
-		".pub":  string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: certificate.RawSubjectPublicKeyInfo})),
-		".jwks": `{"keys":[{"kty":"RSA","kid":"1","e":"AQAB","n":"` + modulus + `"}]}`,
+		".crt":   string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})),
+		".pub":   string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: certificate.RawSubjectPublicKeyInfo})),
+		".jsonl": sigstoretest.New().TrustedRoot(),
+		".jwks":  `{"keys":[{"kty":"RSA","kid":"1","e":"AQAB","n":"` + modulus + `"}]}`,
 	}
 	snippet = regexp.MustCompile(`https?://[\w.:-]+`).ReplaceAllString(snippet, server.URL)
 	return regexp.MustCompile(`\{file: [^}]+`).ReplaceAllStringFunc(snippet, func(reference string) string {
