@@ -31,6 +31,8 @@ func TestTabCompletesValuesInBash(t *testing.T) {
 			{"edge list --state=stag\t", "edge list --state=staged"},
 			{"images --sort n\t", "images --sort name"},
 			{"webhook add a --event tagged,d\t", "webhook add a --event tagged,deleted"},
+			{"block add t\tsha256", "block add team/app@sha256"},
+			{"undelete team/app:s\t", "undelete team/app:s"},
 			{"tags t\t", "tags team/app"},
 			{"rollback t\t\t", "rollback team/app:stable"},
 			{"where " + n.cfg.Listen + "/team/app:s\t--site \t", "where " + n.cfg.Listen + "/team/app:stable --site shop-1"},

@@ -44,6 +44,16 @@ func collectNames[T any](items []T, nameOf func(T) string) (names []string) {
 // completeRepositories offers repositories, and after a colon the tags of one.
 func completeRepositories(q completionQuery) []string { return listImageNames(q, "") }
 
+// completeWithoutTags offers repositories, followed by suffix, for a command that takes no existing tag.
+func completeWithoutTags(suffix string) completer {
+	return func(q completionQuery) []string {
+		if _, _, hasTag := cutTag(q.word); hasTag {
+			return nil
+		}
+		return listImageNames(q, suffix)
+	}
+}
+
 // completeImages is completeRepositories for a command that needs a tag.
 func completeImages(q completionQuery) []string {
 	for _, flag := range []string{"all", "untagged"} { // with these, rm takes repositories

@@ -75,7 +75,7 @@ func (complete completer) run(c *cobra.Command, args []string, word string) ([]s
 			continue
 		}
 		matches = append(matches, value)
-		if strings.HasSuffix(value, ":") { // a tag follows
+		if strings.HasSuffix(value, ":") || strings.HasSuffix(value, "@") { // a tag or a digest follows
 			directive |= cobra.ShellCompDirectiveNoSpace
 		}
 	}
@@ -90,8 +90,12 @@ func chooseArgumentCompleter(path, use string) completer {
 		return completeImages
 	case "inspect", "where", "rollback", "releases", "doctor":
 		return completeInOrder(completeImages)
-	case "images", "tags", "history", "space", "broken", "undelete", "block add", "quota set", "quota remove":
+	case "images", "tags", "history", "space", "broken":
 		return completeInOrder(completeRepositories)
+	case "undelete", "quota set", "quota remove":
+		return completeInOrder(completeWithoutTags(""))
+	case "block add":
+		return completeInOrder(completeWithoutTags("@"))
 	case "edge list", "edge show", "edge set", "edge remove", "edge pause", "edge resume":
 		return completeInOrder(completeSites)
 	case "edge token remove":
