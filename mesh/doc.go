@@ -78,8 +78,11 @@
 //
 // While a large upload arrives, its home streams the bytes to the owners in its zone, each of which
 // passes them on to the next. These staged copies are invisible and count for nothing. After the upload,
-// each owner stops its stream, and the ordinary copy carries the digest and the bytes that it still
-// lacks. A stream that is slow, breaks or is refused therefore only leaves more for that copy. If the
-// owners are not known yet, or are in another zone that the quorum needs, the stream goes to one entry
-// node, which confirms the push and then relays the blob to the owners in its zone, through one after the other.
+// the digest follows the same chain, with any bytes that a node still lacks. A stream that breaks or is
+// refused therefore only leaves more for that copy. If the owners are not known yet, or are in another
+// zone that the quorum needs, the stream goes to one entry node, which confirms the push and then relays
+// the blob to the owners in its zone, through one after the other.
+//
+// So all but small blobs leave the home once for its zone. It sends another copy only if the receiver
+// fails, falls silent, or leaves most of the home's uplink unused.
 package mesh

@@ -23,6 +23,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/recent":             b.deltas.ServeRecentLayers,
 		"PATCH /blobs/staged/{id}":      b.serveStageStream,
 		"POST /blobs/staged/stop":       b.serveStageStop,
+		"POST " + peers.UplinkProbePath: peers.ServeUplinkProbe,
 		"POST /blobs/wake":              b.reconciler.ServeWake,
 		"POST " + reconcile.StandInPath: b.reconciler.ServeStandIn,
 		"POST /blobs/silence":           b.silentZones.ServeNotice,

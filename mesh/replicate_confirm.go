@@ -1,9 +1,10 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -17,10 +18,18 @@ import (
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
-// replanInterval is how often a push that waits for copies checks whether a zone has gone silent.
-const replanInterval = 250 * time.Millisecond
+const (
+	// replanInterval is how often a push that waits for copies checks whether a zone has gone silent.
+	replanInterval = 250 * time.Millisecond
+	// minOverdueDelay is the least time that a push relies on one receiver in this zone. It outlasts a retransmission
+	// timeout of TCP.
+	minOverdueDelay = 300 * time.Millisecond
+	// minRelayedSize is the size from which an unstaged blob leaves this node only once for its zone. For smaller blobs,
+	// parallel copies cost less than the wait for a silent receiver.
+	minRelayedSize = 128 << 10
+)
 
-// replicate sends the blob d to its homes among the live nodes concurrently. It returns when the
+// replicate sends the blob d to its homes among the live nodes. It returns when the
 // durable copies form a ring.WriteQuorum; the rest continues in the background.
 //
 // If the quorum needs two zones and cannot be reached, replicate retries for Patience.Stall, which
@@ -67,10 +76,7 @@ type confirmation struct {
 	self       ring.Node
 	candidates []ring.Node // other live nodes that may store a confirming copy, best first
 	entryLane  []ring.Node // the entry node of this zone and the targets to which it relays; may be nil
-
-	// isEntryOverdue makes the push send a second copy in this zone. Unlike with copySlow, the push still
-	// waits for the entry node if only that can provide a second failure domain.
-	isEntryOverdue atomic.Bool
+	size       int64       // of the blob
 }
 
 // newConfirmation plans the replication of d, which is durable on this node, for a push.
@@ -81,12 +87,17 @@ func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, stag
 	live := slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
 	targets := r.Place(d, refuseIfDown).Homes
 	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return peers.ContainsNode(targets, n.ID) })
-	entries := staged.entryNodes(others(live))
-	c := &confirmation{
-		placement: b.newPlacement(d, others(targets), fallbacks, entries...),
-		quorum:    r.WriteQuorum(), candidates: others(slices.Concat(live, r.StandIns())),
-	}
+	c := &confirmation{quorum: r.WriteQuorum(), candidates: others(slices.Concat(live, r.StandIns()))}
 	c.self, _ = r.Node(b.self.ID)
+	c.size, _ = b.local.Touch(d)
+	entries := staged.entryNodes(others(live))
+	if c.size >= minRelayedSize && !slices.ContainsFunc(entries, func(n ring.Node) bool { return n.Zone == b.self.Zone }) {
+		// The usual entry node comes first, because a copy relayed to it would share its link with the other uploads.
+		ranked := slices.DeleteFunc(r.Rank(b.entryKey()), func(n ring.Node) bool { return !peers.ContainsNode(targets, n.ID) })
+		local := preferOtherDomains(b.filterStageReceivers(others(ranked), b.self.Zone), c.self)
+		entries = append(entries, local[:min(len(local), 1)]...)
+	}
+	c.placement = b.newPlacement(d, others(targets), fallbacks, entries...)
 	c.repo, c.staged, c.needsTwoZones = repo, staged, c.quorum.Zones > 1
 	for _, lane := range c.lanes[:len(entries)] {
 		if lane[0].Zone == b.self.Zone {
@@ -121,10 +132,11 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	extras, _, _ := c.claimNodesAndCheckQuorum() // before any lane starts, because it sets the priority of remote copies
 	c.start(ctx)
 	if c.entryLane != nil {
-		defer time.AfterFunc(c.staged.entryTimeout(), func() {
-			c.isEntryOverdue.Store(true)
-			backoff.Wake(c.changed)
-		}).Stop()
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		watchCtx, stop := context.WithCancel(ctx)
+		defer stop()
+		watching.Go(func() { c.watchLocalCopies(watchCtx) })
 	}
 	tick := time.NewTicker(replanInterval)
 	defer tick.Stop()
@@ -153,6 +165,50 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	}
 }
 
+// watchLocalCopies marks the running copies in this zone as overdue whenever they leave most of this node's uplink unused,
+// until ctx ends. The time between its checks grows with the age of the push, as does the cost of another copy.
+func (c *confirmation) watchLocalCopies(ctx context.Context) {
+	began := cmp.Or(c.staged.began, time.Now())
+	for {
+		sample := c.b.peers.SampleUplink()
+		receivers, ackedBefore := c.localProgress()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(min(max(time.Since(began)/4, minOverdueDelay), slowReceiverDelay)):
+		}
+		_, acked := c.localProgress()
+		isAboutToEnd := c.size-acked < acked-ackedBefore
+		if len(receivers) == 0 || isAboutToEnd || !c.b.peers.HasSpareUplink(ctx, sample, receivers) {
+			continue
+		}
+		c.bypassSlowNode(ctx, c.entryLane)
+		c.markOverdue(receivers)
+	}
+}
+
+// localProgress returns the receivers in this zone, and the most bytes that one of them has acknowledged, unless it is overdue.
+func (c *confirmation) localProgress() (receivers []ring.Node, acked int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	receivers = slices.DeleteFunc(c.receivers(), func(n ring.Node) bool { return n.Zone != c.b.self.Zone })
+	for _, n := range receivers {
+		if t := c.transferTo(n); !t.isOverdue {
+			acked = max(acked, t.acked.Load()+c.staged.countAcked(n.ID))
+		}
+	}
+	return receivers, acked
+}
+
+func (c *confirmation) markOverdue(receivers []ring.Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range receivers {
+		c.transferTo(n).isOverdue = true
+	}
+	backoff.Wake(c.changed)
+}
+
 // claimNodesAndCheckQuorum claims the further nodes that the push needs, and returns them. isDone
 // means that the push is confirmed or, with an error, that it has failed.
 //
@@ -163,7 +219,9 @@ func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone b
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isLocal := func(n ring.Node) bool { return n.Zone == c.b.self.Zone }
-	isTimely := func(n ring.Node) bool { return isLocal(n) && !(c.isEntryOverdue.Load() && n.ID == c.entryLane[0].ID) }
+	isTimely := func(n ring.Node) bool {
+		return isLocal(n) && (c.transfers[n.ID] == nil || !c.transfers[n.ID].isOverdue)
+	}
 	isAudible := func(n ring.Node) bool { return !c.b.silentZones.Has(n.Zone) }
 	claim := func(scope func(ring.Node) bool, missing func([]ring.Node) int) {
 		expected := c.expectedHolders(scope)
@@ -181,7 +239,6 @@ func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone b
 		}
 	}
 	holders := c.expectedHolders(func(ring.Node) bool { return false })
-	claimed = c.claimStrandedTargets(c.quorum.Missing(holders) == 0)
 	claim(isTimely, c.missingDomains)
 	claim(isTimely, c.quorum.Missing)
 	local := c.expectedHolders(isLocal)
@@ -196,23 +253,6 @@ func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone b
 		return claimed, false, nil
 	}
 	return claimed, true, c.shortfallError(holders)
-}
-
-// claimStrandedTargets claims and returns the targets behind this zone's entry node, if that has failed or
-// another node has completed the quorum before it. Until then their copies would take the link from the
-// one that the push waits for. The caller holds c.mu.
-func (c *confirmation) claimStrandedTargets(hasQuorum bool) (claimed []ring.Node) {
-	if c.entryLane == nil {
-		return nil
-	}
-	state := c.transferTo(c.entryLane[0]).state
-	for _, n := range c.entryLane[1:] {
-		if (state == copyFailed || (state != copyStored && hasQuorum)) && c.transferTo(n).state == copyUntried {
-			c.markSending(n)
-			claimed = append(claimed, n)
-		}
-	}
-	return claimed
 }
 
 // expectedHolders returns the nodes that have a durable copy, plus the nodes that match scope and are

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/download"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -27,7 +28,7 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	stagedID := r.Header.Get(stagedHeader)
-	staged := b.stagedCopies.take(stagedID)
+	staged, onward := b.stagedCopies.take(stagedID)
 	defer b.stagedCopies.discard(staged)
 	if err := b.refuseIfDraining(); err != nil {
 		return err
@@ -40,6 +41,9 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 	case held:
 	case stagedID != "":
 		err = b.commitStagedCopy(w, r, staged, d)
+		if errors.Is(err, oci.ErrDigestInvalid) {
+			b.discardDamagedCopies(r.Context(), onward, d)
+		}
 		status = http.StatusCreated
 	case r.ContentLength == 0 && d != d.Algorithm().FromBytes(nil):
 		err = b.downloads.AnswerEmptyOffer(r, d)
@@ -60,7 +64,7 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if status != http.StatusAccepted {
-		b.relayCopy(r, w.Header(), d)
+		b.relayCopy(r, w.Header(), d, onward)
 	}
 	w.WriteHeader(status)
 	return nil
@@ -79,15 +83,21 @@ func (b *Blobs) refuseIfDraining() error {
 // must send those copies itself.
 //
 // Only the first of these nodes gets the copy from here, and relays it in turn. An entry node has all layers of an image,
-// and clients that pull at once would wait for three copies of each on its link.
-func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) {
+// and clients that pull at once would wait for three copies of each on its link. onward may already have
+// carried the bytes.
+func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest, onward stagedUpload) {
 	named := splitIDs(r.Header.Get(relayHeader))
+	if len(named) == 0 {
+		return
+	}
 	var targets, fallbacks []ring.Node
-	for _, n := range b.self.Members.Ring().Rank(d) {
+	members := b.self.Members.Ring()
+	homes := members.Place(d, refuseIfDown).Homes
+	for _, n := range members.Rank(d) {
 		if n.Zone == b.self.Zone && n.ID != b.self.ID && !n.Down {
 			if slices.Contains(named, n.ID) {
 				targets = append(targets, n)
-			} else {
+			} else if !peers.ContainsNode(homes, n.ID) { // another home gets its copy anyway, so it replaces none
 				fallbacks = append(fallbacks, n)
 			}
 		}
@@ -100,8 +110,9 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	default:
 		return
 	}
-	p := b.newPlacement(d, targets, fallbacks, targets[0])
-	p.isRelay = true
+	first := slices.Concat(onward.entryNodes(targets), targets)[0]
+	p := b.newPlacement(d, targets, fallbacks, first)
+	p.staged = onward
 	if repair, cause := download.ParseRepairHeader(r); repair {
 		p.isRepair = true
 		p.cause = cause

@@ -46,7 +46,6 @@ type placement struct {
 	staged           stagedUpload  // the streams that carried bytes during the upload
 	isRepair         bool          // the bytes keep the repair rate
 	needsTwoZones    bool          // the push always waits for a link, so round trips matter more than bytes
-	isRelay          bool          // this node passes on a copy within its zone, so a slow node is bypassed
 	wanted           int           // number of copies to make on other nodes
 	lanes            [][]ring.Node // the target nodes, grouped by lane
 	changed          chan struct{} // signals a change of transfers to the waiting push
@@ -78,7 +77,12 @@ const (
 type copyTransfer struct {
 	node     ring.Node
 	state    copyState
-	isWanted bool // the copy is still to be counted in copiesMade, or to be replaced by a fallback
+	isWanted bool         // the copy is still to be counted in copiesMade, or to be replaced by a fallback
+	acked    atomic.Int64 // bytes of PUT requests that a receiver in this zone has acknowledged
+
+	// isOverdue makes a push send another copy in this zone. Unlike with copySlow, the push still
+	// waits for this copy if only that can provide a second failure domain.
+	isOverdue bool
 }
 
 // isPushWaitingForRemote reports whether a push is waiting for a copy in another zone.
@@ -322,14 +326,24 @@ func (p *placement) takeFallback() (n ring.Node, ok bool) {
 // the link, unless the bytes are staged there. It returns the nodes to which the receiver relays the copy.
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
 	o := copyOffer{cause: p.cause, repo: p.repo, isRepair: p.isRepair, relayTo: relayTo}
+	p.mu.Lock()
+	o.ackCounter = &p.transferTo(n).acked
+	p.mu.Unlock()
 	o.onSlow = func() {
-		p.markSlow(n)
-		if p.isRelay {
-			p.bypassSlowNode(ctx, relayTo)
+		if n.Zone == p.b.self.Zone {
+			p.bypassSlowNode(ctx, relayTo) // first, or a waiting push would start a further copy
 		}
+		p.markSlow(n)
 	}
-	// A stream to another zone is not cut, because its bytes in flight would cross the link twice.
-	if s := p.staged.streamTo(n.ID); s != nil && (n.Zone == p.b.self.Zone || s.waitForDelivery(ctx)) {
+	// A stream that delivers bytes is not cut, because those in flight would be sent twice.
+	switch s := p.staged.streamTo(n.ID); {
+	case s == nil:
+	case n.Zone == p.b.self.Zone:
+		if s.entryNode() == n.ID && !s.waitWhileAcked(ctx) {
+			o.onSlow()
+		}
+		o.stagedID = s.chain.id
+	case s.waitForDelivery(ctx):
 		o.stagedID = s.chain.id
 	}
 	if n.Zone == p.b.self.Zone || o.stagedID != "" {
@@ -352,14 +366,15 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 
 // copyOffer holds the options for sending a copy to another node.
 type copyOffer struct {
-	cause         Cause       // cause under which cross-zone bytes are counted
-	repo          string      // repository of the push, if known
-	isRepair      bool        // the bytes keep the repair rate
-	relayTo       []ring.Node // nodes in the receiver's zone to which it should relay the copy
-	onSlow        func()      // called periodically while the receiver is slow
-	isLowPriority bool        // no push waits for the copy
-	stagedID      string      // the receiver may have a staged copy with this ID
-	offersDelta   bool        // the receiver may pull a delta instead
+	cause         Cause         // cause under which cross-zone bytes are counted
+	repo          string        // repository of the push, if known
+	isRepair      bool          // the bytes keep the repair rate
+	relayTo       []ring.Node   // nodes in the receiver's zone to which it should relay the copy
+	onSlow        func()        // called periodically while the receiver is slow
+	ackCounter    *atomic.Int64 // counts the bytes that the receiver acknowledges
+	isLowPriority bool          // no push waits for the copy
+	stagedID      string        // the receiver may have a staged copy with this ID
+	offersDelta   bool          // the receiver may pull a delta instead
 
 	// savesRoundTrips sends a tiny blob without an empty offer first, and any blob without waiting
 	// for "100 Continue".
@@ -469,6 +484,7 @@ func (b *Blobs) putCopy(
 		IsPeerDown: func() bool { return b.self.Members.Down(node) }, OnSlow: offer.onSlow,
 	}, cancel)
 	body.Counter = b.links.SetCauseHeader(req.Header, node, offer.cause)
+	body.AckCounter = offer.ackCounter
 	idle := time.AfterFunc(slowReceiverDelay, func() {
 		if !body.HasStarted() {
 			offer.onSlow()

@@ -6,7 +6,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -32,7 +31,7 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		live, base.algorithm = rankLive(d), d.Algorithm()
 	case len(live) > r.Replicas():
 		// All uploads of this node use one entry node, so none competes with the relayed copies of the last.
-		live = rankLive(digest.FromString(b.self.ID))
+		live = rankLive(b.entryKey())
 		areOwnersKnown = false
 	}
 	owners := live[:min(r.Replicas(), len(live))]
@@ -64,21 +63,30 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 	}
 	var confirming []ring.Node // any one of these completes the quorum
 	if quorum.Missing(holders) > 0 {
-		confirming = b.filterStageReceivers(live, b.self.Zone)
-		if apart := slices.DeleteFunc(slices.Clone(confirming), self.SharesDomain); len(apart) > 0 {
-			confirming = apart
-		}
+		confirming = preferOtherDomains(b.filterStageReceivers(live, b.self.Zone), self)
 	}
 	if !areOwnersKnown {
 		add(confirming, true)
 		return chains
 	}
 	local := b.filterStageReceivers(owners, b.self.Zone)
-	if quorum.Zones < 2 && len(confirming) > 0 && !peers.ContainsNode(local, confirming[0].ID) {
-		local = append(local, confirming[0]) // the confirmation picks the same node
+	if quorum.Zones < 2 && len(confirming) > 0 { // the push waits for the first node of the chain
+		local = slices.DeleteFunc(local, func(n ring.Node) bool { return n.ID == confirming[0].ID })
+		local = slices.Insert(local, 0, confirming[0])
 	}
 	add(local, false)
 	return chains
+}
+
+// entryKey returns the digest by which the ring ranks the entry nodes for this node's uploads.
+func (b *Blobs) entryKey() digest.Digest { return digest.FromString(b.self.ID) }
+
+// preferOtherDomains returns those of nodes that are outside the failure domain of self, or all if none is.
+func preferOtherDomains(nodes []ring.Node, self ring.Node) []ring.Node {
+	if apart := slices.DeleteFunc(slices.Clone(nodes), self.SharesDomain); len(apart) > 0 {
+		return apart
+	}
+	return nodes
 }
 
 // filterStageReceivers returns those of nodes in zone that can be expected to accept a stream.

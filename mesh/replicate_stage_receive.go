@@ -26,9 +26,8 @@ const (
 	// maxStageIDLength limits the ID of a chain.
 	maxStageIDLength = 64
 
-	// When the upload has ended, a stream that still delivers bytes gets twice its age to catch up, within
-	// these bounds. A cut wastes its connection and the bytes in flight, and the rest then leaves the
-	// first node once for each receiver.
+	// After a stop request, a stream that still delivers bytes gets twice its age to catch up, within
+	// these bounds. A cut wastes its connection and the bytes in flight.
 	minCatchUpTimeout, maxCatchUpTimeout = 20 * time.Millisecond, 500 * time.Millisecond
 	// catchUpIdleTimeout is how long such a stream may deliver nothing.
 	catchUpIdleTimeout = 50 * time.Millisecond
@@ -67,6 +66,8 @@ type stagedCopy struct {
 	// blob is nil if nothing was kept. The stream's handler owns it until ended is closed, and then
 	// the caller that takes the entry owns it.
 	blob stagedBlob
+	// onward has the stream to the next node of the chain, if there is one. It is set together with blob.
+	onward stagedUpload
 }
 
 func newStagedCopy(body *peers.CopyRequestBody) *stagedCopy {
@@ -126,23 +127,23 @@ func (t *stagedCopies) getOrAdd(id string, c *stagedCopy) *stagedCopy {
 	return t.byID[id]
 }
 
-// take removes the entry for id if its stream has ended, and returns its blob or nil. The caller must
-// pass the blob to discard.
-func (t *stagedCopies) take(id string) stagedBlob {
+// take removes the entry for id if its stream has ended, and returns its blob or nil, and its onward stream.
+// The caller must pass the blob to discard.
+func (t *stagedCopies) take(id string) (blob stagedBlob, onward stagedUpload) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := t.byID[id]
 	if c == nil {
-		return nil
+		return nil, onward
 	}
 	select {
 	case <-c.ended:
 	default:
-		return nil
+		return nil, onward
 	}
 	delete(t.byID, id)
 	close(c.taken)
-	return c.blob
+	return c.blob, c.onward
 }
 
 // create creates an empty staged blob in store, unless maxStagedUploads already exist. The caller must pass
@@ -171,7 +172,10 @@ func (t *stagedCopies) discard(blob stagedBlob) {
 // Patience.Link.
 func (b *Blobs) endStagedCopy(ctx context.Context, id string, c *stagedCopy) {
 	close(c.ended)
-	discard := func() { b.stagedCopies.discard(b.stagedCopies.take(id)) }
+	discard := func() {
+		blob, _ := b.stagedCopies.take(id)
+		b.stagedCopies.discard(blob)
+	}
 	expire := func(ctx context.Context) {
 		select {
 		case <-c.taken:
@@ -248,6 +252,7 @@ func (b *Blobs) receiveStagedCopy(ctx context.Context, chain stageChain, c *stag
 	}
 	if next != nil {
 		next.end()
+		c.onward.streams = []*stageStream{next}
 	}
 	c.blob, c.size = blob, blob.Size()
 	return err

@@ -21,6 +21,10 @@ const (
 	// minStagedSize is how many bytes of an upload must arrive before staging starts. Smaller blobs are
 	// copied too quickly to gain from it.
 	minStagedSize = 1 << 20
+	// An upload that has taken slowUploadDelay is staged from minSlowStagedSize. If the client's link is as fast as this
+	// node's, a stream never makes up for a late start.
+	slowUploadDelay   = 50 * time.Millisecond
+	minSlowStagedSize = 32 << 10
 	// maxStagedUploads limits the uploads that a node streams at once, and the copies that it stages. So
 	// many transfers already overlap with each other.
 	maxStagedUploads = 16
@@ -71,6 +75,7 @@ type stageStream struct {
 
 	receiver    atomic.Value    // string: the node that has asked for the bytes
 	sent        atomic.Int64    // bytes handed to the connection
+	acked       atomic.Int64    // bytes that a receiver in this zone has acknowledged
 	isDeclined  atomic.Bool     // the receiver's zone wants no stream of this upload
 	isCompared  atomic.Bool     // the receiver has left the decision to streamWhileNew
 	isDelivered atomic.Bool     // the receiver has acknowledged the whole file
@@ -80,10 +85,8 @@ type stageStream struct {
 
 // entryNode returns the node that has accepted the stream on behalf of its zone, or "".
 func (s *stageStream) entryNode() string {
-	if node, ok := s.receiver.Load().(string); ok && s.chain.picksEntry {
-		return node
-	}
-	return ""
+	node, _ := s.receiver.Load().(string)
+	return node
 }
 
 func (s *stageStream) isOver() bool {
@@ -102,6 +105,22 @@ func (s *stageStream) waitForDelivery(ctx context.Context) bool {
 	case <-ctx.Done():
 	}
 	return s.isDelivered.Load()
+}
+
+// waitWhileAcked waits until the stream is over. It gives up, and returns false, if the receiver acknowledges nothing for
+// slowReceiverDelay.
+func (s *stageStream) waitWhileAcked(ctx context.Context) bool {
+	for before := int64(-1); s.acked.Load() > before; {
+		before = s.acked.Load()
+		select {
+		case <-s.over:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-time.After(slowReceiverDelay):
+		}
+	}
+	return false
 }
 
 // grow records that the file has size bytes.
@@ -216,6 +235,7 @@ func (b *Blobs) sendStageStream(ctx context.Context, s *stageStream, nodes []str
 		Stall: b.self.Timeouts.Stall, Answer: b.self.Timeouts.Link, IsPeerDown: func() bool { return b.self.Members.Down(nodes[0]) },
 	}, cancel)
 	body.Counter = b.links.SetCauseHeader(req.Header, nodes[0], CausePush)
+	body.AckCounter = &s.acked
 	if s.chain.isRemote && !s.isCompared.Load() {
 		b.offerComparison(req.Header, s)
 	}
@@ -237,8 +257,7 @@ func (b *Blobs) sendStageStream(ctx context.Context, s *stageStream, nodes []str
 var errNothingStaged = errors.New("the node has no usable staged copy")
 
 // completeStagedCopy tells node to stop receiving its staged copy, and then sends it the rest of the blob d
-// from f, together with the digest. Every receiver thus gets the rest directly from this node, and is not
-// delayed by slow nodes earlier in the chain.
+// from f, together with the digest.
 func (b *Blobs) completeStagedCopy(
 	ctx context.Context, node string, d digest.Digest, offer copyOffer, f io.ReadSeeker, size int64,
 ) (*http.Response, error) {
@@ -261,4 +280,17 @@ func (b *Blobs) completeStagedCopy(
 		return nil, errNothingStaged
 	}
 	return resp, err
+}
+
+// discardDamagedCopies makes the receivers of onward drop the bytes that did not match d here. Each gets the digest,
+// and finds the mismatch itself.
+func (b *Blobs) discardDamagedCopies(ctx context.Context, onward stagedUpload, d digest.Digest) {
+	for _, s := range onward.streams {
+		b.self.Tasks.Start(ctx, func(ctx context.Context) {
+			if s.waitForDelivery(ctx) {
+				offer := copyOffer{cause: CausePush, stagedID: s.chain.id, onSlow: func() {}}
+				_, _ = b.putCopy(ctx, s.entryNode(), d, offer, nil, 0) // after a failure, the staged copy expires
+			}
+		})
+	}
 }

@@ -21,8 +21,6 @@ const (
 	// An upload is never slowed below these bytes per second, so that its sender sees progress despite
 	// socket buffers of megabytes: a proxy within a minute, and a forwarding node within Patience.Stall.
 	minPacedRate, minForwardedRate = 64 << 10, 512 << 10
-	// minEntryTimeout is the least time that a push relies on the entry node of this zone alone.
-	minEntryTimeout = 100 * time.Millisecond
 )
 
 // stagedUpload is the streams of one upload. The zero value has none.
@@ -55,10 +53,12 @@ func (u stagedUpload) entryNodes(nodes []ring.Node) []ring.Node {
 	})
 }
 
-// entryTimeout returns how long a push relies on the entry node of this zone alone. It grows with the
-// duration of the upload, as does the cost of a second transfer.
-func (u stagedUpload) entryTimeout() time.Duration {
-	return min(max(time.Since(u.began)/4, minEntryTimeout), slowReceiverDelay)
+// countAcked returns the bytes that node has acknowledged as an entry node.
+func (u stagedUpload) countAcked(node string) int64 {
+	if s := u.streamTo(node); s != nil && s.entryNode() == node {
+		return s.acked.Load()
+	}
+	return 0
 }
 
 // isAheadOfLinks reports whether the push will have to wait for a stream to another zone, and all of them lag.
@@ -159,16 +159,16 @@ func (t *stagedUploads) finish(key string, d digest.Digest) stagedUpload {
 
 // withStaging wraps r, a request body of the upload identified by key, so that the bytes are streamed to
 // other nodes as they are written. d is "" until the client names the digest. ctx may name the repository.
-// The streams start at the write that crosses minStagedSize, so no upload is streamed twice.
+// The streams start no later than at the write that crosses minStagedSize, so no more than that is streamed twice.
 func (b *Blobs) withStaging(ctx context.Context, key string, d digest.Digest, r io.Reader) io.Reader {
 	if r == nil {
 		return nil
 	}
+	began := time.Now()
+	isPlanned := false
 	return observedBody{r, func(from, to int64, open func() (growingFile, error)) {
-		if to < minStagedSize {
-			return
-		}
-		if from < minStagedSize {
+		if !isPlanned && from < minStagedSize && b.isWorthStaging(to, time.Since(began)) {
+			isPlanned = true
 			b.startStaging(ctx, key, b.planStageChains(d, oci.RequestRepository(ctx)), open)
 		}
 		u := b.stagedUploads.get(key)
@@ -179,12 +179,21 @@ func (b *Blobs) withStaging(ctx context.Context, key string, d digest.Digest, r 
 	}}
 }
 
-// startStaging starts a stream of the upload to each chain, unless maxStagedUploads are being streamed.
+// isWorthStaging reports whether to stream an upload that has reached size in the given time. A stream to another zone
+// needs minStagedSize bytes for its fingerprint.
+func (b *Blobs) isWorthStaging(size int64, elapsed time.Duration) bool {
+	if size >= minStagedSize {
+		return true
+	}
+	return size >= minSlowStagedSize && elapsed >= slowUploadDelay && b.self.Members.Ring().WriteQuorum().Zones < 2
+}
+
+// startStaging starts a stream of the upload to each chain, unless it or maxStagedUploads others are being streamed.
 func (b *Blobs) startStaging(ctx context.Context, key string, chains []stageChain, open func() (growingFile, error)) {
 	t := &b.stagedUploads
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.byKey) >= maxStagedUploads {
+	if _, isStreamed := t.byKey[key]; isStreamed || len(t.byKey) >= maxStagedUploads {
 		return
 	}
 	if t.byKey == nil {

@@ -102,11 +102,15 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 	spare := []byte(nil) // the half of the large buffer that may still be in use by the hash
 	defer func() { w.waitForHash(); release() }()
 	gather := s.newWriteBuffer(ctx, w)
+	onRead := w.onRead
+	if w.observer != nil { // it passes the bytes on, so they get downloadFlushDelay too
+		onRead = func(int64) bool { return false }
+	}
 	for {
 		if err := ctx.Err(); err != nil {
 			return &bodyError{err}
 		}
-		n, readErr, err := gather.fillAndWrite(r, buf, w.size, w.onRead)
+		n, readErr, err := gather.fillAndWrite(r, buf, w.size, onRead)
 		if err != nil {
 			return err
 		}

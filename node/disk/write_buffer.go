@@ -21,7 +21,7 @@ const (
 	undelayedSize = 256 << 10
 )
 
-// writeBuffer gathers reads into large writes, for one call of copyToFile. For a download, a
+// writeBuffer gathers reads into large writes, for one call of copyToFile. For a download or a WriteObserver, a
 // timer writes what has arrived, so a source that stalls holds nothing back.
 type writeBuffer struct {
 	write func(p []byte) error

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,19 +28,22 @@ var (
 // or does not respond in time. Time spent reading from r does not count, because r may be a slow
 // client.
 type outgoingBody struct {
-	r        io.Reader
-	timeouts SendTimeouts
-	cancel   context.CancelCauseFunc
-	timer    *time.Timer
-	Counter  *atomic.Int64 // counts the bytes read from r; may be nil
+	r          io.Reader
+	timeouts   SendTimeouts
+	cancel     context.CancelCauseFunc
+	timer      *time.Timer
+	Counter    *atomic.Int64 // counts the bytes read from r; may be nil
+	AckCounter *atomic.Int64 // counts the bytes that a receiver in this zone has acknowledged; may be nil
+	uplink     *uplink       // nil if the receiver is in another zone
 
-	mu        sync.Mutex
-	started   bool      // Read has been called
-	isReading bool      // a Read of r is in progress
-	sentAt    time.Time // when the whole request had been written; zero before
-	finished  bool      // finish has been called
-	bytesRead int64
-	err       error // error from r, other than io.EOF
+	mu         sync.Mutex
+	started    bool      // Read has been called
+	isReading  bool      // a Read of r is in progress
+	sentAt     time.Time // when the whole request had been written; zero before
+	finished   bool      // finish has been called
+	bytesRead  int64
+	bytesAcked int64
+	err        error // error from r, other than io.EOF
 }
 
 // SendTimeouts says how long a peer may keep an outgoingBody waiting.
@@ -137,8 +142,11 @@ func (o *outgoingBody) onRequestWritten(info httptrace.WroteRequestInfo) {
 }
 
 // onInterimResponse is the httptrace hook for 1xx responses, by which a peer that throttles the body
-// shows that it is alive. It restarts the timeouts.
-func (o *outgoingBody) onInterimResponse(int, textproto.MIMEHeader) error {
+// shows that it is alive, or acknowledges bytes. It restarts the timeouts.
+func (o *outgoingBody) onInterimResponse(_ int, header textproto.MIMEHeader) error {
+	if received, err := strconv.ParseInt(header.Get(ackHeader), 10, 64); err == nil {
+		o.recordAck(received)
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.finished || o.isReading {
@@ -149,6 +157,21 @@ func (o *outgoingBody) onInterimResponse(int, textproto.MIMEHeader) error {
 	}
 	o.timer.Reset(o.timeouts.Stall)
 	return nil
+}
+
+// recordAck records that the receiver has the first total bytes, as far as they were sent.
+func (o *outgoingBody) recordAck(total int64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	added := min(total, o.bytesRead) - o.bytesAcked
+	if added <= 0 || o.uplink == nil {
+		return
+	}
+	o.bytesAcked += added
+	o.uplink.delivered.Add(added)
+	if o.AckCounter != nil {
+		o.AckCounter.Add(added)
+	}
 }
 
 // reuseIfUnread implements http.Request.GetBody, which the transport calls when a pooled connection
@@ -192,6 +215,10 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 		if expectContinue {
 			req.Header.Set("Expect", "100-continue")
 		}
+		if _, isRemote := c.self.RemoteZoneOf(req.URL.Host); !isRemote {
+			o.uplink = &c.uplink
+			req.Header.Set(ackHeader, "1")
+		}
 		// A nil value is not sent. It only allows the transport to retry the request while nothing
 		// of the body has been sent.
 		req.Header["Idempotency-Key"] = nil
@@ -203,6 +230,9 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 	}
 	if cause := context.Cause(req.Context()); err != nil && cause != nil {
 		err = cause
+	}
+	if err == nil && (resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusCreated) {
+		o.recordAck(math.MaxInt64)
 	}
 	return resp, err
 }

@@ -29,6 +29,7 @@ type Client struct {
 	isUnreachable func(id string) bool // may be nil
 	lastAsked     sync.Map             // node ID -> time of the last request to it; at most one entry per member
 	unresponsive  sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
+	uplink        uplink
 
 	mu       sync.Mutex
 	warmedAt time.Time // start of the last round of WarmUpLinks
@@ -37,7 +38,7 @@ type Client struct {
 // NewClient returns a Client that sends requests to https://<UUID>/... through client. isUnreachable, which may be
 // nil, reports whether this node has no direct link to a member.
 func NewClient(self *Self, client *http.Client, isUnreachable func(id string) bool) *Client {
-	return &Client{self: self, client: client, isUnreachable: isUnreachable}
+	return &Client{self: self, client: client, isUnreachable: isUnreachable, uplink: uplink{turn: make(chan struct{}, 1)}}
 }
 
 // Do sends a request to the member that its URL names. The caller limits the wait, and calls MarkUnresponsive.

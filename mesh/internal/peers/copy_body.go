@@ -4,27 +4,38 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"sync"
 	"time"
 )
+
+// ackInterval is the least time between two acknowledgements of a body; see ackHeader.
+const ackInterval = 50 * time.Millisecond
 
 // CopyRequestBody is the body of a PUT that another node sends from its disk. It fails if the sender
 // stalls. Bodies that come from clients have no such timeout, because clients may be slow. Close
 // unblocks a pending Read.
 type CopyRequestBody struct {
 	r           io.Reader
+	w           http.ResponseWriter
+	wantsAcks   bool
 	control     *http.ResponseController
 	idleTimeout time.Duration
 
 	mu        sync.Mutex
 	remaining int64 // bytes still expected; negative if unknown
-	ended     bool  // the body reached its end or failed before Close
+	received  int64
+	ackedAt   time.Time
+	ended     bool // the body reached its end or failed before Close
 	closed    bool
 }
 
 // NewCopyRequestBody wraps the body of r. The handler must call Finish before it writes its response.
 func NewCopyRequestBody(w http.ResponseWriter, r *http.Request, idleTimeout time.Duration) *CopyRequestBody {
-	return &CopyRequestBody{r: r.Body, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: idleTimeout}
+	return &CopyRequestBody{
+		r: r.Body, w: w, remaining: r.ContentLength, control: http.NewResponseController(w), idleTimeout: idleTimeout,
+		wantsAcks: r.Header.Get(ackHeader) != "", ackedAt: time.Now(),
+	}
 }
 
 // Read implements io.Reader.
@@ -43,7 +54,19 @@ func (o *CopyRequestBody) Read(p []byte) (int, error) {
 		o.ended = true
 		_ = o.control.SetReadDeadline(time.Time{})
 	}
+	o.received += int64(n)
+	if n > 0 && o.wantsAcks && !o.closed && time.Since(o.ackedAt) >= ackInterval {
+		o.acknowledgeLocked()
+	}
 	return n, err
+}
+
+// acknowledgeLocked tells the sender how many bytes have arrived. The handler leaves the response alone until Finish.
+func (o *CopyRequestBody) acknowledgeLocked() {
+	o.ackedAt = time.Now()
+	o.w.Header().Set(ackHeader, strconv.FormatInt(o.received, 10))
+	o.w.WriteHeader(http.StatusProcessing)
+	o.w.Header().Del(ackHeader)
 }
 
 // extendDeadline sets the deadline for the next Read, if the transport supports deadlines.

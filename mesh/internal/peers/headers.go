@@ -11,3 +11,7 @@ const SenderHeader = "Flotilla-Node"
 // is the quoted repository of the push: the receiver needs it to find bases, because no manifest may
 // reference the blob yet.
 const DeltaOfferHeader = "Flotilla-Delta-Offer"
+
+// ackHeader on a request asks the receiver to acknowledge the body while it arrives. On a "102 Processing", it has the
+// number of bytes read so far. The sender's own count includes megabytes in socket buffers.
+const ackHeader = "Flotilla-Acknowledge"

@@ -1,0 +1,117 @@
+package peers
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// A late copy has a slow receiver, or it fills the sender's uplink. A copy to another node cures the first, and makes
+// the second worse. To tell them apart, the sender tests whether another node accepts bytes much faster than all
+// running copies deliver them.
+
+const (
+	// UplinkProbePath is the route of ServeUplinkProbe.
+	UplinkProbePath = "/blobs/probe"
+
+	// A probe has as many bytes as the copies deliver in uplinkProbeCost, within these bounds.
+	uplinkProbeCost                        = 100 * time.Millisecond
+	minUplinkProbeSize, maxUplinkProbeSize = 64 << 10, 4 << 20
+	// spareUplinkFactor is how many times faster than all copies together a probe must be.
+	spareUplinkFactor = 2
+	// fullUplinkTTL is how long a failed probe is not repeated, unless the copies slow down.
+	fullUplinkTTL = 5 * time.Second
+)
+
+// uplink measures the bodies that this node sends within its zone.
+type uplink struct {
+	delivered atomic.Int64 // bytes that receivers have acknowledged
+
+	turn     chan struct{} // capacity 1; held during a probe, and guards the fields below
+	spareAt  time.Time     // end of the last probe that was fast enough
+	fullAt   time.Time     // end of the last probe that was not
+	fullRate float64       // highest rate of the copies since fullAt, in bytes per second
+}
+
+// UplinkSample is the start of a period that HasSpareUplink judges.
+type UplinkSample struct {
+	at        time.Time
+	delivered int64
+}
+
+// SampleUplink starts a period.
+func (c *Client) SampleUplink() UplinkSample {
+	return UplinkSample{at: time.Now(), delivered: c.uplink.delivered.Load()}
+}
+
+// HasSpareUplink reports whether the copies in this zone have left most of this node's uplink unused since the sample,
+// which must lie in the past. It may probe a node of the zone that is not among receivers. Concurrent calls share a probe.
+func (c *Client) HasSpareUplink(ctx context.Context, since UplinkSample, receivers []ring.Node) bool {
+	u := &c.uplink
+	rate := float64(u.delivered.Load()-since.delivered) / time.Since(since.at).Seconds()
+	select {
+	case u.turn <- struct{}{}:
+		defer func() { <-u.turn }()
+	case <-ctx.Done():
+		return false
+	}
+	if u.spareAt.After(since.at) {
+		return true
+	}
+	if time.Since(u.fullAt) < fullUplinkTTL && rate*spareUplinkFactor > u.fullRate {
+		u.fullRate = max(u.fullRate, rate)
+		return false
+	}
+	node, ok := c.connectToAnyPeer(ctx, receivers)
+	if !ok {
+		return false
+	}
+	if c.probeUplink(ctx, node, rate) {
+		u.spareAt = time.Now()
+		return true
+	}
+	if ctx.Err() == nil {
+		u.fullAt = time.Now()
+		u.fullRate = rate
+	}
+	return false
+}
+
+// connectToAnyPeer pings a random node of this zone, so that a handshake does not count against the probe.
+func (c *Client) connectToAnyPeer(ctx context.Context, except []ring.Node) (node string, ok bool) {
+	nodes := slices.DeleteFunc(c.ZonePeers(), func(n ring.Node) bool { return ContainsNode(except, n.ID) })
+	if len(nodes) == 0 {
+		return "", false
+	}
+	node = nodes[rand.IntN(len(nodes))].ID
+	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
+	defer cancel()
+	return node, c.Ping(ctx, node) == nil
+}
+
+// probeUplink reports whether node accepts bytes at spareUplinkFactor times rate, which is in bytes per second. The
+// refusal of an older node counts too, because a needless copy does less harm than a push that waits.
+func (c *Client) probeUplink(ctx context.Context, node string, rate float64) bool {
+	size := min(max(rate*uplinkProbeCost.Seconds(), minUplinkProbeSize), maxUplinkProbeSize)
+	seconds := min(size/max(rate*spareUplinkFactor, 1), ProbeTimeout.Seconds())
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds*float64(time.Second)))
+	defer cancel()
+	_, _ = peer.Do(ctx, c.client, peer.Request{Node: node, Path: UplinkProbePath, Body: bytes.NewReader(make([]byte, int(size)))})
+	return ctx.Err() == nil
+}
+
+// ServeUplinkProbe discards the body of a probe.
+func ServeUplinkProbe(w http.ResponseWriter, r *http.Request) error {
+	body := NewCopyRequestBody(w, r, ProbeTimeout)
+	defer body.Finish(w)
+	_, err := io.Copy(io.Discard, io.LimitReader(body, maxUplinkProbeSize))
+	return err
+}
