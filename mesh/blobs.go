@@ -49,7 +49,9 @@ type BlobsConfig struct {
 	// FindPulledImage, if set, returns the image that a client is pulling when it requests a layer of repo. Nodes that
 	// pull one image together then plan its layers as a whole.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
-	Log             *slog.Logger
+	// HasOlderNodes, if set, reports whether a member may run a version before 0.7.0, which knows no plans.
+	HasOlderNodes func() bool
+	Log           *slog.Logger
 
 	// The remaining fields configure Reconcile, which does nothing without Names.
 	Names      Names

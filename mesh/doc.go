@@ -63,6 +63,7 @@
 //	                zones if there are two (ring.Owners)
 //	zone head       first live owner in the zone, else its      assigns each node's neighbour in the chain, and fetches the
 //	                first live node by hash (ring.Head)         blob into the zone
+//	planner         first live node of the zone, by hash        orders the nodes that pull an image, for all its layers
 //	gateway         the same node as the zone head              the head's name in metrics and package ring, when asked to fetch
 //	keeper          first in the order of zone heads that is    keeps a copy of a blob that its zone pins
 //	                not drained or out (ring.Keepers)           (as many nodes as the pin has copies)

@@ -33,13 +33,18 @@ func pullAll(t *testing.T, peers []*peer, content []byte) *sync.WaitGroup {
 	return wg
 }
 
+// isReport reports whether r is the report of a download, to its planner or its zone head.
+func isReport(r *http.Request) bool {
+	return strings.HasSuffix(r.URL.Path, "/plan") || strings.HasSuffix(r.URL.Path, "/line")
+}
+
 // holdBytesUntil holds back the bytes that p sends until as many steps were
 // reported to it: so all ask at the same moment.
 func (p *peer) holdBytesUntil(steps int64) {
 	named := make(chan struct{})
 	var reports atomic.Int64
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		step := strings.HasSuffix(r.URL.Path, "/line")
+		step := isReport(r)
 		if !step {
 			select {
 			case <-named:
@@ -307,7 +312,7 @@ func TestStrangeHead(t *testing.T) {
 			content := bytesOf(15, 100<<10)
 			head.hold(t, content)
 			head.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if strings.HasSuffix(r.URL.Path, "/line") {
+				if isReport(r) {
 					answer(w, r)
 					return
 				}
@@ -329,7 +334,7 @@ func (p *peer) watchDoneReports() func(d digest.Digest) bool {
 	var isReported sync.Map
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		var report bytes.Buffer
-		if strings.HasSuffix(r.URL.Path, "/line") {
+		if isReport(r) {
 			r.Body = io.NopCloser(io.TeeReader(r.Body, &report))
 		}
 		next.ServeHTTP(w, r)
@@ -338,7 +343,7 @@ func (p *peer) watchDoneReports() func(d digest.Digest) bool {
 		}
 	})
 	return func(d digest.Digest) bool {
-		_, ok := isReported.Load("/blobs/" + d.String() + "/line")
+		_, ok := isReported.Load("/blobs/" + d.String() + "/plan")
 		return ok
 	}
 }

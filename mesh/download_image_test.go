@@ -18,26 +18,35 @@ import (
 
 const imageLayerSize = 256 << 10
 
-// imageCluster is a cluster whose clients pull one image of four layers. Its first node owns them.
+// imageCluster is a cluster whose clients pull one image. Its first node owns them.
 type imageCluster struct {
 	*cluster
 	layers [][]byte
 }
 
-func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageCluster {
-	return newImageClusterWithFullDisks(t, cacheSize, nil, zones...)
+type imageSpec struct {
+	layers        int
+	cacheSize     int64
+	fullDisks     []int
+	hasOlderNodes bool
 }
 
-func newImageClusterWithFullDisks(t *testing.T, cacheSize int64, full []int, zones ...string) *imageCluster {
+// newImageCluster returns a cluster with an image of four layers.
+func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageCluster {
+	return startImageCluster(t, imageSpec{layers: 4, cacheSize: cacheSize}, zones...)
+}
+
+func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageCluster {
 	c := &imageCluster{}
 	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{Digest: digest.FromString("config")}}}
-	for i := range uint64(4) {
+	for i := range uint64(spec.layers) {
 		layer := bytesOf(70+i, imageLayerSize)
 		c.layers = append(c.layers, layer)
 		image.Blobs = append(image.Blobs, oci.Descriptor{Digest: digest.FromBytes(layer), Size: imageLayerSize})
 	}
-	c.cluster = newCluster(t, option{replicas: 1, full: full, config: func(cfg *mesh.BlobsConfig) {
-		cfg.CacheSize = cacheSize
+	c.cluster = newCluster(t, option{replicas: 1, full: spec.fullDisks, config: func(cfg *mesh.BlobsConfig) {
+		cfg.CacheSize = spec.cacheSize
+		cfg.HasOlderNodes = func() bool { return spec.hasOlderNodes }
 		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
 	}}, zones...)
 	for _, layer := range c.layers {
@@ -77,26 +86,29 @@ func (c *imageCluster) listHeldLayers(p *peer) string {
 func TestReadAhead(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name      string
-		zones     []string
-		cacheSize int64
-		pullers   int
-		want      string // the layers at each puller, whose client has requested only layer 1
+		name        string
+		zones       []string
+		cacheSize   int64
+		pullers     int
+		least, most string // the layers at each puller, whose client has requested only the layers 1 and 2
 	}{
-		{"a crowd gets the later layers", []string{"a", "-a", "-a", "-a"}, 0, 3, "123"},
-		{"a lone client gets what it asks for", []string{"a", "-a", "-a", "-a"}, 0, 1, "1"},
-		{"nothing crosses a link unasked", []string{"a", "-b", "-b", "-b"}, 0, 3, "1"},
-		{"nothing that the cache cannot hold", []string{"a", "-a", "-a", "-a"}, imageLayerSize, 3, "1"},
+		{"a crowd gets the next layers", []string{"a", "-a", "-a", "-a"}, 0, 3, "123", "12345"},
+		{"a lone client gets what it asks for", []string{"a", "-a", "-a", "-a"}, 0, 1, "12", "12"},
+		{"nothing crosses a link unasked", []string{"a", "-b", "-b", "-b"}, 0, 3, "12", "12"},
+		{"nothing that the cache cannot hold", []string{"a", "-a", "-a", "-a"}, imageLayerSize, 3, "12", "12"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
 			simnet.RunSimulated(t, func(t *testing.T) {
-				c := newImageCluster(t, row.cacheSize, row.zones...)
+				c := startImageCluster(t, imageSpec{layers: 8, cacheSize: row.cacheSize}, row.zones...)
+				for _, p := range c.nodes {
+					simnet.Of(t).Host(p.id).SetBandwidth(4*slowImageRate, 4*slowImageRate)
+				}
 				pullers := c.nodes[1:][:row.pullers]
-				c.pullLayers(pullers, 1)
+				c.pullLayers(pullers, 1, 2)
 				for _, p := range pullers {
-					if got := c.listHeldLayers(p); got != row.want {
-						t.Errorf("node %s holds the layers %q, want %q", p.id, got, row.want)
+					if got := c.listHeldLayers(p); !strings.HasPrefix(got, row.least) || !strings.HasPrefix(row.most, got) {
+						t.Errorf("node %s holds the layers %q, want from %q to %q", p.id, got, row.least, row.most)
 					}
 				}
 			})
@@ -137,7 +149,7 @@ func TestQueueWithFaultyNodes(t *testing.T) {
 	t.Parallel()
 	onQueue := func(c *imageCluster, answer http.HandlerFunc) {
 		c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if strings.HasSuffix(r.URL.Path, "/queue") {
+			if strings.HasSuffix(r.URL.Path, "/plan") {
 				next = answer
 			}
 			next.ServeHTTP(w, r)
@@ -148,10 +160,12 @@ func TestQueueWithFaultyNodes(t *testing.T) {
 		"the predecessor is silent": func(c *imageCluster) {
 			c.nodes[1].setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
 		},
-		"the predecessor skips layers":    func(*imageCluster) {},
-		"the head is of an older version": func(c *imageCluster) { onQueue(c, http.NotFound) },
-		"the head names a stranger": func(c *imageCluster) {
-			onQueue(c, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"place":7,"predecessors":["nobody"]}`) })
+		"the predecessor skips layers":       func(*imageCluster) {},
+		"the planner is of an older version": func(c *imageCluster) { onQueue(c, http.NotFound) },
+		"the planner names a stranger": func(c *imageCluster) {
+			onQueue(c, func(w http.ResponseWriter, _ *http.Request) {
+				fmt.Fprint(w, `{"place":7,"sources":[{"node":"nobody","layers":"Dw=="}],"inZone":"Dw=="}`)
+			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

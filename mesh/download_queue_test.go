@@ -1,9 +1,10 @@
 package mesh_test
 
 import (
+	"bytes"
+	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,70 +12,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
-
-// pullAsRing queues the nodes 1, 3, 0 and 2 in this order, so that the owner stands between the first and the last node. Each
-// link carries about one layer a second. pullAsRing returns when the first node first asked the last for each layer.
-func (c *imageCluster) pullAsRing(ofFirst, ofLast []int) (askedAfter map[digest.Digest]time.Duration) {
-	owner, first, last := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.evict(owner, c.layers[3])
-	last.hold(c.t, c.layers[3]) // only a node that lacks a layer joins the queue
-	for _, p := range c.nodes {
-		simnet.Of(c.t).Host(p.id).SetBandwidth(2e6, 2e6)
-	}
-	var mu sync.Mutex
-	askedAfter = map[digest.Digest]time.Duration{}
-	start := time.Now()
-	last.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		d := digest.Digest(strings.TrimPrefix(r.URL.Path, "/blobs/"))
-		mu.Lock()
-		if _, wasAsked := askedAfter[d]; !wasAsked && r.Header.Get("X-Caller") == first.id && r.Header.Get("Flotilla-Place") != "" {
-			askedAfter[d] = time.Since(start)
-		}
-		mu.Unlock()
-		next.ServeHTTP(w, r)
-	})
-	var pulling sync.WaitGroup
-	pulling.Go(func() { c.pullLayers([]*peer{first}, ofFirst...) })
-	time.Sleep(50 * time.Millisecond) // simulated
-	pulling.Go(func() { c.pullLayers(c.nodes[3:], 0) })
-	time.Sleep(50 * time.Millisecond)
-	pulling.Go(func() { c.pullLayers([]*peer{owner}, 3) })
-	time.Sleep(50 * time.Millisecond)
-	pulling.Go(func() { c.pullLayers([]*peer{last}, ofLast...) })
-	pulling.Wait()
-	return askedAfter
-}
-
-func TestQueueClosesToARing(t *testing.T) {
-	t.Parallel()
-	simnet.RunSimulated(t, func(t *testing.T) {
-		c := newImageCluster(t, 0, "a", "-a", "-a", "-a")
-		askedAfter := c.pullAsRing([]int{0, 1, 2}, []int{0, 1, 2})
-		for i, layer := range c.layers[:3] {
-			d := digest.FromBytes(layer)
-			// The head of a layer would move the first node too, but later.
-			if after, wasAsked := askedAfter[d]; !wasAsked || after > 1250*time.Millisecond {
-				t.Errorf("layer %d: the first node asked the last: %v, after %v", i, wasAsked, after)
-			}
-			if c.nodes[2].countResponses(http.MethodGet, d, http.StatusOK)+c.nodes[2].countResponses(http.MethodGet, d, http.StatusPartialContent) == 0 {
-				t.Errorf("layer %d: the last node sent nothing", i)
-			}
-		}
-	})
-}
-
-func TestRingIsGivenUpIfItsLastNodeSkipsLayers(t *testing.T) {
-	t.Parallel()
-	simnet.RunSimulated(t, func(t *testing.T) {
-		c := newImageCluster(t, imageLayerSize, "a", "-a", "-a", "-a") // too small a cache to read ahead
-		askedAfter := c.pullAsRing([]int{0, 1}, []int{2})
-		if len(askedAfter) != 1 {
-			t.Errorf("the first node waited for %d layers that the last does not download, want 1", len(askedAfter))
-		}
-	})
-}
 
 func TestNoWaitForAClientThatHasLeft(t *testing.T) {
 	t.Parallel()
@@ -92,7 +32,7 @@ func TestNoWaitForAClientThatHasLeft(t *testing.T) {
 func TestFullDiskStaysOutOfTheQueue(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		c := newImageClusterWithFullDisks(t, 0, []int{1}, "a", "-a", "-a")
+		c := startImageCluster(t, imageSpec{layers: 4, fullDisks: []int{1}}, "a", "-a", "-a")
 		var isAsked atomic.Bool
 		c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			isAsked.Store(true)
@@ -136,7 +76,7 @@ func TestPullAgainAfterEviction(t *testing.T) {
 		c := newImageCluster(t, 0, "a", "-a", "-a", "-a")
 		for _, p := range c.nodes[1:] {
 			c.pullLayers([]*peer{p}, 0, 1, 2, 3)
-			time.Sleep(time.Second) // simulated; the queue stays open
+			time.Sleep(time.Second) // simulated
 		}
 		for _, p := range c.nodes[1:] {
 			for _, layer := range c.layers {
@@ -154,5 +94,188 @@ func TestPullAgainAfterEviction(t *testing.T) {
 func (c *imageCluster) evict(p *peer, layer []byte) {
 	if isRemoved, err := p.store.Remove(digest.FromBytes(layer), time.Now().Add(24*time.Hour)); !isRemoved || err != nil {
 		c.t.Fatalf("node %s keeps a layer: %v", p.id, err)
+	}
+}
+
+// newSlowImageCluster returns a cluster in which five nodes pull an image of twelve layers, which takes a link
+// slowImageTime. Only the first node holds it.
+func newSlowImageCluster(t *testing.T, spec imageSpec) *imageCluster {
+	spec.layers = 12
+	c := startImageCluster(t, spec, "a", "-a", "-a", "-a", "-a", "-a")
+	for _, p := range c.nodes {
+		simnet.Of(t).Host(p.id).SetBandwidth(slowImageRate, slowImageRate)
+	}
+	return c
+}
+
+const (
+	slowImageTime = 12 * time.Second
+	slowImageRate = 8 * imageLayerSize // bits per second
+)
+
+// pullInTurn has each of peers request the layers three at a time, as a runtime does, 10 ms after the peer before it. It
+// returns the longest times until a client had the bottom layer, and all layers. The pull at victim does not count.
+func (c *imageCluster) pullInTurn(ctx context.Context, peers []*peer, victim *peer, order func(peer, i int) int) (bottom, all time.Duration) {
+	ctx, cancel := context.WithCancel(oci.WithRequestRepository(ctx, "app"))
+	var counted, uncounted sync.WaitGroup
+	var mu sync.Mutex
+	start := time.Now()
+	pullLayer := func(p *peer, i int) {
+		got, err := p.read(ctx, digest.FromBytes(c.layers[i]))
+		if p == victim || ctx.Err() != nil {
+			return
+		}
+		if err != nil || !bytes.Equal(got, c.layers[i]) {
+			c.t.Errorf("layer %d at node %s: %d bytes, %v", i, p.id, len(got), err)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if i == 0 {
+			bottom = time.Since(start)
+		}
+	}
+	for position, p := range peers {
+		group := &counted
+		if p == victim {
+			group = &uncounted
+		}
+		var requests atomic.Int64
+		for range 3 {
+			group.Go(func() {
+				for i := int(requests.Add(1)) - 1; i < len(c.layers) && ctx.Err() == nil; i = int(requests.Add(1)) - 1 {
+					pullLayer(p, order(position, i))
+				}
+			})
+		}
+		time.Sleep(10 * time.Millisecond) // simulated
+	}
+	counted.Wait()
+	all = time.Since(start)
+	cancel()
+	uncounted.Wait()
+	return bottom, all
+}
+
+func keepOrder(_, i int) int { return i }
+
+// countSentLayers returns what all nodes and the busiest node have sent once all downloads have ended, in layers.
+func (c *imageCluster) countSentLayers() (total, most float64) {
+	time.Sleep(time.Minute) // simulated
+	for _, p := range c.nodes {
+		sent := float64(p.blobs.Stats().BytesToPeers) / imageLayerSize
+		total += sent
+		most = max(most, sent)
+	}
+	return total, most
+}
+
+func TestQueueUsesEachLinkOnce(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		spec      imageSpec
+		order     func(peer, i int) int
+		maxBottom, maxAll time.Duration
+	}{
+		"in the manifest's order": {order: keepOrder, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
+		// containerd 2 lets the requests for all layers race for its three slots.
+		"each client in its own order": {order: func(peer, i int) int { return i * []int{1, 5, 7, 11}[peer%4] % 12 }, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
+		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newSlowImageCluster(t, row.spec)
+				bottom, all := c.pullInTurn(t.Context(), c.nodes[1:], nil, row.order)
+				_, most := c.countSentLayers()
+				if bottom > row.maxBottom || all > row.maxAll || most > 13 {
+					t.Errorf("the bottom layer took %v and all %v, and a node sent %.1f layers of 12", bottom, all, most)
+				}
+			})
+		})
+	}
+}
+
+// TestQueuePassesAFaultyNode sets the bandwidth of one node after two seconds. With a tenth of it, the nodes behind that one
+// would need two minutes.
+func TestQueuePassesAFaultyNode(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		victim           int
+		uplink, downlink float64
+	}{
+		"a slow first node":           {1, slowImageRate, slowImageRate / 10},
+		"a slow uplink":               {3, slowImageRate / 10, slowImageRate},
+		"a silent relay":              {3, 1, 1},
+		"a silent planner and origin": {0, 1, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newSlowImageCluster(t, imageSpec{})
+				for _, layer := range c.layers {
+					c.nodes[5].hold(t, layer)
+				}
+				victim := c.nodes[row.victim]
+				host := simnet.Of(t).Host(victim.id)
+				time.AfterFunc(2*time.Second, func() { host.SetBandwidth(row.uplink, row.downlink) })
+				defer host.SetBandwidth(slowImageRate, slowImageRate)
+				_, all := c.pullInTurn(t.Context(), c.nodes[1:5], victim, keepOrder)
+				if all > 2*slowImageTime {
+					t.Errorf("the others took %v", all)
+				}
+			})
+		})
+	}
+}
+
+func TestNodesDownloadOnlyWhatClientsWant(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		pull   func(c *imageCluster)
+		wanted float64 // layers, at all nodes together
+	}{
+		"two clients behind a balancer": {func(c *imageCluster) {
+			var clients sync.WaitGroup
+			for client := range 2 {
+				clients.Go(func() {
+					for i := range c.layers {
+						c.pullLayers([]*peer{c.nodes[1+(i+2*client)%5]}, i)
+					}
+				})
+			}
+			clients.Wait()
+		}, 24},
+		"the first file of an artifact, in turn": {func(c *imageCluster) {
+			for _, p := range c.nodes[1:] {
+				c.pullLayers([]*peer{p}, 0)
+			}
+		}, 5},
+		"all clients give up after three layers": {func(c *imageCluster) {
+			ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
+			defer cancel()
+			var clients sync.WaitGroup
+			for _, p := range c.nodes[1:] {
+				for _, layer := range c.layers[:3] {
+					clients.Go(func() {
+						if f, _, err := p.blobs.Open(oci.WithRequestRepository(ctx, "app"), digest.FromBytes(layer)); err == nil {
+							<-ctx.Done()
+							_ = f.Close()
+						}
+					})
+				}
+			}
+			clients.Wait()
+		}, 15},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newSlowImageCluster(t, imageSpec{})
+				row.pull(c)
+				if total, _ := c.countSentLayers(); total > 1.1*row.wanted {
+					t.Errorf("the nodes sent %.1f layers, and clients wanted %v", total, row.wanted)
+				}
+			})
+		})
 	}
 }

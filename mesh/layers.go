@@ -35,7 +35,8 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		Self: b.self, Peers: b.peers, Links: b.links, SilentZones: b.silentZones, Reconciler: b.reconciler,
 		Store: b.local, HasSparseCopies: b.has.sparseCopies, Sizes: completeNames(cfg.Names),
 		Upstreams: upstreams, HasUpstreams: b.has.upstreams,
-		FindPulledImage: cfg.FindPulledImage, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
+		FindPulledImage: cfg.FindPulledImage,
+		HasOlderNodes:   cfg.HasOlderNodes, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
 		Deltas: deltas.Config{
 			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local},
 			Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,

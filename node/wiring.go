@@ -25,6 +25,9 @@ import (
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
+// levelOfPlans is the feature level of the first version whose nodes pull by a plan.
+const levelOfPlans = metadata.LevelKeyless
+
 func (n *Node) openBlobs() (*mesh.Blobs, error) {
 	_, total, err := n.disk.Free()
 	if err != nil {
@@ -45,6 +48,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		IsUnreachable: n.links.IsUnreachable,
 
 		FindPulledImage: n.recentPulls.FindImage,
+		HasOlderNodes:   func() bool { return api.MeshLevel(n.catalog) < levelOfPlans },
 
 		Names:      catalogAdapter{n.catalog, n.members},
 		Pins:       n.prefetch,

@@ -3,6 +3,10 @@
 // is still downloading, and serves one child. Every link then carries the blob once,
 // however many nodes there are, and each further node adds only the latency of one hop.
 //
+// Clients' pulls of blobs that the zone holds follow the plans of mesh/internal/plan instead. This package serves blobs that
+// are entering the zone, background work, downloads whose plan has failed, and meshes with nodes before version 0.7.0. Only
+// such meshes use Queues, and only those nodes run speed trials.
+//
 //	queue.go        Queues: the order of the nodes that pull one image, for all its layers
 //	ledger.go       Ledger: the zone head's state of each chain
 //	parent.go       chooses and changes a node's parent

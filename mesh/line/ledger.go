@@ -40,6 +40,8 @@ type Step struct {
 	Done  bool   `json:"done,omitempty"`  // the node has the whole blob
 	Idle  bool   `json:"idle,omitempty"`  // the source outside the zone is alive, but is computing and sends nothing
 
+	IsPlanned bool `json:"planned,omitempty"` // the planner of an image has chosen From, so the head must not change it
+
 	Inflow     int64 `json:"inflow,omitempty"` // bytes per second of all the node's downloads; 0 if not measured yet
 	SharesLink bool  `json:"shares,omitempty"` // other downloads have run beside this one
 	FromIsSlow bool  `json:"slow,omitempty"`   // the head of another blob has found From slow; see Turn.Slow
@@ -163,6 +165,8 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 			f.fetchStarted = now
 		}
 		f.parent, t.Wait = t.From, f.isWaiting
+	case s.IsPlanned:
+		t.Delay = n.chooseReportDelay(f, now)
 	default:
 		n.updateLag(f, now)
 		t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now))

@@ -15,9 +15,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
-	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/line"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // maxNeighbourAttempts is how many neighbours from the zone head a node tries before it looks for a
@@ -35,23 +35,12 @@ const smallBlobSize = 1 << 20
 // chainRegistry holds this node's chain state: its running downloads, which other nodes can follow,
 // and the ledger of the chains for which it is the zone head.
 type chainRegistry struct {
-	ledger        *line.Ledger
-	relays        atomic.Int64                  // the streams that this node is sending to nodes behind it in chains
-	slowNeighbour atomic.Pointer[slowNeighbour] // the last one; may be nil
+	ledger *line.Ledger
+	relays atomic.Int64 // the streams that this node is sending to nodes behind it in chains
 
 	mu        sync.Mutex
 	downloads map[digest.Digest]*download // running downloads
 	added     chan struct{}               // closed and replaced whenever a download is added
-}
-
-// slowNeighbour is a node that this one has left in some chain, see line.Turn.Slow.
-type slowNeighbour struct {
-	node  string
-	until time.Time
-}
-
-func (s *slowNeighbour) is(node string, now time.Time) bool {
-	return s != nil && s.node == node && now.Before(s.until)
 }
 
 func newChainRegistry(self string) chainRegistry {
@@ -102,7 +91,9 @@ type chainPosition struct {
 	lastReport      time.Time
 	reportDelay     time.Duration // see line.Turn.Delay
 	isReporting     bool
-	referral        referral // the search for a better source in another zone
+	revision        int64                   // of the plan that has chosen it, see plan.Plan.Revision
+	cancelRequest   context.CancelCauseFunc // set while a request to a planned source waits for its answer
+	referral        referral                // the search for a better source in another zone
 }
 
 // localZoneHead returns the node that assigns neighbours in this zone's chain for d.
@@ -141,11 +132,13 @@ func (svc *Service) localProgress(d digest.Digest) line.Step {
 // into the zone.
 var errWaitForZone = errors.New("another node of the zone brings it in")
 
-// openFromNeighbour opens the blob at the neighbour that the zone head assigns, and asks for another
-// neighbour if that fails. An error means that no node in the chain is ahead of this one.
+// openFromNeighbour opens the blob at the neighbour that its plan names, else at the one that the zone head assigns. It asks
+// for another neighbour if that fails. An error means that no node in the chain is ahead of this one.
 func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCloser, error) {
 	dl.register(ctx, off)
-	dl.takeImagePlace(ctx)
+	if body, err := dl.openFromPlan(ctx, off); err == nil || errors.Is(err, errNoReader) {
+		return body, err
+	}
 	suspects := dl.svc.suspects.forBlob(dl.digest)
 	for range maxNeighbourAttempts {
 		head := dl.svc.self.ID
@@ -172,17 +165,13 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		isBehind := false
 		if suspects[node].IsZero() && dl.svc.isUsableSource(node, dl.svc.self.Zone) {
 			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
-			body, err := dl.openOnceAhead(ctx, q)
+			body, err := dl.openFromNode(ctx, q)
 			if err == nil {
 				return body, nil
 			}
 			isBehind = errors.Is(err, oci.ErrBlobUnknown)
 		}
-		dl.position.mu.Lock()
-		dl.position.neighbour = ""
-		dl.position.failedNeighbour = node
-		dl.position.neighbourBehind = isBehind
-		dl.position.mu.Unlock()
+		dl.position.noteFailedNeighbour(node, isBehind)
 		// A head that offers itself knows no better source in the zone. As a neighbour in a queue, it has not been asked yet.
 		if (node == head && !isPreassigned) || ctx.Err() != nil {
 			break
@@ -207,6 +196,9 @@ func (dl *download) publish(ctx context.Context, off int64) {
 	dl.svc.chains.added = make(chan struct{})
 	dl.svc.chains.mu.Unlock()
 	dl.position.offset.Store(off)
+	if p := dl.pull.Load(); p != nil {
+		backoff.Wake(p.updateDue) // a successor may be waiting for the layer
+	}
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
 	dl.position.requestID = oci.RequestID(ctx)
@@ -227,7 +219,6 @@ func (dl *download) register(ctx context.Context, off int64) {
 
 // unregister removes the download from the chainRegistry.
 func (dl *download) unregister() {
-	dl.svc.imagePulls.noteDownloadEnd(dl.digest)
 	dl.svc.chains.mu.Lock()
 	defer dl.svc.chains.mu.Unlock()
 	if dl.svc.chains.downloads[dl.digest] == dl {
@@ -300,11 +291,33 @@ func (p *chainPosition) forgetSource() {
 	p.source = ""
 }
 
-// progress returns the download's offset and its neighbour.
-func (p *chainPosition) progress() (at int64, from string) {
+// noteFailedNeighbour records that node has not served the blob, for the next request to the zone head.
+func (p *chainPosition) noteFailedNeighbour(node string, isBehind bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.offset.Load(), p.neighbour
+	p.neighbour = ""
+	p.failedNeighbour = node
+	p.neighbourBehind = isBehind
+}
+
+func (p *chainPosition) lastFailedNeighbour() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.failedNeighbour
+}
+
+func (p *chainPosition) setPendingRequest(revision int64, cancel context.CancelCauseFunc) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.revision = revision
+	p.cancelRequest = cancel
+}
+
+// currentStream returns nil while the download looks for a source.
+func (p *chainPosition) currentStream() *sourceStream {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.stream
 }
 
 // isBefore waits until the download's place is known, and reports whether it comes before place. The
@@ -338,15 +351,26 @@ func (svc *Service) sendProgressReport(ctx context.Context, head string, d diges
 func (svc *Service) answerProgressReport(d digest.Digest, s line.Step) line.Turn {
 	own := svc.localProgress(d)
 	if own.Done {
-		var owners []string
-		for _, n := range svc.self.Members.Ring().Owners(d) {
-			if n.ID != s.Node && svc.isUsableSource(n.ID, svc.self.Zone) {
-				owners = append(owners, n.ID)
-			}
-		}
-		svc.chains.ledger.AddOwners(d, owners, time.Now())
+		svc.chains.ledger.AddOwners(d, svc.listOtherOwners(d, s.Node), time.Now())
 	}
 	return svc.chains.ledger.Step(d, s, own, time.Now())
+}
+
+// listOtherOwners returns the live owners of d in this zone, except this node and the one that asks for d.
+func (svc *Service) listOtherOwners(d digest.Digest, requester string) (owners []string) {
+	for _, n := range svc.self.Members.Ring().Owners(d) {
+		if n.ID != requester && svc.isUsableSource(n.ID, svc.self.Zone) {
+			owners = append(owners, n.ID)
+		}
+	}
+	return owners
+}
+
+// omitOptionalHeaders shortens the answer to a report. This node's link usually feeds a chain, and the headers would be half
+// of each response.
+func omitOptionalHeaders(w http.ResponseWriter) {
+	w.Header()["Date"] = nil
+	w.Header()["Content-Type"] = nil
 }
 
 // serveProgressReport answers a progress report from a node that considers this one the zone head. The
@@ -371,9 +395,7 @@ func (svc *Service) serveProgressReport(w http.ResponseWriter, r *http.Request) 
 	if _, known := svc.self.Members.Ring().Node(s.From); !known {
 		s.From = ""
 	}
-	// The head's link usually feeds the chain, and these headers would be half of each response.
-	w.Header()["Date"] = nil
-	w.Header()["Content-Type"] = nil
+	omitOptionalHeaders(w)
 	_ = json.NewEncoder(w).Encode(svc.answerProgressReport(d, s)) // fails only if the peer has gone
 	return nil
 }
@@ -425,6 +447,8 @@ func (p *chainPosition) isReportDueLocked(now time.Time) bool {
 // reportProgressAsync reports the download's offset to the zone head in the background, at most four
 // times a second. The final report (done) is always sent. If the head or a referral names a better
 // source, the current stream is closed so that the download switches.
+//
+// The head does not move a download that follows a plan. It needs its reports only to refer nodes of other zones.
 func (dl *download) reportProgressAsync(done bool) {
 	p := &dl.position
 	p.mu.Lock()
@@ -433,19 +457,23 @@ func (dl *download) reportProgressAsync(done bool) {
 	if p.place == 0 || (!done && !p.isReportDueLocked(now)) {
 		return
 	}
-	p.isReporting = true
 	p.lastReport = now
+	isPlanned := dl.followsPlan.Load()
+	if isPlanned && !dl.svc.self.HasOtherZones() {
+		return
+	}
+	p.isReporting = true
 	step := line.Step{
 		Node: dl.svc.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
 		Inflow: dl.svc.inbound.all.RateOver(inflowSeconds, now), SharesLink: dl.sharesLink.Load(),
-		FromIsSlow: dl.svc.chains.slowNeighbour.Load().is(p.neighbour, now),
+		IsPlanned: isPlanned,
 	}
 	source := p.source
 	referralDue := p.referral.tryStartRequest(now)
 	dl.svc.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
-		t := dl.reportToZoneHead(ctx, step)
-		if t.Slow != "" {
-			dl.svc.chains.slowNeighbour.Store(&slowNeighbour{node: t.Slow, until: time.Now().Add(line.SlowTTL)})
+		t, err := dl.svc.sendProgressReport(ctx, dl.svc.localZoneHead(dl.digest), dl.digest, step)
+		if err != nil {
+			dl.svc.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 		}
 		neighbour, referred := t.From, ""
 		if neighbour == "" && referralDue {
@@ -459,7 +487,7 @@ func (dl *download) reportProgressAsync(done bool) {
 			p.lastToldToStay = time.Now()
 		}
 		switch {
-		case p.stream == nil:
+		case p.stream == nil, dl.followsPlan.Load():
 			return
 		case neighbour != p.neighbour && dl.svc.isUsableSource(neighbour, dl.svc.self.Zone):
 			p.nextNeighbour = neighbour
@@ -470,39 +498,4 @@ func (dl *download) reportProgressAsync(done bool) {
 		}
 		_ = p.stream.Body.Close() // the store then calls Next, which opens the new source
 	})
-}
-
-// reportToZoneHead sends a progress report to the zone head. If the head asks for a speed
-// measurement of another node, it also reports the result of that.
-func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.Turn {
-	head := dl.svc.localZoneHead(dl.digest)
-	t, err := dl.svc.sendProgressReport(ctx, head, dl.digest, step)
-	if err == nil && t.Try != "" {
-		step.Tried, step.Speed = t.Try, dl.measureSourceSpeed(ctx, t.Try, step.At)
-		step.At, step.From = dl.position.progress()
-		t, err = dl.svc.sendProgressReport(ctx, head, dl.digest, step)
-	}
-	if err != nil {
-		dl.svc.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
-	}
-	return t
-}
-
-// measureSourceSpeed fetches a small range from node, for at most a second, and returns the speed in
-// bytes per second. It returns 0 on failure.
-func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int64) float64 {
-	if !dl.svc.isUsableSource(node, dl.svc.self.Zone) || dl.CurrentCause() != link.CausePull {
-		return 0
-	}
-	ctx, cancel := context.WithTimeout(ctx, 4*line.StepEvery)
-	defer cancel()
-	begun := time.Now()
-	body, _, err := dl.svc.requestBlob(ctx, http.MethodGet,
-		blobRequest{node: node, digest: dl.digest, off: off, end: off + line.TrialBytes, cause: link.CausePull})
-	if err != nil {
-		return 0
-	}
-	defer func() { _ = body.Close() }()
-	got, _ := io.Copy(io.Discard, io.LimitReader(body, line.TrialBytes)) // an older node may ignore the end of the range
-	return float64(got) / time.Since(begun).Seconds()
 }

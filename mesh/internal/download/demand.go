@@ -96,6 +96,7 @@ func (t *demandTable) setPeerPriority(d digest.Digest, peer string, priority sch
 
 // demandSummary is the interest in a blob at one moment.
 type demandSummary struct {
+	waiting      int // the demands that are no background work
 	wants        []schedule.Want
 	importers    []Importer
 	whole        schedule.Priority
@@ -120,6 +121,9 @@ func (t *demandTable) summarize(d digest.Digest) demandSummary {
 	}
 	for _, one := range all.list {
 		sum.hasClient, sum.mustStore = sum.hasClient || one.priority > schedule.Background, sum.mustStore || !one.isReader
+		if one.priority > schedule.Background {
+			sum.waiting++
+		}
 		if one.ranges == nil {
 			sum.whole = max(sum.whole, one.priority)
 		}

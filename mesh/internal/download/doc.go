@@ -22,14 +22,21 @@
 //	demand.go           who waits for which bytes of a blob
 //	interest.go         the entries of the mirror's jobs in that table
 //	priority.go         what no client waits for is background work
-//	image.go            the images that clients are pulling; starts their later layers in a crowd
 //	transfers.go        the streams that are arriving
+//
+// Pulls by many nodes, which package plan decides:
+//
+//	pull.go             this node's part in the queue of an image or a lone blob
+//	pull_window.go      reads ahead; lets clients and the successor wait for a layer's turn
+//	pull_source.go      reads from the planned source, and moves to another
+//	pull_report.go      reports to the planner; speed trials
+//	planner.go          answers such reports; finds the holders of an image
+//	planner_older.go    the queue while the mesh has nodes of older versions
 //
 // Where the bytes come from:
 //
 //	download.go         tries one source after another; proves a miss
 //	chain.go            reads from a neighbour; reports progress to the zone head
-//	queue.go            one neighbour for all layers of an image; closes its queue to a ring
 //	source.go           the stream from one source; when to tolerate its silence
 //	failover.go         leaves a source whose zone has vanished; ends when all holders are down
 //	referral.go         switches to a less busy source in another zone
@@ -51,9 +58,11 @@
 // # The chain
 //
 // Nodes of a zone that want the same blob at the same time form a chain. Each reads the growing copy
-// of one neighbour, and serves one other node. The zone head for the blob assigns the neighbours,
-// using package line. The other nodes report their progress to the head: when they need a source,
-// then up to four times a second, and when they finish, unless the blob is small. If the head runs an
+// of one neighbour, and serves one other node.
+//
+// If the zone has a copy and clients pull it, a planner assigns the neighbours, see "Pulls". Otherwise, and if a plan
+// fails, the zone head of the blob does, using package line. The other nodes report their progress to the head: when they
+// need a source, then up to four times a second, and when they finish, unless the blob is small. If the head runs an
 // older version without chains, a node goes to the blob's sources directly.
 //
 // If a neighbour dies, denies having the blob or stalls, the download continues at the same offset
@@ -66,18 +75,14 @@
 // once. A repair is throttled to the repair rate until a client waits for the blob, on that node or
 // further down the chain. It then asks its own source, which may be another repair, for full speed.
 //
-// # Images
+// # Pulls
 //
-// Chains that are planned singly overload some links: a client requests a few layers at a time and gets those that
-// its node owns at once, so an owner sends an early layer beside all that it relays. And TCP shares a link unevenly
-// among streams with different ends. So the nodes that pull one image join a queue at the zone head of its manifest.
-// Each takes every layer from its predecessor, with one place for all chains, and starts all layers at once. A link
-// then has one receiver, and is busy while its sender has any byte that the receiver lacks.
+// Chains that are planned singly overload some links, because no head sees the other layers. So the nodes that pull one
+// image have one planner, and one place for all its chains. A node that pulls alone gets only a place, and asks the heads.
 //
-// An owner in the queue sends the layer from its disk. The first node gets each layer from that layer's head. If all
-// nodes have arrived within a second, it switches to the last node, so that no head feeds two: the queue is a ring.
-// Only a layer that no node of the ring holds keeps coming from its head.
-// A neighbour that refuses, fails or is slow is replaced by the layer's head, as in any chain.
+// A link that pauses never makes up for it, and delays all nodes behind it. So a node requests a few layers before its
+// client does, and its predecessor keeps such a request waiting until it starts that layer itself. If a client has to wait
+// for some seconds, the layer becomes overdue, and the whole queue starts it.
 //
 // # Ranges
 //
@@ -113,7 +118,8 @@
 // bytes, and therefore no node in the cycle has any. Then none of the waits began by rule 1, and
 // around the cycle each place comes before the previous one, which is impossible in a total order.
 //
-// The first node of a ring follows the last by rule 1, and only polls until then, for a limited time.
+// A node that has moved follows its new source by rule 1, and only polls until then. That, and each wait for a layer's
+// turn, has a timeout.
 //
 // A fetch of a range is outside these rules. It goes to a complete copy, or to the source that the download
 // found by the rules. A node refuses to wait for its own source, and every fetch has a timeout.

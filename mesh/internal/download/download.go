@@ -54,7 +54,10 @@ type download struct {
 	position chainPosition // position in the zone's chain
 	delta    deltaState
 
-	ringNeighbour string // the last node of the image's ring, once the download has decided to switch to it
+	pull            atomic.Pointer[pull] // nil unless the download has a plan, or waits for one
+	followsPlan     atomic.Bool          // the planner has chosen the current source
+	hasLeftPlan     atomic.Bool          // the plan has failed, so only the zone head chooses further sources
+	plannedFailures int                  // see maxPlannedFailures
 
 	startsPartial bool                         // the first reader wants only ranges, so the download begins with a probe
 	requestEnd    int64                        // if not 0, the next request asks only for the bytes up to here
@@ -133,6 +136,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 		switch {
 		case err == nil:
 			return body, dl.size, nil
+		case errors.Is(err, errNoReader):
+			return nil, 0, err
 		case dl.isImport():
 			return nil, 0, dl.upstreamErr
 		}
@@ -190,7 +195,7 @@ var errNoSource = errors.New("no node serves it")
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if dl.storesCopy() {
 		body, err := dl.openFromNeighbour(ctx, off)
-		if err == nil || (errors.Is(err, errWaitForZone) && dl.size >= 0) {
+		if err == nil || errors.Is(err, errNoReader) || (errors.Is(err, errWaitForZone) && dl.size >= 0) {
 			return body, err
 		}
 	}
@@ -421,6 +426,9 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 
 // Stored implements Sender.
 func (dl *download) Stored(size int64) {
+	if p := dl.pull.Load(); p != nil {
+		p.noteStored(p.indexes[dl.digest], size)
+	}
 	if dl.kind != forRepair && dl.kind != forPush {
 		dl.svc.reconciler.RecordCacheGrowth(size)
 	}

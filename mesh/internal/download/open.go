@@ -23,7 +23,7 @@ import (
 //     complete it (refuseIfNoLiveHolder).
 //  3. A new download, which the store writes and the reader follows. The store calls download.Next
 //     for a source, and again with the offset reached whenever one fails. The order is:
-//     a. the neighbour that the zone head assigns (openFromNeighbour);
+//     a. the neighbour that the pull's plan names, else one that the zone head assigns (openFromNeighbour);
 //     b. the node that another zone referred this one to;
 //     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
 //     d. all other live members, several at once, and then those that seem down or silent;
@@ -40,6 +40,9 @@ func (svc *Service) Open(ctx context.Context, d digest.Digest, read oci.Read) (i
 	if read.Partial != nil {
 		svc.reconciler.NoteRangeRead(d, read.Partial.Size)
 	}
+	if joinsQueue(read) {
+		svc.pulls.findByLayer(d).noteRequest(d)
+	}
 	return svc.openLocalOrRemote(ctx, d, read, svc.openDownload, svc.openProxied)
 }
 
@@ -52,8 +55,14 @@ func (svc *Service) openDownload(ctx context.Context, d digest.Digest, read oci.
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
 	want := newClientDemand(read)
-	remove := svc.demands.add(d, want)
-	open := func() (io.ReadSeekCloser, int64, error) { return svc.downloadForClient(ctx, d, read, want) }
+	image := svc.joinImagePull(d, read)
+	release := image.admitRequest(ctx, d)
+	removeDemand := svc.demands.add(d, want)
+	remove := func() {
+		removeDemand()
+		release()
+	}
+	open := func() (io.ReadSeekCloser, int64, error) { return svc.downloadForClient(ctx, d, read, image) }
 	if f, size, err = open(); errors.Is(err, errNoReader) {
 		f, size, err = open()
 	}
@@ -64,14 +73,12 @@ func (svc *Service) openDownload(ctx context.Context, d digest.Digest, read oci.
 	return svc.holdDemand(f, size, d, want, remove, open), size, nil
 }
 
-// downloadForClient joins or starts a download of d, or passes the blob through if it does not fit.
-func (svc *Service) downloadForClient(ctx context.Context, d digest.Digest, read oci.Read, want *demand) (io.ReadSeekCloser, int64, error) {
-	why := purpose{kind: forClient, read: read}
-	if joinsQueue(read) {
-		why.image = svc.joinImagePull(read.Repository, d)
-	}
-	f, size, err := svc.local.FillFrom(ctx, d, svc.newDownload(d, why))
-	if want.ranges == nil {
+// downloadForClient joins or starts a download of d, or passes the blob through if it does not fit. image may be nil.
+func (svc *Service) downloadForClient(ctx context.Context, d digest.Digest, read oci.Read, image *pull) (io.ReadSeekCloser, int64, error) {
+	dl := svc.newDownload(d, purpose{kind: forClient, read: read})
+	dl.pull.Store(image)
+	f, size, err := svc.local.FillFrom(ctx, d, dl)
+	if read.Partial == nil {
 		svc.unthrottle(d)
 	}
 	if errors.Is(err, oci.ErrDiskFull) {

@@ -21,6 +21,7 @@ func (svc *Service) Routes() map[string]func(http.ResponseWriter, *http.Request)
 	return map[string]func(http.ResponseWriter, *http.Request) error{
 		"GET /blobs/{digest}":           svc.serveBlob, // also matches HEAD
 		"POST /blobs/{digest}/line":     svc.serveProgressReport,
+		"POST /blobs/{digest}/plan":     svc.serveReport,
 		"POST /blobs/{digest}/queue":    svc.serveQueueJoin,
 		"POST /blobs/{digest}/ring":     svc.serveQueueClose,
 		"POST /blobs/{digest}/check":    svc.serveSizeCheck,
@@ -60,7 +61,7 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	} else if r.Method == http.MethodGet {
 		// Bytes that wait for the verification cross the hops of a chain one after another. The next node verifies the
 		// blob too, so only the last byte waits.
-		if q.place > 0 && size > smallBlobSize {
+		if q.place > 0 {
 			growing.AllowRanges()
 		}
 		f = svc.holdDemand(f, size, q.digest, want, svc.demands.add(q.digest, want), nil) // the peer asks again by itself

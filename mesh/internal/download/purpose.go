@@ -22,7 +22,6 @@ const (
 type purpose struct {
 	kind  purposeKind
 	read  oci.Read
-	image *imagePull // the pull that the blob belongs to; may be nil
 	cause link.Cause // of a repair; the default is link.CauseRepair
 
 	skipsZoneHead bool // this node was itself asked as the head, or must leave no copy there

@@ -129,10 +129,11 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	dl := f.dl
 	now := time.Now()
 	demands := f.readDemands(now)
+	isInChain := dl.svc.chains.relays.Load() > 0 || dl.isInCrowd()
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,
-		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: dl.svc.chains.relays.Load() > 0,
+		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: isInChain,
 	}
 	stream, route := f.stream, f.route
 	state.Offset = state.Present.RunAt(0)

@@ -11,8 +11,10 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
+	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
 // Config holds the dependencies and settings of a Service.
@@ -32,6 +34,7 @@ type Config struct {
 
 	// mesh.BlobsConfig describes the remaining fields.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
+	HasOlderNodes   func() bool
 	AlwaysDeltas    bool
 	RepairRate      int64
 }
@@ -51,12 +54,15 @@ type Service struct {
 	sizes           reconcile.SizeReader
 	upstreams       Upstreams
 	hasUpstreams    bool
+	hasOlderNodes   func() bool
 	alwaysDeltas    bool
 	started         time.Time
 	buffers         sync.Pool // of *[peers.CopyBufferSize]byte
 
 	chains        chainRegistry
-	imagePulls    imagePulls
+	pulls         pullTable
+	planner       plan.Planner
+	tickets       line.Queues // for nodes of older versions
 	demands       demandTable
 	inbound       inboundTransfers
 	history       schedule.History
@@ -77,10 +83,14 @@ func New(cfg Config) *Service {
 		started:       time.Now(),
 		buffers:       sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 		chains:        newChainRegistry(cfg.Self.ID),
-		imagePulls:    newImagePulls(cfg.FindPulledImage),
+		pulls:         pullTable{findImage: cfg.FindPulledImage},
+		hasOlderNodes: cfg.HasOlderNodes,
 		rangeSlots:    newRangeSlots(),
 		verifiedSizes: newVerifiedSizes(),
 		repairLimiter: newRepairLimiter(cfg.RepairRate),
+	}
+	if svc.hasOlderNodes == nil {
+		svc.hasOlderNodes = func() bool { return false }
 	}
 	cfg.Deltas.Transport = deltaTransport{svc}
 	svc.deltas = deltas.New(cfg.Deltas)

@@ -92,9 +92,6 @@ func (src *sourceStream) isIdleButAlive() bool {
 }
 
 func (src *sourceStream) Read(p []byte) (int, error) {
-	if src.dl.switchToRing(src.node) {
-		return 0, errRingClosed
-	}
 	n, err := src.Body.Read(p)
 	if n > 0 {
 		now := time.Now()
@@ -102,6 +99,7 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 		src.hasDelivered.Store(true)
 		src.meter.Add(n, now)
 		src.dl.svc.inbound.all.Add(n, now)
+		src.dl.svc.inbound.total.Add(int64(n))
 		if src.isRemote {
 			src.dl.svc.inbound.remote.Add(n, now)
 		}

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -16,6 +17,7 @@ import (
 type inboundTransfers struct {
 	remote linkqueue.Meter // rate of all streams from outside the zone
 	all    linkqueue.Meter // rate of all streams
+	total  atomic.Int64    // bytes of all streams
 
 	mu     sync.Mutex
 	active map[*sourceStream]struct{} // at most one stream per download
@@ -51,6 +53,38 @@ func (in *inboundTransfers) remove(src *sourceStream) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	delete(in.active, src)
+}
+
+// inflowWindow is the least time over which an inflowMeter measures. It is a little less than two of its usual intervals.
+const inflowWindow = 450 * time.Millisecond
+
+// inflowMeter measures how fast a node receives while it has a stream. The zero value is ready to use.
+type inflowMeter struct{ samples []inflowSample }
+
+type inflowSample struct {
+	at    time.Time
+	total int64
+}
+
+// measure takes a sample, and returns a value for plan.Report.Inflow.
+func (m *inflowMeter) measure(in *inboundTransfers, now time.Time) int64 {
+	in.mu.Lock()
+	hasStream := len(in.active) > 0
+	in.mu.Unlock()
+	if !hasStream {
+		m.samples = nil
+		return 0
+	}
+	total := in.total.Load()
+	m.samples = append(m.samples, inflowSample{at: now, total: total})
+	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= inflowWindow {
+		m.samples = m.samples[1:]
+	}
+	elapsed := now.Sub(m.samples[0].at)
+	if elapsed < inflowWindow {
+		return 0
+	}
+	return max(1, int64(float64(total-m.samples[0].total)/elapsed.Seconds()))
 }
 
 // Transfers returns the transfers that this node is receiving, in no order.

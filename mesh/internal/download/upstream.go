@@ -81,7 +81,7 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
-	if err == nil || !dl.svc.hasUpstreams {
+	if err == nil || errors.Is(err, errNoReader) || !dl.svc.hasUpstreams {
 		return body, err
 	}
 	return dl.openUpstream(ctx, off)

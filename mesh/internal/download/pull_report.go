@@ -1,0 +1,200 @@
+package download
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
+)
+
+const (
+	// maxPlannerAttempts is how many planners one report is sent to.
+	maxPlannerAttempts = 2
+	// maxUnaskedLayers is the longest list of layers that a node sends before the planner says that it needs it.
+	maxUnaskedLayers = 16
+	// minTrialBytes is the least size of a trial. It outlasts a connection's first round trips.
+	minTrialBytes = 64 << 10
+	// sampleTimeout bounds each sample of a trial.
+	sampleTimeout = 400 * time.Millisecond
+)
+
+// sendReports keeps the planner informed until the pull is over. A node that is starved reports often, so that it soon
+// learns of a new source.
+func (p *pull) sendReports(ctx context.Context) {
+	var meter inflowMeter
+	tick := time.NewTicker(plan.ReportInterval)
+	defer tick.Stop()
+	for reportedAt := time.Now(); ; {
+		isDue := false
+		select {
+		case <-tick.C:
+		case <-p.reportDue:
+			isDue = true
+		case <-ctx.Done():
+			return
+		}
+		now := time.Now()
+		inflow := meter.measure(&p.svc.inbound, now)
+		p.setInflow(inflow)
+		p.mu.Lock()
+		current := p.plan
+		isSmall := p.isLoneBlob() && p.window.Layers[0].Size <= smallBlobSize
+		p.mu.Unlock()
+		if p.hasFinished() {
+			if !isSmall {
+				p.sendReport(ctx, plan.Report{IsDone: true})
+			}
+			return
+		}
+		isDue = isDue || current.IsStarving(inflow) || now.Sub(reportedAt) >= current.Delay-plan.ReportInterval/2
+		if isDue && !isSmall {
+			reportedAt = now
+			if trial := p.sendReport(ctx, plan.Report{}).Trial; trial.Node != "" {
+				speed := p.runTrial(ctx, trial, inflow)
+				p.setInflow(max(inflow, meter.measure(&p.svc.inbound, time.Now()))) // a stall may have ended meanwhile
+				p.sendReport(ctx, plan.Report{TrialSpeed: speed})
+			}
+		}
+	}
+}
+
+func (p *pull) setInflow(inflow int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.inflow = inflow
+}
+
+// sendReport completes r with the state of the pull, and sends it. It adopts and returns the answer.
+func (p *pull) sendReport(ctx context.Context, r plan.Report) plan.Plan {
+	p.reporting.Lock()
+	defer p.reporting.Unlock()
+	return p.exchangeReport(ctx, r)
+}
+
+// reportFailure tells the planner of a source that has failed, unless the plan has replaced it already.
+func (p *pull) reportFailure(ctx context.Context, failure plan.Failure) {
+	p.reporting.Lock()
+	defer p.reporting.Unlock()
+	if p.currentPlan().FindSource(failure.Layer) == failure.Node {
+		p.exchangeReport(ctx, plan.Report{Failure: failure})
+	}
+}
+
+// exchangeReport is sendReport for a caller that holds p.reporting.
+func (p *pull) exchangeReport(ctx context.Context, r plan.Report) plan.Plan {
+	p.describeState(&r)
+	if r.Place == 0 && len(p.layers) <= maxUnaskedLayers {
+		r.Layers = p.layers
+	}
+	for range maxPlannerAttempts {
+		planner := p.choosePlanner()
+		answer, err := p.svc.requestPlan(ctx, planner, p.digest, r)
+		if err == nil && answer.NeedsLayers && !r.IsDone {
+			r.Layers = p.layers
+			answer, err = p.svc.requestPlan(ctx, planner, p.digest, r)
+		}
+		if err == nil {
+			if answer.Place > 0 {
+				p.setPlan(answer)
+			}
+			return answer
+		}
+		if ctx.Err() != nil {
+			break
+		}
+		p.svc.self.Log.Debug("the planner of a pull does not answer", "node", planner, "digest", p.digest, "error", err)
+		p.failedPlanners = append(p.failedPlanners, planner)
+	}
+	return plan.Plan{}
+}
+
+// choosePlanner returns the first live node in rank that has not failed this pull. The caller holds p.reporting.
+func (p *pull) choosePlanner() string {
+	key := imagePlannerKey
+	if p.isLoneBlob() {
+		key = p.digest
+	}
+	for _, n := range p.svc.self.Members.Ring().Head(key, p.svc.self.Zone) {
+		isLive := n.ID == p.svc.self.ID || p.svc.isUsableSource(n.ID, n.Zone)
+		if isLive && !slices.Contains(p.failedPlanners, n.ID) {
+			return n.ID
+		}
+	}
+	return p.svc.self.ID
+}
+
+// describeState fills in the fields that every report has.
+func (p *pull) describeState(r *plan.Report) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r.Place = p.plan.Place
+	r.Overdue = slices.Clone(p.overdue)
+	firstExpected := p.findFirstExpectedLocked(time.Now())
+	if p.isLoneBlob() || firstExpected < len(p.layers) { // behind a balancer, the sources also serve clients
+		r.Inflow = p.inflow
+	}
+	for i, layer := range p.window.Layers {
+		dl := p.findDownloadLocked(i)
+		switch {
+		case layer.IsHeld:
+			r.Held.Add(i)
+		case dl != nil || layer.IsRunning || i >= firstExpected:
+			r.Relayed.Add(i)
+		}
+		if dl == nil {
+			continue
+		}
+		if stream := dl.position.currentStream(); stream != nil {
+			offset := dl.position.offset.Load()
+			r.Streams = append(r.Streams, plan.Stream{Layer: i, Offset: offset, Left: stream.size - offset})
+		}
+	}
+}
+
+// runTrial returns the result of a plan.Trial. On a full link, a short sample settles it. A fast one is repeated with more
+// bytes, because a shaped link lets a burst pass at any speed.
+func (p *pull) runTrial(ctx context.Context, trial plan.Trial, inflow int64) int64 {
+	if trial.Layer < 0 || trial.Layer >= len(p.layers) || !p.svc.isUsableSource(trial.Node, p.svc.self.Zone) {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, plan.MaxTrialTime)
+	defer cancel()
+	_ = p.svc.peers.Ping(ctx, trial.Node) // connects; if it fails, so does the sample
+	size := max(minTrialBytes, inflow/32)
+	speed := p.measureSpeed(ctx, trial, size)
+	if float64(speed) > plan.MinTrialGain*float64(inflow) {
+		speed = p.measureSpeed(ctx, trial, 8*size)
+	}
+	return max(1, speed)
+}
+
+// measureSpeed reads up to size bytes of the trial's layer, and returns the bytes per second without the time to connect.
+func (p *pull) measureSpeed(ctx context.Context, trial plan.Trial, size int64) int64 {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	var received int64
+	var took time.Duration
+	for received < size {
+		var info sourceInfo
+		body, _, err := p.svc.requestBlob(ctx, http.MethodGet, blobRequest{
+			node: trial.Node, digest: p.layers[trial.Layer].Digest, end: size - received,
+			durableOnly: true, cause: link.CausePull, sourceInfo: &info,
+		})
+		if err != nil {
+			break
+		}
+		began := time.Now()
+		n, err := io.Copy(io.Discard, body)
+		_ = body.Close()
+		received += n
+		took += info.latency + time.Since(began)
+		if err != nil || n == 0 {
+			break
+		}
+	}
+	return int64(float64(received) / max(took, time.Millisecond).Seconds())
+}

@@ -1,0 +1,167 @@
+package plan
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// maxQueues bounds a Planner's memory. The queue that was used least recently is evicted.
+const maxQueues = 256
+
+// Planner holds the queues that one node plans. The zero value is ready to use, and is safe for concurrent use.
+type Planner struct {
+	mu     sync.Mutex
+	queues map[digest.Digest]*queue // by the digest of the manifest, or of the lone blob
+}
+
+// Survey is the search for the holders of an image. A node that pulls an image alone needs none.
+type Survey struct {
+	Layers []Layer
+	Done   chan struct{} // closed by Planner.EndSurvey
+
+	queue  *queue
+	isOver bool
+}
+
+// Record notes the report of a node. If it returns a survey, the caller should wait for its end before it calls Answer.
+// If the survey is new, the caller must also carry it out, with AddHolder and EndSurvey.
+func (p *Planner) Record(image digest.Digest, id string, r Report, now time.Time) (survey *Survey, isNew bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.findOrAddQueue(image, r, now)
+	if q == nil {
+		return nil, false
+	}
+	q.usedAt = now
+	q.dropStaleFacts(now)
+	n := q.findOrAddNode(id)
+	if n == nil {
+		return nil, false
+	}
+	q.recordReport(n, r, now)
+	if q.hasFailedOrigin() {
+		q.origins = q.chooseOrigins(p.findBusyNodes(q, now))
+	}
+	isLoneBlob := q.layers[0].Digest == image // its planner knows the holders without asking
+	isNew = q.survey == nil && (isLoneBlob || q.countActive() > 1)
+	if isNew {
+		q.survey = &Survey{Layers: q.layers, Done: make(chan struct{}), queue: q}
+	}
+	return q.survey, isNew
+}
+
+// findOrAddQueue returns nil if the image's layers are unknown.
+func (p *Planner) findOrAddQueue(image digest.Digest, r Report, now time.Time) *queue {
+	if q := p.queues[image]; q != nil {
+		return q
+	}
+	if len(r.Layers) == 0 || len(r.Layers) > MaxLayers {
+		return nil
+	}
+	p.makeRoom(now)
+	q := &queue{facts: facts{layers: r.Layers, origins: make([]string, len(r.Layers))}}
+	if r.Place > 0 {
+		q.rebuiltAt = now.Add(2 * ReportInterval)
+	}
+	p.queues[image] = q
+	return q
+}
+
+func (p *Planner) makeRoom(now time.Time) {
+	if p.queues == nil {
+		p.queues = map[digest.Digest]*queue{}
+	}
+	maps.DeleteFunc(p.queues, func(_ digest.Digest, q *queue) bool { return now.Sub(q.usedAt) >= QueueTTL })
+	if len(p.queues) < maxQueues {
+		return
+	}
+	var oldest digest.Digest
+	for image, q := range p.queues {
+		if oldest == "" || q.usedAt.Before(p.queues[oldest].usedAt) {
+			oldest = image
+		}
+	}
+	delete(p.queues, oldest)
+}
+
+// Answer returns the plan of a node whose report has been recorded.
+func (p *Planner) Answer(image digest.Digest, id string, now time.Time) Plan {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.queues[image]
+	if q == nil {
+		return Plan{NeedsLayers: true}
+	}
+	n := q.findNode(id)
+	if n == nil || !n.isActive {
+		return Plan{}
+	}
+	hasEarlierPlan := n.joinedAt.IsZero()
+	if hasEarlierPlan && now.Before(q.rebuiltAt) { // it would skip the predecessors that have not reported yet
+		return Plan{}
+	}
+	return q.makePlan(n, now)
+}
+
+// AddHolder records which layers a node holds. It ends the survey if that node is idle and has them all, and reports whether
+// the survey is over.
+func (p *Planner) AddHolder(s *Survey, id string, held LayerSet, now time.Time) (isOver bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(held) == 0 {
+		return s.isOver
+	}
+	n := s.queue.findOrAddNode(id)
+	if n == nil {
+		return s.isOver
+	}
+	n.held = held
+	hasAll := true
+	for layer := range s.Layers {
+		hasAll = hasAll && n.canSendWhole(layer)
+	}
+	if hasAll && !n.isSlow && !p.findBusyNodes(s.queue, now)[id] {
+		p.endSurveyLocked(s, now)
+	}
+	return s.isOver
+}
+
+// EndSurvey starts the queue at the best holders that are known. Later calls do nothing.
+func (p *Planner) EndSurvey(s *Survey, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.endSurveyLocked(s, now)
+}
+
+func (p *Planner) endSurveyLocked(s *Survey, now time.Time) {
+	if s.isOver {
+		return
+	}
+	s.isOver = true
+	s.queue.origins = s.queue.chooseOrigins(p.findBusyNodes(s.queue, now))
+	s.queue.moveDownloads(now) // the first node has begun alone, at the owners
+	close(s.Done)
+}
+
+// findBusyNodes returns the nodes whose links serve the crowd of another image.
+func (p *Planner) findBusyNodes(except *queue, now time.Time) map[string]bool {
+	isBusy := map[string]bool{}
+	for image, q := range p.queues {
+		isLoneBlob := q.layers[0].Digest == image // usually a config, whose end is not reported
+		if q == except || isLoneBlob || now.Sub(q.usedAt) >= reportTimeout || q.countActive() < 2 {
+			continue
+		}
+		for _, n := range q.members {
+			if n.isActive {
+				isBusy[n.id] = true
+			}
+		}
+		for _, origin := range q.origins {
+			isBusy[origin] = true
+		}
+	}
+	return isBusy
+}

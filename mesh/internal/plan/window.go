@@ -1,0 +1,131 @@
+package plan
+
+import "time"
+
+const (
+	// windowSize is the most layers that a node is ahead of its client. Docker and containerd request as many at once.
+	windowSize = 3
+	// maxReadyLayers is how many large layers must be running for a later one to wait, if its source could send it at once.
+	// Other layers need no such limit, because they arrive no sooner than at the predecessor.
+	maxReadyLayers = 2
+	// fullLinkShare is the part of Plan.Fastest below which a node's link has room for one more layer.
+	fullLinkShare = 0.8
+	// maxRunning bounds the downloads of one pull that a window adds to, whatever their sizes.
+	maxRunning = 32
+	// leadTime is how long before the end of a layer the next one starts, so that the link does not wait for a request.
+	leadTime = 500 * time.Millisecond
+	// tinyLayerSize is the size up to which a layer takes no room in the window.
+	tinyLayerSize = 32 << 10
+	// maxEmptyLayerSize is the size of a tar file without entries. Such a layer recurs within an image, so a request for
+	// it does not tell how far the client is.
+	maxEmptyLayerSize = 1024
+)
+
+// Window is the state of a pull at one node. Nodes in a queue download the layers in the manifest's order, whatever order
+// their clients choose. Each then wants the bytes that its predecessor is receiving, and a runtime can unpack early.
+type Window struct {
+	Layers       []LayerState
+	Requests     int // open requests of clients
+	PeakRequests int // the most that were open at once
+}
+
+// LayerState is a layer's part of a Window.
+type LayerState struct {
+	Size         int64
+	Left         int64 // bytes that have not arrived
+	IsHeld       bool
+	IsRunning    bool
+	WasStarted   bool
+	WasRequested bool
+}
+
+func (l LayerState) isUntouched() bool { return !l.IsHeld && !l.WasStarted }
+
+// span is the part of an image that a client has requested.
+type span struct {
+	first, last int
+	count       int  // of the requested layers
+	hasGap      bool // the client has passed over a layer that the node lacks
+	isAtBottom  bool // the node lacks no layer before first
+}
+
+func (w *Window) findSpan() span {
+	s := span{first: len(w.Layers), last: -1}
+	isAfterMissing := false
+	for i, layer := range w.Layers {
+		switch {
+		case layer.Size <= maxEmptyLayerSize:
+		case !layer.WasRequested:
+			isAfterMissing = isAfterMissing || !layer.IsHeld
+		default:
+			if s.count == 0 {
+				s.first = i
+				s.isAtBottom = !isAfterMissing
+			} else if isAfterMissing {
+				s.hasGap = true
+			}
+			s.last = i
+			s.count++
+			isAfterMissing = false
+		}
+	}
+	return s
+}
+
+// isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single ones.
+func (w *Window) isWholePull(s span) bool {
+	return w.PeakRequests >= windowSize || (s.count > 1 && !s.hasGap)
+}
+
+// FindFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A
+// runtime stores layers as a stack, so one that lacks a layer also lacks all later ones.
+func (w *Window) FindFirstExpected() int {
+	s := w.findSpan()
+	if w.isWholePull(s) || (s.isAtBottom && !s.hasGap) {
+		return s.first
+	}
+	return len(w.Layers)
+}
+
+// ChooseLayers returns the layers to start now, in order. inflow is in bytes per second. Only a client's request may bring a
+// layer into the zone, and nothing starts once the client has gone.
+func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
+	s := w.findSpan()
+	if !plan.IsCrowd || w.Requests == 0 || !w.isWholePull(s) {
+		return nil
+	}
+	lead := max(tinyLayerSize, int64(leadTime.Seconds()*float64(inflow)))
+	room := maxReadyLayers
+	if inflow > 0 && float64(inflow) < fullLinkShare*float64(plan.Fastest) {
+		room++
+	}
+	running := 0
+	ahead := 0
+	for i := s.first; i < len(w.Layers) && running < maxRunning; i++ {
+		layer := w.Layers[i]
+		isOwnDownload := layer.WasStarted || !layer.IsHeld
+		if i > s.last && isOwnDownload && layer.Size > tinyLayerSize {
+			ahead++
+		}
+		hasRoom := room > 0 || !plan.Ready.Has(i) || layer.Size <= tinyLayerSize
+		isDue := (hasRoom && ahead <= windowSize) || plan.Overdue.Has(i)
+		if isDue && layer.isUntouched() && plan.InZone.Has(i) {
+			chosen = append(chosen, i)
+			layer.IsRunning = true
+		}
+		if layer.IsRunning {
+			running++
+		}
+		if layer.IsRunning && layer.Left > lead {
+			room--
+		}
+	}
+	return chosen
+}
+
+// IsEarly reports whether a request for the layer should wait until ChooseLayers has returned it.
+func (w *Window) IsEarly(layer int, plan Plan) bool {
+	state := w.Layers[layer]
+	isWaiting := state.isUntouched() && state.Size > tinyLayerSize
+	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.isWholePull(w.findSpan())
+}
