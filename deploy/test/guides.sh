@@ -239,7 +239,7 @@ guide_getting-started() {
   boot_machines a b c
   start_docker a c
   for name in a b c; do on "$name" install "$flotilla" /usr/local/bin/flotilla; done
-  run_page docs/guides/getting-started.md
+  run_page docs/guides/getting-started.md '## Linux packages'
 }
 
 guide_datacenters() {

@@ -100,7 +100,7 @@ install_deb() {
   [[ -s $debian/var/lib/flotilla/mesh.secret && ! -e $debian/usr/bin/flotilla ]]
 }
 
-# deb_is_site: a third node follows the mesh of the first two, with the settings that docs/guides/operate/install.md gives for an edge site.
+# deb_is_site: a third node follows the mesh of the first two, with the settings that docs/guides/edge/edge-site.md gives for an edge site.
 deb_is_site() {
   local site=127.0.0.3 at_centre=(inside chroot "$debian" flotilla)
   "${at_centre[@]}" user add ann --admin --password-stdin <<<'a password of ann'
