@@ -14,7 +14,7 @@ promtool test rules "$monitoring"/alerts*_test.yaml
 mapfile -t alerts < <(sed -n 's/^ *- alert: //p' "$monitoring/alerts.yaml")
 for alert in "${alerts[@]}"; do
   grep -q "alertname=\"$alert\"" "$monitoring"/alerts*_test.yaml || die "$alert has no test"
-  grep -q "^| \`$alert\` |" "$root/docs/guides/operate/monitoring.md" || die "docs/guides/operate/monitoring.md does not say what to do about $alert"
+  grep -q "^| \`$alert\` |" "$root/docs/reference/alerts.md" || die "docs/reference/alerts.md does not say what to do about $alert"
 done
 
 [[ -n ${FLOTILLA:-} ]] || build_all

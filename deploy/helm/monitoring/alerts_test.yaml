@@ -431,3 +431,5 @@ tests:
             exp_annotations:
               summary: The disk of a is full, so the node refuses pushes. Pulls still work.
               description: '"flotilla gc --dry-run" shows what can be deleted.'
+              remedy: Add disk space or a node, or delete images and run "flotilla gc --deleted --yes".
+              manual: docs/guides/images/deleting.md#freeing-disk-space
