@@ -30,21 +30,54 @@ func TestReferenceOfCommands(t *testing.T) {
 	root, remote := rootCommand(), new(cobra.Command)
 	new(cli.Remote).AddFlags(remote)
 	shared := []sharedFlags{
-		{"[connection flags](#connection-flags)", remote.Flags()},
-		{"[settings of a node](settings.md#all-settings)", servecmd.ServeCommand("").Flags()},
+		{flags: remote.Flags()},
+		{flags: servecmd.ServeCommand("").Flags(), note: "Takes the [settings of a node](settings.md#all-settings).\n\n"},
 	}
-	var page strings.Builder
-	page.WriteString(renderCommandIndex(root) + "\n## Connection flags\n\n" + renderFlags(remote.Flags(), nil))
-	walkCommands(root, func(_ string, c *cobra.Command) {
-		if c != root && !isHiddenCommand(c) {
-			page.WriteString(renderCommand(c) + renderFlags(c.Flags(), shared))
+	var sections strings.Builder
+	var withoutJSON, withoutConnection []string
+	walkCommands(root, func(path string, c *cobra.Command) {
+		if c == root || isHiddenCommand(c) || isShellCompletion(c) {
+			return
+		}
+		sections.WriteString(renderCommand(c) + renderFlags(c.Flags(), shared))
+		if isCommandGroup(c) {
+			return
+		}
+		if c.Flags().Lookup("json") == nil {
+			withoutJSON = append(withoutJSON, path)
+		}
+		if !hasAllFlags(c.Flags(), remote.Flags()) {
+			withoutConnection = append(withoutConnection, path)
 		}
 	})
-	reference.Check(t, "../../docs/reference/commands.md", page.String())
+	page := renderCommandIndex(root)
+	page += "\nEvery command prints its result as JSON with `--json`, except " + reference.Code(withoutJSON...) + ".\n\n"
+	page += "## Connection flags\n\nEvery command takes these flags, except " + reference.Code(withoutConnection...) + ".\n\n"
+	page += renderFlags(remote.Flags(), nil)
+	reference.Check(t, "../../docs/reference/commands.md", page+sections.String())
 }
 
 func isHiddenCommand(c *cobra.Command) bool {
 	return c.Hidden || (c.HasParent() && isHiddenCommand(c.Parent()))
+}
+
+// isShellCompletion reports whether c is one of cobra's commands for a shell, which have no section of their own.
+func isShellCompletion(c *cobra.Command) bool {
+	return c.HasParent() && c.Parent().Name() == "completion"
+}
+
+// isCommandGroup reports whether c only leads to other sections.
+func isCommandGroup(c *cobra.Command) bool {
+	return len(linkSubcommands(c)) > 0 && !c.HasAvailableFlags()
+}
+
+func linkSubcommands(c *cobra.Command) (links []string) {
+	for _, sub := range c.Commands() {
+		if !sub.Hidden && !isShellCompletion(sub) {
+			links = append(links, linkCommand(sub))
+		}
+	}
+	return links
 }
 
 func linkCommand(c *cobra.Command) string {
@@ -78,13 +111,8 @@ func renderCommand(c *cobra.Command) string {
 	if c.HasExample() {
 		text += renderHelpText(c.Example)
 	}
-	if c.HasAvailableSubCommands() {
-		for _, sub := range c.Commands() {
-			if !sub.Hidden {
-				text += "- " + linkCommand(sub) + ": " + reference.Text(sub.Short) + "\n"
-			}
-		}
-		text += "\n"
+	if links := linkSubcommands(c); len(links) > 0 {
+		text += "Subcommands: " + strings.Join(links, ", ") + ".\n\n"
 	}
 	return text
 }
@@ -97,7 +125,7 @@ func renderHelpText(help string) (text string) {
 		if block[0] == ' ' || block[0] == '\t' {
 			text += fenceCode(strings.Trim(strings.NewReplacer("\n  ", "\n", "\n\t", "\n").Replace("\n"+block), "\n"))
 		} else {
-			text += reference.Text(strings.TrimPrefix(block, "#### ")) + "\n" // cobra's own texts have headings
+			text += reference.Text(block) + "\n"
 		}
 	}
 	return text
@@ -107,19 +135,24 @@ func fenceCode(lines string) string { return "```\n" + lines + "\n```\n\n" }
 
 // sharedFlags are flags that the reference lists once, for all commands that have every one of them.
 type sharedFlags struct {
-	link  string
 	flags *pflag.FlagSet
+	note  string // stands in place of the flags in a command's section
 }
 
-// renderFlags returns a table of the flags. It leaves out shared ones, unless the command describes them differently.
+func hasAllFlags(flags, wanted *pflag.FlagSet) bool {
+	hasAll := true
+	wanted.VisitAll(func(f *pflag.Flag) { hasAll = hasAll && flags.Lookup(f.Name) != nil })
+	return hasAll
+}
+
+// renderFlags returns a table of the flags. It leaves out --json and shared ones, unless the command describes them differently.
 func renderFlags(flags *pflag.FlagSet, shared []sharedFlags) (text string) {
-	isListed := map[string]bool{}
+	jsonRow := reference.Row(reference.Code("--json"), "print the result as JSON")
+	isListed := map[string]bool{jsonRow: true}
 	for _, s := range shared {
-		hasAll := true
-		s.flags.VisitAll(func(f *pflag.Flag) { hasAll = hasAll && flags.Lookup(f.Name) != nil })
-		if hasAll {
+		if hasAllFlags(flags, s.flags) {
 			s.flags.VisitAll(func(f *pflag.Flag) { isListed[renderFlag(f)] = true })
-			text += "Takes the " + s.link + ".\n\n"
+			text += s.note
 		}
 	}
 	rows := ""
