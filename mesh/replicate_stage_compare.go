@@ -33,6 +33,7 @@ const (
 	similarLayersHeader = "Flotilla-Similar-Layers"
 
 	// An upload is compared when it has firstComparedSize bytes, and again whenever it has doubled.
+	// Content that the other zone has may come late in a layer, and the doubling keeps the comparisons few.
 	firstComparedSize = 4 << 20
 )
 

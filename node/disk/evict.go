@@ -16,6 +16,7 @@ const (
 	// maxEvictionRounds limits the evictions for one write, whose room concurrent writes may take.
 	maxEvictionRounds = 3
 	// The headroom is a twentieth of the disk, and at most maxHeadroom bytes.
+	// It is kept free ahead of writes, so that they rarely wait for an eviction.
 	maxHeadroom = 1 << 30
 	// minMetadataRoom is the part of the reserve, in bytes, with which the metadata can be written.
 	minMetadataRoom = 128 << 20

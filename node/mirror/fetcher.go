@@ -78,6 +78,7 @@ func newProgress() *progress {
 
 // pendingNoticeDelay is how long a client waits for the first byte of a delta before it gets the headers alone. Until
 // then, a failure still has its own status.
+// containerd gives up after 30 s without headers.
 const pendingNoticeDelay = 10 * time.Second
 
 // checkPending waits until the download is readable or ctx ends. It returns oci.ErrDeltaPending instead if that takes

@@ -21,6 +21,7 @@ const (
 	// peerProbeDelay is how long a probe may be unanswered before the other nodes are asked to probe too.
 	peerProbeDelay = time.Second
 	// maxProbePauses is the longest interval between probes, as a multiple of Config.Pause.
+	// It is short, because requests that need the upstream are refused until a probe is answered.
 	maxProbePauses = 6
 )
 

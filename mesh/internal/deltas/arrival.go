@@ -25,8 +25,10 @@ const (
 	// maxUndeferredWait limits the wait for a requester whose format has no deferral.
 	maxUndeferredWait = 10 * time.Second
 	// maxArrivalWait limits a deferral, however steadily the blob arrives.
+	// The requester gets no byte meanwhile, so a source that only trickles must not hold it for ever.
 	maxArrivalWait = time.Hour
 	// minArrivalSpeedup is how many times faster than its own link a blob must arrive for a requester in a hurry to wait.
+	// The wait then takes at most half of the time that the whole blob would need on the requester's link.
 	minArrivalSpeedup = 2
 	// maxWaitDepth limits the senders in a row that each wait for the next. Senders that wait in a circle count each other
 	// with every keep-alive, and so reach it within seconds.

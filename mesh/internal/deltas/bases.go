@@ -18,6 +18,7 @@ import (
 
 const (
 	// MaxBases limits the delta bases in one request.
+	// Each one lengthens the request's headers, and the sender may have to read it.
 	MaxBases = 16
 	// maxRelatives is how many layers of earlier versions the search considers. A zone may be many
 	// versions behind.

@@ -18,6 +18,7 @@ import (
 
 const (
 	// maxRecentLayers is how many large layers a node remembers, and how many small ones.
+	// They are the bases of last resort, for an image that has both a new repository and a new base image.
 	maxRecentLayers = 64
 	// maxRecentLayerScan limits the stored blobs that a node examines once after its start, to find
 	// the layers that it used last.

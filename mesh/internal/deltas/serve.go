@@ -21,6 +21,7 @@ const (
 	// clientWriteTimeout is how long a client may accept no bytes of a delta.
 	clientWriteTimeout = time.Minute
 	// maxFetchedBaseRatio is how many times larger than its blob a base may be for a sender to fetch it from another zone.
+	// The whole base crosses the link between the zones, while the delta saves at most the size of the blob.
 	maxFetchedBaseRatio = 4
 )
 

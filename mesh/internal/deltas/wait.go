@@ -68,6 +68,7 @@ func meterProgress(ctx context.Context, r io.Reader) io.Reader {
 }
 
 // writeStallTimeout is how long the disk may take no bytes of a scratch file before the write counts as stalled.
+// A pull then takes the whole blob, which needs no write at the sender.
 const writeStallTimeout = 5 * time.Second
 
 // writeDelayTimeout is short enough for the first keep-alive to report a stall. A disk that is only busy may exceed it.

@@ -14,6 +14,7 @@ const (
 	// maxScopes limits the series of lists in one mesh.
 	maxScopes = 64
 	// maxReplacedCentres limits the earlier centres that a scope remembers.
+	// If one of them answers again, its list is probably outdated, and the site holds.
 	maxReplacedCentres = 16
 )
 

@@ -18,6 +18,7 @@ const (
 	firstRetryDelay = 2 * time.Second
 	maxRetryDelay   = 5 * time.Minute
 
+	// minWait is the shortest wait of a poll behind a proxy that cuts requests. Each halving doubles the traffic of idle polls.
 	minWait = 5 * time.Second
 	// cutsPerHalving is how many waiting polls in a row must be cut before the wait is halved. An outage
 	// cuts only one.
