@@ -29,7 +29,8 @@
 //	pull.go             this node's part in the queue of an image or a lone blob
 //	pull_window.go      reads ahead; lets clients and the successor wait for a layer's turn
 //	pull_source.go      reads from the planned source, and moves to another
-//	pull_report.go      reports to the planner; speed trials
+//	pull_report.go      reports to the planner
+//	pull_trial.go       measures whether this node's link has room
 //	planner.go          answers such reports; finds the holders of an image
 //	planner_older.go    the queue while the mesh has nodes of older versions
 //

@@ -2,12 +2,9 @@ package download
 
 import (
 	"context"
-	"io"
-	"net/http"
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 )
 
@@ -16,10 +13,6 @@ const (
 	maxPlannerAttempts = 2
 	// maxUnaskedLayers is the longest list of layers that a node sends before the planner says that it needs it.
 	maxUnaskedLayers = 16
-	// minTrialBytes is the least size of a trial. It outlasts a connection's first round trips.
-	minTrialBytes = 64 << 10
-	// sampleTimeout bounds each sample of a trial.
-	sampleTimeout = 400 * time.Millisecond
 )
 
 // sendReports keeps the planner informed until the pull is over. A node that is starved reports often, so that it soon
@@ -53,8 +46,8 @@ func (p *pull) sendReports(ctx context.Context) {
 		isDue = isDue || current.IsStarving(inflow) || now.Sub(reportedAt) >= current.Delay-plan.ReportInterval/2
 		if isDue && !isSmall {
 			reportedAt = now
-			if trial := p.sendReport(ctx, plan.Report{}).Trial; trial.Node != "" {
-				speed := p.runTrial(ctx, trial, inflow)
+			if trial := p.sendReport(ctx, plan.Report{}).Trial; trial != "" {
+				speed := p.svc.runTrial(ctx, trial, inflow)
 				p.setInflow(max(inflow, meter.measure(&p.svc.inbound, time.Now()))) // a stall may have ended meanwhile
 				p.sendReport(ctx, plan.Report{TrialSpeed: speed})
 			}
@@ -153,48 +146,4 @@ func (p *pull) describeState(r *plan.Report) {
 			r.Streams = append(r.Streams, plan.Stream{Layer: i, Offset: offset, Left: stream.size - offset})
 		}
 	}
-}
-
-// runTrial returns the result of a plan.Trial. On a full link, a short sample settles it. A fast one is repeated with more
-// bytes, because a shaped link lets a burst pass at any speed.
-func (p *pull) runTrial(ctx context.Context, trial plan.Trial, inflow int64) int64 {
-	if trial.Layer < 0 || trial.Layer >= len(p.layers) || !p.svc.isUsableSource(trial.Node, p.svc.self.Zone) {
-		return 0
-	}
-	ctx, cancel := context.WithTimeout(ctx, plan.MaxTrialTime)
-	defer cancel()
-	_ = p.svc.peers.Ping(ctx, trial.Node) // connects; if it fails, so does the sample
-	size := max(minTrialBytes, inflow/32)
-	speed := p.measureSpeed(ctx, trial, size)
-	if float64(speed) > plan.MinTrialGain*float64(inflow) {
-		speed = p.measureSpeed(ctx, trial, 8*size)
-	}
-	return max(1, speed)
-}
-
-// measureSpeed reads up to size bytes of the trial's layer, and returns the bytes per second without the time to connect.
-func (p *pull) measureSpeed(ctx context.Context, trial plan.Trial, size int64) int64 {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	var received int64
-	var took time.Duration
-	for received < size {
-		var info sourceInfo
-		body, _, err := p.svc.requestBlob(ctx, http.MethodGet, blobRequest{
-			node: trial.Node, digest: p.layers[trial.Layer].Digest, end: size - received,
-			durableOnly: true, cause: link.CausePull, sourceInfo: &info,
-		})
-		if err != nil {
-			break
-		}
-		began := time.Now()
-		n, err := io.Copy(io.Discard, body)
-		_ = body.Close()
-		received += n
-		took += info.latency + time.Since(began)
-		if err != nil || n == 0 {
-			break
-		}
-	}
-	return int64(float64(received) / max(took, time.Millisecond).Seconds())
 }

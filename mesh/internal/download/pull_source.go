@@ -95,7 +95,7 @@ func (dl *download) tryPlannedSources(ctx context.Context, p *pull, off int64) (
 		clear(dl.tried) // the previous sources did not fail, so they may be asked again
 	}
 	failed := dl.position.lastFailedNeighbour()
-	catchUpDeadline := time.Now().Add(dl.svc.self.Timeouts.Answer)
+	catchUpDeadline := time.Now().Add(dl.svc.self.Timeouts.Answer / 2)
 	for ctx.Err() == nil && len(dl.svc.suspects.forBlob(dl.digest)) == 0 {
 		if failed != "" {
 			dl.plannedFailures++

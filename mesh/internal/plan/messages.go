@@ -78,19 +78,14 @@ type Plan struct {
 
 	Delay   time.Duration `json:"delay,omitempty"`   // until the next report
 	Fastest int64         `json:"fastest,omitempty"` // the highest recent inflow in the queue; 0 if this node is not compared
-	Trial   Trial         `json:"trial,omitzero"`
+	// Trial names a node from which to read a sample beside the downloads, and report its speed.
+	Trial string `json:"trial,omitempty"`
 }
 
 // Source is the node from which to read some layers.
 type Source struct {
 	Node   string   `json:"node"`
 	Layers LayerSet `json:"layers"`
-}
-
-// Trial asks a node to measure how fast it can read a layer from a holder, beside its downloads.
-type Trial struct {
-	Node  string `json:"node"`
-	Layer int    `json:"layer"`
 }
 
 // IsStarving reports whether a node with this inflow should report at every ReportInterval, because it may get a new source.

@@ -183,7 +183,7 @@ func TestSlowNodeMovesForAllLayers(t *testing.T) {
 					r.Inflow /= 10
 				}
 				r.Streams = streamAt(r.Inflow * int64(1+turn/len(ids)) / 4)
-				if id == row.mute || z.report(id, r).Trial.Node == "" {
+				if id == row.mute || z.report(id, r).Trial == "" {
 					continue
 				}
 				r.TrialSpeed = linkRate

@@ -171,7 +171,7 @@ func (q *queue) makePlan(n *node, now time.Time) Plan {
 		plan.Trial = q.startTrial(n, now)
 	}
 	n.dueAt = now.Add(plan.Delay)
-	if plan.Trial.Node != "" {
+	if plan.Trial != "" {
 		n.dueAt = now.Add(MaxTrialTime)
 	}
 	return plan

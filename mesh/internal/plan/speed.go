@@ -89,6 +89,9 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 	case r.TrialSpeed <= 0:
 	case float64(r.TrialSpeed) > MinTrialGain*float64(n.inflow):
 		q.moveToEnd(source, now)
+		if slices.Contains(q.chooseOrigins(nil), source.id) { // it has the only copy, and may serve another node faster
+			q.moveToEnd(n, now)
+		}
 	default:
 		q.moveToEnd(n, now)
 	}
@@ -156,11 +159,11 @@ func (q *queue) hasTimeToGain(n *node) bool {
 	return n.inflow > 0 && float64(left) > minRemainingTime.Seconds()*float64(n.inflow)
 }
 
-// startTrial returns the trial that n should run now, if any.
-func (q *queue) startTrial(n *node, now time.Time) Trial {
+// startTrial returns the node against which n should run a trial now, or "".
+func (q *queue) startTrial(n *node, now time.Time) string {
 	if n.laggingSince.IsZero() {
 		if !q.needsFrontTrial(n, now) {
-			return Trial{}
+			return ""
 		}
 		q.nextTrialAt = now.Add(frontTrialInterval)
 		q.frontTrials++
@@ -174,7 +177,7 @@ func (q *queue) startTrial(n *node, now time.Time) Trial {
 		tolerance = stallTolerance
 	}
 	if now.Sub(n.laggingSince) < tolerance {
-		return Trial{}
+		return ""
 	}
 	return q.chooseTrial(n, q.findSourceIfLagging(n))
 }
@@ -193,28 +196,24 @@ func (q *queue) needsFrontTrial(n *node, now time.Time) bool {
 	return n == active[min(1+q.frontTrials%2, len(active)-1)]
 }
 
-// chooseTrial returns a holder that n can read from, with its largest layer. It avoids the suspect, the origins and the
-// members ahead of n, whose links are in question or full, unless no other holder has a large layer.
-func (q *queue) chooseTrial(n, suspect *node) (trial Trial) {
-	var best int64
-	for _, holder := range q.nodes {
-		if holder == n || holder.isSlow {
-			continue
-		}
-		weight := int64(16)
-		if holder == suspect {
-			weight = 1
-		} else if slices.Contains(q.origins, holder.id) || (holder.isActive && holder.place < n.place) {
-			weight = 2
-		}
-		for i, layer := range q.layers {
-			if holder.canSendWhole(i) && weight*layer.Size > best {
-				best = weight * layer.Size
-				trial = Trial{Node: holder.id, Layer: i}
-			}
+// chooseTrial returns the node whose uplink is most likely idle, because a full one would give a sample only a small share.
+// That is the last of the queue, or else a node that feeds nobody.
+func (q *queue) chooseTrial(n, suspect *node) string {
+	isUnfit := func(other *node) bool { return other == n || other == suspect || other.isSlow }
+	healthy := slices.DeleteFunc(q.listActive(), func(other *node) bool { return other.isSlow })
+	if last := healthy[len(healthy)-1]; !isUnfit(last) {
+		return last.id
+	}
+	others := slices.DeleteFunc(slices.Clone(q.nodes), isUnfit)
+	for _, other := range others {
+		if !other.isActive && !slices.Contains(q.origins, other.id) {
+			return other.id
 		}
 	}
-	return trial
+	if len(others) == 0 {
+		return ""
+	}
+	return others[0].id
 }
 
 // chooseReportDelay returns the time until the next report of n. A new member reports sooner, because most slow links
