@@ -151,7 +151,7 @@ func (w *world) awaitIdleLinks(ctx context.Context) error {
 	})
 }
 
-// printPrices prints the table that docs/reference/planning-figures.md shows.
+// printPrices prints the times of pushes for docs/reference/benchmarks.md.
 func printPrices(out io.Writer, prices []price) {
 	if len(prices) == 0 {
 		return
