@@ -84,16 +84,18 @@ type pull struct {
 	reporting      lock.Mutex // keeps the reports in order, and guards failedPlanners
 	failedPlanners []string
 
-	mu       sync.Mutex // taken before the mutex of any download's position
-	plan     plan.Plan
-	window   plan.Window
-	uses     []layerUse    // for each of layers
-	overdue  plan.LayerSet // see plan.Report.Overdue
-	inflow   int64         // see plan.Report.Inflow
-	activeAt time.Time     // when a download was last running
-	leftAt   time.Time     // when a client's request last ended; at first, startedAt
-	isOver   bool
-	updated  chan struct{} // closed and replaced after each update
+	mu          sync.Mutex // taken before the mutex of any download's position
+	plan        plan.Plan
+	window      plan.Window
+	uses        []layerUse    // for each of layers
+	overdue     plan.LayerSet // see plan.Report.Overdue
+	inflow      int64         // see plan.Report.Inflow
+	meter       inflowMeter
+	wasMeasured bool      // inflow has had a value
+	activeAt    time.Time // when a download was last running
+	leftAt      time.Time // when a client's request last ended; at first, startedAt
+	isOver      bool
+	updated     chan struct{} // closed and replaced after each update
 }
 
 // layerUse is what a pull knows of a layer beside its plan.LayerState.
@@ -259,6 +261,7 @@ func (p *pull) update(ctx context.Context) bool {
 		}
 		dl.applyPlan(p, p.findRouteLocked(i))
 	}
+	p.measureInflowLocked(now)
 	p.noteOverdueLayersLocked(now)
 	p.readAheadLocked(ctx, now)
 	close(p.updated)

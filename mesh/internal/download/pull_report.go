@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -18,7 +19,6 @@ const (
 // sendReports keeps the planner informed until the pull is over. A node that is starved reports often, so that it soon
 // learns of a new source.
 func (p *pull) sendReports(ctx context.Context) {
-	var meter inflowMeter
 	tick := time.NewTicker(plan.ReportInterval)
 	defer tick.Stop()
 	for reportedAt := time.Now(); ; {
@@ -31,9 +31,8 @@ func (p *pull) sendReports(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		inflow := meter.measure(&p.svc.inbound, now)
-		p.setInflow(inflow)
 		p.mu.Lock()
+		inflow := p.inflow
 		current := p.plan
 		isSmall := p.isLoneBlob() && p.window.Layers[0].Size <= smallBlobSize
 		p.mu.Unlock()
@@ -46,19 +45,21 @@ func (p *pull) sendReports(ctx context.Context) {
 		isDue = isDue || current.IsStarving(inflow) || now.Sub(reportedAt) >= current.Delay-plan.ReportInterval/2
 		if isDue && !isSmall {
 			reportedAt = now
+			tick.Reset(plan.ReportInterval)
 			if trial := p.sendReport(ctx, plan.Report{}).Trial; trial != "" {
-				speed := p.svc.runTrial(ctx, trial, inflow)
-				p.setInflow(max(inflow, meter.measure(&p.svc.inbound, time.Now()))) // a stall may have ended meanwhile
-				p.sendReport(ctx, plan.Report{TrialSpeed: speed})
+				p.sendReport(ctx, plan.Report{Inflow: inflow, TrialSpeed: p.svc.runTrial(ctx, trial, inflow)})
 			}
 		}
 	}
 }
 
-func (p *pull) setInflow(inflow int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.inflow = inflow
+// measureInflowLocked updates the inflow. Its first value is reported at once, because most slow links show from the start.
+func (p *pull) measureInflowLocked(now time.Time) {
+	p.inflow = p.meter.measure(&p.svc.inbound, now)
+	if p.inflow > 0 && !p.wasMeasured && p.plan.IsCrowd {
+		p.wasMeasured = true
+		backoff.Wake(p.reportDue)
+	}
 }
 
 // sendReport completes r with the state of the pull, and sends it. It adopts and returns the answer.
@@ -128,7 +129,7 @@ func (p *pull) describeState(r *plan.Report) {
 	r.Overdue = slices.Clone(p.overdue)
 	firstExpected := p.findFirstExpectedLocked(time.Now())
 	if p.isLoneBlob() || firstExpected < len(p.layers) { // behind a balancer, the sources also serve clients
-		r.Inflow = p.inflow
+		r.Inflow = max(r.Inflow, p.inflow) // a trial lowers it, and a stall may have ended meanwhile
 	}
 	for i, layer := range p.window.Layers {
 		dl := p.findDownloadLocked(i)

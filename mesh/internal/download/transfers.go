@@ -55,8 +55,11 @@ func (in *inboundTransfers) remove(src *sourceStream) {
 	delete(in.active, src)
 }
 
-// inflowWindow is the least time over which an inflowMeter measures. It is a little less than two of its usual intervals.
-const inflowWindow = 450 * time.Millisecond
+// An inflowMeter measures over inflowWindow, or over half of it once that has minInflowBytes.
+const (
+	inflowWindow   = 450 * time.Millisecond
+	minInflowBytes = 512 << 10
+)
 
 // inflowMeter measures how fast a node receives while it has a stream. The zero value is ready to use.
 type inflowMeter struct{ samples []inflowSample }
@@ -77,14 +80,18 @@ func (m *inflowMeter) measure(in *inboundTransfers, now time.Time) int64 {
 	}
 	total := in.total.Load()
 	m.samples = append(m.samples, inflowSample{at: now, total: total})
-	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= inflowWindow {
+	isLongEnough := func(start inflowSample) bool {
+		elapsed := now.Sub(start.at)
+		return elapsed >= inflowWindow || (elapsed >= inflowWindow/2 && total-start.total >= minInflowBytes)
+	}
+	for len(m.samples) > 1 && isLongEnough(m.samples[1]) {
 		m.samples = m.samples[1:]
 	}
-	elapsed := now.Sub(m.samples[0].at)
-	if elapsed < inflowWindow {
+	start := m.samples[0]
+	if !isLongEnough(start) {
 		return 0
 	}
-	return max(1, int64(float64(total-m.samples[0].total)/elapsed.Seconds()))
+	return max(1, int64(float64(total-start.total)/now.Sub(start.at).Seconds()))
 }
 
 // Transfers returns the transfers that this node is receiving, in no order.

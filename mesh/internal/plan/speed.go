@@ -30,6 +30,8 @@ const (
 	MinTrialGain = 1.5
 	// minBacklog is the least bytes that must be ready for a member that lags. Fewer may merely be in transit.
 	minBacklog = 256 << 10
+	// maxBurstRate is how much a single measurement may exceed the rate of a shaped link, in bytes per second.
+	maxBurstRate = 2 << 20
 	// stallTolerance is how long a member may lag after it has kept up. On a full link, TCP starves connections for seconds.
 	stallTolerance = 3 * time.Second
 	// minRemainingTime is how long a pull must still take for a trial or a move to pay.
@@ -63,7 +65,7 @@ func (q *queue) isWatched(n *node) bool {
 
 // recordSpeed notes whether n lags. After the trial of a member that lags, it moves the slow node.
 func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
-	sustained := min(n.inflow, r.Inflow) // a shaped link lets a burst pass at any speed
+	sustained := max(min(n.inflow, r.Inflow), r.Inflow-maxBurstRate)
 	n.inflow = max(0, r.Inflow)
 	if sustained > q.fastest || (sustained > 0 && now.Sub(q.fastestAt) > fastestTTL) {
 		q.fastest = sustained
@@ -140,7 +142,7 @@ func (q *queue) findSourceIfLagging(n *node) *node {
 			fullest = source
 		}
 	}
-	if backlogs[fullest] < max(minBacklog, n.inflow) {
+	if backlogs[fullest] < max(minBacklog, n.inflow/4) {
 		return nil
 	}
 	return fullest
