@@ -42,6 +42,7 @@ type RecoverConfig struct {
 	DryRun bool     // report what would happen, without writing
 	Verify bool     // check all metadata for corruption in a dry run too
 	Loss   *Loss    // what the metadata is known to lack, or nil; recorded unless DryRun is set
+	After  Epoch    // an epoch that the new one must follow, besides that of the metadata; may be 0
 	Log    *slog.Logger
 
 	onStep func(step string) // test hook that simulates a crash at a step
@@ -348,7 +349,8 @@ func (r *recovery) applyEntry(l *raft.Log) error {
 // appendNewEpoch appends and applies the entry that starts the new epoch, as a leader of the last
 // term would.
 func (r *recovery) appendNewEpoch(found Recovered) error {
-	op := &wire.Recover{Epoch: uint64(found.Cluster.Epoch.Next())}
+	latest := max(found.Cluster.Epoch, r.cfg.After)
+	op := &wire.Recover{Epoch: uint64(latest.Next())}
 	for _, m := range found.Kept {
 		op.Keep = append(op.Keep, m.ID)
 	}

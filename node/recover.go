@@ -24,7 +24,8 @@ type Recovery struct {
 	Yes    bool // apply the recovery; false is a dry run
 	Log    *slog.Logger
 	// AcceptLoss lets a node other than the first rejoin although it has changes that the first lacks.
-	// It is needed only in a mesh that must survive the loss of a zone.
+	// That is needed only in a mesh that must survive the loss of a zone. On the first node, it allows
+	// metadata of an earlier epoch than the node has reached, which discards the changes made since.
 	AcceptLoss bool
 }
 
@@ -66,8 +67,11 @@ func Recover(r Recovery) (Recovered, error) {
 		return Recovered{}, err
 	}
 	epoch := cmp.Or(state.Epoch, state.After)
-	if aside == "" && found.Cluster.Epoch.Recoveries() < epoch.Recoveries() {
-		return Recovered{}, explainOutdatedMetadata(cfg, found.Cluster.Epoch, epoch)
+	isEarlierEpoch := aside == "" && found.Cluster.Epoch.Recoveries() < epoch.Recoveries()
+	if isEarlierEpoch {
+		if err := r.checkEarlierEpoch(cfg, name, found.Cluster.Epoch, epoch); err != nil {
+			return Recovered{}, err
+		}
 	}
 	out := Recovered{
 		Name: name, Mesh: found.Cluster.ID, Epoch: epoch, First: name == r.Voters[0], Aside: aside,
@@ -94,6 +98,11 @@ func Recover(r Recovery) (Recovered, error) {
 	case out.First:
 		cfg.DryRun = false
 		cfg.Keep = keep
+		if isEarlierEpoch {
+			cfg.After = epoch // only a later epoch fences the nodes of the abandoned one
+			cfg.Loss = describeAbandonedEpoch(name, found, epoch)
+			epoch = found.Cluster.Epoch // StartNewEpoch takes differing epochs for a finished recovery
+		}
 		out.Epoch, err = f.StartNewEpoch(cfg, found, epoch)
 		return out, err
 	}
@@ -144,19 +153,32 @@ func (r Recovery) describeWithoutMetadata(state datadir.State, cause error) (fou
 	return found, nil
 }
 
-// explainOutdatedMetadata returns the error for a node whose metadata is from an older epoch (found) than the
-// node has reached (current). The other nodes would never follow a recovery from that metadata. cfg must be a
-// dry run.
-func explainOutdatedMetadata(cfg metadata.RecoverConfig, found, current metadata.Epoch) error {
+// checkEarlierEpoch returns an error unless the node called name may recover from metadata of an earlier epoch (found)
+// than it has reached (current). A newer copy that was set aside shows that the operator has put back the wrong one,
+// so r.AcceptLoss does not override it. cfg must be a dry run.
+func (r Recovery) checkEarlierEpoch(cfg metadata.RecoverConfig, name string, found, current metadata.Epoch) error {
 	dir := cfg.Dir
 	problem := fmt.Sprintf("%s holds metadata of epoch %s, but this node has reached epoch %s", dir, found, current)
 	cfg.Dir = metadata.Aside(dir)
 	if cfg.Dir != "" {
-		if last, err := metadata.Recover(cfg); err == nil && last.Cluster.Epoch == current {
+		if last, err := metadata.Recover(cfg); err == nil && last.Cluster.Epoch.Recoveries() > found.Recoveries() {
 			return fmt.Errorf("%s: replace it by %s, and repeat this command", problem, cfg.Dir)
 		}
 	}
-	return fmt.Errorf("%s: put back the metadata of that epoch; if it is gone, leave this node out of --voters, and add it again as a new node", problem)
+	if r.AcceptLoss && name == r.Voters[0] {
+		return nil
+	}
+	return fmt.Errorf("%s: to continue with it and discard all later changes, name this node first in --voters and add --accept-loss; "+
+		"otherwise put back the metadata of epoch %s; if that is gone, leave this node out of --voters, and add it again as a new node", problem, current)
+}
+
+// describeAbandonedEpoch returns the loss of all changes after found. Its record keeps the blobs of those changes from
+// being collected before a restore brings their tags back.
+func describeAbandonedEpoch(name string, found metadata.Recovered, abandoned metadata.Epoch) *metadata.Loss {
+	return &metadata.Loss{
+		ID: "abandoned." + abandoned.String(), From: found.LogTime, To: time.Now(),
+		Cause: fmt.Sprintf("the mesh gave up epoch %s, and returned to the metadata that %s had in epoch %s", abandoned, name, found.Cluster.Epoch),
+	}
 }
 
 // resolveVoters returns the name of the node id and the UUIDs of r.Voters. It fails if a voter is

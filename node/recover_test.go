@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // contents returns a hash of each file of a folder.
@@ -236,11 +238,87 @@ func TestRecoverRefusesOlderEpoch(t *testing.T) {
 		mustRefuse("leave this node out of --voters")
 		must(os.Rename(dir+".elsewhere", dir+".aside-2"))
 		mustRefuse("replace it by " + dir + ".aside-2")
+		accepted := Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}, Yes: true, AcceptLoss: true}
+		wantRecoveryRefused(t, accepted, "replace it by "+dir+".aside-2")
 
 		must(os.RemoveAll(dir))
 		must(os.Rename(dir+".aside-2", dir))
 		if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 2 {
 			t.Errorf("epoch %s, want one after the second recovery", out.Epoch)
 		}
+	})
+}
+
+func wantRecoveryRefused(t *testing.T, r Recovery, advice string) {
+	t.Helper()
+	before := contents(t, r.Data)
+	if _, err := Recover(r); err == nil || !strings.Contains(err.Error(), advice) {
+		t.Errorf("%+v: %v, want %q", r, err, advice)
+	}
+	if !maps.Equal(contents(t, r.Data), before) {
+		t.Errorf("%+v changed the folder", r)
+	}
+}
+
+// With survive node, the survivor with the newer log joins a failover that named the wrong node first. The second half
+// follows "Getting dropped changes back" in the manual.
+func TestRecoverDroppedChangesAfterRejoin(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const ahead, behind = 0, 1
+		c := newCluster(t, 3)
+		c.awaitVoters(3)
+		c.keepPorts()
+		c.nodes[behind].Stop()
+		dropped := newImage(1000)
+		c.push(ahead, "app", "dropped", dropped)
+		c.pull(ahead, "app", "dropped", dropped)
+		c.stopAll()
+		c.nodes = c.nodes[:2]
+		c.cfgs = c.cfgs[:2]
+
+		abandoned := c.mustRecover(behind, "n1", "n0").Epoch
+		aside := c.mustRecover(ahead, "n1", "n0").Aside
+		c.restart(behind)
+		c.restart(ahead)
+		c.awaitWarningCode(ahead, health.RecoveryLoss, aside)
+		c.awaitWritable(ahead, behind)
+		if c.tryPull(ahead, "app", "dropped", dropped) == nil {
+			t.Fatal("the failover has kept the tag")
+		}
+		since := newImage(1001)
+		c.push(ahead, "app", "since", since)
+		c.stopAll()
+
+		data := c.cfgs[ahead].Data
+		dir := filepath.Join(data, datadir.CatalogDir)
+		if err := errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(aside))); err != nil {
+			t.Fatal(err)
+		}
+		voters := []string{"n0", "n1"}
+		wantRecoveryRefused(t, Recovery{Data: data, Voters: voters, Yes: true}, "--accept-loss")
+		wantRecoveryRefused(t, Recovery{Data: data, Voters: []string{"n1", "n0"}, Yes: true, AcceptLoss: true}, "name this node first")
+		before := contents(t, data)
+		if _, err := Recover(Recovery{Data: data, Voters: voters, AcceptLoss: true}); err != nil || !maps.Equal(contents(t, data), before) {
+			t.Errorf("the preview failed, or changed the folder: %v", err)
+		}
+		done, err := Recover(Recovery{Data: data, Voters: voters, Yes: true, AcceptLoss: true})
+		if err != nil || done.Epoch.Recoveries() <= abandoned.Recoveries() {
+			t.Fatalf("epoch %s, %v; want one after %s", done.Epoch, err, abandoned)
+		}
+		c.restart(ahead)
+		c.mustEnd(c.cfgs[behind], "recovered without") // the only voter of the abandoned epoch
+		if _, err := Recover(Recovery{Data: c.cfgs[behind].Data, Voters: voters, Yes: true, AcceptLoss: true}); err != nil {
+			t.Fatal(err)
+		}
+		c.restart(behind)
+		c.awaitWritable(ahead, behind)
+		for i := range c.nodes {
+			c.awaitWarningCode(i, health.RecoveryLoss, "gave up epoch "+abandoned.String())
+		}
+		c.collectOldBlobs(ahead, behind)
+		c.wantBlobsKept(since)
+		c.pull(ahead, "app", "dropped", dropped)
+		c.pull(behind, "app", "dropped", dropped)
 	})
 }

@@ -70,7 +70,7 @@ to rejoin, and says how to keep them. The full procedure is in docs/guides/opera
 	cli.AddDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	confirm.AddFlags(c, "recover; without this flag, the command only shows what it would do")
-	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks; they are lost")
+	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks, or be first with metadata of an earlier epoch; the newer changes are lost")
 	return c
 }
 
