@@ -26,6 +26,9 @@ const (
 	largeChunkSize  = 256 << 10
 	largeBufferSize = 2 * largeChunkSize
 	maxLargeBuffers = 32
+	// maxInlineHashSize is the largest write that is hashed without a second thread. So small a write means that
+	// the source is slower than the hash. It must be at least smallBufferSize, because that buffer has no spare half.
+	maxInlineHashSize = largeChunkSize / 2
 )
 
 // WriteObserver is an optional interface of the bodies that Put, Append, Finish and StagedBlob.Append
@@ -140,7 +143,7 @@ func (w *hashingWriter) startHash(p []byte) {
 	if w.hash == nil {
 		return
 	}
-	if len(p) <= smallBufferSize || w.hashesInline {
+	if len(p) <= maxInlineHashSize || w.hashesInline {
 		_, _ = w.hash.Write(p) // Hash.Write never fails
 		return
 	}

@@ -11,7 +11,7 @@ import (
 const (
 	// readerFlushDelay is how long received bytes may stay in the buffer while a reader waits for them.
 	// Writing each TLS record at once would cost a write, a wake-up and a read for every 16 KiB. Every node of a
-	// chain adds this delay.
+	// chain on fast links adds this delay.
 	readerFlushDelay = time.Millisecond
 	// downloadFlushDelay is how long they may stay there without a reader. A crash loses them, and on a
 	// slow link the buffer holds many seconds of a download.
@@ -26,11 +26,13 @@ const (
 type writeBuffer struct {
 	write func(p []byte) error
 
-	mu       lock.Mutex // held during write, and guards the fields below
-	pending  []byte     // the part of the buffer that is filled but not written
-	err      error      // the first error of write
-	timer    *time.Timer
-	armedFor time.Duration // the delay of the running timer; 0 if it is stopped
+	mu        lock.Mutex // held during write, and guards the fields below
+	pending   []byte     // the part of the buffer that is filled but not written
+	err       error      // the first error of write
+	timer     *time.Timer
+	armedFor  time.Duration // the delay of the running timer; 0 if it is stopped
+	lastRead  time.Time
+	slowReads int // reads in a row that each came at least readerFlushDelay after the previous one
 }
 
 func (s *Store) newWriteBuffer(ctx context.Context, w *hashingWriter) *writeBuffer {
@@ -59,17 +61,30 @@ func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead
 			hasReader = onRead != nil && onRead(offset+int64(n))
 		})
 		b.pending = b.pending[:len(b.pending)+m]
+		areReadsRare := b.noteReadLocked()
 		switch {
 		case onRead == nil:
 		case !hasReader:
 			b.scheduleFlushLocked(downloadFlushDelay)
-		case offset+int64(n) <= undelayedSize:
+		case offset+int64(n) <= undelayedSize || areReadsRare:
 			b.flushLocked()
 		default:
 			b.scheduleFlushLocked(readerFlushDelay)
 		}
 	}
 	return n, readErr, nil
+}
+
+// noteReadLocked records the time of a read, and reports whether reads come too rarely for readerFlushDelay to gather
+// any. The timer would then only cost a wake-up, and delay each hop of a chain. One slow read may be the start of a burst.
+func (b *writeBuffer) noteReadLocked() (areReadsRare bool) {
+	now := time.Now()
+	b.slowReads++
+	if now.Sub(b.lastRead) < readerFlushDelay {
+		b.slowReads = 0
+	}
+	b.lastRead = now
+	return b.slowReads > 1
 }
 
 // runUnlocked releases b.mu while fn runs. It takes the lock again even if fn panics, because unlocking

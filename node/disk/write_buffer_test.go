@@ -57,6 +57,30 @@ func TestWriteBufferKeepsNoDownloadInMemory(t *testing.T) {
 	})
 }
 
+// On a slow link there is nothing to gather, so a hop of a chain adds no delay.
+func TestWriteBufferPassesRareReadsOnAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const gap = 10 * readerFlushDelay
+		began := time.Now()
+		var delays []time.Duration
+		b := &writeBuffer{write: func([]byte) error {
+			delays = append(delays, time.Since(began)%gap)
+			return nil
+		}}
+		r, w := io.Pipe()
+		go func() {
+			for range 4 {
+				time.Sleep(gap)
+				_, _ = w.Write([]byte("a"))
+			}
+		}()
+		_, _, _ = b.fillAndWrite(r, make([]byte, 4), undelayedSize, func(int64) bool { return true })
+		if !slices.Equal(delays, []time.Duration{readerFlushDelay, 0, 0, 0}) {
+			t.Errorf("the writes were delayed by %v", delays)
+		}
+	})
+}
+
 type panickingReader struct{}
 
 func (panickingReader) Read([]byte) (int, error) { panic("the body has a bug") }
