@@ -24,6 +24,8 @@ const (
 	// minOverdueDelay is the least time that a push relies on one receiver in this zone. It outlasts a retransmission
 	// timeout of TCP.
 	minOverdueDelay = 300 * time.Millisecond
+	// maxOverdueRounds limits the further copies if every receiver seems slow, as do older nodes, which acknowledge nothing.
+	maxOverdueRounds = 2
 	// minRelayedSize is the size from which an unstaged blob leaves this node only once for its zone. For smaller blobs,
 	// parallel copies cost less than the wait for a silent receiver.
 	minRelayedSize = 128 << 10
@@ -169,7 +171,7 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 // until ctx ends. The time between its checks grows with the age of the push, as does the cost of another copy.
 func (c *confirmation) watchLocalCopies(ctx context.Context) {
 	began := cmp.Or(c.staged.began, time.Now())
-	for {
+	for rounds := 0; rounds < maxOverdueRounds; {
 		sample := c.b.peers.SampleUplink()
 		receivers, ackedBefore := c.localProgress()
 		select {
@@ -184,6 +186,7 @@ func (c *confirmation) watchLocalCopies(ctx context.Context) {
 		}
 		c.bypassSlowNode(ctx, c.entryLane)
 		c.markOverdue(receivers)
+		rounds++
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -158,4 +159,29 @@ func TestPushBypassesReceiver(t *testing.T) {
 			})
 		}
 	}
+}
+
+// If all receivers are slow, further copies do not help, and must not spread to the whole mesh.
+func TestPushLimitsCopiesToSlowReceivers(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) { // the answers must come within slowReceiverDelay
+		c := newCluster(t, option{replicas: 3}, "-a", "a", "a", "a", "a", "a", "a")
+		var copies atomic.Int64
+		for _, p := range c.nodes {
+			p.setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Header.Get("X-Caller") == c.nodes[0].id {
+					copies.Add(1)
+				}
+				time.Sleep(2 * time.Second)
+				next.ServeHTTP(w, r)
+			}))
+		}
+		content := bytesOf(1, 200<<10)
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
+		}
+		if copies.Load() != 3 {
+			t.Errorf("the node started %d copies, want 3", copies.Load())
+		}
+	})
 }
