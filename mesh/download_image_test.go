@@ -16,7 +16,10 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-const imageLayerSize = 256 << 10
+const (
+	imageLayerSize  = 256 << 10
+	imageConfigType = "application/vnd.oci.image.config.v1+json"
+)
 
 // imageCluster is a cluster whose clients pull one image. Its first node owns them.
 type imageCluster struct {
@@ -38,7 +41,7 @@ func newImageCluster(t *testing.T, cacheSize int64, zones ...string) *imageClust
 
 func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageCluster {
 	c := &imageCluster{}
-	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{Digest: digest.FromString("config")}}}
+	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{MediaType: imageConfigType, Digest: digest.FromString("config")}}}
 	for i := range uint64(spec.layers) {
 		layer := bytesOf(70+i, imageLayerSize)
 		c.layers = append(c.layers, layer)

@@ -24,6 +24,7 @@ const emptyLayer = 12
 var rolloutImages = map[string][]int{
 	"app":     {0, 1, 2, 3, 4, 5, 6, 7, emptyLayer},
 	"sibling": {0, 1, 2, 3, 8, 9, 10, 11},
+	"files":   {0, 1, 2, 3, 4, 5, 6, 7}, // an artifact
 	"tool":    {emptyLayer},
 }
 
@@ -69,6 +70,9 @@ func startRollout(t *testing.T, row rolloutCase) *rollout {
 	images := map[string]oci.Manifest{}
 	for repo, indexes := range rolloutImages {
 		blobs := []oci.Descriptor{{Digest: digest.FromString("config")}}
+		if repo != "files" {
+			blobs[0].MediaType = imageConfigType
+		}
 		for _, i := range indexes {
 			blobs = append(blobs, oci.Descriptor{Digest: digest.FromBytes(r.layers[i]), Size: int64(len(r.layers[i]))})
 		}
@@ -195,9 +199,9 @@ func TestRolloutWithDifferentClients(t *testing.T) {
 			}
 			r.checkSentLayers(1.5)
 		}},
-		"clients want three scattered files": {run: func(r *rollout) {
-			r.startPull(1, "app", 3, 5*time.Second, 0, 4, 7)
-			r.startPull(2, "app", 3, 5*time.Second, 0, 4, 7)
+		"clients want three scattered files of an artifact": {run: func(r *rollout) {
+			r.startPull(1, "files", 3, 5*time.Second, 0, 4, 7)
+			r.startPull(2, "files", 3, 5*time.Second, 0, 4, 7)
 			r.checkSentLayers(4)
 		}},
 	})

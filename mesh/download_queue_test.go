@@ -172,8 +172,8 @@ func (c *imageCluster) countSentLayers() (total, most float64) {
 func TestQueueUsesEachLinkOnce(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
-		spec      imageSpec
-		order     func(peer, i int) int
+		spec              imageSpec
+		order             func(peer, i int) int
 		maxBottom, maxAll time.Duration
 	}{
 		"in the manifest's order": {order: keepOrder, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},

@@ -13,8 +13,9 @@ const (
 	packetHeaderSize  = 66
 	// maxBurstSize is the most bytes that reach a reader together. It is one TLS record, of which a reader can use no part.
 	maxBurstSize = 16<<10 + 22
-	// shapingInterval is how often the bandwidth is divided.
-	shapingInterval = 100 * time.Microsecond
+	// The bandwidth is divided whenever the fastest busy link has carried bytesPerDivision, within these bounds.
+	bytesPerDivision                       = 256
+	minShapingInterval, maxShapingInterval = 100 * time.Microsecond, time.Millisecond
 )
 
 // Traffic counts the bytes of a host with a bandwidth, with their packets' headers.
@@ -39,8 +40,8 @@ func (n *Network) SetBandwidth(uplink, downlink float64) {
 	}
 	n.shaper.mu.Lock()
 	defer n.shaper.mu.Unlock()
-	n.nic.up.bytesPerInterval = uplink / 8 * shapingInterval.Seconds()
-	n.nic.down.bytesPerInterval = downlink / 8 * shapingInterval.Seconds()
+	n.nic.up.bytesPerSecond = uplink / 8
+	n.nic.down.bytesPerSecond = downlink / 8
 	n.nic.traffic = Traffic{}
 }
 
@@ -64,9 +65,9 @@ type nic struct {
 
 // capacity is one direction of a nic.
 type capacity struct {
-	bytesPerInterval float64 // 0 means unlimited
-	left             float64 // bytes, in the current interval
-	waiting          int     // flows that have yet to take their share of left
+	bytesPerSecond float64 // 0 means unlimited
+	left           float64 // bytes, in the current interval
+	waiting        int     // flows that have yet to take their share of left
 }
 
 // flow is the queue of one direction of a connection, or of one datagram.
@@ -121,7 +122,7 @@ func (f *flow) isShaped() bool {
 	}
 	f.shaper.mu.Lock()
 	defer f.shaper.mu.Unlock()
-	return f.from != f.to && f.from.up.bytesPerInterval > 0 && f.to.down.bytesPerInterval > 0
+	return f.from != f.to && f.from.up.bytesPerSecond > 0 && f.to.down.bytesPerSecond > 0
 }
 
 func (f *flow) enqueue(size int) {
@@ -150,9 +151,10 @@ func sizeOnWire(payload int) int {
 // run transmits until all queues are empty.
 func (s *shaper) run() {
 	for isRunning := true; isRunning; {
-		time.Sleep(shapingInterval)
+		interval := s.chooseInterval()
+		time.Sleep(interval)
 		var closed []*flow
-		for _, a := range s.transmit() {
+		for _, a := range s.transmit(interval) {
 			if !a.flow.deliver(a.size) {
 				closed = append(closed, a.flow)
 			}
@@ -167,6 +169,18 @@ func (s *shaper) run() {
 	}
 }
 
+// chooseInterval returns the time until the next division. Each costs processor time, and slow links need fewer.
+func (s *shaper) chooseInterval() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fastest := 1.0
+	for _, f := range s.flows {
+		fastest = max(fastest, f.from.up.bytesPerSecond, f.to.down.bytesPerSecond)
+	}
+	interval := time.Duration(bytesPerDivision / fastest * float64(time.Second))
+	return min(max(interval, minShapingInterval), maxShapingInterval)
+}
+
 // arrival is a burst that has passed both interfaces.
 type arrival struct {
 	flow *flow
@@ -174,10 +188,10 @@ type arrival struct {
 }
 
 // transmit spends the bandwidth of one interval.
-func (s *shaper) transmit() (arrivals []arrival) {
+func (s *shaper) transmit(interval time.Duration) (arrivals []arrival) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	divideBandwidth(slices.Clone(s.flows))
+	divideBandwidth(slices.Clone(s.flows), interval)
 	for _, f := range s.flows {
 		for len(f.bursts) > 0 && f.transmitted >= float64(sizeOnWire(f.bursts[0])) {
 			size := sizeOnWire(f.bursts[0])
@@ -194,10 +208,10 @@ func (s *shaper) transmit() (arrivals []arrival) {
 }
 
 // divideBandwidth gives each flow an equal share of its busier interface, and repeats that with what is left. It modifies flows.
-func divideBandwidth(flows []*flow) {
+func divideBandwidth(flows []*flow, interval time.Duration) {
 	for _, f := range flows {
-		f.from.up.left = f.from.up.bytesPerInterval
-		f.to.down.left = f.to.down.bytesPerInterval
+		f.from.up.left = f.from.up.bytesPerSecond * interval.Seconds()
+		f.to.down.left = f.to.down.bytesPerSecond * interval.Seconds()
 	}
 	for len(flows) > 0 {
 		for _, f := range flows {

@@ -33,12 +33,12 @@ type pullTable struct {
 	list []*pull // the oldest first
 }
 
-// findByLayer returns the latest pull that has the layer d, or nil.
-func (t *pullTable) findByLayer(d digest.Digest) *pull {
+// findByLayer returns the latest pull from repo that has the layer d, or nil. An empty repo matches all.
+func (t *pullTable) findByLayer(repo string, d digest.Digest) *pull {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, p := range slices.Backward(t.list) {
-		if _, hasLayer := p.indexes[d]; hasLayer {
+		if _, hasLayer := p.indexes[d]; hasLayer && (repo == "" || repo == p.repo) {
 			return p
 		}
 	}
@@ -70,10 +70,10 @@ func (t *pullTable) remove(p *pull) {
 type pull struct {
 	svc       *Service
 	digest    digest.Digest // of the manifest, or of the lone blob
+	repo      string        // "" for a lone blob
 	layers    []plan.Layer
 	indexes   map[digest.Digest]int // into layers
 	startedAt time.Time
-	hasRoom   bool // the missing layers would not evict each other, so they may be read ahead
 	hasTicket bool // the zone has nodes of older versions, see requestTicket
 
 	hasSuccessor atomic.Bool   // another node has asked for a layer
@@ -81,8 +81,8 @@ type pull struct {
 	updateDue    chan struct{} // wakes run
 	reportDue    chan struct{} // wakes sendReports
 
-	reporting      lock.Mutex // keeps the reports in order, and guards failedPlanners
-	failedPlanners []string
+	reporting      lock.Mutex           // keeps the reports in order, and guards failedPlanners
+	failedPlanners map[string]time.Time // when each has failed
 
 	mu          sync.Mutex // taken before the mutex of any download's position
 	plan        plan.Plan
@@ -100,6 +100,7 @@ type pull struct {
 
 // layerUse is what a pull knows of a layer beside its plan.LayerState.
 type layerUse struct {
+	clients     int       // with an open request for it
 	readers     int       // clients and read-aheads that wait for its bytes
 	requestedAt time.Time // when a client first asked for it; zero if none has
 	hasSource   bool      // its bytes have begun to arrive
@@ -108,7 +109,8 @@ type layerUse struct {
 func (svc *Service) newPull(d digest.Digest, blobs []oci.Descriptor) *pull {
 	p := &pull{
 		svc: svc, digest: d, indexes: map[digest.Digest]int{}, startedAt: time.Now(), activeAt: time.Now(), leftAt: time.Now(),
-		hasPlan: make(chan struct{}), updateDue: make(chan struct{}, 1), reportDue: make(chan struct{}, 1), updated: make(chan struct{}),
+		failedPlanners: map[string]time.Time{},
+		hasPlan:        make(chan struct{}), updateDue: make(chan struct{}, 1), reportDue: make(chan struct{}, 1), updated: make(chan struct{}),
 	}
 	for _, blob := range blobs {
 		if _, isRepeated := p.indexes[blob.Digest]; isRepeated {
@@ -139,7 +141,7 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 	if !joinsQueue(read) || svc.pulls.findImage == nil {
 		return nil
 	}
-	if p := svc.pulls.findByLayer(d); p != nil {
+	if p := svc.pulls.findByLayer(read.Repository, d); p != nil {
 		return p
 	}
 	if len(svc.peers.ZonePeers()) == 0 {
@@ -160,13 +162,19 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 	if !hasLayer || missing < smallBlobSize || !svc.local.Fits(p.layers[i].Size) {
 		return nil
 	}
-	p.hasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
+	p.repo = read.Repository
+	p.window.IsStack = isImageConfig(image.Blobs[0])
+	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
 	p.hasTicket = svc.hasOlderNodes()
 	joined := svc.pulls.add(p)
 	if joined == p {
 		p.start(context.Background())
 	}
 	return joined
+}
+
+func isImageConfig(config oci.Descriptor) bool {
+	return config.MediaType == "application/vnd.oci.image.config.v1+json" || config.MediaType == "application/vnd.docker.container.image.v1+json"
 }
 
 // startLoneBlobPull returns a new pull for a client's download that belongs to no image. It returns nil if the blob
@@ -203,11 +211,13 @@ func (p *pull) run(ctx context.Context) {
 		p.sendReport(ctx, plan.Report{})
 	}
 	close(p.hasPlan)
-	hasPlace := p.currentPlan().Place > 0
-	if !hasPlace && p.isLoneBlob() {
+	p.mu.Lock()
+	p.activeAt = time.Now() // the downloads have waited for the plan
+	p.mu.Unlock()
+	if p.currentPlan().Place == 0 && p.isLoneBlob() {
 		return
 	}
-	if hasPlace && !p.hasTicket {
+	if p.currentPlan().Place > 0 && !p.hasTicket {
 		p.svc.self.Tasks.Start(ctx, p.sendReports)
 	}
 	tick := time.NewTicker(pullCheckInterval)

@@ -12,6 +12,8 @@ import (
 const (
 	// maxPlannerAttempts is how many planners one report is sent to.
 	maxPlannerAttempts = 2
+	// failedPlannerTTL is how long a pull avoids a planner that has not answered. By then, gossip knows if it is down.
+	failedPlannerTTL = 30 * time.Second
 	// maxUnaskedLayers is the longest list of layers that a node sends before the planner says that it needs it.
 	maxUnaskedLayers = 16
 )
@@ -101,12 +103,12 @@ func (p *pull) exchangeReport(ctx context.Context, r plan.Report) plan.Plan {
 			break
 		}
 		p.svc.self.Log.Debug("the planner of a pull does not answer", "node", planner, "digest", p.digest, "error", err)
-		p.failedPlanners = append(p.failedPlanners, planner)
+		p.failedPlanners[planner] = time.Now()
 	}
 	return plan.Plan{}
 }
 
-// choosePlanner returns the first live node in rank that has not failed this pull. The caller holds p.reporting.
+// choosePlanner returns the first live node in rank that has not failed this pull lately. The caller holds p.reporting.
 func (p *pull) choosePlanner() string {
 	key := imagePlannerKey
 	if p.isLoneBlob() {
@@ -114,7 +116,7 @@ func (p *pull) choosePlanner() string {
 	}
 	for _, n := range p.svc.self.Members.Ring().Head(key, p.svc.self.Zone) {
 		isLive := n.ID == p.svc.self.ID || p.svc.isUsableSource(n.ID, n.Zone)
-		if isLive && !slices.Contains(p.failedPlanners, n.ID) {
+		if isLive && time.Since(p.failedPlanners[n.ID]) >= failedPlannerTTL {
 			return n.ID
 		}
 	}

@@ -51,7 +51,10 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 	p.mu.Lock()
 	layer.IsHeld = false
 	layer.WasRequested = true
-	p.window.Requests++
+	p.uses[i].clients++
+	if p.uses[i].clients == 1 {
+		p.window.Requests++
+	}
 	p.window.PeakRequests = max(p.window.PeakRequests, p.window.Requests)
 	p.uses[i].readers++
 	p.activeAt = time.Now()
@@ -60,14 +63,17 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 	backoff.Wake(p.updateDue)
 
 	p.awaitPlan(ctx)
-	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.hasRoom && p.window.IsEarly(i, p.plan) })
+	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.window.IsEarly(i, p.plan) })
 	p.mu.Lock()
 	layer.WasStarted = true
 	p.mu.Unlock()
 	return sync.OnceFunc(func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.window.Requests--
+		p.uses[i].clients--
+		if p.uses[i].clients == 0 {
+			p.window.Requests--
+		}
 		p.uses[i].readers--
 		p.leftAt = time.Now()
 	})
@@ -75,9 +81,6 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 
 // readAheadLocked starts the layers that the window has reached. A client that requests one joins its download.
 func (p *pull) readAheadLocked(ctx context.Context, now time.Time) {
-	if !p.hasRoom {
-		return
-	}
 	for _, i := range p.window.ChooseLayers(p.plan, p.inflow) {
 		p.window.Layers[i].WasStarted = true
 		p.window.Layers[i].IsRunning = true
@@ -154,7 +157,7 @@ func (p *pull) findFirstExpectedLocked(now time.Time) int {
 // awaitLayerForNeighbour is called when a node of a chain requests the layer d from its start. If this node expects to
 // download d, the call waits until that has begun.
 func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest) {
-	p := svc.pulls.findByLayer(d)
+	p := svc.pulls.findByLayer("", d)
 	if dl := svc.chains.lookup(d); p == nil && dl != nil {
 		p = dl.pull.Load()
 	}

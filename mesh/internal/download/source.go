@@ -142,6 +142,7 @@ func (dl *download) Held() bool {
 //
 //   - for a source in another zone, up to Patience.Link: the link may be slow, and another source
 //     would share it and need a new connection;
+//   - as long for a planned neighbour that is sending other layers, because TCP shares a full link unevenly;
 //   - for a neighbour while a client waits, as long as the zone head says that no node in the zone
 //     has more;
 //   - for a neighbour in the background, up to Patience.Persist: the neighbour may be throttled, and
@@ -155,7 +156,7 @@ func (src *sourceStream) isSilenceExpected() bool {
 	silent := src.idleTime()
 	timeout := svc.self.Timeouts.Persist
 	switch {
-	case crosses:
+	case crosses, src.dl.followsPlan.Load() && svc.inbound.isReceivingFrom(src.node):
 		timeout = svc.self.Timeouts.Link
 	case src.dl.CurrentCause() == link.CausePull:
 		src.dl.position.mu.Lock()

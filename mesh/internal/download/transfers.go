@@ -55,6 +55,18 @@ func (in *inboundTransfers) remove(src *sourceStream) {
 	delete(in.active, src)
 }
 
+// isReceivingFrom reports whether a stream from node has lately delivered bytes.
+func (in *inboundTransfers) isReceivingFrom(node string) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for src := range in.active {
+		if src.node == node && src.hasDelivered.Load() && src.idleTime() < 2*heartbeatInterval {
+			return true
+		}
+	}
+	return false
+}
+
 // An inflowMeter measures over inflowWindow, or over half of it once that has minInflowBytes.
 const (
 	inflowWindow   = 450 * time.Millisecond

@@ -2,19 +2,25 @@ package plan
 
 import (
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 )
 
-// maxQueues bounds a Planner's memory. The queue that was used least recently is evicted.
-const maxQueues = 256
+const (
+	// maxQueues bounds a Planner's memory. The queue that was used least recently is evicted.
+	maxQueues = 256
+	// sameStartTime is the time within which two pulls of a node count as one start, as for the containers of a pod.
+	sameStartTime = 500 * time.Millisecond
+)
 
 // Planner holds the queues that one node plans. The zero value is ready to use, and is safe for concurrent use.
 type Planner struct {
-	mu     sync.Mutex
-	queues map[digest.Digest]*queue // by the digest of the manifest, or of the lone blob
+	mu        sync.Mutex
+	queues    map[digest.Digest]*queue // by the digest of the manifest, or of the lone blob
+	lastPlace int64                    // of all queues, so that a place is unique in any of them
 }
 
 // Survey is the search for the holders of an image. A node that pulls an image alone needs none.
@@ -36,21 +42,45 @@ func (p *Planner) Record(image digest.Digest, id string, r Report, now time.Time
 		return nil, false
 	}
 	q.usedAt = now
+	q.lastPlace = max(q.lastPlace, p.lastPlace)
 	q.dropStaleFacts(now)
 	n := q.findOrAddNode(id)
 	if n == nil {
 		return nil, false
 	}
 	q.recordReport(n, r, now)
+	p.lastPlace = q.lastPlace
+	if r.Place == 0 && !q.isLoneBlob {
+		p.alignPlace(q, n, now)
+	}
 	if q.hasFailedOrigin() {
 		q.origins = q.chooseOrigins(p.findBusyNodes(q, now))
 	}
-	isLoneBlob := q.layers[0].Digest == image // its planner knows the holders without asking
-	isNew = q.survey == nil && (isLoneBlob || q.countActive() > 1)
+	isNew = q.survey == nil && (q.isLoneBlob || q.countActive() > 1) // a lone blob's planner need not ask for its holders
 	if isNew {
 		q.survey = &Survey{Layers: q.layers, Done: make(chan struct{}), queue: q}
 	}
 	return q.survey, isNew
+}
+
+// alignPlace gives a new member the place that it has just got for another image. Nodes that pull both images then have the
+// same neighbours in both, which the layers that the images share depend on.
+func (p *Planner) alignPlace(q *queue, n *node, now time.Time) {
+	for _, other := range p.queues {
+		if other == q || other.isLoneBlob {
+			continue
+		}
+		twin := other.findNode(n.id)
+		if twin == nil || !twin.isActive || twin.isSlow || now.Sub(twin.joinedAt) >= sameStartTime {
+			continue
+		}
+		position := slices.Index(q.members, n)
+		q.setPlace(n, twin.place)
+		if q.members[position] != n {
+			q.moveDownloads(now)
+		}
+		return
+	}
 }
 
 // findOrAddQueue returns nil if the image's layers are unknown.
@@ -62,7 +92,7 @@ func (p *Planner) findOrAddQueue(image digest.Digest, r Report, now time.Time) *
 		return nil
 	}
 	p.makeRoom(now)
-	q := &queue{facts: facts{layers: r.Layers, origins: make([]string, len(r.Layers))}}
+	q := &queue{facts: facts{layers: r.Layers, origins: make([]string, len(r.Layers))}, isLoneBlob: r.Layers[0].Digest == image}
 	if r.Place > 0 {
 		q.rebuiltAt = now.Add(2 * ReportInterval)
 	}
@@ -146,12 +176,12 @@ func (p *Planner) endSurveyLocked(s *Survey, now time.Time) {
 	close(s.Done)
 }
 
-// findBusyNodes returns the nodes whose links serve the crowd of another image.
+// findBusyNodes returns the nodes whose links serve the crowd of another image. Lone blobs do not count: most are
+// configs, whose end is not reported.
 func (p *Planner) findBusyNodes(except *queue, now time.Time) map[string]bool {
 	isBusy := map[string]bool{}
-	for image, q := range p.queues {
-		isLoneBlob := q.layers[0].Digest == image // usually a config, whose end is not reported
-		if q == except || isLoneBlob || now.Sub(q.usedAt) >= reportTimeout || q.countActive() < 2 {
+	for _, q := range p.queues {
+		if q == except || q.isLoneBlob || now.Sub(q.usedAt) >= reportTimeout || q.countActive() < 2 {
 			continue
 		}
 		for _, n := range q.members {

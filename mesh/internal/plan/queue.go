@@ -20,12 +20,13 @@ const (
 // queue holds the facts about one image, and keeps them current.
 type queue struct {
 	facts
-	usedAt    time.Time
-	rebuiltAt time.Time // for a queue that another planner began: when the members that wait for a new source will have reported
-	lastPlace int64
-	revision  int64
-	overdue   LayerSet
-	survey    *Survey // nil until the holders are needed
+	isLoneBlob bool
+	usedAt     time.Time
+	rebuiltAt  time.Time // for a queue that another planner began: when the members that wait for a new source will have reported
+	lastPlace  int64
+	revision   int64
+	overdue    LayerSet
+	survey     *Survey // nil until the holders are needed
 
 	fastest     int64 // the highest recent inflow of a member, in bytes per second
 	fastestAt   time.Time
@@ -139,6 +140,11 @@ func (q *queue) recordFailure(failure Failure, now time.Time) {
 	if failure.IsSilent {
 		source.isSilent = true
 		q.moveToEnd(source, now)
+		if q.countActive() == 1 { // earlier pullers may have vanished together, and each would cost a timeout
+			for _, n := range q.members {
+				n.isSilent = !n.isActive
+			}
+		}
 		return
 	}
 	stream, isReceiving := source.findStream(failure.Layer)

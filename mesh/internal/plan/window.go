@@ -25,8 +25,10 @@ const (
 // their clients choose. Each then wants the bytes that its predecessor is receiving, and a runtime can unpack early.
 type Window struct {
 	Layers       []LayerState
-	Requests     int // open requests of clients
-	PeakRequests int // the most that were open at once
+	Requests     int  // layers with an open request of a client
+	PeakRequests int  // the most of these at once
+	HasRoom      bool // the missing layers would not evict each other
+	IsStack      bool // it is a container image, whose clients need all layers, and not an artifact with separate files
 }
 
 // LayerState is a layer's part of a Window.
@@ -74,7 +76,7 @@ func (w *Window) findSpan() span {
 
 // isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single ones.
 func (w *Window) isWholePull(s span) bool {
-	return w.PeakRequests >= windowSize || (s.count > 1 && !s.hasGap)
+	return (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap)
 }
 
 // FindFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A
@@ -91,9 +93,10 @@ func (w *Window) FindFirstExpected() int {
 // layer into the zone, and nothing starts once the client has gone.
 func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 	s := w.findSpan()
-	if !plan.IsCrowd || w.Requests == 0 || !w.isWholePull(s) {
+	if !plan.IsCrowd || w.Requests == 0 {
 		return nil
 	}
+	readsAhead := w.HasRoom && w.isWholePull(s)
 	lead := max(tinyLayerSize, int64(leadTime.Seconds()*float64(inflow)))
 	room := maxReadyLayers
 	if inflow > 0 && float64(inflow) < fullLinkShare*float64(plan.Fastest) {
@@ -101,14 +104,14 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 	}
 	running := 0
 	ahead := 0
-	for i := s.first; i < len(w.Layers) && running < maxRunning; i++ {
+	for i := w.FindFirstExpected(); i < len(w.Layers) && running < maxRunning; i++ {
 		layer := w.Layers[i]
 		isOwnDownload := layer.WasStarted || !layer.IsHeld
 		if i > s.last && isOwnDownload && layer.Size > tinyLayerSize {
 			ahead++
 		}
-		hasRoom := room > 0 || !plan.Ready.Has(i) || layer.Size <= tinyLayerSize
-		isDue := (hasRoom && ahead <= windowSize) || plan.Overdue.Has(i)
+		fits := room > 0 || !plan.Ready.Has(i) || layer.Size <= tinyLayerSize
+		isDue := (readsAhead && fits && ahead <= windowSize) || plan.Overdue.Has(i)
 		if isDue && layer.isUntouched() && plan.InZone.Has(i) {
 			chosen = append(chosen, i)
 			layer.IsRunning = true
@@ -127,5 +130,5 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 func (w *Window) IsEarly(layer int, plan Plan) bool {
 	state := w.Layers[layer]
 	isWaiting := state.isUntouched() && state.Size > tinyLayerSize
-	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.isWholePull(w.findSpan())
+	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.HasRoom && w.isWholePull(w.findSpan())
 }

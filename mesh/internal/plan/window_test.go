@@ -22,6 +22,8 @@ func parseWindow(layers string) (w Window) {
 		}
 		w.Layers = append(w.Layers, state)
 	}
+	w.HasRoom = true
+	w.IsStack = true
 	w.PeakRequests = max(1, w.Requests)
 	return w
 }
