@@ -142,7 +142,7 @@ faults-status: ## apply every loss that status calls survivable, and break every
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
-lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS, LAB_MESHES, LAB_BASE, LAB_CROWDS)
+lab: ## let many hosts with shaped links pull one image at once; the runs "rollouts" go from the push to the unpacked image (as root; LAB_RUNS, LAB_ROUNDS, LAB_MESHES, LAB_BASE, LAB_CROWDS, LAB_NODES, LAB_IMAGES, LAB_MIB, LAB_MBIT)
 	@$(if $(LAB_CROWDS),FLOTILLA_TEST_CROWDS='$(LAB_CROWDS)' go test -count=1 -timeout $(GOTEST_TIMEOUT) -v -run TestCrowd ./deploy/test/puller)
 	@deploy/test/lab.sh $(LAB_RUNS)
 

@@ -9,23 +9,18 @@
 
 # Name, pulling hosts, layers, and the goal for the slowest pull. The image has 24 MiB, and links have 10 Mbit/s. All hosts start
 # at the same instant, except:
-#   spread    the starts are spread over 5 s, and each time counts from its own start
 #   base      every second host has the first half of the layers
 #   two       every second host pulls another image
 #   both      every host pulls two images of half the size
-#   fresh     the pulls start as soon as the push is confirmed
 #   upstream  the image is at an upstream, whose link is like a host's
 #   slow      one host has a quarter of the bandwidth, and its own time does not count
 #   mixed     every second host runs the base; the goal is what version 0.5.0 reaches alone
 crowd_runs='
 crowd8         8  4 1.10
 crowd24       24  4 1.15
-crowdlayers   24 12 1.15
-crowdspread   24  4 1.20
 crowdbase     24  4 1.20
 crowdtwo      24  4 1.20
 crowdboth     24  4 1.20
-crowdfresh    24  4 1.20
 crowdupstream 24  4 1.20
 crowdslow     24  4 1.20
 crowdmixed    24  4 1.50
@@ -36,13 +31,11 @@ crowd_mbit=10
 # shape_host HOST MBIT
 shape_host() { shape "$lab-$1" eth0 "$2" && shape "$lab-core" "p$1" "$2"; }
 
-# prepare_crowd: starts the mesh and pushes, and sets $repositories to what the hosts pull. Links are fast until the pulls begin,
-# unless the push is a part of the case.
+# prepare_crowd: starts the mesh and pushes, and sets $repositories to what the hosts pull. Links are fast until the pulls begin.
 prepare_crowd() {
   local i host layer_bytes=$((crowd_bytes / layer_count)) upstream=h$((n + 1))
   sites=$((n + 1)) rate=10000 fault=copies repositories=(lab/image)
   [[ $run != crowdupstream ]] || sites=$((n + 2))
-  [[ $run != crowdfresh ]] || rate=$crowd_mbit
   lab_up
   hosts=("${hosts[@]:0:n+1}")
   binary_of=()
@@ -51,7 +44,6 @@ prepare_crowd() {
   fi
   nodes_up
   case $run in
-  crowdfresh) sleep 10 ;;
   crowdupstream)
     start_old_registry "$upstream"
     pusher=$upstream push_image v1 "$layer_count" "$layer_bytes"
@@ -72,17 +64,20 @@ prepare_crowd() {
         on "h$i" xargs curl -sSf >/dev/null
     done
   fi
-  [[ $run == crowdfresh ]] || sleep 10 # elections, gossip and repairs end
+  sleep 10 # elections, gossip and repairs end
   for host in "${hosts[@]}"; do shape_host "$host" "$crowd_mbit"; done
   [[ $run != crowdslow ]] || shape_host "h$((n / 2))" "$(awk -v r="$crowd_mbit" 'BEGIN { print r / 4 }')"
 }
 
-# sample_links: prints each host with the bytes that it has sent and received, twice a second.
-sample_links() {
+# read_links: prints each host with the bytes that it has sent and received.
+read_links() {
   local host files=()
   for host in "${hosts[@]}"; do files+=("host=$host" "/proc/${pid[$host]}/net/dev"); done
-  while awk '$1 == "eth0:" { print host, $10, $2 }' "${files[@]}"; do sleep 0.49; done
+  awk '$1 == "eth0:" { print host, $10, $2 }' "${files[@]}"
 }
+
+# sample_links: repeats read_links twice a second.
+sample_links() { while read_links; do sleep 0.49; done; }
 
 # draw_timeline: draws the output of sample_links.
 draw_timeline() {
@@ -94,27 +89,32 @@ draw_timeline() {
     END { for (i = 1; i <= count; i++) printf "  %-4s out %s  in %s\n", order[i], up[order[i]], down[order[i]] }'
 }
 
+# await_pulls NAME...: waits for all these processes, and fails if one did.
+await_pulls() {
+  local name failed=0
+  for name; do
+    wait "${pid[$name]}" || { failed=1 && say "  $name failed: $(tail -n 1 "$work/$name.log")" >&2; }
+    unset "pid[$name]"
+  done
+  return "$failed"
+}
+
 # measure_crowd: plays $run in a new mesh, and prints the slowest pull as a multiple of the link's time.
 measure_crowd() {
-  local i j at start name repositories pulls=() failed=0
+  local i j start name repositories pulls=() failed=0
   prepare_crowd >&2
   rm -f "$work"/pull.* "$work/links.log"
   start=$(($(date +%s%N) + 1000000000))
   for ((i = 1; i <= n; i++)); do
-    at=$start
-    [[ $run != crowdspread ]] || at=$((start + 5000000000 * (i - 1) / (n - 1)))
     for j in "${!repositories[@]}"; do
       [[ $run != crowdtwo ]] || ((i % 2 == j)) || continue
       name=pull.$i.$j
       if [[ $run == crowdslow ]] && ((i == n / 2)); then name=slowpull; else pulls+=("$name"); fi
-      spawn "$name" ip netns exec "$lab-h$i" timeout 180 "$root/bin/puller" -at "$at" "http://127.0.0.1:5000/v2/${repositories[j]}" v1
+      spawn "$name" ip netns exec "$lab-h$i" timeout 180 "$root/bin/puller" -at "$start" "http://127.0.0.1:5000/v2/${repositories[j]}" v1
     done
   done
   spawn links sample_links
-  for name in "${pulls[@]}"; do
-    wait "${pid[$name]}" || { failed=1 && say "  $name failed: $(tail -n 1 "$work/$name.log")" >&2; }
-    unset "pid[$name]"
-  done
+  await_pulls "${pulls[@]}" || failed=1
   end links || true
   ((failed == 0)) || return
   awk -v limit="$((crowd_bytes * 8 * 1000 / crowd_mbit))" '$2 > last { last = $2 } END { printf "%.3f\n", last / limit }' "$work"/pull.*.log

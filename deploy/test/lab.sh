@@ -4,7 +4,7 @@
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
 #   lab.sh [RUN...]    the runs named, else all: see the tables below and in lab-crowds.sh, links.sh, lab-deltas.sh,
-#                      lab-uploads.sh, lab-downloads.sh, pairs.sh and shops.sh
+#                      lab-rollouts.sh, lab-uploads.sh, lab-downloads.sh, pairs.sh and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2.
 # Where no namespace can be made it says INCOMPLETE and fails, unless LAB_OPTIONAL=1.
@@ -20,6 +20,8 @@ source "$(dirname "$0")/links.sh"
 source "$(dirname "$0")/pairs.sh"
 # shellcheck source=deploy/test/lab-crowds.sh
 source "$(dirname "$0")/lab-crowds.sh"
+# shellcheck source=deploy/test/lab-rollouts.sh
+source "$(dirname "$0")/lab-rollouts.sh"
 # shellcheck source=deploy/test/lab-deltas.sh
 source "$(dirname "$0")/lab-deltas.sh"
 # shellcheck source=deploy/test/lab-uploads.sh
@@ -167,6 +169,8 @@ need_namespaces
 need curl
 if [[ -z ${FLOTILLA:-} ]]; then
   build_all
+elif [[ $* =~ ^(roll[a-z]+ ?)+$ ]]; then
+  go_build "$root" -o bin/ ./deploy/test/puller
 elif [[ ! $* =~ ^((upload[a-z]+|slow(leader|link|process)|[a-z]+put) ?)+$ ]]; then # these runs need only curl
   go_build "$root" -o bin/ ./deploy/test/puller ./deploy/test/packer ./cmd/faults/leap
 fi
@@ -196,6 +200,7 @@ while read -r name n rate mib layer_count gap fault sites thin must; do
   say "| $name | $slowest | $(cut -d ' ' -f 1 "$work/rounds" | sort -n | tr '\n' ' ')| $median | $seed | $all | $first | $line | ${verdict:+MISSED:}${verdict:-ok} |"
 done <<<"$runs"
 crowds_measure "$@"
+rollouts_measure "$@"
 links_measure "$@"
 deltas_measure "$@"
 uploads_measure "$@"

@@ -4,6 +4,7 @@
 // of shell commands costs more processor time to start than a small image to send.
 //
 // With -ranges-of, it reads parts of the only layer instead: each line of the input has an offset and a length.
+// With -push, it pushes a new image instead, and prints how many nanoseconds that took.
 package main
 
 import (
@@ -18,6 +19,8 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -33,13 +36,33 @@ func main() {
 	parallel := flag.Int("parallel", 3, "how many blobs or ranges are fetched at once")
 	original := flag.String("ranges-of", "", "read the ranges on the input, and compare them with this copy of the layer")
 	isOpenEnded := flag.Bool("open-ended", false, "ask for each range without its end")
+	architecture := flag.String("arch", runtime.GOARCH, "the architecture to pull from an index, or a comma-separated list to push")
+	backends := flag.String("backends", "", "send each request to the next HOST:PORT of this comma-separated list")
+	unpackMbit := flag.Float64("unpack-mbit", 0, "print when the layers would be unpacked at this many Mbit/s, instead of the last byte")
+	pushBytes := flag.Int64("push", 0, "push a new image with this many bytes for each architecture")
+	shape := flag.String("shape", "real", `the layers to push: a number of equal ones, or "real" for those of a typical application`)
 	flag.Parse()
 	if flag.NArg() != 2 {
 		fmt.Fprintln(os.Stderr, "usage: puller [flags] http://HOST:PORT/v2/REPOSITORY TAG")
 		os.Exit(2)
 	}
-	p := &puller{repository: flag.Arg(0), start: time.Unix(0, *at)}
+	p := &puller{repository: flag.Arg(0), architecture: *architecture, start: time.Unix(0, *at)}
+	if *backends != "" {
+		p.client.Transport = &roundRobin{backends: strings.Split(*backends, ",")}
+	}
 	time.Sleep(time.Until(p.start))
+	if *pushBytes > 0 {
+		sizes, err := splitIntoLayers(*pushBytes, *shape)
+		if err != nil {
+			log.Fatal(err)
+		}
+		elapsed, err := p.pushRandomImage(context.Background(), flag.Arg(1), sizes, strings.Split(*architecture, ","))
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(elapsed.Nanoseconds())
+		return
+	}
 	var err error
 	if *original == "" {
 		err = p.image(context.Background(), flag.Arg(1), *parallel)
@@ -56,30 +79,48 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(p.first.Nanoseconds(), time.Since(p.start).Nanoseconds())
+	end := time.Since(p.start)
+	if *unpackMbit > 0 {
+		end = max(end, computeUnpackEnd(p.arrivals, *unpackMbit))
+	}
+	fmt.Println(p.first.Nanoseconds(), end.Nanoseconds())
 }
 
 type puller struct {
-	client     http.Client
-	repository string
-	start      time.Time
-	once       sync.Once
-	first      time.Duration // from start to the first byte of a layer
+	client       http.Client
+	repository   string
+	architecture string // selects the manifest in an index
+	start        time.Time
+	once         sync.Once
+	first        time.Duration  // from start to the first byte of a layer
+	arrivals     []layerArrival // in the order of the manifest
 }
 
 func (p *puller) noteFirstByte() { p.once.Do(func() { p.first = time.Since(p.start) }) }
 
+// fetchManifest fetches an image's manifest, by way of its index if it has one.
 func (p *puller) fetchManifest(ctx context.Context, tag string) (v1.Manifest, error) {
-	var m v1.Manifest
+	var m struct {
+		v1.Manifest
+		Manifests []v1.Descriptor `json:"manifests"`
+	}
 	body, err := p.get(ctx, "/manifests/"+tag)
 	if err != nil {
-		return m, err
+		return v1.Manifest{}, err
 	}
 	defer body.Close()
 	if err := json.NewDecoder(io.LimitReader(body, maxManifest)).Decode(&m); err != nil {
-		return m, fmt.Errorf("read manifest %s: %w", tag, err)
+		return v1.Manifest{}, fmt.Errorf("read manifest %s: %w", tag, err)
 	}
-	return m, nil
+	if m.MediaType != v1.MediaTypeImageIndex {
+		return m.Manifest, nil
+	}
+	for _, child := range m.Manifests {
+		if child.Platform != nil && child.Platform.Architecture == p.architecture {
+			return p.fetchManifest(ctx, child.Digest.String())
+		}
+	}
+	return v1.Manifest{}, fmt.Errorf("index %s lacks the architecture %q", tag, p.architecture)
 }
 
 func (p *puller) image(ctx context.Context, tag string, parallel int) error {
@@ -90,8 +131,13 @@ func (p *puller) image(ctx context.Context, tag string, parallel int) error {
 	pulls, ctx := errgroup.WithContext(ctx)
 	pulls.SetLimit(parallel)
 	pulls.Go(func() error { return p.blob(ctx, m.Config, sha256.New()) })
-	for _, layer := range m.Layers {
-		pulls.Go(func() error { return p.blob(ctx, layer, &timed{Hash: sha256.New(), p: p}) })
+	p.arrivals = make([]layerArrival, len(m.Layers))
+	for i, layer := range m.Layers {
+		pulls.Go(func() error {
+			err := p.blob(ctx, layer, &timed{Hash: sha256.New(), p: p})
+			p.arrivals[i] = layerArrival{size: layer.Size, end: time.Since(p.start)}
+			return err
+		})
 	}
 	return pulls.Wait()
 }
@@ -101,7 +147,7 @@ func (p *puller) get(ctx context.Context, path string) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Accept", v1.MediaTypeImageManifest)
+	req.Header.Set("Accept", v1.MediaTypeImageManifest+", "+v1.MediaTypeImageIndex)
 	resp, err := p.client.Do(req)
 	if err != nil {
 		return nil, err

@@ -1,0 +1,128 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/opencontainers/image-spec/specs-go"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+)
+
+// realPercentages are the layers of a typical application, bottom first. A zero is a step of the build that adds one small file.
+var realPercentages = []int64{14, 0, 7, 18, 0, 0, 52, 0, 0, 0, 8, 1, 0, 0}
+
+// splitIntoLayers divides an image's bytes by a shape, which is "real" or a number of equal layers.
+func splitIntoLayers(total int64, shape string) ([]int64, error) {
+	if shape == "real" {
+		sizes := make([]int64, len(realPercentages))
+		for i, percentage := range realPercentages {
+			sizes[i] = total * percentage / 100
+		}
+		return sizes, nil
+	}
+	count, err := strconv.Atoi(shape)
+	if err != nil || count < 1 {
+		return nil, fmt.Errorf(`shape %q is neither "real" nor a number of layers`, shape)
+	}
+	return slices.Repeat([]int64{total / int64(count)}, count), nil
+}
+
+// payload is a blob or a manifest with its bytes.
+type payload struct {
+	descriptor v1.Descriptor
+	body       []byte
+}
+
+func newPayload(mediaType string, body []byte) payload {
+	return payload{v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(body), Size: int64(len(body))}, body}
+}
+
+func encodePayload[T v1.Image | v1.Manifest | v1.Index](mediaType string, document T) (payload, error) {
+	body, err := json.Marshal(document)
+	return newPayload(mediaType, body), err
+}
+
+// randomImage is an image that no registry has seen, and that a container runtime can unpack.
+type randomImage struct {
+	blobs     []payload
+	manifests []payload // the last manifest gets the tag
+}
+
+// generateRandomImage returns an image with layers of these sizes for each architecture. Several architectures get an index.
+func generateRandomImage(sizes []int64, architectures []string) (*randomImage, error) {
+	img := &randomImage{}
+	for _, architecture := range architectures {
+		if err := img.addPlatform(sizes, v1.Platform{OS: "linux", Architecture: architecture}); err != nil {
+			return nil, err
+		}
+	}
+	if len(architectures) == 1 {
+		return img, nil
+	}
+	index := v1.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageIndex}
+	for _, manifest := range img.manifests {
+		index.Manifests = append(index.Manifests, manifest.descriptor)
+	}
+	encoded, err := encodePayload(index.MediaType, index)
+	if err != nil {
+		return nil, err
+	}
+	img.manifests = append(img.manifests, encoded)
+	return img, nil
+}
+
+func (img *randomImage) addPlatform(sizes []int64, platform v1.Platform) error {
+	m := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest}
+	rootFS := v1.RootFS{Type: "layers"}
+	for _, size := range sizes {
+		layer, diffID, err := generateLayer(size)
+		if err != nil {
+			return err
+		}
+		img.blobs = append(img.blobs, layer)
+		m.Layers = append(m.Layers, layer.descriptor)
+		rootFS.DiffIDs = append(rootFS.DiffIDs, diffID)
+	}
+	config, err := encodePayload(v1.MediaTypeImageConfig, v1.Image{Platform: platform, RootFS: rootFS})
+	if err != nil {
+		return err
+	}
+	img.blobs = append(img.blobs, config)
+	m.Config = config.descriptor
+	manifest, err := encodePayload(m.MediaType, m)
+	if err != nil {
+		return err
+	}
+	manifest.descriptor.Platform = &platform
+	img.manifests = append(img.manifests, manifest)
+	return nil
+}
+
+// generateLayer returns a layer of about size bytes, but at least 2 KiB, and the digest of its uncompressed stream.
+func generateLayer(size int64) (payload, digest.Digest, error) {
+	const tarBlock = 512
+	const tarOverhead = 3 * tarBlock // one header and the end marker
+	header := &tar.Header{Name: rand.Text(), Mode: 0o644, Size: max(size-tarOverhead, tarBlock)}
+	var stored bytes.Buffer
+	compressor, err := gzip.NewWriterLevel(&stored, gzip.NoCompression)
+	if err != nil {
+		return payload{}, "", err
+	}
+	diffID := digest.Canonical.Digester()
+	archive := tar.NewWriter(io.MultiWriter(compressor, diffID.Hash()))
+	if err := archive.WriteHeader(header); err != nil {
+		return payload{}, "", err
+	}
+	_, err = io.CopyN(archive, rand.Reader, header.Size)
+	err = errors.Join(err, archive.Close(), compressor.Close())
+	return newPayload(v1.MediaTypeImageLayerGzip, stored.Bytes()), diffID.Digest(), err
+}
