@@ -179,7 +179,7 @@ func (c *Catalog) describeDroppedHistory(m newerMember) repair.Loss {
 	loss := repair.Loss{
 		ID: fmt.Sprintf("dropped.%d.%d", m.entry.term, m.entry.index),
 		Cause: fmt.Sprintf("the leader runs on an older copy of the metadata than %s had, whose own is kept in its raft/damaged/ "+
-			"(see \"Getting dropped changes back\" in docs/guides/operate/backup.md)", c.nameOf(m.id)),
+			"(see \"Getting dropped changes back\" in docs/guides/operate/failover.md)", c.nameOf(m.id)),
 	}
 	if m.entry.appendedAt > 0 {
 		loss.To = time.Unix(0, m.entry.appendedAt)

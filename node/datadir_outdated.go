@@ -60,7 +60,7 @@ func (n *Node) explainOutdated(witness string) error {
 	return oci.ErrUnavailable.Because("%s runs on an old copy of its data folder, and %s has a later history of this mesh: "+
 		"if %[1]s was never reset, and %[2]s comes from a copy of the mesh, restart %[1]s with --ignore-stray %[2]s, which keeps all data; "+
 		"to continue with the history of %[2]s, run flotilla remove %[1]s there, delete everything but mesh.secret and blobs/ in this data folder, and start %[1]s with --join; "+
-		"if %[2]s has no leader, or to keep this copy, see \"Virtual machine snapshots\" in docs/guides/operate/backup.md", n.cfg.Name, witness)
+		"if %[2]s has no leader, or to keep this copy, see \"Virtual machine snapshots\" in docs/guides/operate/failover.md", n.cfg.Name, witness)
 }
 
 func (n *Node) outdatedProblem() string {

@@ -22,7 +22,7 @@ func (k Kind) Remedy() string {
 	case MetadataWaiting:
 		return "start the other voters, or mend the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
 	case MetadataOutdated, LeaderRefused:
-		return "decide whether to keep the old or the newer metadata, as \"Choosing a history\" in docs/guides/operate/backup.md describes"
+		return "decide whether to keep the old or the newer metadata, as \"Choosing a history\" in docs/guides/operate/failover.md describes"
 	case MetadataRepaired:
 		return "check the node's disk, and replace it if this recurs"
 	case AddressTaken:
@@ -63,7 +63,7 @@ func (k Kind) Remedy() string {
 	case Unclassified:
 		return "read the log of that member"
 	case StrayNode:
-		return "stop the node that the warning names, and see \"A stray node\" in docs/guides/operate/backup.md before you empty its data directory"
+		return "stop the node that the warning names, and see \"A stray node\" in docs/guides/operate/failover.md before you empty its data directory"
 	case MemberDuplicate:
 		return "stop the node that runs on a copy of the other's data directory, and empty that copy before the node starts again"
 	case MembersDown, PinMembersDown, RepairBlocked:

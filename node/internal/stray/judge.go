@@ -79,7 +79,7 @@ func (j *Judge) DescribeStrays() (lines []string) {
 	for _, p := range j.Gossip.Peers() {
 		if j.isConfirmedStray(p.ID) {
 			lines = append(lines, fmt.Sprintf("%s at %s is refused, because it joined another copy of this mesh; if the members were reset to snapshots, "+
-				"it may have changes that they lack: see \"A stray node\" in docs/guides/operate/backup.md", p.Name, p.Addr))
+				"it may have changes that they lack: see \"A stray node\" in docs/guides/operate/failover.md", p.Name, p.Addr))
 		}
 	}
 	return lines
