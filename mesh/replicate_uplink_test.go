@@ -130,12 +130,11 @@ func TestPushBypassesReceiver(t *testing.T) {
 		name   string
 		delay  time.Duration // from the receiver's first stream
 		inject func(network *simnet.Network, home, receiver string)
-		limit  float64 // in multiples of the link's time
 	}{
-		{"slow", 0, slowDown, 1.5},
-		{"slow later", time.Second, slowDown, 1.9},
-		{"silent", 0, (*simnet.Network).Hold, 1.5},
-		{"silent later", time.Second, (*simnet.Network).Hold, 1.9},
+		{"slow", 0, slowDown},
+		{"slow later", time.Second, slowDown},
+		{"silent", 0, (*simnet.Network).Hold},
+		{"silent later", time.Second, (*simnet.Network).Hold},
 	} {
 		for _, push := range []imagePush{{nodes: 6}, {nodes: 3, namesDigest: true}} {
 			push.simulate(t, fault.name, func(t *testing.T, c *cluster) {
@@ -152,8 +151,10 @@ func TestPushBypassesReceiver(t *testing.T) {
 				}
 				layers, took := push.run(t, c)
 				t.Logf("the push took %.2f times the link's time", took)
-				if took > fault.limit {
-					t.Errorf("want at most %.2f", fault.limit)
+				// The bytes from before the fault are sent again, and finding it may take two seconds.
+				limit := 1.15 + (fault.delay+2*time.Second).Seconds()*pushLinkRate/8/pushedImageSize
+				if took > limit {
+					t.Errorf("want at most %.2f", limit)
 				}
 				c.awaitOwnersExcept(<-victim, layers)
 			})

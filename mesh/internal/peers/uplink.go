@@ -35,10 +35,11 @@ const (
 type uplink struct {
 	delivered atomic.Int64 // bytes that receivers have acknowledged
 
-	turn     chan struct{} // capacity 1; held during a probe, and guards the fields below
-	spareAt  time.Time     // end of the last probe that was fast enough
-	fullAt   time.Time     // end of the last probe that was not
-	fullRate float64       // highest rate of the copies since fullAt, in bytes per second
+	turn      chan struct{} // capacity 1; held during a probe, and guards the fields below
+	spareAt   time.Time     // end of the last probe that was fast enough
+	spareRate float64       // rate of the copies before that probe, in bytes per second
+	fullAt    time.Time     // end of the last probe that was not
+	fullRate  float64       // highest rate of the copies since fullAt, in bytes per second
 }
 
 // UplinkSample is the start of a period that HasSpareUplink judges.
@@ -63,7 +64,7 @@ func (c *Client) HasSpareUplink(ctx context.Context, since UplinkSample, receive
 	case <-ctx.Done():
 		return false
 	}
-	if u.spareAt.After(since.at) {
+	if u.spareAt.After(since.at) && rate <= u.spareRate*spareUplinkFactor { // a brief pause says nothing about a longer period
 		return true
 	}
 	if time.Since(u.fullAt) < fullUplinkTTL && rate*spareUplinkFactor > u.fullRate {
@@ -76,6 +77,7 @@ func (c *Client) HasSpareUplink(ctx context.Context, since UplinkSample, receive
 	}
 	if c.probeUplink(ctx, node, rate) {
 		u.spareAt = time.Now()
+		u.spareRate = rate
 		return true
 	}
 	if ctx.Err() == nil {
