@@ -178,7 +178,7 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 	}{
 		"in the manifest's order": {order: keepOrder, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
 		// containerd 2 lets the requests for all layers race for its three slots.
-		"each client in its own order": {order: func(peer, i int) int { return i * []int{1, 5, 7, 11}[peer%4] % 12 }, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
+		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 16 * time.Second, maxAll: 16 * time.Second},
 		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {

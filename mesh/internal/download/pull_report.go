@@ -129,8 +129,9 @@ func (p *pull) describeState(r *plan.Report) {
 	defer p.mu.Unlock()
 	r.Place = p.plan.Place
 	r.Overdue = slices.Clone(p.overdue)
-	firstExpected := p.findFirstExpectedLocked(time.Now())
-	if p.isLoneBlob() || firstExpected < len(p.layers) { // behind a balancer, the sources also serve clients
+	r.Wanted = p.window.CountWanted()
+	expected := p.listExpectedLocked(time.Now())
+	if p.isLoneBlob() || len(expected) > 0 { // behind a balancer, the sources also serve clients
 		r.Inflow = max(r.Inflow, p.inflow) // a trial lowers it, and a stall may have ended meanwhile
 	}
 	for i, layer := range p.window.Layers {
@@ -138,7 +139,7 @@ func (p *pull) describeState(r *plan.Report) {
 		switch {
 		case layer.IsHeld:
 			r.Held.Add(i)
-		case dl != nil || layer.IsRunning || i >= firstExpected:
+		case dl != nil || layer.IsRunning || expected.Has(i):
 			r.Relayed.Add(i)
 		}
 		if dl == nil {

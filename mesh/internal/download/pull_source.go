@@ -95,7 +95,7 @@ func (dl *download) tryPlannedSources(ctx context.Context, p *pull, off int64) (
 		clear(dl.tried) // the previous sources did not fail, so they may be asked again
 	}
 	failed := dl.position.lastFailedNeighbour()
-	catchUpDeadline := time.Now().Add(dl.svc.self.Timeouts.Answer / 2)
+	began := time.Now()
 	for ctx.Err() == nil && len(dl.svc.suspects.forBlob(dl.digest)) == 0 {
 		if failed != "" {
 			dl.plannedFailures++
@@ -120,7 +120,7 @@ func (dl *download) tryPlannedSources(ctx context.Context, p *pull, off int64) (
 		failed = ""
 		switch {
 		case errors.Is(err, errReplanned), errors.Is(err, errNoTurn) && !wasOverdue:
-		case errors.Is(err, errNoTurn), isBehind && time.Now().After(catchUpDeadline):
+		case errors.Is(err, errNoTurn), isBehind && time.Since(began) > dl.catchUpTimeout(r):
 			return nil, err
 		case isBehind:
 			backoff.Sleep(ctx, catchUpInterval)
@@ -129,6 +129,15 @@ func (dl *download) tryPlannedSources(ctx context.Context, p *pull, off int64) (
 		}
 	}
 	return nil, errNoSource
+}
+
+// catchUpTimeout returns how long the source of r may take to pass this node. At the end of the queue, a wait holds up no
+// other node, whereas another source would.
+func (dl *download) catchUpTimeout(r route) time.Duration {
+	if r.place != dl.position.place {
+		return dl.svc.self.Timeouts.Stall
+	}
+	return dl.svc.self.Timeouts.Answer / 2
 }
 
 // openRoute requests the blob from the source of r, which may keep the request waiting until the layer's turn.
@@ -182,7 +191,17 @@ func (dl *download) applyPlan(p *pull, r route) {
 	}
 }
 
-// isInCrowd reports whether the download follows a plan that other nodes depend on.
-func (dl *download) isInCrowd() bool {
-	return dl.followsPlan.Load() && dl.pull.Load().currentPlan().IsCrowd
+// keepsOneSource reports whether the download must not try further holders, because other nodes depend on its plan. A new
+// pull of several layers does not try them either: it has several sources already, and may soon lead a queue.
+func (dl *download) keepsOneSource() bool {
+	p := dl.pull.Load()
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.plan.IsCrowd {
+		return dl.followsPlan.Load()
+	}
+	return p.window.Requests > 1 && time.Since(p.startedAt) < 2*firstRequestsTimeout
 }

@@ -9,13 +9,14 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
 	// firstRequestsTimeout is how long a client takes to send the requests with which it begins. They arrive in any order,
 	// so until then it may want any layer.
-	firstRequestsTimeout = 750 * time.Millisecond
+	firstRequestsTimeout = time.Second
 	// nextRequestTimeout is how long after its last response a client may still request another layer.
 	nextRequestTimeout = 400 * time.Millisecond
 	// idleOverdueDelay replaces overdueDelay at a node that has received nothing yet, such as one that has the base layers.
@@ -143,15 +144,18 @@ func (p *pull) isUnwantedLocked(layer int) bool {
 	return !p.isLoneBlob() && !use.hasSource && !p.hasClientLocked(time.Now()) && !p.hasOutsideReaderLocked(layer)
 }
 
-// findFirstExpectedLocked returns the index from which this node expects to download all layers, or the number of layers.
-func (p *pull) findFirstExpectedLocked(now time.Time) int {
-	switch {
-	case !p.hasClientLocked(now):
-		return len(p.layers)
-	case now.Sub(p.startedAt) < firstRequestsTimeout:
-		return 0
+// listExpectedLocked returns the layers that this node expects to download.
+func (p *pull) listExpectedLocked(now time.Time) (expected plan.LayerSet) {
+	if !p.hasClientLocked(now) {
+		return nil
 	}
-	return p.window.FindFirstExpected()
+	if now.Sub(p.startedAt) >= firstRequestsTimeout {
+		return p.window.ListExpected(p.plan)
+	}
+	for i := range p.layers {
+		expected.Add(i)
+	}
+	return expected
 }
 
 // awaitLayerForNeighbour is called when a node of a chain requests the layer d from its start. If this node expects to
@@ -164,8 +168,8 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 	if p == nil {
 		return
 	}
-	p.noteSuccessor()
 	i := p.indexes[d]
+	p.noteSuccessor(i)
 	timeout := p.turnTimeout()
 	if current := p.currentPlan(); current.IsCrowd && !current.InZone.Has(i) { // the layer is not read ahead
 		timeout = min(timeout, svc.self.Timeouts.Answer)
@@ -178,14 +182,17 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 		if layer.IsHeld || svc.IsRunning(d) {
 			return false
 		}
-		return p.uses[i].readers > 0 || (!layer.WasStarted && i >= p.findFirstExpectedLocked(time.Now()))
+		return p.uses[i].readers > 0 || (!layer.WasStarted && p.listExpectedLocked(time.Now()).Has(i))
 	})
 }
 
-// noteSuccessor tells a node that began alone that it is the first of a queue.
-func (p *pull) noteSuccessor() {
+// noteSuccessor records that another node asks for the layer. A node that began alone learns so that it leads a queue.
+func (p *pull) noteSuccessor(layer int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.hasSuccessor.Store(true)
-	if !p.currentPlan().IsCrowd {
+	p.window.Layers[layer].WasAskedFor = true
+	if !p.plan.IsCrowd {
 		backoff.Wake(p.reportDue)
 	}
 }

@@ -129,7 +129,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	dl := f.dl
 	now := time.Now()
 	demands := f.readDemands(now)
-	isInChain := dl.svc.chains.relays.Load() > 0 || dl.isInCrowd()
+	isInChain := dl.svc.chains.relays.Load() > 0 || dl.keepsOneSource()
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,

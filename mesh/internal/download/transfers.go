@@ -70,7 +70,7 @@ func (in *inboundTransfers) isReceivingFrom(node string) bool {
 // An inflowMeter measures over inflowWindow, or over half of it once that has minInflowBytes.
 const (
 	inflowWindow   = 450 * time.Millisecond
-	minInflowBytes = 512 << 10
+	minInflowBytes = 640 << 10
 )
 
 // inflowMeter measures how fast a node receives while it has a stream. The zero value is ready to use.

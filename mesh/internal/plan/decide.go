@@ -20,6 +20,7 @@ type node struct {
 	held     LayerSet
 	relayed  LayerSet // see Report.Relayed
 	refused  LayerSet // it has failed to serve these layers, and is not asked for them again
+	wanted   int      // see Report.Wanted
 	streams  []Stream
 	isActive bool // it is pulling
 	isSlow   bool // it has held up another node
@@ -159,6 +160,25 @@ func (f *facts) chooseSources(n *node) Plan {
 		}
 	}
 	return plan
+}
+
+// countWanted returns Plan.Wanted. Behind a balancer, a single node may see several requests at once by chance, so a third of
+// the members must agree.
+func (f *facts) countWanted() (most int) {
+	var active, whole int
+	for _, n := range f.members {
+		if n.isActive {
+			active++
+		}
+		if n.isActive && n.wanted > 0 {
+			whole++
+			most = max(most, n.wanted)
+		}
+	}
+	if 3*whole < active {
+		return 0
+	}
+	return most
 }
 
 func compareFalseFirst(a, b bool) int {

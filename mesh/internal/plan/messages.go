@@ -41,7 +41,9 @@ type Report struct {
 	Overdue LayerSet `json:"overdue,omitempty"` // the node has waited too long for the first byte of these layers
 	Streams []Stream `json:"streams,omitempty"`
 	Inflow  int64    `json:"inflow,omitempty"` // bytes per second of all the node's downloads, at least 1; 0 if not measured
-	IsDone  bool     `json:"done,omitempty"`
+	// Wanted is how many layers the client needs, counted from the top. It is 0 until the client is seen to pull the whole image here.
+	Wanted int  `json:"wanted,omitempty"`
+	IsDone bool `json:"done,omitempty"`
 
 	Failure    Failure `json:"failure,omitzero"`
 	TrialSpeed int64   `json:"trial,omitempty"` // result of Plan.Trial in bytes per second, at least 1
@@ -74,6 +76,7 @@ type Plan struct {
 	InZone  LayerSet `json:"inZone,omitempty"`
 	Ready   LayerSet `json:"ready,omitempty"`   // complete at their sources
 	Overdue LayerSet `json:"overdue,omitempty"` // of all reports; every node starts these layers now
+	Wanted  int      `json:"wanted,omitempty"`  // the highest Report.Wanted; 0 if few members have one
 	IsCrowd bool     `json:"crowd,omitempty"`   // another node is pulling too
 
 	Delay   time.Duration `json:"delay,omitempty"`   // until the next report

@@ -31,6 +31,7 @@ type queue struct {
 	fastest     int64 // the highest recent inflow of a member, in bytes per second
 	fastestAt   time.Time
 	nextTrialAt time.Time // see queue.needsFrontTrial
+	slowFrontAt time.Time // when such a trial last showed that the whole queue is slow
 	frontTrials int
 }
 
@@ -106,16 +107,19 @@ func (q *queue) recordReport(n *node, r Report, now time.Time) {
 	case r.Place <= 0:
 		*n = node{id: n.id, place: n.place, pace: pace{joinedAt: now}}
 		q.setPlace(n, q.takeNextPlace(now))
+		if last := q.members[len(q.members)-1]; last.isSlow && last.isActive { // its source feeds n now
+			q.moveDownloads(now)
+		}
 	case n.place == 0: // its planner has failed
 		q.setPlace(n, r.Place)
 		q.moveDownloads(now)
 	}
 	n.held = r.Held
+	n.wanted = r.Wanted
 	n.relayed = r.Relayed
 	n.streams = slices.DeleteFunc(slices.Clone(r.Streams), func(s Stream) bool { return !q.hasLayer(s.Layer) })
 	n.isActive = !r.IsDone
 	n.isSilent = false
-	n.reportedAt = now
 	n.dueAt = now.Add(maxReportDelay)
 	for layer := range q.layers {
 		if r.Overdue.Has(layer) {
@@ -126,6 +130,7 @@ func (q *queue) recordReport(n *node, r Report, now time.Time) {
 		q.recordFailure(r.Failure, now)
 	}
 	q.recordSpeed(n, r, now)
+	n.reportedAt = now
 }
 
 func (q *queue) hasLayer(layer int) bool { return layer >= 0 && layer < len(q.layers) }
@@ -170,6 +175,7 @@ func (q *queue) makePlan(n *node, now time.Time) Plan {
 	plan := q.chooseSources(n)
 	plan.Revision = q.revision
 	plan.Overdue = slices.Clone(q.overdue)
+	plan.Wanted = q.countWanted()
 	plan.IsCrowd = q.countActive() > 1
 	plan.Delay = q.chooseReportDelay(n, now)
 	if q.isWatched(n) {

@@ -32,6 +32,8 @@ const (
 	minBacklog = 256 << 10
 	// maxBurstRate is how much a single measurement may exceed the rate of a shaped link, in bytes per second.
 	maxBurstRate = 2 << 20
+	// startupBytes is what a link could carry while new connections find their rate. A member may lag for that long.
+	startupBytes = 1 << 20
 	// stallTolerance is how long a member may lag after it has kept up. On a full link, TCP starves connections for seconds.
 	stallTolerance = 3 * time.Second
 	// minRemainingTime is how long a pull must still take for a trial or a move to pay.
@@ -65,7 +67,10 @@ func (q *queue) isWatched(n *node) bool {
 
 // recordSpeed notes whether n lags. After the trial of a member that lags, it moves the slow node.
 func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
-	sustained := max(min(n.inflow, r.Inflow), r.Inflow-maxBurstRate)
+	sustained := r.Inflow - maxBurstRate
+	if now.Sub(n.reportedAt) >= ReportInterval*3/4 {
+		sustained = max(sustained, min(n.inflow, r.Inflow))
+	}
 	n.inflow = max(0, r.Inflow)
 	if sustained > q.fastest || (sustained > 0 && now.Sub(q.fastestAt) > fastestTTL) {
 		q.fastest = sustained
@@ -83,6 +88,7 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 			n.hasKeptUp = true
 		}
 		if n.inflow > 0 && r.TrialSpeed > slowFactor*max(q.fastest, n.inflow) {
+			q.slowFrontAt = now
 			q.fastest = r.TrialSpeed
 			q.fastestAt = now
 		}
@@ -171,17 +177,23 @@ func (q *queue) startTrial(n *node, now time.Time) string {
 		q.frontTrials++
 		return q.chooseTrial(n, q.listActive()[0])
 	}
-	tolerance := ReportInterval / 2 // two reports in a row
-	switch {
-	case n.inflow == 1: // no stream has brought a byte
-		tolerance = stallTolerance / 3
-	case n.hasKeptUp:
-		tolerance = stallTolerance
-	}
-	if now.Sub(n.laggingSince) < tolerance {
+	if now.Sub(n.laggingSince) < q.chooseTolerance(n, now) {
 		return ""
 	}
 	return q.chooseTrial(n, q.findSourceIfLagging(n))
+}
+
+// chooseTolerance returns how long n may lag before its trial.
+func (q *queue) chooseTolerance(n *node, now time.Time) time.Duration {
+	switch {
+	case now.Sub(q.slowFrontAt) < 2*ReportInterval:
+		return 0
+	case n.inflow == 1: // no stream has brought a byte
+		return stallTolerance / 3
+	case n.hasKeptUp:
+		return stallTolerance
+	}
+	return min(max(ReportInterval/2, time.Duration(startupBytes*int64(time.Second)/max(1, q.fastest))), stallTolerance)
 }
 
 func (q *queue) listActive() []*node {

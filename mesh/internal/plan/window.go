@@ -1,6 +1,9 @@
 package plan
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// windowSize is the most layers that a node is ahead of its client. Docker and containerd request as many at once.
@@ -39,6 +42,7 @@ type LayerState struct {
 	IsRunning    bool
 	WasStarted   bool
 	WasRequested bool
+	WasAskedFor  bool // by the successor
 }
 
 func (l LayerState) isUntouched() bool { return !l.IsHeld && !l.WasStarted }
@@ -49,6 +53,7 @@ type span struct {
 	count       int  // of the requested layers
 	hasGap      bool // the client has passed over a layer that the node lacks
 	isAtBottom  bool // the node lacks no layer before first
+	isAtTop     bool // it lacks none after last
 }
 
 func (w *Window) findSpan() span {
@@ -71,22 +76,57 @@ func (w *Window) findSpan() span {
 			isAfterMissing = false
 		}
 	}
+	s.isAtTop = !isAfterMissing
 	return s
 }
 
-// isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single ones.
-func (w *Window) isWholePull(s span) bool {
-	return (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap)
+// CountWanted returns Report.Wanted. Behind a balancer, a node sees only single requests of a client.
+func (w *Window) CountWanted() int {
+	s := w.findSpan()
+	if (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap) {
+		return len(w.Layers) - s.first
+	}
+	return 0
 }
 
-// FindFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A
-// runtime stores layers as a stack, so one that lacks a layer also lacks all later ones.
-func (w *Window) FindFirstExpected() int {
+// isWholePull reports whether the client takes all its layers from this node, or the clients of the others do.
+func (w *Window) isWholePull(plan Plan) bool { return w.CountWanted() > 0 || w.followsCrowd(plan) }
+
+// followsCrowd reports whether the client is taken to want the same layers as the others. containerd 2 sends its requests in
+// any order, so its first ones say little. A client that has asked for just the top layers has the rest.
+func (w *Window) followsCrowd(plan Plan) bool {
 	s := w.findSpan()
-	if w.isWholePull(s) || (s.isAtBottom && !s.hasGap) {
+	wantsOnlyTop := s.isAtTop && !s.hasGap
+	return w.IsStack && w.HasRoom && !wantsOnlyTop && (plan.Wanted > 0 || w.CountWanted() > 0)
+}
+
+// findFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A
+// runtime stores layers as a stack, so one that lacks a layer also lacks all later ones.
+func (w *Window) findFirstExpected(plan Plan) int {
+	s := w.findSpan()
+	switch {
+	case w.followsCrowd(plan):
+		first := min(s.first, max(0, len(w.Layers)-plan.Wanted))
+		if asked := slices.IndexFunc(w.Layers[:first], func(l LayerState) bool { return l.WasAskedFor && l.Size > maxEmptyLayerSize }); asked >= 0 {
+			return asked
+		}
+		return first
+	case w.isWholePull(plan), s.isAtBottom && !s.hasGap:
 		return s.first
 	}
 	return len(w.Layers)
+}
+
+// ListExpected returns the layers that the node will download, at the latest when its successor asks for them.
+func (w *Window) ListExpected(plan Plan) (expected LayerSet) {
+	first := w.findFirstExpected(plan)
+	followsCrowd := w.followsCrowd(plan)
+	for i, layer := range w.Layers {
+		if i >= first || (followsCrowd && plan.InZone.Has(i) && layer.Size > maxEmptyLayerSize) {
+			expected.Add(i)
+		}
+	}
+	return expected
 }
 
 // ChooseLayers returns the layers to start now, in order. inflow is in bytes per second. Only a client's request may bring a
@@ -96,7 +136,7 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 	if !plan.IsCrowd || w.Requests == 0 {
 		return nil
 	}
-	readsAhead := w.HasRoom && w.isWholePull(s)
+	readsAhead := w.HasRoom && w.isWholePull(plan)
 	lead := max(tinyLayerSize, int64(leadTime.Seconds()*float64(inflow)))
 	room := maxReadyLayers
 	if inflow > 0 && float64(inflow) < fullLinkShare*float64(plan.Fastest) {
@@ -104,7 +144,7 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 	}
 	running := 0
 	ahead := 0
-	for i := w.FindFirstExpected(); i < len(w.Layers) && running < maxRunning; i++ {
+	for i := w.findFirstExpected(plan); i < len(w.Layers) && running < maxRunning; i++ {
 		layer := w.Layers[i]
 		isOwnDownload := layer.WasStarted || !layer.IsHeld
 		if i > s.last && isOwnDownload && layer.Size > tinyLayerSize {
@@ -130,5 +170,5 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 func (w *Window) IsEarly(layer int, plan Plan) bool {
 	state := w.Layers[layer]
 	isWaiting := state.isUntouched() && state.Size > tinyLayerSize
-	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.HasRoom && w.isWholePull(w.findSpan())
+	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.HasRoom && w.isWholePull(plan)
 }
