@@ -83,9 +83,13 @@ type stageStream struct {
 	progressed  chan<- struct{} // signals a change of sent or over; may be nil
 }
 
-// entryNode returns the node that has accepted the stream on behalf of its zone, or "".
+// entryNode returns the node that has accepted the stream on behalf of its zone. Until one has, that is the first of
+// a fixed chain, or "".
 func (s *stageStream) entryNode() string {
-	node, _ := s.receiver.Load().(string)
+	node, isAccepted := s.receiver.Load().(string)
+	if !isAccepted && !s.chain.picksEntry {
+		return s.chain.nodes[0]
+	}
 	return node
 }
 

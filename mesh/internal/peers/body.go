@@ -33,8 +33,8 @@ type outgoingBody struct {
 	cancel     context.CancelCauseFunc
 	timer      *time.Timer
 	Counter    *atomic.Int64 // counts the bytes read from r; may be nil
-	AckCounter *atomic.Int64 // counts the bytes that a receiver in this zone has acknowledged; may be nil
-	uplink     *uplink       // nil if the receiver is in another zone
+	AckCounter *atomic.Int64 // if set, a receiver in this zone is asked to acknowledge bytes, and this counts them
+	uplink     *uplink       // nil unless acknowledgements were requested
 
 	mu         sync.Mutex
 	started    bool      // Read has been called
@@ -169,9 +169,7 @@ func (o *outgoingBody) recordAck(total int64) {
 	}
 	o.bytesAcked += added
 	o.uplink.delivered.Add(added)
-	if o.AckCounter != nil {
-		o.AckCounter.Add(added)
-	}
+	o.AckCounter.Add(added)
 }
 
 // reuseIfUnread implements http.Request.GetBody, which the transport calls when a pooled connection
@@ -215,7 +213,7 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 		if expectContinue {
 			req.Header.Set("Expect", "100-continue")
 		}
-		if _, isRemote := c.self.RemoteZoneOf(req.URL.Host); !isRemote {
+		if o.AckCounter != nil && c.isInZone(req.URL.Host) {
 			o.uplink = &c.uplink
 			req.Header.Set(ackHeader, "1")
 		}
@@ -235,4 +233,9 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 		o.recordAck(math.MaxInt64)
 	}
 	return resp, err
+}
+
+func (c *Client) isInZone(node string) bool {
+	_, isRemote := c.self.RemoteZoneOf(node)
+	return !isRemote
 }
