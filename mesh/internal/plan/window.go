@@ -93,11 +93,12 @@ func (w *Window) CountWanted() int {
 func (w *Window) isWholePull(plan Plan) bool { return w.CountWanted() > 0 || w.followsCrowd(plan) }
 
 // followsCrowd reports whether the client is taken to want the same layers as the others. containerd 2 sends its requests in
-// any order, so its first ones say little. A client that has asked for just the top layers has the rest.
+// any order, so its first ones say little. A client that has asked for just the top layers has the rest, and one that
+// has asked for a single layer may be no runtime.
 func (w *Window) followsCrowd(plan Plan) bool {
 	s := w.findSpan()
 	wantsOnlyTop := s.isAtTop && !s.hasGap
-	return w.IsStack && w.HasRoom && !wantsOnlyTop && (plan.Wanted > 0 || w.CountWanted() > 0)
+	return w.IsStack && w.HasRoom && s.count > 1 && !wantsOnlyTop && (plan.Wanted > 0 || w.CountWanted() > 0)
 }
 
 // findFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A

@@ -47,7 +47,7 @@ func TestWindow(t *testing.T) {
 		"one more if the link has room":   {"rrw.....", Plan{IsCrowd: true, InZone: all, Ready: all, Fastest: 2 * linkRate}, []int{2}},
 		"an overdue layer out of turn":    {"rrw.....", Plan{IsCrowd: true, InZone: all, Ready: all, Overdue: newLayerSet(7)}, []int{7}},
 		"nothing crosses a link unasked":  {"rrr.....", Plan{IsCrowd: true, InZone: newLayerSet(4)}, []int{4}},
-		"as low as the other clients":     {"....w...", Plan{IsCrowd: true, InZone: all, Ready: all, Wanted: 7}, []int{1, 2}},
+		"as low as the other clients":     {"....w.w.", Plan{IsCrowd: true, InZone: all, Ready: all, Wanted: 7}, []int{1, 2}},
 		"a client with the base":          {"......rr", Plan{IsCrowd: true, InZone: all, Wanted: 8}, nil},
 		"a node that pulls alone":         {"rrr.....", Plan{InZone: all}, nil},
 		"the client has gone":             {"ddd.....", behindRelay, nil},
