@@ -23,15 +23,15 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 	rankLive := func(d digest.Digest) []ring.Node {
 		return slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
 	}
-	live, areOwnersKnown := rankLive(digest.FromString(base.id)), true // the ID spreads the first hop over the nodes
+	// All uploads without a digest take the same first hop, so none competes there with the relayed bytes of another.
+	live := rankLive(b.entryKey())
+	areOwnersKnown := true
 	switch {
 	case d != "" && b.local.Has(d): // the owners probably have it too
 		return nil
 	case d != "":
 		live, base.algorithm = rankLive(d), d.Algorithm()
 	case len(live) > r.Replicas():
-		// All uploads of this node use one entry node, so none competes with the relayed copies of the last.
-		live = rankLive(b.entryKey())
 		areOwnersKnown = false
 	}
 	owners := live[:min(r.Replicas(), len(live))]
