@@ -13,8 +13,8 @@ RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises q
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
-house lint reference reference-check test-tools promises: export CGO_ENABLED = 0
-house lint reference reference-check test-tools promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+house lint reference reference-check test-tools mutate promises: export CGO_ENABLED = 0
+house lint reference reference-check test-tools mutate promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
@@ -46,7 +46,7 @@ clean: ## remove what the commands above made
 	@rm -rf bin .cache
 
 ##@ Code and dependencies
-.PHONY: house reference reference-check apidiff tidy test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed
+.PHONY: house reference reference-check apidiff tidy test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed mutate
 
 house: ## check the imports, the pinned dependencies and each package's list of files
 	@go test -vet=off ./deploy/test/house
@@ -99,6 +99,10 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 
 repeat-changed: ## run the tests that differ from main twenty times, beside busy processes (REPEAT_BASE, REPEAT_COUNT)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh changed
+
+mutate: ## plant small bugs in the lines that differ from main, or in the guards of PACKAGE, and list those that no test catches (MUTATE_FLAGS)
+	@go -C .tools build -o '$(CURDIR)/.cache/mutate' ./mutate
+	@.cache/mutate $(MUTATE_FLAGS) $(or $(PACKAGE),-diff main)
 
 ##@ Promises under faults
 .PHONY: promises upgrade kill outages webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge

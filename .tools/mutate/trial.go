@@ -1,0 +1,159 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	baselineTimeout = 5 * time.Minute
+	// A failure that takes stallDelay longer than the baseline may be a deadline that passed on a busy machine.
+	stallDelay = time.Second
+)
+
+// baseline is the run of one top-level test without a mutant.
+type baseline struct {
+	name string
+	outcome
+}
+
+// trial runs the tests of one program against its mutants.
+type trial struct {
+	box       *sandbox
+	mutants   []*mutant
+	options   options
+	baselines []baseline // the quickest first
+
+	mu      sync.Mutex
+	catches map[catchKey]int
+}
+
+type catchKey struct{ function, test string }
+
+func newTrial(box *sandbox, mutants []*mutant, o options) *trial {
+	return &trial{box: box, mutants: mutants, options: o, catches: map[catchKey]int{}}
+}
+
+func (t *trial) recordBaselines(ctx context.Context) error {
+	if _, err := os.Stat(t.box.program); errors.Is(err, fs.ErrNotExist) {
+		return nil // the package has no tests
+	}
+	limit := limits{cpu: baselineTimeout, elapsed: baselineTimeout}
+	list, err := t.box.runProgram(ctx, 0, limit, "-test.list="+cmp.Or(t.options.runPattern, "."))
+	if err != nil {
+		return err
+	}
+	if list.verdict != survived {
+		return fmt.Errorf("list the tests: %s", list.output)
+	}
+	names := regexp.MustCompile(`(?m)^(Test|Fuzz|Example)\S*$`).FindAllString(list.output, -1)
+	t.baselines = make([]baseline, len(names))
+	err = t.runJobs(ctx, len(names), func(i int) error {
+		result, err := t.runTest(ctx, names[i], 0, limit)
+		if err == nil && result.verdict != survived {
+			return fmt.Errorf("%s fails without a mutant; fix it or use -skip:\n%.4000s", names[i], result.output)
+		}
+		t.baselines[i] = baseline{names[i], result}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(t.baselines, func(a, b baseline) int { return cmp.Compare(a.cpu, b.cpu) })
+	printBaselines(t.baselines)
+	return nil
+}
+
+func (t *trial) judgeMutants(ctx context.Context) error {
+	return t.runJobs(ctx, len(t.mutants), func(i int) error { return t.judgeMutant(ctx, t.mutants[i], i+1) })
+}
+
+func (t *trial) judgeMutant(ctx context.Context, m *mutant, number int) error {
+	if m.verdict == invalid {
+		return nil
+	}
+	result := unreached
+	for _, test := range t.selectTests(m, number) {
+		var err error
+		result, err = t.runConfirmed(ctx, test, number)
+		if err != nil {
+			return err
+		}
+		if result != survived {
+			m.caughtBy = test.name
+			break
+		}
+	}
+	m.verdict = result
+	if result == caught {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.catches[catchKey{m.function, m.caughtBy}]++
+	}
+	return nil
+}
+
+// selectTests returns the tests that reach a mutant, the quickest first. Catches in the same function move a test forward.
+func (t *trial) selectTests(m *mutant, number int) []baseline {
+	var tests []baseline
+	for _, test := range t.baselines {
+		if slices.Contains(test.reached, strconv.Itoa(number)) {
+			tests = append(tests, test)
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	cost := func(test baseline) time.Duration {
+		return test.cpu / time.Duration(1+10*t.catches[catchKey{m.function, test.name}])
+	}
+	slices.SortStableFunc(tests, func(a, b baseline) int { return cmp.Compare(cost(a), cost(b)) })
+	return tests
+}
+
+// runConfirmed repeats a failure that a stall could explain. No stall explains a run that used up its CPU time.
+func (t *trial) runConfirmed(ctx context.Context, test baseline, number int) (verdict, error) {
+	limit := limits{cpu: time.Second + 4*test.cpu, elapsed: 2*time.Second + 2*test.elapsed + 10*test.cpu}
+	result, err := t.runTest(ctx, test.name, number, limit)
+	if err != nil || result.verdict == survived {
+		return result.verdict, err
+	}
+	isOutOfCPU := result.verdict == timedOut && result.elapsed <= limit.elapsed
+	if isOutOfCPU || result.wall < test.elapsed+stallDelay {
+		return result.verdict, nil
+	}
+	limit.elapsed *= 2
+	result, err = t.runTest(ctx, test.name, number, limit)
+	return result.verdict, err
+}
+
+func (t *trial) runTest(ctx context.Context, name string, number int, limit limits) (outcome, error) {
+	return t.box.runProgram(ctx, number, limit, "-test.run=^"+name+"$", "-test.skip="+t.options.skipPattern, "-test.failfast", "-test.parallel=8")
+}
+
+// runJobs calls job for each index below count, several at once, until one fails.
+func (t *trial) runJobs(ctx context.Context, count int, job func(int) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	running := make(chan struct{}, max(1, t.options.jobs))
+	var group sync.WaitGroup
+	for i := 0; i < count && ctx.Err() == nil; i++ {
+		running <- struct{}{}
+		group.Go(func() {
+			if err := job(i); err != nil {
+				cancel(err)
+			}
+			<-running
+		})
+	}
+	group.Wait()
+	return context.Cause(ctx)
+}
