@@ -9,9 +9,11 @@ import (
 )
 
 // mayGrowFreely reports whether a package gains names with every feature: the client that users are
-// meant to import, its JSON types, the generated format of the Raft log, and the network and the Sigstore of the tests.
+// meant to import, its JSON types, the generated format of the Raft log, and the fixtures of the tests.
 func mayGrowFreely(path string) bool {
-	return path == "api/admin" || path == "api/client" || path == "metadata/wire" || path == "deploy/test/simnet" || path == "deploy/test/sigstoretest"
+	return slices.Contains([]string{
+		"api/admin", "api/client", "metadata/wire", "deploy/test/disktrace", "deploy/test/simnet", "deploy/test/sigstoretest",
+	}, path)
 }
 
 // checkAdditions holds the names that newDir exports beyond oldDir against a list, whose rows are a name

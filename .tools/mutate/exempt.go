@@ -14,7 +14,7 @@ import (
 var (
 	reportingCall = regexp.MustCompile(`^\(?\*?log(/slog)?\.|/loglimit\.|/go-hclog\.|/prometheus\.`)
 	counterCall   = regexp.MustCompile(`(?i)\b(counters|metrics|stats)(\(\))?\..*\b(Add|Inc|Observe)$`)
-	errorTextCall = regexp.MustCompile(`^errors\.New$|\.Errorf$`)
+	errorTextCall = regexp.MustCompile(`^errors\.New$|\.Errorf$|oci\.Error\)\.Because$`)
 	// Half of a lock always crashes or hangs, and a released timer cannot be observed.
 	undroppableCall = regexp.MustCompile(`Mutex\)\.R?(Lock|Unlock)$|^\(\*time\.(Timer|Ticker)\)\.Stop$|^panic$`)
 )

@@ -17,7 +17,7 @@ import (
 
 const (
 	maxMemoryBytes int64 = 3 << 30
-	maxFileBytes   int64 = 2 << 30
+	maxFileBytes   int64 = 8 << 30
 	maxOutputBytes       = 64 << 10
 	tickInterval         = 50 * time.Millisecond
 	firstSpareUID        = 1 << 24

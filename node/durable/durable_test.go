@@ -1,9 +1,13 @@
 package durable
 
 import (
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 func TestWriteFile(t *testing.T) {
@@ -26,5 +30,35 @@ func TestWriteFile(t *testing.T) {
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 2 {
 		t.Errorf("the folder holds %v, %v: a failure leaves files", entries, err)
+	}
+}
+
+func TestContentIsDurableBeforeItsName(t *testing.T) {
+	dir := t.TempDir()
+	write := func() error { return WriteFile(filepath.Join(dir, "file"), []byte("new")) }
+	disktrace.ExpectOrder(t, dir, write, "sync file.*", "rename file.* file", "sync .")
+	disktrace.ExpectFailure(t, dir, "sync .", write)
+}
+
+func TestFailedWriteKeepsTheOldContent(t *testing.T) {
+	dir := t.TempDir()
+	name := filepath.Join(dir, "file")
+	must(t, WriteFile(name, []byte("old")))
+	disktrace.ExpectFailure(t, dir, "sync file.*", func() error { return WriteFile(name, []byte("new")) })
+	temporary, err := os.CreateTemp(dir, "")
+	must(t, err)
+	err = WriteAndRename(temporary, name, func(io.Writer) error { return io.ErrShortWrite })
+	if !errors.Is(err, io.ErrShortWrite) || temporary.Close() == nil {
+		t.Errorf("a short write returns %v, or leaves its file open", err)
+	}
+	if b, err := ReadFile(name); string(b) != "old" {
+		t.Errorf("the file holds %q, %v", b, err)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

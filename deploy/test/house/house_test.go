@@ -91,6 +91,7 @@ var (
 		"deploy/test/reference":   {},
 		"deploy/test/flushedgzip": {},
 		"deploy/test/simnet":      {},
+		"deploy/test/disktrace":   {},
 		"deploy/test/crowd":       {},
 		"deploy/test/puller":      {},
 		"deploy/test/trivydb":     {},

@@ -33,14 +33,19 @@ type fakeMesh struct {
 	refs      map[digest.Digest]refState
 	pinned    map[digest.Digest]int
 	unapplied map[digest.Digest]bool
+	loose     map[digest.Digest]bool
+	ranks     map[digest.Digest]EvictionRank // RankTagged for the others
+	logLag    time.Duration                  // how far the log's time is behind the clock
 	syncErr   error
+	readErr   error  // of Referenced
 	beforeEnd func() // called before the list of wanted blobs ends; may be nil
 
 	listed, sized atomic.Int64 // blobs that Wanted and Sizes have returned
 
-	mu      sync.Mutex // also guards the nodes' disks
-	members []ring.Node
-	lost    map[digest.Digest]bool
+	mu        sync.Mutex // also guards the nodes' disks
+	members   []ring.Node
+	lost      map[digest.Digest]bool
+	lostSince time.Time // of the last call of Lost
 }
 
 // fakeNode is a Reconciler, and its Store, DigestLister and Copier.
@@ -126,10 +131,12 @@ func (m *fakeMesh) Down(id string) bool {
 	return n.Down
 }
 
-func (m *fakeMesh) Changed() <-chan struct{}                        { return nil }
-func (m *fakeMesh) Sync(context.Context) (time.Time, error)         { return time.Now(), m.syncErr }
+func (m *fakeMesh) Changed() <-chan struct{} { return nil }
+func (m *fakeMesh) Sync(context.Context) (time.Time, error) {
+	return time.Now().Add(-m.logLag), m.syncErr
+}
 func (m *fakeMesh) UnappliedBlobs() (map[digest.Digest]bool, error) { return m.unapplied, nil }
-func (m *fakeMesh) IsLoose(digest.Digest) bool                      { return false }
+func (m *fakeMesh) IsLoose(d digest.Digest) bool                    { return m.loose[d] }
 
 func (m *fakeMesh) Wanted(after digest.Digest, limit int) (page []Wanted, _ error) {
 	m.mu.Lock()
@@ -155,13 +162,14 @@ func (m *fakeMesh) Referenced(ds []digest.Digest) (named []bool, _ error) {
 	for _, d := range ds {
 		named = append(named, m.refs[d] != refNone)
 	}
-	return named, nil
+	return named, m.readErr
 }
 
-func (m *fakeMesh) Lost(_ context.Context, d digest.Digest, _ time.Time) error {
+func (m *fakeMesh) Lost(_ context.Context, d digest.Digest, since time.Time) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.lost[d] = true
+	m.lostSince = since
 	return nil
 }
 
@@ -187,8 +195,15 @@ func (m *fakeMesh) Mirrored(ds []digest.Digest) (only, again []bool, _ error) {
 	return only, again, nil
 }
 
-func (m *fakeMesh) EvictionRanks(ds []digest.Digest) ([]EvictionRank, error) {
-	return slices.Repeat([]EvictionRank{RankTagged}, len(ds)), nil
+func (m *fakeMesh) EvictionRanks(ds []digest.Digest) (ranks []EvictionRank, _ error) {
+	for _, d := range ds {
+		rank, isSet := m.ranks[d]
+		if !isSet {
+			rank = RankTagged
+		}
+		ranks = append(ranks, rank)
+	}
+	return ranks, nil
 }
 
 // mustRunPass runs a pass, and returns its findings.
@@ -222,8 +237,11 @@ func (n *fakeNode) Has(d digest.Digest) bool { return !n.lastUse(d).IsZero() }
 func (n *fakeNode) Now() time.Time           { return time.Now() }
 func (n *fakeNode) Transfers() []Transfer    { return n.transfers }
 
-func (n *fakeNode) Backdate(digest.Digest, time.Duration) (time.Time, bool) {
-	return time.Time{}, false
+func (n *fakeNode) Backdate(d digest.Digest, margin time.Duration) (time.Time, bool) {
+	n.mesh.mu.Lock()
+	defer n.mesh.mu.Unlock()
+	n.disk[d] = time.Now().Add(-margin)
+	return n.disk[d], true
 }
 
 func (n *fakeNode) StoredBytes(context.Context) (int64, error) {

@@ -106,7 +106,11 @@ func TestLostNeedsProof(t *testing.T) {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.deleteCopies(s.nodes...)
 			change(s)
+			s.logLag = time.Hour
 			s.first.mustRunPass()
+			if s.lost[s.blob] && time.Since(s.lostSince).Round(time.Minute) != s.logLag {
+				t.Errorf("pushes since %v keep the blob, which is not the log's time", s.lostSince)
+			}
 			if s.lost[s.blob] != (name == "proved") {
 				t.Errorf("lost: %t", s.lost[s.blob])
 			}
@@ -151,10 +155,31 @@ func TestEviction(t *testing.T) {
 			s.syncErr = errNoLeader
 			s.unapplied = map[digest.Digest]bool{s.blob: true}
 		}},
-		"its upstream is gone": {change: func(s scene) { onlyCopy(s, refOrphaned) }},
+		"the mirrored copy is pinned": {change: func(s scene) {
+			onlyCopy(s, refCached)
+			s.pinned[s.blob] = 1
+		}},
+		"an upstream has it, and an owner is down": {func(s scene) {
+			onlyCopy(s, refCached)
+			s.second.update(markDown)
+		}, true, true},
+		"nothing references it yet": {change: func(s scene) { s.addBlob(s.blob, refNone, s.cache) }},
+		"nothing does, but it came from an upstream": {func(s scene) {
+			onlyCopy(s, refNone)
+			s.loose = map[digest.Digest]bool{s.blob: true}
+		}, true, true},
+		"only a manifest names it": {func(s scene) { s.refs[s.blob] = refReferenced }, true, true},
+		"only a manifest names it, and an owner lacks it": {change: func(s scene) {
+			s.refs[s.blob] = refReferenced
+			s.deleteCopies(s.second)
+		}},
+		"a reader of ranges has paused": {func(s scene) { s.cache.NoteRangeRead(s.blob, blobSize) }, false, true},
+		"a reader of ranges has left":   {func(s scene) { s.cache.rangeReads.Store(s.blob, time.Now().Add(-time.Hour)) }, true, true},
+		"its upstream is gone":          {change: func(s scene) { onlyCopy(s, refOrphaned) }},
 		"its upstream is gone, but one owner confirms": {func(s scene) {
 			onlyCopy(s, refOrphaned)
 			s.second.store(s.blob)
+			s.first.update(markDown)
 		}, true, true},
 	} {
 		runScene(t, name+", by a pass", func(t *testing.T, s scene) {
@@ -177,12 +202,17 @@ func TestEviction(t *testing.T) {
 // TestGarbageCollection: each row but the first takes away one condition for deleting a copy.
 func TestGarbageCollection(t *testing.T) {
 	for name, change := range map[string]func(scene){
-		"garbage":                    func(scene) {},
-		"it is referenced":           func(s scene) { s.refs[s.blob] = refReferenced },
-		"it is mirrored":             func(s scene) { s.refs[s.blob] = refCached },
-		"the metadata may be behind": func(s scene) { s.syncErr = errNoLeader },
-		"just after the start":       func(s scene) { s.first.started = time.Now() },
-		"within the grace period":    func(s scene) { s.first.disk[s.blob] = time.Now().Add(-23 * time.Hour) },
+		"garbage":                                   func(scene) {},
+		"it is referenced":                          func(s scene) { s.refs[s.blob] = refReferenced },
+		"it is mirrored":                            func(s scene) { s.refs[s.blob] = refCached },
+		"the metadata may be behind":                func(s scene) { s.syncErr = errNoLeader },
+		"just after the start":                      func(s scene) { s.first.started = time.Now() },
+		"within the grace period of the log's time": func(s scene) { s.logLag = 25 * time.Hour },
+		"only the log's time is past the grace period": func(s scene) {
+			s.first.store(s.blob)
+			s.logLag = -48 * time.Hour
+		},
+		"within the grace period": func(s scene) { s.first.disk[s.blob] = time.Now().Add(-23 * time.Hour) },
 	} {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.refs[s.blob] = refNone

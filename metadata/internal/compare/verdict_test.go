@@ -25,6 +25,9 @@ func TestDecide(t *testing.T) {
 		{"all differ", 3, "123", "[] [] [[a] [b] [c]]"},
 		{"the largest group is no quorum", 5, "112--", "[] [] [[a b] [c]]"},
 		{"a mesh of two", 1, "12", "[] [] [[a] [b]]"},
+		{"half of the voters", 4, "112-1", "[] [] [[a b e] [c]]"},
+		{"a bare majority", 3, "11122", "[d e] [] []"},
+		{"agreement ends a tie", 3, "12- 11-", "[] [] []"},
 		{"non-voters have copied a wrong leader", 3, "21122", "[] [] [[a d e] [b c]]"},
 		{"a non-voter differs", 3, "1112", "[d] [] []"},
 		{"repaired", 3, "211 111", "[] [] []"},
@@ -70,6 +73,44 @@ func TestRoundsBackOffWhileAMemberDiffers(t *testing.T) {
 		c.acceptVerdict("x", verdict{Outvoted: []string{"a"}})
 		if c.delay != hours*time.Hour || c.isDue() {
 			t.Errorf("the next round is in %v, want %d hours", c.delay, hours)
+		}
+	}
+}
+
+func TestOnlyACurrentVerdictReplacesMetadata(t *testing.T) {
+	for name, row := range map[string]struct {
+		round      string
+		verdict    verdict
+		isReplaced bool
+	}{
+		"outvoted":            {"x", verdict{Index: 5, Outvoted: []string{"a"}}, true},
+		"another is":          {"x", verdict{Index: 5, Outvoted: []string{"b"}, Unconfirmed: []string{"a"}}, false},
+		"in another round":    {"y", verdict{Index: 5, Outvoted: []string{"a"}}, false},
+		"an outdated verdict": {"x", verdict{Index: 4, Outvoted: []string{"a"}}, false},
+	} {
+		isReplaced := false
+		c := New(Config{ID: "a", Replace: func(error) { isReplaced = true }})
+		c.acceptVerdict("w", verdict{Index: 5})
+		if c.isDue() {
+			t.Error("a round follows a clean one at once")
+		}
+		c.pending = &pendingHash{requestID: "x"}
+		c.acceptVerdict(row.round, row.verdict)
+		if isReplaced != row.isReplaced {
+			t.Errorf("%s: replaced: %t", name, isReplaced)
+		}
+	}
+}
+
+// The hash of another round is of another index, and would get a healthy member outvoted.
+func TestMemberAbstainsWithoutAHashOfTheRound(t *testing.T) {
+	done := make(chan struct{})
+	close(done)
+	for pending, abstains := range map[*pendingHash]bool{nil: true, {requestID: "w", done: done}: true, {requestID: "x", done: done}: false} {
+		c := New(Config{})
+		c.pending = pending
+		if _, err := c.awaitHash(t.Context(), "x"); (err != nil) != abstains {
+			t.Errorf("with %+v: %v", pending, err)
 		}
 	}
 }

@@ -1,10 +1,13 @@
 package raftstore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -12,6 +15,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // badDisk is a log store on a disk that does as it is told.
@@ -259,5 +264,81 @@ func TestSealedLog(t *testing.T) {
 	s.Seal()
 	if err := s.StoreLog(logEntry(2, raft.LogCommand, 1)); !errors.Is(err, errSealed) {
 		t.Errorf("append: %v", err)
+	}
+}
+
+// The log has the entries 1 to 5, of which 3 are applied.
+func TestAppliedEntriesAreNeverReplaced(t *testing.T) {
+	for name, row := range map[string]struct {
+		lo, hi, last, emptied uint64
+		isRefused, hasHook    bool
+	}{
+		"unapplied entries":      {lo: 4, hi: 5, last: 3},
+		"an applied entry":       {lo: 3, hi: 5, last: 5, isRefused: true},
+		"the same, with a hook":  {lo: 3, hi: 5, last: 5, isRefused: true, hasHook: true},
+		"a compaction":           {lo: 1, hi: 4, last: 5},
+		"a snapshot has arrived": {lo: 1, hi: 5, emptied: 3},
+	} {
+		s, reported := openLogIn(t, t.TempDir())
+		appendCommands(t, s, 1, 5)
+		must(t, s.SetUint64([]byte(TermKey), 7))
+		s.Applied = func() uint64 { return 3 }
+		s.LastDispatched = s.Applied
+		if row.hasHook {
+			reported = make(chan error, 1)
+			s.OnOverwrite = func(err error) { reported <- err }
+		}
+		unfit, isRefused := errors.AsType[*state.Unfit](s.DeleteRange(row.lo, row.hi))
+		if isRefused != row.isRefused || isRefused != (len(reported) > 0) || (isRefused && unfit.Floor.Term != 7) {
+			t.Errorf("%s: %#v, reported %d times", name, unfit, len(reported))
+		}
+		last, _ := s.LastIndex()
+		if emptied, err := s.AppliedWhenEmptied(); last != row.last || emptied != row.emptied {
+			t.Errorf("%s: the log ends at %d, and was emptied at %d, %v", name, last, emptied, err)
+		}
+	}
+}
+
+func TestVoteIsWrittenAgainAfterAFailure(t *testing.T) {
+	s, _ := openLogIn(t, t.TempDir())
+	var written []string
+	for _, candidate := range []string{"", "a", "a", "fails", "a"} {
+		err := s.writeStable([]byte(VoteKey), candidate, func() error {
+			written = append(written, candidate)
+			if candidate == "fails" || !s.IsSavingTermOrVote() {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		if (err != nil) != (candidate == "fails") || s.IsSavingTermOrVote() {
+			t.Errorf("%q: %v; still saving: %t", candidate, err, s.IsSavingTermOrVote())
+		}
+	}
+	if !slices.Equal(written, []string{"", "a", "fails", "a"}) {
+		t.Errorf("written: %q", written)
+	}
+}
+
+func TestSalvageEndsAtAGapOrAnEarlierTerm(t *testing.T) {
+	dir := t.TempDir()
+	s, _ := openLogIn(t, dir)
+	for i, term := range []uint64{1, 3, 3, 2, 4, 4, 4} {
+		must(t, s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: term, Data: fmt.Append(nil, "entry", i+1)}))
+	}
+	segment := findNewestSegment(filepath.Join(dir, "raft"))
+	b, err := os.ReadFile(segment)
+	must(t, errors.Join(err, os.WriteFile(segment+".saved", b, 0o600)))
+	must(t, os.WriteFile(segment, bytes.Replace(b, []byte("entry6"), []byte("damage"), 1), 0o600))
+	must(t, os.Symlink("loop.wal", filepath.Join(dir, "raft", "loop.wal")))
+	for after, want := range map[state.Position]int{{}: 3, {Term: 3, Index: 3}: 0, {Term: 2, Index: 3}: 2, {Term: 4, Index: 6}: 1} {
+		if entries, err := Salvage(filepath.Dir(segment), after); len(entries) != want || err != nil || (want > 0 && entries[0].Index != after.Index+1) {
+			t.Errorf("after %v: %d entries, %v", after, len(entries), err)
+		}
+	}
+	if _, err := Salvage(filepath.Join(dir, "missing"), state.Position{}); err != nil {
+		t.Errorf("a missing log: %v", err)
+	}
+	if _, err := Salvage(filepath.Join(dir, "raft", "loop.wal"), state.Position{}); err == nil {
+		t.Error("an unreadable log counts as empty")
 	}
 }

@@ -33,3 +33,19 @@ func TestAsidesAreBounded(t *testing.T) {
 		t.Errorf("after a week: %v, %v", listAsides(dir), err)
 	}
 }
+
+func TestFilesStayWhileTheirReportCannotBeRead(t *testing.T) {
+	dir := t.TempDir()
+	want := map[string]bool{"000001": true, "000002": false, "saved-by-hand": true}
+	for name := range want {
+		must(t, os.MkdirAll(filepath.Join(dir, asideRoot, name, stateDir), 0o700))
+	}
+	must(t, os.Symlink(reportFile, filepath.Join(dir, asideRoot, "000001", reportFile)))
+	FreeSpace(dir)
+	must(t, DeleteExpired(dir, noon))
+	for name, stays := range want {
+		if _, err := os.Stat(filepath.Join(dir, asideRoot, name, stateDir)); (err == nil) != stays {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

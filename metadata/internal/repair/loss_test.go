@@ -3,6 +3,7 @@ package repair
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,5 +88,58 @@ func TestUnreadableDirectoryIsNoLoss(t *testing.T) {
 	}
 	if losses, err := ListLosses(dir, noon); len(losses) != 1 || err != nil {
 		t.Errorf("an unreadable record: %+v, %v", losses, err)
+	}
+}
+
+func TestEachEventIsRecordedOnce(t *testing.T) {
+	hour := func(h time.Duration) time.Time { return noon.Add((h - 12) * time.Hour) }
+	for name, row := range map[string]struct {
+		first, second Loss
+		want          string // the hours of From, To and At of each loss
+	}{
+		"another ID":            {Loss{ID: "x"}, Loss{ID: "y"}, "0-0@12 0-0@12 "},
+		"another cause":         {Loss{Cause: "x"}, Loss{Cause: "y"}, "0-0@12 0-0@12 "},
+		"another end":           {Loss{To: hour(1)}, Loss{To: hour(2)}, "0-1@12 0-2@12 "},
+		"the same end":          {Loss{To: hour(1), At: hour(5)}, Loss{To: hour(1)}, "0-1@5 "},
+		"a better period":       {Loss{ID: "x", To: hour(9)}, Loss{ID: "x", From: hour(1), To: hour(2)}, "1-2@12 "},
+		"no better period":      {Loss{ID: "x", To: hour(9)}, Loss{ID: "x", To: hour(2)}, "0-9@12 "},
+		"a second period":       {Loss{ID: "x", From: hour(1)}, Loss{ID: "x", From: hour(2)}, "1-0@12 "},
+		"again after it ended":  {Loss{ID: "x", At: noon.Add(-reportTTL)}, Loss{ID: "x"}, "0-0@12 "},
+		"it waits for its list": {Loss{EndsWithList: true, At: hour(1).Add(-reportTTL)}, Loss{ID: "x"}, "0-0@1 0-0@12 "},
+	} {
+		dir := filepath.Join(t.TempDir(), "new")
+		must(t, errors.Join(RecordLoss(dir, row.first, noon), RecordLoss(dir, row.second, noon)))
+		losses, err := ListLosses(dir, noon)
+		got := ""
+		for _, l := range losses {
+			got += fmt.Sprintf("%d-%d@%d ", l.From.Hour(), l.To.Hour(), l.At.Hour())
+		}
+		if got != row.want || err != nil {
+			t.Errorf("%s: %q, %v", name, got, err)
+		}
+	}
+}
+
+func TestNewestLossesStayUntilTheListArrives(t *testing.T) {
+	dir := t.TempDir()
+	for age := range time.Duration(maxLosses + 1) {
+		must(t, RecordLoss(dir, Loss{ID: age.String(), At: noon.Add(-age), EndsWithList: true}, noon))
+	}
+	if losses, err := ListLosses(dir, noon); len(losses) != maxLosses || !losses[maxLosses-1].At.Equal(noon) {
+		t.Errorf("%+v, %v", losses, err)
+	}
+	must(t, os.WriteFile(filepath.Join(dir, reseededFile), nil, 0o600))
+	must(t, EndListLosses(dir, noon))
+	expectLoss(t, dir, nil)
+}
+
+func TestDamagedRecordIsALossForAWeek(t *testing.T) {
+	dir := t.TempDir()
+	name := filepath.Join(dir, LossFile)
+	must(t, errors.Join(os.WriteFile(name, []byte("{"), 0o600), os.Chtimes(name, noon, noon)))
+	for age, want := range map[time.Duration]int{reportTTL - time.Second: 1, reportTTL: 0} {
+		if losses, err := ListLosses(dir, noon.Add(age)); len(losses) != want || err != nil {
+			t.Errorf("after %v: %+v, %v", age, losses, err)
+		}
 	}
 }

@@ -69,6 +69,8 @@ func (l *releaseLab) runStep(step string) {
 		_, err = l.catalog.DeleteManifest(ctx, name[:1], l.digests[name])
 	case "expire":
 		_, err = l.catalog.DeleteManifest(metadata.WithActor(ctx, metadata.RetentionActor), name[:1], l.digests[name])
+	case "untagged":
+		l.push(name[:1], name)
 	case "untag":
 		_, err = l.catalog.DeleteTag(ctx, name, "stable")
 	case "recall":

@@ -44,6 +44,12 @@ func TestCheckSelfShouldRecover(t *testing.T) {
 		{"the same log without a request", []nodeState{survivor("b1", 2, 9), withRequest(survivor("b0", 2, 9), "")}, ""},
 		{"the same log without a majority", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9), survivor("a0", 2, 9)}, ""},
 		{"a quorum", []nodeState{survivor("a0", 2, 9), survivor("a1", 2, 8)}, "most voters"},
+		{"a voter that abstains", []nodeState{survivor("a0", 2, 9), {ID: "a1", Term: 2, Index: 8, IsAbstaining: true}}, ""},
+		{"a voter without metadata", []nodeState{survivor("a0", 2, 9), survivor("a1", 0, 0)}, ""},
+		{"a newer log of a removed node", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 9), survivor("b7", 3, 9)}, ""},
+		{"half of a zone", []nodeState{survivor("b0", 2, 9)}, "only 1 of the 2"},
+		{"a newer log in this zone", []nodeState{survivor("b0", 2, 9), survivor("b1", 2, 10)}, "so that node recovers"},
+		{"the same log in another zone", []nodeState{survivor("b0", 2, 9), survivor("a0", 2, 9), empty("a1", "a")}, "so that node recovers"},
 		{"a leader elsewhere", []nodeState{survivor("b0", 2, 9), {ID: "b1", Name: "b1", HasLeader: true}}, "b1 has a leader"},
 	} {
 		err := survey{self: row.nodes[0], nodes: row.nodes, members: members, voters: []string{"a0", "a1", "a2"}}.checkSelfShouldRecover()

@@ -103,6 +103,25 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 		}, 0},
 		{"an unknown node, if one known voter has no leader", func(site, _ *fakeNode) { site.network["a1"] = leaderless }, 3},
 		{"nobody, if most known voters have no leader", func(site, _ *fakeNode) { site.network["a1"], site.network["a2"] = leaderless, leaderless }, 0},
+		{"nobody, if the site and another voter have no leader", func(site, _ *fakeNode) {
+			site.status.Voters = []string{"a1", "a2", "site"}
+			site.network["a1"] = leaderless
+		}, 0},
+		{"an unknown node, if only the site and a non-voter have none", func(site, _ *fakeNode) {
+			site.status.Voters = []string{"a1", "a2", "site"}
+			site.network["a3"] = leaderless
+			site.network["site"] = site
+		}, 3},
+		{"an unknown node, if two of five voters have none and one is of another mesh", func(site, _ *fakeNode) {
+			site.status.Voters = []string{"a1", "a2", "a3", "a6", "site"}
+			site.network["a1"] = leaderless
+			site.network["a2"] = &fakeNode{mesh: "other", members: membersNamed("a2")}
+		}, 3},
+		{"a known non-voter before an unknown node", func(site, _ *fakeNode) {
+			site.status.Voters = []string{"a1"}
+			site.network["a2"] = &fakeNode{mesh: "mesh", epoch: 1, status: metadata.Status{Leader: "a5"}, members: membersNamed("a2", "a3", "a5", "site")}
+		}, 4},
+		{"not a list without its leader", func(_, leader *fakeNode) { leader.status.Leader = "a5" }, 0},
 		{"nobody, if the leader is known", func(_, leader *fakeNode) { leader.status.Leader = "a2" }, 0},
 		{"not another mesh", func(_, leader *fakeNode) { leader.mesh = "other" }, 0},
 		{"not another epoch", func(_, leader *fakeNode) { leader.epoch = 2 }, 0},

@@ -1,6 +1,7 @@
 package survival
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -48,6 +49,7 @@ func TestGoalWarnings(t *testing.T) {
 		{"a third zone that may not vote", "a1L a2v b1v c1n", "a", ""},
 		{"the second zone is down", "a1L a2v a3v b1d", "a", "pushes are refused"},
 		{"a site that may not vote is no witness", "a1L a2v a3v b1d c1wn", "a", "pushes are refused"},
+		{"a node that is out is no witness", "a1L a2v a3v b1d c1o", "a", "pushes are refused"},
 		{"the second zone is out", "a1L a2v a3v b1do", "a", "confirmed without a second one"},
 		{"the second zone was removed", "a1L a2v a3v", "a", "confirmed without a second one"},
 		{"one zone and the witness are left", "a1d b1L b2v c1vw", "b", "only one zone that owns blobs is up"},
@@ -57,6 +59,24 @@ func TestGoalWarnings(t *testing.T) {
 		checkLines(t, row.name+", without the goal", GoalWarnings(s), "")
 		s.Cluster.Survive = admin.SurviveZone
 		checkLines(t, row.name, GoalWarnings(s), row.want)
+	}
+}
+
+func TestGoalWarningNamesWhatTheVotesLack(t *testing.T) {
+	for _, row := range []struct {
+		leader   string
+		spare    int
+		isMoving bool
+		want     string
+	}{
+		{"", -1, false, "most voters are down"},
+		{"", 0, false, "start the nodes that are down"},
+		{"a1", -1, true, "the votes are being moved"},
+	} {
+		s := admin.Status{Leader: row.leader, Members: parseMembers("a1v b1v c1v"), VotesMoving: row.isMoving}
+		s.Votes = admin.VotesStatus{Spare: row.spare, NeededZones: []string{"a"}}
+		s.Cluster.Survive = admin.SurviveZone
+		checkLines(t, fmt.Sprint(row), GoalWarnings(s), row.want)
 	}
 }
 

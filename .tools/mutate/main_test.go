@@ -1,0 +1,88 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+const exampleSource = `package example
+
+
+func mayDelete(age int, isPinned bool) bool {
+	log.Print("age ", age+1)
+	return age > 7 && !isPinned
+}
+`
+
+const exampleTest = `package example
+
+import (
+	"os"
+	"testing"
+)
+
+func TestMayDelete(t *testing.T) {
+	if os.Remove("example.go") == nil || !mayDelete(9, false) || mayDelete(7, false) {
+		t.Fail()
+	}
+}
+`
+
+func TestVerdicts(t *testing.T) {
+	t.Chdir(t.TempDir())
+	files := map[string]string{"go.mod": "module example\ngo 1.26\n", "example.go": exampleSource, "example_test.go": exampleTest}
+	o := options{operators: allOperators, reportPath: "report"}
+	mutate := func() error {
+		_, err := runGit(t.Context(), "init", "-q")
+		for name, text := range files {
+			err = errors.Join(err, os.WriteFile(name, []byte(text), 0o644))
+		}
+		return errors.Join(err, run(t.Context(), o, []string{"."}))
+	}
+	expect := func(want ...string) {
+		t.Helper()
+		err := mutate()
+		report, _ := os.ReadFile(o.reportPath)
+		var got []string
+		for line := range strings.Lines(string(report)) {
+			fields := strings.Fields(line)
+			got = append(got, fields[0]+" "+fields[2])
+		}
+		if err != nil || !slices.Equal(got, want) {
+			t.Fatalf("%v; want %q in:\n%s", err, want, report)
+		}
+	}
+	expect("caught negate", "caught condition", "unreached condition", "caught boundary", "survived constant", "caught constant")
+
+	files["example.go"] = "// This comment moves all lines.\n" + exampleSource
+	files["example_test.go"] = strings.Replace(exampleTest, "(7, false)", "(9, true)", 1)
+	o.survivorsPath = o.reportPath
+	expect("caught condition", "survived constant")
+
+	files["example_test.go"] = strings.Replace(exampleTest, "!mayDelete", "mayDelete", 1)
+	if err := mutate(); err == nil || !strings.Contains(err.Error(), "fails without a mutant") {
+		t.Errorf("a failing test: %v", err)
+	}
+}
+
+func TestHangIsNoCatch(t *testing.T) {
+	cmd := exec.Command("sleep", "600")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if result, err := superviseProcess(cmd, 0); result.verdict != timedOut {
+		t.Errorf("%+v, %v", result, err)
+	}
+}
+
+func TestDiffSelectsNewLines(t *testing.T) {
+	changes := parseDiff("+++ a/x.go\n@@ -1 +2 @@\n+one\n@@ -5,2 +6,0 @@\n@@ -9,0 +9,3 @@ func f() {\n+++ /dev/null\n@@ -1,4 +0,0 @@\n")
+	if got := fmt.Sprint(changes); got != "map[a/x.go:[{2 2} {9 11}]]" {
+		t.Error(got)
+	}
+}

@@ -1,0 +1,141 @@
+package raftstore
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// receive returns the unclosed sink of a snapshot from the leader.
+func receive(t *testing.T, store *Snapshots, index uint64, stream []byte) raft.SnapshotSink {
+	sink := sinkAt(t, store, index)
+	_, err := sink.Write(stream)
+	must(t, err)
+	return sink
+}
+
+func TestSnapshotIsDurableBeforeAnOlderOneGoes(t *testing.T) {
+	r := populated(t)
+	stream := r.stream()
+	store := openStore(t, t.TempDir(), r)
+	must(t, errors.Join(receive(t, store, 10, stream).Close(), receive(t, store, 20, stream).Close()))
+	disktrace.ExpectOrder(t, store.dir, receive(t, store, 30, stream).Close,
+		"sync */stream", "rename */* */meta.json", "sync *.tmp", "rename *.tmp 7-30-3", "sync .", "rename 7-10-1 *.tmp", "remove *.tmp/stream")
+	for _, call := range []string{"sync */stream", "rename */* */meta.json", "rename *.tmp *"} {
+		disktrace.ExpectFailure(t, store.dir, call, receive(t, store, 40, stream).Close)
+	}
+	store.CheckCoversApplied = func(end state.Position) error { return fmt.Errorf("ends at %d", end.Index) }
+	if err := receive(t, store, 40, stream).Close(); err == nil || !strings.Contains(err.Error(), "ends at 3") {
+		t.Errorf("a snapshot that lacks applied entries: %v", err)
+	}
+	if got := ids(t, store); got != "7-30-3 7-20-2" {
+		t.Errorf("snapshots: %s", got)
+	}
+}
+
+func TestResumeFinishesAReceivedSnapshot(t *testing.T) {
+	stream := populated(t).stream()
+	for end, want := range map[uint64]uint64{0: 0, 1: 0, 3: 0, 4: 4, 5: 5} {
+		r := newReplica(t)
+		store := openStore(t, t.TempDir(), r)
+		logs, _ := openLogIn(t, t.TempDir())
+		appendCommands(t, logs, 1, end)
+		must(t, Resume(r.State, logs, store))
+		must(t, receive(t, store, 4, stream).Close())
+		must(t, Resume(r.State, logs, store))
+		if last, err := logs.LastIndex(); last != want || r.Applied() != 3 {
+			t.Errorf("a log of %d entries ends at %d, and the state at %d, %v", end, last, r.Applied(), err)
+		}
+	}
+}
+
+func TestSnapshotOfASoleVoterHasItsOwnFiles(t *testing.T) {
+	r := populated(t)
+	r.restart() // writes a table
+	store := openStore(t, t.TempDir(), r)
+	detach := func() error { return store.DetachNewest(r.dir) }
+	must(t, detach())
+	takeWith := func(term, index uint64, voters ...raft.Server) error {
+		return TakeSnapshot(r.State, store, state.Position{Term: term, Index: index}, raft.Configuration{Servers: voters}, 1)
+	}
+	findTable := func(id string) (path string, isShared bool) {
+		own, _ := filepath.Glob(filepath.Join(r.dir, "*", "*.sst"))
+		path = filepath.Join(store.dir, id, checkpointDir, filepath.Base(own[0]))
+		a, errA := os.Stat(own[0])
+		b, errB := os.Stat(path)
+		must(t, errors.Join(errA, errB))
+		return path, os.SameFile(a, b)
+	}
+	must(t, takeWith(1, 9, raft.Server{ID: "a"}))
+	must(t, takeWith(2, 8, raft.Server{ID: "a"}, raft.Server{ID: "b"}))
+	must(t, disktrace.Fail(t, store.dir, "sync */db/*.tmp", syscall.ENOSPC, detach))
+	disktrace.ExpectFailure(t, store.dir, "sync */db/*.tmp", detach)
+	disktrace.ExpectOrder(t, store.dir, detach, "rename */db/*.tmp */db/*.sst", "sync 2-8-2/db")
+	for _, id := range []string{"1-9-1", "2-8-2"} {
+		if path, isShared := findTable(id); isShared {
+			t.Errorf("%s is a file of the database", path)
+		}
+	}
+	if calls := disktrace.Record(t, store.dir, detach); len(calls) > 0 {
+		t.Errorf("each start copies the snapshot again: %q", calls)
+	}
+
+	must(t, takeWith(3, 10))
+	shared, _ := findTable("3-10-3")
+	must(t, os.WriteFile(shared, []byte("damage"), 0o600))
+	if err := takeWith(4, 11, raft.Server{ID: "a"}); err == nil || r.Failure() == nil || ids(t, store) != "3-10-3 2-8-2" {
+		t.Errorf("a damaged database: %v; failure %v; snapshots %s", err, r.Failure(), ids(t, store))
+	}
+}
+
+func TestDamagedSnapshotIsNotUsed(t *testing.T) {
+	stream := populated(t).stream()
+	editMeta := func(old, new string) func(string) error {
+		return func(dir string) error {
+			b, err := os.ReadFile(filepath.Join(dir, metaFile))
+			return errors.Join(err, durable.WriteWithCopy(filepath.Join(dir, metaFile), bytes.Replace(b, []byte(old), []byte(new), 1)))
+		}
+	}
+	makeUnreadable := func(name string) func(string) error {
+		return func(dir string) error {
+			return errors.Join(durable.RemoveWithCopy(filepath.Join(dir, name)), os.Symlink(name, filepath.Join(dir, name)))
+		}
+	}
+	for name, row := range map[string]struct {
+		damage                       func(dir string) error
+		isFatal, isOmitted, isUnsure bool
+	}{
+		"a truncated stream":        {damage: func(dir string) error { return os.Truncate(filepath.Join(dir, streamFile), 50) }, isFatal: true},
+		"an unreadable stream":      {damage: makeUnreadable(streamFile), isFatal: true},
+		"it lacks a command":        {damage: editMeta(`"Applied":3`, `"Applied":4`), isFatal: true},
+		"another index":             {damage: editMeta(`"Index":10`, `"Index":11`), isOmitted: true},
+		"another ID":                {damage: editMeta(`7-10-1`, `7-10-2`), isOmitted: true},
+		"another version":           {damage: editMeta(`"Version":1`, `"Version":2`), isOmitted: true},
+		"an unreadable description": {damage: makeUnreadable(metaFile), isUnsure: true},
+	} {
+		r := newReplica(t)
+		store := openStore(t, t.TempDir(), r)
+		must(t, receive(t, store, 10, stream).Close())
+		sinkAt(t, store, 20) // neither an unfinished snapshot nor a stray file is damage
+		must(t, os.WriteFile(filepath.Join(store.dir, "stray"), nil, 0o600))
+		must(t, row.damage(filepath.Join(store.dir, "7-10-1")))
+		if _, _, err := store.Open("7-10-1"); err == nil || (r.Failure() != nil) != row.isFatal {
+			t.Errorf("%s: %v; failure %v", name, err, r.Failure())
+		}
+		omitted, _ := store.ListUnreadable()
+		if _, err := store.ListMeta(); (err != nil) != row.isUnsure || (len(omitted) > 0) != row.isOmitted {
+			t.Errorf("%s: %v; omitted: %v", name, err, omitted)
+		}
+	}
+}

@@ -1,0 +1,207 @@
+package reclaim
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"github.com/opencontainers/go-digest"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+var noon = time.Date(2026, 5, 4, 12, 0, 0, 0, time.UTC)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// member is a Replica on real stores.
+type member struct {
+	Replica
+	standing Standing
+	losses   []repair.Loss
+	refuses  step
+}
+
+// network delivers the requests of the voter a, by member ID.
+type network map[string]*member
+
+func (n network) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	to := n[r.URL.Host]
+	body, err := io.ReadAll(r.Body)
+	if bytes.Contains(body, fmt.Appendf(nil, `"step":%q`, to.refuses)) || to.Serve(peer.WithCaller(r.Context(), "a"), w, body) != nil {
+		w.WriteHeader(http.StatusInternalServerError)
+	}
+	return w.Result(), err
+}
+
+// newEntry returns a command of term 2 whose log time is its index.
+func newEntry(t *testing.T, index uint64) *raft.Log {
+	cmd := &wire.Command{Version: 1, Now: int64(index)}
+	cmd.Op = &wire.Command_Link{Link: &wire.Link{Repo: fmt.Sprint("r", index), Digest: digest.FromString("").String()}}
+	if index == 1 {
+		cluster := &wire.Cluster{Id: "mesh", Epoch: 1, Replicas: 1}
+		cmd.Op = &wire.Command_Member{Member: &wire.Member{Id: "a", Name: "a", Key: make([]byte, 32), Zone: "z", Weight: 1, Level: 1, Cluster: cluster}}
+	}
+	data, err := proto.Marshal(cmd)
+	must(t, err)
+	return &raft.Log{Index: index, Term: 2, Data: data}
+}
+
+// addMember creates a member whose state and snapshot reach applied, and whose log has the later entries up to end.
+func (n network) addMember(t *testing.T, id string, applied, end uint64) *member {
+	m := &member{standing: Standing{Term: 2, End: state.Position{Term: 2, Index: end}, Applied: applied, Voters: []string{"a"}, IsWhole: true}}
+	m.Client = &http.Client{Transport: n}
+	m.Now = func() time.Time { return noon }
+	m.ReadStanding = func() (Standing, error) { return m.standing, nil }
+	m.RecordLoss = func(loss repair.Loss) error {
+		m.losses = append(m.losses, loss)
+		return nil
+	}
+	log := slog.New(slog.DiscardHandler)
+	fatal := func(err error) { t.Error(err) }
+	var errs [3]error
+	m.State, errs[0] = state.Open(state.Config{Dir: t.TempDir(), Log: log, Fatal: fatal})
+	m.Log, errs[1] = raftstore.OpenLog(t.TempDir(), hclog.NewNullLogger(), raftstore.Limits{SegmentSize: 16 << 10}, fatal)
+	m.Snapshots, errs[2] = raftstore.OpenSnapshots(t.TempDir(), m.State, log)
+	must(t, errors.Join(errs[:]...))
+	t.Cleanup(func() { must(t, errors.Join(m.State.Close(), m.Log.Close())) })
+	for i := range applied {
+		raftstore.FSM{State: m.State}.Apply(newEntry(t, i+1))
+	}
+	if applied > 0 {
+		must(t, raftstore.TakeSnapshot(m.State, m.Snapshots, m.State.Last(), raft.Configuration{}, 1))
+	}
+	var entries []*raft.Log
+	for i := applied + 1; i <= end; i++ {
+		entries = append(entries, newEntry(t, i))
+	}
+	must(t, m.Log.StoreLogs(entries))
+	n[id] = m
+	return m
+}
+
+func TestVoterContinuesOnlyAfterEveryStep(t *testing.T) {
+	n := network{}
+	a := n.addMember(t, "a", 0, 0)
+	b := n.addMember(t, "b", 3, 5)
+	c := n.addMember(t, "c", 0, 4)
+	c.standing.IsWhole = false
+	a.standing.Applied = 8
+	record := &Record{Voter: "a", Term: 6, Members: []state.Member{{ID: "a"}, {ID: "b", Name: "n2"}, {ID: "c"}}}
+	if _, err := a.Reclaim(t.Context(), record, func() error { return io.EOF }); !errors.Is(err, io.EOF) {
+		t.Errorf("the voter's own remains cannot be restored: %v", err)
+	}
+	for _, row := range []struct {
+		member  *member
+		refuses step
+		applied uint64
+	}{{c, stepSurvey, 0}, {b, stepState, 0}, {b, stepEntries, 3}, {c, stepLoss, 5}} {
+		row.member.refuses = row.refuses
+		if _, err := a.Reclaim(t.Context(), record, func() error { return nil }); err == nil || a.State.Applied() != row.applied {
+			t.Errorf("without the step %s: %v, and the state ends at %d", row.refuses, err, a.State.Applied())
+		}
+		row.member.refuses = ""
+	}
+	at, err := a.Reclaim(t.Context(), record, func() error { return nil })
+	if at != (state.Position{Term: 7, Index: 9}) || err != nil {
+		t.Errorf("the voter continues at %v, %v", at, err)
+	}
+	for id, m := range n {
+		if !slices.ContainsFunc(m.losses, func(l repair.Loss) bool {
+			hasPeriod := l.From.UnixNano() == 5 && l.To.Equal(noon) && l.At.Equal(noon)
+			return hasPeriod && l.ID == "reclaim.6" && len(l.Told) == 3 && strings.Contains(l.Cause, "n2")
+		}) {
+			t.Errorf("%s has recorded %+v", id, m.losses)
+		}
+	}
+}
+
+func TestCopyReadsEveryPage(t *testing.T) {
+	const end = pageEntries + 1
+	n := network{}
+	a := n.addMember(t, "a", 0, 0)
+	b := n.addMember(t, "b", 0, end)
+	b.standing.End.Index++ // an empty page ends the copy
+	if err := a.copyFrom(t.Context(), answer{Member: state.Member{ID: "b"}, Value: b.standing}); err != nil || a.State.Applied() != end {
+		t.Errorf("the state ends at %d, %v", a.State.Applied(), err)
+	}
+}
+
+func TestEntriesContinueWithoutAGap(t *testing.T) {
+	m := network{}.addMember(t, "b", 3, 5)
+	for after, want := range map[uint64]int{2: 0, 3: 2, 4: 1, 5: 0} {
+		var page strings.Builder
+		err := m.sendEntries(&page, after)
+		if (err != nil) != (after == 2) || strings.Count(page.String(), "{") != want {
+			t.Errorf("after entry %d: %s, %v", after, &page, err)
+		}
+	}
+}
+
+func TestAnyMemberMayAskAndReportALoss(t *testing.T) {
+	n := network{}
+	b := n.addMember(t, "b", 0, 0)
+	b.standing.Voters = []string{"b"}
+	slow := Replica{Client: b.Client, Now: func() time.Time { return time.Unix(60, 0) }}
+	_, err := slow.FetchStanding(t.Context(), "b")
+	must(t, errors.Join(err, slow.SendLoss(t.Context(), "b", repair.Loss{At: time.Unix(0, 0)})))
+	must(t, b.Serve(t.Context(), httptest.NewRecorder(), []byte(`{"step": "loss", "loss": "of release 0.5.0"}`)))
+	if len(b.losses) != 2 || !b.losses[0].At.Equal(noon.Add(-time.Minute)) || b.losses[1].Cause != "of release 0.5.0" {
+		t.Errorf("recorded: %+v", b.losses)
+	}
+}
+
+// An outdated record would let the node lead beside another voter, or reuse a position that a new member has.
+func TestRecordIsCurrentOrGone(t *testing.T) {
+	dir := t.TempDir()
+	f := &RecordFile{Path: filepath.Join(dir, "record"), Voter: "a"}
+	two := &state.Roster{Members: make([]state.Member, 2)}
+	three := &state.Roster{Members: make([]state.Member, 3)}
+	write := func(roster *state.Roster, term uint64) {
+		t.Helper()
+		must(t, f.Write(roster, term))
+		if r := f.Read(0); r == nil || r.Term != term || len(r.Members) != len(roster.Members) {
+			t.Fatalf("the record is %+v", r)
+		}
+	}
+	write(two, 1)
+	write(two, 2)
+	write(three, 2)
+	repeated := disktrace.Record(t, dir, func() error { return f.Write(three, 2) })
+	disktrace.ExpectFailure(t, dir, "remove record", f.Remove)
+	disktrace.ExpectFailure(t, dir, "sync .", f.Remove)
+	disktrace.ExpectOrder(t, dir, f.Remove, "remove record", "sync .")
+	repeated = append(repeated, disktrace.Record(t, dir, f.Remove)...)
+	if len(repeated) > 0 {
+		t.Errorf("without a change, the disk gets %q", repeated)
+	}
+	write(three, 2)
+	must(t, disktrace.Fail(t, dir, "sync record.*", syscall.ENOSPC, func() error { return f.Write(two, 2) }))
+	if r := f.Read(0); r != nil {
+		t.Errorf("a full disk keeps %+v", r)
+	}
+}

@@ -1,0 +1,83 @@
+package broken
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// staleCatalog cannot confirm that it is current.
+type staleCatalog struct{ Catalog }
+
+func (staleCatalog) Sync(context.Context) error { return oci.ErrUnavailable }
+
+func TestRequestedRollbackIsCheckedAgain(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name, script, from, to, want string
+		isStale                      bool
+		err                          error
+	}{
+		{name: "an older release returns whole", script: "a1+b1 a2+b2 a3+b3 block:a3", from: "a3", to: "a1", want: "a1 b1"},
+		{name: "a blocked target", script: "x1 x2 block:x1 block:x2", from: "x2", to: "x1", want: "x2", err: oci.ErrConflict},
+		{name: "the image is whole again", script: "x1 x2", from: "x2", to: "x1", want: "x2", err: oci.ErrConflict},
+		{name: "the group has moved on", script: "a1+b1 a2+b2 a3+b3 block:a2", from: "a2", to: "a1", want: "a3 b3", err: oci.ErrConflict},
+		{name: "it has returned from another image", script: "a1+b1 a2+b2 a3+b3 a1+b1 block:a2", from: "a2", to: "a1", want: "a1 b1", err: oci.ErrConflict},
+		{name: "a tag that never moved", script: "a1+b1 b2 untagged:a2 block:a2", from: "a2", to: "a1", want: "a1 b2", err: oci.ErrConflict},
+		{name: "no leader", script: "x1 x2 block:x2", from: "x2", to: "x1", want: "x2", isStale: true, err: oci.ErrUnavailable},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				l := newReleaseLab(t, metadata.FeatureLevel, row.script)
+				if row.isStale {
+					l.Catalog = staleCatalog{l.catalog}
+				}
+				r := admin.Rollback{Repository: row.from[:1], Tag: "stable", From: l.digests[row.from], To: l.digests[row.to]}
+				if err := l.RollBack(t.Context(), r); !errors.Is(err, row.err) {
+					t.Errorf("got %v, want %v", err, row.err)
+				}
+				l.expectServed(row.want)
+			})
+		})
+	}
+}
+
+func TestRecallOfAMirroredTagNeedsASource(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 x3 x4 x5 lose:x2 lose:x3")
+		l.IsMirrored = func(string) bool { return true }
+		l.IsListed = func(_, _ string) bool { return false }
+		l.CheckMirrored = func(_ context.Context, repo string, d digest.Digest) error {
+			if repo == "x" && d == l.digests["x2"] {
+				return nil
+			}
+			return oci.ErrManifestUnknown
+		}
+		l.recall("x5")
+		l.expectServed("x4")
+		l.recall("x4")
+		l.expectServed("x2")
+	})
+}
+
+func TestNodeComparesTheTagsForAnOlderLog(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.LevelLifecycle, "a1+b1 a2+b2 block:a2")
+		moves, _, err := l.ExpandRollback(t.Context(), admin.Rollback{Repository: "a", Tag: "stable", From: l.digests["a2"], To: l.digests["a1"]})
+		l.must(err)
+		l.runStep("b3")
+		if err := l.setTags(t.Context(), transaction{moves: moves}); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("after a push: %v", err)
+		}
+		l.expectServed("a2 b3")
+	})
+}
