@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -47,4 +48,28 @@ func TestUploadDatedAheadExpires(t *testing.T) {
 	if n := newStore(t, cfg).Sweep(time.Now().Add(25 * time.Hour)); n != 1 {
 		t.Errorf("%d uploads expired, want 1", n)
 	}
+}
+
+// Remove relies on each use being later than the one before.
+func TestUseClockAdvancesWhileTheSystemIsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		known := time.Now().Add(maxClockLag)
+		c := useClock{earliest: func() time.Time { return known }}
+		if got := c.now(); !got.Equal(time.Now()) {
+			t.Errorf("a small lag moves the clock to %v", got)
+		}
+		known = known.AddDate(1, 0, 0)
+		newest := known.Add(time.Hour)
+		c.observe(time.Now())
+		if got := c.now(); !got.After(known) {
+			t.Errorf("an old file sets the clock back to %v", got)
+		}
+		c.observe(newest)
+		c.observe(known)
+		first := c.now()
+		time.Sleep(time.Hour)
+		if !first.After(newest) || c.now().Sub(first) != time.Hour {
+			t.Errorf("after a use at %v come %v and, an hour later, %v", newest, first, c.now())
+		}
+	})
 }

@@ -8,12 +8,14 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 // eventually waits until ok holds, with a deadline.
@@ -264,4 +266,87 @@ func TestFailedSync(t *testing.T) {
 			wantFiles(t, s, tt.left)
 		})
 	}
+}
+
+func TestNewDirectoriesAreDurable(t *testing.T) {
+	s := newStore(t, Config{})
+	create := func() error { return s.mkdirAllDurable(filepath.Join(s.cfg.Dir, "a", "b")) }
+	disktrace.ExpectOrder(t, s.cfg.Dir, create, "sync .", "sync a")
+}
+
+func TestStagedBlobNeedsItsDigest(t *testing.T) {
+	s := newStore(t, Config{})
+	_, other := content(10)
+	for d, want := range map[digest.Digest]error{other: oci.ErrDigestInvalid, digest.FromString(""): nil} {
+		staged, err := s.Stage(t.Context(), digest.SHA256)
+		must(t, err)
+		wantErr(t, staged.Commit(d), want)
+		staged.Discard()
+		if s.Has(d) != (want == nil) {
+			t.Errorf("%s is stored: %t", d, s.Has(d))
+		}
+	}
+}
+
+func TestFullDiskAtTheSyncStoresNothing(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	put := func() error { return s.Put(t.Context(), d, -1, bytes.NewReader(b)) }
+	wantErr(t, disktrace.Fail(t, s.cfg.Dir, "sync fills/put-*", syscall.ENOSPC, put), oci.ErrDiskFull)
+	wantFiles(t, s, 0)
+	must(t, s.checkHealthy())
+}
+
+func TestShardOfAnEarlierProcessIsSyncedAgain(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	must(t, os.MkdirAll(filepath.Join(s.cfg.Dir, "blobs", "sha256", d.Encoded()[:2]), 0o700))
+	put := func() error { return s.Put(t.Context(), d, -1, bytes.NewReader(b)) }
+	disktrace.ExpectOrder(t, s.cfg.Dir, put, "sync blobs/sha256", "sync fills/*", "rename fills/* blobs/*/*/*", "sync blobs/*/*")
+}
+
+func TestFailedFolderSyncNeverCounts(t *testing.T) {
+	g := dirSyncer{stats: new(counters), syncDir: func(string) error { return syscall.EIO }}
+	wantErr(t, g.sync("a"), syscall.EIO)
+	g.syncDir = func(string) error { return nil }
+	must(t, g.sync("b"))
+	wantErr(t, g.syncOnce("a"), syscall.EIO)
+}
+
+func TestChecksOfABlobWaitForItsLock(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	f, _, err := s.openBlob(d)
+	must(t, err)
+	defer f.Close()
+	expectUsers := func(name string, want int) {
+		eventually(t, name+" shares the lock", func() bool {
+			s.locks.mu.Lock()
+			defer s.locks.mu.Unlock()
+			return s.locks.inUse[d] != nil && s.locks.inUse[d].refs == want
+		})
+	}
+	for name, check := range map[string]func(){
+		"Touch":      func() { s.Touch(d) },
+		"Remove":     func() { _, _ = s.Remove(d, time.Time{}) },
+		"Backdate":   func() { s.Backdate(d, time.Hour) },
+		"quarantine": func() { _, _ = s.moveToQuarantine(d, f) },
+		"a listing":  func() { s.locks.wait(d) },
+	} {
+		var waiting sync.WaitGroup
+		unlock := s.locks.lock(d)
+		s.locks.lock("another blob")()
+		waiting.Go(check)
+		expectUsers(name, 2)
+		unlock()
+		waiting.Wait()
+	}
+	unlock := s.locks.lock(d)
+	next := make(chan func(), 1)
+	go func() { next <- s.locks.lock(d) }()
+	expectUsers("the next holder", 2)
+	unlock()
+	expectUsers("the next holder", 1)
+	(<-next)()
 }

@@ -7,12 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 // Quarantine keeps the newest files, so many and so many bytes, but always the
@@ -168,4 +170,24 @@ func TestQuarantineIsDurable(t *testing.T) {
 	if !slices.Equal(synced, []bool{true}) {
 		t.Errorf("synced %v", synced)
 	}
+}
+
+func TestDamagedBlobOnAReadOnlyDiskIsHiddenUntilReplaced(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	f, _, err := s.openBlob(d)
+	must(t, err)
+	defer f.Close()
+	var isMoved bool
+	must(t, disktrace.Fail(t, s.cfg.Dir, "rename blobs/*/*/* quarantine/*", syscall.EROFS, func() (err error) {
+		isMoved, err = s.quarantineBlob(d, f, errCorrupt)
+		return err
+	}))
+	if !isMoved || s.Has(d) {
+		t.Errorf("taken out of service: %t; held: %t", isMoved, s.Has(d))
+	}
+	wantFiles(t, s, 1)
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	wantBlob(t, s, d, b)
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -265,4 +266,37 @@ func TestRemoveFails(t *testing.T) {
 		t.Error("removed from a failed disk")
 	}
 	wantBlob(t, s, d, b)
+}
+
+func TestRenewKeepsABlobOrSaysThatItIsGone(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	wantErr(t, s.Renew(t.Context(), d), oci.ErrOverdue)
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	s.lastUsed(t, d, time.Now().Add(-48*time.Hour))
+	must(t, s.Renew(t.Context(), d))
+	if removed, err := s.Remove(d, time.Now().Add(-24*time.Hour)); removed || err != nil {
+		t.Errorf("a renewed blob is removed: %t, %v", removed, err)
+	}
+	wantErr(t, s.markFailed(syscall.EIO), syscall.EIO)
+	wantErr(t, s.markFailed(syscall.EROFS), syscall.EIO)
+	wantErr(t, s.Renew(t.Context(), d), oci.ErrUnavailable)
+}
+
+func TestOnlyAUseFarAheadIsBackdated(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	if _, ok := s.Backdate(d, time.Hour); ok {
+		t.Error("a missing blob is backdated")
+	}
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	for ahead, want := range map[time.Duration]time.Duration{time.Hour: time.Hour, 3 * time.Hour: -2 * time.Hour} {
+		s.lastUsed(t, d, time.Now().Add(ahead))
+		_, ok := s.Backdate(d, 2*time.Hour)
+		info, err := s.statDurable(d)
+		must(t, err)
+		if got := time.Until(info.ModTime()).Round(time.Hour); got != want || ok != (want != ahead) {
+			t.Errorf("a use in %v becomes one in %v; changed: %t", ahead, got, ok)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // fillCache replaces the blob of the scene by count mirrored ones. Blob i was last used count+1-i hours ago.
@@ -56,6 +59,43 @@ func TestPassEvictsTheCheapestCopiesAndNoMore(t *testing.T) {
 			left := int64(4 - len(row.want))
 			if !slices.Equal(s.listEvicted(), row.want) || h.CacheBlobs != left || h.CacheBytes != left*blobSize || s.cache.evictableBytes.Load() != h.CacheBytes {
 				t.Errorf("evicted: %v; %d blobs and %d bytes count as cached", s.listEvicted(), h.CacheBlobs, h.CacheBytes)
+			}
+		})
+	}
+}
+
+func TestEvictionOrder(t *testing.T) {
+	order := []blobState{{isOversized: true, evictionAge: 1}, {isOversized: true}, {evictionAge: 3}, {evictionAge: 2}, {isIrreplaceable: true, evictionAge: 4}}
+	for i, a := range order {
+		for j, b := range order {
+			if got := compareForEviction(a, b); cmp.Compare(got, 0) != cmp.Compare(i, j) {
+				t.Errorf("copies %d and %d compare as %d", i, j, got)
+			}
+		}
+	}
+}
+
+func TestPassSkipsCopiesThatMustStay(t *testing.T) {
+	runScene(t, "only one of five can go", func(t *testing.T, s scene) {
+		s.fillCache(5)
+		s.cache.cacheSize = blobSize
+		s.cache.NotePush(nthDigest(1))
+		s.pinned[nthDigest(2)] = 1
+		s.refs[nthDigest(3)] = refOrphaned
+		s.refs[nthDigest(4)] = refOrphaned
+		s.cache.mustRunPass()
+		if !slices.Equal(s.listEvicted(), []int{5}) {
+			t.Errorf("evicted: %v", s.listEvicted())
+		}
+	})
+}
+
+func TestOwnerKeepsItsCopyOfAPushedBlob(t *testing.T) {
+	for _, state := range []refState{refReferenced, refWanted} {
+		runScene(t, fmt.Sprint("state ", state), func(t *testing.T, s scene) {
+			s.refs[s.blob] = state
+			if _, _, err := s.first.EvictForRoom(t.Context(), EvictionGoal{Bytes: 1}); err != nil || !s.first.Has(s.blob) || s.first.evictableBytes.Load() > 0 {
+				t.Errorf("held: %t; %d bytes are evictable, %v", s.first.Has(s.blob), s.first.evictableBytes.Load(), err)
 			}
 		})
 	}
@@ -125,8 +165,9 @@ func TestEvictionForRoomStopsAtItsGoal(t *testing.T) {
 // A write needs the room of two blobs. If one of them must stay, the other is not evicted in vain.
 func TestOnlyDispensableCopiesCountAsRoom(t *testing.T) {
 	for name, change := range map[string]func(scene){
-		"an owner is down": func(s scene) { s.first.update(markDown) },
-		"it is pinned":     func(s scene) { s.pinned[s.blob] = 3 },
+		"an owner is down":          func(s scene) { s.first.update(markDown) },
+		"nothing references it yet": func(s scene) { s.refs[s.blob] = refNone },
+		"it is pinned":              func(s scene) { s.pinned[s.blob] = 3 },
 		"its upstream and the other owners are gone": func(s scene) {
 			s.refs[s.blob] = refOrphaned
 			s.pinned[s.blob] = 3
@@ -173,8 +214,8 @@ func TestCacheConfirmsOnlyPinnedCopies(t *testing.T) {
 	for copies, want := range map[int]bool{0: false, 1: false, 3: true} {
 		runScene(t, fmt.Sprint(copies, " pinned"), func(t *testing.T, s scene) {
 			s.pinned[s.blob] = copies
-			confirm, err := s.cache.newLocalCopyConfirmer(s.Ring().Fingerprint(), []digest.Digest{s.blob})
-			if err != nil || confirm(s.blob) != want {
+			states, err := s.first.FetchCopyStates(t.Context(), s.cache.id, []digest.Digest{s.blob}, s.Ring().Fingerprint())
+			if err != nil || (states[0] == ring.CopyHeld) != want {
 				t.Errorf("confirmed: %t, %v", !want, err)
 			}
 		})
@@ -187,6 +228,7 @@ func TestPushProtectsItsBlobForAWhile(t *testing.T) {
 		pushes.add("early")
 		time.Sleep(pushLinkWindow - time.Second)
 		pushes.add("late")
+		pushes.add("another")
 		time.Sleep(pushLinkWindow)
 		if !pushes.has("late") || pushes.has("other") {
 			t.Error("the protection is too short, or covers another blob")

@@ -123,6 +123,16 @@ func TestLostNeedsProof(t *testing.T) {
 	}
 }
 
+func TestNewMemberMayHoldABlobThatSeemsLost(t *testing.T) {
+	runScene(t, "it joins during the last search", func(t *testing.T, s scene) {
+		p, err := s.first.newPass(t.Context())
+		s.cache.update(raiseWeight)
+		if err := errors.Join(err, p.recordLost(t.Context(), s.blob)); err != nil || s.lost[s.blob] {
+			t.Errorf("lost: %t, %v", s.lost[s.blob], err)
+		}
+	})
+}
+
 // TestEviction asks the cache to evict its copy, by a pass and for a full disk.
 func TestEviction(t *testing.T) {
 	onlyCopy := func(s scene, state refState) {
@@ -163,6 +173,15 @@ func TestEviction(t *testing.T) {
 			onlyCopy(s, refCached)
 			s.second.update(markDown)
 		}, true, true},
+		"an owner has no room for it": {change: func(s scene) {
+			s.deleteCopies(s.second)
+			s.second.capacity = 1
+		}},
+		"another node keeps it for a pin": {func(s scene) { s.pinned[s.blob] = 1 }, true, true},
+		"a push relies on a mirrored copy that the owners have": {change: func(s scene) {
+			s.refs[s.blob] = refOrphaned
+			s.cache.NotePush(s.blob)
+		}},
 		"nothing references it yet": {change: func(s scene) { s.addBlob(s.blob, refNone, s.cache) }},
 		"nothing does, but it came from an upstream": {func(s scene) {
 			onlyCopy(s, refNone)
@@ -202,8 +221,12 @@ func TestEviction(t *testing.T) {
 // TestGarbageCollection: each row but the first takes away one condition for deleting a copy.
 func TestGarbageCollection(t *testing.T) {
 	for name, change := range map[string]func(scene){
-		"garbage":                                   func(scene) {},
-		"it is referenced":                          func(s scene) { s.refs[s.blob] = refReferenced },
+		"garbage":          func(scene) {},
+		"it is referenced": func(s scene) { s.refs[s.blob] = refReferenced },
+		"it is referenced, and there is no mirror": func(s scene) {
+			s.refs[s.blob] = refReferenced
+			s.first.upstreams = nil
+		},
 		"it is mirrored":                            func(s scene) { s.refs[s.blob] = refCached },
 		"the metadata may be behind":                func(s scene) { s.syncErr = errNoLeader },
 		"just after the start":                      func(s scene) { s.first.started = time.Now() },
@@ -217,7 +240,7 @@ func TestGarbageCollection(t *testing.T) {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.refs[s.blob] = refNone
 			change(s)
-			if h := s.first.mustRunPass(); s.first.Has(s.blob) == (name == "garbage") {
+			if h := s.first.mustRunPass(); s.first.Has(s.blob) == (name == "garbage") || s.first.Has(s.blob) != (h.Dropped == 0) {
 				t.Errorf("held: %t; %d dropped", s.first.Has(s.blob), h.Dropped)
 			}
 		})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -73,6 +74,7 @@ func TestDiskErrors(t *testing.T) {
 	}{
 		{"a failed sync", &os.PathError{Op: "sync", Path: "x", Err: syscall.EIO}, true},
 		{"read-only by now", &os.PathError{Op: "write", Path: "x", Err: syscall.EROFS}, true},
+		{"no next segment", wal.ErrSealed, true},
 		{"full", &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}, false},
 		{"over quota", &os.PathError{Op: "write", Path: "x", Err: syscall.EDQUOT}, false},
 		{"raft's own mistake", errors.New("non-monotonic"), false},
@@ -82,6 +84,9 @@ func TestDiskErrors(t *testing.T) {
 			disk.err = tc.err
 			if err := s.StoreLog(logEntry(1, raft.LogCommand, 1)); !errors.Is(err, tc.err) {
 				t.Errorf("raft is told %v", err)
+			}
+			if s.TermAt(1) != 0 {
+				t.Error("the entry counts as stored")
 			}
 			if fatal := len(died) > 0; fatal != tc.fatal {
 				t.Errorf("fatal: %v", fatal)
@@ -293,7 +298,7 @@ func TestAppliedEntriesAreNeverReplaced(t *testing.T) {
 			t.Errorf("%s: %#v, reported %d times", name, unfit, len(reported))
 		}
 		last, _ := s.LastIndex()
-		if emptied, err := s.AppliedWhenEmptied(); last != row.last || emptied != row.emptied {
+		if emptied, err := s.AppliedWhenEmptied(); last != row.last || emptied != row.emptied || (s.TermAt(row.hi) != 0) != isRefused {
 			t.Errorf("%s: the log ends at %d, and was emptied at %d, %v", name, last, emptied, err)
 		}
 	}

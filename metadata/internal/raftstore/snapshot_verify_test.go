@@ -134,8 +134,26 @@ func TestDamagedSnapshotIsNotUsed(t *testing.T) {
 			t.Errorf("%s: %v; failure %v", name, err, r.Failure())
 		}
 		omitted, _ := store.ListUnreadable()
-		if _, err := store.ListMeta(); (err != nil) != row.isUnsure || (len(omitted) > 0) != row.isOmitted {
+		if listed, err := store.ListMeta(); (err != nil) != row.isUnsure || (len(listed) > 0) != row.isFatal || (len(omitted) > 0) != row.isOmitted {
 			t.Errorf("%s: %v; omitted: %v", name, err, omitted)
 		}
+	}
+}
+
+func TestOnlyTheMostAdvancedSnapshotsStay(t *testing.T) {
+	r := populated(t)
+	stream := r.stream()
+	store := openStore(t, t.TempDir(), r)
+	for _, step := range []struct {
+		index uint64
+		want  string
+	}{{10, "7-10-1"}, {9, "7-10-1 7-9-2"}, {8, "7-10-1 7-9-2"}, {9, "7-10-1 7-9-4"}} {
+		must(t, receive(t, store, step.index, stream).Close())
+		if got := ids(t, store); got != step.want {
+			t.Errorf("got %s, want %s", got, step.want)
+		}
+	}
+	if err := store.verifyBeforeUse(SnapshotMeta{SnapshotMeta: raft.SnapshotMeta{ID: "7-9-2"}}); err == nil || r.Failure() != nil {
+		t.Errorf("a snapshot that was just deleted: %v; failure %v", err, r.Failure())
 	}
 }
