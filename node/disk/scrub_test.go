@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -557,4 +558,38 @@ func TestCheckReportsProgress(t *testing.T) {
 			t.Errorf("%d reports during three reads: %v", reports, err)
 		}
 	})
+}
+
+func TestOnlyUnreadableBlobsCountAgainstTheDisk(t *testing.T) {
+	s := newStore(t, Config{sys: osHooks{wrapReader: func(*os.File) io.Reader { return errReader{syscall.EIO} }}})
+	b, d := content(10)
+	c := s.newScrubber(1 << 30)
+	for range maxConsecutiveDamaged { // a garbage collection has removed what the scrub listed
+		must(t, c.scrubBlob(t.Context(), d))
+	}
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+	must(t, c.scrubBlob(t.Context(), d))
+	if n := s.damageLog.countRecent(); n != 1 {
+		t.Errorf("%d files count as damaged", n)
+	}
+	wantFiles(t, s, 1)
+}
+
+func TestScrubStopsAtALaterRunOfDamage(t *testing.T) {
+	s := newStore(t, Config{})
+	b, intact := content(100)
+	must(t, s.Put(t.Context(), intact, -1, bytes.NewReader(b)))
+	c := s.newScrubber(1 << 30)
+	scrubDamaged := func() (err error) {
+		for i := range maxConsecutiveDamaged {
+			b, d := content(i + 1)
+			path, _ := s.blobPath(d)
+			must(t, errors.Join(err, s.Put(t.Context(), d, -1, bytes.NewReader(b)), os.Truncate(path, 0)))
+			err = c.scrubBlob(t.Context(), d)
+		}
+		return err
+	}
+	must(t, scrubDamaged())
+	s.forget(t, intact)
+	wantErr(t, scrubDamaged(), errAllDamaged)
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"testing/synctest"
 )
 
 // Linux refuses to sync a pipe or a folder of /proc, so that error proves that the call has reached the kernel.
@@ -25,4 +26,19 @@ func TestSyncsReachTheKernel(t *testing.T) {
 	if err := WriteAndRename(pipe, path+".new", func(io.Writer) error { return nil }); !errors.Is(err, syscall.EINVAL) {
 		t.Errorf("WriteAndRename returned %v, and not the error of fsync", err)
 	}
+}
+
+// Callers take a failed sync for a failed disk, and stop the node.
+func TestSyncWaitsForAFileDescriptor(t *testing.T) {
+	dir := t.TempDir()
+	var limit syscall.Rlimit
+	must(t, errors.Join(SyncFolder(dir), syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)))
+	synctest.Test(t, func(t *testing.T) {
+		must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: limit.Max}))
+		result := make(chan error)
+		go func() { result <- SyncFolder(dir) }()
+		synctest.Wait()
+		must(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit))
+		must(t, <-result)
+	})
 }

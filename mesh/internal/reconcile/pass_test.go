@@ -114,6 +114,12 @@ func TestLostNeedsProof(t *testing.T) {
 			if s.lost[s.blob] != (name == "proved") {
 				t.Errorf("lost: %t", s.lost[s.blob])
 			}
+			if searches := len(s.first.copied); s.lost[s.blob] {
+				s.first.mustRunPass()
+				if len(s.first.copied) > searches {
+					t.Error("each pass searches for a lost blob again")
+				}
+			}
 			s.first.store(s.blob)
 			s.first.mustRunPass()
 			if s.lost[s.blob] {

@@ -297,8 +297,11 @@ func TestAppliedEntriesAreNeverReplaced(t *testing.T) {
 		if isRefused != row.isRefused || isRefused != (len(reported) > 0) || (isRefused && unfit.Floor.Term != 7) {
 			t.Errorf("%s: %#v, reported %d times", name, unfit, len(reported))
 		}
+		if _, isCached := s.cachedEntryInfo(row.hi); isCached != isRefused {
+			t.Errorf("%s: entry %d is cached: %t", name, row.hi, isCached)
+		}
 		last, _ := s.LastIndex()
-		if emptied, err := s.AppliedWhenEmptied(); last != row.last || emptied != row.emptied || (s.TermAt(row.hi) != 0) != isRefused {
+		if emptied, err := s.AppliedWhenEmptied(); last != row.last || emptied != row.emptied {
 			t.Errorf("%s: the log ends at %d, and was emptied at %d, %v", name, last, emptied, err)
 		}
 	}

@@ -2,6 +2,7 @@ package reclaim
 
 import (
 	"bytes"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -20,6 +21,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
@@ -58,10 +60,15 @@ func (n network) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), err
 }
 
+const bodySize = 16 << 10
+
 // newEntry returns a command of term 2 whose log time is its index.
 func newEntry(t *testing.T, index uint64) *raft.Log {
 	cmd := &wire.Command{Version: 1, Now: int64(index)}
-	cmd.Op = &wire.Command_Link{Link: &wire.Link{Repo: fmt.Sprint("r", index), Digest: digest.FromString("").String()}}
+	body := make([]byte, bodySize)
+	rand.Read(body)
+	manifest := &wire.Manifest{Repo: "r", MediaType: oci.TypeImage, Digest: digest.FromBytes(body).String(), Size: bodySize, Body: body}
+	cmd.Op = &wire.Command_Manifest{Manifest: manifest}
 	if index == 1 {
 		cluster := &wire.Cluster{Id: "mesh", Epoch: 1, Replicas: 1}
 		cmd.Op = &wire.Command_Member{Member: &wire.Member{Id: "a", Name: "a", Key: make([]byte, 32), Zone: "z", Weight: 1, Level: 1, Cluster: cluster}}
@@ -140,11 +147,11 @@ func TestVoterContinuesOnlyAfterEveryStep(t *testing.T) {
 	}
 }
 
-func TestCopyReadsEveryPage(t *testing.T) {
-	const end = pageEntries + 1
+func TestCopyExceedsOnePageAndTheUsualResponse(t *testing.T) {
+	const end = 3 * peer.DefaultMaxResponse / bodySize
 	n := network{}
 	a := n.addMember(t, "a", 0, 0)
-	b := n.addMember(t, "b", 0, end)
+	b := n.addMember(t, "b", end/2, end)
 	b.standing.End.Index++ // an empty page ends the copy
 	if err := a.copyFrom(t.Context(), answer{Member: state.Member{ID: "b"}, Value: b.standing}); err != nil || a.State.Applied() != end {
 		t.Errorf("the state ends at %d, %v", a.State.Applied(), err)

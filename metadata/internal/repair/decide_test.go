@@ -1,6 +1,8 @@
 package repair
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestDecide(t *testing.T) {
 	if got := decide(facts{hasSeed: true}); got != Keep {
@@ -53,6 +55,7 @@ func TestDecideKeepsWhatMayBeTheBestCopy(t *testing.T) {
 		{"a read of the log has failed", facts{isUnreadable: true, isTailLost: true, isSalvageWhole: true}, Stop, Wait, Stop},
 		{"and members have copies", facts{isUnreadable: true, isTailLost: true, hasReplicas: true}, Stop, Wait, Stop},
 		{"and the source is confirmed", facts{isUnreadable: true, isDiverged: true, isRefetchBegun: true}, Stop, Refetch, Stop},
+		{"a read has failed during a resync", facts{isUnreadable: true, isRefetchBegun: true}, Stop, Stop, Stop},
 		{"a bad sector in the database", facts{isUnreadable: true, isLongUnreadable: true}, Mend, Mend, Mend},
 		{"one in applied entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isSalvageWhole: true}, RebuildLog, Wait, Stop},
 		{"one in the last entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isOnlyMember: true, hasSeed: true}, Stop, Wait, Stop},

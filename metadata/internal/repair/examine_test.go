@@ -231,3 +231,15 @@ func TestSalvageWithoutMarkNeedsAWholeState(t *testing.T) {
 		}
 	}
 }
+
+// The last append proves that entry 5 was durable.
+func TestSyncedEntriesOnlyRaiseTheMark(t *testing.T) {
+	cfg := layout{voters: "a", applied: 4}.create(t)
+	for _, row := range []struct{ marked, stored, wantIndex, wantCommand uint64 }{{4, 4, 5, 5}, {4, 5, 4, 0}, {6, 4, 6, 0}} {
+		f := &Findings{cfg: cfg, mark: raftstore.Mark{LastIndex: row.marked}, log: logFindings{last: at(2, row.stored)}}
+		f.extendMark()
+		if f.mark.LastIndex != row.wantIndex || f.mark.LastCommand != row.wantCommand {
+			t.Errorf("%+v: %+v", row, f.mark)
+		}
+	}
+}

@@ -88,6 +88,7 @@ var (
 
 func TestWhatAStartKeeps(t *testing.T) {
 	member := foundMesh(t)
+	damagePeers := func(f *Dir) error { return os.Mkdir(f.Path(KnownPeersFile), 0o700) }
 	founding := func(f *Dir) error { return f.SaveMembership(metadata.Cluster{ID: f.state.Cluster}, true) }
 	rejoining := func(f *Dir) error { return f.save(State{ID: f.state.ID, Returning: f.state.Cluster, After: 1}) }
 	for name, row := range map[string]struct {
@@ -97,6 +98,7 @@ func TestWhatAStartKeeps(t *testing.T) {
 		err         error
 	}{
 		"a member":                     {events: []event{writeFile(KnownPeersFile, ""), removeFile("node.key")}, want: "id key member metadata peers"},
+		"a damaged list of peers":      {events: []event{damagePeers}, want: "id key member metadata"},
 		"removed":                      {events: []event{retire, addSeed}},
 		"removed, not managed":         {events: []event{retire}, isUnmanaged: true, want: "id key member metadata", err: ErrRemoved},
 		"fenced":                       {events: []event{fence}, want: "after aside change id key"},
