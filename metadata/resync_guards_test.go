@@ -59,12 +59,32 @@ func TestSecondResyncKeepsTheLimitsOfTheFirst(t *testing.T) {
 	found, err := repair.Examine(repair.Config{Dir: t.TempDir(), IsMember: true, Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	found.Term = 2
+	found.Known = known
+	if got := extendResyncMarker(nil, found, nil); got.Cluster.ID != "mesh" || len(got.Members) != 1 {
+		t.Errorf("the first resync forgets the members: %+v", got)
+	}
 	found.Known = &state.Roster{} // the start of a log lists outdated members
 	for old, want := range map[state.Position]state.Position{early: late, {Term: 4}: {Term: 4}} {
 		got := extendResyncMarker(&resyncMarker{Floor: old, Emptied: true, Members: known.Members}, found, nil)
 		if !reflect.DeepEqual(got, &resyncMarker{Floor: want, IsTailLost: true, Members: known.Members}) {
 			t.Errorf("after losing the stores, the floor %v becomes %+v", old, got)
 		}
+	}
+}
+
+func TestOverwrittenNodeKeepsItsFilesAndTakesNoEntry(t *testing.T) {
+	c := newIdleCatalog(t, nil)
+	var err error
+	c.state, err = state.Open(state.Config{Dir: t.TempDir(), Log: c.log, Fatal: func(err error) { t.Error(err) }})
+	must(t, err)
+	defer c.state.Close()
+	must(t, c.logs.StoreLog(&raft.Log{Term: 2, Index: 6}))
+	cause := c.scheduleResync(&state.Unfit{Err: errors.New("diverged"), IsOverwritten: true}, []string{"a", "b"})
+	if got, _ := readResyncMarker(c.cfg.Dir); got == nil || !got.KeepsOldFiles || !c.MayLackReferences() {
+		t.Errorf("%v: marker %+v, losses %v", cause, got, c.listLosses())
+	}
+	if c.logs.StoreLog(&raft.Log{Term: 2, Index: 7}) == nil {
+		t.Error("an entry beyond the floor is acknowledged")
 	}
 }
 
@@ -122,6 +142,7 @@ func TestOldFilesStayUntilTheyAreReplaced(t *testing.T) {
 		}
 		old := filepath.Join(c.cfg.Dir, "damaged", "000001", "state")
 		must(t, os.MkdirAll(old, 0o700))
+		must(t, os.WriteFile(filepath.Join(old, "..", "report.json"), []byte(`{"At": "1999-01-01T00:00:00Z"}`), 0o600))
 		row.remove(c)
 		if isFileMissing(old) == row.stays {
 			t.Errorf("%s: deleted: %t", name, row.stays)

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"log"
 	"os"
 	"os/exec"
 	"slices"
@@ -14,6 +13,7 @@ import (
 
 const exampleSource = `package example
 
+import "log"
 
 func mayDelete(age int, isPinned bool) bool {
 	log.Print("age ", age+1)

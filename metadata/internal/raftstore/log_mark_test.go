@@ -107,7 +107,19 @@ func TestEntriesStayIfTheMarkCannotBeLowered(t *testing.T) {
 		t.Errorf("%v; the log ends at %d; %d fatal errors", err, last, len(died))
 	}
 	must(t, s.mark.file.Close())
+	s.mark.file, err = os.Open(filepath.Join(dir, "raft.mark")) // writes fail, and syncs succeed
+	must(t, err)
 	if s.StoreLog(logEntry(4, raft.LogCommand, 1)) == nil || s.RenewMark(9, "") == nil {
 		t.Error("a change succeeds without its mark")
+	}
+}
+
+func TestUnreadableMarkIsReplaced(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.Symlink("raft.mark", filepath.Join(dir, "raft.mark")))
+	s, _ := openLogIn(t, dir)
+	must(t, s.RenewMark(2, "a"))
+	if got, _ := ReadMark(filepath.Join(dir, "raft")); got != (Mark{Term: 2, SoleVoter: "a"}) {
+		t.Errorf("the mark is %+v", got)
 	}
 }

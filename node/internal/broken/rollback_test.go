@@ -26,6 +26,8 @@ func TestRequestedRollbackIsCheckedAgain(t *testing.T) {
 		err                          error
 	}{
 		{name: "an older release returns whole", script: "a1+b1 a2+b2 a3+b3 block:a3", from: "a3", to: "a1", want: "a1 b1"},
+		{name: "an image of no release moves alone", script: "a1+b1 a2+b2 untagged:a3 block:a2", from: "a2", to: "a3", want: "a3 b2"},
+		{name: "a single tag has already returned", script: "x1 x2 x1 block:x2", from: "x2", to: "x1", want: "x1", err: oci.ErrConflict},
 		{name: "a blocked target", script: "x1 x2 block:x1 block:x2", from: "x2", to: "x1", want: "x2", err: oci.ErrConflict},
 		{name: "the image is whole again", script: "x1 x2", from: "x2", to: "x1", want: "x2", err: oci.ErrConflict},
 		{name: "the group has moved on", script: "a1+b1 a2+b2 a3+b3 block:a2", from: "a2", to: "a1", want: "a3 b3", err: oci.ErrConflict},
@@ -79,5 +81,31 @@ func TestNodeComparesTheTagsForAnOlderLog(t *testing.T) {
 			t.Errorf("after a push: %v", err)
 		}
 		l.expectServed("a2 b3")
+	})
+}
+
+func TestRollbackForAnOlderLogKeepsTheManifest(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.LevelLifecycle, "x1 x2 recall:x2")
+		uses, err := l.catalog.BlobUses([]digest.Digest{l.digests["x1"]})
+		l.must(err)
+		if m, err := l.catalog.ManifestHere("x", l.digests["x1"]); len(m.Body) == 0 || uses[0].IsWanted {
+			t.Errorf("the body is expected in a blob that no member has: %+v, %v", uses, err)
+		}
+	})
+}
+
+func TestMirroredIndexWithoutCachedPlatformsIsNotBroken(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, metadata.FeatureLevel)
+		index := `{"schemaVersion":2,"manifests":[` + descriptor(oci.TypeImage, digest.FromString("absent")) + `]}`
+		for repo, want := range map[string]int{"app": 1, "docker.io/app": 0} {
+			r.put(repo, "index", oci.TypeIndex, index, []string{"latest"})
+			if rows, _ := r.list(repo); len(rows) != want {
+				t.Errorf("%s: %q", repo, rows)
+			}
+		}
 	})
 }
