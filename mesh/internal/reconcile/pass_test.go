@@ -106,9 +106,19 @@ func TestLostNeedsProof(t *testing.T) {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.deleteCopies(s.nodes...)
 			change(s)
+			s.logLag = time.Hour
 			s.first.mustRunPass()
+			if s.lost[s.blob] && time.Since(s.lostSince).Round(time.Minute) != s.logLag {
+				t.Errorf("pushes since %v keep the blob, which is not the log's time", s.lostSince)
+			}
 			if s.lost[s.blob] != (name == "proved") {
 				t.Errorf("lost: %t", s.lost[s.blob])
+			}
+			if searches := len(s.first.copied); s.lost[s.blob] {
+				s.first.mustRunPass()
+				if len(s.first.copied) > searches {
+					t.Error("each pass searches for a lost blob again")
+				}
 			}
 			s.first.store(s.blob)
 			s.first.mustRunPass()
@@ -117,6 +127,16 @@ func TestLostNeedsProof(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNewMemberMayHoldABlobThatSeemsLost(t *testing.T) {
+	runScene(t, "it joins during the last search", func(t *testing.T, s scene) {
+		p, err := s.first.newPass(t.Context())
+		s.cache.update(raiseWeight)
+		if err := errors.Join(err, p.recordLost(t.Context(), s.blob)); err != nil || s.lost[s.blob] {
+			t.Errorf("lost: %t, %v", s.lost[s.blob], err)
+		}
+	})
 }
 
 // TestEviction asks the cache to evict its copy, by a pass and for a full disk.
@@ -151,10 +171,40 @@ func TestEviction(t *testing.T) {
 			s.syncErr = errNoLeader
 			s.unapplied = map[digest.Digest]bool{s.blob: true}
 		}},
-		"its upstream is gone": {change: func(s scene) { onlyCopy(s, refOrphaned) }},
+		"the mirrored copy is pinned": {change: func(s scene) {
+			onlyCopy(s, refCached)
+			s.pinned[s.blob] = 1
+		}},
+		"an upstream has it, and an owner is down": {func(s scene) {
+			onlyCopy(s, refCached)
+			s.second.update(markDown)
+		}, true, true},
+		"an owner has no room for it": {change: func(s scene) {
+			s.deleteCopies(s.second)
+			s.second.capacity = 1
+		}},
+		"another node keeps it for a pin": {func(s scene) { s.pinned[s.blob] = 1 }, true, true},
+		"a push relies on a mirrored copy that the owners have": {change: func(s scene) {
+			s.refs[s.blob] = refOrphaned
+			s.cache.NotePush(s.blob)
+		}},
+		"nothing references it yet": {change: func(s scene) { s.addBlob(s.blob, refNone, s.cache) }},
+		"nothing does, but it came from an upstream": {func(s scene) {
+			onlyCopy(s, refNone)
+			s.loose = map[digest.Digest]bool{s.blob: true}
+		}, true, true},
+		"only a manifest names it": {func(s scene) { s.refs[s.blob] = refReferenced }, true, true},
+		"only a manifest names it, and an owner lacks it": {change: func(s scene) {
+			s.refs[s.blob] = refReferenced
+			s.deleteCopies(s.second)
+		}},
+		"a reader of ranges has paused": {func(s scene) { s.cache.NoteRangeRead(s.blob, blobSize) }, false, true},
+		"a reader of ranges has left":   {func(s scene) { s.cache.rangeReads.Store(s.blob, time.Now().Add(-time.Hour)) }, true, true},
+		"its upstream is gone":          {change: func(s scene) { onlyCopy(s, refOrphaned) }},
 		"its upstream is gone, but one owner confirms": {func(s scene) {
 			onlyCopy(s, refOrphaned)
 			s.second.store(s.blob)
+			s.first.update(markDown)
 		}, true, true},
 	} {
 		runScene(t, name+", by a pass", func(t *testing.T, s scene) {
@@ -177,17 +227,26 @@ func TestEviction(t *testing.T) {
 // TestGarbageCollection: each row but the first takes away one condition for deleting a copy.
 func TestGarbageCollection(t *testing.T) {
 	for name, change := range map[string]func(scene){
-		"garbage":                    func(scene) {},
-		"it is referenced":           func(s scene) { s.refs[s.blob] = refReferenced },
-		"it is mirrored":             func(s scene) { s.refs[s.blob] = refCached },
-		"the metadata may be behind": func(s scene) { s.syncErr = errNoLeader },
-		"just after the start":       func(s scene) { s.first.started = time.Now() },
-		"within the grace period":    func(s scene) { s.first.disk[s.blob] = time.Now().Add(-23 * time.Hour) },
+		"garbage":          func(scene) {},
+		"it is referenced": func(s scene) { s.refs[s.blob] = refReferenced },
+		"it is referenced, and there is no mirror": func(s scene) {
+			s.refs[s.blob] = refReferenced
+			s.first.upstreams = nil
+		},
+		"it is mirrored":                            func(s scene) { s.refs[s.blob] = refCached },
+		"the metadata may be behind":                func(s scene) { s.syncErr = errNoLeader },
+		"just after the start":                      func(s scene) { s.first.started = time.Now() },
+		"within the grace period of the log's time": func(s scene) { s.logLag = 25 * time.Hour },
+		"only the log's time is past the grace period": func(s scene) {
+			s.first.store(s.blob)
+			s.logLag = -48 * time.Hour
+		},
+		"within the grace period": func(s scene) { s.first.disk[s.blob] = time.Now().Add(-23 * time.Hour) },
 	} {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.refs[s.blob] = refNone
 			change(s)
-			if h := s.first.mustRunPass(); s.first.Has(s.blob) == (name == "garbage") {
+			if h := s.first.mustRunPass(); s.first.Has(s.blob) == (name == "garbage") || s.first.Has(s.blob) != (h.Dropped == 0) {
 				t.Errorf("held: %t; %d dropped", s.first.Has(s.blob), h.Dropped)
 			}
 		})
