@@ -38,6 +38,10 @@ func TestOperatorToken(t *testing.T) {
 	}{
 		{"at once", ours, now, true},
 		{"just in time", ours, now.Add(tokenTTL), true},
+		{"five minutes of skew", ours, now.Add(10 * time.Minute), true},
+		{"a second later", ours, now.Add(10*time.Minute + time.Second), false},
+		{"a clock that is behind", ours, now.Add(-5 * time.Minute), true},
+		{"a second earlier", ours, now.Add(-5*time.Minute - time.Second), false},
 		{"another secret", token(other), now, false},
 		{"long ago", ours, now.Add(time.Hour), false},
 		{"from the future", ours, now.Add(-time.Hour), false},

@@ -102,3 +102,55 @@ func handshakeWith(t *testing.T, here, there *Trust, proto string, isDialing boo
 	<-done
 	return err
 }
+
+func TestMemberNeedsTheMeshTheEpochAndThePinnedKey(t *testing.T) {
+	secret := make([]byte, minSecretBytes)
+	mesh := metadata.Cluster{ID: NewID(), Epoch: 2}
+	here, there := stranger(t, secret, NewID(), mesh), stranger(t, secret, NewID(), mesh)
+	right := []metadata.Member{{ID: there.ID(), Key: there.Public()}}
+	wrong := []metadata.Member{{ID: there.ID(), Key: here.Public()}}
+	check := func(name string, of *Trust, isMember bool, want error) {
+		t.Helper()
+		cert, err := x509.ParseCertificate(of.cert.Certificate[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		var who Identity
+		config := here.Config(nil, func(id Identity, _ string) error {
+			who = id
+			return nil
+		})
+		err = config.VerifyConnection(tls.ConnectionState{NegotiatedProtocol: ProtoHTTP, PeerCertificates: []*x509.Certificate{cert}})
+		if who.Member != isMember || !errors.Is(err, want) {
+			t.Errorf("%s: member is %t: %v", name, who.Member, err)
+		}
+	}
+	here.SetProvisional(right)
+	here.SetMembers(right)
+	here.SetMembers(nil)
+	check("removed, with a provisional key", there, false, nil)
+	check("this node's ID", stranger(t, secret, here.ID(), mesh), false, errImpersonation)
+	for name, row := range map[string]struct {
+		claimed             metadata.Cluster
+		pinned, provisional []metadata.Member
+		isMember            bool
+		want                error
+	}{
+		"provisional":                    {mesh, nil, right, true, nil},
+		"provisional against pinned":     {mesh, wrong, right, false, errImpersonation},
+		"no mesh":                        {metadata.Cluster{}, right, nil, false, nil},
+		"another mesh":                   {metadata.Cluster{ID: NewID(), Epoch: 2}, right, nil, false, errOtherCluster},
+		"an earlier epoch":               {metadata.Cluster{ID: mesh.ID, Epoch: 1}, right, nil, false, errOtherEpoch},
+		"a later epoch with another key": {metadata.Cluster{ID: mesh.ID, Epoch: 3}, wrong, nil, false, errOtherEpoch},
+	} {
+		if err := there.Enter(row.claimed); err != nil {
+			t.Fatal(err)
+		}
+		here.SetMembers(row.pinned)
+		here.SetProvisional(row.provisional)
+		check(name, there, row.isMember, row.want)
+	}
+	if _, err := here.PeerOf(tls.ConnectionState{}); err == nil {
+		t.Error("a connection without a certificate has an identity")
+	}
+}
