@@ -25,11 +25,13 @@ func TestLaterEpochNeedsProofOfKey(t *testing.T) {
 					here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
 					var reported metadata.Epoch
 					here.Outlived = func(epoch metadata.Epoch) { reported = epoch }
+					var reportedID string
+					here.OutlivedBy = func(member Identity) { reportedID = member.ID }
 					if !hasKey {
 						there.cert.PrivateKey = stranger(t, secret, NewID(), metadata.Cluster{}).key
 					}
 					err := handshakeWith(t, here, there, proto, isDialing)
-					if (reported == 2) != hasKey || (err == nil) != (hasKey && proto == ProtoCall) {
+					if (reported == 2) != hasKey || (reportedID == there.ID()) != hasKey || (err == nil) != (hasKey && proto == ProtoCall) {
 						t.Errorf("reported epoch %d, handshake: %v", reported, err)
 					}
 				})
@@ -149,6 +151,12 @@ func TestMemberNeedsTheMeshTheEpochAndThePinnedKey(t *testing.T) {
 		here.SetMembers(row.pinned)
 		here.SetProvisional(row.provisional)
 		check(name, there, row.isMember, row.want)
+	}
+	if config := here.Config(nil, nil); config.MinVersion < tls.VersionTLS13 {
+		t.Error("older versions of TLS send certificates, which name the mesh, unencrypted")
+	}
+	if err := handshakeWith(t, here, stranger(t, []byte("other"), NewID(), mesh), ProtoCall, false); err != nil {
+		t.Errorf("a call needs the secret: %v", err)
 	}
 	if _, err := here.PeerOf(tls.ConnectionState{}); err == nil {
 		t.Error("a connection without a certificate has an identity")

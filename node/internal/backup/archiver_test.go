@@ -202,6 +202,7 @@ func TestBackupCountsOnlyIfItIsCurrentAndComplete(t *testing.T) {
 			"unreadable":                 {absent: b, want: "a incomplete", failsStrict: true},
 			"damaged":                    {change: func() { m.blobs[b] = "B" }, want: "B a incomplete", failsStrict: true},
 			"lost":                       {absent: b, change: func() { m.lost = b }, want: "a lost recorded", failsStrict: true},
+			"marked as lost":             {absent: b, change: func() { m.must(m.RecordLost(t.Context(), b, m.LogTime().Add(time.Second))) }, want: "a lost recorded"},
 			"no leader":                  {change: func() { m.leaderErr = oci.ErrUnavailable }, want: "a b stale", failsStrict: true},
 			"deleted meanwhile":          {absent: b, change: func() { unlinkMeanwhile(b, nil) }, want: "a recorded"},
 			"deleted without a proof":    {absent: b, change: func() { unlinkMeanwhile(b, oci.ErrUnavailable) }, want: "a incomplete", failsStrict: true},
@@ -232,7 +233,8 @@ func TestBackupCountsOnlyIfItIsCurrentAndComplete(t *testing.T) {
 			if row.failsStrict {
 				row.want = "failed"
 			}
-			check(row.want, func(w io.Writer) error { return m.archiver.Backup(t.Context(), w, true) })
+			withoutReport := strings.Replace(row.want, " lost", "", 1)
+			check(withoutReport, func(w io.Writer) error { return m.archiver.Backup(t.Context(), w, true) })
 		}
 
 		reset()
@@ -341,6 +343,27 @@ func TestRestoreWeakensNoSetting(t *testing.T) {
 			m.must(m.archiver.adoptSettings(t.Context(), metadata.Cluster{Replicas: row.backup.copies, UntaggedAfter: row.backup.keep}))
 			if got := (setting{m.Cluster().Replicas, m.Cluster().UntaggedAfter}); got != row.want {
 				t.Errorf("%s: got %v, want %v", name, got, row.want)
+			}
+		}
+	})
+}
+
+type unreadableList struct{ Mirror }
+
+func (unreadableList) Wanted(digest.Digest, int) ([]metadata.Want, error) {
+	return nil, io.ErrUnexpectedEOF
+}
+
+func (unreadableList) Origins([]digest.Digest) ([]Origin, error) { return nil, io.ErrUnexpectedEOF }
+
+func TestUnreadableListOfBlobsIsNotAnEmptyOne(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.archiver.cfg.Mirror = unreadableList{}
+		_, listErr := matchKnownBlobs(withLastCopies{blobLister: lossChecker{blobLister: unreadableList{}}}, strings.NewReader(""))
+		for i, err := range []error{listErr, m.archiver.Backup(t.Context(), io.Discard, true), m.archiver.BackupBestEffort(t.Context(), io.Discard, true, true, strings.NewReader(""))} {
+			if !errors.Is(err, io.ErrUnexpectedEOF) {
+				t.Errorf("call %d: got %v", i, err)
 			}
 		}
 	})

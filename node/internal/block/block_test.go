@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 	"testing"
 	"time"
@@ -353,5 +354,21 @@ func TestLostBlockStaysUntilItIsAddedOrLifted(t *testing.T) {
 		f.receive(f.newBlock("good", "bundle"))
 		want(f, "lifted", strings.Join(f.wantSent("amd").Lifted, " "), f.fleet.lost[1].ID())
 		want(f, "still lost", fmt.Sprint(f.ListLostBlocks()), fmt.Sprint(f.fleet.lost[2:]))
+	})
+}
+
+// Sites refuse a whole list if its blocks are malformed or too many.
+func TestReceivedBlocksKeepTheLimitsOfAList(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		want(f, "a malformed reason is refused", f.RecordUpstreamAnswer(f.Context(), "app", f.images["arm"], "two\nlines") != nil, true)
+		f.fleet.sites = 1
+		f.add("good", admin.NewBlock{})
+		largest := f.newBlock("index", fromCentre)
+		parts := slices.Repeat([]digest.Digest{f.images["arm"]}, 2000)
+		largest.Parts = parts[:sort.Search(len(parts), func(n int) bool {
+			return sitelist.CheckBlocks([]sitelist.Block{{Digest: largest.Digest, Reason: "bad", Parts: parts[:n+1]}}) != nil
+		})]
+		f.receive(largest, f.newBlock("amd", fromCentre))
+		f.wantSent("good amd")
 	})
 }

@@ -171,13 +171,15 @@ func TestPullKeepsAnImageUntilTheEndOfItsDay(t *testing.T) {
 		f.must(f.RecordPulls(f.Context(), nil, true))
 		unknownUntil := advance(0)
 		pulled := advance(day)
+		f.push("late")
+		f.push("tagged", "v3")
+		f.wantText("unknown pulls", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: unknownUntil.Add(-time.Hour)}, MaybePulled), "early")
 		f.pushWholeImage()
 		f.must(f.RecordPulls(f.Context(), []metadata.Pull{{Repo: "app", Digest: digest.FromString("index"), At: pulled}}, false))
 		midnight := pulled.Truncate(day).Add(day)
 		f.wantText("that day", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: midnight.Add(-1)}, Pulled), wholeImage)
 		f.wantText("the next day", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: midnight}, Pulled), "")
 		f.wantText("pulls do not count", f.listKept(Protection{}, Criteria{Day: day}, Pulled), "")
-		f.wantText("unknown pulls", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: unknownUntil.Add(-time.Hour)}, MaybePulled), "early")
 		for _, name := range []string{"early", "index"} {
 			found, err := f.newSource(Protection{}).FindImageReasons("app", digest.FromString(name), Listed, unknownUntil.Add(-time.Hour))
 			if err != nil || len(found) != 1 || !found[0].IsUse() || found[0].IsBinding() {

@@ -32,6 +32,9 @@ func (c *twoMembers) Members() []metadata.Member {
 }
 
 func (c *twoMembers) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Host != "2" || r.URL.Path != FlushPath {
+		return nil, oci.ErrNotFound
+	}
 	w := httptest.NewRecorder()
 	c.other.ServeHTTP(w, r)
 	return w.Result(), nil
@@ -101,5 +104,27 @@ func TestEachRestartKeepsTheLatestBacklog(t *testing.T) {
 	f.mustFlush(t)
 	if at := f.wantBacklog(t, 1)[0].At; !at.Equal(f.now) || !f.catalog.isIncomplete || f.isIncomplete {
 		t.Errorf("a pull from %v waits; the loss is committed: %t, and still waits: %t", at, f.catalog.isIncomplete, f.isIncomplete)
+	}
+}
+
+func TestEachFailedFlushSavesTheNewPulls(t *testing.T) {
+	f := newFixture(t)
+	f.catalog.err = oci.ErrUnavailable
+	for i := range 2 {
+		f.Note(fmt.Sprint("app", i), pulledDigest)
+		if err := f.Flush(t.Context()); err == nil || len(Open(f.cfg).pending) != i+1 {
+			t.Errorf("a crash would lose pull %d: %v", i, err)
+		}
+	}
+}
+
+func TestCleanStartAndOlderMeshCommitNothing(t *testing.T) {
+	f := newFixture(t)
+	f.mustFlush(t)
+	f.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
+	f.Note("app", pulledDigest)
+	f.mustFlush(t)
+	if f.catalog.commits > 0 {
+		t.Errorf("%d commits", f.catalog.commits)
 	}
 }

@@ -145,6 +145,9 @@ func TestUnknownPullsCountForAllImages(t *testing.T) {
 				f.Note(fmt.Sprint("app", i), pulledDigest)
 			}
 			f.wantBacklog(t, maxImages)
+			if n := f.noted.Load().count; n != 1 {
+				t.Errorf("%d images are remembered after the limit", n)
+			}
 		},
 		"damaged file": func(t *testing.T, f *fixture) {
 			if err := os.WriteFile(f.cfg.File, []byte(`{"pulls":[`), 0o600); err != nil {

@@ -122,6 +122,7 @@ func TestPinsGoToRunningImagesThatFit(t *testing.T) {
 		wantPins(300, "abc", "bc") // then the oldest
 		wantPins(300, "a", "bc")   // a new leader
 		f.report("m", "r.example/app:a")
+		wantPins(300, "abc", "ab") // a running one before both
 		wantPins(200, "abc", "a")
 		f.wantProtected("b", true)
 		wantPins(0, "abc", "abc") // an unknown capacity
@@ -159,4 +160,32 @@ func TestImagesCountAsRunningUnlessAllMembersDenyIt(t *testing.T) {
 		f.pass(day)
 		wantImages(assessment{began: fresh}, map[digest.Digest]bool{today: true})
 	})
+}
+
+func TestOversizedImageTakesNoRoomFromOthers(t *testing.T) {
+	large, small := image{Tag: "large"}, image{Tag: "small"}
+	states := map[image]fetchState{large: {blobs: []oci.Descriptor{{Digest: "a", Size: 11}}}, small: {blobs: []oci.Descriptor{{Digest: "b", Size: 10}}}}
+	if got := findExcess([]entry{{image: large}, {image: small}}, states, 10); !got[large] || got[small] {
+		t.Errorf("excess are %v", got)
+	}
+}
+
+// Only changed rows are written, so a version that chose other rows would overwrite the entries of its predecessor.
+func TestEntryKeepsItsReleasedRow(t *testing.T) {
+	i := image{Zone: "a", Repo: "app", Tag: "v1", Platform: "linux/amd64"}
+	u := union{entries: map[image]entry{i: {image: i}}}
+	if shards := u.splitIntoShards(); len(shards[15]) != 1 {
+		t.Errorf("the rows are %v", shards)
+	}
+}
+
+type unreadableSettings struct{ settings.Reader }
+
+func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
+
+func TestUnreadableUnionIsNotAnEmptyOne(t *testing.T) {
+	_, pinsErr := ReadPins(unreadableSettings{})
+	if _, err := Protect(deletion.Protection{}, unreadableSettings{}); err == nil || pinsErr == nil {
+		t.Errorf("got %v and %v", pinsErr, err)
+	}
 }

@@ -34,6 +34,8 @@ type testMesh struct {
 	sites  map[string]string
 	level  uint32
 	now    time.Time
+
+	onSurvey func() // runs once, while the sites are asked
 }
 
 func newTestMesh(t *testing.T) *testMesh {
@@ -49,9 +51,16 @@ func (m *testMesh) must(err error) {
 	}
 }
 
-func (m *testMesh) SurveyTrust(context.Context) (map[string]string, error) { return m.sites, nil }
-func (m *testMesh) ListKnownTrust() (map[string]string, error)             { return m.sites, nil }
-func (m *testMesh) members() []sealed.Member                               { return append([]sealed.Member{m.self}, m.others...) }
+func (m *testMesh) SurveyTrust(context.Context) (map[string]string, error) {
+	if hook := m.onSurvey; hook != nil {
+		m.onSurvey = nil
+		hook()
+	}
+	return m.sites, nil
+}
+
+func (m *testMesh) ListKnownTrust() (map[string]string, error) { return m.sites, nil }
+func (m *testMesh) members() []sealed.Member                   { return append([]sealed.Member{m.self}, m.others...) }
 
 // load gives n1 one secret for each letter, without encrypting anything again.
 func (m *testMesh) load(letters string) {
@@ -326,5 +335,101 @@ func TestWhatCannotBeComparedStaysOpen(t *testing.T) {
 		m.restart("db")
 		m.restart("d")
 		m.expect("url/later=unknown token/later=unknown bundle-key=unknown")
+	})
+}
+
+func TestLaterTheftIsNeitherAcceptedNorClosedWithTheEarlier(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		declareAgain := func() {
+			m.now = m.now.Add(time.Minute)
+			m.declare()
+		}
+		m.put("hash/ann", "1")
+		m.declare()
+		m.onSurvey = declareAgain
+		if err := m.accept("password"); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("accepting: %v", err)
+		}
+		m.restart("ba")
+		m.restart("b")
+		m.expect("password/ann=stolen")
+		m.must(m.accept("password"))
+		m.onSurvey = declareAgain
+		if err := m.CloseTheftIfDone(t.Context(), nil); !m.IsTheftOpen() {
+			t.Errorf("the later theft is closed: %v", err)
+		}
+	})
+}
+
+func TestTheftStaysOpenUntilTheLastCertificateAndMember(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		wantOpen := func(want bool) {
+			t.Helper()
+			m.must(m.CloseTheftIfDone(t.Context(), nil))
+			if m.IsTheftOpen() != want {
+				t.Errorf("open is %t", !want)
+			}
+		}
+		m.self.CertificateExpires = m.now.Add(2 * time.Hour)
+		m.others = []sealed.Member{{Name: "n2", SecretIDs: m.self.SecretIDs, CertificateExpires: m.now}}
+		m.declare()
+		m.restart("ba")
+		m.restart("b")
+		m.put("hash/ann", "readable through n2")
+		m.others = nil
+		m.now = m.now.Add(time.Hour)
+		wantOpen(true)
+		m.expect("tls-certificate=stolen password/ann=stolen")
+		m.put("hash/ann", "new")
+		m.now = m.now.Add(2 * time.Hour)
+		m.others = []sealed.Member{{Name: "silent"}}
+		wantOpen(true)
+		m.others = nil
+		wantOpen(false)
+		m.put("theft/latest", "{")
+		if _, err := m.Status(t.Context()); err == nil {
+			t.Error("an unreadable record counts as no theft")
+		}
+	})
+}
+
+type leaderlessStore struct{ settings.Store }
+
+func (leaderlessStore) Sync(context.Context) error { return oci.ErrUnavailable }
+
+// An outdated replica may lack a value that still needs the second secret.
+func TestEncryptingAgainNeedsACurrentReplica(t *testing.T) {
+	if err := sealed.NewSealer(nil, nil).Reseal(t.Context(), leaderlessStore{}); !errors.Is(err, oci.ErrUnavailable) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestKindThatCannotBeEncryptedAgainIsReported(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		fail := func(settings.Reader) ([]settings.Secret, error) { return nil, errors.New("unreadable") }
+		m := newTestMesh(t)
+		kinds := []sealed.Kind{{Name: "cookie", Purpose: "c"}, {Name: "first", Purpose: "a", List: fail}, {Name: "second", Purpose: "b", List: fail}}
+		if err := sealed.NewSealer(m.sealer, kinds).Reseal(t.Context(), m.store); err == nil || strings.Count(err.Error(), "unreadable") != 2 {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestValueThatWasUnreadableAtTheTheftStaysUnknown(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putKey("old")
+		m.restart("b")
+		m.declare()
+		m.restart("cb") // the record of the theft stays readable
+		m.restart("c")
+		m.putKey("old")
+		m.expect("bundle-key=unknown")
 	})
 }
