@@ -141,3 +141,20 @@ func TestBackdatingMovesNoTag(t *testing.T) {
 		t.Errorf("got the tags %v: %v", tags, err)
 	}
 }
+
+func TestStackTellsBatchesAndRollbacksFromSingleMoves(t *testing.T) {
+	r := newReplica(t)
+	rollback := retagged("a", "n", "v1")
+	rollback.Targets[0].MovesFrom = sha("m")
+	for op, isBatch := range map[*wire.Tags]bool{retagged("a", "n", "v1"): false, retagged("a", "n", "v1", "v2"): true, rollback: true} {
+		r.wipe()
+		r.must(command(0, founderOfLevel(FeatureLevel)), command(0, imageOf("a", "m", []string{"v1"})), command(0, imageOf("a", "n", nil)), command(1, op))
+		must(t, r.ViewTags(func(view *TagView) error {
+			moves, err := view.TagMoves("a", "v1")
+			if len(moves) == 0 || moves[len(moves)-1].IsBatch != isBatch {
+				t.Errorf("%v: the moves are %+v", op, moves)
+			}
+			return err
+		}))
+	}
+}

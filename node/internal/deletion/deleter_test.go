@@ -1,6 +1,7 @@
 package deletion
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -78,6 +79,7 @@ func TestDeletionKeepsRepositoriesApart(t *testing.T) {
 		request := admin.DeletionRequest{Targets: []admin.DeletionTarget{{Repository: "web", Digest: image("b").Digest}, {Repository: "app", Digest: image("a").Digest}}}
 		preview, err := f.send(request)
 		f.must(err)
+		f.wantText("images by target", fmt.Sprint(preview.Results[0].Images, preview.Results[1].Images), "1 1")
 		request.Plan = preview.Plan
 		_, err = f.send(request)
 		f.must(err)
@@ -162,7 +164,7 @@ func TestUndeleteReturnsTheWholeImageAndNoOther(t *testing.T) {
 		for _, q := range []admin.UndeleteQuery{{Reference: layer.String()}, {Since: since}} {
 			deleteLayer()
 			got := f.undelete(q).Images
-			if _, err := f.BlobHere("app", layer); err != nil || len(got) != 1 || !got[0].Blob {
+			if _, err := f.BlobHere("app", layer); err != nil || len(got) != 1 || !got[0].Blob || got[0].Digest != layer {
 				f.Errorf("%+v: got %+v, %v", q, got, err)
 			}
 		}
@@ -171,4 +173,12 @@ func TestUndeleteReturnsTheWholeImageAndNoOther(t *testing.T) {
 			f.wantError(err, want)
 		}
 	})
+}
+
+func TestBlobDoesNotHideThatImagesAreLeftToUndelete(t *testing.T) {
+	p := undeletePlan{result: admin.Undeletion{More: true}}
+	p.addBlob(digest.FromString("blob"))
+	if !p.result.More {
+		t.Error("the client would not ask for the rest")
+	}
 }

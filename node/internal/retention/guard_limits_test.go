@@ -1,8 +1,13 @@
 package retention
 
 import (
+	"errors"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // Each forecast is for a mesh with 100 tags and 100 untagged images.
@@ -21,6 +26,7 @@ func TestGuardHoldsFromItsLimitsOn(t *testing.T) {
 		"overdue, but tolerated":        {forecast: overdue, tolerated: 11},
 		"overdue, but partly confirmed": {forecast: overdue, progress: progressRecord{Confirmed: 1}},
 		"overdue, but allowed":          {forecast: overdue, progress: progressRecord{Allowed: 15, AllowedUntil: now.Add(1)}},
+		"overdue, and too few allowed":  {forecast: overdue, progress: progressRecord{Allowed: 14, AllowedUntil: now.Add(1)}, held: 15},
 		"overdue, and more follows":     {forecast: forecast{dueTags: 15, overdueTags: 11, weekTags: 30, weekLoss: 30}, held: 30, announced: 30},
 		"a tenth within a week":         {forecast: forecast{weekTags: 20, weekLoss: 20}},
 		"more within a week":            {forecast: forecast{weekTags: 21, weekLoss: 21, dayLoss: 20, dueTags: 1}, announced: 21},
@@ -65,4 +71,30 @@ func TestOnlyOldAndUnusedNamesAreALoss(t *testing.T) {
 			t.Errorf("%s: got %+v, want %+v", name, got, row.want)
 		}
 	}
+}
+
+func TestOnlyALostProtectionRestartsTheWait(t *testing.T) {
+	basisOf := func(lines string) basis { return basis{Protections: hashProtections(strings.Fields(lines))} }
+	for lines, want := range map[string]bool{"c b a": false, "a b c d": false, "a c": true, "a b d": true, "": true} {
+		if got := basisOf(lines).lifts(basisOf("a b c")); got != want {
+			t.Errorf("%q: got %t", lines, got)
+		}
+	}
+}
+
+func TestRestoreVoidsTheConfirmation(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 1)
+		s := m.leader().service
+		_, err := settings.Update(t.Context(), s.cfg.Settings, "", func(p *settings.Plan) error { // one revision for both, as after a restore
+			return errors.Join(rulesTable().Put(p, rowID, rulesRecord{Confirmed: 50}), progressTable().Put(p, rowID, progressRecord{Confirmed: 50, IsActive: true}))
+		})
+		m.must(err)
+		current, err := s.currentSnapshot()
+		m.must(err)
+		if current.progress.Confirmed != 0 || !current.isPaused() {
+			t.Errorf("the progress is %+v", current.progress)
+		}
+	})
 }

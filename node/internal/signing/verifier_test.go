@@ -53,6 +53,10 @@ func TestOnlyTheTagsOwnPastExcusesAnOldScan(t *testing.T) {
 		for _, content := range []string{"second", "third"} {
 			b.push("test prod", "", layer{mediaType: "text/plain", content: content})
 		}
+		for _, d := range []digest.Digest{b.image, digest.FromString("next")} {
+			m := oci.Manifest{MediaType: oci.TypeImage, Digest: d, Size: 2}
+			b.must(b.cfg.Catalog.PutManifest(b.t.Context(), metadata.Put{Repo: "other", Tags: []string{"prod"}, Manifest: m, Body: []byte("{}")}))
+		}
 		b.refuses("prod", oci.ErrDenied, "needs an attestation")
 		b.must(b.setTag("test"))
 	})

@@ -113,3 +113,11 @@ func TestSyncCoversEachChangedFolder(t *testing.T) {
 	must(0, os.Rename(store.pathOf("away"), store.pathOf("a")))
 	wantSynced("a/b")
 }
+
+func TestDirectoryWithoutItsMarkerIsNotUsed(t *testing.T) {
+	for failAt := range 2 {
+		if _, err := LockDirectory(t.Context(), &recordingStore{Store: NewDiskStore(t.TempDir()), failAt: failAt}, "mesh"); !errors.Is(err, errInjected) {
+			t.Errorf("step %d: got %v", failAt, err)
+		}
+	}
+}

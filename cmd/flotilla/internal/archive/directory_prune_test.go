@@ -3,6 +3,8 @@ package archive
 import (
 	"archive/tar"
 	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
@@ -142,5 +144,32 @@ func TestInspectVerifiesTheMetadata(t *testing.T) {
 	must(Inspect(bytes.NewReader(whole)))
 	if _, err := Inspect(bytes.NewReader(bytes.Replace(whole, []byte("lapp"), []byte("lapq"), 1))); !errors.Is(err, ErrUnreadableMetadata) {
 		t.Errorf("with a changed byte: %v", err)
+	}
+}
+
+func TestWholeSnapshotReplacesOneBeforeALoss(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	d.add("a", "a", admin.BackupReport{})
+	withLoss, whole := d.add("", "lost", admin.BackupReport{Lost: 1}), d.add("b", "b", admin.BackupReport{})
+	must(d.Prune(t.Context(), 2))
+	d.wantSnapshots(withLoss, whole)
+}
+
+func TestFileOfAnotherSizeCountsOnlyIfItsDigestMatches(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	added := d.add("", "", admin.BackupReport{})
+	id := sha256.Sum256([]byte("blob"))
+	link := "\x27\x10app\x00l\x01" + string(id[:]) + "\x02\x09\x00" // claims 9 bytes
+	index := "\x26\x20\x01" + string(id[:]) + "lapp\x00"
+	stream := binary.BigEndian.AppendUint64([]byte("flotilla\x01\x04\x00\x00\x00\x00"+link+index+"\x00"), 2)
+	sum := sha256.Sum256(stream)
+	must(0, os.WriteFile(filepath.Join(d.path, snapshotsDir, added.Snapshot, metadataFile), append(stream, sum[:]...), 0o600))
+	for content, want := range map[string]bool{"blob": true, "bl": false} {
+		must(0, d.store.put(t.Context(), blobName(digest.FromString("blob")), int64(len(content)), strings.NewReader(content)))
+		if got := must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete(); got != want {
+			t.Errorf("with the content %q, complete is %t", content, got)
+		}
 	}
 }
