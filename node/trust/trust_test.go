@@ -25,11 +25,13 @@ func TestLaterEpochNeedsProofOfKey(t *testing.T) {
 					here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
 					var reported metadata.Epoch
 					here.Outlived = func(epoch metadata.Epoch) { reported = epoch }
+					var reportedID string
+					here.OutlivedBy = func(member Identity) { reportedID = member.ID }
 					if !hasKey {
 						there.cert.PrivateKey = stranger(t, secret, NewID(), metadata.Cluster{}).key
 					}
 					err := handshakeWith(t, here, there, proto, isDialing)
-					if (reported == 2) != hasKey || (err == nil) != (hasKey && proto == ProtoCall) {
+					if (reported == 2) != hasKey || (reportedID == there.ID()) != hasKey || (err == nil) != (hasKey && proto == ProtoCall) {
 						t.Errorf("reported epoch %d, handshake: %v", reported, err)
 					}
 				})
@@ -101,4 +103,62 @@ func handshakeWith(t *testing.T, here, there *Trust, proto string, isDialing boo
 	_, err = here.Handshake(ctx, hereSide, near, []string{proto}, func(Identity, string) error { return nil })
 	<-done
 	return err
+}
+
+func TestMemberNeedsTheMeshTheEpochAndThePinnedKey(t *testing.T) {
+	secret := make([]byte, minSecretBytes)
+	mesh := metadata.Cluster{ID: NewID(), Epoch: 2}
+	here, there := stranger(t, secret, NewID(), mesh), stranger(t, secret, NewID(), mesh)
+	right := []metadata.Member{{ID: there.ID(), Key: there.Public()}}
+	wrong := []metadata.Member{{ID: there.ID(), Key: here.Public()}}
+	check := func(name string, of *Trust, isMember bool, want error) {
+		t.Helper()
+		cert, err := x509.ParseCertificate(of.cert.Certificate[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		var who Identity
+		config := here.Config(nil, func(id Identity, _ string) error {
+			who = id
+			return nil
+		})
+		err = config.VerifyConnection(tls.ConnectionState{NegotiatedProtocol: ProtoHTTP, PeerCertificates: []*x509.Certificate{cert}})
+		if who.Member != isMember || !errors.Is(err, want) {
+			t.Errorf("%s: member is %t: %v", name, who.Member, err)
+		}
+	}
+	here.SetProvisional(right)
+	here.SetMembers(right)
+	here.SetMembers(nil)
+	check("removed, with a provisional key", there, false, nil)
+	check("this node's ID", stranger(t, secret, here.ID(), mesh), false, errImpersonation)
+	for name, row := range map[string]struct {
+		claimed             metadata.Cluster
+		pinned, provisional []metadata.Member
+		isMember            bool
+		want                error
+	}{
+		"provisional":                    {mesh, nil, right, true, nil},
+		"provisional against pinned":     {mesh, wrong, right, false, errImpersonation},
+		"no mesh":                        {metadata.Cluster{}, right, nil, false, nil},
+		"another mesh":                   {metadata.Cluster{ID: NewID(), Epoch: 2}, right, nil, false, errOtherCluster},
+		"an earlier epoch":               {metadata.Cluster{ID: mesh.ID, Epoch: 1}, right, nil, false, errOtherEpoch},
+		"a later epoch with another key": {metadata.Cluster{ID: mesh.ID, Epoch: 3}, wrong, nil, false, errOtherEpoch},
+	} {
+		if err := there.Enter(row.claimed); err != nil {
+			t.Fatal(err)
+		}
+		here.SetMembers(row.pinned)
+		here.SetProvisional(row.provisional)
+		check(name, there, row.isMember, row.want)
+	}
+	if config := here.Config(nil, nil); config.MinVersion < tls.VersionTLS13 {
+		t.Error("older versions of TLS send certificates, which name the mesh, unencrypted")
+	}
+	if err := handshakeWith(t, here, stranger(t, []byte("other"), NewID(), mesh), ProtoCall, false); err != nil {
+		t.Errorf("a call needs the secret: %v", err)
+	}
+	if _, err := here.PeerOf(tls.ConnectionState{}); err == nil {
+		t.Error("a connection without a certificate has an identity")
+	}
 }
