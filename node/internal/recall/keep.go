@@ -177,7 +177,7 @@ func assumeBlocked(bad digest.Digest, isUsable imageFilter) Checks {
 		return !usable || d == bad, err
 	}
 	return Checks{MustLeave: isBad, FindObstacle: func(tag Tag, d digest.Digest) (string, error) {
-		if isRefused, err := isBad(tag, d); !isRefused {
+		if isRefused, err := isBad(tag, d); err != nil || !isRefused {
 			return "", err
 		}
 		return "it is blocked or deleted", nil

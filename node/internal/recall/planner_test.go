@@ -1,0 +1,294 @@
+package recall
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// scriptView has the moves of one tag in each repository.
+type scriptView map[string][]metadata.TagMove
+
+// parseTag returns the tag for a word such as a1. It is stable, except in the repository v.
+func parseTag(word string) Tag {
+	if word[0] == 'v' {
+		return Tag{"v", "version"}
+	}
+	return Tag{word[:1], "stable"}
+}
+
+func (v scriptView) EachRepository(fn func(string) error) (err error) {
+	for _, repo := range slices.Sorted(maps.Keys(v)) {
+		err = cmp.Or(err, fn(repo))
+	}
+	return err
+}
+
+func (v scriptView) MovedTags(repo string) (map[string][]metadata.TagMove, error) {
+	return map[string][]metadata.TagMove{parseTag(repo).Name: v[repo]}, nil
+}
+
+// parseMoves reads a script with these words:
+//
+//	a1     a push                   a1!    the tag was later taken back from this image
+//	a1+b1  a batch, as is a1+       a1<b2  the block of b2 has caused the move
+//	5m     a pause                  a1~    the tag's earlier moves are not recorded
+//	a?     a move to an image that is not recorded
+func parseMoves(script string) scriptView {
+	view := scriptView{}
+	now := time.Unix(0, 0)
+	for i, word := range strings.Fields(script) {
+		if pause, err := time.ParseDuration(word); err == nil {
+			now = now.Add(pause)
+			continue
+		}
+		for part := range strings.FieldsSeq(strings.ReplaceAll(word, "+", " ")) {
+			_, cause, _ := strings.Cut(part, "<")
+			move := metadata.TagMove{
+				Step: uint64(i + 1), Time: now, Recalled: digest.Digest(cause), IsBatch: strings.ContainsAny(word, "+<"),
+				IsTakenBack: strings.Contains(part, "!"), IsCreation: view[part[:1]] == nil && !strings.Contains(part, "~"),
+			}
+			if part[1] != '?' {
+				move.Digest = digest.Digest(part[:2])
+			}
+			view[part[:1]] = append(view[part[:1]], move)
+		}
+	}
+	return view
+}
+
+// loadGroupsOf returns the Planner for the repository a. Each word of groups has the repositories of one --together pin. A
+// further pin selects all tags without switching them together.
+func loadGroupsOf(t *testing.T, view View, groups string) *Planner {
+	matchesAll := func(Tag) bool { return true }
+	pins := []SitePin{{SelectsRepository: func([]string) bool { return true }, MatchesTag: matchesAll}}
+	for repos := range strings.FieldsSeq(groups) {
+		selects := func(name []string) bool { return strings.Contains(repos, name[0]) }
+		pins = append(pins, SitePin{IsTogether: true, SelectsRepository: selects, MatchesTag: matchesAll})
+	}
+	p, err := Load(view, pins, "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func refuseImages(blocked string) Checks { return assumeBlocked("none", acceptAllBut(blocked)) }
+
+func describePlan(plan Plan) string {
+	var words []string
+	for _, move := range plan.Moves {
+		words = append(words, fmt.Sprintf("%s>%s", move.From, move.To))
+	}
+	for _, tag := range plan.Newer {
+		words = append(words, "newer:"+tag.Repo)
+	}
+	if plan.Alone != "" {
+		words = append(words, "alone:"+plan.Alone.String())
+	}
+	if len(plan.Skipped) > 0 {
+		words = append(words, fmt.Sprint("skipped:", len(plan.Skipped)))
+	}
+	if plan.IsInterim {
+		words = append(words, "interim")
+	}
+	if plan.Guess.IsMade {
+		words = append(words, "guess")
+	}
+	return strings.Join(words, " ")
+}
+
+func TestARecallReturnsToTheNewestWholeGoodRelease(t *testing.T) {
+	t.Parallel()
+	const three = "a1+b1 a2+b2 a3+b3"
+	for name, row := range map[string]struct{ script, groups, blocked, want string }{
+		"no group":                  {three, "", "a3", "a3>a2"},
+		"pushes without a group":    {"a1 a2", "", "a2", "a2>a1"},
+		"a group":                   {three, "ab", "a3", "a3>a2 b3>b2"},
+		"a blocked image before":    {three, "ab", "a3 a2", "a3>a1 b3>b1 skipped:1"},
+		"a blocked companion":       {three, "ab", "a3 b2", "a3>a1 b3>b1 skipped:1"},
+		"no whole release":          {three, "ab", "a3 b2 b1", "alone:a2 skipped:2"},
+		"no good image":             {three, "ab", "a3 a2 a1", "skipped:2"},
+		"many bad images":           {"a1 a2 a3 a4 a5 a6", "", "a2 a3 a4 a5 a6", "a6>a1 skipped:3"},
+		"one obstacle, twice":       {"a1+b1 a2+b2 a3+ a4+b3", "ab", "a4 b2", "a4>a1 b3>b1 skipped:1"},
+		"taken back":                {"a1 a2 a3! a2", "", "a2", "a2>a1 skipped:1"},
+		"a companion taken back":    {"a1+b1 a2+b2! a3+b1", "ab", "a3", "a3>a1 skipped:1"},
+		"an unrecorded image":       {"a1+b1 a2+b? a3+b3", "ab", "a3", "a3>a1 b3>b1 skipped:1"},
+		"unrecorded moves":          {"a1+ a2+b1~", "ab", "a2", "alone:a1 skipped:1"},
+		"a newer tag":               {"a1+ a2+b1 b2+", "ab", "a2", "a2>a1 newer:b"},
+		"releases before the tag":   {"b1+ a1+b2 a2+b3", "ab", "a2 b2", "alone:a1 skipped:1"},
+		"an older bad companion":    {"a1+b1 a2+b2 a3+", "ab", "a3 b2", "a3>a1 b2>b1"},
+		"a companion without a way": {"a1+b1 a2+b2", "ab", "a2 b1 b2", "a2>a1"},
+		"a chain of groups":         {"a1+b1+c1+d1 a2+b2+c2+d2", "ab bc cd", "a2", "a2>a1 b2>b1 c2>c1 d2>d1"},
+		"a link that does not move": {"a1+b1+c1 a2+c2", "ab bc", "a2", "a2>a1"},
+		"two separate recalls":      {"a1+b1+c1 a2+c2", "ab bc", "a2 c2", "a2>a1"},
+		"two recalls that overlap":  {"a1+b1+c1 b2+c2 a2+", "ab bc", "a2 c2", "a2>a1 b2>b1 c2>c1"},
+		"a good tag of a neighbour": {"a1+b1+c1 b2+c2 a2+", "ab bc", "a2", "a2>a1"},
+		"the longest interim state": {"a1+b1+c1 b2 5m c2 1m a2", "abc", "a2 b1", "a2>a1 c2>c1 skipped:1 interim guess"},
+		"the last of long ones":     {"a1+b1+c1 b2 50m c2 20m a2", "abc", "a2 b1", "a2>a1 skipped:1 interim guess"},
+		"an interim lacks a tag":    {"a1+b1 b2 a2 c1", "abc", "a2 b1", "alone:a1 skipped:1"},
+		"a tag after the interim":   {"a1+b1 b2 a2 c1+", "abc", "a2 b1", "a2>a1 newer:c skipped:1 interim guess"},
+		"a pause of just an hour":   {"a1+b1 b2 1h a2", "ab", "a2", "a2>a1 b2>b1 guess"},
+		"the longest pause decides": {"a1+b1+c1 a2 30m b2 20m c2 a3", "abc", "a3", "a3>a2 b2>b1 c2>c1 guess"},
+	} {
+		plan, err := loadGroupsOf(t, parseMoves(row.script), row.groups).PlanRollback(parseTag("a"), refuseImages(row.blocked))
+		if got := describePlan(plan); got != row.want || err != nil {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, row.want)
+		}
+	}
+}
+
+func TestAnImageWithADrawbackIsTheLastResort(t *testing.T) {
+	t.Parallel()
+	for blocked, want := range map[string]string{"a3": "a3>a1 skipped:1", "a3 a1": "a3>a2"} {
+		checks := refuseImages(blocked)
+		checks.FindDrawback = func(_ Tag, d digest.Digest) string { return map[digest.Digest]string{"a2": "it lacks a platform"}[d] }
+		plan, err := loadGroupsOf(t, parseMoves("a1 a2 a3"), "").PlanRollback(parseTag("a"), checks)
+		if got := describePlan(plan); got != want || err != nil {
+			t.Errorf("with %s blocked: got %q, %v; want %q", blocked, got, err, want)
+		}
+	}
+}
+
+func TestNoPlanRestsOnAnImageThatCouldNotBeChecked(t *testing.T) {
+	t.Parallel()
+	p := loadGroupsOf(t, parseMoves("a0+b0+c0 a1+b1+c1 b2+c2 a2+"), "ab bc")
+	for name, run := range map[string]func(imageFilter) error{
+		"recall": func(isUsable imageFilter) error {
+			checks := assumeBlocked("a2", isUsable)
+			checks.FindDrawback = func(Tag, digest.Digest) string { return "" }
+			_, err := p.PlanRollback(parseTag("a"), checks)
+			return err
+		},
+		"retention": func(isUsable imageFilter) error {
+			_, err := p.ListPreviousImages("a", 2, isUsable)
+			return err
+		},
+	} {
+		for failing := 1; ; failing++ {
+			calls := 0
+			err := run(func(_ string, d digest.Digest) (bool, error) {
+				calls++
+				if calls == failing {
+					return false, io.ErrUnexpectedEOF
+				}
+				return d != "c2", nil
+			})
+			if calls < failing {
+				break
+			}
+			if err == nil {
+				t.Errorf("%s ignores the failure of check %d", name, failing)
+			}
+		}
+	}
+}
+
+func TestTheBlockOfANewTagTakesItsGroupToTheReleaseBefore(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct{ script, blocked, want string }{
+		"added by a batch":            {"a0+ a1+ a2+n1", "n1", "a2>a1"},
+		"added by a push":             {"a1+ a2 n1", "n1", "a2>a1 guess"},
+		"added alone":                 {"a1+ a2+ n1+", "n1", ""},
+		"in the first release":        {"a1+n1 a2+", "n1", ""},
+		"not known to be new":         {"a1+ a2+n1~", "n1", ""},
+		"later releases":              {"a1+ a2+n1 a3+ a4+", "n1", "a4>a1"},
+		"a batch of its own":          {"a1+ n1+ a2+", "n1", "a2>a1"},
+		"a push of its own":           {"a1+ n1 a2+", "n1", ""},
+		"pushed with another tag":     {"a1+ n1 a2 a3+", "n1", "a3>a1 guess"},
+		"the latest version":          {"a1+ a2+v1", "v1", "a2>a1"},
+		"an old version":              {"a1+ a2+v1 a3+", "v1", ""},
+		"already recalled":            {"a1+ a2!+n1 a1<n1 a3+", "n1", ""},
+		"recalled for another cause":  {"a1+ a2+n1 a3!+ a2<a3", "n1", "a2>a1"},
+		"already rolled back":         {"a0+ a1+ a2!+n1 a0+", "n1", ""},
+		"all its images are bad":      {"a1+ a2+n1 a3+n2", "n2 n1", "a3>a1"},
+		"joined again after a recall": {"a1+ a2!+n1 a1<n1 a3+ a4+n2", "n2 n1", "a4>a3"},
+		"beside another new tag":      {"b1+ a1+b2+n1 a2+", "n1", "b2>b1 newer:a"},
+	} {
+		p := loadGroupsOf(t, parseMoves(row.script), "abnv")
+		plan, err := p.PlanAroundNewTag(parseTag(row.blocked), digest.Digest(row.blocked[:2]), refuseImages(row.blocked))
+		if got := describePlan(plan); got != row.want || err != nil {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, row.want)
+		}
+	}
+}
+
+func TestOnlyARecallPastItsCreationRetiresATag(t *testing.T) {
+	t.Parallel()
+	for script, want := range map[string]string{
+		"a1 a2+n1 a1<a2":          "[true]",
+		"a1 a2 n1 a1<a2":          "[true]",
+		"a1 a2+n1 a1":             "[]",
+		"a1 n1 a2 a1<a2":          "[false]",
+		"a1 a2+n1~ a1<a2":         "[false]",
+		"a1 a2+n1 a1<a2 n2":       "[false]",
+		"a1 a2+n1 a1<a2+n2":       "[false]",
+		"a1 a2+n1 a1<a2 a3":       "[false]",
+		"a1 a2+n1 a1<a2 a2":       "[]",
+		"a1 a2 a1<a2":             "[false]",
+		"a1 a2+n1 a3 a2<a3 a1<a2": "[false true]",
+	} {
+		view := parseMoves(script)
+		var got []bool
+		for _, r := range ListReturns("stable", view["a"][len(view["a"])-1].Digest, view["a"]) {
+			got = append(got, r.PrecedesNewTag("stable", view["n"]))
+			if r.PrecedesNewTag("other", view["n"]) {
+				t.Errorf("%s retires a tag of another name", script)
+			}
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("%s: got %v, want %s", script, got, want)
+		}
+	}
+}
+
+func TestMovingTagsFollowTheirListBackOnce(t *testing.T) {
+	t.Parallel()
+	to := ListReturn{Tags: []Tag{parseTag("a"), parseTag("b")}, End: time.Unix(0, 0).Add(5 * time.Hour)}
+	for script, want := range map[string]string{
+		"a0+b0 5h a1+b1 1h a2+ a3+b3": "a3>a1 b3>b1 guess",
+		"a1+b1 6h b2+":                "b2>b1 guess",
+		"a0+b0 5h a1 1m b1 9h a2+":    "a2>a1 b1>b0 guess",
+		"a1+b1 a2+b2":                 "",
+		"a1+b1 6h a2! a1<x1 a3":       "",
+		"a1+b1 a2! a1<x1 6h a3":       "a3>a1 guess",
+		"a1+b1 a2! a1+ 6h a2":         "a2>a1 guess",
+		"6h a1+b1 a2+b2":              "",
+	} {
+		plan, err := loadGroupsOf(t, parseMoves(script), "ab").PlanListReturn(to, "x1", refuseImages(""))
+		if got := describePlan(plan); got != want || err != nil {
+			t.Errorf("%s: got %q, %v; want %q", script, got, err, want)
+		}
+	}
+}
+
+func TestRetentionKeepsWhatRecallsCanReach(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		script, groups, blocked string
+		depth                   int
+		want                    string
+	}{
+		"no whole release":         {"a1+b1 a2+b2", "ab", "b1", 1, "[a1]"},
+		"taken back":               {"a0 a1 a2 a3! a2 a4", "", "", 2, "[a1 a2]"},
+		"the current image before": {"a0 a1 a2 a3 a2", "", "", 2, "[a1 a3]"},
+		"before a new tag":         {"a0+b0 a1+b1 a2+b2 a3+c1 a4+ a5+", "abc", "", 2, "[a0 a1 a3 a4]"},
+		"before unrecorded moves":  {"a0+b0 a1+b1 a2+b2 a3+c1~ a4+ a5+", "abc", "", 2, "[a3 a4]"},
+		"a chain of groups":        {"a0+b0+c0 a1+b1+c1 a2+b2+c2 a3+b3 a4+b4 a5+b5", "ab bc", "", 2, "[a0 a1 a3 a4]"},
+		"a mix between pushes":     {"a0+b0 a1 b1 a2+ a3+b2 a4+ a5+ a6+", "ab", "", 2, "[a0 a2 a4 a5]"},
+	} {
+		kept, err := loadGroupsOf(t, parseMoves(row.script), row.groups).ListPreviousImages("a", row.depth, acceptAllBut(row.blocked))
+		if got := fmt.Sprint(slices.Sorted(maps.Keys(kept))); got != row.want || err != nil {
+			t.Errorf("%s: got %s, %v; want %s", name, got, err, row.want)
+		}
+	}
+}
