@@ -184,3 +184,40 @@ func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 		}
 	})
 }
+
+func TestARemovedSiteStaysOutWhileAnyTokenCoversItsName(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		secret := sitelist.NewSecret()
+		addToken := func(name, names string, uses int) string {
+			token, err := m.admin.AddSiteToken(t.Context(), admin.NewSiteToken{Name: name, Names: names, Uses: uses, SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
+			m.must(err)
+			return token.Token
+		}
+		removeToken := func(name string) {
+			_, err := m.admin.RemoveSiteToken(t.Context(), name)
+			m.must(err)
+		}
+		first := addToken("first", "shop-*", 9)
+		second := addToken("second", "shop-*", 9)
+		addToken("unrelated", "ship-*", 9)
+		single := addToken("single", "shop-*", 1)
+		m.want(m.enrol(0, single, "shop-1", secret), 200, "")
+		m.want(m.enrol(0, single, "shop-2", secret), 403, "its limit")
+		m.want(m.enrol(0, "mistyped", "shop-1", secret), 403, "does not know this token")
+		_, err := m.admin.RemoveSite(t.Context(), "shop-1")
+		m.must(err)
+		removeToken("first")
+		m.want(m.enrol(0, first, "shop-2", secret), 403, "does not know this token")
+		m.want(m.enrol(0, second, "shop-1", secret), 403, "was removed")
+		removeToken("second")
+		m.want(m.enrol(0, addToken("new", "shop-*", 9), "shop-1", secret), 200, "")
+		if _, err := m.admin.RemoveSiteToken(t.Context(), "mistyped"); client.StatusCode(err) != 404 {
+			t.Errorf("removing an unknown token: %v", err)
+		}
+		if _, err := m.admin.RemoveSite(t.Context(), "mistyped"); client.StatusCode(err) != 404 {
+			t.Errorf("removing an unknown site: %v", err)
+		}
+	})
+}

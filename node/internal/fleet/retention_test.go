@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -92,4 +93,25 @@ func TestPinsProtectTheTagsOfTheirLists(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestASiteThatIsBehindMayServeAnyImageSinceItsEnrolment(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	now := time.Now()
+	for name, row := range map[string]struct {
+		report sitelist.Report
+		age    time.Duration
+	}{
+		"complete":     {sitelist.Report{Complete: "b", Current: "b"}, 7 * day},
+		"behind":       {sitelist.Report{Complete: "a", Current: "b"}, 101 * day},
+		"after a loss": {sitelist.Report{Complete: "b", Current: "b", IncompleteCount: 1}, 101 * day},
+	} {
+		v := siteView{site: &site{}, known: observation{Report: row.report, Reported: now}}
+		v.site.Enrolled = now.Add(-100 * day)
+		v.site.Settings.Every = 3 * day
+		if got := now.Sub(v.estimateListTime()); got != row.age {
+			t.Errorf("%s: its list may be %s old, want %s", name, got, row.age)
+		}
+	}
 }

@@ -120,7 +120,10 @@ type fakeMesh struct {
 	naming, linking  []string
 	peerRecord       []string
 	peerDelay        time.Duration
+	isPeerDown       bool
 	isUpstreamSilent bool
+	refusal          error  // of the upstream
+	readErr          error  // of the catalog
 	requests         string // to the upstream
 }
 
@@ -137,21 +140,31 @@ func newGuard(t *testing.T, f *fakeMesh) *Guard {
 }
 
 func (*fakeMesh) List(prefix string) ([]settings.Record, error) {
-	return []settings.Record{{Key: prefix + "registry.example", Value: []byte(`{"host":"registry.example","username":"mesh"}`)}}, nil
+	return []settings.Record{
+		{Key: prefix + "registry.example", Value: []byte(`{"host":"registry.example","username":"mesh"}`)},
+		{Key: prefix + "other.example", Value: []byte(`{"host":"other.example"}`)},
+	}, nil
 }
 
-func (*fakeMesh) BlobHere(string, digest.Digest) (metadata.Blob, error) {
+func (f *fakeMesh) BlobHere(repo string, _ digest.Digest) (metadata.Blob, error) {
+	if slices.Contains(f.linking, repo) {
+		return metadata.Blob{}, nil
+	}
 	return metadata.Blob{}, oci.ErrBlobUnknown
 }
 
 func (f *fakeMesh) Homes(_ []digest.Digest, see func(int, string, string) metadata.Look) error {
 	for _, repo := range f.naming {
-		see(0, repo, "")
+		if see(0, repo, "") == metadata.Enough {
+			break
+		}
 	}
-	return nil
+	return f.readErr
 }
 
-func (*fakeMesh) ListMembers() []ring.Node { return []ring.Node{{ID: "self"}, {ID: "peer"}} }
+func (f *fakeMesh) ListMembers() []ring.Node {
+	return []ring.Node{{ID: "self"}, {ID: "peer", Down: f.isPeerDown}}
+}
 
 func (*fakeMesh) ListLikelyFetchers(*upstreams.Upstream, digest.Digest) []string {
 	return []string{"peer"}
@@ -171,7 +184,7 @@ func (f *fakeMesh) request(method string) error {
 	if f.isUpstreamSilent {
 		return oci.ErrUnavailable
 	}
-	return nil
+	return f.refusal
 }
 
 func (f *fakeMesh) claimBlob(ctx context.Context, g *Guard, isForClient bool) error {

@@ -1,0 +1,91 @@
+package bundle
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	format "github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+func TestOnlyTheCentresOwnKeyMayWidenRightsAndMoveTheCentre(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre := newTestMesh(t, 0)
+		site := newTestMesh(t, 0)
+		site.cfg.CheckFromCentre = func(repo string) error { return map[string]error{"own": oci.ErrDenied, "pos/own": oci.ErrDenied}[repo] }
+		site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"pos/**"}, SigningKeys: []string{centre.publicKey()}}))
+		forSite := admin.BundleRequest{Site: "ship-3"}
+		expect := func(repo string, request admin.BundleRequest, opts admin.ImportOptions, want string) {
+			t.Helper()
+			centre.setList(entry(repo+":v1", centre.push(repo, "image")))
+			if got := site.importIdentity(centre, request, opts); got != want {
+				t.Errorf("the site takes %q, want %q", got, want)
+			}
+		}
+		expect("own", forSite, plainly, "refused")
+		expect("new", admin.BundleRequest{Repos: []string{"new"}}, plainly, "refused")
+		expect("new", forSite, plainly, "name url retirement")
+		expect("pos/own", forSite, allowOlder, "name retirement")
+		expect("pos/app", admin.BundleRequest{Repos: []string{"pos/app"}}, plainly, "")
+		centre.list.Index -= 3
+		expect("pos/old", forSite, plainly, "")
+
+		t.Log("the site narrows the key")
+		centre.list.Index += 3
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/*"}))
+		expect("new", forSite, plainly, "refused")
+		expect("pos/own", forSite, plainly, "name retirement")
+
+		t.Log("another key is trusted by hand")
+		centre.replaceKey()
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
+		expect("new", forSite, plainly, "refused")
+		expect("pos/own", forSite, plainly, "name retirement")
+	})
+}
+
+// importIdentity imports a bundle that renames and moves the centre and retires a trusted key. It returns which of these took effect.
+func (m *testMesh) importIdentity(centre *testMesh, request admin.BundleRequest, opts admin.ImportOptions) string {
+	retired := format.PublicKeyOf(newPrivateKey())
+	id := retired.ID()
+	m.must(m.Trust(m.t.Context(), "", retired.String(), []string{"**"}))
+	centre.list.Directives = &sitelist.Directives{Hash: id, Identity: sitelist.Identity{
+		Names: []string{id + ".name.example"}, URL: "https://" + id + ".url.example", RetiredKeys: []string{"unknown", id},
+	}}
+	var effects []string
+	if _, err := m.Import(m.t.Context(), bytes.NewReader(centre.exportRequest(request)), "", opts); errors.Is(err, oci.ErrDenied) {
+		effects = append(effects, "refused")
+	} else {
+		m.must(err)
+	}
+	records, err := m.cfg.Settings.List("edge-centre/")
+	m.must(err)
+	for _, part := range []string{"name", "url"} {
+		if len(records) > 0 && strings.Contains(string(records[0].Value), id+"."+part) {
+			effects = append(effects, part)
+		}
+	}
+	if _, err := m.findAllowedPatterns(m.t.Context(), retired); err != nil {
+		effects = append(effects, "retirement")
+	}
+	return strings.Join(effects, " ")
+}
+
+func TestBundlesReplaceEachOtherOnlyForTheSamePatterns(t *testing.T) {
+	t.Parallel()
+	key := listScopeKey(format.Scope{Repos: []string{"a", "b"}})
+	for _, row := range []struct {
+		repos, tags string
+		isSame      bool
+	}{{"b a b", "*", true}, {"a", "", false}, {"ab", "", false}, {"a b", "v1", false}} {
+		if got := listScopeKey(format.Scope{Repos: strings.Fields(row.repos), Tags: strings.Fields(row.tags)}); (got == key) != row.isSame {
+			t.Errorf("%+v: %q beside %q", row, got, key)
+		}
+	}
+}

@@ -1,0 +1,289 @@
+package edge
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+// runRows runs each row in a mesh of its own. Time is always simulated, because some rows depend on the order of timers.
+func runRows[Row any](t *testing.T, rows map[string]Row, run func(*testMesh, Row)) {
+	t.Parallel()
+	for name, row := range rows {
+		t.Run(name, func(t *testing.T) { simnet.RunSimulated(t, func(t *testing.T) { run(newTestMesh(t), row) }) })
+	}
+}
+
+// copyList is parseList, and gives the mesh the list's images, except the one named absent.
+func (m *testMesh) copyList(text string) (sitelist.List, ApplyOptions) {
+	for word := range strings.FieldsSeq(text) {
+		if name, content, isEntry := strings.Cut(word, "="); isEntry && name[1] == ':' && content != "absent" {
+			m.place(name[:1], newImage(content))
+			m.must(m.cfg.Mesh.CopyBlob(m.t.Context(), name[:1], newImage(content).Blobs[0]))
+		}
+	}
+	return parseList(text)
+}
+
+// applyInTurn applies the lists of a script an hour apart, or after a list with the word week, a week apart.
+func (m *testMesh) applyInTurn(script string) {
+	for text := range strings.SplitSeq(script, ";") {
+		list, opts := m.copyList(text)
+		_, err := m.Apply(m.t.Context(), list, opts)
+		m.must(err)
+		m.advance(time.Hour)
+		if strings.Contains(text, "week") {
+			m.advance(droppedTTL - time.Hour)
+		}
+	}
+}
+
+// expectContent checks the tags of the repository a, and which of the images 1 to 5 it has.
+func (m *testMesh) expectContent(want string) {
+	m.t.Helper()
+	var words []string
+	for _, name := range strings.Split("12345", "") {
+		if _, err := m.catalog.ManifestHere("a", newImage(name).Digest); err != nil {
+			continue
+		}
+		m.expectStored("a", true, newImage(name))
+		word := name
+		for _, tag := range []string{"v", "w", "x", "y", "fixed", "sig"} {
+			if d, _ := m.readTag(parseName(expandSignatureTag("a:" + tag))); d == newImage(name).Digest {
+				word = tag + "=" + word
+			}
+		}
+		words = append(words, word)
+	}
+	if got := strings.Join(words, " "); got != want {
+		m.t.Errorf("the site has %q, want %q", got, want)
+	}
+}
+
+// markRunning says that machines at the site run these tags and images.
+func (m *testMesh) markRunning(words string) {
+	isRunning := func(_, reference string) bool {
+		return slices.ContainsFunc(strings.Fields(words), func(word string) bool { return reference == word || reference == newImage(word).Digest.String() })
+	}
+	m.cfg.Protection = deletion.NewSource(m.catalog, api.Settings(m.catalog), func(settings.Reader) (deletion.Protection, error) {
+		return deletion.Protection{IsRunning: isRunning, IsImmutable: m.cfg.Immutable}, nil
+	})
+}
+
+func TestPruningLeavesWhatTheSiteStillNeeds(t *testing.T) {
+	type row struct{ script, running, want string }
+	runRows(t, map[string]row{
+		"a running tag":                {"a:v=1; a:w=2 week; a:w=2", "v", "v=1 w=2"},
+		"unless it is withdrawn":       {"a:v=1; a:w=2; a:w=2 -a:v", "v", "1 w=2"},
+		"a running image":              {"a:v=1 a:w=2; a:x=3 week; a:x=3", "1", "1 x=3"},
+		"even if it was deleted":       {"a:v=1; a:v=2 -a@1", "1", "1 v=2"},
+		"an immutable tag":             {"a:fixed=1; a:w=2 -a:fixed", "", "fixed=1 w=2"},
+		"an absent replacement":        {"a:v=1; a:w=absent", "", "v=1"},
+		"one of another repository":    {"a:v=1; a:w=2 b:v=absent", "", "1 w=2"},
+		"a tag on another list":        {"scope=s a:v=1; a:v=1; a:w=2", "", "v=1 w=2"},
+		"a tag that another list held": {"scope=s a:v=1; scope=s; a:w=2", "", "v=1 w=2"},
+		"a revoked signature":          {"a:v=1 a:sig=2; a:v=1 grace paused", "", "v=1 2"},
+		"a replaced signature":         {"a:v=1 a:sig=2; a:v=1 a:sig=3 paused week; a:v=1 a:sig=3", "", "v=1 sig=3"},
+		"the base of bundles":          {"a:v=1 base; a:w=2 base; a:x=3 -a@2 week; a:x=3", "", "2 x=3"},
+		"a held list is no base":       {"a:v=1 base; a:w=2 week; c/2 a:x=3 base", "", "1 w=2 x=3"},
+		"the end of a grace period":    {"a:v=1; a:w=2 grace week; a:w=2 grace", "", "1 w=2"},
+	}, func(m *testMesh, r row) {
+		m.markRunning(r.running)
+		m.applyInTurn(r.script)
+		m.expectContent(r.want)
+	})
+}
+
+func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
+	const (
+		moved   = "a:v=1; a:v=2; a:v=3; a:v=4"
+		leaving = "a:x=1; a:w=2 grace; a:v=3 grace"
+	)
+	type row struct {
+		script, running, spared    string
+		images, garbage            int64
+		keepsPrevious, mustSuffice bool
+		want                       string
+	}
+	runRows(t, map[string]row{
+		"garbage is enough":          {script: moved, images: 1, garbage: 1, want: "1 2 3 v=4"},
+		"garbage counts":             {script: moved, images: 2, garbage: 1, mustSuffice: true, want: "2 3 v=4"},
+		"too little":                 {script: moved, images: 4, mustSuffice: true, want: "1 2 3 v=4"},
+		"previous images must stay":  {script: moved, images: 3, keepsPrevious: true, want: "3 v=4"},
+		"a running image":            {script: moved, images: 3, running: "1", want: "1 3 v=4"},
+		"a spared dropped image":     {script: moved, images: 1, spared: "1", want: "1 3 v=4"},
+		"a spared previous image":    {script: moved, images: 3, spared: "3", want: "3 v=4"},
+		"a staged previous image":    {script: "a:v=1; a:v=2; a:v=1 paused", images: 1, want: "1 v=2"},
+		"shared with a repository":   {script: "a:v=1 b:v=1; a:v=2 b:v=1", images: 1, want: "1 v=2"},
+		"the oldest grace period":    {script: leaving, images: 1, want: "w=2 v=3"},
+		"both grace periods":         {script: leaving, images: 2, want: "v=3"},
+		"a running tag":              {script: leaving, images: 1, running: "1", want: "x=1 v=3"},
+		"a spared tag":               {script: leaving, images: 1, spared: "1", want: "x=1 v=3"},
+		"a listed tag has its image": {script: leaving + " a:y=1", images: 1, want: "y=x=1 v=3"},
+		"dropped images go first":    {script: "a:y=4; " + leaving, images: 1, want: "x=1 w=2 v=3"},
+		"and count":                  {script: "a:y=4; " + leaving, images: 2, want: "w=2 v=3"},
+		"previous images go last":    {script: leaving + "; a:v=4 grace", images: 2, want: "3 v=4"},
+		"and count too":              {script: leaving + "; a:v=4 grace", images: 3, want: "v=4"},
+		"a blocked tag must stay":    {script: "a:v=1; a:v=absent !1", images: 1, keepsPrevious: true, want: "v=1"},
+		"a blocked tag of a bundle":  {script: "; scope=s a:v=1; scope=s a:v=absent !1", images: 1, want: "v=1"},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+		m.markRunning(r.running)
+		for i := range r.garbage {
+			m.blobs.Store(digest.FromString(fmt.Sprint("garbage", i)), nil)
+		}
+		if r.keepsPrevious {
+			_, err := m.makeRoom(m.t.Context(), r.images*layerSize, roomOptions{})
+			m.must(err)
+		} else {
+			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
+		}
+		m.expectContent(r.want)
+		if left := m.purge(m.t.Context()); left > 0 {
+			m.t.Errorf("%d bytes are still to be freed", left)
+		}
+	})
+}
+
+// preparePass accepts a list, and returns its pass.
+func (m *testMesh) preparePass(text string) *pass {
+	list, opts := m.copyList(text)
+	_, err := m.acceptList(m.t.Context(), list, opts, m.now())
+	m.must(err)
+	p, err := m.newPass(m.t.Context(), opts, source{copier: m.cfg.Mesh, now: m.now})
+	m.must(err)
+	return p
+}
+
+func TestAPassRechecksBeforeItChangesATag(t *testing.T) {
+	type row struct {
+		change     func(*testMesh, *pass) // runs while the images are confirmed
+		want       string
+		isComplete bool
+	}
+	const unchanged, applied = "w=v=1 2", "1 v=2"
+	lose := func(repos ...string) func(*testMesh, *pass) {
+		return func(m *testMesh, _ *pass) { m.must(m.OnLoss(m.t.Context(), repos)) }
+	}
+	runRows(t, map[string]row{
+		"a loss elsewhere":  {lose("b"), applied, true},
+		"a loss":            {lose("a"), applied, false},
+		"a loss anywhere":   {lose(), applied, false},
+		"a newer list":      {func(m *testMesh, _ *pass) { m.preparePass("a:v=1 a:w=1") }, unchanged, false},
+		"a hold":            {func(m *testMesh, _ *pass) { m.preparePass("c/2 a:v=2") }, unchanged, false},
+		"an immutable tag":  {func(m *testMesh, _ *pass) { m.cfg.Immutable = func(_, _ string) bool { return true } }, unchanged, false},
+		"an own repository": {func(m *testMesh, _ *pass) { m.cfg.CheckFromCentre = func(string) error { return oci.ErrDenied } }, unchanged, false},
+		"withdrawn trust": {func(_ *testMesh, p *pass) {
+			p.opts.Authorize = func(context.Context, string) error { return oci.ErrDenied }
+		}, unchanged, false},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("a:v=1 a:w=1")
+		p := m.preparePass("a:v=2")
+		m.cfg.Confirm = func(context.Context, string, digest.Digest, oci.WalkFilter) error {
+			r.change(m, p)
+			return nil
+		}
+		m.must(p.run(m.t.Context()))
+		m.expectContent(r.want)
+		if isComplete := m.cfg.Ledger.loadOrLast().Scopes[""].Complete == p.list.Hash; isComplete != r.isComplete {
+			m.t.Errorf("the list is complete: %t", isComplete)
+		}
+	})
+}
+
+// slowCopier outlasts the first removals of a pass, calls afterWait, and fails.
+type slowCopier struct {
+	Copier
+	afterWait func()
+}
+
+func (c slowCopier) CopyBlob(context.Context, string, oci.Descriptor) error {
+	time.Sleep(earlyRemovalInterval * 3 / 2)
+	c.afterWait()
+	return oci.ErrUnavailable
+}
+
+func TestATagGoesDuringACopyOnlyIfNothingKeepsIt(t *testing.T) {
+	type row struct {
+		list, slowRepo, newer string
+		isFrozen              bool
+		want                  string
+	}
+	const kept = "v=1 w=2"
+	runRows(t, map[string]row{
+		"another repository is slow": {slowRepo: "b", want: "1 w=2"},
+		"its own is slow":            {slowRepo: "a", want: kept},
+		"a bundle":                   {slowRepo: "b", list: "bundle", want: kept},
+		"a hold":                     {slowRepo: "b", list: "c/2", want: kept},
+		"a frozen site":              {slowRepo: "b", isFrozen: true, want: kept},
+		"it is listed again":         {slowRepo: "b", newer: "a:v=1 a:w=2", want: kept},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("a:v=1 a:w=2")
+		m.place(r.slowRepo, newImage("absent"))
+		p := m.preparePass("a:w=2 " + r.slowRepo + ":x=absent " + r.list)
+		p.isFrozen = r.isFrozen
+		p.copier = slowCopier{p.copier, func() {
+			m.expectContent(r.want)
+			if isKnown := m.cfg.Ledger.loadOrLast().Tags["a:v"] != nil; isKnown != (r.want == kept) {
+				m.t.Errorf("the ledger has the tag: %t", isKnown)
+			}
+		}}
+		if r.newer != "" {
+			m.preparePass(r.newer)
+		}
+		if err := p.run(m.t.Context()); (err != nil) != (r.newer != "") {
+			m.t.Errorf("the pass returned %v", err)
+		}
+		m.expectContent(r.want)
+	})
+}
+
+func TestNothingExpiresByAnUnknownClock(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.applyInTurn("a:v=1; a:w=2 a:x=3; a:y=4 grace week")
+		p := m.preparePass("a:y=4 grace -a:x")
+		p.isClockUnknown = true
+		m.must(p.run(t.Context()))
+		m.expectContent("1 w=2 3 y=4")
+	})
+}
+
+func TestADeletionSparesWhatArrivesAfterItsPlan(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.applyInTurn("a:v=1 a:w=2; a:x=3")
+		planDeletion := func(name string) *deletionPlan {
+			plan, err := m.planDeletionToFree(t.Context(), m.cfg.Ledger.loadOrLast().ledger, []imageRef{{"a", newImage(name).Digest}}, 1)
+			m.must(err)
+			return plan
+		}
+		plan := planDeletion("1")
+		sharing := newImage("1", "layer")
+		m.place("a", sharing)
+		m.must(plan.execute(t.Context()))
+		m.expectStored("a", true, sharing)
+
+		plan = planDeletion("2")
+		m.must(m.catalog.SetTags(t.Context(), []metadata.TagTarget{{Repo: "a", Tag: "y", Digest: newImage("2").Digest}}))
+		if err := plan.execute(t.Context()); err == nil || len(m.cfg.Ledger.loadOrLast().Dropped) != 1 {
+			t.Errorf("got %v, and the ledger has %v", err, m.cfg.Ledger.loadOrLast().Dropped)
+		}
+		m.expectContent("y=2 x=3")
+	})
+}

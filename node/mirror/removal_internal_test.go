@@ -1,0 +1,281 @@
+package mirror
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/network"
+)
+
+const mirroredRepo = "up.example/app"
+
+// loneMirror is a mesh of one node, and its upstream. An image is named after its blobs: ab has the config a and the layer b.
+type loneMirror struct {
+	*Mirror
+	t       *testing.T
+	catalog *metadata.Catalog
+	url     string
+
+	listed   []string       // the upstream's list of tags
+	statuses map[string]int // its answers by tag or digest; by default, it has all blobs and no manifest
+	onHead   func()         // runs before the upstream answers about a blob or a manifest
+	kept     sync.Map       // set of the tags that are pinned and running
+}
+
+func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
+	t.Run(name, func(t *testing.T) {
+		simnet.RunSimulated(t, func(t *testing.T) { // retries take minutes
+			m := &loneMirror{t: t, catalog: catalogtest.Found(t), statuses: map[string]int{}, onHead: func() {}}
+			server := simnet.Of(t).StartServer(http.HandlerFunc(m.serveUpstream))
+			defer server.Close()
+			m.url = server.URL
+			m.Mirror = New(Config{
+				ID: catalogtest.NodeID, Outside: true, Catalog: m.catalog, Network: network.New(simnet.Of(t)), Log: slog.New(slog.DiscardHandler),
+				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
+				Immutable: func(_, tag string) bool { return tag == "fixed" },
+				IsRunning: m.isTagKept,
+				Pinned:    func(repo string, tags []string) (bool, error) { return m.isTagKept(repo, tags[0]), nil },
+			})
+			defer m.Close()
+			m.Protection = deletion.NewSource(m.catalog, m.settings, func(from settings.Reader) (deletion.Protection, error) {
+				_, isSynced, err := m.TagFilters(from)
+				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.IsRunning, IsSynced: isSynced}, err
+			})
+			m.setUpstream(admin.Upstream{})
+			test(m)
+		})
+	})
+}
+
+// check may be called from the upstream's handler.
+func (m *loneMirror) check(err error) {
+	m.t.Helper()
+	if err != nil {
+		m.t.Error(err)
+	}
+}
+
+func (m *loneMirror) isTagKept(_, tag string) bool {
+	_, isKept := m.kept.Load(tag)
+	return isKept
+}
+
+func (m *loneMirror) serveUpstream(w http.ResponseWriter, r *http.Request) {
+	switch path.Base(path.Dir(r.URL.Path)) {
+	case "tags":
+		m.check(json.NewEncoder(w).Encode(map[string][]string{"tags": m.listed}))
+	case "blobs":
+		m.onHead()
+		w.Header().Set("Content-Length", "1")
+		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusOK))
+	case "manifests":
+		m.onHead()
+		w.Header().Set("Content-Type", oci.TypeImage)
+		w.Header().Set("Docker-Content-Digest", digest.FromString("").String())
+		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusNotFound))
+	}
+}
+
+func (m *loneMirror) setUpstream(u admin.Upstream) {
+	u.Host = "up.example"
+	u.URL = m.url
+	value, encodeErr := json.Marshal(u)
+	_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example", Value: value})
+	m.check(cmp.Or(encodeErr, err))
+}
+
+func (m *loneMirror) goOffline() { m.setUpstream(admin.Upstream{Offline: true}) }
+
+// store adds an image whose blobs have provisional links.
+func (m *loneMirror) store(repo, name string, tags ...string) digest.Digest {
+	var blobs []string
+	for _, blob := range strings.Split(name, "") {
+		blobs = append(blobs, fmt.Sprintf(`{"mediaType":"application/x-test","digest":%q,"size":1}`, digest.FromString(blob)))
+	}
+	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, blobs[0], strings.Join(blobs[1:], ","))
+	parsed, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
+	m.check(err)
+	parsed.Optional = parsed.Blobs
+	parsed.Blobs = nil
+	m.check(m.catalog.PutManifest(m.t.Context(), metadata.Put{Repo: repo, Tags: tags, Manifest: parsed, Body: body}))
+	for _, b := range parsed.Optional {
+		m.check(m.catalog.LinkProvisionally(m.t.Context(), repo, b.Digest, 1, m.catalog.LogTime()))
+	}
+	return parsed.Digest
+}
+
+// runSync adds a sync, and returns the outcome of its first run.
+func (m *loneMirror) runSync(s admin.Sync) admin.SyncStatus {
+	s.Repo = mirroredRepo
+	_, err := m.AddSync(m.t.Context(), "", s)
+	m.check(err)
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		if running, _ := m.scheduler.AnswerPeer(m.t.Context(), ""); len(running) == 0 {
+			return append(m.LastSyncs(), admin.SyncStatus{})[0]
+		}
+	}
+	m.t.Fatal("the sync does not end")
+	return admin.SyncStatus{}
+}
+
+func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing.T) {
+	t.Parallel()
+	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
+	move := func(m *loneMirror) {
+		client, err := m.clientFor(m.upstreams.Current().Lookup(mirroredRepo))
+		m.check(err)
+		client.moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
+	}
+	answer := func(status int) func(*loneMirror) {
+		return func(m *loneMirror) { m.statuses[digest.FromString("a").String()] = status }
+	}
+	meanwhile := func(change func(*loneMirror)) func(*loneMirror) {
+		return func(m *loneMirror) { m.onHead = sync.OnceFunc(func() { change(m) }) }
+	}
+	for name, row := range map[string]struct {
+		arrange    func(*loneMirror)
+		linked     string // in upper case if the link is permanent
+		mustRepeat bool
+	}{
+		"unneeded":          {func(*loneMirror) {}, "", false},
+		"pinned":            {pin, "abs", false},
+		"pinned meanwhile":  {meanwhile(pin), "abs", false},
+		"moving":            {move, "abs", true},
+		"moving meanwhile":  {meanwhile(move), "abs", true},
+		"offline":           {(*loneMirror).goOffline, "abcs", false},
+		"offline meanwhile": {meanwhile((*loneMirror).goOffline), "abcs", false},
+		"lost":              {answer(http.StatusNotFound), "ABS", false},
+		"no answer":         {answer(http.StatusBadRequest), "abcs", true},
+		"synced":            {func(m *loneMirror) { m.runSync(admin.Sync{Tags: []string{"v1*"}}) }, "ab", false},
+	} {
+		runWithMirror(t, name, func(m *loneMirror) {
+			m.store(mirroredRepo, "s", oci.ReferrersTag(m.store(mirroredRepo, "ab", "v1"))+".sig")
+			m.store(mirroredRepo, "cb", "v2")
+			m.store("own", "o", "v1")
+			row.arrange(m)
+			if repos, err := m.ReleasableRepos(m.t.Context()); err != nil || slices.Equal(repos, []string{mirroredRepo}) == (name == "offline") {
+				m.t.Errorf("releasable: %v, %v", repos, err)
+			}
+			m.check(m.ReleaseUnrequired(m.t.Context(), "own"))
+			err := m.ReleaseUnrequired(m.t.Context(), mirroredRepo)
+			if linked := m.listLinked(mirroredRepo); linked != row.linked || (err != nil) != row.mustRepeat || m.listLinked("own") != "o" {
+				m.t.Errorf("linked %q, want %q: %v", linked, row.linked, err)
+			}
+		})
+	}
+}
+
+func (m *loneMirror) listLinked(repo string) (linked string) {
+	for _, blob := range strings.Split("abcos", "") {
+		if b := (oci.Descriptor{Digest: digest.FromString(blob)}); m.isLinked(repo, b, true) {
+			linked += strings.ToUpper(blob)
+		} else if m.isLinked(repo, b, false) {
+			linked += blob
+		}
+	}
+	return linked
+}
+
+func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
+	t.Parallel()
+	const all = "fixed other signature v1"
+	for name, row := range map[string]struct {
+		arrange func(*loneMirror, *admin.Sync)
+		want    string
+	}{
+		"removed":            {func(*loneMirror, *admin.Sync) {}, "fixed other"},
+		"without --prune":    {func(_ *loneMirror, s *admin.Sync) { s.Prune = false }, all},
+		"an empty list":      {func(m *loneMirror, _ *admin.Sync) { m.listed = nil }, all},
+		"an incomplete list": {func(m *loneMirror, _ *admin.Sync) { m.statuses["v1"] = http.StatusOK }, "fixed other v1"},
+		"a refusal":          {func(m *loneMirror, _ *admin.Sync) { m.statuses["v1"] = http.StatusForbidden }, "fixed other v1"},
+		"running":            {func(m *loneMirror, _ *admin.Sync) { m.kept.Store("v1", nil) }, all},
+		"running meanwhile":  {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { m.kept.Store("v1", nil) } }, all},
+		"offline meanwhile":  {func(m *loneMirror, _ *admin.Sync) { m.onHead = m.goOffline }, all},
+		"a revoked signature": {func(m *loneMirror, _ *admin.Sync) {
+			m.kept.Store("v1", nil)
+			m.listed = []string{"v1"}
+		}, "fixed other v1"},
+		"without Protection": {func(m *loneMirror, _ *admin.Sync) {
+			m.kept.Store("v1", nil)
+			m.Protection = nil
+		}, "fixed other v1"},
+	} {
+		runWithMirror(t, name, func(m *loneMirror) {
+			signature := oci.ReferrersTag(m.store(mirroredRepo, "a", "v1")) + ".sig"
+			m.store(mirroredRepo, "s", signature)
+			m.store(mirroredRepo, "b", "fixed", "other")
+			m.listed = []string{"latest"}
+			s := admin.Sync{Tags: []string{"v*", "f*"}, Prune: true}
+			row.arrange(m, &s)
+			status := m.runSync(s)
+			tags, err := m.catalog.Tags(m.t.Context(), mirroredRepo, metadata.Page{N: 10})
+			if got := strings.Replace(strings.Join(tags.Items, " "), signature, "signature", 1); got != row.want || status.Pruned != 4-len(tags.Items) {
+				m.t.Errorf("%q stay, want %q: %+v, %v", got, row.want, status, err)
+			}
+			changes, _, err := m.catalog.HistoryAfter(0, 10)
+			m.check(err)
+			for _, c := range changes {
+				if c.Digest == "" && c.By != metadata.RetentionActor {
+					m.t.Errorf("sites would take %+v for a withdrawal", c)
+				}
+			}
+		})
+	}
+}
+
+func TestBlobsThatNoUpstreamCanSupplyAreEvictedLast(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "ranks", func(m *loneMirror) {
+		expect := func(blobs string, want mesh.EvictionRank) {
+			m.t.Helper()
+			for _, blob := range strings.Split(blobs, "") {
+				if ranks, err := m.EvictionRanks([]digest.Digest{digest.FromString(blob)}); err != nil || ranks[0] != want {
+					m.t.Errorf("%s has the rank %v, want %v: %v", blob, ranks, want, err)
+				}
+			}
+		}
+		m.FindNeeded = func(blobs []digest.Digest) ([]bool, error) { return []bool{blobs[0] == digest.FromString("n")}, nil }
+		m.setUpstream(admin.Upstream{Deny: []string{"denied"}})
+		m.store(mirroredRepo, "tsn", "live")
+		m.store(mirroredRepo, "u")
+		m.store(mirroredRepo, "ds", "deleted")
+		m.store("own", "os", "v1")
+		m.store("up.example/denied", "x", "v1")
+		for _, step := range []struct {
+			answer error
+			want   mesh.EvictionRank
+		}{
+			{oci.ErrUnavailable, mesh.RankTagged}, {oci.ErrManifestUnknown, mesh.RankIrreplaceable},
+			{oci.ErrUnavailable, mesh.RankIrreplaceable}, {nil, mesh.RankTagged},
+		} {
+			m.trackDeletion(m.t.Context(), reference{mirroredRepo, "deleted"}, step.answer)
+			time.Sleep(time.Second) // simulated, so the mark is stored by then
+			expect("d", step.want)
+			expect("ts", mesh.RankTagged)
+		}
+		expect("uz", mesh.RankUntagged)
+		expect("nox", mesh.RankIrreplaceable)
+		m.goOffline()
+		expect("tu", mesh.RankIrreplaceable)
+	})
+}
