@@ -34,3 +34,15 @@ func TestAHoldLetsOnlyARecalledGroupMove(t *testing.T) {
 		m.expectTag("pay:other", v2)
 	})
 }
+
+func TestOnlyACurrentCentresOwnBlockPassesAHold(t *testing.T) {
+	runRows(t, map[string]string{
+		"a centre on a snapshot": "runs=x5 a:v=2; runs=x1,y6 a:v=1 !2",
+		"a replaced centre":      "a:v=1; c/2 a:v=2 resumed; a:v=1 !2",
+		"another centre's block": "a:v=2; a:v=2 !2; c/2 a:v=1",
+		"a blocked replacement":  "a:v=2 !1; c/2 a:v=1 !2",
+	}, func(m *testMesh, script string) {
+		m.applyInTurn(script)
+		m.expectTags("a:v=2")
+	})
+}

@@ -2,6 +2,7 @@ package edge
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -47,6 +48,32 @@ func TestWhoMayDeleteWhatAListHasBrought(t *testing.T) {
 					}
 				}
 			}
+		}
+	})
+}
+
+func TestAListProtectsItsTagsUntilTheSiteHasRemovedThem(t *testing.T) {
+	type row struct {
+		script          string
+		hasCentre       bool
+		clients, expiry string // the tags that each may not delete
+	}
+	runRows(t, map[string]row{
+		"listed":          {"a:v=1 a:sig=2", true, "v sig", "v sig"},
+		"leaving":         {"a:v=1 a:sig=2; a:w=3 grace", true, "v w", "v w sig"},
+		"removed":         {"a:v=1; a:w=3", true, "w", "w"},
+		"a former centre": {"a:v=1; scope=s a:w=3 bundle", false, "w", "v w"},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+		listProtected := func(p deletion.Protection, err error) string {
+			m.must(err)
+			isFree := func(tag string) bool { return !p.HasListed("a") || !p.IsListed("a", expandSignatureTag(":" + tag)[1:]) }
+			return strings.Join(slices.DeleteFunc([]string{"v", "w", "sig"}, isFree), " ")
+		}
+		clients := listProtected(m.cfg.Ledger.ProtectFromClient(deletion.Protection{}, r.hasCentre, false))
+		expiry := listProtected(m.cfg.Ledger.ProtectFromRetention(deletion.Protection{}))
+		if clients != r.clients || expiry != r.expiry {
+			m.t.Errorf("protected from clients: %q, and from retention: %q", clients, expiry)
 		}
 	})
 }

@@ -287,3 +287,17 @@ func TestADeletionSparesWhatArrivesAfterItsPlan(t *testing.T) {
 		m.expectContent("y=2 x=3")
 	})
 }
+
+func TestAnAbortedImportLeavesItsImagesForAWeek(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.applyInTurn("a:v=1")
+		list, _ := m.copyList("a:v=2 a:w=3 a:x=1")
+		m.must(m.RecordImport(t.Context(), list.Images))
+		for _, want := range []string{"v=1 2 3", "v=1"} {
+			m.applyInTurn("a:v=1 week")
+			m.expectContent(want)
+		}
+	})
+}

@@ -1,13 +1,18 @@
 package offer
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // offerCase is a script with the results of centre.readOffer, and of centre.listKept for one release.
@@ -33,6 +38,7 @@ func TestAListReturnsForEachRepositoryAlone(t *testing.T) {
 		"blocks in both":          {threeLists + "!a3 !b3 !b2", "+a:2 +b:1 a:3/replaced b:3/replaced", "a2 a3 b1 b3 ~a1"},
 		"applied again":           {"a:1 [a:1] a:2 [a:2] [a:2] [a:2]", "a:2", "a2 ~a1"},
 		"taken back":              {"a:1 [a:1] a:2 [a:2] a:3 [a:3] [a:2] !a2", "+a:1 a:2/replaced", "a1 a2 ~a3"},
+		"taken back long ago":     {"a:1 [a:1] a:2 [a:2] [a:1] a:3 [a:3] a:4 [a:4] !a4", "+a:3 a:4/replaced", "a3 a4 ~a1"},
 		"a repository has left":   {"a:1 b:1 [a:1,b:1] [a:1]", "a:1", "a1"},
 		"a tag with its digest":   {"a:s@1 a:s2 [a:s@1]", "a:s a@1", "a1"},
 		"a tag that has moved on": {"a:s@1 [a:s@1] a:s@2", "a@1", "a1 a2"},
@@ -78,14 +84,15 @@ func TestNewestCountsOnlyGoodTags(t *testing.T) {
 func TestNewestReturnsToAWholeRelease(t *testing.T) {
 	const three = "a:1 b:5 9h a:2 b:6 9h a:3 b:7 "
 	checkOffers(t, admin.SitePin{Newest: 1, Together: true}, map[string]offerCase{
-		"a block":                {three + "!a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
-		"the bad tag is deleted": {three + "!a3 -a@3", "+b:5 +b:6 a:2 b:7", "a2 b5 b6 b7 ~a1"},
-		"a good tag is deleted":  {three + "-a@3", "a:2 b:7", "a2 b7 ~a1 ~b5 ~b6"},
-		"a release is not whole": {three + "-a@2 !a3", "+a:1 +b:5 a:3/replaced b:7", "a1 a3 b5 b7 ~b6"},
-		"the same version":       {"a:1 b:1 9h b:2 9h a:2 !a2", "+a:1 +b:1 a:2/replaced b:2", "a1 a2 b1 b2"},
-		"a removed repository":   {"c:1 " + three + "-c@1 !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
-		"a block without a tag":  {"b:4 a:1 b:5 b:6 a@2 !a2", "+b:4 +b:5 a:1 b:6", "a1 b4 b5 b6"},
-		"a release after that":   {"a@2 !a2 b:4 a:1 b:5 b:6", "a:1 b:6", "a1 b6 ~b4 ~b5"},
+		"a block":                 {three + "!a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"the bad tag is deleted":  {three + "!a3 -a@3", "+b:5 +b:6 a:2 b:7", "a2 b5 b6 b7 ~a1"},
+		"a good tag is deleted":   {three + "-a@3", "a:2 b:7", "a2 b7 ~a1 ~b5 ~b6"},
+		"a release is not whole":  {three + "-a@2 !a3", "+a:1 +b:5 a:3/replaced b:7", "a1 a3 b5 b7 ~b6"},
+		"a second tag is deleted": {"a:1 b:5 9h a:2 a:x@2 b:6 9h a:3 b:7 -a:x !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"the same version":        {"a:1 b:1 9h b:2 9h a:2 !a2", "+a:1 +b:1 a:2/replaced b:2", "a1 a2 b1 b2"},
+		"a removed repository":    {"c:1 " + three + "-c@1 !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"a block without a tag":   {"b:4 a:1 b:5 b:6 a@2 !a2", "+b:4 +b:5 a:1 b:6", "a1 b4 b5 b6"},
+		"a release after that":    {"a@2 !a2 b:4 a:1 b:5 b:6", "a:1 b:6", "a1 b6 ~b4 ~b5"},
 	})
 }
 
@@ -104,15 +111,16 @@ func TestOnlyATagThatItsGroupHasLeftIsRetired(t *testing.T) {
 func TestABlockTakesTheMovingTagsOfItsVersionBack(t *testing.T) {
 	runAtCentre(t, func(c *centre) {
 		c.begin(admin.SitePin{List: "pods", Together: true})
-		c.play("a:s@1 b:0 b:1 b:2 c:s@1 d:s@1 e:s@1 x:1 [a:s,b:0,d:s@1] 9h [a:s,b:1,c:s,d:s@1,e:s] 9h [a:s,b:2,c:s,d:s@1]")
-		for _, row := range []struct{ blocks, cause, want string }{ // the blocks add up
-			{"", "b1", ""},
+		c.play("a:s@1 b:0 b:1 b:2 c:s@1 d:s@1 e:s@1 x:1 [a:s,b:0,d:s@1]")
+		for _, row := range []struct{ script, cause, want string }{ // the scripts add up
+			{"", "b0", ""},
+			{"9h [a:s,b:1,c:s,d:s@1,e:s] 9h [a:s,b:2,c:s,d:s@1]", "b1", ""},
 			{"", "b2", "1h0m0s a:s c:s"},
 			{"!b2", "x1", ""},
 			{"", "b0", ""},
 			{"", "b1", "10h0m0s a:s"},
 		} {
-			c.play(row.blocks)
+			c.play(row.script)
 			pins, err := LoadForRecalls(api.Settings(c.catalog), c.blocks)
 			c.must(err)
 			c.must(c.catalog.ViewTags(func(view *metadata.TagView) error {
@@ -154,5 +162,49 @@ func TestProtectionFollowsTheTagsAndTheDepth(t *testing.T) {
 		expect(protection, 1, "a1 b1")
 		c.play("9h b:2 9h a:2 9h b:3 9h b:4 9h b:5")
 		expect(protection, 1, "a2 b5 ~a1 ~b2 ~b4")
+	})
+}
+
+// pushIndex tags an index whose only image is child, for one architecture.
+func (c *centre) pushIndex(word, child, architecture string) {
+	const text = `{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":%q}}`
+	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":{"mediaType":"application/x-test","digest":%q,"size":1},"layers":[]}`, digest.FromString(child))
+	m, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
+	c.must(err)
+	m.Blobs = nil
+	c.must(c.catalog.PutManifest(c.Context(), metadata.Put{Repo: c.getRepo(word), Manifest: m, Body: body}))
+	c.images[child] = m.Digest
+	c.push(word, fmt.Sprintf(text, oci.TypeImage, m.Digest, architecture))
+}
+
+func TestOnlyThePinsPlatformsDecideWhatReturns(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Platforms: []string{"linux/arm64"}})
+		for i, architecture := range []string{"arm64", "amd64", "amd64", "arm64"} {
+			c.pushIndex(fmt.Sprint("a:", i), fmt.Sprint("ax", i), architecture)
+			c.play(fmt.Sprintf("[a:%d]", i))
+		}
+		for _, step := range []struct{ block, want string }{{"!ax3", "+a:0"}, {"!ax0", "+a:2"}, {"!ax2", "+a:2"}} {
+			c.play(step.block)
+			if got := c.readOffer(); got != step.want+" a:3/replaced" {
+				c.Errorf("%+v: got %q", step, got)
+			}
+		}
+	})
+}
+
+func TestARecallKnowsWhichImagesAListHasOffered(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods"})
+		c.play("a@1 a@2 a@3 [a:s@1,a:old] [a:s@2,a:t]")
+		pins, err := LoadForRecalls(api.Settings(c.catalog), c.blocks)
+		c.must(err)
+		for word, want := range map[string]bool{"a:s@1": true, "a:s@3": false, "a:t@3": true, "a:old@1": false} {
+			name := c.parseName(word)
+			tag := recall.Tag{Repo: name.Repo, Name: name.Tag}
+			if got := len(recall.ListSites(pins, tag)) > 0 && pins[0].OffersImage(tag, name.Digest); got != want {
+				c.Errorf("%s: %t", word, got)
+			}
+		}
 	})
 }

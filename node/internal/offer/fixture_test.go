@@ -56,8 +56,10 @@ func (c *centre) now() time.Time { return time.Now().Add(time.Duration(c.elapsed
 func (c *centre) getRepo(word string) string { return fmt.Sprintf("case%d/%.1s", c.scripts, word) }
 
 func (c *centre) updateSettings(stage func(*settings.Plan) error) {
-	_, err := settings.Update(c.Context(), api.Settings(c.catalog), "", stage)
-	c.must(err)
+	result, err := settings.Update(c.Context(), api.Settings(c.catalog), "", stage)
+	if err != nil || len(result.Warnings) > 0 {
+		c.Fatal(err, result.Warnings)
+	}
 }
 
 func (c *centre) storePin() {

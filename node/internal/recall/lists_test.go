@@ -21,3 +21,15 @@ func TestOnlyMovesNearAChangeOfAListBelongToItsRelease(t *testing.T) {
 		}
 	}
 }
+
+func TestAMoveBetweenTwoCloseVersionsBelongsToTheNearer(t *testing.T) {
+	t.Parallel()
+	at := func(minutes int64) time.Time { return time.Unix(60*minutes, 0) }
+	applied := ListTimes{at(1020), at(1000), at(0)}
+	for moved, want := range map[int64]struct{ version, movesOfVersion1 int }{1009: {2, 2}, 1011: {1, 1}} {
+		moves := []metadata.TagMove{{Digest: "good", Time: at(1)}, {Digest: "bad", Time: at(moved)}, {Digest: "good", Time: at(3000)}}
+		if applied.FindVersionBeside(moves) != want.version || applied.CountMovesUntil(1, moves) != want.movesOfVersion1 {
+			t.Errorf("a move in minute %d: want %+v", moved, want)
+		}
+	}
+}

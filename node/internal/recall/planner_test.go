@@ -12,16 +12,20 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // scriptView has the moves of one tag in each repository.
 type scriptView map[string][]metadata.TagMove
 
-// parseTag returns the tag for a word such as a1. It is stable, except in the repository v.
+// parseTag returns the tag for a word such as a1. It is stable, except in the repositories v and s.
 func parseTag(word string) Tag {
-	if word[0] == 'v' {
+	switch word[0] {
+	case 'v':
 		return Tag{"v", "version"}
+	case 's':
+		return Tag{"s", oci.ReferrersTag(digest.FromString("image")) + ".sig"}
 	}
 	return Tag{word[:1], "stable"}
 }
@@ -114,6 +118,7 @@ func TestARecallReturnsToTheNewestWholeGoodRelease(t *testing.T) {
 		"no group":                  {three, "", "a3", "a3>a2"},
 		"pushes without a group":    {"a1 a2", "", "a2", "a2>a1"},
 		"a group":                   {three, "ab", "a3", "a3>a2 b3>b2"},
+		"a signature":               {"a1+s1 a2+s2", "as", "a2", "a2>a1"},
 		"a blocked image before":    {three, "ab", "a3 a2", "a3>a1 b3>b1 skipped:1"},
 		"a blocked companion":       {three, "ab", "a3 b2", "a3>a1 b3>b1 skipped:1"},
 		"no whole release":          {three, "ab", "a3 b2 b1", "alone:a2 skipped:2"},

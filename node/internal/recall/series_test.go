@@ -50,6 +50,7 @@ func TestARollbackNeverUndoesAnEarlierOne(t *testing.T) {
 		"a1+b1 a2!+ b2+ a1+":      "0 1! 2! 3 [0] [2 1]",
 		"a1+b1 a2!+b2! a1+b1 b3+": "0 1! 0=0 1 [2] [1]",
 		"a0+ a1+ a2!+b1 a1+":      "0 1 2! 1=1 [0] []",
+		"a1+ a2+b1 b2+ a1+b1":     "0 1 2 3 [2 1 0] []",
 		"a1 b1 9h a2 b2 a3+b3":    "0? 1 2 [1 0] []",
 	} {
 		s := loadGroupsOf(t, parseMoves(script), "ab").ListReleases()

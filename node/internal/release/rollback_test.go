@@ -112,6 +112,9 @@ func (l *rollbackLab) expectPlan(name string, request admin.RollbackRequest, wan
 	plan, err := l.PlanRollback(l.Context(), l.viewer, request)
 	var moves []string
 	for _, c := range plan.Changes {
+		if now, _ := l.catalog.TagHere(c.Repository, c.Tag); now.Digest != c.From {
+			l.Errorf("%s: the tag of %+v names %q", name, c, now.Digest)
+		}
 		moves = append(moves, l.images[c.From]+">"+l.images[c.To])
 	}
 	outcome, warning, hasWarning := strings.Cut(want, "; ")
@@ -140,9 +143,9 @@ func TestARollbackChoosesTheNewestReleaseThatCanBePulled(t *testing.T) {
 			"a second rollback":   {three + "a2+b2", "*:stable", "a2>a1 b2>b1"},
 			"only taken back":     {"a1 a2 a1", "*:stable", "have no earlier release"},
 			"past one taken back": {"a1 a2 a1 a3", "*:stable", "a3>a1; was taken back"},
-			"only a new tag":      {"a1 a2 b1+c1", "*:stable", "a2>a1; only lacks"},
+			"only a new tag":      {"a1 a2+c1 b1", "*:stable", "a2>a1; only lacks"},
 			"pushes":              {"a1+b1 a2 b2", "*:stable", "a2>a1 b2>b1; is a guess"},
-			"a part of a group":   {"a1+b1 a2+b2", "a:stable", "a2>a1; b:stable, which would not move"},
+			"a part of a group":   {"a1+b1 a2", "a:stable", "a2>a1; b:stable, which would not move"},
 			"a hidden repository": {"a1+h1 a2+h2", "*:stable", "a2>a1; tags that you may not list"},
 			"a deleted tag":       {"a1+b1 1ms a2+b2 -b", "*:stable", "a2>a1; deleted since"},
 			"a pattern of tags":   {"a1:dev a2:dev a3:d3 a4 a5", "a:d*", "a2>a1"},
@@ -210,6 +213,7 @@ func TestOnlyTheLastReleaseCanBeUndone(t *testing.T) {
 			"its group has moved on":  {"a1+b1 a2+b2 b3", "a2", refused},
 			"pushes of a group":       {"a1+b1 a2 b2", "a2", "a2>a1 b2>b1; is a guess"},
 			"a batch without a group": {"a1:x+b1:x+c1:x a2:x+b2:x+c2:x", "b2", "a2>a1 b2>b1 c2>c1"},
+			"its batch has a new tag": {"a1:x a2:x+b1:x", "a2", "a2>a1"},
 			"its batch has moved on":  {"a1:x+b1:x a2:x+b2:x b3:x", "a2", refused},
 			"unrelated moves":         {"a1:x+b1:x+c1 b2:x a2:x c2", "a2", "a2>a1"},
 			"beside the group":        {"a1+b1:x a2 b2:x", "a2", "a2>a1"},
