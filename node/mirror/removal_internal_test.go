@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -146,6 +147,10 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		m.check(err)
 		client.moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
 	}
+	removeUpstream := func(m *loneMirror) {
+		_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example"})
+		m.check(err)
+	}
 	answer := func(status int) func(*loneMirror) {
 		return func(m *loneMirror) { m.statuses[digest.FromString("a").String()] = status }
 	}
@@ -164,6 +169,7 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		"moving meanwhile":  {meanwhile(move), "abs", true},
 		"offline":           {(*loneMirror).goOffline, "abcs", false},
 		"offline meanwhile": {meanwhile((*loneMirror).goOffline), "abcs", false},
+		"removed meanwhile": {meanwhile(removeUpstream), "ABCS", false}, // nothing can supply them again
 		"lost":              {answer(http.StatusNotFound), "ABS", false},
 		"no answer":         {answer(http.StatusBadRequest), "abcs", true},
 		"synced":            {func(m *loneMirror) { m.runSync(admin.Sync{Tags: []string{"v1*"}}) }, "ab", false},
@@ -196,6 +202,35 @@ func (m *loneMirror) listLinked(repo string) (linked string) {
 	return linked
 }
 
+func TestLinksOfAnEarlierVersionGoWithTheirPinUnlessASyncMayOwnThem(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{"alone": "BC", "beside a sync": "ABC"} {
+		runWithMirror(t, name, func(m *loneMirror) {
+			m.links = unclassifiedLinks{m.catalog}
+			m.Protection = nil
+			if name != "alone" && m.runSync(admin.Sync{Tags: []string{"x*"}}).State != admin.SyncCurrent {
+				m.t.Errorf("the sync of an empty repository: %+v", m.LastSyncs())
+			}
+			m.store(mirroredRepo, "ab", "v1")
+			m.store(mirroredRepo, "cb", "v2")
+			repos, err := oci.ParsePattern(mirroredRepo)
+			m.check(err)
+			m.ReleaseUnclassified(m.t.Context(), repos, func(tags []string) bool { return tags[0] == "v1" }, m.Pinned)
+			time.Sleep(time.Second) // simulated, so the release has ended by then
+			if linked := m.listLinked(mirroredRepo); linked != want {
+				m.t.Errorf("linked %q, want %q", linked, want)
+			}
+		})
+	}
+}
+
+type shortPages struct{ Catalog }
+
+func (c shortPages) Tags(ctx context.Context, repo string, p metadata.Page) (metadata.List[string], error) {
+	p.N = 2
+	return c.Catalog.Tags(ctx, repo, p)
+}
+
 func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 	t.Parallel()
 	const all = "fixed other signature v1"
@@ -215,6 +250,10 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			m.kept.Store("v1", nil)
 			m.listed = []string{"v1"}
 		}, "fixed other v1"},
+		"unreadable rules": {func(m *loneMirror, _ *admin.Sync) {
+			fail := func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, oci.ErrUnavailable }
+			m.Protection = deletion.NewSource(m.catalog, m.settings, fail)
+		}, all},
 		"without Protection": {func(m *loneMirror, _ *admin.Sync) {
 			m.kept.Store("v1", nil)
 			m.Protection = nil
@@ -224,6 +263,7 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			signature := oci.ReferrersTag(m.store(mirroredRepo, "a", "v1")) + ".sig"
 			m.store(mirroredRepo, "s", signature)
 			m.store(mirroredRepo, "b", "fixed", "other")
+			m.Catalog = shortPages{m.Catalog}
 			m.listed = []string{"latest"}
 			s := admin.Sync{Tags: []string{"v*", "f*"}, Prune: true}
 			row.arrange(m, &s)
@@ -231,6 +271,9 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			tags, err := m.catalog.Tags(m.t.Context(), mirroredRepo, metadata.Page{N: 10})
 			if got := strings.Replace(strings.Join(tags.Items, " "), signature, "signature", 1); got != row.want || status.Pruned != 4-len(tags.Items) {
 				m.t.Errorf("%q stay, want %q: %+v, %v", got, row.want, status, err)
+			}
+			if status.Pruned > 0 && (len(status.Kept) == 0 || status.Kept[0].Tag != "fixed") {
+				m.t.Errorf("the status explains %+v", status.Kept)
 			}
 			changes, _, err := m.catalog.HistoryAfter(0, 10)
 			m.check(err)

@@ -60,3 +60,10 @@ func TestBundlesForPatternsBlockOnlyInTheirRepositories(t *testing.T) {
 		m.expectBlocks("own[]")
 	})
 }
+
+func TestABlockStaysInARepositoryThatHasLeftItsBundle(t *testing.T) {
+	t.Parallel()
+	if _, last, _ := acceptInTurn(t, "scope=s a:v=1 b:v=1 !1; scope=s b:v=2 !1"); fmt.Sprint(last.BlockedIn) != "[a b]" {
+		t.Errorf("blocked in %v", last.BlockedIn)
+	}
+}

@@ -2,6 +2,7 @@ package edge
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -97,6 +98,8 @@ func TestPruningLeavesWhatTheSiteStillNeeds(t *testing.T) {
 		"a tag that another list held": {"scope=s a:v=1; scope=s; a:w=2", "", "v=1 w=2"},
 		"a revoked signature":          {"a:v=1 a:sig=2; a:v=1 grace paused", "", "v=1 2"},
 		"a replaced signature":         {"a:v=1 a:sig=2; a:v=1 a:sig=3 paused week; a:v=1 a:sig=3", "", "v=1 sig=3"},
+		"a listed signature":           {"a:v=1 a:sig=2; a:w=3 a:sig=2 week; a:w=3 a:sig=2", "", "sig=2 w=3"},
+		"grace causes no hold":         {"a:v=1; a:w=2 grace; c/2 a:w=2 grace; c/2 a:w=3 grace", "", "v=1 2 w=3"},
 		"the base of bundles":          {"a:v=1 base; a:w=2 base; a:x=3 -a@2 week; a:x=3", "", "2 x=3"},
 		"a held list is no base":       {"a:v=1 base; a:w=2 week; c/2 a:x=3 base", "", "1 w=2 x=3"},
 		"the end of a grace period":    {"a:v=1; a:w=2 grace week; a:w=2 grace", "", "1 w=2"},
@@ -152,6 +155,11 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
 		}
 		m.expectContent(r.want)
+		for image := range m.cfg.Ledger.loadOrLast().listCopied() {
+			if _, err := m.catalog.ManifestHere(image.Repo, image.Digest); err != nil {
+				m.t.Errorf("the ledger still has %v: %v", image, err)
+			}
+		}
 		if left := m.purge(m.t.Context()); left > 0 {
 			m.t.Errorf("%d bytes are still to be freed", left)
 		}
@@ -299,5 +307,36 @@ func TestAnAbortedImportLeavesItsImagesForAWeek(t *testing.T) {
 			m.applyInTurn("a:v=1 week")
 			m.expectContent(want)
 		}
+	})
+}
+
+type undeletableTags struct{ Catalog }
+
+func (undeletableTags) DeleteTag(context.Context, string, string) (bool, error) {
+	return false, oci.ErrUnavailable
+}
+
+func TestWhatCannotGoNowStaysInTheLedger(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.markRunning("v")
+		m.applyInTurn("a:v=1; a:w=2")
+		var report sitelist.Report
+		m.addLeaving(&report)
+		if len(report.Leaving) != 1 || !report.Leaving[0].Kept {
+			t.Errorf("the site reports %+v", report.Leaving)
+		}
+
+		m.markRunning("")
+		m.cfg.Catalog = undeletableTags{m.catalog}
+		if err := m.preparePass("a:w=2").run(t.Context()); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("the pass returned %v", err)
+		}
+
+		m.cfg.Catalog = m.catalog
+		m.cfg.CollectPulls = func(context.Context) ([]string, error) { return nil, oci.ErrUnavailable }
+		m.applyInTurn("a:w=2 week; a:w=2")
+		m.expectContent("1 w=2")
 	})
 }

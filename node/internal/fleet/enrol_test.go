@@ -221,3 +221,18 @@ func TestARemovedSiteStaysOutWhileAnyTokenCoversItsName(t *testing.T) {
 		}
 	})
 }
+
+func TestRemovedAndEnrollingSitesCountAgainstTheLimit(t *testing.T) {
+	t.Parallel()
+	token := tokenRecord{SiteToken: admin.SiteToken{Name: "all", Names: "*", Uses: 9, Expires: time.Now()}, Hash: sitelist.HashSecret("token")}
+	r := &records{sites: map[string]*site{"enrolled": {}}, tokens: map[string]tokenRecord{"all": token}, tombstones: map[string]bool{}}
+	for i := range maxSites - 2 {
+		r.tombstones[fmt.Sprint(i)] = true
+	}
+	plan := enrolmentPlan{records: r, sites: map[string]*site{}, tokens: map[string]tokenRecord{}}
+	for _, name := range []string{"last", "excess"} {
+		if _, err := plan.enrol(sitelist.EnrolRequest{Token: "token", Name: name}); (err == nil) != (name == "last") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

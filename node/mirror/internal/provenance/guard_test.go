@@ -114,7 +114,8 @@ func TestARecordNeedsTheConsentOfAllNodesOrADownload(t *testing.T) {
 			g := newGuard(t, &row.mesh)
 			d := digest.FromString("layer")
 			g.RecordIfAuthorized(t.Context(), appRepo, d, row.isDownloaded)
-			if slices.Contains(g.ListRecorded(d), appRepo) != row.isRecorded {
+			g.RecordIfAuthorized(t.Context(), "unmirrored", d, row.isDownloaded)
+			if slices.Contains(g.ListRecorded(d), appRepo) != row.isRecorded || slices.Contains(g.ListRecorded(d), "unmirrored") {
 				t.Errorf("%s: the record is %q", name, g.ListRecorded(d))
 			}
 		})

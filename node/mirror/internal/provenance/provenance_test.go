@@ -153,9 +153,9 @@ func (f *fakeMesh) BlobHere(repo string, _ digest.Digest) (metadata.Blob, error)
 	return metadata.Blob{}, oci.ErrBlobUnknown
 }
 
-func (f *fakeMesh) Homes(_ []digest.Digest, see func(int, string, string) metadata.Look) error {
+func (f *fakeMesh) Homes(ds []digest.Digest, see func(int, string, string) metadata.Look) error {
 	for _, repo := range f.naming {
-		if see(0, repo, "") == metadata.Enough {
+		if ds[0] != digest.FromString("layer") || see(0, repo, "") == metadata.Enough {
 			break
 		}
 	}
