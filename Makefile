@@ -226,10 +226,13 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 	@deploy/test/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
-.PHONY: bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
+.PHONY: bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
 	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))
+
+relay: ## measure the CPU time for each GiB that a node receives, stores, relays and serves (as root; RELAY_MBIT, RELAY_PROFILE)
+	@deploy/test/relay.sh
 
 mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside release 7bb9745, against their targets (ROUNDS, MESH_PARTS)
 	@deploy/test/mesh-bench.sh $(MESH_PARTS)
