@@ -196,7 +196,7 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 }
 
 // TestQueuePassesAFaultyNode sets the bandwidth of one node after two seconds. With a tenth of it, the nodes behind that one
-// would need two minutes.
+// would need two minutes. At worst, the last node proves its source slow only when another has finished and is idle.
 func TestQueuePassesAFaultyNode(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
@@ -220,7 +220,7 @@ func TestQueuePassesAFaultyNode(t *testing.T) {
 				time.AfterFunc(2*time.Second, func() { host.SetBandwidth(row.uplink, row.downlink) })
 				defer host.SetBandwidth(slowImageRate, slowImageRate)
 				_, all := c.pullInTurn(t.Context(), c.nodes[1:5], victim, keepOrder)
-				if all > 2*slowImageTime {
+				if all > 3*slowImageTime {
 					t.Errorf("the others took %v", all)
 				}
 			})

@@ -197,6 +197,27 @@ func TestSlowNodeMovesForAllLayers(t *testing.T) {
 	}
 }
 
+func TestLastNodeLeavesASlowSourceAfterAFailedTrial(t *testing.T) {
+	z := newZone(1)
+	z.held["x"] = newLayerSet(0)
+	z.join("a", "b", "c")
+	for _, id := range []string{"a", "b"} {
+		z.held[id] = newLayerSet(0)
+		z.report(id, Report{Inflow: linkRate, IsDone: true})
+	}
+	trialSpeeds := []int64{linkRate / 10, linkRate}
+	for step := 0; step < 20 && len(trialSpeeds) > 0; step++ {
+		z.now = z.now.Add(ReportInterval)
+		r := Report{Inflow: linkRate / 10, Streams: streamAt(0)}
+		if z.report("c", r).Trial != "" {
+			r.TrialSpeed = trialSpeeds[0]
+			trialSpeeds = trialSpeeds[1:]
+			z.report("c", r)
+		}
+	}
+	z.expectSources(t, "c:a")
+}
+
 func TestNextPlannerKeepsTheOrder(t *testing.T) {
 	z := newZone(1)
 	z.held["x"] = newLayerSet(0)

@@ -62,7 +62,8 @@ func (q *queue) isWatched(n *node) bool {
 			slow++
 		}
 	}
-	return !n.isSlow && q.countActive() > 1 && slow < max(2, len(q.members)/3)
+	hasHadCrowd := q.survey != nil && len(q.members) > 1
+	return !n.isSlow && hasHadCrowd && slow < max(2, len(q.members)/3)
 }
 
 // recordSpeed notes whether n lags. After the trial of a member that lags, it moves the slow node.
@@ -100,6 +101,9 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 		if slices.Contains(q.chooseOrigins(nil), source.id) { // it has the only copy, and may serve another node faster
 			q.moveToEnd(n, now)
 		}
+	case n == q.findLastHealthy():
+		// It holds up no other node, and its trial had no idle partner. A later one may show that the source is slow.
+		n.laggingSince = now.Add(stallTolerance)
 	default:
 		q.moveToEnd(n, now)
 	}
@@ -200,6 +204,16 @@ func (q *queue) listActive() []*node {
 	return slices.DeleteFunc(slices.Clone(q.members), func(n *node) bool { return !n.isActive })
 }
 
+// findLastHealthy returns the last member that is pulling and is not slow, or nil.
+func (q *queue) findLastHealthy() *node {
+	for _, n := range slices.Backward(q.members) {
+		if n.isActive && !n.isSlow {
+			return n
+		}
+	}
+	return nil
+}
+
 // needsFrontTrial reports whether n should test the first link of the queue. The second and the third member take turns,
 // because either may be slow too.
 func (q *queue) needsFrontTrial(n *node, now time.Time) bool {
@@ -214,8 +228,7 @@ func (q *queue) needsFrontTrial(n *node, now time.Time) bool {
 // That is the last of the queue, or else a node that feeds nobody.
 func (q *queue) chooseTrial(n, suspect *node) string {
 	isUnfit := func(other *node) bool { return other == n || other == suspect || other.isSlow }
-	healthy := slices.DeleteFunc(q.listActive(), func(other *node) bool { return other.isSlow })
-	if last := healthy[len(healthy)-1]; !isUnfit(last) {
+	if last := q.findLastHealthy(); last != nil && !isUnfit(last) {
 		return last.id
 	}
 	others := slices.DeleteFunc(slices.Clone(q.nodes), isUnfit)
