@@ -173,3 +173,33 @@ func TestFileOfAnotherSizeCountsOnlyIfItsDigestMatches(t *testing.T) {
 		}
 	}
 }
+
+// Each letter is a snapshot, oldest first: whole, with a lost blob, incomplete, stale, or metadata alone.
+// The capitals must stay if two are kept.
+func TestWhichSnapshotsReplaceOlderOnes(t *testing.T) {
+	t.Parallel()
+	reports := map[string]admin.BackupReport{"l": {Lost: 1}, "i": lacking("absent"), "s": {Stale: true}}
+	for _, history := range []string{"WISW", "WmMW", "WlLL", "MIM", "wLW", "wWL"} {
+		d := newTestDirectory(t)
+		var kept []Added
+		for _, letter := range strings.Split(history, "") {
+			var added Added
+			kind := strings.ToLower(letter)
+			switch kind {
+			case "m":
+				added = d.addMetadata("")
+			case "l", "i":
+				added = d.add("", "absent", reports[kind])
+			default:
+				added = d.add("", "", reports[kind])
+			}
+			if letter != kind {
+				kept = append(kept, added)
+			}
+		}
+		if got := must(d.Prune(t.Context(), 2)); got.Snapshots != len(history)-len(kept) {
+			t.Errorf("%s: pruned %+v", history, got)
+		}
+		d.wantSnapshots(kept...)
+	}
+}

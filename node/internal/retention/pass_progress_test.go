@@ -1,0 +1,139 @@
+package retention
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestOnlyAFinishedPassUsesUpTheConfirmation(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 1)
+		m.activate(`{repositories: [app], newest: 1}`, `{repositories: [ci], newest: 1, ignore: [pulls]}`)
+		for _, repo := range []string{"app", "ci"} {
+			m.push(repo, "old")
+			m.push(repo, "new")
+		}
+		s := m.leader().service
+		before, err := s.currentSnapshot()
+		m.must(err)
+		confirmed := before.progress
+		confirmed.Confirmed = 2
+		confirmed.IsSettled = false
+		m.must(s.storeProgress(t.Context(), before, confirmed))
+		if err := s.storeProgress(t.Context(), before, progressRecord{}); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("a write from an outdated snapshot: %v", err)
+		}
+		wantPass := func(what string, wantErr error, isFinished bool) {
+			t.Helper()
+			passErr := s.runPass(t.Context())
+			current, err := s.currentSnapshot()
+			m.must(err)
+			p := current.progress
+			isRecorded := s.lastPass.Load() == m.now().Unix()
+			if !errors.Is(passErr, wantErr) || p.IsSettled != isFinished || (p.Confirmed == 0) != isFinished || isRecorded != isFinished {
+				t.Errorf("%s: got %v and %+v; recorded: %t", what, passErr, p, isRecorded)
+			}
+		}
+		for _, failure := range []error{oci.ErrUnavailable, oci.ErrConflict} {
+			m.onDelete = func(*testNode, metadata.SettingsMark, metadata.Deletion, commitFunc) error { return failure }
+			wantPass("the deletion fails", failure, false)
+		}
+		m.onDelete = nil
+		m.unreachable = []string{"n2"}
+		wantPass("a member is silent", nil, false)
+		m.wantTags("app", "new old")
+		m.wantTags("ci", "new")
+		m.unreachable = nil
+		wantPass("all members answer", nil, true)
+		m.wantTags("app", "new")
+		if got := s.removed.Load(); got != 2 {
+			t.Errorf("%d tags are counted as removed", got)
+		}
+	})
+}
+
+func TestPassesFollowChangesConflictsAndTheInterval(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 1)
+		s := m.leader().service
+		wantPass := func(what string, want bool, failures uint64) {
+			t.Helper()
+			m.passTime = time.Time{}
+			s.RunIfDue(t.Context())
+			if hasRun := !m.passTime.IsZero(); hasRun != want || s.failures.Load() != failures {
+				t.Errorf("%s: a pass has run: %t; %d have failed", what, hasRun, s.failures.Load())
+			}
+		}
+		wantPass("no rules", false, 0)
+		m.activate(`{repositories: [app], newest: 1}`)
+		m.push("app", "old")
+		m.push("app", "new")
+		failure := oci.ErrConflict
+		m.onDelete = func(*testNode, metadata.SettingsMark, metadata.Deletion, commitFunc) error { return failure }
+		wantPass("new rules", true, 0)
+		failure = oci.ErrUnavailable
+		wantPass("after a conflict", true, 1)
+		wantPass("after a failure", false, 1)
+		m.onDelete = nil
+		s.schedule.next = s.schedule.next.Add(-s.cfg.passInterval())
+		wantPass("after the interval", true, 1)
+		m.wantTags("app", "new")
+		m.setRules(`{repositories: [app], newest: 2}`)
+		wantPass("changed rules", true, 1)
+		wantPass("changed progress", true, 1)
+		wantPass("no change", false, 1)
+		m.lift("fixed")
+		wantPass("a lifted protection", true, 1)
+	})
+}
+
+func TestLastUntaggedImageOfEachRepositoryStays(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 1)
+		m.activate(`{repositories: [ci], untagged: 2d, ignore: [lastImage]}`, `{repositories: ["**"], untagged: 2d}`)
+		wantStays := func(what, repo string, d digest.Digest, want bool) {
+			t.Helper()
+			if got := m.leader().service.MustStay(repo, d); got != want {
+				t.Errorf("%s: stays is %t", what, got)
+			}
+		}
+		older := m.push("app")
+		platform := m.push("app")
+		last := m.pushIndex("app", []digest.Digest{platform})
+		only := m.push("other")
+		wantStays("the rule ignores the last image", "ci", m.push("ci"), false)
+		wantStays("the only image", "other", only, true)
+		wantStays("an older image", "app", older, false)
+		wantStays("the last image", "app", last, true)
+		wantStays("its platform", "app", platform, true)
+		wantStays("a newer image", "app", m.push("app"), true)
+		wantStays("the former last image", "app", last, false)
+	})
+}
+
+func TestForecastCountsUntaggedImagesOfAllRepositories(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	r := repoSurvey{untagged: []untaggedImage{{}, {since: now}}} // both stay, and the second replaces one
+	for _, left := range []time.Duration{-3 * day / 2, -day, 0, 1, 3 * day, 8 * day} {
+		r.untagged = append(r.untagged, untaggedImage{goes: now.Add(left)})
+	}
+	for overdueAt, overdue := range map[time.Time]int{now: 6, now.Add(-day): 2} {
+		f := newForecast(now, day, overdueAt)
+		f.addRepository(r)
+		f.addRepository(r)
+		got := [...]int{f.allImages, f.dueImages, f.overdueImages, f.weekImages, f.dayLoss, f.weekLoss}
+		if want := [...]int{16, 6, overdue, 10, 6, 8}; got != want || !f.needsPulls {
+			t.Errorf("got %v, want %v; needs pulls: %t", got, want, f.needsPulls)
+		}
+	}
+}
