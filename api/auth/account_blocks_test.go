@@ -322,3 +322,10 @@ func (n *node) listAllowed(credentials map[string]*http.Request) (rights []strin
 	}
 	return rights
 }
+
+func TestCertificateWithoutARoleIsDeniedAndNotChallenged(t *testing.T) {
+	n := newNodeWithAllLogins(t)
+	for _, act := range []auth.Action{auth.Admin, auth.Audit} {
+		wantErr(t, act.String(), n.may(n.withCertificateOf("machine"), "", act), oci.ErrDenied)
+	}
+}

@@ -105,6 +105,7 @@ func (r *replica) Sync(ctx context.Context) error {
 }
 
 func (m *agreed) Change(ctx context.Context, actor string, changes ...auth.Change) (bool, error) {
+	requirePreconditions(changes)
 	if m.meet != nil {
 		m.meet()
 	}

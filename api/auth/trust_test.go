@@ -12,6 +12,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -580,6 +581,19 @@ func TestCachedWorkloadLoginAllocatesNothing(t *testing.T) {
 			if n := testing.AllocsPerRun(100, func() { _, _ = m.follower.Identify(r) }); n > 0 {
 				t.Errorf("%v allocations", n)
 			}
+		}
+	})
+}
+
+func TestLogNamesTheClaimsThatDoNotMatch(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		var log strings.Builder
+		n := newNode(t, m.leader.agreed, m.clock, func(cfg *auth.Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
+		_, err := n.Identify(basic("ci", m.job(idptest.Claims{"ref": "refs/heads/other"})))
+		wantErr(t, "another branch", err, oci.ErrUnauthorized)
+		if !strings.Contains(log.String(), "claims=ref\n") {
+			t.Errorf("the log is %q", log.String())
 		}
 	})
 }

@@ -80,7 +80,10 @@ func TestSnapshotOfASoleVoterHasItsOwnFiles(t *testing.T) {
 	must(t, takeWith(1, 9, raft.Server{ID: "a"}))
 	must(t, takeWith(2, 8, raft.Server{ID: "a"}, raft.Server{ID: "b"}))
 	must(t, disktrace.Fail(t, store.dir, "sync */db/*.tmp", syscall.ENOSPC, detach))
+	laterTable := filepath.Join(store.dir, "2-8-2", checkpointDir, "999999.sst") // its copy must not hide the failure
+	must(t, os.WriteFile(laterTable, nil, 0o600))
 	disktrace.ExpectFailure(t, store.dir, "sync */db/*.tmp", detach)
+	must(t, os.Remove(laterTable))
 	disktrace.ExpectOrder(t, store.dir, detach, "rename */db/*.tmp */db/*.sst", "sync 2-8-2/db")
 	for _, id := range []string{"1-9-1", "2-8-2"} {
 		if path, isShared := findTable(id); isShared {

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -177,5 +179,30 @@ func TestUnreadyUntilCaughtUpOrDisconnected(t *testing.T) {
 	expect("disconnected", true)
 	if site.requests.Load() != before {
 		t.Error("a request was sent although gossip shows no unknown node")
+	}
+}
+
+// sortedGossip lists the peers in the same order every time.
+type sortedGossip struct{ *fakeNode }
+
+func (g sortedGossip) Peers() []gossip.Peer {
+	return slices.SortedFunc(slices.Values(g.fakeNode.Peers()), func(a, b gossip.Peer) int { return strings.Compare(a.ID, b.ID) })
+}
+
+func TestEveryUnknownNodeIsAskedEventually(t *testing.T) {
+	site, leader := newSite()
+	for i := range maxSources {
+		site.network[strconv.Itoa(i)] = leader
+	}
+	s := site.service("site")
+	s.cfg.Gossip = sortedGossip{site}
+	asked := map[string]bool{}
+	for range 100 {
+		for _, id := range s.listSources(site.members, site.status.Voters).unknown {
+			asked[id] = true
+		}
+	}
+	if len(asked) != len(site.network) {
+		t.Errorf("only %v are ever asked", asked)
 	}
 }
