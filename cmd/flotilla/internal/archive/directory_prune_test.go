@@ -203,3 +203,22 @@ func TestWhichSnapshotsReplaceOlderOnes(t *testing.T) {
 		d.wantSnapshots(kept...)
 	}
 }
+
+func TestOnePruneFreesTheBlobsOfASnapshotWithALoss(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	d.add("a", "a lost", admin.BackupReport{Lost: 1})
+	d.add("b", "b lost", admin.BackupReport{Lost: 1})
+	must(d.Prune(t.Context(), 1))
+	d.wantBlobs("b")
+}
+
+func TestSnapshotIsDamagedByTheLossOfABlobThatCameLater(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	d.addMetadata("a")
+	damaged := must(d.FindDamagedSnapshots(t.Context(), []digest.Digest{digest.FromString("a")}))
+	if len(damaged) != 1 || damaged[0].MissingTotal != 1 {
+		t.Errorf("damaged: %+v", damaged)
+	}
+}
