@@ -454,3 +454,30 @@ func FuzzHeader(f *testing.F) {
 		}
 	})
 }
+
+func TestAnUntrustedHeaderIsNotParsed(t *testing.T) {
+	s, b := sampleBundle(t)
+	b.headerBytes = []byte("no header")
+	b.Sign(testKey())
+	archive := must(OpenStream(bytes.NewReader(s.toTar(t, b))))
+	if _, err := Read(archive, func(PublicKey) error { return oci.ErrDenied }); !errors.Is(err, oci.ErrDenied) {
+		t.Error(err)
+	}
+}
+
+func TestAListedReferrerMustNameItsSubject(t *testing.T) {
+	s, b := sampleBundle(t)
+	header := b.headerBytes
+	good := b.Referrers[0]
+	for name, bad := range map[string]Referrer{
+		"absent":          {good.Repo, good.Subject, digest.FromString("absent")},
+		"no subject":      {good.Repo, good.Subject, good.Subject},
+		"another subject": {good.Repo, good.Digest, good.Digest},
+	} {
+		b.headerBytes = bytes.Replace(header, must(json.Marshal(good)), must(json.Marshal(bad)), 1)
+		b.Sign(testKey())
+		if _, err := Read(must(OpenStream(bytes.NewReader(s.toTar(t, b)))), nil); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package bundle
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
@@ -88,4 +90,49 @@ func TestBundlesReplaceEachOtherOnlyForTheSamePatterns(t *testing.T) {
 			t.Errorf("%+v: %q beside %q", row, got, key)
 		}
 	}
+}
+
+func TestASiteTakesAnotherNameOnlyWithAllowOlder(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		image := centre.push("app", "image")
+		centre.setList(entry("app:v1", image))
+		archive := centre.exportRequest(admin.BundleRequest{Site: "ship-4"})
+		if _, err := site.Import(t.Context(), bytes.NewReader(archive), "", plainly); !errors.Is(err, oci.ErrDenied) || site.ReadSiteName() != "ship-3" {
+			t.Errorf("the site is %s: %v", site.ReadSiteName(), err)
+		}
+		site.importArchive(archive, allowOlder)
+		site.expectTag("app:v1", image)
+		if name := site.ReadSiteName(); name != "ship-4" {
+			t.Errorf("the site is %s", name)
+		}
+	})
+}
+
+// frozenTrust refuses changes to the trusted keys.
+type frozenTrust struct{ settings.Store }
+
+func (s frozenTrust) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
+	for _, c := range changes {
+		if strings.HasPrefix(c.Key, "bundle-trust/") {
+			return false, oci.ErrDiskFull
+		}
+	}
+	return s.Store.Change(ctx, actor, changes...)
+}
+
+func TestAnImportFailsIfARetiredKeyStaysTrusted(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		retired := format.PublicKeyOf(newPrivateKey())
+		site.must(site.Trust(t.Context(), "", retired.String(), []string{"**"}))
+		site.cfg.Settings = frozenTrust{site.cfg.Settings}
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+		centre.list.Directives = &sitelist.Directives{Hash: retired.ID(), Identity: sitelist.Identity{RetiredKeys: []string{retired.ID()}}}
+		if _, err := site.Import(t.Context(), bytes.NewReader(centre.export(nil)), "", plainly); !errors.Is(err, oci.ErrDiskFull) {
+			t.Errorf("the import returned %v", err)
+		}
+	})
 }

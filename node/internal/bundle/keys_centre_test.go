@@ -2,6 +2,7 @@ package bundle
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	format "github.com/flotilla-registry/flotilla/api/bundle"
@@ -75,5 +76,23 @@ func TestAKeyFromAnEarlierReleaseIsReplaced(t *testing.T) {
 		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"})) // as its enrolment did
 		site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
 		site.expectTrust(map[string][]string{centre.publicKey(): {"pos/**"}})
+	})
+}
+
+func TestAPollNeitherInventsNorRemovesTrustInTheCurrentKey(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		site := newTestMesh(t, 0)
+		key := format.PublicKeyOf(newPrivateKey()).String()
+		identity := sitelist.Identity{BundleKeys: []string{key}}
+		if err := site.FollowCentreKeys(t.Context(), identity); err == nil || !strings.Contains(err.Error(), "flotilla bundle trust") {
+			t.Errorf("a key that replaces none: %v", err)
+		}
+		site.expectTrust(nil)
+		site.must(site.Trust(t.Context(), "", key, []string{"pos/**"}))
+		for range 2 { // the first poll makes it the centre's key
+			site.must(site.FollowCentreKeys(t.Context(), identity))
+			site.expectTrust(map[string][]string{key: {"pos/**"}})
+		}
 	})
 }
