@@ -53,3 +53,15 @@ func TestDependentsOfAbsentPlatform(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// An index has no blobs, so nothing shows that it was more than cached.
+func TestACachedIndexKeepsNoLinkOfItsPlatform(t *testing.T) {
+	g := &repoGraph{
+		manifests:  map[digest.Digest]*graphManifest{"index": {}, "platform": {blobs: []oci.Descriptor{{Digest: "layer"}}}},
+		dependents: map[digest.Digest][]digest.Digest{"index": {"platform"}},
+		links:      map[digest.Digest]metadata.LinkKind{"layer": metadata.LinkUnclassified},
+	}
+	if got := g.unclassifiedBlobsOnlyIn(digestSet{"platform": true}); !got["layer"] {
+		t.Error(got)
+	}
+}

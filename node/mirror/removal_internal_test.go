@@ -38,7 +38,7 @@ type loneMirror struct {
 	url     string
 
 	listed   []string       // the upstream's list of tags
-	statuses map[string]int // its answers by tag or digest; by default, it has all blobs and no manifest
+	statuses map[string]int // its answers by tag, digest or "list"; by default, it has all blobs and no manifest
 	onHead   func()         // runs before the upstream answers about a blob or a manifest
 	kept     sync.Map       // set of the tags that are pinned and running
 }
@@ -84,6 +84,7 @@ func (m *loneMirror) isTagKept(_, tag string) bool {
 func (m *loneMirror) serveUpstream(w http.ResponseWriter, r *http.Request) {
 	switch path.Base(path.Dir(r.URL.Path)) {
 	case "tags":
+		w.WriteHeader(cmp.Or(m.statuses["list"], http.StatusOK))
 		m.check(json.NewEncoder(w).Encode(map[string][]string{"tags": m.listed}))
 	case "blobs":
 		m.onHead()
@@ -106,6 +107,13 @@ func (m *loneMirror) setUpstream(u admin.Upstream) {
 }
 
 func (m *loneMirror) goOffline() { m.setUpstream(admin.Upstream{Offline: true}) }
+
+// pinForSites protects the earlier images of a tag.
+func (m *loneMirror) pinForSites(tag string) {
+	p := deletion.Protection{}.WithPinnedImages("pin", "sites", []admin.ImageName{{Repo: mirroredRepo, Tag: tag}})
+	p.Pins[0].IsForSites = true
+	m.Protection = deletion.NewSource(m.catalog, m.settings, func(settings.Reader) (deletion.Protection, error) { return p, nil })
+}
 
 // store adds an image whose blobs have provisional links.
 func (m *loneMirror) store(repo, name string, tags ...string) digest.Digest {
@@ -139,6 +147,34 @@ func (m *loneMirror) runSync(s admin.Sync) admin.SyncStatus {
 	return admin.SyncStatus{}
 }
 
+// hookedCatalog calls onSync in place of catching up with the leader.
+type hookedCatalog struct {
+	Catalog
+	onSync func() error
+}
+
+func (c hookedCatalog) Sync(context.Context) error { return c.onSync() }
+
+// hookedLinks changes a link only if beforeChange succeeds.
+type hookedLinks struct {
+	linkCatalog
+	beforeChange func() error
+}
+
+func (l hookedLinks) ReleaseLink(ctx context.Context, repo string, d digest.Digest) error {
+	if err := l.beforeChange(); err != nil {
+		return err
+	}
+	return l.linkCatalog.ReleaseLink(ctx, repo, d)
+}
+
+func (l hookedLinks) MakeLinkPermanent(ctx context.Context, repo string, d digest.Digest) error {
+	if err := l.beforeChange(); err != nil {
+		return err
+	}
+	return l.linkCatalog.MakeLinkPermanent(ctx, repo, d)
+}
+
 func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing.T) {
 	t.Parallel()
 	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
@@ -157,6 +193,18 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 	meanwhile := func(change func(*loneMirror)) func(*loneMirror) {
 		return func(m *loneMirror) { m.onHead = sync.OnceFunc(func() { change(m) }) }
 	}
+	failChanges := func(status int, errs ...error) func(*loneMirror) {
+		return func(m *loneMirror) {
+			answer(status)(m)
+			m.links = hookedLinks{m.links, func() (err error) {
+				if len(errs) > 0 {
+					err = errs[0]
+					errs = errs[1:]
+				}
+				return err
+			}}
+		}
+	}
 	for name, row := range map[string]struct {
 		arrange    func(*loneMirror)
 		linked     string // in upper case if the link is permanent
@@ -173,6 +221,39 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		"lost":              {answer(http.StatusNotFound), "ABS", false},
 		"no answer":         {answer(http.StatusBadRequest), "abcs", true},
 		"synced":            {func(m *loneMirror) { m.runSync(admin.Sync{Tags: []string{"v1*"}}) }, "ab", false},
+
+		// The link of s is the first to go.
+		"a release fails":     {failChanges(http.StatusOK, oci.ErrUnavailable), "abcs", true},
+		"a link is gone":      {failChanges(http.StatusOK, oci.ErrBlobUnknown), "s", false},
+		"keeping fails":       {failChanges(http.StatusNotFound, oci.ErrUnavailable), "abcs", true},
+		"lost links are gone": {failChanges(http.StatusNotFound, oci.ErrBlobUnknown, oci.ErrBlobUnknown, oci.ErrBlobUnknown), "abs", false},
+		"offline after one link": {func(m *loneMirror) {
+			m.links = hookedLinks{m.links, func() error {
+				m.goOffline()
+				return nil
+			}}
+		}, "abc", false},
+		"removed at the leader": {func(m *loneMirror) {
+			m.Catalog = hookedCatalog{m.Catalog, func() error {
+				removeUpstream(m)
+				return nil
+			}}
+		}, "abcs", true},
+		"no leader": {func(m *loneMirror) {
+			m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
+		}, "abcs", true},
+		"an earlier release of sites": {func(m *loneMirror) {
+			m.store(mirroredRepo, "o", "v1")
+			m.pinForSites("v1")
+		}, "abs", false},
+		"only an earlier release": {func(m *loneMirror) {
+			pin(m)
+			m.store(mirroredRepo, "ab", "v2")
+			m.pinForSites("v2")
+		}, "abcs", false},
+		"unreadable pins": {func(m *loneMirror) {
+			m.Pinned = func(string, []string) (bool, error) { return false, oci.ErrUnavailable }
+		}, "abcs", true},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.store(mirroredRepo, "s", oci.ReferrersTag(m.store(mirroredRepo, "ab", "v1"))+".sig")
@@ -227,7 +308,7 @@ func TestLinksOfAnEarlierVersionGoWithTheirPinUnlessASyncMayOwnThem(t *testing.T
 type shortPages struct{ Catalog }
 
 func (c shortPages) Tags(ctx context.Context, repo string, p metadata.Page) (metadata.List[string], error) {
-	p.N = 2
+	p.N = 1
 	return c.Catalog.Tags(ctx, repo, p)
 }
 
@@ -281,6 +362,47 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 				if c.Digest == "" && c.By != metadata.RetentionActor {
 					m.t.Errorf("sites would take %+v for a withdrawal", c)
 				}
+			}
+		})
+	}
+}
+
+func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "running", func(m *loneMirror) {
+		var tags []string
+		for i := range maxListedKept + 1 {
+			tags = append(tags, fmt.Sprint("v", i))
+			m.kept.Store(tags[i], nil)
+		}
+		m.store(mirroredRepo, "a", tags...)
+		m.listed = []string{"latest"}
+		m.onHead = func() { m.t.Error("a kept tag has cost a request") }
+		status := m.runSync(admin.Sync{Tags: []string{"v*"}, Prune: true})
+		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why == "" {
+			m.t.Errorf("%+v", status)
+		}
+	})
+}
+
+func TestATagCountsAsRemovedByTheListOrElseByARequest(t *testing.T) {
+	t.Parallel()
+	signature := oci.ReferrersTag(digest.FromString("image")) + ".sig"
+	for name, row := range map[string]struct {
+		listed                         string
+		listStatus, tagStatus, removed int
+	}{
+		"listed":           {signature, http.StatusOK, http.StatusNotFound, 0},
+		"unlisted":         {"latest", http.StatusOK, http.StatusOK, 1},
+		"no list, present": {"", http.StatusBadRequest, http.StatusOK, 0},
+		"no list, absent":  {"", http.StatusBadRequest, http.StatusNotFound, 1},
+	} {
+		runWithMirror(t, name, func(m *loneMirror) {
+			m.store(mirroredRepo, "s", signature)
+			m.listed = []string{row.listed}
+			m.statuses = map[string]int{"list": row.listStatus, signature: row.tagStatus}
+			if status := m.runSync(admin.Sync{Tags: []string{"v1"}, Prune: true}); status.Removed != row.removed || status.Pruned != 0 {
+				m.t.Errorf("%+v", status)
 			}
 		})
 	}

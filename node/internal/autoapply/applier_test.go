@@ -163,6 +163,7 @@ func TestOrderOfVersions(t *testing.T) {
 		{"a restore with an outdated file", "0=A b 0=B 1=B 0=C 1- r 1+", "ABC", "1 ignored"},
 		{"an outdated file is updated after a restore", "0=A 1=A 0=B 0- r 1=C", "ABC", ""},
 		{"another mesh's history with an outdated file", "0=A 1=A 0=B 0- 1- s=y 0+ 1+", "AB", "1 ignored"},
+		{"a restore repeats a sequence number", "0=A b 0=B 0- r 1=C 0=A", "ABC", "0 ignored"},
 		{"a restore from another mesh", "0=A *=M 0- s=y 0+", "AMA", ""},
 		{"a wrong secret does not lose the history", "0=A 0=B 0- s=y 0=C 0- s=x 0=B 2=A", "ABCB", "2 ignored"},
 	} {
@@ -286,6 +287,20 @@ func TestDeferredSettings(t *testing.T) {
 	settle(t, a)
 	if m.values != "AM" || m.records[deferredField].Value == nil || a.Status().Failure != "" {
 		t.Errorf("with the zones, the mesh had %s: %+v", m.values, a.Status())
+	}
+	if h, err := a.loadHistory(m); err != nil || h.IsPartial || !h.isCurrent(h.versionOf(a.document)) {
+		t.Errorf("the file is not the current version of %+v: %v", h, err)
+	}
+}
+
+func TestOnlyAFullHistoryCanHaveForgottenAnUnchangedFile(t *testing.T) {
+	t.Parallel()
+	for length, isDue := range map[int]bool{maxVersions - 1: true, maxVersions: false} {
+		h := history{Versions: make([]string, length)}
+		last := seenVersion{Version: "unchanged"}
+		if h.shouldApply("unchanged", last) != isDue || !h.shouldApply("changed", last) {
+			t.Errorf("with %d versions, want a changed file to be due, and an unchanged one: %t", length, isDue)
+		}
 	}
 }
 

@@ -340,3 +340,97 @@ func TestWhatCannotGoNowStaysInTheLedger(t *testing.T) {
 		m.expectContent("1 w=2")
 	})
 }
+
+func TestABlockedTagIsSkippedOnlyWhenItsGroupSwitches(t *testing.T) {
+	type row struct {
+		listed, served string
+		isSkipped      bool
+	}
+	runRows(t, map[string]row{
+		"switched":         {"2", "2", true},
+		"staged":           {"2", "1", false},
+		"deleted manually": {"1", "", false},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("a:v=1")
+		p := m.preparePass("a:w=absent a:v=" + r.listed)
+		blocked := newImage("absent").as("a:w").MarkBlocked()
+		for _, e := range p.entries {
+			e.isCopied = e.Tag == "v"
+			e.group.marked = []sitelist.Image{blocked}
+		}
+		_, err := m.catalog.DeleteTag(m.t.Context(), "a", "v")
+		m.must(err)
+		if r.served != "" {
+			m.must(m.catalog.SetTags(m.t.Context(), []metadata.TagTarget{{Repo: "a", Tag: "v", Digest: newImage(r.served).Digest}}))
+		}
+		m.must(p.recordInLedger(m.t.Context(), removal{}, true))
+		if skipped := m.cfg.Ledger.loadOrLast().Tags["a:w"].Skipped; (skipped == blocked.Digest) != r.isSkipped {
+			m.t.Errorf("the ledger has skipped %q", skipped)
+		}
+	})
+}
+
+func TestAnImageExpiresOnlyIfAllMembersHaveReportedTheirPulls(t *testing.T) {
+	type row struct{ unreachable, want string }
+	runRows(t, map[string]row{"all": {"", "w=2"}, "all but one": {"n2", "1 w=2"}}, func(m *testMesh, r row) {
+		m.cfg.CollectPulls = func(context.Context) ([]string, error) { return strings.Fields(r.unreachable), nil }
+		m.applyInTurn("a:v=1; a:w=2 week; a:w=2")
+		m.expectContent(r.want)
+	})
+}
+
+type failingUnlinks struct {
+	Catalog
+	err error
+}
+
+func (c failingUnlinks) UnlinkBlob(context.Context, string, digest.Digest) (bool, error) {
+	return false, c.err
+}
+
+func TestADeletionEndsOnlyWhenItsLinksAreGone(t *testing.T) {
+	type row struct{ unlinkErr, want error }
+	runRows(t, map[string]row{
+		"already gone": {oci.ErrBlobUnknown, nil},
+		"no leader":    {oci.ErrUnavailable, oci.ErrUnavailable},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("a:v=1; a:w=2 week")
+		m.cfg.Catalog = failingUnlinks{m.catalog, r.unlinkErr}
+		err := m.deleteExpired(m.t.Context(), m.now())
+		if dropped := m.cfg.Ledger.loadOrLast().Dropped; !errors.Is(err, r.want) || (len(dropped) == 0) != (err == nil) {
+			m.t.Errorf("got %v, and the ledger has %v", err, dropped)
+		}
+	})
+}
+
+func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
+	type row struct {
+		script, meanwhile    string
+		isDropped, isSkipped bool
+		losses               int
+	}
+	runRows(t, map[string]row{
+		"leaving":      {script: "a:v=1; a:w=2 grace", isDropped: true},
+		"blocked":      {script: "a:v=1; a:v=absent !1", isDropped: true, isSkipped: true},
+		"listed again": {script: "a:v=1; a:w=2 grace", meanwhile: "a:v=1 a:w=2", losses: 1},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+		before, err := m.cfg.Ledger.loadCopy(m.t.Context())
+		m.must(err)
+		if r.meanwhile != "" {
+			m.applyInTurn(r.meanwhile)
+		}
+		m.must(m.endGrace(m.t.Context(), before, parseName("a:v")))
+		m.expectTag("a:v", testImage{})
+		after := m.cfg.Ledger.loadOrLast()
+		image := imageRef{"a", newImage("1").Digest}
+		isDropped := slices.ContainsFunc(after.Dropped, func(d droppedImage) bool { return d.imageRef == image })
+		isSkipped := after.Tags["a:v"] != nil && after.Tags["a:v"].Skipped == image.Digest
+		if isDropped != r.isDropped || isSkipped != r.isSkipped {
+			m.t.Errorf("dropped: %t, skipped: %t", isDropped, isSkipped)
+		}
+		if s := after.Scopes[""]; int(s.Losses) != r.losses || (r.losses > 0 && s.Complete != "") {
+			m.t.Errorf("%d losses, and the complete list is %q", s.Losses, s.Complete)
+		}
+	})
+}

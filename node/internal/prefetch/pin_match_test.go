@@ -160,3 +160,41 @@ func TestAPinForSitesKeepsOnlyTheLinksOfWhatSitesGet(t *testing.T) {
 		}
 	})
 }
+
+func TestAPinCountsOnceForABlobWithSeveralTags(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newPinnedMesh(t)
+		m.setPins([2]admin.Pin{{Repo: "app"}, {Repo: "app", Tag: "v2"}})
+		set, err := m.currentPins()
+		m.must(err)
+		for maxPerBlob, want := range map[int][4]int{1: {1, 1, 1, 0}, 2: {1, 2, 1, 0}} {
+			var counts [4]int
+			m.must(m.forEachCoveringPin(set.own, m.digests, maxPerBlob, func(blob, _ int) { counts[blob]++ }))
+			if counts != want {
+				t.Errorf("with a limit of %d: %v, want %v", maxPerBlob, counts, want)
+			}
+		}
+	})
+}
+
+type unreadableSettings struct{ settings.Store }
+
+func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
+
+func TestOnlyReadablePinsDecideWhatIsPinned(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newPinnedMesh(t)
+		_, err := m.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "other", Value: []byte(`{"zone":"here","repo":"tool"}`)})
+		m.must(err)
+		m.setPins([2]admin.Pin{{Repo: "app"}})
+		if kept := m.findProtected(deletion.Criteria{}); kept != "1110" {
+			t.Errorf("beside a setting that resembles a pin: kept %s", kept)
+		}
+		m.cfg.Settings = unreadableSettings{m.cfg.Settings}
+		if copies, err := m.PinnedCopies(m.digests); err == nil {
+			t.Errorf("without the pins, the copies are %v", copies)
+		}
+	})
+}

@@ -97,3 +97,26 @@ func TestOnlyARunThatHasTriedEverythingProvesItsCopies(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOutcomeLimitsItsFailuresAndExplainsAnEmptyRun(t *testing.T) {
+	t.Parallel()
+	r := &Run{Plan: &Plan{}, Upstream: &upstreams.Upstream{Revision: 7}, copier: idleCopier{}, summarize: error.Error}
+	for tags, why := range []string{"no tag at the upstream matches", ""} {
+		r.UpdateStatus(func(s *admin.SyncStatus) { s.Tags = tags })
+		if o := r.finalOutcome(nil); o.Why != why || o.UpstreamRevision != 7 {
+			t.Errorf("with %d tags: %+v", tags, o)
+		}
+	}
+	r.RecordFailure("app", "skipped", oci.ErrManifestInvalid)
+	for range maxStoredFailures + 1 {
+		r.RecordFailure("app", "failed", oci.ErrDenied)
+	}
+	r.RecordFailure("app", "skipped", oci.ErrManifestInvalid)
+	stored := map[string]int{}
+	for _, f := range r.finalOutcome(nil).Failures {
+		stored[f.Tag]++
+	}
+	if stored["failed"] != maxStoredFailures || stored["skipped"] != 2 {
+		t.Errorf("the outcome has %v", stored)
+	}
+}
