@@ -353,7 +353,7 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			if got := strings.Replace(strings.Join(tags.Items, " "), signature, "signature", 1); got != row.want || status.Pruned != 4-len(tags.Items) {
 				m.t.Errorf("%q stay, want %q: %+v, %v", got, row.want, status, err)
 			}
-			if status.Pruned > 0 && (len(status.Kept) == 0 || status.Kept[0].Tag != "fixed") {
+			if status.Pruned > 0 && (len(status.Kept) == 0 || status.Kept[0].Tag != "fixed" || !strings.Contains(status.Kept[0].Why, string(deletion.Immutable))) {
 				m.t.Errorf("the status explains %+v", status.Kept)
 			}
 			changes, _, err := m.catalog.HistoryAfter(0, 10)

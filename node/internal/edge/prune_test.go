@@ -434,3 +434,24 @@ func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
 		}
 	})
 }
+
+// overtakenDeletions lets a client delete each tag first.
+type overtakenDeletions struct{ Catalog }
+
+func (c overtakenDeletions) DeleteTag(ctx context.Context, repo, tag string) (bool, error) {
+	if _, err := c.Catalog.DeleteTag(ctx, repo, tag); err != nil {
+		return false, err
+	}
+	return c.Catalog.DeleteTag(ctx, repo, tag)
+}
+
+func TestATagThatAClientDeletesFirstStillFreesItsImage(t *testing.T) {
+	scripts := map[string]string{"unlisted": "a:v=1; a:w=2", "in its grace period": "a:v=1; a:w=2 grace"}
+	runRows(t, scripts, func(m *testMesh, script string) {
+		m.cfg.Catalog = overtakenDeletions{m.catalog}
+		m.applyInTurn(script)
+		_, err := m.MakeRoom(m.t.Context(), layerSize)
+		m.must(err)
+		m.expectContent("w=2")
+	})
+}
