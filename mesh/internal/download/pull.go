@@ -98,7 +98,7 @@ type pull struct {
 	updated     chan struct{} // closed and replaced after each update
 }
 
-// layerUse is what a pull knows of a layer beside its plan.LayerState.
+// layerUse records who waits for a layer of a pull.
 type layerUse struct {
 	clients     int       // with an open request for it
 	readers     int       // clients and read-aheads that wait for its bytes

@@ -27,7 +27,7 @@ var (
 	errNoTurn    = errors.New("the source does not begin the layer")
 )
 
-// route is what a plan says about one layer.
+// route is the part of a plan that concerns one layer.
 type route struct {
 	source   string // "" if the layer's zone head chooses it
 	place    int64

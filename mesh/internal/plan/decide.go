@@ -13,7 +13,7 @@ type facts struct {
 	origins []string // for each layer, the holder at which it starts; "" if none is known
 }
 
-// node is what the planner knows of one node's part in an image.
+// node holds the facts about one node's part in an image.
 type node struct {
 	id       string
 	place    int64 // 0 if it only holds layers

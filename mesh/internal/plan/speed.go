@@ -32,7 +32,7 @@ const (
 	minBacklog = 256 << 10
 	// maxBurstRate is how much a single measurement may exceed the rate of a shaped link, in bytes per second.
 	maxBurstRate = 2 << 20
-	// startupBytes is what a link could carry while new connections find their rate. A member may lag for that long.
+	// A new member may lag for the time in which a link carries startupBytes, while its connections find their rate.
 	startupBytes = 1 << 20
 	// stallTolerance is how long a member may lag after it has kept up. On a full link, TCP starves connections for seconds.
 	stallTolerance = 3 * time.Second
@@ -44,7 +44,7 @@ const (
 	frontTrialInterval = 15 * time.Second
 )
 
-// pace is what a node's reports show of its speed.
+// pace holds the times and rates of a node's reports.
 type pace struct {
 	joinedAt     time.Time // zero if another planner gave the node its place
 	reportedAt   time.Time
