@@ -110,13 +110,16 @@ func (r *records) selectSites(selector admin.SiteSelector) (selected []*site) {
 	return selected
 }
 
-// summaryOf returns the stored summary, or the zero value if there is none for the site's machine.
-func (r *records) summaryOf(s *site) observation {
+// findSummary returns the stored summary, or an empty one if there is none for the site's machine. It is immutable.
+func (r *records) findSummary(s *site) *observation {
 	if summary := r.summaries[s.name]; summary != nil && summary.Generation == s.generation() {
-		return *summary
+		return summary
 	}
-	return observation{}
+	return &observation{}
 }
+
+// summaryOf returns a copy of the result of findSummary.
+func (r *records) summaryOf(s *site) observation { return *r.findSummary(s) }
 
 // directory keeps the records in memory. Each read first loads the records that have changed, so a
 // revocation is in force as soon as the replica has applied it.
@@ -161,7 +164,7 @@ func (d *directory) markChanged(keys []string) (hasSites bool) {
 
 // read calls fn with the current records. fn must not block, change them or call the directory.
 func (d *directory) read(fn func(*records)) error {
-	if d.loadedChanges.Load() != d.changes.Load() {
+	if !d.isCurrent() {
 		if err := d.loadChanged(); err != nil {
 			return err
 		}
@@ -172,9 +175,14 @@ func (d *directory) read(fn func(*records)) error {
 	return nil
 }
 
+func (d *directory) isCurrent() bool { return d.loadedChanges.Load() == d.changes.Load() }
+
 func (d *directory) loadChanged() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.isCurrent() { // a reader that was ahead in the queue has loaded them
+		return nil
+	}
 	d.changedMu.Lock()
 	changed := d.changedKeys
 	changes := d.changes.Load()

@@ -90,7 +90,7 @@ type prediction struct {
 }
 
 func (p prediction) predictSite(v *siteView) admin.FollowTime {
-	isReportValid := p.class.IsKnown() && !v.sent.outdates(v.known)
+	isReportValid := p.class.IsKnown() && !v.sent.outdates(&v.known)
 	switch {
 	case !p.class.HasList():
 		return admin.FollowsUnknown

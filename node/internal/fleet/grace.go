@@ -121,7 +121,7 @@ func (w *withdrawals) listInContent(list *content) []string {
 
 // listInReport returns the withdrawals of which a site has not heard. Outside its rights, the site must know the
 // digest, so that it cannot probe for names.
-func (w *withdrawals) listInReport(s *site, report sitelist.Report) (names []string) {
+func (w *withdrawals) listInReport(s *site, report *sitelist.Report) (names []string) {
 	for _, tag := range report.Leaving {
 		for _, name := range w.findNames(tag.Name, tag.Digest) {
 			if !tag.Withdrawn && (s.mayPull(tag.Repo) || w.byName[name].image == tag.Digest) {
@@ -139,16 +139,10 @@ func (s siteRecord) gracePeriod() time.Duration {
 	return *s.Grace
 }
 
-// findKnown returns what the summary and this node know about a site.
-func (c *Centre) findKnown(s *site) (known observation, err error) {
-	err = c.directory.read(func(r *records) { known = r.summaryOf(s).merge(c.localObservation(s)) })
-	return known, err
-}
-
 // buildGrace returns the Grace for a site that gets the list next, and has base, which is nil if it is not known. There is
 // none while older members, which would not show the leaving tags, remain.
 func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, error) {
-	known, err := c.findKnown(s)
+	known, err := c.findLastReport(s)
 	if err != nil || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
 		return nil, err
 	}
@@ -158,7 +152,7 @@ func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, erro
 	if err := w.catchUp(c.cfg.Catalog); err != nil {
 		return nil, err
 	}
-	names := w.listInReport(s, known.Report)
+	names := w.listInReport(s, &known.Report)
 	if base != nil {
 		names = append(names, w.listInContent(base)...)
 	}
@@ -166,7 +160,7 @@ func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, erro
 		names = append(names, w.listInRights(s)...)
 	}
 	grace := &sitelist.Grace{Period: s.gracePeriod(), Withdrawn: sortedSet(names)}
-	w.addDeletedImages(grace, known.Report, base, next)
+	w.addDeletedImages(grace, &known.Report, base, next)
 	return grace, nil
 }
 
@@ -174,10 +168,13 @@ func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, erro
 // withdrawn, their period has changed, or an image was deleted. It does so once for each report,
 // since a site reports after a lost answer.
 func (c *Centre) claimGraceUpdate(s *site, list siteList) bool {
-	known, err := c.findKnown(s)
-	report := known.Report
+	known, err := c.findLastReport(s)
+	if err != nil {
+		return false
+	}
+	report := &known.Report
 	mayHaveNews := report.LeavingCount > 0 || c.withdrawals.countUnconfirmed(report, list.content) > 0
-	if err != nil || !mayHaveNews || report.Grace == nil || report.Reason == sitelist.ReasonHeld {
+	if !mayHaveNews || report.Grace == nil || report.Reason == sitelist.ReasonHeld {
 		return false
 	}
 	grace, _ := c.buildGrace(s, list.content, list.content) // the next poll tries again

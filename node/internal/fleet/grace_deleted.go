@@ -28,7 +28,7 @@ func (w *withdrawals) listDeletedImages(list *content) []withdrawal {
 func compareNumbers(a, b withdrawal) int { return cmp.Compare(a.number, b.number) }
 
 // omitConfirmed returns the end of deleted of which the report's site has not heard.
-func omitConfirmed(deleted []withdrawal, report sitelist.Report) []withdrawal {
+func omitConfirmed(deleted []withdrawal, report *sitelist.Report) []withdrawal {
 	if report.DeletedThrough == nil {
 		return deleted
 	}
@@ -37,7 +37,7 @@ func omitConfirmed(deleted []withdrawal, report sitelist.Report) []withdrawal {
 
 // addDeletedImages fills in Grace.Deleted for a site that goes from the list base, which may be nil, to next. The
 // caller holds mu.
-func (w *withdrawals) addDeletedImages(grace *sitelist.Grace, report sitelist.Report, base, next *content) {
+func (w *withdrawals) addDeletedImages(grace *sitelist.Grace, report *sitelist.Report, base, next *content) {
 	if base != nil && report.DeletedThrough == nil { // it would get them with every list, and ignore them
 		return
 	}
@@ -67,7 +67,7 @@ func (w *withdrawals) addDeletedImages(grace *sitelist.Grace, report sitelist.Re
 }
 
 // countUnconfirmed returns how many deleted images a site with this report and list may keep, as of the last evaluation.
-func (w *withdrawals) countUnconfirmed(report sitelist.Report, list *content) int {
+func (w *withdrawals) countUnconfirmed(report *sitelist.Report, list *content) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(omitConfirmed(w.listDeletedImages(list), report))

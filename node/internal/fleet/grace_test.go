@@ -49,7 +49,7 @@ func TestSitesDeleteOnlyWhatAPersonHasDeletedForGood(t *testing.T) {
 	for range 2 { // the second answers are cached
 		for repo, want := range map[string]string{"app": "[app:v4 app@list app:v1 app@person] [app@person]", "hr": "[hr:v1 hr@secret] [hr@secret]"} {
 			var grace sitelist.Grace
-			w.addDeletedImages(&grace, sitelist.Report{}, nil, newContentOf(repo))
+			w.addDeletedImages(&grace, &sitelist.Report{}, nil, newContentOf(repo))
 			if got := fmt.Sprint(w.listInRights(newSiteWithRight(repo)), grace.Deleted); got != want {
 				t.Errorf("%s: got %s, want %s", repo, got, want)
 			}
@@ -63,7 +63,7 @@ func TestSitesDeleteOnlyWhatAPersonHasDeletedForGood(t *testing.T) {
 		{Name: foreign, Digest: "secret"}:  "[hr:v1 hr@secret]",
 		{Name: foreign, Digest: "guessed"}: "[]",
 	} {
-		if got := fmt.Sprint(w.listInReport(newSiteWithRight("app"), sitelist.Report{Leaving: []sitelist.LeavingTag{tag}})); got != want {
+		if got := fmt.Sprint(w.listInReport(newSiteWithRight("app"), &sitelist.Report{Leaving: []sitelist.LeavingTag{tag}})); got != want {
 			t.Errorf("%+v: got %s, want %s", tag, got, want)
 		}
 	}
@@ -90,7 +90,7 @@ func TestASiteConfirmsOnlyTheDeletionsThatItWasSent(t *testing.T) {
 		"just enough for a bundle": {nil, new(uint64(2)), "1000 1002 app@0003 app@1002"},
 	} {
 		var grace sitelist.Grace
-		w.addDeletedImages(&grace, sitelist.Report{DeletedThrough: row.confirmed}, row.base, next)
+		w.addDeletedImages(&grace, &sitelist.Report{DeletedThrough: row.confirmed}, row.base, next)
 		got := fmt.Sprint(len(grace.Deleted), grace.DeletedThrough)
 		if n := len(grace.Deleted); n > 0 {
 			got += " " + grace.Deleted[0] + " " + grace.Deleted[n-1]

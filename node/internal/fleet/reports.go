@@ -51,12 +51,12 @@ type observation struct {
 }
 
 // reportedList returns the hash of the newest list that the site had at its last report.
-func (o observation) reportedList() string { return cmp.Or(o.Report.Current, o.Report.Complete) }
+func (o *observation) reportedList() string { return cmp.Or(o.Report.Current, o.Report.Complete) }
 
 // merge returns o, updated with the newer information in other. If both reports have the same time, the
 // report in other wins, so other must be the more detailed observation.
 func (o observation) merge(other observation) observation {
-	if at, isFound := o.detectClone(other); isFound && at.After(o.Cloned) {
+	if at, isFound := o.detectClone(&other); isFound && at.After(o.Cloned) {
 		o.Cloned = at
 	}
 	if other.LastContact.After(o.LastContact) {
@@ -65,7 +65,7 @@ func (o observation) merge(other observation) observation {
 	if other.Cloned.After(o.Cloned) {
 		o.Cloned = other.Cloned
 	}
-	if !other.Reported.IsZero() && !other.Reported.Before(o.Reported) {
+	if other.supersedes(&o) {
 		o.Reported = other.Reported
 		o.Report = completeCost(other.Report, o.Report)
 		o.IsItemized = other.IsItemized
@@ -78,17 +78,22 @@ func (o observation) merge(other observation) observation {
 	return o
 }
 
+// supersedes reports whether o has a report that is at least as new as that of other.
+func (o *observation) supersedes(other *observation) bool {
+	return !o.Reported.IsZero() && !o.Reported.Before(other.Reported)
+}
+
 // detectClone reports whether the two reports come from instances of one node that ran at the same time, and
 // returns the time of the later report. One report from each instance suffices, which matters behind a load
 // balancer, where possibly no node sees the instances alternate. Reports far apart in time prove nothing,
 // because the site's clock drifts.
-func (o observation) detectClone(other observation) (at time.Time, isFound bool) {
+func (o *observation) detectClone(other *observation) (at time.Time, isFound bool) {
 	earlier, later := o, other
 	if later.Reported.Before(earlier.Reported) {
 		earlier, later = later, earlier
 	}
-	a := earlier.Report
-	b := later.Report
+	a := &earlier.Report
+	b := &later.Report
 	gap := later.Reported.Sub(earlier.Reported)
 	return later.Reported, a.Instance != b.Instance && a.Node == b.Node && gap < cloneTTL && b.Uptime-gap >= minCloneOverlap
 }
@@ -143,9 +148,13 @@ func (c *Centre) recordPoll(s *site) (end func()) {
 // promptForReport reports whether to end a poll early, after which a site sends a report. That happens once if a
 // list has returned: an older site sees no change since its last report, which has become outdated in between.
 func (c *Centre) promptForReport(s *site, have string) bool {
-	var summary observation
+	var summary *observation
 	var sent sentLists
-	if c.directory.read(func(r *records) { summary, sent = r.summaryOf(s), r.sent[s.name] }) != nil {
+	err := c.directory.read(func(r *records) {
+		summary = r.findSummary(s)
+		sent = r.sent[s.name]
+	})
+	if err != nil {
 		return false
 	}
 	c.contactsMu.Lock()
@@ -154,11 +163,32 @@ func (c *Centre) promptForReport(s *site, have string) bool {
 	if heard == nil || heard.promptedCount == sent.Count {
 		return false
 	}
-	if known := summary.merge(*heard); known.reportedList() != have || !sent.outdates(known) {
+	known := summary
+	if heard.supersedes(summary) {
+		known = heard
+	}
+	if known.reportedList() != have || !sent.outdates(known) {
 		return false
 	}
 	heard.promptedCount = sent.Count
 	return true
+}
+
+// findLastReport returns the summary or this node's observation, whichever has the site's newest report. The caller must
+// not change it. Polls use it in place of merge, whose copies would enlarge the stacks of thousands of waiting goroutines.
+func (c *Centre) findLastReport(s *site) (*observation, error) {
+	var summary *observation
+	if err := c.directory.read(func(r *records) { summary = r.findSummary(s) }); err != nil {
+		return nil, err
+	}
+	c.contactsMu.Lock()
+	defer c.contactsMu.Unlock()
+	heard := c.contacts[s.name]
+	if heard == nil || heard.Generation != s.generation() || !heard.supersedes(summary) {
+		return summary, nil
+	}
+	snapshot := *heard
+	return &snapshot, nil
 }
 
 // localObservation returns what this node has heard from the site's machine.
@@ -205,7 +235,7 @@ func (c *Centre) observeReport(s *site, summary, received observation) {
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances = before.FormerInstances
 	heard.Cloned = before.Cloned
-	_, isClone := before.detectClone(observation{Reported: heard.LastContact, Report: report})
+	_, isClone := before.detectClone(&observation{Reported: heard.LastContact, Report: report})
 	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
 		if isClone || slices.Contains(before.FormerInstances, report.Instance) {
 			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {

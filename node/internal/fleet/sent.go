@@ -64,7 +64,7 @@ func (s sentLists) listSince(hash string, countThen int) []string {
 }
 
 // outdates reports whether another list has left since the one that the last report is about.
-func (s sentLists) outdates(known observation) bool {
+func (s sentLists) outdates(known *observation) bool {
 	return len(s.listSince(known.reportedList(), known.SentCount)) > 1
 }
 
@@ -108,7 +108,7 @@ func (c *Centre) recordSent(ctx context.Context, d dispatch) (err error) {
 	var isRecorded bool
 	err = c.directory.read(func(r *records) {
 		if s := r.sites[d.site]; s != nil && r.sent[d.site].Count-r.summaryOf(s).SentCount >= maxSentLists {
-			d.reported = r.summaryOf(s).reportedList()
+			d.reported = r.findSummary(s).reportedList()
 		}
 		isRecorded = d.applyTo(r.sent[d.site]).Count == r.sent[d.site].Count && r.findRunIndex(d.run) >= max(1, d.index)
 	})

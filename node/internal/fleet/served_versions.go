@@ -96,7 +96,7 @@ func (c *SiteClass) listServedTags() (tags []servedTag) {
 
 // describeAt returns admin.Site.Serves.
 func (s *servedVersions) describeAt(v siteView) string {
-	if s.summary != "" && v.known.IsItemized && v.sent.outdates(v.known) {
+	if s.summary != "" && v.known.IsItemized && v.sent.outdates(&v.known) {
 		return s.summary + " (unconfirmed)"
 	}
 	return s.summary

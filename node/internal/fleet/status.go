@@ -100,7 +100,7 @@ func (v siteView) hasOtherMachine() bool {
 
 // isReportCurrent reports whether the last report is about the current list, and nothing has outdated it.
 func (v siteView) isReportCurrent() bool {
-	return v.list.hash != "" && v.known.reportedList() == v.list.hash && !v.sent.outdates(v.known) && !v.hasOtherMachine()
+	return v.list.hash != "" && v.known.reportedList() == v.list.hash && !v.sent.outdates(&v.known) && !v.hasOtherMachine()
 }
 
 // isUpToDate reports whether the last report proves that the site has applied its current list.
@@ -213,7 +213,7 @@ func (v siteView) describe() admin.Site {
 	if s.Report.Use.Omitted > 0 {
 		s.Why = strings.TrimPrefix(s.Why+"; "+describeOmittedUse(s.Report.Use), "; ")
 	}
-	if n := v.withdrawals.countUnconfirmed(s.Report, v.list.content); n > 0 && v.sent.Count > 0 {
+	if n := v.withdrawals.countUnconfirmed(&s.Report, v.list.content); n > 0 && v.sent.Count > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; deleted images that it may still keep: %d", s.Why, n), "; ")
 	}
 	s.Pause = v.pause()
