@@ -20,7 +20,6 @@ import (
 func (svc *Service) Routes() map[string]func(http.ResponseWriter, *http.Request) error {
 	return map[string]func(http.ResponseWriter, *http.Request) error{
 		"GET /blobs/{digest}":           svc.serveBlob, // also matches HEAD
-		"GET " + samplePath:             svc.serveSample,
 		"POST /blobs/{digest}/line":     svc.serveProgressReport,
 		"POST /blobs/{digest}/plan":     svc.serveReport,
 		"POST /blobs/{digest}/queue":    svc.serveQueueJoin,

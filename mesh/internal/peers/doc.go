@@ -11,6 +11,7 @@
 //	holdings.go        asks a member which blobs it holds, or to confirm its copies
 //	body.go            request bodies with timeouts
 //	copy_body.go       the received body of a copy: its timeout, acknowledgements, and stopping it early
+//	probe.go           sends and reads arbitrary bytes to measure a link
 //	uplink.go          tells a slow receiver from a full uplink
 //	headers.go         the headers that both pushes and downloads use
 //	response.go        ranges, errors and write deadlines for handlers

@@ -1,16 +1,12 @@
 package peers
 
 import (
-	"bytes"
 	"context"
-	"io"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -19,13 +15,9 @@ import (
 // running copies deliver them.
 
 const (
-	// UplinkProbePath is the route of ServeUplinkProbe.
-	UplinkProbePath = "/blobs/probe"
-
-	// A probe has as many bytes as the copies deliver in uplinkProbeCost, within these bounds.
-	uplinkProbeCost                        = 100 * time.Millisecond
-	minUplinkProbeSize, maxUplinkProbeSize = 64 << 10, 4 << 20
-	// spareUplinkFactor is how many times faster than all copies together a probe must be.
+	// uplinkProbeCost sizes a probe: it has as many bytes as the copies deliver in this time.
+	uplinkProbeCost = 100 * time.Millisecond
+	// spareUplinkFactor is the speed that a probe must reach, as a multiple of that of all copies together.
 	spareUplinkFactor = 2
 	// fullUplinkTTL is how long a failed probe is not repeated, unless the copies slow down.
 	fullUplinkTTL = 5 * time.Second
@@ -102,18 +94,9 @@ func (c *Client) connectToAnyPeer(ctx context.Context, except []ring.Node) (node
 // probeUplink reports whether node accepts bytes at spareUplinkFactor times rate, which is in bytes per second. The
 // refusal of an older node counts too, because a needless copy does less harm than a push that waits.
 func (c *Client) probeUplink(ctx context.Context, node string, rate float64) bool {
-	size := min(max(rate*uplinkProbeCost.Seconds(), minUplinkProbeSize), maxUplinkProbeSize)
+	size := min(max(rate*uplinkProbeCost.Seconds(), MinSpeedProbeSize), maxUplinkProbeSize)
 	seconds := min(size/max(rate*spareUplinkFactor, 1), ProbeTimeout.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds*float64(time.Second)))
 	defer cancel()
-	_, _ = peer.Do(ctx, c.client, peer.Request{Node: node, Path: UplinkProbePath, Body: bytes.NewReader(make([]byte, int(size)))})
-	return ctx.Err() == nil
-}
-
-// ServeUplinkProbe discards the body of a probe.
-func ServeUplinkProbe(w http.ResponseWriter, r *http.Request) error {
-	body := NewCopyRequestBody(w, r, ProbeTimeout)
-	defer body.Finish(w)
-	_, err := io.Copy(io.Discard, io.LimitReader(body, maxUplinkProbeSize))
-	return err
+	return c.sendProbe(ctx, node, int(size))
 }
