@@ -11,10 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-const (
-	dockerConfigType    = "application/vnd.docker.container.image.v1+json"
-	cosignSignPredicate = "https://sigstore.dev/cosign/sign/v1"
-)
+const cosignSignPredicate = "https://sigstore.dev/cosign/sign/v1"
 
 // artifactFormat is a kind of artifact as one client writes it.
 type artifactFormat struct {
@@ -106,7 +103,7 @@ func (m *manifest) declaredType() string {
 }
 
 func (m *manifest) hasImageConfig() bool {
-	return m.Config.MediaType == v1.MediaTypeImageConfig || m.Config.MediaType == dockerConfigType
+	return oci.IsImageConfigType(m.Config.MediaType)
 }
 
 // findFormat returns the zero value if m is in none of artifactFormats.

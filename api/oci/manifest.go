@@ -24,6 +24,11 @@ const (
 	TypeDockerList  = "application/vnd.docker.distribution.manifest.list.v2+json"
 )
 
+// IsImageConfigType reports whether mediaType is that of a container image's config, in the format of OCI or Docker.
+func IsImageConfigType(mediaType string) bool {
+	return mediaType == v1.MediaTypeImageConfig || mediaType == "application/vnd.docker.container.image.v1+json"
+}
+
 // These media type prefixes mark layers that a registry must not require; see image-spec 1.0,
 // "Non-Distributable Layers". The second is Docker's older equivalent.
 const (

@@ -163,7 +163,7 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 		return nil
 	}
 	p.repo = read.Repository
-	p.window.IsStack = isImageConfig(image.Blobs[0])
+	p.window.IsStack = oci.IsImageConfigType(image.Blobs[0].MediaType)
 	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
 	p.hasTicket = svc.hasOlderNodes()
 	joined := svc.pulls.add(p)
@@ -171,10 +171,6 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 		p.start(context.Background())
 	}
 	return joined
-}
-
-func isImageConfig(config oci.Descriptor) bool {
-	return config.MediaType == "application/vnd.oci.image.config.v1+json" || config.MediaType == "application/vnd.docker.container.image.v1+json"
 }
 
 // startLoneBlobPull returns a new pull for a client's download that belongs to no image. It returns nil if the blob

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// maxPlannerAttempts is how many planners one report is sent to.
+	// maxPlannerAttempts limits the planners to which one report is sent.
 	maxPlannerAttempts = 2
 	// failedPlannerTTL is how long a pull avoids a planner that has not answered. By then, gossip knows if it is down.
 	failedPlannerTTL = 30 * time.Second
@@ -57,7 +57,7 @@ func (p *pull) sendReports(ctx context.Context) {
 
 // measureInflowLocked updates the inflow. Its first value is reported at once, because most slow links show from the start.
 func (p *pull) measureInflowLocked(now time.Time) {
-	p.inflow = p.meter.measure(&p.svc.inbound, now)
+	p.inflow = p.meter.measureRate(&p.svc.inbound, now)
 	if p.inflow > 0 && !p.wasMeasured && p.plan.IsCrowd {
 		p.wasMeasured = true
 		backoff.Wake(p.reportDue)

@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 )
 
@@ -81,8 +82,8 @@ type inflowSample struct {
 	total int64
 }
 
-// measure takes a sample, and returns a value for plan.Report.Inflow.
-func (m *inflowMeter) measure(in *inboundTransfers, now time.Time) int64 {
+// measureRate takes a sample, and returns a value for plan.Report.Inflow.
+func (m *inflowMeter) measureRate(in *inboundTransfers, now time.Time) int64 {
 	in.mu.Lock()
 	hasStream := len(in.active) > 0
 	in.mu.Unlock()
@@ -103,7 +104,7 @@ func (m *inflowMeter) measure(in *inboundTransfers, now time.Time) int64 {
 	if !isLongEnough(start) {
 		return 0
 	}
-	return max(1, int64(float64(total-start.total)/now.Sub(start.at).Seconds()))
+	return max(plan.StalledInflow, int64(float64(total-start.total)/now.Sub(start.at).Seconds()))
 }
 
 // Transfers returns the transfers that this node is receiving, in no order.

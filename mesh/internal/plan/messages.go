@@ -9,6 +9,9 @@ import (
 // MaxLayers is the most layers of an image with a queue. Their list must fit into one message between peers.
 const MaxLayers = 512
 
+// StalledInflow is the Report.Inflow of a node whose streams bring no bytes.
+const StalledInflow = 1
+
 // Layer is a blob of an image. Messages name it by its index among the image's distinct layers.
 type Layer struct {
 	Digest digest.Digest `json:"digest"`
@@ -40,8 +43,8 @@ type Report struct {
 	Relayed LayerSet `json:"relayed,omitempty"` // the node is downloading these layers for the queue, or expects to
 	Overdue LayerSet `json:"overdue,omitempty"` // the node has waited too long for the first byte of these layers
 	Streams []Stream `json:"streams,omitempty"`
-	Inflow  int64    `json:"inflow,omitempty"` // bytes per second of all the node's downloads, at least 1; 0 if not measured
-	// Wanted is how many layers the client needs, counted from the top. It is 0 until the client is seen to pull the whole image here.
+	Inflow  int64    `json:"inflow,omitempty"` // bytes per second of all the node's downloads, at least StalledInflow; 0 if not measured
+	// Wanted is the number of layers that the client needs, counted from the top. It is 0 until the client is seen to pull the whole image here.
 	Wanted int  `json:"wanted,omitempty"`
 	IsDone bool `json:"done,omitempty"`
 

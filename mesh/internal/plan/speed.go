@@ -15,16 +15,16 @@ const (
 	ReportInterval = 250 * time.Millisecond
 	// maxReportDelay bounds how late a node learns of a new plan.
 	maxReportDelay = 2 * time.Second
-	// bytesPerReport is how many bytes the planner's link should carry for each report. A report has some 600 bytes, so their
+	// bytesPerReport is the traffic of the planner's link that allows for one report. A report has some 600 bytes, so their
 	// share stays near 0.5 %.
 	bytesPerReport = 128 << 10
 
-	// lateReportDelay is how far past its time a report is late.
+	// lateReportDelay is the delay after which a due report counts as late.
 	lateReportDelay = 750 * time.Millisecond
 	// MaxTrialTime bounds a trial.
 	MaxTrialTime = 1500 * time.Millisecond
 
-	// slowFactor is how many times slower than another node a slow node is.
+	// slowFactor is the ratio between the speeds of two nodes from which one counts as slow.
 	slowFactor = 3
 	// MinTrialGain is the factor by which a trial must exceed a node's inflow to prove that the node's link has room.
 	MinTrialGain = 1.5
@@ -192,7 +192,7 @@ func (q *queue) chooseTolerance(n *node, now time.Time) time.Duration {
 	switch {
 	case now.Sub(q.slowFrontAt) < 2*ReportInterval:
 		return 0
-	case n.inflow == 1: // no stream has brought a byte
+	case n.inflow == StalledInflow:
 		return stallTolerance / 3
 	case n.hasKeptUp:
 		return stallTolerance

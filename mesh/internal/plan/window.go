@@ -8,7 +8,7 @@ import (
 const (
 	// windowSize is the most layers that a node is ahead of its client. Docker and containerd request as many at once.
 	windowSize = 3
-	// maxReadyLayers is how many large layers must be running for a later one to wait, if its source could send it at once.
+	// maxReadyLayers is the number of running large layers at which a later one waits, if its source could send it at once.
 	// Other layers need no such limit, because they arrive no sooner than at the predecessor.
 	maxReadyLayers = 2
 	// fullLinkShare is the part of Plan.Fastest below which a node's link has room for one more layer.
