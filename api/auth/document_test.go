@@ -78,7 +78,7 @@ func TestDocumentsThatAreRefused(t *testing.T) {
 		"an unknown field":           {"rule: []", `line 1: "rule": unknown field; the known fields are addUpRules, anonymous, immutable, limits, rules`},
 		"an unknown field, deeper":   {"limits:\n  uploads: 1\n  upload: 2", `line 3: limits."upload": unknown field`},
 		"a field twice":              {"limits: {}\nlimits: {}", "line 2"},
-		"a field in two cases":       {"limits: {}\nLimits: {}", "line 2: limits: appears twice"},
+		"a field in two cases":       {"limits: {}\nLimits: {}", "line 2: limits: appears twice; merge the two"},
 		"a field twice, deeper":      {"limits:\n  uploads: 1\n  uploads: 2", "line 3"},
 		"two documents":              {"{}\n---\n{}", "second YAML document"},
 		"an anchor":                  {"rules: &a []", "anchors and aliases"},

@@ -260,6 +260,13 @@ func TestFolderWithSplitFiles(t *testing.T) {
 	}
 }
 
+func TestFolderWithoutParent(t *testing.T) {
+	parent := filepath.Join(t.TempDir(), "usb")
+	if _, err := CreateFolder(filepath.Join(parent, "b1"), 0); err == nil || !strings.Contains(err.Error(), "mount or create "+parent+" first") {
+		t.Errorf("a folder on a drive that is not mounted: %v", err)
+	}
+}
+
 func TestUnfinishedFolder(t *testing.T) {
 	_, b := sampleBundle(t)
 	path := filepath.Join(t.TempDir(), "b1")

@@ -107,6 +107,8 @@ func CreateFolder(path string, maxFileSize int64) (*FolderWriter, error) {
 	w := &FolderWriter{path: path, maxFileSize: maxFileSize, isNew: err == nil, folders: map[string]bool{path: true}}
 	if w.isNew {
 		w.folders[filepath.Dir(path)] = true
+	} else if errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%w: mount or create %s first", err, filepath.Dir(path))
 	} else if !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	} else if entries, err := os.ReadDir(path); err != nil || len(entries) > 0 {

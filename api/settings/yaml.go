@@ -243,7 +243,7 @@ func (s *Source) decodeMapping(path string, n *yaml.Node, fields map[string]any)
 		case !isKnown:
 			s.addProblem(fieldPath, "unknown field; the known fields are %s%s", strings.Join(listFieldNames(fields), ", "), hint)
 		case seen[name]:
-			s.addProblem(fieldPath, "appears twice")
+			s.addProblem(fieldPath, "appears twice; merge the two into one")
 		case !isBlank(value):
 			s.decodeValue(fieldPath, value, fields[name])
 			s.isDecoded[fieldPath] = true

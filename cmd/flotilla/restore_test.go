@@ -120,6 +120,7 @@ func TestIncrementalBackup(t *testing.T) {
 	from, to := asOperator(t), asOperator(t)
 	dir := filepath.Join(t.TempDir(), "backups")
 	old := from.pushImage("app", "latest", "old", "")
+	from.no("backup --incremental "+filepath.Join(dir, "registry"), "mount or create "+dir+" first")
 	first := strings.Fields(from.ok("backup --incremental "+dir, "received 1 blob "))[1]
 	newer := from.pushImage("app", "latest", "newer", "")
 	from.ok("backup --incremental --keep 2 "+dir, "and 2 blobs", "received 1 blob (5 B)")

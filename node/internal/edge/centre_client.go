@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -195,8 +196,8 @@ func readStatusError(resp *http.Response) error {
 	return failure
 }
 
-// explainConnectError turns a connection error into a message, with a remedy if the certificate is outside
-// its validity period or from an unknown authority. A local clock that is years off fails certificate
+// explainConnectError turns a connection error into a message, with a remedy if the server has no TLS, or a certificate
+// that is outside its validity period or from an unknown authority. A local clock that is years off fails certificate
 // validation before the centre can report the correct time.
 func (c *centreClient) explainConnectError(err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
@@ -206,6 +207,9 @@ func (c *centreClient) explainConnectError(err error) error {
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return errUnknownAuthority
+	}
+	if errors.Is(err, http.ErrSchemeMismatch) || errors.As(err, new(tls.RecordHeaderError)) {
+		return fmt.Errorf("the centre cannot be reached: %w; check the port in its URL, and that the centre has TLS turned on", err)
 	}
 	return fmt.Errorf("the centre cannot be reached: %w", err)
 }

@@ -405,6 +405,20 @@ func TestAClockThatFailsTLSIsNamed(t *testing.T) {
 	})
 }
 
+func TestCentreWithoutTLSIsNamed(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		server := simnet.Of(t).NewServer(http.NotFoundHandler())
+		server.Start()
+		defer server.Close()
+		url := strings.Replace(server.URL, "http:", "https:", 1)
+		c := newCentreClient(network.New(simnet.Of(t)), url, nil, &centreClock{local: time.Now})
+		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "has TLS turned on") {
+			t.Errorf("a poll over HTTPS: %v", err)
+		}
+	})
+}
+
 func TestWindowsFollowSummerTimeAndSpreadTheirStarts(t *testing.T) {
 	limits := sitelist.Settings{Window: "02:30-04:00", TimeZone: "Europe/Berlin"}
 	firstMinutes := map[int]bool{}

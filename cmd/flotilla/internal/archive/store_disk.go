@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"iter"
@@ -118,10 +119,14 @@ func (s *diskStore) delete(_ context.Context, name string) error {
 }
 
 func (s *diskStore) lock(context.Context) (storeLock, error) {
-	err := os.Mkdir(s.root, 0o700) // a missing parent may be an unmounted disk
-	if err == nil {
-		s.unsynced[filepath.Dir(filepath.Clean(s.root))] = true
-	} else if !errors.Is(err, fs.ErrExist) {
+	parent := filepath.Dir(filepath.Clean(s.root))
+	err := os.Mkdir(s.root, 0o700)
+	switch {
+	case err == nil:
+		s.unsynced[parent] = true
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("%w: mount or create %s first", err, parent)
+	case !errors.Is(err, fs.ErrExist):
 		return nil, err
 	}
 	file, err := filelock.Lock(s.pathOf(lockFile))

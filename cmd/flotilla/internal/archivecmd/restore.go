@@ -201,7 +201,7 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 			return err
 		})
 		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
-			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Its mirrored images would give way.\n", name, describeContents(summary), o.DisplayServer())
+			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Any mirrored images there would be replaced.\n", name, describeContents(summary), o.DisplayServer())
 			if backup.Archived.Total > 0 {
 				fmt.Fprintf(out, "That works only once you have thawed %s.\n", cli.Pluralize(backup.Archived.Total, "archived object"))
 			}
