@@ -226,7 +226,10 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 	@deploy/test/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
-.PHONY: bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
+.PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
+
+benchmarks: ## run every command of docs/reference/benchmarks.md with one build (two hours; as root on Debian; BENCHMARKS)
+	@deploy/test/benchmarks.sh $(BENCHMARKS)
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
 	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))

@@ -5,7 +5,8 @@
 # hosts drops packets.
 #
 # LAB_IDLE (600) is for how many seconds nobody uses the mesh while its logs must stay calm. LAB_CC is how
-# TCP controls congestion, such as reno; else as this machine has it.
+# TCP controls congestion, such as reno; else as this machine has it. LAB_ONLY_PULLS=N measures N pulls over each link, and
+# leaves out the burst, the idle time and the crashes.
 
 # Name, ms one way, jitter, kbit/s to the site, from it, ms of queue, MTU, packets lost of 1000, hosts at the site; MiB and
 # layers of the image that is pulled there.
@@ -148,21 +149,9 @@ reaches() {
   [[ $result != near ]] || say "  $1: $2 is near its goal of $4" >&2
 }
 
-# link_measure: one row of the table.
-link_measure() {
-  local i ready alone plain busy share crashes=0 said verdict=''
-  lab_up
-  nodes_up
-  await 60 settled || die "the office does not lead"
-  ready=$(date -u +%FT%T)
-  rm -f "$work/pulls"
-  for i in 1 2 3; do # one after the other, so that both have the same connections to begin with
-    alone=$(deliver "alone$i")
-    await 900 calm || die "copies do not end"
-    plain=$(pull h0 "alone$i" "$(date +%s%N)")
-    echo "$alone $plain" >>"$work/pulls"
-  done
-  read -r alone plain < <(medians <"$work/pulls")
+# disturb_link: the burst, the idle time and the crashes. Sets $share, $said and $recovered for link_measure.
+disturb_link() {
+  local i busy crashes=0
   spawn burst push_burst
   sleep 10
   busy=$(deliver busy)
@@ -175,13 +164,32 @@ link_measure() {
   head -n 20 "$work/complaints" >&2
   for ((i = 0; i < 3; i++)); do crash || crashes=$((crashes + 1)); done
   share=$(awk -v p="$plain" -v b="$busy" 'BEGIN { printf "%.2f", p / b }')
-  alone=$(awk -v p="$plain" -v a="$alone" 'BEGIN { printf "%.2f", a / p }')
-  reaches pull "$alone" '<=' 1.3
   reaches burst "$share" '>=' 0.7
   keeps logs "$said" '==' 0
   keeps lead "$crashes" '==' 0
+  recovered="$((3 - crashes)) of 3"
+}
+
+# link_measure: one row of the table.
+link_measure() {
+  local i ready alone plain share=- said=- recovered=- verdict=''
+  lab_up
+  nodes_up
+  await 60 settled || die "the office does not lead"
+  ready=$(date -u +%FT%T)
+  rm -f "$work/pulls"
+  for ((i = 1; i <= ${LAB_ONLY_PULLS:-3}; i++)); do # one after the other, so that both have the same connections to begin with
+    alone=$(deliver "alone$i")
+    await 900 calm || die "copies do not end"
+    plain=$(pull h0 "alone$i" "$(date +%s%N)")
+    echo "$alone $plain" >>"$work/pulls"
+  done
+  read -r alone plain < <(medians <"$work/pulls")
+  alone=$(awk -v p="$plain" -v a="$alone" 'BEGIN { printf "%.2f", a / p }')
+  reaches pull "$alone" '<=' 1.3
+  [[ -n ${LAB_ONLY_PULLS:-} ]] || disturb_link
   [[ -z $verdict ]] || missed=$((missed + 1))
-  say "| $name | $plain | $alone | $share | $said | $((3 - crashes)) of 3 | ${verdict:+MISSED:}${verdict:-ok} |"
+  say "| $name | $plain | $alone | $share | $said | $recovered | ${verdict:+MISSED:}${verdict:-ok} |"
 }
 
 # links_measure [RUN...]: the links that are named, else all.
