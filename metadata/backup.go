@@ -246,7 +246,7 @@ func (c *Catalog) CheckRestorable() error {
 	case err != nil:
 		return oci.ErrUnavailable.Wrap(err)
 	case held != "":
-		return oci.ErrDenied.Because("the mesh holds repositories, such as %s: a whole backup is restored into a new mesh, where it replaces only images that an upstream can supply again", held)
+		return oci.ErrDenied.Because("the mesh holds repositories, such as %s: a whole backup is restored into a new mesh; name a new one with --server, or select repositories with --repo", held)
 	case c.state.Cluster().ID == "":
 		return oci.ErrUnavailable.Because("this node belongs to no mesh yet")
 	}

@@ -162,7 +162,7 @@ func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string)
 	}
 	if !isPublic && !u.ExpectLogin {
 		p.Warnf(`only accounts that may pull %s get its images; for anybody to get them, the access policy needs anonymous: {pull: ["%[1]s"]}: `+
-			"run flotilla get >mesh.yaml, add that to the file, and run flotilla apply -f mesh.yaml", names)
+			"run flotilla get --all >mesh.yaml, add that to the file, and run flotilla apply -f mesh.yaml", names)
 	}
 	if u.Username != "" || u.Helper != "" || u.ClientCert != "" {
 		who := "who may pull " + names + " here"

@@ -127,6 +127,8 @@ func TestIncrementalBackup(t *testing.T) {
 	to.no("backup --incremental "+dir, "choose another directory")
 	to.no("restore "+dir, "for --snapshot: "+first)
 	to.no("restore "+dir, "checks only that the blobs exist")
+	from.no("restore "+dir, "name a new one with --server")
+	from.no("restore "+dir, "once you have removed the cause of the refusal")
 	to.ok("restore --yes "+dir, "restored the metadata and 2 blobs")
 	to.wantImage("app", "latest", newer, "newer")
 	to.ok("restore --yes --repo app --overwrite-tags --snapshot "+first+" "+dir, "moved")

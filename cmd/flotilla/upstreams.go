@@ -252,7 +252,8 @@ func upstreamListCommand() *cobra.Command {
 		Long: `List the upstreams. Each row shows the node that coordinates the requests, the last
 response, the pulls that remain in the rate limit, and the bytes downloaded today (UTC).
 The command fails (exit code 1) if an upstream that is not offline is unreachable,
-refuses the credentials, or has a stored password that cannot be read.`,
+refuses the credentials, or has a stored password that cannot be read. The command does not
+contact the upstreams: their state is that of the last pull or sync.`,
 	}
 	return reportCommand(c, (*client.Client).Upstreams, printUpstreams, func(list admin.UpstreamList) error {
 		cli.PrintWarnings(c, append(cli.DescribeUnreadablePasswords(list), describeUnexpectedLogins(list)...))

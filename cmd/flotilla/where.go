@@ -40,7 +40,7 @@ login) or with the mesh's secret.
 With --site, the command counts the edge sites that have reported that they serve the
 image, and succeeds if --percent of them do. This needs the right to push to the
 repository. Only administrators and auditors see the names of the sites.`,
-		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch
+		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
 		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {

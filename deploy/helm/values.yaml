@@ -18,7 +18,7 @@ robots: null # [{name: ci, secretFrom: SECRET}]
 policy: null # {rules: [{who: [ci], repositories: ["team/**"], allow: [pull, push]}], anonymous: {pull: ["public/**"]}}
 upstreams: null # [{host: docker.io, credentialsFrom: NAME}]; that secret has the keys "username" and "password"; cacheCopies is 2
 syncs: null # [{repo: docker.io/library/alpine, tags: ["3.*"]}]
-pins: null # [{zone: ship, repo: "team/*", tag: "v2.*"}]
+pins: null # [{zone: lisbon, repo: "team/*", tag: "v2.*"}]
 sitePins: null # [{site: "shop-*", repo: "pos/**", tag: stable, together: true}]
 quotas: null # [{repositories: ["team/**"], bytes: 500GiB}]
 signers: null # [{name: release, keysFrom: SECRET}]; by default in the key "cosign.pub"

@@ -16,8 +16,8 @@ isolate
 
 # Chromium uses node 1, so its pages show a host name. skopeo uses node 2, because that name does not resolve.
 printf 'zone: berlin\npublic-url: http://registry.example\n' >"$work/viewer.yaml"
-printf 'zone: ship\nweight: 0\nvoter: false\n' >"$work/ship.yaml"
-own=([1]=--config="$work/viewer.yaml" [2]=--zone=berlin [3]=--zone=berlin [4]=--zone=lisbon [5]=--config="$work/ship.yaml")
+printf 'zone: office\nweight: 0\nvoter: false\n' >"$work/office.yaml"
+own=([1]=--config="$work/viewer.yaml" [2]=--zone=berlin [3]=--zone=berlin [4]=--zone=lisbon [5]=--config="$work/office.yaml")
 mesh_start --replicas 3
 for i in 4 5; do # mesh_start expects every node to vote, and these two do not
   free_port && public[i]=127.0.0.1:$port
@@ -40,9 +40,9 @@ signers:
 require:
   - {repositories: ["tools/**"], tags: [stable], signedBy: release}
 END
-manage pin add --zone ship --repo 'tools/*'
-manage pin add --zone ship --repo 'pos/*'
-manage pin add --zone ship --repo 'base/**'
+manage pin add --zone office --repo 'tools/*'
+manage pin add --zone office --repo 'pos/*'
+manage pin add --zone office --repo 'base/**'
 
 # push ACCOUNT REFERENCE LAYERS MIB ARCHITECTURE...: pushes a new image.
 push() {

@@ -80,7 +80,7 @@ With --deltas too, changed layers are written as deltas from those blobs.`,
 	f.StringSliceVar(&o.scope.Tags, "tag", nil, "with --repo: export only tags that match this pattern; repeatable (default: all)")
 	f.StringSliceVar(&o.scope.Platforms, "platform", nil, "with --repo or --images: export only this platform, such as linux/arm64; repeatable (default: all)")
 	f.StringArrayVar(&o.have, "have", nil, "inventory or earlier bundle, whose blobs the site has; repeatable")
-	f.BoolVar(&o.hasDeltas, "deltas", false, "with --have: write changed layers as deltas, which sites of earlier versions refuse")
+	f.BoolVar(&o.hasDeltas, "deltas", false, "with --have: write changed layers as deltas")
 	f.StringVar(&o.keyFile, "key-file", "", "sign with this Ed25519 private key in PEM, and not with the mesh's key")
 	f.StringVar(&o.maxFile, "max-file", "", "in a folder: split larger blobs into parts of this size; 0 never splits (default: the limit of FAT32, just below 4GiB)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "list the tags and the size, and write nothing")

@@ -200,6 +200,10 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 			_, err := mesh.Restore(c.Context(), http.NoBody)
 			return err
 		})
+		notConfirmed := cli.ErrNotConfirmed
+		if backup.Refusal != "" {
+			notConfirmed = fmt.Errorf("%w, once you have removed the cause of the refusal", notConfirmed)
+		}
 		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
 			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Any mirrored images there would be replaced.\n", name, describeContents(summary), o.DisplayServer())
 			if backup.Archived.Total > 0 {
@@ -207,7 +211,7 @@ func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backu
 			}
 			_, err := fmt.Fprintln(out, oldSecretAdvice)
 			return err
-		}), cli.ErrNotConfirmed)
+		}), notConfirmed)
 	}
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() && !o.allowIncomplete {
