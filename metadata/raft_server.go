@@ -50,7 +50,7 @@ func (s raftServer) HasPreferredVoter() bool { return s.c.hasBetterLeaderCandida
 
 func (s raftServer) ObserveVoteReply(took time.Duration) { s.c.observeVoteReply(took) }
 
-func (s raftServer) IsSuspended() bool { return s.c.isSuspended() }
+func (s raftServer) IsSuspended() bool { return s.c.isSuspended() || s.c.isAbandoningLead() }
 
 func (s raftServer) IsAbstaining() bool { return s.c.isAbstaining() }
 

@@ -2,9 +2,12 @@ package metadata
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -186,4 +189,23 @@ func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []st
 	return keep(eligible, func(id string) bool {
 		return !r.isOnProbation(id, now) && (slices.Contains(planned, id) || (isSlow && !isOlder(id, state.LevelLifecycle)))
 	})
+}
+
+// handOverOrAbandonLead transfers leadership to one of successors, which are sorted by reach. A transfer needs new connections,
+// while Raft's old ones may still carry heartbeats, as at a node without file descriptors. So if the transfer fails, and only the
+// successor reaches a quorum, this node suspends its transport until its lease ends, and the others elect a leader.
+func (c *Catalog) handOverOrAbandonLead(ctx context.Context, t *reconcileState, successors []string) error {
+	err := c.transferLeadership(ctx, successors)
+	reach := t.ranking.reach
+	if err != nil && reach[c.cfg.ID] == 0 && reach[successors[0]] > 0 {
+		c.log.Warn("this node gives up the lead, because new connections to most voters fail")
+		c.abandonedTerm.Store(t.term)
+	}
+	return err
+}
+
+// isAbandoningLead reports whether this node still leads in the term that it has given up.
+func (c *Catalog) isAbandoningLead() bool {
+	r := c.startedRaft.Load()
+	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == c.abandonedTerm.Load()
 }

@@ -166,6 +166,45 @@ func TestLeadershipGoesToTheVoterThatAllReach(t *testing.T) {
 	})
 }
 
+// refuseNewConnections leaves a node only the Raft streams that it has.
+func (m *testMesh) refuseNewConnections(sick *testNode) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, n := range m.nodes {
+		m.cut[[2]string{n.id, sick.id}] = n != sick
+		m.cut[[2]string{sick.id, n.id}] = n != sick
+	}
+	for c, info := range m.conns {
+		if info.web && m.cut[info.ends] {
+			c.Close()
+		}
+	}
+}
+
+func TestLeaderWithoutNewConnectionsGivesUpTheLead(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.reportsLinks = true
+		for range 3 {
+			m.add("a")
+		}
+		m.settle(3)
+		sick := m.leader()
+		others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == sick })
+		must(t, sick.push("app", "before", 1))
+		m.refuseNewConnections(sick)
+		for _, n := range others {
+			eventually(t, "a push at a healthy node", func() error { return n.push("app", "during", 2) })
+			must(t, n.pull("app", "before", 1))
+		}
+		m.setPartition([]*testNode{sick}, others, false)
+		eventually(t, "a push at the former leader", func() error { return sick.push("app", "after", 3) })
+		m.settle(3)
+		m.wantEqualReplicas(t)
+	})
+}
+
 // TestCutOffVoterDoesNotDisturbTheLeader lets a voter campaign that hears no leader, but reaches all.
 func TestCutOffVoterDoesNotDisturbTheLeader(t *testing.T) {
 	t.Parallel()

@@ -181,7 +181,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		IsSeedSetting:  n.cfg.seedSettingFilter(),
 		HasSeedImages:  isPausedSite,
 		Replaceable:    loadReplaceable,
-		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
+		IsLinkBroken:   n.isLinkBroken,
 		SlowMembers:    n.listSlowMembers,
 
 		Client:        n.dialer.Client(true),

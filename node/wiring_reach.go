@@ -80,6 +80,13 @@ func (n *Node) observeLogWrite(took time.Duration) {
 	n.links.ObserveLogWrite(took)
 }
 
+// isLinkBroken reports whether member from cannot connect to member to. This node knows at once that it has no file
+// descriptors, whereas probes need half a minute.
+func (n *Node) isLinkBroken(from, to string) bool {
+	isOutbound := from == n.id() && to != from
+	return n.links.View().IsBroken(from, to) || (isOutbound && isOutOfDescriptors())
+}
+
 // listSlowMembers returns the IDs of the members that should not lead.
 func (n *Node) listSlowMembers() (ids []string) {
 	for _, o := range n.links.Outliers() {

@@ -14,7 +14,7 @@ import (
 // rpcTimeout is the base timeout of a Raft RPC. Sending data extends it (conns.go).
 const rpcTimeout = 10 * time.Second
 
-var errSuspended = errors.New("this node's disk is stalled")
+var errSuspended = errors.New("this node's disk is stalled, or it is giving up the lead")
 
 // Config configures a Transport. All fields are required.
 type Config struct {
