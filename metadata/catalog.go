@@ -57,10 +57,10 @@ type Catalog struct {
 	standingCheckDue chan struct{} // capacity 1; wakes syncMemberConfigLoop
 	reconcileDue     chan struct{} // capacity 1; wakes reconcileLoop
 
-	abandonedTerm atomic.Uint64                // see handOverOrAbandonLead
-	startedRaft   atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
-	resync        atomic.Pointer[resyncMarker] // non-nil during a resync
-	spentTerm     atomic.Uint64                // this node may have cast a vote up to this term, and forgotten it
+	abandonedAt atomic.Pointer[time.Time]    // when this node last gave up the lead without a successor; nil if never
+	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
+	resync      atomic.Pointer[resyncMarker] // non-nil during a resync
+	spentTerm   atomic.Uint64                // this node may have cast a vote up to this term, and forgotten it
 
 	readOnly       readOnlyState
 	shutDownRaft   func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft

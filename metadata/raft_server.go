@@ -43,7 +43,7 @@ func (s raftServer) PrepareAppend(a *raft.AppendEntriesRequest) { attachPrevEntr
 func (s raftServer) SendBarrier() { s.c.sendBarrierAsync() }
 
 func (s raftServer) MayCampaign(term, index uint64) bool {
-	return s.c.isEligibleLeader(state.Position{Term: term, Index: index})
+	return !s.c.hasJustAbandonedLead() && s.c.isEligibleLeader(state.Position{Term: term, Index: index})
 }
 
 func (s raftServer) HasPreferredVoter() bool { return s.c.hasBetterLeaderCandidate() }

@@ -239,7 +239,7 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	better := t.ranking.chooseSuccessors(staying, newVoterPlan(cluster, staying, voters).rankLiveVoters(staying, voters, isFit), leaderCandidates(cluster, staying, picked, voters, isFit), mustLeave, now)
 	if len(better) > 0 && (mustLeave || now.After(t.keepLeadUntil)) {
 		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
-		return true, c.handOverOrAbandonLead(ctx, t, better)
+		return true, c.handOverOrAbandonLead(ctx, voters, better)
 	}
 	next, ok := t.demotionForEvenCount(voters, now, c.cfg.Timing.Pair)
 	if !ok {

@@ -193,19 +193,30 @@ func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []st
 
 // handOverOrAbandonLead transfers leadership to one of successors, which are sorted by reach. A transfer needs new connections,
 // while Raft's old ones may still carry heartbeats, as at a node without file descriptors. So if the transfer fails, and only the
-// successor reaches a quorum, this node suspends its transport until its lease ends, and the others elect a leader.
-func (c *Catalog) handOverOrAbandonLead(ctx context.Context, t *reconcileState, successors []string) error {
+// successor reaches a quorum that can vote, this node suspends its transport until its lease ends, and the others elect a leader.
+func (c *Catalog) handOverOrAbandonLead(ctx context.Context, voters, successors []string) error {
 	err := c.transferLeadership(ctx, successors)
-	reach := t.ranking.reach
-	if err != nil && reach[c.cfg.ID] == 0 && reach[successors[0]] > 0 {
+	if err == nil || c.cfg.IsLinkBroken == nil {
+		return err
+	}
+	reach := countReachableMembers(c.writableMembers(), voters, c.cfg.IsLinkBroken)
+	if reach[c.cfg.ID] == 0 && reach[successors[0]] > 0 {
 		c.log.Warn("this node gives up the lead, because new connections to most voters fail")
-		c.abandonedTerm.Store(t.term)
+		c.abandonedAt.Store(new(time.Now()))
 	}
 	return err
 }
 
-// isAbandoningLead reports whether this node still leads in the term that it has given up.
+// abandonedRounds is the time for which a node does not campaign after it has given up the lead, in multiples of Timing.Election.
+// It outlasts the head start of a preferred zone. It must end, because the others may be unable to elect a leader.
+const abandonedRounds = 8
+
+func (c *Catalog) hasJustAbandonedLead() bool {
+	at := c.abandonedAt.Load()
+	return at != nil && time.Since(*at) < abandonedRounds*c.cfg.Timing.Election
+}
+
+// isAbandoningLead reports whether this node has given up the lead, and Raft has not yet stepped down.
 func (c *Catalog) isAbandoningLead() bool {
-	r := c.startedRaft.Load()
-	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == c.abandonedTerm.Load()
+	return c.hasJustAbandonedLead() && c.raft.State() == raft.Leader
 }

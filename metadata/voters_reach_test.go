@@ -181,27 +181,64 @@ func (m *testMesh) refuseNewConnections(sick *testNode) {
 	}
 }
 
+// newMeshLedByMainZone has three zones of one node, and reports broken links. Its leader has the head start in elections.
+func newMeshLedByMainZone(t *testing.T) (m *testMesh, leader *testNode, others []*testNode) {
+	m = newMesh(t)
+	m.reportsLinks = true
+	for _, zone := range []string{"a", "b", "c"} {
+		m.add(zone)
+	}
+	m.settle(3)
+	leader = m.leader()
+	must(t, leader.SetMainZone(t.Context(), "ann", leader.zone))
+	must(t, leader.push("app", "before", 1))
+	return m, leader, slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == leader })
+}
+
 func TestLeaderWithoutNewConnectionsGivesUpTheLead(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		m := newMesh(t)
-		m.reportsLinks = true
-		for range 3 {
-			m.add("a")
-		}
-		m.settle(3)
-		sick := m.leader()
-		others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == sick })
-		must(t, sick.push("app", "before", 1))
+	simnet.RunSimulated(t, func(t *testing.T) {
+		m, sick, others := newMeshLedByMainZone(t)
+		term := sick.Status().Term
 		m.refuseNewConnections(sick)
+		eventually(t, "another leader", func() error {
+			if s := sick.Status(); s.State == "leader" && s.Term > term {
+				t.Fatal("the node has won the election that it caused")
+			}
+			if leader := others[0].Status().Leader; leader == "" || leader == sick.id {
+				return fmt.Errorf("the leader is %q", leader)
+			}
+			return nil
+		})
 		for _, n := range others {
-			eventually(t, "a push at a healthy node", func() error { return n.push("app", "during", 2) })
+			must(t, n.push("app", "during", 2))
 			must(t, n.pull("app", "before", 1))
 		}
 		m.setPartition([]*testNode{sick}, others, false)
 		eventually(t, "a push at the former leader", func() error { return sick.push("app", "after", 3) })
 		m.settle(3)
 		m.wantEqualReplicas(t)
+	})
+}
+
+func TestLeaderWithoutNewConnectionsStaysIfNoOtherCanWin(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		m, sick, others := newMeshLedByMainZone(t)
+		defer stallAppends(others[0])()
+		must(t, sick.push("app", "stalling", 2))
+		eventually(t, "the leader to learn of the stalled disk", func() error {
+			if writable := sick.writableMembers(); slices.Contains(writable, others[0].id) {
+				return fmt.Errorf("the writable members are %v", writable)
+			}
+			return nil
+		})
+		m.refuseNewConnections(sick)
+		for began := time.Now(); time.Since(began) < 4*minLeadPeriods*sick.cfg.Timing.Stable; time.Sleep(sick.cfg.Timing.Tick) {
+			if s := sick.Status(); s.State != "leader" {
+				t.Fatalf("the node is a %s after %v", s.State, time.Since(began))
+			}
+		}
 	})
 }
 

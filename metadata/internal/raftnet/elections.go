@@ -37,13 +37,13 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 	return now.Sub(d.firstAttempt) < d.electionTimeout && d.hasPreferredVoter()
 }
 
-var errResyncing = errors.New("this node has not yet fetched the metadata that it discarded")
+var errNotCampaigning = errors.New("this node has not yet fetched the metadata that it discarded, or has just given up the lead")
 
 // RequestVote implements raft.Transport. During a resync, it does not campaign until the log has
 // caught up.
 func (t *Transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if !t.cfg.Server.MayCampaign(args.LastLogTerm, args.LastLogIndex) {
-		return fmt.Errorf("ask for a vote: %w", errResyncing)
+		return fmt.Errorf("ask for a vote: %w", errNotCampaigning)
 	}
 	began := time.Now()
 	err := t.NetworkTransport.RequestVote(id, target, args, resp)
@@ -57,7 +57,7 @@ func (t *Transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 // electionDelay.
 func (t *Transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if !t.cfg.Server.MayCampaign(args.LastLogTerm, args.LastLogIndex) {
-		return fmt.Errorf("ask for a vote: %w", errResyncing)
+		return fmt.Errorf("ask for a vote: %w", errNotCampaigning)
 	}
 	if t.electionDelay.shouldWait(args.Term) {
 		resp.Term = args.Term // answer as if the vote was refused
