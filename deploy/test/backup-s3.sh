@@ -41,11 +41,8 @@ start_seaweedfs() {
   add_server seaweedfs
 }
 
-find_released() { [[ -x $released ]] || build_commit "${releases[-1]}" "$released"; }
-
 case_suite() {
-  find_released
-  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$released CGO_ENABLED=0 \
+  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
     go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla
 }
 
@@ -56,14 +53,10 @@ test_with_seaweedfs() {
 
 case_outage() { test_with_seaweedfs TestBucketOutage; }
 
-case_speed() {
-  need /usr/bin/time time
-  test_with_seaweedfs TestBucketSpeed
-}
+case_speed() { test_with_seaweedfs TestBucketSpeed; }
 
 case_old() {
-  find_released
-  flotilla=$released mesh_start
+  flotilla=$RELEASED mesh_start
   manage backup --incremental s3://backups/old 2>"$work/messages" || die "$(<"$work/messages")"
   [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
   ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
@@ -79,8 +72,8 @@ case_old() {
   ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
   mesh_stop
 
-  flotilla=$released mesh_start
-  flotilla=$released manage restore --yes "$work/new.tar"
+  flotilla=$RELEASED mesh_start
+  flotilla=$RELEASED manage restore --yes "$work/new.tar"
   log_in
   mesh_stop
 }
@@ -108,7 +101,6 @@ measure() {
 
 case_memory() {
   local digest
-  need /usr/bin/time time
   head -c "${BACKUP_MIB:-2048}M" /dev/urandom >"$work/blob"
   digest=$(hash "$work/blob")
   mesh_start
@@ -121,14 +113,20 @@ case_memory() {
   mesh_stop
 }
 
-PATH=$cache/s3/bin:$PATH
-if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
-  command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
-  micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
-  builtin hash -r
-fi
-[[ -n ${FLOTILLA:-} ]] || build_all
-released=${RELEASED:-$work/released}
+install_programs() {
+  PATH=$cache/s3/bin:$PATH
+  if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
+    command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
+    micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
+  fi
+  [[ -n ${FLOTILLA:-} ]] || build_all
+  need /usr/bin/time time
+  go -C "$root" mod download
+  export RELEASED=${RELEASED:-$work/released}
+  [[ -x $RELEASED ]] || build_commit "${releases[-1]}" "$RELEASED"
+}
+
+enter_own_network install_programs "$@"
 nodes=(1)
 
 unset "${!AWS_@}" "${!RCLONE_@}" # the user's own keys and servers

@@ -31,19 +31,18 @@ samples() {
   tar -C "$work/sample" -cf "$work/sample.tar" files
 }
 
-# builder NAME: installs a builder that is not among the clients, and starts what it needs.
-builder() {
-  case $1 in
-    containerd)
-      need ctr containerd
-      printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' >"$work/containerd.toml"
-      spawn containerd containerd --config "$work/containerd.toml" --root "$work/containerd" --state "$work/containerd-state" --address "$work/containerd.sock"
-      await 30 ctr -a "$work/containerd.sock" version
-      ;;
-    java) need javac default-jdk-headless ;;
-    libzstd) need zstd ;;
-    bsdtar) need bsdtar libarchive-tools ;;
-  esac
+# install_builders installs the builders that are not among the clients.
+install_builders() {
+  need ctr containerd
+  need javac default-jdk-headless
+  need zstd
+  need bsdtar libarchive-tools
+}
+
+start_packing_containerd() {
+  printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' >"$work/containerd.toml"
+  spawn containerd containerd --config "$work/containerd.toml" --root "$work/containerd" --state "$work/containerd-state" --address "$work/containerd.sock"
+  await 30 ctr -a "$work/containerd.sock" version
 }
 
 # layer_NAME: has the builder pack the sample, and leaves the layer in $work/layer.

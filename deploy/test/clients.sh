@@ -156,33 +156,36 @@ client_cosign() {
   compare 2 cosign/image v1 "$attached"
 }
 
-# prepare NAME: installs a client and starts what it needs.
-prepare() { install "$1" && { [[ $1 != docker ]] || engine; }; }
+may_skip() { [[ " ${CLIENTS_SKIP:-} " == *" $1 "* ]]; }
 
-((EUID == 0)) || die "run as root: the clients build images and the engine is started here"
+install_programs() {
+  ((EUID == 0)) || die "run as root: the clients build images and the engine is started here"
+  need curl
+  need jq
+  for name in "${clients[@]}"; do install "$name" || may_skip "$name" || die "$name does not install"; done
+  install_builders
+  if [[ -z ${FLOTILLA:-} ]]; then build_all; else go_build "$root" -o bin/ ./deploy/test/packer; fi
+}
+
+enter_own_network install_programs
 isolate
-need curl
-need jq
-if [[ -z ${FLOTILLA:-} ]]; then build_all; else go_build "$root" -o bin/ ./deploy/test/packer; fi
+own_engine || die "the Docker engine does not start"
 mesh_start --replicas 3
 for name in "${clients[@]}"; do
-  if prepare "$name" >"$work/$name.out" 2>&1; then
-    try "$name" "client_$name"
-  elif [[ " ${CLIENTS_SKIP:-} " == *" $name "* ]]; then
+  if may_skip "$name" && ! command -v "$name" >/dev/null; then
     say "skipped $name: does not install here"
   else
-    fail "$name" "does not install, or its engine does not start"
+    try "$name" "client_$name"
   fi
 done
 
 samples
+start_packing_containerd || die "containerd does not start"
 for name in docker podman buildah crane skopeo zstd chunked libzstd level9 containerd java bsdtar; do
-  if [[ " ${CLIENTS_SKIP:-} " == *" $name "* ]]; then
+  if may_skip "$name"; then
     say "skipped layers of $name"
-  elif builder "$name" >"$work/layers of $name.out" 2>&1; then
-    try "layers of $name" packs "$name"
   else
-    fail "layers of $name" "the builder does not install or start"
+    try "layers of $name" packs "$name"
   fi
 done
 mesh_stop

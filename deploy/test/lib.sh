@@ -381,6 +381,21 @@ isolate() {
   printf '[storage]\ndriver = "vfs"\ngraphroot = "%s"\nrunroot = "%s"\n' "$work/images" "$work/run" >"$CONTAINERS_STORAGE_CONF"
 }
 
+# enter_own_network SETUP [ARGUMENT...]: calls the function SETUP, which may download, and then runs the script again with the
+# arguments in a network that has only loopback. It returns only in that second run, which has the variables that SETUP exported.
+enter_own_network() {
+  local flags=(--net)
+  if [[ ${OWN_NETWORK_OF:-} == "$0" ]]; then
+    ip link set lo up
+    return
+  fi
+  need ip iproute2
+  "$1"
+  ((EUID == 0)) || flags+=(--map-root-user)
+  OWN_NETWORK_OF=$0 unshare "${flags[@]}" "$0" "${@:2}"
+  exit
+}
+
 # install CLIENT: installs one that is missing.
 install() {
   case $1 in

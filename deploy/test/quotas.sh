@@ -85,13 +85,17 @@ promotes() {
   oras discover --plain-http --format json "$to:v1" | grep application/spdx+json
 }
 
-((EUID == 0)) || die "run as root: the clients build images and the engine is started here"
+install_programs() {
+  ((EUID == 0)) || die "run as root: the clients build images and the engine is started here"
+  need curl
+  need jq
+  for name in "${clients[@]}" cosign oras; do install "$name" || die "$name does not install"; done
+  [[ -n ${FLOTILLA:-} ]] || build_all
+}
+
+enter_own_network install_programs
 isolate
-need curl
-need jq
-for name in "${clients[@]}" cosign oras; do install "$name" || die "$name does not install"; done
 own_engine || die "the Docker engine does not start"
-[[ -n ${FLOTILLA:-} ]] || build_all
 mesh_start --replicas 3
 for name in "${clients[@]}"; do try "$name" exceeds "$name"; done
 try promotion promotes

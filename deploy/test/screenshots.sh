@@ -8,10 +8,16 @@ source "$(dirname "$0")/lib.sh"
 
 packages=${PACKAGES:-$root/bin/packages}
 [[ -d $packages/image ]] || die "$packages has no image: run \"make packages\""
-for name in chromium pngquant skopeo jq; do need "$name"; done
-[[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
-[[ -n ${FLOTILLA:-} ]] || build_all
-go_build "$root/.tools" -o "$work/webcheck" ./webcheck
+
+install_programs() {
+  for name in chromium pngquant skopeo jq; do need "$name"; done
+  [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
+  [[ -n ${FLOTILLA:-} ]] || build_all
+  export WEBCHECK=$work/webcheck
+  go_build "$root/.tools" -o "$WEBCHECK" ./webcheck
+}
+
+enter_own_network install_programs
 isolate
 
 # Chromium uses node 1, so its pages show a host name. skopeo uses node 2, because that name does not resolve.
@@ -78,7 +84,7 @@ run_cosign attest --type cyclonedx --predicate sbom.json
 FLOTILLA_SERVER=http://ci:${password// /%20}@${public[2]} "$flotilla" tag "$image" stable
 await 120 manage pin status || die "the pins are incomplete"
 
-"$work/webcheck" -out "$work" -login "ann:$password" "http://${public[1]}" / /images/tools/flotilla:stable /activity
+"$WEBCHECK" -out "$work" -login "ann:$password" "http://${public[1]}" / /images/tools/flotilla:stable /activity
 
 # publish PAGE NAME: stores the light desktop picture of a page with a reduced palette.
 publish() { pngquant --force --strip --nofs --output "$root/docs/images/$2.png" 128 "$work/page$1-1280-light.png"; }

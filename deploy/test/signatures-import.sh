@@ -56,9 +56,13 @@ keeps_own_signature() {
 }
 
 isolate
-for name in curl jq; do need "$name"; done
-[[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
-[[ -n ${FLOTILLA:-} ]] || build_all
+install_programs() {
+  for name in curl jq; do need "$name"; done
+  [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
+  [[ -n ${FLOTILLA:-} ]] || build_all
+}
+
+enter_own_network install_programs
 mesh_start --replicas 1
 cd "$work"
 for name in vendor ours; do "${COSIGN:-cosign}" generate-key-pair --output-key-prefix "$name" 2>/dev/null; done

@@ -92,9 +92,13 @@ make_key() {
 }
 
 isolate
-for name in curl jq openssl; do need "$name"; done
-[[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
-[[ -n ${FLOTILLA:-} ]] || build_all
+install_programs() {
+  for name in curl jq openssl; do need "$name"; done
+  [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
+  [[ -n ${FLOTILLA:-} ]] || build_all
+}
+
+enter_own_network install_programs
 mesh_start --replicas 1 # most signatures are then on another node than the one that checks them
 cd "$work"
 for name in release scanner; do "${COSIGN:-cosign}" generate-key-pair --output-key-prefix "$name" 2>/dev/null; done
