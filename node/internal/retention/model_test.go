@@ -79,6 +79,7 @@ type model struct {
 	random       *rand.Rand
 	repos        map[string]*modelRepo
 	rules        []modelRule
+	founded      time.Time
 	rulesChanged time.Time
 	hasWaited    bool // the clocks have shown an hour after rulesChanged
 	isDisturbed  bool // the running pass decided on a state that has changed since
@@ -119,12 +120,20 @@ func (m *model) endOf(repo, tag string) (end time.Time) {
 		end = t.set.Add(r.keepFor)
 	}
 	image := m.repos[repo].manifests[t.digest]
-	if image == nil || image.lastPulled.IsZero() || r.ignore == "pulls" {
+	var used time.Time
+	switch {
+	case image == nil || r.ignore == "pulls":
+		return end
+	case !image.lastPulled.IsZero():
+		used = endOfDay(image.lastPulled)
+	case t.set.Equal(m.founded): // the tag may be older than the records of pulls
+		used = m.founded
+	default:
 		return end
 	}
-	ends := []time.Time{end, endOfDay(image.lastPulled).Add(r.keepFor)}
+	ends := []time.Time{end, used.Add(r.keepFor)}
 	if r.newest > 0 {
-		ends = append(ends, endOfDay(image.lastPulled).Add(7*day))
+		ends = append(ends, used.Add(7*day))
 	}
 	return slices.MaxFunc(ends, time.Time.Compare)
 }
@@ -306,6 +315,7 @@ const unprotectedRepo = "team/plain"
 
 func newModel(t *testing.T, nodes int, seed uint64) *model {
 	m := &model{testMesh: newTestMesh(t, nodes), random: rand.New(rand.NewPCG(seed, 1)), repos: map[string]*modelRepo{}, counts: map[string]int{}}
+	m.founded = m.now()
 	for _, repo := range []string{"team/a", "b", "up.example/c", unprotectedRepo} {
 		m.repos[repo] = &modelRepo{map[string]modelTag{}, map[digest.Digest]*modelManifest{}}
 	}
