@@ -2,7 +2,7 @@
 # Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
 #
 #   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
-#   old      this command with a node of the last release, and each release with the other's backup of accounts
+#   old      this command with nodes of two releases, and each release with the other's backup of accounts
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
 #   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
@@ -56,26 +56,35 @@ case_outage() { test_with_seaweedfs TestBucketOutage; }
 case_speed() { test_with_seaweedfs TestBucketSpeed; }
 
 case_old() {
-  flotilla=$RELEASED mesh_start
-  manage backup --incremental s3://backups/old 2>"$work/messages" || die "$(<"$work/messages")"
+  exchange_backups "$RELEASED_WITH_KEYS" 1
+  exchange_backups "$RELEASED" 0
+}
+
+# exchange_backups PROGRAM WARNINGS: a backup of that program's node must cause so many warnings about token keys.
+exchange_backups() {
+  local bucket=s3://backups/with-$2-warnings
+  flotilla=$1 mesh_start
+  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
   [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
   ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
   add_account
-  manage backup --incremental s3://backups/old 2>&1 | grep 'the backup has the keys of tokens' || die "no warning about an old node's token keys"
+  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ $(grep -c 'the backup has the keys of tokens' "$work/messages") == "$2" ]] || die "want $2 warnings about token keys, got: $(<"$work/messages")"
   mesh_stop
 
-  mesh_start
-  manage restore --yes s3://backups/old
+  FLOTILLA_FEATURE_LEVEL=9 mesh_start # a release refuses backups of a higher level than its own
+  manage restore --yes "$bucket"
   log_in
   manage backup "$work/new.tar" 2>"$work/messages"
   [[ ! -s $work/messages ]] || die "with a new node: $(<"$work/messages")"
   ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
   mesh_stop
 
-  flotilla=$RELEASED mesh_start
-  flotilla=$RELEASED manage restore --yes "$work/new.tar"
+  flotilla=$1 mesh_start
+  flotilla=$1 manage restore --yes "$work/new.tar"
   log_in
   mesh_stop
+  rm "$work/new.tar"
 }
 
 add_account() {
@@ -124,6 +133,8 @@ install_programs() {
   go -C "$root" mod download
   export RELEASED=${RELEASED:-$work/released}
   [[ -x $RELEASED ]] || build_commit "${releases[-1]}" "$RELEASED"
+  export RELEASED_WITH_KEYS=$work/released-with-keys
+  build_commit d33b5de "$RELEASED_WITH_KEYS" # the last release whose backups have the token keys
 }
 
 enter_own_network install_programs "$@"
