@@ -2,7 +2,7 @@
 # Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
 #
 #   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
-#   old      this command with nodes of two releases, and each release with the other's backup of accounts
+#   old      this command with nodes of two releases, and backups of accounts between each of them and this build
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
 #   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
@@ -72,19 +72,25 @@ exchange_backups() {
   [[ $(grep -c 'the backup has the keys of tokens' "$work/messages") == "$2" ]] || die "want $2 warnings about token keys, got: $(<"$work/messages")"
   mesh_stop
 
-  FLOTILLA_FEATURE_LEVEL=9 mesh_start # a release refuses backups of a higher level than its own
-  manage restore --yes "$bucket"
-  log_in
-  manage backup "$work/new.tar" 2>"$work/messages"
-  [[ ! -s $work/messages ]] || die "with a new node: $(<"$work/messages")"
-  ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
-  mesh_stop
+  restore_and_back_up "$bucket"
+  FLOTILLA_FEATURE_LEVEL=9 restore_and_back_up "$bucket" # a release refuses backups of a higher level than its own
 
   flotilla=$1 mesh_start
   flotilla=$1 manage restore --yes "$work/new.tar"
   log_in
   mesh_stop
-  rm "$work/new.tar"
+}
+
+# restore_and_back_up BUCKET: restores it into a mesh of this build, and backs that up to $work/new.tar.
+restore_and_back_up() {
+  rm -f "$work/new.tar"
+  mesh_start
+  manage restore --yes "$1"
+  log_in
+  manage backup "$work/new.tar" 2>"$work/messages"
+  [[ ! -s $work/messages ]] || die "with a new node: $(<"$work/messages")"
+  ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
+  mesh_stop
 }
 
 add_account() {
@@ -131,12 +137,16 @@ install_programs() {
   [[ -n ${FLOTILLA:-} ]] || build_all
   need /usr/bin/time time
   go -C "$root" mod download
+  [[ $cases =~ suite|old ]] || return 0
   export RELEASED=${RELEASED:-$work/released}
   [[ -x $RELEASED ]] || build_commit "${releases[-1]}" "$RELEASED"
+  [[ $cases =~ old ]] || return 0
   export RELEASED_WITH_KEYS=$work/released-with-keys
   build_commit d33b5de "$RELEASED_WITH_KEYS" # the last release whose backups have the token keys
 }
 
+(($# > 0)) || set -- suite old memory outage speed
+cases=$*
 enter_own_network install_programs "$@"
 nodes=(1)
 
@@ -146,6 +156,5 @@ start_rclone
 start_seaweedfs
 export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
 
-(($# > 0)) || set -- suite old memory outage speed
 for name; do "case_$name"; done
 say "backup-s3: passed: $*"

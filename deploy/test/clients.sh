@@ -3,6 +3,7 @@
 # node 2 or 3; every manifest and blob is then fetched from every node and hashed. As root on Debian: what is missing is
 # installed. CLIENTS_SKIP names clients that need not install here; docker, skopeo, crane, oras and helm cannot be skipped.
 # Then builders pack layers, and each must be one that upgrades can make again from its text, see builders.sh.
+# The check has its own network and Docker engine.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"

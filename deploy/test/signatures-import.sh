@@ -55,7 +55,6 @@ keeps_own_signature() {
   say "both signatures verify after a second import" >"$work/summary"
 }
 
-isolate
 install_programs() {
   for name in curl jq; do need "$name"; done
   [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
@@ -63,6 +62,7 @@ install_programs() {
 }
 
 enter_own_network install_programs
+isolate
 mesh_start --replicas 1
 cd "$work"
 for name in vendor ours; do "${COSIGN:-cosign}" generate-key-pair --output-key-prefix "$name" 2>/dev/null; done

@@ -91,7 +91,6 @@ make_key() {
   "${COSIGN:-cosign}" import-key-pair --key "$1.pem" --output-key-prefix "$1" 2>/dev/null
 }
 
-isolate
 install_programs() {
   for name in curl jq openssl; do need "$name"; done
   [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
@@ -99,6 +98,7 @@ install_programs() {
 }
 
 enter_own_network install_programs
+isolate
 mesh_start --replicas 1 # most signatures are then on another node than the one that checks them
 cd "$work"
 for name in release scanner; do "${COSIGN:-cosign}" generate-key-pair --output-key-prefix "$name" 2>/dev/null; done
