@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -32,41 +33,46 @@ const (
 
 // TestScale removes nearly all tags of a large repository while a client pushes to it, and then deletes
 // its images. make retention-scale sets FLOTILLA_RETENTION_TAGS, which also turns on the limits.
-// It needs the wall clock, because a pass takes no simulated time, and no push would fall inside it.
+// The limits need the wall clock, because a pass takes no simulated time, and no push would fall inside it.
 func TestScale(t *testing.T) {
 	tags, _ := strconv.Atoi(os.Getenv("FLOTILLA_RETENTION_TAGS"))
 	hasLimits := tags > 0
+	if hasLimits {
+		t.Setenv("TEST_SOCKETS", "1")
+	}
 	tags = max(tags, 1200)
 	for _, images := range []int{tags, 10} {
 		t.Run(fmt.Sprint(images, " images"), func(t *testing.T) {
-			m := newTestMesh(t, 1)
-			m.fillRepository("app", images, tags)
-			m.setRules(`{repositories: [app], tags: ["pr-*"], newest: 1}`)
-			t.Logf("a pass that deletes nothing: %v of CPU", measureCPU(m.pass))
-			due := 0
-			t.Logf("a preview: %v of CPU", measureCPU(func() { due = m.wantState(admin.RetentionHeld).Due }))
-			m.must(m.confirm(due))
-			m.advance(time.Hour)
+			simnet.Run(t, func(t *testing.T) {
+				m := newTestMesh(t, 1)
+				m.fillRepository("app", images, tags)
+				m.setRules(`{repositories: [app], tags: ["pr-*"], newest: 1}`)
+				t.Logf("a pass that deletes nothing: %v of CPU", measureCPU(m.pass))
+				due := 0
+				t.Logf("a preview: %v of CPU", measureCPU(func() { due = m.wantState(admin.RetentionHeld).Due }))
+				m.must(m.confirm(due))
+				m.advance(time.Hour)
 
-			stopPushing := m.pushMeanwhile("app")
-			cpu := measureCPU(m.pass)
-			pushes, longest, mostEntries := stopPushing()
-			t.Logf("a pass that removes %d tags: %v of CPU; of %d pushes, the longest took %v, and one waited for at most %d entries", due, cpu, pushes, longest, mostEntries)
-			if left := m.wantState(admin.RetentionActive).Due; left != 0 || due != tags-tags/images {
-				t.Errorf("%d tags were due, and %d still are", due, left)
-			}
-			if hasLimits && (cpu > time.Duration(tags)*maxCPUPerTag || mostEntries > maxEntriesPerPush) {
-				t.Errorf("want at most %v of CPU, and %d entries", time.Duration(tags)*maxCPUPerTag, maxEntriesPerPush)
-			}
-			if hasLimits && (pushes == 0 || longest > maxPushTime) {
-				t.Errorf("want pushes during the pass, each within %v", maxPushTime)
-			}
+				stopPushing := m.pushMeanwhile("app")
+				cpu := measureCPU(m.pass)
+				pushes, longest, mostEntries := stopPushing()
+				t.Logf("a pass that removes %d tags: %v of CPU; of %d pushes, the longest took %v, and one waited for at most %d entries", due, cpu, pushes, longest, mostEntries)
+				if left := m.wantState(admin.RetentionActive).Due; left != 0 || due != tags-tags/images {
+					t.Errorf("%d tags were due, and %d still are", due, left)
+				}
+				if hasLimits && (cpu > time.Duration(tags)*maxCPUPerTag || mostEntries > maxEntriesPerPush) {
+					t.Errorf("want at most %v of CPU, and %d entries", time.Duration(tags)*maxCPUPerTag, maxEntriesPerPush)
+				}
+				if hasLimits && (pushes == 0 || longest > maxPushTime) {
+					t.Errorf("want pushes during the pass, each within %v", maxPushTime)
+				}
 
-			cpu = measureCPU(func() { m.deleteRepository("app") })
-			t.Logf("the preview and the deletion of the repository: %v of CPU", cpu)
-			if limit := time.Duration(tags) * 10 * maxCPUPerTag; hasLimits && cpu > limit {
-				t.Errorf("want at most %v", limit)
-			}
+				cpu = measureCPU(func() { m.deleteRepository("app") })
+				t.Logf("the preview and the deletion of the repository: %v of CPU", cpu)
+				if limit := time.Duration(tags) * 10 * maxCPUPerTag; hasLimits && cpu > limit {
+					t.Errorf("want at most %v", limit)
+				}
+			})
 		})
 	}
 }
