@@ -90,6 +90,11 @@ func (r *rebuildReader) isPatient() bool {
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	r.rx.service.waitDepths.set(r.rx.digest, status.waitDepth())
+	stage := StageComputing
+	if status&senderQueued != 0 {
+		stage = StageQueued
+	}
+	r.rx.service.incoming.set(r.rx.digest, Progress{Stage: stage})
 	if r.shouldBypassDisk(status) {
 		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
 	}

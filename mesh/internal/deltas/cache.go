@@ -28,6 +28,7 @@ type deltaCache struct {
 	recipeSlot chan struct{} // semaphore: one recipe check at a time
 	encodeSlot chan struct{} // semaphore: one encoding at a time
 	indexes    sync.Pool     // reuses *delta.Index values, which are large
+	computed   atomic.Int64
 	progress   progressMeter // advances while any encoding does
 
 	mu      sync.Mutex
@@ -47,6 +48,7 @@ type deltaKey struct {
 type cachedDelta struct {
 	deltaKey
 	id            string
+	size          int64 // of the blob
 	spool         *spool
 	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
 	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
@@ -251,4 +253,21 @@ func (c *deltaCache) markDone(m *cachedDelta, failure string, isPartial bool) {
 		delete(c.entries, m.deltaKey)
 	}
 	c.freeIfUseless(m)
+}
+
+// describeWork returns the sender's part of a Workload.
+func (c *deltaCache) describeWork() Workload {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w := Workload{Computed: c.computed.Load()}
+	for _, m := range c.entries {
+		job := Job{m.blob, m.size, Progress{Stage: StageQueued}}
+		if m.hasLeftQueue.Load() {
+			job.Stage = StageComputing
+		}
+		if !m.done {
+			w.Jobs = append(w.Jobs, job)
+		}
+	}
+	return w
 }

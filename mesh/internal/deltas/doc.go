@@ -13,6 +13,7 @@
 //	resume.go          how two nodes agree on the byte at which a delta resumes
 //	file.go            encodes and rebuilds deltas for bundles
 //	estimate.go        tells with the same code what a blob will take on a link
+//	status.go          tells what each delta waits for
 //	stats.go           counts the outcomes
 //
 //	bases.go           the search for bases, in a zone or in an inventory

@@ -136,6 +136,7 @@ func (r *rebuildReader) rebuildNextChunk() error {
 			return err
 		}
 	}
+	r.reportRebuilding()
 	err := r.decodeChunk()
 	if err == nil || err == io.EOF {
 		r.recordProgress()
@@ -170,11 +171,16 @@ func (r *rebuildReader) openDecoder() error {
 	if err := r.acquireSlot(); err != nil {
 		return err
 	}
+	r.reportRebuilding()
 	if err := r.open(r.ctx, r.rx.service, r.format, r.size, r.off, baseObserver{r}); err != nil {
 		return err
 	}
 	r.lastProgressAt = r.computeTime + time.Since(r.computeStart)
 	return nil
+}
+
+func (r *rebuildReader) reportRebuilding() {
+	r.rx.service.incoming.set(r.rx.digest, Progress{StageRebuilding, toPercent(r.verified, r.size)})
 }
 
 // acquireSlot waits for a rebuild slot, unless r has one.
@@ -305,6 +311,7 @@ func (r *rebuildReader) releaseUnlessReading() {
 func (r *rebuildReader) releaseResources() {
 	r.release(&r.rx.service.rebuilds)
 	r.rx.service.waitDepths.set(r.rx.digest, 0)
+	r.rx.service.incoming.remove(r.rx.digest)
 	if r.hasSlot {
 		<-r.rx.service.rebuilds.slots
 		r.hasSlot = false

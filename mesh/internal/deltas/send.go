@@ -108,7 +108,7 @@ func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []
 	if cache.queueLength() > maxQueuedEncodes || cache.closed {
 		return nil, ResultBusy
 	}
-	m := &cachedDelta{deltaKey: p, id: rand.Text(), recipeChecked: make(chan struct{}), users: 1, lastUsed: time.Now()}
+	m := &cachedDelta{deltaKey: p, id: rand.Text(), size: size, recipeChecked: make(chan struct{}), users: 1, lastUsed: time.Now()}
 	m.spool = newSpool(func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
 		if !cache.makeRoom(most) {
 			return nil, noDeltaError{ResultBusy, errors.New("other deltas take all the space")}
@@ -222,6 +222,7 @@ func (s *Service) writeDeltaRecords(ctx context.Context, m *cachedDelta, size in
 		m.checkpoints.add(twin.checkpoints.list()...)
 		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
 	}
+	s.cache.computed.Add(1)
 	gate := &costGate{to: out, ctx: ctx, scratch: s.scratch, blobSize: size, allowsNoExcess: format == deltaFormatTokens}
 	gate.onFrame = func(rebuildable int64) { m.checkpoints.add(deltaCheckpoint{m.spool.length(), rebuildable}) }
 	defer gate.discard()

@@ -84,6 +84,7 @@ type Service struct {
 	buffers sync.Pool // of *[peers.CopyBufferSize]byte
 
 	rebuilds     rebuildPool
+	incoming     incomingDeltas
 	lostDeltas   lostDeltas
 	waitDepths   waitDepths
 	deltaSavings link.TrafficCounters // bytes that deltas kept off the links
