@@ -30,8 +30,10 @@ func allocatedSize(path string) int64 {
 	if strings.HasPrefix(info.Name(), partialPrefix) || strings.HasPrefix(info.Name(), fillPrefix) {
 		size = sizeWithoutHoles(info)
 	}
-	return (size + blockSize - 1) / blockSize * blockSize
+	return roundUpToBlock(size)
 }
+
+func roundUpToBlock(size int64) int64 { return (size + blockSize - 1) / blockSize * blockSize }
 
 // measureInitialUsage sums the sizes of the blobs and temporary files while the Store is being opened. It
 // does nothing without a capacity limit.
@@ -65,7 +67,7 @@ func (s *Store) recountTempFiles() {
 			return // the previous figure is an upper bound
 		}
 		for _, e := range entries {
-			if !strings.HasSuffix(e.Name(), stateFileSuffix) {
+			if !strings.HasSuffix(e.Name(), stateFileSuffix) && e.Name() != derivedDirName {
 				sum += allocatedSize(dir + e.Name())
 			}
 		}

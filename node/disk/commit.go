@@ -39,6 +39,7 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 	s.stats.update(func(s *Stats) { s.FileSyncs++ })
 	if err := s.sys.syncFile(f); err != nil {
 		if isDiskFull(err) { // ENOSPC from delayed allocation; the file is discarded with its lost pages
+			s.clearDerivedIfRefused(err)
 			return asDiskError(err)
 		}
 		return s.markFailed(err)

@@ -30,6 +30,8 @@
 //	fill_side_file.go    the journal of a download, an append-only file beside it
 //	fill_trim.go         drops the end of a partial download that a power cut has lost
 //	scratch.go           unlinked temporary files
+//	derived.go           cached files that can be computed again, such as deltas
+//	derived_cache.go     their index and limits, and how they give way
 //
 //	walk.go              lists the stored blobs
 //	fingerprints.go      finds blobs by their beginning
@@ -61,6 +63,7 @@
 //	uploads/<id>.json                        state of an open, finished or moved upload
 //	fills/part-<algorithm>-<hex>-<size>-*    resumable partial download
 //	fills/part-<algorithm>-<hex>-journal     journal of a download: the received part of a delta
+//	fills/derived/<key>-*                    derived file, followed by its checksum
 //	fills/                                   other temporary files, removed by Open
 //	quarantine/<algorithm>-<hex>             damaged files, no longer served
 //	relocated/<algorithm>-<hex>              blobs whose names under blobs/ are unusable
@@ -110,4 +113,7 @@
 // The Store does not know which blobs are cached copies. It tells an Evictor how
 // much to free: before it refuses a write, when other programs take the space, and
 // to keep the floor and some headroom free.
+//
+// Derived files borrow what is left beyond the floor and the headroom. Their space
+// is reported as free, and they are evicted as soon as anything else needs it.
 package disk

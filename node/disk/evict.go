@@ -265,7 +265,7 @@ func (l *evictionLoop) removeIdleFilesFor(n int64) bool {
 func (l *evictionLoop) maintainFreeSpace(ctx context.Context) {
 	s := l.store
 	isTight := func(r room) bool { return r.bytesBeforeLimit() < r.headroom()/2 || r.inodes < 1 }
-	if r, err := s.measureRoom(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
+	if r, err := s.trimDerivedAndMeasure(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
 		s.evictions.isBelowFloor.Store(false)
 		return
 	}

@@ -166,14 +166,15 @@ func (s *Store) keepOrRemovePartial(f *fill, err error) {
 	}
 }
 
-// removeTempFiles removes the previous process's files from fills/, except partial downloads.
+// removeTempFiles removes the previous process's files from fills/, except partial downloads and derived files.
 func (s *Store) removeTempFiles() error {
 	entries, err := os.ReadDir(s.fillsDir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), partialPrefix) {
+		isDerivedDir := e.IsDir() && e.Name() == derivedDirName
+		if isDerivedDir || strings.HasPrefix(e.Name(), partialPrefix) {
 			continue
 		}
 		if err := os.RemoveAll(s.fillsDir + e.Name()); err != nil {

@@ -255,6 +255,9 @@ func (f *sideFile) createIfMissing() error {
 		return nil
 	}
 	file, err := openFile(f.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	if s.clearDerivedIfRefused(err) {
+		file, err = openFile(f.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	}
 	if s.noteWriteResult(err) != nil {
 		return asDiskError(err)
 	}

@@ -29,10 +29,11 @@ type spaceBudget struct {
 	grant    int64     // bytes that may be claimed before free space is measured again
 	inFlight int64     // bytes that are claimed but may not be in a file yet
 	usage    fileUsage // what counts towards Config.Capacity
+	derived  derivedUsage
 }
 
 // room is one measurement of what is left under each limit. A negative value means that the limit is
-// exceeded by that much.
+// exceeded by that much. The bytes and inodes of derived files count as free.
 type room struct {
 	free          int64 // free bytes of the file system
 	size          int64 // bytes of the file system, or the capacity if that is less
@@ -40,6 +41,7 @@ type room struct {
 	aboveFloor    int64
 	belowCapacity int64
 	inodes        int64 // files that may still be created
+	derived       derivedUsage
 }
 
 // writable returns the bytes that can be written without eviction.
@@ -74,6 +76,8 @@ func (s *Store) measureRoomLocked() (room, error) {
 		return room{}, oci.ErrUnavailable.Wrap(err)
 	}
 	r := room{free: int64(min(free, unlimited)), size: int64(min(total, unlimited)), aboveFloor: unlimited, belowCapacity: unlimited, inodes: unlimited}
+	r.derived = s.budget.derived
+	r.free += r.derived.bytes
 	r.aboveReserve = r.free - s.cfg.Reserve - s.budget.inFlight
 	if s.cfg.MinFree > 0 {
 		r.aboveFloor = r.free - s.cfg.MinFree - s.budget.inFlight
@@ -86,6 +90,7 @@ func (s *Store) measureRoomLocked() (room, error) {
 		free, total := s.sys.diskInodes(s.cfg.Dir)
 		if total > 0 {
 			r.inodes = int64(min(free, unlimited)) - int64(min(max(total/16, minInodeReserve), maxInodeReserve))
+			r.inodes += r.derived.files
 		}
 	}
 	return r, nil
@@ -102,7 +107,7 @@ func (s *Store) detectInodeLimit() bool {
 // claimSpace claims n bytes for w's next write, and has cached blobs evicted if they do not fit or
 // would reach the floor. The caller must call finishWrite after the write.
 func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error {
-	err := s.tryClaimSpace(n, true)
+	err := s.claimEvictingDerived(n, true)
 	if !errors.Is(err, oci.ErrDiskFull) {
 		return err
 	}
@@ -110,7 +115,7 @@ func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error
 	if !w.isScratch {
 		s.requestRoom(ctx, roomRequest{bytes: n})
 	}
-	err = s.tryClaimSpace(n, false)
+	err = s.claimEvictingDerived(n, false)
 	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
 		s.evictions.recordRefusal(w.size + n)
 	}
@@ -137,6 +142,13 @@ func (s *Store) tryClaimSpace(n int64, keepFloor bool) error {
 			grant = min(grant, r.aboveFloor)
 		} else if keepFloor {
 			return oci.ErrDiskFull
+		}
+		if r.derived.bytes > 0 {
+			unborrowed := r.spareBytes() - r.derived.bytes
+			if unborrowed < n {
+				return errDerivedInTheWay
+			}
+			grant = min(grant, unborrowed)
 		}
 		budget.grant = grant
 	}
@@ -205,7 +217,7 @@ func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err
 	}
-	r, err := s.measureRoom()
+	r, err := s.trimDerivedAndMeasure()
 	if err != nil {
 		return err
 	}
@@ -227,15 +239,16 @@ func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 }
 
 // Free returns the free and total bytes of the Store's file system, or of Config.Capacity where that
-// leaves less. The free bytes include the reserve.
+// leaves less. The free bytes include the reserve, and the space of derived files.
 func (s *Store) Free() (free, total uint64, err error) {
+	s.budget.mu.Lock()
+	defer s.budget.mu.Unlock()
 	free, total, err = s.sys.diskSpace(s.cfg.Dir)
 	if err != nil {
 		return 0, 0, fmt.Errorf("ask for free space: %w", err)
 	}
+	free += uint64(s.budget.derived.bytes)
 	if capacity := s.cfg.Capacity; capacity > 0 {
-		s.budget.mu.Lock()
-		defer s.budget.mu.Unlock()
 		return min(free, uint64(max(capacity-s.budget.usage.total(), 0))), min(total, uint64(capacity)), nil
 	}
 	return free, total, nil
@@ -251,7 +264,7 @@ func (s *Store) Room() (int64, error) {
 // and the size of the disk.
 func (s *Store) SpareRoom() (spare, total int64, err error) {
 	r, err := s.measureRoom()
-	return r.bytesBeforeLimit() - r.headroom(), r.size, err
+	return r.spareBytes(), r.size, err
 }
 
 // Fits reports whether a write of n bytes would be accepted now, without eviction.

@@ -26,6 +26,8 @@ type Stats struct {
 	UploadsStarted int64
 	UploadsExpired int64 // includes finished sessions
 	UploadsOpen    int64
+
+	DerivedBytes int64 // disk space that the cache of derived files takes now
 }
 
 // counters guards the Stats of a running Store.
@@ -56,5 +58,7 @@ func (s *Store) Stats() Stats {
 	s.uploads.mu.Lock()
 	st.UploadsOpen = int64(s.uploads.openCount)
 	s.uploads.mu.Unlock()
+	st.DerivedBytes = s.derived.bytes.Load()
+	st.BytesWritten += s.derived.bytesWritten.Load()
 	return st
 }

@@ -173,6 +173,7 @@ type Store struct {
 	fills    fillTable       // running downloads
 
 	fingerprints fingerprintIndex
+	derived      derivedCache
 
 	shardsInUse  sync.RWMutex // a read lock keeps empty shard directories from being removed
 	quarantineMu sync.Mutex   // serializes trimQuarantine
@@ -212,6 +213,8 @@ func Open(cfg Config) (*Store, error) {
 	s.readMarks.byDigest = map[digest.Digest]time.Time{}
 	s.dirs.syncDir, s.dirs.stats = s.sys.syncDir, &s.stats
 	s.fills.byDigest = map[digest.Digest]*fill{}
+	s.derived.dir = s.fillsDir + derivedDirName + sep
+	s.derived.byKey = map[[32]byte]*derivedFile{}
 	if err := s.createLayout(); err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
@@ -219,6 +222,7 @@ func Open(cfg Config) (*Store, error) {
 		return nil, fmt.Errorf("open store: remove what was left of fills: %w", err)
 	}
 	s.loadRelocated()
+	s.loadDerived()
 	s.trimPartials()
 	if err := s.loadUploads(); err != nil {
 		return nil, fmt.Errorf("open store: read uploads: %w", err)
@@ -308,6 +312,7 @@ func (s *Store) Close() error {
 	s.stop()
 	s.running.Wait()
 	s.watchdog.running.Wait()
+	s.derived.saveUseTimes()
 	return nil
 }
 
@@ -487,6 +492,9 @@ func (s *Store) createTemp(prefix string) (*os.File, error) {
 func (s *Store) createFile(path string) (*os.File, error) {
 	defer s.watchdog.track("create a file")() // a frozen file system blocks here, before any sync
 	f, err := s.sys.createFile(path)
+	if s.clearDerivedIfRefused(err) {
+		f, err = s.sys.createFile(path)
+	}
 	if s.noteWriteResult(err) != nil {
 		return nil, asDiskError(err)
 	}

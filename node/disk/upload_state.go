@@ -235,7 +235,14 @@ func (s *Store) Sweep(now time.Time) (expired int) {
 	if isFull {
 		fillsDeadline = now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))
 	}
-	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(name string) bool { return isFull || !strings.HasPrefix(name, partialPrefix) })
+	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(name string) bool {
+		if name == derivedDirName {
+			return false
+		}
+		return isFull || !strings.HasPrefix(name, partialPrefix)
+	})
+	s.derived.expire(now)
+	s.derived.saveUseTimes()
 	s.sweepPartials(now)
 	s.removeStaleFiles(s.uploadsDir, deadline, func(name string) bool {
 		s.uploads.mu.Lock()

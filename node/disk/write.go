@@ -171,6 +171,9 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 	}
 	w.startHash(p)
 	n, err := w.file.WriteAt(p, w.size)
+	if s.clearDerivedIfRefused(err) {
+		n, err = w.file.WriteAt(p, w.size)
+	}
 	if isDiskFull(err) && !w.isScratch { // a quota, or another program was faster than the last measurement
 		s.requestRoom(ctx, roomRequest{bytes: int64(len(p)), wasRefused: true})
 		n, err = w.file.WriteAt(p, w.size)
