@@ -63,6 +63,7 @@ func (i *basicImporter) IsRequired() bool {
 	return isRequired
 }
 
+func (*basicImporter) IsRecall() bool              { return false }
 func (i *basicImporter) IsHurried() bool           { return !i.jobs.AssumesSlowLink(i.digest) }
 func (i *basicImporter) SetAwaited(isAwaited bool) { i.jobs.SetAwaited(i.digest, isAwaited) }
 

@@ -38,6 +38,13 @@ func (dl *download) HasTimeToSpare() bool {
 	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.svc.self.Members.Ring().Owners(dl.digest), dl.svc.self.ID)
 }
 
+// IsUrgent reports whether the download's delta goes before background work, at both ends. That is independent of how
+// small the delta must be: a recall, or a client on a metered link, is urgent and still takes the fewest bytes.
+// Any goroutine may call it, and the answer changes as clients come and go.
+func (dl *download) IsUrgent() bool {
+	return !dl.HasTimeToSpare() || dl.svc.demands.summarize(dl.digest).isRecall()
+}
+
 // minimisesBytes reports whether the download would rather wait than take more bytes.
 func (dl *download) minimisesBytes() bool { return dl.CountsEveryByte() || dl.HasTimeToSpare() }
 

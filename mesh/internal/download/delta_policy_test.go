@@ -65,6 +65,36 @@ func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
 	}
 }
 
+func TestUrgencyIsIndependentOfBytes(t *testing.T) {
+	t.Parallel()
+	addClient := func(isPatient bool) func(*Interest) {
+		return func(i *Interest) {
+			i.NoteClient(isPatient)
+			i.SetAwaited(true)
+		}
+	}
+	for name, row := range map[string]struct {
+		join                                func(*Interest)
+		isMetered, isUrgent, minimisesBytes bool
+	}{
+		"a pin":                      {join: (*Interest).Require, minimisesBytes: true},
+		"a patient mesh":             {join: addClient(true), minimisesBytes: true},
+		"a client":                   {join: addClient(false), isUrgent: true},
+		"a client on a metered link": {join: addClient(false), isMetered: true, isUrgent: true, minimisesBytes: true},
+		"a recall":                   {join: (*Interest).NoteRecall, isUrgent: true, minimisesBytes: true},
+	} {
+		svc := pinningNode(t)
+		dl := svc.newDownload(digest.FromString("a layer"), purpose{kind: forImport})
+		dl.isMetered = row.isMetered
+		var interest Interest
+		svc.AddImporter(dl.digest, &interest)
+		row.join(&interest)
+		if dl.IsUrgent() != row.isUrgent || dl.minimisesBytes() != row.minimisesBytes {
+			t.Errorf("%s: urgent %v, minimises bytes %v", name, dl.IsUrgent(), dl.minimisesBytes())
+		}
+	}
+}
+
 // TestSlowerMidway: where a quick link becomes slower while a layer crosses, the download asks for
 // a delta for the rest.
 func TestSlowerMidway(t *testing.T) {

@@ -13,6 +13,8 @@ type Importer interface {
 	IsRequired() bool
 	// IsHurried reports whether a client waits that would rather take more bytes than wait for the smallest delta.
 	IsHurried() bool
+	// IsRecall reports whether the blob belongs to the replacement of a blocked image.
+	IsRecall() bool
 	// SetAwaited says whether a client waits for the stream from the upstream.
 	SetAwaited(isAwaited bool)
 }
@@ -23,6 +25,7 @@ type Importer interface {
 type Interest struct {
 	isAwaited        atomic.Bool
 	isRequired       atomic.Bool
+	isRecall         atomic.Bool
 	hadPatientClient atomic.Bool
 	hadHurriedClient atomic.Bool
 }
@@ -41,6 +44,12 @@ func (i *Interest) Require() { i.isRequired.Store(true) }
 
 // IsRequired implements Importer.
 func (i *Interest) IsRequired() bool { return i.isRequired.Load() }
+
+// NoteRecall notes that the replacement of a blocked image needs the blob.
+func (i *Interest) NoteRecall() { i.isRecall.Store(true) }
+
+// IsRecall implements Importer.
+func (i *Interest) IsRecall() bool { return i.isRecall.Load() }
 
 // SetAwaited implements Importer.
 func (i *Interest) SetAwaited(isAwaited bool) { i.isAwaited.Store(isAwaited) }
@@ -66,6 +75,11 @@ func (svc *Service) AddImporter(d digest.Digest, one Importer) (remove func()) {
 // isRequired reports whether an import needs the blob even if the cache is too small for it.
 func (s demandSummary) isRequired() bool {
 	return slices.ContainsFunc(s.importers, Importer.IsRequired)
+}
+
+// isRecall reports whether an import needs the blob to replace a blocked image.
+func (s demandSummary) isRecall() bool {
+	return slices.ContainsFunc(s.importers, Importer.IsRecall)
 }
 
 // hasOnlyPatientImporters reports whether the blob is being imported, and for no client that is in a hurry.
