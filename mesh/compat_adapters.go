@@ -23,6 +23,7 @@ type capabilities struct {
 	sparseCopies   bool                   // BlobsConfig.Local is a sparseStore
 	wideBaseSearch bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
 	lister         reconcile.DigestLister // BlobsConfig.Local, or nil
+	derived        deltas.DerivedStore    // BlobsConfig.Local, or nil
 	evictor        evictingStore          // BlobsConfig.Local, or nil
 }
 
@@ -35,6 +36,7 @@ func detectCapabilities(cfg BlobsConfig) capabilities {
 	_, has.wideBaseSearch = cfg.Relatives.(deltas.Index)
 	has.lister, _ = cfg.Local.(reconcile.DigestLister)
 	has.evictor, _ = cfg.Local.(evictingStore)
+	has.derived, _ = cfg.Local.(deltas.DerivedStore)
 	return has
 }
 

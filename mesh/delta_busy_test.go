@@ -141,7 +141,7 @@ func TestBusySender(t *testing.T) {
 		for i := range 18 {
 			blob, base := all[i%5], all[(i%5+i/5+1)%5]
 			resp := c.askDelta(ship, hub, digest.FromBytes(blob), digest.FromBytes(base))
-			_ = resp.Body.Close()
+			defer resp.Body.Close() // a delta without a reader would leave the queue
 			want, status := "made", http.StatusIMUsed
 			if i == 17 {
 				want, status = "busy", http.StatusOK

@@ -30,7 +30,7 @@ func TestBackgroundCopiesAskForSmallestDelta(t *testing.T) {
 		ships[0].hold(t, u.v1)
 		var asksForSmallest atomic.Bool
 		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Header.Get("Flotilla-A-IM") == "flotilla-delta-2" && r.Header.Get("Flotilla-Delta-Wait") != "" {
+			if r.Header.Get("Flotilla-A-IM") == "flotilla-delta-3" && r.Header.Get("Flotilla-Delta-Wait") != "" {
 				asksForSmallest.Store(true)
 			}
 			next.ServeHTTP(w, r)

@@ -439,7 +439,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), queuedKey{}, true)))
 		})
 		for i := range 17 {
-			_ = c.askDelta(ship, hub, digest.FromBytes(all[i%5]), digest.FromBytes(all[(i%5+i/5+1)%5])).Body.Close()
+			defer c.askDelta(ship, hub, digest.FromBytes(all[i%5]), digest.FromBytes(all[(i%5+i/5+1)%5])).Body.Close()
 		}
 		var heard logBuffer
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))

@@ -24,16 +24,16 @@ func digestsOf(blobs [][]byte) (ds []digest.Digest) {
 	return ds
 }
 
-// askDeltaInFormat2 is askDelta for a requester that knows the second format, and has the blob up to
+// askSmallestDelta is askDelta for a requester that knows the newest format, and has the blob up to
 // offset.
-func (c *cluster) askDeltaInFormat2(p, other *peer, d digest.Digest, bases []digest.Digest, offset int) *http.Response {
+func (c *cluster) askSmallestDelta(p, other *peer, d digest.Digest, bases []digest.Digest, offset int) *http.Response {
 	c.t.Helper()
 	r, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+other.id+"/blobs/"+d.String(), nil)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	r.Header.Set("A-IM", "flotilla-delta-1")
-	r.Header.Set("Flotilla-A-IM", "flotilla-delta-2")
+	r.Header.Set("Flotilla-A-IM", "flotilla-delta-3")
 	r.Header.Set("Flotilla-Least", "0")
 	r.Header.Set("Range", "bytes="+strconv.Itoa(offset)+"-")
 	var list string // in one line, as a site sends it; members send a line for each
@@ -245,10 +245,10 @@ func TestOffersShareADelta(t *testing.T) {
 		ds := digestsOf(layers)
 		var bodies [][]byte
 		for _, row := range []struct{ bases, offset int }{{1, 0}, {2, 0}, {3, 0}, {1, 350 << 10}, {2, 350 << 10}} {
-			resp := c.askDeltaInFormat2(ship, hub, ds[0], ds[1:1+row.bases], row.offset)
+			resp := c.askSmallestDelta(ship, hub, ds[0], ds[1:1+row.bases], row.offset)
 			body, err := io.ReadAll(resp.Body)
 			_ = resp.Body.Close()
-			if err != nil || resp.Header.Get("IM") != "flotilla-delta-2" {
+			if err != nil || resp.Header.Get("IM") != "flotilla-delta-3" {
 				t.Fatalf("%s, %v: %v", resp.Status, resp.Header, err)
 			}
 			bodies = append(bodies, body)

@@ -27,6 +27,7 @@ func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekC
 func (b *Blobs) OpenSized(
 	ctx context.Context, d digest.Digest, want int64, open func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error),
 ) (io.ReadSeekCloser, int64, error) {
+	b.deltas.NotePull()
 	return b.downloads.OpenSized(ctx, d, want, open)
 }
 

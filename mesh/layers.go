@@ -38,7 +38,7 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		FindPulledImage: cfg.FindPulledImage,
 		HasOlderNodes:   cfg.HasOlderNodes, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
 		Deltas: deltas.Config{
-			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local},
+			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Derived: b.has.derived,
 			Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
 		},
 	})

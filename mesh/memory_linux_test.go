@@ -89,7 +89,7 @@ func TestMemoryOfDeltas(t *testing.T) {
 
 	// The sender first, for one who keeps nothing.
 	send := func(d digest.Digest, from ...digest.Digest) {
-		resp := c.askDeltaInFormat2(ship, hub, d, from, 0)
+		resp := c.askSmallestDelta(ship, hub, d, from, 0)
 		defer resp.Body.Close()
 		n, err := io.Copy(io.Discard, resp.Body)
 		if err != nil || resp.StatusCode != http.StatusIMUsed || n < 4<<20 {

@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 )
@@ -21,6 +22,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"POST /blobs/holdings":          b.reconciler.ServeHoldings,
 		"GET /blobs/fingerprints":       b.serveFingerprint,
 		"GET /blobs/recent":             b.deltas.ServeRecentLayers,
+		"POST " + deltas.FeedPath:       b.deltas.ServeFeed,
 		"PATCH /blobs/staged/{id}":      b.serveStageStream,
 		"POST /blobs/staged/stop":       b.serveStageStop,
 		"GET " + peers.SpeedProbePath:   b.peers.ServeDownlinkProbe,

@@ -154,7 +154,7 @@ func TestBehindPinnedUpgrade(t *testing.T) {
 		head.push(0, "apps/till", "v2", v2)
 		var isAsked, hasClient atomic.Bool
 		holdUntilClientWaits := func(r *http.Request) {
-			if r.Header.Get("Flotilla-A-IM") != "flotilla-delta-2" || !strings.HasSuffix(r.URL.Path, v2.layer().String()) {
+			if r.Header.Get("Flotilla-A-IM") != "flotilla-delta-3" || !strings.HasSuffix(r.URL.Path, v2.layer().String()) {
 				return
 			}
 			for isAsked.Store(true); !hasClient.Load() && r.Context().Err() == nil; time.Sleep(5 * time.Millisecond) {

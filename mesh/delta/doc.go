@@ -16,6 +16,7 @@
 //	reader.go        applies a delta to a base
 //	sketch.go        compares the beginnings of a target and a base
 //	sample.go        finds the content of a whole target in possible bases
+//	sample_state.go  samples and probes in a form that can be stored
 //	select.go        chooses the bases, and the parts of them, that a delta uses
 //
 // The package does I/O only through the readers and writers that it is given, and starts
@@ -37,6 +38,7 @@
 // The codec Patches replaces the bytewise differences. It reads the base as 32-bit words
 // that may be pointers, and predicts their new values from how their targets have moved.
 // It knows no file format, so it also serves tables of offsets and the times in archives.
+// QuickPatches is a variant of it for large targets.
 //
 // A delta comes from another machine, so it is untrusted. The reader validates every
 // value before it uses it, and never holds more than one frame.

@@ -16,27 +16,57 @@ const (
 	maxScoreDrop = 200
 	// minEqualRun is the number of equal bytes that ends a stretch of differing bytes.
 	minEqualRun = 3
-	// A match from the nearIndex must cover nearMinGain more of the next nearLookAhead bytes than
-	// the current match.
-	nearMinGain   = 12
+	// nearLookAhead is the number of bytes over which a match from the nearIndex is compared.
 	nearLookAhead = 64
 	// A stretch within a match counts as replaced if it has at least minReplacedLen bytes, and less than
 	// 1/replacedEqualDivisor of them equal the base.
 	minReplacedLen       = 32 << 10
 	replacedEqualDivisor = 8
+	// The target counts as rewritten while over 1/rewrittenDivisor of about its last recentSpan bytes are literals.
+	rewrittenDivisor = 4
+	recentSpan       = 256 << 10
 )
+
+// matchRules say how good an approximate match must be.
+type matchRules struct {
+	penalty        int // what a differing byte takes off its score, to which an equal one adds 1
+	nearMinGain    int // how many more bytes a match from the nearIndex must cover than the current one
+	nearMinLookups int // how often the nearIndex is used before it is rebuilt
+}
+
+// chooseRules sets the rules for the bytes that follow.
+func (m *matcher) chooseRules() {
+	switch {
+	case m.codec != QuickPatches:
+		m.rules = matchRules{penalty: 1, nearMinGain: 12}
+	case m.recentLiterals <= recentSpan/rewrittenDivisor:
+		m.rules = matchRules{penalty: 1, nearMinGain: 12, nearMinLookups: 2000}
+	default:
+		// In rewritten code, as from another compiler, weak matches are chance. Their patches take longer than literals, and more bytes.
+		m.rules = matchRules{penalty: 4, nearMinGain: 24, nearMinLookups: 32000}
+	}
+}
+
+// countRecent adds the next n bytes of the target to m.recentLiterals, and chooses the rules again.
+func (m *matcher) countRecent(n, literals int) {
+	m.recentLiterals -= m.recentLiterals * int64(min(n, recentSpan)) / recentSpan
+	m.recentLiterals = min(m.recentLiterals+int64(literals), recentSpan)
+	m.chooseRules()
+}
 
 // matcher finds approximate matches between the base and one frame of the target, as bsdiff does. It
 // follows one alignment at a time, and switches when another fits better.
 type matcher struct {
 	*Index
 	frame
-	near        nearIndex
-	omitsRuns   bool // the codec codes the differences itself
-	target      []byte
-	emitted     int // number of target bytes already added to the frame
-	lastCopyEnd int // end of the last copy in the base
-	equalRun    int // length of the current run of equal bytes, not yet in the frame
+	near           nearIndex
+	codec          Codec
+	rules          matchRules
+	recentLiterals int64 // a moving sum, see recentSpan
+	target         []byte
+	emitted        int // number of target bytes already added to the frame
+	lastCopyEnd    int // end of the last copy in the base
+	equalRun       int // length of the current run of equal bytes, not yet in the frame
 }
 
 // alignment maps the target onto the base: target[i] corresponds to base[i+offset].
@@ -63,10 +93,11 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	m.emitted = 0
 	m.lastCopyEnd = 0
 	m.equalRun = 0
+	m.chooseRules()
 	matched := 0 // end of the last exact match
 	for i := 0; i+seedLen <= len(target); {
 		if n := commonPrefixLen(target[i:], m.alignedBase(i, s)); n >= seedLen {
-			if m.omitsRuns && isReplaced(target[matched:i], m.alignedBase(matched, s)) {
+			if m.codec != Runs && isReplaced(target[matched:i], m.alignedBase(matched, s)) {
 				m.emitEntry(i, s, s)
 			}
 			i += n
@@ -116,18 +147,18 @@ func (m *matcher) findBetterBasePosition(i int, current alignment) (at int, ok b
 	if !current.valid {
 		return 0, false
 	}
-	if at, ok = m.near.findSeed(m.base, m.target, i, i+current.offset); !ok {
+	if at, ok = m.near.findSeed(m.base, m.target, i, i+current.offset, m.rules.nearMinLookups); !ok {
 		return 0, false
 	}
 	ahead := m.target[i:min(i+nearLookAhead, len(m.target))]
-	return at, countEqualBytes(ahead, m.base[at:]) >= countEqualBytes(ahead, m.alignedBase(i, current))+nearMinGain
+	return at, countEqualBytes(ahead, m.base[at:]) >= countEqualBytes(ahead, m.alignedBase(i, current))+m.rules.nearMinGain
 }
 
 // emitEntry ends the current match and appends its entry to the frame, once the alignment next fits better at
 // position i. It extends the current match forward and the next match backward. The bytes between the two
 // become literals.
 func (m *matcher) emitEntry(i int, current, next alignment) {
-	stop := m.emitted + extendForward(m.target[m.emitted:i], m.alignedBase(m.emitted, current))
+	stop := m.emitted + m.extendCurrent(i, current)
 	start := i - m.extendBackward(i, next)
 	if stop > start {
 		stop = start + m.splitOverlap(start, stop, current, next)
@@ -141,13 +172,25 @@ func (m *matcher) emitEntry(i int, current, next alignment) {
 		at := m.emitted + current.offset
 		skip = at - m.lastCopyEnd
 		m.lastCopyEnd = at + stop - m.emitted
-		if !m.omitsRuns {
+		if m.codec == Runs {
 			m.appendDiff(m.target[m.emitted:stop], m.base[at:])
 		}
 	}
 	m.appendEntry(skip, stop-m.emitted, start-stop)
 	m.frame[colLiteral] = append(m.frame[colLiteral], m.target[stop:start]...)
+	m.countRecent(start-m.emitted, start-stop)
 	m.emitted = start
+}
+
+// extendCurrent returns the length of the current match, which ends before i. A very long one is no chance under any rules.
+func (m *matcher) extendCurrent(i int, current alignment) int {
+	target := m.target[m.emitted:i]
+	old := m.alignedBase(m.emitted, current)
+	n := extendForward(target, old, 1)
+	if m.rules.penalty > 1 && n < lookAhead {
+		return extendForward(target[:n], old, m.rules.penalty)
+	}
+	return n
 }
 
 func (m *matcher) appendEntry(skip, copied, literals int) {
@@ -181,8 +224,8 @@ func (m *matcher) appendDiff(target, old []byte) {
 }
 
 // extendForward returns the length of the best approximate match at the start of target and old.
-// Each equal byte scores +1, and each differing byte -1.
-func extendForward(target, old []byte) (n int) {
+// Each equal byte scores +1, and each differing byte -penalty.
+func extendForward(target, old []byte, penalty int) (n int) {
 	best, score := 0, 0
 	for k := 0; k < min(len(target), len(old)); {
 		if same := commonPrefixLen(target[k:], old[k:]); same > 0 {
@@ -193,7 +236,7 @@ func extendForward(target, old []byte) (n int) {
 			}
 			continue
 		}
-		score--
+		score -= penalty
 		k++
 	}
 	return n
@@ -204,7 +247,7 @@ func (m *matcher) extendBackward(i int, s alignment) (n int) {
 	best, score := 0, 0
 	for k := 1; s.valid && i-k >= m.emitted && i-k+s.offset >= 0 && score > best-maxScoreDrop; k++ {
 		if m.target[i-k] != m.base[i-k+s.offset] {
-			score--
+			score -= m.rules.penalty
 		} else if score++; score > best {
 			best, n = score, k
 		}

@@ -19,6 +19,9 @@ const (
 	// Patches predicts them from the base; see patchModel. A frame has no runs, its patches follow its
 	// entries in the arithmetic code, and its checksum is that of its part of the target.
 	Patches
+	// QuickPatches is like Patches, but runs its full model at fewer positions. That about halves its time, for a few
+	// percent more bytes of patches.
+	QuickPatches
 )
 
 // patchCoder codes the patches of whole frames.
@@ -33,10 +36,10 @@ type codecState struct {
 	spare   *patchCoder // keeps the memory of patches for later deltas
 }
 
-// resetForCodec prepares s for a new delta that uses codec. It resets the patch coder for Patches, and
-// disables it for any other codec.
+// resetForCodec prepares s for a new delta that uses codec. It disables the patch coder for Runs, and
+// resets it for any other codec.
 func (s *codecState) resetForCodec(codec Codec) {
-	if codec != Patches {
+	if codec == Runs {
 		s.patches = nil
 		return
 	}
@@ -44,7 +47,7 @@ func (s *codecState) resetForCodec(codec Codec) {
 		s.spare = &patchCoder{}
 	}
 	s.patches = s.spare
-	s.patches.model.reset()
+	s.patches.model.reset(codec)
 	s.patches.produced = 0
 }
 

@@ -3,6 +3,7 @@ package delta
 import (
 	"bytes"
 	"encoding/binary"
+	"math/bits"
 
 	"github.com/flotilla-registry/flotilla/mesh/arith"
 )
@@ -14,6 +15,9 @@ const (
 	// is ten times as fast.
 	quietAfter = 64
 	quietBits  = 18
+	// With QuickPatches these replace quietAfter, for words that may be pointers and for all others.
+	quickQuietAfterPointer = 12
+	quickQuietAfterOther   = 3
 	// maxPointer bounds the 32-bit values that may be addresses or distances in a program.
 	maxPointer = 1 << 27
 )
@@ -37,11 +41,13 @@ const (
 // rebuilt program most differences are pointers to things that have moved. The old bytes show where
 // the pointers are and where they lead, so both the place and the amount of a change are predictable.
 type patchModel struct {
-	flags    flagModel
-	relative shiftTable // by the position in the base that a distance leads to
-	absolute shiftTable // by the old value
-	moves    moveMap
-	quiet    [1 << quietBits]uint8 // by context: positions without a patch since the last one
+	flags       flagModel
+	relative    shiftTable // by the position in the base that a distance leads to
+	absolute    shiftTable // by the old value
+	moves       moveMap
+	quiet       [1 << quietBits]uint8 // by context: positions without a patch since the last one
+	quietLimits [256]uint8            // by the top byte of the old word: see quietAfter
+	quietLevels [256]uint8            // by the value in quiet: the row of quietFlags
 	patchHistory
 
 	coder *arith.Coder
@@ -51,7 +57,7 @@ type patchModel struct {
 // patchHistory is the small state of a patchModel.
 type patchHistory struct {
 	blockFlags   [4 << 8]flagCounter
-	quietFlags   [4][16]flagCounter
+	quietFlags   [9][16]flagCounter
 	lastGuess    [1 << 16]uint8 // by the two preceding bytes: the guess that was last right
 	recentBlocks uint8          // one bit for each recent block: it had patches
 	before       uint64         // the target's bytes before the current position, the nearest lowest
@@ -62,13 +68,31 @@ type patchHistory struct {
 	amounts      [2]int32       // see guessLast and guessEarlier
 }
 
-func (m *patchModel) reset() {
+func (m *patchModel) reset(codec Codec) {
+	for i := range 256 {
+		m.quietLimits[i] = chooseQuietLimit(codec, int32(int8(i))<<24)
+		m.quietLevels[i] = uint8(i >> 6)
+		if codec == QuickPatches {
+			m.quietLevels[i] = uint8(bits.Len(uint(i)))
+		}
+	}
 	m.flags.reset()
 	clear(m.relative[:])
 	clear(m.absolute[:])
 	clear(m.moves[:])
 	clear(m.quiet[:])
 	m.patchHistory = patchHistory{}
+}
+
+// chooseQuietLimit returns the value of quietAfter for words with the top byte of word.
+func chooseQuietLimit(codec Codec, word int32) uint8 {
+	switch {
+	case codec != QuickPatches:
+		return quietAfter
+	case isPointer(word | 1):
+		return quickQuietAfterPointer
+	}
+	return quickQuietAfterOther
 }
 
 // copySpan is one copy of a frame. While decoding, old and target are the same bytes, which are
@@ -148,9 +172,9 @@ func (m *patchModel) codePosition(s *copySpan, i int) int {
 	hasPatch := !m.coder.Reads() && m.shouldStartPatch(s, i, &g)
 	top := uint64(s.old[min(i+3, len(s.old)-1)])
 	quiet := &m.quiet[(m.before&0xffff<<8|top)*0x9E3779B97F4A7C15>>(64-quietBits)]
-	isQuiet := *quiet >= quietAfter && (m.gap > 0 || m.recentKinds&15 != patchByte)
+	isQuiet := *quiet >= m.quietLimits[top] && (m.gap > 0 || m.recentKinds&15 != patchByte)
 	if isQuiet {
-		hasPatch = m.quietFlags[*quiet>>6][min(m.gap>>2, 15)].code(m.coder, hasPatch)
+		hasPatch = m.quietFlags[m.quietLevels[*quiet]][min(m.gap>>2, 15)].code(m.coder, hasPatch)
 	}
 	if !isQuiet || hasPatch {
 		m.predictWordChange(s, i, &g)

@@ -16,14 +16,22 @@ import (
 
 // patcher makes and applies deltas with the codec Patches. It reuses its memory, as a node does.
 type patcher struct {
-	index  delta.Index
-	reader delta.Reader
+	isQuick bool
+	index   delta.Index
+	reader  delta.Reader
+}
+
+func (p *patcher) codec() delta.Codec {
+	if p.isQuick {
+		return delta.QuickPatches
+	}
+	return delta.Patches
 }
 
 func (p *patcher) encode(t testing.TB, base, text []byte) []byte {
 	var out bytes.Buffer
 	p.index.Reset(base)
-	w := p.index.NewWriterWith(&out, delta.Patches)
+	w := p.index.NewWriterWith(&out, p.codec())
 	if _, err := w.Write(text); err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +42,7 @@ func (p *patcher) encode(t testing.TB, base, text []byte) []byte {
 }
 
 func (p *patcher) apply(base, d []byte) ([]byte, error) {
-	p.reader.ResetWith(bytes.NewReader(base), int64(len(base)), bytes.NewReader(d), delta.Patches)
+	p.reader.ResetWith(bytes.NewReader(base), int64(len(base)), bytes.NewReader(d), p.codec())
 	return io.ReadAll(&p.reader)
 }
 
@@ -84,6 +92,25 @@ func TestPatchesPredictPointers(t *testing.T) {
 	columns := patches[:12+binary.BigEndian.Uint32(patches)]
 	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "c2eff9b14144fec8" {
 		t.Errorf("the coded columns have the digest %s", got)
+	}
+}
+
+func TestQuickPatches(t *testing.T) {
+	base, text := program(500, 0), program(500, 32)
+	quick := patcher{isQuick: true}
+	patches := quick.roundTrip(t, base, text)
+	if full := new(patcher).roundTrip(t, base, text); len(patches) > len(full)*105/100 {
+		t.Errorf("%d bytes with QuickPatches, %d with Patches", len(patches), len(full))
+	}
+	// Both nodes run the same model, so a change to it needs a new codec.
+	columns := patches[:12+binary.BigEndian.Uint32(patches)]
+	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "GOLD" {
+		t.Errorf("the coded columns have the digest %s", got)
+	}
+	const newBytes = 300_000
+	after := quick.roundTrip(t, base, slices.Concat(noise(newBytes, 9), text))
+	if len(after) > newBytes+2*len(patches) {
+		t.Errorf("after new content the program takes %d bytes, and alone %d", len(after)-newBytes, len(patches))
 	}
 }
 
@@ -144,7 +171,9 @@ func FuzzPatches(f *testing.F) {
 	f.Add(p.encode(f, base, program(12, 16)))
 	f.Add(program(12, 7))
 	f.Fuzz(func(t *testing.T, input []byte) {
-		_, _ = p.apply(base, input)
-		p.roundTrip(t, base, input)
+		for _, p.isQuick = range []bool{false, true} {
+			_, _ = p.apply(base, input)
+			p.roundTrip(t, base, input)
+		}
 	})
 }

@@ -21,6 +21,10 @@ const (
 	// A base is divided into blocks that are large enough for samplesPerBlock samples.
 	samplesPerBlock = 64
 	minBlockSize    = 64 << 10
+
+	maxCount = 127
+	// minRepeatedSamples is how many samples of a block ListRepeated needs. Fewer are often common phrases.
+	minRepeatedSamples = 4
 )
 
 // Work returns the effort of processing p, in bytes of ordinary data. Pages of zeros, which fill an
@@ -78,7 +82,8 @@ func (r *rollingHash) scan(p []byte, bits int, visit func(hash uint64, at int64)
 type Sample struct {
 	rollingHash
 	bits    int              // one position in 1<<bits is sampled
-	numbers map[uint64]int32 // by hash; the samples are numbered when the first Probe starts
+	numbers map[uint64]int32 // by hash: how often it occurs, and once the first Probe has started, its number
+	counts  []uint8          // by number: how often it occurs, up to maxCount
 	isFound []bool           // by number: some Probe has the sample
 	found   int
 	probes  []*Probe
@@ -100,7 +105,7 @@ func NewSample() *Sample {
 func (s *Sample) Write(p []byte) (int, error) {
 	s.scan(p, s.bits, func(hash uint64, _ int64) {
 		if hash>>(64-s.bits) == 0 { // s.bits may have grown during the scan
-			s.numbers[hash] = 0
+			s.numbers[hash] = min(s.numbers[hash]+1, maxCount)
 		}
 		for len(s.numbers) > maxSamples {
 			s.bits++
@@ -120,19 +125,20 @@ type Probe struct {
 	rollingHash
 	sample     *Sample
 	firstBlock []uint32 // by sample number: 1 + the first block that has it, or 0
+	counts     []uint8  // by sample number, as in Sample
 }
 
 // NewProbe returns a writer for the next base, or for its beginning.
 func (s *Sample) NewProbe() *Probe {
 	if s.probes == nil {
-		n := int32(0)
-		for hash := range s.numbers { // the order does not affect any result
-			s.numbers[hash] = n
-			n++
+		for n, hash := range slices.Sorted(maps.Keys(s.numbers)) { // a ProbeState relies on this order
+			s.counts = append(s.counts, uint8(s.numbers[hash]))
+			s.numbers[hash] = int32(n)
 		}
-		s.isFound = make([]bool, n)
+		s.isFound = make([]bool, len(s.numbers))
 	}
 	p := &Probe{rollingHash: rollingHash{gear: s.gear}, sample: s, firstBlock: make([]uint32, len(s.numbers))}
+	p.counts = make([]uint8, len(s.numbers))
 	s.probes = append(s.probes, p)
 	return p
 }
@@ -142,14 +148,40 @@ func (p *Probe) Write(b []byte) (int, error) {
 	s := p.sample
 	p.scan(b, s.bits, func(hash uint64, at int64) {
 		n, ok := s.numbers[hash]
-		if !ok || p.firstBlock[n] != 0 {
+		if !ok {
 			return
 		}
-		p.firstBlock[n] = uint32(at/s.blockSize()) + 1
-		if !s.isFound[n] {
-			s.isFound[n] = true
-			s.found++
+		p.counts[n] = min(p.counts[n]+1, maxCount)
+		if p.firstBlock[n] == 0 {
+			p.recordMatch(int(n), uint32(at/s.blockSize())+1)
 		}
 	})
 	return len(b), nil
+}
+
+// recordMatch sets p.firstBlock for the sample with the number n.
+func (p *Probe) recordMatch(n int, firstBlock uint32) {
+	p.firstBlock[n] = firstBlock
+	if s := p.sample; !s.isFound[n] {
+		s.isFound[n] = true
+		s.found++
+	}
+}
+
+// ListRepeated returns the parts of a base whose content the target has at least twice as often, in ascending order. probe is
+// as in an Excerpt.
+func (s *Sample) ListRepeated(probe int) (ranges []Range) {
+	p := s.probes[probe]
+	samplesByBlock := map[int64]int{}
+	for n, block := range p.firstBlock {
+		if block != 0 && s.counts[n] >= 2*p.counts[n] {
+			samplesByBlock[int64(block)-1]++
+		}
+	}
+	for _, block := range slices.Sorted(maps.Keys(samplesByBlock)) {
+		if samplesByBlock[block] >= minRepeatedSamples {
+			ranges = append(ranges, Range{block * s.blockSize(), min((block+1)*s.blockSize(), p.size)})
+		}
+	}
+	return ranges
 }

@@ -19,7 +19,8 @@ func (x *Index) NewWriter(w io.Writer) io.WriteCloser { return x.NewWriterWith(w
 func (x *Index) NewWriterWith(w io.Writer, codec Codec) io.WriteCloser {
 	d := &x.writer
 	d.resetForCodec(codec)
-	d.matcher.omitsRuns = codec == Patches
+	d.matcher.codec = codec
+	d.matcher.recentLiterals = 0
 	d.w, d.matcher.Index, d.lastAlignment, d.buf, d.err = w, x, alignment{valid: true}, d.buf[:0], nil
 	if d.columns != nil {
 		d.columns.reset()

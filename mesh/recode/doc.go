@@ -16,6 +16,7 @@
 //	expand_stream.go        inflates one embedded stream as far as it can be reproduced
 //	expand_encoder.go       compresses an embedded stream again
 //	expand_lookahead.go     buffers the input of one nesting level
+//	survey.go               lists the embedded streams quickly, and expands only some of them
 //	collapse.go             turns an expanded stream back into its input
 //	pull_reader.go          reads what a function writes
 //
@@ -79,7 +80,9 @@
 // ExpandAll, the DEFLATE streams within a layer are inflated too: zip entries, gzip
 // files and zlib streams. Each is opened only as far as a known encoder reproduces it,
 // and otherwise stays as it is. Base and target are expanded by the same rules, so an
-// unchanged archive matches its base whatever its encoder.
+// unchanged archive matches its base whatever its encoder. Opening a stream means
+// compressing it, so a caller can compare two layers with Survey first, and open only the
+// streams that differ.
 //
 // The caller must verify the result against the layer's digest. Recognise checks only
 // a sample at the start of a layer. If the receiver's encoder finds other tokens later, the writer

@@ -43,11 +43,13 @@ var embeddedRecipes = [...]Recipe{
 type expandedWriter struct {
 	w       *bufio.Writer
 	matched int // length of the prefix of escapeMarker with which the data so far ends
+	written int64
 	record  []byte
 	err     error
 }
 
 func (e *expandedWriter) write(p []byte) {
+	e.written += int64(len(p))
 	if e.err == nil {
 		_, e.err = e.w.Write(p)
 	}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
+	"hash/crc32"
 	"slices"
 )
 
@@ -30,6 +31,7 @@ type streamHeader struct {
 	size int // bytes from the signature to the stream; at least 1
 	// The encoder's level lies in this range.
 	minLevel, maxLevel int
+	name               uint32 // see Stream.Name
 }
 
 // findSignature returns the first position in buf at which a header may start, or len(buf).
@@ -63,9 +65,11 @@ func parseStreamHeader(in *lookahead) streamHeader {
 	case string(h[:4]) == zipEndSignature:
 		return streamHeader{kind: zipEndRecord, size: 4}
 	case string(h[:4]) == zipEntrySignature && len(h) == zipHeaderSize:
-		size := zipHeaderSize + int(binary.LittleEndian.Uint16(h[26:])) + int(binary.LittleEndian.Uint16(h[28:]))
+		nameEnd := zipHeaderSize + int(binary.LittleEndian.Uint16(h[26:]))
+		size := nameEnd + int(binary.LittleEndian.Uint16(h[28:]))
 		if binary.LittleEndian.Uint16(h[8:]) == zipDeflate && h[6]&zipEncrypted == 0 && len(in.peek(size)) == size {
-			return streamHeader{zipEntryHeader, size, 1, 9}
+			name := crc32.ChecksumIEEE(in.peek(nameEnd)[zipHeaderSize:])
+			return streamHeader{kind: zipEntryHeader, size: size, minLevel: 1, maxLevel: 9, name: name}
 		}
 	case string(h[:3]) == "\x1f\x8b\x08" && h[3] < flagComment<<1:
 		if raw, err := readGzipHeader(bufio.NewReaderSize(bytes.NewReader(in.peek(maxGzipHeaderSize)), 16), maxRecordSize); err == nil {
@@ -74,7 +78,7 @@ func parseStreamHeader(in *lookahead) streamHeader {
 	case h[0] == 0x78 && h[1]&0x20 == 0 && binary.BigEndian.Uint16(h)%31 == 0:
 		// zlib (RFC 1950), as in the debug sections of programs, squashfs and Java's module images.
 		levels := [4][2]int{{1, 1}, {2, 5}, {6, 6}, {7, 9}}[h[1]>>6]
-		return streamHeader{zlibHeader, 2, levels[0], levels[1]}
+		return streamHeader{kind: zlibHeader, size: 2, minLevel: levels[0], maxLevel: levels[1]}
 	}
 	return streamHeader{size: 1}
 }
@@ -84,11 +88,11 @@ func parseStreamHeader(in *lookahead) streamHeader {
 func gzipStreamHeader(raw []byte) streamHeader {
 	switch raw[8] {
 	case 2:
-		return streamHeader{gzipHeader, len(raw), 9, 9}
+		return streamHeader{kind: gzipHeader, size: len(raw), minLevel: 9, maxLevel: 9}
 	case 4:
-		return streamHeader{gzipHeader, len(raw), 1, 1}
+		return streamHeader{kind: gzipHeader, size: len(raw), minLevel: 1, maxLevel: 1}
 	}
-	return streamHeader{gzipHeader, len(raw), 5, 9}
+	return streamHeader{kind: gzipHeader, size: len(raw), minLevel: 5, maxLevel: 9}
 }
 
 // appendRecipes appends to order the indexes of the embeddedRecipes whose level h allows, most likely first.

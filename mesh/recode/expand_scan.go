@@ -35,13 +35,21 @@ type StreamObserver interface {
 
 // expander writes the expanded form of a stream. See expand_format.go.
 type expander struct {
+	expansionScope
+	observer StreamObserver // may be nil
+	out      expandedWriter
+	levels   [maxDepth]nestingLevel
+	encoders encoderPool
+	inflated int64 // bytes of inflated data so far, at all depths
+	wasted   int64 // see maxWasteRatio
+}
+
+// expansionScope says which embedded streams an expander opens.
+type expansionScope struct {
 	expansion Expansion
-	observer  StreamObserver // may be nil
-	out       expandedWriter
-	levels    [maxDepth]nestingLevel
-	encoders  encoderPool
-	inflated  int64 // bytes of inflated data so far, at all depths
-	wasted    int64 // see maxWasteRatio
+	hasSpans  bool
+	spans     []Span  // with hasSpans, the remaining parts of the input in which headers count
+	survey    *survey // if not nil, streams are inflated without being reproduced
 }
 
 // nestingLevel holds the state for the input itself, or for the inflated data of an open stream.
@@ -70,15 +78,18 @@ func newExpander() *expander {
 	return x
 }
 
-// expand copies r to w, and replaces the embedded DEFLATE streams that expansion selects by their inflated
+// expand copies r to w, and replaces the embedded DEFLATE streams that scope selects by their inflated
 // data, if it can reproduce them. newCollapser reverses it.
-func expand(w io.Writer, r io.Reader, expansion Expansion) error {
+func expand(w io.Writer, r io.Reader, scope expansionScope) error {
 	x := idleExpanders.Get().(*expander)
 	x.reset(w)
-	x.expansion = expansion
+	x.expansionScope = scope
 	err := x.expandInput(0, r)
 	if err == nil {
 		err = x.out.w.Flush()
+	}
+	if scope.survey != nil {
+		scope.survey.size = x.levels[0].in.discarded
 	}
 	// An idle expander must not keep w and r alive. One that has panicked is not reused.
 	x.reset(nil)
@@ -91,6 +102,8 @@ func expand(w io.Writer, r io.Reader, expansion Expansion) error {
 func (x *expander) reset(w io.Writer) {
 	x.out.w.Reset(w)
 	x.observer, _ = w.(StreamObserver)
+	x.expansionScope = expansionScope{}
+	x.out.written = 0
 	x.out.matched = 0
 	x.out.err = nil
 	x.inflated = 0
@@ -112,19 +125,45 @@ func (x *expander) expandInput(depth int, r io.Reader) error {
 			}
 			return nil
 		}
-		if n := findSignature(buf); n > 0 {
+		if n := x.countPlainBytes(depth, buf); n > 0 {
 			x.copyInput(in, n)
 			continue
 		}
+		start := in.discarded
 		header := parseStreamHeader(in)
 		x.copyInput(in, header.size)
-		if recipe, ok := x.findRecipe(depth, header); ok {
-			if err := x.writeExpandedStream(depth, recipe); err != nil {
-				return err
-			}
+		recipe, isFound := x.findRecipe(depth, header)
+		if !isFound {
+			continue
+		}
+		if err := x.writeExpandedStream(depth, recipe); err != nil {
+			return err
+		}
+		if x.survey != nil && depth == 0 {
+			x.survey.addStream(Span{start, in.discarded}, header.name, x.out.written)
 		}
 	}
 	return x.out.err
+}
+
+// countPlainBytes returns how many bytes of buf, the next input at depth, begin no header that counts.
+func (x *expander) countPlainBytes(depth int, buf []byte) int {
+	if depth > 0 || !x.hasSpans {
+		return findSignature(buf)
+	}
+	level := &x.levels[0]
+	at := level.in.discarded
+	for len(x.spans) > 0 && x.spans[0].End <= at {
+		x.spans = x.spans[1:]
+		level.archive.failures = 0 // the archive may end before the next span
+	}
+	switch {
+	case len(x.spans) == 0:
+		return len(buf)
+	case at < x.spans[0].Start:
+		return int(min(x.spans[0].Start-at, int64(len(buf))))
+	}
+	return findSignature(buf)
 }
 
 func (x *expander) copyInput(in *lookahead, n int) {
@@ -171,6 +210,9 @@ func (x *expander) tryRecipes(depth int, header streamHeader, preferred int) (in
 	if header.kind == zlibHeader && !stream.isPlausibleZlibStream() {
 		x.wasted += attemptCost + stream.processed
 		return 0, probeUseless
+	}
+	if x.survey != nil {
+		return surveyRecipe, x.tryRecipe(stream, surveyRecipe)
 	}
 	order := header.appendRecipes(make([]int, 0, len(embeddedRecipes)), preferred)
 	for i, recipe := range order {

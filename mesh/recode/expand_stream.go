@@ -184,8 +184,7 @@ func (s *streamReader) verifyPiece(piece []byte) (int, error) {
 		return 0, errExpansionLimit
 	}
 	s.processed += int64(len(piece))
-	s.encoder.layout.Write(s.newLayout.Bytes())
-	if _, err := s.encoder.Write(piece); err != nil || s.differs {
+	if !s.reproducePiece(piece) {
 		s.differs = true
 		return 0, errOutputDiffers
 	}
@@ -199,13 +198,38 @@ func (s *streamReader) verifyStreamEnd() error {
 	if err := s.split.flushData(opData); err != nil {
 		return err
 	}
-	s.encoder.layout.Write(s.newLayout.Bytes())
-	if err := s.encoder.finish(); err != nil || s.differs || s.compared != s.parsed+s.split.parser.releaseInput() {
+	if !s.reproduceEnd(s.parsed + s.split.parser.releaseInput()) {
 		s.differs = true
 		return errOutputDiffers
 	}
 	s.markVerified()
 	return io.EOF
+}
+
+// reproducePiece compresses piece, and reports whether the output so far equals the input. A survey assumes that.
+func (s *streamReader) reproducePiece(piece []byte) bool {
+	if s.x.survey != nil {
+		s.compared = s.parsed
+		return true
+	}
+	s.encoder.layout.Write(s.newLayout.Bytes())
+	if _, err := s.encoder.Write(piece); err != nil {
+		return false
+	}
+	return !s.differs
+}
+
+// reproduceEnd is like reproducePiece for the rest of the stream, which ends at the offset end.
+func (s *streamReader) reproduceEnd(end int) bool {
+	if s.x.survey != nil {
+		s.compared = end
+		return true
+	}
+	s.encoder.layout.Write(s.newLayout.Bytes())
+	if err := s.encoder.finish(); err != nil {
+		return false
+	}
+	return !s.differs && s.compared == end
 }
 
 func (s *streamReader) markVerified() {
@@ -233,6 +257,9 @@ func (s *streamReader) nextData() []byte {
 		s.err = s.handleNextParserEvent()
 	}
 	s.x.out.writeLayout(s.depth, s.layout)
+	if s.x.survey != nil && s.depth == 0 {
+		s.x.survey.addContent(s.in.peek(s.verified))
+	}
 	s.in.discard(s.verified)
 	s.verified, s.compared, s.parsed, s.fed = 0, s.compared-s.verified, s.parsed-s.verified, s.fed-s.verified
 	data := s.data

@@ -21,10 +21,7 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 	}
 	switch {
 	case r.Expand != ExpandNone:
-		// data is written in the caller's goroutine, which may be recovering from page faults.
-		uncompressed := newPullReader(func(w io.Writer) error { return r.withoutExpand().Split(blob, w, layout) })
-		defer uncompressed.Close()
-		return expand(data, uncompressed, r.Expand)
+		return r.splitAndExpand(blob, data, layout, expansionScope{expansion: r.Expand})
 	case r.Family == Plain:
 		_, err := io.Copy(data, blob)
 		return err
@@ -34,6 +31,13 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 		return (&zstdSplitter{data: data, layout: layout}).split(r, blob)
 	}
 	return newSplitter(r, blob, data, layout).split()
+}
+
+// splitAndExpand writes data in the caller's goroutine, which may be recovering from page faults.
+func (r Recipe) splitAndExpand(blob io.Reader, data, layout io.Writer, scope expansionScope) error {
+	uncompressed := newPullReader(func(w io.Writer) error { return r.withoutExpand().Split(blob, w, layout) })
+	defer uncompressed.Close()
+	return expand(data, uncompressed, scope)
 }
 
 func newSplitter(r Recipe, blob io.Reader, data, layout io.Writer) *splitter {

@@ -252,7 +252,7 @@ func (z *zlibTokenizer) insertHash(at int) int {
 	h := (uint32(z.data[at])<<10 ^ uint32(z.data[at+1])<<5 ^ uint32(z.data[at+2])) & (1<<hashBits - 1)
 	prev := z.hashHead[h]
 	z.hashHead[h] = int32(at)
-	z.hashPrev[at%windowSize] = prev
+	z.hashPrev[at&(windowSize-1)] = prev
 	if at-int(prev) > maxDistance {
 		return 0
 	}
@@ -272,23 +272,45 @@ func (z *zlibTokenizer) longestMatch(candidate, prevLength int) (length, distanc
 		chain /= 4
 	}
 	length = prevLength
-	for limit := max(0, z.pos-maxDistance); ; {
-		if there := z.data[candidate:]; length < len(here) && there[length] == here[length] && there[length-1] == here[length-1] && there[0] == here[0] {
-			if n := commonPrefixLen(here, there); n > length {
-				length = n
-				distance = z.pos - candidate
-				if n >= nice {
-					break
-				}
+	limit := max(0, z.pos-maxDistance)
+	for length < len(here) {
+		// A longer match must have the two bytes at the end of the best one.
+		candidate, chain = z.findInChain(z.data[length-1:], binary.LittleEndian.Uint16(here[length-1:]), candidate, limit, chain)
+		if chain == 0 {
+			break
+		}
+		if n := commonPrefixLen(here, z.data[candidate:]); n > length {
+			length = n
+			distance = z.pos - candidate
+			if n >= nice {
+				break
 			}
 		}
-		candidate = int(z.hashPrev[candidate%windowSize])
+		candidate = int(z.hashPrev[candidate&(windowSize-1)])
 		chain--
 		if chain == 0 || candidate <= limit {
 			break
 		}
 	}
 	return min(length, len(z.data)-z.padding-z.pos), distance
+}
+
+// findInChain returns the first of the next n positions in the chain from candidate at which data has want, and how many of
+// the n remain with it. That is 0 if there is none above limit. Most of the encoder's time is spent here, and as a function
+// of its own the loop stays in registers.
+//
+//go:noinline
+func (z *zlibTokenizer) findInChain(data []byte, want uint16, candidate, limit, n int) (position, remaining int) {
+	for ; n > 0; n-- {
+		if uint16(data[candidate+1])<<8|uint16(data[candidate]) == want {
+			return candidate, n
+		}
+		candidate = int(z.hashPrev[candidate&(windowSize-1)])
+		if candidate <= limit {
+			break
+		}
+	}
+	return 0, 0
 }
 
 // commonPrefixLen returns the length of the common prefix of a and b. a must not be longer than b.

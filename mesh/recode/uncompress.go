@@ -38,7 +38,7 @@ func ExpandedText(blob io.Reader, expansion Expansion, spill SpillFunc) io.ReadC
 			return err
 		}
 		defer uncompressed.Close()
-		return expand(w, uncompressed, expansion)
+		return expand(w, uncompressed, expansionScope{expansion: expansion})
 	})
 }
 

@@ -90,11 +90,13 @@ func (r *rebuildReader) isPatient() bool {
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	r.rx.service.waitDepths.set(r.rx.digest, status.waitDepth())
-	stage := StageComputing
-	if status&senderQueued != 0 {
-		stage = StageQueued
+	if r.uncompressed == nil { // afterwards both ends work, and the rebuilt share says more
+		r.rx.service.incoming.set(r.rx.digest, status.progress())
 	}
-	r.rx.service.incoming.set(r.rx.digest, Progress{Stage: stage})
+	isInQueue := status&senderQueued != 0 && status.waitDepth() == 0
+	if isInQueue && r.uncompressed == nil && r.hasBecomeUrgent() {
+		return errNowUrgent // only a new request can tell the sender
+	}
 	if r.shouldBypassDisk(status) {
 		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
 	}

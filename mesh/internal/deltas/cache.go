@@ -1,7 +1,14 @@
 package deltas
 
 import (
+	"context"
+	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -9,76 +16,74 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/delta"
-	"github.com/flotilla-registry/flotilla/mesh/recode"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
 const (
-	// maxDeltaCacheBytes limits the total size of the cached deltas. maxDeltaCacheEntries limits
-	// their number, including cached failures.
+	// maxDeltaCacheBytes limits the total size of the deltas in temporary files. The disk limits the stored ones itself.
+	// maxDeltaCacheEntries limits the number of entries, including cached failures.
 	maxDeltaCacheBytes   = 1 << 30
 	maxDeltaCacheEntries = 1024
-	// deltaCacheTTL is how long an unused delta, or a failure to make one, stays in the cache.
+	// deltaCacheTTL is how long an unused entry stays. A stored delta is found again without one.
 	deltaCacheTTL = time.Hour
+
+	// maxQueuedEncodes limits the deltas of its class and urgency behind which a request may wait. maxQueuedForPatient replaces
+	// it for a requester that would only be deferred, and whose delta may turn out to be stored.
+	maxQueuedEncodes    = 16
+	maxQueuedForPatient = 128
 )
 
-// deltaCache holds the deltas that this node is encoding or has encoded, one per pair of blob and
-// base. Each is encoded once, however many nodes request it, and they read it while it grows.
+// deltaCache holds the deltas that this node is producing or has sent lately, one per blob and offer of
+// bases. Each is produced once, however many nodes request it, and they read it while it grows.
 type deltaCache struct {
-	selectSlot chan struct{} // semaphore: one base selection at a time
-	recipeSlot chan struct{} // semaphore: one recipe check at a time
-	encodeSlot chan struct{} // semaphore: one encoding at a time
-	indexes    sync.Pool     // reuses *delta.Index values, which are large
-	computed   atomic.Int64
-	progress   progressMeter // advances while any encoding does
+	salt         string        // of the names of this process's encodings
+	selectSlot   chan struct{} // semaphore: one base selection for deltaFormat1 at a time
+	indexes      sync.Pool     // reuses *delta.Index values, which are large
+	progress     progressMeter // advances while any work of this node does
+	feedProgress atomic.Int64  // advances while another node works for this one
+	computed     atomic.Int64  // see Workload
+	dropped      atomic.Int64
 
 	mu      sync.Mutex
 	entries map[deltaKey]*cachedDelta
 	closed  bool
 }
 
-type deltaKey struct {
-	blob   digest.Digest
-	base   baseList
-	format deltaFormat
-	// acceptsTokens is that of the request. It decides what becomes of a gzip layer from an unknown encoder.
-	acceptsTokens bool
-}
-
-// cachedDelta is a delta that is being encoded or is complete, or a cached failure to encode one.
-type cachedDelta struct {
-	deltaKey
-	id            string
-	size          int64 // of the blob
-	spool         *spool
-	recipeChecked chan struct{} // closed once it is known whether the blob's compression can be reproduced
-	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
-	wasCancelled  atomic.Bool   // the encoding ended because this node stops
-	lacksEnd      atomic.Bool   // the encoding failed, and the spool has no recEnd that says so
-	hasEncoder    atomic.Bool   // the recipe is known and is not recode.Tokens, so acceptsTokens does not matter
-	checkpoints   checkpointLog
-
-	// deltaCache.mu guards the fields below.
-	failure   string // the delta result that says why encoding failed, or ""
-	isPartial bool   // the delta saves bytes before its failure, so it is sent like a complete one
-	done      bool
-	selection [sha256.Size]byte // hash of the recipe and the joinedBase; zero until that is selected
-	users     int
-	lastUsed  time.Time
-}
-
-// refusal returns the delta result that says why m is not sent, or "". The caller holds deltaCache.mu.
-func (m *cachedDelta) refusal() string {
-	if m.isPartial {
-		return ""
-	}
-	return m.failure
-}
-
 func newDeltaCache() deltaCache {
 	return deltaCache{
-		selectSlot: make(chan struct{}, 1), recipeSlot: make(chan struct{}, 1), encodeSlot: make(chan struct{}, 1),
+		salt: rand.Text(), selectSlot: make(chan struct{}, 1),
 		entries: map[deltaKey]*cachedDelta{}, indexes: sync.Pool{New: func() any { return new(delta.Index) }},
 	}
+}
+
+// readProgress returns a counter that changes while work on any delta advances, here or for this node.
+func (c *deltaCache) readProgress() int64 { return c.progress.read() + c.feedProgress.Load() }
+
+// nameEncoding returns the ID of a delta. It stays the same if the delta is dropped and requested again, because a receiver
+// takes ever new IDs for a sender that crashes.
+func (c *deltaCache) nameEncoding(key deltaKey) string {
+	sum := sha256.Sum256(fmt.Append(nil, c.salt, key))
+	return hex.EncodeToString(sum[:13])
+}
+
+// addUser counts a user, who must release m. The caller holds c.mu.
+func (c *deltaCache) addUser(m *cachedDelta, isUrgent bool) {
+	m.users++
+	m.lastUsed = time.Now()
+	if isUrgent {
+		m.markUrgent()
+	}
+}
+
+// touch marks the file of m as used, if it has one. If the disk has evicted that, touch removes m and returns false. The caller
+// holds c.mu.
+func (c *deltaCache) touch(m *cachedDelta) bool {
+	stored := m.stored.Load()
+	if stored == nil || stored.file.Touch() {
+		return true
+	}
+	c.remove(m)
+	return false
 }
 
 // acquireIfCached looks for a cached delta of q.digest whose bases are all in q.bases. On a hit it returns
@@ -94,9 +99,9 @@ func (c *deltaCache) acquireIfCached(q Request) (*cachedDelta, string) {
 		case m.blob != q.digest || m.format != q.format || !m.base.isSubsetOf(q.bases):
 		case m.acceptsTokens != q.acceptsTokens && !m.hasEncoder.Load():
 		case m.format != deltaFormat1 && len(m.base.digests()) < len(q.bases): // a further base may give a smaller delta
+		case !c.touch(m):
 		case m.refusal() == "":
-			m.users++
-			m.lastUsed = time.Now()
+			c.addUser(m, q.isUrgent)
 			return m, ResultReused
 		case refused == "" && m.failure == ResultUnknownEncoder: // other failures apply only to this base
 			refused = m.failure
@@ -105,20 +110,51 @@ func (c *deltaCache) acquireIfCached(q Request) (*cachedDelta, string) {
 	return nil, refused
 }
 
-// acquireEquivalentDelta records that m is encoded from base. It returns a complete delta with the same blob,
-// format, recipe and base, which the caller must release, or nil. Sites offer different candidate bases, depending on
-// what else they hold, but the sender usually selects the same base from them.
-func (c *deltaCache) acquireEquivalentDelta(m *cachedDelta, recipe recode.Recipe, base joinedBase) *cachedDelta {
+// acquireTwinOrClaim records the selection of m. It returns the entry that has claimed this selection, which the caller must
+// release. If there is none, m claims it.
+func (c *deltaCache) acquireTwinOrClaim(m *cachedDelta, selection storedKey) *cachedDelta {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.selection = sha256.Sum256(append([]byte(recipe.String()+"\n"), base.marshal()...))
+	m.selection.Store(&selection)
+	m.hasClaim = false
 	for _, twin := range c.entries {
-		if twin.done && twin.failure == "" && twin.blob == m.blob && twin.format == m.format && twin.selection == m.selection {
-			twin.users++
+		if twin.hasClaim && *twin.selection.Load() == selection && c.touch(twin) {
+			c.addUser(twin, m.isUrgent())
 			return twin
 		}
 	}
+	m.hasClaim = true
 	return nil
+}
+
+var errUnwanted = errors.New("nobody wants the delta any more")
+
+// waitWhileWanted calls wait with a context that ends with errUnwanted once m has no users. m has then left the cache.
+func (c *deltaCache) waitWhileWanted(ctx context.Context, m *cachedDelta, wait func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	c.mu.Lock()
+	outer := m.cancelWait
+	m.cancelWait = cancel
+	c.dropIfUnwanted(m)
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		m.cancelWait = outer
+	}()
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	return wait(ctx)
+}
+
+// dropIfUnwanted ends the wait of m if it has no users. The caller holds c.mu.
+func (c *deltaCache) dropIfUnwanted(m *cachedDelta) {
+	if m.users == 0 && m.cancelWait != nil {
+		c.remove(m)
+		m.cancelWait(errUnwanted)
+	}
 }
 
 // removeExpired removes the entries that were unused for deltaCacheTTL. The caller holds c.mu.
@@ -130,10 +166,12 @@ func (c *deltaCache) removeExpired(now time.Time) {
 	}
 }
 
-// remove deletes an unused entry and its files. The caller holds c.mu.
+// remove takes m out of the cache. Its users can read on. The caller holds c.mu.
 func (c *deltaCache) remove(m *cachedDelta) {
-	delete(c.entries, m.deltaKey)
-	m.spool.close()
+	if c.entries[m.deltaKey] == m {
+		delete(c.entries, m.deltaKey)
+	}
+	c.freeIfUseless(m)
 }
 
 // freeIfUseless deletes the files of m once it has no users and has failed or left the cache. The
@@ -153,7 +191,7 @@ func (c *deltaCache) makeRoom(n int64) bool {
 		var sum int64
 		var oldest *cachedDelta
 		for _, m := range c.entries {
-			sum += m.spool.length()
+			sum += m.spool.ownLength()
 			if m.done && m.users == 0 && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
 				oldest = m
 			}
@@ -168,14 +206,18 @@ func (c *deltaCache) makeRoom(n int64) bool {
 	}
 }
 
-// queueLength returns the number of deltas that are not done. The caller holds c.mu.
-func (c *deltaCache) queueLength() (n int) {
+// isQueueFull reports whether q, for a blob of the given size, may not start a delta now. The caller holds c.mu.
+func (c *deltaCache) isQueueFull(q Request, size int64) bool {
+	ahead := 0
 	for _, m := range c.entries {
-		if !m.done {
-			n++
+		if !m.done && m.isUrgent() == q.isUrgent && cores.Classify(m.size) == cores.Classify(size) {
+			ahead++
 		}
 	}
-	return n
+	if q.waitsForDelta {
+		return ahead > maxQueuedForPatient
+	}
+	return ahead > maxQueuedEncodes
 }
 
 // isPending reports whether a delta of blob is queued or being encoded.
@@ -190,25 +232,23 @@ func (c *deltaCache) isPending(blob digest.Digest) bool {
 	return false
 }
 
-// isQueueFullFor reports whether the encoding queue is full and the cache has no delta of blob that a request
-// could share.
-func (c *deltaCache) isQueueFullFor(blob digest.Digest) bool {
+// hasRoomFor reports whether q could start a delta now.
+func (c *deltaCache) hasRoomFor(q Request, size int64) bool {
+	if !c.makeRoom(0) {
+		return false
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for key := range c.entries {
-		if key.blob == blob {
-			return false
-		}
-	}
-	return c.queueLength() > maxQueuedEncodes
+	return !c.isQueueFull(q, size)
 }
 
-// release ends the use of a delta from acquireIfCached, acquireEquivalentDelta or startDelta.
+// release ends the use of a delta from acquireIfCached, acquireTwinOrClaim or startDelta.
 func (c *deltaCache) release(m *cachedDelta) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m.users--
 	m.lastUsed = time.Now()
+	c.dropIfUnwanted(m)
 	c.freeIfUseless(m)
 }
 
@@ -234,23 +274,18 @@ func (c *deltaCache) close() {
 	}
 }
 
-// markDone records the outcome of encoding m. Permanent failures stay in the cache; temporary ones
-// are removed, so that the next request retries.
-func (c *deltaCache) markDone(m *cachedDelta, failure string, isPartial bool) {
+// markDone records the outcome of m. Unless that is kept, the next request starts anew.
+func (c *deltaCache) markDone(m *cachedDelta, outcome deltaOutcome) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.failure = failure
-	m.isPartial = isPartial
+	m.deltaOutcome = outcome
 	m.done = true
 	m.lastUsed = time.Now()
 	m.spool.markEnded()
-	select {
-	case <-m.recipeChecked:
-	default:
-		close(m.recipeChecked)
-	}
-	if failure != "" && failure != ResultUnknownEncoder && failure != ResultNotWorthIt && failure != ResultNoBase {
-		delete(c.entries, m.deltaKey)
+	m.markLookedUp()
+	close(m.finished)
+	if !outcome.isKept {
+		c.remove(m)
 	}
 	c.freeIfUseless(m)
 }
@@ -259,14 +294,11 @@ func (c *deltaCache) markDone(m *cachedDelta, failure string, isPartial bool) {
 func (c *deltaCache) describeWork() Workload {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w := Workload{Computed: c.computed.Load()}
-	for _, m := range c.entries {
-		job := Job{m.blob, m.size, Progress{Stage: StageQueued}}
-		if m.hasLeftQueue.Load() {
-			job.Stage = StageComputing
-		}
-		if !m.done {
-			w.Jobs = append(w.Jobs, job)
+	w := Workload{Computed: c.computed.Load(), Dropped: c.dropped.Load()}
+	byArrival := func(a, b *cachedDelta) int { return a.arrivedAt.Compare(b.arrivedAt) }
+	for _, m := range slices.SortedFunc(maps.Values(c.entries), byArrival) {
+		if !m.done && !m.isForwarded.Load() && m.twin.Load() == nil {
+			w.Jobs = append(w.Jobs, Job{m.blob, m.size, m.status.read()})
 		}
 	}
 	return w

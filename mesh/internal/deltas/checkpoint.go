@@ -3,6 +3,7 @@ package deltas
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"slices"
@@ -13,16 +14,37 @@ import (
 // first rebuildable bytes of its blob.
 type deltaCheckpoint struct{ length, rebuildable int64 }
 
+// checkpointSize is the size of a deltaCheckpoint in a feed or a file.
+const checkpointSize = 16
+
+func (c deltaCheckpoint) appendTo(b []byte) []byte {
+	b = binary.BigEndian.AppendUint64(b, uint64(c.length))
+	return binary.BigEndian.AppendUint64(b, uint64(c.rebuildable))
+}
+
+// parseCheckpoints returns the whole checkpoints in b.
+func parseCheckpoints(b []byte) (checkpoints []deltaCheckpoint) {
+	for ; len(b) >= checkpointSize; b = b[checkpointSize:] {
+		checkpoints = append(checkpoints, deltaCheckpoint{int64(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))})
+	}
+	return checkpoints
+}
+
 // checkpointLog holds the checkpoints of a delta in order, one for each frame. It is safe for concurrent use.
 type checkpointLog struct {
 	mu          sync.Mutex
 	checkpoints []deltaCheckpoint // append-only
 }
 
+// add appends those checkpoints that lie beyond the last. A source that takes over a delta repeats the others.
 func (l *checkpointLog) add(checkpoints ...deltaCheckpoint) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.checkpoints = append(l.checkpoints, checkpoints...)
+	for _, c := range checkpoints {
+		if n := len(l.checkpoints); n == 0 || c.length > l.checkpoints[n-1].length {
+			l.checkpoints = append(l.checkpoints, c)
+		}
+	}
 }
 
 // list returns the checkpoints so far. The caller must not change them.
@@ -92,7 +114,7 @@ func (c *deltaCache) sendAffordablePrefix(
 		if err != nil && err != io.EOF && !errors.Is(err, errNoDataYet) {
 			return sent, err
 		}
-		if err := keepAlives.sendIfDue(!m.hasLeftQueue.Load(), false); err != nil {
+		if err := keepAlives.sendIfDue(m.readProgress(), false); err != nil {
 			return sent, err
 		}
 	}

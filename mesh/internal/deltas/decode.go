@@ -9,19 +9,23 @@ import (
 	"io"
 
 	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// deltaDecoder turns the records of a delta into verified pieces of its blob. Its owner sets records, calls
-// readHead, open and decodeChunk in this order, and finally release.
+// deltaDecoder turns the records of a delta into verified pieces of its blob. Its owner sets records and hasRecordReady,
+// calls readHead, gets a turn, calls open and decodeChunk, and finally release.
 type deltaDecoder struct {
-	records      *recordReader
-	recipe       recode.Recipe
-	joined       joinedBase
-	base         Scratch // the content of joined
-	uncompressed *delta.Reader
-	compressor   io.WriteCloser // compresses the uncompressed stream into the pieceVerifier
-	buf          []byte
+	records        *recordReader
+	hasRecordReady func() bool // see decodePipeline
+	turn           *cores.Turn
+	recipe         recode.Recipe
+	joined         joinedBase
+	base           Scratch // the content of joined
+	frames         *delta.Reader
+	uncompressed   *decodePipeline
+	compressor     io.WriteCloser // compresses the uncompressed stream into the pieceVerifier
+	buf            []byte
 	// hasCompressorFailed means that the delta yielded data, which the recipe did not turn into the blob.
 	hasCompressorFailed bool
 	pieceVerifier
@@ -40,22 +44,27 @@ func (d *deltaDecoder) readHead(format deltaFormat, from []Base) error {
 	return err
 }
 
-// open decompresses the base, and prepares to rebuild a blob of the given size from offset off. The caller
-// holds a rebuild slot. observer is passed to decompressBases.
+// open decompresses the base, and prepares to rebuild a blob of the given size from offset off. d.turn
+// must have started. observer is passed to decompressBases.
 func (d *deltaDecoder) open(ctx context.Context, s *Service, format deltaFormat, size, off int64, observer io.Writer) (err error) {
-	if d.base, err = s.decompressBases(ctx, d.joined, format.forRecipe(d.recipe), size, observer); err != nil {
+	ctx = withWorkObserver(ctx, workObserver{turn: d.turn})
+	if d.base, err = s.decompressBases(ctx, d.turn, d.joined, format.forRecipe(d.recipe), size, observer); err != nil {
 		return err
 	}
 	d.pieceVerifier = pieceVerifier{size: size, skip: off, checksums: d.records.streamOf(recChecksums)}
 	d.buf = make([]byte, 32<<10)
-	d.compressor = d.recipe.NewWriter(&d.pieceVerifier, d.records.streamOf(recLayout))
-	d.uncompressed = s.rebuilds.readers.Get().(*delta.Reader)
-	d.uncompressed.ResetWith(d.base, d.base.Size(), d.records.streamOf(recDelta), codecFor(d.recipe))
+	outer := d.recipe
+	outer.Expand = recode.ExpandNone // the pipeline closes the archives
+	d.compressor = outer.NewWriter(&d.pieceVerifier, d.records.streamOf(recLayout))
+	d.frames = s.rebuilds.readers.Get().(*delta.Reader)
+	d.uncompressed = &decodePipeline{records: d.records, hasRecordReady: d.hasRecordReady}
+	d.uncompressed.start(d.turn, d.frames, d.base, deltaPlan{d.recipe, d.joined})
 	return nil
 }
 
 // decodeChunk decodes and compresses the next chunk of the blob. It returns io.EOF when the blob is complete.
-func (d *deltaDecoder) decodeChunk() error {
+func (d *deltaDecoder) decodeChunk(ctx context.Context) error {
+	d.turn.Yield(ctx)
 	n, err := d.uncompressed.Read(d.buf)
 	if n > 0 {
 		if _, err := d.compressor.Write(d.buf[:n]); err != nil {
@@ -67,6 +76,7 @@ func (d *deltaDecoder) decodeChunk() error {
 		}
 	}
 	if err != io.EOF {
+		_, d.hasCompressorFailed = errors.AsType[archiveError](err)
 		return err
 	}
 	err = d.compressor.Close()
@@ -82,16 +92,21 @@ func (d *deltaDecoder) mayNeedTokens() bool {
 	return d.hasCompressorFailed && hasTokenFallback(d.recipe)
 }
 
-// release frees the frame reader and the base file. Verified bytes stay readable.
+// release frees the frame reader, the base file and the turn. Verified bytes stay readable.
 func (d *deltaDecoder) release(pool *rebuildPool) {
 	if d.uncompressed != nil {
-		d.uncompressed.Reset(nil, 0, nil)
-		pool.readers.Put(d.uncompressed)
+		d.uncompressed.close()
+		d.frames.Reset(nil, 0, nil)
+		pool.readers.Put(d.frames)
+		d.frames = nil
 		d.uncompressed = nil
 	}
 	if d.base != nil {
 		_ = d.base.Close()
 		d.base = nil
+	}
+	if d.turn != nil {
+		d.turn.End()
 	}
 }
 

@@ -1,4 +1,4 @@
-// Package deltas sends and receives layers as differences from other layers. It builds on packages peers and link,
+// Package deltas sends and receives layers as differences from other layers. It builds on packages peers, link and cores,
 // and reaches the blobs of other nodes through a [Transport].
 //
 // A node has one [Service]. As a sender, it answers a [Request] with [Service.ServePeer] or [Service.ServeClient]. A
@@ -19,15 +19,24 @@
 //	bases.go           the search for bases, in a zone or in an inventory
 //	empty_base.go      the built-in base from which a delta only compresses its blob
 //	recent.go          the layers that a zone fetched lately, as bases of last resort
-//	select.go          chooses among the offered bases, by content
+//	search.go          chooses among the offered bases, by content
+//	select.go          the limits of that search, and its forms for uploads and for the first format
+//	changes.go         which entries of archives a delta opens
 //	join.go            decompresses and verifies the parts of layers that form a base
 //
 //	serve.go           answers the requests of members, and of other meshes on the public port
 //	arrival.go         waits for a blob that the sender is still fetching
-//	send.go            encodes a delta and sends it
+//	send.go            starts a delta and sends it
+//	produce.go         the order in which a sender tries the sources of a delta
+//	forward.go         copies a delta from the node that computes those of its blob
+//	feed.go            that node's side
+//	reuse.go           takes an equal delta that is running or stored
+//	encode.go          computes a delta
 //	gate.go            keeps a delta from costing more than its blob
 //	checkpoint.go      limits the cost of a delta for a receiver that has the start of the blob
 //	cache.go           deltas that are being encoded or were encoded recently
+//	entry.go           one of them
+//	stored.go          deltas and surveys of layers on disk
 //	spool.go           temporary files for a delta that is still growing
 //	wait.go            keep-alives that report the sender's progress; deferred deltas
 //
@@ -36,8 +45,9 @@
 //	journal.go         the received part of a delta, on disk
 //	inbox.go           moves a delta from the link to the journal, and on to the decoder
 //	decode.go          turns the records of a delta into verified pieces of its blob
+//	decode_pipeline.go spreads that work over idle cores
 //	budget.go          abandons a rebuild that is slower than the link
-//	rebuild_pool.go    limits concurrent rebuilds, and tracks their speed
+//	rebuild_pool.go    reuses the memory of rebuilds, and tracks their speed
 //	lost.go            gives up on a delta whose sender keeps crashing
 //
 // # A transfer
@@ -53,6 +63,9 @@
 //
 // For a gzip layer from an unknown encoder, its DEFLATE tokens take the place of the tar (recode.TokenStream).
 // The receiver also asks for that after a recipe has failed to reproduce the blob.
+//
+// A delta has two names. Its request (deltaKey) has the whole offer of bases, and its content (cachedDelta.selection)
+// only the parts that were chosen. A zone computes each content once; [producer.writeRecords] shows how.
 //
 // Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
 // any other failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,

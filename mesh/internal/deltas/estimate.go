@@ -1,13 +1,18 @@
 package deltas
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // RemoteReceiver describes a mesh that will download from this one in the background.
@@ -19,9 +24,12 @@ type RemoteReceiver struct {
 	IsOlder bool
 }
 
-// Estimator tells what blobs will take on a link, by encoding them as for a bundle. It does that once for each blob and
-// offer of bases. It is not safe for concurrent use.
+// Estimator tells what blobs will take on a link, by computing the deltas that the receivers will then get. It does that once
+// for each blob and offer of bases. It is not safe for concurrent use.
 type Estimator struct {
+	// OnProgress, if not nil, is called while Estimate advances. percent is of all its work on the blob.
+	OnProgress func(isQueued bool, percent int)
+
 	service *Service
 	known   map[deltaKey]estimate
 }
@@ -37,7 +45,7 @@ func (s *Service) NewEstimator() *Estimator {
 }
 
 // Estimate returns the bytes that will cross for a blob of repo, which this mesh must have, and the delta result.
-func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descriptor, to RemoteReceiver) (bytes int64, result string, _ error) {
+func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descriptor, to RemoteReceiver) (length int64, result string, _ error) {
 	s := e.service
 	switch {
 	case blob.Size < MinBlobSize, to.IsOlder && blob.Size < MinAwaitedBlobSize:
@@ -56,7 +64,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 	found, isKnown := e.known[key]
 	if !isKnown {
 		var err error
-		if found, err = s.measureDelta(ctx, q, blob.Size); err != nil {
+		if found, err = e.measureDelta(ctx, q, blob.Size); err != nil {
 			return 0, "", err
 		}
 		if found.result != ResultMade && slices.Equal(q.bases, []digest.Digest{oci.EmptyDeltaBase}) { // as in Request.ParseResponse
@@ -68,11 +76,14 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 }
 
 // measureDelta encodes the delta for q. It fails where the result says nothing of a later download.
-func (s *Service) measureDelta(ctx context.Context, q Request, size int64) (estimate, error) {
-	file, err := s.writeDeltaFileWithFallback(ctx, q, size)
+func (e *Estimator) measureDelta(ctx context.Context, q Request, size int64) (estimate, error) {
+	length, err := e.prepareDelta(ctx, q, size)
+	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
+		q.format = deltaFormatTokens
+		length, err = e.prepareDelta(ctx, q, size)
+	}
 	if err == nil {
-		defer file.Content.Close()
-		return estimate{file.Content.Size(), ResultMade}, nil
+		return estimate{length, ResultMade}, nil
 	}
 	refused, isRefused := errors.AsType[refusedDelta](err)
 	switch {
@@ -86,6 +97,102 @@ func (s *Service) measureDelta(ctx context.Context, q Request, size int64) (esti
 		return estimate{}, err
 	}
 	return estimate{size, ResultBroken}, nil
+}
+
+// provePercent is about the share of an estimate's time that has passed when proveRecipe begins.
+const provePercent = 70
+
+func (e *Estimator) report(p Progress) {
+	switch {
+	case e.OnProgress == nil:
+	case p.Stage == StageRebuilding:
+		e.OnProgress(false, provePercent+p.Percent*(100-provePercent)/100)
+	default:
+		e.OnProgress(p.Stage == StageQueued, p.Percent*provePercent/100)
+	}
+}
+
+// prepareDelta has the delta for q computed and stored, and returns its length.
+func (e *Estimator) prepareDelta(ctx context.Context, q Request, size int64) (int64, error) {
+	m, err := e.service.awaitCompleteDelta(ctx, q, size, e.report)
+	if err != nil {
+		return 0, err
+	}
+	defer e.service.cache.release(m)
+	word, err := newRecordReader(&spoolReader{spool: m.spool}).readRecipe()
+	if err != nil {
+		return 0, err
+	}
+	recipe, err := recode.ParseRecipe(word)
+	if err != nil {
+		return 0, err
+	}
+	found, _ := loadFinding[recipeFinding](e.service, m.recipeKey())
+	if hasTokenFallback(recipe) && !found.IsProven {
+		if err := e.proveRecipe(ctx, q.digest, recipe); err != nil {
+			return 0, err
+		}
+		saveFinding(ctx, e.service, m.recipeKey(), recipeFinding{Recipe: recipe, IsProven: true})
+	}
+	return m.spool.length(), nil
+}
+
+// proveRecipe compresses the gzip blob d again, and returns errWrongRecipe if that gives other bytes. It is the one step of a
+// rebuild that the encoder has not checked, and is the same for all bases.
+func (e *Estimator) proveRecipe(ctx context.Context, d digest.Digest, recipe recode.Recipe) error {
+	s := e.service
+	file, size, err := s.local.Open(ctx, d)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	turn := s.cores.Enqueue(cores.Task{Step: cores.Rebuild, Size: size, ArrivedAt: time.Now()})
+	defer turn.End()
+	if err := turn.Wait(ctx); err != nil {
+		return err
+	}
+	recipe.Expand = recode.ExpandNone
+	var layout bytes.Buffer
+	rebuilt := &rebuiltBlob{Verifier: d.Verifier(), size: size, report: e.report}
+	compressor := recipe.NewWriter(rebuilt, &layout)
+	blob := meterProgress(withWorkObserver(ctx, workObserver{turn: turn}), file)
+	err = recipe.Split(blob, cancellableWriter{ctx, compressor}, boundedLayout{&layout})
+	if err == nil {
+		err = compressor.Close()
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", errWrongRecipe, err)
+	}
+	if !rebuilt.Verified() {
+		return errWrongRecipe
+	}
+	return nil
+}
+
+// boundedLayout holds no more layout ahead of its data than a receiver does.
+type boundedLayout struct{ queue *bytes.Buffer }
+
+func (l boundedLayout) Write(p []byte) (int, error) {
+	if l.queue.Len() > maxBufferedPerKind {
+		return 0, errors.New("the layout is too long")
+	}
+	return l.queue.Write(p)
+}
+
+// rebuiltBlob verifies a blob, and reports each further percent of it.
+type rebuiltBlob struct {
+	digest.Verifier
+	written, size int64
+	report        func(Progress)
+}
+
+func (b *rebuiltBlob) Write(p []byte) (int, error) {
+	before := toPercent(b.written, b.size)
+	b.written += int64(len(p))
+	if percent := toPercent(b.written, b.size); percent > before {
+		b.report(Progress{StageRebuilding, percent})
+	}
+	return b.Verifier.Write(p)
 }
 
 // refusedDelta is the error for a delta that its encoder has not begun, or not finished.

@@ -11,23 +11,26 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// A delta file holds the records of a complete delta in deltaFormat2, for a receiver without a link. Its recipe
-// is recode.Tokens only if the receiver has named deltaFormatTokens.
+// A delta file holds the records of a complete delta in deltaFormat2, for a receiver without a link. It has
+// deltaFormat3, or the recipe recode.Tokens, only if the receiver has named that format.
 
 // ListFileFormats returns the names of the formats that OpenDelta reads.
 func ListFileFormats() []string {
-	return []string{deltaFormat2.String(), deltaFormatTokens.String(), emptyBaseFeature}
+	return []string{deltaFormat2.String(), deltaFormatTokens.String(), emptyBaseFeature, deltaFormat3.String()}
 }
 
 // DeltaFile is the result of EncodeDelta.
 type DeltaFile struct {
-	Content   Scratch         // the caller closes it
-	Bases     []digest.Digest // the blobs that OpenDelta needs
-	BaseBytes int64           // the temporary disk space that OpenDelta needs for them
-	HasTokens bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
+	Content           Scratch         // the caller closes it
+	Bases             []digest.Digest // the blobs that OpenDelta needs
+	BaseBytes         int64           // the temporary disk space that OpenDelta needs for them
+	HasTokens         bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
+	HasClosedArchives bool            // it opens only some archives, which releases up to 0.7 cannot do
 }
 
 var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas never: use another node, or a bundle without deltas")
@@ -58,7 +61,10 @@ func (s *Service) EncodeDelta(
 
 // newFileRequest returns the request that a receiver with these blobs and formats would make for a blob of repo.
 func (s *Service) newFileRequest(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string) Request {
-	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas)}
+	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob, receiverHas), waitsForDelta: true}
+	if slices.Contains(formats, deltaFormat3.String()) {
+		q.format = deltaFormat3
+	}
 	if slices.Contains(formats, emptyBaseFeature) && (len(q.bases) > 0 || s.isUncompressed(ctx, blob.Digest)) {
 		q.bases = OfferEmptyBase(q.bases)
 	}
@@ -96,10 +102,7 @@ var errWrongRecipe = errors.New("its recipe does not reproduce it")
 
 // writeDeltaFile encodes the delta for q, copies it out of the cache, and verifies it.
 func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*DeltaFile, error) {
-	if _, err := s.fetchIntoZone(ctx, q.bases[:min(len(q.bases), LeadingBases)]); err != nil {
-		return nil, err
-	}
-	m, err := s.awaitCompleteDelta(ctx, q, size)
+	m, err := s.awaitCompleteDelta(ctx, q, size, func(Progress) { progress.Advance(ctx) })
 	if err != nil {
 		return nil, err
 	}
@@ -117,6 +120,7 @@ func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*D
 		return nil, fmt.Errorf("its delta yields %s", got)
 	}
 	file := &DeltaFile{BaseBytes: rebuilt.base.Size(), HasTokens: rebuilt.recipe.Family == recode.Tokens}
+	file.HasClosedArchives = rebuilt.joined.opened != nil
 	for _, part := range rebuilt.joined.parts {
 		file.Bases = append(file.Bases, part.Digest)
 	}
@@ -124,33 +128,47 @@ func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*D
 	return file, err
 }
 
-// awaitCompleteDelta returns the delta for q once it is encoded. The caller must release it.
-func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64) (_ *cachedDelta, err error) {
-	for s.cache.isQueueFullFor(q.digest) {
-		select {
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		case <-time.After(deltaKeepAliveInterval):
-		}
+// awaitCompleteDelta returns the delta for q once it is encoded and stored. The caller must release it. report is called while
+// the work or the queue advances.
+func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64, report func(Progress)) (*cachedDelta, error) {
+	if _, err := s.fetchIntoZone(ctx, q.bases[:min(len(q.bases), LeadingBases)]); err != nil {
+		return nil, err
 	}
 	if err := s.transport.Obtain(ctx, q.digest); err != nil {
 		return nil, err
+	}
+	if !s.cache.hasRoomFor(q, size) {
+		s.awaitRoomInQueue(ctx, q, size)
 	}
 	m, result := s.openDelta(ctx, q, size)
 	if m == nil {
 		return nil, refusedDelta{result: result}
 	}
-	for err == nil || errors.Is(err, errNoDataYet) {
-		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
-	}
-	if failure := s.cache.failureOf(m); failure != "" {
-		err = refusedDelta{failure, m.countSavings()}
-	}
-	if err != io.EOF {
+	if err := s.followDelta(ctx, m, report); err != nil {
 		s.cache.release(m)
 		return nil, err
 	}
 	return m, nil
+}
+
+// followDelta waits for the outcome of m.
+func (s *Service) followDelta(ctx context.Context, m *cachedDelta, report func(Progress)) error {
+	hasAdvanced := s.WatchEncoding(m.blob)
+	for {
+		select {
+		case <-m.finished:
+			if failure := s.cache.failureOf(m); failure != "" {
+				return refusedDelta{failure, m.countSavings()}
+			}
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(deltaKeepAliveInterval):
+			if hasAdvanced() {
+				report(m.readProgress())
+			}
+		}
+	}
 }
 
 // OpenDelta returns the blob of the given size that a delta from EncodeDelta yields. It first reads all of
@@ -190,15 +208,16 @@ type deltaFileReader struct {
 // openDeltaRecords waits for a rebuild slot, and prepares the base of the delta in records.
 func (s *Service) openDeltaRecords(ctx context.Context, records io.Reader, size int64, from []Base) (*deltaFileReader, error) {
 	r := &deltaFileReader{deltaDecoder: deltaDecoder{records: newRecordReader(records)}, ctx: ctx, pool: &s.rebuilds}
-	if err := r.readHead(deltaFormat2, from); err != nil {
+	if err := r.readHead(deltaFormat3, from); err != nil {
 		return nil, err
 	}
-	select {
-	case r.pool.slots <- struct{}{}:
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+	r.hasRecordReady = func() bool { return true }
+	r.turn = s.cores.Enqueue(cores.Task{Step: cores.Rebuild, Size: size, ArrivedAt: time.Now()})
+	if err := r.turn.Wait(ctx); err != nil {
+		_ = r.Close()
+		return nil, err
 	}
-	if err := r.open(ctx, s, deltaFormat2, size, 0, io.Discard); err != nil {
+	if err := r.open(ctx, s, deltaFormat3, size, 0, io.Discard); err != nil {
 		_ = r.Close()
 		return nil, err
 	}
@@ -210,7 +229,7 @@ func (r *deltaFileReader) Read(p []byte) (int, error) {
 	for len(r.ready) == 0 && r.err == nil {
 		r.err = context.Cause(r.ctx)
 		if r.err == nil {
-			r.err = r.decodeChunk()
+			r.err = r.decodeChunk(r.ctx)
 		}
 	}
 	if len(r.ready) == 0 {
@@ -222,7 +241,6 @@ func (r *deltaFileReader) Read(p []byte) (int, error) {
 // Close implements io.Closer.
 func (r *deltaFileReader) Close() error {
 	r.release(r.pool)
-	<-r.pool.slots
 	if r.file != nil {
 		return r.file.Close()
 	}

@@ -26,6 +26,8 @@ const (
 	// records and bases are those of deltaFormat2. If the receiver lists it after its preferred format, a delta
 	// of that format may have the recipe recode.Tokens, and is then one of tokens.
 	deltaFormatTokens
+	// deltaFormat3 is deltaFormat2, except that a delta may have a recOpened, and then opens only the archives that have changed.
+	deltaFormat3
 )
 
 // deltaFormatNames holds each format's name in the headers of RFC 3229.
@@ -34,6 +36,7 @@ var deltaFormatNames = []string{
 	deltaFormat2:      "flotilla-delta-2",
 	deltaFormat2Fast:  "flotilla-delta-2-fast",
 	deltaFormatTokens: "flotilla-delta-tokens",
+	deltaFormat3:      "flotilla-delta-3",
 }
 
 // newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
@@ -43,6 +46,9 @@ const newerFormatsHeader = "Flotilla-A-IM"
 
 func (f deltaFormat) String() string { return deltaFormatNames[f] }
 
+// opensAllArchives reports whether f compares archives of every kind by their content, which gives the smallest deltas.
+func (f deltaFormat) opensAllArchives() bool { return f.streamsToExpand() == recode.ExpandAll }
+
 // forRecipe returns the format of the content of a delta that was negotiated as f, and has the given recipe.
 func (f deltaFormat) forRecipe(recipe recode.Recipe) deltaFormat {
 	if recipe.Family == recode.Tokens {
@@ -51,11 +57,14 @@ func (f deltaFormat) forRecipe(recipe recode.Recipe) deltaFormat {
 	return f
 }
 
-// offerDeltaFormats adds the headers that offer preferred, deltaFormatTokens and deltaFormat1 to a request.
+// offerDeltaFormats adds the headers that offer preferred and its fallbacks to a request.
 func offerDeltaFormats(h http.Header, preferred deltaFormat) {
 	h.Set("A-IM", deltaFormat1.String())
 	h.Set(newerFormatsHeader, preferred.String())
-	if preferred == deltaFormat2 || preferred == deltaFormat2Fast {
+	if preferred == deltaFormat3 {
+		h.Add(newerFormatsHeader, deltaFormat2.String())
+	}
+	if preferred.opensAllArchives() || preferred == deltaFormat2Fast {
 		h.Add(newerFormatsHeader, deltaFormatTokens.String())
 	}
 }
@@ -101,7 +110,7 @@ func (f deltaFormat) startupFactor() int64 {
 	case deltaFormat2Fast, deltaFormatTokens: // the sender also reads the layer and the candidates, to select the bases
 		return 2
 	}
-	return 4 // every read of a layer or a base compresses its archives again
+	return 4 // opening archives means compressing them again
 }
 
 // maxJoinedBases returns how many layers may form the base of one delta.

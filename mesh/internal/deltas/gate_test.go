@@ -90,7 +90,7 @@ func TestDeltaNeverCostsMore(t *testing.T) {
 			var log bytes.Buffer
 			gate := &costGate{to: &log, ctx: t.Context(), scratch: memoryScratch, blobSize: size}
 			defer gate.discard()
-			sendErr := encodeRecords(gate, &layer, size, recipe, delta.NewIndex(base))
+			sendErr := encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(&layer), size, deltaPlan{recipe: recipe}, delta.NewIndex(base))
 			if declined, ok := errors.AsType[noDeltaError](sendErr); sendErr != nil && (!ok || declined.reason != ResultNotWorthIt) {
 				t.Fatal(sendErr)
 			}
@@ -170,7 +170,7 @@ func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
 			log := &recordLog{gate: gate, lengths: map[int64]int{}}
 			gate.to = log
 			err = (&recordWriter{w: log}).writeRecord(recRecipe, []byte(recipe.String()))
-			if err := errors.Join(err, encodeRecords(gate, bytes.NewReader(row.layer), size, recipe, delta.NewIndex(content))); err != nil {
+			if err := errors.Join(err, encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(row.layer)), size, deltaPlan{recipe: recipe}, delta.NewIndex(content))); err != nil {
 				t.Fatal(err)
 			}
 			if log.lengths[row.want] == 0 {
@@ -339,10 +339,10 @@ func TestUnreadBytesAreBounded(t *testing.T) {
 func FuzzJoinedBase(f *testing.F) {
 	allowed := []Base{{Digest: digest.FromString("a")}, {Digest: digest.FromString("b")}}
 	ranges := []delta.Range{{Start: 0, End: 7}, {Start: 900, End: 1 << 33}}
-	f.Add(joinedBase{5, []basePart{{allowed[1], ranges}, {allowed[0], ranges}}}.marshal())
-	f.Add(joinedBase{0, []basePart{{allowed[0], ranges}, {allowed[0], ranges}}}.marshal())
-	f.Add(joinedBase{0, []basePart{{Base{Digest: digest.FromString("withheld")}, ranges}}}.marshal())
-	f.Add(joinedBase{1 << 40, []basePart{{allowed[0], ranges}}}.marshal())
+	f.Add(joinedBase{zeros: 5, parts: []basePart{{allowed[1], ranges}, {allowed[0], ranges}}}.marshal())
+	f.Add(joinedBase{zeros: 0, parts: []basePart{{allowed[0], ranges}, {allowed[0], ranges}}}.marshal())
+	f.Add(joinedBase{zeros: 0, parts: []basePart{{Base{Digest: digest.FromString("withheld")}, ranges}}}.marshal())
+	f.Add(joinedBase{zeros: 1 << 40, parts: []basePart{{allowed[0], ranges}}}.marshal())
 	f.Add([]byte{0})
 	f.Fuzz(func(t *testing.T, record []byte) {
 		base, err := parseJoinedBase(record, allowed)

@@ -76,6 +76,8 @@ type Request struct {
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
 	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta
 	waitsForDelta bool            // the requester would rather wait for a busy sender than get the blob
+	isUrgent      bool            // see Download.IsUrgent
+	isForwarded   bool            // another node of this zone asks, so no further node is asked
 
 	maxHeaderDelay time.Duration // how long the requester can wait without a deferral; set only at the sender
 }

@@ -140,6 +140,13 @@ func (in *deltaInbox) read(p []byte) (int, senderStatus, error) {
 	}
 }
 
+// hasRecordReady reports whether a record of any size can be read without waiting for the link.
+func (in *deltaInbox) hasRecordReady() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.err == io.EOF || in.end-in.next >= recordHeaderSize+maxRecordSize
+}
+
 // silence returns how long the sender has not been heard.
 func (in *deltaInbox) silence() time.Duration {
 	in.mu.Lock()
@@ -228,9 +235,7 @@ func (in *deltaInbox) consumeKeepAlives(body *bufio.Reader) error {
 		}
 		in.update(func() {
 			in.status &= senderAdvanced
-			if len(payload) > 0 {
-				in.status |= senderStatus(payload[0]) & (senderAdvanced | senderQueued | senderStalled | senderDelayed | waitDepthMask)
-			}
+			in.status |= parseKeepAlive(payload)
 			in.keepAlives++
 			in.isWanted = false
 		})

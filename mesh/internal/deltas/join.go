@@ -10,11 +10,13 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/delta"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
@@ -27,6 +29,8 @@ const maxExpansionRatio = 20
 type joinedBase struct {
 	zeros int64
 	parts []basePart
+	// opened is nil unless the delta opens only some archives. Its ranges then refer to the layers with all archives closed.
+	opened *openedSpans
 }
 
 // basePart is a part of a layer's uncompressed stream.
@@ -52,25 +56,50 @@ func (j joinedBase) marshal() []byte {
 	return b
 }
 
+// writeRecords writes the records that describe j.
+func (j joinedBase) writeRecords(w io.Writer) error {
+	records := recordWriter{w: w}
+	if j.opened != nil {
+		if err := records.writeRecord(recOpened, j.opened.marshal()); err != nil {
+			return err
+		}
+	}
+	return records.writeRecord(recBases, j.marshal())
+}
+
+// identify returns a string that only equal bases share.
+func (j joinedBase) identify() string {
+	var records strings.Builder
+	_ = j.writeRecords(&records) // it writes to memory
+	return records.String()
+}
+
+// uvarintReader parses the numbers of a record. After an invalid one, it has nothing left and returns zeros.
+type uvarintReader struct {
+	rest      []byte
+	isInvalid bool
+}
+
+func (r *uvarintReader) next(least, most uint64) int64 {
+	n, k := binary.Uvarint(r.rest)
+	if k <= 0 || n < least || n > most {
+		*r = uvarintReader{isInvalid: true}
+		return 0
+	}
+	r.rest = r.rest[k:]
+	return int64(n)
+}
+
 // parseJoinedBase parses the payload of a recBases record. Each layer must be in allowed, and may occur only
 // once.
 func parseJoinedBase(b []byte, allowed []Base) (j joinedBase, err error) {
-	isValid := true
-	next := func(least, most uint64) int64 {
-		n, k := binary.Uvarint(b)
-		if k <= 0 || n < least || n > most {
-			b, isValid = nil, false
-			return 0
-		}
-		b = b[k:]
-		return int64(n)
-	}
+	in := uvarintReader{rest: b}
 	const maxOffset = math.MaxInt64 / (4 * delta.MaxRanges) // no sum can overflow
 	allowed = slices.Clone(allowed)
-	for j.zeros = next(0, delta.FrameSize); len(b) > 0; {
-		n := next(1, uint64(len(b)))
-		d := digest.Digest(b[:min(n, int64(len(b)))])
-		b = b[len(d):]
+	for j.zeros = in.next(0, delta.FrameSize); len(in.rest) > 0; {
+		n := in.next(1, uint64(len(in.rest)))
+		d := digest.Digest(in.rest[:min(n, int64(len(in.rest)))])
+		in.rest = in.rest[len(d):]
 		i := slices.IndexFunc(allowed, func(from Base) bool { return from.Digest == d })
 		if i < 0 {
 			return joinedBase{}, fmt.Errorf("%w: the base %.80q was not offered", errMalformedDelta, d)
@@ -78,14 +107,14 @@ func parseJoinedBase(b []byte, allowed []Base) (j joinedBase, err error) {
 		part := basePart{Base: allowed[i]}
 		end := int64(0)
 		allowed = slices.Delete(allowed, i, i+1)
-		for range next(1, delta.MaxRanges) {
-			start := end + next(0, maxOffset)
-			end = start + next(1, maxOffset)
+		for range in.next(1, delta.MaxRanges) {
+			start := end + in.next(0, maxOffset)
+			end = start + in.next(1, maxOffset)
 			part.ranges = append(part.ranges, delta.Range{Start: start, End: end})
 		}
 		j.parts = append(j.parts, part)
 	}
-	if !isValid || len(j.parts) == 0 {
+	if in.isInvalid || len(j.parts) == 0 {
 		return joinedBase{}, fmt.Errorf("%w: its list of bases is invalid", errMalformedDelta)
 	}
 	return j, nil
@@ -95,16 +124,26 @@ func parseJoinedBase(b []byte, allowed []Base) (j joinedBase, err error) {
 // a layer does not match its digest, it reports the damage and fails. All bytes that are read of the layers
 // are also written to observer, whose error ends the work.
 func (s *Service) decompressBases(
-	ctx context.Context, base joinedBase, format deltaFormat, size int64, observer io.Writer,
+	ctx context.Context, turn *cores.Turn, base joinedBase, format deltaFormat, size int64, observer io.Writer,
 ) (Scratch, error) {
+	if format == deltaFormat3 && base.opened == nil {
+		format = deltaFormat2
+	}
 	streams := []io.Reader{bytes.NewReader(make([]byte, base.zeros))}
 	for _, part := range base.parts {
 		r := &basePartReader{service: s, ctx: ctx, basePart: part, format: format, observer: observer}
-		r.skipped = expansionLimit{io.Discard, 2 * searchAllowance(maxExpansionRatio*size, 1)} // no sender searches further
+		r.skipped = expansionLimit{io.Discard, 2 * (searchWorkFactor*maxExpansionRatio*size + maxSearchBonus)} // no sender searches further
 		defer r.close()
 		streams = append(streams, r)
 	}
-	file, err := s.scratch(ctx, io.MultiReader(streams...), maxExpansionRatio*size)
+	joined := turn.ReadAhead(io.MultiReader(streams...))
+	defer joined.Close()
+	content := joined
+	if base.opened != nil {
+		content = turn.StartPipe(func(w io.Writer) error { return recode.ExpandSpans(w, joined, base.opened.base) })
+		defer content.Close()
+	}
+	file, err := s.scratch(ctx, content, maxExpansionRatio*size)
 	if errors.Is(err, oci.ErrSizeInvalid) {
 		return nil, noDeltaError{ResultNotWorthIt, err}
 	}
@@ -204,7 +243,7 @@ func (r *basePartReader) verifyAndClose(readErr error) error {
 		return fmt.Errorf("read base: %w", err)
 	}
 	if digest.NewDigest(r.Digest.Algorithm(), r.sum) != r.Digest {
-		r.service.reportDamagedBase(r.ctx, r.Base)
+		r.service.reportDamagedLayer(r.ctx, r.Base)
 		return fmt.Errorf("the base %s is damaged", r.Digest)
 	}
 	if recode.IsUnreadable(readErr) {
@@ -228,9 +267,9 @@ func (r *basePartReader) close() {
 	}
 }
 
-// reportDamagedBase starts a disk check of a damaged local base. If the base came from another node, it marks
+// reportDamagedLayer starts a disk check of a damaged local layer. If the layer came from another node, it marks
 // that node as a suspect instead.
-func (s *Service) reportDamagedBase(ctx context.Context, from Base) {
+func (s *Service) reportDamagedLayer(ctx context.Context, from Base) {
 	if from.node != s.self.ID {
 		s.transport.MarkSuspect(from.node, from.Digest, "it sent wrong bytes")
 		return

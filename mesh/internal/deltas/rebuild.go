@@ -10,15 +10,13 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 const (
-	// maxRebuilds limits the blobs that a node rebuilds from deltas at once. Each takes up to 32 MiB
-	// of memory.
-	maxRebuilds = 4
 	// rebuildSlotTimeout is how long a rebuild waits for a free slot, unless its download waits for
 	// the delta.
 	rebuildSlotTimeout = 5 * time.Second
@@ -31,6 +29,8 @@ const (
 	// maxDeltaRestarts is how often a download's delta may restart before the next interruption
 	// ends it. Each restart saves new bytes, so the limits on empty attempts never apply.
 	maxDeltaRestarts = 3
+	// maxRecipeRecordSize is more than a sender writes of a delta that is still queued.
+	maxRecipeRecordSize = 64
 	// maxUnreadBytes limits the rebuilt bytes that wait for the reader, besides one piece. A layout can
 	// supply any number of bytes within a single write to the compressor.
 	maxUnreadBytes = 24 << 20
@@ -63,7 +63,6 @@ type rebuildReader struct {
 	closed      atomic.Bool
 
 	reading sync.Mutex // held by Read and while releasing resources; guards the fields below
-	hasSlot bool
 	deltaDecoder
 	err error
 
@@ -137,7 +136,8 @@ func (r *rebuildReader) rebuildNextChunk() error {
 		}
 	}
 	r.reportRebuilding()
-	err := r.decodeChunk()
+	r.expediteIfUrgent()
+	err := r.decodeChunk(r.ctx)
 	if err == nil || err == io.EOF {
 		r.recordProgress()
 	}
@@ -156,6 +156,7 @@ func (r *rebuildReader) openDecoder() error {
 		}
 	}
 	r.records = newRecordReader(timedInboxReader{r})
+	r.hasRecordReady = r.inbox.hasRecordReady
 	if err := r.readHead(r.format, r.from); err != nil {
 		return err
 	}
@@ -183,14 +184,21 @@ func (r *rebuildReader) reportRebuilding() {
 	r.rx.service.incoming.set(r.rx.digest, Progress{StageRebuilding, toPercent(r.verified, r.size)})
 }
 
-// acquireSlot waits for a rebuild slot, unless r has one.
+// acquireSlot waits for the rebuild's turn, unless that has started.
 func (r *rebuildReader) acquireSlot() error {
-	for !r.hasSlot {
+	s := r.rx.service
+	began := time.Now()
+	if r.turn == nil {
+		r.turn = s.cores.Enqueue(cores.Task{Step: cores.Rebuild, Size: r.size, ArrivedAt: began, IsUrgent: !r.rx.askedInBackground})
+	}
+	for {
 		select {
-		case r.rx.service.rebuilds.slots <- struct{}{}:
-			r.hasSlot = true
-		case <-time.After(rebuildSlotTimeout):
-			if !r.isPatient() {
+		case <-r.turn.Started():
+			return nil
+		case <-time.After(deltaKeepAliveInterval):
+			s.incoming.set(r.rx.digest, Progress{Stage: StageQueued})
+			r.expediteIfUrgent()
+			if !r.isPatient() && time.Since(began) >= rebuildSlotTimeout {
 				return noDeltaError{ResultBusy, errors.New("other deltas are being applied")}
 			}
 		case <-r.inbox.closed:
@@ -200,7 +208,17 @@ func (r *rebuildReader) acquireSlot() error {
 			return context.Cause(r.ctx)
 		}
 	}
-	return nil
+}
+
+// hasBecomeUrgent reports whether the download has become urgent since its request.
+func (r *rebuildReader) hasBecomeUrgent() bool {
+	return r.rx.askedInBackground && r.rx.download.IsUrgent()
+}
+
+func (r *rebuildReader) expediteIfUrgent() {
+	if r.hasBecomeUrgent() {
+		r.turn.Expedite()
+	}
 }
 
 // finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
@@ -225,6 +243,13 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 			rx.service.rebuilds.recordSpeed(kindOfRecipe(r.recipe), r.format, r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		}
 		rx.RecordResult(r.node, result)
+		return
+	case errors.Is(r.err, errNowUrgent):
+		if rx.partial.length() <= maxRecipeRecordSize { // a saved delta would keep its format, and make a client wait for it
+			rx.partial.discard()
+		}
+		rx.download.NoteProgress()
+		rx.download.AllowRetry(r.node)
 		return
 	case errors.As(r.err, &declined):
 		result = declined.reason
@@ -312,10 +337,6 @@ func (r *rebuildReader) releaseResources() {
 	r.release(&r.rx.service.rebuilds)
 	r.rx.service.waitDepths.set(r.rx.digest, 0)
 	r.rx.service.incoming.remove(r.rx.digest)
-	if r.hasSlot {
-		<-r.rx.service.rebuilds.slots
-		r.hasSlot = false
-	}
 	if r.err == nil {
 		r.err = fs.ErrClosed
 	}

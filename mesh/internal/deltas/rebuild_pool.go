@@ -39,11 +39,10 @@ type rebuildSpeed struct {
 	measuredAt     time.Time
 }
 
-// rebuildPool limits the concurrent rebuilds of blobs from deltas, and tracks how fast this node
+// rebuildPool holds the memory of finished rebuilds, and tracks how fast this node
 // rebuilds.
 type rebuildPool struct {
-	slots   chan struct{} // semaphore: one token per running rebuild
-	readers sync.Pool     // reuses *delta.Reader values, which are large
+	readers sync.Pool // reuses *delta.Reader values, which are large
 
 	mu                 sync.Mutex
 	speeds             [blobKinds]rebuildSpeed // of the last rebuild of each kind
@@ -51,7 +50,7 @@ type rebuildPool struct {
 }
 
 func newRebuildPool() rebuildPool {
-	return rebuildPool{slots: make(chan struct{}, maxRebuilds), readers: sync.Pool{New: func() any { return new(delta.Reader) }}}
+	return rebuildPool{readers: sync.Pool{New: func() any { return new(delta.Reader) }}}
 }
 
 // breakEvenLinkRate returns the link speed, in bytes per second, below which a delta is faster than
@@ -75,7 +74,7 @@ func (r *rebuildPool) recordSpeed(kind BlobKind, format deltaFormat, n int64, d 
 	if n < minPieceSize {
 		return // too few bytes to measure
 	}
-	if format == deltaFormat2 {
+	if format.opensAllArchives() {
 		d /= format2Slowdown
 	}
 	r.mu.Lock()
@@ -89,7 +88,7 @@ func (r *rebuildPool) recordTooSlow(kind BlobKind, format deltaFormat, linkRate 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case format == deltaFormat2:
+	case format.opensAllArchives():
 		r.format2AbandonedAt = time.Now()
 	case linkRate >= link.FastRateWhenBusy: // on a slower link, deltas are worthwhile even if some are abandoned
 		r.speeds[kind] = rebuildSpeed{2 * link.FastRateWhenBusy, time.Now()}

@@ -54,7 +54,7 @@ func encodeLayer(t testing.TB, level int, base, text []byte) (layer, records []b
 		err = (&recordWriter{w: &out}).writeRecord(recRecipe, []byte(recipe.String()))
 	}
 	if err == nil {
-		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, bytes.NewReader(layer), int64(len(layer)), recipe, delta.NewIndex(base))
+		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(layer)), int64(len(layer)), deltaPlan{recipe: recipe}, delta.NewIndex(base))
 	}
 	if err != nil {
 		t.Fatal(err)

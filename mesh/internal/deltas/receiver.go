@@ -19,6 +19,8 @@ type Download interface {
 	CountsEveryByte() bool
 	// HasTimeToSpare reports whether nothing waits for the download now.
 	HasTimeToSpare() bool
+	// IsUrgent reports whether it comes before background work now, as for a client or a recall. It may still have time to spare.
+	IsUrgent() bool
 	// CurrentCause returns the cause under which its bytes are counted now.
 	CurrentCause() link.Cause
 	// AllowRetry lets it ask node again, because that has not failed.
@@ -39,7 +41,8 @@ type Receiver struct {
 	needsTokens    bool         // a recipe has failed to reproduce the blob, so only deltaFormatTokens can
 	reported       bool         // the outcome has been counted
 
-	arrivalWait time.Duration // how long senders have deferred the delta because they lacked the blob
+	askedInBackground bool          // the last request was not urgent
+	arrivalWait       time.Duration // how long senders have deferred the delta because they lacked the blob
 }
 
 // NewReceiver returns the Receiver for a download of the blob d.
@@ -68,6 +71,8 @@ func (rx *Receiver) Disable(node, result string) {
 // blob for which a delta is wanted. linkRate is as for chooseDeltaFormat.
 func (rx *Receiver) NewRequest(bases []digest.Digest, minSize, linkRate int64) Request {
 	q := Request{bases: bases, minDeltaSize: minSize, waitsForDelta: rx.WaitsForDelta(), format: rx.chooseDeltaFormat(linkRate)}
+	q.isUrgent = rx.download.IsUrgent()
+	rx.askedInBackground = q.waitsForDelta && !q.isUrgent
 	q.resumeAt, q.resumePrefix = rx.partial.resumeMarks()
 	return q
 }
@@ -79,12 +84,12 @@ func (rx *Receiver) chooseDeltaFormat(linkRate int64) deltaFormat {
 	switch saved := rx.partial.label.Format; {
 	case rx.needsTokens:
 		return deltaFormatTokens
-	case rx.partial.length() > 0 && (saved == deltaFormat2 || saved == deltaFormat2Fast || saved == deltaFormatTokens):
+	case rx.partial.length() > 0 && (saved.opensAllArchives() || saved == deltaFormat2Fast || saved == deltaFormatTokens):
 		return saved
 	case rx.service.rebuilds.needsFastFormat(linkRate):
 		return deltaFormat2Fast
 	}
-	return deltaFormat2
+	return deltaFormat3
 }
 
 // WaitsForDelta reports whether the download waits for its delta for as long as the sender makes

@@ -18,8 +18,10 @@ import (
 const (
 	// deltaPrefixHeader carries a deltaPrefix.
 	deltaPrefixHeader = "Flotilla-Delta-Prefix"
-	// deltaWaitHeader asks a busy sender to defer the delta instead of sending the blob.
-	deltaWaitHeader = "Flotilla-Delta-Wait"
+	// deltaWaitHeader asks a busy sender to defer the delta instead of sending the blob. The value deltaWaitUrgently
+	// also asks it to put the delta before background work. Releases up to 0.7 accept any value.
+	deltaWaitHeader   = "Flotilla-Delta-Wait"
+	deltaWaitUrgently = "urgent"
 	// deltaPreambleHeader marks a response whose body begins with a preamble: keep-alives, and then
 	// recStart, recDeferred, or recEnd if encoding failed. A sender may need minutes to find out where the delta resumes, and
 	// proxies do not wait that long for a response header.
@@ -73,7 +75,10 @@ func (q Request) setResumeHeaders(h http.Header) {
 	if q.resumePrefix.length > 0 {
 		h.Set(deltaPrefixHeader, q.resumePrefix.String())
 	}
-	if q.waitsForDelta {
+	switch {
+	case q.waitsForDelta && q.isUrgent:
+		h.Set(deltaWaitHeader, deltaWaitUrgently)
+	case q.waitsForDelta:
 		h.Set(deltaWaitHeader, "1")
 	}
 }
@@ -85,6 +90,7 @@ func (q *Request) parseResumeHeaders(h http.Header) {
 	if negotiateDeltaFormat(h) != deltaFormat1 {
 		q.resumePrefix, q.waitsForDelta = parseDeltaPrefix(h.Get(deltaPrefixHeader)), h.Get(deltaWaitHeader) != ""
 	}
+	q.isUrgent = !q.waitsForDelta || h.Get(deltaWaitHeader) == deltaWaitUrgently
 }
 
 // isTooSmallForDelta reports whether too little of a blob of the given size remains to begin a delta.
@@ -130,7 +136,7 @@ func (s *Service) sendResumePreamble(
 		}
 		sum.Write(buf[:n]) // hash.Hash never returns an error
 		start += int64(n)
-		if err := out.sendIfDue(!m.hasLeftQueue.Load(), n > 0); err != nil {
+		if err := out.sendIfDue(m.readProgress(), n > 0); err != nil {
 			return 0, err
 		}
 	}

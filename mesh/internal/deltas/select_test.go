@@ -11,7 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
 // streamingDisk has one blob, whose content comes from a reader.
@@ -20,7 +20,10 @@ type streamingDisk struct {
 	content io.Reader
 }
 
-func (s streamingDisk) Open(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (s streamingDisk) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if s.Has(d) {
+		return s.Store.Open(ctx, d)
+	}
 	return struct {
 		io.ReadCloser
 		io.Seeker
@@ -31,8 +34,11 @@ func (s streamingDisk) Open(context.Context, digest.Digest) (io.ReadSeekCloser, 
 func selectFromStream(t *testing.T, candidate io.Reader) error {
 	layer := make([]byte, 10_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(layer)
-	s := &Service{self: &peers.Self{}, local: streamingDisk{content: candidate}}
-	_, err := s.selectBases(t.Context(), bytes.NewReader(layer), int64(len(layer)), deltaFormat2, []Base{{}})
+	s := newMemoryService(t, layer)
+	s.local = streamingDisk{Store: s.local, content: candidate}
+	search := baseSearch{Service: s, blob: digest.FromBytes(layer), size: int64(len(layer)), format: deltaFormat3}
+	search.turn = s.cores.Enqueue(cores.Task{Step: cores.Search})
+	_, err := search.selectBases(t.Context(), []Base{{node: s.self.ID}})
 	return err
 }
 
@@ -54,13 +60,13 @@ func TestReadErrorIsNotNoBase(t *testing.T) {
 
 // Zeros are cheap, but a search does not read more of them than of other bytes.
 func TestSearchReadsLimitedZeros(t *testing.T) {
-	allowance := searchAllowance(10_000, 1)
+	allowance := searchAllowance(10_000, 10_000, 1)
 	limit, zeros := &searchLimit{w: io.Discard, allowance: searchCost{allowance, allowance}}, make([]byte, 1<<20)
 	for written := int64(0); ; written += int64(len(zeros)) {
 		if _, err := limit.Write(zeros); err != nil {
 			return
 		}
-		if written > 2*minSearchWork {
+		if written > 2*allowance {
 			t.Fatalf("the search goes on after %d zeros", written)
 		}
 	}

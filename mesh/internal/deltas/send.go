@@ -3,26 +3,18 @@ package deltas
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"runtime/debug"
 	"strconv"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/mesh/delta"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
-	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 const (
-	// maxQueuedEncodes limits the deltas that wait to be encoded. A queue is acceptable because
-	// encoding is much faster than sending a layer over a slow link.
-	maxQueuedEncodes = 16
-
 	// deltaKeepAliveInterval is how often a waiting receiver is told that its delta is still being
 	// encoded.
 	deltaKeepAliveInterval = time.Second
@@ -49,18 +41,12 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	if m == nil {
 		return nil, result
 	}
-	// Wait briefly for the recipe check, so that an unknown encoder is reported before the response
-	// starts.
-	select {
-	case <-m.recipeChecked:
-	case <-time.After(peers.ProbeTimeout):
-	case <-ctx.Done():
-	}
+	m.awaitLookup(ctx)
 	if why := s.cache.refusalOf(m); why != "" {
 		s.cache.release(m)
 		return nil, why
 	}
-	return m, result
+	return m, m.correctResult(result)
 }
 
 // selectBaseAndStartDelta starts a delta from the base that is most similar to the blob. Requests
@@ -95,31 +81,36 @@ func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []
 	if !cache.makeRoom(0) {
 		return nil, ResultBusy
 	}
+	p := &producer{Service: s, from: from}
+	if !q.isForwarded {
+		p.encoders = s.listEncoders(q.digest)
+	}
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
-	p := deltaKey{q.digest, newBaseList(from), q.format, q.acceptsTokens}
-	if m := cache.entries[p]; m != nil { // a concurrent request has added it
+	key := deltaKey{q.digest, newBaseList(from), q.format, q.acceptsTokens}
+	if m := cache.entries[key]; m != nil && cache.touch(m) {
 		if why := m.refusal(); why != "" {
 			return nil, why
 		}
-		m.users++
+		cache.addUser(m, q.isUrgent)
 		return m, ResultReused
 	}
-	if cache.queueLength() > maxQueuedEncodes || cache.closed {
+	if cache.isQueueFull(q, size) || cache.closed {
 		return nil, ResultBusy
 	}
-	m := &cachedDelta{deltaKey: p, id: rand.Text(), size: size, recipeChecked: make(chan struct{}), users: 1, lastUsed: time.Now()}
-	m.spool = newSpool(func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
+	p.m = newCachedDelta(key, size, func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
 		if !cache.makeRoom(most) {
 			return nil, noDeltaError{ResultBusy, errors.New("other deltas take all the space")}
 		}
 		return s.scratch(ctx, r, most)
 	})
-	if !s.self.Tasks.Start(ctx, func(ctx context.Context) { s.produceDelta(ctx, m, size, from) }) {
+	p.m.id = cache.nameEncoding(key)
+	cache.addUser(p.m, q.isUrgent)
+	if !s.self.Tasks.Start(ctx, p.run) {
 		return nil, ResultBusy
 	}
-	cache.entries[p] = m
-	return m, ResultMade
+	cache.entries[key] = p.m
+	return p.m, ResultMade
 }
 
 // noDeltaError is an error that carries the delta result to report.
@@ -130,141 +121,6 @@ type noDeltaError struct {
 
 func (e noDeltaError) Error() string { return fmt.Sprintf("%s: %v", e.reason, e.err) }
 func (e noDeltaError) Unwrap() error { return e.err }
-
-// produceDelta encodes m and records the outcome. It continues when all readers have gone, because a
-// reader whose link broke will probably return.
-func (s *Service) produceDelta(ctx context.Context, m *cachedDelta, size int64, from []Base) {
-	began := time.Now()
-	err := s.writeDeltaRecords(ctx, m, size, from)
-	failure := ""
-	isPartial := false
-	if err != nil {
-		failure = ResultBroken
-		m.wasCancelled.Store(ctx.Err() != nil)
-		var declined noDeltaError
-		switch {
-		case errors.As(err, &declined):
-			failure = declined.reason
-		case errors.Is(err, recode.ErrUnknown):
-			failure = ResultUnknownEncoder
-		case errors.Is(err, oci.ErrDiskFull):
-			failure = ResultDiskFull
-		}
-		s.self.Log.Debug("no delta", "digest", m.blob, "base", m.base, "why", failure, "error", err)
-		p := recordWriter{w: spoolWriter{ctx, m.spool}}
-		if m.spool.length() == 0 || p.writeRecord(recEnd, []byte(failure)) != nil {
-			m.lacksEnd.Store(!m.wasCancelled.Load())
-		} else if isCausedByLayer(failure) {
-			_, hasSavings := m.checkpoints.findLast(m.spool.length(), size/maxExcessDivisor+1)
-			isPartial = hasSavings && m.spool.flushToDisk(ctx) == nil
-		}
-	} else {
-		s.self.Log.Debug("made a delta",
-			"digest", m.blob, "base", m.base, "bytes", m.spool.length(), "size", size, "took", time.Since(began))
-		if err := m.spool.flushToDisk(ctx); err != nil { // current readers can finish, but the delta cannot stay in the cache
-			s.self.Log.Debug("a delta is not kept", "digest", m.blob, "base", m.base, "error", err)
-			failure = ResultDiskFull
-		}
-	}
-	s.cache.markDone(m, failure, isPartial)
-}
-
-// isCausedByLayer reports whether a delta that its sender ends with the given result would end at the same place again.
-func isCausedByLayer(result string) bool {
-	return result == ResultUnknownEncoder || result == ResultNotWorthIt
-}
-
-// writeDeltaRecords identifies the blob's encoder, waits for the encoding slot, selects and
-// decompresses the base, and writes the delta to m's spool.
-func (s *Service) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int64, from []Base) (err error) {
-	ctx = withProgressMeter(ctx, &s.cache.progress)
-	file, _, err := s.local.Open(ctx, m.blob)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	blob := struct {
-		io.Reader
-		io.Seeker
-	}{meterProgress(ctx, file), file}
-	recipe, err := s.cache.detectRecipeSerially(ctx, m.deltaKey, seekingReaderAt{blob}, size)
-	if err != nil {
-		return err
-	}
-	format := m.format.forRecipe(recipe)
-	m.hasEncoder.Store(format != deltaFormatTokens)
-	out := spoolWriter{ctx, m.spool}
-	p := recordWriter{w: out}
-	if err := p.writeRecord(recRecipe, []byte(recipe.String())); err != nil {
-		return err
-	}
-	close(m.recipeChecked)
-
-	select {
-	case s.cache.encodeSlot <- struct{}{}:
-		defer func() { <-s.cache.encodeSlot }()
-		m.hasLeftQueue.Store(true)
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	if _, err := blob.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	base, err := s.selectBases(ctx, blob, size, format, from)
-	if declined, ok := errors.AsType[noDeltaError](err); ok && declined.reason == ResultNoBase && format == deltaFormatTokens {
-		return noDeltaError{ResultUnknownEncoder, err} // the tokens of an earlier version differ if its encoder does
-	}
-	if err != nil {
-		return err
-	}
-	if twin := s.cache.acquireEquivalentDelta(m, recipe, base); twin != nil {
-		defer s.cache.release(twin)
-		m.checkpoints.add(twin.checkpoints.list()...)
-		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
-	}
-	s.cache.computed.Add(1)
-	gate := &costGate{to: out, ctx: ctx, scratch: s.scratch, blobSize: size, allowsNoExcess: format == deltaFormatTokens}
-	gate.onFrame = func(rebuildable int64) { m.checkpoints.add(deltaCheckpoint{m.spool.length(), rebuildable}) }
-	defer gate.discard()
-	if m.format != deltaFormat1 {
-		if err := (&recordWriter{w: gate}).writeRecord(recBases, base.marshal()); err != nil {
-			return err
-		}
-	}
-	baseFile, err := s.decompressBases(ctx, base, format, size, io.Discard)
-	if err != nil {
-		return err
-	}
-	defer baseFile.Close()
-	if _, err := blob.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	return s.encodeDelta(gate, blob, size, recipe, baseFile)
-}
-
-// encodeDelta writes the delta from the uncompressed base in baseFile to blob. It maps the file into
-// memory, and turns a fault from an unreadable page into an error instead of a crash.
-func (s *Service) encodeDelta(to *costGate, blob io.Reader, size int64, recipe recode.Recipe, baseFile Scratch) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if fault := recover(); fault != nil {
-			if _, ok := fault.(interface{ Addr() uintptr }); !ok {
-				panic(fault)
-			}
-			err = fmt.Errorf("read the text of the base: %v", fault)
-		}
-	}()
-	mapped, err := baseFile.Map()
-	if err != nil {
-		return err
-	}
-	index := s.cache.indexes.Get().(*delta.Index)
-	s.cache.progress.during(func() { index.Reset(mapped) })
-	err = encodeRecords(to, blob, size, recipe, index)
-	index.Reset(nil) // the pooled index must not refer to the mapping after it is closed
-	s.cache.indexes.Put(index)
-	return err
-}
 
 // seekingReaderAt adapts an io.ReadSeeker to io.ReaderAt. It is not safe for concurrent use.
 type seekingReaderAt struct{ io.ReadSeeker }
@@ -326,7 +182,7 @@ func (s *Service) sendDelta(
 	writeDeltaHeader(w, resp, size)
 	buf := s.buffers.Get().(*[peers.CopyBufferSize]byte)
 	defer s.buffers.Put(buf)
-	keepAlives := newKeepAliveWriter(out, q.format, s.writes, s.cache.progress.read)
+	keepAlives := newKeepAliveWriter(out, q.format, s.writes, s.cache.readProgress)
 	start := resp.offset.offset
 	var err error
 	if resp.hasPreamble {
@@ -344,7 +200,7 @@ func (s *Service) sendDelta(
 		n, err = m.spool.readAt(r.Context(), buf[:], start+sent, keepAliveDelay)
 		switch {
 		case errors.Is(err, errNoDataYet): // the spool ends at a record boundary, so a keep-alive can be inserted
-			err = keepAlives.send(!m.hasLeftQueue.Load())
+			err = keepAlives.send(m.readProgress())
 			keepAliveDelay = deltaKeepAliveInterval
 		case err == nil:
 			n, err = out.Write(buf[:n])

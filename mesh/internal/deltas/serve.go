@@ -112,8 +112,8 @@ func (s *Service) serve(x exchange) (sent int64, isServed bool) {
 			return s.sendDelta(x.w, x.r, x.beginBody(), x.Request, m, result, x.size), true
 		}
 		if result == ResultBusy && x.waitsForDelta {
-			s.deferDelta(x, s.cache.progress.read, func() int { return 0 }, func(ctx context.Context) error {
-				s.awaitDeltaStart(ctx, x.Request, x.size)
+			s.deferDelta(x, s.cache.readProgress, func() int { return 0 }, func(ctx context.Context) error {
+				s.awaitRoomInQueue(ctx, x.Request, x.size)
 				return nil
 			})
 			return 0, true

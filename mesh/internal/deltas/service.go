@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
@@ -60,8 +61,9 @@ type Config struct {
 	Links     *link.Links
 	Store     Store
 	Transport Transport
-	Index     Index      // nil if this node receives no deltas
-	Scratch   NewScratch // nil if it neither sends nor receives any
+	Index     Index        // nil if this node receives no deltas
+	Scratch   NewScratch   // nil if it neither sends nor receives any
+	Derived   DerivedStore // nil if deltas are kept only in scratch files
 
 	OffersRecentLayers bool // the layers that this zone fetched lately are bases of last resort
 }
@@ -75,13 +77,16 @@ type Service struct {
 	transport Transport
 	relatives Index
 	scratch   NewScratch
+	derived   DerivedStore
 	writes    *scratchWrites
+	cores     *cores.Scheduler
 
 	offersRecentLayers bool
 	recentLayers       recentLayers
 
-	cache   deltaCache
-	buffers sync.Pool // of *[peers.CopyBufferSize]byte
+	cache        deltaCache
+	sickEncoders sickEncoders
+	buffers      sync.Pool // of *[peers.CopyBufferSize]byte
 
 	rebuilds     rebuildPool
 	incoming     incomingDeltas
@@ -94,10 +99,13 @@ type Service struct {
 // New returns a Service, which the caller must Close.
 func New(cfg Config) *Service {
 	writes := new(scratchWrites)
+	if cfg.Derived == nil {
+		cfg.Derived = noDerivedStore{}
+	}
 	return &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport,
 		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes, offersRecentLayers: cfg.OffersRecentLayers,
-		cache: newDeltaCache(), rebuilds: newRebuildPool(),
+		derived: cfg.Derived, cores: cores.NewScheduler(), cache: newDeltaCache(), rebuilds: newRebuildPool(),
 		buffers: sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 	}
 }
@@ -111,6 +119,9 @@ func (s *Service) CanSend() bool { return s.scratch != nil }
 // CanReceive reports whether this node requests deltas.
 func (s *Service) CanReceive() bool { return s.scratch != nil && s.relatives != nil }
 
+// NotePull records that a client reads a blob now. Deltas then leave a core idle.
+func (s *Service) NotePull() { s.cores.NotePull() }
+
 // BreakEvenRate returns the link speed, in bytes per second, below which a delta is faster than a whole blob of the
 // given kind.
 func (s *Service) BreakEvenRate(kind BlobKind) int64 { return s.rebuilds.breakEvenLinkRate(kind) }
@@ -118,9 +129,9 @@ func (s *Service) BreakEvenRate(kind BlobKind) int64 { return s.rebuilds.breakEv
 // WatchEncoding returns a function that reports whether a delta of d is queued or being encoded, and the encoder has
 // advanced since the last such report.
 func (s *Service) WatchEncoding(d digest.Digest) (hasAdvanced func() bool) {
-	last := s.cache.progress.read()
+	last := s.cache.readProgress()
 	return func() bool {
-		now := s.cache.progress.read()
+		now := s.cache.readProgress()
 		if now == last || !s.cache.isPending(d) {
 			return false
 		}

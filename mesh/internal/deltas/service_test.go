@@ -3,12 +3,14 @@ package deltas
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,7 +22,7 @@ import (
 )
 
 // newTestService returns the Service of the member "here", whose requests go to others.
-func newTestService(t *testing.T, members peerstest.Members, others peerstest.Handler, cfg Config) *Service {
+func newTestService(t testing.TB, members peerstest.Members, others peerstest.Handler, cfg Config) *Service {
 	cfg.Self, cfg.Peers = peerstest.NewNode(t, "here", members, others)
 	cfg.Links = link.New(link.Config{Self: cfg.Self, Peers: cfg.Peers})
 	s := New(cfg)
@@ -45,6 +47,7 @@ type fakeDownload struct {
 
 func (d *fakeDownload) CountsEveryByte() bool    { return d.isMetered }
 func (d *fakeDownload) HasTimeToSpare() bool     { return d.isInBackground }
+func (d *fakeDownload) IsUrgent() bool           { return !d.isInBackground }
 func (d *fakeDownload) CurrentCause() link.Cause { return link.CausePull }
 func (d *fakeDownload) AllowRetry(node string)   { d.retries = append(d.retries, node) }
 func (d *fakeDownload) NoteProgress()            { d.hasProgressed = true }
@@ -58,7 +61,7 @@ type memoryStore struct {
 }
 
 // newMemoryService returns a Service whose disk has the given blobs.
-func newMemoryService(t *testing.T, blobs ...[]byte) *Service {
+func newMemoryService(t testing.TB, blobs ...[]byte) *Service {
 	store := &memoryStore{blobs: map[digest.Digest][]byte{}, journal: memoryJournal{limit: 1 << 20}}
 	for _, blob := range blobs {
 		store.blobs[digest.FromBytes(blob)] = blob
@@ -66,8 +69,9 @@ func newMemoryService(t *testing.T, blobs ...[]byte) *Service {
 	return newTestService(t, peerstest.TwoZones(), nil, Config{Store: store, Index: store, Scratch: memoryScratch})
 }
 
-func (s *memoryStore) Has(d digest.Digest) bool               { return s.blobs[d] != nil }
-func (s *memoryStore) Journal(digest.Digest) (Journal, error) { return &s.journal, nil }
+func (s *memoryStore) Has(d digest.Digest) bool                   { return s.blobs[d] != nil }
+func (s *memoryStore) Check(context.Context, digest.Digest) error { return nil }
+func (s *memoryStore) Journal(digest.Digest) (Journal, error)     { return &s.journal, nil }
 
 func (s *memoryStore) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	return bytesScratch{Reader: bytes.NewReader(s.blobs[d])}, int64(len(s.blobs[d])), nil
@@ -162,6 +166,74 @@ func TestSlowSourceIsNoStalledDisk(t *testing.T) {
 		<-time.After(2 * writeStallTimeout)
 		if writes.readStatus() != 0 {
 			t.Error("the wait for the content counts as the disk's")
+		}
+	})
+}
+
+func TestFullQueueDefersOnlyItsOwnClass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		base, blob := newVersions()
+		size := int64(len(blob))
+		sender := newMemoryService(t, base, blob)
+		var last *cachedDelta
+		for i := range maxQueuedForPatient + 1 {
+			last = newCachedDelta(deltaKey{blob: digest.FromString(strconv.Itoa(i))}, size, memoryScratch)
+			sender.cache.entries[last.deltaKey] = last
+		}
+		if !sender.cache.hasRoomFor(Request{waitsForDelta: true, isUrgent: true}, size) {
+			t.Error("an urgent request has no room")
+		}
+		if !sender.cache.hasRoomFor(Request{waitsForDelta: true}, 1<<30) {
+			t.Error("a large blob has no room")
+		}
+		time.AfterFunc(10*time.Second, func() { sender.cache.markDone(last, deltaOutcome{}) })
+		rx := newMemoryService(t, base).NewReceiver(digest.FromBytes(blob), &fakeDownload{isInBackground: true})
+		if _, err := transferDelta(t, sender, rx, blob, keepBody); !errors.Is(err, errDeltaDeferred) {
+			t.Fatalf("the first request ends with %v, want a deferral", err)
+		}
+		if _, err := transferDelta(t, sender, rx, blob, keepBody); err != nil {
+			t.Errorf("the request after the deferral: %v", err)
+		}
+	})
+}
+
+func TestQueuedDownloadAsksAgainWhenAClientWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newLoneService(t)
+		download := &fakeDownload{isMetered: true, isInBackground: true}
+		rx := s.NewReceiver("", download)
+		rx.NewRequest(nil, 0, 0)
+		r := &rebuildReader{rx: rx, node: "far", size: 1 << 20, inbox: &deltaInbox{}, waits: true}
+		if err := r.onKeepAlive(senderAdvanced | senderQueued); err != nil {
+			t.Errorf("without a client: %v", err)
+		}
+		download.isInBackground = false
+		if err := r.onKeepAlive(parseKeepAlive([]byte{byte(senderAdvanced), 42})); err != nil {
+			t.Errorf("while the sender computes: %v", err)
+		}
+		if got, _ := s.ProgressOf(""); got != (Progress{StageComputing, 42}) {
+			t.Errorf("the progress is %v, want that of the keep-alive", got)
+		}
+		if err := r.onKeepAlive(senderAdvanced | senderQueued); !errors.Is(err, errNowUrgent) {
+			t.Errorf("with a client: %v, want a new request", err)
+		}
+		if !rx.NewRequest(nil, 0, 0).isUrgent {
+			t.Error("the new request is not urgent")
+		}
+	})
+}
+
+func TestDeltaOfDamagedBlobIsNotKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		base, blob := newVersions()
+		stored := slices.Clone(blob)
+		sender := newMemoryService(t, base, stored)
+		stored[1000]++
+		askForDelta(t, sender, base, blob, deltaFormat3.String()+","+deltaFormatTokens.String())
+		stored[1000]--
+		rx := newMemoryService(t, base).NewReceiver(digest.FromBytes(blob), &fakeDownload{})
+		if got, err := transferDelta(t, sender, rx, blob, keepBody); !bytes.Equal(got, blob) {
+			t.Errorf("after the repair, the delta yields other bytes: %v", err)
 		}
 	})
 }

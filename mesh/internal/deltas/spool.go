@@ -40,6 +40,7 @@ type spool struct {
 	grown chan struct{} // closed and replaced when the spool grows or ends
 	parts []Scratch     // files of spoolPartSize bytes; after flushToDisk the last may be shorter
 	tail  []byte
+	file  io.ReaderAt // replaces parts and tail after replaceContent
 	size  int64
 	ended bool
 	err   error // the first write error, which fails all later writes
@@ -131,6 +132,23 @@ func (s *spool) length() int64 {
 	return s.size
 }
 
+// ownLength returns the bytes that the spool holds in memory and in temporary files.
+func (s *spool) ownLength() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.file != nil {
+		return 0
+	}
+	return s.size
+}
+
+// hasFailed reports whether a write has failed, and so will all others.
+func (s *spool) hasFailed() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.err != nil
+}
+
 var errNoDataYet = errors.New("there is nothing yet")
 
 // readAt reads the bytes available at off, and waits if there are none yet. It returns errNoDataYet
@@ -164,6 +182,9 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Du
 
 // copyAt copies written bytes at off into p, stopping at the end of a part. The caller holds s.mu.
 func (s *spool) copyAt(p []byte, off int64) (int, error) {
+	if s.file != nil {
+		return s.file.ReadAt(p, off)
+	}
 	i := int(off / spoolPartSize)
 	at := off % spoolPartSize
 	if i >= len(s.parts) {
@@ -194,7 +215,10 @@ func (r *spoolReader) Read(p []byte) (int, error) {
 }
 
 // close deletes the spool's files, and ends it for all readers.
-func (s *spool) close() {
+func (s *spool) close() { s.replaceContent(io.NewSectionReader(nil, 0, 0)) }
+
+// replaceContent deletes the spool's files, and lets it end with the given content.
+func (s *spool) replaceContent(content *io.SectionReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, part := range s.parts {
@@ -202,7 +226,8 @@ func (s *spool) close() {
 	}
 	s.parts = nil
 	s.tail = nil
-	s.size = 0
+	s.file = content
+	s.size = content.Size()
 	s.ended = true
 	s.wakeReaders()
 }

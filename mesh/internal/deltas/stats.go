@@ -102,6 +102,6 @@ func (s *Service) countResult(x exchange, m *cachedDelta, result string) {
 	case s.cache.failureOf(m) != "":
 		s.deltaResults.countServed(s.cache.failureOf(m), m.countSavings())
 	default:
-		s.deltaResults.countServed(result, max(0, x.size-m.spool.length()))
+		s.deltaResults.countServed(m.correctResult(result), max(0, x.size-m.spool.length()))
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
 // Stage is what a delta waits for. Its values appear in JSON and in metrics.
@@ -34,6 +36,68 @@ type Workload struct {
 	Incoming map[Stage]int // the deltas that this node's downloads wait for
 	Computed int64         // encodings that have started in this process
 	Dropped  int64         // deltas that left the queue because nobody wanted them any more
+}
+
+// The parts of a computation begin at these percentages, which are about their usual shares of its time.
+const (
+	unpackPercent = 25
+	encodePercent = 40
+)
+
+// jobStatus is the progress of one delta at its sender. It is safe for concurrent use, and its zero value is queued.
+type jobStatus struct {
+	mu          sync.Mutex
+	isRunning   bool
+	first, last int   // the percentages at which the current part begins and ends
+	done, total int64 // the bytes of layers that it has read, and will probably read
+}
+
+// beginStep records that the delta for a blob of the given size has got its turn. Bases are usually as large as the blob.
+func (j *jobStatus) beginStep(step cores.Step, size int64) {
+	switch step {
+	case cores.Search:
+		j.beginPart(0, unpackPercent, 2*size)
+	case cores.Encode:
+		j.beginPart(unpackPercent, encodePercent, size)
+	}
+}
+
+func (j *jobStatus) beginPart(first, last int, total int64) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.isRunning = true
+	j.first, j.last = first, last
+	j.done, j.total = 0, total
+}
+
+func (j *jobStatus) endStep() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.isRunning = false
+}
+
+// set takes over the progress that another node reports.
+func (j *jobStatus) set(p Progress) {
+	if p.Stage == StageQueued {
+		j.endStep()
+	} else {
+		j.beginPart(p.Percent, p.Percent, 0)
+	}
+}
+
+func (j *jobStatus) addBytes(n int64) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.done += n
+}
+
+func (j *jobStatus) read() Progress {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if !j.isRunning {
+		return Progress{Stage: StageQueued}
+	}
+	return Progress{StageComputing, j.first + (j.last-j.first)*toPercent(j.done, j.total)/100}
 }
 
 // incomingDeltas holds the progress of the deltas that this node receives. The zero value is ready to use.

@@ -2,16 +2,20 @@ package deltas
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
 // senderStatus is the payload of a keep-alive in deltaFormat2. In deltaFormat1 the payload is empty,
 // which counts as no progress.
-type senderStatus byte
+// Its second byte is optional, and has the percentage that is computed.
+type senderStatus uint16
 
 const (
 	senderAdvanced senderStatus = 1 << iota // the sender has made progress since its last keep-alive
@@ -20,13 +24,27 @@ const (
 	senderDelayed                           // the sender's disk has held up a write for writeDelayTimeout
 )
 
-// The upper half of a senderStatus says how many senders in a row wait for the blob itself, see maxWaitDepth.
+// The upper half of the first byte says how many senders in a row wait for the blob itself, see maxWaitDepth.
 const (
 	waitDepthShift              = 4
 	waitDepthMask  senderStatus = maxWaitDepth << waitDepthShift
 )
 
 func (s senderStatus) waitDepth() int { return int(s & waitDepthMask >> waitDepthShift) }
+
+// parseKeepAlive returns the status in the payload of a keep-alive.
+func parseKeepAlive(payload []byte) senderStatus {
+	var padded [2]byte
+	copy(padded[:], payload)
+	return senderStatus(binary.LittleEndian.Uint16(padded[:]))
+}
+
+func (s senderStatus) progress() Progress {
+	if s&senderQueued != 0 {
+		return Progress{Stage: StageQueued}
+	}
+	return Progress{StageComputing, toPercent(int64(s>>8), 100)}
+}
 
 // errDeltaDeferred means that the sender asks the receiver to repeat its request for a delta.
 var errDeltaDeferred = errors.New("the sender has deferred the delta")
@@ -52,19 +70,24 @@ func (m *progressMeter) during(compute func()) {
 	compute()
 }
 
-type progressMeterKey struct{}
-
-// withProgressMeter returns a context in which readers from meterProgress advance m.
-func withProgressMeter(ctx context.Context, m *progressMeter) context.Context {
-	return context.WithValue(ctx, progressMeterKey{}, m)
+// workObserver follows a task by the bytes that it reads.
+type workObserver struct {
+	turn   *cores.Turn
+	meter  *progressMeter // nil for a rebuild
+	status *jobStatus     // nil for bytes that are not a layer's, and for a task that is no Job
 }
 
-// meterProgress returns a reader of r that advances the progressMeter of ctx, if there is one.
-func meterProgress(ctx context.Context, r io.Reader) io.Reader {
-	if m, ok := ctx.Value(progressMeterKey{}).(*progressMeter); ok {
-		return meteredReader{r, m}
-	}
-	return r
+type workObserverKey struct{}
+
+// withWorkObserver returns a context in which readers from meterProgress and the writes of files report to o.
+func withWorkObserver(ctx context.Context, o workObserver) context.Context {
+	return context.WithValue(ctx, workObserverKey{}, o)
+}
+
+// meterProgress returns a reader of a layer that reports to the workObserver of ctx, if there is one.
+func meterProgress(ctx context.Context, layer io.Reader) meteredReader {
+	o, _ := ctx.Value(workObserverKey{}).(workObserver)
+	return meteredReader{o, ctx, layer}
 }
 
 // writeStallTimeout is how long the disk may take no bytes of a scratch file before the write counts as stalled.
@@ -116,22 +139,39 @@ func (w *scratchWrites) track(write NewScratch) NewScratch {
 		return nil
 	}
 	return func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
-		source := &scratchSource{r: meterProgress(ctx, r)}
-		source.markIdle()
-		w.running.Store(source, nil)
-		defer w.running.Delete(source)
+		source, end := w.begin(ctx, r)
+		defer end()
 		return write(ctx, source, most)
 	}
 }
 
+// begin tracks the write of a file with the content r, which the disk must read from source, until end is called.
+func (w *scratchWrites) begin(ctx context.Context, r io.Reader) (source *scratchSource, end func()) {
+	content := meterProgress(ctx, r)
+	content.status = nil
+	source = &scratchSource{r: content}
+	source.markIdle()
+	w.running.Store(source, nil)
+	return source, func() { w.running.Delete(source) }
+}
+
 type meteredReader struct {
-	r     io.Reader
-	meter *progressMeter
+	workObserver
+	ctx context.Context // of the task
+	r   io.Reader
 }
 
 func (r meteredReader) Read(p []byte) (int, error) {
+	if r.turn != nil {
+		r.turn.Yield(r.ctx)
+	}
 	n, err := r.r.Read(p)
-	r.meter.steps.Add(int64(n))
+	if r.meter != nil {
+		r.meter.steps.Add(int64(n))
+	}
+	if r.status != nil {
+		r.status.addBytes(int64(n))
+	}
 	return n, err
 }
 
@@ -156,7 +196,7 @@ func newKeepAliveWriter(out io.Writer, format deltaFormat, writes *scratchWrites
 }
 
 // send writes a keep-alive.
-func (w *keepAliveWriter) send(isQueued bool) error {
+func (w *keepAliveWriter) send(p Progress) error {
 	w.lastSent = time.Now()
 	if w.format == deltaFormat1 {
 		return w.records.writeRecord(recKeepAlive, nil)
@@ -166,23 +206,27 @@ func (w *keepAliveWriter) send(isQueued bool) error {
 	if w.hasAdvanced || progress != w.lastProgress {
 		status = senderAdvanced
 	}
-	if isQueued {
+	if p.Stage == StageQueued {
 		status |= senderQueued
 	}
 	status |= w.writes.readStatus() | senderStatus(w.waitDepth<<waitDepthShift)
 	w.lastProgress = progress
 	w.hasAdvanced = false
-	return w.records.writeRecord(recKeepAlive, []byte{byte(status)})
+	payload := []byte{byte(status)}
+	if p.Percent > 0 {
+		payload = append(payload, byte(p.Percent))
+	}
+	return w.records.writeRecord(recKeepAlive, payload)
 }
 
 // sendIfDue notes whether the response has advanced, and writes a keep-alive if the last one is old
 // enough.
-func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
+func (w *keepAliveWriter) sendIfDue(p Progress, hasAdvanced bool) error {
 	w.hasAdvanced = w.hasAdvanced || hasAdvanced
 	if time.Since(w.lastSent) < deltaKeepAliveInterval {
 		return nil
 	}
-	return w.send(isQueued)
+	return w.send(p)
 }
 
 // deferDelta answers a requester that waits for a delta which this node cannot start yet. The response body is only a
@@ -210,30 +254,25 @@ func (s *Service) deferDelta(x exchange, readProgress func() int64, readWaitDept
 			return
 		case <-time.After(deltaKeepAliveInterval):
 			keepAlives.waitDepth = readWaitDepth()
-			if keepAlives.send(true) != nil {
+			if keepAlives.send(Progress{Stage: StageQueued}) != nil {
 				return
 			}
 		}
 	}
 }
 
-// awaitDeltaStart opens the delta whenever the queue has room, until that has started it or ruled it out, or ctx ends.
-// The requester's next request then gets a final answer.
-func (s *Service) awaitDeltaStart(ctx context.Context, q Request, size int64) {
+// queuePollInterval exceeds deltaKeepAliveInterval, so that each deferral tells its requester whether the queue moves.
+const queuePollInterval = deltaKeepAliveInterval * 3 / 2
+
+// awaitRoomInQueue pauses until q could start its delta, or ctx ends.
+func (s *Service) awaitRoomInQueue(ctx context.Context, q Request, size int64) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(deltaKeepAliveInterval):
+		case <-time.After(queuePollInterval):
 		}
-		if s.cache.isQueueFullFor(q.digest) {
-			continue
-		}
-		m, result := s.openDelta(ctx, q, size)
-		if m != nil {
-			s.cache.release(m)
-		}
-		if result != ResultBusy || !s.local.Has(q.digest) {
+		if s.cache.hasRoomFor(q, size) {
 			return
 		}
 	}

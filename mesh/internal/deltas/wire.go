@@ -24,6 +24,7 @@ const (
 	recKeepAlive            // the sender is still encoding; not a part of the delta, see keepAliveWriter
 	recEnd                  // last record: empty on success, else the delta result that says why it was aborted
 	recBases                // second record of deltaFormat2: the parts of layers that form the base, see joinedBase
+	recOpened               // may precede recBases in deltaFormat3: the archives of the base that are opened, see openedSpans
 	recKinds
 )
 
@@ -175,8 +176,8 @@ func (h *pieceHasher) finishPiece() {
 }
 
 // expansionLimit is a writer that declines the delta once a layer's uncompressed stream exceeds
-// the limit. It keeps the work for a delta proportional to the layer's size: a node encodes one
-// delta at a time, so a gzip bomb would block all others.
+// the limit. It keeps the work for a delta proportional to the layer's size: a gzip bomb
+// would block the lane of small deltas.
 type expansionLimit struct {
 	w         io.Writer
 	remaining int64 // as delta.Work counts it
@@ -191,20 +192,20 @@ func (l *expansionLimit) Write(p []byte) (int, error) {
 }
 
 // encodeRecords writes all records that follow the recipe and the bases, for the delta from the base
-// in baseIndex to blob.
-func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recipe, baseIndex *delta.Index) error {
+// in baseIndex to the blob that split reads.
+func encodeRecords(to *costGate, split splitFunc, size int64, plan deltaPlan, baseIndex *delta.Index) error {
 	p := &recordWriter{w: to}
 	hasher := newPieceHasher(p, size)
 	frames := &frameWriter{recordWriter: p, gate: to, blob: hasher, readAhead: maxReadAhead}
-	if recipe.Expand != recode.ExpandNone || recipe.Family == recode.Tokens {
+	if plan.recipe.Expand != recode.ExpandNone || plan.recipe.Family == recode.Tokens {
 		frames.readAhead += scanReadAhead
 	}
-	uncompressed := baseIndex.NewWriterWith(frames, codecFor(recipe))
+	uncompressed := baseIndex.NewWriterWith(frames, plan.codec())
 	data := struct {
 		io.Writer
 		recode.StreamObserver
 	}{&expansionLimit{uncompressed, maxExpansionRatio * size}, frames}
-	if err := recipe.Split(io.TeeReader(blob, hasher), data, layoutWriter{p}); err != nil {
+	if err := split(hasher, data, layoutWriter{p}); err != nil {
 		return err
 	}
 	hasher.finishPiece()
@@ -222,21 +223,32 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 
 // copyRecords copies the complete records in from, one per Write.
 func copyRecords(to io.Writer, from io.Reader) error {
-	record := make([]byte, recordHeaderSize+maxRecordSize)
+	buf := make([]byte, recordHeaderSize+maxRecordSize)
 	for {
-		if _, err := io.ReadFull(from, record[:recordHeaderSize]); err == io.EOF {
+		record, err := readWholeRecord(from, buf)
+		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		n := recordHeaderSize + min(decodePayloadLen(record), maxRecordSize)
-		if _, err := io.ReadFull(from, record[recordHeaderSize:n]); err != nil {
-			return unexpectedIfEOF(err)
-		}
-		if _, err := to.Write(record[:n]); err != nil {
+		if _, err := to.Write(record); err != nil {
 			return err
 		}
 	}
+}
+
+// readWholeRecord reads the next record into buf, and returns it with its header. It returns io.EOF only between records.
+func readWholeRecord(from io.Reader, buf []byte) ([]byte, error) {
+	if _, err := io.ReadFull(from, buf[:recordHeaderSize]); err != nil {
+		return nil, err
+	}
+	n := recordHeaderSize + decodePayloadLen(buf)
+	if n > len(buf) {
+		return nil, fmt.Errorf("%w: a record of %d bytes", errMalformedDelta, n)
+	}
+	_, err := io.ReadFull(from, buf[recordHeaderSize:n])
+	return buf[:n], unexpectedIfEOF(err)
 }
 
 // errMalformedDelta means that a delta's records violate the format.
@@ -247,6 +259,7 @@ type recordReader struct {
 	in      *bufio.Reader
 	buf     [recordHeaderSize + maxRecordSize]byte
 	queues  [recKinds]bytes.Buffer
+	err     error // the first failure, after which no record can be found
 	ended   bool
 	failure string // once ended: why the sender aborted the delta, or ""
 }
@@ -257,6 +270,13 @@ func newRecordReader(r io.Reader) *recordReader {
 
 // readRecord reads one record, and appends its payload to the queue of its kind.
 func (r *recordReader) readRecord() error {
+	if r.err == nil {
+		r.err = r.enqueueNextRecord()
+	}
+	return r.err
+}
+
+func (r *recordReader) enqueueNextRecord() error {
 	if _, err := io.ReadFull(r.in, r.buf[:recordHeaderSize]); err != nil {
 		return unexpectedIfEOF(err)
 	}
@@ -316,7 +336,19 @@ func (r *recordReader) readBases(format deltaFormat, from []Base) (joinedBase, e
 	if err != nil {
 		return joinedBase{}, unexpectedIfEOF(err)
 	}
-	return parseJoinedBase(payload[:n], from)
+	base, err := parseJoinedBase(payload[:n], from)
+	if err != nil {
+		return joinedBase{}, err
+	}
+	opened := r.queues[recOpened].Bytes()
+	if len(opened) == 0 {
+		return base, nil
+	}
+	if format != deltaFormat3 {
+		return joinedBase{}, fmt.Errorf("%w: %s has no list of opened archives", errMalformedDelta, format)
+	}
+	base.opened, err = parseOpenedSpans(opened)
+	return base, err
 }
 
 // streamOf returns a reader for the payloads of one record kind.
@@ -328,16 +360,24 @@ type recordStream struct {
 }
 
 func (s recordStream) Read(p []byte) (int, error) {
-	for s.u.queues[s.kind].Len() == 0 {
-		if s.u.ended {
-			if s.u.failure != "" {
-				return 0, deltaAbortedError{s.u.failure}
-			}
-			return 0, io.EOF
-		}
-		if err := s.u.readRecord(); err != nil {
-			return 0, err
-		}
+	if err := s.u.awaitPayload(s.kind); err != nil {
+		return 0, err
 	}
 	return s.u.queues[s.kind].Read(p)
+}
+
+// awaitPayload reads records until the queue of kind has bytes. It returns io.EOF if a complete delta has no more.
+func (r *recordReader) awaitPayload(kind byte) error {
+	for r.queues[kind].Len() == 0 {
+		if r.failure != "" {
+			return deltaAbortedError{r.failure}
+		}
+		if r.ended {
+			return io.EOF
+		}
+		if err := r.readRecord(); err != nil {
+			return err
+		}
+	}
+	return nil
 }

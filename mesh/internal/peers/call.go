@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"net/http"
 	"time"
 
@@ -33,6 +34,13 @@ func (c *Client) Call(ctx context.Context, timeout time.Duration, req peer.Reque
 		c.MarkUnresponsive(req.Node)
 	}
 	return body, unavailableIfUnreadable(err)
+}
+
+// OpenStream sends an idempotent request to a member, and returns the body of its response. The caller limits the wait.
+func (c *Client) OpenStream(ctx context.Context, req peer.Request) (io.ReadCloser, error) {
+	req.Idempotent = true
+	c.lastAsked.Store(req.Node, time.Now())
+	return peer.Open(ctx, c.client, req)
 }
 
 // CallJSON sends a small JSON request to a member, and decodes the response into out. The request is a

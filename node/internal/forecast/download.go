@@ -57,9 +57,7 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 	receiver := mesh.DeltaReceiver{Has: has, Formats: strings.Fields(class.Formats), IsOlder: class.IsOlder}
 	var done int64
 	for _, blob := range missing {
-		limit := progress.MaxWait + time.Duration(blob.Size/minDeltaRate)*time.Second
-		progress.BeginWait(ctx, "computing the deltas for "+step, limit)
-		progress.Set(ctx, done, d.size)
+		r.estimator.OnProgress = beginBlob(ctx, step, blob.Size, done, d.size)
 		done += blob.Size
 		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.HasFastLink)
 		if err != nil {
@@ -73,6 +71,22 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 		}
 	}
 	return d, nil
+}
+
+// beginBlob tells the client that a blob of the given size is next, after done of total bytes. It returns the function that
+// reports the progress of its delta.
+func beginBlob(ctx context.Context, class string, size, done, total int64) func(isQueued bool, percent int) {
+	limit := progress.MaxWait + time.Duration(size/minDeltaRate)*time.Second
+	report := func(isQueued bool, percent int) {
+		step := "computing the deltas for " + class
+		if isQueued {
+			step = "queued behind other deltas, for " + class
+		}
+		progress.BeginWait(ctx, step, limit)
+		progress.Set(ctx, done+size*int64(percent)/100, total)
+	}
+	report(false, 0)
+	return report
 }
 
 // listMissingBlobs returns each blob once that the sites of a class want, and that is not in has.
