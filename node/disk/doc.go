@@ -28,6 +28,7 @@
 //	fill_sparse.go       writes ranges anywhere in the file of a download
 //	fill_range_table.go  records which ranges a partial download has
 //	fill_side_file.go    the journal of a download, an append-only file beside it
+//	fill_room.go         scratch files and journals give way to downloads
 //	fill_trim.go         drops the end of a partial download that a power cut has lost
 //	scratch.go           unlinked temporary files
 //	derived.go           cached files that can be computed again, such as deltas

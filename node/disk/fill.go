@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Sender supplies the bytes of a download. Package mesh declares an identical interface, so that
@@ -64,6 +65,8 @@ type fillTable struct {
 	byDigest map[digest.Digest]*fill
 	stopped  bool
 	running  sync.WaitGroup
+
+	revokeMu lock.Mutex // keeps writes that are refused together from revoking one file each
 }
 
 // lookup returns the running download of d, or nil.
@@ -168,12 +171,17 @@ func (s *Store) confirmDurable(d digest.Digest) error {
 }
 
 // joinOrStartFill returns the running or a new download of d, which the caller must unref, or the blob's file
-// if the download has just completed. If the disk is full, it has cached blobs evicted and tries once more.
+// if the download has just completed. If the disk is full, it makes room and tries again.
 func (s *Store) joinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
 	f, complete, err := s.tryJoinOrStartFill(ctx, d, src)
-	if errors.Is(err, oci.ErrDiskFull) && s.ensureWritable(ctx, -1) == nil {
-		return s.tryJoinOrStartFill(ctx, d, src)
+	if !errors.Is(err, oci.ErrDiskFull) {
+		return f, complete, err
 	}
+	_ = s.ensureWritable(ctx, -1) // the next attempt reports a lack of room
+	err = s.retryRevoking(func() (err error) {
+		f, complete, err = s.tryJoinOrStartFill(ctx, d, src)
+		return err
+	})
 	return f, complete, err
 }
 
@@ -226,7 +234,7 @@ func (t *fillTable) stop() {
 // runFill is the goroutine of one download. Store.Close cancels it and waits for it.
 func (s *Store) runFill(ctx context.Context, f *fill, src Sender) {
 	defer f.cancel()
-	err := s.download(ctx, f, src)
+	err := s.download(context.WithValue(ctx, fillContextKey{}, f), f, src)
 	s.closeSideFiles(f, err)
 	if err != nil && f.hasFile() {
 		s.keepOrRemovePartial(f, err)
@@ -356,7 +364,7 @@ func (s *Store) prepareFillFile(ctx context.Context, f *fill, w *hashingWriter, 
 	if f.resumed != nil {
 		missing -= f.resumed.present.Len()
 	}
-	if err := s.ensureWritable(ctx, missing); err != nil {
+	if err := s.ensureRoomForFill(ctx, missing); err != nil {
 		return err
 	}
 	if f.resumable && size >= minResumableSize {

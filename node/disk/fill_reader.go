@@ -59,6 +59,7 @@ type fill struct {
 	readers   int   // number of open readers
 	refs      int   // counts open readers, runFill and callers of ref
 
+	scratchFiles       []*scratchFile // those that the Sender has written; it closes them
 	sideFiles          []*sideFile
 	areSideFilesClosed bool // the download is ending, and accepts no more side files
 	hasLyingSource     bool // the sources of this download alone sent wrong bytes; used only by runFill

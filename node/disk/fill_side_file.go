@@ -40,7 +40,7 @@ const (
 type SideFile = interface {
 	io.ReaderAt
 	Size() int64
-	// Append adds all of p, or nothing. It returns ErrDiskFull if the rest of the blob would no longer
+	// Append adds all of p, or nothing. It returns ErrDiskFull if the running downloads would no longer
 	// fit. After an error, the earlier bytes can still be read, but nothing can be added until Clear.
 	Append(ctx context.Context, p []byte) error
 	// Clear deletes the content.
@@ -50,7 +50,8 @@ type SideFile = interface {
 var errNoRunningFill = oci.ErrUnavailable.Because("the blob is not being downloaded")
 
 // Journal returns the side file of the running download of d that outlives a failure or a restart, as
-// a partial download does. It holds what earlier downloads of d appended, up to any damage.
+// a partial download does. It holds what earlier downloads of d appended, up to any damage. If a
+// download needs its space, it loses its content, and returns ErrDiskFull until Clear.
 func (s *Store) Journal(d digest.Digest) (SideFile, error) {
 	f, isNew, err := s.addSideFile(d, true)
 	if err != nil {
@@ -89,7 +90,7 @@ func (s *Store) addSideFile(d digest.Digest, isJournal bool) (f *sideFile, isNew
 			return f, false, nil
 		}
 	}
-	f = &sideFile{store: s, owner: owner, isJournal: isJournal, path: s.fillsDir + "side-" + randomID()}
+	f = &sideFile{store: s, isJournal: isJournal, path: s.fillsDir + "side-" + randomID()}
 	if isJournal {
 		f.path = s.journalPath(d)
 	}
@@ -118,12 +119,12 @@ func (s *Store) closeSideFiles(f *fill, err error) {
 // sideFile implements SideFile. Its file is created by the first Append.
 type sideFile struct {
 	store     *Store
-	owner     *fill
 	path      string
 	isJournal bool
 
-	file atomic.Pointer[os.File]
-	size atomic.Int64 // payload bytes
+	file      atomic.Pointer[os.File]
+	size      atomic.Int64 // payload bytes
+	isRevoked atomic.Bool
 
 	mu       lock.Mutex // held by all changes; readers do not need it
 	lastSum  uint32     // checksum of the last block if that is short, else 0
@@ -171,7 +172,15 @@ func (f *sideFile) load() {
 func (f *sideFile) Size() int64 { return f.size.Load() }
 
 // ReadAt implements io.ReaderAt.
-func (f *sideFile) ReadAt(p []byte, off int64) (n int, err error) {
+func (f *sideFile) ReadAt(p []byte, off int64) (int, error) {
+	n, err := f.readPayload(p, off)
+	if err != nil && f.isRevoked.Load() {
+		return n, errRevoked
+	}
+	return n, err
+}
+
+func (f *sideFile) readPayload(p []byte, off int64) (n int, err error) {
 	size := f.size.Load()
 	file := f.file.Load()
 	for n < len(p) && err == nil {
@@ -207,7 +216,7 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	step := max(minSideStep, newSize/sideStepDivisor)
 	isStepDue := newSize >= f.nextStep
 	if isStepDue {
-		if err := s.ensureWritable(ctx, int64(len(p))+step+f.bytesNeededForBlob()); err != nil {
+		if err := s.evictUntilWritable(ctx, int64(len(p))+step+s.fills.sumMissingBytes()); err != nil {
 			return err
 		}
 	}
@@ -241,11 +250,18 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	return nil
 }
 
-// bytesNeededForBlob returns the free space that the download still needs.
-func (f *sideFile) bytesNeededForBlob() int64 {
-	f.owner.mu.Lock()
-	defer f.owner.mu.Unlock()
-	return min(f.owner.size-f.owner.presentBytes.Load(), unlimited)
+func (f *sideFile) revocableBytes() int64 { return sideFileOffset(f.size.Load()) }
+
+// revoke deletes the content. Reads and appends then fail until Clear.
+func (f *sideFile) revoke() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed {
+		return
+	}
+	f.isRevoked.Store(true)
+	f.remove()
+	f.err = errRevoked
 }
 
 // createIfMissing creates the file of f unless it is already open. The caller holds f.mu.
@@ -282,6 +298,7 @@ func (f *sideFile) Clear() {
 	defer f.mu.Unlock()
 	if !f.closed { // the name of a closed journal may belong to the next download
 		f.remove()
+		f.isRevoked.Store(false)
 	}
 }
 

@@ -75,7 +75,7 @@ func (c sparseCopy) WriteAt(ctx context.Context, p []byte, off int64) error {
 		return err
 	}
 	for gap := f.firstGap(within); gap.Len() > 0; gap = f.firstGap(within) {
-		w := &hashingWriter{file: f.file, size: gap.Start, writebackOffset: gap.Start}
+		w := &hashingWriter{file: f.file, fill: f, size: gap.Start, writebackOffset: gap.Start}
 		if err := s.writeChunk(ctx, w, p[gap.Start-off:gap.End-off]); err != nil {
 			return err
 		}

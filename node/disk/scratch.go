@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -24,8 +25,11 @@ type Scratch = interface {
 }
 
 // Scratch copies r to a private temporary file that does not outlive the process. The limits of
-// all other writes apply, but nothing is evicted to make the file fit. It returns ErrSizeInvalid if r
-// has more than limit bytes.
+// all other writes apply, but no blob is evicted to make the file fit, and it must leave room for the
+// running downloads. It returns ErrSizeInvalid if r has more than limit bytes.
+//
+// If ctx stems from a Sender's Next, any download may take the file's space unless it is mapped.
+// ReadAt and Map then return ErrDiskFull.
 func (s *Store) Scratch(ctx context.Context, r io.Reader, limit int64) (Scratch, error) {
 	f, err := s.writeScratchFile(ctx, r, limit)
 	if err != nil {
@@ -44,36 +48,92 @@ func (s *Store) writeScratchFile(ctx context.Context, r io.Reader, limit int64) 
 	}
 	// On systems that cannot unlink an open file, the next Open removes it.
 	_ = os.Remove(f.Name())
-	w := &hashingWriter{file: f, isScratch: true}
+	scratch := &scratchFile{file: f, budget: &s.budget}
+	if owner, ok := ctx.Value(fillContextKey{}).(*fill); ok {
+		owner.addScratch(scratch)
+	}
+	w := &hashingWriter{file: f, isScratch: true, onWrite: scratch.setSize}
 	err = s.copyToFile(ctx, w, io.LimitReader(r, limit+1))
 	if err == nil && w.size > limit {
 		err = oci.ErrSizeInvalid.Because("there are more than %d bytes", limit)
 	}
+	if scratch.isRevoked.Load() {
+		err = errRevoked
+	}
 	if err != nil {
-		_ = f.Close()
-		s.budget.releaseScratch(w.size)
+		_ = scratch.Close()
 		return nil, err
 	}
-	return &scratchFile{File: f, size: w.size, release: sync.OnceFunc(func() { s.budget.releaseScratch(w.size) })}, nil
+	return scratch, nil
 }
 
 type scratchFile struct {
-	*os.File
-	size    int64
-	release func() // takes the file off the usage
+	file      *os.File
+	budget    *spaceBudget
+	isClosed  atomic.Bool
+	isRevoked atomic.Bool
 
-	mu     sync.Mutex
-	mapped []byte
+	mu       sync.Mutex
+	size     int64 // constant once Scratch has returned
+	released int64 // bytes that were taken off the usage
+	mapped   []byte
 }
 
 func (f *scratchFile) Size() int64 { return f.size }
 
+func (f *scratchFile) setSize(size int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.size = size
+}
+
+// ReadAt implements io.ReaderAt.
+func (f *scratchFile) ReadAt(p []byte, off int64) (int, error) {
+	n, err := f.file.ReadAt(p, off)
+	if err != nil && f.isRevoked.Load() {
+		return n, errRevoked
+	}
+	return n, err
+}
+
+func (f *scratchFile) revocableBytes() int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mapped != nil {
+		return 0
+	}
+	return f.size - f.released
+}
+
+// revoke frees the space, unless the file is mapped: the next access would then be a memory fault.
+func (f *scratchFile) revoke() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mapped == nil {
+		f.isRevoked.Store(true)
+		_ = f.closeFileLocked()
+	}
+}
+
+// closeFileLocked closes the file unless it is closed, and takes it off the usage. The caller holds f.mu.
+func (f *scratchFile) closeFileLocked() (err error) {
+	if !f.isClosed.Swap(true) {
+		err = f.file.Close()
+	}
+	f.budget.releaseScratch(f.size - f.released)
+	f.released = f.size
+	return err
+}
+
 func (f *scratchFile) Map() ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.isRevoked.Load() {
+		return nil, errRevoked
+	}
 	if f.mapped == nil && f.size > 0 {
 		var err error
-		if f.mapped, err = mapFile(f.File, f.size); err != nil {
+		if f.mapped, err = mapFile(f.file, f.size); err != nil {
 			return nil, fmt.Errorf("map scratch file: %w", err)
 		}
 	}
@@ -83,11 +143,10 @@ func (f *scratchFile) Map() ([]byte, error) {
 func (f *scratchFile) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	defer f.release()
 	var err error
 	if f.mapped != nil {
 		err = unmapFile(f.mapped)
 		f.mapped = nil
 	}
-	return errors.Join(err, f.File.Close())
+	return errors.Join(err, f.closeFileLocked())
 }

@@ -107,6 +107,11 @@ func (s *Store) detectInodeLimit() bool {
 // claimSpace claims n bytes for w's next write, and has cached blobs evicted if they do not fit or
 // would reach the floor. The caller must call finishWrite after the write.
 func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error {
+	if w.isScratch {
+		if err := s.checkLeavesRoomForFills(n); err != nil {
+			return err
+		}
+	}
 	err := s.claimEvictingDerived(n, true)
 	if !errors.Is(err, oci.ErrDiskFull) {
 		return err
@@ -116,6 +121,9 @@ func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error
 		s.requestRoom(ctx, roomRequest{bytes: n})
 	}
 	err = s.claimEvictingDerived(n, false)
+	if errors.Is(err, oci.ErrDiskFull) && w.fill != nil {
+		err = s.retryRevoking(func() error { return s.claimEvictingDerived(n, false) })
+	}
 	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
 		s.evictions.recordRefusal(w.size + n)
 	}
@@ -214,6 +222,23 @@ func (s *Store) checkWritable(n int64) error {
 // Room is made only for a file that can fit as a whole, and for at most maxAdvanceRoom bytes now; claimSpace
 // does the rest during the write. The caller must hold none of the Store's mutexes.
 func (s *Store) ensureWritable(ctx context.Context, n int64) error {
+	err := s.evictUntilWritable(ctx, n)
+	s.recordIfRefused(err, n)
+	return err
+}
+
+// recordIfRefused makes Pressure report a write of n bytes, if err has refused it for lack of space.
+func (s *Store) recordIfRefused(err error, n int64) {
+	if n <= 0 || !errors.Is(err, oci.ErrDiskFull) {
+		return
+	}
+	if s.checkAcceptsWrites() == nil { // a read-only or stalled disk returns ErrDiskFull too
+		s.evictions.recordRefusal(n)
+	}
+}
+
+// evictUntilWritable is ensureWritable for a caller that can do without the room, so Pressure reports no refusal.
+func (s *Store) evictUntilWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err
 	}
@@ -228,14 +253,9 @@ func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	req := roomRequest{bytes: min(sizeOrMinimum(n), maxAdvanceRoom), total: sizeOrMinimum(n), canFit: new(atomic.Bool)}
 	s.requestRoom(ctx, req)
 	if req.canFit.Load() {
-		err = s.checkWritable(req.bytes)
-	} else {
-		err = s.checkWritable(n)
+		return s.checkWritable(req.bytes)
 	}
-	if errors.Is(err, oci.ErrDiskFull) && n > 0 {
-		s.evictions.recordRefusal(n)
-	}
-	return err
+	return s.checkWritable(n)
 }
 
 // Free returns the free and total bytes of the Store's file system, or of Config.Capacity where that

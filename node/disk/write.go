@@ -178,6 +178,9 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 		s.requestRoom(ctx, roomRequest{bytes: int64(len(p)), wasRefused: true})
 		n, err = w.file.WriteAt(p, w.size)
 	}
+	for isDiskFull(err) && w.fill != nil && s.fills.revokeLargest() {
+		n, err = w.file.WriteAt(p, w.size)
+	}
 	s.stats.update(func(s *Stats) { s.BytesWritten += int64(n) })
 	s.budget.finishWrite(w, int64(len(p)), int64(n))
 	w.advance(n)

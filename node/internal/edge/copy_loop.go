@@ -70,7 +70,8 @@ type copyLoop struct {
 	due            time.Time // of the next pass
 	seenRevision   uint64    // of the ledger after the last pass; an import changes it
 	seenReconnects int
-	neededRoom     int64 // the room at which a group that did not fit is tried again; 0 if all did
+	neededRoom     int64  // the room at which a group that did not fit is tried again; 0 if all did
+	roomRetryHash  string // the list for which a group that seemed to fit has had its early retry
 }
 
 // runCopies runs a pass whenever the list or the conditions change, and retries failed passes.
@@ -339,7 +340,10 @@ func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
 	if err != nil {
 		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
 	}
-	if bytes > room { // otherwise it is another node's disk that is full
+	if bytes > room {
+		c.neededRoom = bytes
+	} else if c.roomRetryHash != p.list.Hash { // temporary files may have had the room; if it fails again, another node's disk is full
+		c.roomRetryHash = p.list.Hash
 		c.neededRoom = bytes
 	}
 	return isFreed
