@@ -104,7 +104,7 @@ func TestQuickPatches(t *testing.T) {
 	}
 	// Both nodes run the same model, so a change to it needs a new codec.
 	columns := patches[:12+binary.BigEndian.Uint32(patches)]
-	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "GOLD" {
+	if got := fmt.Sprintf("%.8x", sha256.Sum256(columns[12:])); got != "94ccd153632b55a8" {
 		t.Errorf("the coded columns have the digest %s", got)
 	}
 	const newBytes = 300_000

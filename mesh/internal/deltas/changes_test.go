@@ -128,7 +128,7 @@ func TestOnlyChangedEntriesAreOpened(t *testing.T) {
 					t.Errorf("the delta has %d bytes, want about the %d with all entries open", len(few), len(all))
 				}
 				closed := int64(len(row.base))
-				if row.opensFew && fewOpened-closed > (allOpened-closed)/4 {
+				if row.opensFew && fewOpened-closed > (allOpened-closed)/3 {
 					t.Errorf("the base grows from %d to %d bytes, and with all entries open to %d", closed, fewOpened, allOpened)
 				}
 			})

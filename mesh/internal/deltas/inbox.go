@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -11,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // inboxReadSize is the most that a deltaInbox reads from the link at once.
@@ -124,6 +127,9 @@ func (in *deltaInbox) read(p []byte) (int, senderStatus, error) {
 			in.mu.Unlock()
 			got, err := journal.ReadAt(p[:n], off)
 			in.mu.Lock()
+			if errors.Is(err, oci.ErrDiskFull) { // the journal has given way to a download
+				return 0, 0, err
+			}
 			if err != nil { // not wrapped: an early end of the file must not look like a broken link
 				return 0, 0, fmt.Errorf("read the saved delta: %v", err)
 			}
