@@ -11,6 +11,7 @@
 //	flag_environment.go  settings from environment variables
 //	flag_images.go       --images, a file of image names, and --attachments
 //	flag_logging.go      log level and format
+//	format.go            times and lists of names as text
 //	help.go              the connection flags in --help
 //	input.go             passwords and pipes on standard input
 //	local_node.go        the address and secret of the node on this machine

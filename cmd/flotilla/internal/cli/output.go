@@ -168,3 +168,13 @@ func IsOutputDiscarded(c *cobra.Command) bool {
 	null, nullErr := os.Stat(os.DevNull)
 	return err == nil && nullErr == nil && os.SameFile(info, null)
 }
+
+// DescribeUnexpectedLogins returns a line for each upstream that anonymous clients cannot use.
+func DescribeUnexpectedLogins(list admin.UpstreamList) (lines []string) {
+	for _, u := range list.Upstreams {
+		if u.NeedsLogin && !u.ExpectLogin && !u.TakenOver {
+			lines = append(lines, fmt.Sprintf("clients without a login cannot pull images of %s; flotilla status says what to do", u.Host))
+		}
+	}
+	return lines
+}

@@ -48,3 +48,19 @@ func ListenAsSystemd(t *testing.T) (socket string, next func(part string) string
 		}
 	}
 }
+
+// WalkCommands calls visit with c and all commands below it, and their paths without "flotilla".
+func WalkCommands(c *cobra.Command, visit func(path string, c *cobra.Command)) {
+	visit(strings.TrimPrefix(c.CommandPath(), "flotilla "), c)
+	for _, sub := range c.Commands() {
+		WalkCommands(sub, visit)
+	}
+}
+
+// SkipIfShort skips a test that builds the program, starts nodes or waits for a timeout.
+func SkipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("too slow for -short")
+	}
+}

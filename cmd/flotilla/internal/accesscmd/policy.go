@@ -1,0 +1,58 @@
+package accesscmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+// PolicyCommand builds the command "policy".
+func PolicyCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "policy",
+		Short: "Show or change the access policy and other mesh-wide configuration",
+		Args:  cli.NoArguments,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(GetCommand("Same as flotilla get"), ApplyCommand("Same as flotilla apply"))
+	for _, sub := range c.Commands() {
+		sub.Args = cli.IgnoreArguments
+	}
+	return c
+}
+
+// TokenCommand builds the command "token".
+func TokenCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "token",
+		Short: "Exchange a workload's token, or revoke the tokens issued to clients",
+		Args:  cli.NoArguments,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(cli.TokenExchangeCommand(), RevokeAllTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
+	return c
+}
+
+// RevokeAllTokensCommand builds the command "token revoke-all" under the given name.
+func RevokeAllTokensCommand(name, short string) *cobra.Command {
+	var r cli.Remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   name,
+		Short: short,
+		Long: `Revoke all tokens that the registry has issued, and end all web sessions.
+Clients with a stored password log in again automatically. Passwords from
+flotilla token exchange end too.`,
+		Args: cli.NoArguments,
+		RunE: func(c *cobra.Command, _ []string) error {
+			done, err := r.Client().RevokeTokens(c.Context())
+			if err != nil {
+				return err
+			}
+			return cli.ReportChange(c, asJSON, cli.Change{Everywhere: done.Everywhere}, "all tokens and web sessions were revoked")
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	return c
+}

@@ -1,0 +1,100 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// streams runs a command line as the operator, and returns its two outputs separately.
+func (r registry) streams(line string) (stdout, stderr string) {
+	r.t.Helper()
+	var out, errOut strings.Builder
+	cmd := exec.Command(r.bin, append(strings.Fields(line), "--secret-file", r.secret)...)
+	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = r.dir, r.environ, strings.NewReader("a long password"), &out, &errOut
+	if err := cmd.Run(); err != nil {
+		r.t.Fatalf("%s: %v: %s", line, err, &errOut)
+	}
+	return out.String(), errOut.String()
+}
+
+// TestFirstAccountWarns: an account that becomes an administrator without --admin causes a
+// warning on standard error. Standard output stays as scripts read it.
+func TestFirstAccountWarns(t *testing.T) {
+	t.Parallel()
+	r := newRegistry(t)
+	isSecret := func(stdout string) bool { return len(strings.Fields(stdout)) == 1 }
+	for _, row := range []struct {
+		line     string
+		warns    bool
+		isStdout func(string) bool
+	}{
+		{"robot add first", true, isSecret},
+		{"robot add first --json", true, func(stdout string) bool { return json.Valid([]byte(stdout)) }},
+		{"user add first --password-stdin", true, func(stdout string) bool { return strings.HasPrefix(stdout, "first was added\nThis is the first") }},
+		{"robot add first --admin", false, isSecret},
+	} {
+		stdout, stderr := r.streams(row.line)
+		kind := strings.Fields(row.line)[0]
+		warns := strings.Contains(stderr, "ADMINISTRATOR") && strings.Contains(stderr, "flotilla "+kind+" update first --admin=false")
+		if warns != row.warns || (!row.warns && stderr != "") || !row.isStdout(stdout) {
+			t.Errorf("%s: stdout %q, stderr %q", row.line, stdout, stderr)
+		}
+		r.streams(kind + " remove first --yes")
+	}
+	r.streams("user add ann --password-stdin")
+	if _, stderr := r.streams("robot add second"); stderr != "" {
+		t.Errorf("the second account: %s", stderr)
+	}
+}
+
+func TestAccountUpdate(t *testing.T) {
+	t.Parallel()
+	r := newRegistry(t)
+	r.streams("robot add first")
+	r.streams("user add ann --password-stdin")
+	for _, row := range [][2]string{
+		{"user update ann --admin", "ann is an administrator\n"},
+		{"robot update first --admin=false", "first is an ordinary account\n"},
+	} {
+		if stdout, _ := r.streams(row[0]); stdout != row[1] {
+			t.Errorf("%s: %q", row[0], stdout)
+		}
+	}
+	if stdout, _ := r.streams("robot list --json"); strings.Contains(stdout, "true") {
+		t.Errorf("the robot is still an administrator: %s", stdout)
+	}
+}
+
+// TestAccountsNamedLikeActors: such an account has only the rights that rules give it, and the history and
+// the audit log tell it from the mesh's own actor.
+func TestAccountsNamedLikeActors(t *testing.T) {
+	t.Parallel()
+	audit := filepath.Join(t.TempDir(), "audit.log")
+	r := newRegistry(t, "--audit-log", audit)
+	r.push(indexOf("one"), "v1")
+	r.streams("user add root --admin --password-stdin")
+	for _, name := range []string{"operator", "retention", "site-list"} {
+		if _, stderr := r.streams("user add --password-stdin " + name); !strings.Contains(stderr, "call this account account:"+name) {
+			t.Errorf("user add %s does not warn: %s", name, stderr)
+		}
+		r.ok("login --password-stdin --user " + name)
+		r.no("user list", name+" ")
+		r.no("tag app:v1 "+name, name+" ")
+		r.streams("apply -f " + r.save("rules.yaml", "rules: [{who: ["+name+"], repositories: [app], allow: [pull, push, list]}]"))
+		r.ok("tag app:v1 " + name)
+		r.ok("history --json app:"+name, `"account":"account:`+name+`"`)
+		await(t, "the audit log", func() error {
+			if text, _ := os.ReadFile(audit); !strings.Contains(string(text), `"account":"account:`+name+`"`) {
+				return fmt.Errorf("it lacks account:%s: %s", name, text)
+			}
+			return nil
+		})
+	}
+	r.streams("tag app:v1 v2")
+	r.ok("history --json app:v2", `"account":"operator"`)
+}

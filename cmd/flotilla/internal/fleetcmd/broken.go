@@ -1,0 +1,272 @@
+package fleetcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+)
+
+// BrokenCommand builds the command "broken".
+func BrokenCommand() *cobra.Command {
+	var r cli.Remote
+	var confirm cli.Confirmation
+	var rollback, asJSON bool
+	c := &cobra.Command{
+		Use:   "broken [PATTERN]",
+		Short: "List the images that cannot be pulled, and move their tags back",
+		Long: `List the images that cannot be pulled, each tag with the last complete image from its
+history. A blob is lost if no member has it. It is unavailable if only a member that
+is down may have it; the image works again when that member returns. A layer or platform
+that a client has deleted counts as lost. So do the platforms of a tagged index that
+was pushed without any of them.
+
+With --rollback, the command moves these tags back to their last complete images, after
+it has shown them and asked for confirmation. It does not move a tag that was pushed in
+the meantime, an immutable or mirrored tag, or the tag of a signature. flotilla history
+shows each move, and flotilla tag undoes it. The tags of a --together pin return to the
+same release.
+
+PATTERN is a name or a pattern, as for flotilla images. Append :TAG or @DIGEST to select
+one tag or image.`,
+		Example: `  flotilla broken
+  flotilla broken 'team/**:latest' --rollback`,
+		Args: cli.AtMostOneArgument("pattern"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if confirm.Yes && !rollback {
+				return cli.NewUsageError(errors.New("--yes needs --rollback"))
+			}
+			filter, err := frame.ParseImageFilter(c.Context(), &r, args, frame.ChooseImageUse(rollback))
+			if err != nil {
+				return err
+			}
+			list, err := fetchBrokenImages(c.Context(), &r, filter)
+			if err != nil {
+				return err
+			}
+			isUnmatched := len(list.Images) == 0 && !list.Degraded && frame.WarnIfUnmatched(c, &r, filter)
+			if isUnmatched && !asJSON {
+				return nil
+			}
+			if rollback {
+				return rollBackTags(c, &r, list, confirm, asJSON)
+			}
+			return cli.PrintResult(c, asJSON, list, printBrokenWithAdvice)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
+	confirm.AddFlags(c, "do not ask for confirmation")
+	return c
+}
+
+// fetchBrokenImages returns the broken images that filter selects, sorted by repository and tag.
+func fetchBrokenImages(ctx context.Context, r *cli.Remote, filter frame.ImageName) (admin.BrokenList, error) {
+	list, err := r.Client().BrokenImages(ctx, filter.Repo)
+	if client.StatusCode(err) == http.StatusNotFound {
+		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.DisplayServer(), err)
+	}
+	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
+		isSelected := (b.Tag != "" && b.Tag == filter.Ref.Tag) || filter.MatchesDigest(b.Digest)
+		isOmitted := filter.HasRef && !isSelected
+		if isOmitted && b.CanRollBack() { // it may still return with a selected tag
+			list.Together = append(list.Together, toRollback(b))
+		}
+		return isOmitted
+	})
+	list.Together = listCompanions(list)
+	slices.SortStableFunc(list.Images, func(a, b admin.BrokenImage) int {
+		return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag))
+	})
+	return list, err
+}
+
+func printBroken(out io.Writer, list admin.BrokenList) error {
+	if list.Degraded {
+		fmt.Fprintln(out, "the node is disconnected from the leader; newer images may be missing")
+	}
+	if len(list.Images) == 0 {
+		_, err := fmt.Fprintln(out, "no image is broken")
+		return err
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "REPOSITORY\tTAG\tDIGEST\tLOST\tUNAVAILABLE\tLAST COMPLETE\tREMEDY")
+	for _, b := range list.Images {
+		last := cli.ShortDigest(b.LastComplete)
+		if b.LastComplete != "" {
+			last += " until " + cli.FormatLocalTime(b.Replaced)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", b.Repository, cmp.Or(b.Tag, "-"), cli.ShortDigest(b.Digest), b.Lost, b.Unavailable, last, describeRemedy(b))
+	}
+	for _, b := range list.Images {
+		if b.Remark != "" && b.Restriction == "" {
+			fmt.Fprintf(w, "%s:%s: %s\n", b.Repository, b.Tag, b.Remark)
+		}
+		if b.Guess != "" && b.CanRollBack() {
+			fmt.Fprintf(w, "%s:%s: %s\n", b.Repository, b.Tag, b.Guess)
+		}
+	}
+	for _, move := range list.Together {
+		printPlannedTogether(w, move)
+	}
+	return w.Flush()
+}
+
+func printPlannedTogether(out io.Writer, move admin.Rollback) {
+	fmt.Fprintf(out, "%s:%s is in the same --together pin; --rollback moves it back to %s\n",
+		move.Repository, move.Tag, cli.ShortDigest(move.To))
+}
+
+// describeRemedy says what makes a broken image's name usable again.
+func describeRemedy(b admin.BrokenImage) string {
+	push := "push again"
+	if b.LacksAllPlatforms {
+		push = "push its platforms"
+	}
+	switch {
+	case b.Restriction == admin.RestrictionMirrored:
+		return "pull or sync again (mirrored)"
+	case b.Restriction == admin.RestrictionSignature:
+		return "sign again"
+	case b.Restriction == admin.RestrictionImmutable:
+		return push + " (immutable)"
+	case b.CanRollBack():
+		return push + ", or roll back"
+	}
+	return push + ", or delete"
+}
+
+func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
+	if err := printBroken(out, list); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 }) {
+		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
+	}
+	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.LacksAllPlatforms }) {
+		fmt.Fprintln(out, "An index was pushed without its platforms. Copy them with skopeo copy --all; crane and oras skip an index that exists.")
+	}
+	if moves := slices.Concat(groupRollbacks(list)...); len(moves) > 0 {
+		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
+	}
+	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
+		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
+	}
+	return nil
+}
+
+func toRollback(b admin.BrokenImage) admin.Rollback {
+	return admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
+}
+
+// listCompanions returns the moves of list.Together that belong to a plan of list.Images, and are not listed there. Each
+// page of a list names all tags of its plans, so the same move may occur several times.
+func listCompanions(list admin.BrokenList) (companions []admin.Rollback) {
+	hasPlan := map[string]bool{}
+	isSeen := map[admin.Rollback]bool{}
+	for _, b := range list.Images {
+		if b.CanRollBack() && b.Plan != "" {
+			hasPlan[b.Plan] = true
+			isSeen[toRollback(b)] = true
+		}
+	}
+	for _, move := range list.Together {
+		if hasPlan[move.Plan] && !isSeen[move] {
+			companions = append(companions, move)
+			isSeen[move] = true
+		}
+	}
+	return companions
+}
+
+// groupRollbacks returns the moves of each plan. A request for the first carries out all. An older node names no plans,
+// and moves each tag alone.
+func groupRollbacks(list admin.BrokenList) (groups [][]admin.Rollback) {
+	var moves []admin.Rollback
+	for _, b := range list.Images {
+		if b.CanRollBack() {
+			moves = append(moves, toRollback(b))
+		}
+	}
+	groupOf := map[string]int{}
+	for _, move := range append(moves, list.Together...) {
+		if i, isKnown := groupOf[move.Plan]; isKnown && move.Plan != "" {
+			groups[i] = append(groups[i], move)
+			continue
+		}
+		groupOf[move.Plan] = len(groups)
+		groups = append(groups, []admin.Rollback{move})
+	}
+	return groups
+}
+
+// rollbackResult is the JSON output of broken --rollback.
+type rollbackResult struct {
+	admin.BrokenList                  // as it was before the moves
+	Moved            []admin.Rollback `json:"moved"`
+}
+
+// rollBackTags prints list and, after confirmation, moves each eligible tag back to its last complete image.
+// A tag that has changed since the list was fetched is reported as an error, and the remaining tags are still
+// moved.
+func rollBackTags(c *cobra.Command, r *cli.Remote, list admin.BrokenList, confirm cli.Confirmation, asJSON bool) error {
+	out := cli.MessageWriter(c, asJSON)
+	groups := groupRollbacks(list)
+	moves := slices.Concat(groups...)
+	if err := printBroken(out, list); err != nil {
+		return err
+	}
+	if len(moves) > 0 && !confirm.Yes {
+		preview := fmt.Sprintf("%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.", cli.Pluralize(len(moves), "tag"))
+		if confirm.DryRun {
+			return confirm.StopWithPreview(c, asJSON, preview)
+		}
+		fmt.Fprintln(out, preview)
+		if err := cli.ConfirmOnTerminal(c); err != nil {
+			return err
+		}
+	}
+	result := rollbackResult{BrokenList: list, Moved: []admin.Rollback{}}
+	var errs []error
+	for _, group := range groups {
+		move := group[0]
+		err := r.Client().RollBack(c.Context(), move)
+		if err == nil {
+			result.Moved = append(result.Moved, group...)
+			continue
+		}
+		errs = append(errs, fmt.Errorf("%s:%s: %w", move.Repository, move.Tag, err))
+		if client.StatusCode(err) != http.StatusConflict {
+			break
+		}
+	}
+	return errors.Join(append(errs, cli.PrintResult(c, asJSON, result, printRollbacks))...)
+}
+
+func printRollbacks(out io.Writer, result rollbackResult) error {
+	for _, move := range result.Moved {
+		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, cli.ShortDigest(move.From), cli.ShortDigest(move.To))
+	}
+	left := 0
+	for _, b := range result.Images {
+		if b.Tag != "" && !slices.Contains(result.Moved, toRollback(b)) {
+			left++
+		}
+	}
+	if left > 0 {
+		fmt.Fprintf(out, "not moved: %s\n", cli.Pluralize(left, "broken tag"))
+	}
+	return nil
+}

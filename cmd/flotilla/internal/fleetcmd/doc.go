@@ -1,0 +1,20 @@
+// Package fleetcmd has the commands that decide and show which images are in which zones and at which sites.
+//
+//	broken.go           broken: images that cannot be pulled, and moving their tags back
+//	releases.go         releases
+//	rollback.go         rollback
+//	edge_resume.go      edge resume
+//	blocks.go           block
+//	blocks_fallback.go  what block add says that sites get instead, or lack
+//	edge_status.go      edge status
+//	where.go            where
+//	where_wait.go       where --zone, --wait and --fetch
+//	where_sites.go      where --site
+//	pins.go             pin
+//	pins_sites.go       pin --site
+//	edge.go             edge add, token, set, remove and resume
+//	edge_list.go        edge list and show
+//	edge_cost.go        what updates have taken on the links, for several commands
+//	edge_forecast.go    edge forecast
+//	edge_trust.go       edge trust
+package fleetcmd

@@ -1,0 +1,273 @@
+package fleetcmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+)
+
+func edgeListCommand() *cobra.Command {
+	var r cli.Remote
+	var asJSON, showsCost bool
+	var query admin.SiteQuery
+	var limit int
+	c := &cobra.Command{
+		Use:   "list [PATTERN]",
+		Short: "List the sites with their state",
+		Long: `List the sites with their state, followed by the number of sites in each state. A site
+is complete only if it has reported that it stores all images that are now pinned for it.
+DETAILS begins with the version that the site serves and the one that comes next: v1 → v2.`,
+		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
+		Args:    cli.AtMostOneArgument("pattern of sites"),
+		RunE: func(c *cobra.Command, args []string) error {
+			if limit < 0 {
+				return cli.NewUsageError(errors.New("--limit must be 0 or more"))
+			}
+			query.Site = "*"
+			if len(args) > 0 {
+				query.Site = args[0]
+			}
+			const pageSize = 2000 // keeps the largest page within the client's limit for a response
+			all := admin.SiteList{Sites: []admin.Site{}}
+			for {
+				query.Limit = pageSize
+				if limit > 0 {
+					query.Limit = min(pageSize, limit-len(all.Sites))
+				}
+				page, err := r.Client().Sites(c.Context(), query)
+				if err != nil {
+					return err
+				}
+				page.Sites = append(all.Sites, page.Sites...)
+				all = page
+				query.After = page.Next
+				if page.Next == "" || len(all.Sites) == limit {
+					break
+				}
+			}
+			err := cli.PrintResult(c, asJSON, all, printSites)
+			if showsCost && !asJSON {
+				fmt.Fprintln(c.OutOrStdout(), "last updates:", all.LastUpdates.SummarizeSites())
+				printWholeLayers(c.OutOrStdout(), all.LastUpdates.Whole)
+			}
+			return err
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	addLabelSelectorFlag(c, &query.Labels)
+	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
+	c.Flags().BoolVar(&showsCost, "cost", false, "also print what the last updates have taken on the sites' links")
+	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
+	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
+	return c
+}
+
+func printSites(out io.Writer, list admin.SiteList) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "SITE\tSTATE\tTAGS\tMISSING\tLAST CONTACT\tVERSION\tLABELS\tDETAILS")
+	for _, s := range list.Sites {
+		details := s.Why
+		if s.Serves != "" {
+			details = strings.TrimSuffix("serves "+s.Serves+"; "+s.Why, "; ")
+		}
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\n",
+			s.Name, s.State, s.Images, formatSiteMissing(s), formatLastContact(s.LastContact), cmp.Or(s.Report.Version, "-"), cli.FormatShortList(s.Labels), details)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if list.Next != "" {
+		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
+	}
+	fmt.Fprintln(out, formatSiteCounts(list.Counts))
+	printSilentMembers(out, list.Silent)
+	return nil
+}
+
+// formatSiteCounts returns a text such as "3 sites: 2 complete, 1 offline".
+func formatSiteCounts(byState map[string]int) string {
+	total := 0
+	var counts []string
+	for _, state := range admin.SiteStates() {
+		if n := byState[state]; n > 0 {
+			total += n
+			counts = append(counts, fmt.Sprintf("%d %s", n, state))
+		}
+	}
+	return strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": ")
+}
+
+func printSilentMembers(out io.Writer, names []string) {
+	for _, name := range names {
+		fmt.Fprintf(out, "%s did not answer: the sites that it serves may seem offline or behind\n", name)
+	}
+}
+
+// formatSiteMissing formats how many tags and bytes a site still lacks. The result is "unknown" until the
+// site has reported on its current list.
+func formatSiteMissing(s admin.Site) string {
+	switch {
+	case s.Complete || s.State == admin.SiteEmpty || s.State == admin.SiteStaged:
+		return "-"
+	case s.Outdated || s.Report.Current != s.List || s.Report.IncompleteCount == 0:
+		return "unknown"
+	case s.Report.MissingBytes == 0: // a site learns the sizes from the manifests
+		return cli.Pluralize(s.Report.IncompleteCount, "tag")
+	}
+	return cli.Pluralize(s.Report.IncompleteCount, "tag") + ", " + cli.FormatSize(s.Report.MissingBytes)
+}
+
+// formatLastServed returns a clause to append, or "" for an unknown image.
+func formatLastServed(d digest.Digest) string {
+	if d == "" {
+		return ""
+	}
+	return "; last reported " + cli.ShortDigest(d)
+}
+
+func formatLastContact(t time.Time) string {
+	switch age := time.Since(t); {
+	case t.IsZero():
+		return "never"
+	case age < 2*time.Minute:
+		return "now"
+	case age < 2*time.Hour:
+		return fmt.Sprintf("%d min ago", age/time.Minute)
+	}
+	return cli.FormatTimestamp(t)
+}
+
+func edgeShowCommand() *cobra.Command {
+	var r cli.Remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "show NAME",
+		Short: "Show a site's state, settings and pins, and which pinned images it has",
+		Args:  oneNameArgument("name of the site"),
+		RunE: func(c *cobra.Command, args []string) error {
+			site, err := r.Client().Site(c.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			return cli.PrintResult(c, asJSON, site, printSiteDetails)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	return c
+}
+
+func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	row := func(isKnown bool, name, value string) {
+		if isKnown {
+			fmt.Fprintf(w, "%s:\t%s\n", name, value)
+		}
+	}
+	limits, report := s.Settings, s.Report
+	row(true, "site", s.Name)
+	row(true, "state", strings.TrimSuffix(s.State+"; "+s.Why, "; "))
+	row(s.Serves != "", "serves", s.Serves)
+	row(true, "missing", formatSiteMissing(s.Site))
+	row(true, "last contact", formatLastContact(s.LastContact))
+	row(!s.Reported.IsZero(), "last report", cli.FormatTimestamp(s.Reported))
+	row(report.Version != "", "version", report.Version)
+	row(report.Disk.Total > 0, "disk", cli.FormatSize(report.Disk.Free)+" free of "+cli.FormatSize(report.Disk.Total))
+	row(!s.Enrolled.IsZero(), "enrolled", cli.FormatTimestamp(s.Enrolled))
+	row(s.Token != "", "token", s.Token)
+	row(s.Trust != "", "trust", strings.TrimSuffix(s.Trust+"; "+s.TrustWhy, "; "))
+	row(len(s.Labels) > 0, "labels", strings.Join(s.Labels, " "))
+	row(true, "may pull", strings.Join(s.Allow, " "))
+	row(limits.Window != "", "window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
+	row(limits.Rate > 0, "rate", cli.FormatSize(limits.Rate)+"/s")
+	row(limits.Budget > 0, "budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
+	row(limits.Every > 0, "polls every", limits.Every.String())
+	if s.LastUpdate != nil {
+		row(true, "last update", describeLastUpdate(*s.LastUpdate))
+		for i, layer := range s.LastUpdate.Whole {
+			row(true, "whole", describeWholeLayer(layer))
+			row(isLastWithRemedy(s.LastUpdate.Whole, i), "remedy", layer.Remedy)
+		}
+	}
+	if s.Grace != nil {
+		row(true, "grace", s.Grace.String())
+	}
+	row(report.Running != sitelist.RunningSummary{}, "running", report.Running.String())
+	for _, line := range report.RunningProblems {
+		row(true, "", line)
+	}
+	for _, line := range frame.DescribeLeavingTags(report) {
+		row(true, "leaving", line)
+	}
+	for _, image := range report.Use.Images {
+		use := describeUse(image.Running)
+		if s.IsBlocked(image) {
+			use += ", BLOCKED"
+		}
+		row(true, "also uses", image.Repo+"@"+image.Digest.String()+", "+use)
+	}
+	row(s.UseUnknown != "", "also uses", "unknown: "+s.UseUnknown)
+	for _, p := range s.Pins {
+		row(true, "pin", p.String())
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	printSilentMembers(out, s.Silent)
+	if len(s.Listed) == 0 {
+		return nil
+	}
+	incomplete := map[sitelist.Name]sitelist.IncompleteImage{}
+	for _, image := range report.Incomplete {
+		incomplete[sitelist.Name{Repo: image.Repo, Tag: image.Tag}] = image
+	}
+	isCurrent := !s.Outdated && report.Current == s.List
+	hasCheckedAll := len(incomplete) > 0 || report.Reason == sitelist.ReasonStaged
+	isItemized := s.State != admin.SiteCloned && isCurrent && hasCheckedAll && len(incomplete) == report.IncompleteCount
+	fmt.Fprintln(w, "\nTAG\tDIGEST\tPLATFORMS\tAT THE SITE")
+	for _, image := range s.Listed {
+		state := "unknown"
+		if lacking, ok := incomplete[image.Name()]; ok && isCurrent {
+			state = "no"
+			if lacking.MissingBytes > 0 {
+				state += ", " + cli.FormatSize(lacking.MissingBytes) + " missing"
+			}
+			state = strings.TrimSuffix(state+"; "+string(lacking.Reason), "; ")
+		} else if s.Complete || isItemized {
+			state = "yes"
+		}
+		versions, hasVersions := s.Versions[image.Name().String()]
+		switch {
+		case state == "yes":
+		case hasVersions && isCurrent && incomplete[image.Name()].Reason == sitelist.ReasonStaged:
+			state = fmt.Sprintf("serves %s; %s is staged", versions.DescribeServed(), versions.DescribeListed())
+		case versions.ServedVersion != "":
+			state += formatLastServed(versions.Served) + " (" + versions.String() + ")"
+		default:
+			state += formatLastServed(s.LastServed[image.Name().String()])
+		}
+		platforms := "all"
+		if slices.Contains(s.Sparse, image.Name()) {
+			platforms = "those at the centre"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), platforms), state)
+	}
+	if len(s.Sparse) > 0 {
+		fmt.Fprintf(w, "\nThe centre lacks platforms of %s, so the site does too: push them, or pin the others with --platform.\n", cli.Pluralize(len(s.Sparse), "tag"))
+	}
+	return w.Flush()
+}

@@ -1,0 +1,119 @@
+package fleetcmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+)
+
+func edgeStatusCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "status",
+		Short: "At a site: show whether it has its images, and today's traffic with the centre",
+		Long: `Show whether a site has the images that are pinned for it, which it lacks and why, and its
+limits. The line "today" counts the bytes exchanged with the centre since midnight.
+Run the command at the site; it works while the centre cannot be reached.
+At a site without a link, it checks the images of the imported bundles.
+
+The exit code is 0 if the site is complete, staged, copying, or waiting for its window
+or budget, and 1 in any other state. A pinned tag that cannot be pulled, such as one whose
+image is blocked, has a line "no image" in any state, and is a warning of flotilla status.`,
+	}
+	return frame.ReportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, func(s admin.EdgeStatus) error {
+		if s.State == admin.EdgeComplete || s.State == admin.EdgeStaged || s.State == admin.EdgeCopying || s.State == admin.EdgeWaiting {
+			return nil
+		}
+		return fmt.Errorf("the site is %s", s.State)
+	})
+}
+
+func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	row := func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(w, "%s\t%s\n", name, value)
+		}
+	}
+	row("site", s.Name)
+	row("centre", s.Centre)
+	row("state", strings.TrimSuffix(s.State+": "+s.Problem, ": "))
+	for _, tag := range s.WithoutImage.Tags {
+		row("no image", tag.Name+" cannot be pulled, because "+tag.Why)
+	}
+	if more := s.WithoutImage.Count - len(s.WithoutImage.Tags); more > 0 {
+		row("no image", fmt.Sprintf("and %d more", more))
+	}
+	if s.Settings.IsPaused() {
+		row("paused", "no tag moves until flotilla edge resume at the centre")
+	}
+	if s.Poller != "" || s.ByBundles {
+		row("contact", describeEdgeContact(s))
+		row("tags", fmt.Sprintf("%d of %d complete", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
+		row("today", describeEdgeUsage(s))
+		row("disk", fmt.Sprintf("%s free of %s", cli.FormatSize(s.Report.Disk.Free), cli.FormatSize(s.Report.Disk.Total)))
+	}
+	for _, line := range frame.DescribeLeavingTags(s.Report) {
+		row("leaving", line)
+	}
+	row("old images", fmt.Sprintf("%d previous, %d older", s.PreviousImages, s.DroppedImages))
+	if s.Settings.Window != "" {
+		row("window", s.Settings.Window+" "+cmp.Or(s.Settings.TimeZone, "UTC"))
+	}
+	if s.ClockAhead > 0 {
+		row("clock", s.ClockAhead.String()+" ahead of the centre's")
+	} else if s.ClockAhead < 0 {
+		row("clock", s.ClockAhead.Abs().String()+" behind the centre's")
+	}
+	if len(s.Report.Incomplete) > 0 {
+		fmt.Fprintln(w, "\nINCOMPLETE\tDIGEST\tMISSING\tREASON")
+	}
+	for _, image := range s.Report.Incomplete {
+		missing := "-"
+		if image.MissingBytes > 0 {
+			missing = cli.FormatSize(image.MissingBytes)
+		}
+		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, cli.ShortDigest(image.Digest), missing, cmp.Or(string(image.Reason), "-"))
+	}
+	if more := s.Report.IncompleteCount - len(s.Report.Incomplete); more > 0 {
+		fmt.Fprintf(w, "and %d more\n", more)
+	}
+	return w.Flush()
+}
+
+func describeEdgeContact(s admin.EdgeStatus) string {
+	if s.ByBundles {
+		return "only through bundles; flotilla bundle inventory prints the report for the centre"
+	}
+	if s.LastContact.IsZero() {
+		return "none since " + s.Poller + " began to poll"
+	}
+	how := "with a wait of " + s.Wait.String()
+	if s.Settings.Every > 0 {
+		how = "every " + s.Settings.Every.String()
+	}
+	return fmt.Sprintf("%s UTC; %s polls %s", s.LastContact.UTC().Format(time.DateTime), s.Poller, how)
+}
+
+func describeEdgeUsage(s admin.EdgeStatus) string {
+	if s.ByBundles {
+		return ""
+	}
+	text := cli.FormatSize(s.Report.BytesToday)
+	if s.Settings.Budget > 0 {
+		text += " of a budget of " + cli.FormatSize(s.Settings.Budget)
+	}
+	if s.Settings.Rate > 0 {
+		text += ", at most " + cli.FormatSize(s.Settings.Rate) + " a second"
+	}
+	return text
+}

@@ -1,0 +1,38 @@
+package fleetcmd
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+func TestSiteThatWaitsHasNoMissingSize(t *testing.T) {
+	t.Parallel()
+	if got := formatSiteMissing(admin.Site{State: admin.SiteWaiting, Report: sitelist.Report{IncompleteCount: 1}}); got != "1 tag" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestSiteDetailsNameSparseIndexes(t *testing.T) {
+	t.Parallel()
+	sparse := sitelist.Image{Repo: "app", Tag: "v1"}
+	var out strings.Builder
+	err := printSiteDetails(&out, admin.SiteDetails{Listed: []sitelist.Image{sparse, {Repo: "app", Tag: "v2"}}, Sparse: []sitelist.Name{sparse.Name()}})
+	if err != nil || strings.Count(out.String(), "those at the centre") != 1 || !strings.Contains(out.String(), "lacks platforms of 1 tag") {
+		t.Errorf("error %v:\n%s", err, &out)
+	}
+}
+
+func TestAnOutdatedReportShowsOnlyWhatWasLastServed(t *testing.T) {
+	t.Parallel()
+	site := admin.SiteDetails{Listed: []sitelist.Image{{Repo: "app", Tag: "v1"}, {Repo: "app", Tag: "v2"}}, LastServed: map[string]digest.Digest{"app:v2": digest.FromString("bad")}}
+	site.Outdated, site.Report = true, sitelist.Report{IncompleteCount: 1, Incomplete: []sitelist.IncompleteImage{{Repo: "app", Tag: "v1"}}}
+	var out strings.Builder
+	if err := printSiteDetails(&out, site); err != nil || strings.Contains(out.String(), "yes") || !strings.Contains(out.String(), "unknown; last reported sha256:") {
+		t.Errorf("error %v:\n%s", err, &out)
+	}
+}

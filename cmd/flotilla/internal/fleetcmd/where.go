@@ -1,0 +1,204 @@
+package fleetcmd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+)
+
+// WhereCommand builds the command "where".
+func WhereCommand() *cobra.Command {
+	var r cli.Remote
+	var asJSON bool
+	var until zoneWait
+	var atSites siteWait
+	c := &cobra.Command{
+		Use:   "where IMAGE",
+		Short: "Show which nodes, zones or edge sites have an image",
+		Long: `Show which nodes and zones store which layers of an image, or with --site, which edge
+sites serve it.
+IMAGE is NAME, NAME:TAG or NAME@DIGEST, with or without the registry's host. The
+default tag is latest. For a multi-platform image, all platforms are included unless
+--platform selects one. Signatures and attestations count as parts of the image.
+
+With --zone, the command succeeds only if that zone holds the whole image, and
+otherwise fails with the reason. --wait waits for the image, for example in a pipeline
+between push and rollout. --fetch copies the image to the zone now. To copy every new
+push and keep it there, use flotilla pin.
+
+Anyone who may pull the image may use this command, with an account (see flotilla
+login) or with the mesh's secret.
+
+With --site, the command counts the edge sites that have reported that they serve the
+image, and succeeds if --percent of them do. This needs the right to push to the
+repository. Only administrators and auditors see the names of the sites.`,
+		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
+  flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
+		Args: cli.OneArgument("image"),
+		RunE: func(c *cobra.Command, args []string) error {
+			image, err := frame.ParseImage(c.Context(), &r, args[0], frame.ChooseImageUse(until.fetch))
+			if err != nil {
+				return err
+			}
+			if err := atSites.validate(c, until); err != nil {
+				return err
+			}
+			if image, err = frame.ExpandShortDigest(c.Context(), &r, image); err != nil {
+				return err
+			}
+			if atSites.sites.Site != "" {
+				return atSites.run(c, &r, image, until.wait, asJSON)
+			}
+			if until.zone != "" {
+				return runWhereForZone(c, &r, until, image, asJSON)
+			}
+			w, err := r.Client().Where(c.Context(), until.query(image))
+			if err != nil {
+				return frame.ExplainMissingTag(c.Context(), &r, err, image)
+			}
+			return cli.PrintResult(c, asJSON, w, printWhere)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	until.addFlags(c)
+	atSites.addFlags(c)
+	return c
+}
+
+// runWhereForZone implements where --zone. With --json it prints the last response even if the image
+// is incomplete.
+func runWhereForZone(c *cobra.Command, r *cli.Remote, until zoneWait, image frame.ImageName, asJSON bool) error {
+	found, err := until.waitForImage(c.Context(), r, image, newZoneProgressBar())
+	if asJSON && found.Repository != "" {
+		return errors.Join(cli.PrintJSON(c.OutOrStdout(), found), err)
+	}
+	if err != nil {
+		return frame.ExplainMissingTag(c.Context(), r, err, image)
+	}
+	_, err = fmt.Fprintf(c.OutOrStdout(), "%s is complete at %s\n", image, until.zone)
+	return err
+}
+
+// maxZoneColumns is how many zones fit side by side. With more, each zone gets its own line.
+const maxZoneColumns = 5
+
+func printWhere(out io.Writer, found admin.Whereabouts) error {
+	fmt.Fprintf(out, "%s %s is %s\n", found.Repository, found.Reference, found.Digest)
+	if found.Degraded {
+		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", formatStaleness(found.Age))
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tSTORED AT")
+	for _, p := range found.Parts {
+		if p.AttachedTo != "" {
+			fmt.Fprint(w, "attached ")
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), cli.ShortDigest(p.Digest), cli.FormatSize(p.Size), formatHolders(p, found.Zones))
+		if len(p.Lacking) > 0 {
+			fmt.Fprintf(w, "\tmissing at %s", cli.FormatShortList(p.Lacking))
+		}
+		fmt.Fprintln(w)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if found.More {
+		fmt.Fprintln(out, "the list is truncated")
+	}
+	for _, n := range found.Silent {
+		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", cli.FormatNodeWithZone(n))
+	}
+	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
+	var sums []string
+	for _, z := range found.Zones {
+		if found.Blocked != "" && z.Blobs == z.Of {
+			sums = append(sums, z.Zone+": stored, but blocked")
+		} else {
+			sums = append(sums, formatZoneSummary(z, hasMissingBlob))
+		}
+	}
+	if found.Blocked != "" {
+		fmt.Fprintln(out, found.Blocked)
+	}
+	if slices.ContainsFunc(found.Parts, func(p admin.ImagePart) bool { return p.IsMissingBlob() && p.State == admin.PartAbsent }) {
+		fmt.Fprintln(out, "the image cannot be pulled, because blobs are lost or were deleted; push it again")
+	}
+	absent := found.Absent()
+	if len(absent) > 0 {
+		fmt.Fprintf(out, "the mesh lacks the image for %s\n", cli.FormatShortList(absent))
+	}
+	afterHeading, between := ", ", "; "
+	if len(sums) > maxZoneColumns {
+		afterHeading, between = ":\n", "\n"
+		fmt.Fprintln(out)
+	}
+	if found.More || len(absent) > 0 {
+		fmt.Fprint(out, "of the listed blobs", afterHeading)
+	}
+	fmt.Fprintln(out, strings.Join(sums, between))
+	return nil
+}
+
+// formatStaleness describes the maximum age of an answer. 0 means that the age is unknown.
+func formatStaleness(d time.Duration) string {
+	if d == 0 {
+		return "stale"
+	}
+	return "up to " + d.Round(time.Second).String() + " stale"
+}
+
+// formatHolders lists the nodes that hold a part: one table cell per zone, or a single cell if there
+// are many zones.
+func formatHolders(p admin.ImagePart, zones []admin.ZoneParts) string {
+	switch p.State {
+	case admin.PartInLog:
+		return "every node"
+	case admin.PartAbsent:
+		return "none: the repository does not have it"
+	case admin.PartUnknown:
+		return "unknown: the node is disconnected from the mesh"
+	}
+	if len(zones) > maxZoneColumns {
+		var nodes []string
+		for _, z := range zones {
+			nodes = append(nodes, p.Holders[z.Zone]...)
+		}
+		return cli.FormatShortList(nodes)
+	}
+	var cells []string
+	for _, z := range zones {
+		cells = append(cells, z.Zone+": "+cli.FormatShortList(p.Holders[z.Zone]))
+	}
+	return strings.Join(cells, "\t")
+}
+
+// formatZoneSummary describes how much of the image a zone holds. If hasMissingBlob is set, no zone is called
+// complete. The flag is needed because nodes of earlier releases leave missing blobs out of the counts in z.
+func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
+	switch {
+	case z.Blobs == z.Of && hasMissingBlob:
+		return z.Zone + ": incomplete"
+	case z.Blobs == z.Of:
+		return z.Zone + ": complete"
+	}
+	format := "%s: %d of %d blobs, %s missing"
+	if z.Unsure {
+		format = "%s: at least %d of %d blobs, up to %s missing"
+	}
+	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, cli.FormatSize(z.Left()))
+	if z.Why != "" {
+		sum += " (" + z.Why + ")"
+	}
+	return sum
+}

@@ -1,0 +1,31 @@
+package fleetcmd
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func TestWherePrintsUseBesideLists(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	printUnlistedUse(&out, admin.ImageAtSites{
+		InUse: 3, InUseAt: []admin.SiteUse{{Name: "shop-1", Running: true}},
+		UseUnknown: 1, UseUnknownAt: []admin.UnknownSite{{Name: "shop-2", Why: "it is offline"}},
+	})
+	for _, want := range []string{"at 3 sites:\n  shop-1: running", "and 2 more\nunknown", "shop-2: it is offline"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in %s", want, &out)
+		}
+	}
+}
+
+func TestCountsOfSitesReadWellWithoutNames(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	err := printImageAtSites(&out, admin.ImageAtSites{Lingering: 1, InUse: 2, UseUnknown: 3})
+	if got := out.String(); err != nil || strings.Contains(got, ":\n") || !strings.Contains(got, "in use beside the list at 2 sites\n") {
+		t.Errorf("%q, %v", got, err)
+	}
+}

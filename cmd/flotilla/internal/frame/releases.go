@@ -1,0 +1,33 @@
+package frame
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"text/tabwriter"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+// LacksReleaseRoute reports whether a node of an earlier version has answered a request about releases.
+func LacksReleaseRoute(err error) bool {
+	refusal, isRefusal := errors.AsType[*client.Error](err)
+	return isRefusal && refusal.StatusCode == http.StatusNotFound && refusal.Code != "NAME_UNKNOWN"
+}
+
+// PrintReleaseChanges prints the rows that a recall, a rollback, an undo and a resume share.
+func PrintReleaseChanges(out io.Writer, changes []admin.ReleaseChange) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "TAG\tFROM\tTO\tRELEASED\tDISTANCE\tSITES")
+	for _, c := range changes {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n",
+			c.Name(), c.DescribeFrom(), c.DescribeTo(), cli.FormatLocalTime(c.Released), c.DescribeDistance(), c.DescribeSites())
+	}
+	return w.Flush()
+}

@@ -1,0 +1,11 @@
+// Package nodecmd has the commands that show and manage the nodes of a mesh, and the mesh for development.
+//
+//	dev.go            dev: several nodes in one process
+//	dev_sites.go      dev --sites: the centre's account, and the enrolment of the sites
+//	status.go         status
+//	status_zones.go   the table of zones in status
+//	mesh_settings.go  settings: those that all nodes share
+//	switchover.go     settings set main-zone: waits for the votes to move
+//	members.go        drain and remove
+//	recover.go        recover
+package nodecmd

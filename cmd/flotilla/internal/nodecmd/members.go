@@ -1,0 +1,270 @@
+package nodecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+)
+
+// DrainCommand builds the command "drain".
+func DrainCommand() *cobra.Command {
+	var r cli.Remote
+	var cancel, detach, asJSON bool
+	c := &cobra.Command{
+		Use:   "drain NODE",
+		Short: "Take a node out of service after the others have copied its blobs",
+		Long: `Take a node out of service. The other nodes take over the blobs that it owns,
+while it continues to serve clients. Then it leaves the mesh and its process
+exits, or idles with --managed. The command shows the progress. If you interrupt
+it, the drain continues; run the command again to see the progress.`,
+		Args: cli.OneArgument("node"),
+		RunE: func(c *cobra.Command, args []string) error {
+			member, isServer, err := frame.FindMember(c.Context(), &r, args[0])
+			if err != nil {
+				return err
+			}
+			send := r.Client().Drain
+			if cancel {
+				send = r.Client().CancelDrain
+			}
+			if err := send(c.Context(), member.Name); err != nil {
+				return err
+			}
+			state, text := "draining", " is draining; run flotilla drain again to see the progress"
+			switch {
+			case cancel:
+				state, text = "in", " is in service"
+			case !detach:
+				w := &drainWatch{member: member, isServer: isServer, out: cli.MessageWriter(c, asJSON), bar: progress.On(os.Stderr)}
+				left, err := watchDrain(c.Context(), &r, w)
+				w.bar.End()
+				if err != nil {
+					return err
+				}
+				if left {
+					return cli.PrintResult(c, asJSON, memberResult{member.Name, "left"}, cli.PrintNothing)
+				}
+			}
+			return cli.PrintChangeResult(c, asJSON, memberResult{member.Name, state}, member.Name+text)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node returns to service")
+	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return immediately")
+	return c
+}
+
+// memberResult is the JSON output of drain and remove. State is in, draining, left or removed.
+type memberResult struct {
+	Node  string `json:"node"`
+	State string `json:"state"`
+}
+
+// removeResult is the JSON output of remove. SoleCopies is admin.MemberStatus.SoleCopies from before
+// the removal, and null if that is unknown.
+type removeResult struct {
+	memberResult
+	SoleCopies *int64 `json:"soleCopies"`
+}
+
+// maxFailedPolls is how many consecutive bad polls end the watch of a drain. Single ones are normal:
+// gossip shows a leaving node as down before the metadata says that it has left, and a stopping node
+// cuts connections before it closes its port.
+const maxFailedPolls = 10
+
+// drainWatch is the state of polling a draining member until it has left.
+type drainWatch struct {
+	member       admin.MemberStatus
+	isServer     bool      // the member itself is polled, so a closed port means that it has left
+	out          io.Writer // receives one line for each change of standing
+	lastStanding string    // the standing that was printed last
+	failedPolls  int       // consecutive polls without an answer
+	downPolls    int       // consecutive polls that showed the member as down
+	lastWait     string    // what the member waited for at the last poll
+	waitPolls    int       // consecutive polls with lastWait
+
+	bar       *progress.Bar
+	peakBytes int64 // the highest number of bytes left to copy so far; the total of the bar
+}
+
+// watchDrain polls until the member has left, stays down, or cannot be observed through this server.
+// If ctx ends, it returns without an error, and the drain continues.
+func watchDrain(ctx context.Context, r *cli.Remote, w *drainWatch) (left bool, _ error) {
+	w.showProgress(admin.CopiesStatus{}) // the first status may take a while
+	for {
+		s, err := r.Client().Status(ctx)
+		if ctx.Err() != nil {
+			return false, nil
+		}
+		if err != nil {
+			left, err = w.handlePollError(err)
+		} else {
+			left, err = w.handleStatus(s)
+		}
+		if left {
+			w.printLine(" has left the mesh")
+		}
+		if left || err != nil {
+			return left, err
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// printLine prints the member's name and text above the progress bar.
+func (w *drainWatch) printLine(text string) {
+	w.bar.Clear()
+	fmt.Fprintln(w.out, w.member.Name+text)
+}
+
+// showProgress draws how much the other nodes still have to copy. That includes copies that are
+// unrelated to the drain.
+func (w *drainWatch) showProgress(c admin.CopiesStatus) {
+	w.peakBytes = max(w.peakBytes, c.BytesToMove)
+	text := w.member.Name + ": checking which blobs the other nodes need"
+	if c.BytesToMove > 0 {
+		text = fmt.Sprintf("%s: %s to copy", w.member.Name, cli.FormatSize(c.BytesToMove))
+	}
+	if c.TimeToGo > 0 {
+		text += ", " + cli.FormatTimeLeft(c.TimeToGo)
+	}
+	w.bar.Show(w.peakBytes-c.BytesToMove, w.peakBytes, text)
+}
+
+func (w *drainWatch) handlePollError(pollErr error) (left bool, _ error) {
+	var network *net.OpError
+	isIdle := client.StatusCode(pollErr) == http.StatusGone // a managed node keeps its port open
+	if w.isServer && (isIdle || (errors.As(pollErr, &network) && network.Op == "dial")) {
+		return true, nil
+	}
+	w.failedPolls++
+	if !w.isServer || w.failedPolls == maxFailedPolls {
+		return false, fmt.Errorf("%w; ask another node for the progress of %s", pollErr, w.member.Name)
+	}
+	return false, nil
+}
+
+func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
+	w.failedPolls = 0
+	i := slices.IndexFunc(s.Members, func(m admin.MemberStatus) bool { return m.ID == w.member.ID })
+	if i < 0 {
+		return true, nil
+	}
+	if s.Members[i].State == "down" {
+		w.downPolls++
+		if w.downPolls == maxFailedPolls {
+			return false, fmt.Errorf("%s is down and cannot hand over its blobs; if it is lost, run flotilla remove", w.member.Name)
+		}
+		return false, nil
+	}
+	w.downPolls = 0
+	if standing := s.Members[i].Standing; standing != w.lastStanding {
+		w.printLine(": " + standing)
+		w.lastStanding = standing
+	}
+	w.printLastingWait(s.Warnings)
+	w.showProgress(s.Copies)
+	return false, nil
+}
+
+// printLastingWait prints what the drain waits for, once that has stayed the same for longer than the member's
+// checks are apart. While copies arrive, the bar says enough.
+func (w *drainWatch) printLastingWait(warnings []admin.Warning) {
+	const minPolls = 8
+	i := slices.IndexFunc(warnings, func(found admin.Warning) bool { return found.Code == "drain-waiting" && found.Node == w.member.Name })
+	if i < 0 {
+		return
+	}
+	if warnings[i].Message != w.lastWait {
+		w.lastWait = warnings[i].Message
+		w.waitPolls = 0
+	}
+	w.waitPolls++
+	if w.waitPolls == minPolls {
+		w.printLine(": " + w.lastWait)
+	}
+}
+
+// RemoveNodeCommand builds the command "remove".
+func RemoveNodeCommand() *cobra.Command {
+	var r cli.Remote
+	var confirm cli.Confirmation
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "remove NODE",
+		Short: "Permanently remove a dead node from the mesh; the others replace its copies",
+		Long: `Permanently remove a dead node from the mesh. The other nodes replace its copies.
+The command first says how many blobs have no live copy on another node. These are lost
+with the node; flotilla broken then lists their images.`,
+		Args: cli.OneArgument("node"),
+		RunE: func(c *cobra.Command, args []string) error {
+			member, _, err := frame.FindMember(c.Context(), &r, args[0])
+			if errors.Is(err, frame.ErrNoMember) {
+				return fmt.Errorf("%w; this command removes nodes, and flotilla rm removes images", err)
+			} else if err != nil {
+				return err
+			}
+			if !confirm.Yes {
+				if confirm.DryRun {
+					cli.WarnIfRefused(c, func(mesh *client.Client) error { return mesh.RemoveMember(c.Context(), member.Name) })
+				}
+				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(c, member))
+			}
+			fmt.Fprintln(cli.MessageWriter(c, asJSON), describeSoleCopies(member))
+			if err := r.Client().RemoveMember(c.Context(), member.Name); err != nil {
+				return err
+			}
+			return cli.PrintResult(c, asJSON, removeResult{memberResult{member.Name, "removed"}, member.SoleCopies}, func(out io.Writer, d removeResult) error {
+				_, err := fmt.Fprintf(out, "%s was removed. Its disk still holds the mesh's secret: if others may have the disk, run flotilla secret declare-theft, and change the secret (see SECURITY.md).\n"+
+					"If it runs with --managed, stop it: it joins again as a new member.\n", d.Node)
+				return err
+			})
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "remove the node; without this flag, the command only shows what it would do")
+	return c
+}
+
+func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {
+	text := fmt.Sprintf("%s\n%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
+		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", describeSoleCopies(m), m.Name, m.ID, m.State)
+	if m.State == "up" {
+		text += fmt.Sprintf("\nThe node is up: use %s instead, so that it hands over its blobs first.", cli.FormatCommand(c, "drain "+m.Name))
+	}
+	return text
+}
+
+// describeSoleCopies says how many blobs the removal of m would lose.
+func describeSoleCopies(m admin.MemberStatus) string {
+	switch {
+	case m.SoleCopies == nil:
+		return "The number of blobs without a live copy on another node is unknown: a node has not counted them, or runs an earlier version; see flotilla status."
+	case *m.SoleCopies == 0:
+		return "0 blobs are without a live copy on another node."
+	}
+	subject := cli.Pluralize(*m.SoleCopies, "blob") + " are"
+	if *m.SoleCopies == 1 {
+		subject = "1 blob is"
+	}
+	return fmt.Sprintf("%s without a live copy on another node, and will be lost with %s unless another node that is down has a copy; see flotilla broken.", subject, m.Name)
+}

@@ -1,0 +1,247 @@
+package nodecmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+// StatusCommand builds the command "status".
+func StatusCommand() *cobra.Command {
+	var r cli.Remote
+	var asJSON, nodeOnly bool
+	var failOn string
+	c := &cobra.Command{
+		Use:   "status",
+		Short: "Show the members, zones, leader and health of the mesh",
+		Long: `Show the members, zones, leader and health of the mesh, as one node sees them.
+The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
+a leader and has free disk space, enough members are up to confirm a push, no blob is
+lost or without a live copy, no tagged image lacks a part that a client has deleted, and
+on no member do most pulls or pushes fail. A member that is up must also answer, and have
+no expired certificate and no clock that breaks logins. With --fail-on, warnings make it
+fail too.
+
+In a mesh with several zones, a table shows for each zone whether pushes go on without
+it, how many blobs exist only there, and how many log entries it is behind.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if c.Flags().Changed("fail-on") && rateSeverity(failOn) == 0 {
+				return cli.NewUsageError(fmt.Errorf("--fail-on must be critical, warning or info, not %q", failOn))
+			}
+			s, err := r.Client().Status(c.Context())
+			if err != nil {
+				return err
+			}
+			if !asJSON && !cli.IsOutputDiscarded(c) {
+				cli.PrintTarget(c)
+			}
+			if err := cli.PrintResult(c, asJSON, s, printStatus); err != nil {
+				return err
+			}
+			switch {
+			case s.Health == "ok" || (s.IsMeshProblem && nodeOnly):
+			case s.IsMeshProblem:
+				return fmt.Errorf("the mesh is not healthy: %s", s.Health)
+			default:
+				return fmt.Errorf("%s is not healthy: %s", s.Node.Name, s.Health)
+			}
+			return checkWarnings(s, failOn, nodeOnly)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
+	c.Flags().StringVar(&failOn, "fail-on", "", "also fail for warnings of this `severity` or a higher one: critical, warning or info; with --node-only, for that node's only")
+	return c
+}
+
+// rateSeverity orders severities from 1 for the mildest. It returns 0 for an unknown one.
+func rateSeverity(severity string) int {
+	return 1 + slices.Index([]string{admin.SeverityInfo, admin.SeverityWarning, admin.SeverityCritical}, severity)
+}
+
+// listWarningCodes returns the distinct codes of the warnings that have at least the given severity.
+func listWarningCodes(warnings []admin.Warning, severity string) (codes []string) {
+	for _, w := range warnings {
+		if rateSeverity(w.Severity) >= rateSeverity(severity) && !slices.Contains(codes, w.Code) {
+			codes = append(codes, w.Code)
+		}
+	}
+	return codes
+}
+
+// checkWarnings returns an error if s has a warning of at least the severity failOn, which may be "" for none.
+func checkWarnings(s admin.Status, failOn string, nodeOnly bool) error {
+	if failOn == "" {
+		return nil
+	}
+	if len(s.Warnings) == 0 && len(s.Notes) > 0 {
+		return fmt.Errorf("%s has warnings, but its version does not tell their severity", s.Node.Name)
+	}
+	warnings := slices.DeleteFunc(slices.Clone(s.Warnings), func(w admin.Warning) bool { return nodeOnly && w.Node != s.Node.Name })
+	if codes := listWarningCodes(warnings, failOn); len(codes) > 0 {
+		return fmt.Errorf("warnings of the severity %s or higher: %s", failOn, strings.Join(codes, ", "))
+	}
+	return nil
+}
+
+// formatHealth returns the headline of s. Scripts depend on the health "ok", but people must not overlook a critical warning for it.
+func formatHealth(s admin.Status) string {
+	if codes := listWarningCodes(s.Warnings, admin.SeverityCritical); s.Health == "ok" && len(codes) > 0 {
+		return "needs attention (critical: " + strings.Join(codes, ", ") + ")"
+	}
+	return s.Health
+}
+
+func printStatus(out io.Writer, s admin.Status) error {
+	mesh := s.Cluster.ID
+	if mesh == "" {
+		mesh = "none yet"
+	}
+	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, formatHealth(s))
+	for _, note := range s.Notes {
+		if note != s.Health {
+			fmt.Fprintf(out, "         %s\n", note)
+		}
+	}
+	for _, m := range s.Members {
+		if m.Failing != nil {
+			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, cli.Pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
+		}
+	}
+	if s.Votes.Summary != "" { // nodes of earlier releases report no votes
+		fmt.Fprintf(out, "votes    %s\n", s.Votes.Summary)
+	}
+	if s.Running != nil {
+		fmt.Fprintf(out, "running  %s\n", s.Running)
+	}
+	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tWEIGHT\tFREE\tVERSION\tLEVEL\tADDRESS\tID")
+	for _, m := range s.Members {
+		state := m.State
+		if m.Standing != "in" {
+			state += ", " + m.Standing
+		}
+		role := m.Role
+		if role == "replica" { // the JSON keeps the released name
+			role = "non-voter"
+		}
+		free := "?"
+		version := "?"
+		level := "?"
+		if m.Version != "" {
+			free = cli.FormatSize(int64(m.Disk.Free))
+			version = m.Version
+			level = strconv.Itoa(int(m.Level))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
+	}
+	if err := w.Flush(); err != nil { // so that the next table gets its own column widths
+		return err
+	}
+	if err := printZones(out, s.ZoneStatus); err != nil {
+		return err
+	}
+	if len(s.Zones) > 0 {
+		fmt.Fprintln(w, "\nFROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED")
+	}
+	for _, z := range s.Zones {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, cli.FormatSize(z.Pull), cli.FormatSize(z.Push), cli.FormatSize(z.Repair), cli.FormatSize(z.Rebalance), cli.FormatSize(z.Saved), formatDeltaMisses(z))
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	return printTransfers(out, s)
+}
+
+// formatDeltaMisses says how many layers crossed a link in full instead of as deltas, and why.
+func formatDeltaMisses(z admin.ZoneTraffic) string {
+	layers, why := z.Whole()
+	if layers == 0 {
+		return ""
+	}
+	return fmt.Sprintf("  %s whole: %s", cli.Pluralize(int(layers), "layer"), why)
+}
+
+// formatCopies returns the configured number of copies, and the actual number if too few members can
+// store blobs.
+func formatCopies(s admin.Status) string {
+	owners := 0
+	for _, m := range s.Members {
+		if m.Weight > 0 && m.Standing == "in" {
+			owners++
+		}
+	}
+	text := fmt.Sprintf("%d of each blob", s.Cluster.Replicas)
+	if missing := s.Cluster.Replicas - owners; owners > 0 && missing > 0 {
+		text += fmt.Sprintf("; %d until %s can store blobs", owners, cli.Pluralize(missing, "more member"))
+	}
+	return text
+}
+
+// formatDiskSpace describes the node's free space. It adds the member with the least free space, if that
+// member's figure is different.
+func formatDiskSpace(s admin.Status) string {
+	text := fmt.Sprintf("%s free of %s", cli.FormatSize(int64(s.Disk.Free)), cli.FormatSize(int64(s.Disk.Total)))
+	least := admin.MemberStatus{}
+	known := 0
+	for _, m := range s.Members {
+		if m.Disk.Total == 0 {
+			continue
+		}
+		known++
+		if known == 1 || m.Disk.Free < least.Disk.Free {
+			least = m
+		}
+	}
+	if known > 1 && least.ID != s.Node.ID && cli.FormatSize(int64(least.Disk.Free)) != cli.FormatSize(int64(s.Disk.Free)) {
+		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, cli.FormatSize(int64(least.Disk.Free)), cli.FormatSize(int64(least.Disk.Total)))
+	}
+	var idle int64
+	for _, m := range s.Members {
+		idle += m.Disk.IdleUploadBytes
+	}
+	if idle > 0 {
+		text += fmt.Sprintf("; idle uploads hold %s in the mesh", cli.FormatSize(idle))
+	}
+	return text
+}
+
+// printTransfers prints the table of running blob transfers between nodes.
+func printTransfers(out io.Writer, s admin.Status) error {
+	if len(s.Transfers) == 0 {
+		return nil
+	}
+	fmt.Fprintln(out)
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "BLOB\tFROM\tTO\tDONE\tSIZE\tTIME LEFT\tFOR")
+	for _, t := range s.Transfers {
+		reason := "a client"
+		if t.Repair {
+			reason = "repair"
+		}
+		left := "?"
+		if t.Rate > 0 {
+			left = max(time.Duration(float64(t.Size-t.Received)/float64(t.Rate)*float64(time.Second)).Round(time.Second), time.Second).String()
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cli.ShortDigest(t.Digest), cli.FormatNodeWithZone(t.From), cli.FormatNodeWithZone(t.To), cli.FormatSize(t.Received), cli.FormatSize(t.Size), left, reason)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if more := s.TransfersTotal - len(s.Transfers); more > 0 {
+		fmt.Fprintf(out, "and %d more\n", more)
+	}
+	return nil
+}

@@ -1,0 +1,232 @@
+package nodecmd
+
+import (
+	"encoding/json"
+	"encoding/pem"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
+)
+
+// TestPrintStatus holds what people read to what there is to know: how members
+// stand, what is wrong, and what to do about it.
+func TestPrintStatus(t *testing.T) {
+	t.Parallel()
+	s := admin.Status{
+		Node:    admin.NodeStatus{ID: "1", Name: "a", Zone: "z", Version: "v1"},
+		Cluster: admin.ClusterStatus{ID: "mesh", Replicas: 2},
+		Health:  "ok",
+		Disk:    admin.DiskStatus{Free: 150 << 10, Total: 9 << 30},
+		Notes:   []string{"1 of 4 members down", "2 of 9 blobs have too few copies"},
+		Votes:   admin.VotesStatus{Summary: "3 (1 down): pushes stop if one more is lost"},
+		Members: []admin.MemberStatus{
+			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: admin.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
+			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: admin.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &admin.Failing{Blobs: 2, Why: "the disk is full"}},
+			{ID: "3", Name: "c", Zone: "z", Role: "voter", State: "down", Standing: "out", Weight: 5, Address: "c:1"},
+			{ID: "4", Name: "d", Zone: "z", Role: "replica", State: "up", Standing: "out", Weight: 5, Address: "d:1"},
+		},
+		Transfers: []admin.TransferStatus{
+			{Digest: digest.FromString("x"), From: admin.NodeName{Name: "a", Zone: "z"}, To: admin.NodeName{Name: "b", Zone: "y"}, Received: 1 << 20, Size: 64 << 20, Rate: 1 << 20},
+			{Digest: digest.FromString("y"), From: admin.NodeName{Name: "5"}, To: admin.NodeName{Name: "b", Zone: "y"}, Size: 5, Repair: true},
+		},
+		TransfersTotal: 5,
+		Zones: []admin.ZoneTraffic{
+			{From: "y", To: "z", Pull: 3 << 20, Push: 1 << 19, Repair: 1 << 40, Rebalance: 1, Saved: 5 << 30,
+				Deltas: map[string]int64{"made": 9, "fast": 3, "unknown_encoder": 2, "no_base": 5}},
+			{From: "z", To: "y", Push: 100 << 20},
+		},
+	}
+	var out strings.Builder
+	if err := printStatus(&out, s); err != nil {
+		t.Fatal(err)
+	}
+	want := `mesh     mesh
+node     a (1), zone z, flotilla v1
+health   ok
+         1 of 4 members down
+         2 of 9 blobs have too few copies
+         b could not copy 2 blobs: the disk is full
+votes    3 (1 down): pushes stop if one more is lost
+copies   2 of each blob; 1 until 1 more member can store blobs
+disk     150.0 KiB free of 9.0 GiB; least: b with 2.0 GiB free of 5.0 GiB
+
+NAME  ZONE  ROLE       STATE         WEIGHT  FREE     VERSION  LEVEL  ADDRESS  ID
+a     z     leader     up            5 GiB   3.0 GiB  v1       5      a:1      1
+b     z     voter      up, draining  5 GiB   2.0 GiB  v2       6      b:1      2
+c     z     voter      down, out     5 GiB   ?        ?        ?      c:1      3
+d     z     non-voter  up, out       5 GiB   ?        ?        ?      d:1      4
+
+FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED
+y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  7 layers whole: 5 without an earlier version, 2 from an unknown encoder
+z     y   0 B      100.0 MiB  0 B      0 B        0 B
+
+BLOB                 FROM   TO     DONE     SIZE      TIME LEFT  FOR
+sha256:2d711642b726  a (z)  b (y)  1.0 MiB  64.0 MiB  1m3s       a client
+sha256:a1fce4363854  5      b (y)  0 B      5 B       ?          repair
+and 3 more
+`
+	if out.String() != want {
+		t.Errorf("status prints\n%swant\n%s", out.String(), want)
+	}
+}
+
+func TestStatusPrintsAProblemOnce(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	if err := printStatus(&out, admin.Status{Health: "an image is broken", Notes: []string{"an image is broken", "a sync is behind"}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := out.String(); strings.Count(got, "an image is broken") != 1 || !strings.Contains(got, "a sync is behind") {
+		t.Errorf("the status is:\n%s", got)
+	}
+}
+
+// TestTLSMistakesAreExplained: the wrong scheme and a certificate that is not trusted end in
+// a message that says what to change.
+func TestTLSMistakesAreExplained(t *testing.T) {
+	t.Parallel()
+	answer := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	secure, plain := httptest.NewTLSServer(answer), httptest.NewServer(answer)
+	defer secure.Close()
+	defer plain.Close()
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "<h1>400 Bad Request</h1><center>The plain HTTP request was sent to HTTPS port</center>", http.StatusBadRequest)
+	}))
+	defer proxy.Close()
+	closed := httptest.NewServer(answer)
+	closed.Close()
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: secure.Certificate().Raw})
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(ca, certificate, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := strings.Cut(strings.TrimPrefix(secure.URL, "https://"), ":")
+	for _, row := range []struct{ name, server, ca, want string }{
+		{"http to a TLS port", strings.Replace(secure.URL, "https", "http", 1), "", "uses TLS: use https://"},
+		{"http to a TLS port of a proxy", proxy.URL, "", "uses TLS: use https://"},
+		{"TLS to a plain port", strings.Replace(plain.URL, "http", "https", 1), "", "does not use TLS: use http://"},
+		{"nobody there", closed.URL, "", "no node answers at " + closed.URL},
+		{"unknown authority", secure.URL, "", "name your CA with --ca"},
+		{"a name that the certificate lacks", "https://localhost:" + port, ca, "use a name of the certificate"},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			args := []string{"--server", row.server}
+			if row.ca != "" {
+				args = append(args, "--ca", row.ca)
+			}
+			if err := clitest.Execute(t.Context(), StatusCommand(), args...); err == nil || !strings.Contains(err.Error(), row.want) {
+				t.Errorf("error %v, want %q", err, row.want)
+			}
+		})
+	}
+}
+
+// statusServer answers status requests with what next returns, until that is
+// false; then it closes its port.
+func statusServer(t *testing.T, next func() (admin.Status, bool)) string {
+	t.Helper()
+	var srv *httptest.Server
+	srv = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		s, more := next()
+		if !more {
+			_ = srv.Listener.Close()
+		}
+		w.Header().Set("Connection", "close")
+		_ = json.NewEncoder(w).Encode(s)
+	}))
+	t.Cleanup(srv.Close)
+	return srv.URL
+}
+
+// TestCommandsKnowTLS: a private certificate is trusted where its authority, or
+// none, is asked for, on the command line or in the environment.
+func TestCommandsKnowTLS(t *testing.T) {
+	srv := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "ok"})
+	}))
+	defer srv.Close()
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		name string
+		env  string
+		args []string
+		good bool
+	}{
+		{"nothing said", "", nil, false},
+		{"--ca", "", []string{"--ca", ca}, true},
+		{"FLOTILLA_CA", ca, nil, true},
+		{"--insecure-tls", "", []string{"--insecure-tls"}, true},
+		{"no certificate", "", []string{"--ca", os.DevNull}, false},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Setenv("FLOTILLA_SERVER", srv.URL)
+			t.Setenv("FLOTILLA_CA", row.env)
+			if err := clitest.Execute(t.Context(), StatusCommand(), row.args...); (err == nil) != row.good {
+				t.Errorf("error %v", err)
+			}
+		})
+	}
+}
+
+// TestStatusShowsTheToken: a mesh that has accounts tells its status only to
+// whoever has its secret, and one that has none tells anybody.
+func TestStatusShowsTheToken(t *testing.T) {
+	t.Parallel()
+	secret := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(secret, []byte(strings.Repeat("QUFB", 11)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		name       string
+		accounts   bool
+		secretFile string
+		want       string // of the error; "" for none
+	}{
+		{"open, with the secret", false, secret, ""},
+		{"open, without", false, secret + "2", ""},
+		{"accounts, with the secret", true, secret, ""},
+		{"accounts, without", true, secret + "2", "log in first: secret file "},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if row.accounts && r.Header.Get("Authorization") == "" {
+					w.WriteHeader(http.StatusUnauthorized)
+					_, _ = w.Write([]byte(`{"errors":[{"code":"UNAUTHORIZED","message":"log in first"}]}`))
+					return
+				}
+				_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1"}, Health: "ok"})
+			}))
+			defer srv.Close()
+			err := clitest.Execute(t.Context(), StatusCommand(), "--server", srv.URL, "--secret-file", row.secretFile)
+			if (row.want == "" && err != nil) || (row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want))) {
+				t.Errorf("error %v, want %q", err, row.want)
+			}
+		})
+	}
+}
+
+// TestStatusFails: a program that looks at the exit code alone hears that the
+// node asked is not healthy.
+func TestStatusFails(t *testing.T) {
+	t.Parallel()
+	for _, args := range [][]string{nil, {"--json"}} {
+		url := statusServer(t, func() (admin.Status, bool) {
+			return admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "the disk is full"}, true
+		})
+		err := clitest.Execute(t.Context(), StatusCommand(), append(args, "--server", url)...)
+		if err == nil || !strings.Contains(err.Error(), "n1 is not healthy: the disk is full") {
+			t.Errorf("status %q: error %v, want what is wrong", args, err)
+		}
+	}
+}

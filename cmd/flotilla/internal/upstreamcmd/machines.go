@@ -1,0 +1,78 @@
+package upstreamcmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+)
+
+// MachinesCommand builds the command "machines".
+func MachinesCommand() *cobra.Command {
+	return frame.ReportCommand(&cobra.Command{
+		Use:   "machines",
+		Short: "Show whether the mesh stores the images that Kubernetes runs",
+		Long: `Show whether the mesh stores the images that the machines of Kubernetes clusters run, and
+whether the machines pull through the mesh. The command names each image that is not stored
+and each machine that bypasses the mesh, with the cause, and then exits with 1. --json lists
+all images and machines.`,
+	}, (*client.Client).Machines, printMachines, func(list admin.MachineList) error {
+		var errs []error
+		if n := list.Summary.Images - list.Summary.Held; n > 0 {
+			errs = append(errs, errors.New(admin.Pluralize(n, "running image is not stored", "running images are not stored")))
+		}
+		if n := list.Summary.Bypassing; n > 0 {
+			errs = append(errs, errors.New(admin.Pluralize(n, "machine bypasses the mesh", "machines bypass the mesh")))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+func printMachines(out io.Writer, list admin.MachineList) error {
+	s := list.Summary
+	if s.Images+s.Machines == 0 {
+		_, err := fmt.Fprintln(out, "no machine reports to this mesh; see flotilla mirror agent --help")
+		return err
+	}
+	fmt.Fprintln(out, s)
+	var images, machines []string
+	for _, i := range list.Images {
+		if !i.Held {
+			images = append(images, fmt.Sprintf("%s\t%s\t%s\t%s", i.Name, cmp.Or(cli.ShortDigest(i.Digest), "-"), cmp.Or(strings.Join(i.Machines, ","), "-"), i.Cause))
+		}
+	}
+	for _, m := range list.Machines {
+		if m.Verdict != admin.MachineUsesMesh {
+			machines = append(machines, fmt.Sprintf("%s\t%s\t%s\t%s", m.Machine, cmp.Or(m.Cluster, "-"), m.Verdict, cmp.Or(m.Cause, "-")))
+		}
+	}
+	err := errors.Join(printRowsIfAny(out, "NOT STORED\tDIGEST\tRUNS ON\tCAUSE", images), printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines))
+	if list.Unreported > 0 {
+		fmt.Fprintf(out, "\n%s not reported lately; check the agents\n", admin.Pluralize(list.Unreported, "machine has", "machines have"))
+	}
+	if unnamed := s.Images - s.Held - len(images) + s.Machines - s.UsingMesh - list.Unreported - len(machines); unnamed > 0 {
+		fmt.Fprintf(out, "\nnot named here: %d; only administrators and auditors see all images and machines\n", unnamed)
+	}
+	if len(list.Silent) > 0 {
+		fmt.Fprintf(out, "\nno answer from %s, whose reports may be missing\n", strings.Join(list.Silent, ", "))
+	}
+	return err
+}
+
+func printRowsIfAny(out io.Writer, heading string, rows []string) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(w, "\n%s\n%s\n", heading, strings.Join(rows, "\n"))
+	return w.Flush()
+}
