@@ -112,6 +112,21 @@
 //	format_size.go            formats byte counts
 //	compat.go                 released names whose implementation is in other packages
 //
+// Most tests start whole nodes. The prefix of a test file names its topic:
+//
+//	cluster   the harness, and the helpers that several topics use; start at cluster_test.go
+//	access    logins, secrets, the audit log, and who may use each port
+//	blobs     uploads, downloads, placement, repair and garbage collection
+//	config    settings of a node, the configuration document, and the wiring
+//	delta     layers that cross a link as deltas
+//	images    pushes and pulls, pins, blocks, deletion and webhooks
+//	members   joining and leaving, addresses, broken links and failover
+//	mirror    the pull-through cache, syncs and take-overs
+//	model     random operations and faults, compared with a model
+//	recovery  backups, damaged or outdated disks, and loss of quorum
+//	site      centres, their sites, and recalls
+//	status    status, warnings, metrics and the log
+//
 // To add a feature, write a wiring file with its constructor and its row, open it in node.go, and list the
 // row in features.go. The row brings its sections, jobs, peer routes, metrics, secrets and warnings.
 //

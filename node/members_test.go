@@ -2,13 +2,11 @@ package node
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -17,82 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
-
-// operate sends a request to node i as an operator.
-func (c *cluster) operate(i, want int, method, path string, body ...byte) answer {
-	c.t.Helper()
-	return c.do(i, want, method, "/flotilla/v1/"+path, body, "Authorization", "Bearer "+c.token(time.Now()))
-}
-
-// token is an operator's, made at this time.
-func (c *cluster) token(now time.Time) string {
-	c.t.Helper()
-	token, err := OperatorToken(filepath.Join(c.dir, "n0", "mesh.secret"), now)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return token
-}
-
-// ending returns what Wait of node i comes to.
-func (c *cluster) ending(i int) <-chan error {
-	n, end := c.nodes[i], make(chan error, 1)
-	go func() { end <- n.Wait(c.t.Context()) }()
-	return end
-}
-
-// ended returns what came of ending.
-func (c *cluster) ended(what string, end <-chan error) (err error) {
-	c.t.Helper()
-	select {
-	case err = <-end:
-	case <-time.After(patience):
-		c.t.Fatalf("timed out: %s", what)
-	}
-	return err
-}
-
-// mustEnd starts a node with cfg, which must end by itself with an error that
-// says want, in one line.
-func (c *cluster) mustEnd(cfg Config, want string) {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
-	defer cancel()
-	err := Run(ctx, cfg)
-	if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
-		c.t.Errorf("%s ends with %v, want one line that says %q", cfg.Name, err, want)
-	}
-}
-
-// pulling pulls images through nodes in a loop until stop, which returns how
-// often all went well and what did not.
-func (c *cluster) pulling(images map[string]image, nodes ...int) (stop func() (rounds int, err error)) {
-	ctx, cancel := context.WithCancel(c.t.Context())
-	type result struct {
-		rounds int
-		err    error
-	}
-	results := make(chan result, 1)
-	go func() {
-		var r result
-		for ; ctx.Err() == nil && r.err == nil; r.rounds++ {
-			for repo, img := range images {
-				for _, i := range nodes {
-					if err := c.tryPull(i, repo, "v1", img); err != nil {
-						r.err = fmt.Errorf("pull %s through node %d: %w", repo, i, err)
-					}
-				}
-				time.Sleep(clientPause)
-			}
-		}
-		results <- r
-	}()
-	return func() (int, error) {
-		cancel()
-		r := <-results
-		return r.rounds, r.err
-	}
-}
 
 // pushing pushes images through node i until it takes no more, as it does once
 // it has left, and returns those that were acknowledged.
@@ -116,16 +38,6 @@ func (c *cluster) pushing(i int) (acknowledged func() map[string]image) {
 		<-done
 		return acked
 	}
-}
-
-func (c *cluster) awaitMembers(at, want int) {
-	c.t.Helper()
-	c.await(fmt.Sprintf("%d members", want), func() error {
-		if n := len(c.nodes[at].catalog.Members()); n != want {
-			return fmt.Errorf("%d members", n)
-		}
-		return nil
-	})
 }
 
 // TestDrain: a node hands over what only it holds and leaves, while clients of

@@ -26,27 +26,6 @@ func (img image) offer(s *registrytest.Server, name string) digest.Digest {
 	return img.largest()
 }
 
-// largest returns the largest blob of img.
-func (img image) largest() (layer digest.Digest) {
-	for d, b := range img.blobs {
-		if len(b) > len(img.blobs[layer]) {
-			layer = d
-		}
-	}
-	return layer
-}
-
-// awaitCopies waits until d has so many copies.
-func (c *cluster) awaitCopies(d digest.Digest, want int) {
-	c.t.Helper()
-	c.await(fmt.Sprintf("%d copies of %s", want, d), func() error {
-		if at := c.holders(d, c.others()); len(at) != want {
-			return fmt.Errorf("held by %v", at)
-		}
-		return nil
-	})
-}
-
 // TestTruncatedCopy: a file that has lost its end is replaced, and the client notices nothing.
 func TestTruncatedCopy(t *testing.T) {
 	t.Parallel()

@@ -16,17 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
-// parts returns the blobs of an image of a fake registry.
-func (c *cluster) parts(i int, path func(string) string, d digest.Digest) (all []oci.Descriptor) {
-	c.t.Helper()
-	a := c.do(i, http.StatusOK, http.MethodGet, path("/manifests/"+d.String()), nil)
-	m, err := oci.ParseManifest(a.header.Get("Content-Type"), d, a.body)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return m.Blobs
-}
-
 // TestMirrorFetcherGoes: the node that fetches a blob from outside dies when half of it
 // is here. Another one goes on from there, and the client notices nothing.
 func TestMirrorFetcherGoes(t *testing.T) {

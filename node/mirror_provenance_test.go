@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -16,36 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
-
-// restrictTo turns accounts on, and lets anonymous clients pull only from these repositories.
-func (c *cluster) restrictTo(public ...string) {
-	c.t.Helper()
-	c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
-	c.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["`+strings.Join(public, `","`)+`"]}}`)...)
-}
-
-// annLogin is the Authorization header of the administrator that restrictTo creates.
-const annLogin = "Basic YW5uOmEgbG9uZyBwYXNzd29yZA=="
-
-// lyingUpstream adds an upstream that has img's manifest under every name, and answers every
-// request for a blob with as many zeros as img's largest layer has bytes.
-func (c *cluster) lyingUpstream(host string, img image) {
-	c.t.Helper()
-	s := simnet.Of(c.t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body := make([]byte, len(img.blobs[img.largest()]))
-		switch {
-		case strings.Contains(r.URL.Path, "/manifests/"):
-			w.Header().Set("Content-Type", oci.TypeImage)
-			body = img.manifest
-		case strings.HasSuffix(r.URL.Path, "/tags/list"):
-			body = []byte(`{"tags":["v"]}`)
-		}
-		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
-		_, _ = w.Write(body)
-	}))
-	c.t.Cleanup(s.Close)
-	c.addUpstream(0, Upstream{Host: host, URL: s.URL})
-}
 
 // TestLyingUpstreamOpensNoBlob: neither a 200 with the right size nor a manifest lets clients read
 // a restricted repository's layer through a mirrored one.

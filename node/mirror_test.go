@@ -1,7 +1,6 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"math"
 	"net/http"
@@ -9,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/errgroup"
 
@@ -17,90 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
-
-// registry starts a fake registry that ends with the test.
-func registry(t *testing.T, system registrytest.System) *registrytest.Server {
-	t.Helper()
-	s, err := registrytest.StartOn(networkOf(t), system, "127.0.0.1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = s.Close() })
-	return s
-}
-
-// outside starts a fake registry, and adds it as an upstream through node i.
-func (c *cluster) outside(i int, system registrytest.System, change ...func(*Upstream)) *registrytest.Server {
-	c.t.Helper()
-	s := registry(c.t, system)
-	u := Upstream{Host: s.Host, URL: s.URL}
-	for _, f := range change {
-		f(&u)
-	}
-	c.addUpstream(i, u)
-	return s
-}
-
-// outsidePrivate is outside with an image, under the tag v, that only the mesh's account may
-// pull there.
-func (c *cluster) outsidePrivate(i int) (s *registrytest.Server, path func(rest string) string, image digest.Digest) {
-	c.t.Helper()
-	s = registry(c.t, registrytest.DockerHub)
-	name := s.Name("app")
-	s.Private(name)
-	user, password := s.Account()
-	c.addUpstream(i, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
-	return s, asNamed(s.Host, name), s.Image(name, "amd64", []int{1000}, "v").Digest
-}
-
-func (c *cluster) addUpstream(i int, u Upstream) {
-	c.t.Helper()
-	body, err := json.Marshal(u)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	var done UpstreamChange
-	if err := json.Unmarshal(c.operate(i, http.StatusCreated, http.MethodPost, "upstreams", body...).body, &done); err != nil || !done.Everywhere {
-		c.t.Fatalf("%+v, %v", done, err)
-	}
-}
-
-// pullMirrored pulls an image as containerd does, by HEAD of the reference and then by
-// digests, and checks every byte. form makes a path out of what follows the
-// repository.
-func (c *cluster) pullMirrored(i int, form func(rest string) string, ref string, want digest.Digest) error {
-	head, err := c.try(i, http.MethodHead, form("/manifests/"+ref), nil)
-	if err != nil || head.status != http.StatusOK || head.header.Get("Docker-Content-Digest") != want.String() {
-		return fmt.Errorf("HEAD of %s: %d, %v, %w", ref, head.status, head.header, err)
-	}
-	return c.pullManifest(i, form, want)
-}
-
-func (c *cluster) pullManifest(i int, form func(rest string) string, d digest.Digest) error {
-	a, err := c.try(i, http.MethodGet, form("/manifests/"+d.String()), nil)
-	if err != nil || a.status != http.StatusOK || digest.FromBytes(a.body) != d {
-		return fmt.Errorf("GET of manifest %s: %d, %.300s, %w", d, a.status, a.body, err)
-	}
-	m, err := oci.ParseManifest(a.header.Get("Content-Type"), d, a.body)
-	if err != nil {
-		return err
-	}
-	for _, b := range m.Blobs {
-		a, err := c.try(i, http.MethodGet, form("/blobs/"+b.Digest.String()), nil)
-		if err != nil || a.status != http.StatusOK || digest.FromBytes(a.body) != b.Digest {
-			return fmt.Errorf("GET of blob %s: %d, %.300s, %w", b.Digest, a.status, a.body, err)
-		}
-	}
-	if len(m.Children) > 0 { // the platform that is asked for
-		return c.pullManifest(i, form, m.Children[0].Digest)
-	}
-	return nil
-}
-
-// asNamed is the form of containerd: the host in the query.
-func asNamed(host, name string) func(string) string {
-	return func(rest string) string { return "/v2/" + name + rest + "?ns=" + host }
-}
 
 // TestMirrorForms pulls an image of Docker Hub in each form in which clients ask a
 // mirror. It comes from there once.
@@ -147,19 +61,6 @@ func once(t *testing.T, s *registrytest.Server) {
 	if len(counts.Sent) == 0 || len(counts.Pulls) == 0 || len(counts.Strays) > 0 {
 		t.Errorf("counts %+v", counts)
 	}
-}
-
-// crossed returns how many bytes the nodes got from other zones of the mesh.
-func (c *cluster) crossed() (bytes int64) {
-	for _, n := range c.nodes {
-		received, _ := n.blobs.Traffic()
-		for _, way := range received {
-			if way.From != "outside" {
-				bytes += way.Bytes
-			}
-		}
-	}
-	return bytes
 }
 
 // TestMirrorCrowd: the eight nodes of two sites pull an image at the same moment. To the

@@ -2,7 +2,6 @@ package node
 
 import (
 	"crypto/tls"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log"
@@ -66,14 +65,6 @@ func (h *headOffice) newShip() (ship *headOffice, enrol func()) {
 		ship.cfgs[0].EdgeOf, ship.cfgs[0].EdgeTokenFile = h.target.Load().String(), token
 		ship.restart(0)
 	}
-}
-
-func (h *headOffice) trustKeyOf(centre *headOffice) {
-	var key admin.BundleKey
-	if err := json.Unmarshal(centre.administer(http.MethodPost, "bundles/key", ""), &key); err != nil {
-		h.t.Fatal(err)
-	}
-	h.administer(http.MethodPut, "bundles/trust", fmt.Sprintf(`{"key":%q,"allow":["**"]}`, key.Key))
 }
 
 func (h *headOffice) exportForShop() string {

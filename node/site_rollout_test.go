@@ -2,8 +2,12 @@ package node
 
 import (
 	"bytes"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -16,23 +20,6 @@ import (
 func (h *headOffice) closeWindow() {
 	opens := time.Now().UTC().Add(2 * time.Hour)
 	h.administer(http.MethodPatch, "sites?site=shop-1", fmt.Sprintf(`{"window":"%s-%s"}`, opens.Format("15:04"), opens.Add(time.Hour).Format("15:04")))
-}
-
-// attach pushes a referrer with a layer of the given size.
-func (h *headOffice) attach(repo string, subject image, size int) image {
-	artifact := attachImageTo(subject, newImage(size))
-	h.publish(repo, artifact.digest.String(), artifact)
-	return artifact
-}
-
-// releaseSigned makes a new image with both forms of signatures pos/till:stable.
-func (h *headOffice) releaseSigned() image {
-	img := newImage(1000)
-	h.publish("pos/till", img.digest.String(), img)
-	h.publish("pos/till", strings.Replace(img.digest.String(), ":", "-", 1)+".sig", newImage(100))
-	h.attach("pos/till", img, 100)
-	h.publish("pos/till", "stable", img)
-	return img
 }
 
 func TestSiteRollsBackOutsideItsWindow(t *testing.T) {
@@ -132,5 +119,134 @@ func TestPipelineCountsSites(t *testing.T) {
 		}
 		h.do(0, http.StatusForbidden, http.MethodGet, "/flotilla/v1/"+query+"other/app", nil, "Authorization", ciLogin)
 		h.do(0, http.StatusUnauthorized, http.MethodGet, "/flotilla/v1/"+query+"pos/till", nil)
+	})
+}
+
+// slowLayerSize takes about a minute at the rate of newSlowShop.
+const slowLayerSize = 2 << 20
+
+// newSlowShop returns a site that has two tags of pos/pay and one of pos/menu, and has begun to download pos/menu:stable.
+func newSlowShop(t *testing.T) (h *headOffice, shop *cluster, menu image) {
+	h = newHeadOffice(t)
+	pay := newImage(100)
+	h.publish("pos/pay", "stable", pay)
+	h.publish("pos/pay", "beta", pay)
+	h.publish("pos/menu", "old", pay)
+	h.administer(http.MethodPost, "site-pins", `{"site":"shop-1","repo":"pos/**"}`)
+	shop = h.newShop(1)
+	h.awaitShop(admin.SiteComplete, "", pay)
+	h.administer(http.MethodPatch, "sites?site=shop-1", `{"rate":32768}`)
+	menu = newImage(slowLayerSize)
+	h.publish("pos/menu", "stable", menu)
+	h.awaitShop(admin.SiteCopying, "", menu)
+	return h, shop, menu
+}
+
+func TestADeletedTagWaitsOnlyForItsOwnRepository(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h, shop, menu := newSlowShop(t)
+		for _, name := range []sitelist.Name{{Repo: "pos/pay", Tag: "beta"}, {Repo: "pos/menu", Tag: "old"}} {
+			if _, err := h.nodes[0].catalog.DeleteTag(t.Context(), name.Repo, name.Tag); err != nil {
+				t.Fatal(err)
+			}
+		}
+		shop.awaitLeaving("old", func(tag sitelist.LeavingTag) bool { return tag.Withdrawn })
+		shop.do(0, http.StatusNotFound, http.MethodGet, "/v2/pos/pay/manifests/beta", nil)
+		shop.do(0, http.StatusOK, http.MethodGet, "/v2/pos/menu/manifests/old", nil)
+		if shop.nodes[0].disk.Has(menu.layer()) {
+			t.Error("the tag went only after the download")
+		}
+	})
+}
+
+func TestASiteReportsTheProgressOfALayer(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h, shop, _ := newSlowShop(t)
+		checkPartlyMissing := func(r sitelist.Report) error {
+			if r.MissingBytes < slowLayerSize/4 || r.MissingBytes > slowLayerSize*7/8 || r.Incomplete[0].MissingBytes != r.MissingBytes {
+				return fmt.Errorf("the report is %+v", r)
+			}
+			return nil
+		}
+		h.await("the centre to see progress", func() error {
+			var site admin.SiteDetails
+			if err := json.Unmarshal(h.administer(http.MethodGet, "sites/shop-1", ""), &site); err != nil {
+				return err
+			}
+			return checkPartlyMissing(site.Report)
+		})
+		h.closeWindow()
+		shop.awaitEdgeState(0, admin.EdgeWaiting)
+		shop.nodes[0].Stop()
+		shop.restart(0)
+		if err := checkPartlyMissing(shop.awaitEdgeState(0, admin.EdgeWaiting).Report); err != nil {
+			t.Errorf("of an interrupted download, %v", err)
+		}
+	})
+}
+
+// copyWhileStopped replaces one directory with a copy of another, between a stop and a start of the centre.
+func (h *headOffice) copyWhileStopped(to, from string) {
+	h.nodes[0].Stop()
+	if err := errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from))); err != nil {
+		h.t.Fatal(err)
+	}
+	h.restart(0)
+	h.target.Store(&url.URL{Scheme: "http", Host: h.nodes[0].Addr()})
+}
+
+// The lost change is a rollback, so that the centre knows the hash of the shop's list, and only the lineage tells.
+func TestACentreThatReturnsToASnapshotDowngradesNobody(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h, snapshot := newHeadOffice(t), t.TempDir()
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		shop, ship := h.newShop(1), &headOffice{cluster: newCluster(t, 1)}
+		ship.trustKeyOf(h)
+		carryBundle := func() admin.BundleImport {
+			archive := string(h.administer(http.MethodPost, "bundles/export", `{"repos":["pos/till"]}`))
+			result, err := ship.webhookClient(0).ImportBundle(t.Context(), strings.NewReader(archive), admin.ImportOptions{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return result
+		}
+		release := func(img image) {
+			h.publish("pos/till", "stable", img)
+			h.awaitShop(admin.SiteComplete, "", img)
+			if result := carryBundle(); len(result.Switched) != 1 {
+				t.Fatalf("%+v", result)
+			}
+		}
+		good, bad := newImage(100), newImage(100)
+		release(good)
+		h.administer(http.MethodPost, "site-resume?site=*", "") // it must not release the later hold
+		h.awaitShop(admin.SiteComplete, "", good)
+		release(bad)
+		h.copyWhileStopped(snapshot, h.cfgs[0].Data)
+		release(good)
+		shop.nodes[0].Stop()
+		lostIndex := h.nodes[0].catalog.Status().Applied
+		h.copyWhileStopped(h.cfgs[0].Data, snapshot)
+		for i := 0; h.nodes[0].catalog.Status().Applied <= lostIndex; i++ {
+			h.publish("pos/other", fmt.Sprint(i), good)
+		}
+
+		if result := carryBundle(); result.Held == "" {
+			t.Errorf("the bundle is not held: %+v", result)
+		}
+		h.expectLocalPull(ship.cluster, "pos/till", "stable", good)
+		shop.restart(0)
+		h.awaitShop(admin.SiteHeld, sitelist.ReasonHeld, bad)
+		h.expectLocalPull(shop, "pos/till", "stable", good)
+		preview, err := h.webhookClient(0).AddBlock(t.Context(), admin.NewBlock{Repository: "pos/till", Digest: good.digest, Reason: blockReason, DryRun: true})
+		if !strings.Contains(fmt.Sprint(preview.Warnings), "held sites: 1; after a restore, connected ones that serve the image switch") {
+			t.Errorf("a block does not say that it passes the hold: %q, %v", preview.Warnings, err)
+		}
+		h.administer(http.MethodPost, "site-resume?site=*", "")
+		h.awaitShop(admin.SiteComplete, "", bad)
+		h.expectLocalPull(shop, "pos/till", "stable", bad)
 	})
 }

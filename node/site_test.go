@@ -2,203 +2,24 @@ package node
 
 import (
 	"bytes"
-	"context"
-	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
-	"log"
-	"net"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
 	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/opencontainers/go-digest"
-	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
-// headOffice is a centre behind a proxy with TLS and HTTP/2. Its account ci may push below pos.
-type headOffice struct {
-	*cluster
-	proxy    *httptest.Server
-	target   atomic.Pointer[url.URL]
-	bytes    atomic.Int64 // in both directions between the sites and the proxy
-	polls    atomic.Int64
-	requests atomic.Int64 // of the registry API
-	blobs    atomic.Int64 // those of requests that are for a blob
-	sending  atomic.Int64 // requests for a blob that have not ended
-	asked    sync.Map     // by tag or digest, the Range header of the first request that named it
-}
-
-type meteredListener struct {
-	net.Listener
-	bytes *atomic.Int64
-}
-
-func (l meteredListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	return meteredConn{conn, l.bytes}, err
-}
-
-type meteredConn struct {
-	net.Conn
-	bytes *atomic.Int64
-}
-
-func (c meteredConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	c.bytes.Add(int64(n))
-	return n, err
-}
-
-func (c meteredConn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
-	c.bytes.Add(int64(n))
-	return n, err
-}
-
-func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
-	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
-	h.proxy = simnet.Of(t).NewServer(simnet.Of(t).Relay(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(h.target.Load())
-		if r.In.URL.Path == sitelist.ListPath {
-			h.polls.Add(1)
-		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
-			h.asked.LoadOrStore(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], r.In.Header.Get("Range"))
-			h.requests.Add(1)
-			if strings.Contains(r.In.URL.Path, "/blobs/") {
-				h.blobs.Add(1)
-				h.sending.Add(1)
-				context.AfterFunc(r.In.Context(), func() { h.sending.Add(-1) })
-			}
-		}
-	}}))
-	h.proxy.Listener, h.proxy.EnableHTTP2, h.proxy.Config.ErrorLog = meteredListener{h.proxy.Listener, &h.bytes}, true, silent
-	h.proxy.StartTLS()
-	t.Cleanup(h.proxy.Close)
-	h.cluster = h.newMesh(t, change...)
-	h.target.Store(&url.URL{Scheme: "http", Host: h.nodes[0].Addr()})
-	h.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":[]},"rules":[{"who":["ci"],"repositories":["pos/**"],"allow":["pull","push"]}]}`)...)
-	for _, name := range []string{"ann", "ci"} { // the first is an administrator
-		h.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"`+name+`","kind":"user","password":"a long password"}`)...)
-	}
-	return h
-}
-
-func (h *headOffice) newMesh(t *testing.T, change ...func(*Config)) *cluster {
-	return newCluster(t, 1, append(change, func(cfg *Config) { cfg.PublicURL = h.proxy.URL })...)
-}
-
-// ciLogin is the Authorization header of ci.
-const ciLogin = "Basic Y2k6YSBsb25nIHBhc3N3b3Jk"
-
-func (h *headOffice) publish(repo, ref string, img image) {
-	h.t.Helper()
-	for d, blob := range img.blobs {
-		h.do(0, http.StatusCreated, http.MethodPost, "/v2/"+repo+"/blobs/uploads/?digest="+d.String(), blob, "Authorization", ciLogin)
-	}
-	h.do(0, http.StatusCreated, http.MethodPut, "/v2/"+repo+"/manifests/"+ref, img.manifest, "Authorization", ciLogin, "Content-Type", v1.MediaTypeImageManifest)
-}
-
-// administer sends a request of the admin API that must succeed, and returns the response's body.
-func (h *headOffice) administer(method, path, body string) []byte {
-	h.t.Helper()
-	a, err := h.try(0, method, "/flotilla/v1/"+path, []byte(body), "Authorization", "Bearer "+h.token(time.Now()))
-	if err != nil || a.status >= 300 {
-		h.t.Fatalf("%s %s: %d %s %v", method, path, a.status, a.body, err)
-	}
-	return a.body
-}
-
-// issueToken writes the token of the response to a request into the file that sites read.
-func (h *headOffice) issueToken(file, path, request string) {
-	h.t.Helper()
-	var token admin.EnrolmentToken
-	if err := json.Unmarshal(h.administer(http.MethodPost, path, request), &token); err != nil {
-		h.t.Fatal(err)
-	}
-	if err := os.WriteFile(file, []byte(token.Token+"\n"), 0o600); err != nil {
-		h.t.Fatal(err)
-	}
-}
-
-// newShop starts the site shop-1 from a reusable token.
-func (h *headOffice) newShop(nodes int, change ...func(*Config)) *cluster {
-	h.t.Helper()
-	token, ca := filepath.Join(h.dir, "token"), filepath.Join(h.dir, "ca.pem")
-	h.issueToken(token, "site-tokens", `{"name":"shops","names":"shop-*","uses":10,"allow":["pos/**"]}`)
-	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: h.proxy.Certificate().Raw}), 0o600); err != nil {
-		h.t.Fatal(err)
-	}
-	return newCluster(h.t, nodes, append(change, func(cfg *Config) {
-		cfg.EdgeOf, cfg.EdgeTokenFile, cfg.EdgeName, cfg.EdgeCA = h.proxy.URL, token, "shop-1", ca
-	})...)
-}
-
-// awaitShop waits until the centre shows shop-1 in a state, on the strength of a report about a list
-// that has img.
-func (h *headOffice) awaitShop(state string, reason sitelist.Reason, img image) {
-	h.t.Helper()
-	h.await("shop-1 is "+state, func() error {
-		var site admin.SiteDetails
-		a, _ := h.try(0, http.MethodGet, "/flotilla/v1/sites/shop-1", nil, "Authorization", "Bearer "+h.token(time.Now()))
-		_ = json.Unmarshal(a.body, &site)
-		isListed := slices.ContainsFunc(site.Listed, func(i sitelist.Image) bool { return i.Digest == img.digest })
-		if !isListed || site.State != state || site.Report.Reason != reason || site.Report.Current != site.List {
-			return fmt.Errorf("%s", a.body)
-		}
-		return nil
-	})
-}
-
-func (c *cluster) awaitEdgeState(i int, state string) (status admin.EdgeStatus) {
-	c.t.Helper()
-	c.await("the site is "+state, func() error {
-		status, _ = c.nodes[i].site.EdgeStatus(context.Background())
-		if status.State != state {
-			return fmt.Errorf("%+v", status)
-		}
-		return nil
-	})
-	return status
-}
-
-// expectLocalPull pulls without credentials, and checks that the centre is not asked for the image. A site
-// may meanwhile retry another image.
-func (h *headOffice) expectLocalPull(shop *cluster, repo, ref string, img image) {
-	h.t.Helper()
-	h.asked.Clear()
-	shop.pull(0, repo, ref, img)
-	for name := range h.asked.Range {
-		if d := digest.Digest(name.(string)); name == ref || d == img.digest || img.blobs[d] != nil {
-			h.t.Fatalf("the pull of %s:%s asked the centre for %s", repo, ref, name)
-		}
-	}
-}
-
 // attachTo returns a small artifact that refers to subject.
 func attachTo(subject image) image { return attachImageTo(subject, newImage(100)) }
-
-func attachImageTo(subject, artifact image) image {
-	artifact.manifest = fmt.Appendf(bytes.TrimSuffix(artifact.manifest, []byte("}")), `,"subject":{"mediaType":%q,"digest":%q,"size":%d}}`,
-		v1.MediaTypeImageManifest, subject.digest, len(subject.manifest))
-	artifact.digest = digest.FromBytes(artifact.manifest)
-	return artifact
-}
 
 func TestSiteFollowsItsCentre(t *testing.T) {
 	t.Parallel()
