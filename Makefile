@@ -6,7 +6,7 @@ SHELL       := /bin/bash
 GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
-SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
+SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
@@ -29,10 +29,10 @@ build: ## build flotilla into bin/
 	@CGO_ENABLED=0 go build -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
 
 test-quick: ## run the tests that need no mesh, before each commit
-	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh -short
 
 test: ## run every test (RACE=1: with the race detector, which needs a C compiler; TEST_SOCKETS=1: not in simulated time)
-	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
 	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
@@ -58,30 +58,30 @@ reference-check: ## check that "make reference" would change nothing
 	@go test -vet=off -run '^TestReferenceOf' ./cmd/flotilla ./node ./deploy/test/reference
 
 apidiff: ## compare the exported Go API with the released commits, and require a reason for each addition
-	@deploy/test/apidiff.sh
+	@deploy/test/code/apidiff.sh
 
 tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
 test-race: ## run every test with the race detector, on sockets and the wall clock
-	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/code/unit.sh
 
 test-next-go: ## run every test with the next version of Go, which deploy/test/versions.env names
-	@source deploy/test/versions.env && GOTOOLCHAIN=$$next_go GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
+	@source deploy/test/versions.env && GOTOOLCHAIN=$$next_go GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 next-go: ## send layers that the next Go has compressed as deltas, and run one mesh with nodes of both versions (NEXT_GO_CASES)
-	@deploy/test/next-go.sh $(NEXT_GO_CASES)
+	@deploy/test/code/next-go.sh $(NEXT_GO_CASES)
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
 	@echo "test-tools: $(filter-out .,$(MODULES)) passed"
 
 fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
-	@deploy/test/fuzz.sh
+	@deploy/test/code/fuzz.sh
 
 vuln: ## look for known vulnerabilities in what the programs call
-	@deploy/test/vuln.sh
+	@deploy/test/code/vuln.sh
 
 # The linker drops the debug information, so the compiler need not write it.
 cross: ## build for the other platforms
@@ -92,13 +92,13 @@ cross: ## build for the other platforms
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
 
 repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT_RUNS, REPEAT_IDLE_RUNS)
-	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/repeat.sh all
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
-	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh short
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/repeat.sh short
 
 repeat-changed: ## run the tests that differ from main twenty times, beside busy processes (REPEAT_BASE, REPEAT_COUNT)
-	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh changed
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/repeat.sh changed
 
 mutate: ## plant small bugs in the lines that differ from main, or in the guards of PACKAGE, and list those that no test catches (MUTATE_FLAGS)
 	@go -C .tools build -o '$(CURDIR)/.cache/mutate' ./mutate
@@ -113,139 +113,139 @@ promises: ## use all features together, in directed and random order, and check 
 		go test -vet=off -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
-	@deploy/test/upgrade.sh
-	@deploy/test/encoders.sh older
+	@deploy/test/upgrade/upgrade.sh
+	@deploy/test/bench/encoders.sh older
 
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
-	@deploy/test/kill.sh
+	@deploy/test/faults/kill.sh
 
 outages: ## make one of three nodes sick in many ways, and push and pull through HAProxy (as root on Debian; OUTAGE_CASES)
-	@deploy/test/outages.sh $(OUTAGE_CASES)
+	@deploy/test/faults/outages.sh $(OUTAGE_CASES)
 
 webhooks: ## send the events of 10,000 pushes while leaders crash and the receiver fails, and decode them with the receivers' libraries (WEBHOOK_PUSHES)
-	@deploy/test/webhooks.sh
+	@deploy/test/faults/webhooks.sh
 
 small-machines: ## run a node on a small file system that is full, out of inodes or shared, and with wrong clocks (as root; SMALL_CASES)
-	@deploy/test/small-machines.sh $(SMALL_CASES)
+	@deploy/test/faults/small-machines.sh $(SMALL_CASES)
 
 overload: ## send 5,000 slow readers and 64 large manifests to nodes with 256 MiB (as root; OVERLOAD_PROTOCOLS)
-	@deploy/test/overload.sh $(OVERLOAD_PROTOCOLS)
+	@deploy/test/faults/overload.sh $(OVERLOAD_PROTOCOLS)
 
 faults: ## break networks, disks, clocks and processes under clients, and check every answer (FAULT_SEED, FAULT_MINUTES)
-	@deploy/test/faults.sh
+	@deploy/test/faults/faults.sh
 
 faults-zones: ## lose a zone 104 times, in four topologies with "survive zone" (FAULT_SEED, FAULT_LOSSES, FAULT_TOPOLOGIES)
-	@FAULT_SCENARIOS=zone-loss FAULT_LOSSES=$${FAULT_LOSSES:-26} deploy/test/faults.sh
+	@FAULT_SCENARIOS=zone-loss FAULT_LOSSES=$${FAULT_LOSSES:-26} deploy/test/faults/faults.sh
 
 faults-outage: ## serve mirrored images through 30 simulated days without the upstream, at one node and at three (FAULT_SEED)
-	@FAULT_SCENARIOS=outage,outage-mesh FAULT_FULL=1 deploy/test/faults.sh
+	@FAULT_SCENARIOS=outage,outage-mesh FAULT_FULL=1 deploy/test/faults/faults.sh
 
 faults-status: ## apply every loss that status calls survivable, and break every link among three zones (FAULT_SEED, FAULT_TOPOLOGIES)
-	@FAULT_SCENARIOS=claims,links FAULT_FULL=1 deploy/test/faults.sh
+	@FAULT_SCENARIOS=claims,links FAULT_FULL=1 deploy/test/faults/faults.sh
 
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
-	@deploy/test/faults-mutants.sh
+	@deploy/test/faults/faults-mutants.sh
 
 lab: ## let many hosts with shaped links pull one image at once; the runs "rollouts" go from the push to the unpacked image (as root; LAB_RUNS, LAB_ROUNDS, LAB_MESHES, LAB_BASE, LAB_CROWDS, LAB_NODES, LAB_IMAGES, LAB_MIB, LAB_MBIT)
 	@$(if $(LAB_CROWDS),FLOTILLA_TEST_CROWDS='$(LAB_CROWDS)' go test -count=1 -timeout $(GOTEST_TIMEOUT) -v -run TestCrowd ./deploy/test/puller)
-	@deploy/test/lab.sh $(LAB_RUNS)
+	@deploy/test/lab/lab.sh $(LAB_RUNS)
 
 lazy: ## mount an eStargz image with stargz-snapshotter through a zone, a site and the mirror, and read files (as root, with FUSE)
-	@deploy/test/lab.sh lazy
+	@deploy/test/lab/lab.sh lazy
 
 edge: ## run a centre and eight edge sites over shaped links and nginx, with faults (as root; EDGE_CASES, EDGE_POLLS, EDGE_MIB)
-	@deploy/test/edge.sh $(EDGE_CASES)
+	@deploy/test/lab/edge.sh $(EDGE_CASES)
 
 ##@ Real clients and servers
 .PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 scan proxies ollama web monitoring helm agent kube
 
 tools: ## compile the clients and registries that the checks below use
-	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
+	@deploy/test/lib/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
 
 conformance: ## run the distribution specification's tests through three nodes at once
-	@deploy/test/conformance.sh
+	@deploy/test/clients/conformance.sh
 
 clients: ## push and pull with docker, podman, helm and others (as root on Debian)
-	@deploy/test/clients.sh
+	@deploy/test/clients/clients.sh
 
 logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
-	@deploy/test/logins.sh
+	@deploy/test/clients/logins.sh
 
 token-server: ## grant the scopes of an external token server to docker, containerd and skopeo, and compare with CNCF distribution (as root on Debian)
-	@deploy/test/token-server.sh
+	@deploy/test/clients/token-server.sh
 
 sso: ## log in through a real OpenID provider in Chromium, and push with the issued password (as root on Debian)
-	@deploy/test/sso.sh
+	@deploy/test/web/sso.sh
 
 quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
-	@deploy/test/quotas.sh
+	@deploy/test/clients/quotas.sh
 
 signatures: ## set tags that need a signature and a scan, with cosign in both of its formats, with and without keys (COSIGN names the program)
-	@deploy/test/signatures.sh
-	@deploy/test/signatures-import.sh
-	@deploy/test/keyless.sh
+	@deploy/test/clients/signatures.sh
+	@deploy/test/clients/signatures-import.sh
+	@deploy/test/clients/keyless.sh
 
 mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
-	@deploy/test/mirror.sh
+	@deploy/test/clients/mirror.sh
 
 migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under the old names (as root on Debian)
-	@deploy/test/migration.sh
+	@deploy/test/clients/migration.sh
 
 bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
-	@deploy/test/bundles.sh
+	@deploy/test/clients/bundles.sh
 
 backup-s3: ## back up to a directory and two S3 servers under faults, and check the speed, and the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB)
-	@deploy/test/backup-s3.sh $(BACKUP_CASES)
+	@deploy/test/clients/backup-s3.sh $(BACKUP_CASES)
 
 scan: ## follow the guide to scanning with real Trivy and Grype, offline, through a recall at two sites (SCANNERS)
-	@deploy/test/scan.sh $(SCANNERS)
+	@deploy/test/clients/scan.sh $(SCANNERS)
 
 proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
-	@deploy/test/proxies.sh
+	@deploy/test/clients/proxies.sh
 
 ollama: ## push a model with ollama across a restart of nginx, and pull it back (as root on Debian)
-	@deploy/test/ollama.sh
+	@deploy/test/clients/ollama.sh
 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
-	@deploy/test/web.sh
-	@deploy/test/web-teams.sh
-	@deploy/test/web-scans.sh
-	@deploy/test/web-releases.sh
-	@deploy/test/web-rollout.sh
+	@deploy/test/web/web.sh
+	@deploy/test/web/web-teams.sh
+	@deploy/test/web/web-scans.sh
+	@deploy/test/web/web-releases.sh
+	@deploy/test/web/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
-	@deploy/test/monitoring.sh
+	@deploy/test/clients/monitoring.sh
 
 helm: ## render the Helm chart and hold it against Kubernetes' types
-	@deploy/test/helm.sh
+	@deploy/test/kube/helm.sh
 
 agent: ## compare the verdict of the mirror agent with real pulls, in many configurations of containerd 1.6 and 2 (as root on Debian; AGENT_CASES)
-	@deploy/test/agent.sh $(AGENT_CASES)
+	@deploy/test/clients/agent.sh $(AGENT_CASES)
 
 kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of three machines (as root on Debian; KUBE_CASES)
-	@deploy/test/kube.sh $(KUBE_CASES)
+	@deploy/test/kube/kube.sh $(KUBE_CASES)
 
 ##@ Speed and size (on an idle machine)
 .PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
 benchmarks: ## run every command of docs/reference/benchmarks.md with one build (two hours; as root on Debian; BENCHMARKS)
-	@deploy/test/benchmarks.sh $(BENCHMARKS)
+	@deploy/test/bench/benchmarks.sh $(BENCHMARKS)
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
-	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))
+	@$(if $(POLICIES),deploy/test/bench/bench-policies.sh,$(if $(BASE),deploy/test/bench/bench-compare.sh $(BASE),deploy/test/bench/bench.sh))
 
 relay: ## measure the CPU time for each GiB that a node receives, stores, relays and serves (as root; RELAY_MBIT, RELAY_PROFILE)
-	@deploy/test/relay.sh
+	@deploy/test/bench/relay.sh
 
 mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside release 7bb9745, against their targets (ROUNDS, MESH_PARTS)
-	@deploy/test/mesh-bench.sh $(MESH_PARTS)
+	@deploy/test/bench/mesh-bench.sh $(MESH_PARTS)
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
 	@go test -run '^$$' -bench BenchmarkSmallImageBesideLargeDownloads -benchtime 10x ./node
-	@deploy/test/mirrorbench.sh
+	@deploy/test/bench/mirrorbench.sh
 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
-	@FAULT_SCENARIOS=price deploy/test/faults.sh
+	@FAULT_SCENARIOS=price deploy/test/faults/faults.sh
 
 login-bench: ## check that each kind of cached login adds at most 5 points more to a manifest GET than its header alone
 	@go test -run '^$$' -bench BenchmarkCachedLogin -benchtime 20000x -v ./api
@@ -257,16 +257,16 @@ delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several b
 	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/internal/deltas ./mesh/recode
 
 encoders: ## send a Python update that zlib-ng and eStargz have compressed to a site, by link and by bundle (ENCODER_CASES)
-	@deploy/test/encoders.sh $(ENCODER_CASES)
+	@deploy/test/bench/encoders.sh $(ENCODER_CASES)
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
-	@deploy/test/scale.sh $(BASE)
+	@deploy/test/bench/scale.sh $(BASE)
 
 retention-scale: ## check the CPU of a retention pass over 100,000 tags and that pushes go on, and run the model test with 20 seeds
 	@FLOTILLA_RETENTION_TAGS=100000 FLOTILLA_RETENTION_SEEDS=20 go test -count=1 -timeout 1h -v -run 'TestScale|TestModel' ./node/internal/retention
 
 edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
-	@deploy/test/edge-scale.sh $(EDGE_SITES)
+	@deploy/test/bench/edge-scale.sh $(EDGE_SITES)
 
 ##@ Releases
 .PHONY: release-check packages installs stories tour guides image-push screenshots
@@ -274,7 +274,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
 	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='100,1,150,300 100,all,150,300' \
-		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
+		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/lib/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"
@@ -284,20 +284,20 @@ packages: ## make Debian and RPM packages, archives and an image of the last com
 	@echo "packages: $$(wc -l <bin/packages/SHA256SUMS) files and an image in bin/packages"
 
 installs: ## install the packages in a bare Debian, with podman and by go install, and use them (as root on Debian; INSTALLS)
-	@deploy/test/packages.sh
+	@deploy/test/release/packages.sh
 
 stories: ## use the Debian package on a laptop, three machines and forty shops, and list 100,000 tags (as root; STORIES)
-	@deploy/test/stories.sh
+	@deploy/test/release/stories.sh
 
 tour: $(if $(FLOTILLA),,build) ## run the tour and the README's first steps, and compare the output that they show (UPDATE=1 rewrites it)
-	@deploy/test/tour.sh
+	@deploy/test/release/tour.sh
 
 guides: tour ## run the commands of the README and of the guides as they are printed, after "make packages" (as root on Debian; GUIDES)
-	@deploy/test/guides.sh
+	@deploy/test/release/guides.sh
 
 image-push: ## push the image of "make packages" for all its platforms (IMAGE=registry.example/flotilla:v1, CRANE_FLAGS)
 	@test -n '$(IMAGE)' || { echo "say where to: make image-push IMAGE=registry.example/flotilla:v1" >&2; exit 2; }
 	@source deploy/test/versions.env && CGO_ENABLED=0 go run "$$crane" push $(CRANE_FLAGS) bin/packages/image '$(IMAGE)'
 
 screenshots: ## take the screenshots in docs/images again, after "make packages" (as root on Debian)
-	@deploy/test/screenshots.sh
+	@deploy/test/release/screenshots.sh

@@ -17,7 +17,7 @@ fake-fail: ; @echo "INCOMPLETE and broken"; exit 1
 fake-silent: ; @true
 `
 
-// TestCheckSummary runs deploy/test/checks.sh, which must report only a complete check as ok.
+// TestCheckSummary runs deploy/test/lib/checks.sh, which must report only a complete check as ok.
 func TestCheckSummary(t *testing.T) {
 	makefile := filepath.Join(t.TempDir(), "fake.mk")
 	if err := os.WriteFile(makefile, []byte(fakeTargets), 0o644); err != nil {
@@ -46,7 +46,7 @@ checks: 1 passed, 1 failed, 1 skipped
 		{[]string{"--gate", "fake-fail", "fake-pass"}, "checks: 0 passed, 1 failed, 0 skipped\n", true},
 		{[]string{"--background", "fake-fail"}, "checks: 0 passed, 1 failed, 0 skipped\n", true},
 	} {
-		cmd := exec.Command("../deploy/test/checks.sh", test.args...)
+		cmd := exec.Command("../deploy/test/lib/checks.sh", test.args...)
 		cmd.Env = append(os.Environ(), "MAKEFILES="+makefile, "CHECK_LOGS="+t.TempDir())
 		out, err := cmd.CombinedOutput()
 		got := regexp.MustCompile(` \(\d+ s, CPU \d+ s\)`).ReplaceAllString(string(out), "")
@@ -59,7 +59,7 @@ checks: 1 passed, 1 failed, 1 skipped
 	}
 }
 
-// TestVerdicts runs the functions of deploy/test/lib.sh with which the scripts judge their figures.
+// TestVerdicts runs the functions of deploy/test/lib/lib.sh with which the scripts judge their figures.
 func TestVerdicts(t *testing.T) {
 	for call, want := range map[string]string{
 		"judge_goal 9 '<=' 10":      "met",
@@ -76,7 +76,7 @@ func TestVerdicts(t *testing.T) {
 		"judge_limit 10 '<' 10":     "MISSED",
 		"judge_limit 10.01 '<=' 10": "MISSED",
 	} {
-		out, err := exec.Command("bash", "-euc", "source ../deploy/test/lib.sh; "+call).CombinedOutput()
+		out, err := exec.Command("bash", "-euc", "source ../deploy/test/lib/lib.sh; "+call).CombinedOutput()
 		if string(out) != want+"\n" || (err != nil) != (want == "MISSED") {
 			t.Errorf("%s: %q, %v; want %s", call, out, err, want)
 		}

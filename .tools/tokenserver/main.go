@@ -1,4 +1,4 @@
-// Tokenserver issues registry tokens for deploy/test/token-server.sh. It builds them with the libraries
+// Tokenserver issues registry tokens for deploy/test/clients/token-server.sh. It builds them with the libraries
 // that docker_auth uses: the claims of CNCF distribution, and the signatures and key IDs of libtrust.
 //
 //	tokenserver [FLAGS] -listen ADDRESS -rules FILE    serves /auth

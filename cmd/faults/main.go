@@ -1,5 +1,5 @@
 // Command faults proves that flotilla loses nothing. It runs meshes of real processes, has clients use them, breaks lines,
-// disks, clocks and processes meanwhile by a seeded schedule, and checks every answer. deploy/test/faults.sh runs it.
+// disks, clocks and processes meanwhile by a seeded schedule, and checks every answer. deploy/test/faults/faults.sh runs it.
 package main
 
 import (

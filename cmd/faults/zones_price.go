@@ -77,7 +77,7 @@ func measurePrice(ctx context.Context, w *world, _ options) error {
 		if result.zone, err = p.timePushes(ctx, result.priceCase); err != nil {
 			return err
 		}
-		if result.zone > result.goal()*115/100 { // the tolerance of judge_goal in deploy/test/lib.sh
+		if result.zone > result.goal()*115/100 { // the tolerance of judge_goal in deploy/test/lib/lib.sh
 			w.fail("price", "%v: a push takes %.2f s; the goal is %.2f s", result.priceCase, result.zone.Seconds(), result.goal().Seconds())
 		}
 		w.report.add(func(r *report) { r.prices = append(r.prices, result) })

@@ -4,7 +4,7 @@
 //	leap -wall DURATION PID...      steps only the wall clock, as NTP does
 //	leap -run DURATION COMMAND...   runs a program that has a wrong wall clock from its start
 //
-// deploy/test/shops.sh uses it to let a day go by, and deploy/test/small-machines.sh to boot in 1970.
+// deploy/test/lab/shops.sh uses it to let a day go by, and deploy/test/faults/small-machines.sh to boot in 1970.
 package main
 
 import (

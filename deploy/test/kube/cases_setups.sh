@@ -82,7 +82,7 @@ case_pod_security() {
 
 case_agent_verdicts() {
   CONTAINERD_1=$tools/debian/usr/bin/containerd CONTAINERD_2=$tools/containerd2/containerd FLOTILLA=$flotilla KEEP='' \
-    "$root/deploy/test/agent.sh" | tee "$work/verdicts"
+    "$root/deploy/test/clients/agent.sh" | tee "$work/verdicts"
   summarize "$(tail -n 1 "$work/verdicts")"
 }
 

@@ -1,6 +1,6 @@
 // Command scale measures how the work of a node grows with the number of images. It fills a mesh of one
 // node, measures garbage collection, the periodic pass and the idle node, and then lets a second node
-// join. It needs Linux, and is run by deploy/test/scale.sh.
+// join. It needs Linux, and is run by deploy/test/bench/scale.sh.
 //
 //	scale -dir DIRECTORY [-images 20000,200000] [-copies 60000] [LABEL=BINARY] LABEL=BINARY
 //

@@ -25,7 +25,7 @@ import (
 )
 
 // fakeMesh answers in the caller's goroutine, so that a test can put one run between any two requests of another.
-// deploy/test/scan.sh uses real nodes and scanners.
+// deploy/test/clients/scan.sh uses real nodes and scanners.
 type fakeMesh struct {
 	t         *testing.T
 	list      admin.ScanTargets

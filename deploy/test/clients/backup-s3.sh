@@ -1,0 +1,160 @@
+#!/usr/bin/env bash
+# Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
+#
+#   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
+#   old      this command with nodes of two releases, and backups of accounts between each of them and this build
+#   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
+#   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
+#   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
+#
+# RELEASED names a binary of the last release, which is built otherwise.
+set -euo pipefail
+# shellcheck source=deploy/test/lib/lib.sh
+source "$(dirname "$0")/../lib/lib.sh"
+
+declare -A server=() # HOST:PORT by name
+
+# add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
+add_server() {
+  server[$1]=127.0.0.1:$port
+  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = secret\n' \
+    "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
+  await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
+  await 120 rclone copyto "$root/LICENSE" "$1:backups/probe" || die "$1 stores nothing; $(tail -n 5 "$work/$1.log")"
+}
+
+start_rclone() {
+  mkdir "$work/rclone"
+  free_port
+  spawn rclone rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,secret "$work/rclone"
+  add_server rclone
+}
+
+start_seaweedfs() {
+  local flag ports=()
+  mkdir "$work/seaweedfs"
+  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}' >"$work/keys.json"
+  for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
+  spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
+    -volume.max=32 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
+    -s3 -s3.config="$work/keys.json" -s3.localSocket="$work/s3.sock" -s3.port.iceberg=0
+  add_server seaweedfs
+}
+
+case_suite() {
+  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
+    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla
+}
+
+# test_with_seaweedfs NAME: runs one test of cmd/flotilla/backup_buckets_linux_test.go, and shows what it logs.
+test_with_seaweedfs() {
+  FLOTILLA_TEST_S3="seaweedfs=${server[seaweedfs]}" CGO_ENABLED=0 go test -C "$root" -trimpath -vet=off -count=1 -v -run "^$1\$" ./cmd/flotilla
+}
+
+case_outage() { test_with_seaweedfs TestBucketOutage; }
+
+case_speed() { test_with_seaweedfs TestBucketSpeed; }
+
+case_old() {
+  exchange_backups "$RELEASED_WITH_KEYS" 1
+  exchange_backups "$RELEASED" 0
+}
+
+# exchange_backups PROGRAM WARNINGS: a backup of that program's node must cause so many warnings about token keys.
+exchange_backups() {
+  local bucket=s3://backups/with-$2-warnings
+  flotilla=$1 mesh_start
+  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
+  ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
+  add_account
+  manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ $(grep -c 'the backup has the keys of tokens' "$work/messages") == "$2" ]] || die "want $2 warnings about token keys, got: $(<"$work/messages")"
+  mesh_stop
+
+  restore_and_back_up "$bucket"
+  FLOTILLA_FEATURE_LEVEL=9 restore_and_back_up "$bucket" # a release refuses backups of a higher level than its own
+
+  flotilla=$1 mesh_start
+  flotilla=$1 manage restore --yes "$work/new.tar"
+  log_in
+  mesh_stop
+}
+
+# restore_and_back_up BUCKET: restores it into a mesh of this build, and backs that up to $work/new.tar.
+restore_and_back_up() {
+  rm -f "$work/new.tar"
+  mesh_start
+  manage restore --yes "$1"
+  log_in
+  manage backup "$work/new.tar" 2>"$work/messages"
+  [[ ! -s $work/messages ]] || die "with a new node: $(<"$work/messages")"
+  ! grep -aq '"key":"[^"]*","made"' "$work/new.tar" || die "the backup has token keys"
+  mesh_stop
+}
+
+add_account() {
+  manage user add ann --admin --password-stdin <<<a-long-password
+  log_in
+}
+
+# log_in: the account of add_account gets a token, which the node accepts.
+log_in() {
+  local token
+  token=$(ask -sSf -u ann:a-long-password "http://${public[1]}/v2/token" | sed -E 's/.*"token":"([^"]+)".*/\1/')
+  ask -sSf -o /dev/null -H "Authorization: Bearer $token" "http://${public[1]}/v2/"
+}
+
+# measure COMMAND...: like manage, and fails unless the peak memory stays under the goal.
+measure() {
+  local program=$flotilla mib verdict
+  flotilla=/usr/bin/time manage -f %M -o "$work/peak" "$program" "$@"
+  mib=$(($(<"$work/peak") / 1024))
+  verdict=$(judge_limit "$mib" '<' 100) || die "$1 took $mib MiB of memory, and the goal is under 100"
+  say "$1: peak memory $mib MiB, goal under 100: $verdict"
+}
+
+case_memory() {
+  local digest
+  head -c "${BACKUP_MIB:-2048}M" /dev/urandom >"$work/blob"
+  digest=$(hash "$work/blob")
+  mesh_start
+  ask -sSf -X POST -T - "http://${public[1]}/v2/model/blobs/uploads/?digest=$digest" <"$work/blob"
+  measure backup --incremental s3://backups/memory
+  mesh_stop
+  mesh_start
+  measure restore --yes s3://backups/memory
+  ask -sSf "http://${public[1]}/v2/model/blobs/$digest" | cmp - "$work/blob"
+  mesh_stop
+}
+
+install_programs() {
+  PATH=$cache/s3/bin:$PATH
+  if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
+    command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
+    micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
+  fi
+  [[ -n ${FLOTILLA:-} ]] || build_all
+  need /usr/bin/time time
+  go -C "$root" mod download
+  [[ $cases =~ suite|old ]] || return 0
+  export RELEASED=${RELEASED:-$work/released}
+  [[ -x $RELEASED ]] || build_commit "${releases[-1]}" "$RELEASED"
+  [[ $cases =~ old ]] || return 0
+  export RELEASED_WITH_KEYS=$work/released-with-keys
+  build_commit d33b5de "$RELEASED_WITH_KEYS" # the last release whose backups have the token keys
+}
+
+(($# > 0)) || set -- suite old memory outage speed
+cases=$*
+enter_own_network install_programs "$@"
+nodes=(1)
+
+unset "${!AWS_@}" "${!RCLONE_@}" # the user's own keys and servers
+export RCLONE_CONFIG=$work/rclone.conf AWS_EC2_METADATA_DISABLED=true
+start_rclone
+start_seaweedfs
+export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
+
+for name; do "case_$name"; done
+say "backup-s3: passed: $*"

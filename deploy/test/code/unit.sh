@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Runs every test. The two packages that start many whole nodes run one after the other, or they would starve each other, and
+# beside all others. RACE=1 adds the race detector, which needs a C compiler and several times the CPU; RACE_NODE=0 exempts those
+# two from it. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests that run at once.
+# TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock. CHECK_SEED (the file seed) decides
+# the cases of property tests. Temporary files are in memory where there is room, unless TMPDIR is set.
+#
+#   unit.sh [FLAG...]    the flags go to "go test", such as -short
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+module=github.com/flotilla-registry/flotilla
+
+# With the flags of "make build", the tests share their compiled packages with the programs that they build.
+# With -toolexec, the compiler and the linker trade memory for CPU, and the tests do not.
+GOFLAGS=$(printf "%s -trimpath '-toolexec=env GOGC=400'" "$(go env GOFLAGS)")
+export GOFLAGS CGO_ENABLED=0 RAPID_SEED=${RAPID_SEED:-${CHECK_SEED:-$(<deploy/test/seed)}}
+
+# use_tmpfs sets TMPDIR to a folder in memory that has 4 GiB of room and allows programs. Its name is always the same, because
+# it is part of the key of a cached result.
+use_tmpfs() {
+  local folder=/dev/shm/flotilla-test-$EUID
+  grep -E '^\S+ /dev/shm tmpfs ' /proc/mounts 2>/dev/null | tail -n 1 | grep -qv noexec || return 0
+  (($(df -Pk /dev/shm | awk 'NR == 2 { print $4 }') >= 4 << 20)) || return 0
+  mkdir -m 700 "$folder" 2>/dev/null || [[ -d $folder && -O $folder && ! -L $folder ]] || return 0
+  chmod 711 "$folder" # some tests run the program as another user
+  export TMPDIR=$folder
+}
+disk=${TMPDIR:-/tmp}
+[[ -n ${TMPDIR:-} ]] || use_tmpfs
+
+# Tests wait for the disk or for processes, so more run at once than there are cores.
+flags=() with='' parallel=8 packages_at_once=3
+# These never run with the race detector: it changes the use of memory, and brings the largest transaction near its timeout.
+unraced='^(TestMemoryOfDeltas|TestUndeleteInSeveralTransactions)'
+if [[ ${RACE:-} == 1 ]]; then
+  # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
+  flags=(-race -tags pebblegozstd) with=" with the race detector"
+  parallel=3 packages_at_once=2 # even an idle node takes several times the CPU
+  # No program shares these packages, and without inlining they compile in half the time. Tests that count allocations need it.
+  flags+=("-gcflags=$module/...=-l -dwarf=false" "-gcflags=$module/api/auth=" "-gcflags=$module/node/internal/pulls=")
+  # Encoders and the cipher of bcrypt share nothing between goroutines, and would take ten times as long.
+  for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... golang.org/x/crypto/blowfish \
+    "$module"/mesh/{arith,delta,recode}; do
+    flags+=("-gcflags=$pure=-race=false")
+  done
+  export CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
+fi
+echo "test: compiling every package$with"
+# Unlike "go build" this links no programs, which the build cache would not keep.
+tested=$(go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
+with_nodes=(./node ./deploy/test/promises)
+on_disk=(./node/disk ./node/durable ./metadata/internal/raftstore) # their subject is the file system
+mapfile -t rest < <(grep -vE '/(node|promises|node/disk|node/durable|raftstore)$' <<<"$tested")
+echo "test: running ${with_nodes[*]}, and beside them $((${#rest[@]} + ${#on_disk[@]})) others$with"
+flags+=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel "${TEST_PARALLEL:-$parallel}" -vet=off "$@") # "make lint" runs vet
+if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
+  echo "test: ${with_nodes[*]} run without the race detector"
+  CGO_ENABLED=0 go test -timeout "${GOTEST_TIMEOUT:-20m}" -parallel "${TEST_PARALLEL:-4}" -vet=off "$@" -p 1 "${with_nodes[@]}" &
+else
+  go test "${flags[@]}" -p 1 "${with_nodes[@]}" &
+fi
+node=$!
+trap 'kill "$node" 2>/dev/null || true' EXIT
+
+failed=()
+[[ -z $with ]] || flags+=(-skip "$unraced")
+TMPDIR=$disk go test "${flags[@]}" -p "$packages_at_once" "${on_disk[@]}" || failed+=("disk")
+go test "${flags[@]}" -p "$packages_at_once" "${rest[@]}" || failed+=("others")
+wait "$node" || failed+=("node or promises")
+[[ -z $with ]] || CGO_ENABLED=0 go test -vet=off "$@" -run "$unraced" ./mesh ./node/internal/deletion || failed+=("unraced")
+trap - EXIT
+((${#failed[@]} == 0)) || { echo "test: FAILED in ${failed[*]} after $SECONDS s"; exit 1; }
+echo "test: $((${#rest[@]} + ${#on_disk[@]} + ${#with_nodes[@]})) packages passed in $SECONDS s"

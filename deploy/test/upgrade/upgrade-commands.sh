@@ -1,0 +1,46 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # the variables are shared with upgrade.sh
+# The part of upgrade.sh that replays upgrade-commands.txt with the release and with this build.
+
+# replay_commands RELEASE FILE: runs the lines that $release knows with $flotilla, expects the exit codes of RELEASE, and writes
+# the path and the type of every JSON field to FILE.
+replay_commands() {
+  local codes line want got section='' count=0 wrong=0 other_digest args=()
+  local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$2.home HOME=$2.home
+  mkdir "$2.home" && cd "$2.home" || return
+  push_unlisted 1 team/app v1 >/dev/null
+  push_unlisted 1 team/app v2 >/dev/null
+  other_digest=$(push_unlisted 1 team/other v1 | jq -r .digest)
+  say team/app:v1 >images.txt
+  say 'rules: [{who: [ann], repositories: ["team/**"], allow: [pull]}]' >policy.yaml
+  while read -r codes line; do
+    case $codes in
+      '' | '#'*) continue ;;
+      '['*) if [[ $section == "[$release]" ]]; then break; else section=$codes && continue; fi ;;
+    esac
+    want=${codes%%,*} got=0 count=$((count + 1))
+    if [[ $codes =~ ,$1=([0-9]) ]]; then want=${BASH_REMATCH[1]}; fi
+    eval "args=(${line#await })"
+    if [[ $line == 'await '* ]]; then await 20 manage "${args[@]}" </dev/null || true; fi
+    manage "${args[@]}" <<<'a long password' >stdout 2>stderr || got=$?
+    ((got == want)) || { say "$line: exit code $got, want $want: $(<stderr)" && wrong=1; }
+    if [[ $line == *--json* && -s stdout ]]; then printf '[%d,%s]\n' "$count" "$(<stdout)" >>outputs; fi
+    say "$line" >>lines
+  done <"$root/deploy/test/upgrade/upgrade-commands.txt"
+  jq -r --rawfile lines lines '($lines / "\n")[.[0] - 1] as $line | .[1] | paths(. != null) as $path |
+    "\($line): \($path | map(if type == "number" then "[]" else . end) | join(".")) is a \(getpath($path) | type)"' outputs >"$2"
+  say "$count command lines have their exit codes" >"$work/summary"
+  ((wrong == 0))
+}
+
+# check_commands gives each build a mesh of its own. With one copy, no build has a note about it in its status.
+check_commands() {
+  local nodes=(1) flotilla=$released
+  mesh_start --replicas 1
+  try released-commands replay_commands "$release" "$work/outputs.released"
+  mesh_stop
+  flotilla=$today
+  mesh_start --replicas 1
+  try commands replay_commands today "$work/outputs.today"
+  mesh_stop
+  try command-fields kept outputs
+}
