@@ -37,11 +37,11 @@ outside() {
   need ip iproute2
   build_balanced
   if [[ -z ${CONTAINERD_1:-} ]]; then
-    CONTAINERD_1=$cache/tools/debian-containerd
+    CONTAINERD_1=$CHECK_CACHE/tools/debian-containerd
     if [[ ! -x $CONTAINERD_1 ]]; then # installing the package would start a service
       apt-get update -qq
       (cd "$work" && apt-get download -qq containerd && dpkg-deb -x containerd_*.deb package)
-      mkdir -p "$cache/tools"
+      mkdir -p "$CHECK_CACHE/tools"
       mv "$work/package/usr/bin/containerd" "$CONTAINERD_1"
     fi
   fi

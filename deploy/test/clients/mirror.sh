@@ -242,7 +242,7 @@ fi
 ip link set lo up
 isolate
 for tool in containerd ctr crane; do
-  PATH=$cache/tools/${!tool//[\/@]/_}:$PATH
+  PATH=$CHECK_CACHE/tools/${!tool//[\/@]/_}:$PATH
 done
 cp -a /etc "$work/etc" # the clients' settings are in /etc: here they have one of their own
 mount --bind "$work/etc" /etc

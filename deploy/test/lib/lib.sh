@@ -4,6 +4,8 @@
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
 cache=$root/.cache
+# CHECK_CACHE holds the tools and the released builds of all clones. It is exported because isolate changes HOME.
+export CHECK_CACHE=${CHECK_CACHE:-${XDG_CACHE_HOME:-${HOME:-$root}/.cache}/flotilla-checks}
 work=$(mktemp -d "${TMPDIR:-/tmp}/flotilla-check.XXXXXX")
 flotilla=${FLOTILLA:-$root/bin/flotilla} # FLOTILLA names a binary to check instead of this tree
 export FLOTILLA_STOP_DELAY=0              # no load balancer waits for a node to leave
@@ -72,17 +74,32 @@ await() {
   done
 }
 
+# store_program FILE DESTINATION: moves a program into CHECK_CACHE so that a concurrent check never sees a part of it.
+store_program() {
+  local partial
+  mkdir -p "${2%/*}" || return
+  partial=$(mktemp "$2.XXXXXX") || return
+  mv "$1" "$partial" || return
+  mv "$partial" "$2"
+}
+
 # install_tool NAME: builds the program that versions.env names, once per version, and puts it first in PATH.
 install_tool() {
-  local folder=$cache/tools/${!1//[\/@]/_}
-  if [[ ! -x $folder/$1 ]]; then
-    (cd / && GOBIN=$folder CGO_ENABLED=0 GOFLAGS=-buildvcs=false go install -trimpath -ldflags='-s -w' "${!1}") || return
+  local program gcflags=-dwarf=false
+  program=$(tool "$1")
+  if [[ ! -x $program ]]; then
+    # These large clients compile much faster without inlining, and no check measures their speed.
+    [[ $1 != cosign && $1 != helm ]] || gcflags+=' -l'
+    # The standard library keeps its default flags, with which it is already compiled.
+    GOBIN=$work/installed CGO_ENABLED=0 GOFLAGS=-buildvcs=false \
+      go install -C / -trimpath -gcflags="all=$gcflags" -gcflags=std= -ldflags='-s -w' "${!1}" || return
+    store_program "$work/installed/$1" "$program" || return
   fi
-  PATH=$folder:$PATH
+  PATH=${program%/*}:$PATH
 }
 
 # tool NAME: where install_tool puts a program.
-tool() { say "$cache/tools/${!1//[\/@]/_}/$1"; }
+tool() { say "$CHECK_CACHE/tools/${!1//[\/@]/_}/$1"; }
 
 # build_alone NAME: builds the program that versions.env names in a module of our own. "go install" refuses a module that excludes
 # versions of others, as BuildKit's does.
@@ -102,23 +119,33 @@ build_all() {
   go_build "$root" -buildvcs=auto -o bin/ ./cmd/... ./deploy/test/{balancer,packer,puller,upstreams}
 }
 
+require_commit() {
+  git -C "$root" cat-file -e "$1^{commit}" 2>/dev/null || die "this clone lacks the commit $1: run \"git fetch --unshallow\" in it"
+}
+
 # export_commit COMMIT FOLDER: writes the files of a commit into a new folder.
 export_commit() {
-  git -C "$root" cat-file -e "$1^{commit}" 2>/dev/null || die "this clone lacks the commit $1: run \"git fetch --unshallow\" in it"
+  require_commit "$1"
   mkdir "$2"
   git -C "$root" archive "$1" | tar -x -C "$2"
 }
 
-# build_commit COMMIT FILE [FLAGS...]: builds the flotilla of a commit. The flags go to "go build". The program stays in the
-# cache folder, so that "go build" need not link it for the next check.
+# build_commit COMMIT FILE [FLAGS...]: builds the flotilla of a commit, once for each toolchain and set of flags. The flags go
+# to "go build".
 build_commit() {
-  local program
-  export_commit "$1" "$work/source"
-  program=$cache/commits/$(git -C "$root" rev-parse "$1^{commit}")
-  go_build "$work/source" -buildvcs=false "${@:3}" -o "$program" ./cmd/flotilla
+  local commit variant program
+  require_commit "$1"
+  commit=$(git -C "$root" rev-parse "$1^{commit}")
+  variant=$(say "$(go -C "$root" env GOVERSION GOOS GOARCH GOAMD64 GOEXPERIMENT)" "${@:3}" | sha256sum)
+  program=$CHECK_CACHE/commits/$commit-${variant:0:12}
+  if [[ ! -x $program ]]; then
+    export_commit "$commit" "$work/source"
+    go_build "$work/source" -buildvcs=false "${@:3}" -o "$work/source/flotilla" ./cmd/flotilla || return
+    store_program "$work/source/flotilla" "$program"
+    rm -rf "$work/source"
+  fi
   mkdir -p "$(dirname "$2")"
   cp "$program" "$2"
-  rm -rf "$work/source"
 }
 
 # build_older TREE FILE: flotilla as a version was of the feature level before settings, which are the latest operations
@@ -405,14 +432,14 @@ install() {
   esac
 }
 
-old_registry=$cache/tools/docker-registry # Debian's distribution 2.8
+old_registry=$CHECK_CACHE/tools/docker-registry # Debian's distribution 2.8
 
 # unpack_old_registry takes the program out of Debian's package, whose installation would start a service.
 unpack_old_registry() {
   [[ ! -x $old_registry ]] || return 0
   apt-get update -qq
   (cd "$work" && apt-get download -qq docker-registry && dpkg-deb -x docker-registry_*.deb package)
-  mkdir -p "$cache/tools"
+  mkdir -p "$CHECK_CACHE/tools"
   mv "$work/package/usr/bin/docker-registry" "$old_registry"
 }
 

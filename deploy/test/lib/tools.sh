@@ -8,4 +8,4 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 
 for name; do install_tool "$name"; done
-say "tools: $* are in .cache/tools"
+say "tools: $* are in $CHECK_CACHE/tools"

@@ -8,7 +8,7 @@ set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
 
-library=$cache/tools/$oidc_provider
+library=$CHECK_CACHE/tools/$oidc_provider
 if [[ ${1:-} != apart ]]; then
   ((EUID == 0)) || die "run as root: clients are installed, a Docker engine is started and a network is made"
   for command in chromium curl jq openssl node/nodejs npm ip/iproute2 unshare/util-linux; do need "${command%/*}" "${command#*/}"; done
