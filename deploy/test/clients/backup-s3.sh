@@ -62,8 +62,9 @@ case_old() {
 
 # exchange_backups PROGRAM WARNINGS: a backup of that program's node must cause so many warnings about token keys.
 exchange_backups() {
-  local bucket=s3://backups/with-$2-warnings
+  local bucket=s3://backups/with-$2-warnings level
   flotilla=$1 mesh_start
+  level=$(manage status --json | jq '[.members[].level] | max')
   manage backup --incremental "$bucket" 2>"$work/messages" || die "$(<"$work/messages")"
   [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
   ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
@@ -73,7 +74,7 @@ exchange_backups() {
   mesh_stop
 
   restore_and_back_up "$bucket"
-  FLOTILLA_FEATURE_LEVEL=9 restore_and_back_up "$bucket" # a release refuses backups of a higher level than its own
+  FLOTILLA_FEATURE_LEVEL=$level restore_and_back_up "$bucket" # a release refuses backups of a higher level than its own
 
   flotilla=$1 mesh_start
   flotilla=$1 manage restore --yes "$work/new.tar"
