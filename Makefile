@@ -84,12 +84,18 @@ vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/code/vuln.sh
 
 # The linker drops the debug information, so the compiler need not write it.
-cross: ## build for the other platforms
+cross: ## build for the other platforms (PLATFORMS; CROSS_TYPES_ONLY=1: only check the types)
+ifeq ($(CROSS_TYPES_ONLY),1)
+	@CGO_ENABLED=0 go -C .tools build -trimpath -o '$(CURDIR)/.cache/crosscheck' ./crosscheck
+	@.cache/crosscheck ./cmd/flotilla $(PLATFORMS)
+	@echo "cross: no type errors for $(PLATFORMS)"
+else
 	@for p in $(PLATFORMS); do \
 	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags=all=-dwarf=false -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
 	  echo "built $$p"; \
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
+endif
 
 repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT_RUNS, REPEAT_IDLE_RUNS)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/repeat.sh all

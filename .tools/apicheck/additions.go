@@ -19,11 +19,12 @@ func mayGrowFreely(path string) bool {
 // checkAdditions holds the names that newDir exports beyond oldDir against a list, whose rows are a name
 // and its reason. It returns what must change in the list, as lines to print.
 func checkAdditions(oldDir, newDir, list string) ([]string, error) {
-	released, err := listExports(oldDir)
+	l := newLoader()
+	released, err := l.listExports(oldDir)
 	if err != nil {
 		return nil, err
 	}
-	unlisted, err := listExports(newDir)
+	unlisted, err := l.listExports(newDir)
 	if err != nil {
 		return nil, err
 	}
@@ -49,8 +50,8 @@ func checkAdditions(oldDir, newDir, list string) ([]string, error) {
 
 // listExports returns the importable packages of the module in dir with their exported names, fields and
 // methods, such as "mesh", "mesh.Blobs" and "mesh.Blobs.Open". It omits the packages that may grow freely.
-func listExports(dir string) (map[string]bool, error) {
-	loaded, err := loadPackages(dir)
+func (l *loader) listExports(dir string) (map[string]bool, error) {
+	loaded, err := l.loadPackages(dir)
 	if err != nil {
 		return nil, err
 	}

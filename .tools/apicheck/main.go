@@ -1,14 +1,14 @@
-// Command apicheck prints the incompatible changes between the exported Go APIs of two
-// checkouts of one module, one per line:
+// Command apicheck prints the incompatible changes between the exported Go APIs of old checkouts of
+// a module and a new one. Each line has the name of the old folder and a change:
 //
-//	apicheck [-additions LIST] OLD-DIR NEW-DIR
+//	apicheck [-additions LIST] OLD-DIR... NEW-DIR
 //
 // The rules are those of golang.org/x/exp/apidiff, except that a type may move to another
 // package of the module behind an alias. The exit status is 0 if the comparison succeeded,
 // whatever it found.
 //
-// With -additions, it prints instead how the file LIST differs from the names that only NEW-DIR
-// exports. additions.txt describes the format.
+// With -additions, it prints instead how the file LIST differs from the names that NEW-DIR
+// exports beyond the last OLD-DIR. additions.txt describes the format.
 package main
 
 import (
@@ -17,12 +17,12 @@ import (
 	"fmt"
 	"go/types"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"golang.org/x/exp/apidiff"
-	"golang.org/x/tools/go/packages"
 )
 
 // exportPrefix starts each exported name in a merged package. Its capital letter keeps the
@@ -39,11 +39,12 @@ var methodPrefix = regexp.MustCompile(`^[^ ]*?\.(\(\*)?` + mergedPath + `\.`)
 func main() {
 	listFile := flag.String("additions", "", "check the added names against this `list`")
 	flag.Parse()
-	if flag.NArg() != 2 {
-		fmt.Fprintln(os.Stderr, "usage: apicheck [-additions LIST] OLD-DIR NEW-DIR")
+	if flag.NArg() < 2 {
+		fmt.Fprintln(os.Stderr, "usage: apicheck [-additions LIST] OLD-DIR... NEW-DIR")
 		os.Exit(2)
 	}
-	findings, err := compareModules(flag.Arg(0), flag.Arg(1), *listFile)
+	last := flag.NArg() - 1
+	findings, err := compareModules(flag.Args()[:last], flag.Arg(last), *listFile)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "apicheck:", err)
 		os.Exit(1)
@@ -53,27 +54,40 @@ func main() {
 	}
 }
 
-func compareModules(oldDir, newDir, listFile string) ([]string, error) {
+func compareModules(oldDirs []string, newDir, listFile string) ([]string, error) {
 	if listFile == "" {
-		return findBreaks(oldDir, newDir)
+		return findBreaks(oldDirs, newDir)
 	}
 	list, err := os.ReadFile(listFile)
 	if err != nil {
 		return nil, err
 	}
-	return checkAdditions(oldDir, newDir, string(list))
+	return checkAdditions(oldDirs[len(oldDirs)-1], newDir, string(list))
 }
 
-// findBreaks returns the incompatible changes from the module in oldDir to the one in newDir, sorted.
-func findBreaks(oldDir, newDir string) ([]string, error) {
-	oldAPI, err := loadMerged(oldDir)
+// findBreaks returns the incompatible changes from each module in oldDirs to the one in newDir.
+// Each begins with the name of the old folder.
+func findBreaks(oldDirs []string, newDir string) ([]string, error) {
+	l := newLoader()
+	newAPI, err := l.loadMerged(newDir)
 	if err != nil {
 		return nil, err
 	}
-	newAPI, err := loadMerged(newDir)
-	if err != nil {
-		return nil, err
+	var breaks []string
+	for _, dir := range oldDirs {
+		oldAPI, err := l.loadMerged(dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, change := range compareAPIs(oldAPI, newAPI) {
+			breaks = append(breaks, filepath.Base(dir)+" "+change)
+		}
 	}
+	return breaks, nil
+}
+
+// compareAPIs returns the incompatible changes between two merged packages, sorted.
+func compareAPIs(oldAPI, newAPI *types.Package) []string {
 	var breaks []string
 	unmerge := strings.NewReplacer(mergedPath+".", "", exportPrefix, "")
 	for _, change := range apidiff.Changes(oldAPI, newAPI).Changes {
@@ -82,23 +96,7 @@ func findBreaks(oldDir, newDir string) ([]string, error) {
 		}
 	}
 	slices.Sort(breaks)
-	return slices.Compact(breaks), nil
-}
-
-// loadPackages returns the packages of the module in dir, by their paths within the module.
-func loadPackages(dir string) (map[string]*types.Package, error) {
-	loaded, err := packages.Load(&packages.Config{Dir: dir, Mode: packages.NeedName | packages.NeedTypes | packages.NeedModule}, "./...")
-	if err != nil {
-		return nil, fmt.Errorf("load %s: %w", dir, err)
-	}
-	byPath := map[string]*types.Package{}
-	for _, pkg := range loaded {
-		if len(pkg.Errors) > 0 {
-			return nil, fmt.Errorf("load %s: %w", dir, pkg.Errors[0])
-		}
-		byPath[strings.TrimPrefix(pkg.PkgPath, pkg.Module.Path+"/")] = pkg.Types
-	}
-	return byPath, nil
+	return slices.Compact(breaks)
 }
 
 // isImportable reports whether other modules can import pkg.
@@ -109,8 +107,8 @@ func isImportable(pkg *types.Package) bool {
 // loadMerged returns the API of the module in dir as one package, with names such as
 // "Ωapi/auth.Account". apidiff follows an alias and compares fields, methods and comparability
 // only within one package. Across packages it reports every moved type and compares nothing.
-func loadMerged(dir string) (*types.Package, error) {
-	loaded, err := loadPackages(dir)
+func (l *loader) loadMerged(dir string) (*types.Package, error) {
+	loaded, err := l.loadPackages(dir)
 	if err != nil {
 		return nil, err
 	}

@@ -88,9 +88,9 @@ func TestFindBreaks(t *testing.T) {
 			}
 			var want []string
 			if test.want != "" {
-				want = []string{test.want}
+				want = []string{filepath.Base(released) + " " + test.want}
 			}
-			if got, err := findBreaks(released, writeModule(t, sources)); err != nil || !slices.Equal(got, want) {
+			if got, err := findBreaks([]string{released}, writeModule(t, sources)); err != nil || !slices.Equal(got, want) {
 				t.Errorf("got %q, %v; want %q", got, err, want)
 			}
 		})
@@ -98,9 +98,33 @@ func TestFindBreaks(t *testing.T) {
 }
 
 func TestRemovedPackage(t *testing.T) {
-	got, err := findBreaks(writeModule(t, map[string]string{"a": "var A int", "b": "var B int"}), writeModule(t, map[string]string{"a": "var A int"}))
-	if err != nil || !slices.Equal(got, []string{"b.B: removed"}) {
-		t.Errorf("got %q, %v", got, err)
+	released := writeModule(t, map[string]string{"a": "var A int", "b": "var B int"})
+	got, err := findBreaks([]string{released}, writeModule(t, map[string]string{"a": "var A int"}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []string{filepath.Base(released) + " b.B: removed"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// The releases share the types of their dependencies, which must neither hide a change nor invent one.
+func TestSeveralReleases(t *testing.T) {
+	const current = `import ("io"; "errors"); func Copy(io.Reader) { _ = errors.New("") }`
+	changed := writeModule(t, map[string]string{"a": strings.Replace(current, "Reader", "Writer", 1)})
+	same := writeModule(t, map[string]string{"a": current})
+	larger := writeModule(t, map[string]string{"a": current + "; var End = io.EOF"})
+	got, err := findBreaks([]string{changed, same, larger}, same)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []string{
+		filepath.Base(changed) + " a.Copy: changed from func(io.Writer) to func(io.Reader)",
+		filepath.Base(larger) + " a.End: removed",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -108,7 +132,7 @@ func TestRemovedPackage(t *testing.T) {
 func TestLoadErrors(t *testing.T) {
 	valid := writeModule(t, map[string]string{"a": "var A int"})
 	for _, invalid := range []string{writeModule(t, map[string]string{"a": "var A missing"}), writeModule(t, nil), t.TempDir()} {
-		if got, err := findBreaks(invalid, valid); err == nil {
+		if got, err := findBreaks([]string{invalid}, valid); err == nil {
 			t.Errorf("got %q and no error", got)
 		}
 	}

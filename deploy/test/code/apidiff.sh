@@ -15,18 +15,16 @@ is_accepted() {
     [[ $2 == *': old is comparable, new is not' && " ${incomparable[$1]:-} " == *" ${2%%:*} "* ]]
 }
 
-export CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' # as in go_build, to share the build cache with "make upgrade"
+export GOFLAGS=-buildvcs=false # the exported releases are no repositories
 go_build "$root/.tools" -o "$work/apicheck" ./apicheck
+for release in "${releases[@]}"; do export_commit "$release" "$work/$release"; done
+"$work/apicheck" "${releases[@]/#/$work/}" "$root" >"$work/changes"
 breaks=0
-for release in "${releases[@]}"; do
-  export_commit "$release" "$work/$release"
-  "$work/apicheck" "$work/$release" "$root" >"$work/changes"
-  while read -r change; do
-    is_accepted "$release" "$change" && continue
-    say "since $release: $change"
-    breaks=$((breaks + 1))
-  done <"$work/changes"
-done
+while read -r release change; do
+  is_accepted "$release" "$change" && continue
+  say "since $release: $change"
+  breaks=$((breaks + 1))
+done <"$work/changes"
 list=.tools/apicheck/additions.txt list_state=current
 "$work/apicheck" -additions "$root/$list" "$work/${releases[-1]}" "$root" | tee "$work/additions"
 [[ ! -s $work/additions ]] || list_state=outdated
