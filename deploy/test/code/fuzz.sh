@@ -3,6 +3,9 @@
 #
 # FUZZ_COUNT=N runs only N targets, in rotation: in the sorted list, which wraps around, they start at N times CHECK_SEED (the
 # file seed). A seed therefore always runs the same targets, and the next seed runs the N after them.
+#
+# With FUZZ_COVERAGE=module, only the coverage of this module's code guides the search. The dependencies then need no
+# compilation of their own, which takes longer than a short run.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -16,9 +19,22 @@ count=${FUZZ_COUNT:-$total}
 count=$((count < total ? count : total))
 first=$((${CHECK_SEED:-$(<deploy/test/seed)} * count % total))
 
+instrumentation=()
+if [[ ${FUZZ_COVERAGE:-} == module ]]; then
+  instrumentation=("-gcflags=$(go list -m)/...=-d=libfuzzer -l -dwarf=false")
+fi
+
 # fuzz PACKAGE NAME: runs one target, and sets $output.
 # Minimising a new input would take up the whole of a short run. "make lint" runs vet.
-fuzz() { output=$(go test -vet=off -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 0s "./$1" 2>&1); }
+fuzz() {
+  local flags=(-test.run='^$' -test.fuzz="^$2\$" -test.fuzztime="${FUZZ_TIME:-10s}" -test.fuzzminimizetime=0s)
+  if ((${#instrumentation[@]} > 0)); then
+    # The go command instruments every package if it sees -fuzz, so the flags go past it to the test program.
+    flags=("${instrumentation[@]}" -v -args "${flags[@]}" -test.fuzzcachedir="$(go env GOCACHE)/fuzz/$(go list "./$1")")
+  fi
+  output=$(go test -vet=off "./$1" "${flags[@]}" 2>&1) || return
+  [[ $output != *'not built with coverage instrumentation'* ]]
+}
 
 # is_deadline_race: the go command reported the end of -fuzztime as a failure, without a failing input.
 is_deadline_race() { [[ $output == *'context deadline exceeded'* && $output != *testdata/fuzz/* ]]; }

@@ -36,6 +36,7 @@ if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
   parallel=3 packages_at_once=2 # even an idle node takes several times the CPU
+  flags+=(-gcflags=all=-dwarf=false) # "go test" links without debug information
   # No program shares these packages, and without inlining they compile in half the time. Tests that count allocations need it.
   flags+=("-gcflags=$module/...=-l -dwarf=false" "-gcflags=$module/api/auth=" "-gcflags=$module/node/internal/pulls=")
   # Encoders and the cipher of bcrypt share nothing between goroutines, and would take ten times as long.
