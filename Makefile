@@ -1,9 +1,9 @@
-# The everyday commands; "make help" lists them. Programs land in bin/, downloaded tools in .cache/.
+# The everyday commands; "make help" lists them. Programs land in bin/, logs in .cache/, and tools in ~/.cache/flotilla-checks.
 SHELL       := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-GOTEST_TIMEOUT ?= 20m
+GOTEST_TIMEOUT ?= 40m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
@@ -20,7 +20,7 @@ house lint reference reference-check test-tools mutate promises: export GOFLAGS 
 .PHONY: help run build test-quick test lint clean
 
 help: ## list the commands
-	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 run: build ## run a mesh of three nodes in one process, to try things out
 	@exec bin/flotilla dev
@@ -31,7 +31,7 @@ build: ## build flotilla into bin/
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh -short
 
-test: ## run every test (RACE=1: with the race detector, which needs a C compiler; TEST_SOCKETS=1: not in simulated time)
+test: ## run every test (FILES='node/mirror_*': those in these files; RACE=1: with the race detector, which needs a C compiler; TEST_SOCKETS=1: not in simulated time)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
@@ -42,11 +42,11 @@ lint: ## check format and common mistakes in all Go modules, shell scripts and p
 	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; "$$staticcheck" ./...); done
 	@if command -v shellcheck >/dev/null; then echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
 
-clean: ## remove what the commands above made
+clean: ## remove what the commands made in this clone
 	@rm -rf bin .cache
 
 ##@ Code and dependencies
-.PHONY: house reference reference-check apidiff tidy test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed mutate
+.PHONY: house reference reference-check apidiff tidy test-simulated test-rest test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed mutate
 
 house: ## check the imports, the pinned dependencies and each package's list of files
 	@go test -vet=off ./deploy/test/house
@@ -63,6 +63,13 @@ apidiff: ## compare the exported Go API with the released commits, and require a
 tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
+
+# In the background of .ci/run, these tests get no CPU while another check needs it. Their timeout must outlast those checks.
+test-simulated: ## run the tests of package node that use simulated time
+	@TEST_PART=simulated GOTEST_TIMEOUT=2h deploy/test/code/unit.sh
+
+test-rest: ## run the tests that test-simulated leaves out
+	@TEST_PART=rest GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 test-race: ## run every test with the race detector, on sockets and the wall clock
 	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/code/unit.sh

@@ -6,6 +6,9 @@
 # the cases of property tests. Temporary files are in memory where there is room, unless TMPDIR is set.
 #
 #   unit.sh [FLAG...]    the flags go to "go test", such as -short
+#
+# FILES has patterns such as 'node/mirror_*', and selects the tests in these files. TEST_PART=simulated selects the tests of
+# package node that run in simulated time, which no load can disturb, and TEST_PART=rest all others.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 module=github.com/flotilla-registry/flotilla
@@ -46,20 +49,61 @@ if [[ ${RACE:-} == 1 ]]; then
   done
   export CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
 fi
+common=(-timeout "${GOTEST_TIMEOUT:-40m}" -vet=off "$@") # "make lint" runs vet
+build_flags=("${flags[@]}")
+flags+=(-parallel "${TEST_PARALLEL:-$parallel}" "${common[@]}")
+test_nodes=(go test "${flags[@]}")
+with_nodes=(./node ./deploy/test/promises)
+if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
+  echo "test: ${with_nodes[*]} run without the race detector"
+  test_nodes=(env CGO_ENABLED=0 go test -parallel "${TEST_PARALLEL:-4}" "${common[@]}")
+fi
+
+# list_simulated prints the tests of package node that call simnet.Run or simnet.RunSimulated, separated by "|".
+list_simulated() {
+  awk '/^func / { name = $2; sub(/\(.*/, "", name) }
+    name ~ /^Test/ && /^\t+simnet\.Run(Simulated)?\(/ { print name; name = "" }' node/*_test.go | paste -s -d '|' -
+}
+
+# test_files runs the tests in FILES, one package after another.
+test_files() {
+  local file folder names status=0
+  local -A selected=()
+  for file in $FILES; do
+    [[ -e $file ]] || { echo "test: no file matches $file" >&2 && return 2; }
+    [[ $file == *_test.go ]] || continue
+    names=$(sed -nE '/^func TestMain\(/d; s/^func ((Test|Fuzz|Example)[[:alnum:]_]*)\(.*/\1/p' "$file" | paste -s -d '|' -)
+    [[ -z $names ]] || selected[$(dirname "$file")]+="|$names"
+  done
+  ((${#selected[@]} > 0)) || { echo "test: there is no test in $FILES" >&2 && return 2; }
+  for folder in "${!selected[@]}"; do
+    go test -C "$folder" "${flags[@]}" -run "^(${selected[$folder]#|})\$" . || status=1
+  done
+  return "$status"
+}
+
+if [[ -n ${FILES:-} ]]; then
+  test_files
+  exit
+fi
+node_flags=()
+# Both parts apply one pattern to the same packages, so each test is in exactly one.
+case ${TEST_PART:-} in
+  simulated)
+    "${test_nodes[@]}" -run "^($(list_simulated))\$" "${with_nodes[@]}"
+    echo "test: the tests of ./node in simulated time passed in $SECONDS s"
+    exit
+    ;;
+  rest) node_flags=(-skip "^($(list_simulated))\$") ;;
+esac
+
 echo "test: compiling every package$with"
 # Unlike "go build" this links no programs, which the build cache would not keep.
-tested=$(go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
-with_nodes=(./node ./deploy/test/promises)
+tested=$(go list -export "${build_flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 on_disk=(./node/disk ./node/durable ./metadata/internal/raftstore) # their subject is the file system
 mapfile -t rest < <(grep -vE '/(node|promises|node/disk|node/durable|raftstore)$' <<<"$tested")
 echo "test: running ${with_nodes[*]}, and beside them $((${#rest[@]} + ${#on_disk[@]})) others$with"
-flags+=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel "${TEST_PARALLEL:-$parallel}" -vet=off "$@") # "make lint" runs vet
-if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
-  echo "test: ${with_nodes[*]} run without the race detector"
-  CGO_ENABLED=0 go test -timeout "${GOTEST_TIMEOUT:-20m}" -parallel "${TEST_PARALLEL:-4}" -vet=off "$@" -p 1 "${with_nodes[@]}" &
-else
-  go test "${flags[@]}" -p 1 "${with_nodes[@]}" &
-fi
+"${test_nodes[@]}" "${node_flags[@]}" -p 1 "${with_nodes[@]}" &
 node=$!
 trap 'kill "$node" 2>/dev/null || true' EXIT
 

@@ -6,7 +6,7 @@
 #
 # The first failure of a gate's target ends the run. The background targets run one after another at the lowest priority, on
 # the CPU time that the others leave idle. --wait, or the end of the list, waits for them and prints their output. Gates and
-# background targets are compilers and linters, which get more memory to save CPU.
+# background targets get more memory to save CPU.
 #
 # A target that exits with 0 counts as passed, unless its last line says SKIPPED (it checked nothing) or INCOMPLETE (it
 # checked a part). The exit status is non-zero if a target failed. CHECK_LOGS is the folder for the logs (.cache/ci).
