@@ -282,7 +282,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 	@deploy/test/bench/edge-scale.sh $(EDGE_SITES)
 
 ##@ Releases
-.PHONY: release-check packages installs stories tour guides image-push screenshots
+.PHONY: release-check packages installs stories tour guides image-push publish-registry publish-files screenshots
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
@@ -311,6 +311,12 @@ guides: tour ## run the commands of the README and of the guides as they are pri
 image-push: ## push the image of "make packages" for all its platforms (IMAGE=registry.example/flotilla:v1, CRANE_FLAGS)
 	@test -n '$(IMAGE)' || { echo "say where to: make image-push IMAGE=registry.example/flotilla:v1" >&2; exit 2; }
 	@source deploy/test/versions.env && CGO_ENABLED=0 go run "$$crane" push $(CRANE_FLAGS) bin/packages/image '$(IMAGE)'
+
+publish-registry: ## push the image of "make packages" and the chart of a release (TAG=v1.2.3, IMAGE_REPOSITORY, CHART_REPOSITORY)
+	@deploy/test/release/publish.sh registry
+
+publish-files: ## create the release on GitHub with the files of "make packages" (TAG=v1.2.3)
+	@deploy/test/release/publish.sh files
 
 screenshots: ## take the screenshots in docs/images again, after "make packages" (as root on Debian)
 	@deploy/test/release/screenshots.sh
