@@ -5,19 +5,10 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/web/browser.sh
+source "$(dirname "$0")/browser.sh"
 
-if [[ -z ${WEBCHECK:-} ]]; then
-  ((EUID == 0)) || die "run as root: the check makes a network of its own, and Chromium is installed here"
-  for command in chromium skopeo jq ip/iproute2; do need "${command%/*}" "${command#*/}"; done
-  [[ -n ${FLOTILLA:-} ]] || build_all
-  go_build "$root/.tools" -o "$work/webcheck" ./webcheck
-  WEBCHECK=$work/webcheck unshare --net "$0"
-  exit
-fi
-ip link set lo up
-isolate
-pictures=$cache/web/releases
-rm -rf "$pictures"
+prepare_browser releases
 mkdir -p "$pictures"
 login='ann:a password of ann'
 

@@ -5,19 +5,10 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/web/browser.sh
+source "$(dirname "$0")/browser.sh"
 
-if [[ -z ${WEBCHECK:-} ]]; then
-  ((EUID == 0)) || die "run as root: the check makes a network of its own, and Chromium is installed here"
-  for command in chromium skopeo jq ip/iproute2; do need "${command%/*}" "${command#*/}"; done
-  [[ -n ${FLOTILLA:-} ]] || build_all
-  go_build "$root/.tools" -o "$work/webcheck" ./webcheck
-  WEBCHECK=$work/webcheck unshare --net "$0"
-  exit
-fi
-ip link set lo up
-isolate
-pictures=$cache/web/scans
-rm -rf "$pictures"
+prepare_browser scans
 mkdir -p "$pictures" "$work/reports" "$work/path"
 ln -s "$root/deploy/test/lib/fake-trivy.sh" "$work/path/trivy"
 login='ann:a password of ann'
