@@ -7,7 +7,8 @@ GOTEST_TIMEOUT ?= 40m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
-RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+# deploy/test/lib/checks.sh explains "+" and --last.
+RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -285,9 +286,9 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 .PHONY: release-check packages installs stories tour guides image-push publish-registry publish-files screenshots
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
-release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
+release-check: ## run the slow checks that .ci/run leaves out or shortens, except those that have passed on this commit (hours; as root on Debian; RELEASE_CHECKS, CHECK_TIMEOUT)
 	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='100,1,150,300 100,all,150,300' \
-		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/lib/checks.sh $(RELEASE_CHECKS)
+		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/lib/checks.sh --resume $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"

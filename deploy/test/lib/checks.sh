@@ -3,6 +3,7 @@
 # "make release-check".
 #
 #   checks.sh [--gate 'TARGET...'] [--background 'TARGET...'] TARGET... [--wait TARGET...]
+#   checks.sh --resume TARGET... [--last TARGET...]
 #
 # The first failure of a gate's target ends the run. The background targets run one after another at the lowest priority, on
 # the CPU time that the others leave idle. --wait, or the end of the list, waits for them and prints their output. Gates and
@@ -11,6 +12,10 @@
 # A target that exits with 0 counts as passed, unless its last line says SKIPPED (it checked nothing) or INCOMPLETE (it
 # checked a part). The exit status is non-zero if a target failed. CHECK_LOGS is the folder for the logs (.cache/ci).
 # CHECK_SEED (the file seed) decides the random cases of all targets.
+#
+# --resume records each result in history.txt beside the logs. It leaves out the targets that have passed on this commit, and
+# begins with those that have passed least recently. "A+B" keeps B right after A, and the targets after --last stay at the end.
+# CHECK_TIMEOUT (6h) bounds each target. A tree with uncommitted changes resumes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -66,6 +71,65 @@ wait_for_background() {
   background_pid=
   cat "$logs/background.txt"
 }
+
+history=$logs/history.txt # each line is "TIME TARGET RESULT COMMIT SEED"
+
+# describe_tree prints the commit, or "uncommitted" if the files differ from it.
+describe_tree() {
+  if [[ -n $(git status --porcelain) ]]; then echo uncommitted; else git rev-parse HEAD; fi
+}
+
+# sort_by_last_pass GROUP...: prints the targets of the groups. A group is as old as the oldest last pass of its targets.
+sort_by_last_pass() {
+  local group target
+  for group; do
+    for target in ${group//+/ }; do
+      awk -v target="$target" -v group="$group" 'BEGIN { time = 0 }
+        $2 == target && $3 == "ok" { time = $1 }
+        END { print time, group }' "$history"
+    done
+  done | LC_ALL=C sort -s -k 1,1 | awk '!seen[$2]++ { print $2 }' | tr + '\n'
+}
+
+# run_bounded COMMAND...: ends the command and its children after CHECK_TIMEOUT. timeout puts them into a process group that the
+# terminal's signals do not reach, so these are passed on.
+run_bounded() {
+  local limit=${CHECK_TIMEOUT:-6h} status=0
+  timeout --kill-after=2m "$limit" "$@" &
+  trap 'kill $!' INT TERM HUP
+  wait $! || status=$?
+  ((status != 124)) || echo "timed out after $limit (CHECK_TIMEOUT)"
+  return "$status"
+}
+
+# resume_check TARGET: runs a target and records its result, unless its last run on this commit has passed.
+resume_check() {
+  local commit last_run time result last_seed
+  commit=$(describe_tree)
+  last_run=$(awk -v target="$1" -v commit="$commit" '$2 == target && $4 == commit' "$history" | tail -n 1)
+  read -r time _ result _ last_seed <<<"$last_run"
+  if [[ $commit != uncommitted && $result == ok ]]; then
+    echo "ok make $1: passed on this commit at $time, with CHECK_SEED=$last_seed" >>"$summary"
+    return
+  fi
+  run_check "$1" run_bounded
+  read -r result _ < <(tail -n 1 "$summary")
+  echo "$(date -u +%FT%TZ) $1 $result $commit $seed" >>"$history"
+}
+
+if [[ ${1:-} == --resume ]]; then
+  trap 'exit 130' INT
+  touch "$history"
+  groups=()
+  shift
+  while (($# > 0)) && [[ $1 != --last ]]; do
+    groups+=("$1")
+    shift
+  done
+  mapfile -t targets < <(sort_by_last_pass "${groups[@]}")
+  for target in "${targets[@]}" "${@:2}"; do resume_check "$target"; done
+  finish
+fi
 
 while (($# > 0)); do
   case $1 in
