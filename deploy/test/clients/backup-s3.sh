@@ -137,6 +137,7 @@ install_programs() {
   fi
   [[ -n ${FLOTILLA:-} ]] || build_all
   need /usr/bin/time time
+  need jq
   go -C "$root" mod download
   [[ $cases =~ suite|old ]] || return 0
   export RELEASED=${RELEASED:-$work/released}

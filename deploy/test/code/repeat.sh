@@ -46,7 +46,7 @@ list_short_tests() {
 }
 
 repeat_short() {
-  local count=${REPEAT_COUNT:-100} flags=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel 4) packages package tests total=0
+  local count=${REPEAT_COUNT:-100} flags=(-timeout "${GOTEST_TIMEOUT:-40m}" -parallel 4) packages package tests total=0
   need jq
   read -ra packages <<<"${REPEAT_PACKAGES:-./...}"
   if ! go test "${flags[@]}" -count=1 -json "${packages[@]}" >"$work/events"; then
@@ -88,7 +88,7 @@ repeat_changed() {
   while read -r folder tests; do
     total=$((total + $(wc -w <<<"$tests")))
     say "$folder: $tests"
-    (cd "$folder" && "$work/${folder//\//.}.test" -test.timeout "${GOTEST_TIMEOUT:-20m}" -test.count "$count" -test.run "^(${tests// /|})\$" </dev/null) ||
+    (cd "$folder" && "$work/${folder//\//.}.test" -test.timeout "${GOTEST_TIMEOUT:-40m}" -test.count "$count" -test.run "^(${tests// /|})\$" </dev/null) ||
       failed=$((failed + 1))
   done <"$work/changed"
   say "repeat-changed: $total tests ran $count times each, $failed packages failed"

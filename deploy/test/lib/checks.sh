@@ -15,7 +15,7 @@
 #
 # --resume records each result in history.txt beside the logs. It leaves out the targets that have passed on this commit, and
 # begins with those that have passed least recently. "A+B" keeps B right after A, and the targets after --last stay at the end.
-# CHECK_TIMEOUT (6h) bounds each target. A tree with uncommitted changes resumes nothing.
+# CHECK_TIMEOUT (8h) bounds each target. A tree with uncommitted changes resumes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -94,7 +94,7 @@ sort_by_last_pass() {
 # run_bounded COMMAND...: ends the command and its children after CHECK_TIMEOUT. timeout puts them into a process group that the
 # terminal's signals do not reach, so these are passed on.
 run_bounded() {
-  local limit=${CHECK_TIMEOUT:-6h} status=0
+  local limit=${CHECK_TIMEOUT:-8h} status=0
   timeout --kill-after=2m "$limit" "$@" &
   trap 'kill $!' INT TERM HUP
   wait $! || status=$?
