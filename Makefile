@@ -38,7 +38,7 @@ test: ## run every test (FILES='node/mirror_*': those in these files; RACE=1: wi
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
 	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
-	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); fi
+	@if command -v shellcheck >/dev/null; then echo $(SCRIPTS) | xargs -n 4 -P "$$(getconf _NPROCESSORS_ONLN)" shellcheck -x; fi
 	@for m in $(MODULES); do go -C "$$m" vet ./...; done
 	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; "$$staticcheck" ./...); done
 	@if command -v shellcheck >/dev/null; then echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi

@@ -93,6 +93,7 @@ sort_by_last_pass() {
 
 # run_bounded COMMAND...: ends the command and its children after CHECK_TIMEOUT. timeout puts them into a process group that the
 # terminal's signals do not reach, so these are passed on.
+# shellcheck disable=SC2317,SC2329 # run_check calls it
 run_bounded() {
   local limit=${CHECK_TIMEOUT:-8h} status=0
   timeout --kill-after=2m "$limit" "$@" &

@@ -3,6 +3,7 @@
 # processes on loopback, and a look at the bytes that a node serves. Sourced under "bash -euo pipefail".
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
+# shellcheck disable=SC2034 # read by the scripts that source this file
 cache=$root/.cache
 # CHECK_CACHE holds the tools and the released builds of all clones. It is exported because isolate changes HOME.
 export CHECK_CACHE=${CHECK_CACHE:-${XDG_CACHE_HOME:-${HOME:-$root}/.cache}/flotilla-checks}
