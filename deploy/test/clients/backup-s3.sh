@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
 #
-#   suite    the tests TestStore... of cmd/flotilla, with a directory and both servers
+#   suite    the tests TestStore... of cmd/flotilla/internal/e2e, with a directory and both servers
 #   old      this command with nodes of two releases, and backups of accounts between each of them and this build
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
@@ -43,12 +43,12 @@ start_seaweedfs() {
 
 case_suite() {
   FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
-    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla
+    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla/internal/e2e
 }
 
-# test_with_seaweedfs NAME: runs one test of cmd/flotilla/backup_buckets_linux_test.go, and shows what it logs.
+# test_with_seaweedfs NAME: runs one test of cmd/flotilla/internal/e2e/backup_buckets_linux_test.go, and shows what it logs.
 test_with_seaweedfs() {
-  FLOTILLA_TEST_S3="seaweedfs=${server[seaweedfs]}" CGO_ENABLED=0 go test -C "$root" -trimpath -vet=off -count=1 -v -run "^$1\$" ./cmd/flotilla
+  FLOTILLA_TEST_S3="seaweedfs=${server[seaweedfs]}" CGO_ENABLED=0 go test -C "$root" -trimpath -vet=off -count=1 -v -run "^$1\$" ./cmd/flotilla/internal/e2e
 }
 
 case_outage() { test_with_seaweedfs TestBucketOutage; }
