@@ -259,6 +259,10 @@ delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several b
 encoders: ## send a Python update that zlib-ng and eStargz have compressed to a site, by link and by bundle (ENCODER_CASES)
 	@deploy/test/bench/encoders.sh $(ENCODER_CASES)
 
+.PHONY: large-deltas
+large-deltas: ## measure deltas of layers of 100 to 370 MB beside 0.7.0 and zstd (an hour; LARGE_CASES, PAIRS, BUILDS, REUSE)
+	@deploy/test/lab/large-deltas.sh $(LARGE_CASES)
+
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/bench/scale.sh $(BASE)
 
