@@ -151,7 +151,9 @@ func toZoneCoverage(found admin.Whereabouts) (shown []web.Place) {
 		return nil
 	}
 	for _, z := range found.Zones {
-		shown = append(shown, web.Place{Zone: z.Zone, Missing: z.Left(), Total: total, Blobs: z.Blobs, Of: z.Of, Unsure: z.Unsure, Why: z.Why})
+		shown = append(shown, web.Place{
+			Zone: z.Zone, Missing: z.Left(), Total: total, Blobs: z.Blobs, Of: z.Of, Unsure: z.Unsure, Why: cmp.Or(z.Why, z.Delta.String()),
+		})
 	}
 	return shown
 }

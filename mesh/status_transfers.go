@@ -6,8 +6,11 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -28,6 +31,12 @@ func (b *Blobs) Transfers() []Transfer {
 	slices.SortFunc(list, compareByRemainingBytes)
 	return list
 }
+
+// DeltaProgress returns the progress of the delta from which this node downloads d, and whether there is one.
+func (b *Blobs) DeltaProgress(d digest.Digest) (deltas.Progress, bool) { return b.deltas.ProgressOf(d) }
+
+// DeltaWorkload returns what this node does for deltas now.
+func (b *Blobs) DeltaWorkload() deltas.Workload { return b.deltas.Workload() }
 
 func compareByRemainingBytes(a, b Transfer) int {
 	return cmp.Or(-cmp.Compare(a.Size-a.Received, b.Size-b.Received), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.To, b.To))

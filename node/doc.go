@@ -93,6 +93,7 @@
 //	status_clocks.go          clock skew
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
+//	status_deltas.go          the deltas that this node computes or waits for
 //	metrics.go                request metrics and component statistics
 //	metrics_declare.go        the functions that declare a metric
 //	metrics_census.go         blobs at risk, and what the loss of each zone would cost
@@ -100,6 +101,7 @@
 //	metrics_latency.go        latency histograms
 //	metrics_operations.go     elections, backups, the audit log and refused logins
 //	metrics_links.go          broken links, and the work as a relay
+//	metrics_deltas.go         the queue of deltas, and their stages
 //	metrics_edge.go           how a site follows its centre
 //	metrics_sites.go          states of the sites that follow this mesh
 //	metrics_space.go          space of repositories, and usage of quotas

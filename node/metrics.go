@@ -154,6 +154,7 @@ func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	p.collectReplication(out)
 	p.collectZoneTraffic(out)
+	p.collectDeltaWork(out)
 }
 
 // inboundTransfersByZone counts this node's active downloads by the sender's zone. Every zone of the

@@ -138,6 +138,7 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 			state.Disk = a.Disk
 			state.CertificateExpires = a.CertificateExpires
 			state.LevelHeld = a.LevelHeld
+			state.Deltas = a.Deltas
 			if len(a.Failures) > 0 {
 				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
 			}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
@@ -151,7 +152,11 @@ func describeTransfers(all mesh.Transfers, names map[string]NodeName) []Transfer
 	}
 	list := make([]TransferStatus, len(all.List))
 	for i, t := range all.List {
-		list[i] = TransferStatus{Digest: t.Digest, From: name(t.From), To: name(t.To), Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair}
+		list[i] = TransferStatus{
+			Digest: t.Digest, From: name(t.From), To: name(t.To), Received: t.Received, Size: t.Size, Rate: t.Rate,
+			Repair: t.Repair, Background: t.IsBackground,
+			Delta: sitelist.DeltaProgress{Stage: sitelist.DeltaStage(t.DeltaStage), Percent: t.DeltaPercent},
+		}
 	}
 	return list
 }

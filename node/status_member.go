@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
@@ -37,6 +38,8 @@ type selfReport struct {
 	Failures []mesh.Failure `json:"failures,omitempty"`
 	// Secrets identifies the secrets and the TLS key that the node has loaded.
 	Secrets sealed.Member `json:"secrets"`
+	// Deltas is not sent by versions up to 0.7.
+	Deltas admin.DeltaWork `json:"deltas,omitzero"`
 	// Blobs is sent only for blobsParam, and not by versions up to 0.4.
 	Blobs *mesh.Report `json:"blobs,omitempty"`
 }
@@ -44,6 +47,7 @@ type selfReport struct {
 func (n *Node) buildSelfReport(ctx context.Context, withBlobs bool) selfReport {
 	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.prefetch.AddLinkFailures(n.blobs.Failures())}
 	report.Disk, report.Secrets = n.describeDisk(), n.describeOwnSecrets()
+	report.Deltas = n.describeDeltaWork()
 	if c := n.publicCertificate(); c != nil {
 		report.CertificateExpires = c.NotAfter
 	}

@@ -67,7 +67,7 @@ func toWebMesh(s statusReport) web.Mesh {
 	for _, t := range s.Transfers {
 		m.Transfers = append(m.Transfers, web.Transfer{
 			From: t.From.Name, FromZone: t.From.Zone, To: t.To.Name, ToZone: t.To.Zone,
-			Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair,
+			Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair, Background: t.Background, Delta: t.Delta.String(),
 		})
 	}
 	for _, z := range s.Zones {
@@ -84,7 +84,7 @@ func toWebMesh(s statusReport) web.Mesh {
 	for _, one := range s.Members {
 		row := web.Member{
 			Name: one.Name, Zone: one.Zone, Role: one.Role, State: one.State, Up: one.State == "up", Leads: one.Role == "leader",
-			Version: one.Version, Address: one.Address,
+			Version: one.Version, Address: one.Address, Deltas: one.Deltas.String(),
 		}
 		if d := one.Disk; d.Total > 0 {
 			row.Disk = int64(d.Total)

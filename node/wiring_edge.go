@@ -107,6 +107,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Disk: func() edge.Disk { return describeSiteDisk(n.disk) },
 		Log:  n.log,
 
+		FindDelta:      n.findIncomingDelta,
 		PartialSizes:   n.disk.PartialSizes,
 		Meter:          &n.downloads,
 		ReadBundleSite: n.bundles.ReadSiteName,

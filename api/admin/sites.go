@@ -281,6 +281,8 @@ type LackingSite struct {
 	Why   string `json:"why,omitempty"`
 	// LastServed is the image that the tag named at the site's last report, if that is known.
 	LastServed digest.Digest `json:"lastServed,omitempty"`
+	// Delta is set if the site waits for a delta of the image. Why says the same in words.
+	Delta sitelist.DeltaProgress `json:"delta,omitzero"`
 }
 
 // SiteUse describes the use of one image, according to a site's last report.

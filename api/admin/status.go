@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -145,7 +146,11 @@ type TransferStatus struct {
 	Received int64         `json:"received"` // bytes
 	Size     int64         `json:"size"`
 	Rate     int64         `json:"rate,omitempty"` // bytes per second, over the last few seconds
-	Repair   bool          `json:"repair"`         // a background copy that no client waits for
+	Repair   bool          `json:"repair"`         // it began as a background copy within the mesh
+	// Background says that no client waits now. Unlike Repair, it covers what pins, syncs and site lists fetch from upstreams.
+	Background bool `json:"background,omitempty"`
+	// Delta is set while the blob comes as a delta.
+	Delta sitelist.DeltaProgress `json:"delta,omitzero"`
 }
 
 // NodeName identifies a node for display.
@@ -198,6 +203,25 @@ type MemberStatus struct {
 	Disk               DiskStatus `json:"disk,omitzero"`
 	CertificateExpires time.Time  `json:"certificateExpires,omitzero"` // expiry of the public port's certificate
 	Failing            *Failing   `json:"failing,omitempty"`
+	Deltas             DeltaWork  `json:"deltas,omitzero"`
+}
+
+// DeltaWork counts the deltas that a member has yet to compute for others.
+type DeltaWork struct {
+	Queued    int `json:"queued"`
+	Computing int `json:"computing"`
+	Percent   int `json:"percent,omitempty"` // of those that it is computing, weighted by the sizes of their layers
+}
+
+// String returns a text such as "1 computing (40 %), 3 queued", or "" if there is no work.
+func (w DeltaWork) String() string {
+	if w == (DeltaWork{}) {
+		return ""
+	}
+	if w.Percent == 0 {
+		return fmt.Sprintf("%d computing, %d queued", w.Computing, w.Queued)
+	}
+	return fmt.Sprintf("%d computing (%d %%), %d queued", w.Computing, w.Percent, w.Queued)
 }
 
 // Failing summarises the blobs that a member has failed to copy from other members.

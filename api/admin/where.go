@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // Whereabouts is the response of GET /flotilla/v1/where: the nodes that hold each
@@ -78,6 +80,8 @@ type ZoneParts struct {
 	Received int64 `json:"received,omitempty"`
 	// Why explains what delays the remaining bytes, if that is known.
 	Why string `json:"why,omitempty"`
+	// Delta is set like Why, if one of the missing blobs comes as a delta.
+	Delta sitelist.DeltaProgress `json:"delta,omitzero"`
 }
 
 // Left returns how many bytes the zone has yet to receive.

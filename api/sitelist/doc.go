@@ -16,6 +16,7 @@
 //	enrol.go      enrolment, names of sites, and their credentials
 //	identity.go   the centre's names, URL, authorities and keys
 //	report.go     what a site tells its centre
+//	delta.go      the progress of a delta that a site waits for
 //	running.go     the summary of what a site's machines run
 //	use.go        the images that a site runs or serves beside its list
 //	cost.go       what the last update has taken on a site's link

@@ -59,6 +59,11 @@ type Report struct {
 	Disk            Disk              `json:"disk,omitzero"`
 	Reason          Reason            `json:"reason,omitempty"`
 	Message         string            `json:"message,omitempty"` // details of Reason, for people
+	// Delta is the one that says most about the site's wait, among those of all incomplete images. Older sites omit it.
+	Delta DeltaProgress `json:"delta,omitzero"`
+	// RecallCount counts the incomplete tags that replace a blocked image, or switch together with one that does. For an
+	// older site, the centre counts those that it can tell from Incomplete.
+	RecallCount int `json:"recallCount,omitempty"`
 	// Grace is the Grace.Period of Current. It is nil from older sites, which remove unlisted tags at once.
 	Grace *time.Duration `json:"grace,omitempty"`
 	// DeletedThrough is the last Grace.DeletedThrough that the site has accepted. It is nil from older sites, which keep
@@ -101,6 +106,8 @@ type IncompleteImage struct {
 	Reason       Reason        `json:"reason,omitempty"`
 	// Served is the image that the tag names at the site. It is empty if there is none, and from older sites.
 	Served digest.Digest `json:"served,omitempty"`
+	// Delta is like Report.Delta, for the layers of this image.
+	Delta DeltaProgress `json:"delta,omitzero"`
 }
 
 // Disk is the space for blobs at a site, in bytes.
@@ -159,13 +166,15 @@ func (r Report) Check() error {
 		return errors.New("the report has an invalid hash")
 	case slices.ContainsFunc(r.Leaving, LeavingTag.isMalformed):
 		return errors.New("the report has a leaving tag with an invalid name or digest")
+	case r.Delta.isMalformed(), slices.ContainsFunc(r.Incomplete, func(i IncompleteImage) bool { return i.Delta.isMalformed() }):
+		return errors.New("the report has a delta with an invalid stage or percentage")
 	case r.Use.isMalformed():
 		return errors.New("the report's images in use are invalid, too many, or do not match their hash")
 	case r.Directives != "" && !IsDirectivesHash(r.Directives), len(r.Blocks) > maxBlockMarks,
 		slices.ContainsFunc(r.Blocks, isMalformedMark), len(r.LostBlocks) > maxLostBlocks, CheckBlocks(r.LostBlocks) != nil,
 		slices.ContainsFunc(r.LostBlocks, func(b Block) bool { return len(b.Parts) > 0 }):
 		return errors.New("the report has invalid directives or blocks")
-	case min(int64(r.IncompleteCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0,
+	case min(int64(r.IncompleteCount), int64(r.RecallCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0,
 		min(r.Running.Images, r.Running.Held, r.Running.Machines, r.Running.UsingMesh, r.Running.Bypassing) < 0:
 		return errors.New("the report has a negative number")
 	}

@@ -154,14 +154,17 @@ type Member struct {
 	Disk       int64  // size of the data disk in bytes; 0 if the node did not report it
 	Used       int    // percentage of Disk in use
 	Address    string
+	Deltas     string // those that the node has yet to compute; empty if there are none
 }
 
 // Transfer is a running transfer of a blob between two nodes.
 type Transfer struct {
 	From, FromZone, To, ToZone string
 	Received, Size             int64
-	Rate                       int64 // bytes per second
-	Repair                     bool  // a background copy that no client waits for
+	Rate                       int64  // bytes per second
+	Repair                     bool   // it began as a background copy within the mesh
+	Background                 bool   // no client waits now
+	Delta                      string // the progress of its delta, if any
 }
 
 // Up returns how many members are up.

@@ -6,7 +6,8 @@ import "github.com/flotilla-registry/flotilla/api/admin"
 type Blocks struct {
 	Frame
 	admin.BlockList
-	MoreSites int // that have not confirmed, and are not shown
+	MoreSites    int // that have not confirmed, and are not shown
+	MoreAwaiting int // sites that await a replacement, and are not shown
 }
 
 func (Blocks) templateName() string { return "blocks" }

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,6 +43,9 @@ type Config struct {
 	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
 	// too. The default is 4 MiB.
 	ReceiveWindow int
+	// MaxBlobs, unless 0, replaces the limit on the concurrent downloads of each class of size. It is for a caller that
+	// orders its downloads itself.
+	MaxBlobs int
 	// Borrowed is optional. It has open connections to the registry, which spare the handshakes, and gets
 	// each request first. One that it fails to answer is sent over this client's own connections. It is
 	// not used with a ReceiveWindow or a client certificate, which its connections lack.
@@ -153,9 +157,9 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	return &Registry{
 		cfg: cfg, base: base, isDockerHub: hub, transport: net,
 		requestSlots:    make(chan struct{}, maxRequests),
-		smallBlobSlots:  make(chan struct{}, maxSmallBlobs),
-		mediumBlobSlots: make(chan struct{}, maxMediumBlobs),
-		largeBlobSlots:  make(chan struct{}, maxLargeBlobs),
+		smallBlobSlots:  make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxSmallBlobs)),
+		mediumBlobSlots: make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxMediumBlobs)),
+		largeBlobSlots:  make(chan struct{}, cmp.Or(cfg.MaxBlobs, maxLargeBlobs)),
 		rangeSlots:      make(chan struct{}, maxRanges),
 		credentials:     newCredentialSource(cfg, base.Host),
 	}, nil

@@ -115,6 +115,10 @@ type ListCopier struct {
 	lifetime context.Context
 	cancel   context.CancelCauseFunc
 
+	releaseSlots downloadSlots
+	recallSlots  downloadSlots
+	needed       atomic.Pointer[map[digest.Digest]bool] // see KeepOnly; nil while that is not known
+
 	lastReceived atomic.Pointer[time.Time] // when bytes of any blob last arrived
 }
 
@@ -124,7 +128,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	if u == nil || !u.IsCentre() || !u.IsOnline() {
 		return nil, oci.ErrUnavailable.Because("the upstream * is offline or is not the centre: see flotilla upstream list")
 	}
-	client, err := m.newClient(u, limits)
+	client, err := m.newClient(u, limits, maxListBodies)
 	if err != nil {
 		return nil, err
 	}
@@ -132,9 +136,9 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	client.storage = client.registry // one connection and one token for manifests and blobs
 	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: m.limiterForCentre(limits.Rate)}
 	c.lifetime, c.cancel = context.WithCancelCause(m.background.Context())
-	c.session.limits = &copyLimits{
-		requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1), blobs: make(chan struct{}, downloadConcurrencyFor(limits.Rate)),
-	}
+	c.session.limits = &copyLimits{requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1)}
+	c.releaseSlots = newDownloadSlots(limits.Rate)
+	c.recallSlots = newDownloadSlots(limits.Rate)
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {
 		if upstream.IsSilent(err) {

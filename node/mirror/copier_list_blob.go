@@ -7,13 +7,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 const (
-	// maxListDownloads is how many blobs a ListCopier downloads at a time, and how many other requests
+	// maxListDownloads is how many large blobs of releases a ListCopier downloads at a time, and how many other requests
 	// it sends. Several fill a link with a long round trip.
 	maxListDownloads = 4
 	// ratePerDownload is the part of a limited rate that allows one more download. With less, their
@@ -57,21 +58,40 @@ func (m *Mirror) limiterForCentre(bytesPerSecond int64) *rate.Limiter {
 }
 
 // CopyBlob downloads b unless the mesh has it, gives its owners their copies, and links it. The
-// download outlasts ctx by abandonDelay.
+// download outlasts ctx by abandonDelay, unless KeepOnly ends it.
 func (c *ListCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error {
+	return c.copyBlob(ctx, repo, b, false)
+}
+
+// CopyBlobForRecall is CopyBlob for the replacement of a blocked image. It waits for no other release, here or at the centre.
+func (c *ListCopier) CopyBlobForRecall(ctx context.Context, repo string, b oci.Descriptor) error {
+	return c.copyBlob(ctx, repo, b, true)
+}
+
+// KeepOnly names all blobs that the current list lacks. Other downloads that nobody waits for end with their next read,
+// so that the centre can drop their deltas. nil says that the blobs are not known, as when the list changes.
+func (c *ListCopier) KeepOnly(needed map[digest.Digest]bool) {
+	if needed == nil {
+		c.needed.Store(nil)
+		return
+	}
+	c.needed.Store(&needed)
+}
+
+func (c *ListCopier) copyBlob(ctx context.Context, repo string, b oci.Descriptor, isRecall bool) error {
 	m, u := c.session.m, c.session.u
-	release, err := acquireSlot(ctx, c.session.limits.blobs)
+	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c, isRecall: isRecall}
+	release, err := c.acquireSlotFor(ctx, req)
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer c.releaseAfterDownload(req, release)
 	if m.isKept(ctx, repo, b) { // for another image, during the wait
 		return nil
 	}
 	if err := c.checkAllowed(); err != nil {
 		return err
 	}
-	req := fetchRequest{Repo: repo, Name: repo, Digest: b.Digest, Size: b.Size, Cause: CauseSync, list: c}
 	err = m.linkBlob(ctx, repo, b, true, func() error {
 		if err := m.authorizeBlob(ctx, u, req, true); err != nil {
 			return err
@@ -104,9 +124,19 @@ func (w *listWaiters) add() (remove func()) {
 	}
 }
 
-func (w *listWaiters) haveLeft() bool {
-	left := w.lastLeft.Load()
-	return w.count.Load() == 0 && left != nil && time.Since(*left) > abandonDelay
+// hasAbandoned reports whether an earlier list has waited for j, and the current one does not need it.
+func (c *ListCopier) hasAbandoned(j *fetchJob) bool {
+	if j.listWaiters.count.Load() > 0 {
+		return false
+	}
+	left := j.listWaiters.lastLeft.Load()
+	if left == nil {
+		return false
+	}
+	if needed := c.needed.Load(); needed != nil {
+		return !(*needed)[j.Digest]
+	}
+	return time.Since(*left) > abandonDelay
 }
 
 // isOnlyForList reports whether j runs for a site list, and no client has joined it.
@@ -114,7 +144,7 @@ func (j *fetchJob) isOnlyForList() bool { return j.list != nil && !j.interest.Is
 
 // checkListAllows returns an error if a download for a site list must end.
 func (j *fetchJob) checkListAllows() error {
-	if j.listWaiters.haveLeft() {
+	if j.list.hasAbandoned(j) {
 		return oci.ErrUnavailable.Because("the site list no longer needs the blob")
 	}
 	return j.list.checkAllowed()

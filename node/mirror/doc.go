@@ -40,6 +40,7 @@
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped
+//	copier_list_slots.go  their order: recalls and small blobs pass large ones
 //	centre.go             how the upstream that is a site's centre differs from others
 //	attachments.go        how syncs and pins search an upstream for signatures
 //	copier_session.go     limits, retries and the pull budget of background copies

@@ -46,7 +46,8 @@ type fetchRequest struct {
 	// ReportsDelta asks for lineDelta, which an earlier version would take for an error.
 	ReportsDelta bool `json:"reportsDelta,omitempty"`
 
-	list *ListCopier // set for a download that a site list needs; such a request stays on this node
+	list     *ListCopier // set for a download that a site list needs; such a request stays on this node
+	isRecall bool        // the list needs the blob to replace a blocked image
 
 	verifyOnly bool // hash the upstream's bytes and store nothing; sent as verifyPath
 }
@@ -166,6 +167,9 @@ type fetchJob struct {
 
 // recordInterest notes who has asked for the job. Whether a reader of ranges waits for the stream, the download decides.
 func (j *fetchJob) recordInterest(req fetchRequest) {
+	if req.isRecall {
+		j.interest.NoteRecall()
+	}
 	switch req.Cause {
 	case "":
 		j.interest.NoteClient(req.Patient)

@@ -25,7 +25,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 	if old != nil && old.u.Revision == u.Revision {
 		return old, nil
 	}
-	o, err := m.newClient(u, ListLimits{})
+	o, err := m.newClient(u, ListLimits{}, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -41,11 +41,12 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 }
 
 // newClient returns a client for u. list is zero unless the client is a ListCopier's.
-func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClient, err error) {
+func (m *Mirror) newClient(u *upstreamConfig, list ListLimits, maxBlobs int) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.MaxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, Network: m.Network}
 	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, u.IsCentre()
+	cfg.MaxBlobs = maxBlobs
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {
 		return nil, err

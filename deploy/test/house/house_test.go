@@ -154,7 +154,7 @@ var (
 		"node/internal/cached":      {},
 		"node/internal/census":      {"node/internal/cached", "api/admin", "mesh/ring", "metadata"},
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
-		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
+		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "api/sitelist", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
 		"node/internal/tlsbatch":    {},
 		"node/internal/port":        {"node/internal/tlsbatch"},
 		"node/internal/forecast":    {"api/admin", "api/bundle", "api/sitelist", "mesh", "metadata", "node/internal/cost", "node/internal/fleet"},

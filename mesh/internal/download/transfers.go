@@ -110,8 +110,11 @@ func (m *inflowMeter) measureRate(in *inboundTransfers, now time.Time) int64 {
 // Transfers returns the transfers that this node is receiving, in no order.
 func (svc *Service) Transfers() []reconcile.Transfer {
 	svc.inbound.mu.Lock()
-	list := make([]reconcile.Transfer, 0, len(svc.inbound.active))
-	for src := range svc.inbound.active {
+	streams := slices.Collect(maps.Keys(svc.inbound.active))
+	svc.inbound.mu.Unlock()
+	list := make([]reconcile.Transfer, 0, len(streams))
+	for _, src := range streams {
+		delta, _ := svc.deltas.ProgressOf(src.dl.digest)
 		received := src.dl.position.offset.Load()
 		if f := src.dl.fetcher.Load(); f != nil {
 			received = max(received, f.received.Load())
@@ -119,10 +122,19 @@ func (svc *Service) Transfers() []reconcile.Transfer {
 		list = append(list, reconcile.Transfer{
 			Digest: src.dl.digest, From: src.node, To: svc.self.ID, Repair: src.dl.startsInBackground(),
 			Received: min(received, src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
+			IsBackground: src.dl.hasNoClient(), DeltaStage: delta.Stage, DeltaPercent: delta.Percent,
 		})
 	}
-	svc.inbound.mu.Unlock()
 	return list
+}
+
+// hasNoClient reports whether the download is background work. The stream of an import does not tell, because the
+// upstreams have their own limits for such work.
+func (dl *download) hasNoClient() bool {
+	if dl.isImport() {
+		return dl.HasTimeToSpare()
+	}
+	return dl.isInBackground()
 }
 
 // IsReceiving reports whether the download of d makes progress: its source has sent bytes within Patience.Link,

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -51,6 +52,10 @@ type Transfer struct {
 	Size     int64         `json:"size"`
 	Rate     int64         `json:"rate,omitempty"` // current bytes per second from this source
 	Repair   bool          `json:"repair"`         // false if the download began for a client, on this node or another in its zone
+
+	IsBackground bool         `json:"background,omitempty"`   // no client waits now
+	DeltaStage   deltas.Stage `json:"deltaStage,omitempty"`   // empty unless the blob comes as a delta
+	DeltaPercent int          `json:"deltaPercent,omitempty"` // of DeltaStage
 }
 
 // Store is this node's disk. mesh.Local describes the methods.

@@ -127,7 +127,8 @@ type IncompleteTag struct {
 	sitelist.IncompleteImage
 	Message string // the cause, for people
 
-	missing []oci.Descriptor // the blobs behind MissingBytes
+	missing  []oci.Descriptor // the blobs behind MissingBytes
+	isRecall bool             // see entry.isRecall
 }
 
 // errSuperseded ends a pass whose list is no longer the newest.

@@ -217,6 +217,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 		from.blockedBy = cmp.Or(c.openCopier(next), next.blockedBy)
 	}
 	from.copier = c.copier
+	from.centre = c.copier
 	p, err := c.cfg.Applier.newPass(ctx, ApplyOptions{}, from)
 	c.mu.Lock()
 	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
@@ -248,6 +249,9 @@ func (c *copyLoop) interruptPass() {
 	c.mu.Unlock()
 	c.cancel()
 	<-c.done
+	if c.copier != nil {
+		c.copier.KeepOnly(nil)
+	}
 	c.cancel = nil
 }
 

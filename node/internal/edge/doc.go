@@ -11,6 +11,7 @@
 //	ledger.go        which tags and images lists have brought
 //	ledger_store.go  the ledger in the mesh's settings
 //	pass.go          one attempt to reach the list: groups, switches and progress
+//	pass_queue.go    lets recalls and small images pass those that wait for large blobs
 //	pass_copy.go     copies one entry with its attachments
 //	pass_rollback.go switches to stored images outside the window and the budget
 //	pass_pause.go    what a paused site keeps as it is, and when it is staged
@@ -37,6 +38,7 @@
 //	schedule.go            windows and budgets, by the centre's clock
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
+//	report_deltas.go       which delta a report shows
 //	report_blocks.go       confirms a block once all members and sites have it
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -18,16 +17,13 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
 )
 
-const (
-	// maxConcurrentImages is how many images a pass works on at a time. The copier limits the downloads.
-	maxConcurrentImages = 32
-	// recordTimeout limits the write of the ledger after a pass was cancelled.
-	recordTimeout = 3 * time.Second
-)
+// recordTimeout limits the write of the ledger after a pass was cancelled.
+const recordTimeout = 3 * time.Second
 
 // source is where a pass takes images from.
 type source struct {
 	copier Copier
+	centre CentreCopier   // copier, if that downloads from the centre
 	costs  *cost.Recorder // nil unless copier downloads from the centre
 	// blockedBy, unless nil, is why nothing may be copied. Tags still switch to stored images; see decideExemption
 	// and isUnlimited.
@@ -75,6 +71,9 @@ type entry struct {
 	isCopied    bool
 	isDone      bool // the tag names the image, which is complete
 }
+
+// isRecall reports whether the entry belongs to the replacement of a blocked image.
+func (e *entry) isRecall() bool { return e.group != nil && e.group.isRecalled }
 
 // group holds the entries that switch together.
 type group struct {
@@ -145,16 +144,18 @@ func (p *pass) run(ctx context.Context) error {
 	return p.applier.deleteExpired(ctx, p.now())
 }
 
-// copyAndSwitchAll copies the entries, and switches the tags of each group once it is complete. Changed
-// entries go first, group by group, so that checking the unchanged entries does not delay them. Attachment
+// copyAndSwitchAll copies the entries, and switches the tags of each group once it is complete. Recalls go first.
+// Changed entries follow, group by group, so that checking the unchanged entries does not delay them. Attachment
 // tags go last, since most are copied with their subjects.
 func (p *pass) copyAndSwitchAll(ctx context.Context) {
-	var changed, unchanged, attachments []*entry
+	var recalled, changed, unchanged, attachments []*entry
 	for _, e := range p.entries {
 		switch t := p.ledger.Tags[e.Name().String()]; {
 		case e.group == nil:
 		case isAttachment(e.Name(), e.Digest):
 			attachments = append(attachments, e)
+		case e.isRecall():
+			recalled = append(recalled, e)
 		case t != nil && t.Wanted == "" && t.Current.wasCompleteFor(e.Image):
 			unchanged = append(unchanged, e)
 		default:
@@ -162,22 +163,40 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 		}
 	}
 	slices.SortStableFunc(changed, func(a, b *entry) int { return cmp.Compare(a.Group, b.Group) })
-	for _, entries := range [][]*entry{slices.Concat(changed, unchanged), attachments} {
-		var workers errgroup.Group
-		workers.SetLimit(maxConcurrentImages)
-		for _, e := range entries {
-			if ctx.Err() != nil {
-				break
-			}
-			workers.Go(func() error {
-				if isLast := p.finishCopy(e, p.copyEntry(ctx, e)); isLast {
-					p.finishGroup(e.group, p.switchGroup(ctx, e.group))
-				}
-				return nil
-			})
+	queue := newImageQueue()
+	p.startEntries(ctx, queue, slices.Concat(recalled, changed, unchanged))
+	queue.planning.Wait()
+	p.stopUnneededDownloads(ctx)
+	queue.wait()
+	p.startEntries(ctx, queue, attachments)
+	queue.wait()
+}
+
+// startEntries adds the entries to queue, in order.
+func (p *pass) startEntries(ctx context.Context, queue *imageQueue, entries []*entry) {
+	for _, e := range entries {
+		if ctx.Err() != nil {
+			return
 		}
-		_ = workers.Wait() // the entries hold the errors
+		queue.start(func(turn *imageTurn) {
+			err := p.copyEntry(ctx, e, turn)
+			if isLast := p.finishCopy(e, err); isLast {
+				p.finishGroup(e.group, p.switchGroup(ctx, e.group))
+			}
+		})
 	}
+}
+
+// stopUnneededDownloads ends the downloads that only earlier lists have needed. The entries must know their missing blobs.
+func (p *pass) stopUnneededDownloads(ctx context.Context) {
+	if p.centre == nil || ctx.Err() != nil {
+		return
+	}
+	needed := map[digest.Digest]bool{}
+	for _, b := range p.snapshot().MissingBlobs {
+		needed[b.Digest] = true
+	}
+	p.centre.KeepOnly(needed)
 }
 
 // finishCopy records the result of copyEntry, and reports whether the entry's group is now complete.
@@ -376,7 +395,9 @@ func (p *pass) snapshot() ApplyResult {
 			continue
 		}
 		maps.Copy(missing, e.missing)
-		result.Incomplete = append(result.Incomplete, e.describeWhyIncomplete())
+		tag := e.describeWhyIncomplete()
+		tag.isRecall = e.isRecall()
+		result.Incomplete = append(result.Incomplete, tag)
 	}
 	result.MissingBlobs = slices.SortedFunc(maps.Values(missing), func(a, b oci.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })
 	return result

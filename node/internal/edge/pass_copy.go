@@ -23,7 +23,7 @@ type entryCopy struct {
 	*pass
 	entry   *entry
 	slots   chan struct{} // a semaphore for blobs
-	running sync.WaitGroup
+	turn    *imageTurn
 	blobErr error // the first failure of a blob; guarded by the pass's lock
 	// isIntact is set if the image was copied earlier and has lost no manifest since, so that the centre
 	// need not be asked for referrers or for absent children.
@@ -34,7 +34,7 @@ type entryCopy struct {
 
 // copyEntry copies the entry's image, its referrers and the images of its attachment tags. It returns nil
 // once the mesh has them all.
-func (p *pass) copyEntry(ctx context.Context, e *entry) error {
+func (p *pass) copyEntry(ctx context.Context, e *entry, turn *imageTurn) error {
 	if err := cmp.Or(p.applier.checkBlocks(ctx, e.Image), p.checkMayChange(e.Repo)); err != nil {
 		return err
 	}
@@ -43,7 +43,8 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 		return err
 	}
 	p.decideExemption(ctx, e.group)
-	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact, ignoresLimits: p.isUnlimited(ctx, e)}
+	c := &entryCopy{pass: p, entry: e, turn: turn, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact}
+	c.ignoresLimits = p.isUnlimited(ctx, e)
 	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name(), e.Digest) {
 		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
@@ -53,7 +54,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 	if err == nil {
 		err = c.startServedImageRepair(ctx)
 	}
-	c.running.Wait()
+	turn.waitForCopies()
 	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) && !mirror.IsOtherPlatform(err) {
 		return errNotImported
 	}
@@ -169,8 +170,17 @@ func (c *entryCopy) startBlobCopies(ctx context.Context, required, foreign []oci
 	}
 	c.mu.Unlock()
 	if len(required)+len(foreign) > 0 {
-		c.running.Go(func() { c.copyBlobs(ctx, required, foreign) })
+		c.turn.startCopy(c.chooseLane(slices.Concat(required, foreign)), func() { c.copyBlobs(ctx, required, foreign) })
 	}
+}
+
+// chooseLane returns the lane of an entry that lacks blobs. The images of a bundle wait for no link, and share one.
+func (c *entryCopy) chooseLane(blobs []oci.Descriptor) lane {
+	if c.centre == nil {
+		return lane{}
+	}
+	largest := slices.MaxFunc(blobs, func(a, b oci.Descriptor) int { return cmp.Compare(a.Size, b.Size) })
+	return lane{isRecall: c.entry.isRecall(), largestBlob: mirror.ClassifySize(largest.Size)}
 }
 
 // copyConfigFirst copies the config of a single image and compares again, so that no layer of the wrong platform
@@ -210,12 +220,14 @@ func checkNoRequiredChildMissing(image sitelist.Image, diff mirror.ListedDiff) e
 // copyBlobs copies each of the blobs. One that fails does not stop the others, unless the disk is full. The
 // source may lack the foreign ones.
 func (c *entryCopy) copyBlobs(ctx context.Context, required, foreign []oci.Descriptor) {
+	var running sync.WaitGroup
+	defer running.Wait()
 	for i, b := range slices.Concat(required, foreign) {
 		if c.deferIfLarge(b) {
 			continue
 		}
 		c.slots <- struct{}{}
-		c.running.Go(func() {
+		running.Go(func() {
 			defer func() { <-c.slots }()
 			err := c.checkMayCopy(ctx)
 			if err == nil {

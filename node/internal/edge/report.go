@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -74,6 +75,7 @@ func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
 		report.Complete = stored.Complete
 	}
 	f.addIncomplete(&report, outcome)
+	f.addRecalls(&report, outcome)
 	f.cfg.Applier.addLeaving(&report)
 	if f.cfg.AddRunning != nil {
 		f.cfg.AddRunning(&report)
@@ -97,10 +99,28 @@ func (f *follower) addIncomplete(report *sitelist.Report, outcome ApplyResult) {
 	for _, tag := range outcome.Incomplete[:min(len(outcome.Incomplete), maxListed)] {
 		tag.Served, _ = f.cfg.Applier.readTag(sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}) // "" stands for unknown
 		tag.MissingBytes = sumRemaining(tag.missing)
+		tag.Delta = f.findLeadingDelta(tag.missing)
 		report.Incomplete = append(report.Incomplete, tag.IncompleteImage)
 	}
 	report.IncompleteCount = len(outcome.Incomplete)
 	report.MissingBytes = sumRemaining(outcome.MissingBlobs)
+	report.Delta = f.findLeadingDelta(outcome.MissingBlobs)
+}
+
+// addRecalls counts the tags of outcome that have yet to replace a blocked image. Their delta stands for the whole site.
+func (f *follower) addRecalls(report *sitelist.Report, outcome ApplyResult) {
+	var missing []oci.Descriptor
+	for _, tag := range outcome.Incomplete {
+		if !tag.isRecall {
+			continue
+		}
+		served, _ := f.cfg.Applier.readTag(sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}) // unknown counts as not served
+		if served != tag.Digest {
+			report.RecallCount++
+			missing = append(missing, tag.missing...)
+		}
+	}
+	report.Delta = cmp.Or(f.findLeadingDelta(missing), report.Delta)
 }
 
 // reportKey holds what makes a report worth sending before its interval.
@@ -109,6 +129,7 @@ type reportKey struct {
 	reason            sitelist.Reason
 	incomplete        int
 	leaving           int
+	recalls           int
 	reconnects        int
 	directives        string
 	newestBlock       string // the last mark, which confirms the earlier blocks too
@@ -134,6 +155,7 @@ func (f *follower) runReports(ctx context.Context) {
 	var isCostWanted bool
 	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
 	blocks := blockConfirmer{site: f.Site}
+	stages := reportedStages{}
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
 		f.mu.Lock()
 		link := f.linkState
@@ -150,7 +172,7 @@ func (f *follower) runReports(ctx context.Context) {
 		key := reportKey{
 			complete: report.Complete, current: report.Current, reason: report.Reason, index: index,
 			incomplete: report.IncompleteCount, leaving: report.LeavingCount, running: report.Running,
-			reconnects: link.reconnects, directives: report.Directives, identity: identity,
+			reconnects: link.reconnects, directives: report.Directives, identity: identity, recalls: report.RecallCount,
 		}
 		if n := len(report.Blocks); n > 0 {
 			key.newestBlock = report.Blocks[n-1]
@@ -173,7 +195,11 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.refresh(ctx, report)
-		if time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) && !use.needsReport() && !isCostWanted {
+		interval := f.reportInterval(key, sent)
+		if stages.isNews(report) {
+			interval = min(interval, sitelist.MinReportInterval)
+		}
+		if time.Since(sentAt) < f.scale(interval) && !use.needsReport() && !isCostWanted {
 			continue
 		}
 		report.Use = use.takeNext()
@@ -188,6 +214,7 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.recordResponse(report.Use, response)
+		stages.record(report)
 		costAtCentre = costID
 		isCostWanted = response.WantsCost && report.Cost == nil
 		sent = key

@@ -30,7 +30,12 @@ func (s *Site) newCostRecorder() *cost.Recorder {
 
 // copyBlob copies a blob of the entry, and counts what it takes on the link.
 func (c *entryCopy) copyBlob(ctx context.Context, b oci.Descriptor) error {
-	download := func() error { return c.copier.CopyBlob(ctx, c.entry.Repo, b) }
+	download := func() error {
+		if c.centre != nil && c.entry.isRecall() {
+			return c.centre.CopyBlobForRecall(ctx, c.entry.Repo, b)
+		}
+		return c.copier.CopyBlob(ctx, c.entry.Repo, b)
+	}
 	if c.costs == nil {
 		return download()
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
@@ -24,6 +25,8 @@ const actor = "site-list"
 // CentreCopier is a Copier with connections to the centre.
 type CentreCopier interface {
 	Copier
+	CopyBlobForRecall(ctx context.Context, repo string, b oci.Descriptor) error
+	KeepOnly(needed map[digest.Digest]bool)
 	Close()
 }
 
@@ -95,6 +98,8 @@ type SiteConfig struct {
 
 	// PartialSizes returns the bytes that have arrived of unfinished downloads. It is optional.
 	PartialSizes func() map[digest.Digest]int64
+	// FindDelta returns the progress of the delta from which this node downloads a blob, if any. It is optional.
+	FindDelta func(digest.Digest) sitelist.DeltaProgress
 	// Network opens the connections to the centre. The zero value is the machine's network.
 	Network network.Network
 }

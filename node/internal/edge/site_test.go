@@ -170,6 +170,12 @@ type fakeCopier struct {
 
 func (*fakeCopier) Close() {}
 
+func (*fakeCopier) KeepOnly(map[digest.Digest]bool) {}
+
+func (c *fakeCopier) CopyBlobForRecall(ctx context.Context, repo string, b oci.Descriptor) error {
+	return c.CopyBlob(ctx, repo, b)
+}
+
 func (*fakeCopier) Referrers(context.Context, string, digest.Digest) ([]oci.Descriptor, error) {
 	return nil, nil
 }

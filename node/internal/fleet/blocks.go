@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
@@ -51,6 +53,9 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 		if n < len(own) {
 			list.Unconfirmed = append(list.Unconfirmed, v.describeUnconfirmed(n, len(own)))
 		}
+		if n > 0 && v.countAwaitedReplacements() > 0 {
+			list.AwaitingReplacement = append(list.AwaitingReplacement, v.describeAwaitedReplacements())
+		}
 	}
 	list.Lost = countLostBlocks(found.sites)
 	confirmed := len(found.sites)
@@ -80,6 +85,45 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 		why = fmt.Sprintf("blocks confirmed: %d of %d", confirmed, all)
 	}
 	return admin.LackingSite{Name: v.site.name, State: state, Why: why}
+}
+
+// countRefusedTags stands in for the RecallCount of an older site. It counts the tags that name a blocked image there,
+// and are listed with another.
+func countRefusedTags(report sitelist.Report, blocks []sitelist.Block) (n int) {
+	isBlocked := func(d digest.Digest) bool {
+		return slices.ContainsFunc(blocks, func(b sitelist.Block) bool { return b.Digest == d })
+	}
+	for _, image := range report.Incomplete {
+		if isBlocked(image.Served) && !isBlocked(image.Digest) {
+			n++
+		}
+	}
+	return n
+}
+
+// countAwaitedReplacements counts the tags that have yet to replace a blocked image at the site. A rollback follows its
+// block, so the report that confirms the block may be about a list without the replacement.
+func (v siteView) countAwaitedReplacements() int {
+	n := v.known.Report.RecallCount
+	reported := v.site.lists.find(v.known.reportedList()).content
+	if reported == nil || v.isReportCurrent() {
+		return n
+	}
+	for _, name := range reported.blocked {
+		before, _ := reported.find(name)
+		now, isListed := v.list.content.find(name)
+		if isListed && !now.IsBlocked() && now.Digest != before.Digest {
+			n++
+		}
+	}
+	return n
+}
+
+func (v siteView) describeAwaitedReplacements() admin.LackingSite {
+	lack := v.describeLack(nil)
+	missing := admin.Pluralize(v.countAwaitedReplacements(), "tag", "tags") + " missing"
+	lack.Why = strings.TrimSuffix(missing+"; "+lack.Why, "; ")
+	return lack
 }
 
 // CountUnconfirmed implements block.Fleet. If the sites cannot be read, it counts them all.

@@ -116,9 +116,9 @@ func SummarizeRollout(classes []*SiteClass, findEntries func(*SiteClass) []sitel
 
 // describeStraggler says why the site serves none of entries, which name one image in its list.
 func (v siteView) describeStraggler(entries []sitelist.Image) admin.Straggler {
-	state, why := v.state()
-	s := admin.Straggler{Name: v.site.name, Phase: admin.PhaseWaiting, Why: why}
-	switch state {
+	lack := v.describeLack(entries)
+	s := admin.Straggler{Name: v.site.name, Phase: admin.PhaseWaiting, Why: lack.Why}
+	switch lack.State {
 	case admin.SiteCopying:
 		if v.isReportCurrent() { // otherwise it may have lost its link a moment ago
 			s.Phase = admin.PhaseDownloading

@@ -164,9 +164,9 @@ func (v siteView) judgeReport() (state, why string) {
 	switch report.Reason {
 	case "":
 		if !v.isReportCurrent() {
-			why = outdated
+			return admin.SiteCopying, outdated
 		}
-		return admin.SiteCopying, why
+		return admin.SiteCopying, cmp.Or(why, report.Delta.String())
 	case sitelist.ReasonStaged:
 		return admin.SiteCopying, outdated
 	case sitelist.ReasonHeld:
@@ -179,6 +179,24 @@ func (v siteView) judgeReport() (state, why string) {
 		return admin.SiteWaiting, why
 	}
 	return admin.SiteFailing, why
+}
+
+// describeLack is state for one image, which entries name in the site's list. It leaves out the deltas of other images.
+func (v siteView) describeLack(entries []sitelist.Image) admin.LackingSite {
+	var delta sitelist.DeltaProgress
+	for _, entry := range entries {
+		reported, _ := v.findIncomplete(entry.Name())
+		delta = cmp.Or(delta, reported.Delta)
+	}
+	if len(entries) > 0 {
+		v.known.Report.Delta = delta // v is a copy
+	}
+	lack := admin.LackingSite{Name: v.site.name}
+	lack.State, lack.Why = v.state()
+	if lack.State == admin.SiteCopying && v.isReportCurrent() {
+		lack.Delta = delta
+	}
+	return lack
 }
 
 // ignoresAttachmentKinds reports whether the site's pins select attachments, and its version cannot.

@@ -54,7 +54,7 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		if len(entries) == 0 {
 			v.addIfLingering(&result, image)
 		}
-		state, why := v.state()
+		lack := v.describeLack(entries)
 		switch {
 		case len(entries) > 0 && v.isStaged():
 			result.Staged++
@@ -64,14 +64,14 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		case image.isBlockedIn(v.list.content):
 			result.Unlisted++
 			result.Blocked = true
-			why = "the image is blocked"
+			lack.Why = "the image is blocked"
 		default:
 			result.Unlisted++
-			why = "its list lacks the image: no pin selects it, or the site may not pull it"
+			lack.Why = "its list lacks the image: no pin selects it, or the site may not pull it"
 		}
 		if len(result.Lacking) < maxLackingSites {
-			served := v.findLastServed(sitelist.Name{Repo: repo, Tag: ref.Tag})
-			result.Lacking = append(result.Lacking, admin.LackingSite{Name: v.site.name, State: state, Why: why, LastServed: served})
+			lack.LastServed = v.findLastServed(sitelist.Name{Repo: repo, Tag: ref.Tag})
+			result.Lacking = append(result.Lacking, lack)
 		}
 	}
 	found.addUnlistedUse(&result, image, related)

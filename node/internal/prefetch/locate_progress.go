@@ -1,6 +1,7 @@
 package prefetch
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -42,9 +44,13 @@ func (l *Locator) liveMembersIn(zones map[string]bool) (ids []string) {
 
 // queryReceivedBytes asks members for their downloads in progress.
 func (l *Locator) queryReceivedBytes(ctx context.Context, ids []string) receivedBytes {
+	return l.sumReceivedBytes(l.cfg.Blobs.TransfersTo(ctx, ids))
+}
+
+func (l *Locator) sumReceivedBytes(transfers []mesh.Transfer) receivedBytes {
 	received := receivedBytes{}
 	names := l.cfg.memberNames()
-	for _, t := range l.cfg.Blobs.TransfersTo(ctx, ids) {
+	for _, t := range transfers {
 		key := zoneBlob{names[t.To].Zone, t.Digest}
 		received[key] = max(received[key], t.Received)
 	}
@@ -73,9 +79,9 @@ func (l *Locator) AddProgress(ctx context.Context, location *admin.Whereabouts, 
 	var failuresByMember map[string][]mesh.Failure
 	var query sync.WaitGroup
 	query.Go(func() { failuresByMember = l.cfg.CopyFailures(ctx, responsive) })
-	received := l.queryReceivedBytes(ctx, responsive)
+	transfers := l.cfg.Blobs.TransfersTo(ctx, responsive)
 	query.Wait()
-	received.addTo(location)
+	l.sumReceivedBytes(transfers).addTo(location)
 
 	for i := range location.Zones {
 		z := &location.Zones[i]
@@ -98,6 +104,11 @@ func (l *Locator) AddProgress(ctx context.Context, location *admin.Whereabouts, 
 			z.Why = slices.Min(reasons) // the first member by name, as in the status of a pin
 		case !slices.ContainsFunc(live, func(id string) bool { return names[id].Zone == z.Zone }):
 			z.Why = reasonZoneDown
+		}
+		for _, t := range transfers { // each member lists its longest first
+			if missing[t.Digest] && names[t.To].Zone == z.Zone {
+				z.Delta = cmp.Or(z.Delta, sitelist.DeltaProgress{Stage: sitelist.DeltaStage(t.DeltaStage), Percent: t.DeltaPercent})
+			}
 		}
 	}
 }
