@@ -171,8 +171,14 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 	}
 	w.startHash(p)
 	n, err := w.file.WriteAt(p, w.size)
+	if s.clearDerivedIfRefused(err) {
+		n, err = w.file.WriteAt(p, w.size)
+	}
 	if isDiskFull(err) && !w.isScratch { // a quota, or another program was faster than the last measurement
 		s.requestRoom(ctx, roomRequest{bytes: int64(len(p)), wasRefused: true})
+		n, err = w.file.WriteAt(p, w.size)
+	}
+	for isDiskFull(err) && w.fill != nil && s.fills.revokeLargest() {
 		n, err = w.file.WriteAt(p, w.size)
 	}
 	s.stats.update(func(s *Stats) { s.BytesWritten += int64(n) })
