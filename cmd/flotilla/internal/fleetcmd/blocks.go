@@ -288,23 +288,31 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 	for _, name := range list.PinnedTags {
 		fmt.Fprintln(w, name)
 	}
-	const maxSites = 100
 	if len(list.UnconfirmedMembers)+len(list.Unconfirmed) > 0 {
 		fmt.Fprintln(w, "\nNOT CONFIRMED\tSTATE\tDETAILS")
 	}
 	for _, name := range list.UnconfirmedMembers {
 		fmt.Fprintf(w, "%s\tmember\tit is down, cut off or behind\n", name)
 	}
-	for _, site := range list.Unconfirmed[:min(len(list.Unconfirmed), maxSites)] {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", site.Name, site.State, site.Why)
+	printLackingSites(w, list.Unconfirmed)
+	if len(list.AwaitingReplacement) > 0 {
+		fmt.Fprintln(w, "\nREPLACEMENT NOT SERVED YET\tSTATE\tDETAILS")
 	}
-	if more := len(list.Unconfirmed) - maxSites; more > 0 {
-		fmt.Fprintf(w, "and %d more; --json names all\n", more)
-	}
+	printLackingSites(w, list.AwaitingReplacement)
 	for _, text := range list.Warnings {
 		fmt.Fprintln(w, text)
 	}
 	return w.Flush()
+}
+
+func printLackingSites(w io.Writer, sites []admin.LackingSite) {
+	const maxSites = 100
+	for _, site := range sites[:min(len(sites), maxSites)] {
+		fmt.Fprintf(w, "%s\t%s\t%s\n", site.Name, site.State, site.Why)
+	}
+	if more := len(sites) - maxSites; more > 0 {
+		fmt.Fprintf(w, "and %d more; --json names all\n", more)
+	}
 }
 
 func blockRemoveCommand() *cobra.Command {

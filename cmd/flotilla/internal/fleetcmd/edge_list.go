@@ -246,7 +246,7 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 			if lacking.MissingBytes > 0 {
 				state += ", " + cli.FormatSize(lacking.MissingBytes) + " missing"
 			}
-			state = strings.TrimSuffix(state+"; "+string(lacking.Reason), "; ")
+			state = strings.TrimSuffix(state+"; "+describeWait(lacking), "; ")
 		} else if s.Complete || isItemized {
 			state = "yes"
 		}

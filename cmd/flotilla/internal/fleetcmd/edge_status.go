@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
 )
@@ -46,7 +47,7 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	}
 	row("site", s.Name)
 	row("centre", s.Centre)
-	row("state", strings.TrimSuffix(s.State+": "+s.Problem, ": "))
+	row("state", strings.TrimSuffix(s.State+": "+cmp.Or(s.Problem, s.Report.Delta.String()), ": "))
 	for _, tag := range s.WithoutImage.Tags {
 		row("no image", tag.Name+" cannot be pulled, because "+tag.Why)
 	}
@@ -82,12 +83,17 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		if image.MissingBytes > 0 {
 			missing = cli.FormatSize(image.MissingBytes)
 		}
-		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, cli.ShortDigest(image.Digest), missing, cmp.Or(string(image.Reason), "-"))
+		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, cli.ShortDigest(image.Digest), missing, cmp.Or(describeWait(image), "-"))
 	}
 	if more := s.Report.IncompleteCount - len(s.Report.Incomplete); more > 0 {
 		fmt.Fprintf(w, "and %d more\n", more)
 	}
 	return w.Flush()
+}
+
+// describeWait returns what keeps an image from being complete, or "" if its bytes are simply arriving.
+func describeWait(image sitelist.IncompleteImage) string {
+	return cmp.Or(string(image.Reason), image.Delta.String())
 }
 
 func describeEdgeContact(s admin.EdgeStatus) string {

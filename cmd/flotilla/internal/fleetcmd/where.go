@@ -1,6 +1,7 @@
 package fleetcmd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -197,8 +198,8 @@ func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
 		format = "%s: at least %d of %d blobs, up to %s missing"
 	}
 	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, cli.FormatSize(z.Left()))
-	if z.Why != "" {
-		sum += " (" + z.Why + ")"
+	if why := cmp.Or(z.Why, z.Delta.String()); why != "" {
+		sum += " (" + why + ")"
 	}
 	return sum
 }

@@ -115,7 +115,8 @@ func (a *zoneWait) waitForImage(ctx context.Context, r *cli.Remote, i frame.Imag
 // known to prevent it.
 func isDownloadIdle(found admin.Whereabouts, zone string) bool {
 	return slices.ContainsFunc(found.Zones, func(z admin.ZoneParts) bool {
-		return z.Zone == zone && z.Blobs < z.Of && z.Received == 0 && z.Why == "" && !z.Unsure
+		isDownloading := z.Received > 0 || z.Delta.Stage != ""
+		return z.Zone == zone && z.Blobs < z.Of && !isDownloading && z.Why == "" && !z.Unsure
 	})
 }
 
@@ -172,8 +173,8 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 		if z.Why == "" && z.Unsure {
 			z.Why = "some members of the zone do not answer"
 		}
-		if z.Why != "" {
-			why += "; " + z.Why
+		if cause := cmp.Or(z.Why, z.Delta.String()); cause != "" {
+			why += "; " + cause
 		}
 		return incompleteError(why)
 	case found.Unconfirmed != "":
@@ -229,6 +230,8 @@ func (b *zoneProgressBar) formatLine(found admin.Whereabouts, z admin.ZoneParts,
 	switch received := held - b.startBytes; {
 	case z.Why != "":
 		line += ", stalled" // the full reason may not fit on the line
+	case received <= 0 && z.Delta.Stage != "":
+		line += ", " + z.Delta.String()
 	case received <= 0 && now.Sub(b.startTime) >= maxPollInterval/2 && isDownloadIdle(found, z.Zone):
 		line += ", no download"
 	case received > 0 && missing > 0:

@@ -125,6 +125,11 @@ func printStatus(out io.Writer, s admin.Status) error {
 	if s.Running != nil {
 		fmt.Fprintf(out, "running  %s\n", s.Running)
 	}
+	for _, m := range s.Members {
+		if work := m.Deltas.String(); work != "" {
+			fmt.Fprintf(out, "deltas   %s: %s\n", m.Name, work)
+		}
+	}
 	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tWEIGHT\tFREE\tVERSION\tLEVEL\tADDRESS\tID")
@@ -230,6 +235,11 @@ func printTransfers(out io.Writer, s admin.Status) error {
 		reason := "a client"
 		if t.Repair {
 			reason = "repair"
+		} else if t.Background {
+			reason = "prefetch"
+		}
+		if delta := t.Delta.String(); delta != "" {
+			reason += "; " + delta
 		}
 		left := "?"
 		if t.Rate > 0 {
