@@ -9,6 +9,7 @@
 //
 //	internal/peers      requests to members; timeouts, tasks and counters
 //	internal/link       rate limits, priority, speed and silence of the links between zones
+//	internal/cores      which delta runs when
 //	internal/deltas     layers as differences from other layers
 //	internal/reconcile  repair, eviction, garbage collection and pins
 //	internal/download   who waits for a blob; its sources, chains, queues and ranges

@@ -19,6 +19,7 @@ func (p *componentCollector) collectDeltaWork(out scrape) {
 	for stage, n := range incoming {
 		out.gauge("delta_incoming", "Deltas that this node's downloads wait for, by stage (queued, computing, rebuilding).", float64(n), label{"stage", string(stage)})
 	}
+	out.gauge("delta_cache_bytes", "Disk space of stored deltas and surveys of layers, which gives way to blobs.", float64(p.n.disk.Stats().DerivedBytes))
 	out.count("delta_computations_total", "Deltas that this node has begun to compute.", float64(work.Computed))
 	out.count("delta_dropped_total", "Queued deltas that this node has dropped because nobody wanted them any more.", float64(work.Dropped))
 }

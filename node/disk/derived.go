@@ -88,9 +88,6 @@ func (s *Store) OpenDerived(key [32]byte) (DerivedFile, error) {
 	return f, nil
 }
 
-// HasDerived reports whether the cache lists a file with the given key. It never waits for the disk.
-func (s *Store) HasDerived(key [32]byte) bool { return s.derived.lookup(key) != nil }
-
 // createDerived adds an empty file to the cache. It can be evicted at once, but its key finds it only after publish.
 func (s *Store) createDerived(key [32]byte, declaredSize int64) (*derivedFile, error) {
 	if err := s.checkAcceptsWrites(); err != nil {

@@ -29,7 +29,7 @@ func wantDerived(t *testing.T, s *Store, want ...byte) {
 	t.Helper()
 	var got []byte
 	for key := range byte(255) {
-		if s.HasDerived([32]byte{key}) {
+		if s.derived.lookup([32]byte{key}) != nil {
 			got = append(got, key)
 		}
 	}
@@ -177,7 +177,7 @@ func TestDerivedGivesWayUnderQuota(t *testing.T) {
 	saveDerived(t, s, 1, 1)
 	create := s.sys.createFile
 	s.sys.createFile = func(path string) (*os.File, error) {
-		if s.HasDerived([32]byte{1}) {
+		if s.derived.lookup([32]byte{1}) != nil {
 			return nil, syscall.EDQUOT
 		}
 		return create(path)

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
+	"strings"
 	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -24,7 +26,7 @@ func (c byteCounter) Write(p []byte) (int, error) {
 
 // forecastAndRelease pushes the step's image, asks what it will take at the shop, and then gives it the step's tag, which
 // must be pinned there. The forecast must change nothing. Both it and the cost that the centre then shows must agree with
-// the bytes on the link.
+// the bytes on the link. With at, that place restarts in between, and must then compute no delta.
 func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	sites := admin.SiteSelector{Site: "shop"}
 	isComplete := func(found admin.ImageAtSites) bool { return found.Complete == 1 }
@@ -50,6 +52,11 @@ func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	if after != before {
 		return &violation{claimForecast, fmt.Errorf("it has changed %s to %s", before, after)}
 	}
+	if s.at != "" {
+		if err := w.restart(ctx, s); err != nil {
+			return err
+		}
+	}
 	sentBefore := w.link.sent.Load()
 	if err := cmp.Or(w.pushRelease(ctx, s, next), w.awaitAtShop(ctx, s, isComplete)); err != nil {
 		return fmt.Errorf("%w: %v", errStuck, err) // a second attempt would find the image at the shop
@@ -66,8 +73,25 @@ func (w *world) forecastAndRelease(ctx context.Context, s step) error {
 	if forecast.Size != shown.Size || max(forecast.Bytes-shown.Bytes, shown.Bytes-forecast.Bytes) > shown.Bytes/10 {
 		return &violation{claimForecast, fmt.Errorf("it was %+v, and the release took %+v", forecast, shown)}
 	}
+	if err := w.checkNothingComputed(ctx, s.at); err != nil {
+		return err
+	}
 	w.tally.add(string(claimCost), 1, 1)
 	w.tally.add(string(claimForecast), 1, 1)
+	return nil
+}
+
+// checkNothingComputed requires that no node of a place has computed a delta since it started.
+func (w *world) checkNothingComputed(ctx context.Context, place string) error {
+	for _, m := range w.machinesAt(place) {
+		metrics, err := m.registry.at(m).send(ctx, http.MethodGet, "/metrics", blob{})
+		if err != nil {
+			return err
+		}
+		if !strings.Contains(string(metrics), "\nflotilla_delta_computations_total 0\n") {
+			return &violation{claimForecast, fmt.Errorf("%s has computed a prepared delta again", m.Name)}
+		}
+	}
 	return nil
 }
 
