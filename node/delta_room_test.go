@@ -38,7 +38,7 @@ func (c *cluster) expectNoFailedDownload() {
 // The room that is spare beside the old and new layers ranges from almost none to enough for all unpacked bases.
 func TestSiteWithRoomForTheLayersGetsThem(t *testing.T) {
 	t.Parallel()
-	const baseSize = 1 << 20
+	const baseSize = 2 << 20 // a layer of up to 1 MiB is rebuilt in one piece, and written only after its base is closed
 	old := map[string]image{}
 	renewed := map[string]image{}
 	layerBytes := 0
