@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -443,6 +444,59 @@ func TestStoredDeltaOutlastsARestartAndANight(t *testing.T) {
 		c.wantRebuilt(askForUpdate(t, c.nodes[0], v[1], v[0]))
 		c.wantComputed(v[1])
 	})
+}
+
+func TestReturningNodeCopiesTheDeltaThatItMissed(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCentre(t, t.TempDir(), t.TempDir())
+		v := c.addVersions(2, bulkLayerSize)
+		nodes := c.rankNodes(v[1])
+		c.setDown(nodes[0], true)
+		c.wantRebuilt(askForUpdate(t, nodes[1], v[1], v[0]))
+		findStoredDelta(t, nodes[1], v[0])
+		c.setDown(nodes[0], false)
+		c.wantRebuilt(askForUpdate(t, nodes[0], v[1], v[0]))
+		c.wantComputed(v[1])
+	})
+}
+
+// findStoredDelta waits until p has stored a delta from base, and returns its file.
+func findStoredDelta(t *testing.T, p *peer, base []byte) (path string, content []byte) {
+	t.Helper()
+	until(t, "the delta is stored", func() bool {
+		files, _ := fs.Glob(os.DirFS(p.dir), "fills/derived/[0-9a-f]*") // the pattern is valid
+		return slices.ContainsFunc(files, func(file string) bool {
+			path = p.dir + "/" + file
+			content, _ = os.ReadFile(path) // a file that has gone does not match
+			return bytes.Contains(content, []byte(digest.FromBytes(base)))
+		})
+	})
+	return path, content
+}
+
+// The first site that gets a damaged delta takes the whole layer. The next must get a sound one.
+func TestDamagedDeltaNeitherStaysNorSpreads(t *testing.T) {
+	t.Parallel()
+	for rank, name := range []string{"at its node", "through another node"} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c := newDeltaCentre(t, t.TempDir(), t.TempDir())
+				v := c.addVersions(2, smallLayerSize)
+				nodes := c.rankNodes(v[1])
+				<-askForUpdate(t, nodes[0], v[1], v[0]).done
+				<-time.After(5 * time.Minute)
+				path, content := findStoredDelta(t, nodes[0], v[0])
+				content[len(content)/2]++
+				if err := os.WriteFile(path, content, 0o600); err != nil {
+					t.Fatal(err)
+				}
+				<-askForUpdate(t, nodes[rank], v[1], v[0]).done
+				synctest.Wait()
+				c.wantRebuilt(askForUpdate(t, nodes[rank], v[1], v[0]))
+			})
+		})
+	}
 }
 
 func TestSharedDeltaHasNoForbiddenBase(t *testing.T) {

@@ -17,8 +17,6 @@ const (
 	deltasFeature = "deltas"
 	// tokensFeature follows it if and only if one of them has tokens.
 	tokensFeature = "deltas-of-tokens"
-	// closedArchivesFeature follows these if and only if a delta has closed archives.
-	closedArchivesFeature = "deltas-with-closed-archives"
 	// maxDeltas limits the deltas of a bundle, each of which is an open file during the export.
 	maxDeltas     = 1000
 	maxDeltaBases = 16
@@ -33,8 +31,6 @@ type Delta struct {
 	BaseBytes int64 `json:"baseBytes"`
 	// HasTokens marks a delta of DEFLATE tokens, for a gzip layer whose encoder cannot be reproduced.
 	HasTokens bool `json:"hasTokens,omitempty"`
-	// HasClosedArchives marks a delta that leaves the unchanged entries of archives compressed.
-	HasClosedArchives bool `json:"hasClosedArchives,omitempty"`
 }
 
 // SuppliedBlobs returns the blobs that an import gets from the bundle: Blobs, with each delta replaced by its target.
@@ -54,17 +50,13 @@ func (h Header) SuppliedBlobs() []File {
 
 // listRequiredFeatures returns the value of Requires for the deltas of h.
 func (h Header) listRequiredFeatures() []string {
-	if len(h.Deltas) == 0 {
-		return nil
+	switch {
+	case slices.ContainsFunc(h.Deltas, func(delta Delta) bool { return delta.HasTokens }):
+		return []string{deltasFeature, tokensFeature}
+	case len(h.Deltas) > 0:
+		return []string{deltasFeature}
 	}
-	features := []string{deltasFeature}
-	if slices.ContainsFunc(h.Deltas, func(delta Delta) bool { return delta.HasTokens }) {
-		features = append(features, tokensFeature)
-	}
-	if slices.ContainsFunc(h.Deltas, func(delta Delta) bool { return delta.HasClosedArchives }) {
-		features = append(features, closedArchivesFeature)
-	}
-	return features
+	return nil
 }
 
 func (h Header) checkDeltas() error {

@@ -30,12 +30,18 @@ const (
 	scarceMemory = 512 << 20
 )
 
+// Subject is what a search reads. Two with the same never run at once, so that the second finds the results of the first.
+type Subject struct {
+	Blob   digest.Digest
+	Format string
+}
+
 // Task is one step of the work on a delta.
 type Task struct {
 	Step      Step
-	Blob      digest.Digest // two searches for one blob never run at once, so that the second finds the results of the first
-	Size      int64         // bytes of the blob
-	ArrivedAt time.Time     // when the delta was requested
+	Subject   Subject   // optional
+	Size      int64     // bytes of the blob
+	ArrivedAt time.Time // when the delta was requested
 	IsUrgent  bool
 }
 
@@ -125,7 +131,11 @@ func (s *Scheduler) dispatch() {
 	remaining := s.waiting[:0]
 	for _, t := range s.waiting {
 		i := slices.IndexFunc(s.lanes, func(l *lane) bool { return l.admits(t) })
-		if i < 0 || s.repeatsRunningSearch(t.task) {
+		twin := s.findRunningSearch(t.task)
+		if twin != nil && t.isUrgent {
+			twin.isUrgent = true
+		}
+		if i < 0 || twin != nil {
 			remaining = append(remaining, t)
 			continue
 		}
@@ -136,12 +146,17 @@ func (s *Scheduler) dispatch() {
 	s.waiting = remaining
 }
 
-// repeatsRunningSearch reports whether task is a search for a blob that has one running. The caller holds s.mu.
-func (s *Scheduler) repeatsRunningSearch(task Task) bool {
-	if task.Step != Search || task.Blob == "" {
-		return false
+// findRunningSearch returns the running search that task would repeat, or nil. The caller holds s.mu.
+func (s *Scheduler) findRunningSearch(task Task) *Turn {
+	if task.Step != Search || task.Subject == (Subject{}) {
+		return nil
 	}
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.step == Search && l.holder != nil && l.holder.task.Blob == task.Blob })
+	for _, l := range s.lanes {
+		if l.step == Search && l.holder != nil && l.holder.task.Subject == task.Subject {
+			return l.holder
+		}
+	}
+	return nil
 }
 
 // deadline orders the waiting tasks; see nominalRate. The caller holds Scheduler.mu.

@@ -78,10 +78,16 @@ func TestEveryTaskStartsDespiteEndlessUrgentOnes(t *testing.T) {
 
 func TestSearchesForOneBlobRunInTurn(t *testing.T) {
 	s := newTestScheduler(2)
-	first := s.Enqueue(Task{Step: Search, Blob: "a", Size: largeSize})
-	second := s.Enqueue(Task{Step: Search, Blob: "a", Size: largeSize, IsUrgent: true})
+	first := s.Enqueue(Task{Step: Search, Subject: Subject{"a", "smallest"}, Size: largeSize})
+	second := s.Enqueue(Task{Step: Search, Subject: Subject{"a", "smallest"}, Size: largeSize, IsUrgent: true})
 	if second.hasStarted() {
 		t.Error("both read the blob")
+	}
+	if !first.isUrgent {
+		t.Error("the search that an urgent one waits for may pause")
+	}
+	if !s.Enqueue(Task{Step: Search, Subject: Subject{"a", "fast"}, Size: largeSize, IsUrgent: true}).hasStarted() {
+		t.Error("a search in another format waits")
 	}
 	first.End()
 	if !second.hasStarted() {

@@ -51,6 +51,7 @@ type cachedDelta struct {
 	done       bool
 	hasClaim   bool // other deltas with its selection wait for it
 	users      int
+	verifiedAt time.Time // when verifyStoredIfDue last checked its file
 	lastUsed   time.Time
 	cancelWait context.CancelCauseFunc // not nil during waitWhileWanted
 }
@@ -75,6 +76,7 @@ func newCachedDelta(key deltaKey, size int64, scratch NewScratch) *cachedDelta {
 	m.lookedUp = make(chan struct{})
 	m.markLookedUp = sync.OnceFunc(func() { close(m.lookedUp) })
 	m.urgency, m.markUrgent = context.WithCancel(context.Background())
+	m.verifiedAt = m.arrivedAt
 	m.finished = make(chan struct{})
 	return m
 }

@@ -36,27 +36,25 @@ type feedRequest struct {
 	Format        string          `json:"format"`
 	AcceptsTokens bool            `json:"acceptsTokens,omitempty"`
 	IsUrgent      bool            `json:"urgent,omitempty"`
+	// Stored, if set, asks only for the stored delta with this selection, and starts no work.
+	Stored *storedKey `json:"stored,omitempty"`
 }
 
-// parseFeedRequest returns the request in body, and the size of its blob.
-func parseFeedRequest(body io.Reader) (Request, int64, error) {
-	var in feedRequest
-	if err := json.NewDecoder(io.LimitReader(body, maxFeedRequestSize)).Decode(&in); err != nil {
-		return Request{}, 0, oci.ErrUnsupported.Because("unreadable request for a delta").Wrap(err)
-	}
+// toRequest validates in.
+func (in feedRequest) toRequest() (Request, error) {
 	format, isKnown := parseDeltaFormat(in.Format)
 	if !isKnown || len(in.Bases) == 0 || len(in.Bases) > format.maxJoinedBases() {
-		return Request{}, 0, oci.ErrUnsupported.Because("a delta %.40q from %d bases", in.Format, len(in.Bases))
+		return Request{}, oci.ErrUnsupported.Because("a delta %.40q from %d bases", in.Format, len(in.Bases))
 	}
 	for _, d := range append([]digest.Digest{in.Blob}, in.Bases...) {
 		if _, err := oci.ParseDigest(d.String()); err != nil {
-			return Request{}, 0, err
+			return Request{}, err
 		}
 	}
 	q := Request{digest: in.Blob, bases: in.Bases, format: format, acceptsTokens: in.AcceptsTokens, isUrgent: in.IsUrgent}
 	q.waitsForDelta = true
 	q.isForwarded = true
-	return q, in.Size, nil
+	return q, nil
 }
 
 // ServeFeed computes a delta for another node of this zone, unless it has it. After an error, that node asks the next.
@@ -64,7 +62,16 @@ func (s *Service) ServeFeed(w http.ResponseWriter, r *http.Request) error {
 	if !s.CanSend() {
 		return errDeltasDisabled
 	}
-	q, size, err := parseFeedRequest(r.Body)
+	var in feedRequest
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxFeedRequestSize)).Decode(&in); err != nil {
+		return oci.ErrUnsupported.Because("unreadable request for a delta").Wrap(err)
+	}
+	feed := feedWriter{Service: s}
+	feed.keepAlives = newKeepAliveWriter(peers.NewDeadlineWriter(w, clientWriteTimeout), deltaFormat2, s.writes, s.cache.progress.read)
+	if in.Stored != nil {
+		return feed.sendStored(r.Context(), *in.Stored)
+	}
+	q, err := in.toRequest()
 	if err != nil {
 		return err
 	}
@@ -73,19 +80,14 @@ func (s *Service) ServeFeed(w http.ResponseWriter, r *http.Request) error {
 	if len(from) < len(q.bases) || !s.awaitOwnCopy(ctx, q.digest) {
 		return oci.ErrBlobUnknown
 	}
-	feed := feedWriter{cache: &s.cache}
-	feed.keepAlives = newKeepAliveWriter(peers.NewDeadlineWriter(w, clientWriteTimeout), deltaFormat2, s.writes, s.cache.progress.read)
-	m, result := s.startDelta(ctx, q, size, from)
+	m, result := s.startDelta(ctx, q, in.Size, from)
 	if m == nil {
 		_ = feed.writeRecord(recEnd, []byte(result)) // the other node moves on in any case
 		return nil
 	}
 	defer s.cache.release(m)
-	feed.m = m
 	feed.isShared = result == ResultReused
-	if err := feed.writeAll(ctx); err != io.EOF {
-		s.self.Log.Debug("a member did not get all of a delta", "digest", m.blob, "sent", feed.sent, "error", err)
-	}
+	feed.send(ctx, m)
 	return nil
 }
 
@@ -106,7 +108,7 @@ func (s *Service) awaitOwnCopy(ctx context.Context, d digest.Digest) bool {
 // feedWriter writes the feed of one delta. Its keep-alives report only this node's own progress, so nodes that disagree about
 // the order of encoders cannot keep each other waiting.
 type feedWriter struct {
-	cache      *deltaCache
+	*Service
 	m          *cachedDelta
 	keepAlives *keepAliveWriter
 	isShared   bool // an earlier request has started m
@@ -119,6 +121,29 @@ type feedWriter struct {
 
 func (f *feedWriter) writeRecord(kind byte, payload []byte) error {
 	return f.keepAlives.records.writeRecord(kind, payload)
+}
+
+// sendStored writes the feed of the stored delta with the given selection.
+func (f *feedWriter) sendStored(ctx context.Context, selection storedKey) error {
+	stored, err := f.loadDelta(selection)
+	if err != nil {
+		return oci.ErrBlobUnknown
+	}
+	m := newCachedDelta(deltaKey{}, 0, nil)
+	m.selection.Store(&selection)
+	m.useStored(stored)
+	m.markLookedUp()
+	f.isShared = true
+	f.send(ctx, m)
+	return nil
+}
+
+// send writes the feed of m. The other node notices if that breaks off.
+func (f *feedWriter) send(ctx context.Context, m *cachedDelta) {
+	f.m = m
+	if err := f.writeAll(ctx); err != io.EOF {
+		f.self.Log.Debug("a member did not get all of a delta", "digest", m.blob, "sent", f.sent, "error", err)
+	}
 }
 
 // writeAll follows the delta while it grows, and returns io.EOF at its end.
@@ -145,6 +170,11 @@ func (f *feedWriter) writeAll(ctx context.Context) error {
 		record, err := readWholeRecord(&spoolReader{m.spool, f.sent}, buf)
 		if err != nil {
 			return unexpectedIfEOF(err)
+		}
+		if record[0] == recEnd { // the other node would store damaged bytes with a valid checksum
+			if err := f.verifyStored(m); err != nil {
+				return err
+			}
 		}
 		if _, err := f.keepAlives.records.w.Write(record); err != nil {
 			return err

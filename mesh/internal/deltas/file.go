@@ -26,11 +26,10 @@ func ListFileFormats() []string {
 
 // DeltaFile is the result of EncodeDelta.
 type DeltaFile struct {
-	Content           Scratch         // the caller closes it
-	Bases             []digest.Digest // the blobs that OpenDelta needs
-	BaseBytes         int64           // the temporary disk space that OpenDelta needs for them
-	HasTokens         bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
-	HasClosedArchives bool            // it opens only some archives, which releases up to 0.7 cannot do
+	Content   Scratch         // the caller closes it
+	Bases     []digest.Digest // the blobs that OpenDelta needs
+	BaseBytes int64           // the temporary disk space that OpenDelta needs for them
+	HasTokens bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
 }
 
 var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas never: use another node, or a bundle without deltas")
@@ -120,7 +119,6 @@ func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*D
 		return nil, fmt.Errorf("its delta yields %s", got)
 	}
 	file := &DeltaFile{BaseBytes: rebuilt.base.Size(), HasTokens: rebuilt.recipe.Family == recode.Tokens}
-	file.HasClosedArchives = rebuilt.joined.opened != nil
 	for _, part := range rebuilt.joined.parts {
 		file.Bases = append(file.Bases, part.Digest)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -46,28 +47,50 @@ func (e *sickEncoders) has(node string) bool {
 	return isFound && time.Since(at.(time.Time)) < sickEncoderTTL
 }
 
-// listEncoders returns the healthy nodes that come before this one for the deltas of the blob d.
-func (s *Service) listEncoders(d digest.Digest) (nodes []ring.Node) {
+// listEncoders returns the first healthy nodes for the deltas of the blob d: those that come before this one, and those after it.
+func (s *Service) listEncoders(d digest.Digest) (before, after []ring.Node) {
+	isAfter := false
 	for _, n := range s.self.Members.Ring().Head(d, s.self.Zone) {
 		switch {
-		case n.ID == s.self.ID, len(nodes) == maxEncoders:
-			return nodes
+		case len(before)+len(after) == maxEncoders:
+			return before, after
+		case n.ID == s.self.ID:
+			isAfter = true
 		case n.Down, s.peers.IsUnresponsive(n.ID), s.sickEncoders.has(n.ID):
+		case isAfter:
+			after = append(after, n)
 		default:
-			nodes = append(nodes, n)
+			before = append(before, n)
 		}
 	}
-	return nodes
+	return before, after
 }
 
-// copyFromEncoder copies the delta from node. It returns errEncoderFailed if another node should take over.
-func (p *producer) copyFromEncoder(ctx context.Context, node string) error {
+// copyFromOtherOwners copies the selected delta from a node that computed it while this one was away, or returns errNotStored.
+// A small delta takes less time than a silent node would.
+func (p *producer) copyFromOtherOwners(ctx context.Context) error {
+	if cores.Classify(p.m.size) == cores.Small {
+		return errNotStored
+	}
+	_, others := p.listEncoders(p.m.blob)
+	for _, node := range others {
+		err := p.copyFromEncoder(ctx, node.ID, p.m.selection.Load())
+		if !errors.Is(err, errEncoderFailed) {
+			return err
+		}
+	}
+	return errNotStored
+}
+
+// copyFromEncoder copies the delta from node. It returns errEncoderFailed if another node should take over. stored is as in
+// a feedRequest.
+func (p *producer) copyFromEncoder(ctx context.Context, node string, stored *storedKey) error {
 	p.m.isForwarded.Store(true)
 	defer p.m.isForwarded.Store(false)
 	defer p.m.status.endStep()
 	err := errNowUrgent
 	for errors.Is(err, errNowUrgent) {
-		err = p.cache.waitWhileWanted(ctx, p.m, func(ctx context.Context) error { return p.requestFeed(ctx, node) })
+		err = p.cache.waitWhileWanted(ctx, p.m, func(ctx context.Context) error { return p.requestFeed(ctx, node, stored) })
 	}
 	switch {
 	case err == nil, ctx.Err() != nil, isPermanent(explainFailure(err)):
@@ -81,11 +104,11 @@ func (p *producer) copyFromEncoder(ctx context.Context, node string) error {
 }
 
 // requestFeed asks node for the delta, and reads its feed to the end.
-func (p *producer) requestFeed(ctx context.Context, node string) error {
+func (p *producer) requestFeed(ctx context.Context, node string, stored *storedKey) error {
 	m := p.m
 	request := feedRequest{
 		Blob: m.blob, Size: m.size, Bases: ListDigests(p.from),
-		Format: m.format.String(), AcceptsTokens: m.acceptsTokens, IsUrgent: m.isUrgent(),
+		Format: m.format.String(), AcceptsTokens: m.acceptsTokens, IsUrgent: m.isUrgent(), Stored: stored,
 	}
 	feedCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -43,7 +43,7 @@ func (p *producer) run(ctx context.Context) {
 // writeRecords asks each preferred node for the delta, and computes it here if all of them fail.
 func (p *producer) writeRecords(ctx context.Context) error {
 	for _, node := range p.encoders {
-		err := p.copyFromEncoder(ctx, node.ID)
+		err := p.copyFromEncoder(ctx, node.ID, nil)
 		if !errors.Is(err, errEncoderFailed) {
 			return err
 		}
@@ -55,6 +55,9 @@ func (p *producer) writeRecords(ctx context.Context) error {
 		return err
 	}
 	err = p.reuseDelta(ctx, newStoredKey("delta", p.m.blob.String(), plan.recipe.String(), plan.base.identify()))
+	if errors.Is(err, errNotStored) {
+		err = p.copyFromOtherOwners(ctx)
+	}
 	if !errors.Is(err, errNotStored) {
 		return err
 	}
@@ -99,7 +102,8 @@ func (p *producer) runStep(ctx context.Context, step cores.Step, work func(conte
 	if step != cores.Lookup {
 		m.markLookedUp()
 	}
-	turn := p.cores.Enqueue(cores.Task{Step: step, Blob: m.blob, Size: m.size, ArrivedAt: m.arrivedAt, IsUrgent: m.isUrgent()})
+	subject := cores.Subject{Blob: m.blob, Format: m.format.String()}
+	turn := p.cores.Enqueue(cores.Task{Step: step, Subject: subject, Size: m.size, ArrivedAt: m.arrivedAt, IsUrgent: m.isUrgent()})
 	defer turn.End()
 	defer context.AfterFunc(m.urgency, turn.Expedite)()
 	if err := p.cache.waitWhileWanted(ctx, m, turn.Wait); err != nil {

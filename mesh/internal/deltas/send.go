@@ -41,6 +41,7 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	if m == nil {
 		return nil, result
 	}
+	s.verifyStoredIfDue(ctx, m)
 	m.awaitLookup(ctx)
 	if why := s.cache.refusalOf(m); why != "" {
 		s.cache.release(m)
@@ -83,7 +84,7 @@ func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []
 	}
 	p := &producer{Service: s, from: from}
 	if !q.isForwarded {
-		p.encoders = s.listEncoders(q.digest)
+		p.encoders, _ = s.listEncoders(q.digest)
 	}
 	cache.mu.Lock()
 	defer cache.mu.Unlock()

@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"strings"
+	"time"
 )
 
 // DerivedFile is a file in the disk's cache of derived files. Package disk declares the same interface, and describes it.
@@ -129,4 +130,32 @@ func (s *Service) loadDelta(key storedKey) (*storedDelta, error) {
 		return nil, err
 	}
 	return &storedDelta{file, io.NewSectionReader(file, headSize, file.Size()-headSize), parseCheckpoints(head[len(count):])}, nil
+}
+
+// verifyInterval is how often the file of a delta is checked while requests keep it in use. Receivers notice damage, but cannot
+// tell the sender.
+const verifyInterval = time.Minute
+
+// verifyStored checks the file of m, if it has one. The disk removes a damaged file, and the next request then starts anew.
+func (s *Service) verifyStored(m *cachedDelta) error {
+	if m.stored.Load() == nil {
+		return nil
+	}
+	_, err := s.derived.OpenDerived(*m.selection.Load())
+	return err
+}
+
+// verifyStoredIfDue calls verifyStored in the background, at most once in verifyInterval.
+func (s *Service) verifyStoredIfDue(ctx context.Context, m *cachedDelta) {
+	s.cache.mu.Lock()
+	defer s.cache.mu.Unlock()
+	if time.Since(m.verifiedAt) < verifyInterval {
+		return
+	}
+	m.verifiedAt = time.Now()
+	s.self.Tasks.Start(ctx, func(context.Context) {
+		if err := s.verifyStored(m); err != nil {
+			s.self.Log.Info("a stored delta cannot be used", "digest", m.blob, "error", err)
+		}
+	})
 }

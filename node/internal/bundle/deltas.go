@@ -47,8 +47,7 @@ func (e *exportSource) encodeDelta(ctx context.Context, repo string, blob format
 	}
 	e.deltas[d] = file.Content
 	return &format.Delta{
-		File: format.File{Digest: d, Size: size}, Target: blob, Bases: file.Bases, BaseBytes: file.BaseBytes,
-		HasTokens: file.HasTokens, HasClosedArchives: file.HasClosedArchives,
+		File: format.File{Digest: d, Size: size}, Target: blob, Bases: file.Bases, BaseBytes: file.BaseBytes, HasTokens: file.HasTokens,
 	}, nil
 }
 
