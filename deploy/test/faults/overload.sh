@@ -5,38 +5,14 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-cgroups.sh
+source "$root/deploy/test/lib/lib-cgroups.sh"
 
 limit=$((256 << 20))
 crowd=${CROWD:-$work/crowd}
 nodes=(1 2) # the second is in another zone, behind a slow link
 groups=''   # prefix of the nodes' control groups; empty if none can be made
 (($# > 0)) || set -- http tls http2
-
-# find_parent_group prints the control group nearest to this process whose children can have a memory limit.
-find_parent_group() {
-  local path
-  path=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
-  if [[ -n $path ]]; then
-    say "/sys/fs/cgroup/memory$path"
-    return
-  fi
-  path=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)
-  until grep -qsw memory "$path/cgroup.subtree_control"; do
-    [[ $path == /sys/fs/cgroup/* ]] || return 1
-    path=${path%/*}
-  done
-  say "$path"
-}
-
-# make_group FOLDER: a control group with the limit and without swap. Version 1 counts socket buffers apart, and only once they
-# have a limit, so they get one that they cannot reach.
-make_group() {
-  local setting
-  mkdir "$1"
-  for setting in max=$limit swap.max=0 limit_in_bytes=$limit memsw.limit_in_bytes=$limit kmem.tcp.limit_in_bytes=$((8 * limit)); do
-    [[ ! -e $1/memory.${setting%=*} ]] || say "${setting#*=}" >"$1/memory.${setting%=*}"
-  done
-}
 
 stop_nodes() {
   local i
@@ -74,7 +50,7 @@ start_nodes() {
     free_port && public[i]=127.0.0.1:$port
     free_port && peer[i]=127.0.0.1:$port
     free_port && gossip[i]=127.0.0.1:$port
-    [[ -z $groups ]] || make_group "$groups$i"
+    [[ -z $groups ]] || make_group "$groups$i" "$limit"
     every=("${flags[@]}")
     ((i == 1)) || every+=(--zone far --weight 0 --zone-rate 1MiB)
     flotilla=run_confined node_start "$i"
