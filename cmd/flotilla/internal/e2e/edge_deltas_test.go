@@ -19,6 +19,7 @@ func TestCommandsShowTheWaitForADelta(t *testing.T) {
 	edgeStatus := admin.EdgeStatus{State: admin.EdgeCopying, Report: report}
 	site := admin.SiteDetails{Site: admin.Site{Report: report}, Listed: []sitelist.Image{{Repo: "till", Tag: "stable"}}}
 	status := admin.Status{
+		Node:      admin.NodeStatus{ID: "1", Name: "hq-1"},
 		Health:    "ok",
 		Members:   []admin.MemberStatus{{Name: "hq-1", Deltas: admin.DeltaWork{Queued: 3, Computing: 1, Percent: 25}}},
 		Transfers: []admin.TransferStatus{{Background: true, Delta: delta}},
