@@ -56,7 +56,7 @@ func TestTransfers(t *testing.T) {
 					}
 					seen := got.List[0]
 					seen.Received = 0
-					if want := (mesh.Transfer{Digest: d, From: uuid(1), To: uuid(0), Size: size, Repair: repair}); seen != want {
+					if want := (mesh.Transfer{Digest: d, From: uuid(1), To: uuid(0), Size: size, Repair: repair, IsBackground: repair}); seen != want {
 						t.Errorf("%+v, want %+v", seen, want)
 					}
 					return true
