@@ -112,7 +112,7 @@ func (w pipeWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// send passes on one chunk. It cannot block for ever, because Close reads to the end.
+// send passes on one chunk. It always returns, because Close reads to the end.
 func (w pipeWriter) send(chunk []byte) error {
 	p := w.pipe
 	p.chunks <- chunk

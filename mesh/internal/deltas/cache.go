@@ -274,7 +274,7 @@ func (c *deltaCache) close() {
 	}
 }
 
-// markDone records the outcome of m. Unless that is kept, the next request starts anew.
+// markDone records the outcome of m. Unless that is kept, the next request retries.
 func (c *deltaCache) markDone(m *cachedDelta, outcome deltaOutcome) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

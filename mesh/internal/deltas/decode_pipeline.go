@@ -153,7 +153,7 @@ func (e archiveError) Unwrap() error { return e.error }
 // closeArchives compresses the opened streams in expanded again. It passes each empty read on as an empty write.
 func closeArchives(w io.Writer, expanded io.Reader, expansion recode.Expansion) error {
 	out := bufio.NewWriterSize(w, cores.ChunkSize)
-	defer out.Flush() // it fails only if nobody reads any more
+	defer out.Flush() // Flush fails only after the pipe is closed
 	collapser := recode.Recipe{Family: recode.Plain, Expand: expansion}.NewWriter(out, nil)
 	buf := make([]byte, cores.ChunkSize)
 	for {

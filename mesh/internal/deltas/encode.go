@@ -116,7 +116,7 @@ func splitAhead(turn *cores.Turn, split splitFunc) splitFunc {
 	return func(raw io.Writer, data dataWriter, layout io.Writer) error {
 		calls := turn.StartPipe(func(w io.Writer) error {
 			out := bufio.NewWriterSize(w, cores.ChunkSize)
-			defer out.Flush() // it fails only if nobody reads any more
+			defer out.Flush() // Flush fails only after the pipe is closed
 			records := &recordWriter{w: out}
 			return split(callRecorder{records, callRaw}, callRecorder{records, callData}, callRecorder{records, callLayout})
 		})

@@ -77,11 +77,7 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 
 // measureDelta encodes the delta for q. It fails where the result says nothing of a later download.
 func (e *Estimator) measureDelta(ctx context.Context, q Request, size int64) (estimate, error) {
-	length, err := e.prepareDelta(ctx, q, size)
-	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
-		q.format = deltaFormatTokens
-		length, err = e.prepareDelta(ctx, q, size)
-	}
+	length, err := withTokenFallback(q, func(q Request) (int64, error) { return e.prepareDelta(ctx, q, size) })
 	if err == nil {
 		return estimate{length, ResultMade}, nil
 	}

@@ -50,7 +50,7 @@ func (s *Service) EncodeDelta(
 	if len(q.bases) == 0 {
 		return nil, context.Cause(ctx)
 	}
-	file, err := s.writeDeltaFileWithFallback(ctx, q, blob.Size)
+	file, err := withTokenFallback(q, func(q Request) (*DeltaFile, error) { return s.writeDeltaFile(ctx, q, blob.Size) })
 	if err != nil {
 		s.self.Log.Info("a blob is exported whole, not as a delta", "digest", blob.Digest, "error", err)
 		return nil, context.Cause(ctx)
@@ -71,14 +71,14 @@ func (s *Service) newFileRequest(ctx context.Context, repo string, blob oci.Desc
 	return q
 }
 
-// writeDeltaFileWithFallback is writeDeltaFile, with a second attempt in deltaFormatTokens if the blob's recipe is wrong.
-func (s *Service) writeDeltaFileWithFallback(ctx context.Context, q Request, size int64) (*DeltaFile, error) {
-	file, err := s.writeDeltaFile(ctx, q, size)
+// withTokenFallback calls attempt with q, and again in deltaFormatTokens if the blob's recipe is wrong.
+func withTokenFallback[T *DeltaFile | int64](q Request, attempt func(Request) (T, error)) (T, error) {
+	result, err := attempt(q)
 	if q.acceptsTokens && errors.Is(err, errWrongRecipe) {
 		q.format = deltaFormatTokens
-		return s.writeDeltaFile(ctx, q, size)
+		return attempt(q)
 	}
-	return file, err
+	return result, err
 }
 
 // fetchIntoZone returns the blobs in ds with a holder in this zone. It downloads those that only other zones have.

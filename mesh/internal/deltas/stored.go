@@ -62,7 +62,7 @@ type sizedReader struct {
 
 func (r sizedReader) Size() int64 { return r.size }
 
-// finding is what a node has learnt by reading a layer.
+// finding is a stored result of reading a layer.
 type finding interface {
 	recipeFinding | targetFinding | probeFinding
 }
@@ -136,7 +136,7 @@ func (s *Service) loadDelta(key storedKey) (*storedDelta, error) {
 // tell the sender.
 const verifyInterval = time.Minute
 
-// verifyStored checks the file of m, if it has one. The disk removes a damaged file, and the next request then starts anew.
+// verifyStored checks the file of m, if it has one. The disk removes a damaged file, and the next request then produces the delta again.
 func (s *Service) verifyStored(m *cachedDelta) error {
 	if m.stored.Load() == nil {
 		return nil
