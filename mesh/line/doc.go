@@ -16,7 +16,7 @@
 //	source_load.go  tells a slow node from a source that is busy with other blobs
 //	referral.go     suggests a source to a node of another zone
 //
-// The package does no I/O and reads no clock. Package mesh keeps a Ledger on the zone
+// The package does no I/O and reads no clock. Package mesh/internal/download keeps a Ledger on the zone
 // head of each blob. The other nodes send it a Step, with their offset, their parent
 // and any parent that failed. The head replies at once with a Turn, which holds a
 // position in the chain and a parent.
@@ -50,5 +50,5 @@
 //
 // The ledger is bounded, its entries expire, and it exists only in memory. If the head
 // fails, the reports rebuild it on the next node in rank. The ledger may be wrong:
-// freedom from deadlock does not depend on it, as the package comment of mesh proves.
+// freedom from deadlock does not depend on it, as the package comment of download proves.
 package line

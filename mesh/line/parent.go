@@ -285,7 +285,7 @@ func (c *follower) canServe(f *follower, descendants map[string]bool, now time.T
 }
 
 // isAheadOf reports whether f, which has just reported its offset, may wait for data from c. The
-// package comment of mesh proves that this rule cannot deadlock. The parent of a parent that f just
+// package comment of download proves that this rule cannot deadlock. The parent of a parent that f just
 // left has at least as many bytes as f.
 func (c *follower) isAheadOf(f *follower, now time.Time) bool {
 	return c.done || c.estimatedOffset(now) > f.offset || (f.offset == 0 && c.place < f.place) || c.node == f.formerGrandparent

@@ -458,7 +458,7 @@ func (dl *download) reportProgressAsync(done bool) {
 		return
 	}
 	p.lastReport = now
-	isPlanned := dl.followsPlan.Load()
+	isPlanned := dl.steering.is(byPlan)
 	if isPlanned && !dl.svc.self.HasOtherZones() {
 		return
 	}
@@ -487,7 +487,7 @@ func (dl *download) reportProgressAsync(done bool) {
 			p.lastToldToStay = time.Now()
 		}
 		switch {
-		case p.stream == nil, dl.followsPlan.Load():
+		case p.stream == nil, dl.steering.is(byPlan):
 			return
 		case neighbour != p.neighbour && dl.svc.isUsableSource(neighbour, dl.svc.self.Zone):
 			p.nextNeighbour = neighbour

@@ -37,6 +37,7 @@
 // Where the bytes come from:
 //
 //	download.go         tries one source after another; proves a miss
+//	steering.go         whether the plan or the zone head changes the source
 //	chain.go            reads from a neighbour; reports progress to the zone head
 //	source.go           the stream from one source; when to tolerate its silence
 //	failover.go         leaves a source whose zone has vanished; ends when all holders are down
@@ -84,6 +85,13 @@
 // A link that pauses never makes up for it, and delays all nodes behind it. So a node requests a few layers before its
 // client does, and its predecessor keeps such a request waiting until it starts that layer itself. If a client has to wait
 // for some seconds, the layer becomes overdue, and the whole queue starts it.
+//
+// download.steering says who changes a download's source, and only steeringState.handOver sets it:
+//
+//	from        to                   when
+//	byZoneHead  byPlan               the plan binds the layer, at a search for a source or in a new revision
+//	byPlan      byZoneHead           a search begins, and the plan no longer binds the layer
+//	byPlan      byZoneHeadAfterPlan  a search ends without a planned source that serves the layer
 //
 // # Ranges
 //

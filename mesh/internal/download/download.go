@@ -55,9 +55,8 @@ type download struct {
 	delta    deltaState
 
 	pull            atomic.Pointer[pull] // nil unless the download has a plan, or waits for one
-	followsPlan     atomic.Bool          // the planner has chosen the current source
-	hasLeftPlan     atomic.Bool          // the plan has failed, so only the zone head chooses further sources
-	plannedFailures int                  // see maxPlannedFailures
+	steering        steeringState
+	plannedFailures int // see maxPlannedFailures
 
 	startsPartial bool                         // the first reader wants only ranges, so the download begins with a probe
 	requestEnd    int64                        // if not 0, the next request asks only for the bytes up to here

@@ -29,7 +29,7 @@ func (p *pull) requestTicket(ctx context.Context) {
 		svc.self.Log.Debug("the zone head of an image gives no place in its queue", "node", head, "digest", p.digest, "error", err)
 		return
 	}
-	next := plan.Plan{Place: ticket.Place}
+	next := plan.Plan{Place: ticket.Place, IsFromTicket: true}
 	for i, layer := range p.layers {
 		predecessors := ticket.Predecessors
 		if len(predecessors) > 1 && predecessors[0] == svc.localZoneHead(layer.Digest) { // it feeds the first node

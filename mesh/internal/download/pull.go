@@ -74,7 +74,6 @@ type pull struct {
 	layers    []plan.Layer
 	indexes   map[digest.Digest]int // into layers
 	startedAt time.Time
-	hasTicket bool // the zone has nodes of older versions, see requestTicket
 
 	hasSuccessor atomic.Bool   // another node has asked for a layer
 	hasPlan      chan struct{} // closed once the first plan has arrived, or is known not to
@@ -165,7 +164,6 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 	p.repo = read.Repository
 	p.window.IsStack = oci.IsImageConfigType(image.Blobs[0].MediaType)
 	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
-	p.hasTicket = svc.hasOlderNodes()
 	joined := svc.pulls.add(p)
 	if joined == p {
 		p.start(context.Background())
@@ -201,7 +199,7 @@ func (p *pull) start(ctx context.Context) {
 // run joins the queue, and keeps the pull up to date until it is over.
 func (p *pull) run(ctx context.Context) {
 	defer p.finish()
-	if p.hasTicket {
+	if !p.isLoneBlob() && p.svc.hasOlderNodes() {
 		p.requestTicket(ctx)
 	} else {
 		p.sendReport(ctx, plan.Report{})
@@ -210,10 +208,11 @@ func (p *pull) run(ctx context.Context) {
 	p.mu.Lock()
 	p.activeAt = time.Now() // the downloads have waited for the plan
 	p.mu.Unlock()
-	if p.currentPlan().Place == 0 && p.isLoneBlob() {
+	first := p.currentPlan()
+	if first.Place == 0 && p.isLoneBlob() {
 		return
 	}
-	if p.currentPlan().Place > 0 && !p.hasTicket {
+	if first.Place > 0 && !first.IsFromTicket {
 		p.svc.self.Tasks.Start(ctx, p.sendReports)
 	}
 	tick := time.NewTicker(pullCheckInterval)

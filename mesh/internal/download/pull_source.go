@@ -29,12 +29,11 @@ var (
 
 // route is the part of a plan that concerns one layer.
 type route struct {
-	source   string // "" if the layer's zone head chooses it
-	place    int64
-	revision int64
-	// isBinding is set if only the planner may change the source. Otherwise the download just begins there.
-	isBinding  bool
-	isUnwanted bool // see pull.isUnwantedLocked
+	source     string // "" if the layer's zone head chooses it
+	place      int64
+	revision   int64
+	steering   steering // with byZoneHead, the download only begins at source
+	isUnwanted bool     // see pull.isUnwantedLocked
 }
 
 func (p *pull) findRoute(d digest.Digest) route {
@@ -44,10 +43,11 @@ func (p *pull) findRoute(d digest.Digest) route {
 }
 
 func (p *pull) findRouteLocked(layer int) route {
-	return route{
-		source: p.plan.FindSource(layer), place: p.plan.Place, revision: p.plan.Revision,
-		isBinding: p.plan.InZone.Has(layer) && !p.hasTicket, isUnwanted: p.isUnwantedLocked(layer),
+	r := route{source: p.plan.FindSource(layer), place: p.plan.Place, revision: p.plan.Revision, isUnwanted: p.isUnwantedLocked(layer)}
+	if p.plan.Binds(layer) {
+		r.steering = byPlan
 	}
+	return r
 }
 
 // openFromPlan opens the blob at the source that the plan of its pull names. It returns errAbandoned if the download
@@ -58,23 +58,21 @@ func (dl *download) openFromPlan(ctx context.Context, off int64) (io.ReadCloser,
 		dl.pull.CompareAndSwap(nil, dl.startLoneBlobPull(ctx))
 	}
 	p := dl.pull.Load()
-	if p == nil || dl.hasLeftPlan.Load() {
+	if p == nil || dl.steering.is(byZoneHeadAfterPlan) {
 		return nil, errNoSource
 	}
 	p.awaitPlan(ctx)
 	r := p.findRoute(dl.digest)
-	if !r.isBinding {
-		dl.followsPlan.Store(false)
+	dl.steering.handOver(r.steering)
+	if r.steering != byPlan {
 		if isNew {
 			dl.beginAt(r)
 		}
 		return nil, errNoSource
 	}
-	dl.followsPlan.Store(true)
 	body, err := dl.tryPlannedSources(ctx, p, off)
 	if err != nil && !errors.Is(err, errNoReader) {
-		dl.followsPlan.Store(false)
-		dl.hasLeftPlan.Store(true)
+		dl.steering.handOver(byZoneHeadAfterPlan)
 	}
 	return body, err
 }
@@ -106,7 +104,7 @@ func (dl *download) tryPlannedSources(ctx context.Context, p *pull, off int64) (
 		if r.isUnwanted && dl.size < 0 {
 			return nil, errAbandoned
 		}
-		if !r.isBinding || dl.plannedFailures >= maxPlannedFailures {
+		if r.steering != byPlan || dl.plannedFailures >= maxPlannedFailures {
 			break
 		}
 		wasOverdue := p.isOverdue(dl.digest)
@@ -168,7 +166,7 @@ func (dl *download) openRoute(ctx context.Context, r route, off int64, timeout t
 // applyPlan moves a download of p to the source of r. Once bytes flow, only a new revision does that, because a move wastes
 // those in transit. A stream from outside the zone stays.
 func (dl *download) applyPlan(p *pull, r route) {
-	if dl.pull.Load() != p || dl.hasLeftPlan.Load() || !r.isBinding {
+	if dl.pull.Load() != p || dl.steering.is(byZoneHeadAfterPlan) || r.steering != byPlan {
 		return
 	}
 	position := &dl.position
@@ -182,7 +180,7 @@ func (dl *download) applyPlan(p *pull, r route) {
 		}
 	case position.revision != r.revision && !stream.isRemote:
 		position.revision = r.revision
-		dl.followsPlan.Store(true)
+		dl.steering.handOver(byPlan)
 		isWorthMoving := stream.size-position.offset.Load() >= minMovedBytes || stream.idleTime() >= heartbeatInterval
 		if stream.node != r.source && isWorthMoving {
 			position.nextNeighbour = r.source
@@ -201,7 +199,7 @@ func (dl *download) keepsOneSource() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.plan.IsCrowd {
-		return dl.followsPlan.Load()
+		return dl.steering.is(byPlan)
 	}
 	return p.window.Requests > 1 && time.Since(p.startedAt) < 2*firstRequestsTimeout
 }

@@ -156,7 +156,7 @@ func (src *sourceStream) isSilenceExpected() bool {
 	silent := src.idleTime()
 	timeout := svc.self.Timeouts.Persist
 	switch {
-	case crosses, src.dl.followsPlan.Load() && svc.inbound.isReceivingFrom(src.node):
+	case crosses, src.dl.steering.is(byPlan) && svc.inbound.isReceivingFrom(src.node):
 		timeout = svc.self.Timeouts.Link
 	case src.dl.CurrentCause() == link.CausePull:
 		src.dl.position.mu.Lock()
