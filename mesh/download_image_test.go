@@ -29,6 +29,8 @@ type imageCluster struct {
 
 type imageSpec struct {
 	layers        int
+	layerKiB      []int // the default is imageLayerSize for each
+	owners        int   // the first nodes; the default is one
 	cacheSize     int64
 	fullDisks     []int
 	hasOlderNodes bool
@@ -43,17 +45,24 @@ func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageClus
 	c := &imageCluster{}
 	image := oci.Manifest{Digest: digest.FromString("manifest"), Blobs: []oci.Descriptor{{MediaType: imageConfigType, Digest: digest.FromString("config")}}}
 	for i := range uint64(spec.layers) {
-		layer := bytesOf(70+i, imageLayerSize)
+		size := imageLayerSize
+		if spec.layerKiB != nil {
+			size = spec.layerKiB[i] << 10
+		}
+		layer := bytesOf(70+i, size)
 		c.layers = append(c.layers, layer)
-		image.Blobs = append(image.Blobs, oci.Descriptor{Digest: digest.FromBytes(layer), Size: imageLayerSize})
+		image.Blobs = append(image.Blobs, oci.Descriptor{Digest: digest.FromBytes(layer), Size: int64(size)})
 	}
-	c.cluster = newCluster(t, option{replicas: 1, full: spec.fullDisks, config: func(cfg *mesh.BlobsConfig) {
+	owners := max(1, spec.owners)
+	c.cluster = newCluster(t, option{replicas: owners, full: spec.fullDisks, config: func(cfg *mesh.BlobsConfig) {
 		cfg.CacheSize = spec.cacheSize
 		cfg.HasOlderNodes = func() bool { return spec.hasOlderNodes }
 		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
 	}}, zones...)
 	for _, layer := range c.layers {
-		c.nodes[0].hold(t, layer)
+		for _, p := range c.nodes[:owners] {
+			p.hold(t, layer)
+		}
 	}
 	return c
 }

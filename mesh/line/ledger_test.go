@@ -53,12 +53,12 @@ func TestNeighbours(t *testing.T) {
 			c.say("blob", Step{Node: "c", At: 5, From: "a"})
 			return c.ask("d")
 		}, "b"},
-		{"finished before the head", func(c *crowd) string {
+		{"alone, the head before an earlier puller", func(c *crowd) string {
 			c.head.Done = true
 			c.ask("a")
 			c.say("blob", Step{Node: "a", At: 9, From: "h", Done: true})
 			return c.ask("b")
-		}, "a"},
+		}, "h"},
 		{"most progress", func(c *crowd) string {
 			c.say("blob", Step{Node: "a", At: 5, From: "x"})
 			c.say("blob", Step{Node: "b", At: 7, From: "x"})

@@ -17,6 +17,8 @@ const (
 	// maxSlowLinkMoves limits how often a node is moved away from a parent that has data for it.
 	// After that, the node itself is assumed to be slow.
 	maxSlowLinkMoves = 2
+	// reportsEndDelay is how late a report must be for its download to count as over.
+	reportsEndDelay = 6 * StepEvery
 	// SlowTTL is how long a slow node stays the last choice as a parent. The mark applies to all
 	// chains, because an image has many blobs.
 	SlowTTL = time.Minute
@@ -39,9 +41,13 @@ func (n *chain) countChildren(f *follower, minOffset int64, now time.Time) map[s
 // children, has a better role (see rankAsSource), and has been assigned less often, so that no link
 // carries the blob twice while another is idle. Ties go to the node with the
 // fewest hops from a complete copy, then to the one with the most bytes.
+//
+// A node that begins alone prefers the owners: no comparison could show that an earlier puller is slow.
 func (n *chain) chooseParent(f *follower, children map[string]int, head string, now time.Time) *follower {
 	descendants := n.descendants(f)
 	hops := map[*follower]int{}
+	beginsAlone := f.offset == 0 && n.isAlone(f, now)
+	isAvoided := func(c *follower) bool { return beginsAlone && c.rankAsSource(head) == puller }
 	var best *follower
 	for _, c := range n.nodes {
 		if !c.canServe(f, descendants, now) {
@@ -53,6 +59,7 @@ func (n *chain) chooseParent(f *follower, children map[string]int, head string, 
 		}
 		order := cmp.Or(
 			falseFirst(now.Before(n.slowUntil[c.node]), now.Before(n.slowUntil[best.node])),
+			falseFirst(isAvoided(c), isAvoided(best)),
 			cmp.Compare(children[c.node], children[best.node]),
 			cmp.Compare(c.rankAsSource(head), best.rankAsSource(head)),
 			cmp.Compare(c.timesAssigned, best.timesAssigned),
@@ -65,6 +72,17 @@ func (n *chain) chooseParent(f *follower, children map[string]int, head string, 
 		}
 	}
 	return best
+}
+
+// isAlone reports whether no node but f is downloading. The end of a small download shows only in that its reports stop.
+func (n *chain) isAlone(f *follower, now time.Time) bool {
+	for _, o := range n.nodes {
+		hasEnded := o.done || (o.offset > 0 && now.Sub(o.lastSeen) >= reportsEndDelay+o.reportDelay)
+		if o != f && !hasEnded && o.isActive(now) {
+			return false
+		}
+	}
+	return true
 }
 
 // sourceRank orders the candidates for a parent by their role, the best first.

@@ -6,6 +6,7 @@
 #
 #   compare   each pair with each build, and the shares of this build against the goals
 #   zstd      each pair with "zstd --patch-from"
+#   floor     what any site must do in turn, on one core: decompress the old layer, and compress the new one as its builder did
 #   limits    this build with the chart's memory limit at the centre, and one core and 256 MiB at the site
 #
 #   PAIRS        some of jdk, pytorch and node (the default), maven, and the real releases of pairs.sh; "small" is all of the latter
@@ -55,7 +56,7 @@ idle_pull median ms of a pull of 4 MiB, idle
 busy_pull median ms of that pull, computing
 slowest_pull slowest ms of that pull, computing'
 
-(($# > 0)) || set -- compare zstd limits
+(($# > 0)) || set -- compare zstd floor limits
 cases=" $* "
 [[ ${PAIRS:-} != small ]] || PAIRS=$(list_small_pairs)
 read -ra selected_pairs <<<"${PAIRS:-jdk pytorch node}"
@@ -79,7 +80,8 @@ prepare_inputs() {
   local name
   for name in curl jq zstd; do need "$name"; done
   if has_case limits; then make_pair "$limits_pair"; fi
-  if has_case compare || has_case zstd; then
+  if has_case floor; then go_build "$root" -o bin/ ./deploy/test/packer; fi
+  if has_case compare || has_case zstd || has_case floor; then
     for name in "${selected_pairs[@]}"; do make_pair "$name"; done
   fi
   if has_case limits || { has_case compare && has_build current; }; then
@@ -329,6 +331,19 @@ check_zstd() {
   done
 }
 
+check_floor() {
+  local name gunzip_seconds gzip_seconds TIMEFORMAT=%1R
+  say $'\n'"| floor | s to decompress the old layer | s to compress the new one |"
+  say "| --- | ---: | ---: |"
+  for name in "${selected_pairs[@]}"; do
+    zstd -dc <"$large_cache/$name/new.tar.gz" >"$work/new.tar"
+    gunzip_seconds=$({ time zstd -dc <"$large_cache/$name/old.tar.gz" >"$work/old.tar"; } 2>&1)
+    gzip_seconds=$({ time "$root/bin/packer" docker <"$work/new.tar" >/dev/null; } 2>&1)
+    say "| $name | $gunzip_seconds | $gzip_seconds |"
+    rm "$work"/{old,new}.tar
+  done
+}
+
 check_limits() {
   local site_cores=1 parent name
   if ! parent=$(find_parent_group) || [[ ! -w $parent ]]; then
@@ -343,7 +358,7 @@ check_limits() {
   expect_one_computation "$limits_pair" limits
 }
 
-for name; do [[ $name =~ ^(compare|zstd|limits)$ ]] || die "unknown case $name"; done
+for name; do [[ $name =~ ^(compare|zstd|floor|limits)$ ]] || die "unknown case $name"; done
 for name in "${builds[@]}"; do [[ $name =~ ^(released|current)$ ]] || die "unknown build $name"; done
 enter_own_network prepare_inputs "$@"
 mkdir -p "$results"

@@ -17,21 +17,24 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// realPercentages are the layers of a typical application, bottom first. A zero is a step of the build that adds one small file.
-var realPercentages = []int64{14, 0, 7, 18, 0, 0, 52, 0, 0, 0, 8, 1, 0, 0}
+// percentagesOfShape has the layers of each named shape, bottom first. A zero is a step of the build that adds one small file.
+var percentagesOfShape = map[string][]int64{
+	"real":   {14, 0, 7, 18, 0, 0, 52, 0, 0, 0, 8, 1, 0, 0},
+	"update": {18, 17, 17, 17, 17, 2, 2, 2, 2, 2, 2, 2},
+}
 
-// splitIntoLayers divides an image's bytes by a shape, which is "real" or a number of equal layers.
+// splitIntoLayers divides an image's bytes by a shape, which is a name or a number of equal layers.
 func splitIntoLayers(total int64, shape string) ([]int64, error) {
-	if shape == "real" {
-		sizes := make([]int64, len(realPercentages))
-		for i, percentage := range realPercentages {
+	if percentages, isNamed := percentagesOfShape[shape]; isNamed {
+		sizes := make([]int64, len(percentages))
+		for i, percentage := range percentages {
 			sizes[i] = total * percentage / 100
 		}
 		return sizes, nil
 	}
 	count, err := strconv.Atoi(shape)
 	if err != nil || count < 1 {
-		return nil, fmt.Errorf(`shape %q is neither "real" nor a number of layers`, shape)
+		return nil, fmt.Errorf(`shape %q is not "real", "update" or a number of layers`, shape)
 	}
 	return slices.Repeat([]int64{total / int64(count)}, count), nil
 }
@@ -55,13 +58,14 @@ func encodePayload[T v1.Image | v1.Manifest | v1.Index](mediaType string, docume
 type randomImage struct {
 	blobs     []payload
 	manifests []payload // the last manifest gets the tag
+	base      payload   // the manifest of the bottom layers, if they were asked for
 }
 
 // generateRandomImage returns an image with layers of these sizes for each architecture. Several architectures get an index.
-func generateRandomImage(sizes []int64, architectures []string) (*randomImage, error) {
+func generateRandomImage(sizes []int64, baseLayers int, architectures []string) (*randomImage, error) {
 	img := &randomImage{}
 	for _, architecture := range architectures {
-		if err := img.addPlatform(sizes, v1.Platform{OS: "linux", Architecture: architecture}); err != nil {
+		if err := img.addPlatform(sizes, baseLayers, v1.Platform{OS: "linux", Architecture: architecture}); err != nil {
 			return nil, err
 		}
 	}
@@ -80,7 +84,7 @@ func generateRandomImage(sizes []int64, architectures []string) (*randomImage, e
 	return img, nil
 }
 
-func (img *randomImage) addPlatform(sizes []int64, platform v1.Platform) error {
+func (img *randomImage) addPlatform(sizes []int64, baseLayers int, platform v1.Platform) error {
 	m := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest}
 	rootFS := v1.RootFS{Type: "layers"}
 	for _, size := range sizes {
@@ -91,20 +95,32 @@ func (img *randomImage) addPlatform(sizes []int64, platform v1.Platform) error {
 		img.blobs = append(img.blobs, layer)
 		m.Layers = append(m.Layers, layer.descriptor)
 		rootFS.DiffIDs = append(rootFS.DiffIDs, diffID)
+		if len(m.Layers) != baseLayers {
+			continue
+		}
+		img.base, err = img.addConfig(m, v1.Image{Platform: platform, RootFS: rootFS})
+		if err != nil {
+			return err
+		}
 	}
-	config, err := encodePayload(v1.MediaTypeImageConfig, v1.Image{Platform: platform, RootFS: rootFS})
-	if err != nil {
-		return err
-	}
-	img.blobs = append(img.blobs, config)
-	m.Config = config.descriptor
-	manifest, err := encodePayload(m.MediaType, m)
+	manifest, err := img.addConfig(m, v1.Image{Platform: platform, RootFS: rootFS})
 	if err != nil {
 		return err
 	}
 	manifest.descriptor.Platform = &platform
 	img.manifests = append(img.manifests, manifest)
 	return nil
+}
+
+// addConfig adds the config to the blobs, and returns m with it.
+func (img *randomImage) addConfig(m v1.Manifest, config v1.Image) (payload, error) {
+	blob, err := encodePayload(v1.MediaTypeImageConfig, config)
+	if err != nil {
+		return payload{}, err
+	}
+	img.blobs = append(img.blobs, blob)
+	m.Config = blob.descriptor
+	return encodePayload(m.MediaType, m)
 }
 
 // generateLayer returns a layer of about size bytes, but at least 2 KiB, and the digest of its uncompressed stream.

@@ -39,14 +39,15 @@ func main() {
 	architecture := flag.String("arch", runtime.GOARCH, "the architecture to pull from an index, or a comma-separated list to push")
 	backends := flag.String("backends", "", "send each request to the next HOST:PORT of this comma-separated list")
 	unpackMbit := flag.Float64("unpack-mbit", 0, "print when the layers would be unpacked at this many Mbit/s, instead of the last byte")
+	baseLayers := flag.Int("base", 0, `how many bottom layers are the base: a pull skips them, and a push also gives them the tag "base"`)
 	pushBytes := flag.Int64("push", 0, "push a new image with this many bytes for each architecture")
-	shape := flag.String("shape", "real", `the layers to push: a number of equal ones, or "real" for those of a typical application`)
+	shape := flag.String("shape", "real", `the layers to push: a number of equal ones, "real" for those of a typical application, or "update" for seven small ones on five large ones`)
 	flag.Parse()
 	if flag.NArg() != 2 {
 		fmt.Fprintln(os.Stderr, "usage: puller [flags] http://HOST:PORT/v2/REPOSITORY TAG")
 		os.Exit(2)
 	}
-	p := &puller{repository: flag.Arg(0), architecture: *architecture, start: time.Unix(0, *at)}
+	p := &puller{repository: flag.Arg(0), architecture: *architecture, baseLayers: *baseLayers, start: time.Unix(0, *at)}
 	if *backends != "" {
 		p.client.Transport = &roundRobin{backends: strings.Split(*backends, ",")}
 	}
@@ -90,6 +91,7 @@ type puller struct {
 	client       http.Client
 	repository   string
 	architecture string // selects the manifest in an index
+	baseLayers   int    // a pull skips so many bottom layers; a push makes an image of them too
 	start        time.Time
 	once         sync.Once
 	first        time.Duration  // from start to the first byte of a layer
@@ -128,6 +130,7 @@ func (p *puller) image(ctx context.Context, tag string, parallel int) error {
 	if err != nil {
 		return err
 	}
+	m.Layers = m.Layers[min(p.baseLayers, len(m.Layers)):]
 	pulls, ctx := errgroup.WithContext(ctx)
 	pulls.SetLimit(parallel)
 	pulls.Go(func() error { return p.blob(ctx, m.Config, sha256.New()) })

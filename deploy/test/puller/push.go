@@ -16,7 +16,7 @@ const parallelUploads = 5
 
 // pushRandomImage generates an image, pushes it, and returns the time of the push alone.
 func (p *puller) pushRandomImage(ctx context.Context, tag string, sizes []int64, architectures []string) (time.Duration, error) {
-	img, err := generateRandomImage(sizes, architectures)
+	img, err := generateRandomImage(sizes, p.baseLayers, architectures)
 	if err != nil {
 		return 0, err
 	}
@@ -38,7 +38,10 @@ func (p *puller) pushRandomImage(ctx context.Context, tag string, sizes []int64,
 			return 0, err
 		}
 	}
-	return time.Since(start), nil
+	if img.base.body != nil {
+		_, err = p.send(ctx, http.MethodPut, p.repository+"/manifests/base", img.base.descriptor.MediaType, img.base.body)
+	}
+	return time.Since(start), err
 }
 
 // uploadBlob names the digest after the last byte, as Docker does, so a node cannot know the blob's owners while it receives.

@@ -313,6 +313,12 @@ func (p *chainPosition) setPendingRequest(revision int64, cancel context.CancelC
 	p.cancelRequest = cancel
 }
 
+func (p *chainPosition) setRevision(revision int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.revision = revision
+}
+
 // currentStream returns nil while the download looks for a source.
 func (p *chainPosition) currentStream() *sourceStream {
 	p.mu.Lock()

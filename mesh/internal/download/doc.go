@@ -27,6 +27,7 @@
 // Pulls by many nodes, which package plan decides:
 //
 //	pull.go             this node's part in the queue of an image or a lone blob
+//	pull_table.go       the pulls of this node, and the requests that precede one
 //	pull_window.go      reads ahead; lets clients and the successor wait for a layer's turn
 //	pull_source.go      reads from the planned source, and moves to another
 //	pull_report.go      reports to the planner
@@ -83,8 +84,11 @@
 // image have one planner, and one place for all its chains. A node that pulls alone gets only a place, and asks the heads.
 //
 // A link that pauses never makes up for it, and delays all nodes behind it. So a node requests a few layers before its
-// client does, and its predecessor keeps such a request waiting until it starts that layer itself. If a client has to wait
-// for some seconds, the layer becomes overdue, and the whole queue starts it.
+// client does, and its predecessor keeps such a request waiting until it starts that layer itself. Once a client needs the
+// layer, its node reports it as overdue, and the predecessors start it.
+//
+// Nodes whose clients need only the top of an image form a second queue. A node changes to the first if its client then
+// requests a lower layer.
 //
 // download.steering says who changes a download's source, and only steeringState.handOver sets it:
 //

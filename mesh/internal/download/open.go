@@ -41,7 +41,7 @@ func (svc *Service) Open(ctx context.Context, d digest.Digest, read oci.Read) (i
 		svc.reconciler.NoteRangeRead(d, read.Partial.Size)
 	}
 	if joinsQueue(read) {
-		svc.pulls.findByLayer(read.Repository, d).noteRequest(d)
+		svc.pulls.noteRequest(read.Repository, d)
 	}
 	return svc.openLocalOrRemote(ctx, d, read, svc.openDownload, svc.openProxied)
 }

@@ -39,7 +39,7 @@ func (p *pull) requestTicket(ctx context.Context) {
 			next.AddSource(predecessors[0], i)
 		}
 	}
-	p.setPlan(next)
+	p.setPlan(next, false)
 	svc.self.Tasks.Start(ctx, p.openWindowInCrowd)
 }
 
@@ -69,7 +69,7 @@ func (p *pull) openWindowInCrowd(ctx context.Context) {
 	})
 	next.Overdue = next.InZone
 	next.IsCrowd = true
-	p.setPlan(next)
+	p.setPlan(next, false)
 }
 
 // serveQueueJoin gives the calling member a ticket for an image.

@@ -17,53 +17,11 @@ import (
 )
 
 const (
-	// maxImagePulls limits the images that a node pulls by plan at once. The layers of further ones count as lone blobs.
-	maxImagePulls = 256
 	// pullIdleTimeout is how long a pull outlasts its last download, because the client may request another layer.
 	pullIdleTimeout = 500 * time.Millisecond
 	// pullCheckInterval is how often a pull looks at the progress of its downloads.
 	pullCheckInterval = 50 * time.Millisecond
 )
-
-// pullTable holds the images that this node's clients are pulling.
-type pullTable struct {
-	findImage func(repo string, layer digest.Digest) (oci.Manifest, bool) // nil if unknown
-
-	mu   sync.Mutex
-	list []*pull // the oldest first
-}
-
-// findByLayer returns the latest pull from repo that has the layer d, or nil. An empty repo matches all.
-func (t *pullTable) findByLayer(repo string, d digest.Digest) *pull {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, p := range slices.Backward(t.list) {
-		if _, hasLayer := p.indexes[d]; hasLayer && (repo == "" || repo == p.repo) {
-			return p
-		}
-	}
-	return nil
-}
-
-// add returns the pull of p's image, which is p unless another exists. It returns nil if the table is full.
-func (t *pullTable) add(p *pull) *pull {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if i := slices.IndexFunc(t.list, func(other *pull) bool { return other.digest == p.digest }); i >= 0 {
-		return t.list[i]
-	}
-	if len(t.list) >= maxImagePulls {
-		return nil
-	}
-	t.list = append(t.list, p)
-	return p
-}
-
-func (t *pullTable) remove(p *pull) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.list = slices.DeleteFunc(t.list, func(other *pull) bool { return other == p })
-}
 
 // pull is this node's part in the queue of one image, or of a lone blob. Its goroutines belong to Self.Tasks, and end
 // once none of its layers is being downloaded.
@@ -83,24 +41,28 @@ type pull struct {
 	reporting      lock.Mutex           // keeps the reports in order, and guards failedPlanners
 	failedPlanners map[string]time.Time // when each has failed
 
-	mu          sync.Mutex // taken before the mutex of any download's position
-	plan        plan.Plan
-	window      plan.Window
-	uses        []layerUse    // for each of layers
-	overdue     plan.LayerSet // see plan.Report.Overdue
-	inflow      int64         // see plan.Report.Inflow
-	meter       inflowMeter
-	wasMeasured bool      // inflow has had a value
-	activeAt    time.Time // when a download was last running
-	leftAt      time.Time // when a client's request last ended; at first, startedAt
-	isOver      bool
-	updated     chan struct{} // closed and replaced after each update
+	mu              sync.Mutex // taken before the mutex of any download's position
+	plan            plan.Plan
+	isInUpdateQueue bool // plan is from the queue of updates
+	window          plan.Window
+	firstExpected   int           // in the last report, see findFirstExpectedLocked
+	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
+	uses            []layerUse    // for each of layers
+	overdue         plan.LayerSet // see plan.Report.Overdue
+	inflow          int64         // see plan.Report.Inflow
+	meter           inflowMeter
+	wasMeasured     bool      // inflow has had a value
+	activeAt        time.Time // when a download was last running
+	leftAt          time.Time // when a client's request last ended; at first, startedAt
+	isOver          bool
+	updated         chan struct{} // closed and replaced after each update
 }
 
 // layerUse records who waits for a layer of a pull.
 type layerUse struct {
 	clients     int       // with an open request for it
 	readers     int       // clients and read-aheads that wait for its bytes
+	successors  int       // nodes whose requests wait for its start
 	requestedAt time.Time // when a client first asked for it; zero if none has
 	hasSource   bool      // its bytes have begun to arrive
 }
@@ -108,6 +70,7 @@ type layerUse struct {
 func (svc *Service) newPull(d digest.Digest, blobs []oci.Descriptor) *pull {
 	p := &pull{
 		svc: svc, digest: d, indexes: map[digest.Digest]int{}, startedAt: time.Now(), activeAt: time.Now(), leftAt: time.Now(),
+		requestedAt:    time.Now(),
 		failedPlanners: map[string]time.Time{},
 		hasPlan:        make(chan struct{}), updateDue: make(chan struct{}, 1), reportDue: make(chan struct{}, 1), updated: make(chan struct{}),
 	}
@@ -162,6 +125,7 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 		return nil
 	}
 	p.repo = read.Repository
+	p.window.Layers[i].WasRequested = true
 	p.window.IsStack = oci.IsImageConfigType(image.Blobs[0].MediaType)
 	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
 	joined := svc.pulls.add(p)
@@ -267,8 +231,13 @@ func (p *pull) update(ctx context.Context) bool {
 		dl.applyPlan(p, p.findRouteLocked(i))
 	}
 	p.measureInflowLocked(now)
+	if !p.mustChangeQueueLocked() {
+		p.readAheadLocked(ctx, now)
+	}
 	p.noteOverdueLayersLocked(now)
-	p.readAheadLocked(ctx, now)
+	if p.isReportOutdatedLocked(now) {
+		backoff.Wake(p.reportDue)
+	}
 	close(p.updated)
 	p.updated = make(chan struct{})
 	return now.Sub(p.activeAt) < pullIdleTimeout
@@ -312,10 +281,20 @@ func (p *pull) currentPlan() plan.Plan {
 	return p.plan
 }
 
-func (p *pull) setPlan(next plan.Plan) {
+// setPlan adopts a plan. After a change of the queue, running streams keep their sources, which are probably ahead of the
+// new ones.
+func (p *pull) setPlan(next plan.Plan, isOfUpdateQueue bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.isInUpdateQueue && !isOfUpdateQueue {
+		for i := range p.layers {
+			if dl := p.findDownloadLocked(i); dl != nil && dl.pull.Load() == p {
+				dl.position.setRevision(next.Revision)
+			}
+		}
+	}
 	p.plan = next
+	p.isInUpdateQueue = isOfUpdateQueue
 	backoff.Wake(p.updateDue)
 }
 

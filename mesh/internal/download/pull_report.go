@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
@@ -19,7 +21,7 @@ const (
 )
 
 // sendReports keeps the planner informed until the pull is over. A node that is starved reports often, so that it soon
-// learns of a new source.
+// learns of a new source. So does one that keeps a successor waiting, whose layer may become overdue.
 func (p *pull) sendReports(ctx context.Context) {
 	tick := time.NewTicker(plan.ReportInterval)
 	defer tick.Stop()
@@ -36,6 +38,7 @@ func (p *pull) sendReports(ctx context.Context) {
 		p.mu.Lock()
 		inflow := p.inflow
 		current := p.plan
+		isDue = isDue || p.holdsBackLayerLocked()
 		isSmall := p.isLoneBlob() && p.window.Layers[0].Size <= smallBlobSize
 		p.mu.Unlock()
 		if p.hasFinished() {
@@ -80,23 +83,54 @@ func (p *pull) reportFailure(ctx context.Context, failure plan.Failure) {
 	}
 }
 
+// mustChangeQueueLocked reports whether the client has turned out to need more than an update.
+func (p *pull) mustChangeQueueLocked() bool { return p.isInUpdateQueue && !p.window.IsUpdate() }
+
+// isReportOutdatedLocked reports whether the client needs other layers than the planner believes.
+func (p *pull) isReportOutdatedLocked(now time.Time) bool {
+	if p.mustChangeQueueLocked() {
+		return true
+	}
+	return p.plan.IsCrowd && p.hasClientLocked(now) && p.findFirstExpectedLocked(now) != p.firstExpected
+}
+
 // exchangeReport is sendReport for a caller that holds p.reporting.
 func (p *pull) exchangeReport(ctx context.Context, r plan.Report) plan.Plan {
+	p.mu.Lock()
+	r.Place = p.plan.Place
+	isUpdate := p.isInUpdateQueue || (r.Place == 0 && p.window.IsUpdate())
+	isChanging := p.mustChangeQueueLocked() && !r.IsDone
+	p.mu.Unlock()
+	if isChanging {
+		p.callPlanner(ctx, plan.NameUpdateQueue(p.digest), plan.Report{Place: r.Place, IsDone: true})
+		r = plan.Report{}
+		isUpdate = false
+	}
+	queue := p.digest
+	if isUpdate {
+		queue = plan.NameUpdateQueue(p.digest)
+	}
+	answer := p.callPlanner(ctx, queue, r)
+	if answer.Place > 0 || isChanging {
+		p.setPlan(answer, isUpdate)
+	}
+	return answer
+}
+
+// callPlanner completes r with the state of the pull, and returns the answer for a queue. The caller holds p.reporting.
+func (p *pull) callPlanner(ctx context.Context, queue digest.Digest, r plan.Report) plan.Plan {
 	p.describeState(&r)
 	if r.Place == 0 && len(p.layers) <= maxUnaskedLayers {
 		r.Layers = p.layers
 	}
 	for range maxPlannerAttempts {
 		planner := p.choosePlanner()
-		answer, err := p.svc.requestPlan(ctx, planner, p.digest, r)
+		answer, err := p.svc.requestPlan(ctx, planner, queue, r)
 		if err == nil && answer.NeedsLayers && !r.IsDone {
 			r.Layers = p.layers
-			answer, err = p.svc.requestPlan(ctx, planner, p.digest, r)
+			answer, err = p.svc.requestPlan(ctx, planner, queue, r)
 		}
 		if err == nil {
-			if answer.Place > 0 {
-				p.setPlan(answer)
-			}
 			return answer
 		}
 		if ctx.Err() != nil {
@@ -127,11 +161,9 @@ func (p *pull) choosePlanner() string {
 func (p *pull) describeState(r *plan.Report) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r.Place = p.plan.Place
 	r.Overdue = slices.Clone(p.overdue)
-	r.Wanted = p.window.CountWanted()
-	expected := p.listExpectedLocked(time.Now())
-	if p.isLoneBlob() || len(expected) > 0 { // behind a balancer, the sources also serve clients
+	p.firstExpected = p.findFirstExpectedLocked(time.Now())
+	if p.isLoneBlob() || p.firstExpected < len(p.layers) { // behind a balancer, the sources also serve clients
 		r.Inflow = max(r.Inflow, p.inflow) // a trial lowers it, and a stall may have ended meanwhile
 	}
 	for i, layer := range p.window.Layers {
@@ -139,7 +171,7 @@ func (p *pull) describeState(r *plan.Report) {
 		switch {
 		case layer.IsHeld:
 			r.Held.Add(i)
-		case dl != nil || layer.IsRunning || expected.Has(i):
+		case dl != nil || layer.IsRunning || i >= p.firstExpected:
 			r.Relayed.Add(i)
 		}
 		if dl == nil {

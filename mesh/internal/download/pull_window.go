@@ -3,13 +3,11 @@ package download
 import (
 	"cmp"
 	"context"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
@@ -17,14 +15,14 @@ const (
 	// firstRequestsTimeout is how long a client takes to send the requests with which it begins. They arrive in any order,
 	// so until then it may want any layer.
 	firstRequestsTimeout = time.Second
+	// firstRequestsPause is the time without a new request after which the client is no longer expected to want lower layers.
+	firstRequestsPause = 250 * time.Millisecond
 	// nextRequestTimeout is how long after its last response a client may still request another layer.
 	nextRequestTimeout = 400 * time.Millisecond
-	// idleOverdueDelay replaces overdueDelay at a node that has received nothing yet, such as one that has the base layers.
-	idleOverdueDelay = 1500 * time.Millisecond
 )
 
-// overdueDelay is how long a layer may wait for the windows of the queue. All nodes then start it out of turn. They learn
-// of that in time to do so within turnTimeout.
+// overdueDelay is how long a requested layer may wait for the client's lower layers. It then starts out of turn, in time
+// for turnTimeout.
 func (p *pull) overdueDelay() time.Duration { return p.svc.self.Timeouts.Gateway * 6 / 10 }
 
 // turnTimeout is the longest wait for a layer's turn. It ends before a peer would take this node for unresponsive.
@@ -38,6 +36,7 @@ func (p *pull) noteRequest(d digest.Digest) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.window.Layers[p.indexes[d]].WasRequested = true
+	p.requestedAt = time.Now()
 	backoff.Wake(p.updateDue)
 }
 
@@ -64,7 +63,7 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 	backoff.Wake(p.updateDue)
 
 	p.awaitPlan(ctx)
-	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.window.IsEarly(i, p.plan) })
+	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.mustChangeQueueLocked() || p.window.IsEarly(i, p.plan) })
 	p.mu.Lock()
 	layer.WasStarted = true
 	p.mu.Unlock()
@@ -103,24 +102,47 @@ func (p *pull) downloadAhead(ctx context.Context, layer int) {
 	backoff.Wake(p.updateDue)
 }
 
-// noteOverdueLayersLocked has the layers reported for whose first bytes a client has waited too long. A reader outside
+// noteOverdueLayersLocked has the layers reported that a client needs now, and that no source has begun. A reader outside
 // the pull, such as a lazy puller or a push, does not wait for the windows at all.
 func (p *pull) noteOverdueLayersLocked(now time.Time) {
-	delay := p.overdueDelay()
-	if !slices.ContainsFunc(p.uses, func(use layerUse) bool { return use.hasSource }) {
-		delay = min(delay, idleOverdueDelay)
-	}
+	due := p.window.ListDue(p.plan, p.inflow)
 	for i, use := range p.uses {
-		if use.readers == 0 || use.hasSource || p.window.Layers[i].IsHeld {
+		if !p.isAwaitingSourceLocked(i) {
+			p.overdue.Remove(i)
 			continue
 		}
-		hasWaited := !use.requestedAt.IsZero() && now.Sub(use.requestedAt) >= delay
-		if !p.overdue.Has(i) && (hasWaited || p.hasOutsideReaderLocked(i)) {
+		if p.overdue.Has(i) {
+			continue
+		}
+		isBehindRelay := p.plan.Binds(i) && !p.plan.Ready.Has(i)
+		hasWaited := !use.requestedAt.IsZero() && now.Sub(use.requestedAt) >= p.overdueDelay()
+		if (due.Has(i) && isBehindRelay) || hasWaited || p.hasOutsideReaderLocked(i) {
 			p.overdue.Add(i)
 			backoff.Wake(p.reportDue)
 		}
-		delay = p.overdueDelay() // one layer is enough for an idle node
 	}
+}
+
+// isAwaitingSourceLocked reports whether the layer has a reader, but no stream yet, or none since a move.
+func (p *pull) isAwaitingSourceLocked(layer int) bool {
+	use := p.uses[layer]
+	if use.readers == 0 || p.window.Layers[layer].IsHeld {
+		return false
+	}
+	if dl := p.findDownloadLocked(layer); dl != nil {
+		return dl.position.currentStream() == nil
+	}
+	return !use.hasSource
+}
+
+// holdsBackLayerLocked reports whether a successor waits for a layer that this node has not started.
+func (p *pull) holdsBackLayerLocked() bool {
+	for i, layer := range p.window.Layers {
+		if p.uses[i].successors > 0 && !layer.IsHeld && !layer.WasStarted {
+			return true
+		}
+	}
+	return false
 }
 
 func (p *pull) hasOutsideReaderLocked(layer int) bool {
@@ -144,18 +166,17 @@ func (p *pull) isUnwantedLocked(layer int) bool {
 	return !p.isLoneBlob() && !use.hasSource && !p.hasClientLocked(time.Now()) && !p.hasOutsideReaderLocked(layer)
 }
 
-// listExpectedLocked returns the layers that this node expects to download.
-func (p *pull) listExpectedLocked(now time.Time) (expected plan.LayerSet) {
-	if !p.hasClientLocked(now) {
-		return nil
+// findFirstExpectedLocked returns the index from which this node expects to download all layers, or the number of layers.
+func (p *pull) findFirstExpectedLocked(now time.Time) int {
+	switch {
+	case !p.hasClientLocked(now):
+		return len(p.layers)
+	case now.Sub(p.startedAt) >= firstRequestsTimeout:
+		return p.window.FindFirstExpected()
+	case now.Sub(p.requestedAt) >= firstRequestsPause:
+		return p.window.FindLowestRequest()
 	}
-	if now.Sub(p.startedAt) >= firstRequestsTimeout {
-		return p.window.ListExpected(p.plan)
-	}
-	for i := range p.layers {
-		expected.Add(i)
-	}
-	return expected
+	return 0
 }
 
 // awaitLayerForNeighbour is called when a node of a chain requests the layer d from its start. If this node expects to
@@ -169,7 +190,8 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 		return
 	}
 	i := p.indexes[d]
-	p.noteSuccessor(i)
+	remove := p.addSuccessor(i)
+	defer remove()
 	timeout := p.turnTimeout()
 	if current := p.currentPlan(); current.IsCrowd && !current.InZone.Has(i) { // the layer is not read ahead
 		timeout = min(timeout, svc.self.Timeouts.Answer)
@@ -182,17 +204,24 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 		if layer.IsHeld || svc.IsRunning(d) {
 			return false
 		}
-		return p.uses[i].readers > 0 || (!layer.WasStarted && p.listExpectedLocked(time.Now()).Has(i))
+		return p.uses[i].readers > 0 || (!layer.WasStarted && i >= p.findFirstExpectedLocked(time.Now()))
 	})
 }
 
-// noteSuccessor records that another node asks for the layer. A node that began alone learns so that it leads a queue.
-func (p *pull) noteSuccessor(layer int) {
+// addSuccessor records that another node waits for the layer, until remove is called. This node reports at once if it began
+// alone, to learn that it leads a queue, and if it begins to hold back a layer, to learn whether that is overdue.
+func (p *pull) addSuccessor(layer int) (remove func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hasSuccessor.Store(true)
-	p.window.Layers[layer].WasAskedFor = true
-	if !p.plan.IsCrowd {
+	wasHoldingBack := p.holdsBackLayerLocked()
+	p.uses[layer].successors++
+	if !p.plan.IsCrowd || p.holdsBackLayerLocked() != wasHoldingBack {
 		backoff.Wake(p.reportDue)
+	}
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.uses[layer].successors--
 	}
 }

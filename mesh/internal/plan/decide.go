@@ -20,7 +20,7 @@ type node struct {
 	held     LayerSet
 	relayed  LayerSet // see Report.Relayed
 	refused  LayerSet // it has failed to serve these layers, and is not asked for them again
-	wanted   int      // see Report.Wanted
+	overdue  LayerSet // see Report.Overdue
 	streams  []Stream
 	isActive bool // it is pulling
 	isSlow   bool // it has held up another node
@@ -30,6 +30,8 @@ type node struct {
 }
 
 func (n *node) isUsableFor(layer int) bool { return !n.isSilent && !n.refused.Has(layer) }
+
+func (n *node) offers(layer int) bool { return n.held.Has(layer) || n.relayed.Has(layer) }
 
 func (n *node) canSendWhole(layer int) bool { return n.isUsableFor(layer) && n.held.Has(layer) }
 
@@ -142,8 +144,8 @@ func (f *facts) findEndOfChain(layer int) string {
 
 // chooseSources returns a plan with the place of the member n, and the sources of the layers that it lacks.
 func (f *facts) chooseSources(n *node) Plan {
-	plan := Plan{Place: n.place}
 	position := slices.Index(f.members, n)
+	plan := Plan{Place: n.place, Overdue: f.collectOverdue(position)}
 	for layer := range f.layers {
 		if n.held.Has(layer) {
 			continue
@@ -162,23 +164,21 @@ func (f *facts) chooseSources(n *node) Plan {
 	return plan
 }
 
-// countWanted returns Plan.Wanted. Behind a balancer, a single node may see several requests at once by chance, so a third of
-// the members must agree.
-func (f *facts) countWanted() (most int) {
-	var active, whole int
-	for _, n := range f.members {
-		if n.isActive {
-			active++
-		}
-		if n.isActive && n.wanted > 0 {
-			whole++
-			most = max(most, n.wanted)
+// collectOverdue returns Plan.Overdue for the member at the given position. A member that holds a layer feeds those behind
+// it, unless it is the origin, which the queue skips.
+func (f *facts) collectOverdue(position int) (overdue LayerSet) {
+	for layer := range f.layers {
+		for _, n := range f.members[position:] {
+			if n.canSendWhole(layer) && n.id != f.origins[layer] {
+				break
+			}
+			if n.isActive && n.overdue.Has(layer) {
+				overdue.Add(layer)
+				break
+			}
 		}
 	}
-	if 3*whole < active {
-		return 0
-	}
-	return most
+	return overdue
 }
 
 func compareFalseFirst(a, b bool) int {

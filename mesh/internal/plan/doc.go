@@ -12,6 +12,9 @@
 // reads from the holder with most of the image. So a node sends each layer at most once, and no link carries more than
 // one image. The order changes only for a slow or silent node, which moves to the end for all layers.
 //
+// A node downloads nothing below the lowest layer that its own client has requested, and the queue passes it by for those
+// layers. If a client needs a layer that the predecessors have not reached, they start it at once.
+//
 // A Planner exists only in memory. If its node fails, the reports rebuild it on the next node in rank. A plan may be wrong:
 // freedom from deadlock does not depend on it, as the package comment of download proves.
 package plan

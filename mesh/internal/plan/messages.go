@@ -35,18 +35,23 @@ func (s *LayerSet) Add(layer int) {
 	(*s)[layer/8] |= 1 << (layer % 8)
 }
 
+// Remove takes the layer out of the set.
+func (s LayerSet) Remove(layer int) {
+	if s.Has(layer) {
+		s[layer/8] &^= 1 << (layer % 8)
+	}
+}
+
 // Report is the state of one node's pull. The node sends it when the pull begins, as often as its Plan says, and at the end.
 type Report struct {
 	Place   int64    `json:"place,omitempty"`   // of the last plan; 0 in the first report
 	Layers  []Layer  `json:"layers,omitempty"`  // may be left out until Plan.NeedsLayers
 	Held    LayerSet `json:"held,omitempty"`    // complete on the node's disk
 	Relayed LayerSet `json:"relayed,omitempty"` // the node is downloading these layers for the queue, or expects to
-	Overdue LayerSet `json:"overdue,omitempty"` // the node has waited too long for the first byte of these layers
+	Overdue LayerSet `json:"overdue,omitempty"` // a client needs these layers now, and no source has begun them
 	Streams []Stream `json:"streams,omitempty"`
 	Inflow  int64    `json:"inflow,omitempty"` // bytes per second of all the node's downloads, at least StalledInflow; 0 if not measured
-	// Wanted is the number of layers that the client needs, counted from the top. It is 0 until the client is seen to pull the whole image here.
-	Wanted int  `json:"wanted,omitempty"`
-	IsDone bool `json:"done,omitempty"`
+	IsDone  bool     `json:"done,omitempty"`
 
 	Failure    Failure `json:"failure,omitzero"`
 	TrialSpeed int64   `json:"trial,omitempty"` // result of Plan.Trial in bytes per second, at least 1
@@ -78,8 +83,7 @@ type Plan struct {
 	// because it lets the layer cross a link once.
 	InZone  LayerSet `json:"inZone,omitempty"`
 	Ready   LayerSet `json:"ready,omitempty"`   // complete at their sources
-	Overdue LayerSet `json:"overdue,omitempty"` // of all reports; every node starts these layers now
-	Wanted  int      `json:"wanted,omitempty"`  // the highest Report.Wanted; 0 if few members have one
+	Overdue LayerSet `json:"overdue,omitempty"` // at this node or behind it; it starts those that it expects at once
 	IsCrowd bool     `json:"crowd,omitempty"`   // another node is pulling too
 
 	Delay   time.Duration `json:"delay,omitempty"`   // until the next report

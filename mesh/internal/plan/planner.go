@@ -1,6 +1,7 @@
 package plan
 
 import (
+	_ "crypto/sha256" // for digest.FromString
 	"maps"
 	"slices"
 	"sync"
@@ -19,8 +20,13 @@ const (
 // Planner holds the queues that one node plans. The zero value is ready to use, and is safe for concurrent use.
 type Planner struct {
 	mu        sync.Mutex
-	queues    map[digest.Digest]*queue // by the digest of the manifest, or of the lone blob
+	queues    map[digest.Digest]*queue // by the digest of the manifest or of the lone blob, or by NameUpdateQueue
 	lastPlace int64                    // of all queues, so that a place is unique in any of them
+}
+
+// NameUpdateQueue returns the name of an image's second queue, see Window.IsUpdate. To a planner, it is another image.
+func NameUpdateQueue(image digest.Digest) digest.Digest {
+	return digest.FromString("update to " + image.String())
 }
 
 // Survey is the search for the holders of an image. A node that pulls an image alone needs none.
@@ -104,7 +110,7 @@ func (p *Planner) makeRoom(now time.Time) {
 	if p.queues == nil {
 		p.queues = map[digest.Digest]*queue{}
 	}
-	maps.DeleteFunc(p.queues, func(_ digest.Digest, q *queue) bool { return now.Sub(q.usedAt) >= QueueTTL })
+	maps.DeleteFunc(p.queues, func(_ digest.Digest, q *queue) bool { return now.Sub(q.usedAt) >= queueTTL })
 	if len(p.queues) < maxQueues {
 		return
 	}
@@ -134,6 +140,22 @@ func (p *Planner) Answer(image digest.Digest, id string, now time.Time) Plan {
 		return Plan{}
 	}
 	return q.makePlan(n, now)
+}
+
+// Move says why a node has gone to the end of a queue.
+type Move struct{ Node, Reason string }
+
+// TakeMoves returns the moves in the queue of an image since the last call.
+func (p *Planner) TakeMoves(image digest.Digest) []Move {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.queues[image]
+	if q == nil {
+		return nil
+	}
+	moves := q.moves
+	q.moves = nil
+	return moves
 }
 
 // AddHolder records which layers a node holds. It ends the survey if that node is idle and has them all, and reports whether

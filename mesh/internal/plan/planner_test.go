@@ -117,7 +117,7 @@ func TestPullsInTurnNeedNoSurvey(t *testing.T) {
 	if plan := z.report("b", Report{}); plan.IsCrowd || z.surveys > 0 {
 		t.Errorf("a crowd: %t, after %d surveys", plan.IsCrowd, z.surveys)
 	}
-	z.expectSources(t, "b:a,-")
+	z.expectSources(t, "b:-,-")
 }
 
 func TestTwoImagesStartAtDifferentHolders(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// QueueTTL is how long a node that has finished is offered to the next one.
-	QueueTTL = time.Minute
+	// queueTTL is how long a queue without reports is kept.
+	queueTTL = time.Minute
 	// maxNodes bounds the nodes of one queue. Further ones get no plan, and ask the zone head of each layer.
 	maxNodes = 1024
 	// reportTimeout is how long a node counts as pulling after its last report.
@@ -25,7 +25,7 @@ type queue struct {
 	rebuiltAt  time.Time // for a queue that another planner began: when the members that wait for a new source will have reported
 	lastPlace  int64
 	revision   int64
-	overdue    LayerSet
+	moves      []Move  // until Planner.TakeMoves
 	survey     *Survey // nil until the holders are needed
 
 	fastest     int64 // the highest recent inflow of a member, in bytes per second
@@ -44,7 +44,8 @@ func (q *queue) countActive() (count int) {
 	return count
 }
 
-// dropStaleFacts forgets members that no longer report. Once none pulls, it also forgets the holders and the speeds.
+// dropStaleFacts forgets members that no longer report. Once none pulls, it forgets all nodes and speeds: the next
+// pull is alone, and no comparison could show that an earlier puller is a slow source.
 func (q *queue) dropStaleFacts(now time.Time) {
 	for _, n := range q.members {
 		n.isActive = n.isActive && now.Sub(n.reportedAt) < reportTimeout
@@ -52,11 +53,10 @@ func (q *queue) dropStaleFacts(now time.Time) {
 	if q.countActive() > 0 {
 		return
 	}
-	q.members = slices.DeleteFunc(q.members, func(n *node) bool { return now.Sub(n.reportedAt) >= QueueTTL })
-	q.nodes = slices.Clone(q.members)
+	q.members = nil
+	q.nodes = nil
 	clear(q.origins)
 	q.survey = nil
-	q.overdue = nil
 	q.fastest = 0
 	q.nextTrialAt = time.Time{}
 	q.frontTrials = 0
@@ -90,7 +90,8 @@ func (q *queue) setPlace(n *node, place int64) {
 func (q *queue) moveDownloads(now time.Time) { q.revision = max(q.revision+1, now.UnixMilli()) }
 
 // moveToEnd takes a slow or silent node out of the way of the others.
-func (q *queue) moveToEnd(n *node, now time.Time) {
+func (q *queue) moveToEnd(n *node, reason string, now time.Time) {
+	q.moves = append(q.moves, Move{Node: n.id, Reason: reason})
 	if n.place != 0 {
 		q.setPlace(n, q.takeNextPlace(now)+slowPlaceOffset)
 	}
@@ -115,15 +116,15 @@ func (q *queue) recordReport(n *node, r Report, now time.Time) {
 		q.moveDownloads(now)
 	}
 	n.held = r.Held
-	n.wanted = r.Wanted
+	n.overdue = r.Overdue
 	n.relayed = r.Relayed
 	n.streams = slices.DeleteFunc(slices.Clone(r.Streams), func(s Stream) bool { return !q.hasLayer(s.Layer) })
 	n.isActive = !r.IsDone
 	n.isSilent = false
 	n.dueAt = now.Add(maxReportDelay)
 	for layer := range q.layers {
-		if r.Overdue.Has(layer) {
-			q.overdue.Add(layer)
+		if !n.offers(layer) { // a later request of its client is a new offer
+			n.refused.Remove(layer)
 		}
 	}
 	if !n.isSlow { // its own link is the likelier cause
@@ -144,7 +145,7 @@ func (q *queue) recordFailure(failure Failure, now time.Time) {
 	}
 	if failure.IsSilent {
 		source.isSilent = true
-		q.moveToEnd(source, now)
+		q.moveToEnd(source, "it does not answer", now)
 		if q.countActive() == 1 { // earlier pullers may have vanished together, and each would cost a timeout
 			for _, n := range q.members {
 				n.isSilent = !n.isActive
@@ -154,7 +155,7 @@ func (q *queue) recordFailure(failure Failure, now time.Time) {
 	}
 	stream, isReceiving := source.findStream(failure.Layer)
 	isWaitingToo := source.isActive && isReceiving && failure.Offset > 0 && stream.Offset <= failure.Offset
-	if !isWaitingToo {
+	if source.offers(failure.Layer) && !isWaitingToo {
 		source.refused.Add(failure.Layer)
 	}
 }
@@ -174,8 +175,6 @@ func (q *queue) hasFailedOrigin() bool {
 func (q *queue) makePlan(n *node, now time.Time) Plan {
 	plan := q.chooseSources(n)
 	plan.Revision = q.revision
-	plan.Overdue = slices.Clone(q.overdue)
-	plan.Wanted = q.countWanted()
 	plan.IsCrowd = q.countActive() > 1
 	plan.Delay = q.chooseReportDelay(n, now)
 	if q.isWatched(n) {

@@ -78,7 +78,7 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 		q.fastestAt = now
 	}
 	if late := q.findLateSource(n, now); late != nil {
-		q.moveToEnd(late, now)
+		q.moveToEnd(late, "its report is late, and its successor starves", now)
 		return
 	}
 	source := q.findSourceIfLagging(n)
@@ -97,15 +97,15 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 		n.laggingSince = now
 	case r.TrialSpeed <= 0:
 	case float64(r.TrialSpeed) > MinTrialGain*float64(n.inflow):
-		q.moveToEnd(source, now)
+		q.moveToEnd(source, "it sends slowly", now)
 		if slices.Contains(q.chooseOrigins(nil), source.id) { // it has the only copy, and may serve another node faster
-			q.moveToEnd(n, now)
+			q.moveToEnd(n, "the only holder sends slowly to it", now)
 		}
 	case n == q.findLastHealthy():
 		// It holds up no other node, and its trial had no idle partner. A later one may show that the source is slow.
 		n.laggingSince = now.Add(stallTolerance)
 	default:
-		q.moveToEnd(n, now)
+		q.moveToEnd(n, "it receives slowly", now)
 	}
 }
 

@@ -1,9 +1,6 @@
 package plan
 
-import (
-	"slices"
-	"time"
-)
+import "time"
 
 const (
 	// windowSize is the most layers that a node is ahead of its client. Docker and containerd request as many at once.
@@ -22,10 +19,13 @@ const (
 	// maxEmptyLayerSize is the size of a tar file without entries. Such a layer recurs within an image, so a request for
 	// it does not tell how far the client is.
 	maxEmptyLayerSize = 1024
+	// minImageToUpdate is how many times larger than an update its image is. A holder may have to feed both queues of an
+	// image, so this bounds what that costs the clients that need everything.
+	minImageToUpdate = 2
 )
 
-// Window is the state of a pull at one node. Nodes in a queue download the layers in the manifest's order, whatever order
-// their clients choose. Each then wants the bytes that its predecessor is receiving, and a runtime can unpack early.
+// Window is the state of a pull at one node. It depends only on what this node's clients have requested. Consecutive layers
+// start in the manifest's order, so that a runtime can unpack early.
 type Window struct {
 	Layers       []LayerState
 	Requests     int  // layers with an open request of a client
@@ -42,10 +42,11 @@ type LayerState struct {
 	IsRunning    bool
 	WasStarted   bool
 	WasRequested bool
-	WasAskedFor  bool // by the successor
 }
 
 func (l LayerState) isUntouched() bool { return !l.IsHeld && !l.WasStarted }
+
+func (l LayerState) isTiny() bool { return l.Size <= tinyLayerSize }
 
 // span is the part of an image that a client has requested.
 type span struct {
@@ -53,7 +54,6 @@ type span struct {
 	count       int  // of the requested layers
 	hasGap      bool // the client has passed over a layer that the node lacks
 	isAtBottom  bool // the node lacks no layer before first
-	isAtTop     bool // it lacks none after last
 }
 
 func (w *Window) findSpan() span {
@@ -76,83 +76,100 @@ func (w *Window) findSpan() span {
 			isAfterMissing = false
 		}
 	}
-	s.isAtTop = !isAfterMissing
 	return s
 }
 
-// CountWanted returns Report.Wanted. Behind a balancer, a node sees only single requests of a client.
-func (w *Window) CountWanted() int {
-	s := w.findSpan()
-	if (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap) {
-		return len(w.Layers) - s.first
-	}
-	return 0
-}
+// FindLowestRequest returns the index of the lowest layer that a client has requested, or the number of layers.
+func (w *Window) FindLowestRequest() int { return w.findSpan().first }
 
-// isWholePull reports whether the client takes all its layers from this node, or the clients of the others do.
-func (w *Window) isWholePull(plan Plan) bool { return w.CountWanted() > 0 || w.followsCrowd(plan) }
-
-// followsCrowd reports whether the client is taken to want the same layers as the others. containerd 2 sends its requests in
-// any order, so its first ones say little. A client that has asked for just the top layers has the rest, and one that
-// has asked for a single layer may be no runtime.
-func (w *Window) followsCrowd(plan Plan) bool {
-	s := w.findSpan()
-	wantsOnlyTop := s.isAtTop && !s.hasGap
-	return w.IsStack && w.HasRoom && s.count > 1 && !wantsOnlyTop && (plan.Wanted > 0 || w.CountWanted() > 0)
-}
-
-// findFirstExpected returns the index from which the client will probably request all layers, or the number of layers. A
-// runtime stores layers as a stack, so one that lacks a layer also lacks all later ones.
-func (w *Window) findFirstExpected(plan Plan) int {
-	s := w.findSpan()
-	switch {
-	case w.followsCrowd(plan):
-		first := min(s.first, max(0, len(w.Layers)-plan.Wanted))
-		if asked := slices.IndexFunc(w.Layers[:first], func(l LayerState) bool { return l.WasAskedFor && l.Size > maxEmptyLayerSize }); asked >= 0 {
-			return asked
+// IsUpdate reports whether the client has requested only layers near the top of the image. Such nodes have a queue of their
+// own, so that their layers share no link with the base. Once false, it stays false.
+func (w *Window) IsUpdate() bool {
+	first := w.FindLowestRequest()
+	var total, needed int64
+	for i, layer := range w.Layers {
+		total += layer.Size
+		if i >= first {
+			needed += layer.Size
 		}
-		return first
-	case w.isWholePull(plan), s.isAtBottom && !s.hasGap:
+	}
+	return w.IsStack && needed <= total/minImageToUpdate
+}
+
+// isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single
+// requests of a client.
+func (w *Window) isWholePull() bool {
+	s := w.findSpan()
+	return (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap)
+}
+
+// FindFirstExpected returns the index from which the client will request all layers, or the number of layers. A runtime
+// stores layers as a stack, so one that lacks a layer also lacks all later ones. No layer below its requests is expected.
+func (w *Window) FindFirstExpected() int {
+	s := w.findSpan()
+	startsStack := w.IsStack && s.isAtBottom && !s.hasGap
+	if startsStack || w.isWholePull() {
 		return s.first
 	}
 	return len(w.Layers)
 }
 
-// ListExpected returns the layers that the node will download, at the latest when its successor asks for them.
-func (w *Window) ListExpected(plan Plan) (expected LayerSet) {
-	first := w.findFirstExpected(plan)
-	followsCrowd := w.followsCrowd(plan)
+// measureRoom returns how many layers may run at once, and up to how many missing bytes a layer does not count.
+func measureRoom(plan Plan, inflow int64) (room int, lead int64) {
+	room = maxReadyLayers
+	if inflow > 0 && float64(inflow) < fullLinkShare*float64(plan.Fastest) {
+		room++
+	}
+	return room, max(tinyLayerSize, int64(leadTime.Seconds()*float64(inflow)))
+}
+
+// ListDue returns the requested layers whose turn has come. A layer waits only for the requested ones directly below it:
+// those beyond a gap may be another client's. inflow is in bytes per second.
+func (w *Window) ListDue(plan Plan, inflow int64) (due LayerSet) {
+	room, lead := measureRoom(plan, inflow)
+	below := 0
 	for i, layer := range w.Layers {
-		if i >= first || (followsCrowd && plan.InZone.Has(i) && layer.Size > maxEmptyLayerSize) {
-			expected.Add(i)
+		switch {
+		case layer.IsHeld:
+		case layer.WasRequested:
+			if below < room || layer.isTiny() {
+				due.Add(i)
+			}
+			hasFailed := layer.WasStarted && !layer.IsRunning
+			if layer.Left > lead && !hasFailed {
+				below++
+			}
+		case !layer.isTiny():
+			below = 0
 		}
 	}
-	return expected
+	return due
 }
 
 // ChooseLayers returns the layers to start now, in order. inflow is in bytes per second. Only a client's request may bring a
 // layer into the zone, and nothing starts once the client has gone.
 func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
-	s := w.findSpan()
 	if !plan.IsCrowd || w.Requests == 0 {
 		return nil
 	}
-	readsAhead := w.HasRoom && w.isWholePull(plan)
-	lead := max(tinyLayerSize, int64(leadTime.Seconds()*float64(inflow)))
-	room := maxReadyLayers
-	if inflow > 0 && float64(inflow) < fullLinkShare*float64(plan.Fastest) {
-		room++
-	}
+	lastRequested := w.findSpan().last
+	readsAhead := w.HasRoom && w.isWholePull()
+	due := w.ListDue(plan, inflow)
+	room, lead := measureRoom(plan, inflow)
 	running := 0
 	ahead := 0
-	for i := w.findFirstExpected(plan); i < len(w.Layers) && running < maxRunning; i++ {
+	for i := w.FindFirstExpected(); i < len(w.Layers); i++ {
 		layer := w.Layers[i]
 		isOwnDownload := layer.WasStarted || !layer.IsHeld
-		if i > s.last && isOwnDownload && layer.Size > tinyLayerSize {
+		if i > lastRequested && isOwnDownload && !layer.isTiny() {
 			ahead++
 		}
-		fits := room > 0 || !plan.Ready.Has(i) || layer.Size <= tinyLayerSize
-		isDue := (readsAhead && fits && ahead <= windowSize) || plan.Overdue.Has(i)
+		fits := room > 0 || !plan.Ready.Has(i) || layer.isTiny()
+		isInWindow := fits && ahead <= windowSize && running < maxRunning
+		isDue := plan.Overdue.Has(i) || (readsAhead && (isInWindow || due.Has(i)))
+		if plan.IsFromTicket && running >= maxRunning { // a ticket makes all layers overdue
+			isDue = due.Has(i)
+		}
 		if isDue && layer.isUntouched() && plan.InZone.Has(i) {
 			chosen = append(chosen, i)
 			layer.IsRunning = true
@@ -170,6 +187,7 @@ func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
 // IsEarly reports whether a request for the layer should wait until ChooseLayers has returned it.
 func (w *Window) IsEarly(layer int, plan Plan) bool {
 	state := w.Layers[layer]
-	isWaiting := state.isUntouched() && state.Size > tinyLayerSize
-	return isWaiting && plan.IsCrowd && plan.InZone.Has(layer) && w.HasRoom && w.isWholePull(plan)
+	isWaiting := state.isUntouched() && !state.isTiny()
+	isPlanned := plan.IsCrowd && plan.InZone.Has(layer)
+	return isWaiting && isPlanned && w.HasRoom && w.isWholePull()
 }

@@ -42,13 +42,12 @@ func TestWindow(t *testing.T) {
 		"only requests advance it":        {"ddraaa..", behindRelay, nil},
 		"none below the first request":    {"...rrr..", behindRelay, []int{6, 7}},
 		"the bottom layers first":         {"www.....", behindHolder, []int{0, 1}},
-		"in the manifest's order":         {"w...w..w", behindHolder, []int{0, 1}},
+		"no request waits beyond a gap":   {"w...w..w", behindHolder, []int{0, 1, 4, 7}},
 		"the next before one ends":        {"erw.....", behindHolder, []int{2}},
 		"one more if the link has room":   {"rrw.....", Plan{IsCrowd: true, InZone: all, Ready: all, Fastest: 2 * linkRate}, []int{2}},
 		"an overdue layer out of turn":    {"rrw.....", Plan{IsCrowd: true, InZone: all, Ready: all, Overdue: newLayerSet(7)}, []int{7}},
 		"nothing crosses a link unasked":  {"rrr.....", Plan{IsCrowd: true, InZone: newLayerSet(4)}, []int{4}},
-		"as low as the other clients":     {"....w.w.", Plan{IsCrowd: true, InZone: all, Ready: all, Wanted: 7}, []int{1, 2}},
-		"a client with the base":          {"......rr", Plan{IsCrowd: true, InZone: all, Wanted: 8}, nil},
+		"no base for another's client":    {"......rr", Plan{IsCrowd: true, InZone: all, Overdue: all}, nil},
 		"a node that pulls alone":         {"rrr.....", Plan{InZone: all}, nil},
 		"the client has gone":             {"ddd.....", behindRelay, nil},
 		"one file of an artifact":         {"r.......", behindRelay, nil},
@@ -57,6 +56,15 @@ func TestWindow(t *testing.T) {
 		w := parseWindow(row.layers)
 		if got := w.ChooseLayers(row.plan, linkRate); !slices.Equal(got, row.want) {
 			t.Errorf("%s: %s starts %v, want %v", name, row.layers, got, row.want)
+		}
+	}
+}
+
+func TestUpdateIsAtMostHalfOfTheImage(t *testing.T) {
+	for layers, want := range map[string]bool{"....rr": true, "hhhhr.": true, "...r..": true, "..r...": false, "dhhhrr": false, "r....r": false} {
+		w := parseWindow(layers)
+		if got := w.IsUpdate(); got != want {
+			t.Errorf("%s is an update: %t, want %t", layers, got, want)
 		}
 	}
 }

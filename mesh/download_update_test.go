@@ -1,0 +1,116 @@
+package mesh_test
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+// updateLinkRate is the bandwidth of each node in these tests, in bits per second.
+const updateLinkRate = 8 << 20
+
+// startUpdateCluster returns a cluster with layers of these sizes in KiB, which its first two nodes own.
+func startUpdateCluster(t *testing.T, kib []int, pullers int) *imageCluster {
+	zones := append([]string{"a", "a"}, slices.Repeat([]string{"-a"}, pullers)...)
+	c := startImageCluster(t, imageSpec{layers: len(kib), layerKiB: kib, owners: 2}, zones...)
+	for _, p := range c.nodes {
+		simnet.Of(t).Host(p.id).SetBandwidth(updateLinkRate, updateLinkRate)
+	}
+	return c
+}
+
+// timePull requests the layers at p, three at a time. It returns the time of that, and what p's link needs for their bytes.
+func (c *imageCluster) timePull(p *peer, layers [][]byte) (took, linkTime time.Duration) {
+	start := time.Now()
+	var requests errgroup.Group
+	requests.SetLimit(3)
+	for _, layer := range layers {
+		linkTime += time.Duration(8*len(layer)) * time.Second / updateLinkRate
+		requests.Go(func() error {
+			_, err := p.read(oci.WithRequestRepository(c.t.Context(), "app"), digest.FromBytes(layer))
+			return err
+		})
+	}
+	if err := requests.Wait(); err != nil {
+		c.t.Errorf("node %s: %v", p.id, err)
+	}
+	return time.Since(start), linkTime
+}
+
+func TestMachinePaysOnlyForWhatItLacks(t *testing.T) {
+	t.Parallel()
+	base := slices.Repeat([]int{2048}, 5)
+	smallLayers := slices.Concat(base, slices.Repeat([]int{184}, 7))
+	for name, row := range map[string]struct {
+		kib        []int
+		bases      []int // for each client in the order of their starts, how many bottom layers it has
+		isReversed bool  // clients with a base begin at the top
+	}{
+		"updates behind an empty machine": {kib: smallLayers, bases: []int{0, 5, 5}},
+		"updates between empty machines":  {kib: smallLayers, bases: []int{5, 0, 0, 5, 5, 0}},
+		"updates from the top":            {kib: smallLayers, bases: []int{0, 0, 5, 5}, isReversed: true},
+		"one large layer":                 {kib: append(base[:5:5], 4096), bases: []int{0, 0, 5, 5}},
+		"each has another base":           {kib: slices.Repeat([]int{400}, 18), bases: []int{0, 14, 9, 15}},
+	} {
+		for _, hasBaseAtNodes := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/base at the nodes: %t", name, hasBaseAtNodes), func(t *testing.T) {
+				t.Parallel()
+				simnet.RunSimulated(t, func(t *testing.T) {
+					c := startUpdateCluster(t, row.kib, len(row.bases))
+					var clients sync.WaitGroup
+					for i, p := range c.nodes[2:] {
+						if hasBaseAtNodes {
+							for _, layer := range c.layers[:row.bases[i]] {
+								p.hold(t, layer)
+							}
+						}
+						missing := slices.Clone(c.layers[row.bases[i]:])
+						if row.isReversed && row.bases[i] > 0 {
+							slices.Reverse(missing)
+						}
+						clients.Go(func() { c.checkCostOfPull(p, missing) })
+						time.Sleep(100 * time.Millisecond) // simulated
+					}
+					clients.Wait()
+				})
+			})
+		}
+	}
+}
+
+// checkCostOfPull pulls the layers at p, and limits the time and the bytes by their size.
+func (c *imageCluster) checkCostOfPull(p *peer, missing [][]byte) {
+	took, linkTime := c.timePull(p, missing)
+	time.Sleep(time.Minute) // simulated
+	received := float64(simnet.Of(c.t).Host(p.id).Traffic().Received) / (linkTime.Seconds() * updateLinkRate / 8)
+	c.t.Logf("node %s: %v for bytes that take %v; it has received them %.2f times", p.id, took, linkTime, received)
+	if limit := 2*linkTime + time.Second; took > limit {
+		c.t.Errorf("node %s took %v, want at most %v", p.id, took, limit)
+	}
+	if received > 1.25 {
+		c.t.Errorf("node %s has received %.2f times what its client lacks", p.id, received)
+	}
+}
+
+func TestLonePullAvoidsASlowEarlierPuller(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := startUpdateCluster(t, slices.Repeat([]int{800}, 6), 4)
+		for _, p := range c.nodes[2:] {
+			took, linkTime := c.timePull(p, c.layers)
+			if limit := linkTime * 13 / 10; took > limit {
+				t.Errorf("node %s took %v, want at most %v", p.id, took, limit)
+			}
+			simnet.Of(t).Host(p.id).SetBandwidth(updateLinkRate/10, updateLinkRate)
+			time.Sleep(2 * time.Second) // simulated
+		}
+	})
+}
