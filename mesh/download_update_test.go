@@ -92,10 +92,10 @@ func (c *imageCluster) checkCostOfPull(p *peer, missing [][]byte) {
 	time.Sleep(time.Minute) // simulated
 	received := float64(simnet.Of(c.t).Host(p.id).Traffic().Received) / (linkTime.Seconds() * updateLinkRate / 8)
 	c.t.Logf("node %s: %v for bytes that take %v; it has received them %.2f times", p.id, took, linkTime, received)
-	if limit := 2*linkTime + time.Second; took > limit {
+	if limit := linkTime*13/10 + time.Second; took > limit {
 		c.t.Errorf("node %s took %v, want at most %v", p.id, took, limit)
 	}
-	if received > 1.25 {
+	if received > 1.2 { // with packet headers, reports, and the bytes in transit at a move
 		c.t.Errorf("node %s has received %.2f times what its client lacks", p.id, received)
 	}
 }

@@ -93,7 +93,8 @@ func (svc *Service) answerReport(ctx context.Context, image digest.Digest, node 
 	}
 	survey, isNew := svc.planner.Record(image, node, r, time.Now())
 	for _, move := range svc.planner.TakeMoves(image) {
-		svc.self.Log.Info("a node moves to the end of a queue", "node", move.Node, "reason", move.Reason, "queue", image)
+		svc.self.Log.Info("a node moves to the end of a queue", "node", move.Node, "reason", move.Reason, "queue", image,
+			"inflow", move.Inflow, "fastest", move.Fastest, "trial", r.TrialSpeed)
 	}
 	if isNew {
 		svc.findHolders(context.WithoutCancel(ctx), image, node, survey) // other requests wait for it too

@@ -46,6 +46,7 @@ type pull struct {
 	isInUpdateQueue bool // plan is from the queue of updates
 	window          plan.Window
 	firstExpected   int           // in the last report, see findFirstExpectedLocked
+	firstPlanned    int           // firstExpected of the last report that has been answered, or has failed
 	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
 	uses            []layerUse    // for each of layers
 	overdue         plan.LayerSet // see plan.Report.Overdue
@@ -231,7 +232,7 @@ func (p *pull) update(ctx context.Context) bool {
 		dl.applyPlan(p, p.findRouteLocked(i))
 	}
 	p.measureInflowLocked(now)
-	if !p.mustChangeQueueLocked() {
+	if !p.isPlanOutdatedLocked() {
 		p.readAheadLocked(ctx, now)
 	}
 	p.noteOverdueLayersLocked(now)

@@ -86,6 +86,11 @@ func (p *pull) reportFailure(ctx context.Context, failure plan.Failure) {
 // mustChangeQueueLocked reports whether the client has turned out to need more than an update.
 func (p *pull) mustChangeQueueLocked() bool { return p.isInUpdateQueue && !p.window.IsUpdate() }
 
+// isPlanOutdatedLocked reports whether the client has requested a lower layer than the plan was made for.
+func (p *pull) isPlanOutdatedLocked() bool {
+	return p.mustChangeQueueLocked() || (p.plan.IsCrowd && p.window.FindFirstExpected() < p.firstPlanned)
+}
+
 // isReportOutdatedLocked reports whether the client needs other layers than the planner believes.
 func (p *pull) isReportOutdatedLocked(now time.Time) bool {
 	if p.mustChangeQueueLocked() {
@@ -114,6 +119,10 @@ func (p *pull) exchangeReport(ctx context.Context, r plan.Report) plan.Plan {
 	if answer.Place > 0 || isChanging {
 		p.setPlan(answer, isUpdate)
 	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.firstPlanned = p.firstExpected
+	backoff.Wake(p.updateDue)
 	return answer
 }
 

@@ -63,7 +63,7 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 	backoff.Wake(p.updateDue)
 
 	p.awaitPlan(ctx)
-	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.mustChangeQueueLocked() || p.window.IsEarly(i, p.plan) })
+	p.waitWhile(ctx, p.turnTimeout(), func() bool { return p.isPlanOutdatedLocked() || p.window.IsEarly(i, p.plan) })
 	p.mu.Lock()
 	layer.WasStarted = true
 	p.mu.Unlock()

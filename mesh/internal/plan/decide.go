@@ -11,6 +11,8 @@ type facts struct {
 	nodes   []*node  // all that pull the image or hold a part of it, in the order in which they became known
 	members []*node  // those that pull it or have lately done so, by their places
 	origins []string // for each layer, the holder at which it starts; "" if none is known
+	// latecomers has, by layer, the members whose clients have requested it after the queue had passed them by, in that order.
+	latecomers map[int][]*node
 }
 
 // node holds the facts about one node's part in an image.
@@ -111,13 +113,14 @@ func (f *facts) chooseOrigins(isBusy map[string]bool) []string {
 // zone head of a layer without an origin.
 func (f *facts) chooseSource(position, layer int) (source string, isInZone bool) {
 	origin := f.origins[layer]
-	if origin != "" && f.members[position].refused.Has(layer) {
-		return f.findEndOfChain(layer), true
+	reader := f.members[position]
+	if origin != "" && (reader.refused.Has(layer) || f.isLate(reader, layer)) {
+		return f.findEndOfChain(reader, layer), true
 	}
 	skipped := cmp.Or(origin, f.layers[layer].Head)
 	for _, n := range slices.Backward(f.members[:position]) {
 		switch {
-		case n.id == skipped:
+		case n.id == skipped, f.isLate(n, layer):
 		case n.canSendWhole(layer):
 			return cmp.Or(source, n.id), true
 		case n.canRelay(layer) && origin != "":
@@ -129,23 +132,41 @@ func (f *facts) chooseSource(position, layer int) (source string, isInZone bool)
 	return cmp.Or(source, origin), origin != ""
 }
 
-// findEndOfChain returns the last healthy node that has bytes of the layer. It serves the members that the queue has
-// bypassed, because their predecessors feed others by now.
-func (f *facts) findEndOfChain(layer int) string {
+// isLate reports whether n gets the layer at the end of its chain. A layer without an origin has no such end.
+func (f *facts) isLate(n *node, layer int) bool {
+	return f.origins[layer] != "" && slices.Contains(f.latecomers[layer], n)
+}
+
+// findEndOfChain returns the source of a member that the queue has bypassed, because its predecessor feeds another by now.
+// That is the latecomer before it, else the last healthy member that has bytes of the layer.
+func (f *facts) findEndOfChain(reader *node, layer int) string {
+	late := f.latecomers[layer]
+	for _, n := range slices.Backward(late[:max(0, slices.Index(late, reader))]) {
+		if !n.isSlow && (n.canSendWhole(layer) || n.canRelay(layer)) {
+			return n.id
+		}
+	}
 	for _, n := range slices.Backward(f.members) {
-		_, isReceiving := n.findStream(layer)
-		hasBytes := n.canSendWhole(layer) || (n.canRelay(layer) && isReceiving)
-		if hasBytes && !n.isSlow && n.id != f.origins[layer] {
+		if f.isInChain(n, layer) {
 			return n.id
 		}
 	}
 	return f.origins[layer]
 }
 
+// isInChain reports whether n is a healthy member that has got bytes of the layer in the order of the queue.
+func (f *facts) isInChain(n *node, layer int) bool {
+	if n.isSlow || n.id == f.origins[layer] || f.isLate(n, layer) {
+		return false
+	}
+	_, isReceiving := n.findStream(layer)
+	return n.canSendWhole(layer) || (n.canRelay(layer) && isReceiving)
+}
+
 // chooseSources returns a plan with the place of the member n, and the sources of the layers that it lacks.
 func (f *facts) chooseSources(n *node) Plan {
 	position := slices.Index(f.members, n)
-	plan := Plan{Place: n.place, Overdue: f.collectOverdue(position)}
+	plan := Plan{Place: n.place}
 	for layer := range f.layers {
 		if n.held.Has(layer) {
 			continue
@@ -160,25 +181,31 @@ func (f *facts) chooseSources(n *node) Plan {
 		if isInZone {
 			plan.InZone.Add(layer)
 		}
+		if f.isOverdueFrom(position, layer) {
+			plan.Overdue.Add(layer)
+		}
 	}
 	return plan
 }
 
-// collectOverdue returns Plan.Overdue for the member at the given position. A member that holds a layer feeds those behind
-// it, unless it is the origin, which the queue skips.
-func (f *facts) collectOverdue(position int) (overdue LayerSet) {
-	for layer := range f.layers {
-		for _, n := range f.members[position:] {
-			if n.canSendWhole(layer) && n.id != f.origins[layer] {
-				break
-			}
-			if n.isActive && n.overdue.Has(layer) {
-				overdue.Add(layer)
-				break
-			}
+// isOverdueFrom reports whether the member at the given position, or one that gets the layer through it, needs it now.
+func (f *facts) isOverdueFrom(position, layer int) bool {
+	chain := f.members[position:]
+	isLate := f.isLate(chain[0], layer)
+	if isLate {
+		late := f.latecomers[layer]
+		chain = late[slices.Index(late, chain[0]):]
+	}
+	for _, n := range chain {
+		switch {
+		case n.id == f.origins[layer], f.isLate(n, layer) != isLate:
+		case n.canSendWhole(layer):
+			return false
+		case n.isActive && n.overdue.Has(layer):
+			return true
 		}
 	}
-	return overdue
+	return false
 }
 
 func compareFalseFirst(a, b bool) int {

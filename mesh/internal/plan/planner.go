@@ -143,7 +143,10 @@ func (p *Planner) Answer(image digest.Digest, id string, now time.Time) Plan {
 }
 
 // Move says why a node has gone to the end of a queue.
-type Move struct{ Node, Reason string }
+type Move struct {
+	Node, Reason    string
+	Inflow, Fastest int64 // of that node, and of the fastest member, in bytes per second
+}
 
 // TakeMoves returns the moves in the queue of an image since the last call.
 func (p *Planner) TakeMoves(image digest.Digest) []Move {

@@ -247,3 +247,14 @@ func TestPlannerIsBounded(t *testing.T) {
 		t.Errorf("%d queues, want the latest %d", len(z.queues), maxQueues)
 	}
 }
+
+func TestLatecomersFollowTheEndOfTheChain(t *testing.T) {
+	z := newZone(2)
+	z.held["x"] = newLayerSet(0, 1)
+	z.join("a", "b", "c", "d")
+	z.report("b", Report{Relayed: newLayerSet(1)})
+	z.report("c", Report{Relayed: newLayerSet(1)})
+	z.report("d", Report{Streams: streamAt(100)})
+	z.join("c", "b")
+	z.expectSources(t, "d:a,c c:d,b b:c,a")
+}

@@ -55,6 +55,7 @@ func (q *queue) dropStaleFacts(now time.Time) {
 	}
 	q.members = nil
 	q.nodes = nil
+	q.latecomers = map[int][]*node{}
 	clear(q.origins)
 	q.survey = nil
 	q.fastest = 0
@@ -91,7 +92,7 @@ func (q *queue) moveDownloads(now time.Time) { q.revision = max(q.revision+1, no
 
 // moveToEnd takes a slow or silent node out of the way of the others.
 func (q *queue) moveToEnd(n *node, reason string, now time.Time) {
-	q.moves = append(q.moves, Move{Node: n.id, Reason: reason})
+	q.moves = append(q.moves, Move{Node: n.id, Reason: reason, Inflow: n.inflow, Fastest: q.fastest})
 	if n.place != 0 {
 		q.setPlace(n, q.takeNextPlace(now)+slowPlaceOffset)
 	}
@@ -114,6 +115,8 @@ func (q *queue) recordReport(n *node, r Report, now time.Time) {
 	case n.place == 0: // its planner has failed
 		q.setPlace(n, r.Place)
 		q.moveDownloads(now)
+	default:
+		q.noteLateLayers(n, r.Relayed)
 	}
 	n.held = r.Held
 	n.overdue = r.Overdue
@@ -132,6 +135,20 @@ func (q *queue) recordReport(n *node, r Report, now time.Time) {
 	}
 	q.recordSpeed(n, r, now)
 	n.reportedAt = now
+}
+
+// noteLateLayers makes n a latecomer for each layer that it newly needs, and that has reached a member behind it.
+func (q *queue) noteLateLayers(n *node, needed LayerSet) {
+	successors := q.members[slices.Index(q.members, n)+1:]
+	for layer := range q.layers {
+		if !needed.Has(layer) || n.offers(layer) || slices.Contains(q.latecomers[layer], n) {
+			continue
+		}
+		hasPassed := slices.ContainsFunc(successors, func(other *node) bool { return q.isInChain(other, layer) })
+		if hasPassed || len(q.latecomers[layer]) > 0 {
+			q.latecomers[layer] = append(q.latecomers[layer], n)
+		}
+	}
 }
 
 func (q *queue) hasLayer(layer int) bool { return layer >= 0 && layer < len(q.layers) }
