@@ -102,7 +102,7 @@ EOF
   done
 }
 
-ctr_on() { on "$1" timeout 900 ctr --address "$work/data/containerd.$1/socket" "${@:2}"; }
+ctr_on() { CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1 on "$1" timeout 900 ctr --address "$work/data/containerd.$1/socket" "${@:2}"; }
 
 uses_containerd() { [[ $run == rollcontainerd || $run == rollruntime ]]; }
 
