@@ -565,6 +565,7 @@ func TestSSORefusesChangesThatCannotWork(t *testing.T) {
 		m.logIn(nil)
 		for text, cause := range map[string]string{
 			m.section(`who: ["*@Example.com"]`):                              "write *@example.com",
+			m.section(`who: [Example.com]`):                                  `or "*@example.com" for a domain`,
 			m.section(`who: [staff]`):                                        "write group:staff",
 			m.section(`who: ["team:shop"]`):                                  "robots of teams",
 			`accounts: [{name: ann@example.com, password: a long password}]`: "an account of the identity provider",

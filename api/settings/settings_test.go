@@ -255,3 +255,18 @@ func TestEditKeepsAConcurrentChange(t *testing.T) {
 		t.Error("an edit without a difference was committed")
 	}
 }
+
+// Commands can add more accounts than one document may.
+func TestLargeDocumentOfStoredEntries(t *testing.T) {
+	t.Parallel()
+	d, store := newDocument()
+	for i := range 1500 {
+		key := fmt.Sprint("first/", i)
+		store.records[key] = settings.Record{Key: key, Value: fmt.Appendf(nil, `{"Name":"%d"}`, i), Revision: 1}
+	}
+	text, _ := mustExport(t, d)
+	text = strings.Replace(text, "  - name: \"700\"\n", "", 1)
+	if changes := mustApply(t, d, text, settings.ApplyOptions{}); changes != "- 700 0s\n" {
+		t.Errorf("the changes are %q", changes)
+	}
+}

@@ -35,6 +35,7 @@ type Identity struct {
 	Issuer    string `json:"iss"`
 	Subject   string `json:"sub"` // a URL
 	Source    string `json:"source"`
+	SourceRef string `json:"ref"`
 	IsExpired bool   `json:"expired"` // the certificate has ended before it is issued
 }
 
@@ -83,14 +84,14 @@ func (i Instance) certifyIdentity(id Identity, key crypto.PublicKey) *x509.Certi
 	if id.IsExpired {
 		start = start.Add(-time.Hour)
 	}
-	const issuerField, sourceField = 8, 12
+	const issuerField, sourceField, sourceRefField = 8, 12, 14
 	newExtension := func(field int, text string) pkix.Extension {
 		return pkix.Extension{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 57264, 1, field}, Value: must(asn1.MarshalWithParams(text, "utf8"))}
 	}
 	template := &x509.Certificate{
 		URIs: []*url.URL{must(url.Parse(id.Subject))}, NotBefore: start, NotAfter: start.Add(10 * time.Minute),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageCodeSigning},
-		ExtraExtensions: []pkix.Extension{newExtension(issuerField, id.Issuer), newExtension(sourceField, id.Source)},
+		ExtraExtensions: []pkix.Extension{newExtension(issuerField, id.Issuer), newExtension(sourceField, id.Source), newExtension(sourceRefField, id.SourceRef)},
 	}
 	if i.CertificateLogKey != nil {
 		template.ExtraExtensions = append(template.ExtraExtensions, i.logCertificate(i.createCertificate(template, key)))

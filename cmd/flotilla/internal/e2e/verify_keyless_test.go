@@ -1,0 +1,108 @@
+package e2e
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
+)
+
+const (
+	keylessIssuer  = "https://issuer.example"
+	sharedWorkflow = "https://git.example/acme/flows/.github/workflows/build.yml"
+	tillSource     = "https://git.example/acme/till"
+)
+
+// keylessRegistry is a registry with a Sigstore of its own.
+type keylessRegistry struct {
+	registry
+	sigstore sigstoretest.Instance
+}
+
+func newKeylessRegistry(t *testing.T) keylessRegistry {
+	return keylessRegistry{asOperator(t), sigstoretest.New()}
+}
+
+// applySigner makes the tag stable need a signature by an identity with these fields, and returns the command's output.
+func (r keylessRegistry) applySigner(fields string, want ...string) string {
+	r.t.Helper()
+	document := fmt.Sprintf("signers: [{name: ci, issuer: %q, trustedRoot: %q, %s}]\n", keylessIssuer, r.sigstore.TrustedRoot(), fields)
+	document += "require: [{repositories: ['pos/**'], tags: [stable], signedBy: ci}]"
+	return r.ok("apply -f "+r.save("mesh.yaml", document), want...)
+}
+
+// pushSigned pushes an image to pos/till, with a signature by id.
+func (r keylessRegistry) pushSigned(tag string, id sigstoretest.Identity) {
+	id.Issuer = keylessIssuer
+	manifest := r.pushImage("pos/till", tag, tag, "")
+	const statement = `{"subject":[{"digest":{"sha256":%q}}],"predicateType":"https://sigstore.dev/cosign/sign/v1"}`
+	bundle := r.sigstore.SignBundle(id, fmt.Appendf(nil, statement, digest.FromString(manifest).Encoded()))
+	r.request("POST", "pos/till/blobs/uploads/?digest="+digest.FromBytes(bundle.Content).String(), "", string(bundle.Content), 201)
+	layer := describeContent(bundle.MediaType, string(bundle.Content))
+	body := fmt.Sprintf(`{"schemaVersion":2,"config":%s,"layers":[%[1]s],"subject":%s}`, layer, describeContent(oci.TypeImage, manifest))
+	r.request("PUT", "pos/till/manifests/"+digest.FromString(body).String(), oci.TypeImage, body, 201)
+}
+
+func TestSignerLimitsTheRefThatWasBuilt(t *testing.T) {
+	t.Parallel()
+	r := newKeylessRegistry(t)
+	for tag, ref := range map[string]string{"release": "refs/tags/v3", "pull": "refs/pull/7/merge", "branch": "refs/heads/refs/tags/v3"} {
+		r.pushSigned(tag, sigstoretest.Identity{Subject: sharedWorkflow + "@refs/tags/v1", Source: tillSource, SourceRef: ref})
+	}
+	r.applySigner("subject: "+sharedWorkflow+"@refs/tags/*, source: "+tillSource+", sourceRef: refs/tags/*", "sourceRef refs/tags/*")
+	r.no("tag pos/till:pull stable", `sourceRef "refs/pull/7/merge"`)
+	r.no("tag pos/till:branch stable", `sourceRef "refs/heads/refs/tags/v3"`)
+	r.ok("tag pos/till:release stable")
+	r.ok("get --all", "source: "+tillSource+"\n", "sourceRef: refs/tags/*")
+	r.requireExportApplies()
+}
+
+func TestSignerThatOnlySeemsToLimitTheRefKeepsItsMeaningAndWarns(t *testing.T) {
+	t.Parallel()
+	r := newKeylessRegistry(t)
+	r.pushSigned("pull", sigstoretest.Identity{Subject: sharedWorkflow + "@refs/tags/v1", Source: tillSource, SourceRef: "refs/pull/7/merge"})
+	fields := "subject: " + sharedWorkflow + "@refs/tags/*, source: " + tillSource
+	awaitWarning := func(text string, isWanted bool) {
+		await(t, text, func() error {
+			if status := r.ok("status"); strings.Contains(status, text) != isWanted {
+				return fmt.Errorf("the status is %s", status)
+			}
+			return nil
+		})
+	}
+
+	r.applySigner(fields+"@refs/pull/*", "signer ci has a ref in its source")
+	awaitWarning("signer ci has a ref in its source", true)
+	r.no("tag pos/till:pull stable", "another identity")
+
+	r.applySigner(fields, "signer ci accepts builds of every branch")
+	awaitWarning("signer ci accepts builds of every branch", true)
+	r.ok("tag pos/till:pull stable")
+	r.ok("verify", "1 passed")
+
+	r.applySigner(fields + `, sourceRef: "*"`)
+	awaitWarning("signer ci", false)
+	r.ok("verify", "1 passed")
+
+	r.applySigner("subject: "+sharedWorkflow+"@refs/tags/*", "if the workflow of the signer ci is reusable")
+}
+
+func TestAdvisedSourceIsAccepted(t *testing.T) {
+	t.Parallel()
+	const pipeline = "https://ci.example/api/v2/projects/1/pipeline-definitions/2"
+	r := newKeylessRegistry(t)
+	for i, source := range []string{"git.example/acme/till", "git@git.example:acme/till.git", tillSource + strings.Repeat("/group", 50)} {
+		tag := fmt.Sprint("build", i)
+		r.pushSigned(tag, sigstoretest.Identity{Subject: pipeline, Source: source})
+		r.applySigner("subject: " + pipeline)
+		refusal, _ := r.run("", "tag", "pos/till:"+tag, "stable")
+		advice := regexp.MustCompile(`source: "[^"]+"`).FindString(refusal)
+		r.applySigner("subject: "+pipeline+", "+advice, source)
+		r.ok("tag pos/till:" + tag + " stable")
+	}
+}
