@@ -14,7 +14,7 @@ import (
 )
 
 // maxAdminBodySize limits the request bodies of the admin API that are read into memory. The
-// configuration document has its own, lower limit.
+// configuration document has its own, higher limit.
 const maxAdminBodySize = 256 << 10
 
 // issueToken handles GET and POST of /v2/token and /token.
@@ -208,7 +208,11 @@ func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
 }
 
 func decodeJSONBody(r *http.Request, into any) error {
-	b, err := readAdminBody(r)
+	return decodeJSONBodyUpTo(r, maxAdminBodySize, into)
+}
+
+func decodeJSONBodyUpTo(r *http.Request, limit int64, into any) error {
+	b, err := readBodyUpTo(r, limit)
 	if err != nil {
 		return err
 	}

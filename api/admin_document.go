@@ -41,7 +41,7 @@ func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 // the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a change that the sender
 // has not seen. ?confirm-deletions=N allows new retention rules to remove N tags.
 func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
-	text, err := readAdminBody(r)
+	text, err := readBodyUpTo(r, settings.MaxSourceSize)
 	if err != nil {
 		return err
 	}

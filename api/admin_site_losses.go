@@ -4,13 +4,14 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // previewSiteLosses handles POST /flotilla/v1/site-losses. It is a route of its own, because an earlier release
 // would ignore a parameter for a dry run, and make the change.
 func (s *server) previewSiteLosses(r *http.Request) (any, error) {
 	var proposal admin.SiteProposal
-	if err := decodeJSONBody(r, &proposal); err != nil {
+	if err := decodeJSONBodyUpTo(r, settings.MaxSourceSize, &proposal); err != nil { // it can have all pins of a document
 		return nil, err
 	}
 	auditSiteChange(r, "preview of what sites lose", nil)

@@ -167,8 +167,11 @@ func (l accountList[T]) Normalize(p *settings.Plan, entry T) (T, error) {
 	if err != nil {
 		return entry, err
 	}
+	if spec.password == "" {
+		return l.toEntry(spec), nil
+	}
 	old, _, err := findAccount(p, spec.name)
-	if old != nil && old.kind == l.kind && spec.password != "" && l.authority.passwords.isCurrentPassword(old, spec.name, spec.password) {
+	if old != nil && old.kind == l.kind && l.authority.passwords.isCurrentPassword(old, spec.name, spec.password) {
 		spec.password = ""
 	}
 	return l.toEntry(spec), err

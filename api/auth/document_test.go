@@ -131,7 +131,7 @@ func TestDocumentsThatAreRefused(t *testing.T) {
 		"a fence of Markdown":        {"```yaml\nrules: []\n```\n", "line 1: "},
 		"a hexadecimal rate":         {"limits: {addressRequests: 0x1p4}", "not a number"},
 		"many rules":                 {"rules:\n" + strings.Repeat("- {who: [a], repositories: [a], allow: []}\n", 1001), "1001 entries"},
-		"much":                       {"# " + strings.Repeat("x", 192<<10), "larger than"},
+		"much":                       {"# " + strings.Repeat("x", 16<<20), "larger than"},
 		"deep nesting":               {strings.Repeat("[", 100_000), "depth"},
 	} {
 		t.Run(name, func(t *testing.T) {

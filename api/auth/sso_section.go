@@ -134,7 +134,7 @@ func checkAdmissionEntry(entry, nameClaim string) error {
 	case strings.HasPrefix(entry, teamPrefix):
 		return errors.New("the robots of teams do not log in through the provider")
 	case cmp.Or(nameClaim, "email") == "email" && !strings.ContainsAny(entry, "@*"):
-		return fmt.Errorf("names are e-mail addresses; write %s%s for a group, or *@%[2]s for a domain", groupPrefix, entry)
+		return fmt.Errorf("names are e-mail addresses; write %s%s for a group, or %q for a domain", groupPrefix, entry, "*@"+toLowerASCII(entry))
 	case entry != toLowerASCII(entry):
 		return fmt.Errorf("names are in lower case; write %s", toLowerASCII(entry))
 	}

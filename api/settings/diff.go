@@ -4,8 +4,14 @@ import "strings"
 
 // Diff returns the lines that a has and b lacks, prefixed with "- ", and the lines that b adds,
 // prefixed with "+ ". Order matters, because the first matching rule of a policy decides. Time and
-// memory are quadratic; a valid section has some 3,000 lines at most.
+// memory are quadratic in the lines from the first change to the last.
 func Diff(a, b []string) string {
+	for min(len(a), len(b)) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for min(len(a), len(b)) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
 	var out strings.Builder
 	WalkDiff(a, b, func(i int) { out.WriteString("- " + a[i] + "\n") }, func(j int) { out.WriteString("+ " + b[j] + "\n") })
 	return out.String()

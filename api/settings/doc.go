@@ -12,6 +12,7 @@
 //	patterns.go    repository patterns of rules, which are resolved when they are written
 //	unmatched.go   warnings of patterns that match no repository
 //	yaml.go        the strict YAML decoder, which reports problems with their lines
+//	limits.go      the sizes of a document and of its changes
 //	references.go  reading a document from a file, with the secrets that it refers to
 //	schema.go      the JSON Schema of a document, derived from its Go types
 //	diff.go        the changes between two versions of a section, as text

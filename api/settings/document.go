@@ -191,6 +191,9 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 			verifiers = append(verifiers, draft.Verify)
 		}
 	}
+	if err := p.checkCommitSize(); err != nil {
+		return "", err
+	}
 	for _, verify := range verifiers {
 		if err := verify(p, src); err != nil {
 			return "", err

@@ -10,9 +10,9 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// maxListItems limits a list in a document before its items are validated. Each Table has a lower
-// limit of its own.
-const maxListItems = 1000
+// maxAddedItems limits by how much a document can lengthen a list, before its items are validated. Each Table has a
+// lower limit of its own, but commands can add more accounts than this.
+const maxAddedItems = 1000
 
 // Kind validates and stages one kind of setting. T is the form that operators write, with yaml
 // tags for the document. Every method sees the changes that the plan has staged so far.
@@ -94,12 +94,12 @@ func (s listSection[T]) loadItems(p *Plan) (map[string]listItem[T], error) {
 // replaceItems stages the changes that replace the stored items with values, and returns one description line
 // per resulting item. Deletions are staged first, so that a full table has room for the new items.
 func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, values []T) ([]string, error) {
-	if len(values) > maxListItems {
-		return nil, src.Reject(Problem{s.field, fmt.Sprintf("%d entries, but at most %d are allowed", len(values), maxListItems)})
-	}
 	stored, err := s.loadItems(p)
 	if err != nil {
 		return nil, err
+	}
+	if limit := len(stored) + maxAddedItems; len(values) > limit {
+		return nil, src.Reject(Problem{s.field, fmt.Sprintf("%d entries, but at most %d are allowed in one step", len(values), limit)})
 	}
 	wanted := map[string]listItem[T]{}
 	for i, value := range values {

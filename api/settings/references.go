@@ -45,7 +45,7 @@ func LoadFile(path string) (document []byte, err error) {
 //
 // Load reads this machine's files and environment, so it must never get a document from the network.
 func Load(r io.Reader, dir string) (document []byte, err error) {
-	const maxEncodedSize = 2*MaxDocumentSize + 2 // as UTF-16
+	const maxEncodedSize = 2*MaxSourceSize + 2 // as UTF-16
 	text, err := io.ReadAll(io.LimitReader(r, maxEncodedSize+1))
 	if err != nil {
 		return nil, err

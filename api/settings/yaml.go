@@ -19,9 +19,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
-// MaxDocumentSize limits a document, in bytes.
-const MaxDocumentSize = 192 << 10
-
 // maxProblems limits how many problems one error lists.
 const maxProblems = 20
 
@@ -54,8 +51,8 @@ type Source struct {
 // Parse parses text, which must hold exactly one document. Errors are ErrUnsupported.
 func Parse(text []byte) (*Source, error) {
 	s := &Source{lines: map[string]int{}, hasValue: map[string]bool{}, isDecoded: map[string]bool{}}
-	if len(text) > MaxDocumentSize {
-		return nil, s.Reject(Problem{Text: fmt.Sprintf("larger than %d KiB", MaxDocumentSize>>10)})
+	if err := checkSourceSize(text); err != nil {
+		return nil, s.Reject(Problem{Text: err.Error()})
 	}
 	var err error
 	if s.root, err = parseRoot(textfile.YAML(text)); err != nil {
