@@ -13,10 +13,11 @@ type Signer struct {
 	Name string `json:"name" yaml:"name"`
 	Keys string `json:"keys" yaml:"keys,omitempty"` // in PEM; a signature by any of them counts
 
-	// An identity has these fields instead of Keys. Subject and Source match by prefix if they end in "*".
+	// An identity has these fields instead of Keys. Subject, Source and SourceRef match by prefix if they end in "*".
 	Issuer      string `json:"issuer,omitempty" yaml:"issuer,omitempty"`           // the OIDC issuer that the certificate names
 	Subject     string `json:"subject,omitempty" yaml:"subject,omitempty"`         // the workflow or account that has signed
 	Source      string `json:"source,omitempty" yaml:"source,omitempty"`           // the repository for which the workflow ran
+	SourceRef   string `json:"sourceRef,omitempty" yaml:"sourceRef,omitempty"`     // the Git ref of the code that was built
 	TrustedRoot string `json:"trustedRoot,omitempty" yaml:"trustedRoot,omitempty"` // one or more of Sigstore's trusted roots, in JSON
 }
 

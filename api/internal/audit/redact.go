@@ -37,7 +37,7 @@ func treatmentOf(field string) treatment {
 		"host", "prefix", "username", "helper", "deny", "zones", "platforms", "excludeTags", "semver", "hours", // upstreams and syncs
 		"name", "names", "zone", "repo", "tag", "platform", "list", // pins
 		"events", "format", "registry", "contentType", "urlBy", // webhooks
-		"for", "untagged", "ignore", "signedBy", "by", "type", "within", "source", // retention and signatures
+		"for", "untagged", "ignore", "signedBy", "by", "type", "within", "source", "actualSource", "sourceRef", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
 		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles
 		"accepted", // the names of stolen secrets that stay in use

@@ -10,6 +10,7 @@ issuer=https://token.actions.githubusercontent.com # only a name in certificates
 workflow=https://github.com/acme/flows/.github/workflows/build.yml
 subject=$workflow@refs/tags/v1
 repository=https://github.com/acme/till
+ref=refs/tags/v3
 provenance=https://slsa.dev/provenance/v1
 
 encode() { basenc --base64url -w0 | tr -d =; }
@@ -17,7 +18,7 @@ encode() { basenc --base64url -w0 | tr -d =; }
 # run_cosign VERB FLAGS...: signs or attests $image as the identity in the variables, in $format.
 run_cosign() {
   local claims flags=()
-  claims=$(printf '{"iss":"%s","sub":"%s","source":"%s","expired":%s}' "$issuer" "$subject" "$repository" "${is_expired:-false}" | encode)
+  claims=$(printf '{"iss":"%s","sub":"%s","source":"%s","ref":"%s","expired":%s}' "$issuer" "$subject" "$repository" "$ref" "${is_expired:-false}" | encode)
   case $format in
     bundles) flags=(--use-signing-config=false) ;;
     tags) flags=(--use-signing-config=false --new-bundle-format=false) ;;
@@ -76,13 +77,14 @@ case_refuses() {
   issuer=https://other.example refuses_signature 'another identity: issuer "https://other.example"'
   subject=$workflow@refs/heads/main refuses_signature "subject \"$workflow@refs/heads/main\""
   repository=https://github.com/other/till refuses_signature 'source "https://github.com/other/till"'
+  ref=refs/pull/7/merge refuses_signature 'sourceRef "refs/pull/7/merge"'
   is_expired=true refuses_signature 'after its certificate had expired'
   refuses_signature 'has no log entry' --tlog-upload=false
   refuses_signature 'needs an attestation'
   move_signature
   fails_with 'needs a signature by ci' tag "$image" stable
   grep -E 'does not match any digest|no claim about this digest' said
-  say "another issuer, subject, source or digest; an expired certificate; no log entry" >"$work/summary"
+  say "another issuer, subject, source, ref or digest; an expired certificate; no log entry" >"$work/summary"
 }
 
 case_roots() {
@@ -139,7 +141,7 @@ run_cases() {
   say '{"buildDefinition":{"buildType":"https://example.org/build"}}' >predicate.json
   cat >mesh.yaml <<EOF
 signers:
-  - {name: ci, issuer: "$issuer", subject: "$workflow@refs/tags/*", source: "$repository", trustedRootFrom: {file: trusted_root.jsonl}}
+  - {name: ci, issuer: "$issuer", subject: "$workflow@refs/tags/*", source: "$repository", sourceRef: "refs/tags/*", trustedRootFrom: {file: trusted_root.jsonl}}
 require:
   - {repositories: ["pos/**"], tags: [stable], signedBy: ci, attested: [{by: ci, type: "$provenance"}]}
 EOF

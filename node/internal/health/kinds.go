@@ -215,7 +215,7 @@ var Kinds = []Kind{
 	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
-	{Code: Signing, Severity: warning, Scope: wholeMesh, Summary: "required signatures are not enforced", More: web.More{Command: "flotilla verify"}},
+	{Code: Signing, Severity: warning, Scope: wholeMesh, Summary: "required signatures are not enforced as intended", More: web.More{Command: "flotilla verify"}},
 	{Code: Blocks, Severity: warning, Scope: wholeMesh, Summary: "a blocked image may be served", More: seeBlocks},
 	{Code: BlockedTags, Severity: info, Scope: wholeMesh, Summary: "tags that are pinned for sites are blocked", More: seeBlocks},
 	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus},

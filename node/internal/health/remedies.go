@@ -136,7 +136,7 @@ func (k Kind) Remedy() string {
 	case Webhooks:
 		return "repair the receiver or correct the webhook, as flotilla webhook status says, then check it with flotilla webhook test"
 	case Signing:
-		return "upgrade all members, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
+		return "upgrade all members, correct the signers that are named, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
 	case Blocks:
 		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
 	case BlockedTags:

@@ -99,6 +99,17 @@ func TestKeylessVerdicts(t *testing.T) {
 		{"no source", func(p *pipeline) { p.id.Source = "" }, "another identity"},
 		{"a caller of the workflow", func(p *pipeline) { p.signer.Source = "" }, `add source: "` + ciSource + `"`},
 		{"a caller with a shorter name", func(p *pipeline) { p.signer.Source, p.id.Source = "", "https://git.example/acme/flow" }, "add source"},
+		{"a source that reads as a pattern", func(p *pipeline) { p.signer.Source, p.id.Source = "", ciSource+"*" }, "no signer can name"},
+		{"a source without a host", func(p *pipeline) { p.signer.Source, p.id.Source = "", "till" }, "no signer can name"},
+		{"sources without a scheme", func(p *pipeline) { p.signer.Source, p.id.Source = "git.example/acme/*", "git.example/acme/till" }, ""},
+		{"a short ref", func(p *pipeline) { p.signer.SourceRef, p.id.SourceRef = "main", "main" }, ""},
+		{"a longer ref", func(p *pipeline) { p.signer.SourceRef, p.id.SourceRef = "refs/heads/main", "refs/heads/main2" }, "another ref"},
+		{"no ref", func(p *pipeline) { p.signer.SourceRef = "refs/*" }, "names no ref"},
+		{"no ref, and any is accepted", func(p *pipeline) { p.signer.SourceRef = anyRef }, ""},
+		{"a branch of the workflow's own repository", func(p *pipeline) {
+			p.signer.Source, p.id.Source = "", "https://git.example/acme/flows"
+			p.signer.SourceRef, p.id.SourceRef = "refs/tags/*", "refs/heads/main"
+		}, "another ref"},
 		{"digest", func(p *pipeline) { p.image = digest.FromString("other") }, " digest"},
 		{"type", func(p *pipeline) { p.predicateType = scanPassed + "-not" }, "another type"},
 		{"no log entry", func(p *pipeline) { p.LogKey = nil }, "has no log entry"},
@@ -232,6 +243,11 @@ func TestMistakesInAnIdentity(t *testing.T) {
 			{func(p *pipeline) { p.signer.Subject = ciWorkflow + ".*" }, "not a regular expression"},
 			{func(p *pipeline) { p.signer.Subject = "repo:acme/till:ref:refs/heads/main" }, "the workflow's URL"},
 			{func(p *pipeline) { p.signer.Source = "acme/till" }, "must be a URL"},
+			{func(p *pipeline) { p.signer.Source = "git.example/acme*" }, "owner open"},
+			{func(p *pipeline) { p.signer.SourceRef = "refs/tags/.*" }, "not a regular expression"},
+			{func(p *pipeline) {
+				p.signer = admin.Signer{Name: "ci", Keys: encodeKey(deriveKey("a")), SourceRef: "main"}
+			}, "either keys"},
 			{func(p *pipeline) { p.signer.Issuer = "issuer.example" }, "exact URL"},
 			{func(p *pipeline) { p.signer.Subject = "a b" }, "no spaces"},
 			{func(p *pipeline) { p.signer.TrustedRoot = "root.json" }, "trustedRootFrom"},
@@ -253,8 +269,9 @@ func TestMistakesInAnIdentity(t *testing.T) {
 
 func TestOlderCertificatesNameTheirSource(t *testing.T) {
 	t.Parallel()
-	id := readIdentity(&certificate.Summary{SubjectAlternativeName: ciWorkflow, Extensions: certificate.Extensions{GithubWorkflowRepository: "acme/till"}})
-	if id.source != ciSource {
+	extensions := certificate.Extensions{GithubWorkflowRepository: "acme/till", GithubWorkflowRef: "refs/heads/main"}
+	id := readIdentity(&certificate.Summary{SubjectAlternativeName: ciWorkflow, Extensions: extensions})
+	if id.source != ciSource || id.sourceRef != "refs/heads/main" {
 		t.Errorf("got %s", id)
 	}
 }
@@ -262,7 +279,7 @@ func TestOlderCertificatesNameTheirSource(t *testing.T) {
 // FuzzKeylessFile checks that no change of a file or its annotations yields a claim that the identity has not made.
 func FuzzKeylessFile(f *testing.F) {
 	p := newPipeline(digest.FromString("image"), scanPassed)
-	ci, _ := compileSigner(p.signer)
+	ci, _ := compileSigner(p.signer, rootCache{})
 	stranger := *p
 	stranger.id.Source += "2"
 	stranger.predicateType = signaturePredicate
@@ -282,11 +299,11 @@ func FuzzKeylessFile(f *testing.F) {
 func FuzzTrustedRoot(f *testing.F) {
 	f.Add(sigstoretest.New().TrustedRoot())
 	f.Fuzz(func(t *testing.T, text string) {
-		s, err := compileSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Subject: ciWorkflow, TrustedRoot: text})
+		s, err := compileSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Subject: ciWorkflow, TrustedRoot: text}, rootCache{})
 		if err != nil {
 			return
 		}
-		if stored, err := compileSigner(s.Signer); err != nil || stored.describe() != s.describe() {
+		if stored, err := compileSigner(s.Signer, rootCache{}); err != nil || stored.describe() != s.describe() {
 			t.Errorf("the stored form differs: %v", err)
 		}
 	})

@@ -36,12 +36,12 @@ type signer struct {
 	fingerprints []string // the first half of the SHA-256 of each key's DER, or of each root
 }
 
-func compileSigner(spec admin.Signer) (*signer, error) {
+func compileSigner(spec admin.Signer, cache rootCache) (*signer, error) {
 	if !signerName.MatchString(spec.Name) {
 		return nil, oci.ErrUnsupported.Because("a signer needs a name of up to 63 lower-case letters, digits, dots, underscores and hyphens, not %.80q", spec.Name)
 	}
 	if isIdentity(spec) {
-		return compileIdentity(spec)
+		return compileIdentity(spec, cache)
 	}
 	blocks, err := textfile.PublicKeys([]byte(spec.Keys))
 	if err != nil {

@@ -26,8 +26,8 @@ const (
 
 var predicateURI = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]{0,30}:[!-~]{1,255}$`)
 
-func signerTable(log *slog.Logger) settings.Table[admin.Signer] {
-	return settings.Table[admin.Signer]{Prefix: "signer/", Noun: "signers", Max: maxSigners, Log: log}
+func signerTable(log *slog.Logger) settings.Table[storedSigner] {
+	return settings.Table[storedSigner]{Prefix: "signer/", Noun: "signers", Max: maxSigners, Log: log}
 }
 
 func ruleTable(log *slog.Logger) settings.Table[admin.Requirement] {
@@ -120,6 +120,9 @@ func (s *signer) describe() string {
 	if s.Source != "" {
 		text += " source " + s.Source
 	}
+	if s.SourceRef != "" {
+		text += " sourceRef " + s.SourceRef
+	}
 	return text + " roots " + fingerprints
 }
 
@@ -130,9 +133,16 @@ type policy struct {
 	shown   *lru.Cache[claimKey, []claim] // spares each view of an image the verification of its SBOM
 }
 
+func loadSigners(from settings.Reader, log *slog.Logger) ([]*signer, error) {
+	cache := rootCache{}
+	return settings.Compile(signerTable(log), from, func(row settings.Row[storedSigner]) (*signer, error) {
+		return compileSigner(row.Value.decode(), cache)
+	})
+}
+
 func loadPolicy(from settings.Reader, log *slog.Logger) (p policy, err error) {
 	p.shown = lru.New[claimKey, []claim](maxCachedFiles)
-	p.signers, err = settings.Compile(signerTable(log), from, func(row settings.Row[admin.Signer]) (*signer, error) { return compileSigner(row.Value) })
+	p.signers, err = loadSigners(from, log)
 	if err != nil {
 		return p, err
 	}

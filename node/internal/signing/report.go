@@ -61,7 +61,8 @@ func (v *Verifier) VerifyAllTags(ctx context.Context) (admin.RequirementReport, 
 	}
 	progress.Begin(ctx, "verifying the tags")
 	report, err := v.surveyTags(ctx, p, func(done int) { progress.Set(ctx, int64(done), 0) })
-	report.Rules, report.Warnings = p.describe(), v.Warnings()
+	report.Rules = p.describe()
+	report.Warnings = v.describeUnenforcedRules(p) // each fails flotilla verify, which a misleading signer must not
 	return report, err
 }
 
@@ -111,10 +112,22 @@ func (v *Verifier) listCoveredRepositories(ctx context.Context, p policy) (repos
 	return repos, err
 }
 
-// Warnings says where rules are not enforced, as after a restore or an enrolment. The lines name no rule, because
-// every account may read the status.
-func (v *Verifier) Warnings() (lines []string) {
-	if p, _ := v.currentPolicy(); len(p.rules) == 0 { // a policy that cannot be read refuses every tag
+// Warnings returns the lines for the status.
+func (v *Verifier) Warnings() []string {
+	p, _ := v.currentPolicy() // a policy that cannot be read refuses every tag
+	lines := v.describeUnenforcedRules(p)
+	for _, s := range p.signers {
+		if warning := describeMisleadingSigner(s.Signer); warning != "" {
+			lines = append(lines, warning)
+		}
+	}
+	return lines
+}
+
+// describeUnenforcedRules says where rules are not enforced, as after a restore or an enrolment. The lines name no rule,
+// because every account may read the status.
+func (v *Verifier) describeUnenforcedRules(p policy) (lines []string) {
+	if len(p.rules) == 0 {
 		return nil
 	}
 	if v.cfg.FeatureLevel() < metadata.LevelLifecycle {

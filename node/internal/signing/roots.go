@@ -28,6 +28,21 @@ type trustedRoot struct {
 	verifier *verify.Verifier
 }
 
+// rootCache has parsed roots by their text. Most signers share their roots, and every change of a setting loads all signers.
+type rootCache map[string][]*trustedRoot
+
+func (c rootCache) parseRoots(text string) ([]*trustedRoot, error) {
+	if roots, isKnown := c[text]; isKnown {
+		return roots, nil
+	}
+	roots, err := parseTrustedRoots(text)
+	if err != nil {
+		return nil, err
+	}
+	c[text] = roots
+	return roots, nil
+}
+
 // parseTrustedRoots reads a sequence of JSON documents. Errors are worded to follow the name of the field.
 func parseTrustedRoots(text string) (roots []*trustedRoot, _ error) {
 	if len(text) > maxRootsSize {

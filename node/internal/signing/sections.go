@@ -22,7 +22,7 @@ const (
 
 // CheckSigner returns the mistakes in a signer.
 func CheckSigner(spec admin.Signer) error {
-	_, err := compileSigner(spec)
+	_, err := compileSigner(spec, rootCache{})
 	return err
 }
 
@@ -114,30 +114,34 @@ func (v *Verifier) reviewPlan(ctx context.Context, plan *settings.Plan) error {
 	return nil
 }
 
-func listValues[T any](table settings.Table[T], plan *settings.Plan, check func(T) error) ([]T, error) {
-	return settings.Compile(table, plan, func(row settings.Row[T]) (T, error) { return row.Value, check(row.Value) })
-}
-
 // signerKind validates and stages signers.
 type signerKind struct{ featureLevel func() uint32 }
 
 // List implements settings.Kind.
 func (signerKind) List(plan *settings.Plan) ([]admin.Signer, error) {
-	return listValues(signerTable(nil), plan, CheckSigner)
+	signers, err := loadSigners(plan, nil)
+	var specs []admin.Signer
+	for _, s := range signers {
+		specs = append(specs, s.Signer)
+	}
+	return specs, err
 }
 
 // Normalize implements settings.Kind.
-func (signerKind) Normalize(_ *settings.Plan, spec admin.Signer) (admin.Signer, error) {
-	s, err := compileSigner(spec)
+func (signerKind) Normalize(plan *settings.Plan, spec admin.Signer) (admin.Signer, error) {
+	s, err := compileSigner(spec, rootCache{})
 	if err != nil {
 		return spec, err
+	}
+	if warning := describeMisleadingSigner(spec); warning != "" {
+		plan.Warnf("%s", warning)
 	}
 	return s.Signer, nil
 }
 
 // Describe implements settings.Kind.
 func (signerKind) Describe(spec admin.Signer) (id, line string) {
-	s, _ := compileSigner(spec) // List or Normalize has validated it
+	s, _ := compileSigner(spec, rootCache{}) // List or Normalize has validated it
 	return s.Name, s.describe()
 }
 
@@ -146,7 +150,10 @@ func (k signerKind) Put(_ context.Context, plan *settings.Plan, spec admin.Signe
 	if isIdentity(spec) && k.featureLevel() < metadata.LevelKeyless { // an older member would ignore the signer, and refuse its tags
 		return oci.ErrUnsupported.Because("a signer can be an identity only once all members run %s", oci.DescribeLevel(metadata.LevelKeyless))
 	}
-	return signerTable(nil).Put(plan, spec.Name, spec)
+	if mayAcceptOwnBranches(spec) {
+		plan.Warnf("if the workflow of the signer %s is reusable, any branch can call it at the ref in the subject: %s", spec.Name, sourceRefAdvice)
+	}
+	return signerTable(nil).Put(plan, spec.Name, encodeSigner(spec))
 }
 
 // Delete implements settings.Kind.
@@ -159,7 +166,9 @@ type ruleKind struct{}
 
 // List implements settings.Kind.
 func (ruleKind) List(plan *settings.Plan) ([]admin.Requirement, error) {
-	return listValues(ruleTable(nil), plan, CheckRequirement)
+	return settings.Compile(ruleTable(nil), plan, func(row settings.Row[admin.Requirement]) (admin.Requirement, error) {
+		return row.Value, CheckRequirement(row.Value)
+	})
 }
 
 // Normalize implements settings.Kind.

@@ -201,7 +201,7 @@ func TestSignatureSchemes(t *testing.T) {
 // FuzzSignedFile checks that no change of a file yields a claim that the signer has not made.
 func FuzzSignedFile(f *testing.F) {
 	signed, scanned := digest.FromString("signed"), digest.FromString("scanned")
-	release, _ := compileSigner(admin.Signer{Name: "release", Keys: encodeKey(deriveKey("release"))})
+	release, _ := compileSigner(admin.Signer{Name: "release", Keys: encodeKey(deriveKey("release"))}, rootCache{})
 	for _, form := range []format{{true}, {false}} {
 		for _, l := range []layer{form.sign("release", signed), form.sign("stranger", scanned), form.attest("release", scanned, scanPassed, time.Time{})} {
 			f.Add(l.mediaType, []byte(l.content), l.signature)
@@ -242,11 +242,11 @@ func FuzzSignedPayload(f *testing.F) {
 func FuzzSignerKeys(f *testing.F) {
 	f.Add(encodeKey(deriveKey("a")) + encodeKey(deriveKey("b")))
 	f.Fuzz(func(t *testing.T, keys string) {
-		s, err := compileSigner(admin.Signer{Name: "a", Keys: keys})
+		s, err := compileSigner(admin.Signer{Name: "a", Keys: keys}, rootCache{})
 		if err != nil {
 			return
 		}
-		if stored, err := compileSigner(s.Signer); err != nil || stored.describe() != s.describe() {
+		if stored, err := compileSigner(s.Signer, rootCache{}); err != nil || stored.describe() != s.describe() {
 			t.Errorf("the stored form differs: %v", err)
 		}
 	})

@@ -1,0 +1,48 @@
+package signing
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// anyRef is the sourceRef of a signer that is meant to accept every ref.
+const anyRef = "*"
+
+const sourceRefAdvice = `add sourceRef: "refs/tags/*" or another ref once all members run version 0.8.0, or sourceRef: "*" to accept all`
+
+var (
+	subjectWithRef = regexp.MustCompile(`@refs/[^*]`)
+	// sourceWithRef finds an @ in the path. One before the host follows a user name.
+	sourceWithRef = regexp.MustCompile(`[^/]/[^/].*@`)
+)
+
+func limitsRef(spec admin.Signer) bool { return spec.SourceRef != "" && spec.SourceRef != anyRef }
+
+// hasRefOnlyInSubject reports whether a signer names the ref of its workflow's file, but not that of the code.
+func hasRefOnlyInSubject(spec admin.Signer) bool {
+	return spec.SourceRef == "" && subjectWithRef.MatchString(spec.Subject)
+}
+
+// describeMisleadingSigner returns a warning if a signer does not mean what it seems to, or else "". The warning names no
+// repository, because every account may read the status.
+func describeMisleadingSigner(spec admin.Signer) string {
+	name := "the signer " + spec.Name
+	switch {
+	case spec.Source == placeholderSource:
+		return name + " was exported by version 0.7.0, and accepts nothing: write its source and sourceRef again"
+	case sourceWithRef.MatchString(spec.Source):
+		return name + " has a ref in its source, so it accepts nothing: move what follows the @ into sourceRef"
+	case hasRefOnlyInSubject(spec) && isOtherRepository(spec.Source, spec.Subject):
+		return name + " accepts builds of every branch and pull request, because the ref in its subject is that of the called workflow: " + sourceRefAdvice
+	}
+	return ""
+}
+
+// mayAcceptOwnBranches reports whether a signer's limit on the ref holds only if its workflow is not reusable. On GitHub, a
+// branch can call a workflow of its own repository at a tag. Most such signers are right, so the status does not warn of them.
+func mayAcceptOwnBranches(spec admin.Signer) bool {
+	isOnGitHub := strings.Contains(spec.Subject, "/.github/workflows/")
+	return isOnGitHub && hasRefOnlyInSubject(spec) && !isOtherRepository(spec.Source, spec.Subject)
+}
