@@ -16,7 +16,9 @@ const rollbackAll = "rollback pos/**:stable"
 func (c *releaseCentre) awaitOutput(line, pattern string) {
 	c.Helper()
 	await(c.T, pattern, func() error {
-		if out := c.ok(line); !regexp.MustCompile(pattern).MatchString(out) {
+		got := c.run(line, nil)
+		out := squeezeOutput(got)
+		if got.code != 0 || !regexp.MustCompile(pattern).MatchString(out) {
 			return errors.New(out)
 		}
 		return nil

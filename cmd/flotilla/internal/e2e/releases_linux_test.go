@@ -83,11 +83,15 @@ func (c *releaseCentre) run(line string, stdin io.Reader) outcome {
 	return got
 }
 
+func squeezeOutput(got outcome) string {
+	return regexp.MustCompile(` +`).ReplaceAllString(got.stdout+got.stderr, " ")
+}
+
 // expect returns the output of a command, in which each of patterns must match once runs of spaces are single ones.
 func (c *releaseCentre) expect(code int, line string, patterns ...string) string {
 	c.Helper()
 	got := c.run(line, nil)
-	out := regexp.MustCompile(` +`).ReplaceAllString(got.stdout+got.stderr, " ")
+	out := squeezeOutput(got)
 	if got.code != code {
 		c.Fatalf("%s: exit code %d", line, got.code)
 	}
