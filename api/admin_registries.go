@@ -8,6 +8,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -52,7 +53,7 @@ func (s *server) folderOfUpstream(host string) string {
 		folder, _, _ := strings.Cut(prefix, "/")
 		return folder
 	}
-	return strings.ReplaceAll(host, ":", "_")
+	return oci.EscapeHost(host)
 }
 
 // answerProbe handles a probe; see admin.ProbeRepository. It keeps no state, so any node can answer.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -94,7 +95,17 @@ func (s *server) readReleases(w http.ResponseWriter, r *http.Request) (admin.Rel
 	if err != nil {
 		return admin.ReleaseList{}, err
 	}
-	return s.Admin.Releases.ListReleases(r.Context(), viewer, query)
+	list, err := s.Admin.Releases.ListReleases(r.Context(), viewer, query)
+	isMirrored := func(image admin.ReleaseImage) bool { return s.isSetByUpstream(image.Repository) }
+	for i, g := range list.Groups {
+		list.Groups[i].Mirrored = len(g.Releases) > 0 && slices.ContainsFunc(g.Releases[0].Images, isMirrored)
+	}
+	return list, err
+}
+
+// isSetByUpstream reports whether only an upstream moves the tags of repo.
+func (s *server) isSetByUpstream(repo string) bool {
+	return s.checkMirrorAllowsPush(repo, auth.Push) != nil
 }
 
 // parseRollbackQuery reads the parameters repo, tag, to, change and plan.
@@ -131,7 +142,17 @@ func (s *server) planRollback(w http.ResponseWriter, r *http.Request, request ad
 	}
 	viewer.CountsSites = viewer.CountsSites && countsSites
 	request.Repository = s.resolveReleasePattern(request.Repository)
-	return s.Admin.Releases.PlanRollback(r.Context(), viewer, request)
+	plan, err := s.Admin.Releases.PlanRollback(r.Context(), viewer, request)
+	if err != nil {
+		return plan, err
+	}
+	for _, c := range plan.Changes {
+		if s.isSetByUpstream(c.Repository) {
+			wayBack := admin.ReleaseGroup{Mirrored: true}.DescribeWayBack()
+			return plan, oci.ErrDenied.Because("%s is mirrored, so a rollback cannot move its tags; %s", c.Repository, wayBack)
+		}
+	}
+	return plan, nil
 }
 
 // planAndCheckRollback returns the preview of a rollback. Its refusals only save a step: publish makes all checks.
@@ -143,7 +164,7 @@ func (s *server) planAndCheckRollback(w http.ResponseWriter, r *http.Request, re
 	state := requestStateFrom(r)
 	var p publication
 	for _, c := range plan.Changes {
-		if err := cmp.Or(s.checkMirrorAllowsPush(c.Repository, auth.Push), s.checkTagsMutable(c.Repository, c.Tag)); err != nil {
+		if err := s.checkTagsMutable(c.Repository, c.Tag); err != nil {
 			return plan, err
 		}
 		if !state.isOperator && s.Auth.Allow(state.principal, c.Repository, auth.Push) != nil {

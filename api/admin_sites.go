@@ -155,6 +155,7 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if !s.maySeeSiteNames(r) {
 		found.Lacking = nil
 		found.LingeringAt = nil
+		found.Indirect.Below.Names = nil
 		found.InUseAt = nil
 		found.UseUnknownAt = nil
 		found.Rollout = admin.Rollout{All: found.Rollout.All, Cost: found.Rollout.Cost}

@@ -16,9 +16,9 @@ const (
 	largeFleetRefreshSeconds = 300
 )
 
-// overviewReader returns web.Home.Releases and web.Home.Sites.
+// overviewReader returns what web.Home shows of a centre.
 type overviewReader interface {
-	ReadOverview(ctx context.Context, viewer ReleaseViewer) ([]admin.ReleaseGroup, *admin.SiteList)
+	ReadOverview(ctx context.Context, viewer ReleaseViewer) admin.FleetOverview
 }
 
 // addFleet adds the current releases and the sites that need attention, as far as the client may see them. The page is of
@@ -36,5 +36,9 @@ func (s *server) addFleet(w http.ResponseWriter, r *http.Request, view *web.Home
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), homeSurveyTimeout)
 	defer cancel()
-	view.Releases, view.Sites = s.overview.ReadOverview(ctx, viewer)
+	overview := s.overview.ReadOverview(ctx, viewer)
+	view.Releases = overview.Releases
+	view.Sites = overview.Sites
+	view.Indirect = overview.Indirect
+	view.Withdrawn = overview.Withdrawn
 }

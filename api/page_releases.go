@@ -29,7 +29,7 @@ func (s *server) serveReleasesPage(w http.ResponseWriter, r *http.Request) error
 	view.Every = siteRefreshSeconds
 	principal := requestStateFrom(r).principal
 	isFixed := func(image admin.ReleaseImage) bool {
-		return s.Auth.Allow(principal, image.Repository, auth.Push) != nil || s.checkMirrorAllowsPush(image.Repository, auth.Push) != nil
+		return s.Auth.Allow(principal, image.Repository, auth.Push) != nil || s.isSetByUpstream(image.Repository)
 	}
 	for _, g := range list.Groups {
 		mayRollBack := g.Kind == admin.ReleasesOfTags && len(g.Releases) > 0 && !slices.ContainsFunc(g.Releases[0].Images, isFixed)

@@ -122,7 +122,7 @@ func (s *server) trimRegistryHost(r *http.Request, name string) string {
 	if !found || (host != "localhost" && !strings.ContainsAny(host, ".:")) {
 		return name
 	}
-	if mirrored := strings.ReplaceAll(host, ":", "_") + "/" + rest; s.isKnownRepository(r, mirrored) { // repository names write a port as _PORT
+	if mirrored := oci.EscapeHost(host) + "/" + rest; s.isKnownRepository(r, mirrored) {
 		return mirrored
 	}
 	_, own := s.clientSchemeAndHost(r)

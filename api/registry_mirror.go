@@ -222,7 +222,7 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (_ *url.URL, host string) {
 		return nil, ""
 	}
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
-	host = strings.ReplaceAll(host, ":", "_") // repository names write a port as _PORT
+	host = oci.EscapeHost(host)
 	if !found || (rest != "" && rest[0] != '/') || !s.isHostPrefix(host) {
 		return nil, ""
 	}

@@ -112,6 +112,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Meter:          &n.downloads,
 		ReadBundleSite: n.bundles.ReadSiteName,
 		AddRunning:     n.addRunningToReport,
+		CountOwnSites:  n.fleet.CountOwnSites,
 		Second:         n.cfg.timing().siteSecond,
 
 		ListMachineImages: n.machines.ListImages,

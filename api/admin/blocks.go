@@ -42,6 +42,8 @@ type BlockList struct {
 	UnconfirmedMembers []string `json:"unconfirmedMembers,omitempty"`
 	// AwaitingReplacement names each site that has blocked an image, and is not known to serve its replacement yet.
 	AwaitingReplacement []LackingSite `json:"awaitingReplacement,omitempty"`
+	// Indirect is about the sites that follow other sites.
+	Indirect IndirectSites `json:"indirect,omitzero"`
 	// PinnedTags are pinned for sites and name a blocked image, so that the sites do without them.
 	PinnedTags []sitelist.Name `json:"pinnedTags,omitempty"`
 	// Lost has the blocks that sites keep and this mesh lacks, as after a restore. Add or remove each.

@@ -43,6 +43,7 @@
 //	cost.go       what updates take on the links of sites, and why layers cross whole
 //	forecast.go   what new images will take there
 //	site_versions.go what a site serves, and when it follows a change
+//	site_overview.go the sites of sites, and those that serve a withdrawn image
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

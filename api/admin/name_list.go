@@ -110,7 +110,7 @@ func parseImageName(text string) (n ImageName, err error) {
 		if host == "docker.io" && !strings.Contains(rest, "/") {
 			rest = "library/" + rest
 		}
-		named = strings.ReplaceAll(host, ":", "_") + "/" + rest
+		named = oci.EscapeHost(host) + "/" + rest
 	}
 	n.Repo = named
 	return n, cmp.Or(oci.CheckName(n.Repo), err)

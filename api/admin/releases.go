@@ -42,6 +42,8 @@ type ReleaseGroup struct {
 	Sites      []string  `json:"sites,omitempty"` // the selectors of its pins; only for administrators and auditors
 	Releases   []Release `json:"releases"`        // newest first
 	Next       string    `json:"next,omitempty"`  // empty on the last page
+	// Mirrored says that an upstream sets some of the tags, so that no rollback can move them.
+	Mirrored bool `json:"mirrored,omitempty"`
 
 	// These sites follow the group, but count for no release of this page or a newer one.
 	Older     SiteCount `json:"older,omitzero"`     // they serve a release of a further page
@@ -59,7 +61,7 @@ func (g ReleaseGroup) Name() string {
 	return g.Repository + ":" + cmp.Or(g.Tag, "*")
 }
 
-// DescribeWayBack says how to return to an earlier release of a group whose tags do not move.
+// DescribeWayBack says how to return to an earlier release of a group whose tags a rollback cannot move.
 func (g ReleaseGroup) DescribeWayBack() string {
 	const recall = "block the bad image with flotilla block add NAME@DIGEST --reason TEXT --rollback"
 	switch g.Kind {
@@ -67,6 +69,9 @@ func (g ReleaseGroup) DescribeWayBack() string {
 		return "add the pin again with the earlier list, or " + recall
 	case ReleasesOfNewest:
 		return "give the earlier images a new, higher version tag, or " + recall
+	}
+	if g.Mirrored {
+		return "move the mirrored tags back in their upstream, or " + recall
 	}
 	return ""
 }

@@ -212,6 +212,8 @@ type SiteList struct {
 	Next  string `json:"next,omitempty"` // empty on the last page
 	// Counts has the number of selected sites in each state, over all pages and regardless of States.
 	Counts map[string]int `json:"counts"`
+	// Indirect is about the sites that follow the selected ones.
+	Indirect IndirectSites `json:"indirect,omitzero"`
 	// LastUpdates adds up the last update of each selected site, like Counts.
 	LastUpdates LinkCost `json:"lastUpdates,omitzero"`
 	// Silent names the members that did not answer. Sites that only they hear may seem offline or behind.
@@ -255,9 +257,13 @@ type ImageAtSites struct {
 	Unlisted   int           `json:"unlisted"`         // whose list lacks the image, so that waiting does not help
 	// Blocked is true if sites count as Unlisted because the image is blocked.
 	Blocked bool `json:"blocked,omitempty"`
+	// TakenBack is true if a tag or a pin has returned from the image to an earlier one.
+	TakenBack bool `json:"takenBack,omitempty"`
+	// Indirect is about the sites that follow the selected ones.
+	Indirect IndirectSites `json:"indirect,omitzero"`
 	// Sparse is true if the centre lacks images of the index, so that a complete site lacks them too.
 	Sparse bool `json:"sparse,omitempty"`
-	// Lingering counts the sites whose list lacks the image, but where a tag may still name it. LingeringAt
+	// Lingering counts the sites where a tag may still name the image, against their list. LingeringAt
 	// has the first 100, sorted by name.
 	Lingering   int             `json:"lingering,omitempty"`
 	LingeringAt []LingeringSite `json:"lingeringAt,omitempty"`
@@ -304,6 +310,10 @@ type UnknownSite struct {
 type LingeringSite struct {
 	Name  string `json:"name"`
 	State string `json:"state"`
+	// Tag is the tag that should no longer name the image. It is set only if the list has the image under another.
+	Tag string `json:"tag,omitempty"`
+	// WaitsFor says what must happen before the site follows its list, for people.
+	WaitsFor string `json:"waitsFor,omitempty"`
 	// Served is true if the last report shows the image, and false if it only cannot be ruled out.
 	Served   bool      `json:"served"`
 	Reported time.Time `json:"reported,omitzero"`

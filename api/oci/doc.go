@@ -2,6 +2,7 @@
 // manifests and errors. It does no I/O, and nearly every other package imports it.
 //
 //	name.go        repository names, tags and references
+//	host.go        the host of a registry as a part of a repository name
 //	attachment.go  tags that attach signatures to an image
 //	tag_order.go   the order of tags that contain numbers
 //	byte_range.go  ranges of a blob, and which of them a request will read

@@ -31,10 +31,23 @@ func ParsePattern(text string) (Pattern, error) {
 		case part != "**" && strings.Contains(part, "**"):
 			return Pattern{}, errors.New("** must be a whole path component")
 		case strings.ContainsFunc(part, func(r rune) bool { return r != '*' && !isNameRune(r) }):
-			return Pattern{}, errors.New("repository names have only lower-case letters, digits, . _ and -")
+			return Pattern{}, explainInvalidCharacter(text)
 		}
 	}
 	return Pattern{parts}, nil
+}
+
+// explainInvalidCharacter gives the right spelling if only the port of a host makes the pattern invalid.
+func explainInvalidCharacter(pattern string) error {
+	const rule = "repository names have only lower-case letters, digits, . _ and -"
+	escaped := EscapeHostIn(pattern)
+	if !strings.Contains(pattern, ":") || escaped == pattern {
+		return errors.New(rule)
+	}
+	if _, err := ParsePattern(escaped); err != nil {
+		return errors.New(rule)
+	}
+	return fmt.Errorf("%s; for the images of an upstream, write %s", rule, escaped)
 }
 
 func isNameRune(r rune) bool {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -91,10 +92,44 @@ type Report struct {
 	Running         RunningSummary `json:"running,omitzero"`
 	RunningProblems []string       `json:"runningProblems,omitempty"`
 	Use             Use            `json:"use,omitzero"`
+	// OwnSites is zero unless other sites follow this one, and from sites before version 0.8.0.
+	OwnSites OwnSites `json:"ownSites,omitzero"`
 	// CostID changes with the site's Cost, and is empty from older sites. A report has the Cost itself only after a change,
 	// and when the centre has asked for it with a ReportResponse.
 	CostID string `json:"costID,omitempty"`
 	Cost   *Cost  `json:"cost,omitempty"`
+}
+
+// OwnSites counts the sites that follow a site directly. It adds nothing up from further below, because meshes may follow
+// each other in a ring.
+type OwnSites struct {
+	Count   int `json:"count"`
+	Behind  int `json:"behind,omitempty"`  // not known to serve their current lists
+	Centres int `json:"centres,omitempty"` // that have sites of their own
+}
+
+// DescribeProgress returns the clause that follows the number of the sites.
+func (s OwnSites) DescribeProgress() string {
+	text := "of which none is behind"
+	if s.Behind > 0 {
+		text = fmt.Sprintf("of which %d may be behind", s.Behind)
+	}
+	if s.Centres > 0 {
+		text += fmt.Sprintf(", and further sites below %d", s.Centres)
+	}
+	return text
+}
+
+// HasSameState reports whether two counts differ at most in how many sites they concern.
+func (s OwnSites) HasSameState(other OwnSites) bool { return s.capAtOne() == other.capAtOne() }
+
+func (s OwnSites) capAtOne() OwnSites {
+	return OwnSites{Count: min(s.Count, 1), Behind: min(s.Behind, 1), Centres: min(s.Centres, 1)}
+}
+
+func (s OwnSites) isMalformed() bool {
+	const maxCount = 1 << 20 // far more than a centre takes; it keeps sums from overflowing
+	return min(s.Behind, s.Centres) < 0 || max(s.Behind, s.Centres) > s.Count || s.Count > maxCount
 }
 
 // IncompleteImage is a tag that a site does not serve yet as listed.
@@ -168,6 +203,8 @@ func (r Report) Check() error {
 		return errors.New("the report has a leaving tag with an invalid name or digest")
 	case r.Delta.isMalformed(), slices.ContainsFunc(r.Incomplete, func(i IncompleteImage) bool { return i.Delta.isMalformed() }):
 		return errors.New("the report has a delta with an invalid stage or percentage")
+	case r.OwnSites.isMalformed():
+		return errors.New("the report has invalid counts of the site's own sites")
 	case r.Use.isMalformed():
 		return errors.New("the report's images in use are invalid, too many, or do not match their hash")
 	case r.Directives != "" && !IsDirectivesHash(r.Directives), len(r.Blocks) > maxBlockMarks,

@@ -46,8 +46,10 @@ type Home struct {
 	Mesh    *Mesh  // nil if the client may not see the mesh's status
 	Latest  []Latest
 
-	Releases []admin.ReleaseGroup // each with only its current release
-	Sites    *admin.SiteList      // with those that need attention; nil without Frame.HasSites, or if the survey has failed
+	Releases  []admin.ReleaseGroup // each with only its current release
+	Sites     *admin.SiteList      // with those that need attention; nil without Frame.HasSites, or if the survey has failed
+	Indirect  admin.IndirectSites
+	Withdrawn admin.WithdrawnAtSites
 
 	IsSite bool              // the mesh follows a centre, or its bundles
 	Site   *admin.EdgeStatus // nil unless IsSite, and the client may see it

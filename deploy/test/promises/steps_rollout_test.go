@@ -103,9 +103,12 @@ func (w *world) recallRelease(ctx context.Context, s step) error {
 	if err := cmp.Or(tagErr, badErr); err != nil {
 		return err
 	}
-	isNamed := ofBad.Unlisted == 0 || slices.ContainsFunc(ofBad.LingeringAt, func(site admin.LingeringSite) bool { return site.Name == "shop" })
+	isNamed := ofBad.Unlisted == 0 || isLingeringAtShop(ofBad)
 	if ofTag.Complete > 0 || !isNamed {
 		return &violation{claimRecall, fmt.Errorf("the shop serves the bad image, but the centre says %+v and %+v", ofTag, ofBad)}
+	}
+	if err := w.expectNamedByAnyTag(ctx, s, bad); err != nil {
+		return err
 	}
 	w.tally.addDenial(claimRecall)
 	w.setCut("shop", false)
@@ -113,4 +116,27 @@ func (w *world) recallRelease(ctx context.Context, s step) error {
 		return err
 	}
 	return w.expectAtShop(ctx, claimRecall, s, good)
+}
+
+func isLingeringAtShop(found admin.ImageAtSites) bool {
+	return slices.ContainsFunc(found.LingeringAt, func(site admin.LingeringSite) bool { return site.Name == "shop" })
+}
+
+// expectNamedByAnyTag gives a taken-back image, which the cut-off shop serves, a tag that the shop has never had. The
+// centre must name the shop by that tag too, unless the shop's list has the image.
+func (w *world) expectNamedByAnyTag(ctx context.Context, s step, bad image) error {
+	s.tag = "build-" + bad.Digest.Encoded()[:8]
+	if err := w.pushRelease(ctx, s, bad); err != nil {
+		return err
+	}
+	sites := admin.SiteSelector{Site: "shop"}
+	byTag, tagErr := w.operator().WhereAtSites(ctx, s.repo, s.tag, sites)
+	byDigest, digestErr := w.operator().WhereAtSites(ctx, s.repo, bad.Digest.String(), sites)
+	if err := cmp.Or(tagErr, digestErr); err != nil {
+		return err
+	}
+	if byDigest.Unlisted > 0 && !isLingeringAtShop(byTag) {
+		return &violation{claimRecall, fmt.Errorf("the shop serves the bad image, but by its tag %s, the centre says %+v", s.tag, byTag)}
+	}
+	return nil
 }

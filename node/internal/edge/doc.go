@@ -40,6 +40,7 @@
 //	report.go              what the site tells its centre, and when
 //	report_deltas.go       which delta a report shows
 //	report_blocks.go       confirms a block once all members and sites have it
+//	report_sites.go  what a report says of the sites that follow this one
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
 //	report_cost.go         records what each update takes on the link, for the reports

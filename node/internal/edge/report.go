@@ -155,6 +155,7 @@ func (f *follower) runReports(ctx context.Context) {
 	var isCostWanted bool
 	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
 	blocks := blockConfirmer{site: f.Site}
+	ownSites := ownSitesReporter{site: f.Site}
 	stages := reportedStages{}
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
 		f.mu.Lock()
@@ -195,7 +196,7 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.refresh(ctx, report)
-		interval := f.reportInterval(key, sent)
+		interval := ownSites.shortenInterval(ctx, f.reportInterval(key, sent))
 		if stages.isNews(report) {
 			interval = min(interval, sitelist.MinReportInterval)
 		}
@@ -203,6 +204,7 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		report.Use = use.takeNext()
+		report.OwnSites = ownSites.count(ctx) // an earlier count may precede the tags that this report confirms
 		report.CostID = costID
 		if costID != costAtCentre || isCostWanted {
 			report.Cost = &cost
@@ -215,6 +217,7 @@ func (f *follower) runReports(ctx context.Context) {
 		}
 		use.recordResponse(report.Use, response)
 		stages.record(report)
+		ownSites.sent = report.OwnSites
 		costAtCentre = costID
 		isCostWanted = response.WantsCost && report.Cost == nil
 		sent = key

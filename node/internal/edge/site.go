@@ -85,6 +85,8 @@ type SiteConfig struct {
 	DeltaFormats []string
 	// AddRunning, if set, adds to a report what the site's machines run. It must not block.
 	AddRunning func(*sitelist.Report)
+	// CountOwnSites, if set, counts the sites that follow this mesh. It may take a few seconds.
+	CountOwnSites func(context.Context) sitelist.OwnSites
 	// ListMachineImages returns the images that the site's machines run or have lately run. Without it, reports have no Use.
 	ListMachineImages func(context.Context) ([]sitelist.UsedImage, error)
 	Log               *slog.Logger

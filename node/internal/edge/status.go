@@ -95,6 +95,7 @@ func (s *Site) findFullStatus(ctx context.Context, isThorough bool) (admin.EdgeS
 	status, err := s.findStatus(ctx, isThorough)
 	if err == nil && !s.hasLeftCentre(status) {
 		status.WithoutImage = s.listTagsWithoutImage(ctx, status)
+		status.Report.OwnSites = s.countOwnSites(ctx)
 	}
 	return status, err
 }

@@ -111,6 +111,7 @@ func (s *Site) BuildReceipt(ctx context.Context) (receipt admin.Receipt, err err
 		receipt.Report.Identity = s.confirmIdentity(list.Directed().Identity)
 	}
 	receipt.Report.Use = s.findUseForInventory(ctx)
+	receipt.Report.OwnSites = s.countOwnSites(ctx)
 	receipt.Report = s.completeReport(receipt.Report)
 	return receipt, err
 }

@@ -57,6 +57,7 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 			list.AwaitingReplacement = append(list.AwaitingReplacement, v.describeAwaitedReplacements())
 		}
 	}
+	list.Indirect = found.sumIndirectSites()
 	list.Lost = countLostBlocks(found.sites)
 	confirmed := len(found.sites)
 	for i := range list.Blocks {

@@ -38,6 +38,9 @@ type SiteClasses struct {
 	Selected int          // sites, including those that have never had a list
 	Classes  []*SiteClass // of the others, in the order of their first names
 	Silent   []string     // the members that did not answer
+	Indirect admin.IndirectSites
+	// FindWithdrawn needs no other survey. It is nil if the mesh has no sites.
+	FindWithdrawn func() (admin.WithdrawnAtSites, error)
 	// ListSites returns the first sites in some states, without another survey. It is nil if the mesh has no sites.
 	ListSites func(states []string, limit int) (admin.SiteList, error)
 }
@@ -49,7 +52,8 @@ func (c *Centre) ClassifySites(ctx context.Context, sites admin.SiteSelector) (S
 		return SiteClasses{}, err
 	}
 	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, WantsUse: true}) // only then do answers name all incomplete tags
-	result := SiteClasses{Selected: len(found.sites), Silent: found.silent}
+	result := SiteClasses{Selected: len(found.sites), Silent: found.silent, Indirect: found.sumIndirectSites()}
+	result.FindWithdrawn = func() (admin.WithdrawnAtSites, error) { return c.findWithdrawnAtSites(found) }
 	result.ListSites = func(states []string, limit int) (admin.SiteList, error) {
 		return c.buildSiteList(found, admin.SiteQuery{States: states}, limit)
 	}

@@ -35,6 +35,8 @@
 //	following.go  when each site will follow a planned change
 //	without_image.go  pinned tags for which a site gets no image
 //	where.go      which sites serve an image
+//	withdrawn.go  which sites still serve an image that was taken back or blocked
+//	indirect.go   the sites of sites
 //	rollout.go    how far an image has come at the sites, by label
 //	cost.go       what updates have taken on the links of sites
 //	forecast.go   what sites have, and what they would download for new images

@@ -94,9 +94,7 @@ func (c *Centre) Section() settings.Section { return settings.ListSection("siteP
 
 // CheckPin returns the mistakes in a pin that show without the mesh's upstreams.
 func CheckPin(p admin.SitePin) error {
-	if host, rest, hasFolder := strings.Cut(p.Repo, "/"); hasFolder { // an upstream's host may have a port
-		p.Repo = strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
-	}
+	p.Repo = oci.EscapeHostIn(p.Repo) // an upstream's host may have a port
 	return p.Check()
 }
 

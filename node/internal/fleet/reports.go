@@ -115,7 +115,7 @@ func (o observation) hasSameState(other observation) bool {
 		a.Directives == b.Directives && (a.IncompleteCount == 0) == (b.IncompleteCount == 0) && o.Cloned.Equal(other.Cloned) && o.SentCount == other.SentCount &&
 		o.Centre == other.Centre && a.Identity == b.Identity && (a.IdentityProblem == "") == (b.IdentityProblem == "") &&
 		a.Running.HasSameProblems(b.Running) && a.Use.Hash == b.Use.Hash && (a.Use.Omitted == 0) == (b.Use.Omitted == 0) &&
-		getFinishedCostID(a) == getFinishedCostID(b) && (a.RecallCount == 0) == (b.RecallCount == 0)
+		getFinishedCostID(a) == getFinishedCostID(b) && (a.RecallCount == 0) == (b.RecallCount == 0) && a.OwnSites.HasSameState(b.OwnSites)
 }
 
 // silenceLimit returns how long the site may be silent before it is offline.

@@ -66,7 +66,12 @@ func (v siteView) findLastServed(name sitelist.Name) digest.Digest {
 type imageSearch struct {
 	repo, tag string // an empty tag stands for any
 	digest    digest.Digest
+	isBlocked bool
 	found     map[*content][]sitelist.Image
+}
+
+func (e *evaluation) newImageSearch(repo, tag string, d digest.Digest) imageSearch {
+	return imageSearch{repo: repo, tag: tag, digest: d, isBlocked: e.findBlock(d) >= 0, found: map[*content][]sitelist.Image{}}
 }
 
 // findEntries returns the entries for the image in list, which may be nil. Blocked entries bring no image, and do not count.

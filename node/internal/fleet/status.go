@@ -234,6 +234,9 @@ func (v siteView) describe() admin.Site {
 	if n := v.withdrawals.countUnconfirmed(&s.Report, v.list.content); n > 0 && v.sent.Count > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; deleted images that it may still keep: %d", s.Why, n), "; ")
 	}
+	if own := v.judgeOwnSites(); own.Count > 0 {
+		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; sites of its own: %d, %s", s.Why, own.Count, own.DescribeProgress()), "; ")
+	}
 	s.Pause = v.pause()
 	if s.Pause != "" {
 		s.Why = strings.TrimSuffix(describePause(s.Pause)+"; "+s.Why, "; ")
@@ -286,6 +289,7 @@ func (c *Centre) buildSiteList(found survey, query admin.SiteQuery, limit int) (
 			list.Next = list.Sites[limit-1].Name
 		}
 	}
+	list.Indirect = found.sumIndirectSites()
 	list.LastUpdates = costs.summarize()
 	served, err := c.readServedVersions(page)
 	for i, v := range page {

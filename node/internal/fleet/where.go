@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
@@ -22,11 +23,11 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 	if lookupErr != nil && (ref.Tag != "" || !oci.IsManifestUnknown(lookupErr)) {
 		return admin.ImageAtSites{}, lookupErr
 	}
-	image := imageSearch{repo: repo, tag: ref.Tag, digest: cmp.Or(manifest.Digest, ref.Digest), found: map[*content][]sitelist.Image{}}
 	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, Repo: repo, WantsUse: true})
 	if err != nil {
 		return admin.ImageAtSites{}, err
 	}
+	image := found.evaluation.newImageSearch(repo, ref.Tag, cmp.Or(manifest.Digest, ref.Digest))
 	related, err := listRelatedManifests(c.cfg.Catalog, repo, image.digest)
 	if err != nil {
 		return admin.ImageAtSites{}, err
@@ -34,7 +35,22 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 	if len(found.sites) == 0 {
 		return admin.ImageAtSites{}, oci.ErrNotFound.Because("no site matches %s", sites)
 	}
+	var history repositoryHistory
+	err = c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		history, err = readRepositoryHistory(view, found.evaluation, repo)
+		return err
+	})
+	if err != nil {
+		return admin.ImageAtSites{}, err
+	}
+	byDigest := found.evaluation.newImageSearch(repo, "", image.digest)
+	byTag := []imageSearch{image}
+	for _, tag := range history.takenBack[image.digest] {
+		byTag = append(byTag, found.evaluation.newImageSearch(repo, tag, image.digest))
+	}
 	result := admin.ImageAtSites{Repository: repo, Reference: ref.String(), Digest: image.digest, Sites: len(found.sites), Silent: found.silent}
+	result.TakenBack = len(history.takenBack[image.digest]) > 0
+	result.Indirect = found.sumIndirectSites()
 	tally := newRolloutTally()
 	costs := newCostTally()
 	for _, v := range found.sites {
@@ -42,6 +58,12 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		isServed := slices.ContainsFunc(entries, v.serves)
 		if len(entries) > 0 {
 			costs.addImage(v, image, isServed || v.isStaged())
+		}
+		underAnyTag := byDigest.findEntries(v.list.content)
+		if len(underAnyTag) == 0 {
+			v.addIfLingering(&result, byDigest)
+		} else {
+			v.addIfLingering(&result, byTag...)
 		}
 		if isServed {
 			result.Complete++
@@ -51,9 +73,6 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			})
 			continue
 		}
-		if len(entries) == 0 {
-			v.addIfLingering(&result, image)
-		}
 		lack := v.describeLack(entries)
 		switch {
 		case len(entries) > 0 && v.isStaged():
@@ -61,10 +80,16 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			tally.countSite(v.site.Labels, admin.PhaseStaged)
 		case len(entries) > 0 || v.list.content.err != nil:
 			tally.addStraggler(v.site.Labels, v.describeStraggler(entries))
-		case image.isBlockedIn(v.list.content):
+		case image.isBlocked || byDigest.isBlockedIn(v.list.content):
 			result.Unlisted++
 			result.Blocked = true
 			lack.Why = "the image is blocked"
+		case len(underAnyTag) > 0:
+			result.Unlisted++
+			lack.Why = "its list has the image as " + underAnyTag[0].Tag + ", but no pin selects the tag " + ref.Tag
+		case result.TakenBack:
+			result.Unlisted++
+			lack.Why = "the image was taken back"
 		default:
 			result.Unlisted++
 			lack.Why = "its list lacks the image: no pin selects it, or the site may not pull it"
@@ -83,17 +108,57 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 	return result, nil
 }
 
-// addIfLingering adds a site whose list lacks the image to result, unless the image is known to have no tag there.
-func (v siteView) addIfLingering(result *admin.ImageAtSites, image imageSearch) {
-	isReported := v.hasLastServed(image)
-	if !isReported && !v.mayServe(image) {
+// addIfLingering adds the site to result if it may serve one of images against its list.
+func (v siteView) addIfLingering(result *admin.ImageAtSites, images ...imageSearch) {
+	i := slices.IndexFunc(images, v.isLingering)
+	if i < 0 {
 		return
 	}
 	result.Lingering++
 	if len(result.LingeringAt) < maxLackingSites {
-		state, _ := v.state()
-		result.LingeringAt = append(result.LingeringAt, admin.LingeringSite{Name: v.site.name, State: state, Served: isReported, Reported: v.known.Reported})
+		result.LingeringAt = append(result.LingeringAt, v.describeLingering(images[i]))
 	}
+}
+
+// isLingering reports whether the site's list lacks the image, and the image is not known to have lost its tag there.
+func (v siteView) isLingering(image imageSearch) bool {
+	return len(image.findEntries(v.list.content)) == 0 && (v.hasLastServed(image) || v.mayServe(image))
+}
+
+func (v siteView) describeLingering(image imageSearch) admin.LingeringSite {
+	state, _ := v.state()
+	return admin.LingeringSite{
+		Name: v.site.name, State: state, Tag: image.tag, WaitsFor: v.describeWait(image), Served: v.hasLastServed(image), Reported: v.known.Reported,
+	}
+}
+
+// describeWait returns admin.LingeringSite.WaitsFor.
+func (v siteView) describeWait(image imageSearch) string {
+	state, why := v.state()
+	resume := "flotilla edge resume " + v.site.name
+	var wait string
+	switch reason := v.known.Report.Reason; {
+	case v.isUpToDate():
+		return "the end of the tag's grace period, or of its use there"
+	case !v.site.isEnrolled():
+		wait = "a new bundle and the return of its inventory"
+	case state == admin.SiteStaged, state == admin.SiteHeld:
+		return resume
+	case state == admin.SiteOffline:
+		wait = "its link"
+	case state == admin.SiteFailing, state == admin.SiteCloned:
+		wait = "an operator (" + why + ")"
+	case !v.isReportCurrent():
+		wait = "its next contact"
+	case reason == sitelist.ReasonWindow, reason == sitelist.ReasonBudget:
+		wait = "its " + string(reason)
+	default:
+		wait = "its download"
+	}
+	if v.site.Settings.IsPaused() && !image.isBlocked { // a block does not wait for the end of a pause
+		wait += ", and " + resume
+	}
+	return wait
 }
 
 // addUnlistedUse adds to result the sites that use the image beside their lists, and those that may.

@@ -142,9 +142,7 @@ func (s *Service) Section() settings.Section { return settings.ListSection("pins
 
 // CheckPin returns the mistakes in a pin that show without the mesh's upstreams.
 func CheckPin(p admin.Pin, isValidZone func(string) bool) error {
-	if host, rest, hasFolder := strings.Cut(p.Repo, "/"); hasFolder { // an upstream's host may have a port
-		p.Repo = strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
-	}
+	p.Repo = oci.EscapeHostIn(p.Repo) // an upstream's host may have a port
 	return cmp.Or(checkPinZone(p, isValidZone), p.Check())
 }
 

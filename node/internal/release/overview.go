@@ -13,24 +13,28 @@ import (
 const maxRankedSites = 500
 
 // ReadOverview returns the current release of each group, and the sites that need an operator, the worst first. One survey
-// serves both, because its answers grow with the fleet. A result is nil if it is not known, or the viewer may not see it.
-func (s *Service) ReadOverview(ctx context.Context, viewer api.ReleaseViewer) (groups []admin.ReleaseGroup, _ *admin.SiteList) {
+// serves both, because its answers grow with the fleet.
+func (s *Service) ReadOverview(ctx context.Context, viewer api.ReleaseViewer) (overview admin.FleetOverview) {
 	found, err := s.ClassifySites(ctx, admin.SiteSelector{Site: "*"})
 	if err != nil || found.Selected == 0 {
-		return nil, nil
+		return overview
 	}
 	surveyed := *s
 	surveyed.ClassifySites = func(context.Context, admin.SiteSelector) (fleet.SiteClasses, error) { return found, nil }
 	if list, err := surveyed.ListReleases(ctx, viewer, admin.ReleaseQuery{Limit: 1}); err == nil {
-		groups = list.Groups
+		overview.Releases = list.Groups
 	}
+	overview.Indirect = redactIndirect(found.Indirect, viewer)
 	if !viewer.SeesSiteNames {
-		return groups, nil
+		return overview
+	}
+	if withdrawn, err := found.FindWithdrawn(); err == nil {
+		overview.Withdrawn = withdrawn
 	}
 	states := []string{admin.SiteCloned, admin.SiteFailing, admin.SiteHeld, admin.SiteOffline}
 	sites, err := found.ListSites(states, maxRankedSites)
 	if err != nil {
-		return groups, nil
+		return overview
 	}
 	rank := func(site admin.Site) int {
 		if site.State == admin.SiteOffline && site.Complete {
@@ -39,5 +43,6 @@ func (s *Service) ReadOverview(ctx context.Context, viewer api.ReleaseViewer) (g
 		return slices.Index(states, site.State)
 	}
 	slices.SortStableFunc(sites.Sites, func(a, b admin.Site) int { return rank(a) - rank(b) })
-	return groups, &sites
+	overview.Sites = &sites
+	return overview
 }

@@ -26,7 +26,7 @@ func (s *Service) PreviewResume(ctx context.Context, sites admin.SiteSelector) (
 	if found.Selected == 0 {
 		return admin.ResumePreview{}, oci.ErrNotFound.Because("no site matches %s", sites)
 	}
-	preview := admin.ResumePreview{Sites: found.Selected, Warnings: describeSilent(found.Silent)}
+	preview := admin.ResumePreview{Sites: found.Selected, Warnings: describeUncounted(found, newAuditor())}
 	var all []siteMoves
 	var unknown admin.SiteCount
 	for _, class := range found.Classes {

@@ -66,7 +66,27 @@ func (s *Service) surveySites(ctx context.Context, viewer api.ReleaseViewer) (cl
 	if err != nil {
 		return nil, []string{"the sites could not be counted; try again"}
 	}
-	return found.Classes, describeSilent(found.Silent)
+	return found.Classes, describeUncounted(found, viewer)
+}
+
+// describeUncounted returns warnings about what the counts of a survey leave out.
+func describeUncounted(found fleet.SiteClasses, viewer api.ReleaseViewer) []string {
+	warnings := describeSilent(found.Silent)
+	if text := redactIndirect(found.Indirect, viewer).Describe(); text != "" {
+		warnings = append(warnings, text)
+	}
+	return warnings
+}
+
+// redactIndirect returns as much of sites as the viewer may see.
+func redactIndirect(sites admin.IndirectSites, viewer api.ReleaseViewer) admin.IndirectSites {
+	if !viewer.CountsSites {
+		return admin.IndirectSites{}
+	}
+	if !viewer.SeesSiteNames {
+		sites.Below.Names = nil
+	}
+	return sites
 }
 
 func describeSilent(members []string) []string {

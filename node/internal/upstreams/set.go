@@ -113,7 +113,7 @@ func FolderOf(host string) string {
 	if slices.Contains(dockerHubAliases, host) {
 		return dockerHub
 	}
-	return strings.ReplaceAll(host, ":", "_")
+	return oci.EscapeHost(host)
 }
 
 // Set is an immutable snapshot of all upstreams, including removed ones whose images remain.

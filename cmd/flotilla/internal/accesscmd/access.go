@@ -51,7 +51,7 @@ folder, and an auditor everything. Immutable tags and quotas can still refuse a 
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) (err error) {
-			repo := frame.EscapeUpstreamPort(c.Context(), &r, args[2])
+			repo := r.ResolveUpstreamHost(c.Context(), args[2])
 			if strings.Contains(repo, ":") { // a host without a port stays, because rules name a migrated registry by its host
 				if repo, err = frame.StripImageHost(c.Context(), &r, repo, frame.ToRead); err != nil {
 					return err

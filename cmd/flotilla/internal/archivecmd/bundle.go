@@ -55,6 +55,7 @@ func bundleInventoryCommand() *cobra.Command {
 	}
 	r.AddFlags(c)
 	c.Flags().StringVar(&pattern, "repo", "", "list only the blobs of repositories that match this pattern")
+	cli.MarkRepositoryFlag(c, "repo")
 	c.Flags().Bool("json", true, "print the result as JSON, which is its only form")
 	return c
 }
@@ -173,6 +174,7 @@ Trusting a key again replaces its patterns. Without a key, list the trusted keys
 	cli.AddJSONFlag(c, &asJSON)
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Flags().StringSliceVar(&patterns, "allow", nil, "pattern of the repositories that the key's bundles may change; repeatable")
+	cli.MarkRepositoryFlag(c, "allow")
 	c.Flags().BoolVar(&remove, "remove", false, "stop trusting the key, which may be given by its ID")
 	return c
 }

@@ -75,6 +75,7 @@ With --deltas too, changed layers are written as deltas from those blobs.`,
 	f := c.Flags()
 	f.StringVar(&o.scope.Site, "site", "", "export the tags that are pinned for this site")
 	f.StringSliceVar(&o.scope.Repos, "repo", nil, "export the repositories that match this pattern, or NAME@DIGEST; repeatable")
+	cli.MarkRepositoryFlag(c, "repo")
 	o.images.AddFlags(c)
 	cli.AddAttachmentsFlag(c, &o.attachments, "with --repo or --images")
 	f.StringSliceVar(&o.scope.Tags, "tag", nil, "with --repo: export only tags that match this pattern; repeatable (default: all)")

@@ -64,6 +64,7 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 	f.BoolVar(&o.AllowOlder, "allow-older", false, "apply a bundle that is older than the last, is from another centre or for another site, or drops most tags")
 	f.BoolVar(&o.isUnsigned, "unsigned", false, "read a docker save file or a plain OCI layout")
 	f.StringVar(&o.naming.Repo, "repo", "", "with --unsigned: the repository for all images (default: their names in the archive)")
+	cli.MarkRepositoryFlag(c, "repo")
 	f.StringVar(&o.naming.Tag, "tag", "", "with --unsigned: the tag for the image (default: its tag in the archive)")
 	f.BoolVar(&o.naming.KeepsHost, "keep-host", false, "with --unsigned: keep the registry in each name, as in docker.io/library/nginx")
 	return c

@@ -61,6 +61,7 @@ Nothing is deleted. A tag that now points to another image stays, unless you add
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
 	c.Flags().BoolVar(&o.allowIncomplete, "allow-incomplete", false, "restore a whole backup although blobs are missing or damaged")
 	c.Flags().StringArrayVar(&o.repos, "repo", nil, "restore only the repositories that match this pattern, into a mesh that may be in use; repeatable")
+	cli.MarkRepositoryFlag(c, "repo")
 	c.Flags().StringArrayVar(&o.tags, "tag", nil, "with --repo: restore only the tags that match this pattern; repeatable (default: all, and the untagged images)")
 	c.Flags().BoolVar(&o.overwriteTags, "overwrite-tags", false, "with --repo: move tags that now point to other images, unless they are immutable")
 	return c

@@ -23,6 +23,9 @@ import (
 // that an unset shell variable cannot turn the command into a full restore.
 func (o *restoreOptions) parseSelection() (err error) {
 	for _, repo := range o.repos {
+		if escaped := oci.EscapeHostIn(repo); strings.Contains(repo, ":") && !strings.Contains(escaped, ":") {
+			return cli.NewUsageError(fmt.Errorf("--repo %q: leave the host out, or for the images of an upstream, write %s", repo, escaped))
+		}
 		if _, err := oci.ParsePattern(repo); err != nil || (!strings.Contains(repo, "*") && oci.CheckName(repo) != nil) {
 			return cli.NewUsageError(fmt.Errorf("--repo %q: must be the name of one repository, such as team/app, or a pattern, such as 'team/**'; give tags with --tag", repo))
 		}

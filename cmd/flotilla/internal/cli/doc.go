@@ -24,6 +24,7 @@
 //	remote.go            connection flags and credentials; builds the API client
 //	remote_hints.go      advice that is added to connection errors
 //	remote_progress.go   progress that a node reports for a long request
+//	remote_upstreams.go  the host of an upstream in arguments and flags
 //	remote_warnings.go   warnings that a node sends with a response
 //	saved_logins.go      the file of saved logins
 //	suggest.go           "did you mean" for mistyped commands and settings

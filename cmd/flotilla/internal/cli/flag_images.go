@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
@@ -110,7 +111,7 @@ func (r *Remote) fetchOwnHosts(ctx context.Context) (map[string]bool, error) {
 	hosts := map[string]bool{}
 	for _, address := range []string{WithScheme(r.Server), ours.PublicURL, "//" + ours.RegistryName} {
 		if u, err := url.Parse(address); err == nil {
-			host := strings.ReplaceAll(strings.TrimSuffix(strings.ToLower(u.Host), ":443"), ":", "_")
+			host := oci.EscapeHost(strings.TrimSuffix(strings.ToLower(u.Host), ":443"))
 			hosts[host], hosts[host+"_443"] = true, true
 		}
 	}

@@ -70,7 +70,7 @@ func (r *Remote) AddFlags(c *cobra.Command) {
 		if _, err := url.Parse(WithScheme(r.Server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
-		return nil
+		return r.resolveRepositoryFlags(c)
 	}
 }
 

@@ -198,7 +198,7 @@ func (cmd *command) applyImageHost(image string) string {
 	switch configured, err := url.Parse(cli.WithScheme(cmd.Server)); {
 	case err == nil && strings.EqualFold(configured.Host, host):
 	case cmd.hasServerFlag:
-		return strings.ReplaceAll(host, ":", "_") + "/" + rest // the mesh's name for an upstream with a port
+		return oci.EscapeHost(host) + "/" + rest // the mesh's name for an upstream with a port
 	default:
 		cmd.SwitchServer(host, cmd.hasSecretFlag)
 	}

@@ -9,10 +9,11 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // formatFolder returns the start of the mesh's names for the repositories of an upstream.
-func formatFolder(host string) string { return strings.ReplaceAll(host, ":", "_") + "/" }
+func formatFolder(host string) string { return oci.EscapeHost(host) + "/" }
 
 // findUpstream returns the online upstream of the repository. It reports false also if no login may list the upstreams.
 func (d *doctor) findUpstream(ctx context.Context) (_ admin.Upstream, ok bool) {

@@ -40,7 +40,7 @@ func TestImageOfAnotherMeshIsRefusedOrWarnedOf(t *testing.T) {
 	}
 	a.run("rollback " + proxy.Listener.Addr().String() + "/app:stable --yes")
 	a.run("upstream add --offline " + b.cfg.Listen)
-	if got := a.try("rm " + b.cfg.Listen + "/app:stable"); !strings.Contains(got.stderr, "begin with 127.0.0.1_") {
+	if got := a.try("rm --yes " + b.cfg.Listen + "/app:stable"); got.code != commands.ExitFailed || !strings.Contains(got.stderr, "127.0.0.1_") {
 		t.Errorf("the host of an upstream: %+v", got)
 	}
 }

@@ -282,6 +282,9 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 	for _, b := range list.Lost {
 		fmt.Fprintf(w, "%s\t-\t%s\tlost here\tkept by %d, such as %s\t%s\n", cli.ShortDigest(b.Digest), cli.FormatLocalTime(b.Added), b.Sites, b.Site, b.Reason)
 	}
+	if text := list.Indirect.DescribeConfirmations(); text != "" {
+		fmt.Fprintln(w, text)
+	}
 	if len(list.PinnedTags) > 0 {
 		fmt.Fprintln(w, "\nBLOCKED TAGS THAT ARE PINNED FOR SITES")
 	}

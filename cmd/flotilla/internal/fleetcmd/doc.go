@@ -10,6 +10,7 @@
 //	where.go            where
 //	where_wait.go       where --zone, --wait and --fetch
 //	where_sites.go      where --site
+//	where_tag.go        where --wait with NAME:TAG@DIGEST
 //	pins.go             pin
 //	pins_sites.go       pin --site
 //	edge.go             edge add, token, set, remove and resume

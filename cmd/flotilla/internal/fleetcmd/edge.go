@@ -48,6 +48,7 @@ type siteProfileFlags struct {
 func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
 	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
+	cli.MarkRepositoryFlag(c, "allow")
 	c.Flags().StringVar(&f.window, "window", "", `part of the day in which a site copies, such as 22:00-06:00; "" is the whole day`)
 	cli.AddFlagAlias(c.Flags(), "hours", "window")
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")

@@ -94,6 +94,7 @@ func printSites(out io.Writer, list admin.SiteList) error {
 		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
 	}
 	fmt.Fprintln(out, formatSiteCounts(list.Counts))
+	printIndirectSites(out, list.Indirect)
 	printSilentMembers(out, list.Silent)
 	return nil
 }
@@ -109,6 +110,12 @@ func formatSiteCounts(byState map[string]int) string {
 		}
 	}
 	return strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": ")
+}
+
+func printIndirectSites(out io.Writer, sites admin.IndirectSites) {
+	if text := sites.Describe(); text != "" {
+		fmt.Fprintln(out, text)
+	}
 }
 
 func printSilentMembers(out io.Writer, names []string) {

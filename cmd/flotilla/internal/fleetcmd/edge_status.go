@@ -54,6 +54,9 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	if more := s.WithoutImage.Count - len(s.WithoutImage.Tags); more > 0 {
 		row("no image", fmt.Sprintf("and %d more", more))
 	}
+	if own := s.Report.OwnSites; own.Count > 0 {
+		row("own sites", fmt.Sprintf("%d, %s", own.Count, own.DescribeProgress()))
+	}
 	if s.Settings.IsPaused() {
 		row("paused", "no tag moves until flotilla edge resume at the centre")
 	}

@@ -59,6 +59,7 @@ func (f *pinFlags) addFlags(c *cobra.Command) {
 	addLabelSelectorFlag(c, &f.sites.Labels)
 	f.images.AddFlags(c)
 	c.Flags().StringVar(&f.pin.Repo, "repo", "", "NAME@DIGEST, or pattern of repositories; * matches within a path component, ** any number of components")
+	cli.MarkRepositoryFlag(c, "repo")
 	c.Flags().StringVar(&f.pin.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all tags; for a zone, also the images without a tag)")
 }
 
@@ -74,7 +75,7 @@ func (f *pinFlags) resolvePinName(c *cobra.Command, r *cli.Remote, _ []string) (
 		return "", cli.NewUsageError(fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone))
 	}
 	var err error
-	if p.Repo, err = frame.StripImageHost(c.Context(), r, p.Repo, frame.ToPin); err != nil {
+	if p.Repo, err = frame.StripImageHost(c.Context(), r, p.Repo, frame.ToChange); err != nil {
 		return "", err
 	}
 	if named, sum, found := strings.Cut(p.Repo, "@"); found && p.Tag == "" && strings.Contains(sum, ":") {

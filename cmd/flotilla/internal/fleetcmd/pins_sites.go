@@ -123,7 +123,8 @@ type allPinsStatus struct {
 
 type sitePinStatus struct {
 	admin.SitePin
-	Counts map[string]int `json:"counts"` // the selected sites by their state, which covers all their pins
+	Counts   map[string]int      `json:"counts"` // the selected sites by their state, which covers all their pins
+	Indirect admin.IndirectSites `json:"indirect,omitzero"`
 }
 
 func fetchAllPinsStatus(mesh *client.Client, ctx context.Context) (all allPinsStatus, err error) {
@@ -135,17 +136,18 @@ func fetchAllPinsStatus(mesh *client.Client, ctx context.Context) (all allPinsSt
 	if err != nil {
 		return all, err
 	}
-	countsBySelector := map[string]map[string]int{}
+	bySelector := map[string]admin.SiteList{}
 	for _, pin := range pins {
 		selector := pin.Selector().String()
-		if countsBySelector[selector] == nil {
-			list, err := mesh.Sites(ctx, admin.SiteQuery{SiteSelector: pin.Selector(), Limit: 1})
+		list, isKnown := bySelector[selector]
+		if !isKnown {
+			list, err = mesh.Sites(ctx, admin.SiteQuery{SiteSelector: pin.Selector(), Limit: 1})
 			if err != nil {
 				return all, err
 			}
-			countsBySelector[selector] = list.Counts
+			bySelector[selector] = list
 		}
-		all.SitePins = append(all.SitePins, sitePinStatus{pin, countsBySelector[selector]})
+		all.SitePins = append(all.SitePins, sitePinStatus{pin, list.Counts, list.Indirect})
 	}
 	return all, nil
 }
@@ -163,7 +165,8 @@ func printPinTables(out io.Writer, all allPinsStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "PIN FOR SITES\tSTATES")
 	for _, p := range all.SitePins {
-		fmt.Fprintf(w, "%s\t%s\n", p.SitePin, formatSiteCounts(p.Counts))
+		states := strings.TrimSuffix(formatSiteCounts(p.Counts)+"; "+p.Indirect.Describe(), "; ")
+		fmt.Fprintf(w, "%s\t%s\n", p.SitePin, states)
 	}
 	return w.Flush()
 }

@@ -37,6 +37,9 @@ otherwise fails with the reason. --wait waits for the image, for example in a pi
 between push and rollout. --fetch copies the image to the zone now. To copy every new
 push and keep it there, use flotilla pin.
 
+With --wait and without --fetch, NAME:TAG@DIGEST first waits until the tag names that
+digest. Use it for a mirrored tag, which moves here later than in its upstream.
+
 Anyone who may pull the image may use this command, with an account (see flotilla
 login) or with the mesh's secret.
 
@@ -47,18 +50,26 @@ repository. Only administrators and auditors see the names of the sites.`,
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
 		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
-			image, err := frame.ParseImage(c.Context(), &r, args[0], frame.ChooseImageUse(until.fetch))
+			use := frame.ToRead
+			if until.fetch {
+				use = frame.ToChange
+			} else if until.zone != "" || atSites.sites.Site != "" {
+				use = frame.ToVerify
+			}
+			image, err := frame.ParseImage(c.Context(), &r, args[0], use)
 			if err != nil {
 				return err
 			}
 			if err := atSites.validate(c, until); err != nil {
 				return err
 			}
-			if image, err = frame.ExpandShortDigest(c.Context(), &r, image); err != nil {
+			began := time.Now()
+			if image, err = resolveAwaitedImage(c.Context(), &r, image, until, atSites); err != nil {
 				return err
 			}
+			until.spent = time.Since(began)
 			if atSites.sites.Site != "" {
-				return atSites.run(c, &r, image, until.wait, asJSON)
+				return atSites.run(c, &r, image, until.wait-until.spent, asJSON)
 			}
 			if until.zone != "" {
 				return runWhereForZone(c, &r, until, image, asJSON)

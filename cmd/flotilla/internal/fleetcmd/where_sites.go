@@ -63,6 +63,9 @@ func (a *siteWait) requiredSites(total int) int {
 
 // run implements where --site. It prints the last response even if too few sites serve the image.
 func (a *siteWait) run(c *cobra.Command, r *cli.Remote, image frame.ImageName, wait time.Duration, asJSON bool) error {
+	if wait > 0 && image.Ref.Tag != "" && frame.IsUpstreamName(c.Context(), r, image.Repo) {
+		cli.Warnf(c, "a mirrored tag may still name its previous image here; to wait for a new one, write %s@DIGEST", image)
+	}
 	found, err := a.waitForImage(c.Context(), r, image, wait)
 	if found.Sites == 0 {
 		return frame.ExplainMissingTag(c.Context(), r, err, image)
@@ -78,7 +81,7 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 	deadline := time.Now().Add(wait)
 	pauses := backoff.Exponential{First: minPollInterval, Max: maxPollInterval}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
-		now, err := r.Client().WhereAtSites(ctx, image.Repo, image.Ref.String(), a.sites)
+		now, err := a.locateImage(ctx, r, image)
 		if err == nil {
 			found = now
 			required := a.requiredSites(found.Sites)
@@ -91,13 +94,10 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 				return found, nil
 			}
 			err = fmt.Errorf("%s is %s at %d of %s, and must be at %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
-			if found.Sites-found.Unlisted < required && found.Blocked {
-				return found, fmt.Errorf("%w; it is blocked: see flotilla block list", err)
+			if a.isOutOfReach(found) {
+				return found, fmt.Errorf("%w; %s", err, explainUnlisted(found))
 			}
-			if found.Sites-found.Unlisted < required {
-				return found, fmt.Errorf("%w; it is not on the list of %s: see flotilla pin add --site", err, cli.Pluralize(found.Unlisted, "site"))
-			}
-		} else if ctx.Err() != nil || !isRetryable(err, found.Sites > 0) {
+		} else if ctx.Err() != nil || errors.Is(err, errTagMoved) || !isRetryable(err, found.Sites > 0) {
 			return found, err
 		}
 		left := time.Until(deadline)
@@ -112,11 +112,52 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 	}
 }
 
+var errTagMoved = errors.New("the tag has moved to another image during the wait")
+
+// locateImage asks which sites serve the image. For NAME:TAG@DIGEST, they must serve it under that tag, unless their
+// pins do not select the tag.
+func (a *siteWait) locateImage(ctx context.Context, r *cli.Remote, image frame.ImageName) (admin.ImageAtSites, error) {
+	if image.TagWithDigest != "" {
+		found, err := r.Client().WhereAtSites(ctx, image.Repo, image.TagWithDigest, a.sites)
+		switch {
+		case err != nil:
+			return found, err
+		case found.Digest != image.Ref.Digest:
+			return found, fmt.Errorf("%w: %s:%s names %s", errTagMoved, image.Repo, image.TagWithDigest, found.Digest)
+		case !a.isOutOfReach(found):
+			return found, nil
+		}
+	}
+	return r.Client().WhereAtSites(ctx, image.Repo, image.Ref.String(), a.sites)
+}
+
+// isOutOfReach reports whether so many lists lack the image that waiting does not help.
+func (a *siteWait) isOutOfReach(found admin.ImageAtSites) bool {
+	return found.Sites-found.Unlisted < a.requiredSites(found.Sites)
+}
+
+// explainUnlisted advises a pin only for an image that is not on its way out.
+func explainUnlisted(found admin.ImageAtSites) string {
+	unlisted := "it is not on the list of " + cli.Pluralize(found.Unlisted, "site")
+	switch {
+	case found.Blocked:
+		return "it is blocked: see flotilla block list"
+	case found.TakenBack && found.Lingering > 0:
+		return "it was taken back, but " + cli.Pluralize(found.Lingering, "site") + " may still serve it"
+	case found.TakenBack:
+		return "it was taken back"
+	case found.Lingering > 0:
+		return unlisted
+	}
+	return unlisted + ": see flotilla pin add --site"
+}
+
 func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 	fmt.Fprintf(out, "%s %s is %s\ncomplete at %d of %s\n", found.Repository, found.Reference, found.Digest, found.Complete, cli.Pluralize(found.Sites, "site"))
 	if found.Staged > 0 {
 		fmt.Fprintf(out, "staged at %s\n", cli.Pluralize(found.Staged, "site"))
 	}
+	printIndirectSites(out, found.Indirect)
 	for _, s := range found.Lacking {
 		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; ")+formatLastServed(s.LastServed))
 	}
@@ -135,13 +176,24 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 func printLingeringSites(out io.Writer, found admin.ImageAtSites) {
 	printSiteCount(out, "no longer listed, but not confirmed gone, at", found.Lingering, len(found.LingeringAt))
 	for _, s := range found.LingeringAt {
-		evidence := "may serve it"
-		if s.Served {
-			evidence = "served it at its last report, " + cli.FormatTimestamp(s.Reported)
-		}
-		fmt.Fprintf(out, "  %s: %s; %s\n", s.Name, s.State, evidence)
+		fmt.Fprintf(out, "  %s: %s; %s\n", s.Name, s.State, describeLingering(s))
 	}
 	printUnnamedSites(out, found.Lingering, len(found.LingeringAt))
+}
+
+func describeLingering(s admin.LingeringSite) string {
+	what := "it"
+	if s.Tag != "" {
+		what += " as " + s.Tag
+	}
+	text := "may serve " + what
+	if s.Served {
+		text = "served " + what + " at its last report, " + cli.FormatTimestamp(s.Reported)
+	}
+	if s.WaitsFor != "" {
+		text += "; waits for " + s.WaitsFor
+	}
+	return text
 }
 
 func printUnlistedUse(out io.Writer, found admin.ImageAtSites) {

@@ -37,6 +37,7 @@ const prefetchInterval = time.Minute
 type zoneWait struct {
 	zone     string
 	wait     time.Duration // 0 checks only once
+	spent    time.Duration // the part of wait that waitForTag has taken
 	fetch    bool
 	platform string // "" for all platforms
 }
@@ -67,7 +68,7 @@ func (a *zoneWait) validate() error {
 // found is the last response.
 func (a *zoneWait) waitForImage(ctx context.Context, r *cli.Remote, i frame.ImageName, bar *zoneProgressBar) (found admin.Whereabouts, err error) {
 	query := a.query(i)
-	deadline := time.Now().Add(a.wait)
+	deadline := time.Now().Add(a.wait - a.spent)
 	var prefetchedAt time.Time
 	defer bar.clear()
 	pauses := backoff.Exponential{First: minPollInterval, Max: maxPollInterval}

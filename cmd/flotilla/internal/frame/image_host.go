@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
@@ -21,7 +22,7 @@ type ImageUse int
 const (
 	ToChange ImageUse = iota
 	ToRead
-	ToPin // like ToChange, but the name may begin with the HOST:PORT of an upstream
+	ToVerify // like ToRead, but a pipeline acts on the exit code, and would miss a warning
 )
 
 // ChooseImageUse returns the use for a command that changes something only with a flag.
@@ -35,26 +36,52 @@ func ChooseImageUse(changes bool) ImageUse {
 // readHostTimeout limits how long a command that only reads waits for a host in the image's name.
 const readHostTimeout = 3 * time.Second
 
-// StripImageHost returns an image name without the registry's host, which docker needs. If the host is not one of the
-// server's mesh, it refuses a change, and warns of a read.
+// These errors stand between the two hosts in a refusal of checkImageHost.
+var (
+	errOtherRegistry = errors.New("is a different registry from")
+	errUnidentified  = errors.New("could not be identified as")
+)
+
+// StripImageHost returns the mesh's name for an image: without the registry's host, which docker needs, or in the folder
+// of its upstream. For any other host, it refuses a change, and warns of a read.
 func StripImageHost(ctx context.Context, r *cli.Remote, name string, use ImageUse) (string, error) {
 	name = trimRegistryName(ctx, r, name)
-	if use == ToPin {
-		name = EscapeUpstreamPort(ctx, r, name)
-	}
 	host, rest := SplitImageHost(r, name)
 	if host == "" {
 		return name, nil
 	}
-	if use != ToRead {
+	if URLHasHost(cli.WithScheme(r.Server), host) {
+		return r.ResolveUpstreamHost(ctx, rest), nil
+	}
+	if resolved := r.ResolveUpstreamHost(ctx, name); resolved != name {
+		return resolved, nil
+	}
+	if use == ToChange {
 		return rest, checkImageHost(ctx, r, host)
 	}
-	ctx, cancel := context.WithTimeout(ctx, readHostTimeout)
+	checkCtx, cancel := context.WithTimeout(ctx, readHostTimeout)
 	defer cancel()
-	if err := checkImageHost(ctx, r, host); errors.As(err, new(cli.UsageError)) { // the command's own request reports a server that fails
-		r.Warn("the answer is from " + r.DisplayServer() + ": " + err.Error())
+	err := checkImageHost(checkCtx, r, host)
+	switch {
+	case !errors.As(err, new(cli.UsageError)): // the command's own request reports a server that fails
+		return rest, nil
+	case hasImagesOf(ctx, r, host):
+		return oci.EscapeHostIn(name), nil
+	case use == ToVerify && errors.Is(err, errOtherRegistry):
+		return "", err
 	}
+	r.Warn("the answer is from " + r.DisplayServer() + ": " + err.Error())
 	return rest, nil
+}
+
+// hasImagesOf reports whether the mesh has a folder for a host with a port, as a site has for an upstream of its centre.
+func hasImagesOf(ctx context.Context, r *cli.Remote, host string) bool {
+	if !strings.Contains(host, ":") {
+		return false
+	}
+	folder := oci.EscapeHost(host) + "/"
+	list, _ := r.Client().Images(ctx, folder+"**") // the account may lack the right to list
+	return len(list.Images) > 0 && strings.HasPrefix(list.Images[0].Repository, folder)
 }
 
 // SplitImageHost returns the host of an image name, or "". A first component with a port is always a host. Without a
@@ -73,9 +100,6 @@ func SplitImageHost(r *cli.Remote, name string) (host, rest string) {
 // mesh. A mesh has many host names: its nodes, their aliases, and proxies. A host that is neither
 // the server nor its public URL is therefore asked for its mesh ID.
 func checkImageHost(ctx context.Context, r *cli.Remote, host string) error {
-	if URLHasHost(cli.WithScheme(r.Server), host) {
-		return nil
-	}
 	if u, err := url.Parse("//" + host); err != nil || u.Host != host || strings.HasSuffix(host, ":") {
 		return cli.NewUsageError(errors.New("the name of an image must be HOST:PORT/NAME, or have no host"))
 	}
@@ -87,7 +111,7 @@ func checkImageHost(ctx context.Context, r *cli.Remote, host string) error {
 		return nil
 	}
 	schemes := []string{"http://", "https://"}
-	why := "could not be identified as"
+	why := errUnidentified
 	if strings.HasPrefix(r.Server, "https://") {
 		schemes = []string{"https://", "http://"}
 	}
@@ -100,14 +124,14 @@ func checkImageHost(ctx context.Context, r *cli.Remote, host string) error {
 		if theirs.MeshID == ours.MeshID {
 			return nil
 		}
-		why = "is a different registry from"
+		why = errOtherRegistry
 		break
 	}
 	advice := "name it with --server, or leave the host out of the image's name"
-	if folder := EscapeUpstreamPort(ctx, r, host+"/"); folder != host+"/" {
-		advice = "the names of its mirrored images begin with " + folder
+	if hasImagesOf(ctx, r, host) {
+		advice = "the names of its mirrored images begin with " + oci.EscapeHost(host) + "/"
 	}
-	return cli.NewUsageError(fmt.Errorf("%s %s the mesh at %s; %s", host, why, r.DisplayServer(), advice))
+	return cli.NewUsageError(fmt.Errorf("%s %w the mesh at %s; %s", host, why, r.DisplayServer(), advice))
 }
 
 // trimRegistryName removes the mesh's --registry-name from the start of an image name. It asks the
@@ -124,29 +148,12 @@ func trimRegistryName(ctx context.Context, r *cli.Remote, name string) string {
 	return name
 }
 
-// EscapeUpstreamPort rewrites HOST:PORT/REPO as HOST_PORT/REPO, the mesh's name for the repository, if
-// HOST:PORT is an upstream. The prefix would otherwise be mistaken for the mesh's own address. Other names
-// are returned unchanged.
-func EscapeUpstreamPort(ctx context.Context, r *cli.Remote, name string) string {
-	host, rest, found := strings.Cut(name, "/")
-	if !found || !strings.Contains(host, ":") {
-		return name
-	}
-	list, _ := r.Client().Upstreams(ctx) // the command's own request reports a server that fails
-	for _, u := range list.Upstreams {
-		if strings.EqualFold(u.Host, host) {
-			return strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
-		}
-	}
-	return name
-}
-
 // IsUpstreamName reports whether repo starts with the host of an upstream, or the mesh has the wildcard
 // upstream. It ignores errors, because the result is used only for hints.
 func IsUpstreamName(ctx context.Context, r *cli.Remote, repo string) bool {
 	list, _ := r.Client().Registries(ctx)
 	return slices.ContainsFunc(list.Upstreams, func(u admin.Registry) bool {
-		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(repo, strings.ReplaceAll(u.Host, ":", "_")+"/"))
+		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(repo, oci.EscapeHost(u.Host)+"/"))
 	})
 }
 

@@ -183,6 +183,11 @@ func ExplainMissingTag(ctx context.Context, r *cli.Remote, err error, i ImageNam
 	return fmt.Errorf("no tag %s; there are: %s", i.Ref.Tag, there)
 }
 
+// IsUnknownImage reports whether a node has answered that it lacks a repository, a tag or a digest.
+func IsUnknownImage(err error) bool {
+	return hasErrorCode(err, oci.ErrNameUnknown) || hasErrorCode(err, oci.ErrManifestUnknown)
+}
+
 // hasErrorCode reports whether a node has answered with the code of kind.
 func hasErrorCode(err error, kind *oci.Error) bool {
 	refusal, ok := errors.AsType[*client.Error](err)

@@ -64,7 +64,7 @@ func (n Naming) localRepository(repo string) string {
 	case host == dockerHub && !strings.Contains(path, "/"):
 		path = "library/" + path
 	}
-	return strings.ReplaceAll(host, ":", "_") + "/" + path
+	return oci.EscapeHost(host) + "/" + path
 }
 
 // isHost reports whether the first component of a name is a registry.

@@ -53,7 +53,7 @@ func quotaSetCommand() *cobra.Command {
 			if err != nil {
 				return cli.NewUsageError(err)
 			}
-			quota := admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes}
+			quota := admin.Quota{Repositories: parseQuotaPatterns(c.Context(), &r, args[:last]), Bytes: bytes}
 			if err := node.CheckQuota(quota); err != nil {
 				return cli.NewUsageError(err)
 			}
@@ -79,11 +79,11 @@ func quotaSetCommand() *cobra.Command {
 func quotaRemoveCommand() *cobra.Command {
 	return frame.Remover[admin.QuotaChange]{
 		Noun: "quota",
-		Name: func(c *cobra.Command, _ *cli.Remote, args []string) (string, error) {
+		Name: func(c *cobra.Command, r *cli.Remote, args []string) (string, error) {
 			if len(args) == 0 {
 				return "", cli.NewUsageError(fmt.Errorf("%s needs the patterns of the quota", c.CommandPath()))
 			}
-			return admin.Quota{Repositories: slices.Compact(slices.Sorted(slices.Values(splitQuotaPatterns(args))))}.Name(), nil
+			return admin.Quota{Repositories: slices.Compact(slices.Sorted(slices.Values(parseQuotaPatterns(c.Context(), r, args))))}.Name(), nil
 		},
 		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
 			list, err := mesh.Quotas(ctx)
@@ -95,8 +95,13 @@ func quotaRemoveCommand() *cobra.Command {
 	}.BuildCommand(&cobra.Command{Use: "remove PATTERN...", Short: "Remove the quota that has these patterns", Args: cobra.ArbitraryArgs})
 }
 
-// splitQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.
-func splitQuotaPatterns(args []string) []string { return strings.Split(strings.Join(args, ","), ",") }
+// parseQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.
+func parseQuotaPatterns(ctx context.Context, r *cli.Remote, args []string) (patterns []string) {
+	for pattern := range strings.SplitSeq(strings.Join(args, ","), ",") {
+		patterns = append(patterns, r.ResolveUpstreamHost(ctx, pattern))
+	}
+	return patterns
+}
 
 func fetchQuotas(mesh *client.Client, ctx context.Context) (admin.QuotaList, error) {
 	list, err := mesh.Quotas(ctx)

@@ -54,6 +54,7 @@ func (w *webhookFlags) add(c *cobra.Command) {
 	f.StringVar(&w.SecretHeader, "secret-header", "", "also send the secret itself in this header, such as X-Webhook-Secret")
 	f.StringVar(&w.caFile, "receiver-ca", "", "PEM file of CAs to trust for the receiver, in addition to the system's")
 	f.StringSliceVar(&w.Repositories, "repo", nil, "pattern of repositories; may be repeated (default all)")
+	cli.MarkRepositoryFlag(c, "repo")
 	f.StringSliceVar(&w.Tags, "tag", nil, "pattern of tags; may be repeated (default: all but those of signatures and other attachments)")
 	f.StringSliceVar(&w.Events, "event", nil, "tagged, untagged or deleted; may be repeated (default tagged)")
 	f.BoolVar(&w.SkipCopies, "skip-copies", false, "leave out old tags that are restored, put back, or copied by the first run of a sync")

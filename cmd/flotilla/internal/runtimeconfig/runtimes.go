@@ -12,6 +12,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Setup describes how a runtime should reach the mesh.
@@ -63,7 +65,7 @@ func (s Setup) meshPath(registry string) string {
 	if registry == s.Unprefixed || registry == s.Name {
 		return ""
 	}
-	return "/" + strings.ReplaceAll(registry, ":", "_")
+	return "/" + oci.EscapeHost(registry)
 }
 
 // hasCA reports whether the runtime needs Setup.CAFile for a node.

@@ -60,6 +60,7 @@ and retries failed scans every hour. Once it has logged in, errors do not end it
 	cli.AddFlagAlias(f, "user", "username")
 	f.StringVar(&o.passwordFile, "password-file", "", "file with that robot's secret")
 	f.StringArrayVar(&o.patterns, "repo", nil, "also scan the unused images of the repositories that match this pattern; can be repeated")
+	cli.MarkRepositoryFlag(c, "repo")
 	cli.AddDurationFlag(f, &o.timeout, "timeout", 15*time.Minute, "time limit for each scan, and for the update of the database")
 	f.BoolVar(&o.rescan, "rescan", false, "skip no image, as after a change of the scanner's settings")
 	f.BoolVar(&o.reset, "reset", false, "discard the stored result, including the findings of blocked and deleted images")
