@@ -82,7 +82,7 @@ func TestSitesThatServeATakenBackImageAreNamed(t *testing.T) {
 	c.ok("pin add --site shop-* --repo pos/pay --tag v*")
 	c.ok("where pos/pay:v2 --site shop-1 --wait 1m", "shop-1: .*served it as stable")
 
-	c.ok("edge resume shop-1 --yes")
+	c.ok("edge resume shop-1")
 	c.ok("where pos/pay:stable --site shop-1 --wait 1m")
 	c.wantOnPage("/", "1 site may still serve")
 }
@@ -134,7 +134,7 @@ func TestSitesOfASiteAreMentioned(t *testing.T) {
 		}
 	}
 
-	region.ok("edge resume till-1 --yes")
+	region.ok("edge resume till-1")
 	c.awaitOutput("edge list", "sites of its own: 1, of which none is behind")
 	c.ok("block add " + nameVersion("pos/pay", "v1") + " --reason bad --yes")
 	c.awaitOutput("block list", `(?s)1 of 1.*confirmations also cover 1 site below shop-north`)
