@@ -437,7 +437,7 @@ func (a *Applier) reportConfigDrift(ctx context.Context, d settings.Document, is
 	switch {
 	case changes == "":
 	case isCurrent:
-		status.Difference = fmt.Sprintf("commands have changed what %s declares, and its next change undoes that: put the changes into the file, or undo them with flotilla apply -f", a.cfg.Path)
+		status.Difference = fmt.Sprintf("commands have changed what %s declares, and its next change undoes that: put the changes into the file, or undo them with flotilla apply -f FILE", a.cfg.Path)
 	default:
 		status.Difference = fmt.Sprintf("%s is ignored, because another node has applied a later version: update the file; to go back to it, add a comment as its first line", a.cfg.Path)
 	}

@@ -51,7 +51,7 @@ func SecretKinds() []sealed.Kind {
 	}}
 }
 
-var errUnreadableCredential = errors.New("the site's credential was encrypted with another secret of the mesh: add that secret as the second line of the secret file and restart the node, or give the site a token from flotilla edge add --replace")
+var errUnreadableCredential = errors.New("the site's credential was encrypted with another secret of the mesh: add that secret as the second line of the secret file and restart the node, or give the site a token from flotilla edge add NAME --replace")
 
 // prepareSecret returns the site's record and secret, and first creates the secret if there is none. The secret is
 // "" if it cannot be decrypted.

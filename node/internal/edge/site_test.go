@@ -289,7 +289,7 @@ func TestRevocationAndRestoreOfTheCentre(t *testing.T) {
 			}
 			s.secretHash, s.removedAt = "", s.list.Centre
 		})
-		s.awaitState(admin.EdgeRevoked, "flotilla edge add shop-1")
+		s.awaitState(admin.EdgeRevoked, "flotilla edge add shop-1 --allow PATTERN at the centre, with --replace")
 		s.await("further enrolments", func() (isTrue bool) {
 			s.locked(func() { isTrue = len(s.enrolments) > 3 })
 			return isTrue

@@ -64,7 +64,7 @@ func decideState(link linkState, report sitelist.Report, isKnown bool) (state, p
 		return admin.EdgeEnrolling, problem
 	case link.isRevoked:
 		return admin.EdgeRevoked, "the centre refuses this site, which keeps serving its images: run flotilla edge add " + link.as.name +
-			" --allow PATTERN at the centre, and put the new token into the file of --edge-token-file"
+			" --allow PATTERN at the centre, with --replace if it still lists the site, and put the new token into the file of --edge-token-file"
 	case link.pollErr != nil && !isUnusable, link.lastContact.IsZero():
 		return admin.EdgeDisconnected, problem
 	case report.Reason == sitelist.ReasonHeld:

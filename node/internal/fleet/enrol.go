@@ -184,7 +184,7 @@ func (p *enrolmentPlan) enrolWithReusableToken(request sitelist.EnrolRequest, to
 		p.stageClaim(p.findSite(name), request)
 		return nil, errNameTaken(name)
 	case p.records.tombstones[name]:
-		return nil, oci.ErrDenied.Because("the site %s was removed; to admit it again, give it a token from flotilla edge add %s", name, name)
+		return nil, oci.ErrDenied.Because("the site %s was removed; to admit it again, give it a token from flotilla edge add %s --allow PATTERN", name, name)
 	case len(p.records.sites)+len(p.records.tombstones)+len(p.sites) >= maxSites:
 		return nil, errTooManySites
 	}

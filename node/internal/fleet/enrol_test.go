@@ -62,7 +62,7 @@ func TestEnrolment(t *testing.T) {
 		if !strings.Contains(fmt.Sprint(removed.Warnings), "edge token remove shops") {
 			t.Errorf("warnings: %v", removed.Warnings)
 		}
-		m.want(m.enrol(0, reusable.Token, "shop-2", first), 403, "was removed")
+		m.want(m.enrol(0, reusable.Token, "shop-2", first), 403, "was removed; to admit it again, give it a token from flotilla edge add shop-2 --allow")
 
 		late, err := m.admin.AddSite(ctx, admin.NewSite{Name: "late", SiteEdit: rights})
 		m.must(err)

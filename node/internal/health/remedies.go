@@ -35,7 +35,7 @@ func (k Kind) Remedy() string {
 		return "stop the node and check its file system, disk and memory; to replace the disk, first run flotilla drain, or back up a lone node"
 	case DrainWaiting:
 		return "wait while members copy; start or remove those that do not answer, and add disk space or nodes for those without room; " +
-			"flotilla drain --cancel ends the drain"
+			"flotilla drain --cancel NODE ends the drain"
 	case Overloaded:
 		return "give the node more memory, or spread the clients over more nodes"
 	case CertificateExpiry:
@@ -55,7 +55,7 @@ func (k Kind) Remedy() string {
 	case MetadataUnwritable:
 		return "check the node's disk, and free some space or replace it"
 	case ApplyFailing, ApplyDiffers:
-		return "check the file of --apply with flotilla apply --dry-run, and correct it"
+		return "check the file of --apply with flotilla apply --dry-run -f FILE, and correct it"
 	case UpstreamDown:
 		return "check the route, the proxy and DNS from that node to the upstream; the warning ends once it answers"
 	case UpstreamAccount, UpstreamSecret:

@@ -47,7 +47,7 @@ func (s *Store) Edit(ctx context.Context, actor, host string, edit admin.Upstrea
 func (u *Upstream) checkEditable() error {
 	switch {
 	case u.TakenOver:
-		return oci.ErrConflict.Because("%s was taken over: first run flotilla upstream take-over --undo", u.Host)
+		return oci.ErrConflict.Because("%s was taken over: first run flotilla upstream take-over --undo %s", u.Host, QuoteHost(u.Spec()))
 	case u.Removed || u.Pending:
 		return oci.ErrConflict.Because("%s is not mirrored now: add it with flotilla upstream add", u.Host)
 	}
@@ -99,8 +99,13 @@ func warnOfWiderAccess(p *settings.Plan, old *Upstream, next admin.Upstream) {
 
 // setCommand returns the start of the command that changes u, for advice.
 func (u *Upstream) setCommand() string {
-	if u.Folder == Wildcard {
-		return "flotilla upstream set '*'"
+	return "flotilla upstream set " + QuoteHost(u.Spec())
+}
+
+// QuoteHost returns the argument that names an upstream in an advised command.
+func QuoteHost(spec admin.Upstream) string {
+	if spec.Host == Wildcard {
+		return "'*'"
 	}
-	return "flotilla upstream set " + u.Host
+	return spec.Host
 }

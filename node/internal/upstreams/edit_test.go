@@ -68,7 +68,7 @@ func TestEditRefusesWhatIsNotMirrored(t *testing.T) {
 		t.Errorf("an unknown host: %s", got)
 	}
 	m.add(t, admin.Upstream{Host: "a.example", TakenOver: true})
-	if got := m.edit(t, edit); !says(got, "error: a.example was taken over") {
+	if got := m.edit(t, edit); !says(got, "error: a.example was taken over: first run flotilla upstream take-over --undo a.example") {
 		t.Errorf("after a take-over: %s", got)
 	}
 }

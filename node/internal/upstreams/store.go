@@ -198,7 +198,7 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		}
 	}
 	if old != nil && !old.IsOnline() && !spec.Offline { // a removed upstream may have been offline before
-		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, run flotilla upstream offline", spec.Host)
+		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, run flotilla upstream offline %s", spec.Host, QuoteHost(spec))
 	}
 	if old != nil {
 		warnOfWiderAccess(p, old, spec)

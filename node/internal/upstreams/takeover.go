@@ -80,7 +80,7 @@ func (s *Store) TakeOver(ctx context.Context, p *settings.Plan, host string) err
 func (s *Store) putTakenOver(ctx context.Context, p *settings.Plan, set Set, spec admin.Upstream) (err error) {
 	folder := FolderOf(spec.Host)
 	if !spec.TakenOver { // an old script or document must not hand the repositories back
-		return oci.ErrConflict.Because("%s was taken over, and its repositories are the mesh's own: set takenOver in the document, or first run flotilla upstream take-over --undo", spec.Host)
+		return oci.ErrConflict.Because("%s was taken over, and its repositories are the mesh's own: set takenOver in the document, or first run flotilla upstream take-over --undo %s", spec.Host, QuoteHost(spec))
 	}
 	if folder == dockerHub {
 		return oci.ErrUnsupported.Because("Docker Hub cannot be taken over; to stop contacting it, set it offline")

@@ -92,7 +92,7 @@ func printGrants(out io.Writer, grants []admin.AuthoredGrant) {
 		text string
 	}{
 		{admin.GrantSiteToken, "Site tokens that still enrol sites; end them with flotilla edge token remove"},
-		{admin.GrantPendingSite, "Sites whose tokens are unused; replace the tokens with flotilla edge add --replace"},
+		{admin.GrantPendingSite, "Sites whose tokens are unused; replace the tokens with flotilla edge add NAME --replace"},
 		{admin.GrantSite, "Sites that have enrolled with its tokens; end those that you do not know with flotilla edge remove"},
 		{admin.GrantWebhook, "Webhooks that keep sending; check their URLs with flotilla webhook list"},
 	} {

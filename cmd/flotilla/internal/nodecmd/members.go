@@ -171,7 +171,7 @@ func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
 	if s.Members[i].State == "down" {
 		w.downPolls++
 		if w.downPolls == maxFailedPolls {
-			return false, fmt.Errorf("%s is down and cannot hand over its blobs; if it is lost, run flotilla remove", w.member.Name)
+			return false, fmt.Errorf("%s is down and cannot hand over its blobs; if it is lost, run flotilla remove %[1]s", w.member.Name)
 		}
 		return false, nil
 	}

@@ -33,7 +33,7 @@ func (st *Store) FinishMigration(p *settings.Plan, u *upstreams.Upstream, runnin
 // upstream that is not online needs no sync, because the mesh already works without it.
 func checkUpstreamFullyCopied(u *upstreams.Upstream, plans []*Plan, running map[string]admin.SyncStatus) error {
 	if len(plans) == 0 && u.IsOnline() {
-		return oci.ErrConflict.Because("no sync has copied the images of %s: run flotilla sync add --all, or use --force to keep only what the mesh has", u.Host)
+		return oci.ErrConflict.Because("no sync has copied the images of %s: run flotilla sync add --all %s, or use --force to keep only what the mesh has", u.Host, upstreams.QuoteHost(u.Spec()))
 	}
 	for _, p := range plans {
 		// A run stores its outcome before it leaves the running ones.
@@ -70,8 +70,8 @@ func checkSyncCoversUpstream(u *upstreams.Upstream, plans []*Plan) error {
 	if more := len(copied) - maxListed; more > 0 {
 		copied = append(copied[:maxListed], fmt.Sprintf("and %d more", more))
 	}
-	return oci.ErrConflict.Because("the syncs have copied only a part of %s (%s): run flotilla sync add --all without filters, or use --force to give up all other repositories, tags and platforms",
-		u.Host, strings.Join(copied, "; "))
+	return oci.ErrConflict.Because("the syncs have copied only a part of %s (%s): run flotilla sync add --all %s without filters, or use --force to give up all other repositories, tags and platforms",
+		u.Host, strings.Join(copied, "; "), upstreams.QuoteHost(u.Spec()))
 }
 
 // DeleteAllOf stages the removal of the syncs of u, and returns them.
