@@ -148,6 +148,8 @@ backup:
   caConfigMap: "" # with url: a ConfigMap whose ca.crt has the certificate authority of the server
   serviceAccountName: "" # with url: an existing account, for a web identity in place of a key
   instanceRole: false # with url: get the key from the metadata service of the machine or the pod
+  encryption: "" # with url: AES256, aws:kms or aws:kms:dsse, if the bucket's policy demands it
+  encryptionKeyId: "" # with aws:kms: the ID or ARN of the key
   urlStyle: "" # with url: path or virtual, if the server accepts only one
   timeout: "" # with url: how long a request is repeated; default: 5m
   existingClaim: "" # default: the claim RELEASE-backup, which stays when the release is deleted

@@ -328,6 +328,10 @@ holds "may ask the metadata service" '- --s3-instance-role$'
 understood "a bucket with other defaults" "${bucket[@]}" --set backup.secretName=s3,backup.urlStyle=virtual,backup.timeout=20m
 holds "is named in the host" '- "--s3-url-style=virtual"$'
 holds "may be away for longer" '- "--s3-timeout=20m"$'
+understood "a bucket with encryption" "${bucket[@]}" --set backup.secretName=s3,backup.encryption=aws:kms,backup.encryptionKeyId=alias/backups
+holds "asks for it" '- --s3-encryption=aws:kms$'
+holds "names the key" '- --s3-encryption-key-id=alias/backups$'
+refused "a key's ID without KMS" 'needs backup.encryption' "${bucket[@]}" --set backup.secretName=s3,backup.encryptionKeyId=alias/backups
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
 
 # Scans.

@@ -23,6 +23,9 @@ type bucketStore struct {
 	retry  *retryRule
 	budget transferBudget
 
+	encryption Encryption // only for requests that begin an object; Amazon refuses its headers on all others
+	warnings   bucketWarnings
+
 	lease      *bucketLease     // nil without the lock
 	unfinished *multipartUpload // the upload that the next put of the same name continues, or nil
 }
@@ -147,6 +150,7 @@ func (r *resumingReader) resume(began time.Time, cause error) error {
 
 // delete gives up before the lease can expire, because the next holder may rely on the file.
 func (s *bucketStore) delete(ctx context.Context, name string) error {
+	s.warnIfVersioned()
 	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.deleteObject(ctx, name) })
 }
 

@@ -29,8 +29,9 @@ type BucketOptions struct {
 	// Timeout is how long a request is repeated while it fails or makes no progress.
 	Timeout time.Duration
 	// URLStyle says where requests name the bucket: "path", "virtual" for the host name, or "auto".
-	URLStyle string
-	Warn     func(text string)
+	URLStyle   string
+	Encryption Encryption
+	Warn       func(text string)
 }
 
 // IsBucketURL reports whether location is meant for NewBucketStore.
@@ -40,6 +41,9 @@ func IsBucketURL(location string) bool { return strings.HasPrefix(location, buck
 func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	bucket, prefix, err := parseBucketURL(location)
 	if err != nil {
+		return nil, err
+	}
+	if err := o.Encryption.validate(); err != nil {
 		return nil, err
 	}
 	if err := checkVariables(); err != nil {
@@ -53,16 +57,16 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &bucketStore{bucket: bucket, prefix: prefix, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
+	s := &bucketStore{bucket: bucket, prefix: prefix, encryption: o.Encryption, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
 	s.retry = newRetryRule(o.Timeout, s.warnOfOutage)
 	region := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	provider, err := selectCredentials(region, o.MetadataTransport, s.retry)
+	provider, err := selectCredentials(region, o, s.retry)
 	if err != nil {
 		return nil, err
 	}
 	s.client, err = minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: credentials.New(provider), Secure: endpoint.Scheme == "https", Region: region, BucketLookup: lookup,
-		Transport:  attemptTransport{o.Transport, s.retry},
+		Transport:  bucketTransport{o.Transport, s},
 		MaxRetries: 1, // the library counts attempts, and s.retry makes all further ones
 	})
 	if err != nil {
@@ -129,26 +133,4 @@ func readEndpoint() (*url.URL, error) {
 		return nil, errors.New("AWS_ENDPOINT_URL must be a URL without a path or a key, such as https://s3.example:9000")
 	}
 	return u, nil
-}
-
-// selectCredentials returns the first source of keys that is configured. If that source fails, no other is tried,
-// so that the error names the cause.
-func selectCredentials(region string, metadata http.RoundTripper, retry *retryRule) (credentials.Provider, error) {
-	hasID := os.Getenv("AWS_ACCESS_KEY_ID") != ""
-	hasSecret := os.Getenv("AWS_SECRET_ACCESS_KEY") != ""
-	switch {
-	case hasID != hasSecret:
-		return nil, errors.New("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
-	case hasID:
-		return &credentials.EnvAWS{}, nil
-	case os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "": // with this variable, IAM asks only the token service
-		return &credentials.IAM{Endpoint: cmp.Or(os.Getenv("AWS_ENDPOINT_URL_STS"), os.Getenv("AWS_ENDPOINT_URL")), Region: region}, nil
-	case metadata != nil:
-		return &credentials.IAM{
-			Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/"),
-			Client:   &http.Client{Transport: attemptTransport{metadata, retry}},
-		}, nil
-	}
-	return nil, errors.New("there is no key for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
-		"or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or add --s3-instance-role")
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -56,11 +57,14 @@ func describeFailure(err error) string {
 func suggestRemedy(verb, name string, err error) string {
 	response := responseOf(err)
 	isForbidden := response.StatusCode == http.StatusForbidden || response.StatusCode == http.StatusUnauthorized
+	keyFailure, lacksKey := errors.AsType[keyError](err)
 	switch code := response.Code; {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return "name the server's certificate authority in AWS_CA_BUNDLE"
 	case errors.Is(err, context.Canceled):
 		return "repeat the command"
+	case lacksKey:
+		return keyFailure.suggestRemedy()
 	case errors.Is(err, errWebPage), errors.As(err, new(*xml.SyntaxError)):
 		return "check that AWS_ENDPOINT_URL names the server's S3 port, and not its web console"
 	case isBucketFull(response):
@@ -83,6 +87,12 @@ func suggestRemedy(verb, name string, err error) string {
 		return "the server wants the bucket in the host name: add --s3-url-style virtual"
 	case mentionsAny(response, "retention policy", "retentionpolicy", "object lock", "objectlock", "worm protected"):
 		return "the bucket's retention protects the object: " + suggestExemption(name)
+	case verb == "write" && isAboutEncryption(response):
+		return "check --s3-encryption and --s3-encryption-key-id, that the server supports them, and the permissions kms:GenerateDataKey and kms:Decrypt"
+	case isAboutEncryption(response):
+		return "check that the object's key in KMS is enabled, and the permission kms:Decrypt"
+	case verb == "write" && isForbidden: // the same key has just read the directory
+		return "check the permissions and quota of the bucket, and whether its policy demands --s3-encryption or a certain --s3-encryption-key-id"
 	case verb == "delete" && isForbidden: // the same key has just written the lock
 		return "the bucket's retention or the key's permissions forbid this: allow s3:DeleteObject, and " + suggestExemption(name)
 	case isForbidden:
@@ -100,6 +110,13 @@ func suggestExemption(name string) string {
 
 func isBucketFull(response minio.ErrorResponse) bool {
 	return response.StatusCode == http.StatusInsufficientStorage || strings.Contains(response.Code, "Quota")
+}
+
+// encryptionTerms avoids the bare words "kms" and "encryption", because a message may quote the name of a bucket or a role.
+var encryptionTerms = regexp.MustCompile(`(?i)\bkms[.: ]|server.side.encryption`)
+
+func isAboutEncryption(response minio.ErrorResponse) bool {
+	return encryptionTerms.MatchString(response.Code + " " + response.Message)
 }
 
 // mentionsAny reports whether a refusal has one of the lower-case terms. Servers do not agree on codes for these causes.

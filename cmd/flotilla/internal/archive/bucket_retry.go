@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -130,10 +129,13 @@ func (e outageError) Unwrap() error { return e.error }
 
 // isTransient reports whether a request may succeed later without any change by the user.
 func isTransient(err error) bool {
+	if refusal, isKeyRefusal := errors.AsType[keyRefusal](err); isKeyRefusal {
+		return refusal.isTransient()
+	}
 	response := responseOf(err)
 	switch response.Code {
 	case "RequestTimeout", "RequestError", "InternalError", "SlowDown", "SlowDownRead", "SlowDownWrite",
-		"Throttling", "ThrottlingException", "RequestLimitExceeded", "RequestThrottled", "OperationAborted":
+		"Throttling", "ThrottlingException", "KMS.ThrottlingException", "RequestLimitExceeded", "RequestThrottled", "OperationAborted":
 		return true // some come with the status 200, 400 or 409
 	}
 	if response.StatusCode != 0 {
@@ -167,37 +169,42 @@ func namesRegion(err error) bool {
 // closed port, a proxy's refusal or a failed handshake.
 func isRefusedConnection(err error) bool {
 	failure, isTransportFailure := errors.AsType[*url.Error](err)
-	if !isTransportFailure || errors.Is(err, errKeyServiceUnavailable) || errors.Is(err, context.DeadlineExceeded) {
+	if !isTransportFailure || errors.As(err, new(keyRefusal)) || errors.Is(err, context.DeadlineExceeded) {
 		return false
 	}
 	cause, isNetworkFailure := errors.AsType[net.Error](failure.Err)
 	return !isNetworkFailure || !cause.Timeout()
 }
 
-var errKeyServiceUnavailable = errors.New("the service for the bucket's key is unavailable")
-
-// attemptTransport sends one attempt. It ends a request whose server keeps the connection open, but neither reads nor
-// writes, and reports failures so that isTransient recognizes them.
-type attemptTransport struct {
-	next http.RoundTripper
-	rule *retryRule
+// bucketTransport sends one attempt to the bucket's server.
+type bucketTransport struct {
+	next  http.RoundTripper
+	store *bucketStore
 }
 
 // RoundTrip implements http.RoundTripper.
-func (t attemptTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	timeout, isForBucket := req.Context().Value(silenceTimeoutKey{}).(time.Duration)
-	if !isForBucket { // the library asks for keys without the caller's context
-		timeout = t.rule.timeout / silenceDivisor
-	}
-	resp, err := progress.Do(t.next.RoundTrip, req, progress.Options{Timeout: timeout})
+func (t bucketTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := t.store.retry.sendAttempt(t.next, req)
 	if err != nil {
 		return nil, err
 	}
-	if isForBucket {
-		t.rule.hasAnswered.Store(true)
-	} else if isTransientStatus(resp.StatusCode) { // the library's error would not have the status
-		_ = resp.Body.Close()
-		return nil, fmt.Errorf("%w: it answered %d", errKeyServiceUnavailable, resp.StatusCode)
+	t.store.retry.hasAnswered.Store(true)
+	if isEncryptionIgnored(req, resp) { // the library does not return that header
+		t.store.warnOfIgnoredEncryption()
+	}
+	return resp, nil
+}
+
+// sendAttempt ends a request whose server keeps the connection open, but neither reads nor writes, and reports
+// failures so that isTransient recognizes them.
+func (r *retryRule) sendAttempt(transport http.RoundTripper, req *http.Request) (*http.Response, error) {
+	timeout, hasTimeout := req.Context().Value(silenceTimeoutKey{}).(time.Duration)
+	if !hasTimeout {
+		timeout = r.timeout / silenceDivisor
+	}
+	resp, err := progress.Do(transport.RoundTrip, req, progress.Options{Timeout: timeout})
+	if err != nil {
+		return nil, err
 	}
 	resp.Body = markedBody{resp.Body}
 	return resp, nil

@@ -81,8 +81,11 @@ func (s *bucketStore) putObject(ctx context.Context, name string, body []byte) e
 	contentMD5 := computeContentMD5(body)
 	contentSHA256 := digest.FromBytes(body).Encoded()
 	err := s.retry.send(ctx, func(ctx context.Context) error {
-		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(body), int64(len(body)),
-			contentMD5, contentSHA256, minio.PutObjectOptions{DisableContentSha256: true})
+		answer, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(body), int64(len(body)),
+			contentMD5, contentSHA256, minio.PutObjectOptions{DisableContentSha256: true, ServerSideEncryption: s.encryption})
+		if err == nil {
+			s.inspectWrite(name, answer)
+		}
 		return err
 	})
 	return s.explainError("write", name, err)
@@ -131,7 +134,10 @@ func (s *bucketStore) completeUpload(ctx context.Context, upload *multipartUploa
 		parts = append(parts, minio.CompletePart{PartNumber: number, ETag: upload.findPart(number).etag})
 	}
 	err := s.retry.send(ctx, func(ctx context.Context) error {
-		_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+upload.name, upload.id, parts, minio.PutObjectOptions{})
+		answer, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+upload.name, upload.id, parts, minio.PutObjectOptions{})
+		if err == nil {
+			s.inspectWrite(upload.name, answer)
+		}
 		return err
 	})
 	if responseOf(err).Code == minio.NoSuchUpload && s.hasObject(ctx, upload.name, size) {
@@ -157,7 +163,7 @@ func (s *bucketStore) beginUpload(ctx context.Context, name string) error {
 	s.abortUnfinished(ctx)
 	var id string
 	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
-		id, err = s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+name, minio.PutObjectOptions{})
+		id, err = s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+name, minio.PutObjectOptions{ServerSideEncryption: s.encryption})
 		if err == nil && id == "" { // the library takes an error with the status 200 for a result
 			return minio.ErrorResponse{Code: "InternalError", Message: "the server named no ID for the upload"}
 		}
@@ -196,6 +202,7 @@ func (s *bucketStore) abortUnfinished(ctx context.Context) {
 }
 
 // abortBrokenUploads frees the parts of interrupted backups, which no listing of objects shows. The caller holds the lock.
+// MinIO lists uploads only by their exact name, so none is found there; it removes them itself.
 func (s *bucketStore) abortBrokenUploads(ctx context.Context) error {
 	if err := s.abortUploadsBelow(ctx, blobsDir+"/"); err != nil {
 		return err

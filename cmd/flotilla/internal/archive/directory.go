@@ -5,8 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // directoryMarker identifies a backup directory, so that blobs are never deleted from another kind.
@@ -19,6 +22,9 @@ type directoryMarker struct {
 type Directory struct {
 	store *classRecorder
 	lock  storeLock
+
+	// HadLostMarker means that the directory had snapshots but no marker, so something else deletes its files.
+	HadLostMarker bool
 }
 
 // LockDirectory opens the directory in store for backups of the mesh with the ID mesh, and creates
@@ -26,8 +32,9 @@ type Directory struct {
 // of an empty replacement would displace the ones that are needed.
 func LockDirectory(ctx context.Context, store Store, mesh string) (*Directory, error) {
 	_, err := readMarker(ctx, store)
+	hasLostMarker := false
 	if errors.Is(err, errNoMarker) { // before the lock, to leave a wrong directory untouched
-		err = checkDirectoryIsEmpty(ctx, store)
+		hasLostMarker, err = checkUnmarkedDirectory(ctx, store, mesh)
 	}
 	if err != nil {
 		return nil, err
@@ -39,7 +46,7 @@ func LockDirectory(ctx context.Context, store Store, mesh string) (*Directory, e
 	if err != nil {
 		return nil, err
 	}
-	d := &Directory{store: newClassRecorder(store), lock: lock}
+	d := &Directory{store: newClassRecorder(store), lock: lock, HadLostMarker: hasLostMarker}
 	if err := d.claimForMesh(ctx, mesh); err != nil {
 		return nil, errors.Join(err, d.Unlock(ctx))
 	}
@@ -58,10 +65,66 @@ func readMarker(ctx context.Context, store Store) (m directoryMarker, err error)
 		return m, fmt.Errorf("%s %w", store, errNoMarker)
 	case err != nil:
 		return m, err
-	case json.Unmarshal(text, &m) != nil || m.Format != directoryFormat:
+	case json.Unmarshal(text, &m) != nil:
+		return m, fmt.Errorf("%s/%s is damaged: delete it; a restore does not need it, and the next backup writes it again", store, markerFile)
+	case m.Format != directoryFormat:
 		return m, fmt.Errorf("%s/%s is damaged, or was written by a later version of flotilla", store, markerFile)
 	}
 	return m, nil
+}
+
+// checkUnmarkedDirectory returns an error unless a directory without a marker is empty, or its snapshots show that it
+// belongs to mesh.
+func checkUnmarkedDirectory(ctx context.Context, store Store, mesh string) (hasSnapshots bool, _ error) {
+	names, err := listSnapshots(ctx, store)
+	if err != nil {
+		return false, err
+	}
+	if len(names) == 0 {
+		return false, checkDirectoryIsEmpty(ctx, store)
+	}
+	isOwnerKnown := false
+	for _, name := range names {
+		owner, err := readSnapshotMesh(ctx, store, name)
+		if err != nil {
+			return true, err
+		}
+		if owner == mesh {
+			isOwnerKnown = true
+		} else if owner != "" {
+			return true, newOtherMeshError(store, owner, mesh)
+		}
+	}
+	if !isOwnerKnown {
+		return true, fmt.Errorf("%s has lost %s, and no snapshot tells whose backups it holds: choose an empty or new directory", store, markerFile)
+	}
+	return true, nil
+}
+
+// readSnapshotMesh returns the ID of the mesh that made a snapshot, or "" if its metadata is gone or damaged.
+func readSnapshotMesh(ctx context.Context, store Store, snapshot string) (string, error) {
+	metadata, _, err := store.open(ctx, snapshotFileName(snapshot, metadataFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	defer metadata.Close()
+	const headSize = 4 << 10 // includes the record of the cluster
+	head, err := io.ReadAll(io.LimitReader(metadata, headSize))
+	if err != nil {
+		return "", err
+	}
+	cluster, err := state.ReadBackupCluster(head)
+	if err != nil {
+		return "", nil
+	}
+	return cluster.ID, nil
+}
+
+func newOtherMeshError(store Store, owner, mesh string) error {
+	return fmt.Errorf("%s holds backups of the mesh %s, but this is the mesh %s: choose another directory", store, owner, mesh)
 }
 
 // checkDirectoryIsEmpty returns an error unless the directory is empty, apart from hidden files,
@@ -94,7 +157,7 @@ func (d *Directory) claimForMesh(ctx context.Context, mesh string) error {
 		return err
 	}
 	if marker.Mesh != mesh {
-		return fmt.Errorf("%s holds backups of the mesh %s, but this is the mesh %s: choose another directory", d.store, marker.Mesh, mesh)
+		return newOtherMeshError(d.store, marker.Mesh, mesh)
 	}
 	if err := d.lock.prepare(ctx); err != nil {
 		return err

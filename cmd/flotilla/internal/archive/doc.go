@@ -13,7 +13,10 @@
 //	bucket.go            the Store in an S3 bucket: listing, reading and deleting
 //	bucket_retry.go      which requests to a bucket are repeated, and for how long
 //	bucket_errors.go     a bucket's errors, and their remedies
-//	bucket_config.go     a bucket's URL, server and credentials
+//	bucket_config.go     a bucket's URL and server
+//	bucket_keys.go       its credentials, and the services that issue a role's key
+//	bucket_encryption.go asks its server to encrypt objects
+//	bucket_warnings.go   warns of lifecycle rules, versioning and ignored encryption
 //	bucket_upload.go     writing to a bucket, in parts
 //	bucket_lease.go      a bucket's lock
 //	layout.go            the names in a backup directory, and listing them

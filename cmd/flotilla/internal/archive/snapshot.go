@@ -72,14 +72,19 @@ type Snapshot struct {
 }
 
 // OpenSnapshot opens the named snapshot of the backup directory in store, or the newest if name is "".
+// It needs no marker: that is the oldest file, so a rule that expires files takes it first.
 func OpenSnapshot(ctx context.Context, store Store, name string) (*Snapshot, error) {
-	if _, err := readMarker(ctx, store); err != nil {
-		return nil, err
+	_, markerErr := readMarker(ctx, store)
+	if markerErr != nil && !errors.Is(markerErr, errNoMarker) {
+		return nil, markerErr
 	}
 	recorder := newClassRecorder(store)
 	names, stored, err := listContents(ctx, recorder)
 	if err != nil {
 		return nil, err
+	}
+	if len(names) == 0 && markerErr != nil {
+		return nil, markerErr
 	}
 	if len(names) == 0 {
 		return nil, fmt.Errorf("%s has no snapshot: no backup into it has finished", store)

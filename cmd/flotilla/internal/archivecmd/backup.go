@@ -59,6 +59,8 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 			switch target := args[0]; {
 			case c.Flags().Changed("keep") && o.keep < 1:
 				return cli.NewUsageError(fmt.Errorf("--keep %d: must be 1 or more", o.keep))
+			case o.encryption != (archive.Encryption{}) && !archive.IsBucketURL(target):
+				return cli.NewUsageError(errors.New("--s3-encryption and --s3-encryption-key-id need s3://BUCKET/FOLDER, because the bucket's server encrypts the objects"))
 			case o.isIncremental && target == standardStream:
 				return cli.NewUsageError(errors.New("--incremental needs a directory, and cannot write to standard output"))
 			case o.isIncremental:
@@ -77,6 +79,8 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 	}
 	o.AddFlags(c)
 	o.addStoreFlags(c)
+	c.Flags().StringVar(&o.encryption.Algorithm, "s3-encryption", "", "ask the server to encrypt new objects: AES256, aws:kms or aws:kms:dsse (default: as the bucket is set up)")
+	c.Flags().StringVar(&o.encryption.KeyID, "s3-encryption-key-id", "", "with --s3-encryption aws:kms: the ID or ARN of the key (default: the server's)")
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
@@ -232,6 +236,10 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, location string) err
 			cli.Warnf(c, "the lock was not released, so the next backup may have to wait for it: %v", err)
 		}
 	}()
+	if dir.HadLostMarker {
+		cli.Warnf(c, "%s had lost its file flotilla-backup.json, which was written again; older snapshots may have lost blobs too: "+
+			"stop the lifecycle rule or job that deletes files there, and check them with --verify", store)
+	}
 	var removed []digest.Digest
 	if o.verify {
 		if removed, err = o.removeDamagedBlobs(c.Context(), dir); err != nil {

@@ -34,6 +34,7 @@ type storeOptions struct {
 	usesInstanceRole bool
 	bucketTimeout    time.Duration
 	urlStyle         string
+	encryption       archive.Encryption // only backup has flags for it, because reading needs none
 }
 
 func (o *storeOptions) addStoreFlags(c *cobra.Command) {
@@ -80,10 +81,11 @@ func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Sto
 	transport.DisableCompression = true // sizes and ranges must be those of the stored object
 	transport.MaxIdleConnsPerHost = idleBucketConnections
 	options := archive.BucketOptions{
-		Transport: transport,
-		Timeout:   o.bucketTimeout,
-		URLStyle:  o.urlStyle,
-		Warn:      func(text string) { cli.Warnf(c, "%s", text) },
+		Transport:  transport,
+		Timeout:    o.bucketTimeout,
+		URLStyle:   o.urlStyle,
+		Encryption: o.encryption,
+		Warn:       func(text string) { cli.Warnf(c, "%s", text) },
 	}
 	if o.usesInstanceRole { // through a proxy, the answer would be for the proxy's machine
 		options.MetadataTransport = network.Network{}.NewTransport(network.Command, nil)

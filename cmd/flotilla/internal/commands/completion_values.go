@@ -190,6 +190,8 @@ func listFixedValues(f *pflag.Flag) []string {
 		return []string{"signature", "attestation", "sbom", "provenance", "other", "none"}
 	case "platform":
 		return []string{"linux/amd64", "linux/arm64", "linux/arm/v7", "windows/amd64"}
+	case "s3-encryption":
+		return []string{"AES256", "aws:kms", "aws:kms:dsse"}
 	case "s3-url-style":
 		return []string{"path", "virtual", "auto"}
 	case "scanner":

@@ -1,0 +1,52 @@
+package archive
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+)
+
+// bucketWarnings lets a command warn once of each setting of its bucket. The settings are learned from the answers
+// to writes, because reading them would need further permissions.
+type bucketWarnings struct {
+	expiry, versioning, encryption sync.Once
+
+	hasVersionIDs atomic.Bool
+}
+
+// inspectWrite looks for lifecycle rules and versioning in the server's answer to the write of name.
+func (s *bucketStore) inspectWrite(name string, answer minio.UploadInfo) {
+	if strings.HasPrefix(name, locksDir+"/") { // a rule for locks alone does no harm
+		return
+	}
+	if answer.VersionID != "" && answer.VersionID != "null" {
+		s.warnings.hasVersionIDs.Store(true)
+	}
+	if answer.Expiration.IsZero() {
+		return
+	}
+	s.warnings.expiry.Do(func() {
+		s.warn(fmt.Sprintf("the bucket's lifecycle rule %.100q expires this backup's new objects on %s, and older ones earlier, "+
+			"although new snapshots use old blobs: exempt %s from the rule, and use --keep",
+			answer.ExpirationRuleID, answer.Expiration.UTC().Format(time.DateOnly), s))
+	})
+}
+
+func (s *bucketStore) warnIfVersioned() {
+	if !s.warnings.hasVersionIDs.Load() {
+		return
+	}
+	s.warnings.versioning.Do(func() {
+		s.warn(fmt.Sprintf("the objects of %s have versions; with versioning, deletions free space only if a lifecycle rule expires noncurrent versions", s))
+	})
+}
+
+func (s *bucketStore) warnOfIgnoredEncryption() {
+	s.warnings.encryption.Do(func() {
+		s.warn(fmt.Sprintf("the server has not confirmed --s3-encryption, so the objects of %s may not be encrypted", s))
+	})
+}
