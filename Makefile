@@ -208,7 +208,7 @@ migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under
 bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
 	@deploy/test/clients/bundles.sh
 
-backup-s3: ## back up to a directory and two S3 servers under faults, and check the speed, and the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB)
+backup-s3: ## back up to a directory and three S3 servers under faults, and check the speed, and the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB, MINIO)
 	@deploy/test/clients/backup-s3.sh $(BACKUP_CASES)
 
 scan: ## follow the guide to scanning with real Trivy and Grype, offline, through a recall at two sites (SCANNERS)

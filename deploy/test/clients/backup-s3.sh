@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
+# Checks backups in buckets, with "rclone serve s3", SeaweedFS and MinIO in a network of their own. The arguments select cases:
 #
-#   suite    the tests TestStore... of cmd/flotilla/internal/e2e, with a directory and both servers
+#   suite    the tests TestStore... of cmd/flotilla/internal/e2e, with a directory and each server; BACKUP_TESTS selects some
+#   settings MinIO with lifecycle rules, versioning and encryption
 #   old      this command with nodes of two releases, and backups of accounts between each of them and this build
 #   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
 #   outage   a backup and a restore through 65 s of 503, and with a bucket that stays away
 #   speed    2,000 small blobs with 30 ms for each request, beside "rclone copy --transfers 8"
 #
-# RELEASED names a binary of the last release, which is built otherwise.
+# RELEASED names a binary of the last release, which is built otherwise. MINIO names MinIO's server, if it is not on PATH.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -17,7 +18,7 @@ declare -A server=() # HOST:PORT by name
 # add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
 add_server() {
   server[$1]=127.0.0.1:$port
-  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = secret\n' \
+  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = long-secret\n' \
     "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
   await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
   await 120 rclone copyto "$root/LICENSE" "$1:backups/probe" || die "$1 stores nothing; $(tail -n 5 "$work/$1.log")"
@@ -26,14 +27,14 @@ add_server() {
 start_rclone() {
   mkdir "$work/rclone"
   free_port
-  spawn rclone rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,secret "$work/rclone"
+  spawn rclone rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,long-secret "$work/rclone"
   add_server rclone
 }
 
 start_seaweedfs() {
   local flag ports=()
   mkdir "$work/seaweedfs"
-  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}' >"$work/keys.json"
+  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"long-secret"}],"actions":["Admin"]}]}' >"$work/keys.json"
   for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
   spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
     -volume.max=32 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
@@ -41,9 +42,17 @@ start_seaweedfs() {
   add_server seaweedfs
 }
 
+start_minio() {
+  free_port
+  spawn minio env MINIO_ROOT_USER=key MINIO_ROOT_PASSWORD=long-secret MINIO_BROWSER=off MINIO_UPDATE=off \
+    MINIO_KMS_SECRET_KEY="backups:$(head -c 32 /dev/urandom | base64)" \
+    "$MINIO" server --address "127.0.0.1:$port" --certs-dir "$work/minio-certs" "$work/minio"
+  add_server minio
+}
+
 case_suite() {
-  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
-    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla/internal/e2e
+  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]} minio=${server[minio]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
+    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run "${BACKUP_TESTS:-^TestStore[A-Z]}" ./cmd/flotilla/internal/e2e
 }
 
 # test_with_seaweedfs NAME: runs one test of cmd/flotilla/internal/e2e/backup_buckets_linux_test.go, and shows what it logs.
@@ -54,6 +63,56 @@ test_with_seaweedfs() {
 case_outage() { test_with_seaweedfs TestBucketOutage; }
 
 case_speed() { test_with_seaweedfs TestBucketSpeed; }
+
+# ask_minio PATH FLAGS...: sends a signed request.
+ask_minio() {
+  ask -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u key:long-secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "${@:2}" "http://${server[minio]}/$1"
+}
+
+# configure_bucket SETTING XML: changes MinIO's bucket "settings".
+configure_bucket() {
+  ask_minio "settings?$1=" -X PUT -H 'Content-Type: application/xml' -H "Content-MD5: $(printf %s "$2" | openssl md5 -binary | base64)" -d "$2"
+}
+
+# set_lifecycle_rule PREFIX ACTION
+set_lifecycle_rule() {
+  configure_bucket lifecycle "<LifecycleConfiguration><Rule><ID>monthly</ID><Status>Enabled</Status><Filter><Prefix>$1</Prefix></Filter>$2</Rule></LifecycleConfiguration>"
+}
+
+# expect_messages PATTERN FLAGS...: a backup into the bucket "settings" succeeds, and its standard error matches.
+expect_messages() {
+  manage backup --incremental s3://settings/registry "${@:2}" 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ $(<"$work/messages") =~ $1 ]] || die "want $1, got: $(<"$work/messages")"
+  cat "$work/messages"
+}
+
+case_settings() {
+  local -x AWS_ENDPOINT_URL=http://${server[minio]}
+  local digest expiry='<Expiration><Days>30</Days></Expiration>'
+  head -c 6M /dev/urandom >"$work/blob"
+  digest=$(hash "$work/blob")
+  ask_minio settings -X PUT
+  mesh_start
+  expect_messages '^$' --s3-encryption AES256
+  ask -sSf -X POST -T - "http://${public[1]}/v2/model/blobs/uploads/?digest=$digest" <"$work/blob"
+  expect_messages '^$' --keep 1 --s3-encryption aws:kms --s3-encryption-key-id backups
+  ask_minio "settings/registry/blobs/${digest/://}" -I | grep -i 'server-side-encryption: aws:kms' || die "the blob is not encrypted"
+
+  set_lifecycle_rule registry/locks/ "$expiry"
+  expect_messages '^$'
+  set_lifecycle_rule '' "$expiry"
+  expect_messages 'lifecycle rule "monthly" expires'
+  configure_bucket versioning '<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>'
+  set_lifecycle_rule '' '<NoncurrentVersionExpiration><NoncurrentDays>30</NoncurrentDays></NoncurrentVersionExpiration>'
+  expect_messages '^$'
+  expect_messages 'expires noncurrent versions' --keep 1
+  mesh_stop
+
+  mesh_start
+  manage restore --yes s3://settings/registry
+  ask -sSf "http://${public[1]}/v2/model/blobs/$digest" | cmp - "$work/blob"
+  mesh_stop
+}
 
 case_old() {
   exchange_backups "$RELEASED_WITH_KEYS" 1
@@ -129,15 +188,29 @@ case_memory() {
   mesh_stop
 }
 
+install_minio() {
+  if [[ -z ${MINIO:-} ]]; then
+    PATH=$PATH:$cache/minio/bin
+    if ! command -v minio >/dev/null; then
+      command -v micromamba >/dev/null || die "install MinIO's server, name it in MINIO, or install micromamba"
+      micromamba create -q -y -p "$cache/minio" -c conda-forge minio-server
+    fi
+  fi
+  export MINIO=${MINIO:-minio}
+  command -v "$MINIO" >/dev/null || die "MINIO names no program: $MINIO"
+}
+
 install_programs() {
   PATH=$cache/s3/bin:$PATH
   if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
     command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
     micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
   fi
+  install_minio
   [[ -n ${FLOTILLA:-} ]] || build_all
   need /usr/bin/time time
   need jq
+  need openssl
   go -C "$root" mod download
   [[ $cases =~ suite|old ]] || return 0
   export RELEASED=${RELEASED:-$work/released}
@@ -147,16 +220,17 @@ install_programs() {
   build_commit d33b5de "$RELEASED_WITH_KEYS" # the last release whose backups have the token keys
 }
 
-(($# > 0)) || set -- suite old memory outage speed
+(($# > 0)) || set -- suite settings old memory outage speed
 cases=$*
 enter_own_network install_programs "$@"
 nodes=(1)
 
-unset "${!AWS_@}" "${!RCLONE_@}" # the user's own keys and servers
+unset "${!AWS_@}" "${!RCLONE_@}" "${!MINIO_@}" # the user's own keys and servers
 export RCLONE_CONFIG=$work/rclone.conf AWS_EC2_METADATA_DISABLED=true
 start_rclone
 start_seaweedfs
-export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
+start_minio
+export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
 
 for name; do "case_$name"; done
 say "backup-s3: passed: $*"
