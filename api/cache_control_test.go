@@ -13,7 +13,7 @@ func TestSharedCachesStoreOnlyPublicContent(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n, _ := guarded(t)
-		for _, row := range []struct{ repo, account, byDigest, byTag string }{
+		for _, row := range []struct{ repo, account, byDigest, changing string }{
 			{"team-a/app", alice, "private", "private, no-cache"},
 			{"public/app", alice, "", "no-cache"},
 			{"public/app", "", "", "no-cache"},
@@ -22,10 +22,12 @@ func TestSharedCachesStoreOnlyPublicContent(t *testing.T) {
 			base := "/v2/" + row.repo
 			for _, login := range []head{as(row.account), n.token(t, row.account, "repository:"+row.repo+":pull")} {
 				for _, method := range []string{"GET", "HEAD"} {
-					for _, path := range []string{"/blobs/" + layer.String(), "/manifests/" + manifest.String(), "/referrers/" + manifest.String(), "/tags/list"} {
+					for _, path := range []string{"/blobs/" + layer.String(), "/manifests/" + manifest.String()} {
 						n.do(t, method, base+path, login, nil).want(t, 200, head{"Cache-Control": row.byDigest})
 					}
-					n.do(t, method, base+"/manifests/latest", login, nil).want(t, 200, head{"Cache-Control": row.byTag})
+					for _, path := range []string{"/manifests/latest", "/referrers/" + manifest.String(), "/tags/list", "/tags/list?n=1", "/_oci/ext/discover"} {
+						n.do(t, method, base+path, login, nil).want(t, 200, head{"Cache-Control": row.changing})
+					}
 					n.do(t, method, base+"/manifests/absent", login, nil).want(t, 404, head{"Cache-Control": "no-store"})
 				}
 				login["Range"] = "bytes=1-2"
@@ -62,6 +64,26 @@ func TestNoCacheStoresOtherRoutes(t *testing.T) {
 				got := n.do(t, method, path+"?repo=public/app&ref=latest", as(account), nil)
 				if value := got.header.Get("Cache-Control"); value != "no-store" {
 					t.Errorf("%s as %q: %d with Cache-Control %q", route, account, got.status, value)
+				}
+			}
+		}
+	})
+}
+
+// http.ServeContent writes these errors itself, and either keeps the content's Cache-Control or removes it.
+func TestNoCacheStoresErrorsOfReusableContent(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		manifest, layer := n.stock(t, "public/app", "latest")
+		version := strings.Trim(n.do(t, "GET", "/web/style.css", nil, nil).want(t, 200, nil).header.Get("ETag"), `"`)
+		for _, path := range []string{
+			"/v2/public/app/blobs/" + layer.String(), "/v2/public/app/manifests/" + manifest.String(), "/web/style.css?v=" + version,
+		} {
+			for status, request := range map[int]head{412: {"If-Match": `"other"`}, 416: {"Range": "bytes=9999999-"}} {
+				got := n.do(t, "GET", path, request, nil)
+				if got.status != status || got.header.Get("Cache-Control") != "no-store" {
+					t.Errorf("%s with %v: %d %v", path, request, got.status, got.header)
 				}
 			}
 		}

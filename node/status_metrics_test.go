@@ -111,6 +111,9 @@ func TestMetricsPort(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			if got := resp.Header.Get("Cache-Control"); got != "no-store" {
+				t.Errorf("%s has Cache-Control %q", path, got)
+			}
 			return resp.StatusCode, string(b)
 		}
 		if status, text := get("/metrics"); status != http.StatusOK || !strings.Contains(text, "flotilla_members 1\n") {

@@ -1,8 +1,10 @@
 package port
 
 import (
+	"errors"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -21,4 +23,13 @@ func TestPanicOfAHandlerIsLogged(t *testing.T) {
 			t.Errorf("%v, and the log has %q", err, text)
 		}
 	})
+}
+
+// A cache may keep a 410 without Cache-Control for as long as it likes (RFC 9110, 15.5.11).
+func TestNoCacheStoresEarlyRefusals(t *testing.T) {
+	w := httptest.NewRecorder()
+	WriteUnavailableAs(w, http.StatusGone, errors.New("drained"))
+	if got := w.Result().Header.Get("Cache-Control"); got != "no-store" {
+		t.Errorf("Cache-Control is %q", got)
+	}
 }

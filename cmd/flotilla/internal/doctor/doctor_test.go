@@ -130,6 +130,21 @@ func TestBrokenSetups(t *testing.T) {
 		{"a password from echo", "fault login login-refused, unknown image , unknown mesh ", "ends in a newline", func(s *setup) {
 			s.saveLogin(s.host, annAccount+"\n")
 		}},
+		{"a login in separate fields", "", "the login of docker as ann works", func(s *setup) {
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"username":"ann","password":"ann-password"}}}`, s.host))
+		}},
+		{"separate fields beside auth", "fault login login-refused, unknown image , unknown mesh ", "as old", func(s *setup) {
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"auth":"b2xkOm9sZA==","username":"ann","password":"ann-password"}}}`, s.host))
+		}},
+		{"separate fields for podman", "warning login login-file, warning login login-missing, fault image login-missing, unknown mesh ", "podman ignores", func(s *setup) {
+			s.machine.loginFiles[0].program = "podman"
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"username":"ann","password":"ann-password"}}}`, s.host))
+		}},
+		{"a saved access token", "", "the login of docker works", func(s *setup) {
+			token, _ := n.issueTokens(s.t, annAccount)
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"registrytoken":%q}}}`, s.host, token))
+			s.image = ""
+		}},
 		{"a refresh token", "", "the login of docker works", func(s *setup) {
 			_, token := n.issueTokens(s.t, annAccount)
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{"https://%s/v2/":{"identitytoken":%q}}}`, s.host, token))

@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"archive/tar"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -8,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/opencontainers/go-digest"
 
@@ -95,4 +98,60 @@ func TestBundleWithDeltas(t *testing.T) {
 	site.wantImage("app", "stable", first, oldLayer)
 	site.says([]string{"1 tag set"}, "", "bundle", "import", deltas)
 	site.wantImage("app", "stable", second, newLayer)
+}
+
+func TestAbsentForeignLayerIsNamed(t *testing.T) {
+	t.Parallel()
+	centre := asOperator(t)
+	const config, base = `{"os":"windows","architecture":"amd64"}`, "the base layer"
+	pushBlob := func(blob string) {
+		centre.request(http.MethodPost, "win/blobs/uploads/?digest="+digest.FromString(blob).String(), "", blob, http.StatusCreated)
+	}
+	manifest := fmt.Sprintf(`{"schemaVersion":2,"config":%s,"layers":[%s]}`, describeContent("application/vnd.oci.image.config.v1+json", config),
+		describeContent("application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", base))
+	checkWarnings := func(isExpected bool) string {
+		centre.request(http.MethodPut, "win/manifests/1", oci.TypeImage, manifest, http.StatusCreated)
+		folder := filepath.Join(t.TempDir(), "bundle")
+		for _, args := range [][]string{
+			{"bundle", "export", folder, "--repo", "win", "--strict"},
+			{"bundle", "import", "--unsigned", folder, "--dry-run"},
+			{"where", "win:1"},
+			{"doctor", centre.addr + "/win:1", "--platform", "windows/amd64", "--timeout", "1m"},
+		} {
+			out, err := centre.run("", args...)
+			if err != nil || strings.Contains(out, "external URL") != isExpected {
+				t.Errorf("%q: %v; a warning is expected: %t\n%s", args, err, isExpected, out)
+			}
+		}
+		return folder
+	}
+	pushBlob(config)
+	checkWarnings(true)
+	pushBlob(base)
+	whole := checkWarnings(false)
+	out := centre.says([]string{"0 blobs"}, "", "bundle", "export", "next", "--repo", "win", "--have", whole, "--dry-run")
+	if strings.Contains(out, "external URL") {
+		t.Errorf("a warning of a layer that the site has: %s", out)
+	}
+}
+
+func TestFolderOfSkopeoIsNamed(t *testing.T) {
+	t.Parallel()
+	site := asOperator(t)
+	files := fstest.MapFS{
+		"pos/till/version":       {Data: []byte("Directory Transport Version: 1.1\n")},
+		"pos/till/manifest.json": {Data: []byte(`{"schemaVersion":2}`)},
+	}
+	usb := t.TempDir()
+	var packed strings.Builder
+	w := tar.NewWriter(&packed)
+	if err := errors.Join(os.CopyFS(usb, files), w.AddFS(files), w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	for folder, advice := range map[string]string{filepath.Join(usb, "pos", "till"): "skopeo copy", usb: "skopeo sync"} {
+		site.fails(advice, "", "bundle", "import", "--unsigned", folder, "--repo", "pos/till", "--tag", "v1")
+		site.fails(advice, "", "bundle", "import", folder)
+		site.fails(advice, "", "bundle", "inspect", folder)
+	}
+	site.fails("skopeo sync", packed.String(), "bundle", "import", "--unsigned", "-")
 }

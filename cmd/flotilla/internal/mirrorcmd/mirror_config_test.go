@@ -3,6 +3,7 @@ package mirrorcmd
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
@@ -177,5 +178,53 @@ func TestMirrorConfigCommand(t *testing.T) {
 	}
 	if text, _ := os.ReadFile(k3s); string(text) != existing {
 		t.Errorf("after a conflict, the file is %q", text)
+	}
+}
+
+// TestMirrorConfigWritesOnlyUsableFiles contacts nothing, because each command has --registry and --node.
+func TestMirrorConfigWritesOnlyUsableFiles(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	server := httptest.NewTLSServer(nil)
+	server.Close()
+	authority := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	const bothSchemes = " --node http://a.example --node https://a.example"
+	const login = " --username edge --password-stdin --plaintext"
+	for _, row := range []struct {
+		args     string
+		fails    bool
+		saysOnce string
+	}{
+		{"podman --write --node a.example:5000 --node [fd00::3]:5000", true, "[fd00::3]:5000 cannot be part"},
+		{"crio --node registry_1:5000", true, "registry_1:5000 cannot be part"},
+		{"openshift --node https://a.example.", true, "a.example. cannot be part"},
+		{"podman --write --node Node-1.example:5000 --node 192.0.2.1", false, "wrote"},
+		{"podman --registry a.example --node a.example:5000", false, "also applies the entry for a.example"},
+		{"containerd --node a.example:50000000", true, "between 1 and 65535"},
+		{"containerd --node a.example --node http://a.example/", false, `[host."http://a.example"]`},
+		{"k3s --node a.example --node a.example", false, "http://a.example"},
+		{"k3s" + bothSchemes + login, true, "both http and https"},
+		{"talos" + bothSchemes + login, true, "both http and https"},
+		{"buildkit --ca ROOT/ca.pem" + bothSchemes, true, "both http and https"},
+		{"buildkit --registry a.example:5000 --node a.example:5000", false, `[registry."a.example:5000"]`},
+		{"buildkit --registry a.example:5000 --node a.example:5000", false, "http = true"},
+		{"buildkit --node [fd00::3]:5000", false, "IPv6"},
+		{"rke2 --node [fd00::3]:5000", false, "IPv6"},
+		{"containerd --node https://a.example --ca ROOT/ca.pem", false, "copy the file to"},
+	} {
+		root := t.TempDir()
+		if err := os.WriteFile(filepath.Join(root, "ca.pem"), authority, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c := mirrorConfigCommand()
+		var out bytes.Buffer
+		c.SilenceUsage = true
+		c.SetOut(&out)
+		c.SetErr(&out)
+		c.SetIn(strings.NewReader("secret\n"))
+		c.SetArgs(append(strings.Fields(strings.ReplaceAll(row.args, "ROOT", root)), "--registry", "docker.io", "--root", root))
+		err := c.ExecuteContext(t.Context())
+		if (err != nil) != row.fails || strings.Count(out.String(), row.saysOnce) != 1 {
+			t.Errorf("%+v: %v\n%s", row, err, &out)
+		}
 	}
 }
