@@ -2,9 +2,8 @@ package api
 
 import (
 	"net/http"
+	"path"
 	"strings"
-
-	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 )
@@ -21,22 +20,29 @@ func withNoStoreDefault(h http.Handler) http.Handler {
 func forbidCaching(w http.ResponseWriter) { w.Header().Set("Cache-Control", "no-store") }
 
 // allowCachingOfPull lifts the default if r, which is authorized for act, reads repo through the registry API. A shared
-// cache may store only what anyone may read, and no cache may serve a tag without asking whether it has moved.
+// cache may store only what anyone may read, and no cache may reuse what can change without asking again.
 func (s *server) allowCachingOfPull(w http.ResponseWriter, r *http.Request, repo string, act auth.Action) {
 	isRead := act == auth.Pull || act == auth.List
 	if !isRead || !strings.HasPrefix(r.URL.Path, "/v2/") {
 		return
 	}
-	reference := mux.Vars(r)["reference"]
-	isByTag := reference != "" && !strings.Contains(reference, ":")
+	isImmutable := isContentAddressed(r)
 	switch isPublic := s.Auth.IsPublic(repo); {
-	case isPublic && isByTag:
-		w.Header().Set("Cache-Control", "no-cache")
-	case isPublic:
+	case isPublic && isImmutable:
 		w.Header().Del("Cache-Control")
-	case isByTag:
-		w.Header().Set("Cache-Control", "private, no-cache")
-	default:
+	case isPublic:
+		w.Header().Set("Cache-Control", "no-cache")
+	case isImmutable:
 		w.Header().Set("Cache-Control", "private")
+	default:
+		w.Header().Set("Cache-Control", "private, no-cache")
 	}
+}
+
+// isContentAddressed reports whether r asks for a blob or a manifest by its digest. The path of a list of referrers also
+// ends in a digest, but that list changes.
+func isContentAddressed(r *http.Request) bool {
+	folder, reference := path.Split(r.URL.Path)
+	isContent := strings.HasSuffix(folder, "/blobs/") || strings.HasSuffix(folder, "/manifests/")
+	return isContent && strings.Contains(reference, ":")
 }

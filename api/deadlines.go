@@ -76,6 +76,9 @@ func (w *deadlineWriter) WriteHeader(status int) {
 		w.headerWrittenAt = time.Now()
 		w.limitBodyDrain()
 	}
+	if status >= http.StatusBadRequest { // http.ServeContent writes its errors without writeError
+		forbidCaching(w)
+	}
 	w.ResponseWriter.WriteHeader(status)
 }
 

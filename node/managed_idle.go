@@ -19,7 +19,7 @@ func (n *Node) idleAfterDrain(ctx context.Context) error {
 		return err
 	}
 	n.log.Info("idle: if this node is started again, it joins the mesh as a new member")
-	server := port.NewServer(http.HandlerFunc(serveIdle), n.log)
+	server := port.NewServer(port.WithNoStore(http.HandlerFunc(serveIdle)), n.log)
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	if n.certs != nil {
 		n.certs.Attach(server)

@@ -34,7 +34,7 @@ func (n *Node) serveMetrics() {
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", n.metrics.handler())
-	n.metricsServer = port.NewServer(mux, n.log)
+	n.metricsServer = port.NewServer(port.WithNoStore(mux), n.log)
 	n.running.Go(func() {
 		if err := n.metricsServer.Serve(n.metricsLn); !errors.Is(err, http.ErrServerClosed) {
 			n.fail(fmt.Errorf("metrics port: %w", err))

@@ -108,6 +108,14 @@ func (l serverLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
+// WithNoStore forbids caches to store the responses of a handler outside package api.
+func WithNoStore(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "no-store")
+		h.ServeHTTP(w, r)
+	})
+}
+
 // WriteUnavailable refuses a client's request before it reaches package api.
 func WriteUnavailable(w http.ResponseWriter, why error) {
 	w.Header().Set("Retry-After", "5")
@@ -116,6 +124,7 @@ func WriteUnavailable(w http.ResponseWriter, why error) {
 
 // WriteUnavailableAs writes the registry error UNAVAILABLE with the given HTTP status.
 func WriteUnavailableAs(w http.ResponseWriter, status int, why error) {
+	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(map[string][]map[string]string{"errors": {{"code": oci.ErrUnavailable.Code, "message": why.Error()}}})

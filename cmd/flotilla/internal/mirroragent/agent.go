@@ -164,6 +164,7 @@ func (a *Agent) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	a.mu.Lock()
 	problem, doubt := a.problem, a.doubt
 	a.mu.Unlock()
+	w.Header().Set("Cache-Control", "no-store")
 	if problem != nil {
 		http.Error(w, problem.Error(), http.StatusServiceUnavailable)
 		return
