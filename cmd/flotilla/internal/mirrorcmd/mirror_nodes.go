@@ -6,9 +6,11 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"math"
 	"net"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -37,7 +39,10 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 		if err != nil {
 			return nil, cli.NewUsageError(fmt.Errorf("--node: %w", err))
 		}
-		nodes = append(nodes, u)
+		isRepeated := slices.ContainsFunc(nodes, func(other *url.URL) bool { return *other == *u })
+		if !isRepeated { // containerd ignores a file that has a host twice
+			nodes = append(nodes, u)
+		}
 	}
 	if len(nodes) > 0 {
 		return nodes, nil
@@ -124,6 +129,10 @@ func parseNodeURL(text string) (*url.URL, error) {
 	}
 	if (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("%q is not the URL of a node, such as https://a.example:5000", u.Redacted())
+	}
+	port, _ := strconv.Atoi(portOrDefault(u)) // it has only digits, and an overflow gives the largest int
+	if port < 1 || port > math.MaxUint16 {
+		return nil, fmt.Errorf("the port of %s must be between 1 and 65535", u.Host)
 	}
 	return nodeURL(u.Scheme, u.Hostname(), u.Port()), nil
 }

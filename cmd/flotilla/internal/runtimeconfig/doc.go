@@ -9,13 +9,14 @@
 //
 // [Managed] does the same for containerd without an operator, and also restores modes and directories.
 //
-//	runtimes.go      the supported runtimes; the fragments for BuildKit and Talos
+//	runtimes.go      the supported runtimes; the patch for Talos
 //	inspect.go       reading what others have set, and reporting how a setup affects it
 //	hosts.go         hosts.toml files, which containerd and Docker read
 //	containerd.go    containerd's config.toml: where it looks for hosts.toml files, and its pause image
 //	docker.go        the settings of daemon.json that hosts.toml files hide
 //	podman.go        entries of registries.conf
 //	podman_login.go  auth.json, which cannot hold markers
+//	buildkit.go      buildkitd.toml
 //	k3s.go           registries.yaml of K3s and RKE2
 //	openshift.go     mirror sets
 //	fragment.go      inserting a fragment into TOML or YAML text, and removing it

@@ -2,6 +2,7 @@ package runtimeconfig
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -52,11 +53,21 @@ func (r Runtime) Inspect(root string, s Setup) (Setup, Findings) {
 	if r.inspect != nil {
 		r.inspect(in)
 	}
+	if r.readsCAFile && slices.ContainsFunc(s.Nodes, s.hasCA) {
+		in.inspectCAFile()
+	}
 	if len(s.TakenOver) > 0 && !r.canPush {
 		in.warnf("%s applies this configuration only to pulls: for pushes to %s, point the name at the mesh in DNS (see docs/guides/mirror/mirror-migration.md)",
 			r.name, strings.Join(s.TakenOver, ", "))
 	}
 	return in.Setup, in.Findings
+}
+
+// inspectCAFile warns if the CA file is not at the same path below root, as with a mounted machine image.
+func (in *inspection) inspectCAFile() {
+	if _, err := os.Lstat(in.path(in.CAFile)); err != nil {
+		in.warnf("the client will read %s in its own file system: copy the file to %s", in.CAFile, in.path(in.CAFile))
+	}
 }
 
 func (f *Findings) warnf(format string, args ...any) {

@@ -22,12 +22,20 @@ func (k k3sFlavor) configFile() string     { return "etc/rancher/" + k.name() + 
 func (k k3sFlavor) dropInFile() string     { return k.configFile() + ".d/flotilla.yaml" }
 
 func (k k3sFlavor) newRuntime(restartHint string) Runtime {
-	return Runtime{name: k.name(), files: []string{k.registriesFile(), k.dropInFile()}, Render: k.render, inspect: k.inspect, RestartHint: restartHint}
+	return Runtime{
+		name: k.name(), files: []string{k.registriesFile(), k.dropInFile()}, Render: k.render,
+		inspect: k.inspect, readsCAFile: true, RestartHint: restartHint,
+	}
 }
 
 // render returns the fragments for registries.yaml, from which K3s generates hosts.toml files. With
 // Setup.Only it also returns a configuration drop-in, because disabling the fallback is a K3s flag.
 func (k k3sFlavor) render(s Setup) ([]Fragment, error) {
+	if s.Username != "" {
+		if err := s.checkOneEntryPerHost(); err != nil {
+			return nil, err
+		}
+	}
 	var mirrors, configs strings.Builder
 	for _, registry := range s.Registries {
 		fmt.Fprintf(&mirrors, "%s:\n  endpoint:\n", quoteString(registry))
@@ -97,6 +105,9 @@ func (k k3sFlavor) inspect(in *inspection) {
 	}
 	if in.Only && len(mirrors) > 0 {
 		in.warnf("--only also ends the fallback for the other mirrors in %s: %s", file, strings.Join(mirrors, ", "))
+	}
+	if in.hasIPv6Node() {
+		in.warnf("%s with containerd 1 ignores all mirrors if one has an IPv6 address: give the nodes' host names with --node", k)
 	}
 	k.inspectFlags(in)
 }

@@ -1,7 +1,6 @@
 package runtimeconfig
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 )
@@ -12,8 +11,8 @@ func renderMirrorSets(s Setup) ([]Fragment, error) {
 	if s.Username != "" {
 		return nil, fmt.Errorf("--username: OpenShift takes logins from the secret pull-secret in openshift-config, so add one for %s there", s.Nodes[0].Host)
 	}
-	if s.hasIPv6Node() {
-		return nil, errors.New("a mirror set cannot have an IPv6 address: give the nodes' host names with --node")
+	if err := s.checkNodesFitImageNames(); err != nil {
+		return nil, err
 	}
 	var entries strings.Builder
 	for _, registry := range s.Registries {

@@ -21,6 +21,9 @@ const (
 // renderPodman returns a file for registries.conf.d, and the CA certificates and the login for each
 // node. podman, buildah, skopeo and CRI-O try the mirrors first and then the location.
 func renderPodman(s Setup) ([]Fragment, error) {
+	if err := s.checkNodesFitImageNames(); err != nil {
+		return nil, err
+	}
 	var b strings.Builder
 	for _, registry := range s.Registries {
 		if registry == "*" {
@@ -123,6 +126,22 @@ func (in *inspection) inspectPodman() {
 		}
 		return false
 	})
+	in.warnOfNodesBelowPrefixes(entries)
+}
+
+// warnOfNodesBelowPrefixes finds the nodes at another port of a mirrored host. podman takes the prefix HOST to
+// match HOST:PORT too, and then rewrites the image's name to an invalid one.
+func (in *inspection) warnOfNodesBelowPrefixes(entries map[string]inheritedSettings) {
+	for _, node := range in.Nodes {
+		_, hasEntry := entries[node.Host]
+		if hasEntry || slices.Contains(in.Registries, node.Host) {
+			continue
+		}
+		if slices.Contains(in.Registries, node.Hostname()) {
+			in.warnf("this client also applies the entry for %s to images of %s, whose pulls then fail: add a [[registry]] with location = %q to %s",
+				node.Hostname(), node.Host, node.Host, in.path(podmanRegistries))
+		}
+	}
 }
 
 // findPodmanEntry returns the entry that applies to a registry as a whole, or the zero value.

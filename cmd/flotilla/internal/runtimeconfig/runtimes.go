@@ -71,8 +71,35 @@ func (s Setup) meshPath(registry string) string {
 // hasCA reports whether the runtime needs Setup.CAFile for a node.
 func (s Setup) hasCA(node *url.URL) bool { return s.CAFile != "" && node.Scheme == "https" }
 
-func (s Setup) hasIPv6Node() bool {
-	return slices.ContainsFunc(s.Nodes, func(node *url.URL) bool { return strings.HasPrefix(node.Host, "[") })
+func (s Setup) hasIPv6Node() bool { return slices.ContainsFunc(s.Nodes, isIPv6Node) }
+
+func isIPv6Node(node *url.URL) bool { return strings.HasPrefix(node.Host, "[") }
+
+// imageHostName matches the host names that the library of podman and CRI-O accepts in the name of an image.
+var imageHostName = regexp.MustCompile(`^[a-zA-Z0-9]+((\.|-+)[a-zA-Z0-9]+)*$`)
+
+// checkNodesFitImageNames is for runtimes that put a mirror's host into the image's name. One invalid name
+// fails the whole pull, before any mirror or the registry is tried.
+func (s Setup) checkNodesFitImageNames() error {
+	for _, node := range s.Nodes {
+		if !imageHostName.MatchString(node.Hostname()) {
+			return fmt.Errorf("%s cannot be part of an image's name, so every pull would fail: "+
+				"give the nodes' host names with --node, without an IPv6 address, an underscore or a final dot", node.Host)
+		}
+	}
+	return nil
+}
+
+// checkOneEntryPerHost is for runtimes that keep a node's settings under its host, and reject a repeated key.
+func (s Setup) checkOneEntryPerHost() error {
+	isSeen := map[string]bool{}
+	for _, node := range s.Nodes {
+		if isSeen[node.Host] {
+			return fmt.Errorf("--node: this client cannot have settings for both http and https at %s: leave one out", node.Host)
+		}
+		isSeen[node.Host] = true
+	}
+	return nil
 }
 
 // basicCredentials returns the account in the encoding of HTTP Basic authentication.
@@ -99,10 +126,11 @@ type Runtime struct {
 	// Warning describes a setting on this machine that may make the runtime ignore the files.
 	Warning string
 
-	name    string
-	files   []string          // glob patterns of all files that may contain fragments
-	inspect func(*inspection) // reads the settings that the fragments affect; nil if there are none
-	canPush bool              // the fragments also direct the pushes for a registry that was taken over
+	name        string
+	files       []string          // glob patterns of all files that may contain fragments
+	inspect     func(*inspection) // reads the settings that the fragments affect; nil if there are none
+	readsCAFile bool              // the fragments name Setup.CAFile, instead of holding a copy
+	canPush     bool              // the fragments also direct the pushes for a registry that was taken over
 }
 
 // ErrUnknownRuntime is returned by Lookup for a name that is not supported.
@@ -142,14 +170,14 @@ func supportedRuntimes(hostsDir string) []Runtime {
 			files:  []string{path.Join(hostsDir, "*/hosts.toml")},
 			Render: func(s Setup) ([]Fragment, error) { return renderHostsFiles(hostsDir, s), nil },
 
-			inspect: func(in *inspection) { in.inspectContainerd(hostsDir) }, canPush: true,
+			inspect: func(in *inspection) { in.inspectContainerd(hostsDir) }, canPush: true, readsCAFile: true,
 		},
 		{
 			name:   "docker",
 			files:  []string{dockerHostsDir + "/*/hosts.toml"},
 			Render: func(s Setup) ([]Fragment, error) { return renderHostsFiles(dockerHostsDir, s), nil },
 
-			inspect: (*inspection).inspectDocker, canPush: true,
+			inspect: (*inspection).inspectDocker, canPush: true, readsCAFile: true,
 		},
 		{name: "podman", files: podmanFiles, Render: renderPodman, inspect: (*inspection).inspectPodman},
 		{
@@ -158,7 +186,7 @@ func supportedRuntimes(hostsDir string) []Runtime {
 		},
 		{
 			name: "buildkit", files: []string{"etc/buildkit/buildkitd.toml"}, Render: renderBuildKit,
-			RestartHint: "restart buildkitd",
+			inspect: (*inspection).inspectBuildKit, readsCAFile: true, RestartHint: "restart buildkitd",
 		},
 		k3s.newRuntime("restart k3s"),
 		rke2.newRuntime("restart rke2-server or rke2-agent"),
@@ -182,38 +210,14 @@ func quoteString(s string) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-func renderBuildKit(s Setup) ([]Fragment, error) {
-	if s.Only {
-		return nil, errors.New("--only: BuildKit always falls back to the registry itself")
-	}
-	if s.Username != "" {
-		return nil, fmt.Errorf("--username: BuildKit takes logins from the client that starts a build, so run docker login %s there", s.Nodes[0].Host)
-	}
-	var b strings.Builder
-	var hosts []string
-	for _, node := range s.Nodes {
-		hosts = append(hosts, quoteString(node.Host))
-	}
-	for _, registry := range s.Registries {
-		if registry == "*" {
-			return nil, errNoWildcard
-		}
-		fmt.Fprintf(&b, "[registry.%s]\n  mirrors = [%s]\n", quoteString(registry), strings.Join(hosts, ", "))
-	}
-	for _, node := range s.Nodes {
-		switch {
-		case node.Scheme == "http":
-			fmt.Fprintf(&b, "[registry.%s]\n  http = true\n", quoteString(node.Host))
-		case s.CAFile != "":
-			fmt.Fprintf(&b, "[registry.%s]\n  ca = [%s]\n", quoteString(node.Host), quoteString(s.CAFile))
-		}
-	}
-	return []Fragment{{file: "etc/buildkit/buildkitd.toml", text: b.String()}}, nil
-}
-
 // renderTalosPatch returns a patch for the machine configuration, because Talos has no files to
 // edit.
 func renderTalosPatch(s Setup) ([]Fragment, error) {
+	if s.Username != "" {
+		if err := s.checkOneEntryPerHost(); err != nil {
+			return nil, err
+		}
+	}
 	var documents []string
 	for _, registry := range s.Registries {
 		var b strings.Builder
