@@ -19,6 +19,7 @@ type DockerLogin struct {
 	Username      string `json:"username,omitempty"`
 	Password      string `json:"password,omitempty"`
 	IdentityToken string `json:"identitytoken,omitempty"`
+	RegistryToken string `json:"registrytoken,omitempty"` // a bearer token, which docker sends as it is
 }
 
 // DockerConfigPath returns where docker keeps the config.json of the user with the given home directory.

@@ -25,6 +25,7 @@ type login struct {
 	program           string // whose login command saves it
 	account, password string
 	refreshToken      string // replaces the password, if the registry has issued one
+	accessToken       string // is sent to the registry, without asking for a token
 }
 
 func (l login) String() string {
@@ -72,7 +73,8 @@ func (d *doctor) findLogins(ctx context.Context) (logins []login, problems []fin
 			problems = append(problems, warning("login-file", "%s cannot be read: %v", file.path, err).withRemedy("repair or delete it, and log in again"))
 			continue
 		}
-		l := config.findLogin(d.registryHost, d.repo)
+		entry := config.findEntry(d.registryHost, d.repo)
+		l := decodeLogin(entry, file.program)
 		if helper := cmp.Or(config.Helpers[d.registryHost], config.Store); helper != "" {
 			if l, err = d.askHelper(ctx, helper); err != nil {
 				problems = append(problems, fault("credential-helper", "the credential helper %.80q fails: %v", helper, err).
@@ -83,6 +85,9 @@ func (d *doctor) findLogins(ctx context.Context) (logins []login, problems []fin
 		if l != (login{}) {
 			l.program = file.program
 			logins = append(logins, l)
+		} else if entry.Password != "" {
+			problems = append(problems, warning("login-file", "%s ignores the fields username and password in %s", file.program, file.path).
+				withRemedy("run %s login %s", file.program, d.registryHost))
 		} else if other := config.findOtherPort(d.registryHost); other != "" {
 			problems = append(problems, warning("login-other-host", "%s has a login for %.100s, but none for %s", file.program, other, d.registryHost).
 				withRemedy("run %s login %s; a login counts only for exactly its name and port", file.program, d.registryHost))
@@ -99,19 +104,31 @@ func trimLoginKey(key string) string {
 	return key
 }
 
-// findLogin returns the most specific entry for a repository of host, or the zero value.
-func (c dockerConfig) findLogin(host, repo string) (l login) {
+// findEntry returns the most specific entry for a repository of host, or the zero value.
+func (c dockerConfig) findEntry(host, repo string) (entry cli.DockerLogin) {
 	longest := 0
 	for _, key := range slices.Sorted(maps.Keys(c.Auths)) {
 		if prefix := trimLoginKey(key) + "/"; len(prefix) > longest && strings.HasPrefix(host+"/"+repo+"/", prefix) {
-			pair, _ := base64.StdEncoding.DecodeString(c.Auths[key].Auth)
 			longest = len(prefix)
-			l = login{refreshToken: c.Auths[key].IdentityToken}
-			if account, password, ok := strings.Cut(string(pair), ":"); ok {
-				l.account = account
-				l.password = password
-			}
+			entry = c.Auths[key]
 		}
+	}
+	return entry
+}
+
+// decodeLogin reads an entry as the program does. podman knows only auth and identitytoken, and docker prefers auth to
+// username and password.
+func decodeLogin(entry cli.DockerLogin, program string) login {
+	l := login{refreshToken: entry.IdentityToken}
+	if program == "docker" {
+		l.account = entry.Username
+		l.password = entry.Password
+		l.accessToken = entry.RegistryToken
+	}
+	pair, _ := base64.StdEncoding.DecodeString(entry.Auth)
+	if account, password, ok := strings.Cut(string(pair), ":"); ok {
+		l.account = account
+		l.password = password
 	}
 	return l
 }

@@ -145,6 +145,9 @@ func TestBrokenSetups(t *testing.T) {
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"registrytoken":%q}}}`, s.host, token))
 			s.image = ""
 		}},
+		{"an invalid access token", "fault login login-refused, unknown image , unknown mesh ", "docker login", func(s *setup) {
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"registrytoken":"expired"}}}`, s.host))
+		}},
 		{"a refresh token", "", "the login of docker works", func(s *setup) {
 			_, token := n.issueTokens(s.t, annAccount)
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{"https://%s/v2/":{"identitytoken":%q}}}`, s.host, token))

@@ -119,7 +119,9 @@ func (d *doctor) origin() string { return d.server.Scheme + "://" + d.server.Hos
 // tryLogin gets a token as a runtime does, and shows it to the registry. l is the zero value for an anonymous client.
 func (d *doctor) tryLogin(ctx context.Context, c challenge, l login) (session, finding) {
 	s := session{login: l}
-	if c.realm != nil {
+	if l.accessToken != "" {
+		s.token = func() (string, error) { return l.accessToken, nil }
+	} else if c.realm != nil {
 		resp, err := d.send(ctx, d.client, d.newTokenRequest(c, l))
 		if err != nil {
 			return s, fault("realm", "clients are sent to %s to log in, which fails: %v", displayURL(c.realm), err).withRemedy(publicURLRemedy, d.origin())
@@ -139,11 +141,12 @@ func (d *doctor) tryLogin(ctx context.Context, c challenge, l login) (session, f
 		}
 		s.token = func() (string, error) { return token, nil }
 	}
+	isTokenNew := s.token != nil && l.accessToken == ""
 	resp, err := d.send(ctx, d.client, s.authorize(d.newRequest(http.MethodGet, "/v2/")))
 	switch {
 	case err != nil:
 		return s, fault("unavailable", "the registry stopped answering: %v", err).withRemedy("try again, or use another node")
-	case resp.StatusCode == http.StatusUnauthorized && s.token != nil && !d.isAuthorizationRemoved(ctx):
+	case resp.StatusCode == http.StatusUnauthorized && isTokenNew && !d.isAuthorizationRemoved(ctx):
 		return s, fault("realm", "the registry refuses a new token from %s: %s", displayURL(c.realm), resp.describe()).
 			withRemedy("check that this URL belongs to the same mesh or to its token server, and that their clocks agree")
 	case resp.StatusCode != http.StatusOK:
