@@ -22,6 +22,8 @@ type Whereabouts struct {
 	// Parts lists each manifest and blob once, after the first manifest that refers to it. A
 	// non-distributable layer is listed only if the repository has it.
 	Parts []ImagePart `json:"parts"`
+	// ExternalLayers are the non-distributable layers that the repository lacks. Clients fetch them from the URLs in the manifest.
+	ExternalLayers []digest.Digest `json:"externalLayers,omitempty"`
 	// More reports that Parts is incomplete, because the image has too many parts or a
 	// manifest could not be read.
 	More   bool        `json:"more,omitempty"`

@@ -36,6 +36,8 @@ type Archive interface {
 // folderLister is an Archive that can be read in any order.
 type folderLister interface {
 	listFolder(folder string) ([]string, error)
+	// findFiles returns the paths of the files with this name, at any depth. It may miss some in a large folder.
+	findFiles(base string) []string
 }
 
 // ListBlobs returns the SHA-256 digests that name the files in the archive's folder for blobs, sorted. It returns
@@ -224,6 +226,16 @@ func (a *tarArchive) listFolder(folder string) (names []string, _ error) {
 		}
 	}
 	return names, nil
+}
+
+func (a *tarArchive) findFiles(base string) (paths []string) {
+	for name := range a.entries {
+		if path.Base(name) == base {
+			paths = append(paths, strings.TrimPrefix(name, a.root+"/"))
+		}
+	}
+	slices.Sort(paths)
+	return paths
 }
 
 // CheckEnd implements Archive. OpenTar has seen the end already.

@@ -155,6 +155,31 @@ func (b *Bundle) AssumedBlobs(ctx context.Context) (assumed []File, _ error) {
 	return assumed, nil
 }
 
+// FindExternalLayers returns the non-distributable layers of each image that are neither in the bundle nor in atSite.
+func (b *Bundle) FindExternalLayers(ctx context.Context, atSite []digest.Digest) (map[sitelist.Name][]digest.Digest, error) {
+	isAvailable := map[digest.Digest]bool{}
+	for _, d := range atSite {
+		isAvailable[d] = true
+	}
+	for _, blob := range b.SuppliedBlobs() {
+		isAvailable[blob.Digest] = true
+	}
+	external := map[sitelist.Name][]digest.Digest{}
+	for _, image := range b.List.Images {
+		content, err := CollectContent(ctx, b, image)
+		if err != nil {
+			return nil, err
+		}
+		content.dropIfBlocked(b.List)
+		for _, layer := range content.Optional {
+			if !isAvailable[layer.Digest] {
+				external[image.Name()] = append(external[image.Name()], layer.Digest)
+			}
+		}
+	}
+	return external, nil
+}
+
 // FindImageOf returns the name of the first image that needs a blob of SuppliedBlobs, or "" if none does.
 func (b *Bundle) FindImageOf(ctx context.Context, blob digest.Digest) string {
 	for _, image := range b.List.Images {

@@ -28,4 +28,5 @@
 //	folder.go     bundles in folders, and split files
 //	archive.go    the Archive interface, and tar archives in files and streams
 //	tar.go        finding the entries of a tar archive, which may be compressed
+//	skopeo.go     recognising skopeo's folders, which are not read
 package bundle

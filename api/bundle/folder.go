@@ -52,6 +52,24 @@ func (a folderArchive) listFolder(folder string) (names []string, _ error) {
 	return names, err
 }
 
+// maxSearchedFiles ends the search in a folder that was given by mistake, such as a whole disk.
+const maxSearchedFiles = 10_000
+
+func (a folderArchive) findFiles(base string) (paths []string) {
+	searched := 0
+	_ = fs.WalkDir(a.root.FS(), ".", func(name string, _ fs.DirEntry, _ error) error { // unreadable folders are skipped
+		if filepath.Base(name) == base {
+			paths = append(paths, name)
+		}
+		searched++
+		if searched == maxSearchedFiles {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return paths
+}
+
 // CheckEnd implements Archive.
 func (folderArchive) CheckEnd() error { return nil }
 

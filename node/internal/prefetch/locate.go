@@ -79,7 +79,7 @@ func (l *Locator) WhereFor(ctx context.Context, repo string, ref oci.Reference, 
 	}
 	location = admin.Whereabouts{
 		Repository: repo, Reference: ref.String(), Digest: root.Digest, Degraded: root.Degraded, Age: root.Age,
-		Parts: list.parts, More: list.isTruncated,
+		Parts: list.parts, ExternalLayers: list.externalLayers, More: list.isTruncated,
 	}
 	l.fillHolders(&location, held)
 	if !l.cfg.isMirrored(repo) { // there, one copy is enough
@@ -102,8 +102,9 @@ type partList struct {
 	isCurrent bool // the replica has caught up, so a part that it lacks is absent
 
 	parts            []admin.ImagePart
-	isTruncated      bool // a limit was reached, or a manifest could not be read
-	skippedPlatforms bool // the filter excluded an image
+	externalLayers   []digest.Digest // of the image itself, not of its attachments
+	isTruncated      bool            // a limit was reached, or a manifest could not be read
+	skippedPlatforms bool            // the filter excluded an image
 
 	listed        map[digest.Digest]bool
 	stored        map[digest.Digest]admin.ImagePart // the manifests that were found in the repository
@@ -245,6 +246,9 @@ func (l *partList) addBlob(p oci.Part, linkedSize int64) {
 	case p.State == oci.PartPresent:
 		part.Size = linkedSize
 	case p.Kind == oci.PartForeignLayer: // clients fetch it from elsewhere
+		if l.subject == "" && len(l.externalLayers) < MaxImageParts {
+			l.externalLayers = append(l.externalLayers, p.Digest)
+		}
 		return
 	case !l.cfg.isMirrored(l.repo):
 		part.State = l.missingState(p)

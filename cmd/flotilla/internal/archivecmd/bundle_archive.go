@@ -1,6 +1,7 @@
 package archivecmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,6 +109,9 @@ func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
 // unsigned. It reports a read from the closed input as an interrupt.
 func (in *archiveInput) annotateError(err error) error {
 	const hint = "for a docker save file or a plain OCI layout, add --unsigned"
+	if errors.Is(err, bundle.ErrUnsigned) {
+		err = cmp.Or(bundle.RefuseSkopeoFolder(in.Archive), err)
+	}
 	switch {
 	case errors.Is(err, bundle.ErrUnsigned) && in.isStream:
 		return fmt.Errorf("%s: %w, since it does not begin with %s; give a repacked bundle as a file; %s", in.name, err, bundle.HeaderFile, hint)

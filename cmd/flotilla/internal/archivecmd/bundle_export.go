@@ -173,6 +173,13 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	if o.isStrict && len(b.Omissions) > 0 {
 		return errors.New("the bundle would be incomplete, so nothing was written; to export the rest, omit --strict")
 	}
+	external, err := b.FindExternalLayers(c.Context(), req.Have)
+	if err != nil {
+		return err
+	}
+	for _, image := range b.List.Images {
+		warnOfExternalLayers(c, image.Name().String(), external[image.Name()])
+	}
 	if o.hasDeltas && len(b.Deltas) == 0 && len(b.Blobs) > 0 {
 		cli.PrintWarnings(c, []string{"the bundle has no deltas: no layer gains from one, or the node's version cannot write them"})
 	}
@@ -201,6 +208,12 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 		_, err := fmt.Fprintf(out, "%s holds %s\n", target, s.describe())
 		return err
 	})
+}
+
+func warnOfExternalLayers(c *cobra.Command, image string, layers []digest.Digest) {
+	if len(layers) > 0 {
+		cli.Warnf(c, "%s; %s", cli.DescribeExternalLayers(image, layers), cli.ExternalLayersRemedy)
+	}
 }
 
 // readNamedImages returns the images of --images and of --repo NAME@DIGEST. Without a file, the list is named

@@ -1,6 +1,7 @@
 package archivecmd
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -24,7 +25,7 @@ type unsignedImport struct {
 func (o *importOptions) importUnsigned(c *cobra.Command, archive bundle.Archive) error {
 	contents, err := imagearchive.Read(c.Context(), archive, o.naming)
 	if err != nil {
-		return err
+		return cmp.Or(bundle.RefuseSkopeoFolder(archive), err)
 	}
 	blobs := contents.Blobs()
 	result := unsignedImport{Images: contents.Images, NewDigests: contents.HasNewDigests}
@@ -36,6 +37,7 @@ func (o *importOptions) importUnsigned(c *cobra.Command, archive bundle.Archive)
 	}
 	progress.bar.End()
 	for _, image := range contents.Images { // also after a failure, since a repeated import finds the tags moved
+		warnOfExternalLayers(c, image.Name(), image.ListExternalLayers())
 		if image.Warning != "" {
 			cli.Warnf(c, "%s", image.Warning)
 		}

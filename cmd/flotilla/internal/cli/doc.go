@@ -4,6 +4,7 @@
 //	arguments.go         checks of positional arguments
 //	confirm.go           --yes, --dry-run and the prompt
 //	docker_config.go     the format and the place of docker's saved logins
+//	external_layers.go   the warning of layers that clients fetch from elsewhere
 //	errors.go            errors that decide the exit code, or are already logged
 //	flag_alias.go        second names of flags
 //	flag_data.go         --data, which warns of a second directory

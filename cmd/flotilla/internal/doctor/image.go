@@ -161,6 +161,9 @@ func (d *doctor) judgeParts(where admin.Whereabouts, isMirrored bool) finding {
 	if isUnsure {
 		return unknown("%s exists, but the node cannot tell whether it is complete", d.imageName())
 	}
+	if len(where.ExternalLayers) > 0 {
+		return warning("layer-external", "%s", cli.DescribeExternalLayers(d.imageName(), where.ExternalLayers)).withRemedy(cli.ExternalLayersRemedy)
+	}
 	if isTag := !strings.Contains(d.ref, ":"); isTag && d.hasFound(causeProxyCaches) {
 		return unknown("the mesh has all parts of %s, but a pull may get an older image from the proxy's cache", d.imageName())
 	}

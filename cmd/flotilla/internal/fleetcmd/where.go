@@ -110,6 +110,9 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	if found.Degraded {
 		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", formatStaleness(found.Age))
 	}
+	if len(found.ExternalLayers) > 0 {
+		fmt.Fprintln(out, cli.DescribeExternalLayers("the image", found.ExternalLayers))
+	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tSTORED AT")
 	for _, p := range found.Parts {

@@ -43,6 +43,23 @@ func (i Image) Name() string {
 	return i.Repo + ":" + i.Tag
 }
 
+// ListExternalLayers returns the image's non-distributable layers that the archive lacks.
+func (i Image) ListExternalLayers() (layers []digest.Digest) {
+	isSeen := map[digest.Digest]bool{}
+	for _, b := range i.blobs {
+		isSeen[b.Digest] = true
+	}
+	for _, m := range i.manifests {
+		for _, layer := range m.Optional {
+			if !isSeen[layer.Digest] {
+				isSeen[layer.Digest] = true
+				layers = append(layers, layer.Digest)
+			}
+		}
+	}
+	return layers
+}
+
 func (i Image) rootManifest() bundle.Manifest { return i.manifests[len(i.manifests)-1] }
 
 // blob is a config or a layer in an archive.

@@ -1,0 +1,19 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// DescribeExternalLayers words the warning that an image lacks non-distributable layers. layers must not be empty.
+func DescribeExternalLayers(image string, layers []digest.Digest) string {
+	names := ShortDigest(layers[0])
+	if len(layers) > 1 {
+		names += fmt.Sprintf(" and %d more", len(layers)-1)
+	}
+	return fmt.Sprintf("%s lacks the non-distributable layer %s, which clients must fetch from an external URL", image, names)
+}
+
+// ExternalLayersRemedy is the advice that goes with DescribeExternalLayers.
+const ExternalLayersRemedy = "if they cannot reach it, copy the image from its origin with crane copy --allow-nondistributable-artifacts"
