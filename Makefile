@@ -133,7 +133,7 @@ upgrade: ## upgrade a mesh of each released build to this one, with clients at w
 kill: ## kill the node that a client talks to, 50 times (KILLS, KILL_SEED)
 	@deploy/test/faults/kill.sh
 
-outages: ## make one of three nodes sick in many ways, and push and pull through HAProxy (as root on Debian; OUTAGE_CASES)
+outages: ## make one of three nodes sick in many ways, and push and pull through a proxy (as root on Debian; OUTAGE_CASES, OUTAGE_PROXY)
 	@deploy/test/faults/outages.sh $(OUTAGE_CASES)
 
 webhooks: ## send the events of 10,000 pushes while leaders crash and the receiver fails, and decode them with the receivers' libraries (WEBHOOK_PUSHES)

@@ -94,6 +94,13 @@ is_cached() {
   grep -i '^x-cache: HIT' "$work/header"
 }
 
+# is_fresh PATH: the cache passes the second request on.
+is_fresh() {
+  through "${origin[nginx-caching]}$1" -o /dev/null || return
+  through "${origin[nginx-caching]}$1" -o /dev/null -D "$work/header" || return
+  grep -i '^x-cache: MISS' "$work/header"
+}
+
 # check_cache: nginx, unlike a cache that follows RFC 9111, also stores the responses to requests with credentials.
 check_cache() {
   local repo path manifest blob
@@ -108,6 +115,9 @@ check_cache() {
     check "nginx-caching, $path" stays_private "$path"
   done
   check "nginx-caching, a public layer" is_cached "/v2/public/app/blobs/$blob"
+  for path in /v2/public/app/{manifests/v1,"referrers/$manifest",tags/list}; do
+    check "nginx-caching, $path" is_fresh "$path"
+  done
 }
 
 # check WHAT COMMAND...: counts how it went.
@@ -132,7 +142,7 @@ mesh_start --replicas 3
 proxy nginx
 # shellcheck disable=SC2016 # these are nginx' variables
 proxy nginx-forwarded 's/X-Forwarded-Proto .*/Forwarded "proto=$scheme;host=\\"$http_host\\"";/'
-proxy nginx-silent '/proxy_set_header/d' # its default: the Host is that of the upstream
+proxy nginx-silent '/proxy_set_header \(Host\|X-\)/d' # its default: the Host is that of the upstream
 proxy haproxy
 proxy haproxy-forwarded 's/X-Forwarded-Proto .*/Forwarded proto=https/'
 proxy haproxy-silent '/set-header/d'

@@ -1,20 +1,22 @@
 #!/usr/bin/env bash
-# Makes one of three nodes sick, behind the HAProxy recipe of docs/guides/operate/proxies.md, and judges at the balancer's
+# Makes one of three nodes sick, behind a recipe of docs/guides/operate/proxies.md, and judges at the balancer's
 # address. Every second, crane starts a push or a pull with its default retries. An outage is masked from the moment after which
 # none that starts fails or is slow. Each case has its own networks and disks. As root on Debian.
 #
-#   outages.sh [OUTAGE/leader | OUTAGE/follower ...]    the default is all
+#   outages.sh [OUTAGE/leader | OUTAGE/follower | shared_pause/all | no_quorum/all ...]    the default is all
 #
-# OUTAGE_JOBS cases run at once (2). OUTAGE_FALLBACK=0 removes the recipe's first backend, as in a balancer that has only one check.
+# OUTAGE_PROXY is haproxy (the default), traefik or nginx. OUTAGE_JOBS cases run at once (2), and each lasts OUTAGE_SECONDS (50).
+# OUTAGE_FALLBACK=0 removes HAProxy's first backend, as in a balancer that has only one check.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
-PATH=$PATH:/usr/sbin
+PATH=$PATH:/usr/sbin:$cache/traefik/bin
 
 outages=(frozen_disk slow_syncs no_descriptors one_link unread_log blocked_port read_only_disk starved expired_certificate clock_ahead
-  packet_loss small_mtu partition)
+  packet_loss small_mtu partition dead_machine)
+proxy=${OUTAGE_PROXY:-haproxy}
+length=${OUTAGE_SECONDS:-50}
 goal=30       # seconds until an outage is masked
-length=50     # seconds of each outage
 slow_ms=5000  # a push or pull that takes longer is slow
 give_up=40    # seconds after which it has failed
 balancer=10.76.0.9
@@ -39,6 +41,10 @@ cause_clock_ahead() { "$leap" -wall 1h "${pid[node$sick]}"; }
 cause_packet_loss() { filter {i,o}"ifname n$sick numgen random mod 100 < 20 drop"; }
 cause_small_mtu() { filter {i,o}"ifname n$sick meta length > 1300 drop"; }
 cause_partition() { filter {i,o}"ifname n$sick drop"; }
+cause_dead_machine() { # the balancer's packets vanish too, without a reset or an ICMP error
+  cause_partition
+  nft add rule inet outage input "iifname n$sick drop"
+}
 cause_unread_log() {
   kill -STOP "${pid[log$sick]}"
   spawn cause curl -s "http://${public[sick]}/v2/$(printf %0200d 0)[1-4000]/tags/list" # fills the pipe and the node's queue
@@ -56,7 +62,7 @@ starve() {
 # remove_cause OUTAGE
 remove_cause() {
   end cause || true
-  nft flush chain inet outage forward
+  nft flush table inet outage
   kill -CONT "${pid[log$sick]}" "${pid[node$sick]}" || die "node $sick has exited: $(tail -n 3 "$work/log$sick.log")"
   case $1 in
     frozen_disk) thaw_disks ;;
@@ -115,14 +121,44 @@ start_node() {
   await 60 ask -sf "$scheme://${public[$1]}/readyz" || die "node $1 is not ready: $(tail -n 5 "$work/log$1.log")"
 }
 
-start_balancer() {
-  local edits="s/a\.example:5000/${public[1]}/; s/b\.example:5000/${public[2]}/; s/c\.example:5000/${public[3]}/; s|/etc/ssl/|$work/|"
-  [[ $scheme == http ]] || edits+="; s|default-server .*|& ssl ca-file $work/authority.crt|"
-  [[ ${OUTAGE_FALLBACK:-1} == 1 ]] || edits+='; /use_backend/d'
+# print_recipe LANGUAGE [NUMBER]: a block of the guide, with the addresses and the files of this case.
+print_recipe() {
+  proxy_example "$@" | sed -e "s/a\.example:5000/${public[1]}/; s/b\.example:5000/${public[2]}/; s/c\.example:5000/${public[3]}/" \
+    -e "s/registry\.example/$balancer/; s|http://|$scheme://|; s|/etc/ssl/|$work/|; s|/etc/traefik/|$work/|"
+}
+
+start_haproxy() {
+  local edits=''
+  [[ $scheme == http ]] || edits+="s|default-server .*|& ssl ca-file $work/authority.crt|;"
+  [[ ${OUTAGE_FALLBACK:-1} == 1 ]] || edits+='/use_backend/d'
   cat "$work"/registry.{crt,key} >"$work/registry.pem"
-  proxy_example haproxy | sed "$edits" >"$work/haproxy.conf"
+  print_recipe haproxy | sed "$edits" >"$work/haproxy.conf"
   spawn haproxy haproxy -db -f "$work/haproxy.conf"
-  await 10 ask -sf "https://$balancer/readyz" || die "HAProxy does not answer: $(<"$work/haproxy.log")"
+}
+
+start_nginx() {
+  print_recipe nginx | nginx_config nginx >"$work/nginx.conf"
+  spawn nginx nginx -e stderr -c "$work/nginx.conf"
+}
+
+start_traefik() {
+  print_recipe yaml 1 >"$work/traefik.yaml"
+  print_recipe yaml 2 >"$work/registry.yaml"
+  spawn traefik traefik --configFile "$work/traefik.yaml"
+}
+
+start_balancer() {
+  "start_$proxy"
+  await 30 ask -sf "https://$balancer/readyz" || die "$proxy does not answer: $(<"$work/$proxy.log")"
+}
+
+install_proxy() {
+  if [[ $proxy != traefik ]]; then
+    need "$proxy"
+  elif ! command -v traefik >/dev/null; then
+    command -v micromamba >/dev/null || die "install Traefik 3.7, or micromamba"
+    micromamba create -q -y -p "$cache/traefik" -c conda-forge "$traefik_package"
+  fi
 }
 
 start_mesh() {
@@ -133,6 +169,7 @@ start_mesh() {
   ip address add "$balancer/32" dev lo
   say 1 >/proc/sys/net/ipv4/ip_forward
   nft 'add table inet outage; add chain inet outage forward { type filter hook forward priority 0; }'
+  nft 'add chain inet outage input { type filter hook input priority 0; }'
   authority authority
   certificate authority registry serverAuth "IP:$balancer"
   export SSL_CERT_FILE=$work/authority.crt SSL_CERT_DIR=$work/none DOCKER_CONFIG=$work/docker NO_PROXY='*' no_proxy='*'
@@ -230,27 +267,46 @@ run_shared_pause() {
   push_image after >>"$work/clients.log" 2>&1
 }
 
+# run_no_quorum cuts all links between the nodes. The pushes fail, and must not make the balancer give up the pulls.
+run_no_quorum() {
+  local i
+  start_mesh
+  push_image before >"$work/clients.log" 2>&1
+  for i in "${nodes[@]}"; do await 60 has_whole_image "$i" || die "node $i lacks a blob of the first image"; done
+  filter drop
+  run_clients push pull
+  say "no_quorum/all: $(count_failed pull) pulls failed"
+  [[ $(count_failed pull) == "0 of "* ]]
+  nft flush table inet outage
+  check_recovery
+}
+
+# has_whole_image NODE: it stores two blobs, a config and a layer.
+has_whole_image() { (($(find "$work/data/$1/blobs/sha256" -type f | wc -l) >= 2)); }
+
 if [[ ${1:-} == --case ]]; then
   trap 'status=$?; thaw_disks; kill -CONT "${pid[@]}" 2>/dev/null || true; (exit "$status") || cleanup; cleanup' EXIT
-  if [[ $2 == shared_pause/all ]]; then run_shared_pause; else run_outage "${2%/*}" "${2#*/}"; fi
+  if [[ $2 == */all ]]; then "run_${2%/*}"; else run_outage "${2%/*}" "${2#*/}"; fi
   exit
 fi
 
+[[ $proxy == @(haproxy|traefik|nginx) ]] || die "OUTAGE_PROXY must be haproxy, traefik or nginx"
 cases=("$@")
 if (($# == 0)); then
   for outage in "${outages[@]}"; do cases+=("$outage"/{leader,follower}); done
-  cases+=(shared_pause/all)
+  cases+=({shared_pause,no_quorum}/all)
 fi
 for name in "${cases[@]}"; do
-  [[ $name == shared_pause/all || (" ${outages[*]} " == *" ${name%/*} "* && $name == */@(leader|follower)) ]] || die "there is no case $name"
+  [[ $name == @(shared_pause|no_quorum)/all || (" ${outages[*]} " == *" ${name%/*} "* && $name == */@(leader|follower)) ]] || die "there is no case $name"
 done
 if ((EUID != 0)) || ! unshare --net --mount true || [[ ! -e /dev/loop-control ]]; then
   say "outages: SKIPPED: needs root, namespaces and loop devices"
   exit
 fi
 faults_tools
-for command in haproxy jq curl openssl; do need "$command"; done
+for command in jq curl openssl; do need "$command"; done
+install_proxy
 install_tool crane
 [[ -n ${FLOTILLA:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla ./cmd/faults/leap
 printf '%s\n' "${cases[@]}" | xargs -P "${OUTAGE_JOBS:-2}" -n 1 unshare --net --mount "$0" --case || die "outages: a case has failed"
-say "outages: ${#cases[@]} cases passed in $SECONDS s"
+say "outages: ${#cases[@]} cases passed behind $proxy in $SECONDS s"

@@ -384,8 +384,11 @@ certificate() {
       -extfile <(printf 'basicConstraints=critical,CA:FALSE\nextendedKeyUsage=%s\n%s' "$3" "${4:+subjectAltName=$4}")
 }
 
-# proxy_example LANGUAGE: the proxy's configuration in docs/guides/operate/proxies.md.
-proxy_example() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{/^\`\`\`/d;p}" "$root/docs/guides/operate/proxies.md"; }
+# proxy_example LANGUAGE [NUMBER]: the first block of that language in docs/guides/operate/proxies.md, or a later one.
+proxy_example() {
+  awk -v language="$1" -v wanted="${2:-1}" '/^```/ { is_wanted = $0 == "```" language && ++seen == wanted; next } is_wanted' \
+    "$root/docs/guides/operate/proxies.md"
+}
 
 # write_blocks PAGE FOLDER: writes each shell block of a page into a new folder, as a file named after its line in the page.
 write_blocks() {
