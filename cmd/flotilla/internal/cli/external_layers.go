@@ -15,5 +15,5 @@ func DescribeExternalLayers(image string, layers []digest.Digest) string {
 	return fmt.Sprintf("%s lacks the non-distributable layer %s, which clients must fetch from an external URL", image, names)
 }
 
-// ExternalLayersRemedy is the advice that goes with DescribeExternalLayers.
-const ExternalLayersRemedy = "if they cannot reach it, copy the image from its origin with crane copy --allow-nondistributable-artifacts"
+// ExternalLayersRemedy is the advice that goes with DescribeExternalLayers. crane skips a manifest that its target has.
+const ExternalLayersRemedy = "if they cannot reach it, copy the image from its origin to a new repository with crane copy --allow-nondistributable-artifacts"
