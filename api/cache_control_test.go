@@ -1,12 +1,16 @@
 package api_test
 
 import (
+	"context"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/openapi"
+	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestSharedCachesStoreOnlyPublicContent(t *testing.T) {
@@ -74,7 +78,9 @@ func TestNoCacheStoresOtherRoutes(t *testing.T) {
 func TestNoCacheStoresErrorsOfReusableContent(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		n, _ := guarded(t)
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
+			cfg.Web = func(ctx context.Context) web.Mesh { panic("static files need no status") }
+		})
 		manifest, layer := n.stock(t, "public/app", "latest")
 		version := strings.Trim(n.do(t, "GET", "/web/style.css", nil, nil).want(t, 200, nil).header.Get("ETag"), `"`)
 		for _, path := range []string{

@@ -105,13 +105,19 @@ func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
 	}
 }
 
+// explainUnsigned replaces bundle.ErrUnsigned for a folder of skopeo, which --unsigned cannot read either.
+func (in *archiveInput) explainUnsigned(err error) error {
+	if !errors.Is(err, bundle.ErrUnsigned) {
+		return err
+	}
+	return cmp.Or(bundle.RefuseSkopeoFolder(in.Archive), err)
+}
+
 // annotateError adds the input's name to an error about the archive's content, and advice if the archive is
 // unsigned. It reports a read from the closed input as an interrupt.
 func (in *archiveInput) annotateError(err error) error {
 	const hint = "for a docker save file or a plain OCI layout, add --unsigned"
-	if errors.Is(err, bundle.ErrUnsigned) {
-		err = cmp.Or(bundle.RefuseSkopeoFolder(in.Archive), err)
-	}
+	err = in.explainUnsigned(err)
 	switch {
 	case errors.Is(err, bundle.ErrUnsigned) && in.isStream:
 		return fmt.Errorf("%s: %w, since it does not begin with %s; give a repacked bundle as a file; %s", in.name, err, bundle.HeaderFile, hint)

@@ -93,6 +93,7 @@ Without --key it proves that the bundle is intact, but not who made it.`,
 			}
 			defer in.close()
 			summary, err := verifyBundle(c.Context(), in, checkKey)
+			err = in.explainUnsigned(err)
 			if errors.Is(err, bundle.ErrUnsigned) {
 				return fmt.Errorf("%s: %w; to check a docker save file or a plain OCI layout, use bundle import --unsigned --dry-run", in.name, err)
 			} else if err != nil {

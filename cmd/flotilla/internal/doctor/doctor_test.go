@@ -141,9 +141,12 @@ func TestBrokenSetups(t *testing.T) {
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"username":"ann","password":"ann-password"}}}`, s.host))
 		}},
 		{"a saved access token", "", "the login of docker works", func(s *setup) {
+			_, body := n.request("GET", "/token?scope=repository:team/app:pull", annAccount, "", "")
+			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:%s}}`, s.host, strings.Replace(body, `"token"`, `"registrytoken"`, 1)))
+		}},
+		{"an access token for something else", "fault image image-denied", "may not pull", func(s *setup) {
 			token, _ := n.issueTokens(s.t, annAccount)
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"registrytoken":%q}}}`, s.host, token))
-			s.image = ""
 		}},
 		{"an invalid access token", "fault login login-refused, unknown image , unknown mesh ", "docker login", func(s *setup) {
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{%q:{"registrytoken":"expired"}}}`, s.host))

@@ -64,6 +64,7 @@ func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ findin
 		return unknown("%s cannot be checked while a proxy drops query strings", d.repo), false
 	}
 	resp, err := d.send(ctx, d.client, d.session.authorize(d.newRequest(http.MethodGet, "/v2/"+d.repo+path)))
+	isTokenNew := d.session.accessToken == "" // a saved token may have any scope
 	isLoginUnproven := slices.ContainsFunc(d.findings, func(f finding) bool { return f.Check == "login" && (f.isFault() || f.Result == resultUnknown) })
 	switch {
 	case err != nil:
@@ -74,7 +75,7 @@ func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ findin
 		return finding{}, true
 	case action == "push" && strings.Contains(resp.registryError(), " is mirrored"): // the refusal has no code of its own
 		return fault("repository-mirrored", "no account may push to %s", d.repo).withRemedy("%s", resp.registryError()), false
-	case resp.isFromNode() && strings.Contains(resp.registryError(), "the token does not cover this request"): // the account has the right
+	case isTokenNew && resp.isFromNode() && strings.Contains(resp.registryError(), "the token does not cover this request"): // the account has the right
 		return fault(causeQueryRemoved, "the token lacks the requested scope %s, so a proxy seems to drop query strings", d.repo).
 			withRemedy(queryRemedy), false
 	case d.session.program != "":
