@@ -20,6 +20,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -402,6 +403,47 @@ func TestAnotherNodeTakesOverADelta(t *testing.T) {
 			got := slices.DeleteFunc(c.listComputations(), func(started computation) bool { return started.node == nodes[0].id })
 			if want := []computation{{nodes[1].id, len(v[1])}}; !slices.Equal(got, want) {
 				t.Errorf("the healthy nodes computed %v, want %v", got, want)
+			}
+		})
+	}
+}
+
+// A node of another version may encode differently, so its part of a delta is useless to the node that takes over.
+func TestForecastsAndBundlesRestartADeltaThatDiffers(t *testing.T) {
+	t.Parallel()
+	for name, isBundle := range map[string]bool{"forecast": false, "bundle": true} {
+		simulateCase(t, name, func(t *testing.T) {
+			old := bytesOf(1, smallLayerSize)
+			u := upgrade{old, slices.Concat(old, []byte("new"))}
+			c := &deltaCentre{cluster: newDeltaCluster(t, u, option{replicas: 2}, "centre", "centre")}
+			nodes := c.rankNodes(u.v2)
+			for _, p := range nodes {
+				p.hold(t, u.v1)
+				p.hold(t, u.v2)
+			}
+			var hasDied atomic.Bool
+			nodes[0].setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.URL.Path != "/blobs/deltas" {
+					next.ServeHTTP(w, r)
+				} else if !hasDied.Swap(true) {
+					_, _ = io.WriteString(w, "\x01\x00\x00\x05other") // a recipe
+					_ = http.NewResponseController(w).Flush()
+					<-time.After(time.Second)
+				}
+			}))
+			blob := oci.Descriptor{Digest: u.d2(), Size: int64(len(u.v2))}
+			site := mesh.DeltaReceiver{Has: map[digest.Digest]bool{u.d1(): true}, Formats: []string{"flotilla-delta-2"}}
+			if isBundle {
+				file, err := nodes[1].blobs.EncodeDelta(t.Context(), "app", blob, site.Has)
+				if file == nil {
+					t.Fatalf("the bundle takes the whole layer, with the error %v", err)
+				}
+				_ = file.Content.Close()
+				return
+			}
+			length, result, err := nodes[1].blobs.NewDeltaEstimator().Estimate(t.Context(), "app", blob, site)
+			if result != "made" {
+				t.Errorf("the forecast has %d bytes, the result %q and the error %v", length, result, err)
 			}
 		})
 	}

@@ -156,6 +156,81 @@ func TestRecallsAndSmallFixesPassQueuedDeltasAtASite(t *testing.T) {
 	})
 }
 
+// The centre computes a layer of 2 MiB beside larger ones, so a site must ask for it beside them too.
+func TestSiteHasASlotForTheCentresSmallLane(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const slots = 5 // for layers of this size
+		c := newBusyCentre(t)
+		common := make([]byte, 4<<20)
+		rand.Read(common)
+		old := imageOf(common)
+		c.publish("pos/till", "stable", old)
+		shop := c.newMeteredShop(1)
+		c.awaitShop(admin.SiteComplete, "", old)
+		for i := range slots {
+			c.releaseQueued(fmt.Sprint("pos/bulk", i), imageOf(slices.Concat(common, []byte(rand.Text()))))
+		}
+		c.awaitWaitingRequests(slots)
+
+		fix := imageOf(common[:2<<20])
+		c.publish("pos/fix", "stable", fix)
+		shop.awaitImage("pos/fix", "stable", fix)
+	})
+}
+
+func TestUrgencyPassesAChainOfMeshes(t *testing.T) {
+	t.Parallel()
+	for name, waits := range map[string][]string{"from the start": {"urgent"}, "after a background request": {"1", "urgent"}} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				head := newCluster(t, 1, steady)
+				country := newCluster(t, 1, steady, alwaysDeltas)
+				region := newCluster(t, 2, steady, alwaysDeltas)
+				old, renewed := newUpgrade(1<<20, 100)
+				head.push(0, "app", "v1", old)
+				head.push(0, "app", "v2", renewed)
+				var queue busyCentre
+				queue.statuses.Store(renewed.layer(), senderQueues)
+				var waitAtHead atomic.Value
+				country.mirrorMesh(head, func(u *Upstream) {
+					u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) {
+						if resp.StatusCode == http.StatusIMUsed && path.Base(resp.Request.URL.Path) == renewed.layer().String() {
+							waitAtHead.Store(resp.Request.Header.Get("Flotilla-Delta-Wait"))
+							resp.Body = &heldDelta{resp.Body, &queue, renewed.layer()}
+						}
+					})
+				})
+				region.mirrorMesh(country)
+				region.pullAndStore(0, "app", "v1", old)
+				region.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
+
+				var requests sync.WaitGroup
+				defer requests.Wait()
+				defer queue.statuses.Clear()
+				for _, wait := range waits {
+					requests.Go(func() {
+						_, err := region.try(0, http.MethodGet, "/v2/app/blobs/"+renewed.layer().String(), nil,
+							"A-IM", "flotilla-delta-1", "Flotilla-A-IM", "flotilla-delta-2", "Flotilla-Least", "0",
+							"If-None-Match", fmt.Sprintf("%q", old.layer()), "Flotilla-Delta-Wait", wait)
+						if err != nil {
+							t.Error(err)
+						}
+					})
+					head.await("a request that waits as "+wait, func() error {
+						if got := waitAtHead.Load(); got != wait {
+							return fmt.Errorf("the last one has %v", got)
+						}
+						return nil
+					})
+				}
+				queue.statuses.Clear()
+				region.pull(0, "app", "v2", renewed)
+			})
+		})
+	}
+}
+
 func TestAWithdrawnReleaseEndsOnlyItsOwnRequest(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -11,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -46,6 +48,34 @@ func (r *recorder) Do(req *http.Request) (*http.Response, error) {
 	}
 	body := `{"errors":[{"code":"UNAUTHORIZED","message":"log in first"}]}`
 	return &http.Response{StatusCode: r.status, Body: io.NopCloser(strings.NewReader(body))}, nil
+}
+
+func TestBrokenConnectionIsExplained(t *testing.T) {
+	t.Parallel()
+	for name, sent := range map[string]struct{ contentType, body string }{
+		"before the header": {},
+		"between reports":   {progress.ContentType, `{"progress":{}}` + "\n"},
+		"within the result": {"application/json", `{"bytes":`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					if sent.body != "" {
+						w.Header().Set("Content-Type", sent.contentType)
+						_, _ = io.WriteString(w, sent.body)
+						_ = http.NewResponseController(w).Flush()
+					}
+					panic(http.ErrAbortHandler)
+				}))
+				defer server.Close()
+				c := client.New(client.Config{Server: server.URL, HTTPClient: simnet.Of(t).Client()})
+				_, err := c.Forecast(t.Context(), admin.ForecastQuery{})
+				if want := "the connection to " + server.URL + " broke"; !strings.Contains(fmt.Sprint(err), want) {
+					t.Errorf("the error is %q, want %q", err, want)
+				}
+			})
+		})
+	}
 }
 
 func TestCredentials(t *testing.T) {
