@@ -86,7 +86,7 @@ func (e *Estimator) measureDelta(ctx context.Context, q Request, size int64) (es
 	case ctx.Err() != nil:
 		return estimate{}, context.Cause(ctx)
 	case isRefused && refused.result == ResultBusy:
-		return estimate{}, oci.ErrUnavailable.Because("this node has no room for another delta: try again later")
+		return estimate{}, oci.ErrUnavailable.Because("this node has no room for another delta, or is stopping: try again later")
 	case isRefused:
 		return estimate{size - refused.savedBytes, refused.result}, nil
 	case errors.As(err, new(*oci.Error)):
@@ -195,6 +195,8 @@ func (b *rebuiltBlob) Write(p []byte) (int, error) {
 type refusedDelta struct {
 	result     string
 	savedBytes int64 // what the part before the failure saves a receiver that gets the rest of the blob unchanged
+	// isWorthRetrying is set if the delta has ended without a verdict, or has broken before any long work.
+	isWorthRetrying bool
 }
 
 func (e refusedDelta) Error() string { return e.result }

@@ -135,12 +135,23 @@ func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64,
 	if err := s.transport.Obtain(ctx, q.digest); err != nil {
 		return nil, err
 	}
+	for restarts := 0; ; restarts++ {
+		m, err := s.attemptCompleteDelta(ctx, q, size, report)
+		refused, _ := errors.AsType[refusedDelta](err)
+		if !refused.isWorthRetrying || restarts == maxDeltaRestarts {
+			return m, err
+		}
+	}
+}
+
+// attemptCompleteDelta is one attempt of awaitCompleteDelta, for a blob that this node has.
+func (s *Service) attemptCompleteDelta(ctx context.Context, q Request, size int64, report func(Progress)) (*cachedDelta, error) {
 	if !s.cache.hasRoomFor(q, size) {
 		s.awaitRoomInQueue(ctx, q, size)
 	}
 	m, result := s.openDelta(ctx, q, size)
 	if m == nil {
-		return nil, refusedDelta{result: result}
+		return nil, refusedDelta{result: result, isWorthRetrying: result == ResultBroken}
 	}
 	if err := s.followDelta(ctx, m, report); err != nil {
 		s.cache.release(m)
@@ -156,7 +167,7 @@ func (s *Service) followDelta(ctx context.Context, m *cachedDelta, report func(P
 		select {
 		case <-m.finished:
 			if failure := s.cache.failureOf(m); failure != "" {
-				return refusedDelta{failure, m.countSavings()}
+				return refusedDelta{result: failure, savedBytes: m.countSavings(), isWorthRetrying: m.wasCancelled.Load()}
 			}
 			return nil
 		case <-ctx.Done():
