@@ -183,7 +183,7 @@ func (c *Client) openResponse(ctx context.Context, r request, unframedTimeout ti
 	}
 	resp, err := progress.Do(c.send, req, options)
 	if err != nil {
-		return nil, c.explainStall(err)
+		return nil, c.explainInterruption(err)
 	}
 	if resp.StatusCode/100 != 2 {
 		defer resp.Body.Close()
@@ -196,7 +196,7 @@ func (c *Client) openResponse(ctx context.Context, r request, unframedTimeout ti
 	if text, ok := parseWarning(resp.Header); ok && c.config.OnWarning != nil {
 		c.config.OnWarning(text)
 	}
-	return resp.Body, nil
+	return explainedBody{resp.Body, c}, nil
 }
 
 // reportProgress calls Config.OnProgress with a text that is safe to print.
@@ -207,12 +207,30 @@ func (c *Client) reportProgress(p Progress) {
 	}
 }
 
-// explainStall adds the server's URL to a progress.StallError, and returns other errors unchanged.
-func (c *Client) explainStall(err error) error {
-	if errors.As(err, new(progress.StallError)) {
-		return c.config.WrapError(fmt.Errorf("%s: %w", displayURL(c.config.Server), err))
+// explainInterruption names the server in the error of a stalled request or a broken connection. It returns others unchanged.
+func (c *Client) explainInterruption(err error) error {
+	server := displayURL(c.config.Server)
+	switch {
+	case errors.As(err, new(progress.StallError)):
+		return c.config.WrapError(fmt.Errorf("%s: %w", server, err))
+	case isBrokenConnection(err):
+		return fmt.Errorf("the connection to %s broke before the answer was complete (%w): check that the node is running, and try again", server, err)
 	}
 	return err
+}
+
+// explainedBody is the body of a response, whose errors pass explainInterruption.
+type explainedBody struct {
+	io.ReadCloser
+	client *Client
+}
+
+func (b explainedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err == nil || err == io.EOF {
+		return n, err
+	}
+	return n, b.client.explainInterruption(err)
 }
 
 // newHTTPRequest builds the HTTP request, without credentials other than those in the URL.

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"net/url"
 	"strings"
 )
 
@@ -87,6 +89,17 @@ func responseError(req *http.Request, resp *http.Response) error {
 func isTLSPortMessage(body []byte) bool {
 	text := strings.ToLower(string(body))
 	return strings.Contains(text, "http request to an https server") || strings.Contains(text, "http request was sent to https port")
+}
+
+// isBrokenConnection reports whether err means that the connection ended while the client waited for a response, or read it.
+func isBrokenConnection(err error) bool {
+	if failed, isNetwork := errors.AsType[*net.OpError](err); isNetwork {
+		return failed.Op == "read"
+	}
+	if errors.As(err, new(*url.Error)) { // an unexpected EOF may be that of the request's own body
+		return errors.Is(err, io.EOF)
+	}
+	return errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 func (c *Client) notFlotillaError() error {
