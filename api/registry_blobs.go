@@ -105,7 +105,8 @@ func (s *server) serveDelta(
 		return false, false, nil
 	}
 	ctx := oci.WithBlobOpener(r.Context(), func(ctx context.Context) (io.ReadCloser, error) {
-		whole := oci.Read{Repository: read.Repository, IsPassive: read.IsPassive, IsPatient: oci.IsPatientRead(ctx)}
+		_, forDelta := oci.TakeRead(ctx, blob.Digest)
+		whole := oci.Read{Repository: read.Repository, IsPassive: read.IsPassive, IsPatient: forDelta.IsPatient, IsUrgent: forDelta.IsUrgent}
 		content, err := s.openBlob(ctx, blob, whole, open)
 		wasOpened = err == nil
 		if ctx.Err() == nil { // otherwise Deltas has stopped waiting

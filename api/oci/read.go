@@ -22,6 +22,8 @@ type Read struct {
 	// IsPatient is set for a requester that would rather wait than take more bytes. A download for it takes the smallest
 	// delta, as one for a pin does.
 	IsPatient bool
+	// IsUrgent puts the delta for a patient requester before background work, because a recall or a client waits behind it.
+	IsUrgent bool
 	// IsRepeated is set if the request has opened the blob before, and so has been counted.
 	IsRepeated bool
 	// IsArriving is set if a node of the mesh is still fetching the blob from an upstream.

@@ -43,6 +43,8 @@ type fetchRequest struct {
 	Partial bool `json:"partial,omitempty"`
 	// Patient is set if the client is another mesh that waits for a delta; see oci.Read.IsPatient.
 	Patient bool `json:"patient,omitempty"`
+	// Urgent is set if a patient client ranks with recalls; see oci.Read.IsUrgent. Versions up to 0.7.0 ignore it.
+	Urgent bool `json:"urgent,omitempty"`
 	// ReportsDelta asks for lineDelta, which an earlier version would take for an error.
 	ReportsDelta bool `json:"reportsDelta,omitempty"`
 
@@ -152,8 +154,8 @@ type fetchJob struct {
 	*progress
 	interest mesh.Interest // who waits; for a job of localFetches, it is in the mesh's table of demands
 
-	// A job of requestedFetches tells its fetcher of the first client that joins it, and of the first one in a hurry.
-	hasAnnouncedClient, hasAnnouncedHurry atomic.Bool
+	// A job of requestedFetches tells its fetcher of the first client that joins it, the first in a hurry, and the first urgent one.
+	hasAnnouncedClient, hasAnnouncedHurry, hasAnnouncedUrgency atomic.Bool
 
 	requests    atomic.Int32                // number of requests to the upstream
 	bodyStarted atomic.Bool                 // the upstream has answered a request with the blob
@@ -167,7 +169,7 @@ type fetchJob struct {
 
 // recordInterest notes who has asked for the job. Whether a reader of ranges waits for the stream, the download decides.
 func (j *fetchJob) recordInterest(req fetchRequest) {
-	if req.isRecall {
+	if req.isRecall || req.Urgent {
 		j.interest.NoteRecall()
 	}
 	switch req.Cause {
@@ -322,7 +324,8 @@ func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fe
 	})
 	isFirstClient := req.isForClient() && !j.isForClient() && !j.hasAnnouncedClient.Swap(true)
 	isFirstInHurry := req.isForClient() && !req.Patient && (j.Patient || !j.isForClient()) && !j.hasAnnouncedHurry.Swap(true)
-	if isFirstClient || isFirstInHurry {
+	isFirstUrgent := req.Urgent && !j.Urgent && !j.hasAnnouncedUrgency.Swap(true)
+	if isFirstClient || isFirstInHurry || isFirstUrgent {
 		// The fetcher learns of the client when this request joins its job. j reports the result.
 		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
 	}

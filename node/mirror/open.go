@@ -76,6 +76,7 @@ func (m *Mirror) awaitFetcher(ctx context.Context, r *blobRead) error {
 	req.Size, req.Loose = m.expectedBlobSize(ctx, req.Repo, req.Digest)
 	req.Partial = r.Partial != nil
 	req.Patient = r.IsPatient
+	req.Urgent = r.IsUrgent
 	if req.Loose {
 		m.untaggedBlobs.Put(req.Digest, struct{}{}, untaggedBlobTTL)
 	}

@@ -93,8 +93,9 @@ func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	if r.uncompressed == nil { // afterwards both ends work, and the rebuilt share says more
 		r.rx.service.incoming.set(r.rx.digest, status.progress())
 	}
-	isInQueue := status&senderQueued != 0 && status.waitDepth() == 0
-	if isInQueue && r.uncompressed == nil && r.hasBecomeUrgent() {
+	// A sender that is still fetching the blob passes on the urgency of a patient request. It might refuse a hurried one.
+	canExpedite := status&senderQueued != 0 && (status.waitDepth() == 0 || r.isPatient())
+	if canExpedite && r.uncompressed == nil && r.hasBecomeUrgent() {
 		return errNowUrgent // only a new request can tell the sender
 	}
 	if r.shouldBypassDisk(status) {

@@ -171,7 +171,10 @@ func (s *Service) findRemoteBase(ctx context.Context, x exchange) digest.Digest 
 // awaitBlob fetches the blob d, which the delta of x needs. If it returns deferRequest, it has answered x.
 func (s *Service) awaitBlob(ctx context.Context, x exchange, d digest.Digest, open oci.BlobOpener, hasLayerBase bool) waitDecision {
 	if x.waitsForDelta {
-		ctx = oci.WithPatientRead(ctx)
+		_, read := oci.TakeRead(ctx, d)
+		read.IsPatient = true
+		read.IsUrgent = x.isUrgent
+		ctx = oci.WithRead(ctx, d, read)
 	}
 	a := s.startArrival(ctx, d, open)
 	defer a.close()
