@@ -3,11 +3,13 @@ package mirror
 import (
 	"context"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 const (
-	maxSmallListBlob  = 1 << 20 // bytes
-	maxMediumListBlob = 32 << 20
+	// maxTinyListBlob, in bytes, divides the lane of small deltas, whose larger blobs can take minutes on a thin link.
+	maxTinyListBlob = 1 << 20
 	// maxListBodies exceeds all slots of a ListCopier, so that its client has no second queue, in which a recall would wait.
 	maxListBodies = 16
 	// abandonPollInterval is how soon an abandoned download loses its slot.
@@ -18,7 +20,8 @@ const (
 type SizeClass int
 
 const (
-	smallBlobs SizeClass = iota
+	tinyBlobs SizeClass = iota
+	smallBlobs
 	mediumBlobs
 	largeBlobs
 )
@@ -26,9 +29,11 @@ const (
 // ClassifySize returns the class of a blob of so many bytes.
 func ClassifySize(bytes int64) SizeClass {
 	switch {
-	case bytes <= maxSmallListBlob:
+	case bytes <= maxTinyListBlob:
+		return tinyBlobs
+	case bytes <= mesh.MaxSmallLaneSize:
 		return smallBlobs
-	case bytes <= maxMediumListBlob:
+	case bytes <= mesh.MaxMediumLaneSize:
 		return mediumBlobs
 	}
 	return largeBlobs
@@ -42,8 +47,12 @@ type downloadSlots struct {
 
 func newDownloadSlots(bytesPerSecond int64) downloadSlots {
 	return downloadSlots{
-		shared:   make(chan struct{}, downloadConcurrencyFor(bytesPerSecond)),
-		reserved: map[SizeClass]chan struct{}{smallBlobs: make(chan struct{}, 1), mediumBlobs: make(chan struct{}, 1)},
+		shared: make(chan struct{}, downloadConcurrencyFor(bytesPerSecond)),
+		reserved: map[SizeClass]chan struct{}{
+			tinyBlobs:   make(chan struct{}, 1),
+			smallBlobs:  make(chan struct{}, 1),
+			mediumBlobs: make(chan struct{}, 1),
+		},
 	}
 }
 

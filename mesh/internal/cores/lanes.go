@@ -19,17 +19,18 @@ const (
 	Large
 )
 
+// The largest blobs of the classes Small and Medium, in bytes.
 const (
-	maxSmallSize  = 4 << 20
-	maxMediumSize = 32 << 20
+	MaxSmallSize  = 4 << 20
+	MaxMediumSize = 32 << 20
 )
 
 // Classify returns the class of a blob of the given size in bytes.
 func Classify(size int64) Class {
 	switch {
-	case size <= maxSmallSize:
+	case size <= MaxSmallSize:
 		return Small
-	case size <= maxMediumSize:
+	case size <= MaxMediumSize:
 		return Medium
 	}
 	return Large

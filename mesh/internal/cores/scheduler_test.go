@@ -62,7 +62,7 @@ func TestEveryTaskStartsDespiteEndlessUrgentOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestScheduler(2)
 		running := s.add(Encode, smallSize, true)
-		background := s.add(Encode, maxSmallSize, false)
+		background := s.add(Encode, MaxSmallSize, false)
 		passed := 0
 		for ; !background.hasStarted() && passed < 100; passed++ {
 			<-time.After(time.Minute)
