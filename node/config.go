@@ -136,7 +136,9 @@ type Config struct {
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
-	adjustTiming func(*timing) // for tests; may be nil
+	adjustTiming func(*timing)    // for tests; may be nil
+	catalogClock func() time.Time // metadata.Config.Now, for tests
+	probeDisk    func()           // replaces Node.probeLogDisk, for tests; may be nil
 }
 
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.

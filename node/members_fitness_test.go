@@ -39,10 +39,13 @@ func (c *cluster) wantPreferredFor(d time.Duration, nodes ...int) {
 }
 
 // newFirewalledZone starts three nodes of one zone, behind a firewall whose rules name nodes.
-func newFirewalledZone(t *testing.T) (*cluster, *peerFirewall) {
+func newFirewalledZone(t *testing.T, changes ...func(*Config)) (*cluster, *peerFirewall) {
 	f := newPeerFirewall()
 	c := newCluster(t, 3, withProductionTiming, func(cfg *Config) {
 		cfg.Network = network.New(firewalledStack{cfg.Network.Stack(), f, cfg.Name})
+		for _, change := range changes {
+			change(cfg)
+		}
 	})
 	c.awaitVoters(3)
 	f.mu.Lock()

@@ -208,6 +208,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		Domain:        n.cfg.FailureDomain,
 		TagReads:      metadata.TagReads(n.cfg.TagReads),
 		Timing:        n.cfg.timing().catalog,
+		Now:           n.cfg.catalogClock,
 		Log:           n.log,
 	})
 }

@@ -5,11 +5,14 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -31,6 +34,10 @@ func (n *Node) linksFeature() feature {
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.
 func (n *Node) openLinkMonitor() *reach.Monitor {
 	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.peerNetwork}
+	probeDisk := n.probeLogDisk
+	if n.cfg.probeDisk != nil {
+		probeDisk = n.cfg.probeDisk
+	}
 	return reach.New(reach.Config{
 		ID:      n.id(),
 		Resolve: n.resolvePeerAddr,
@@ -44,9 +51,24 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 			_, err := n.trust.Handshake(ctx, tls.Client, c, listPaddedProtocols(size), func(trust.Identity, string) error { return nil })
 			return err
 		},
-		Timing: n.cfg.timing().links,
-		Log:    n.log,
+		ProbeDisk: probeDisk,
+		Timing:    n.cfg.timing().links,
+		Log:       n.log,
 	})
+}
+
+// probeLogDisk syncs one byte beside the Raft log, which may be on another disk than the blobs. It ignores errors: a disk
+// that refuses writes is not slow, and other checks report it.
+func (n *Node) probeLogDisk() {
+	name := filepath.Join(n.dataDir.Path(datadir.CatalogDir), "probe-sync") // fixed, so that crashes do not accumulate files
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return
+	}
+	defer os.Remove(name)
+	defer f.Close()
+	_, _ = f.Write([]byte{0})
+	_ = f.Sync()
 }
 
 // listPaddedProtocols returns the protocols of a probe, and enough unknown ones for a ClientHello of size bytes.

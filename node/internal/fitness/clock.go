@@ -6,7 +6,7 @@ const (
 	// minClockStep is the smallest change of the system's clock that counts as a step.
 	minClockStep = 10 * time.Second
 	// skewRecheckInterval is how often a clock that differs is compared again. The other clocks may be stepped too.
-	skewRecheckInterval = 30 * time.Second
+	skewRecheckInterval = 15 * time.Second
 )
 
 // ClockWatch says when to compare this node's clock with the others', which costs traffic between zones. The zero

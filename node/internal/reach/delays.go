@@ -33,9 +33,7 @@ const (
 	maxDelaySteps = 9
 	// delayWindow is how many samples a delaySeries keeps.
 	delayWindow = 8
-	// delayTTLSamples is how long a delay is reported without a new sample, in multiples of Timing.Sample.
-	delayTTLSamples = 300
-	// activeSamples is for how many samples after a write the link is measured. An idle mesh sends no probes.
+	// activeSamples is for how many samples after a write the link is measured. A healthy idle mesh sends no probes.
 	activeSamples = 3
 	// lossyActiveSamples replaces activeSamples while packets are lost, because the loss itself makes writes rare.
 	lossyActiveSamples = 10
@@ -57,25 +55,16 @@ func delayOfSteps(steps int) time.Duration {
 }
 
 // delaySeries turns samples into a delay that rarely changes: it rises or falls only as far as three
-// quarters of the window do. The zero value has no delay.
+// quarters of the window do. A delay does not expire, because on equally slow members, the last one to
+// expire would stand out. The zero value has no delay.
 type delaySeries struct {
 	window    [delayWindow]time.Duration // newest first
 	sustained time.Duration
-	missed    int // intervals without a sample since the last one
 }
 
-// advance records the outcome of one interval.
-func (s *delaySeries) advance(sample time.Duration, hasSample bool) {
-	if !hasSample {
-		s.missed++
-		if s.missed >= delayTTLSamples {
-			*s = delaySeries{}
-		}
-		return
-	}
+func (s *delaySeries) add(sample time.Duration) {
 	copy(s.window[1:], s.window[:])
 	s.window[0] = delayOfSteps(countSteps(sample))
-	s.missed = 0
 	sorted := slices.Sorted(slices.Values(s.window[:]))
 	s.sustained = min(max(s.sustained, sorted[delayWindow/4]), sorted[delayWindow-1-delayWindow/4])
 }
@@ -102,11 +91,22 @@ func (d *delayMeter) endInterval() (hasWritten bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for kind := range delayKinds {
-		d.series[kind].advance(d.shortest[kind], d.hasSample[kind])
+		if d.hasSample[kind] {
+			d.series[kind].add(d.shortest[kind])
+		}
 	}
 	hasWritten = d.hasSample[DiskDelay]
 	clear(d.hasSample[:])
 	return hasWritten
+}
+
+// addSamples records a delay as if it had been the sample of count intervals.
+func (d *delayMeter) addSamples(kind DelayKind, delay time.Duration, count int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for range count {
+		d.series[kind].add(delay)
+	}
 }
 
 func (d *delayMeter) read() (delays Delays) {
@@ -119,14 +119,22 @@ func (d *delayMeter) read() (delays Delays) {
 }
 
 // ObserveLogWrite records the duration of an append to the Raft log. It does not block.
-func (m *Monitor) ObserveLogWrite(took time.Duration) { m.delays.observe(DiskDelay, took) }
+func (m *Monitor) ObserveLogWrite(took time.Duration) {
+	m.hasLogWrite.Store(true)
+	m.delays.observe(DiskDelay, took)
+}
 
 // sampleDelays takes one sample of each kind per Timing.Sample, until ctx ends.
 func (m *Monitor) sampleDelays(ctx context.Context) {
+	var comparedAt time.Time
 	for idleSamples := lossyActiveSamples; ctx.Err() == nil; idleSamples++ {
 		m.delays.observe(ProcessDelay, measureLongestPause(ctx, m.cfg.Timing.Sample))
 		if m.delays.endInterval() {
-			idleSamples = 0
+			idleSamples = min(idleSamples, 0)
+		}
+		if m.hasOtherOutlierSince(LinkDelay, comparedAt) {
+			comparedAt = time.Now()
+			idleSamples = activeSamples - delayWindow // measures for a whole window
 		}
 		isBurst := m.isBurstDue()
 		if idleSamples < activeSamples || (isBurst && idleSamples < lossyActiveSamples) {

@@ -76,6 +76,9 @@ func TestLossIsAttributedToItsMember(t *testing.T) {
 					t.Errorf("%s: %s was slow for %d s", row.name, id, slowSeconds[id])
 				}
 			}
+			if row.want != "" { // a slow member keeps probing
+				return
+			}
 			time.Sleep(2 * lossyActiveSamples * time.Second)
 			probes.Store(0)
 			time.Sleep(time.Minute)

@@ -23,14 +23,17 @@ func TestDelaySeries(t *testing.T) {
 		{"rare writes", "SS----SS----SS----", time.Second},
 		{"jitter does not end it", "SSSSSSfSfSfSfSf", time.Second},
 		{"recovered", "SSSSSSSSffffff", 0},
-		{"outdated", "SSSSSS" + strings.Repeat("-", delayTTLSamples), 0},
+		{"long idle", "SSSSSS" + strings.Repeat("-", 1000), time.Second},
 	} {
-		var s delaySeries
+		var meter delayMeter
 		for _, r := range c.intervals {
-			s.advance(samples[r], r != '-')
+			if r != '-' {
+				meter.observe(DiskDelay, samples[r])
+			}
+			meter.endInterval()
 		}
-		if s.sustained != c.want {
-			t.Errorf("%s: got %v, want %v", c.name, s.sustained, c.want)
+		if got := meter.read()[DiskDelay]; got != c.want {
+			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
 }

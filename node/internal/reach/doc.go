@@ -14,6 +14,7 @@
 //	status.go   the broken links in the status, and their warnings
 //	delays.go   measures the delays of this node's disk, link and process
 //	delays_link.go  probes for the delay of the link, and for lost packets
+//	delays_recheck.go  keeps measuring while a member is slow, so that an idle one learns of its recovery
 //	outliers.go decides which members are slow
 //
 // A link has a direction: it is broken if one member cannot open a TCP connection to the peer port

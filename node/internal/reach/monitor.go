@@ -23,6 +23,8 @@ type Config struct {
 	DialHTTP func(ctx context.Context, id string) (net.Conn, error)
 	// Handshake runs a TLS handshake over c, whose first message has at least size bytes. The answer fills a packet of Ethernet.
 	Handshake func(ctx context.Context, c net.Conn, size int) error
+	// ProbeDisk syncs a small write to the disk of the Raft log. It returns when that has succeeded or failed.
+	ProbeDisk func()
 	Timing    Timing
 	Log       *slog.Logger
 }
@@ -80,10 +82,11 @@ type Monitor struct {
 	cfg     Config
 	started time.Time
 	view    atomic.Pointer[View] // never nil
-	tasks   sync.WaitGroup       // sampleDelays, probes, searches for relays, and tunnels that this node serves
+	tasks   sync.WaitGroup       // the loops that measure delays, probes, searches for relays, and tunnels that this node serves
 
 	relayedBytes atomic.Int64
 	delays       delayMeter
+	hasLogWrite  atomic.Bool  // the Raft log was written since recheckDisk last looked
 	burstsEndAt  atomic.Int64 // uptime until which the link is measured with bursts of probes
 
 	mu           sync.Mutex
@@ -173,14 +176,16 @@ func (m *Monitor) Stats() Stats {
 func (m *Monitor) Run(ctx context.Context, currentMesh func() Mesh, gossip Gossip) {
 	defer m.stop()
 	m.tasks.Go(func() { m.sampleDelays(ctx) })
+	m.tasks.Go(func() { m.recheckDisk(ctx) })
+	m.tasks.Go(func() { m.recheckLink(ctx) })
 	tick := time.NewTicker(m.cfg.Timing.Tick)
 	defer tick.Stop()
 	limiter := rate.NewLimiter(rate.Every(m.cfg.Timing.Rotation), publishBurst)
 	published := ""
 	for {
 		report := m.runTick(ctx, currentMesh(), gossip.MaxReportSize())
-		// Delays leave half of the burst to broken links.
-		isDue := !parseReport(report).hasSameLinks(parseReport(published)) || limiter.Tokens() > publishBurst/2
+		// Other changes leave half of the burst to the urgent ones.
+		isDue := parseReport(report).isUrgentAfter(parseReport(published)) || limiter.Tokens() > publishBurst/2
 		if report != published && isDue && limiter.Allow() {
 			if err := gossip.PublishReport(report); err != nil {
 				m.cfg.Log.Debug("could not publish the broken links", "error", err)

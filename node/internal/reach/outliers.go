@@ -22,6 +22,7 @@ type Outlier struct {
 	Kind  DelayKind
 	Delay time.Duration // a lower bound
 
+	threshold   time.Duration // the smallest delay that stands out from the other members
 	since       time.Time
 	isSustained bool
 }
@@ -38,14 +39,16 @@ func findOutliers(v View, earlier []Outlier, now time.Time, hold time.Duration) 
 		sorted := slices.Sorted(slices.Values(delays))
 		for i, m := range members {
 			// For a member above it, the lower median of all is the upper median of the others.
-			if delays[i] < minOutlierDelay || delays[i] <= outlierFactor*sorted[(len(sorted)-1)/2] {
+			median := sorted[(len(sorted)-1)/2]
+			threshold := max(minOutlierDelay, 2*outlierFactor*median) // the next step is twice as long
+			if delays[i] < threshold {
 				continue
 			}
 			since := now
 			if at := slices.IndexFunc(earlier, func(o Outlier) bool { return o.ID == m.ID && o.Kind == kind }); at >= 0 {
 				since = earlier[at].since
 			}
-			outliers = append(outliers, Outlier{m.ID, kind, delays[i], since, now.Sub(since) >= hold})
+			outliers = append(outliers, Outlier{m.ID, kind, delays[i], threshold, since, now.Sub(since) >= hold})
 		}
 	}
 	return outliers

@@ -37,6 +37,17 @@ func (r report) hasSameLinks(o report) bool {
 	return r.isBehind == o.isBehind && r.isInverse == o.isInverse && maps.Equal(r.keys, o.keys)
 }
 
+// isUrgentAfter reports whether r changes the links of an earlier report, or withdraws a delay for which its author
+// may count as slow.
+func (r report) isUrgentAfter(earlier report) bool {
+	for kind := range delayKinds {
+		if earlier.delays[kind] >= minOutlierDelay && r.delays[kind] < minOutlierDelay {
+			return true
+		}
+	}
+	return !r.hasSameLinks(earlier)
+}
+
 // memberKeys are the two keys by which a report can name a member.
 type memberKeys struct{ member, zone string }
 
