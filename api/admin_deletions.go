@@ -27,7 +27,7 @@ type Deleter interface {
 }
 
 // deleteMany handles POST /flotilla/v1/deletions. Until all members support the route, it responds with 404
-// like a node of an earlier release, so that a client behind a load balancer gets the same answer from every
+// like a node of an earlier version, so that a client behind a load balancer gets the same answer from every
 // node.
 func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Deleter == nil || s.meshLevel() < admin.LevelZones {

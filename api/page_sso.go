@@ -80,7 +80,7 @@ func (s *server) handleIssuePasswordForm(w http.ResponseWriter, r *http.Request)
 	_, host := s.clientSchemeAndHost(r)
 	warnings := warningsIfNotAllApplied(everywhere)
 	if !hasAllRights && MeshLevel(s.Catalog) < metadata.LevelLifecycle {
-		warnings = append(warnings, "Nodes that run an earlier release give it all your rights.")
+		warnings = append(warnings, "Nodes that run an earlier version give it all your rights.")
 	}
 	return s.writeOutcome(w, r, web.Outcome{
 		Heading: "Your new password", Secret: password, Warnings: warnings,

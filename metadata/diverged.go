@@ -22,7 +22,7 @@ import (
 //
 //   - The member refuses the leader, and asks the voters that it knows. If most of them follow that leader, the member
 //     records the loss and resyncs, and keeps its old files. Otherwise it goes on refusing.
-//   - The leader records the loss too, because a member of an earlier release does not.
+//   - The leader records the loss too, because a member of an earlier version does not.
 //   - A sole voter whose member knows other voters is a second leader. It withdraws.
 
 // refusalTicks is how long, in Timing.Tick, a member refuses its leader before that is reported. A member that has

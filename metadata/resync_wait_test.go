@@ -216,7 +216,7 @@ func TestSharedSnapshotIsCopiedAtStart(t *testing.T) {
 	})
 }
 
-// A member of an earlier release exits without recording the loss, so the leader does.
+// A member of an earlier version exits without recording the loss, so the leader does.
 func TestSoleVoterRecordsLongerLog(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -33,7 +33,7 @@ var wholeTransferReasons = map[string]string{
 	"busy":            "while a node was busy",
 	"broken":          "after a difference failed",
 	"disk_full":       "while a disk was full",
-	"unsupported":     "from a node of an earlier release, or with --deltas=never",
+	"unsupported":     "from a node of an earlier version, or with --deltas=never",
 }
 
 // Whole returns how many layers were sent whole although a delta transfer was wanted,

@@ -35,7 +35,7 @@ func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.
 }
 
 // BackupUnconfirmed is like BackupBestEffort, but the backup counts as the mesh's last one only after
-// ConfirmBackup. A node of an earlier release counts it once it is sent.
+// ConfirmBackup. A node of an earlier version counts it once it is sent.
 func (c *Client) BackupUnconfirmed(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
 	return c.requestBackup(ctx, url.Values{"best-effort": {""}, "unconfirmed": {""}}, withBlobs, known)
 }
@@ -82,7 +82,7 @@ func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bo
 }
 
 // ExistingTags returns the tags that a restore of repo would find, or an error if repo cannot
-// be restored. A node of an earlier release answers with status 404.
+// be restored. A node of an earlier version answers with status 404.
 func (c *Client) ExistingTags(ctx context.Context, repo string) (all []admin.ExistingTag, _ error) {
 	for query := (url.Values{"repo": {repo}}); ; {
 		page, err := callJSON[admin.ExistingTags](ctx, c, request{method: http.MethodGet, path: restorePath + "/tags", query: query})

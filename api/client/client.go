@@ -55,7 +55,7 @@ type Config struct {
 	HTTPClient Doer
 
 	// Timeout is how long the node may show no progress on a request. The default is one minute. A
-	// node of an earlier release reports none, and no node does during an upload. Until the
+	// node of an earlier version reports none, and no node does during an upload. Until the
 	// first report, a backup therefore allows ten times as long, and a restore sixty times.
 	Timeout time.Duration
 
@@ -156,7 +156,7 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 }
 
 // callStream sends a transfer request and returns the body of a 2xx response, which the caller must close. It
-// uses a longer timeout, because a node of an earlier release may work for minutes without reporting
+// uses a longer timeout, because a node of an earlier version may work for minutes without reporting
 // progress.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
 	factor := time.Duration(backupTimeoutFactor)

@@ -12,7 +12,7 @@ const basePath = "/flotilla/v1"
 
 const introduction = `The API that the flotilla commands use. Every node serves it on its public port, beside the registry API under /v2/.
 
-Later releases add fields, so a client must ignore those that it does not know. A node of an earlier release omits newer fields, even required ones. Every GET also answers HEAD.
+Later versions add fields, so a client must ignore those that it does not know. A node of an earlier version omits newer fields, even required ones. Every GET also answers HEAD.
 
 A request with the header Flotilla-Progress gets long responses in another format, which the manual describes in docs/reference/api.md.`
 

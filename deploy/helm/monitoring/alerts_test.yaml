@@ -207,7 +207,7 @@ tests:
         eval_time: 80m
         exp_samples:
           - {labels: '{alertname="FlotillaSyncBehind"}', value: 1}
-  - name: a sync has never succeeded, on nodes of an earlier release
+  - name: a sync has never succeeded, on nodes of an earlier version
     interval: 1m
     input_series:
       - {series: 'flotilla_members{job="m", instance="a"}', values: '3x240'}

@@ -419,7 +419,7 @@ fails_with() {
 }
 
 # refused COMMAND...: the command fails, and names the upgrade as the cause.
-refused() { fails_with 'feature level 7|run this release|run version 0\.[234]|earlier release' "$@"; }
+refused() { fails_with 'feature level 7|run this release|run version 0\.[234]|earlier (release|version)' "$@"; }
 
 # policies_refused NODE: while node 3 runs the release, neither it nor this upgraded node starts what the release cannot apply.
 policies_refused() {

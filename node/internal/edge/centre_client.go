@@ -55,7 +55,7 @@ type statusError struct {
 	status     int
 	message    string // the centre's own; "" if something else has answered, such as a proxy
 	retryAfter time.Duration
-	meshID     string // of the centre; "" if that runs an earlier release
+	meshID     string // of the centre; "" if that runs an earlier version
 }
 
 func (e *statusError) Error() string {
@@ -228,7 +228,7 @@ func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest)
 		return json.NewDecoder(io.LimitReader(r, maxResponseBytes)).Decode(&response)
 	})
 	if failure, ok := errors.AsType[*statusError](err); ok && failure.status == http.StatusNotFound {
-		err = fmt.Errorf("%w; --edge-of may have a wrong path, a proxy may not pass on %s, or the centre may run an earlier release", err, sitelist.EnrolPath)
+		err = fmt.Errorf("%w; --edge-of may have a wrong path, a proxy may not pass on %s, or the centre may run an earlier version", err, sitelist.EnrolPath)
 	}
 	if err == nil && sitelist.CheckName(response.Name) != nil {
 		err = errors.New("the answer to the enrolment has no valid name: check that --edge-of names a flotilla mesh")

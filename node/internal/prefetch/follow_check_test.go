@@ -320,7 +320,7 @@ func TestPinThatCannotBeFollowed(t *testing.T) {
 	}
 }
 
-// TestPinOptionsNeedFeatureLevel: a node of an earlier release would ignore copies and platforms.
+// TestPinOptionsNeedFeatureLevel: a node of an earlier version would ignore copies and platforms.
 func TestPinOptionsNeedFeatureLevel(t *testing.T) {
 	s := &Service{cfg: Config{FeatureLevel: func() uint32 { return admin.LevelZones - 1 }}}
 	for _, p := range []admin.Pin{{Repo: "app", Copies: 2}, {Repo: "app", Platform: "linux/arm64"}} {

@@ -135,7 +135,7 @@ func (s *Service) assessMembers(members []Member, stolen stolenSet) (open []admi
 	for _, m := range slices.SortedFunc(slices.Values(members), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) }) {
 		switch {
 		case m.isSilent():
-			item := s.newItem(meshSecretKind, m.Name, admin.SecretUnknown, "the member does not answer, or runs an earlier release")
+			item := s.newItem(meshSecretKind, m.Name, admin.SecretUnknown, "the member does not answer, or runs an earlier version")
 			item.Action = "start it with the current secret, upgrade it, or remove it"
 			open = append(open, item)
 		case stolen.isAcceptedBy(m):

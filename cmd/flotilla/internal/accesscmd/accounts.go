@@ -276,7 +276,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 				if made.Account.Name != "" {
 					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
 				} else if expiresGiven {
-					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier release, which ignores --expires here\n", args[0])
+					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier version, which ignores --expires here\n", args[0])
 				}
 				if until := made.Account.OldSecretExpires; !until.IsZero() {
 					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; %s ends it earlier\n", cli.FormatTimestamp(until), cli.FormatCommand(c, "robot revoke-old "+args[0]))
@@ -525,7 +525,7 @@ func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
 // user's password in a rotation.
 func explainRefusedSecret(isSupplied bool, err error) error {
 	if isSupplied && err != nil && (strings.Contains(err.Error(), "send no password") || strings.Contains(err.Error(), "there is no user") || strings.Contains(err.Error(), "only robot accounts")) {
-		return errors.New("the node runs an earlier release, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")
+		return errors.New("the node runs an earlier version, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")
 	}
 	return err
 }

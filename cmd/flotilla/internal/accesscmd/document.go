@@ -164,7 +164,7 @@ func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 	return settings.LoadFile(file)
 }
 
-// guardAgainstOldNodes returns the document to send, or an error if the node runs an earlier release that
+// guardAgainstOldNodes returns the document to send, or an error if the node runs an earlier version that
 // would misread it. An old node knows only the access policy and the upstreams, and clears the policy if a
 // document omits it. A load balancer may send the next request to another node, so a document with only
 // upstreams also gets a schema field, which makes old nodes refuse it.
@@ -190,7 +190,7 @@ func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byt
 	}
 	current, err := to.Policy(ctx, true)
 	if err == nil && !hasAllSections(current) {
-		err = fmt.Errorf("nothing was applied: the node runs an earlier release, which %s; upgrade it, or name an upgraded node with --server", problem)
+		err = fmt.Errorf("nothing was applied: the node runs an earlier version, which %s; upgrade it, or name an upgraded node with --server", problem)
 	}
 	return document, err
 }
@@ -223,7 +223,7 @@ revision, which lets apply detect a concurrent change.
 			case err != nil:
 				return err
 			case all && !hasAllSections(text):
-				return errors.New("the node runs an earlier release, which has only the access policy and the upstreams in its document; omit --all, or name an upgraded node with --server")
+				return errors.New("the node runs an earlier version, which has only the access policy and the upstreams in its document; omit --all, or name an upgraded node with --server")
 			case asJSON:
 				return printDocumentAsJSON(c.OutOrStdout(), text, all)
 			case !all && c.Parent() == c.Root():

@@ -167,7 +167,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 		return explainFailedExport(err)
 	}
 	if b.Scope.List != req.List || (len(o.attachments) > 0 && !slices.ContainsFunc(b.List.Images, func(i sitelist.Image) bool { return len(i.Attachments) > 0 })) {
-		return errors.New("the node runs an earlier release, which cannot select named images or attachments: upgrade it")
+		return errors.New("the node runs an earlier version, which cannot select named images or attachments: upgrade it")
 	}
 	cli.PrintWarnings(c, b.Omissions)
 	if o.isStrict && len(b.Omissions) > 0 {

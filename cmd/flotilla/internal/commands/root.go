@@ -52,7 +52,7 @@ func Root() *cobra.Command {
 		{"Configuration as a document:", []*cobra.Command{accesscmd.ApplyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			accesscmd.GetCommand("Print the configuration as a document for flotilla apply"), accesscmd.SchemaCommand()}},
 		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.RestoreCommand(), nodecmd.RecoverCommand()}},
-		{"Names of earlier releases:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
+		{"Names of earlier versions:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {
@@ -100,7 +100,7 @@ func ExitCodeOf(err error) int {
 // explainUnknownRoute adds the likely cause if the node lacks the route of a command.
 func explainUnknownRoute(err error) error {
 	if cli.IsUnknownRoute(err) {
-		return fmt.Errorf("%w; the node may run an earlier release: upgrade it, or choose another with --server", err)
+		return fmt.Errorf("%w; the node may run an earlier version: upgrade it, or choose another with --server", err)
 	}
 	return err
 }

@@ -68,7 +68,7 @@ func TestDocumentAndEarlierRelease(t *testing.T) {
 	l.environ = append(l.environ, "FLOTILLA_SERVER=http://ann:password@"+server.Listener.Addr().String())
 	l.fails(`does not know the section "robots"`, "rules: []\nrobots: []", "apply", "-f", "-")
 	l.fails("would clear the access policy", "upstreams: []", "apply", "-f", "-")
-	l.fails("earlier release", "", "get", "--all")
+	l.fails("earlier version", "", "get", "--all")
 	l.says([]string{"applied"}, "rules: []\nupstreams: []", "policy", "apply", "-f", "-")
 }
 

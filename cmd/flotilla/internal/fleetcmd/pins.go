@@ -182,7 +182,7 @@ func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin
 	list, err := mesh.Pins(ctx)
 	hasOptions := func(p admin.Pin) bool { return p.Zone == added.Zone && (p.Copies > 0 || p.Platform != "") }
 	if err == nil && !slices.ContainsFunc(list.Pins, hasOptions) {
-		return errors.New("the pin was added without --copies and --platform, because the node runs an earlier release: upgrade all nodes, and add it again")
+		return errors.New("the pin was added without --copies and --platform, because the node runs an earlier version: upgrade all nodes, and add it again")
 	}
 	return err
 }
@@ -289,7 +289,7 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 			fmt.Fprintf(out, "%s: %s\n", p.Pin, p.Why)
 		case p.Warning != "":
 			fmt.Fprintf(out, "%s: newer images may be missing: %s\n", p.Pin, p.Warning)
-		case p.Images == 0: // a node of an earlier release calls this complete
+		case p.Images == 0: // a node of an earlier version calls this complete
 			fmt.Fprintf(out, "%s: no image matches\n", p.Pin)
 		}
 	}

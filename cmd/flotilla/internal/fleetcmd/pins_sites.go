@@ -110,7 +110,7 @@ func checkAttachmentsStored(ctx context.Context, mesh *client.Client, kinds []st
 	}
 	list, err := mesh.SitePins(ctx)
 	if err == nil && !slices.ContainsFunc(list.Pins, func(p admin.SitePin) bool { return len(p.Attachments) > 0 }) {
-		return errors.New("the pin was added without --attachments, because the node runs an earlier release: upgrade all nodes, and add it again")
+		return errors.New("the pin was added without --attachments, because the node runs an earlier version: upgrade all nodes, and add it again")
 	}
 	return err
 }

@@ -94,7 +94,7 @@ func (e Editor[E]) BuildCommand(c *cobra.Command) *cobra.Command {
 
 // LacksCommandError is the error for a node whose release does not have the command c.
 func LacksCommandError(c *cobra.Command) error {
-	return fmt.Errorf("nothing was changed: the node runs an earlier release, which lacks %s; upgrade it, or name an upgraded node with --server", c.CommandPath())
+	return fmt.Errorf("nothing was changed: the node runs an earlier version, which lacks %s; upgrade it, or name an upgraded node with --server", c.CommandPath())
 }
 
 // IfGiven returns the value of a flag for an edit, or nil if the flag was not given.

@@ -19,7 +19,7 @@ import (
 func ReportSiteLosses(c *cobra.Command, mesh *client.Client, proposal admin.SiteProposal, isPreview bool) (bool, error) {
 	losses, err := mesh.PreviewSiteLosses(c.Context(), proposal)
 	if cli.IsUnknownRoute(err) {
-		cli.Warnf(c, "the node runs an earlier release, which cannot tell what sites lose")
+		cli.Warnf(c, "the node runs an earlier version, which cannot tell what sites lose")
 		return false, nil
 	}
 	if err != nil {

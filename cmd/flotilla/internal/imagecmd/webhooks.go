@@ -174,7 +174,7 @@ func checkNewFieldsStored(ctx context.Context, r *cli.Remote, w admin.Webhook) e
 	if slices.ContainsFunc(list.Webhooks, func(stored admin.Webhook) bool {
 		return stored.Name == w.Name && stored.ContentType == "" && !stored.SkipCopies
 	}) {
-		return errors.New("the webhook was saved without --content-type and --skip-copies, because the node runs an earlier release: upgrade all nodes, and run flotilla webhook set")
+		return errors.New("the webhook was saved without --content-type and --skip-copies, because the node runs an earlier version: upgrade all nodes, and run flotilla webhook set")
 	}
 	return err
 }

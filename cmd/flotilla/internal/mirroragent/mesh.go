@@ -46,7 +46,7 @@ func (a *Agent) fetchPlan(ctx context.Context) (plan, error) {
 		HTTPClient:     newHTTPClient(network.Network{}, []byte(s.CAPEM), s.SkipVerify),
 	}).Registries(ctx)
 	if client.StatusCode(err) == http.StatusNotFound {
-		err = fmt.Errorf("%w; the node may run an earlier release", err)
+		err = fmt.Errorf("%w; the node may run an earlier version", err)
 	}
 	if err != nil {
 		return plan{}, fmt.Errorf("ask the mesh at %s for its registries: %w", s.Nodes[0], err)

@@ -110,7 +110,7 @@ func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	report.Expected = r.expected
 	err := mesh.ReportMachine(ctx, report)
 	if client.StatusCode(err) == http.StatusNotFound {
-		err = fmt.Errorf("%w; the node may run an earlier release", err)
+		err = fmt.Errorf("%w; the node may run an earlier version", err)
 	} else if err != nil {
 		return err
 	}
