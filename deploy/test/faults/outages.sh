@@ -219,17 +219,13 @@ run_clients() {
 check_recovery() {
   local i tag
   for i in "${nodes[@]}"; do
-    await 90 is_recovered "$i" || die "node $i has not recovered: $(ask -s "$scheme://${public[i]}/readyz?preferred&write")"
+    await 60 is_recovered "$i" || die "node $i has not recovered: $(ask -s "$scheme://${public[i]}/readyz?preferred&write")"
   done
   while read -r tag; do pull_image "$tag" || die "the confirmed image $tag is lost"; done <"$work/confirmed"
 }
 
-# is_recovered NODE: a node measures its delays only while there are writes.
-is_recovered() {
-  ask -sf "$scheme://${public[$1]}/readyz?preferred&write" && return
-  crane tag "$balancer/app:before" "again$RANDOM" && sleep 0.5
-  return 1
-}
+# is_recovered NODE: it must learn of that without any client.
+is_recovered() { ask -sf "$scheme://${public[$1]}/readyz?preferred&write"; }
 
 count_failed() { awk -v kind="$1" '$1 == kind { all++; failed += $4 != 0 } END { print failed + 0, "of", all }' "$work/results"; }
 

@@ -98,7 +98,7 @@ func (d *doctor) explainUnfetchable(what string) (_ finding, isUnfetchable bool)
 		return fault("site-"+admin.EdgeDisconnected, "the site lacks %s, and cannot fetch it: %.500s", what, access.Problem).withRemedy(siteRemedy), true
 	case access.Result == admin.AccessDenied:
 		return fault("site-not-allowed", "the site lacks %s, and its centre does not let it pull from %s", what, d.repo).
-			withRemedy("check the spelling, or add the repository to the site's patterns with flotilla edge set %.100s --allow at the centre", s.Name), true
+			withRemedy("check the spelling, or add the repository to the site's patterns with flotilla edge set %.100s --allow PATTERNS at the centre", s.Name), true
 	}
 	return finding{}, false
 }
