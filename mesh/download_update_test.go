@@ -1,6 +1,7 @@
 package mesh_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -92,7 +93,12 @@ func (c *imageCluster) checkCostOfPull(p *peer, missing [][]byte) {
 	time.Sleep(time.Minute) // simulated
 	received := float64(simnet.Of(c.t).Host(p.id).Traffic().Received) / (linkTime.Seconds() * updateLinkRate / 8)
 	c.t.Logf("node %s: %v for bytes that take %v; it has received them %.2f times", p.id, took, linkTime, received)
-	if limit := linkTime*13/10 + time.Second; took > limit {
+	limit := linkTime*13/10 + time.Second
+	share := float64(len(slices.Concat(missing...))) / float64(len(slices.Concat(c.layers...)))
+	if share > 1.0/3 && share < 1 { // it shares the links of the empty machines before it
+		limit = 2*linkTime + time.Second
+	}
+	if took > limit {
 		c.t.Errorf("node %s took %v, want at most %v", p.id, took, limit)
 	}
 	if received > 1.2 { // with packet headers, reports, and the bytes in transit at a move
@@ -111,6 +117,28 @@ func TestLonePullAvoidsASlowEarlierPuller(t *testing.T) {
 			}
 			simnet.Of(t).Host(p.id).SetBandwidth(updateLinkRate/10, updateLinkRate)
 			time.Sleep(2 * time.Second) // simulated
+		}
+	})
+}
+
+func TestCancelledRequestBringsNoBase(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := startUpdateCluster(t, slices.Repeat([]int{1024}, 8), 2)
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		clients.Go(func() { c.timePull(c.nodes[2], c.layers) })
+		time.Sleep(100 * time.Millisecond) // simulated
+		ctx, cancel := context.WithCancel(oci.WithRequestRepository(t.Context(), "app"))
+		f, _, err := c.nodes[3].blobs.Open(ctx, digest.FromBytes(c.layers[0]))
+		cancel()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = f.Close()
+		c.timePull(c.nodes[3], c.layers[5:])
+		if got := c.listHeldLayers(c.nodes[3]); got != "0567" {
+			t.Errorf("the node holds the layers %s, want only the requested 0567", got)
 		}
 	})
 }

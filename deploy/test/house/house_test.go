@@ -107,7 +107,7 @@ var (
 		"deploy/test/edgescale":   {"api/sitelist"},
 		"deploy/test/scale":       {"api/admin", "api/client", "node/trust"},
 
-		"mesh":                       {"mesh/gossip", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/download"},
+		"mesh":                       {"mesh/gossip", "mesh/ring", "mesh/internal/cores", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/download"},
 		"mesh/arith":                 {},
 		"mesh/internal/peers":        {"mesh/ring"},
 		"mesh/internal/peerstest":    {"mesh/ring", "mesh/internal/peers"},

@@ -50,6 +50,8 @@ type pull struct {
 	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
 	uses            []layerUse    // for each of layers
 	overdue         plan.LayerSet // see plan.Report.Overdue
+	reportedOverdue plan.LayerSet // in the last report
+	reportedAt      time.Time     // when that was sent, or answered
 	inflow          int64         // see plan.Report.Inflow
 	meter           inflowMeter
 	wasMeasured     bool      // inflow has had a value
@@ -61,11 +63,13 @@ type pull struct {
 
 // layerUse records who waits for a layer of a pull.
 type layerUse struct {
-	clients     int       // with an open request for it
-	readers     int       // clients and read-aheads that wait for its bytes
-	successors  int       // nodes whose requests wait for its start
-	requestedAt time.Time // when a client first asked for it; zero if none has
-	hasSource   bool      // its bytes have begun to arrive
+	clients      int       // with an open request for it
+	readers      int       // clients and read-aheads that wait for its bytes
+	successors   int       // nodes whose requests wait for its start
+	awaitedAt    time.Time // when the last of these began
+	requestedAt  time.Time // when a client first asked for it; zero if none has
+	hasSource    bool      // its bytes have begun to arrive
+	wasCancelled bool      // its last client has given up
 }
 
 func (svc *Service) newPull(d digest.Digest, blobs []oci.Descriptor) *pull {

@@ -21,7 +21,7 @@ const (
 )
 
 // sendReports keeps the planner informed until the pull is over. A node that is starved reports often, so that it soon
-// learns of a new source. So does one that keeps a successor waiting, whose layer may become overdue.
+// learns of a new source.
 func (p *pull) sendReports(ctx context.Context) {
 	tick := time.NewTicker(plan.ReportInterval)
 	defer tick.Stop()
@@ -38,7 +38,6 @@ func (p *pull) sendReports(ctx context.Context) {
 		p.mu.Lock()
 		inflow := p.inflow
 		current := p.plan
-		isDue = isDue || p.holdsBackLayerLocked()
 		isSmall := p.isLoneBlob() && p.window.Layers[0].Size <= smallBlobSize
 		p.mu.Unlock()
 		if p.hasFinished() {
@@ -91,12 +90,13 @@ func (p *pull) isPlanOutdatedLocked() bool {
 	return p.mustChangeQueueLocked() || (p.plan.IsCrowd && p.window.FindFirstExpected() < p.firstPlanned)
 }
 
-// isReportOutdatedLocked reports whether the client needs other layers than the planner believes.
+// isReportOutdatedLocked reports whether the next report should not wait for plan.Plan.Delay.
 func (p *pull) isReportOutdatedLocked(now time.Time) bool {
-	if p.mustChangeQueueLocked() {
+	hasChanged := p.plan.IsCrowd && p.hasClientLocked(now) && p.findFirstExpectedLocked(now) != p.firstExpected
+	if hasChanged || p.mustChangeQueueLocked() {
 		return true
 	}
-	return p.plan.IsCrowd && p.hasClientLocked(now) && p.findFirstExpectedLocked(now) != p.firstExpected
+	return now.Sub(p.reportedAt) >= plan.ReportInterval && p.isWaitWorthReportLocked(now)
 }
 
 // exchangeReport is sendReport for a caller that holds p.reporting.
@@ -122,6 +122,7 @@ func (p *pull) exchangeReport(ctx context.Context, r plan.Report) plan.Plan {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.firstPlanned = p.firstExpected
+	p.reportedAt = time.Now()
 	backoff.Wake(p.updateDue)
 	return answer
 }
@@ -171,6 +172,8 @@ func (p *pull) describeState(r *plan.Report) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	r.Overdue = slices.Clone(p.overdue)
+	p.reportedOverdue = r.Overdue
+	p.reportedAt = time.Now()
 	p.firstExpected = p.findFirstExpectedLocked(time.Now())
 	if p.isLoneBlob() || p.firstExpected < len(p.layers) { // behind a balancer, the sources also serve clients
 		r.Inflow = max(r.Inflow, p.inflow) // a trial lowers it, and a stall may have ended meanwhile

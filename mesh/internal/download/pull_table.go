@@ -13,8 +13,8 @@ import (
 const (
 	// maxImagePulls limits the images that a node pulls by plan at once. The layers of further ones count as lone blobs.
 	maxImagePulls = 256
-	// A pull begins with the first layer that the node lacks. It inherits the requests of the last earlyRequestTTL, as far
-	// as they are among the node's last maxEarlyRequests.
+	// A pull begins with the first layer that the node lacks. It inherits the requests for held layers of the last
+	// earlyRequestTTL, as far as they are among the node's last maxEarlyRequests.
 	earlyRequestTTL  = 5 * time.Second
 	maxEarlyRequests = 64
 )
@@ -69,7 +69,8 @@ func (t *pullTable) add(p *pull) *pull {
 	}
 	for _, r := range t.requests {
 		i, hasLayer := p.indexes[r.digest]
-		if hasLayer && r.repo == p.repo && time.Since(r.at) < earlyRequestTTL {
+		isRecent := r.repo == p.repo && time.Since(r.at) < earlyRequestTTL
+		if isRecent && hasLayer && p.window.Layers[i].IsHeld {
 			p.window.Layers[i].WasRequested = true
 		}
 	}

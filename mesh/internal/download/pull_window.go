@@ -17,6 +17,9 @@ const (
 	firstRequestsTimeout = time.Second
 	// firstRequestsPause is the time without a new request after which the client is no longer expected to want lower layers.
 	firstRequestsPause = 250 * time.Millisecond
+	// relayTimeout is how long a request may wait for a relay before the planner hears of it. Among equal nodes, most waits
+	// are shorter, and would cost a report for each layer.
+	relayTimeout = 150 * time.Millisecond
 	// nextRequestTimeout is how long after its last response a client may still request another layer.
 	nextRequestTimeout = 400 * time.Millisecond
 )
@@ -49,6 +52,7 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 	i := p.indexes[d]
 	layer := &p.window.Layers[i]
 	p.mu.Lock()
+	p.forgetCancelledRequestsLocked()
 	layer.IsHeld = false
 	layer.WasRequested = true
 	p.uses[i].clients++
@@ -73,10 +77,21 @@ func (p *pull) admitRequest(ctx context.Context, d digest.Digest) (release func(
 		p.uses[i].clients--
 		if p.uses[i].clients == 0 {
 			p.window.Requests--
+			p.uses[i].wasCancelled = ctx.Err() != nil
 		}
 		p.uses[i].readers--
 		p.leftAt = time.Now()
 	})
+}
+
+// forgetCancelledRequestsLocked keeps a client that has given up from deciding which layers the next one is expected to need.
+func (p *pull) forgetCancelledRequestsLocked() {
+	for i := range p.uses {
+		if p.uses[i].wasCancelled && !p.window.Layers[i].IsHeld {
+			p.window.Layers[i].WasRequested = false
+		}
+		p.uses[i].wasCancelled = false
+	}
 }
 
 // readAheadLocked starts the layers that the window has reached. A client that requests one joins its download.
@@ -114,11 +129,13 @@ func (p *pull) noteOverdueLayersLocked(now time.Time) {
 		if p.overdue.Has(i) {
 			continue
 		}
-		isBehindRelay := p.plan.Binds(i) && !p.plan.Ready.Has(i)
-		hasWaited := !use.requestedAt.IsZero() && now.Sub(use.requestedAt) >= p.overdueDelay()
-		if (due.Has(i) && isBehindRelay) || hasWaited || p.hasOutsideReaderLocked(i) {
+		delay := p.overdueDelay()
+		if due.Has(i) && p.plan.Binds(i) && !p.plan.Ready.Has(i) {
+			delay = relayTimeout
+		}
+		hasWaited := !use.requestedAt.IsZero() && now.Sub(use.requestedAt) >= delay
+		if hasWaited || p.hasOutsideReaderLocked(i) {
 			p.overdue.Add(i)
-			backoff.Wake(p.reportDue)
 		}
 	}
 }
@@ -135,10 +152,15 @@ func (p *pull) isAwaitingSourceLocked(layer int) bool {
 	return !use.hasSource
 }
 
-// holdsBackLayerLocked reports whether a successor waits for a layer that this node has not started.
-func (p *pull) holdsBackLayerLocked() bool {
+// isWaitWorthReportLocked reports whether a layer has become overdue, or a successor waits for one that this node has not
+// started. Only the planner can tell whether the successor's layer is overdue.
+func (p *pull) isWaitWorthReportLocked(now time.Time) bool {
 	for i, layer := range p.window.Layers {
-		if p.uses[i].successors > 0 && !layer.IsHeld && !layer.WasStarted {
+		if p.overdue.Has(i) && !p.reportedOverdue.Has(i) {
+			return true
+		}
+		isAwaited := p.uses[i].successors > 0 && now.Sub(p.uses[i].awaitedAt) >= relayTimeout
+		if isAwaited && !layer.IsHeld && !layer.WasStarted {
 			return true
 		}
 	}
@@ -208,15 +230,15 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 	})
 }
 
-// addSuccessor records that another node waits for the layer, until remove is called. This node reports at once if it began
-// alone, to learn that it leads a queue, and if it begins to hold back a layer, to learn whether that is overdue.
+// addSuccessor records that another node waits for the layer, until remove is called. A node that began alone learns
+// so that it leads a queue.
 func (p *pull) addSuccessor(layer int) (remove func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hasSuccessor.Store(true)
-	wasHoldingBack := p.holdsBackLayerLocked()
+	p.uses[layer].awaitedAt = time.Now()
 	p.uses[layer].successors++
-	if !p.plan.IsCrowd || p.holdsBackLayerLocked() != wasHoldingBack {
+	if !p.plan.IsCrowd {
 		backoff.Wake(p.reportDue)
 	}
 	return func() {

@@ -21,7 +21,7 @@ const (
 	maxEmptyLayerSize = 1024
 	// minImageToUpdate is how many times larger than an update its image is. A holder may have to feed both queues of an
 	// image, so this bounds what that costs the clients that need everything.
-	minImageToUpdate = 2
+	minImageToUpdate = 3
 )
 
 // Window is the state of a pull at one node. It depends only on what this node's clients have requested. Consecutive layers
@@ -83,7 +83,7 @@ func (w *Window) findSpan() span {
 func (w *Window) FindLowestRequest() int { return w.findSpan().first }
 
 // IsUpdate reports whether the client has requested only layers near the top of the image. Such nodes have a queue of their
-// own, so that their layers share no link with the base. Once false, it stays false.
+// own, so that their layers share no link with the base.
 func (w *Window) IsUpdate() bool {
 	first := w.FindLowestRequest()
 	var total, needed int64

@@ -60,8 +60,8 @@ func TestWindow(t *testing.T) {
 	}
 }
 
-func TestUpdateIsAtMostHalfOfTheImage(t *testing.T) {
-	for layers, want := range map[string]bool{"....rr": true, "hhhhr.": true, "...r..": true, "..r...": false, "dhhhrr": false, "r....r": false} {
+func TestUpdateIsAtMostAThirdOfTheImage(t *testing.T) {
+	for layers, want := range map[string]bool{"....rr": true, "hhhhr.": true, "...r..": false, "dhhhrr": false, "r....r": false} {
 		w := parseWindow(layers)
 		if got := w.IsUpdate(); got != want {
 			t.Errorf("%s is an update: %t, want %t", layers, got, want)

@@ -89,7 +89,7 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			lack.Why = "its list has the image as " + underAnyTag[0].Tag + ", but no pin selects the tag " + ref.Tag
 		case result.TakenBack:
 			result.Unlisted++
-			lack.Why = "the image was taken back"
+			lack.Why = "no longer on its list: the image was taken back"
 		default:
 			result.Unlisted++
 			lack.Why = "its list lacks the image: no pin selects it, or the site may not pull it"

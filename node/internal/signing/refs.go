@@ -18,6 +18,8 @@ var (
 	sourceWithRef = regexp.MustCompile(`[^/]/[^/].*@`)
 )
 
+func isOnGitHub(spec admin.Signer) bool { return strings.Contains(spec.Subject, "/.github/workflows/") }
+
 func limitsRef(spec admin.Signer) bool { return spec.SourceRef != "" && spec.SourceRef != anyRef }
 
 // hasRefOnlyInSubject reports whether a signer names the ref of its workflow's file, but not that of the code.
@@ -34,6 +36,8 @@ func describeMisleadingSigner(spec admin.Signer) string {
 		return name + " was exported by version 0.7.0, and accepts nothing: write its source and sourceRef again"
 	case sourceWithRef.MatchString(spec.Source):
 		return name + " has a ref in its source, so it accepts nothing: move what follows the @ into sourceRef"
+	case isOnGitHub(spec) && limitsRef(spec) && !strings.HasPrefix(spec.SourceRef, "refs"):
+		return name + " accepts nothing, because GitHub's refs begin with refs/: write a sourceRef such as refs/heads/main"
 	case hasRefOnlyInSubject(spec) && isOtherRepository(spec.Source, spec.Subject):
 		return name + " accepts builds of every branch and pull request, because the ref in its subject is that of the called workflow: " + sourceRefAdvice
 	}
@@ -43,6 +47,5 @@ func describeMisleadingSigner(spec admin.Signer) string {
 // mayAcceptOwnBranches reports whether a signer's limit on the ref holds only if its workflow is not reusable. On GitHub, a
 // branch can call a workflow of its own repository at a tag. Most such signers are right, so the status does not warn of them.
 func mayAcceptOwnBranches(spec admin.Signer) bool {
-	isOnGitHub := strings.Contains(spec.Subject, "/.github/workflows/")
-	return isOnGitHub && hasRefOnlyInSubject(spec) && !isOtherRepository(spec.Source, spec.Subject)
+	return isOnGitHub(spec) && hasRefOnlyInSubject(spec) && !isOtherRepository(spec.Source, spec.Subject)
 }

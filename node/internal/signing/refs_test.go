@@ -21,6 +21,7 @@ func TestMisleadingSigners(t *testing.T) {
 		{Source: ciSource + "@main"}:                                          "a ref in its source",
 		{Source: "ssh://git@git.example/acme/till"}:                           "",
 		{Source: "git@git.example:acme/till"}:                                 "",
+		{Subject: ciSource + "/.github/workflows/*", SourceRef: "main"}:       "begin with refs/",
 		{Source: placeholderSource}:                                           "exported by version 0.7.0",
 	} {
 		got := describeMisleadingSigner(spec)
