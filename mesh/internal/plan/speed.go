@@ -19,7 +19,7 @@ const (
 	// share stays near 0.5 %.
 	bytesPerReport = 128 << 10
 
-	// lateReportDelay is the least delay after which a due report counts as late.
+	// lateReportDelay is the delay after which a due report counts as late.
 	lateReportDelay = 750 * time.Millisecond
 	// MaxTrialTime bounds a trial.
 	MaxTrialTime = 1500 * time.Millisecond
@@ -33,7 +33,7 @@ const (
 	// maxBurstRate is how much a single measurement may exceed the rate of a shaped link, in bytes per second.
 	maxBurstRate = 2 << 20
 	// A new member may lag for the time in which a link carries startupBytes, while its connections find their rate.
-	startupBytes = 3 << 20
+	startupBytes = 1 << 20
 	// stallTolerance is how long a member may lag after it has kept up. On a full link, TCP starves connections for seconds.
 	stallTolerance = 3 * time.Second
 	// minRemainingTime is how long a pull must still take for a trial or a move to pay.
@@ -122,11 +122,7 @@ func (q *queue) findLateSource(n *node, now time.Time) *node {
 	for _, s := range n.streams {
 		id, isInZone := q.chooseSource(position, s.Layer)
 		source := q.findNode(id)
-		if !isInZone || source == nil {
-			continue
-		}
-		isLate := now.Sub(source.dueAt) >= max(lateReportDelay, q.estimateStartup())
-		if isLate && source.isActive && !source.isSlow {
+		if isInZone && source != nil && source.isActive && !source.isSlow && now.Sub(source.dueAt) >= lateReportDelay {
 			return source
 		}
 	}
@@ -197,15 +193,10 @@ func (q *queue) chooseTolerance(n *node, now time.Time) time.Duration {
 	case now.Sub(q.slowFrontAt) < 2*ReportInterval:
 		return 0
 	case n.inflow == StalledInflow:
-		return max(stallTolerance/3, q.estimateStartup())
+		return stallTolerance / 3
 	case n.hasKeptUp:
 		return stallTolerance
 	}
-	return q.estimateStartup()
-}
-
-// estimateStartup returns how long a healthy connection may need to get its share of a full link.
-func (q *queue) estimateStartup() time.Duration {
 	return min(max(ReportInterval/2, time.Duration(startupBytes*int64(time.Second)/max(1, q.fastest))), stallTolerance)
 }
 
