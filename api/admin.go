@@ -98,6 +98,7 @@ type Admin struct {
 	Machines  Machines       // optional
 	Findings  Findings       // optional
 	Releases  Releases       // optional
+	Bucket    bucketService  // optional
 
 	MirrorEditor  MirrorEditor  // optional
 	WebhookEditor WebhookEditor // optional

@@ -52,6 +52,7 @@
 //
 //	admin.go            members, garbage collection and scrubbing
 //	admin_backup.go     backup, and restore of a mesh or of one repository
+//	admin_bucket.go     the bucket and its saves
 //	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
 //	admin_teams.go      teams, and the access check

@@ -148,6 +148,12 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/diagnostics", methodHandlers{"POST": s.requireAdmin(s.sendDiagnostics)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
 		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
+		{"admin", "/flotilla/v1/bucket", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.getBucket))}},
+		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdmin(s.requireBucketSupport(s.listBucketBlobs))}},
+		{"admin", "/flotilla/v1/bucket/check", methodHandlers{"POST": s.requireAdmin(s.requireBucketSupport(s.checkBucket))}},
+		{"admin", "/flotilla/v1/bucket/saves", methodHandlers{
+			"POST": s.requireAdmin(s.requireBucketSupport(s.beginBucketSave)), "PUT": s.requireAdmin(s.requireBucketSupport(s.continueBucketSave)),
+		}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.restoreBackup)}},
 		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{
 			"GET": s.requireRestorableRepository(s.listExistingTags), "PUT": s.requireRestorableRepository(s.restoreTagStack),

@@ -40,6 +40,7 @@ type BlobsConfig struct {
 	ZoneRate int64
 	Outside  Outside          // nil if nothing is mirrored
 	Observer UpstreamObserver // may be nil
+	Bucket   Bucket           // may be nil
 	// Relatives and Scratch enable deltas. Receiving deltas requires both; sending them requires
 	// Scratch.
 	Relatives Relatives
@@ -78,6 +79,7 @@ type Blobs struct {
 	downloads   *download.Service
 
 	local        store
+	bucket       Bucket
 	has          capabilities
 	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 
@@ -92,6 +94,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	cfg.RepairRate = cmp.Or(cfg.RepairRate, 64<<20)
 	b := &Blobs{
 		local:          completeStore(cfg.Local),
+		bucket:         cmp.Or[Bucket](cfg.Bucket, noBucket{}),
 		has:            detectCapabilities(cfg),
 		alwaysDeltas:   cfg.AlwaysDeltas,
 		placementSlots: make(chan struct{}, maxPlacements),

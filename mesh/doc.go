@@ -18,6 +18,7 @@
 //
 //	blobs.go               Blobs, its configuration; Open, Put, Renew, Adopt
 //	dependencies.go        the interfaces to the disk and the pins
+//	bucket.go              the object store that has the saved blobs
 //	upstreams.go           the interfaces to the upstreams; Import
 //	upstream_observer.go   tells an observer what each blob from an upstream takes
 //	layers.go              constructs the layers, and answers their callbacks

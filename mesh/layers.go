@@ -27,14 +27,14 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 	}
 	b.reconciler = reconcile.New(reconcile.Config{
 		Self: b.self, Peers: b.peers, Store: b.local, Lister: b.has.lister, Copier: repairCopier{b},
-		Catalog: completeNames(cfg.Names), Pins: completePins(cfg.Pins), Mirror: mirror,
+		Catalog: completeNames(cfg.Names), Pins: completePins(cfg.Pins), Mirror: mirror, Bucket: b.bucket,
 		CacheSize: cfg.CacheSize, StoreAsksForRoom: b.has.evictor != nil, RepairRate: cfg.RepairRate,
 		Grace: cfg.Grace, Settle: cfg.Settle, RangeReadTTL: download.AbandonDelay(b.self.Timeouts),
 	})
 	b.downloads = download.New(download.Config{
 		Self: b.self, Peers: b.peers, Links: b.links, SilentZones: b.silentZones, Reconciler: b.reconciler,
 		Store: b.local, HasSparseCopies: b.has.sparseCopies, Sizes: completeNames(cfg.Names),
-		Upstreams: upstreams, HasUpstreams: b.has.upstreams,
+		Upstreams: upstreams, HasUpstreams: b.has.upstreams, Bucket: b.bucket,
 		FindPulledImage: cfg.FindPulledImage,
 		HasOlderNodes:   cfg.HasOlderNodes, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
 		Deltas: deltas.Config{

@@ -54,9 +54,13 @@ func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []di
 		if b.local.Has(d) {
 			holders[d] = []ring.Node{self}
 		}
+		if saved := b.reconciler.Place(r, d, nil).BucketCopies(); saved != nil && b.bucket.ProbeObject(ctx, d) {
+			holders[d] = append(holders[d], saved...)
+		}
 	}
 	quorum := r.WriteQuorum()
-	unconfirmed := slices.Clone(ds)
+	hasQuorum := func(d digest.Digest) bool { return quorum.Missing(holders[d]) == 0 }
+	unconfirmed := slices.DeleteFunc(slices.Clone(ds), hasQuorum)
 	lowerRanks := func(d digest.Digest) []ring.Node { return r.Rank(d)[len(r.Owners(d)):] }
 	for _, listNodes := range []func(digest.Digest) []ring.Node{r.Owners, lowerRanks} {
 		byNode := map[ring.Node][]digest.Digest{}
@@ -71,7 +75,7 @@ func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []di
 			for _, d := range held {
 				holders[d] = append(holders[d], n)
 			}
-			unconfirmed = slices.DeleteFunc(unconfirmed, func(d digest.Digest) bool { return quorum.Missing(holders[d]) == 0 })
+			unconfirmed = slices.DeleteFunc(unconfirmed, hasQuorum)
 			return len(unconfirmed) == 0
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"strconv"
 	"time"
@@ -145,7 +146,34 @@ func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err
 // the backup is corrupt or incompatible. After ErrUnavailable the restore may or may not have taken
 // effect; if not, call Restore again.
 func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) error {
-	index, err := c.restoreViaLeader(ctx, r, c.commitDeadline(placed))
+	return c.restore(ctx, r, restoreOptions{deadline: c.commitDeadline(placed)})
+}
+
+// restoreOptions go with a backup to the leader.
+type restoreOptions struct {
+	deadline int64                 // log time after which the restore is rejected; 0 means no deadline
+	takeOver *state.BucketTakeOver // nil for an ordinary restore
+}
+
+func (o restoreOptions) formatQuery() string {
+	query := url.Values{"by": {strconv.FormatInt(o.deadline, 10)}}
+	if o.takeOver != nil {
+		text, _ := json.Marshal(o.takeOver) // it has only strings and bytes
+		query.Set("bucket", string(text))
+	}
+	return query.Encode()
+}
+
+func parseRestoreOptions(query url.Values) (o restoreOptions, err error) {
+	o.deadline, _ = strconv.ParseInt(query.Get("by"), 10, 64) // older members send no deadline
+	if query.Has("bucket") {
+		err = json.Unmarshal([]byte(query.Get("bucket")), &o.takeOver)
+	}
+	return o, err
+}
+
+func (c *Catalog) restore(ctx context.Context, r io.Reader, options restoreOptions) error {
+	index, err := c.restoreViaLeader(ctx, r, options)
 	if errors.Is(err, errNotLeader) {
 		err = oci.ErrUnavailable.Because("another member leads the mesh now").Wrap(err)
 	}
@@ -162,7 +190,7 @@ func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) er
 }
 
 // restoreViaLeader runs the restore on the leader, and returns the log index of the restored state.
-func (c *Catalog) restoreViaLeader(ctx context.Context, r io.Reader, deadline int64) (uint64, error) {
+func (c *Catalog) restoreViaLeader(ctx context.Context, r io.Reader, options restoreOptions) (uint64, error) {
 	if err := c.CheckRestorable(); err != nil {
 		return 0, err
 	}
@@ -170,18 +198,22 @@ func (c *Catalog) restoreViaLeader(ctx context.Context, r io.Reader, deadline in
 	case "":
 		return 0, oci.ErrUnavailable.Because("no leader is known")
 	case c.cfg.ID:
-		return c.restoreAsLeader(ctx, r, deadline)
+		return c.restoreAsLeader(ctx, r, options)
 	default:
 		var out indexMessage
-		err := c.post(ctx, leader, "/metadata/restore?by="+strconv.FormatInt(deadline, 10), r, &out)
+		err := c.post(ctx, leader, "/metadata/restore?"+options.formatQuery(), r, &out)
 		return out.Index, err
 	}
 }
 
 // serveRestore handles a restore that another member forwards to the leader.
 func (c *Catalog) serveRestore(w http.ResponseWriter, r *http.Request) {
-	deadline, _ := strconv.ParseInt(r.URL.Query().Get("by"), 10, 64) // older members send no deadline
-	index, err := c.restoreAsLeader(r.Context(), r.Body, deadline)
+	options, err := parseRestoreOptions(r.URL.Query())
+	if err != nil {
+		writePeerError(w, err)
+		return
+	}
+	index, err := c.restoreAsLeader(r.Context(), r.Body, options)
 	if err != nil {
 		writePeerError(w, err)
 		return
@@ -194,7 +226,7 @@ func (c *Catalog) serveRestore(w http.ResponseWriter, r *http.Request) {
 // backup. Raft replaces the leader's state before the followers', and a node elected in between
 // would lack the restored data. With a single voter no other node can be elected, even after a
 // crash. The other voters are promoted again afterwards.
-func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, deadline int64) (uint64, error) {
+func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, options restoreOptions) (uint64, error) {
 	if c.raft.State() != raft.Leader {
 		return 0, errNotLeader.WithDetail(c.leader())
 	}
@@ -205,7 +237,7 @@ func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, deadline int
 	if err != nil {
 		return 0, err
 	}
-	b.deadline = deadline
+	b.restoreOptions = options
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
 		b.discard()
@@ -270,9 +302,9 @@ func (c *Catalog) findIrreplaceableRepository() (repo string, err error) {
 
 // backupFile is a received and verified backup in a temporary file.
 type backupFile struct {
-	path     string
-	deadline int64 // log time after which the restore is rejected; 0 means no deadline
-	discard  func()
+	restoreOptions
+	path    string
+	discard func()
 }
 
 // receiveBackup copies r to a temporary file and verifies it.
@@ -396,7 +428,12 @@ func (c *Catalog) withBackupAsSnapshot(b *backupFile, at state.Position, use fun
 		return 0, err
 	}
 	defer f.Close()
-	r, err := c.state.Rewrite(f, at)
+	var r io.Reader
+	if b.takeOver != nil {
+		r, err = c.state.RewriteForTakeOver(f, at, *b.takeOver)
+	} else {
+		r, err = c.state.Rewrite(f, at)
+	}
 	if err != nil {
 		return 0, err
 	}

@@ -47,6 +47,7 @@
 //	clocks.go              log time, and checks of the leader's clock
 //	compare.go             compares the members' states, with internal/compare
 //	backup.go              backup and restore
+//	bucket.go              the marks of blobs that are saved in the bucket
 //	backup_local.go        backup without a leader
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery

@@ -36,6 +36,9 @@ const LevelRecall = state.LevelRecall
 // LevelKeyless is the feature level from which a signer may be an identity.
 const LevelKeyless = state.LevelKeyless
 
+// LevelBucket is the feature level from which a mesh may have a bucket.
+const LevelBucket = state.LevelBucket
+
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

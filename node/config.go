@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/address"
@@ -124,6 +125,8 @@ type Config struct {
 
 	// Network listens and dials for the node. The zero value is the machine's network.
 	Network network.Network
+	// NewBucketReader returns an S3 client for the mesh's bucket, without sending a request. With nil, the node can use none.
+	NewBucketReader func(admin.Bucket) (BucketReader, error)
 
 	sizes         parsedSizes          // the sizes and rates, parsed
 	addressChange address.ChangedError // set when Run restarts the node with a new address

@@ -10,6 +10,7 @@
 //	wiring_core.go            the rows of the status, membership and blobs
 //	wiring_admission.go       the metrics and the warning of the admission limit
 //	wiring_backup.go          connects package backup
+//	wiring_bucket.go          the bucket
 //	wiring_diagnostics.go     connects package diagnostics
 //	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight

@@ -72,6 +72,7 @@ func (n *Node) listFeatures() []feature {
 		n.warningMetricsFeature(),
 		n.fitnessFeature(),
 		n.logFeature(),
+		n.bucketFeature(),
 	}
 }
 

@@ -112,6 +112,9 @@ func describeDrainWait(h mesh.Health, members map[string]NodeName, hasOpenUpload
 	add("no room on ", h.Awaited.Full)
 	add("no answer from ", h.Awaited.Silent)
 	add("copying to ", h.Awaited.Copying)
+	if h.Awaited.Bucket {
+		parts = append(parts, "no confirmation from the bucket")
+	}
 	return strings.Join(parts, "; ")
 }
 

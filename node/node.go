@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/bucket"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
@@ -84,6 +85,7 @@ type Node struct {
 	fleet    *fleet.Centre
 	catalog  *metadata.Catalog
 	mirror   *mirror.Mirror
+	bucket   *bucket.Service
 	blobs    *mesh.Blobs
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
@@ -287,6 +289,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.confirmations = newConfirmations(n)
 	n.blocks = n.openBlocks()
 	n.recentPulls = pulls.NewRecent(n.catalog)
+	n.bucket = n.openBucket()
 	n.mirror = n.openMirror()
 	n.pulls = n.openPullRecorder()
 	n.retention.Connect(n.retentionConfig())
@@ -367,6 +370,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.machines.Run(lifetime) })
 	n.running.Go(func() { n.findings.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })
+	n.running.Go(func() { n.bucket.Run(lifetime) })
 	n.running.Go(func() { n.site.Run(lifetime) })
 	n.running.Go(func() { n.fleet.Run(lifetime) })
 	n.running.Go(func() { n.webhooks.Run(lifetime) })

@@ -44,6 +44,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		ZoneRate: n.cfg.sizes.zoneRate,
 		Outside:  n.mirror,
 		Observer: &n.downloads,
+		Bucket:   n.bucket,
 
 		IsUnreachable: n.links.IsUnreachable,
 
@@ -307,6 +308,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Secrets:   n.secrets,
 			Machines:  n.machines,
 			Findings:  n.findings,
+			Bucket:    n.bucket,
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,

@@ -40,6 +40,7 @@ func (n *Node) censusConfig() census.Config {
 		Catalog:   n.catalog,
 		Blobs:     n.blobs,
 		Members:   n.members,
+		Bucket:    n.bucket,
 		Client:    n.memberClient,
 		IsReady:   func() bool { return n.catalog.Ready() == nil },
 		HasLeader: func() bool { return n.catalog.Status().Leader != "" },

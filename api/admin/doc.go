@@ -9,6 +9,7 @@
 //	diagnostics.go  the probe of proxies, and the archive for a bug report
 //	audit.go      the entries of the audit trail
 //	backup.go     the entries and the report of a backup, and the restore of one repository
+//	bucket.go     the bucket and its saves
 //	bundles.go    bundles, inventories and signing keys
 //	accounts.go   accounts, and the result of applying a configuration document
 //	accounts_blocked.go  blocked and released names, and what a name leaves behind

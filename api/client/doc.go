@@ -36,6 +36,7 @@
 //	diagnostics.go  the archive for a bug report
 //	audit.go        the audit trail
 //	backup.go       backup, and restore of a mesh or of one repository
+//	bucket.go       the bucket and its saves
 //	bundles.go      export and import of bundles, and their keys
 //	push.go         pushing blobs and manifests
 package client

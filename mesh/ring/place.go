@@ -23,6 +23,8 @@ type Placement struct {
 	Homes []Node
 	// Refusing are the nodes that would be homes if every node had room.
 	Refusing []Node
+	// BucketZones are the zones in which the bucket replaces the homes. It is nil if the blob keeps all its homes.
+	BucketZones []string
 
 	ring *Ring
 	// What the refusals cost, because no other node can make up for it.
@@ -59,6 +61,44 @@ func (r *Ring) Place(d digest.Digest, stateOf func(Node) CopyState) Placement {
 	return p
 }
 
+// PlaceWithBucket is Place for a blob that needs no homes in bucketZones, which may be nil. Repair, eviction and status
+// ask it. A push does not, because it is confirmed on disks.
+//
+// No rank changes: the other zones keep their homes, and provide the stand-ins for these.
+func (r *Ring) PlaceWithBucket(d digest.Digest, bucketZones []string, stateOf func(Node) CopyState) Placement {
+	if len(bucketZones) == 0 {
+		return r.Place(d, stateOf)
+	}
+	isRelieved := func(n Node) bool { return slices.Contains(bucketZones, n.Zone) }
+	ideal := r.Place(d, nil).Homes
+	if !slices.ContainsFunc(ideal, isRelieved) {
+		return r.Place(d, stateOf)
+	}
+	kept := slices.DeleteFunc(ideal, isRelieved)
+	standIns := slices.DeleteFunc(r.Rank(d), func(n Node) bool { return isRelieved(n) || slices.Contains(kept, n) })
+	p := Placement{BucketZones: bucketZones, ring: r}
+	for i, n := range slices.Concat(kept, standIns) {
+		refuses := stateOf != nil && stateOf(n) == CopyRefused
+		if refuses && i < len(kept) {
+			p.Refusing = append(p.Refusing, n)
+		}
+		if !refuses && len(p.Homes) < len(kept) {
+			p.Homes = append(p.Homes, n)
+		}
+	}
+	p.lacksCopies = len(p.Homes) < len(kept)
+	return p
+}
+
+// BucketCopies returns nodes that stand for the bucket where copies and their zones are counted, one for each of
+// BucketZones. They have no ID.
+func (p Placement) BucketCopies() (copies []Node) {
+	for _, zone := range p.BucketZones {
+		copies = append(copies, Node{Zone: zone, Weight: 1})
+	}
+	return copies
+}
+
 // pickHomes returns the first nodes of ranked and, if these share a failure domain, the best node outside it. It
 // reuses the memory of ranked.
 func (r *Ring) pickHomes(ranked []Node) []Node {
@@ -70,9 +110,10 @@ func (r *Ring) pickHomes(ranked []Node) []Node {
 	return slices.Clip(homes)
 }
 
-// IsComplete reports whether there are enough homes, and each holds the blob.
+// IsComplete reports whether there are enough homes, and each holds the blob. It says nothing about the bucket.
 func (p Placement) IsComplete(stateOf func(Node) CopyState) bool {
-	return len(p.Homes) > 0 && !p.lacksCopies && !slices.ContainsFunc(p.Homes, func(n Node) bool { return stateOf(n) != CopyHeld })
+	hasPlace := len(p.Homes) > 0 || p.BucketZones != nil
+	return hasPlace && !p.lacksCopies && !slices.ContainsFunc(p.Homes, func(n Node) bool { return stateOf(n) != CopyHeld })
 }
 
 // NeedsCopyOn reports whether a copy on n must stay even if the placement is complete. That is so on a home, and on a
@@ -81,6 +122,8 @@ func (p Placement) IsComplete(stateOf func(Node) CopyState) bool {
 func (p Placement) NeedsCopyOn(n Node) bool {
 	addsZone := !slices.ContainsFunc(p.Homes, func(home Node) bool { return home.Zone == n.Zone })
 	switch {
+	case slices.Contains(p.BucketZones, n.Zone):
+		return false
 	case p.lacksCopies, slices.ContainsFunc(p.Homes, func(home Node) bool { return home.ID == n.ID }):
 		return true
 	case p.lacksZone && addsZone, p.lacksDomain && !n.SharesDomain(p.Homes[0]):

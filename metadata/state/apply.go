@@ -160,6 +160,7 @@ type tx struct {
 	firstChange    uint64 // number of the first history record of the current entry
 	trimmedBefore  uint64 // this batch has deleted all history records with a lower number
 	membersChanged bool
+	releasedBlobs  []rawDigest // the current entry may have made them unwanted
 
 	settingsUsage   settingsUsage
 	settingsChanged bool
@@ -271,6 +272,9 @@ func (t *tx) execute(cmd *wire.Command) (decision, error) {
 		return decision{verdict: badRequest}, nil
 	}
 	outcome, err := t.dispatch(cmd)
+	if err == nil {
+		err = t.unmarkReleasedBlobs()
+	}
 	if err == nil && outcome.verdict == accepted && isAudited {
 		err = t.appendAuditEntry(cmd.Audit)
 	}
@@ -332,6 +336,10 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applyUndelete(op.Undelete)
 	case *wire.Command_Forget:
 		return t.applyForget(op.Forget)
+	case *wire.Command_BucketSave:
+		return t.applyBucketSave(op.BucketSave)
+	case *wire.Command_BucketLoss:
+		return t.applyBucketLoss(op.BucketLoss)
 	case *wire.Command_AuditOnly:
 		return decision{}, nil
 	case *wire.Command_Amend:

@@ -21,6 +21,9 @@ type backupRewriter struct {
 	backup      *streamDecoder // nil once fully read
 	index       uint64         // log index of the new state, used as the revision of restored settings
 	meshRecords []keyValue     // records of the target mesh still to be written, in key order
+
+	bucketRecords []keyValue // still to be written, in key order; see backup_bucket.go
+	isTakeOver    bool
 }
 
 type keyValue struct{ key, value []byte }
@@ -29,6 +32,10 @@ type keyValue struct{ key, value []byte }
 // records of this state, and at as its last command. The stream does not use the database, because
 // Raft closes that while reading the stream.
 func (s *State) Rewrite(backup io.Reader, at Position) (io.Reader, error) {
+	return s.newRewriter(backup, at)
+}
+
+func (s *State) newRewriter(backup io.Reader, at Position) (*backupRewriter, error) {
 	db, err := s.acquireDB()
 	if err != nil {
 		return nil, err
@@ -55,7 +62,11 @@ func newBackupRewriter(backup io.Reader, mesh pebble.Reader, at progress) (*back
 	}
 	at.now = backupProgress.now
 	r := &backupRewriter{backup: d, index: at.index}
-	return r, r.writePreamble(mesh, at)
+	if err := r.writePreamble(mesh, at); err != nil {
+		return nil, err
+	}
+	r.keepOwnBucket()
+	return r, nil
 }
 
 // writePreamble writes the header and the progress record, and loads meshRecords. It takes the later of the
@@ -129,6 +140,9 @@ func (r *backupRewriter) dropMeshRecords(kind byte) {
 // mergeBackupRecord writes the mesh records that sort before key, and then the backup's record if
 // keyKinds says that it is restored.
 func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
+	if r.dropsBucketRecord(key) {
+		return nil
+	}
 	r.writeMeshRecordsBefore(int(key[0]))
 	if describesImages(key) {
 		r.writeMeshConfiguration()
@@ -185,6 +199,7 @@ func (r *backupRewriter) Read(p []byte) (int, error) {
 		switch {
 		case err == io.EOF:
 			r.writeMeshRecordsBefore(len(keyKinds))
+			r.writeBucketRecordsBefore(prefixEnd(bucketPrefix()))
 			r.writeTrailer()
 			r.backup = nil
 		case err != nil:

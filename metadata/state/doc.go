@@ -24,6 +24,7 @@
 //	rules_audit.go          appends to the audit trail, and chooses the entries that make room
 //	rules_cursor.go         cursors of the readers of the history
 //	rules_lost.go           marks blobs that no member holds
+//	rules_bucket.go         blobs that are saved in the bucket
 //	rules_settings.go       settings, with limits and revisions
 //	rules_sites.go          records about the sites that follow this mesh
 //	rules_amend.go          adds references to manifests stored below level 5
@@ -44,6 +45,7 @@
 //	query_removed.go        members that were removed
 //	query_link_kind.go      the kinds of links
 //	query_wanted.go         blobs that some member must hold
+//	query_bucket.go         which are saved in the bucket
 //	query_images.go         images that contain a blob, and blobs of an image
 //	query_space.go          bytes and untagged images of a repository
 //	query_delta_bases.go    layers that are probably earlier versions of another
@@ -77,6 +79,7 @@
 //	snapshot_checkpoint.go  point-in-time copies that are read while the node runs
 //	snapshot_seed.go        a stream of the mesh and its settings, without repositories
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
+//	backup_bucket.go        what that does with the bucket
 //	backup_read.go          reads the blobs, repositories or cluster record of a backup
 //	backup_omit.go          leaves a setting out of a backup, and finds one in it
 //	backup_unlinked.go      the blobs of a backup that manifests reference without a link

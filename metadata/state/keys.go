@@ -23,6 +23,10 @@ import (
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
 //	0x0b                                 log time        pulls before this time are not known (level 8)
+//	0x0c 00 'b' blob                     log index       the blob is saved in the bucket, and since when (level 11)
+//	0x0c 00 'b' 'n' name                 -               a snapshot that this mesh has begun there (level 11)
+//	0x0c 00 'b' 'r'                      opaque          the result of the last save (level 11)
+//	0x0c 00 'b' 's'                      ID              the save that has begun last (level 11)
 //	0x0c 00 'f' repo 00 tag              deletedTag      a deleted tag that can no longer be put back (level 9)
 //	0x0c 00 'h'                          true or -       there are stacks: from the start, or built from the history (level 9)
 //	0x0c 00 's' repo 00 tag              tagStack        the images that a tag has named last (level 9)
@@ -193,6 +197,17 @@ func parseDigest(d string) (rawDigest, bool) {
 	return rawDigest(b), ok
 }
 
+func parseDigests(texts []string) (ds []rawDigest, ok bool) {
+	for _, text := range texts {
+		d, ok := parseDigest(text)
+		if !ok {
+			return nil, false
+		}
+		ds = append(ds, d)
+	}
+	return ds, true
+}
+
 // rawDigestLen returns the length of the rawDigest at the start of b, or 0 if there is none.
 func rawDigestLen(b []byte) int {
 	n := 0
@@ -302,6 +317,13 @@ func deletedKey(repo string, kind byte, name string) []byte {
 // level 8 reject each backup of an upgraded mesh.
 func hasStacksKey() []byte   { return []byte{keyUse, 0, 'h'} }
 func tagStackPrefix() []byte { return []byte{keyUse, 0, 's'} }
+
+// The keys of the bucket lie under keyUse too. A rawDigest begins with a byte below all letters.
+func bucketPrefix() []byte                 { return []byte{keyUse, 0, 'b'} }
+func bucketMarkKey(d rawDigest) []byte     { return append(bucketPrefix(), d...) }
+func bucketSnapshotKey(name string) []byte { return append(bucketPrefix(), "n"+name...) }
+func bucketResultKey() []byte              { return append(bucketPrefix(), 'r') }
+func bucketSaveKey() []byte                { return append(bucketPrefix(), 's') }
 
 // forgottenTagKey lies under keyUse too. With an empty tag, it is the prefix for all of repo.
 func forgottenTagKey(repo, tag string) []byte {

@@ -8,7 +8,7 @@ import (
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 10
+const FeatureLevel = 11
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -41,6 +41,9 @@ const LevelRecall = 9
 
 // LevelKeyless added signers that are identities. They are settings, and have no operation of their own.
 const LevelKeyless = 10
+
+// LevelBucket added the marks of blobs that are saved in a bucket (rules_bucket.go).
+const LevelBucket = 11
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
@@ -92,6 +95,8 @@ func Needs(cmd *wire.Command) uint32 {
 		return LevelZones
 	case *wire.Command_Promote, *wire.Command_Cursor:
 		return LevelZones
+	case *wire.Command_BucketSave, *wire.Command_BucketLoss:
+		return LevelBucket
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:

@@ -1,13 +1,15 @@
 package state
 
 import (
+	"slices"
+
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // appendChangedBlobs appends the blobs that the accepted command cmd may have made wanted, unwanted,
-// lost or found. Manifest bodies that expire are not among them.
+// saved, lost or found. Manifest bodies that expire are not among them.
 func appendChangedBlobs(ds []digest.Digest, cmd *wire.Command) []digest.Digest {
 	switch op := cmd.Op.(type) {
 	case *wire.Command_Link:
@@ -27,6 +29,10 @@ func appendChangedBlobs(ds []digest.Digest, cmd *wire.Command) []digest.Digest {
 	case *wire.Command_Manifest:
 		if op.Manifest.Body == nil {
 			return append(ds, digest.Digest(op.Manifest.Digest))
+		}
+	case *wire.Command_BucketSave, *wire.Command_BucketLoss:
+		for _, d := range slices.Concat(cmd.GetBucketSave().GetBlobs(), cmd.GetBucketLoss().GetBlobs()) {
+			ds = append(ds, digest.Digest(d))
 		}
 	case *wire.Command_Expire:
 		for _, link := range op.Expire.Links {

@@ -130,7 +130,7 @@ func (t *tx) deleteLink(repo string, d rawDigest) error {
 	if err := t.deleteKeys(repoKey(repo, kindLink, string(d)), linkIndexKey(d, repo)); err != nil {
 		return err
 	}
-	return t.clearLostIfUnwanted(d)
+	return t.releaseBlob(d)
 }
 
 func (t *tx) deleteKeys(keys ...[]byte) error {

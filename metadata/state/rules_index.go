@@ -117,5 +117,5 @@ func (t *tx) unindexBodyBlob(repo string, d rawDigest) error {
 	if err := t.deleteKeys(bodyBlobKey(d, repo)); err != nil {
 		return err
 	}
-	return t.clearLostIfUnwanted(d)
+	return t.releaseBlob(d)
 }

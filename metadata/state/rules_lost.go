@@ -10,7 +10,7 @@ import (
 // them until a client pushes the blob again or a member finds a copy.
 
 // applyLost marks a blob as lost, or clears the mark. Marking is rejected if the blob was used after
-// the search for it began, or if no link or manifest needs it.
+// the search for it began, if the bucket has it, or if no link or manifest needs it.
 func (t *tx) applyLost(op *wire.Lost) (decision, error) {
 	d, ok := parseDigest(op.Digest)
 	if !ok {
@@ -19,13 +19,17 @@ func (t *tx) applyLost(op *wire.Lost) (decision, error) {
 	if op.Found {
 		return decision{}, t.clearLost(d)
 	}
+	_, isSaved, err := getBucketMark(t.batch, d)
+	if err != nil {
+		return decision{}, err
+	}
 	used, wanted, err := t.blobLastUsed(d)
 	switch {
 	case err != nil:
 		return decision{}, err
 	case !wanted:
 		return decision{verdict: blobUnknown}, nil
-	case used >= op.Since:
+	case used >= op.Since, isSaved:
 		return decision{verdict: usedSince}, nil
 	}
 	already, err := isLost(t.batch, d)
@@ -67,18 +71,29 @@ func (t *tx) clearLost(d rawDigest) error {
 	return t.deleteKeys(lostKey(d))
 }
 
-// clearLostIfUnwanted removes the lost mark if no link or manifest body needs d any more. Call it after
-// deleting a link or a manifest body, so that the mark does not outlive the blob's last use.
-func (t *tx) clearLostIfUnwanted(d rawDigest) error {
-	lost, err := isLost(t.batch, d)
-	if !lost || err != nil {
+// releaseBlob keeps the marks of d from outliving its last use. Call it after deleting a link or a manifest body.
+func (t *tx) releaseBlob(d rawDigest) error {
+	t.releasedBlobs = append(t.releasedBlobs, d)
+	return t.deleteIfUnwanted(lostKey(d), d)
+}
+
+// deleteIfUnwanted removes a mark of d if no link or manifest body needs d any more.
+func (t *tx) deleteIfUnwanted(mark []byte, d rawDigest) error {
+	isMarked, err := get(t.batch, mark, nil)
+	if !isMarked {
 		return err
 	}
-	for _, prefix := range [][]byte{linkIndexKey(d, ""), bodyBlobKey(d, "")} {
-		wanted, err := hasKeyWithPrefix(t.batch, prefix)
-		if wanted || err != nil {
-			return err
-		}
+	isWanted, err := t.isWanted(d)
+	if isWanted || err != nil {
+		return err
 	}
-	return t.deleteKeys(lostKey(d))
+	return t.deleteKeys(mark)
+}
+
+func (t *tx) isWanted(d rawDigest) (bool, error) {
+	isLinked, err := hasKeyWithPrefix(t.batch, linkIndexKey(d, ""))
+	if isLinked || err != nil {
+		return isLinked, err
+	}
+	return hasKeyWithPrefix(t.batch, bodyBlobKey(d, ""))
 }

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"strings"
+
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/metadata/wire"
@@ -114,6 +116,11 @@ func isValidSettingKey(key string) bool {
 }
 
 func (t *tx) setSetting(c *wire.Setting) error {
+	if c.Value == nil && strings.HasPrefix(c.Key, BucketSettingPrefix) {
+		if err := t.deleteBucketRecords(); err != nil {
+			return err
+		}
+	}
 	if c.Value == nil {
 		return t.deleteKeys(settingKey(c.Key))
 	}

@@ -223,7 +223,7 @@ func (t *tx) forgetBlob(repo string, d rawDigest) error {
 
 func (t *tx) releaseHeldBlob(d rawDigest, repo string, manifest rawDigest) error {
 	t.changedBlobs = append(t.changedBlobs, formatDigest([]byte(d)))
-	return errors.Join(t.deleteKeys(heldBlobKey(d, repo, manifest)), t.clearLostIfUnwanted(d))
+	return errors.Join(t.deleteKeys(heldBlobKey(d, repo, manifest)), t.releaseBlob(d))
 }
 
 // applyForget deletes the records of deletions that happened before op.Before.

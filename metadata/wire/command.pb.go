@@ -57,6 +57,8 @@ type Command struct {
 	//	*Command_Undelete
 	//	*Command_Forget
 	//	*Command_AuditOnly
+	//	*Command_BucketSave
+	//	*Command_BucketLoss
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	Audit         *AuditEntry  `protobuf:"bytes,120,opt,name=audit,proto3" json:"audit,omitempty"` // appended to the audit trail if the operation is accepted (level 8; ignored below)
 	unknownFields protoimpl.UnknownFields
@@ -326,6 +328,24 @@ func (x *Command) GetAuditOnly() *AuditOnly {
 	return nil
 }
 
+func (x *Command) GetBucketSave() *BucketSave {
+	if x != nil {
+		if x, ok := x.Op.(*Command_BucketSave); ok {
+			return x.BucketSave
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetBucketLoss() *BucketLoss {
+	if x != nil {
+		if x, ok := x.Op.(*Command_BucketLoss); ok {
+			return x.BucketLoss
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetAudit() *AuditEntry {
 	if x != nil {
 		return x.Audit
@@ -425,6 +445,14 @@ type Command_AuditOnly struct {
 	AuditOnly *AuditOnly `protobuf:"bytes,113,opt,name=audit_only,json=auditOnly,proto3,oneof"`
 }
 
+type Command_BucketSave struct {
+	BucketSave *BucketSave `protobuf:"bytes,130,opt,name=bucket_save,json=bucketSave,proto3,oneof"`
+}
+
+type Command_BucketLoss struct {
+	BucketLoss *BucketLoss `protobuf:"bytes,131,opt,name=bucket_loss,json=bucketLoss,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -468,6 +496,10 @@ func (*Command_Undelete) isCommand_Op() {}
 func (*Command_Forget) isCommand_Op() {}
 
 func (*Command_AuditOnly) isCommand_Op() {}
+
+func (*Command_BucketSave) isCommand_Op() {}
+
+func (*Command_BucketLoss) isCommand_Op() {}
 
 // AuditEntry says who asked for a command, and what it does.
 type AuditEntry struct {
@@ -2897,12 +2929,150 @@ func (x *Amendment) GetBlobs() []string {
 	return nil
 }
 
+// BucketSave is a step of a save into the mesh's bucket. It is refused unless it begins the save, or no other save has
+// begun since (level 11).
+type BucketSave struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	BeginsIn      string                 `protobuf:"bytes,2,opt,name=begins_in,json=beginsIn,proto3" json:"begins_in,omitempty"` // unless "", the save begins, provided that the setting with this key exists
+	AddSnapshots  []string               `protobuf:"bytes,3,rep,name=add_snapshots,json=addSnapshots,proto3" json:"add_snapshots,omitempty"`
+	DropSnapshots []string               `protobuf:"bytes,4,rep,name=drop_snapshots,json=dropSnapshots,proto3" json:"drop_snapshots,omitempty"`
+	Blobs         []string               `protobuf:"bytes,5,rep,name=blobs,proto3" json:"blobs,omitempty"`   // those that are wanted are marked as saved
+	Result        []byte                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"` // unless empty, it replaces that of the last save; not interpreted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketSave) Reset() {
+	*x = BucketSave{}
+	mi := &file_command_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketSave) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketSave) ProtoMessage() {}
+
+func (x *BucketSave) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketSave.ProtoReflect.Descriptor instead.
+func (*BucketSave) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *BucketSave) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BucketSave) GetBeginsIn() string {
+	if x != nil {
+		return x.BeginsIn
+	}
+	return ""
+}
+
+func (x *BucketSave) GetAddSnapshots() []string {
+	if x != nil {
+		return x.AddSnapshots
+	}
+	return nil
+}
+
+func (x *BucketSave) GetDropSnapshots() []string {
+	if x != nil {
+		return x.DropSnapshots
+	}
+	return nil
+}
+
+func (x *BucketSave) GetBlobs() []string {
+	if x != nil {
+		return x.Blobs
+	}
+	return nil
+}
+
+func (x *BucketSave) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+// BucketLoss removes the marks of blobs whose objects are gone or damaged (level 11).
+type BucketLoss struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blobs         []string               `protobuf:"bytes,1,rep,name=blobs,proto3" json:"blobs,omitempty"`
+	AsOf          uint64                 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"` // log index; a mark that a later entry has set stays
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketLoss) Reset() {
+	*x = BucketLoss{}
+	mi := &file_command_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketLoss) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketLoss) ProtoMessage() {}
+
+func (x *BucketLoss) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketLoss.ProtoReflect.Descriptor instead.
+func (*BucketLoss) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *BucketLoss) GetBlobs() []string {
+	if x != nil {
+		return x.Blobs
+	}
+	return nil
+}
+
+func (x *BucketLoss) GetAsOf() uint64 {
+	if x != nil {
+		return x.AsOf
+	}
+	return 0
+}
+
 var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\xcf\n" +
-	"\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\xd5\v\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -2934,7 +3104,11 @@ const file_command_proto_rawDesc = "" +
 	"\bundelete\x18o \x01(\v2\x1b.flotilla.metadata.UndeleteH\x00R\bundelete\x123\n" +
 	"\x06forget\x18p \x01(\v2\x19.flotilla.metadata.ForgetH\x00R\x06forget\x12=\n" +
 	"\n" +
-	"audit_only\x18q \x01(\v2\x1c.flotilla.metadata.AuditOnlyH\x00R\tauditOnly\x123\n" +
+	"audit_only\x18q \x01(\v2\x1c.flotilla.metadata.AuditOnlyH\x00R\tauditOnly\x12A\n" +
+	"\vbucket_save\x18\x82\x01 \x01(\v2\x1d.flotilla.metadata.BucketSaveH\x00R\n" +
+	"bucketSave\x12A\n" +
+	"\vbucket_loss\x18\x83\x01 \x01(\v2\x1d.flotilla.metadata.BucketLossH\x00R\n" +
+	"bucketLoss\x123\n" +
 	"\x05audit\x18x \x01(\v2\x1d.flotilla.metadata.AuditEntryR\x05auditB\x04\n" +
 	"\x02op\"y\n" +
 	"\n" +
@@ -3139,7 +3313,19 @@ const file_command_proto_rawDesc = "" +
 	"\tAmendment\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
-	"\x05blobs\x18\x03 \x03(\tR\x05blobsB5Z3github.com/flotilla-registry/flotilla/metadata/wireb\x06proto3"
+	"\x05blobs\x18\x03 \x03(\tR\x05blobs\"\xb3\x01\n" +
+	"\n" +
+	"BucketSave\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
+	"\tbegins_in\x18\x02 \x01(\tR\bbeginsIn\x12#\n" +
+	"\radd_snapshots\x18\x03 \x03(\tR\faddSnapshots\x12%\n" +
+	"\x0edrop_snapshots\x18\x04 \x03(\tR\rdropSnapshots\x12\x14\n" +
+	"\x05blobs\x18\x05 \x03(\tR\x05blobs\x12\x16\n" +
+	"\x06result\x18\x06 \x01(\fR\x06result\"7\n" +
+	"\n" +
+	"BucketLoss\x12\x14\n" +
+	"\x05blobs\x18\x01 \x03(\tR\x05blobs\x12\x13\n" +
+	"\x05as_of\x18\x02 \x01(\x04R\x04asOfB5Z3github.com/flotilla-registry/flotilla/metadata/wireb\x06proto3"
 
 var (
 	file_command_proto_rawDescOnce sync.Once
@@ -3153,7 +3339,7 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),          // 0: flotilla.metadata.Command
 	(*AuditEntry)(nil),       // 1: flotilla.metadata.AuditEntry
@@ -3192,7 +3378,9 @@ var file_command_proto_goTypes = []any{
 	(*Cursor)(nil),           // 34: flotilla.metadata.Cursor
 	(*Amend)(nil),            // 35: flotilla.metadata.Amend
 	(*Amendment)(nil),        // 36: flotilla.metadata.Amendment
-	nil,                      // 37: flotilla.metadata.Manifest.AnnotationsEntry
+	(*BucketSave)(nil),       // 37: flotilla.metadata.BucketSave
+	(*BucketLoss)(nil),       // 38: flotilla.metadata.BucketLoss
+	nil,                      // 39: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	3,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
@@ -3217,31 +3405,33 @@ var file_command_proto_depIdxs = []int32{
 	15, // 19: flotilla.metadata.Command.undelete:type_name -> flotilla.metadata.Undelete
 	16, // 20: flotilla.metadata.Command.forget:type_name -> flotilla.metadata.Forget
 	2,  // 21: flotilla.metadata.Command.audit_only:type_name -> flotilla.metadata.AuditOnly
-	1,  // 22: flotilla.metadata.Command.audit:type_name -> flotilla.metadata.AuditEntry
-	37, // 23: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	7,  // 24: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	9,  // 25: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
-	10, // 26: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
-	14, // 27: flotilla.metadata.Pulls.pulls:type_name -> flotilla.metadata.Pull
-	20, // 28: flotilla.metadata.Undelete.tags:type_name -> flotilla.metadata.TagState
-	17, // 29: flotilla.metadata.Forget.names:type_name -> flotilla.metadata.DeletedName
-	21, // 30: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
-	19, // 31: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
-	20, // 32: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
-	20, // 33: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
-	23, // 34: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	25, // 35: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	25, // 36: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	21, // 37: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
-	31, // 38: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	28, // 39: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	33, // 40: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
-	36, // 41: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	37, // 22: flotilla.metadata.Command.bucket_save:type_name -> flotilla.metadata.BucketSave
+	38, // 23: flotilla.metadata.Command.bucket_loss:type_name -> flotilla.metadata.BucketLoss
+	1,  // 24: flotilla.metadata.Command.audit:type_name -> flotilla.metadata.AuditEntry
+	39, // 25: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	7,  // 26: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	9,  // 27: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
+	10, // 28: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
+	14, // 29: flotilla.metadata.Pulls.pulls:type_name -> flotilla.metadata.Pull
+	20, // 30: flotilla.metadata.Undelete.tags:type_name -> flotilla.metadata.TagState
+	17, // 31: flotilla.metadata.Forget.names:type_name -> flotilla.metadata.DeletedName
+	21, // 32: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
+	19, // 33: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
+	20, // 34: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
+	20, // 35: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
+	23, // 36: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	25, // 37: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	25, // 38: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	21, // 39: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
+	31, // 40: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	28, // 41: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	33, // 42: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	36, // 43: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -3272,6 +3462,8 @@ func file_command_proto_init() {
 		(*Command_Undelete)(nil),
 		(*Command_Forget)(nil),
 		(*Command_AuditOnly)(nil),
+		(*Command_BucketSave)(nil),
+		(*Command_BucketLoss)(nil),
 	}
 	file_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_command_proto_msgTypes[10].OneofWrappers = []any{}
@@ -3287,7 +3479,7 @@ func file_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -40,10 +40,11 @@ func treatmentOf(field string) treatment {
 		"for", "untagged", "ignore", "signedBy", "by", "type", "within", "source", "actualSource", "sourceRef", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
 		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles
-		"accepted", // the names of stolen secrets that stay in use
+		"accepted",           // the names of stolen secrets that stay in use
+		"region", "urlStyle", // the bucket
 		"survive", "mainZone", "keepUntagged", "ignorePullsBy", "machineAccounts", "passwordLifetime":
 		return showText
-	case "url":
+	case "url", "endpoint":
 		return showOrigin
 	case "ca", "keys", "clientCert", "rootCertBundle", "jwks", "trustedRoot":
 		return showFingerprint

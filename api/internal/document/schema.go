@@ -35,6 +35,7 @@ func describeDocument(checks EntryChecks) sectionSchema {
 		describeSignerSection(checks.Signer),
 		describeRequireSection(checks.Requirement),
 		describeScanningSection(checks.Scanning),
+		describeBucketSection(checks.Bucket),
 		describeTeamSection(),
 		describeTrustSection(),
 		describeLoginSection(),
@@ -76,6 +77,7 @@ type EntryChecks struct {
 	Quota    func(admin.QuotaEntry) error
 	Webhook  func(admin.Webhook) error
 	Scanning func(admin.Scanning) error
+	Bucket   func(admin.Bucket) error
 
 	Signer      func(admin.Signer) error
 	Requirement func(admin.Requirement) error

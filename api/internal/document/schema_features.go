@@ -179,3 +179,25 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 		"settings.keepUntagged":    {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
 	})
 }
+
+func describeBucketSection(check func(admin.Bucket) error) sectionSchema {
+	checkSection := func(src *settings.Source, bucket admin.Bucket) error {
+		if check == nil {
+			return nil
+		}
+		if err := check(bucket); err != nil {
+			return src.Locate("bucket", err)
+		}
+		return nil
+	}
+	return newValueSchema("bucket", checkSection, map[string]settings.FieldDoc{
+		"bucket":               {Text: "The S3 bucket into which flotilla bucket save writes the blobs and the metadata. {} removes it."},
+		"bucket.url":           {Text: "s3://BUCKET/FOLDER."},
+		"bucket.endpoint":      {Text: "The server, such as https://s3.example:9000. The default is AWS_ENDPOINT_URL, or else Amazon."},
+		"bucket.region":        {Text: "The bucket's region. The default is AWS_REGION."},
+		"bucket.urlStyle":      {Text: "Where requests name the bucket. The default is auto.", Values: []string{"auto", "path", "virtual"}},
+		"bucket.instanceRole":  {Text: "Without a key in the environment, get one from the metadata service of the instance or container."},
+		"bucket.zones":         {Text: "The zones whose disks need not keep saved blobs; [] for none. The default is the mesh's only zone."},
+		"bucket.outlastsZones": {Text: "States that the bucket survives the loss of any one of several zones."},
+	})
+}

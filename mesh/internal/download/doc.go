@@ -15,6 +15,7 @@
 //	obtain.go           a durable copy, for a repair, a prefetch or a push
 //	pushed.go           a copy that another node sends or offers
 //	upstream.go         an upstream as the last source; Import
+//	bucket.go           the bucket as a source
 //	peer_server.go      the peer routes; another member's read
 //
 // Who waits:

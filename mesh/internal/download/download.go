@@ -39,8 +39,9 @@ type download struct {
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
-	isMetered   bool  // every byte from the upstream counts, see FetchState
-	upstreamErr error // the last error from the upstream
+	isMetered     bool  // every byte from the upstream counts, see FetchState
+	upstreamErr   error // the last error from the upstream
+	hasReadBucket bool  // the bucket may have sent some of the bytes
 
 	size         int64           // size of the blob; -1 until a source has reported it
 	tried        map[string]bool // nodes already asked in the current round
@@ -188,9 +189,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 var errNoSource = errors.New("no node serves it")
 
 // openFromMembers tries each member that was not yet tried in this round, in this order: the
-// neighbour in the chain; a node that another zone referred to; likely holders, one by one; the
-// other live members, several at once; members that seem down, because gossip may be wrong; and
-// members suspected of sending wrong bytes, oldest suspicion first.
+// neighbour in the chain; a node that another zone referred to; and the others. A bucket that serves
+// this zone comes after the zone's healthy members.
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if dl.storesCopy() {
 		body, err := dl.openFromNeighbour(ctx, off)
@@ -205,11 +205,28 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 			return body, nil
 		}
 	}
+	if dl.prefersBucket(ctx) {
+		isHealthyInZone := func(id string) bool { return suspects[id].IsZero() && dl.svc.isUsableSource(id, dl.svc.self.Zone) }
+		if body, err := dl.searchMembers(ctx, off, isHealthyInZone); err == nil {
+			return body, nil
+		}
+		if body, err := dl.openBucket(ctx, off); err == nil {
+			return body, nil
+		}
+	}
+	return dl.searchMembers(ctx, off, func(string) bool { return true })
+}
+
+// searchMembers tries the members that include accepts, in this order: likely holders, one by one; the other live
+// members, several at once; members that seem down, because gossip may be wrong; and members suspected of sending wrong
+// bytes, oldest suspicion first.
+func (dl *download) searchMembers(ctx context.Context, off int64, include func(id string) bool) (io.ReadCloser, error) {
+	suspects := dl.svc.suspects.forBlob(dl.digest)
 	r := dl.svc.self.Members.Ring()
 	var likely, others, down, suspected []string
 	gateway := ""
 	for _, s := range r.Sources(dl.digest, dl.svc.self.ID, dl.svc.self.Zone) {
-		if dl.tried[s.ID] {
+		if dl.tried[s.ID] || !include(s.ID) {
 			continue
 		}
 		if s.Gateway && !dl.skipsZoneHead && !dl.storesCopy() && dl.size < 0 {
@@ -250,7 +267,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 }
 
 // missError returns the error for a round in which no source served the blob. It is ErrBlobUnknown
-// only if every member denied having the blob, and ErrUnavailable otherwise.
+// only if every member denied having the blob and it is not saved, and ErrUnavailable otherwise.
 func (dl *download) missError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
@@ -266,6 +283,9 @@ func (dl *download) missError(ctx context.Context) error {
 	case len(nodes) == 0:
 		dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
+	case dl.tried[bucketSource]:
+		dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
+		return errBucketFails
 	case silent > 0:
 		dl.svc.self.Stats.Update(func(s *peers.Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("%d nodes that may hold the blob cannot be asked", silent)

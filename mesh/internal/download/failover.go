@@ -91,7 +91,7 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 func (dl *download) recordFailedRound() error {
 	nodes := dl.svc.self.Members.Ring().Nodes()
 	down := 0
-	isStranded := !dl.isImport()
+	isStranded := !dl.isImport() && !dl.svc.bucket.Has(dl.digest)
 	for _, n := range nodes {
 		switch {
 		case n.ID == dl.svc.self.ID || dl.denied[n.ID]:

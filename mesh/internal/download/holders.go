@@ -21,12 +21,15 @@ const maxHoldingsRequests = 64
 //
 // In a healthy mesh this costs at most one request to each owner in this zone, and none to another
 // zone: a zone without an owner trusts the link, because a blob that no member holds is recorded as
-// lost.
+// lost. A saved blob may be on no disk, so its mark is never trusted.
 func (svc *Service) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	if svc.local.CanRead(d) {
 		return true
 	}
 	r := svc.self.Members.Ring()
+	if svc.bucket.Has(d) {
+		return svc.bucket.ProbeObject(ctx, d) || svc.searchForCopy(ctx, r, d, false)
+	}
 	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == svc.self.Zone })
 	isFailing := func(n ring.Node) bool {
 		return (n.Zone != svc.self.Zone && n.Weight > 0 && svc.silentZones.Has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
@@ -37,11 +40,11 @@ func (svc *Service) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	return svc.searchForCopy(ctx, r, d, true)
 }
 
-// HasProvenCopy reports whether a node that is up says that it holds d. Unlike HasLiveCopy it trusts
+// HasProvenCopy reports whether a node that is up says that it holds d, or the bucket does. Unlike HasLiveCopy it trusts
 // neither the link nor silence, so it may cost a request to another zone. It is for callers that are about
 // to call an image complete.
 func (svc *Service) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
-	return svc.local.Has(d) || svc.searchForCopy(ctx, svc.self.Members.Ring(), d, false)
+	return svc.local.Has(d) || svc.searchForCopy(ctx, svc.self.Members.Ring(), d, false) || svc.bucket.ProbeObject(ctx, d)
 }
 
 // searchForCopy asks the other nodes for d. The owners come first, those in this zone before all, so that

@@ -31,6 +31,7 @@ type Config struct {
 	Sizes           reconcile.SizeReader // nil without metadata
 	Upstreams       Upstreams
 	HasUpstreams    bool // Upstreams.Fetch and Upstreams.GivesDeltas may be called
+	Bucket          Bucket
 
 	// mesh.BlobsConfig describes the remaining fields.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
@@ -54,6 +55,7 @@ type Service struct {
 	sizes           reconcile.SizeReader
 	upstreams       Upstreams
 	hasUpstreams    bool
+	bucket          Bucket
 	hasOlderNodes   func() bool
 	alwaysDeltas    bool
 	started         time.Time
@@ -78,7 +80,7 @@ func New(cfg Config) *Service {
 	svc := &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, silentZones: cfg.SilentZones, reconciler: cfg.Reconciler,
 		local: cfg.Store, hasSparseCopies: cfg.HasSparseCopies, sizes: cfg.Sizes,
-		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams,
+		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams, bucket: cfg.Bucket,
 		alwaysDeltas:  cfg.AlwaysDeltas,
 		started:       time.Now(),
 		buffers:       sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},

@@ -97,6 +97,9 @@ func (svc *Service) markSuspect(node string, d digest.Digest, reason string) {
 // next download takes the whole blob from one node, which also finds one that damages bytes in transit.
 func (dl *download) Lied() {
 	dl.svc.announceMismatch(dl.digest)
+	if dl.hasReadBucket {
+		dl.svc.bucket.SuspectObject(dl.digest)
+	}
 	if f := dl.fetcher.Load(); f != nil {
 		f.mu.Lock()
 		maps.Copy(dl.contributors, f.senders)

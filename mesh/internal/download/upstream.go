@@ -72,7 +72,7 @@ func (svc *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bo
 	return slices.ContainsFunc(answers, func(a peer.Answer[ring.Node, bool]) bool { return a.Value })
 }
 
-// openSourceOnce makes one round over all sources, with the upstream last, and opens the first that serves
+// openSourceOnce makes one round over all sources, with the bucket and the upstream last, and opens the first that serves
 // the bytes from off. An import skips the members, except to resume from a partial copy that an earlier
 // import left.
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
@@ -81,6 +81,9 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
+	if errors.Is(err, errNoSource) {
+		body, err = dl.openBucket(ctx, off)
+	}
 	if err == nil || errors.Is(err, errNoReader) || !dl.svc.hasUpstreams {
 		return body, err
 	}

@@ -22,6 +22,7 @@ type Config struct {
 	Catalog Catalog // without it, no pass runs
 	Pins    Pins    // nil if nothing is pinned
 	Mirror  Mirror  // nil if nothing is mirrored
+	Bucket  Bucket
 
 	CacheSize        int64         // byte limit for copies that this node does not own; 0 means no limit
 	StoreAsksForRoom bool          // a full Store calls EvictForRoom, so a pass need not guess how much to evict

@@ -33,7 +33,7 @@ type blobFacts struct {
 	refState
 	lost bool // the metadata records the blob as lost
 
-	sources         int  // number of other members that hold the blob
+	sources         int  // number of copies on other members and in the bucket
 	deniedByAll     bool // every other member lacks the blob, and none is down or silent
 	lackingOwners   int  // number of live owners that lack the blob
 	lackingStandIns int  // number of live stand-ins and spares that lack the blob; set only while this node is draining

@@ -17,6 +17,7 @@
 //	repair.go          fetches or sends missing copies
 //	stand_in.go        has the next rank fetch a blob that does not fit here
 //	evict.go           orders and evicts surplus copies
+//	bucket.go          the homes that a bucket replaces, and its confirmation
 //	confirm.go         confirms this node's copies to a member that wants to delete its own
 //	room.go            evicts at once when the disk runs out of room
 //	clock.go           corrects times of use that a wrong clock left

@@ -176,6 +176,7 @@ func (p *pass) evictBatch(ctx context.Context, batch []blobState) (freed int64, 
 	p.askOwners(ctx, batch, func(v *blobState) bool {
 		return v.refState == refOrphaned || (v.refState != refCached && !slices.ContainsFunc(v.owners, isUnreachable))
 	}, p.membership)
+	p.confirmInBucket(ctx, batch)
 	if ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}

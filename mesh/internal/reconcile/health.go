@@ -72,6 +72,7 @@ type AwaitedMembers struct {
 	Copying []string // they have room
 	Full    []string // they have none, and no node can stand in
 	Silent  []string // they are down, or did not answer
+	Bucket  bool     // the bucket has not confirmed a blob
 }
 
 // addOwnersOf adds the members that keep this node from giving up its copy of v.
@@ -117,6 +118,9 @@ func (p *pass) addToHealth(v *blobState) {
 	if p.needsHandover(v) {
 		h.OnlyHere++
 		h.Awaited.addOwnersOf(v)
+		if v.reliesOnBucket() && p.isConfirmedByOwners(v) {
+			h.Awaited.Bucket = true
+		}
 		if v.refState == refWanted {
 			p.recordLackingOwners(v)
 		}
@@ -152,6 +156,9 @@ func (p *pass) needsHandover(v *blobState) bool {
 	if v.refState == refNone {
 		copies, _ := p.countCopies(v, v.owners)
 		return p.mayBeLinkedSoon(v) && copies == 0
+	}
+	if !p.health.Leaves { // only a drain is worth a request to the bucket for each blob
+		return !p.isConfirmedByOwners(v)
 	}
 	return !p.isDispensable(v)
 }

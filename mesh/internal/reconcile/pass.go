@@ -195,6 +195,9 @@ func (p *pass) surveyBatch(ctx context.Context, batch []blobState) error {
 	p.askOwners(ctx, batch, p.mayBeStandIn, "")
 	p.findHolders(ctx, batch, p.shouldAskAllMembers, p.unaskedNodes, "")
 	p.findHolders(ctx, batch, p.shouldAskFormerOwners, p.formerOwners, "")
+	if p.health.Leaves {
+		p.confirmInBucket(ctx, batch)
+	}
 	return context.Cause(ctx)
 }
 
@@ -266,7 +269,7 @@ func (rc *Reconciler) classifyReferences(ds []digest.Digest, named []bool) ([]re
 // rank. v.placement must not yet reflect any refusal.
 func (p *pass) isReporterFor(v *blobState) bool {
 	for i, n := range v.placement.Homes {
-		if i < p.ring.Replicas() && !n.Down {
+		if i < p.ring.Replicas() && !n.Down && !v.reliesOnBucket() {
 			return n.ID == p.self.ID
 		}
 	}
@@ -303,7 +306,7 @@ func (p *pass) queueRepair(r repairTask) {
 func (p *pass) gatherFacts(v *blobState) blobFacts {
 	f := blobFacts{
 		held: v.held, isOwner: v.isOwner, refState: v.refState, lost: v.lost,
-		sources: len(v.holders), deniedByAll: p.isDeniedByAll(v), lackingOwners: len(v.ownersWithoutCopy()), ranksFirst: v.isReporter,
+		sources: p.countSources(v), deniedByAll: p.isDeniedByAll(v), lackingOwners: len(v.ownersWithoutCopy()), ranksFirst: v.isReporter,
 		mayDelete: p.mayDelete, pastGrace: v.lastUsed.Before(p.cutoff),
 		needsHandover: p.health.Leaves && v.refState <= refOrphaned && p.needsHandover(v),
 	}
@@ -314,6 +317,14 @@ func (p *pass) gatherFacts(v *blobState) blobFacts {
 		f.ranksFirst = !slices.ContainsFunc(v.holders, func(id string) bool { return v.ranksBefore(id, p.self.ID) })
 	}
 	return f
+}
+
+// countSources returns the number of known copies of v on other members, plus the bucket's if this node must fetch v.
+func (p *pass) countSources(v *blobState) int {
+	if v.isOwner && !v.held && p.bucket.Has(v.digest) {
+		return len(v.holders) + 1
+	}
+	return len(v.holders)
 }
 
 // isDeniedByAll reports whether this node owns and lacks v, every other member has said that it

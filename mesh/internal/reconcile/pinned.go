@@ -48,7 +48,7 @@ func (rc *Reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[dig
 	kept := map[digest.Digest]bool{}
 	for i, d := range ds {
 		if copies[i] > 0 && peers.ContainsNode(r.Keepers(d, rc.self.Zone, copies[i]), rc.self.ID) &&
-			!peers.ContainsNode(r.Place(d, nil).Homes, rc.self.ID) {
+			!peers.ContainsNode(rc.Place(r, d, nil).Homes, rc.self.ID) {
 			kept[d] = true
 		}
 	}

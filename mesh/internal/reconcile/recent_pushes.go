@@ -57,4 +57,9 @@ func (p *recentPushes) rotate() {
 }
 
 // NotePush protects d from eviction while a push may be about to reference it.
-func (rc *Reconciler) NotePush(d digest.Digest) { rc.recentPushes.add(d) }
+func (rc *Reconciler) NotePush(d digest.Digest) {
+	rc.recentPushes.add(d)
+	if rc.bucket.Has(d) {
+		rc.repeatedPushes.add(d)
+	}
+}

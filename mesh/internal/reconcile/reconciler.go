@@ -22,6 +22,7 @@ type Reconciler struct {
 	names     Catalog // may be nil
 	pins      Pins    // may be nil
 	upstreams Mirror  // may be nil
+	bucket    Bucket
 
 	cacheSize          int64
 	storeAsksForRoom   bool
@@ -31,6 +32,7 @@ type Reconciler struct {
 	started            time.Time
 
 	recentPushes    recentPushes
+	repeatedPushes  recentPushes  // of saved blobs, whose marks may go with their old links before the push adds its own
 	passSlot        chan struct{} // semaphore: one reconcile pass at a time
 	garbageListSlot chan struct{} // semaphore: one call of Garbage at a time
 	garbageBatches  atomic.Int64  // batches that calls of Garbage have scanned
@@ -55,7 +57,7 @@ type Reconciler struct {
 func New(cfg Config) *Reconciler {
 	rc := &Reconciler{
 		self: cfg.Self, peers: cfg.Peers, local: cfg.Store, lister: cfg.Lister, copier: cfg.Copier,
-		names: cfg.Catalog, pins: cfg.Pins, upstreams: cfg.Mirror,
+		names: cfg.Catalog, pins: cfg.Pins, upstreams: cfg.Mirror, bucket: cfg.Bucket,
 		cacheSize: cfg.CacheSize, storeAsksForRoom: cfg.StoreAsksForRoom, repairRate: cfg.RepairRate,
 		rangeReadTTL: cfg.RangeReadTTL, started: time.Now(),
 		grace:       cmp.Or(cfg.Grace, 24*time.Hour),

@@ -44,7 +44,7 @@ func (p *pass) planRepairs(v *blobState, action reconcileAction) (tasks []repair
 	switch action {
 	case actionFetch:
 		tasks = append(tasks, repairTask{
-			digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost,
+			digest: v.digest, size: v.size, copies: p.countSources(v), lost: v.lost,
 			cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin, holders: v.holders, refusers: v.refusers,
 			hasStandIn: !peers.ContainsNode(v.owners, p.self.ID) && v.placement.IsComplete(p.copyStates(v)),
 		})

@@ -145,7 +145,7 @@ func (p *pass) scanSurplus(ctx context.Context) (bytes int64, err error) {
 			return 0, err
 		}
 		p.askOwners(ctx, batch, p.mayBeStandIn, "")
-		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.isSurplus() || !p.hasLiveConfirmers(&v) })
+		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.isSurplus() || !p.hasLiveConfirmers(ctx, &v) })
 		for i := range batch {
 			p.resetFutureUseTime(&batch[i])
 			bytes += batch[i].size
@@ -158,8 +158,11 @@ func (p *pass) scanSurplus(ctx context.Context) (bytes int64, err error) {
 }
 
 // hasLiveConfirmers reports whether the members that must confirm their copies before v is evicted
-// are up.
-func (p *pass) hasLiveConfirmers(v *blobState) bool {
+// are up, and likewise the bucket.
+func (p *pass) hasLiveConfirmers(ctx context.Context, v *blobState) bool {
+	if v.reliesOnBucket() && !(p.synced && p.bucket.IsReadable(ctx, v.digest)) {
+		return false
+	}
 	switch v.refState {
 	case refCached:
 		return true

@@ -40,6 +40,7 @@ type blobState struct {
 	isOwnedOnlyForPin   bool           // this node must hold the blob only because its zone pins it
 	isNeededHere        bool           // see ring.Placement.NeedsCopyOn
 	isReporter          bool           // this node counts the blob in the mesh's health
+	isConfirmedInBucket bool           // see confirmInBucket
 	hasNewOwners        bool           // a refusal has changed owners since they were asked
 	holders, nonHolders []string       // other members that said that they hold, or lack, the blob
 	refusers            []string       // members that lack the blob and have no room for it; may include this node

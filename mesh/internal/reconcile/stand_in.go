@@ -43,9 +43,9 @@ func (rc *Reconciler) fillStandIns(ctx context.Context, r repairTask) bool {
 		states[id] = ring.CopyHeld
 	}
 	stateOf := func(n ring.Node) ring.CopyState { return states[n.ID] }
-	ideal := members.Place(r.digest, nil).Homes
+	ideal := rc.Place(members, r.digest, nil).Homes
 	for {
-		placement := members.Place(r.digest, stateOf)
+		placement := rc.Place(members, r.digest, stateOf)
 		hasStandIn := slices.ContainsFunc(placement.Homes, func(n ring.Node) bool { return !peers.ContainsNode(ideal, n.ID) })
 		// The other owners are asked too. If one of them turns out to be full, a further stand-in is needed.
 		next := slices.IndexFunc(placement.Homes, func(n ring.Node) bool {

@@ -37,7 +37,7 @@ func (p *pass) findOwners(batch []blobState) error {
 
 // placeBlob sets the placement of v from the answers so far, and all that follows from it.
 func (p *pass) placeBlob(v *blobState) {
-	v.placement = p.ring.Place(v.digest, p.copyStates(v))
+	v.placement = p.Place(p.ring, v.digest, p.copyStates(v))
 	keepers := p.listOtherKeepers(v)
 	v.owners = append(slices.Clip(v.placement.Homes), keepers...)
 	isHome := peers.ContainsNode(v.placement.Homes, p.self.ID) || peers.ContainsNode(v.placement.Refusing, p.self.ID)
@@ -105,8 +105,17 @@ func (p *pass) noteOwnRefusals(batch []blobState) {
 
 // isDispensable reports whether the mesh can do without this node's copy of v. Both eviction and a drain wait for that.
 func (p *pass) isDispensable(v *blobState) bool {
+	if v.reliesOnBucket() && !v.isConfirmedInBucket {
+		return false
+	}
+	return p.isConfirmedByOwners(v)
+}
+
+// isConfirmedByOwners is isDispensable without the question to the bucket.
+func (p *pass) isConfirmedByOwners(v *blobState) bool {
 	copies, _ := p.countCopies(v, v.owners)
-	return copies > 0 && copies == len(v.owners) && !v.isOwner && !v.isNeededHere
+	hasOtherCopy := copies > 0 || v.reliesOnBucket()
+	return hasOtherCopy && copies == len(v.owners) && !v.isOwner && !v.isNeededHere
 }
 
 // askOwners asks the live owners about the blobs in batch for which include returns true, and then the nodes that

@@ -61,6 +61,8 @@ type Config struct {
 	Disk    Disk
 	Census  Census
 	Mirror  Mirror
+	// TakeOverBucket replaces Catalog.Restore for an archive with admin.BackupTakeOverEntry.
+	TakeOverBucket func(ctx context.Context, r io.Reader, placed time.Time, req admin.BucketTakeOver) error
 	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.
 	IsOpen func() bool
 	// CountSites returns the number of sites that follow the mesh.

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -76,6 +77,7 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 		return restored, nil
 	}
 	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
+	load := a.cfg.Catalog.Restore
 	for archive := tar.NewReader(r); ; {
 		header, err := archive.Next()
 		switch {
@@ -91,10 +93,14 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 			}
 			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
 			entry := &lastEntryReader{archive: archive, source: r, remaining: header.Size}
-			if err := a.restoreMetadata(ctx, entry, pending.usedSince, &restored); err != nil {
+			if err := a.restoreMetadata(ctx, load, entry, pending.usedSince, &restored); err != nil {
 				return nil, err
 			}
 			return restored, nil
+		case header.Name == admin.BackupTakeOverEntry:
+			if load, err = a.readTakeOver(archive); err != nil {
+				return nil, err
+			}
 		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
 			d, err := oci.ParseDigest(path.Base(path.Dir(header.Name)) + ":" + path.Base(header.Name))
 			if err != nil {
@@ -120,15 +126,31 @@ func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort
 	}
 }
 
+// metadataLoader is Catalog.Restore, or stands in for it.
+type metadataLoader func(ctx context.Context, r io.Reader, placed time.Time) error
+
+// maxTakeOverSize has room for the digests of 400,000 missing blobs.
+const maxTakeOverSize = 32 << 20
+
+func (a *Archiver) readTakeOver(entry io.Reader) (metadataLoader, error) {
+	var req admin.BucketTakeOver
+	if err := json.NewDecoder(io.LimitReader(entry, maxTakeOverSize)).Decode(&req); err != nil {
+		return nil, oci.ErrUnsupported.Because("the entry %s is malformed or too large", admin.BackupTakeOverEntry).Wrap(err)
+	}
+	return func(ctx context.Context, r io.Reader, placed time.Time) error {
+		return a.cfg.TakeOverBucket(ctx, r, placed, req)
+	}, nil
+}
+
 // headSize is how many bytes of the metadata metadata.ReadBackupCluster needs.
 const headSize = 4 << 10
 
 // restoreMetadata restores the catalog from entry, and adds to restored what the operator must know about it.
-func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, blobsUsedSince time.Time, restored *admin.Restored) error {
+func (a *Archiver) restoreMetadata(ctx context.Context, load metadataLoader, entry *lastEntryReader, blobsUsedSince time.Time, restored *admin.Restored) error {
 	wasOpen := a.cfg.IsOpen()
 	head, err := io.ReadAll(io.LimitReader(entry, headSize))
 	if err == nil {
-		err = a.cfg.Catalog.Restore(ctx, io.MultiReader(bytes.NewReader(head), entry), blobsUsedSince)
+		err = load(ctx, io.MultiReader(bytes.NewReader(head), entry), blobsUsedSince)
 	}
 	if err != nil {
 		if entry.hasFailed.Load() { // err is only a consequence of the damaged archive

@@ -28,18 +28,26 @@ type Blobs interface {
 	CopyStates(ctx context.Context, node string, ds []digest.Digest) ([]ring.CopyState, error)
 }
 
+// Bucket has the saved blobs. mesh.Bucket describes the methods.
+type Bucket interface {
+	Has(d digest.Digest) bool
+	RelievedZones(d digest.Digest) []string
+	IsReadable(ctx context.Context, d digest.Digest) bool
+}
+
 // Members is the current membership. mesh.Members implements it.
 type Members interface {
 	Ring() *ring.Ring
 	Changed() <-chan struct{}
 }
 
-// Config holds the dependencies of a Census. All fields but OnLoss are required.
+// Config holds the dependencies of a Census. All fields but Bucket and OnLoss are required.
 type Config struct {
 	ID      string // this node's UUID
 	Catalog Catalog
 	Blobs   Blobs
 	Members Members
+	Bucket  Bucket
 	Client  *http.Client // sends requests to https://<member UUID>/
 	// IsReady reports whether this node serves reads. Before that, its metadata may be incomplete,
 	// and gossip may not have found the other members.

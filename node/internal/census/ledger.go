@@ -132,7 +132,7 @@ func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time)
 		r.onlyZone = t.downZones[0]
 	}
 	if len(at.holders) == 1 && t.isMultiNode {
-		r.onlyNode = at.holders[0].ID
+		r.onlyNode = at.holders[0].ID // "" for the bucket
 	}
 	r.isOneDomain = len(at.holders) > 0 && at.holders[0].Domain != "" && !ring.SpansDomains(at.holders) && ring.SpansDomains(at.owners)
 	hasWeightlessHolder := slices.ContainsFunc(at.holders, func(n ring.Node) bool { return n.Weight == 0 })

@@ -85,6 +85,9 @@ type location struct {
 	holders   []ring.Node
 	refusers  []ring.Node // they lack the blob, and have no room for it
 	hasSilent bool        // a member in asked did not answer
+
+	// A bucket that replaces homes is among owners and, while it can be read, among holders.
+	isSaved, isReadableInBucket bool
 }
 
 func (l *location) stateOf(n ring.Node) ring.CopyState {
@@ -98,7 +101,10 @@ func (l *location) stateOf(n ring.Node) ring.CopyState {
 }
 
 // isComplete reports whether the blob has all its copies where they belong.
-func (l *location) isComplete() bool { return l.placement.IsComplete(l.stateOf) }
+func (l *location) isComplete() bool {
+	lacksBucket := l.placement.BucketZones != nil && !l.isReadableInBucket
+	return !lacksBucket && l.placement.IsComplete(l.stateOf)
+}
 
 const (
 	// maxFailedRequests is the number of consecutive failures after which a locator stops asking a
@@ -134,8 +140,7 @@ func newLocator(cfg *Config, t *topology) *locator {
 func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, error) {
 	locations := make([]location, len(ds))
 	for i, d := range ds {
-		placement := l.topology.Place(d, nil)
-		locations[i] = location{digest: d, owners: placement.Homes, placement: placement}
+		locations[i] = l.newLocation(ctx, d)
 	}
 	for hasNewHomes := true; hasNewHomes; {
 		hasNewHomes = l.queryHolders(ctx, locations, func(at *location) []ring.Node { return at.placement.Homes })
@@ -148,6 +153,27 @@ func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, e
 		return l.topology.live
 	})
 	return locations, context.Cause(ctx)
+}
+
+// newLocation returns the location of d before any member is asked.
+func (l *locator) newLocation(ctx context.Context, d digest.Digest) location {
+	at := location{digest: d}
+	var bucketZones []string
+	if bucket := l.cfg.Bucket; bucket != nil && bucket.Has(d) {
+		at.isSaved = true
+		at.isReadableInBucket = bucket.IsReadable(ctx, d)
+		bucketZones = bucket.RelievedZones(d)
+	}
+	at.placement = l.topology.PlaceWithBucket(d, bucketZones, nil)
+	at.owners = slices.Clip(at.placement.Homes)
+	for _, saved := range at.placement.BucketCopies() {
+		saved.Down = !at.isReadableInBucket
+		at.owners = append(at.owners, saved)
+		if at.isReadableInBucket {
+			at.holders = append(at.holders, saved)
+		}
+	}
+	return at
 }
 
 // standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the blob's
@@ -228,7 +254,7 @@ func (l *locator) queryHolders(ctx context.Context, locations []location, choose
 					at.holders = append(at.holders, n)
 				case states[i] == ring.CopyRefused:
 					at.refusers = append(at.refusers, n)
-					at.placement = l.topology.Place(at.digest, at.stateOf)
+					at.placement = l.topology.PlaceWithBucket(at.digest, at.placement.BucketZones, at.stateOf)
 					hasNewHomes = true
 				}
 			}
@@ -244,10 +270,10 @@ type Availability uint8
 
 // The values of Availability. Of two values, the higher is the worse.
 const (
-	Available   Availability = iota // a live member holds the blob
+	Available   Availability = iota // a live member or the bucket holds the blob
 	Unwanted                        // no repository links the blob, so no member has to hold it
 	Unproven                        // no copy was found, but a member that seems up did not answer
-	Unavailable                     // no live member holds the blob, and some member is down
+	Unavailable                     // no live member holds the blob, and some member or the bucket is down
 	Lost                            // no member holds the blob
 )
 
@@ -259,11 +285,11 @@ func (t *topology) availability(at *location, use metadata.BlobUse) Availability
 		return Unwanted
 	case use.IsLost:
 		return Lost
-	case len(at.holders) > 0:
+	case len(at.holders) > 0, at.isReadableInBucket:
 		return Available
 	case at.hasSilent:
 		return Unproven
-	case len(t.downZones) > 0:
+	case len(t.downZones) > 0, at.isSaved:
 		return Unavailable
 	}
 	return Lost

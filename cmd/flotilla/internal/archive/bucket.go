@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"net/http"
 	"strings"
 	"time"
 
@@ -23,8 +24,9 @@ type bucketStore struct {
 	retry  *retryRule
 	budget transferBudget
 
-	encryption Encryption // only for requests that begin an object; Amazon refuses its headers on all others
-	warnings   bucketWarnings
+	encryption   Encryption // only for requests that begin an object; Amazon refuses its headers on all others
+	warnings     bucketWarnings
+	isConfigured bool // see BucketOptions
 
 	lease      *bucketLease     // nil without the lock
 	unfinished *multipartUpload // the upload that the next put of the same name continues, or nil
@@ -79,23 +81,48 @@ func (s *bucketStore) list(ctx context.Context, folder string) iter.Seq2[storedF
 func isArchiveClass(class string) bool { return class == "GLACIER" || class == "DEEP_ARCHIVE" }
 
 func (s *bucketStore) open(ctx context.Context, name string) (io.ReadCloser, int64, error) {
+	object, err := s.openAt(ctx, name, 0)
+	if err != nil {
+		return nil, 0, err
+	}
+	return object, object.size, nil
+}
+
+var errTooShort = errors.New("the object ends before the requested byte")
+
+// openAt returns an object from the byte at off.
+func (s *bucketStore) openAt(ctx context.Context, name string, off int64) (*resumingReader, error) {
+	var options minio.GetObjectOptions
+	if off > 0 {
+		options.Set("Range", fmt.Sprintf("bytes=%d-", off))
+	}
 	var body io.ReadCloser
 	var info minio.ObjectInfo
+	var header http.Header
 	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
-		body, info, _, err = s.client.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
+		body, info, header, err = s.client.GetObject(ctx, s.bucket, s.prefix+name, options)
 		return err
 	})
-	if responseOf(err).Code == minio.NoSuchKey {
-		return nil, 0, fmt.Errorf("%s/%s: %w", s, name, fs.ErrNotExist)
+	switch {
+	case responseOf(err).Code == minio.NoSuchKey:
+		return nil, fmt.Errorf("%s/%s: %w", s, name, fs.ErrNotExist)
+	case responseOf(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:
+		return nil, errTooShort
+	case err != nil:
+		return nil, s.explainError("read", name, err)
+	case name == markerFile && strings.HasPrefix(info.ContentType, "text/html"): // a web console answers every path with its page
+		err = errWebPage
+	case off > 0 && !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", off)):
+		err = errors.New("the server ignores the header Range")
 	}
 	if err != nil {
-		return nil, 0, s.explainError("read", name, err)
-	}
-	if name == markerFile && strings.HasPrefix(info.ContentType, "text/html") { // a web console answers every path with its page
 		_ = body.Close()
-		return nil, 0, s.explainError("read", name, errWebPage)
+		return nil, s.explainError("read", name, err)
 	}
-	return &resumingReader{ReadCloser: body, ctx: ctx, store: s, name: name, size: info.Size, tries: attempts{rule: s.retry}}, info.Size, nil
+	return &resumingReader{
+		ReadCloser: body, ctx: ctx, store: s, name: name, offset: off, size: off + info.Size,
+		expires: strings.Contains(header.Get("x-amz-expiration"), "expiry-date"), tries: attempts{rule: s.retry},
+	}, nil
 }
 
 // resumingReader reads an object, and asks for the rest when its connection breaks.
@@ -105,6 +132,7 @@ type resumingReader struct {
 	store        *bucketStore
 	name         string
 	offset, size int64
+	expires      bool // a lifecycle rule will delete the object
 	tries        attempts
 	err          error // ends the download
 }

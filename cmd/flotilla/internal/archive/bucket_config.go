@@ -2,6 +2,7 @@ package archive
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,6 +15,10 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
@@ -32,6 +37,44 @@ type BucketOptions struct {
 	URLStyle   string
 	Encryption Encryption
 	Warn       func(text string)
+
+	// Endpoint and Region, if set, replace the variables. They come from the section "bucket".
+	Endpoint, Region string
+	// IsConfigured means that the bucket is a mesh's, so that errors name the fields of its section.
+	IsConfigured bool
+}
+
+// idleBucketConnections is at least the number of requests that run at once, so that none needs a new connection.
+const idleBucketConnections = 16
+
+// UseNetwork sets the transports, with the proxy and the authorities of the environment.
+func (o *BucketOptions) UseNetwork(n network.Network, usesInstanceRole bool) error {
+	tlsConfig := &tls.Config{}
+	if file := os.Getenv("AWS_CA_BUNDLE"); file != "" {
+		authorities, err := node.Authorities(file)
+		if err != nil {
+			return fmt.Errorf("AWS_CA_BUNDLE: %w", err)
+		}
+		tlsConfig.RootCAs = authorities
+	}
+	transport := n.NewTransport(network.Command, tlsConfig)
+	transport.Proxy = http.ProxyFromEnvironment
+	transport.DisableCompression = true // sizes and ranges must be those of the stored object
+	transport.MaxIdleConnsPerHost = idleBucketConnections
+	o.Transport = transport
+	if usesInstanceRole { // through a proxy, the answer would be for the proxy's machine
+		o.MetadataTransport = n.NewTransport(network.Command, nil)
+	}
+	return nil
+}
+
+// DescribeBucket returns the section "bucket" for location, with the server and the region of the environment.
+func DescribeBucket(location string) admin.Bucket {
+	return admin.Bucket{URL: location, Endpoint: readEndpointVariable(), Region: readRegionVariable()}
+}
+
+func readRegionVariable() string {
+	return cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
 }
 
 // IsBucketURL reports whether location is meant for NewBucketStore.
@@ -39,6 +82,14 @@ func IsBucketURL(location string) bool { return strings.HasPrefix(location, buck
 
 // NewBucketStore returns the Store for s3://BUCKET/PREFIX. It sends no request.
 func NewBucketStore(location string, o BucketOptions) (Store, error) {
+	s, err := newBucketStore(location, o)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
 	bucket, prefix, err := parseBucketURL(location)
 	if err != nil {
 		return nil, err
@@ -49,7 +100,8 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	if err := checkVariables(); err != nil {
 		return nil, err
 	}
-	endpoint, err := readEndpoint()
+	server := cmp.Or(o.Endpoint, readEndpointVariable())
+	endpoint, err := parseEndpoint(server)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +111,8 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	}
 	s := &bucketStore{bucket: bucket, prefix: prefix, encryption: o.Encryption, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
 	s.retry = newRetryRule(o.Timeout, s.warnOfOutage)
-	region := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
+	s.isConfigured = o.IsConfigured
+	region := cmp.Or(o.Region, readRegionVariable())
 	provider, err := selectCredentials(region, o, s.retry)
 	if err != nil {
 		return nil, err
@@ -72,7 +125,7 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("AWS_ENDPOINT_URL: %w", err)
 	}
-	if readEndpointVariable() != "" && !strings.Contains(endpoint.Host, "dualstack") {
+	if server != "" && !strings.Contains(endpoint.Host, "dualstack") {
 		// The library would replace Amazon's endpoint with its dual-stack one, which a private network may not reach.
 		s.client.SetS3EnableDualstack(false)
 	}
@@ -127,8 +180,8 @@ func readEndpointVariable() string {
 	return cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
 }
 
-func readEndpoint() (*url.URL, error) {
-	u, err := url.Parse(cmp.Or(readEndpointVariable(), defaultEndpoint))
+func parseEndpoint(server string) (*url.URL, error) {
+	u, err := url.Parse(cmp.Or(server, defaultEndpoint))
 	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.User != nil || strings.Trim(u.Path, "/") != "" {
 		return nil, errors.New("AWS_ENDPOINT_URL must be a URL without a path or a key, such as https://s3.example:9000")
 	}

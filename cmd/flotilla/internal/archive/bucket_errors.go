@@ -40,7 +40,19 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 		reason = fmt.Sprintf("gave up after %v (--s3-timeout): %s", outage.timeout, reason)
 	}
 	advice := cmp.Or(suggestRemedy(verb, name, err), "check the server at "+s.client.EndpointURL().Host+", and repeat the command")
+	if s.isConfigured {
+		advice = nameSectionFields(advice)
+	}
 	return requestError{fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice)}
+}
+
+// nameSectionFields rewords advice about the variables and flags that the section "bucket" replaces.
+func nameSectionFields(advice string) string {
+	return strings.NewReplacer(
+		"AWS_ENDPOINT_URL_", "AWS_ENDPOINT_URL_", "AWS_ENDPOINT_URL", "bucket.endpoint", "AWS_REGION", "bucket.region",
+		"--s3-url-style", "bucket.urlStyle:", "--s3-instance-role", "bucket.instanceRole: true",
+		"a lower --keep and --with-blobs=false", "flotilla rm and a lower --keep-for",
+	).Replace(advice)
 }
 
 func (s *bucketStore) warnOfOutage(cause error) {

@@ -32,16 +32,17 @@ const (
 // retryRule repeats each request to a bucket until it has failed, without progress, for timeout. It is safe for
 // concurrent use.
 type retryRule struct {
-	timeout  time.Duration
-	warn     func(cause error)
-	warnings rate.Sometimes
+	timeout    time.Duration
+	minSilence time.Duration // how long the first attempt may make no progress
+	warn       func(cause error)
+	warnings   rate.Sometimes
 
 	hasAnswered atomic.Bool // the bucket's server has sent a response, so its address is right
 	hasGivenUp  atomic.Bool // a request has used up its time, and none has succeeded since; others do not wait as long again
 }
 
 func newRetryRule(timeout time.Duration, warn func(cause error)) *retryRule {
-	return &retryRule{timeout: timeout, warn: warn, warnings: rate.Sometimes{Interval: time.Minute}}
+	return &retryRule{timeout: timeout, minSilence: timeout / silenceDivisor, warn: warn, warnings: rate.Sometimes{Interval: time.Minute}}
 }
 
 // send calls request until it succeeds, fails permanently, or has used up its time.
@@ -80,7 +81,7 @@ func (a *attempts) noteProgress() { *a = attempts{rule: a.rule} }
 // silenceTimeout returns how long the next attempt may make no progress. It grows with the outage, so that a server
 // that is only slow gets a longer chance.
 func (a *attempts) silenceTimeout() time.Duration {
-	shortest := a.rule.timeout / silenceDivisor
+	shortest := a.rule.minSilence
 	if a.failingSince.IsZero() {
 		return shortest
 	}
@@ -200,7 +201,7 @@ func (t bucketTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 func (r *retryRule) sendAttempt(transport http.RoundTripper, req *http.Request) (*http.Response, error) {
 	timeout, hasTimeout := req.Context().Value(silenceTimeoutKey{}).(time.Duration)
 	if !hasTimeout {
-		timeout = r.timeout / silenceDivisor
+		timeout = r.minSilence
 	}
 	resp, err := progress.Do(transport.RoundTrip, req, progress.Options{Timeout: timeout})
 	if err != nil {

@@ -31,10 +31,22 @@ type Directory struct {
 // it if necessary. It refuses the backups of another mesh: after a disaster, the scheduled backups
 // of an empty replacement would displace the ones that are needed.
 func LockDirectory(ctx context.Context, store Store, mesh string) (*Directory, error) {
+	return lockDirectory(ctx, store, directoryClaim{marker: directoryMarker{Format: directoryFormat, Mesh: mesh}})
+}
+
+// directoryClaim says for whom a directory is locked.
+type directoryClaim struct {
+	marker          directoryMarker
+	mustExist       bool // an empty directory is a mistake, because the mesh has saved blobs
+	acceptsUnmarked bool // a directory without a marker is taken, whatever it holds
+	replacesMarker  bool // the directory is taken from its owner
+}
+
+func lockDirectory(ctx context.Context, store Store, claim directoryClaim) (*Directory, error) {
 	_, err := readMarker(ctx, store)
 	hasLostMarker := false
 	if errors.Is(err, errNoMarker) { // before the lock, to leave a wrong directory untouched
-		hasLostMarker, err = checkUnmarkedDirectory(ctx, store, mesh)
+		hasLostMarker, err = claim.checkUnmarked(ctx, store)
 	}
 	if err != nil {
 		return nil, err
@@ -47,7 +59,7 @@ func LockDirectory(ctx context.Context, store Store, mesh string) (*Directory, e
 		return nil, err
 	}
 	d := &Directory{store: newClassRecorder(store), lock: lock, HadLostMarker: hasLostMarker}
-	if err := d.claimForMesh(ctx, mesh); err != nil {
+	if err := d.claimForMesh(ctx, claim); err != nil {
 		return nil, errors.Join(err, d.Unlock(ctx))
 	}
 	return d, nil
@@ -67,10 +79,22 @@ func readMarker(ctx context.Context, store Store) (m directoryMarker, err error)
 		return m, err
 	case json.Unmarshal(text, &m) != nil:
 		return m, fmt.Errorf("%s/%s is damaged: delete it; a restore does not need it, and the next backup writes it again", store, markerFile)
-	case m.Format != directoryFormat:
+	case m.Format != directoryFormat && m.Format != bucketFormat:
 		return m, fmt.Errorf("%s/%s is damaged, or was written by a later version of flotilla", store, markerFile)
 	}
 	return m, nil
+}
+
+func (c directoryClaim) checkUnmarked(ctx context.Context, store Store) (hasLostMarker bool, err error) {
+	if c.acceptsUnmarked {
+		return false, nil
+	}
+	hasLostMarker, err = checkUnmarkedDirectory(ctx, store, c.marker.Mesh)
+	isRecognized := hasLostMarker && err == nil
+	if !c.mustExist || isRecognized || errors.As(err, new(requestError)) {
+		return hasLostMarker, err
+	}
+	return false, fmt.Errorf("the mesh has saved blobs, but %s has no %s: check the endpoint; if the files are really gone, add --rewrite-marker", store, markerFile)
 }
 
 // checkUnmarkedDirectory returns an error unless a directory without a marker is empty, or its snapshots show that it
@@ -142,12 +166,12 @@ func checkDirectoryIsEmpty(ctx context.Context, store Store) error {
 	return nil
 }
 
-// claimForMesh marks the directory as holding the backups of mesh, and fails if it belongs to another mesh.
+// claimForMesh marks the directory as claim says, and fails if it belongs to another mesh or has another purpose.
 // It also removes the leftovers of an interrupted run.
-func (d *Directory) claimForMesh(ctx context.Context, mesh string) error {
+func (d *Directory) claimForMesh(ctx context.Context, claim directoryClaim) error {
 	marker, err := readMarker(ctx, d.store)
-	if errors.Is(err, errNoMarker) {
-		marker = directoryMarker{Format: directoryFormat, Mesh: mesh}
+	if errors.Is(err, errNoMarker) || claim.replacesMarker {
+		marker = claim.marker
 		err = writeJSONFile(ctx, d.store, markerFile, marker)
 		if err == nil {
 			err = d.lock.sync(ctx)
@@ -156,8 +180,16 @@ func (d *Directory) claimForMesh(ctx context.Context, mesh string) error {
 	if err != nil {
 		return err
 	}
-	if marker.Mesh != mesh {
-		return newOtherMeshError(d.store, marker.Mesh, mesh)
+	switch {
+	case marker == claim.marker:
+	case marker.Format == bucketFormat && claim.marker.Format == bucketFormat:
+		return fmt.Errorf("%s belongs to the mesh %.64q, which may have taken it over: this mesh saves nothing there", d.store, marker.Mesh)
+	case marker.Format == bucketFormat:
+		return fmt.Errorf("%s is the bucket of a mesh, and cannot also hold backups: choose another directory", d.store)
+	case claim.marker.Format == bucketFormat:
+		return fmt.Errorf("%s holds backups, and cannot also be the mesh's bucket: choose another folder", d.store)
+	default:
+		return newOtherMeshError(d.store, marker.Mesh, claim.marker.Mesh)
 	}
 	if err := d.lock.prepare(ctx); err != nil {
 		return err

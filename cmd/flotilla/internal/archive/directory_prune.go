@@ -120,11 +120,19 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 	if err != nil {
 		return nil, err
 	}
+	return d.removeDamagedAmong(ctx, slices.Sorted(maps.Keys(stored)), stored, onProgress)
+}
+
+// removeDamagedAmong is RemoveDamaged for some of the stored blobs.
+func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Digest, stored blobSizes, onProgress func(blobs, bytes int64)) (damaged []digest.Digest, _ error) {
 	var mu sync.Mutex // guards the next three
 	var found []digest.Digest
 	var blobsRead, bytesRead int64
-	readErr := d.store.transfers().transferEach(ctx, slices.Sorted(maps.Keys(stored)), nil, func(ctx context.Context, blob digest.Digest) error {
+	readErr := d.store.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, blob digest.Digest) error {
 		err := verifyBlob(ctx, d.store, blob)
+		if errors.Is(err, errDamaged) { // it may be the last copy, and damaged only in transit
+			err = verifyBlob(ctx, d.store, blob)
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		blobsRead++

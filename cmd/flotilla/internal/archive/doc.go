@@ -19,10 +19,13 @@
 //	bucket_warnings.go   warns of lifecycle rules, versioning and ignored encryption
 //	bucket_upload.go     writing to a bucket, in parts
 //	bucket_lease.go      a bucket's lock
+//	bucket_reader.go     the client with which a node reads its mesh's bucket
 //	layout.go            the names in a backup directory, and listing them
 //	directory.go         locks a backup directory for one mesh
 //	directory_add.go     adds a snapshot to it
 //	directory_prune.go   deleting old snapshots and unused blobs; finding damage
+//	save.go              a save into the directory that is a mesh's bucket
+//	takeover.go          gives such a directory to a new mesh
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories
 //	repository_select.go which repositories and tags that takes, and which snapshot has them

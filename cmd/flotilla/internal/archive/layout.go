@@ -30,6 +30,7 @@ const (
 	infoFile     = "info.json" // a snapshotInfo
 
 	directoryFormat    = 1
+	bucketFormat       = 2                  // the directory is a mesh's bucket, and no version may add backups to it or prune it as one
 	snapshotNameLayout = "20060102T150405Z" // sorts by time, and is valid on all file systems
 
 	maxJSONFileSize = 256 << 20 // in bytes; enough for an infoFile that lists three million blobs
@@ -53,6 +54,13 @@ type blobSizes map[digest.Digest]int64
 func (s blobSizes) has(d digest.Digest) bool {
 	_, exists := s[d]
 	return exists
+}
+
+func (s blobSizes) sum(ds []digest.Digest) (total int64) {
+	for _, d := range ds {
+		total += s[d]
+	}
+	return total
 }
 
 // listBlobs skips the files that are not named after a digest.

@@ -263,9 +263,13 @@ func (s *Snapshot) transfers() transferBudget { return s.store.transfers() }
 // WriteArchive writes the snapshot as an archive that every release restores. The caller decides
 // whether an incomplete snapshot may be used. Small blobs are read several at once, and written as they arrive.
 func (s *Snapshot) WriteArchive(ctx context.Context, w io.Writer) error {
-	entries := &entryWriter{tar: tar.NewWriter(w)}
+	return s.writeEntries(ctx, &entryWriter{tar: tar.NewWriter(w)}, s.blobs)
+}
+
+// writeEntries adds blobs and then the metadata, and ends the archive.
+func (s *Snapshot) writeEntries(ctx context.Context, entries *entryWriter, blobs []digest.Digest) error {
 	var small, large []digest.Digest
-	for _, d := range s.blobs {
+	for _, d := range blobs {
 		if s.stored[d] > maxBufferedSize {
 			large = append(large, d)
 		} else {

@@ -79,8 +79,7 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 	}
 	o.AddFlags(c)
 	o.addStoreFlags(c)
-	c.Flags().StringVar(&o.encryption.Algorithm, "s3-encryption", "", "ask the server to encrypt new objects: AES256, aws:kms or aws:kms:dsse (default: as the bucket is set up)")
-	c.Flags().StringVar(&o.encryption.KeyID, "s3-encryption-key-id", "", "with --s3-encryption aws:kms: the ID or ARN of the key (default: the server's)")
+	o.addEncryptionFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")

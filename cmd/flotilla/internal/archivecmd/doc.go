@@ -1,10 +1,13 @@
-// Package archivecmd has the commands that write and read archives: backup, restore and bundle.
+// Package archivecmd has the commands that write and read archives: backup, restore, bucket and bundle.
 //
 //	temporary_file.go      a copy of a pipe, for archives that are read in any order
 //	store.go               opens a directory of incremental backups, on a disk or in a bucket
 //	backup.go              backup: to a file, standard output or a directory
 //	restore.go             restore of a whole backup
 //	restore_repository.go  restore --repo
+//	restore_takeover.go    restore --take-over
+//	bucket.go              bucket, with its subcommand status
+//	bucket_save.go         bucket save
 //	backup_output.go       what a backup holds and lacks, for both commands
 //	backup_progress.go     their progress bar
 //	bundle.go              bundle, with its subcommands key, trust and inventory

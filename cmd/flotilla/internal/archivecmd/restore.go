@@ -22,6 +22,7 @@ import (
 type restoreOptions struct {
 	cli.Remote
 	storeOptions
+	takeOverOptions
 	repos, tags                            []string
 	selection                              archive.Selection // of repos and tags
 	snapshot                               string
@@ -50,12 +51,16 @@ or after the restore. Otherwise enter them again; flotilla status names them.
 With --repo only the tags, manifests and blobs of the matching repositories are restored,
 and the mesh may be in use. --tag narrows that to some images, with their signatures.
 Nothing is deleted. A tag that now points to another image stays, unless you add
---overwrite-tags; an immutable tag always stays.` + bucketHelp,
+--overwrite-tags; an immutable tag always stays.
+
+With --take-over the blobs stay in their bucket, and the mesh serves them at once. The
+directory becomes its bucket, as with flotilla bucket save, and is no longer a backup.` + bucketHelp,
 		Args: cli.OneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
 	o.AddFlags(c)
 	o.addStoreFlags(c)
+	o.addTakeOverFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
@@ -72,6 +77,9 @@ func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
 		return err
 	}
 	if err := checkLocation(name); err != nil {
+		return err
+	}
+	if err := o.checkTakeOverFlags(c, name); err != nil {
 		return err
 	}
 	if archive.IsBucketURL(name) {
@@ -160,12 +168,16 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) erro
 			cli.Warnf(c, "%s cannot restore every image; the newest that can is --snapshot %s", name, whole)
 		}
 	}
-	if !o.confirm.Yes && snapshot.Summary.Blobs > 0 {
+	if !o.confirm.Yes && !o.takesOver && snapshot.Summary.Blobs > 0 {
 		fmt.Fprintln(cli.MessageWriter(c, o.asJSON), "This preview checks only that the blobs exist, and their sizes. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
 	}
 	archived := snapshot.Archived()
 	warnOfArchived(c, name, archived) // no refusal, because a thawed object keeps its class
-	if err := o.confirmFullRestore(c, name, preview{Summary: snapshot.Summary, Snapshot: snapshot.Name, Archived: archived}); err != nil {
+	backup := preview{Summary: snapshot.Summary, Snapshot: snapshot.Name, Archived: archived}
+	if o.takesOver {
+		return o.takeOver(c, store, snapshot, backup)
+	}
+	if err := o.confirmFullRestore(c, name, backup); err != nil {
 		return err
 	}
 	return archive.SendSteadily(c.Context(), snapshot.WriteArchive, func(stream io.Reader) error {

@@ -1,19 +1,17 @@
 package archivecmd
 
 import (
-	"crypto/tls"
+	"cmp"
 	"errors"
-	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-registry/flotilla/node"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -23,18 +21,14 @@ const bucketHelp = `
 The directory can be in a bucket: s3://BUCKET/FOLDER. Set AWS_ACCESS_KEY_ID and
 AWS_SECRET_ACCESS_KEY, and for a server other than Amazon's, AWS_ENDPOINT_URL.`
 
-const (
-	defaultBucketTimeout = 5 * time.Minute
-	// idleBucketConnections exceeds the requests that run at once, so that none needs a new connection.
-	idleBucketConnections = 16
-)
+const defaultBucketTimeout = 5 * time.Minute
 
 // storeOptions holds the flags for a directory of incremental backups.
 type storeOptions struct {
 	usesInstanceRole bool
 	bucketTimeout    time.Duration
 	urlStyle         string
-	encryption       archive.Encryption // only backup has flags for it, because reading needs none
+	encryption       archive.Encryption // reading needs none
 }
 
 func (o *storeOptions) addStoreFlags(c *cobra.Command) {
@@ -44,6 +38,11 @@ func (o *storeOptions) addStoreFlags(c *cobra.Command) {
 		"give up when a request to the bucket has failed or made no progress for this long")
 	c.Flags().StringVar(&o.urlStyle, "s3-url-style", "auto",
 		"where requests name the bucket: path, virtual (in the host name) or auto")
+}
+
+func (o *storeOptions) addEncryptionFlags(c *cobra.Command) {
+	c.Flags().StringVar(&o.encryption.Algorithm, "s3-encryption", "", "ask the server to encrypt new objects: AES256, aws:kms or aws:kms:dsse (default: as the bucket is set up)")
+	c.Flags().StringVar(&o.encryption.KeyID, "s3-encryption-key-id", "", "with --s3-encryption aws:kms: the ID or ARN of the key (default: the server's)")
 }
 
 // checkLocation refuses a mistyped URL, which would otherwise be created as a local path, and count as a backup.
@@ -65,30 +64,25 @@ func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Sto
 	if !archive.IsBucketURL(location) {
 		return archive.NewDiskStore(location), nil
 	}
+	return o.openBucket(c, location, admin.Bucket{})
+}
+
+// openBucket prefers the section of a mesh, which may be empty, to the variables.
+func (o *storeOptions) openBucket(c *cobra.Command, location string, section admin.Bucket) (archive.Store, error) {
 	if o.bucketTimeout <= 0 {
 		return nil, cli.NewUsageError(errors.New("--s3-timeout must be more than 0"))
 	}
-	tlsConfig := &tls.Config{}
-	if file := os.Getenv("AWS_CA_BUNDLE"); file != "" {
-		authorities, err := node.Authorities(file)
-		if err != nil {
-			return nil, cli.NewUsageError(fmt.Errorf("AWS_CA_BUNDLE: %w", err))
-		}
-		tlsConfig.RootCAs = authorities
-	}
-	transport := network.Network{}.NewTransport(network.Command, tlsConfig)
-	transport.Proxy = http.ProxyFromEnvironment
-	transport.DisableCompression = true // sizes and ranges must be those of the stored object
-	transport.MaxIdleConnsPerHost = idleBucketConnections
 	options := archive.BucketOptions{
-		Transport:  transport,
-		Timeout:    o.bucketTimeout,
-		URLStyle:   o.urlStyle,
-		Encryption: o.encryption,
-		Warn:       func(text string) { cli.Warnf(c, "%s", text) },
+		Timeout:      o.bucketTimeout,
+		URLStyle:     cmp.Or(section.URLStyle, o.urlStyle),
+		Encryption:   o.encryption,
+		Warn:         func(text string) { cli.Warnf(c, "%s", text) },
+		Endpoint:     section.Endpoint,
+		Region:       section.Region,
+		IsConfigured: section.URL != "",
 	}
-	if o.usesInstanceRole { // through a proxy, the answer would be for the proxy's machine
-		options.MetadataTransport = network.Network{}.NewTransport(network.Command, nil)
+	if err := options.UseNetwork(network.Network{}, o.usesInstanceRole || section.InstanceRole); err != nil {
+		return nil, cli.NewUsageError(err)
 	}
 	store, err := archive.NewBucketStore(location, options)
 	if err != nil {

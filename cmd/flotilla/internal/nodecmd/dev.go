@@ -18,6 +18,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/buildinfo"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/samples"
@@ -210,6 +211,7 @@ func (d devMesh) startSites(ctx context.Context, fleet *devFleet) error {
 }
 
 func startDevNode(ctx context.Context, cfg node.Config) (devNode, error) {
+	cfg.NewBucketReader = archive.NewBucketReader
 	n, err := node.Start(ctx, cfg)
 	if err != nil {
 		return devNode{}, fmt.Errorf("%s: %w", cfg.Name, err)

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/logqueue"
 	"github.com/flotilla-registry/flotilla/node"
@@ -57,6 +58,7 @@ On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS fi
 				cfg.Log.Warn("a setting is probably a mistake", "reason", mistake)
 			}
 			cfg.Version = version
+			cfg.NewBucketReader = archive.NewBucketReader
 			defer tuneGC()()
 			limitMemory(cfg.Log)
 			err = explainReadOnlyError(explainPermissionError(runNode(c.Context(), cfg)))

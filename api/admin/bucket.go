@@ -1,0 +1,122 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Bucket is the section "bucket" of the configuration document. Nodes take their key from their AWS_* variables.
+type Bucket struct {
+	URL      string `json:"url" yaml:"url"` // s3://BUCKET/FOLDER
+	Endpoint string `json:"endpoint,omitempty" yaml:"endpoint,omitempty"`
+	Region   string `json:"region,omitempty" yaml:"region,omitempty"`
+	URLStyle string `json:"urlStyle,omitempty" yaml:"urlStyle,omitempty"` // "auto", "path" or "virtual"
+	// InstanceRole lets a node without a key get one from the metadata service of its instance or container.
+	InstanceRole bool `json:"instanceRole,omitempty" yaml:"instanceRole,omitempty"`
+	// Zones are those whose disks need not keep saved blobs. nil stands for the mesh's only zone, and an empty list for none.
+	Zones []string `json:"zones" yaml:"zones"`
+	// OutlastsZones is the operator's statement that the bucket survives the loss of any one of Zones.
+	OutlastsZones bool `json:"outlastsZones,omitempty" yaml:"outlastsZones,omitempty"`
+}
+
+// BucketStatus is the response of GET /bucket. Its URL is "" if the mesh has no bucket.
+type BucketStatus struct {
+	Bucket
+	BucketUsage
+	BucketSaveResult
+	Mesh   string        `json:"mesh"` // ID of this mesh
+	Faults []BucketFault `json:"faults,omitempty"`
+	Silent []string      `json:"silent,omitempty"` // names of the members that did not say whether they can read the bucket
+	// PruningHeld says why nothing may be deleted from the bucket, or is "".
+	PruningHeld string `json:"pruningHeld,omitempty"`
+	// Problems has a sentence for everything that needs the operator.
+	Problems []string `json:"problems,omitempty"`
+}
+
+// BucketUsage counts the blobs that the mesh must keep.
+type BucketUsage struct {
+	SavedBlobs   int64 `json:"savedBlobs"`
+	SavedBytes   int64 `json:"savedBytes"`
+	OnlyBytes    int64 `json:"onlyBytes"` // the part of SavedBytes that has no home on a disk
+	UnsavedBlobs int64 `json:"unsavedBlobs"`
+	UnsavedBytes int64 `json:"unsavedBytes"`
+}
+
+// BucketSaveResult is what the mesh remembers of its saves.
+type BucketSaveResult struct {
+	SavedAt  time.Time `json:"savedAt,omitzero"` // when the last complete save began
+	PrunedAt time.Time `json:"prunedAt,omitzero"`
+	// IntervalSeconds is how often the last saver meant to save.
+	IntervalSeconds int64 `json:"intervalSeconds,omitempty"`
+	// UnknownSnapshots counts the bucket's snapshots that this mesh has not made.
+	UnknownSnapshots int `json:"unknownSnapshots,omitempty"`
+	// Failure is the error of the last save, or "".
+	Failure string `json:"failure,omitempty"`
+}
+
+// BucketFault is a reason why some members cannot rely on the bucket.
+type BucketFault struct {
+	Members []string `json:"members"` // names
+	Reason  string   `json:"reason"`
+}
+
+// MaxBucketBlobs limits the blobs in one request or response about the bucket.
+const MaxBucketBlobs = 1000
+
+// BucketBlob is a blob that the mesh counts as saved.
+type BucketBlob struct {
+	Digest digest.Digest `json:"digest"`
+	Size   int64         `json:"size"`
+}
+
+// BucketBlobList is the response of GET /bucket/blobs, in the order of the digests.
+type BucketBlobList struct {
+	Blobs []BucketBlob `json:"blobs"`
+	More  bool         `json:"more"`
+}
+
+// BucketSaveStart is the request of POST /bucket/saves. Its sender holds the lock of the bucket's directory.
+type BucketSaveStart struct {
+	URL       string   `json:"url"`
+	Snapshot  string   `json:"snapshot"`  // the name that the new snapshot will have
+	Snapshots []string `json:"snapshots"` // the names of all that the directory has
+	// AdoptSnapshots makes all of them the mesh's own, which pruning may delete.
+	AdoptSnapshots  bool  `json:"adoptSnapshots,omitempty"`
+	IntervalSeconds int64 `json:"intervalSeconds"`
+}
+
+// BucketSave is the response of POST /bucket/saves.
+type BucketSave struct {
+	ID          string    `json:"id"`
+	BeganAt     time.Time `json:"beganAt"`
+	PrunedAt    time.Time `json:"prunedAt,omitzero"`
+	PruningHeld string    `json:"pruningHeld,omitempty"` // as in BucketStatus
+}
+
+// BucketSaveStep is the request of PUT /bucket/saves.
+type BucketSaveStep struct {
+	ID string `json:"id"`
+	// Suspects are saved blobs whose objects seem to be missing or unreadable. The node examines them itself.
+	Suspects []digest.Digest `json:"suspects,omitempty"`
+	// Verified are blobs of the committed snapshot whose objects were read back.
+	Verified []digest.Digest `json:"verified,omitempty"`
+	End      *BucketSaveEnd  `json:"end,omitempty"`
+}
+
+// BucketSaveEnd says how a save went.
+type BucketSaveEnd struct {
+	SavedAt  time.Time `json:"savedAt,omitzero"` // BucketSave.BeganAt, if the snapshot is complete
+	IsPruned bool      `json:"pruned,omitempty"`
+	Failure  string    `json:"failure,omitempty"`
+}
+
+// BackupTakeOverEntry is a BucketTakeOver. It comes before the metadata in an archive whose blobs stay in their bucket.
+const BackupTakeOverEntry = "take-over.json"
+
+// BucketTakeOver makes a restore adopt the bucket that holds the backup. The bucket's marker must already name the mesh.
+type BucketTakeOver struct {
+	Bucket  Bucket          `json:"bucket"`
+	SavedAt time.Time       `json:"savedAt"`
+	Missing []digest.Digest `json:"missing,omitempty"` // blobs of the backup that the bucket lacks
+}

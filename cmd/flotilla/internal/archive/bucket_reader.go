@@ -1,0 +1,85 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/node/network"
+)
+
+const (
+	// nodeRetryTimeout is how long a node repeats a request that fails. A client waits meanwhile.
+	nodeRetryTimeout = time.Second
+	// nodeSilenceTimeout is how long a node waits for the next byte.
+	nodeSilenceTimeout = 5 * time.Second
+)
+
+// bucketReader implements node.BucketReader.
+type bucketReader struct{ store *bucketStore }
+
+// NewBucketReader returns the client with which a node on the machine's network reads its mesh's bucket.
+func NewBucketReader(spec admin.Bucket) (node.BucketReader, error) {
+	o := BucketOptions{Timeout: nodeRetryTimeout, Endpoint: spec.Endpoint, Region: spec.Region, URLStyle: spec.URLStyle, Warn: func(string) {}}
+	if err := o.UseNetwork(network.Network{}, spec.InstanceRole); err != nil {
+		return nil, err
+	}
+	store, err := newBucketStore(spec.URL, o)
+	if err != nil {
+		return nil, rewordForNode(err)
+	}
+	store.retry.minSilence = nodeSilenceTimeout
+	return bucketReader{store}, nil
+}
+
+// rewordForNode removes from err what only the user of a command can do.
+func rewordForNode(err error) error {
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	gaveUp := fmt.Sprintf("gave up after %v (--s3-timeout): ", nodeRetryTimeout)
+	text := strings.NewReplacer(", and repeat the command", "", gaveUp, "").Replace(err.Error())
+	return errors.New(nameSectionFields(text))
+}
+
+// ReadOwner implements node.BucketReader.
+func (r bucketReader) ReadOwner(ctx context.Context) (mesh string, isBackup bool, _ error) {
+	marker, err := readMarker(ctx, r.store)
+	if errors.Is(err, errNoMarker) {
+		return "", false, fs.ErrNotExist
+	}
+	return marker.Mesh, marker.Format == directoryFormat, rewordForNode(err)
+}
+
+// ProbeBlob implements node.BucketReader.
+func (r bucketReader) ProbeBlob(ctx context.Context, d digest.Digest, size int64) (stored int64, expires bool, _ error) {
+	object, err := r.store.openAt(ctx, blobName(d), max(0, size-1))
+	if errors.Is(err, errTooShort) {
+		return -1, false, nil
+	}
+	if err != nil {
+		return 0, false, rewordForNode(err)
+	}
+	defer object.Close()
+	if object.size == size {
+		_, err = io.Copy(io.Discard, object)
+	}
+	return object.size, object.expires, rewordForNode(err)
+}
+
+// OpenBlob implements node.BucketReader. The body does not resume, because a download then tries all its sources.
+func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
+	object, err := r.store.openAt(ctx, blobName(d), off)
+	if err != nil {
+		return nil, 0, rewordForNode(err)
+	}
+	return object.ReadCloser, object.size, nil
+}

@@ -1,0 +1,145 @@
+package state
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// A mark says that the bucket has a blob, so that disks may give up their copies. Pruning deletes the objects that no
+// snapshot needs, and two rules keep it from deleting a marked one:
+//
+//   - a mark goes with the entry that makes its blob unwanted;
+//   - a save begins before it takes its snapshot, and from then on no earlier save can set a mark.
+//
+// So each marked blob is in the snapshot of the save that has marked it, and in all later ones.
+
+// BucketSettingPrefix begins the key of the setting that names the bucket. All records of the bucket go with that setting.
+const BucketSettingPrefix = "bucket/"
+
+// maxBucketResultSize affects the result of an entry, so changing it requires a new feature level.
+const maxBucketResultSize = 4 << 10
+
+func (t *tx) applyBucketSave(op *wire.BucketSave) (decision, error) {
+	blobs, ok := parseDigests(op.Blobs)
+	if !ok {
+		return decision{verdict: badDigest}, nil
+	}
+	names := slices.Concat([]string{op.Id}, op.AddSnapshots, op.DropSnapshots)
+	hasBadName := slices.ContainsFunc(names, func(name string) bool { return !isValidName(name, maxIDLen) })
+	if hasBadName || len(op.Result) > maxBucketResultSize {
+		return decision{verdict: badRequest}, nil
+	}
+	isCurrent, err := t.beginOrContinueSave(op)
+	if err != nil {
+		return decision{}, err
+	}
+	if !isCurrent {
+		return decision{verdict: revisionMismatch}, nil
+	}
+	for _, name := range op.DropSnapshots {
+		if err := t.deleteKeys(bucketSnapshotKey(name)); err != nil {
+			return decision{}, err
+		}
+	}
+	for _, name := range op.AddSnapshots {
+		if err := t.batch.Set(bucketSnapshotKey(name), nil, nil); err != nil {
+			return decision{}, err
+		}
+	}
+	for _, d := range blobs {
+		if err := t.markIfWanted(d); err != nil {
+			return decision{}, err
+		}
+	}
+	if len(op.Result) == 0 {
+		return decision{}, nil
+	}
+	return decision{}, t.batch.Set(bucketResultKey(), op.Result, nil)
+}
+
+// beginOrContinueSave reports whether op belongs to the save that has begun last.
+func (t *tx) beginOrContinueSave(op *wire.BucketSave) (isCurrent bool, err error) {
+	if op.BeginsIn == "" {
+		_, err = get(t.batch, bucketSaveKey(), func(id []byte) error {
+			isCurrent = string(id) == op.Id
+			return nil
+		})
+		return isCurrent, err
+	}
+	exists, err := get(t.batch, settingKey(op.BeginsIn), nil)
+	if !exists {
+		return false, err
+	}
+	return true, t.batch.Set(bucketSaveKey(), []byte(op.Id), nil)
+}
+
+func (t *tx) markIfWanted(d rawDigest) error {
+	isWanted, err := t.isWanted(d)
+	if !isWanted {
+		return err
+	}
+	if err := t.clearLost(d); err != nil {
+		return err
+	}
+	return t.batch.Set(bucketMarkKey(d), encodeBucketMark(t.progress.index), nil)
+}
+
+func (t *tx) applyBucketLoss(op *wire.BucketLoss) (decision, error) {
+	blobs, ok := parseDigests(op.Blobs)
+	if !ok {
+		return decision{verdict: badDigest}, nil
+	}
+	for _, d := range blobs {
+		markedAt, isMarked, err := getBucketMark(t.batch, d)
+		if err != nil {
+			return decision{}, err
+		}
+		if !isMarked || markedAt > op.AsOf {
+			continue
+		}
+		if err := t.deleteKeys(bucketMarkKey(d)); err != nil {
+			return decision{}, err
+		}
+	}
+	return decision{}, nil
+}
+
+// unmarkReleasedBlobs runs at the end of a command, because one may release a blob and then hold it in another way.
+func (t *tx) unmarkReleasedBlobs() error {
+	released := t.releasedBlobs
+	t.releasedBlobs = nil
+	for _, d := range released {
+		if err := t.deleteIfUnwanted(bucketMarkKey(d), d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *tx) deleteBucketRecords() error {
+	var keys [][]byte
+	err := scanPrefix(t.batch, bucketPrefix(), func(rest, _ []byte) (bool, error) {
+		keys = append(keys, append(bucketPrefix(), rest...))
+		return true, nil
+	})
+	if err != nil {
+		return err
+	}
+	return t.deleteKeys(keys...)
+}
+
+func encodeBucketMark(index uint64) []byte { return binary.AppendUvarint(nil, index) }
+
+// getBucketMark returns the index of the entry that has marked d.
+func getBucketMark(r pebble.Reader, d rawDigest) (index uint64, isMarked bool, err error) {
+	isMarked, err = get(r, bucketMarkKey(d), func(v []byte) error {
+		fields := recordReader{b: v}
+		index = fields.readUint()
+		return fields.err()
+	})
+	return index, isMarked, err
+}

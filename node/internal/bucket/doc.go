@@ -1,0 +1,23 @@
+// Package bucket is a node's side of the mesh's bucket, which has the layout of an incremental backup. The command
+// "bucket save" writes it, and nodes only read it. docs/design/bucket.md has the rules.
+//
+// A mark in the metadata says that a blob is saved. Three rules keep a wrong mark from losing the blob:
+//
+//   - A disk gives up a copy only after reading the object's last byte, and the marker that names this mesh.
+//   - A push does not rely on a mark either.
+//   - Only proof removes a mark: a missing object beside a readable marker, a wrong size, or wrong bytes twice. Any other
+//     failure makes the blob unavailable, and never lost.
+//
+// The files:
+//
+//	service.go   the Service, its dependencies, and the marks
+//	section.go   the section of the configuration document
+//	leave.go     whether the disks can do without the bucket
+//	objects.go   reads and probes of objects
+//	marker.go    whether this node can read the bucket, and whose it is
+//	suspects.go  examines objects that have failed, and removes their marks
+//	members.go   requests between members
+//	saves.go     the steps of a save
+//	takeover.go  a restore that adopts a bucket
+//	status.go    what the bucket holds, and its problems
+package bucket

@@ -1,0 +1,242 @@
+package bucket
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	sectionField = "bucket"
+	urlScheme    = "s3://"
+	// maxTextLength is the limit of S3 for an object's name, less the name of a blob.
+	maxTextLength = 800
+)
+
+var errNoBucket = oci.ErrDenied.Because("the mesh has no bucket: add the section bucket with flotilla apply")
+
+func newTable() settings.Table[admin.Bucket] {
+	return settings.Table[admin.Bucket]{Prefix: metadata.BucketSettingPrefix, Noun: "buckets", Max: 1}
+}
+
+// deriveSettingID makes a change of the URL delete the old setting, and with it the marks.
+func deriveSettingID(spec admin.Bucket) string { return digest.FromString(spec.URL).Encoded()[:16] }
+
+// readSetting returns the zero value if the mesh has no bucket.
+func readSetting(from settings.Reader) (settings.Row[admin.Bucket], error) {
+	rows, err := newTable().Rows(from)
+	if len(rows) == 0 {
+		return settings.Row[admin.Bucket]{}, err
+	}
+	return rows[0], nil
+}
+
+// Check returns the mistakes in a section that do not depend on the state of a mesh. Its errors quote no URL, which may
+// contain a key.
+func Check(spec admin.Bucket) error {
+	if describeServer(spec) == describeServer(admin.Bucket{}) && spec.Zones == nil && !spec.OutlastsZones {
+		return nil
+	}
+	switch {
+	case !isValidURL(spec.URL):
+		return oci.ErrUnsupported.Because("url must be s3://BUCKET or s3://BUCKET/FOLDER; the server goes into endpoint, and the key into the nodes' AWS_* variables")
+	case spec.Endpoint != "" && !isValidEndpoint(spec.Endpoint):
+		return oci.ErrUnsupported.Because("endpoint must be a URL without a path or a key, such as https://s3.example:9000")
+	case !isPlainText(spec.Region):
+		return oci.ErrUnsupported.Because("region must be a name without spaces, such as eu-central-1")
+	case !slices.Contains([]string{"", "auto", "path", "virtual"}, spec.URLStyle):
+		return oci.ErrUnsupported.Because("urlStyle must be auto, path or virtual")
+	case len(sortZones(spec.Zones)) > 1 && !spec.OutlastsZones:
+		return oci.ErrUnsupported.Because("the bucket would replace the copies of several zones: list only the zone that it is in, or add outlastsZones: true if it survives the loss of any of them")
+	}
+	return nil
+}
+
+func isPlainText(text string) bool {
+	return len(text) <= maxTextLength && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+func isValidURL(text string) bool {
+	path, hasScheme := strings.CutPrefix(strings.TrimRight(text, "/"), urlScheme)
+	return hasScheme && isPlainText(path) && fs.ValidPath(path) && !strings.ContainsAny(path, ":@?")
+}
+
+func isValidEndpoint(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil {
+		return false
+	}
+	isHTTP := u.Scheme == "https" || u.Scheme == "http"
+	return isHTTP && isPlainText(text) && strings.EqualFold(strings.TrimRight(text, "/"), u.Scheme+"://"+u.Host)
+}
+
+// sortZones returns a set that is not nil.
+func sortZones(zones []string) []string {
+	return append([]string{}, slices.Compact(slices.Sorted(slices.Values(zones)))...)
+}
+
+// describeServer shows all that decides where a node sends its requests.
+func describeServer(spec admin.Bucket) string {
+	text := "bucket " + spec.URL
+	for _, field := range [][2]string{{"at", spec.Endpoint}, {"in region", spec.Region}, {"with URL style", spec.URLStyle}} {
+		if field[1] != "" {
+			text += " " + field[0] + " " + field[1]
+		}
+	}
+	if spec.InstanceRole {
+		text += " with the instance's role"
+	}
+	return text
+}
+
+func describeSetting(spec admin.Bucket) []string {
+	if spec.URL == "" {
+		return nil
+	}
+	text := fmt.Sprintf("%s, for the zones [%s]", describeServer(spec), strings.Join(spec.Zones, ", "))
+	if spec.OutlastsZones {
+		text += ", which it outlasts"
+	}
+	return []string{text}
+}
+
+// section implements settings.Section.
+type section struct {
+	service *Service // nil in a dry run without a mesh
+}
+
+// Section returns the section "bucket" of the configuration document.
+func (s *Service) Section() settings.Section { return section{s} }
+
+// SectionForDryRun returns a section that makes only the checks that need no mesh.
+func SectionForDryRun() settings.Section { return section{} }
+
+// Export implements settings.Section.
+func (section) Export(p *settings.Plan) (settings.Content, error) {
+	row, err := readSetting(p)
+	if row.ID == "" {
+		return settings.Content{}, err
+	}
+	lines := describeSetting(row.Value)
+	return settings.Content{Value: map[string]admin.Bucket{sectionField: row.Value}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
+}
+
+// NewDraft implements settings.Section.
+func (sec section) NewDraft() settings.Draft {
+	var decoded admin.Bucket
+	return settings.Draft{
+		Fields: map[string]any{sectionField: &decoded},
+		Stage: func(ctx context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
+			spec := decoded
+			err := Check(spec)
+			if err == nil && sec.service != nil {
+				spec, err = sec.service.stageSetting(ctx, p, spec)
+			}
+			if err != nil {
+				return nil, src.Locate(sectionField, err)
+			}
+			return describeSetting(spec), nil
+		},
+	}
+}
+
+// stageSetting replaces the stored section with spec, whose URL may be "", and returns spec with its defaults.
+func (s *Service) stageSetting(ctx context.Context, p *settings.Plan, spec admin.Bucket) (admin.Bucket, error) {
+	row, err := readSetting(p)
+	if err != nil {
+		return spec, err
+	}
+	stored := row.Value
+	if spec.URL != "" {
+		if spec, err = s.normalize(spec, stored.Zones); err != nil {
+			return spec, err
+		}
+	}
+	if slices.Equal(describeSetting(spec), describeSetting(stored)) {
+		return spec, nil
+	}
+	p.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
+		s.askMembers(ctx, memberRequest{HasNews: true})
+		return nil
+	})
+	if stored.URL != "" && stored.URL != spec.URL {
+		if err := s.checkDisksSuffice(ctx, stored); err != nil {
+			return spec, err
+		}
+		if err := newTable().Delete(p, row.ID); err != nil {
+			return spec, err
+		}
+		stored = admin.Bucket{}
+	}
+	if spec.URL == "" {
+		return spec, nil
+	}
+	if err := s.reviewChange(ctx, p, stored, spec); err != nil {
+		return spec, err
+	}
+	return spec, newTable().Put(p, deriveSettingID(spec), spec)
+}
+
+// normalize fills in the defaults of a section that has passed Check. storedZones may have lost their members.
+func (s *Service) normalize(spec admin.Bucket, storedZones []string) (admin.Bucket, error) {
+	if s.cfg.FeatureLevel() < metadata.LevelBucket {
+		return spec, oci.ErrUnsupported.Because("a mesh can have a bucket only once all members run %s", oci.DescribeLevel(metadata.LevelBucket))
+	}
+	spec.URL = strings.TrimRight(spec.URL, "/")
+	spec.Endpoint = strings.TrimRight(spec.Endpoint, "/")
+	var known []string
+	for _, m := range s.cfg.Catalog.Members() {
+		known = append(known, m.Zone)
+	}
+	known = sortZones(known)
+	if spec.Zones == nil {
+		if len(known) > 1 {
+			return spec, oci.ErrUnsupported.Because("zones is required, because the mesh has several: list those of %s whose disks the bucket relieves, or none", strings.Join(known, ", "))
+		}
+		spec.Zones = known
+	}
+	spec.Zones = sortZones(spec.Zones)
+	for _, zone := range spec.Zones {
+		if !slices.Contains(known, zone) && !slices.Contains(storedZones, zone) {
+			return spec, oci.ErrUnsupported.Because("zones: no member is in the zone %.64q; the mesh has %s", zone, strings.Join(known, ", "))
+		}
+	}
+	return spec, nil
+}
+
+// reviewChange checks that the members can read the bucket before they rely on it more than they did.
+func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, stored, spec admin.Bucket) error {
+	if !isSubset(stored.Zones, spec.Zones) {
+		if err := s.warnOfRoom(ctx, p, spec); err != nil {
+			return err
+		}
+	}
+	if describeServer(stored) == describeServer(spec) && isSubset(spec.Zones, stored.Zones) {
+		return nil
+	}
+	saved, err := s.ListBlobs(ctx, "")
+	if err != nil {
+		return err
+	}
+	if stored.URL != "" && len(saved.Blobs) > 0 {
+		return s.requireMarker(ctx, spec, markerOwn)
+	}
+	if p.Options().IsUnattended { // a new mesh must start in order to take its bucket over; status names any fault
+		return nil
+	}
+	return s.requireMarker(ctx, spec, markerOwn, markerAbsent)
+}
+
+func isSubset(part, whole []string) bool {
+	return !slices.ContainsFunc(part, func(zone string) bool { return !slices.Contains(whole, zone) })
+}

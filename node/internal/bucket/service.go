@@ -1,0 +1,215 @@
+package bucket
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
+)
+
+// Reader reads a bucket's directory. Each method returns fs.ErrNotExist only if the server has said that there is no such
+// object, and gives up on a silent server within seconds. Other errors name their remedy.
+type Reader interface {
+	// ReadOwner returns the ID of the mesh that the marker names. isBackup means that the directory holds ordinary backups.
+	ReadOwner(ctx context.Context) (mesh string, isBackup bool, err error)
+	// ProbeBlob reads the last byte of d, which has size bytes. stored is the object's size, or -1 if it ends earlier.
+	// expires means that a lifecycle rule will delete it.
+	ProbeBlob(ctx context.Context, d digest.Digest, size int64) (stored int64, expires bool, err error)
+	// OpenBlob returns the bytes of d from off, and the size of the whole object.
+	OpenBlob(ctx context.Context, d digest.Digest, off int64) (body io.ReadCloser, size int64, err error)
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	ID       string // this node's UUID
+	Catalog  *metadata.Catalog
+	Settings settings.Store
+	Ring     func() *ring.Ring
+	Peers    *http.Client // sends requests to https://<member UUID>/
+	// NewReader sends no request. It fails if this node has no key, or must not use a bucket.
+	NewReader    func(admin.Bucket) (Reader, error)
+	FeatureLevel func() uint32
+	// LocateBlobs returns the IDs of the live members that hold each blob.
+	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)
+	// MeasureCapacity returns how many bytes of blobs this node can hold, including those that it has.
+	MeasureCapacity func(context.Context) int64
+	// RecountBlobs is told of blobs whose availability or homes have changed without a log entry; nil stands for all.
+	// WakeRepair makes a reconcile pass due. Neither may block.
+	RecountBlobs func([]digest.Digest)
+	WakeRepair   func()
+	Log          *slog.Logger
+}
+
+// Service implements mesh.Bucket, and the routes of the bucket. It is safe for concurrent use.
+type Service struct {
+	cfg      Config
+	targets  settings.Cache[*target]
+	checkDue chan struct{} // capacity 1
+}
+
+// target is one revision of the section, with what this node has learned about its bucket.
+type target struct {
+	admin.Bucket
+	revision uint64
+	reader   Reader
+
+	marker   cached.Value[markerCheck]
+	suspects suspectSet
+	usage    cached.Value[admin.BucketUsage]
+
+	announced atomic.Pointer[markerCheck] // the last result of checkMarker
+}
+
+// New returns a Service. The caller calls Run.
+func New(cfg Config) *Service { return &Service{cfg: cfg, checkDue: make(chan struct{}, 1)} }
+
+// current returns nil if the mesh has no bucket. While the settings cannot be read, the last ones apply.
+func (s *Service) current() *target {
+	t, err := s.targets.Get(s.cfg.Settings.Version, s.loadTarget)
+	if err != nil {
+		return s.targets.Last()
+	}
+	return t
+}
+
+func (s *Service) loadTarget() (*target, error) {
+	row, err := readSetting(s.cfg.Settings)
+	if err != nil {
+		return nil, err
+	}
+	last := s.targets.Last()
+	switch {
+	case row.ID == "" && last == nil:
+		return nil, nil
+	case last != nil && last.revision == row.Revision:
+		return last, nil
+	}
+	s.cfg.RecountBlobs(nil)
+	s.cfg.WakeRepair()
+	if row.ID == "" {
+		return nil, nil
+	}
+	t := s.newTarget(row.Value)
+	t.revision = row.Revision
+	return t, nil
+}
+
+func (s *Service) newTarget(spec admin.Bucket) *target {
+	reader, err := s.cfg.NewReader(spec)
+	if err != nil {
+		reader = failingReader{err}
+	}
+	return &target{Bucket: spec, reader: reader}
+}
+
+// failingReader is the Reader of a node that cannot send requests to the bucket.
+type failingReader struct{ err error }
+
+func (r failingReader) ReadOwner(context.Context) (string, bool, error) { return "", false, r.err }
+
+func (r failingReader) ProbeBlob(context.Context, digest.Digest, int64) (int64, bool, error) {
+	return 0, false, r.err
+}
+
+func (r failingReader) OpenBlob(context.Context, digest.Digest, int64) (io.ReadCloser, int64, error) {
+	return nil, 0, r.err
+}
+
+// findSaved returns the bucket if d is marked as saved, and otherwise nil.
+func (s *Service) findSaved(d digest.Digest) *target {
+	t := s.current()
+	if t == nil {
+		return nil
+	}
+	if isSaved, _ := s.cfg.Catalog.IsInBucket(d); !isSaved { // without its mark, a blob keeps all its homes
+		return nil
+	}
+	return t
+}
+
+// Has implements mesh.Bucket.
+func (s *Service) Has(d digest.Digest) bool { return s.findSaved(d) != nil }
+
+// MayHave implements mesh.Bucket. Other members may have evicted a blob before this one has applied its mark.
+func (s *Service) MayHave(ctx context.Context, d digest.Digest) bool {
+	if s.current() == nil {
+		return false
+	}
+	if s.Has(d) {
+		return true
+	}
+	if !s.lookUpUse(d).IsWanted {
+		return false
+	}
+	return s.syncCatalog(ctx) != nil || s.Has(d)
+}
+
+// RelievedZones implements mesh.Bucket.
+func (s *Service) RelievedZones(d digest.Digest) []string {
+	t := s.findSaved(d)
+	if t == nil || len(t.Zones) == 0 {
+		return nil
+	}
+	return t.Zones
+}
+
+// ServesZone implements mesh.Bucket.
+func (s *Service) ServesZone(zone string) bool {
+	t := s.current()
+	return t != nil && slices.Contains(t.Zones, zone)
+}
+
+// lookUpUse returns the zero value if the metadata cannot be read.
+func (s *Service) lookUpUse(d digest.Digest) metadata.BlobUse {
+	uses, err := s.cfg.Catalog.BlobUses([]digest.Digest{d})
+	if err != nil {
+		return metadata.BlobUse{}
+	}
+	return uses[0]
+}
+
+// syncTimeout is how long a client or a full disk waits for the leader.
+const syncTimeout = 2 * time.Second
+
+func (s *Service) syncCatalog(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	return s.cfg.Catalog.Sync(ctx)
+}
+
+// visitWanted calls visit with the blobs that the mesh must keep, in the order of their digests, until it returns false.
+func (s *Service) visitWanted(ctx context.Context, after digest.Digest, visit func(blob metadata.Want, isSaved bool) bool) error {
+	for ctx.Err() == nil {
+		page, err := s.cfg.Catalog.Wanted(after, admin.MaxBucketBlobs)
+		if err != nil {
+			return err
+		}
+		if len(page) == 0 {
+			return nil
+		}
+		for _, blob := range page {
+			isSaved, err := s.cfg.Catalog.IsInBucket(blob.Digest)
+			if err != nil {
+				return err
+			}
+			if !visit(blob, isSaved) {
+				return nil
+			}
+		}
+		after = page[len(page)-1].Digest
+		progress.SetDigest(ctx, after)
+	}
+	return context.Cause(ctx)
+}

@@ -1,0 +1,121 @@
+package bucket
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+)
+
+const (
+	defaultSaveInterval = time.Hour
+	// maxMissedSaves is the number of intervals without a complete save after which status warns.
+	maxMissedSaves = 3
+	// usageTTLFactor is how many times longer than its scan a usage stays valid, so that a large mesh spends little on it.
+	usageTTLFactor = 30
+	// cheapScanTime is the duration up to which a scan is repeated after each change.
+	cheapScanTime = 50 * time.Millisecond
+)
+
+// Status describes the bucket from this node's metadata and the members' last checks. It needs no leader.
+func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
+	status := admin.BucketStatus{Bucket: admin.Bucket{Zones: []string{}}, Mesh: s.cfg.Catalog.Cluster().ID}
+	t := s.current()
+	if t == nil {
+		return status, nil
+	}
+	status.Bucket = t.Bucket
+	var err error
+	if status.BucketUsage, err = s.measureUsage(ctx, t); err != nil {
+		return status, err
+	}
+	if _, status.BucketSaveResult, err = s.readSaves(); err != nil {
+		return status, err
+	}
+	answers, silent := s.askMembers(ctx, memberRequest{})
+	status.Silent = silent
+	status.Faults = listFaults(answers, status.SavedBlobs > 0)
+	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
+	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
+	return status, nil
+}
+
+func (s *Service) measureUsage(ctx context.Context, t *target) (admin.BucketUsage, error) {
+	index := s.cfg.Catalog.Applied()
+	isFresh := func(e cached.Entry[admin.BucketUsage]) bool { return e.Index >= index || time.Now().Before(e.Expiry) }
+	return t.usage.GetIf(ctx, isFresh, func() (cached.Entry[admin.BucketUsage], error) {
+		began := time.Now()
+		usage, err := s.scanUsage(ctx)
+		ttl := usageTTLFactor * (time.Since(began) - cheapScanTime)
+		return cached.Entry[admin.BucketUsage]{Value: usage, Index: index, Expiry: time.Now().Add(ttl)}, err
+	})
+}
+
+func (s *Service) scanUsage(ctx context.Context) (usage admin.BucketUsage, err error) {
+	r := s.cfg.Ring()
+	err = s.visitWanted(ctx, "", func(blob metadata.Want, isSaved bool) bool {
+		switch {
+		case isSaved:
+			usage.SavedBlobs++
+			usage.SavedBytes += blob.Size
+			if len(r.PlaceWithBucket(blob.Digest, s.RelievedZones(blob.Digest), nil).Homes) == 0 {
+				usage.OnlyBytes += blob.Size
+			}
+		case !blob.Lost:
+			usage.UnsavedBlobs++
+			usage.UnsavedBytes += blob.Size
+		}
+		return true
+	})
+	return usage, err
+}
+
+// listFaults groups the members by their faults. A marker is needed only once something is saved.
+func listFaults(answers []memberAnswer, needsMarker bool) (faults []admin.BucketFault) {
+	for _, a := range answers {
+		reason := cmp.Or(a.Value.Marker.Reason, a.Value.ObjectFault)
+		if reason == "" || (a.Value.Marker.State == markerAbsent && !needsMarker) {
+			continue
+		}
+		at := slices.IndexFunc(faults, func(f admin.BucketFault) bool { return f.Reason == reason })
+		if at < 0 {
+			at = len(faults)
+			faults = append(faults, admin.BucketFault{Reason: reason})
+		}
+		faults[at].Members = append(faults[at].Members, a.Member.Name)
+	}
+	return faults
+}
+
+// DescribeFaults returns a sentence for each reason why members cannot rely on the bucket.
+func DescribeFaults(status admin.BucketStatus) (lines []string) {
+	for _, fault := range status.Faults {
+		lines = append(lines, fmt.Sprintf("the bucket fails at %s: %s", health.AbbreviateNames(fault.Members), fault.Reason))
+	}
+	return lines
+}
+
+// DescribeSaveProblems returns a sentence for saves that fail or have stopped, and one for pruning that is held.
+func DescribeSaveProblems(status admin.BucketStatus, now time.Time) (lines []string) {
+	interval := cmp.Or(time.Duration(status.IntervalSeconds)*time.Second, defaultSaveInterval)
+	switch {
+	case status.URL == "":
+	case status.Failure != "":
+		lines = append(lines, fmt.Sprintf("the last save into the bucket has failed: %q", status.Failure))
+	case status.SavedAt.IsZero():
+		lines = append(lines, "no save into the bucket has finished yet: keep flotilla bucket save --watch running")
+	case now.Sub(status.SavedAt).Abs() > maxMissedSaves*interval: // a wrong clock must not hide that
+		lines = append(lines, fmt.Sprintf("nothing has been saved into the bucket since %s: keep flotilla bucket save --watch running",
+			status.SavedAt.UTC().Format(time.RFC3339)))
+	}
+	if status.PruningHeld != "" {
+		lines = append(lines, "nothing is deleted from the bucket, because "+status.PruningHeld)
+	}
+	return lines
+}

@@ -1,0 +1,59 @@
+package bucket
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// CheckTakeOver returns spec with its defaults, or an error unless every member can read its directory, whoever owns that.
+func (s *Service) CheckTakeOver(ctx context.Context, spec admin.Bucket) (admin.Bucket, error) {
+	return s.checkCandidate(ctx, spec, markerOwn, markerForeign, markerBackup, markerAbsent)
+}
+
+func (s *Service) checkCandidate(ctx context.Context, spec admin.Bucket, accepted ...markerState) (admin.Bucket, error) {
+	if spec.URL == "" {
+		return spec, oci.ErrUnsupported.Because("url is required")
+	}
+	if err := Check(spec); err != nil {
+		return spec, err
+	}
+	spec, err := s.normalize(spec, nil)
+	if err != nil {
+		return spec, err
+	}
+	return spec, s.requireMarker(ctx, spec, accepted...)
+}
+
+// TakeOver restores the metadata in backup, with the bucket and the marks of all its blobs, in one step. placed is as for
+// metadata.Catalog.Restore.
+func (s *Service) TakeOver(ctx context.Context, backup io.Reader, placed time.Time, req admin.BucketTakeOver) error {
+	spec, err := s.checkCandidate(ctx, req.Bucket, markerOwn)
+	if err != nil {
+		return err
+	}
+	records := metadata.BucketTakeOver{SettingKey: metadata.BucketSettingPrefix + deriveSettingID(spec)}
+	if records.Setting, err = json.Marshal(spec); err != nil {
+		return err
+	}
+	// The older snapshots stay for a while, in case this one was the wrong choice.
+	result := admin.BucketSaveResult{SavedAt: req.SavedAt, PrunedAt: time.Now().UTC()}
+	if records.Result, err = json.Marshal(result); err != nil {
+		return err
+	}
+	progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
+	if err := s.cfg.Catalog.TakeOverBucket(ctx, backup, placed, records); err != nil {
+		return err
+	}
+	s.askMembers(ctx, memberRequest{HasNews: true})
+	if err := s.recordLoss(ctx, req.Missing, s.cfg.Catalog.Applied()); err != nil {
+		s.cfg.Log.Error("blobs that the bucket lacks count as saved until the next save", "blobs", len(req.Missing), "error", err)
+	}
+	return nil
+}

@@ -1,0 +1,72 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/bucket"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// BucketReader reads the directory of a mesh in an S3 bucket.
+type BucketReader = bucket.Reader
+
+func (n *Node) bucketFeature() feature {
+	return feature{
+		name: "bucket",
+		sections: &documentSections{
+			live:      func() []settings.Section { return []settings.Section{n.bucket.Section()} },
+			dryRun:    func(*mirror.Mirror) []settings.Section { return []settings.Section{bucket.SectionForDryRun()} },
+			addChecks: func(c *api.EntryChecks) { c.Bucket = bucket.Check },
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.Handle("POST "+bucket.Path, n.bucket.Handler(writePeerError))
+		},
+	}
+}
+
+// openBucket runs before openBlobs. Nothing calls the service until the blobs are open.
+func (n *Node) openBucket() *bucket.Service {
+	return bucket.New(bucket.Config{
+		ID:           n.id(),
+		Catalog:      n.catalog,
+		Settings:     api.Settings(n.catalog),
+		Ring:         n.members.Ring,
+		Peers:        n.memberClient,
+		NewReader:    n.newBucketReader,
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		LocateBlobs: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, error) {
+			found, err := n.blobs.Where(ctx, ds)
+			return found.Holders, err
+		},
+		MeasureCapacity: n.measureBlobCapacity,
+		RecountBlobs:    n.census.OnBlobs,
+		WakeRepair:      func() { n.blobs.Wake() },
+		Log:             n.log,
+	})
+}
+
+func (n *Node) newBucketReader(spec admin.Bucket) (bucket.Reader, error) {
+	switch {
+	case n.cfg.EdgeOf != "":
+		return nil, errors.New("a site keeps all its images on its disks: give the bucket to its centre")
+	case n.cfg.NoOutside:
+		return nil, errors.New("it runs with --outside=false, but every member needs a route to the bucket")
+	case n.cfg.NewBucketReader == nil:
+		return nil, errors.New("its program has no S3 client")
+	}
+	return n.cfg.NewBucketReader(spec)
+}
+
+// measureBlobCapacity counts nothing that the disk fails to report.
+func (n *Node) measureBlobCapacity(ctx context.Context) int64 {
+	room, _ := n.disk.Room()
+	stored, _ := n.disk.StoredBytes(ctx)
+	return max(0, room+stored)
+}
