@@ -236,10 +236,11 @@ func (p *pull) update(ctx context.Context) bool {
 		dl.applyPlan(p, p.findRouteLocked(i))
 	}
 	p.measureInflowLocked(now)
+	due := p.window.ListDue(p.plan, p.inflow)
 	if !p.isPlanOutdatedLocked() {
-		p.readAheadLocked(ctx, now)
+		p.readAheadLocked(ctx, due, now)
 	}
-	p.noteOverdueLayersLocked(now)
+	p.noteOverdueLayersLocked(due, now)
 	if p.isReportOutdatedLocked(now) {
 		backoff.Wake(p.reportDue)
 	}

@@ -25,7 +25,7 @@ const (
 func (p *pull) sendReports(ctx context.Context) {
 	tick := time.NewTicker(plan.ReportInterval)
 	defer tick.Stop()
-	for reportedAt := time.Now(); ; {
+	for {
 		isDue := false
 		select {
 		case <-tick.C:
@@ -34,8 +34,8 @@ func (p *pull) sendReports(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		now := time.Now()
 		p.mu.Lock()
+		sinceReport := time.Since(p.reportedAt)
 		inflow := p.inflow
 		current := p.plan
 		isSmall := p.isLoneBlob() && p.window.Layers[0].Size <= smallBlobSize
@@ -46,9 +46,8 @@ func (p *pull) sendReports(ctx context.Context) {
 			}
 			return
 		}
-		isDue = isDue || current.IsStarving(inflow) || now.Sub(reportedAt) >= current.Delay-plan.ReportInterval/2
+		isDue = isDue || current.IsStarving(inflow) || sinceReport >= current.Delay-plan.ReportInterval/2
 		if isDue && !isSmall {
-			reportedAt = now
 			tick.Reset(plan.ReportInterval)
 			if trial := p.sendReport(ctx, plan.Report{}).Trial; trial != "" {
 				p.sendReport(ctx, plan.Report{Inflow: inflow, TrialSpeed: p.svc.runTrial(ctx, trial, inflow)})

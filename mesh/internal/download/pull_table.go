@@ -40,6 +40,10 @@ type pullTable struct {
 func (t *pullTable) findByLayer(repo string, d digest.Digest) *pull {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.findByLayerLocked(repo, d)
+}
+
+func (t *pullTable) findByLayerLocked(repo string, d digest.Digest) *pull {
 	for _, p := range slices.Backward(t.list) {
 		if _, hasLayer := p.indexes[d]; hasLayer && (repo == "" || repo == p.repo) {
 			return p
@@ -53,8 +57,9 @@ func (t *pullTable) noteRequest(repo string, d digest.Digest) {
 	t.mu.Lock()
 	t.requests[t.nextRequest] = layerRequest{repo: repo, digest: d, at: time.Now()}
 	t.nextRequest = (t.nextRequest + 1) % maxEarlyRequests
+	p := t.findByLayerLocked(repo, d)
 	t.mu.Unlock()
-	t.findByLayer(repo, d).noteRequest(d)
+	p.noteRequest(d)
 }
 
 // add returns the pull of p's image, which is p unless another exists. It returns nil if the table is full.

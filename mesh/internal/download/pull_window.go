@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
@@ -95,8 +96,8 @@ func (p *pull) forgetCancelledRequestsLocked() {
 }
 
 // readAheadLocked starts the layers that the window has reached. A client that requests one joins its download.
-func (p *pull) readAheadLocked(ctx context.Context, now time.Time) {
-	for _, i := range p.window.ChooseLayers(p.plan, p.inflow) {
+func (p *pull) readAheadLocked(ctx context.Context, due plan.LayerSet, now time.Time) {
+	for _, i := range p.window.ChooseLayers(p.plan, due, p.inflow) {
 		p.window.Layers[i].WasStarted = true
 		p.window.Layers[i].IsRunning = true
 		p.uses[i].readers++
@@ -119,8 +120,7 @@ func (p *pull) downloadAhead(ctx context.Context, layer int) {
 
 // noteOverdueLayersLocked has the layers reported that a client needs now, and that no source has begun. A reader outside
 // the pull, such as a lazy puller or a push, does not wait for the windows at all.
-func (p *pull) noteOverdueLayersLocked(now time.Time) {
-	due := p.window.ListDue(p.plan, p.inflow)
+func (p *pull) noteOverdueLayersLocked(due plan.LayerSet, now time.Time) {
 	for i, use := range p.uses {
 		if !p.isAwaitingSourceLocked(i) {
 			p.overdue.Remove(i)

@@ -63,7 +63,7 @@ func (m *machine) step(z *zone) {
 	z.held[m.id] = r.Held
 	m.plan = z.report(m.id, r)
 	admitted := slices.DeleteFunc(m.listOpenRequests(), func(i int) bool { return m.IsEarly(i, m.plan) })
-	for _, i := range append(admitted, m.ChooseLayers(m.plan, linkRate)...) {
+	for _, i := range append(admitted, m.ChooseLayers(m.plan, m.ListDue(m.plan, linkRate), linkRate)...) {
 		m.Layers[i].WasStarted = true
 		m.Layers[i].IsRunning = true
 	}

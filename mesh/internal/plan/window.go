@@ -19,9 +19,9 @@ const (
 	// maxEmptyLayerSize is the size of a tar file without entries. Such a layer recurs within an image, so a request for
 	// it does not tell how far the client is.
 	maxEmptyLayerSize = 1024
-	// minImageToUpdate is how many times larger than an update its image is. A holder may have to feed both queues of an
-	// image, so this bounds what that costs the clients that need everything.
-	minImageToUpdate = 3
+	// maxUpdateShare is the largest part of an image's bytes that a pull may need and still count as an update. If one holder
+	// feeds both queues of the image, the clients that need everything take longer by up to this share.
+	maxUpdateShare = 1.0 / 3
 )
 
 // Window is the state of a pull at one node. It depends only on what this node's clients have requested. Consecutive layers
@@ -93,7 +93,7 @@ func (w *Window) IsUpdate() bool {
 			needed += layer.Size
 		}
 	}
-	return w.IsStack && needed <= total/minImageToUpdate
+	return w.IsStack && float64(needed)/float64(total) <= maxUpdateShare
 }
 
 // isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single
@@ -146,15 +146,14 @@ func (w *Window) ListDue(plan Plan, inflow int64) (due LayerSet) {
 	return due
 }
 
-// ChooseLayers returns the layers to start now, in order. inflow is in bytes per second. Only a client's request may bring a
-// layer into the zone, and nothing starts once the client has gone.
-func (w *Window) ChooseLayers(plan Plan, inflow int64) (chosen []int) {
+// ChooseLayers returns the layers to start now, in order. due is the result of ListDue, and inflow is in bytes per second.
+// Only a client's request may bring a layer into the zone, and nothing starts once the client has gone.
+func (w *Window) ChooseLayers(plan Plan, due LayerSet, inflow int64) (chosen []int) {
 	if !plan.IsCrowd || w.Requests == 0 {
 		return nil
 	}
 	lastRequested := w.findSpan().last
 	readsAhead := w.HasRoom && w.isWholePull()
-	due := w.ListDue(plan, inflow)
 	room, lead := measureRoom(plan, inflow)
 	running := 0
 	ahead := 0

@@ -54,7 +54,7 @@ func TestWindow(t *testing.T) {
 		"single layers behind a balancer": {".d..r.r.", behindRelay, nil},
 	} {
 		w := parseWindow(row.layers)
-		if got := w.ChooseLayers(row.plan, linkRate); !slices.Equal(got, row.want) {
+		if got := w.ChooseLayers(row.plan, w.ListDue(row.plan, linkRate), linkRate); !slices.Equal(got, row.want) {
 			t.Errorf("%s: %s starts %v, want %v", name, row.layers, got, row.want)
 		}
 	}

@@ -16,7 +16,8 @@ const (
 	slowDiskPauseSamples = 8
 	// slowLinkPauseSamples is the pause after a probe that finds the link still slow. It limits the probes to about 1.5 kbit/s.
 	slowLinkPauseSamples = 2
-	// nearRecoverySamples is how many fast samples in a row, of a member of this zone, end the delay of the link.
+	// nearRecoverySamples is the number of consecutive fast samples after which this node's link counts as recovered, if
+	// the probed member is in the same zone.
 	nearRecoverySamples = 6
 	// farRecoverySamples replaces nearRecoverySamples between zones. Bursts would cost too much there, and single probes
 	// need longer to rule out loss.
