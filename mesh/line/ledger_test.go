@@ -256,6 +256,27 @@ func (c *crowd) waits(node string) bool {
 	return c.chains[digest.FromString("blob")].nodes[node].isWaiting
 }
 
+func TestFetcherKeepsItsStreamUntilARelayIsAhead(t *testing.T) {
+	for name, row := range map[string]struct {
+		parent string // of the other node
+		offset int64  // in its last report
+		want   string
+	}{
+		"a relay may be ahead":          {"holder", 90, ""},
+		"a relay is ahead":              {"holder", 101, "other"},
+		"a second fetcher may be ahead": {"", 90, "other"},
+	} {
+		c := newCrowd()
+		for _, offset := range []int64{10, row.offset} {
+			c.say("blob", Step{Node: "other", At: offset, From: row.parent})
+			c.now = c.now.Add(StepEvery)
+		}
+		if got := c.say("blob", Step{Node: "fetcher", At: 100}); got != row.want {
+			t.Errorf("%s: the fetcher moves to %q, want %q", name, got, row.want)
+		}
+	}
+}
+
 // TestTurnsOutside: nodes that no one outside serves look there one at a time,
 // and each of them again and again: perhaps only one is cut off.
 func TestTurnsOutside(t *testing.T) {

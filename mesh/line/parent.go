@@ -2,6 +2,7 @@ package line
 
 import (
 	"cmp"
+	"maps"
 	"time"
 )
 
@@ -44,12 +45,16 @@ func (n *chain) countChildren(f *follower, minOffset int64, now time.Time) map[s
 //
 // A node that begins alone prefers the owners: no comparison could show that an earlier puller is slow.
 func (n *chain) chooseParent(f *follower, children map[string]int, head string, now time.Time) *follower {
+	return n.chooseParentAmong(n.nodes, f, children, head, now)
+}
+
+func (n *chain) chooseParentAmong(candidates map[string]*follower, f *follower, children map[string]int, head string, now time.Time) *follower {
 	descendants := n.descendants(f)
 	hops := map[*follower]int{}
 	beginsAlone := f.offset == 0 && n.isAlone(f, now)
 	isAvoided := func(c *follower) bool { return beginsAlone && c.rankAsSource(head) == puller }
 	var best *follower
-	for _, c := range n.nodes {
+	for _, c := range candidates {
 		if !c.canServe(f, descendants, now) {
 			continue
 		}
@@ -72,6 +77,18 @@ func (n *chain) chooseParent(f *follower, children map[string]int, head string, 
 		}
 	}
 	return best
+}
+
+// chooseParentForFetcher returns the node for which f should give up its stream from outside the zone, or nil. If that node
+// turns out to be behind, the bytes in transit cross the link again. So a relay must have reported more bytes than f. For
+// a second fetcher the estimate is enough, because all its bytes cross twice.
+func (n *chain) chooseParentForFetcher(f *follower, head string, now time.Time) *follower {
+	candidates := maps.Clone(n.nodes)
+	maps.DeleteFunc(candidates, func(_ string, c *follower) bool {
+		isRelay := c.parent != "" && !c.done
+		return isRelay && f.offset > 0 && c.offset <= f.offset
+	})
+	return n.chooseParentAmong(candidates, f, n.countChildren(f, 0, now), head, now)
 }
 
 // isAlone reports whether no node but f is downloading. The end of a small download shows only in that its reports stop.
@@ -193,13 +210,13 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 }
 
 // findBetterParent returns a better parent for f, or nil:
-//   - If f fetches from outside the zone: any node that is ahead of it.
+//   - If f fetches from outside the zone: see chooseParentForFetcher.
 //   - If f's parent has other children: a node without children, or one whose children all lag
 //     behind f and could download from f. Over time, slow nodes end up last in the chain.
 //   - If f's parent is slow: see grandparentIfParentIsSlow and idleParentIfLinkIsSlow.
 func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follower {
 	if f.parent == "" {
-		return n.chooseParent(f, n.countChildren(f, 0, now), head, now)
+		return n.chooseParentForFetcher(f, head, now)
 	}
 	parent := n.nodes[f.parent]
 	if parent == nil || now.Sub(f.lastMoved) < 2*StepEvery || f.rate == 0 {
