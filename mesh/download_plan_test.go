@@ -159,7 +159,7 @@ func (r *rollout) checkSentLayers(limit float64) {
 	time.Sleep(time.Minute) // simulated
 	sent := float64(r.nodes[0].blobs.Stats().BytesToPeers) / imageLayerSize
 	if sent > limit {
-		r.t.Errorf("the first node sent %.1f layers, want at most %v", sent, limit)
+		r.t.Errorf("the first node sent %.4f layers, want at most %v", sent, limit)
 	}
 }
 
@@ -291,6 +291,38 @@ func TestRolloutWithFaults(t *testing.T) {
 				p.isBlackHole.Store(true)
 			}
 			r.startCrowd(3, 15*time.Second, 4)
+		}},
+	})
+}
+
+// TestRolloutWithUnreliablePeers has cases that users of other peer-to-peer registries have reported.
+func TestRolloutWithUnreliablePeers(t *testing.T) {
+	t.Parallel()
+	// The first node keeps saying that it holds the layers, and the last has them too.
+	replaceBlobs := func(limit time.Duration, serve http.HandlerFunc) rolloutCase {
+		return rolloutCase{run: func(r *rollout) {
+			r.holdAll(4)
+			r.nodes[0].setTamper(func(w http.ResponseWriter, req *http.Request, next http.Handler) {
+				if req.Method == http.MethodGet && strings.Contains(req.URL.Path, "/blobs/") {
+					next = serve
+				}
+				next.ServeHTTP(w, req)
+			})
+			r.startCrowd(3, limit, 1, 2, 3)
+		}}
+	}
+	runRollouts(t, map[string]rolloutCase{
+		// k3s-io/k3s#14617
+		"a holder lacks what it advertises": replaceBlobs(16*time.Second, http.NotFound),
+		// spegel-org/spegel#551
+		"a holder accepts requests and hangs": replaceBlobs(24*time.Second, func(_ http.ResponseWriter, req *http.Request) {
+			<-req.Context().Done()
+		}),
+		// dragonflyoss/dragonfly#3713
+		"one of two holders has a busy link": {run: func(r *rollout) {
+			r.holdAll(4)
+			r.setLayerTime(0, 10*time.Second)
+			r.startCrowd(3, 24*time.Second, 1, 2, 3)
 		}},
 	})
 }

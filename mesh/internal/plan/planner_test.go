@@ -197,6 +197,18 @@ func TestSlowNodeMovesForAllLayers(t *testing.T) {
 	}
 }
 
+func TestFrontTrialCountsTheRunningDownloads(t *testing.T) {
+	for inflow, isSlow := range map[int64]bool{linkRate / 4: true, linkRate / 2: false} {
+		z := newZone(1)
+		z.held["x"] = newLayerSet(0)
+		z.join("a", "b", "c")
+		plan := z.report("b", Report{Inflow: inflow, TrialSpeed: linkRate - inflow})
+		if got := plan.IsStarving(inflow); got != isSlow {
+			t.Errorf("a queue with 1/%d of a link is slow: %t, want %t", linkRate/inflow, got, isSlow)
+		}
+	}
+}
+
 func TestLastNodeLeavesASlowSourceAfterAFailedTrial(t *testing.T) {
 	z := newZone(1)
 	z.held["x"] = newLayerSet(0)

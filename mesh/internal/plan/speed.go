@@ -88,9 +88,10 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 		if now.Sub(n.joinedAt) > stallTolerance/2 && 2*n.inflow > q.fastest {
 			n.hasKeptUp = true
 		}
-		if n.inflow > 0 && r.TrialSpeed > slowFactor*max(q.fastest, n.inflow) {
+		linkSpeed := n.inflow + r.TrialSpeed // the sample gets only what the downloads leave of the link
+		if n.inflow > 0 && linkSpeed > slowFactor*max(q.fastest, n.inflow) {
 			q.slowFrontAt = now
-			q.fastest = r.TrialSpeed
+			q.fastest = linkSpeed
 			q.fastestAt = now
 		}
 	case n.laggingSince.IsZero():
@@ -98,8 +99,9 @@ func (q *queue) recordSpeed(n *node, r Report, now time.Time) {
 	case r.TrialSpeed <= 0:
 	case float64(r.TrialSpeed) > MinTrialGain*float64(n.inflow):
 		q.moveToEnd(source, "it sends slowly", now)
-		if slices.Contains(q.chooseOrigins(nil), source.id) { // it has the only copy, and may serve another node faster
-			q.moveToEnd(n, "the only holder sends slowly to it", now)
+		if slices.Contains(q.chooseOrigins(nil), source.id) { // it has the only known copy, and may serve another node faster
+			q.moveToEnd(n, "the only known holder sends slowly to it", now)
+			q.survey = nil // it has ended at the first complete copy, so the next may find another
 		}
 	case n == q.findLastHealthy():
 		// It holds up no other node, and its trial had no idle partner. A later one may show that the source is slow.
