@@ -118,6 +118,7 @@
 // Most tests start whole nodes. The prefix of a test file names its topic:
 //
 //	cluster   the harness, and the helpers that several topics use; start at cluster_test.go
+//	bucket    layers in a bucket; bucket_fixture_test.go has one in memory
 //	access    logins, secrets, the audit log, and who may use each port
 //	blobs     uploads, downloads, placement, repair and garbage collection
 //	config    settings of a node, the configuration document, and the wiring
