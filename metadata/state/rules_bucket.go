@@ -3,6 +3,7 @@ package state
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -118,6 +119,30 @@ func (t *tx) unmarkReleasedBlobs() error {
 		}
 	}
 	return nil
+}
+
+// addsSecondBucket reports whether changes would leave two buckets, as two concurrent requests can with their different
+// keys. The marks of one would then count for the other.
+func (t *tx) addsSecondBucket(changes []*wire.Setting) (bool, error) {
+	if t.level < LevelBucket {
+		return false, nil
+	}
+	names := map[string]bool{}
+	err := scanPrefix(t.batch, settingKey(BucketSettingPrefix), func(name, _ []byte) (bool, error) {
+		names[string(name)] = true
+		return true, nil
+	})
+	for _, c := range changes {
+		name, isBucket := strings.CutPrefix(c.Key, BucketSettingPrefix)
+		switch {
+		case !isBucket:
+		case c.Value == nil:
+			delete(names, name)
+		default:
+			names[name] = true
+		}
+	}
+	return len(names) > 1, err
 }
 
 func (t *tx) deleteBucketRecords() error {

@@ -61,6 +61,13 @@ func (t *tx) applySettingChanges(changes []*wire.Setting) (decision, error) {
 			usage.add(c.Key, c.Value, 1)
 		}
 	}
+	isSecondBucket, err := t.addsSecondBucket(changes)
+	if err != nil {
+		return decision{}, err
+	}
+	if isSecondBucket {
+		return decision{verdict: revisionMismatch}, nil
+	}
 	if usage.count > maxSettings || usage.bytes > maxSettingsTotalSize {
 		return decision{verdict: settingsFull}, nil
 	}

@@ -36,10 +36,14 @@ func (s *Service) ProbeObject(ctx context.Context, d digest.Digest) bool {
 	return err == nil
 }
 
-// ConfirmObjects implements mesh.Bucket.
+// ConfirmObjects implements mesh.Bucket. During a known outage it answers at once, because a pass may ask once for each
+// cached copy before it starts its repairs.
 func (s *Service) ConfirmObjects(ctx context.Context, ds []digest.Digest) []bool {
 	isConfirmed := make([]bool, len(ds))
-	if s.syncCatalog(ctx) != nil {
+	if t := s.current(); t == nil || s.lastMarker(ctx, t).State != markerOwn {
+		return isConfirmed
+	}
+	if s.cfg.Catalog.Status().Leader == "" || s.syncCatalog(ctx) != nil {
 		return isConfirmed
 	}
 	t := s.current()

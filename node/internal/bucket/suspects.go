@@ -42,7 +42,7 @@ func (set *suspectSet) add(d digest.Digest, found suspect) (isNew bool) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	known, isKnown := set.byBlob[d]
-	if !isKnown && len(set.byBlob) >= maxSuspects {
+	if !isKnown && len(set.byBlob) >= maxSuspects && !found.needsHash { // no later probe would find wrong bytes
 		return false
 	}
 	if set.byBlob == nil {
@@ -132,7 +132,11 @@ func (s *Service) examineSuspects(ctx context.Context, t *target) {
 func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Digest) error {
 	asOf := s.cfg.Catalog.Applied()
 	failures := make([]error, len(ds))
-	forEachBlob(ds, func(i int, d digest.Digest) { failures[i] = s.examineObject(ctx, t, d) })
+	isHashed := make([]bool, len(ds))
+	forEachBlob(ds, func(i int, d digest.Digest) {
+		isHashed[i] = t.suspects.needsHash(d)
+		failures[i] = s.examineObject(ctx, t, d)
+	})
 	if cmp.Or(failures...) != nil {
 		if marker := s.checkMarker(ctx, t, 0); !marker.isReadable() {
 			return oci.ErrUnavailable.Because("%s", marker.Reason)
@@ -141,6 +145,7 @@ func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Dig
 	var sound, gone, unshared []digest.Digest
 	for i, d := range ds {
 		switch err := failures[i]; {
+		case err == nil && !isHashed[i] && t.suspects.needsHash(d): // it has sent wrong bytes meanwhile
 		case err == nil:
 			sound = append(sound, d)
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errDamaged):

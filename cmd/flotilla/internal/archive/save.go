@@ -152,6 +152,10 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if received.Stale { // it could lack marked blobs, which pruning would then delete
 		return Added{}, errors.New("no leader confirms the metadata, so no snapshot was made: check flotilla status")
 	}
+	// The metadata may be from after a restore, or of a new mesh at the same address. Neither knows this save.
+	if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID}); err != nil {
+		return Added{}, err
+	}
 	if err := w.commit(ctx, received); err != nil {
 		return Added{}, err
 	}
