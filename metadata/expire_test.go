@@ -334,6 +334,8 @@ func TestMixedLevels(t *testing.T) {
 			"found":   func() error { return n.RecordFound(ctx, blob) },
 			"policy":  func() error { return n.SetPolicy(ctx, Policy{UntaggedAfter: 24 * time.Hour}) },
 			"copies":  func() error { return n.SetReplicas(ctx, "x", 2) },
+			"save":    func() error { return n.RecordBucketSave(ctx, BucketSave{ID: "save"}) },
+			"unmark":  func() error { return n.RecordBucketLoss(ctx, nil, 0) },
 			"promote": func() error { return n.Promote(ctx, Promotion{From: "r", To: "s"}) },
 			"expire": func() error {
 				_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}})

@@ -55,13 +55,7 @@ func (c *Catalog) RelinkDeleted(ctx context.Context, u Undeletion) error {
 }
 
 func (u Undeletion) toWire() *wire.Undelete {
-	op := &wire.Undelete{Repo: u.Repo}
-	for _, d := range u.Manifests {
-		op.Manifests = append(op.Manifests, d.String())
-	}
-	for _, d := range u.Blobs {
-		op.Blobs = append(op.Blobs, d.String())
-	}
+	op := &wire.Undelete{Repo: u.Repo, Manifests: digestStrings(u.Manifests), Blobs: digestStrings(u.Blobs)}
 	for _, tag := range u.Tags {
 		op.Tags = append(op.Tags, &wire.TagState{Tag: tag.Name, Digest: tag.Digest.String()})
 	}

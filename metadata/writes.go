@@ -113,9 +113,7 @@ func newManifestCommand(p Put) *wire.Command {
 		ImmutableTags: p.ImmutableTags,
 		MovesFrom:     p.MovesFrom.String(),
 		TagsSet:       toLogTime(p.TagsSet),
-	}
-	for _, d := range p.Keep {
-		m.Keep = append(m.Keep, d.String())
+		Keep:          digestStrings(p.Keep),
 	}
 	if p.Manifest.Subject != nil {
 		m.Subject = p.Manifest.Subject.Digest.String()

@@ -71,15 +71,12 @@ func toWireMark(mark SettingsMark) *wire.SettingsMark {
 }
 
 func (d Deletion) toWire() *wire.RepoDeletion {
-	op := &wire.RepoDeletion{Repo: d.Repo}
+	op := &wire.RepoDeletion{Repo: d.Repo, Manifests: digestStrings(d.Manifests)}
 	for _, t := range d.Tags {
 		op.Tags = append(op.Tags, &wire.TagState{Tag: t.Name, Digest: t.Digest.String(), Set: toLogTime(t.Set), ImageSet: toLogTime(d.ImageTimes[t.Digest])})
 	}
 	for _, t := range d.Kept {
 		op.Kept = append(op.Kept, &wire.TagState{Tag: t.Name, Digest: t.Digest.String()})
-	}
-	for _, m := range d.Manifests {
-		op.Manifests = append(op.Manifests, m.String())
 	}
 	return op
 }

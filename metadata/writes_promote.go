@@ -56,9 +56,7 @@ func (c *Catalog) Promote(ctx context.Context, p Promotion) error {
 		}
 		op.Manifests = append(op.Manifests, promoted)
 	}
-	for _, d := range p.Blobs {
-		op.Blobs = append(op.Blobs, d.String())
-	}
+	op.Blobs = digestStrings(p.Blobs)
 	_, err := c.write(ctx, &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Promote{Promote: op}})
 	return wrapWrite("promote", err)
 }

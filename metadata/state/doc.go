@@ -159,4 +159,6 @@
 //	7  the survival goal, zones and failure domains; the kinds of links; site records; cursors
 //	8  last pulls; deletions that can be undone; tags that keep their age; the audit trail
 //	9  the earlier images of a tag
+//	10 signers that are identities
+//	11 the marks of blobs that are saved in a bucket
 package state

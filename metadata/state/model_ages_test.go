@@ -60,6 +60,7 @@ func (m *model) settle() {
 		_, inline := m.bodies[at]
 		return m.manifests[at] == nil || inline
 	})
+	m.settleBucket()
 	maps.DeleteFunc(m.lost, func(d string, _ bool) bool { return len(m.wants(d)) == 0 })
 }
 
@@ -130,7 +131,7 @@ func (m *model) lose(op *wire.Lost) *oci.Error {
 	if len(all) == 0 {
 		return oci.ErrBlobUnknown
 	}
-	if slices.ContainsFunc(all, func(l linkRecord) bool { return l.lastUsed >= op.Since }) {
+	if m.saved[op.Digest] != 0 || slices.ContainsFunc(all, func(l linkRecord) bool { return l.lastUsed >= op.Since }) {
 		return oci.ErrDenied
 	}
 	m.lost[op.Digest] = true

@@ -44,6 +44,9 @@ type model struct {
 	deleted     map[[2]string]modelDeletedManifest
 	deletedTags map[[2]string]modelDeletedTag
 	unlinked    map[[2]string]linkRecord // deleted blobs, last used at their deletion
+
+	saved  map[string]uint64 // the index of each mark of the bucket
+	saveID string
 }
 
 type modelReceipt struct {
@@ -57,7 +60,7 @@ func newModel() *model {
 		links: map[[2]string]linkRecord{}, manifests: map[[2]string]*wire.Manifest{}, bodies: map[[2]string]string{},
 		tags: map[[2]string]string{}, members: map[string]*wire.Member{}, seen: map[string]modelReceipt{},
 		untagged: map[[2]string]int64{}, placed: map[[2]string]linkRecord{}, lost: map[string]bool{}, settings: map[string]Setting{},
-		marks: map[[2]string]modelMark{}, sites: map[string]Setting{},
+		marks: map[[2]string]modelMark{}, sites: map[string]Setting{}, saved: map[string]uint64{},
 		deleted: map[[2]string]modelDeletedManifest{}, deletedTags: map[[2]string]modelDeletedTag{}, unlinked: map[[2]string]linkRecord{},
 	}
 }
@@ -143,6 +146,10 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		m.policy = op.Policy.UntaggedAfter
 	case *wire.Command_Settings:
 		return m.change(op.Settings), 0
+	case *wire.Command_BucketSave:
+		return m.saveInBucket(op.BucketSave), 0
+	case *wire.Command_BucketLoss:
+		m.loseInBucket(op.BucketLoss)
 	case *wire.Command_Sites:
 		return m.changeSites(op.Sites), 0
 	}
@@ -442,6 +449,9 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	if m.level() >= LevelLifecycle {
 		lastOp = 23
 	}
+	if m.level() >= LevelBucket {
+		lastOp = 31
+	}
 	switch rapid.IntRange(0, lastOp).Draw(t, "op") {
 	case 0, 1:
 		link := pushed(repo, pick("blob", append(modelBlobs, "m0")...))
@@ -508,6 +518,8 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = drawUndelete(t, m, repo)
 	case 23:
 		op = drawForget(t, m, repo)
+	default:
+		op = drawBucketOp(t, m)
 	}
 	c := command(rapid.SampledFrom([]int{0, 1, 5, 16, -10, 60, 60 * 13}).Draw(t, "clock"), op)
 	c.RequestId = pick("request", "", "", "r1", "r2", "r3")
@@ -553,6 +565,7 @@ func TestModel(t *testing.T) {
 				rt.Fatalf("%v: got %v %d, want %v %d", c, got.Err, got.Size, err, size)
 			}
 			m.agreeTagged(rt, one.State)
+			m.agreeBucket(rt, one.State)
 		}
 		m.compareWith(rt, one.State)
 		two.inBatches(rt, log)

@@ -199,6 +199,10 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Undelete{Undelete: op}
 	case *wire.Forget:
 		c.Op = &wire.Command_Forget{Forget: op}
+	case *wire.BucketSave:
+		c.Op = &wire.Command_BucketSave{BucketSave: op}
+	case *wire.BucketLoss:
+		c.Op = &wire.Command_BucketLoss{BucketLoss: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}

@@ -24,13 +24,21 @@ func newLoneService(t *testing.T, members peerstest.Members) *Service {
 	client := peers.NewClient(self, nil, nil)
 	links := link.New(link.Config{Self: self, Peers: client})
 	return New(Config{
-		Self: self, Peers: client, Links: links, SilentZones: link.NewSilentZones(self, client),
+		Self: self, Peers: client, Links: links, SilentZones: link.NewSilentZones(self, client), Bucket: emptyBucket{},
 		Deltas: deltas.Config{
 			Self: self, Peers: client, Links: links, Store: noJournals{}, Index: noRelatives{},
 			Scratch: func(context.Context, io.Reader, int64) (deltas.Scratch, error) { return nil, io.EOF },
 		},
 	})
 }
+
+// emptyBucket has no blobs, and serves no zone.
+type emptyBucket struct{ Bucket }
+
+func (emptyBucket) Has(digest.Digest) bool                          { return false }
+func (emptyBucket) MayHave(context.Context, digest.Digest) bool     { return false }
+func (emptyBucket) ProbeObject(context.Context, digest.Digest) bool { return false }
+func (emptyBucket) ServesZone(string) bool                          { return false }
 
 // noJournals is a disk that has saved no part of a delta.
 type noJournals struct{ deltas.Store }

@@ -36,6 +36,7 @@ type fakeMesh struct {
 	loose     map[digest.Digest]bool
 	ranks     map[digest.Digest]EvictionRank // RankTagged for the others
 	logLag    time.Duration                  // how far the log's time is behind the clock
+	bucket    fakeBucket
 	syncErr   error
 	readErr   error  // of Referenced
 	beforeEnd func() // called before the list of wanted blobs ends; may be nil
@@ -80,7 +81,7 @@ func newFakeMesh(t *testing.T, replicas int, zones ...string) *fakeMesh {
 		n := &fakeNode{mesh: m, id: member.ID, disk: map[digest.Digest]time.Time{}}
 		self, client := peerstest.NewNode(t, n.id, m, m.serve)
 		n.Reconciler = New(Config{
-			Self: self, Peers: client, Store: n, Lister: n, Copier: n, Catalog: m, Pins: m, Mirror: m,
+			Self: self, Peers: client, Store: n, Lister: n, Copier: n, Catalog: m, Pins: m, Mirror: m, Bucket: &m.bucket,
 			StoreAsksForRoom: true, RepairRate: 1 << 20, RangeReadTTL: time.Minute,
 		})
 		m.nodes = append(m.nodes, n)
@@ -315,7 +316,7 @@ func (n *fakeNode) Prefetch(_ context.Context, d digest.Digest) error {
 	if d <= n.failsUpTo {
 		return errors.New("this blob always fails")
 	}
-	if !slices.ContainsFunc(n.mesh.nodes, func(o *fakeNode) bool { return o.Has(d) }) {
+	if !n.mesh.bucket.Has(d) && !slices.ContainsFunc(n.mesh.nodes, func(o *fakeNode) bool { return o.Has(d) }) {
 		return oci.ErrBlobUnknown
 	}
 	return n.storeIfRoom(d)
