@@ -13,6 +13,7 @@ import (
 func mayGrowFreely(path string) bool {
 	return slices.Contains([]string{
 		"api/admin", "api/client", "metadata/wire", "deploy/test/disktrace", "deploy/test/simnet", "deploy/test/sigstoretest",
+		"deploy/test/fakes3",
 	}, path)
 }
 

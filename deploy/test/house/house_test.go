@@ -97,6 +97,7 @@ var (
 		"deploy/test/packer":      {"api/stablegzip", "mesh/recode"},
 		"deploy/test/promises":    {},
 		"deploy/test/reference":   {},
+		"deploy/test/fakes3":      {},
 		"deploy/test/flushedgzip": {},
 		"deploy/test/simnet":      {},
 		"deploy/test/disktrace":   {},

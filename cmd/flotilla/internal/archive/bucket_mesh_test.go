@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -68,7 +69,7 @@ func TestNodesOutlastAnOutageOfTheBucket(t *testing.T) {
 			digest.FromString(layer), len(layer), strings.Repeat(rand.Text(), 8000))
 		must(0, from.RestoreManifest(ctx, "app", client.RestoredManifest{Digest: digest.FromString(manifest), MediaType: oci.TypeImage, Body: []byte(manifest), Tag: "v1"}))
 
-		o := &outage{s3: &fakeS3{objects: map[string]fakeObject{}, uploads: map[string]fakeUpload{}}, fail: slowDown, after: -1}
+		o := &outage{s3: &fakeS3{fakes3.New()}, fail: slowDown, after: -1}
 		var breaksDownloads atomic.Bool
 		store := openBucket("", func(r *http.Request) (*http.Response, error) {
 			resp, err := o.send(r)

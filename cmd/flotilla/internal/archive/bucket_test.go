@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
 )
 
 var errCut = errors.New("the link is cut")
@@ -65,8 +66,8 @@ func TestBucketSurvivesACutAtEveryRequest(t *testing.T) {
 		}
 		for allowed, err := int64(0), errCut; err != nil; allowed++ {
 			must(0, backUp(s3.send, "a"))
-			if len(s3.objects) != 4 {
-				t.Fatalf("after %d requests and another run, the bucket has %d objects", allowed-1, len(s3.objects))
+			if len(s3.Objects) != 4 {
+				t.Fatalf("after %d requests and another run, the bucket has %d objects", allowed-1, len(s3.Objects))
 			}
 			var sent atomic.Int64
 			err = backUp(func(r *http.Request) (*http.Response, error) {
@@ -83,21 +84,21 @@ func TestBucketSurvivesACutAtEveryRequest(t *testing.T) {
 
 func TestBucketFoldersStayApart(t *testing.T) {
 	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
-		s3.objects["prod/"] = fakeObject{}
-		s3.uploads["broken"] = fakeUpload{key: "prod/blobs/sha256/a"}
-		s3.uploads["foreign"] = fakeUpload{key: "prod/inner/blobs/sha256/a"}
+		s3.Objects["prod/"] = fakes3.Object{}
+		s3.Uploads["broken"] = fakes3.Upload{Key: "prod/blobs/sha256/a"}
+		s3.Uploads["foreign"] = fakes3.Upload{Key: "prod/inner/blobs/sha256/a"}
 		other := lockTestDirectory(t, openBucket("prod2", s3.send))
 		must(other.tryAdd("x"))
 		d := lockTestDirectory(t, openBucket("/prod/", s3.send))
 		must(d.tryAdd("old"))
-		s3.objects["prod/snapshots/20990101T000000Z/"] = fakeObject{} // as a server with versions lists a deleted folder
+		s3.Objects["prod/snapshots/20990101T000000Z/"] = fakes3.Object{} // as a server with versions lists a deleted folder
 		last := must(d.tryAdd("new"))
 		must(d.Prune(t.Context(), 1))
 		d.wantSnapshots(last)
 		d.wantBlobs("new")
 		other.wantBlobs("x")
-		if len(s3.uploads) != 1 || s3.uploads["foreign"].key == "" || last.Snapshot > "2099" {
-			t.Errorf("uploads %v, snapshot %s", s3.uploads, last.Snapshot)
+		if len(s3.Uploads) != 1 || s3.Uploads["foreign"].Key == "" || last.Snapshot > "2099" {
+			t.Errorf("uploads %v, snapshot %s", s3.Uploads, last.Snapshot)
 		}
 		_, err := LockDirectory(t.Context(), openBucket("", s3.send), "mesh")
 		wantError(t, err, "is not a backup directory")
@@ -141,8 +142,8 @@ func TestBucketStoresNoPaddedBlob(t *testing.T) {
 		added := must(d.Add(t.Context(), fetching(padded), d.now))
 		d.wantBlobs("good")
 		must(0, d.Unlock(t.Context()))
-		if added.MissingTotal != 2 || len(s3.uploads) > 0 {
-			t.Errorf("%d blobs are missing, and %d uploads open", added.MissingTotal, len(s3.uploads))
+		if added.MissingTotal != 2 || len(s3.Uploads) > 0 {
+			t.Errorf("%d blobs are missing, and %d uploads open", added.MissingTotal, len(s3.Uploads))
 		}
 	})
 }
@@ -260,7 +261,7 @@ func TestASilentBucketIsNotCalledDamaged(t *testing.T) {
 func TestBucketLeaseIsTakenOnlyFromAStoppedCommand(t *testing.T) {
 	for _, skew := range []time.Duration{-10 * time.Minute, 10 * time.Minute} {
 		withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
-			s3.skew = skew
+			s3.Skew = skew
 			var isCut atomic.Bool
 			first := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
 				if isCut.Load() {
@@ -384,7 +385,7 @@ func TestALeaseThatTheServerLosesIsWrittenOnceMore(t *testing.T) {
 			response, err := s3.send(r)
 			if r.Method == http.MethodPut && losses > 0 {
 				losses--
-				clear(s3.objects)
+				clear(s3.Objects)
 			}
 			return response, err
 		}
@@ -401,7 +402,7 @@ func TestALostAnswerToTheEndOfAnUpload(t *testing.T) {
 		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
 			isCompletion := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
 			if isCompletion && isAborted {
-				clear(s3.uploads)
+				clear(s3.Uploads)
 			}
 			resp, err := s3.send(r)
 			if isCompletion && resp.StatusCode == http.StatusOK {

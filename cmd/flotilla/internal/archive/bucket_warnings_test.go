@@ -86,7 +86,7 @@ func TestSnapshotsOfAnUnknownMeshAreReadButNotClaimed(t *testing.T) {
 		d := lockTestDirectory(t, openBucket("", s3.send))
 		must(d.tryAdd("a")) // its metadata names no mesh
 		must(0, d.Unlock(t.Context()))
-		delete(s3.objects, markerFile)
+		delete(s3.Objects, markerFile)
 		wantRestorable(t, d.store)
 		_, err := LockDirectory(t.Context(), d.store, "mesh")
 		wantError(t, err, "no snapshot tells whose backups")

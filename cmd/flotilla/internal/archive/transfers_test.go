@@ -127,9 +127,9 @@ func TestArchivedObjectsAreNamed(t *testing.T) {
 		nameOf := func(blob string) string { return blobName(digest.FromString(blob)) }
 		oldMetadata := snapshotFileName(old.Snapshot, metadataFile)
 		for name, class := range map[string]string{nameOf("old"): "GLACIER", nameOf("deep"): "DEEP_ARCHIVE", nameOf("instant"): "GLACIER_IR", oldMetadata: "GLACIER"} {
-			object := s3.objects[name]
-			object.class = class
-			s3.objects[name] = object
+			object := s3.Objects[name]
+			object.Class = class
+			s3.Objects[name] = object
 		}
 		want := func(step string, got Archived, names ...string) {
 			t.Helper()
