@@ -183,4 +183,23 @@ var actions = map[string]action{
 	"forecast":   {run: (*world).forecastAndRelease},
 	"meter":      {run: (*world).meterShop},
 	"took-delta": {run: (*world).checkDeltaCrossed},
+
+	// bucketMoves draws most of these.
+	"bucket":           {run: (*world).applyBucket},
+	"save":             {run: (*world).saveBucket},
+	"save-twice":       {run: (*world).saveTwice},
+	"kill-save":        {run: (*world).killSave},
+	"stall-save":       {run: (*world).stallSave},
+	"resume-save":      {run: (*world).resumeSave},
+	"clone-centre":     {run: (*world).cloneCentre},
+	"save-as-clone":    {run: (*world).saveAsClone},
+	"take-bucket":      {run: (*world).takeBucketOver},
+	"fail-bucket":      {run: (*world).failBucket},
+	"lose-object":      {run: (*world).loseObject},
+	"lose-disk":        {run: (*world).loseDisk},
+	"evicted":          {run: (*world).checkEvicted},
+	"pruned":           {run: (*world).checkPruned},
+	"check-images":     {run: (*world).checkImages},
+	"check-unreadable": {run: (*world).checkUnreadable},
+	"pull-with-break":  {run: (*world).pullThroughBreak},
 }

@@ -66,7 +66,7 @@ const (
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
-	claimCost, claimForecast,
+	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
@@ -76,6 +76,7 @@ var statements = []claim{
 	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor, claimExitCode,
 	claimKeptRelease, claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
+	claimSaved, claimEvicted,
 }
 
 // drawnClaims must each be checked in a long run of random scripts.

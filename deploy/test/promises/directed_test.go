@@ -149,6 +149,7 @@ func TestDirectedScripts(t *testing.T) {
 		return
 	}
 	t.Log("\n", sum)
+	checkBucketCoverage(t, sum)
 	for name := range actions {
 		if sum[name].done == 0 {
 			t.Errorf("the action %q never took effect", name)

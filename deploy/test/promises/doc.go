@@ -9,9 +9,10 @@
 //  4. a backup restores every image and setting, and a finished migration has every image;
 //  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block;
 //  6. while one whole copy exists and there is room, the mesh returns to full health by itself, and until then the
-//     status names the cause.
+//     status names the cause;
+//  7. with a bucket, no order of events loses a confirmed image, or calls an unreadable one fine.
 //
-// Directed scripts check all six, random scripts 1, 2, 5 and 6, and histories 3 to 5. Scripts also compare ranged reads
+// Directed scripts check all seven, random scripts 1, 2 and 5 to 7, and histories 3 to 5. Scripts also compare ranged reads
 // byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
@@ -65,6 +66,14 @@
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
 //
+// # The bucket
+//
+// In a script with the step "bucket", the centre's caches hold one byte, and every save prunes all that it may. Saves and
+// take-overs run the real command against package fakes3. The seeds from 2000001 on mix bucketMoves; unless a seed is a
+// multiple of 3, its centre is one node, and its script belongs in testdata/single. An image is excused only if a step has
+// damaged its object and may also have left it without a home on a disk, and only until it is pushed again. A run counts
+// the evicted layers and the pruned objects. The directed scripts are named bucket-*.
+//
 // # Running
 //
 // "make promises" runs the directed scripts, and then histories and random scripts. It shrinks a random script that
@@ -76,9 +85,9 @@
 // The variables are:
 //
 //	PROMISE_DIRECTED        0 leaves out the directed scripts (1; with PROMISE_SEED 0)
-//	PROMISE_SEEDS           number of seeds (200); a seed for rollouts follows every third
+//	PROMISE_SEEDS           number of seeds (200); one for rollouts and one for the bucket follow every third
 //	PROMISE_HISTORIES       number of histories (12; with PROMISE_MINUTES 1)
-//	PROMISE_FIRST           the first seed (1); those for rollouts begin at 1000001
+//	PROMISE_FIRST           the first seed (1); those for rollouts begin at 1000001, and for the bucket at 2000001
 //	PROMISE_SEED            run only this seed
 //	PROMISE_MINUTES         start no seed after this time
 //	PROMISE_PARALLEL        most worlds at a time (six for each CPU; fewer while the machine is busy)
@@ -117,6 +126,7 @@
 //	script_test.go            steps, their text, and shrinking
 //	actions_test.go           the table of actions
 //	generate_test.go          the state machine that makes a script of a seed
+//	generate_bucket_test.go   the scripts of the seeds for the bucket
 //	draw_test.go              the arguments of each action
 //	steps_images_test.go      pushes, pulls, tags and deletions
 //	steps_pages_test.go       the forms that set and promote a tag
@@ -152,12 +162,14 @@
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
 //	steps_backup_stored_test.go a backup counts once it is stored
 //	steps_commands_test.go    exit codes of the real command
+//	steps_saves_test.go       savers that end, stall, die and compete; a clone; the take-over of the bucket
 //	claims_test.go            how any claim is checked
 //	promise_survival_test.go  promise 1
 //	promise_centre_test.go    promise 2 at the centre and in its zones
 //	promise_sites_test.go     promise 2 at the shop and the ship
 //	promise_monitors_test.go  promise 2 in metrics and probes
 //	promise_healing_test.go   promise 6
+//	promise_bucket_test.go    promise 7, and the faults that test it
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
 //	history_releases_test.go  its releases
@@ -172,6 +184,8 @@
 //	images_test.go            images and signatures
 //	world_test.go             starts the meshes, and waits until they have settled
 //	process_test.go           a node as a process
+//	bucket_server_test.go     the bucket, its faults, and a trap for savers
+//	bucket_reader_test.go     how the nodes read it
 //	link_test.go              links to the centre, the upstream and peer ports
 //	silence_test.go           links that drop all bytes
 //	hold_test.go              stops large blobs on links

@@ -158,15 +158,18 @@ func drawScript(t *rapid.T, isRollout bool) script {
 }
 
 func generateScript(seed int) script {
+	if seed >= firstBucketSeed {
+		return generateBucketScript(seed)
+	}
 	return rapid.Custom(func(t *rapid.T) script { return drawScript(t, seed >= firstRolloutSeed) }).Example(seed)
 }
 
-// listSeeds returns count seeds from first on, with a seed for rollouts after every third.
+// listSeeds returns count seeds from first on, with a seed for rollouts and one for the bucket after every third.
 func listSeeds(first, count int) (seeds []int) {
 	for i := range count {
 		seeds = append(seeds, first+i)
 		if i%3 == 2 && first < firstRolloutSeed {
-			seeds = append(seeds, firstRolloutSeed+(first+i-2)/3)
+			seeds = append(seeds, firstRolloutSeed+(first+i-2)/3, firstBucketSeed+(first+i-2)/3)
 		}
 	}
 	return seeds

@@ -76,7 +76,7 @@ func serveNode() error {
 		Listen: s.publicAddr(), PeerListen: s.peerAddr(), GossipListen: s.gossipAddr(), Advertise: s.Host,
 		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile, Htpasswd: s.Htpasswd,
 		Replicas: s.Replicas, ZoneRate: strconv.Itoa(s.ZoneRate), CacheSize: s.CacheSize, ScrubRate: "1GiB",
-		FailureDomain: s.FailureDomain, Capacity: s.Capacity,
+		FailureDomain: s.FailureDomain, Capacity: s.Capacity, NewBucketReader: newBucketReader,
 		Drain: time.Second, Quick: true,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})

@@ -36,16 +36,22 @@ func readMinutes(t *testing.T, variable string, fallback int) time.Duration {
 type search struct {
 	t           *testing.T
 	maxFailures int
+	program     string // see world
 	stop        context.CancelFunc
 
 	mu            sync.Mutex
 	tally         tally
 	passed, stuck int
+	withBucket    int             // the part of passed
 	failures      map[int]outcome // by seed
 }
 
+func (s *search) chooseOptions(seed int) runOptions {
+	return runOptions{patience: pullPatience, isSingle: hasSingleCentre(seed), program: s.program}
+}
+
 func (s *search) runSeed(ctx context.Context, seed int) {
-	o := runScript(ctx, generateScript(seed), runOptions{patience: pullPatience})
+	o := runScript(ctx, generateScript(seed), s.chooseOptions(seed))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tally.merge(o.tally)
@@ -58,6 +64,9 @@ func (s *search) runSeed(ctx context.Context, seed int) {
 		}
 	case o.stuck == nil:
 		s.passed++
+		if seed >= firstBucketSeed {
+			s.withBucket++
+		}
 		if os.Getenv("PROMISE_KEEP") != "" {
 			s.t.Logf("seed %d passed\n%s", seed, o.trace)
 		}
@@ -72,12 +81,15 @@ func (s *search) checkCoverage() {
 	if s.passed == 0 || s.stuck > 1+s.passed/20 {
 		s.t.Error("too few seeds have a verdict: the machine is too busy, or the mesh does not recover")
 	}
+	if s.withBucket >= longRun/3 {
+		checkBucketCoverage(s.t, s.tally)
+	}
 	names := slices.Sorted(maps.Keys(listDrawnActions()))
 	for _, c := range drawnClaims {
 		names = append(names, string(c))
 	}
 	for _, name := range names {
-		if s.passed >= longRun && s.tally[name].done == 0 {
+		if s.passed-s.withBucket >= longRun && s.tally[name].done == 0 {
 			s.t.Errorf("%q never succeeded", name)
 		}
 	}
@@ -97,6 +109,9 @@ func TestRandomScripts(t *testing.T) {
 	defer stop()
 	s := &search{t: t, maxFailures: readNumber(t, "PROMISE_FAILURES", 1), stop: stop, tally: tally{}, failures: map[int]outcome{}}
 	t.Logf("seeds: %v", listSeeds(first, seeds))
+	if slices.Max(listSeeds(first, seeds)) >= firstBucketSeed {
+		s.program = buildProgram(t)
+	}
 	worlds := newPool(t)
 	for _, seed := range listSeeds(first, seeds) {
 		if ctx.Err() != nil || (limit > 0 && time.Since(began) >= limit) {
@@ -107,7 +122,7 @@ func TestRandomScripts(t *testing.T) {
 	worlds.done.Wait()
 	t.Logf("%d seeds passed, %d failed, and %d have no verdict\n%s", s.passed, len(s.failures), s.stuck, s.tally)
 	for seed, failed := range s.failures {
-		if short := shrinkFailure(t.Context(), failed, shrinkTimeout); len(short.steps) < len(failed.steps) {
+		if short := shrinkFailure(t.Context(), failed, s.chooseOptions(seed), shrinkTimeout); len(short.steps) < len(failed.steps) {
 			t.Logf("seed %d shrinks to this script for testdata:\n# %v\n%s", seed, short.violation, short.steps)
 		}
 	}

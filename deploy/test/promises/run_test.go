@@ -50,6 +50,9 @@ func (t tally) String() string {
 		n := t[string(c)]
 		fmt.Fprintf(&text, "claim  %-21s %5d checks, with %5d pulls; denied %d times while false\n", c, n.done, n.all, n.denied)
 	}
+	for _, name := range []string{objectsPruned, objectsDownloaded} {
+		fmt.Fprintf(&text, "bucket %-21s %5d\n", name, t[name].done)
+	}
 	return text.String()
 }
 
@@ -128,15 +131,17 @@ func (w *world) runStep(ctx context.Context, s step) error {
 }
 
 // shrinkFailure returns the outcome of the shortest script that it finds to refute the same claim.
-func shrinkFailure(ctx context.Context, failed outcome, timeout time.Duration) outcome {
+func shrinkFailure(ctx context.Context, failed outcome, options runOptions, timeout time.Duration) outcome {
 	isSame := func(o outcome) bool { return o.violation != nil && o.violation.claim == failed.violation.claim }
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	hasty := options
+	hasty.patience = shrinkPatience
 	short := shrinkScript(limited, failed.steps, func(steps script) bool {
-		return isSame(runScript(limited, steps, runOptions{patience: shrinkPatience}))
+		return isSame(runScript(limited, steps, hasty))
 	})
 	for try := 0; try < 3 && len(short) < len(failed.steps); try++ {
-		if o := runScript(ctx, short, runOptions{patience: pullPatience}); isSame(o) {
+		if o := runScript(ctx, short, options); isSame(o) {
 			return o
 		}
 	}

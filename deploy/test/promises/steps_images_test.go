@@ -62,7 +62,11 @@ func (w *world) storeImage(ctx context.Context, place string, n name, i image) e
 		w.publishImage(n.tag, i)
 		return nil
 	}
-	return w.recordTag(ctx, "push", n, i, w.nodeAt(place).registry.push(ctx, n.repo, n.tag, i))
+	err := w.nodeAt(place).registry.push(ctx, n.repo, n.tag, i)
+	if err == nil {
+		w.endExcuses(i)
+	}
+	return w.recordTag(ctx, "push", n, i, err)
 }
 
 func (w *world) publishImage(tag string, i image) {

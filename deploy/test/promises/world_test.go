@@ -40,7 +40,7 @@ type world struct {
 	dir, host string
 	http      *http.Client
 	tally     tally
-	program   string        // the command flotilla; only for the directed scripts of "make promises"
+	program   string        // the command flotilla; only for "make promises"
 	patience  time.Duration // for how long a failed pull is repeated
 
 	centre   []*machine // a1 and a2 in zone a, b1 in zone b, and c1 in zone c
@@ -61,6 +61,7 @@ type world struct {
 	ahead time.Duration   // of the nodes' clocks
 
 	model
+	bucketState
 }
 
 func newWorld(dir string, patience time.Duration) (w *world, err error) {
@@ -81,6 +82,7 @@ func newWorld(dir string, patience time.Duration) (w *world, err error) {
 		return nil, err
 	}
 	w.receiver = startReceiver()
+	w.bucketState = newBucketState()
 	for i, name := range []string{"a1", "a2", "b1", "c1"} {
 		m := w.newMachine(name, "centre", i)
 		m.Zone = name[:1]
@@ -116,6 +118,7 @@ func (w *world) close() {
 		l.close()
 	}
 	w.receiver.Close()
+	w.closeBucket()
 	_ = w.upstream.Close()
 }
 
@@ -264,6 +267,11 @@ func (w *world) start(ctx context.Context, steps script) error {
 	if slices.ContainsFunc(steps, step.needsHtpasswd) {
 		if err := w.createHtpasswd(); err != nil {
 			return err
+		}
+	}
+	if slices.ContainsFunc(steps, func(s step) bool { return s.action == "bucket" }) {
+		for _, m := range w.centre {
+			m.CacheSize = "1" // so that each copy goes as soon as it may
 		}
 	}
 	err := w.foundCentre(ctx)
