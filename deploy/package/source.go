@@ -133,13 +133,14 @@ func (s *source) documents() error {
 	return s.readServiceFiles(filepath.Join(s.root, "deploy"))
 }
 
-// readServiceFiles reads the units and their settings. Those of the scanner are private, because they may have its tokens.
+// readServiceFiles reads the units and their settings. Those of the scanner and the saver are private, because they may have keys.
 func (s *source) readServiceFiles(dir string) (err error) {
 	s.units = []file{
 		{"flotilla.service", nil, 0o644},
+		{"flotilla-bucket-save.service", nil, 0o644},
 		{"flotilla-scan.service", nil, 0o644}, {"flotilla-scan.timer", nil, 0o644}, {"flotilla-scan-watch.service", nil, 0o644},
 	}
-	s.configs = []file{{"flotilla.env", nil, 0o644}, {"scan.env", nil, 0o600}}
+	s.configs = []file{{"flotilla.env", nil, 0o644}, {"scan.env", nil, 0o600}, {"bucket-save.env", nil, 0o600}}
 	for _, group := range [][]file{s.units, s.configs} {
 		for i, f := range group {
 			group[i].data, err = os.ReadFile(filepath.Join(dir, f.name))

@@ -26,6 +26,7 @@ if [ -d /run/systemd/system ]; then
     fi || echo "flotilla did not start again: see journalctl -u flotilla" >&2
   fi
   systemctl try-restart flotilla-scan-watch.service || echo "the scan did not start again: see journalctl -u flotilla-scan-watch" >&2
+  systemctl try-restart flotilla-bucket-save.service || echo "the saver did not start again: see journalctl -u flotilla-bucket-save" >&2
 fi
 
 # The first start creates a mesh, unless the settings say which one to join. So it waits for the administrator.

@@ -8,6 +8,6 @@ case "$1" in
 esac
 
 if command -v systemctl >/dev/null; then
-  [ ! -d /run/systemd/system ] || systemctl stop flotilla-scan-watch.service flotilla-scan.timer flotilla-scan.service flotilla.service
-  systemctl disable --quiet flotilla-scan-watch.service flotilla-scan.timer flotilla.service
+  [ ! -d /run/systemd/system ] || systemctl stop flotilla-bucket-save.service flotilla-scan-watch.service flotilla-scan.timer flotilla-scan.service flotilla.service
+  systemctl disable --quiet flotilla-bucket-save.service flotilla-scan-watch.service flotilla-scan.timer flotilla.service
 fi

@@ -89,6 +89,8 @@ install_deb() {
   inside chroot "$debian" dpkg -i /flotilla.deb
   [[ ! -e $debian/etc/systemd/system/multi-user.target.wants/flotilla.service ]]
   [[ -f $debian/usr/lib/systemd/system/flotilla-scan.timer && ! -L $debian/etc/systemd/system/timers.target.wants/flotilla-scan.timer ]]
+  [[ -f $debian/usr/lib/systemd/system/flotilla-bucket-save.service ]]
+  chroot --userspec=flotilla:flotilla "$debian" sh -c 'test -f /etc/flotilla/bucket-save.env && ! test -r /etc/flotilla/bucket-save.env'
   works deb "$(chroot "$debian" flotilla version)"
   # The scanner has a dynamic user, whose IDs begin at 61184.
   chroot --userspec=61184:61184 "$debian" sh -c '! test -x /var/lib/flotilla && ! test -r /var/lib/flotilla/mesh.secret'
