@@ -136,6 +136,27 @@ persistence:
   whenDeleted: Retain
   whenScaled: Retain
 
+# Keeps the blobs and the metadata in an S3 bucket; the volumes then only cache saved blobs. See docs/guides/operate/bucket.md.
+bucket:
+  url: "" # s3://BUCKET/FOLDER; with "", the mesh's section "bucket" is left alone
+  endpoint: "" # such as https://s3.example:9000; default: Amazon S3
+  region: ""
+  urlStyle: "" # path or virtual, if the server accepts only one
+  zones: null # the zones whose volumes the bucket relieves, or [] for none; default: the mesh's only zone
+  outlastsZones: false # with several zones: the bucket survives the loss of any one of them
+  secretName: "" # a Secret with the nodes' AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, which may only read and list
+  instanceRole: false # pods without a key get one from the metadata service of the machine or the pod
+  caConfigMap: "" # a ConfigMap whose ca.crt has the certificate authority of the server
+  saver: # a Deployment that runs "flotilla bucket save --watch"
+    enabled: null # default: true, except with join, because a mesh needs only one
+    secretName: "" # a Secret with the same variables, for a key that may also write and delete
+    serviceAccountName: "" # an existing account, for a web identity in place of a key
+    every: "" # default: 1h
+    keepFor: "" # how long snapshots stay; default: 1d
+    encryption: "" # AES256, aws:kms or aws:kms:dsse, if the bucket's policy demands it
+    encryptionKeyId: "" # with aws:kms: the ID or ARN of the key
+    timeout: "" # how long a request is repeated; default: 5m
+
 # A CronJob that adds a snapshot to a directory on a volume claim or in a bucket.
 backup:
   enabled: false
@@ -159,6 +180,7 @@ backup:
 # A job that restores from the volume or the bucket of backup: everything into a new mesh, or one repository into a mesh in use.
 restore:
   directory: "" # set it to start the job, and remove it afterwards
+  takeOver: false # in place of directory: a new mesh takes bucket.url over, and copies no blobs
   snapshot: "" # default: the newest
   repository: ""
 
@@ -250,11 +272,11 @@ priorityClassName: system-cluster-critical
 priorityClassQuota: null # create the ResourceQuota without which GKE refuses critical pods; default: true on GKE
 
 fullnameOverride: "" # name of the StatefulSet and the Service; do not change it after the installation
-serviceAccountName: "" # an existing one, for a credential helper that uses workload identity
+serviceAccountName: "" # an existing one, with a workload identity for a credential helper, or to read the bucket
 commonLabels: {} # of all objects and pods, except the nodes' volume claims
 podAnnotations: {} # of the nodes
 podLabels: {}
-jobs: # the pods of the jobs and of the test
+jobs: # the pods of the jobs, the saver and the test
   podAnnotations: {}
   podLabels: {}
 nodeSelector: {}

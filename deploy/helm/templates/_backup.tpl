@@ -7,9 +7,24 @@
 {{ ((first .).Values.backup).url | default "/backup" | trimSuffix "/" }}/{{ last . }}
 {{- end -}}
 
-{{- /* "true" while a whole backup is being restored, else "". */ -}}
+{{- /* "true" while a whole backup is being restored, or a bucket taken over, else "". */ -}}
 {{- define "flotilla.restoresAll" -}}
-{{- if and (.Values.restore).directory (not (.Values.restore).repository) }}true{{ end -}}
+{{- if and (or (.Values.restore).directory (.Values.restore).takeOver) (not (.Values.restore).repository) }}true{{ end -}}
+{{- end -}}
+
+{{- /* The flags for encryption by a bucket's server, as JSON, from (list NAME-OF-GROUP GROUP-OF-VALUES). */ -}}
+{{- define "flotilla.encryptionArgs" -}}
+{{- $name := first . -}}
+{{- $group := last . -}}
+{{- $args := list -}}
+{{- with $group.encryption }}{{ $args = append $args (print "--s3-encryption=" .) }}{{ end -}}
+{{- with $group.encryptionKeyId -}}
+  {{- if not (hasPrefix "aws:kms" ($group.encryption | default "")) -}}
+    {{- fail (printf "%s.encryptionKeyId needs %s.encryption=aws:kms" $name $name) -}}
+  {{- end -}}
+  {{- $args = append $args (print "--s3-encryption-key-id=" .) -}}
+{{- end -}}
+{{ toJson $args }}
 {{- end -}}
 
 {{- /* The template of a pod that runs a command with the bucket, or the volume at /backup, from (list . COMPONENT ARGS). ARGS is YAML. */ -}}
@@ -22,6 +37,14 @@
     {{- fail "backup.url needs credentials: set backup.secretName, backup.serviceAccountName or backup.instanceRole" -}}
   {{- end -}}
 {{- end -}}
+{{ include "flotilla.storePod" (list $root (index . 1) $bucket (last .)) }}
+{{- end -}}
+
+{{- /* Like flotilla.backupPod, from (list . COMPONENT BUCKET ARGS). BUCKET has the server and the credentials, and is empty for the volume. */ -}}
+{{- define "flotilla.storePod" -}}
+{{- $root := first . -}}
+{{- $bucket := index . 2 -}}
+{{- $env := dict "AWS_ENDPOINT_URL" $bucket.endpoint "AWS_REGION" $bucket.region "AWS_CA_BUNDLE" (and $bucket.caConfigMap "/etc/flotilla/bucket/ca.crt") -}}
 template:
   metadata:
     {{- include "flotilla.jobPodMetadata" (list $root (index . 1)) | nindent 4 }}
@@ -49,9 +72,9 @@ template:
         envFrom:
           - secretRef: { name: {{ . | quote }} }
         {{- end }}
-        {{- if $bucket.caConfigMap }}
+        {{- if values $env | compact }}
         env:
-          - { name: AWS_CA_BUNDLE, value: /etc/flotilla/bucket/ca.crt }
+          {{- range $name, $value := $env }}{{ if $value }}{{ include "flotilla.envEntry" (list $name $value) | trim | nindent 10 }}{{ end }}{{ end }}
         {{- end }}
         volumeMounts:
           - {{ include "flotilla.secretMount" $root }}

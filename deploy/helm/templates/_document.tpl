@@ -12,6 +12,7 @@ would need a section that they leave to commands.
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
+{{- if (.Values.bucket).url }}{{ $_ := set $sections "bucket" (include "flotilla.bucketSection" . | fromJson) }}{{ end -}}
 {{- if include "flotilla.restoresAll" . -}}
   {{- /* A whole backup needs a mesh without repositories, and the first mirrored image would create one. */ -}}
   {{- $sections = omit $sections "upstreams" "syncs" "pins" -}}

@@ -130,6 +130,7 @@ The sources of the volume with a site's files, or "" without any. The token is o
   "FLOTILLA_EDGE_NAME" (.Values.edge).name
   "FLOTILLA_EDGE_TOKEN_FILE" (and (.Values.edge).tokenFrom "/etc/flotilla/edge/token")
   "FLOTILLA_EDGE_CA" (and (.Values.edge).caFrom "/etc/flotilla/edge/ca.crt")
+  "AWS_CA_BUNDLE" (and (.Values.bucket).caConfigMap "/etc/flotilla/bucket/ca.crt")
 -}}
 {{- range $name, $value := $optional }}{{ if $value }}{{ $_ := set $env $name $value }}{{ end }}{{ end -}}
 {{- $own := .Values.env | default dict -}}

@@ -7,15 +7,7 @@
 {{- if and (or $backup.encryption $backup.encryptionKeyId) (not $backup.url) }}
 {{- fail "backup.encryption needs backup.url, because the bucket's server encrypts the objects" }}
 {{- end }}
-{{- with $backup.encryption }}
-{{- $args = append $args (print "--s3-encryption=" .) }}
-{{- end }}
-{{- with $backup.encryptionKeyId }}
-{{- if not (hasPrefix "aws:kms" ($backup.encryption | default "")) }}
-{{- fail "backup.encryptionKeyId needs backup.encryption=aws:kms" }}
-{{- end }}
-{{- $args = append $args (print "--s3-encryption-key-id=" .) }}
-{{- end }}
+{{- $args = concat $args (include "flotilla.encryptionArgs" (list "backup" $backup) | fromJsonArray) }}
 {{- $pod := include "flotilla.backupPod" (list . "backup" (printf "%s\n%s" (toYaml $args) (include "flotilla.clientArgs" .))) }}
 {{- include "flotilla.cronJob" (list . "backup" $backup.schedule 3 $pod) }}
 {{- if not (or $backup.existingClaim $backup.url) }}

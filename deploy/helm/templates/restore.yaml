@@ -1,12 +1,21 @@
-{{- if (.Values.restore).directory }}
+{{- if or (.Values.restore).directory (.Values.restore).takeOver }}
 {{- $restore := .Values.restore }}
-{{- if and (include "flotilla.restoresAll" .) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}
-{{- fail (printf "backup.directory: %s belongs to the mesh that made the backups; give the restored mesh another directory" $restore.directory) }}
-{{- end }}
-{{- $args := list "restore" "--yes" (include "flotilla.backupLocation" (list . $restore.directory)) }}
+{{- $args := list "restore" "--yes" }}
 {{- with $restore.snapshot }}{{ $args = append $args (printf "--snapshot=%s" .) }}{{ end }}
-{{- with $restore.repository }}{{ $args = append $args (printf "--repo=%s" .) }}{{ end }}
-{{- $pod := include "flotilla.backupPod" (list . "restore" (printf "%s\n%s" (toYaml $args) (include "flotilla.clientArgs" .))) }}
+{{- $pod := "" }}
+{{- if $restore.takeOver }}
+  {{- if or $restore.directory $restore.repository (not (.Values.bucket).url) }}
+    {{- fail "restore.takeOver needs bucket.url, and excludes restore.directory and restore.repository" }}
+  {{- end }}
+  {{- $pod = include "flotilla.saverPod" (list . "restore" (concat $args (list "--take-over" .Values.bucket.url))) }}
+{{- else }}
+  {{- if and (include "flotilla.restoresAll" .) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}
+    {{- fail (printf "backup.directory: %s belongs to the mesh that made the backups; give the restored mesh another directory" $restore.directory) }}
+  {{- end }}
+  {{- $args = append $args (include "flotilla.backupLocation" (list . $restore.directory)) }}
+  {{- with $restore.repository }}{{ $args = append $args (printf "--repo=%s" .) }}{{ end }}
+  {{- $pod = include "flotilla.backupPod" (list . "restore" (printf "%s\n%s" (toYaml $args) (include "flotilla.clientArgs" .))) }}
+{{- end }}
 # The job is kept when it ends, so that the next upgrade or sync does not run it again.
 apiVersion: batch/v1
 kind: Job

@@ -73,6 +73,10 @@ spec:
         - name: flotilla
           {{- include "flotilla.containerDefaults" . | nindent 10 }}
           args: [serve]
+          {{- with (.Values.bucket).secretName }}
+          envFrom:
+            - secretRef: { name: {{ . | quote }} }
+          {{- end }}
           env:
             {{- include "flotilla.nodeEnv" . | trim | nindent 12 }}
           ports:
@@ -112,6 +116,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/flotilla/tls, readOnly: true }
             {{- end }}
+            {{- if (.Values.bucket).caConfigMap }}
+            - { name: bucket-ca, mountPath: /etc/flotilla/bucket, readOnly: true }
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -139,6 +146,9 @@ spec:
           secret:
             secretName: {{ .Values.tls.secretName }}
             defaultMode: 0440
+        {{- end }}
+        {{- with (.Values.bucket).caConfigMap }}
+        - { name: bucket-ca, configMap: { name: {{ . | quote }} } }
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -2,18 +2,18 @@
 # Cases in which the chart's CronJobs run with real programs: rclone as the S3 server, and Trivy with a small database.
 
 bucket_address=$upstream_ip:9000
-cronjob_tools=$tools/cronjobs
 
-install_cronjob_tools() {
-  [[ ! -x $cronjob_tools/bin/rclone || ! -x $cronjob_tools/bin/trivy ]] || return 0
-  rm -rf "$cronjob_tools"
-  micromamba create -qy -p "$cronjob_tools" -c conda-forge rclone trivy
+# install_conda_tool NAME: installs $tools/NAME/bin/NAME, which only some cases need.
+install_conda_tool() {
+  [[ ! -x $tools/$1/bin/$1 ]] || return 0
+  rm -rf "${tools:?}/$1"
+  micromamba create -qy -p "$tools/$1" -c conda-forge "$1"
 }
 
 # start_bucket serves the folder $work/s3/backups as a bucket, at the upstream's address and with its certificate.
 start_bucket() {
   mkdir -p "$work/s3/backups"
-  spawn bucket nsenter "--net=/run/netns/$cluster-upstream" "${host_environment[@]}" "$cronjob_tools/bin/rclone" serve s3 \
+  spawn bucket nsenter "--net=/run/netns/$cluster-upstream" "${host_environment[@]}" "$tools/rclone/bin/rclone" serve s3 \
     --config /dev/null --addr "$bucket_address" --auth-key key,secret --cert "$state/upstream.crt" --key "$state/upstream.key" "$work/s3"
   eventually 60 in_network curl -sS --max-time 10 "https://$bucket_address/"
 }
@@ -61,7 +61,7 @@ publish_scanner() {
   local files=$work/images/trivy.files
   mkdir -p "$files"/{bin,seed,usr/local/bin}
   cp "$(find "$tools/debian" -type f -path '*bin/busybox')" "$files/bin/"
-  cp "$cronjob_tools/bin/trivy" "$files/"
+  cp "$tools/trivy/bin/trivy" "$files/"
   # The build of conda-forge needs no library, but is position-independent: the system's loader starts it.
   cp --parents --dereference "$(ldd /bin/sh | awk '$1 ~ /^\/.*\/ld-/ {print $1}')" "$files"
   cat >"$files/usr/local/bin/trivy" <<'END'

@@ -334,6 +334,43 @@ holds "names the key" '- --s3-encryption-key-id=alias/backups$'
 refused "a key's ID without KMS" 'needs backup.encryption' "${bucket[@]}" --set backup.secretName=s3,backup.encryptionKeyId=alias/backups
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
 
+# Layers in a bucket.
+render
+lacks "there is no bucket by default" 'bucket|saver'
+layers=(--set 'bucket.url=s3://layers/r,bucket.endpoint=https://127.0.0.1:1,bucket.secretName=reader,bucket.saver.secretName=writer')
+upgrades "layers in a bucket" "${layers[@]}"
+holds "are in the document" '^      url: s3://layers/r$'
+lacks "which leaves the zones to the mesh" '^      zones:'
+release=flotilla-$(printf 'x%.0s' {1..44}) understood "a saver beside all jobs, under the longest name" "${all[@]}" "${layers[@]}"
+render "${layers[@]}" --set bucket.caConfigMap=ca -s templates/statefulset.yaml
+holds "the nodes have their key" 'secretRef: \{ name: "reader" \}'
+holds "and the server's authority" 'name: AWS_CA_BUNDLE'
+lacks "but not the saver's key" writer
+understood "a saver" "${layers[@]}" -s templates/bucket.yaml --set serviceAccountName=nodes,bucket.caConfigMap=ca \
+  --set bucket.saver.serviceAccountName=saves,bucket.saver.every=15m,bucket.saver.keepFor=3d,bucket.saver.encryption=AES256
+for line in 'kind: Deployment' 'name: writer' 'serviceAccountName: saves' AWS_CA_BUNDLE --watch --every=15m --keep-for=3d --s3-encryption=AES256; do
+  holds "the saver has $line" "$line\$"
+done
+lacks "and neither the nodes' key nor a claim" 'reader|nodes|claimName|restartPolicy: Never'
+understood "a bucket in a second cluster" "${layers[@]}" --set 'join={a.example:5002}' --set-json 'bucket.zones=[]'
+holds "may relieve no zone" '^      zones: \[\]$'
+lacks "has no second saver" 'component: saver$'
+understood "a take-over" -f "$work/manual.yaml" "${layers[@]}" --set restore.takeOver=true
+holds "has its job" '- --take-over$'
+holds "which knows the server" 'AWS_ENDPOINT_URL, value: "https://127.0.0.1:1"'
+holds "and has the saver's key" 'secretRef: \{ name: "writer" \}'
+lacks "neither saves nor mirrors meanwhile" 'component: saver$|^    upstreams:'
+refused "a take-over without a bucket" 'needs bucket.url' --set restore.takeOver=true
+refused "a take-over of one repository" 'excludes restore' "${layers[@]}" --set restore.takeOver=true,restore.repository=app
+refused "a bucket without a key to read" 'the nodes need credentials' "${layers[@]}" --set bucket.secretName=
+refused "a bucket without a key to write" 'the saver needs credentials' "${layers[@]}" --set bucket.saver.secretName=
+refused "a bucket at a site" 'excludes edge.of' "${layers[@]}" --set edge.of=https://registry.example
+refused "a bucket at a held level" 'needs feature level 11' "${layers[@]}" --set featureLevel=10
+refused "a bucket in two clusters without zones" 'zones is required' "${layers[@]}" --set 'join={a.example:5002}'
+refused "a bucket that replaces two zones" outlastsZones "${layers[@]}" --set 'bucket.zones={a,b}'
+refused "an endpoint without a scheme" 'bucket[./]endpoint' "${layers[@]}" --set bucket.endpoint=s3.example
+refused "an interval that is no duration" 'saver[./]every' "${layers[@]}" --set bucket.saver.every=hourly
+
 # Scans.
 render
 lacks "nothing is scanned by default" 'component: scan$'
@@ -470,7 +507,7 @@ quotas: [{repositories: ["team/**"], bytes: 500000000000}]
 require: [{repositories: ["team/**"], tags: [stable], signedBy: release}]
 END
 say "signers: [{name: release, keys: $(openssl ecparam -name prime256v1 -genkey | openssl pkey -pubout | jq -Rs .)}]" >>"$work/sections.yaml"
-render -f "$work/manual.yaml" -f "$work/sections.yaml"
+render -f "$work/manual.yaml" -f "$work/sections.yaml" "${layers[@]}"
 accepts -node "$work/pod"
 mapfile -t settings <"$work/pod/env"
 free_port && public[1]=127.0.0.1:$port
@@ -487,7 +524,7 @@ answers() {
 check "the node knows all its settings" test "$(sed 's/no site matches [^:]*: the pin has no effect//' "$work/node1.log" | grep -c 'has no effect')" = 0
 check "a webhook has its secret from the key token" test -s "$work/pod/etc/flotilla/config/secrets/receiver/token"
 FLOTILLA_SERVER=http://${public[1]} FLOTILLA_SECRET_FILE=$work/pod/etc/flotilla/secret "$flotilla" get --all >"$work/out.yaml"
-for section in quotas signers require; do holds "the mesh has its $section" "^$section:\$"; done
+for section in quotas signers require bucket; do holds "the mesh has its $section" "^$section:\$"; done
 check "the mesh is closed from the start" answers 401 POST team/app/blobs/uploads/
 check "the robot may push" answers 202 POST team/app/blobs/uploads/ ci ci-push/password
 check "the administrator too" answers 202 POST other/blobs/uploads/ admin flotilla-admin/password

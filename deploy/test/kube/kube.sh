@@ -33,12 +33,14 @@ source "$root/deploy/test/kube/cases_edge.sh"
 source "$root/deploy/test/kube/cases_guide.sh"
 # shellcheck source=deploy/test/kube/cases_cronjobs.sh
 source "$root/deploy/test/kube/cases_cronjobs.sh"
+# shellcheck source=deploy/test/kube/cases_bucket.sh
+source "$root/deploy/test/kube/cases_bucket.sh"
 # shellcheck source=deploy/test/clients/scan-databases.sh
 source "$root/deploy/test/clients/scan-databases.sh"
 
 # Each case can run alone. In this order, most find the release that they need already installed.
 cases=(running_images edge_online edge_offline new_machine pod_network pod_security silent_upstream agent_verdicts
-  install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan
+  install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan bucket
   rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
   rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide)
 
@@ -96,7 +98,8 @@ build_image
 [[ " ${cases[*]} " != *" rolling_upgrade "* ]] || build_released_image 7bb9745
 [[ " ${cases[*]} " != *" edge_"* ]] || build_released_image 8788809
 [[ " ${cases[*]} " != *" running_images "* ]] || build_hasty_image
-[[ " ${cases[*]} " != *" backup_s3 "* && " ${cases[*]} " != *" scan "* ]] || install_cronjob_tools
+[[ " ${cases[*]} " != *" backup_s3 "* && " ${cases[*]} " != *" bucket "* ]] || install_conda_tool rclone
+[[ " ${cases[*]} " != *" scan "* ]] || install_conda_tool trivy
 trap 'finish || cleanup; cleanup' EXIT
 is_cluster_up || { cluster_down && cluster_up; }
 publish_image "$image" "flotilla:$image_tag"

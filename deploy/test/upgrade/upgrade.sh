@@ -662,6 +662,10 @@ held() {
   fi
   if ! has_level_7 && manage settings set main-zone default; then return 1; fi
   has_level_8 || refused settings set keep-deleted 7d
+  if ((FLOTILLA_FEATURE_LEVEL < 11)); then
+    say 'bucket: {url: "s3://layers/held", endpoint: "http://127.0.0.1:1"}' >"$work/bucket.yaml"
+    fails_with 'feature level 11' apply -f "$work/bucket.yaml"
+  fi
   one_repository
   manage pin add --zone default --repo 'held/**'
   push 1 held/app v1
