@@ -89,6 +89,21 @@ func TestApplyFile(t *testing.T) {
 	})
 }
 
+func TestNewMeshStartsBeforeZonesOfItsBucket(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 0)
+		path := mountVersion(t, t.TempDir(), "bucket: {url: 's3://layers/registry', zones: [later]}\n", "")
+		c.add(func(cfg *Config) { cfg.Apply = path })
+		c.await("the section", func() error {
+			if !c.nodes[0].bucket.ServesZone("later") {
+				return errors.New(c.nodes[0].applier.Status().Failure)
+			}
+			return nil
+		})
+	})
+}
+
 // TestValidateDocument: config validate refuses what a new mesh would, but lets a joining node rely on
 // what its mesh has stored.
 func TestValidateDocument(t *testing.T) {

@@ -158,7 +158,11 @@ func (s *Service) stageSetting(ctx context.Context, p *settings.Plan, spec admin
 	}
 	stored := row.Value
 	if spec.URL != "" {
-		if spec, err = s.normalize(spec, stored.Zones); err != nil {
+		optionalZones := stored.Zones
+		if p.Options().IsUnattended { // the first node of a new mesh applies its file before the other zones can join
+			optionalZones = spec.Zones
+		}
+		if spec, err = s.normalize(spec, optionalZones); err != nil {
 			return spec, err
 		}
 	}
@@ -187,8 +191,8 @@ func (s *Service) stageSetting(ctx context.Context, p *settings.Plan, spec admin
 	return spec, newTable().Put(p, deriveSettingID(spec), spec)
 }
 
-// normalize fills in the defaults of a section that has passed Check. storedZones may have lost their members.
-func (s *Service) normalize(spec admin.Bucket, storedZones []string) (admin.Bucket, error) {
+// normalize fills in the defaults of a section that has passed Check. optionalZones need have no members.
+func (s *Service) normalize(spec admin.Bucket, optionalZones []string) (admin.Bucket, error) {
 	if s.cfg.FeatureLevel() < metadata.LevelBucket {
 		return spec, oci.ErrUnsupported.Because("a mesh can have a bucket only once all members run %s", oci.DescribeLevel(metadata.LevelBucket))
 	}
@@ -207,7 +211,7 @@ func (s *Service) normalize(spec admin.Bucket, storedZones []string) (admin.Buck
 	}
 	spec.Zones = sortZones(spec.Zones)
 	for _, zone := range spec.Zones {
-		if !slices.Contains(known, zone) && !slices.Contains(storedZones, zone) {
+		if !slices.Contains(known, zone) && !slices.Contains(optionalZones, zone) {
 			return spec, oci.ErrUnsupported.Because("zones: no member is in the zone %.64q; the mesh has %s", zone, strings.Join(known, ", "))
 		}
 	}
