@@ -13,6 +13,7 @@ import (
 // bucketService is the mesh's bucket. Package node/internal/bucket describes the methods.
 type bucketService interface {
 	Status(ctx context.Context) (admin.BucketStatus, error)
+	Poll(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error)
 	ListBlobs(ctx context.Context, after digest.Digest) (admin.BucketBlobList, error)
 	BeginSave(ctx context.Context, start admin.BucketSaveStart) (admin.BucketSave, error)
 	ContinueSave(ctx context.Context, step admin.BucketSaveStep) error
@@ -33,7 +34,27 @@ func (s *server) requireBucketSupport(h handler) handler {
 
 // getBucket handles GET /flotilla/v1/bucket.
 func (s *server) getBucket(w http.ResponseWriter, r *http.Request) error {
+	if isSaverPoll(r) {
+		return s.requireAdmin(s.pollBucket)(w, r)
+	}
 	status, err := s.Admin.Bucket.Status(r.Context())
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, status)
+}
+
+func isSaverPoll(r *http.Request) bool {
+	return r.URL.Path == "/flotilla/v1/bucket" && r.URL.Query().Has("saver")
+}
+
+// pollBucket handles GET /flotilla/v1/bucket?saver=.
+func (s *server) pollBucket(w http.ResponseWriter, r *http.Request) error {
+	state := admin.BucketSaverState(r.URL.Query().Get("saver"))
+	if state != admin.BucketSaverReady && state != admin.BucketSaverFailing {
+		return oci.ErrUnsupported.Because("saver must be ready or failing")
+	}
+	status, err := s.Admin.Bucket.Poll(r.Context(), state)
 	if err != nil {
 		return err
 	}

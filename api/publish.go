@@ -55,7 +55,7 @@ func (s *server) publish(r *http.Request, repos []string, describe func() (publi
 	if err := s.authorizePublication(r, repos); err != nil {
 		return err
 	}
-	if err := s.Room(); err != nil { // metadata also needs disk space, from the reserve that blobs leave free
+	if err := oci.AwaitRoom(r.Context(), "", 0, s.Room(), s.Room); err != nil { // metadata also needs disk space, from the reserve that blobs leave free
 		return err
 	}
 	p, err := describe()

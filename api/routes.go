@@ -451,11 +451,14 @@ func getOrCreateRequestID(r *http.Request) string {
 func truncateForLog(s string) string { return admin.Truncate(s, 512) }
 
 // logRequest writes one log line for a finished request. Probes, scrapes, status requests, static
-// files, and the polls and reports of sites are logged at debug level.
+// files, and the polls and reports of sites and savers are logged at debug level.
 func (s *server) logRequest(r *http.Request, id string, state *requestState, served Served, err error) {
 	level := slog.LevelInfo
 	switch served.Route {
 	case "health", "ready", "metrics", "status", webFileRoute, SiteListRoute, siteReportRoute:
+		level = slog.LevelDebug
+	}
+	if err == nil && isSaverPoll(r) {
 		level = slog.LevelDebug
 	}
 	path := truncateForLog(r.URL.Path)

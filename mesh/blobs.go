@@ -145,7 +145,9 @@ func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
 // Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
 	ctx, read := oci.TakeRead(ctx, d)
-	if err := b.downloads.Repair(ctx, d, read, CauseRepair); err != nil {
+	b.reconciler.NotePush(d) // a mirrored blob is only cached until it is linked
+	download := func() error { return b.downloads.Repair(ctx, d, read, CauseRepair) }
+	if err := oci.AwaitRoom(ctx, "", 0, download(), download); err != nil {
 		return fmt.Errorf("copy blob: %w", peers.AsOCIError(err))
 	}
 	return b.replicate(ctx, d, "")

@@ -116,6 +116,9 @@ func (b *Blobs) Failures() []Failure { return b.reconciler.ListFailures() }
 // bytes have crossed a link.
 func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) { b.reconciler.RetryWithRoom(fits) }
 
+// HasRepeatedPushes reports whether this node keeps saved blobs for some minutes, because they were pushed again.
+func (b *Blobs) HasRepeatedPushes() bool { return b.reconciler.HasRepeatedPushes() }
+
 // Due returns a channel that is ready when a reconcile pass should run soon. Several triggers are
 // merged into one signal. The receiver decides how soon and how often to run passes.
 func (b *Blobs) Due() <-chan struct{} {

@@ -54,10 +54,16 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 		}
 		c := b.newConfirmation(r, d, repo, staged)
 		err := c.startAndWait(ctx)
+		if oci.IsOutOfRoom(err) {
+			err = oci.AwaitRoom(ctx, c.fullZone, c.size, err, func() error {
+				b.reconciler.NotePush(d)
+				return b.newConfirmation(b.self.Members.Ring(), d, repo, stagedUpload{}).startAndWait(ctx)
+			})
+		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if c.quorum.Zones < 2 || time.Now().After(deadline) {
+		if c.quorum.Zones < 2 || oci.IsOutOfRoom(err) || time.Now().After(deadline) {
 			b.self.Stats.Update(func(s *Stats) { s.PlaceShort++ })
 			return err
 		}
@@ -79,6 +85,7 @@ type confirmation struct {
 	candidates []ring.Node // other live nodes that may store a confirming copy, best first
 	entryLane  []ring.Node // the entry node of this zone and the targets to which it relays; may be nil
 	size       int64       // of the blob
+	fullZone   string      // of a node that lacks room, if the push has failed only for that
 }
 
 // newConfirmation plans the replication of d, which is durable on this node, for a push.
@@ -314,6 +321,9 @@ func (c *confirmation) shortfallError(holders []ring.Node) error {
 	switch {
 	case len(c.busyZones) > 0:
 		return oci.ErrUnavailable.Because("%v", linkqueue.ErrBusy)
+	case c.quorum.Missing(slices.Concat(holders, c.fullNodes)) == 0:
+		c.fullZone = c.fullNodes[0].Zone
+		return oci.ErrDiskFull.Because("%s: too few other nodes have room for a copy", oci.ErrDiskFull.Message)
 	case c.needsTwoZones:
 		return oci.ErrUnavailable.Because("the blob must be durable in two zones, but no node in another zone has stored it. " +
 			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone")

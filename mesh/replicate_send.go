@@ -59,6 +59,7 @@ type placement struct {
 	transfers map[string]*copyTransfer // by node ID
 	fallbacks []ring.Node              // replacements for targets that fail, best first
 	busyZones []string                 // zones whose link queue refused a copy, which is left to a later repair
+	fullNodes []ring.Node              // receivers that lack room, which a save into the bucket can make
 }
 
 // copyState is the progress of a placement's copy for one node.
@@ -224,7 +225,7 @@ func (p *placement) finishLane(ctx context.Context, isLocal bool) {
 	p.b.Wake()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.busyZones) == 0 { // the link queue has already logged its refusal
+	if len(p.busyZones) == 0 && len(p.fullNodes) == 0 { // the link queue has logged its refusal, and disks often fill before a save
 		p.b.self.Log.Warn("blob is under-replicated", "digest", p.digest,
 			"placed", made, "wanted", p.wanted, "request", oci.RequestID(ctx))
 	}
@@ -278,6 +279,9 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 	first := p.transferTo(lane[0])
 	rest := slices.Clone(lane[1:])
 	first.state = copyFailed
+	if oci.IsOutOfRoom(err) && p.b.bucket.ServesZone(first.node.Zone) {
+		p.fullNodes = append(p.fullNodes, first.node)
+	}
 	switch {
 	case err == nil:
 		count(first, copyStored)

@@ -256,6 +256,9 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	if method == http.MethodPut && b.self.HasOtherZones() {
 		timeouts.OnSlow = func() { progress.Advance(ctx) } // the home may wait for a link, and fails by itself if that stalls
 	}
+	if home, _ := b.self.Members.Ring().Node(h.node); body != nil && b.bucket.ServesZone(home.Zone) {
+		timeouts.ExtraStall = oci.RoomTimeout // the home reads nothing while it waits for a save
+	}
 	out := peers.NewOutgoingBody(body, timeouts, cancel)
 	out.Counter = b.links.SetCauseHeader(req.Header, h.node, CausePush)
 	resp, err := b.peers.DoWithBody(req, out, size, true)

@@ -22,7 +22,7 @@ var errWritableAgain = errors.New("the disk takes writes again: restart this nod
 
 // checkDisk returns nil if this node's disk can store a push, otherwise the reason.
 func (n *Node) checkDisk() error {
-	if err := n.disk.Full(); err != nil {
+	if err := n.checkBlobDisk(); err != nil {
 		return err
 	}
 	return n.catalog.CheckDisk()
@@ -31,7 +31,7 @@ func (n *Node) checkDisk() error {
 // metadataDiskProblem returns the health warning for the metadata's disk, or "" if there is none. It also
 // returns "" while the blob store's health check reports the same disk.
 func (n *Node) metadataDiskProblem() string {
-	if err := n.catalog.CheckDisk(); err != nil && n.disk.Full() == nil {
+	if err := n.catalog.CheckDisk(); err != nil && n.checkBlobDisk() == nil {
 		return err.Error()
 	}
 	return ""

@@ -17,7 +17,7 @@ const healthCheckInterval = 10 * time.Second
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
 func (n *Node) diskFullProblem() string {
-	if err := n.disk.Full(); err != nil && !errors.Is(err, disk.ErrForbidden) {
+	if err := n.checkBlobDisk(); err != nil && !errors.Is(err, disk.ErrForbidden) {
 		return err.Error()
 	}
 	return ""

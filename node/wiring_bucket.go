@@ -47,8 +47,11 @@ func (n *Node) openBucket() *bucket.Service {
 		},
 		MeasureCapacity: n.measureBlobCapacity,
 		RecountBlobs:    n.census.OnBlobs,
-		WakeRepair:      func() { n.blobs.Wake() },
+		WakeRepair:      n.wakeRepairAndEviction,
+		MeasureRoom:     n.measureBlobRoom,
 		Log:             n.log,
+
+		HasRepeatedPushes: func() bool { return n.blobs.HasRepeatedPushes() },
 	})
 }
 

@@ -79,7 +79,7 @@ func (n *Node) findFault() fitness.Fault {
 		return fitness.Fault{Grade: fitness.Stale, Reason: "this node hears from no leader"}
 	case n.links.IsCutOff():
 		return fitness.Fault{Grade: fitness.Stale, Reason: "this node's links to the voters are broken"}
-	case n.disk.Full() != nil || !n.disk.CanCreateFiles():
+	case n.checkBlobDisk() != nil || !n.disk.CanCreateFiles():
 		return fitness.Fault{Grade: fitness.NoPushes, Reason: "this node cannot store blobs"}
 	case n.links.IsSlow():
 		return fitness.Fault{Grade: fitness.Slow, Reason: "this node is much slower than the others"}

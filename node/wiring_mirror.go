@@ -77,6 +77,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		RankPollers:        func() []string { return n.site.RankPollers() },
 		IsSiteMetered:      func() bool { return n.site.IsMetered() },
 		IsReadOnly:         n.catalog.IsReadOnly,
+		RoomWaiter:         n.bucket.RoomWaiter,
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
 		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
 		AnonymousPatterns:  n.anonymousPullPatterns,

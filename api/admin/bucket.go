@@ -28,11 +28,22 @@ type BucketStatus struct {
 	Mesh   string        `json:"mesh"` // ID of this mesh
 	Faults []BucketFault `json:"faults,omitempty"`
 	Silent []string      `json:"silent,omitempty"` // names of the members that did not say whether they can read the bucket
+	// IsSaveDue means that disks need a save before its usual time.
+	IsSaveDue bool `json:"saveDue,omitempty"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".
 	PruningHeld string `json:"pruningHeld,omitempty"`
 	// Problems has a sentence for everything that needs the operator.
 	Problems []string `json:"problems,omitempty"`
 }
+
+// BucketSaverState is the parameter "saver" of GET /bucket, with which a saver says that it is running.
+type BucketSaverState string
+
+// Pushes wait for room only while a saver is ready.
+const (
+	BucketSaverReady   BucketSaverState = "ready"
+	BucketSaverFailing BucketSaverState = "failing"
+)
 
 // BucketUsage counts the blobs that the mesh must keep.
 type BucketUsage struct {

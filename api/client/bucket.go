@@ -15,6 +15,11 @@ func (c *Client) BucketStatus(ctx context.Context) (admin.BucketStatus, error) {
 	return callJSON[admin.BucketStatus](ctx, c, request{method: http.MethodGet, path: bucketPath})
 }
 
+// PollBucket is BucketStatus for a saver, which calls it every few seconds and saves when that is due.
+func (c *Client) PollBucket(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error) {
+	return callJSON[admin.BucketStatus](ctx, c, request{method: http.MethodGet, path: bucketPath, query: url.Values{"saver": {string(state)}}})
+}
+
 // BucketBlobs returns all blobs that the mesh counts as saved.
 func (c *Client) BucketBlobs(ctx context.Context) (all []admin.BucketBlob, _ error) {
 	query := url.Values{}

@@ -14,6 +14,7 @@
 //	check.go       which parts of an image are present
 //	platform.go    platform names and matching
 //	error.go       errors with the specification's codes
+//	room.go        lets a write wait for disk space
 //	blocked.go     the refusal of a blocked image
 //	release.go     which version has a feature level
 //	delta.go       what the public port, the mirror and the mesh share for delta transfers

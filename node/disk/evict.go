@@ -57,6 +57,7 @@ type evictionQueue struct {
 	loop         atomic.Pointer[evictionLoop] // nil without an Evictor
 	isBelowFloor atomic.Bool                  // the last periodic check could not free Config.MinFree
 	lastRefusal  atomic.Pointer[refusal]
+	hasNewCache  atomic.Bool // see RetryEvictions
 }
 
 // refusal records a write that did not fit even after eviction.
@@ -138,6 +139,9 @@ func (s *Store) PauseEvictions(ctx context.Context) (resume func()) {
 	}
 	return func() { close(resumed) }
 }
+
+// RetryEvictions tells the Store that stored blobs have become evictable, so that it forgets the evictions that found nothing.
+func (s *Store) RetryEvictions() { s.evictions.hasNewCache.Store(true) }
 
 // requestRoom waits until the evictionLoop has handled req, or gives up. The caller then checks
 // whether its write fits.
@@ -351,6 +355,9 @@ func (l *evictionLoop) reclaimInodes() {
 func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, goal EvictionGoal) int64 {
 	written := l.store.stats.snapshot().BytesWritten
 	began := time.Now()
+	if l.store.evictions.hasNewCache.Swap(false) {
+		clear(l.futile[:])
+	}
 	if l.futile[reason].shouldSkipEviction(reason, goal, written) {
 		return 0
 	}

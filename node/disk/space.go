@@ -124,6 +124,13 @@ func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error
 	if errors.Is(err, oci.ErrDiskFull) && w.fill != nil {
 		err = s.retryRevoking(func() error { return s.claimEvictingDerived(n, false) })
 	}
+	if w.fill == nil && !w.isScratch { // a pull may share any download, and never waits
+		err = oci.AwaitRoom(ctx, "", n, err, func() error {
+			s.recountTempFiles()
+			s.requestRoom(ctx, roomRequest{bytes: n})
+			return s.claimEvictingDerived(n, false)
+		})
+	}
 	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
 		s.evictions.recordRefusal(w.size + n)
 	}
@@ -223,6 +230,14 @@ func (s *Store) checkWritable(n int64) error {
 // does the rest during the write. The caller must hold none of the Store's mutexes.
 func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	err := s.evictUntilWritable(ctx, n)
+	s.recordIfRefused(err, n)
+	return err
+}
+
+// awaitWritable is ensureWritable for a push, which may wait for room; see oci.AwaitRoom.
+func (s *Store) awaitWritable(ctx context.Context, n int64) error {
+	evict := func() error { return s.evictUntilWritable(ctx, n) }
+	err := oci.AwaitRoom(ctx, "", n, evict(), evict)
 	s.recordIfRefused(err, n)
 	return err
 }

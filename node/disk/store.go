@@ -449,7 +449,7 @@ func (s *Store) put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 	if _, err := s.blobPath(d); err != nil {
 		return err
 	}
-	if err := s.ensureWritable(ctx, size); err != nil {
+	if err := s.awaitWritable(ctx, size); err != nil {
 		return err
 	}
 	h, err := newHash(d.Algorithm())

@@ -88,7 +88,7 @@ func (s *Store) startUpload(ctx context.Context, repo string, alg digest.Algorit
 	if err != nil {
 		return nil, err
 	}
-	if err := s.ensureWritable(ctx, oci.ChunkLength(ctx)); err != nil {
+	if err := s.awaitWritable(ctx, oci.ChunkLength(ctx)); err != nil {
 		return nil, err
 	}
 	up := &upload{id: randomID(), repo: repo, algorithm: alg, hash: h, busy: make(chan struct{})}
@@ -242,7 +242,7 @@ func (s *Store) openUploadWriter(ctx context.Context, up *upload, off int64) (*h
 	if off >= 0 && growth > 0 {
 		growth = max(growth-(size-off), 0)
 	}
-	if err := s.ensureWritable(ctx, growth); err != nil {
+	if err := s.awaitWritable(ctx, growth); err != nil {
 		if size > 0 && s.Fits(-1) { // the disk works, but this upload has outgrown it
 			err = s.saveOrDiscardUpload(up, err)
 		}

@@ -389,6 +389,8 @@ func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) er
 		return nil
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
+	case oci.IsOutOfRoom(err) && c.m.findRoomWaiter() != nil: // a later save makes room, so the sync runs again soon
+		return oci.ErrUnavailable.Because("%s", SummarizeError(err))
 	case !mayExist(err):
 		return oci.ErrBlobUnknown.Because("%s does not have the blob %s, which the image needs", c.u.Host, b.Digest)
 	}

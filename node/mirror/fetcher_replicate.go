@@ -1,6 +1,10 @@
 package mirror
 
-import "context"
+import (
+	"context"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
 
 // replicateBlob has one fetcher download a blob if the mesh lacks it, and copy it to its owners as
 // after a push. If that fetcher fails, the next one continues.
@@ -24,6 +28,9 @@ func (m *Mirror) copyLimitsFor(repo string) *copyLimits {
 // fetchAndReplicate runs a Hold request on this node. It downloads the blob unless the mesh has it,
 // and stores durable copies at its owners.
 func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
+	if waiter := m.findRoomWaiter(); waiter != nil {
+		ctx = oci.WithRoomWaiter(ctx, waiter)
+	}
 	if !m.Held(j.Digest) {
 		release, err := acquireSlot(ctx, m.copyLimitsFor(j.Repo).downloads)
 		if err != nil {
@@ -32,9 +39,17 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 		defer release()
 		req := j.fetchRequest
 		req.Hold = false
-		if err := m.startLocalFetch(ctx, req).wait(ctx); err != nil {
+		fetch := func() error { return m.startLocalFetch(ctx, req).wait(ctx) }
+		if err := oci.AwaitRoom(ctx, "", j.Size, fetch(), fetch); err != nil {
 			return err
 		}
 	}
 	return m.blobs.Adopt(ctx, j.Digest)
+}
+
+func (m *Mirror) findRoomWaiter() oci.RoomWaiter {
+	if m.RoomWaiter == nil {
+		return nil
+	}
+	return m.RoomWaiter()
 }

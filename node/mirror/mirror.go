@@ -79,6 +79,8 @@ type Config struct {
 	Unseal func(use string, sealed []byte) (text string, current bool, err error)
 	// IsReadOnly, if set, reports whether this node's disk takes no writes.
 	IsReadOnly func() bool
+	// RoomWaiter is optional. It returns nil unless background copies may wait for disk space.
+	RoomWaiter func() oci.RoomWaiter
 	// CheckUpstreamLevel, MeshLevel and AdviseOnUpstream are optional; see upstreams.Config.
 	CheckUpstreamLevel func() error
 	MeshLevel          func() uint32

@@ -49,6 +49,7 @@ type outgoingBody struct {
 // SendTimeouts says how long a peer may keep an outgoingBody waiting.
 type SendTimeouts struct {
 	Stall      time.Duration // how long the peer may accept no bytes; also the interval for checking isPeerDown
+	ExtraStall time.Duration // how much longer, in total, a peer that is up may accept none
 	Answer     time.Duration // wait for the response after the whole body is sent; 0 means no limit
 	IsPeerDown func() bool   // reports whether gossip sees the peer as down
 	OnSlow     func()        // called after each stall interval without a response; may be nil
@@ -70,6 +71,9 @@ func (o *outgoingBody) checkTimeouts() {
 	defer o.mu.Unlock()
 	switch {
 	case o.finished || o.isReading:
+	case o.sentAt.IsZero() && o.timeouts.ExtraStall > 0 && !o.timeouts.IsPeerDown():
+		o.timeouts.ExtraStall -= o.timeouts.Stall
+		o.timer.Reset(o.timeouts.Stall)
 	case o.sentAt.IsZero():
 		o.cancel(errPeerStalled)
 	case o.timeouts.IsPeerDown():

@@ -63,3 +63,12 @@ func (rc *Reconciler) NotePush(d digest.Digest) {
 		rc.repeatedPushes.add(d)
 	}
 }
+
+// HasRepeatedPushes reports whether NotePush still protects any saved blob.
+func (rc *Reconciler) HasRepeatedPushes() bool {
+	p := &rc.repeatedPushes
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rotate()
+	return len(p.current)+len(p.previous) > 0
+}

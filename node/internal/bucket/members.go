@@ -37,13 +37,17 @@ type memberRequest struct {
 	HasNews  bool            `json:"hasNews,omitempty"`
 	Suspects []digest.Digest `json:"suspects,omitempty"`
 	Cause    string          `json:"cause,omitempty"` // why the first of Suspects has failed
+	// Saver is set if the poll of a saver has caused the request.
+	Saver admin.BucketSaverState `json:"saver,omitempty"`
 }
 
 type memberReport struct {
 	Marker            markerCheck `json:"marker"`
 	ObjectFault       string      `json:"objectFault,omitempty"`
 	MayLackReferences bool        `json:"mayLackReferences,omitempty"`
-	Capacity          int64       `json:"capacity"` // see Config.MeasureCapacity
+	Capacity          int64       `json:"capacity"`             // see Config.MeasureCapacity
+	Room              int64       `json:"room"`                 // see Config.MeasureRoom
+	HasWaiters        bool        `json:"hasWaiters,omitempty"` // a write waits for a save
 }
 
 type memberAnswer = peer.Answer[metadata.Member, memberReport]
@@ -75,6 +79,9 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 	if t == nil {
 		return report
 	}
+	s.room.recordPoll(req.Saver)
+	report.Room = s.cfg.MeasureRoom()
+	report.HasWaiters = s.room.waiters.Load() > 0
 	cause := errors.New(req.Cause)
 	if req.Cause == errExpires.Error() {
 		cause = errExpires

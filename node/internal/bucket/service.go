@@ -45,6 +45,10 @@ type Config struct {
 	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)
 	// MeasureCapacity returns how many bytes of blobs this node can hold, including those that it has.
 	MeasureCapacity func(context.Context) int64
+	// MeasureRoom returns how many more it can take, if it evicts its cache.
+	MeasureRoom func() int64
+	// HasRepeatedPushes is the method of mesh.Blobs.
+	HasRepeatedPushes func() bool
 	// RecountBlobs is told of blobs whose availability or homes have changed without a log entry; nil stands for all.
 	// WakeRepair makes a reconcile pass due. Neither may block.
 	RecountBlobs func([]digest.Digest)
@@ -57,6 +61,7 @@ type Service struct {
 	cfg      Config
 	targets  settings.Cache[*target]
 	checkDue chan struct{} // capacity 1
+	room     roomState
 }
 
 // target is one revision of the section, with what this node has learned about its bucket.

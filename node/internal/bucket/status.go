@@ -25,6 +25,10 @@ const (
 
 // Status describes the bucket from this node's metadata and the members' last checks. It needs no leader.
 func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
+	return s.describe(ctx, memberRequest{})
+}
+
+func (s *Service) describe(ctx context.Context, req memberRequest) (admin.BucketStatus, error) {
 	status := admin.BucketStatus{Bucket: admin.Bucket{Zones: []string{}}, Mesh: s.cfg.Catalog.Cluster().ID}
 	t := s.current()
 	if t == nil {
@@ -38,7 +42,8 @@ func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
 	if _, status.BucketSaveResult, err = s.readSaves(); err != nil {
 		return status, err
 	}
-	answers, silent := s.askMembers(ctx, memberRequest{})
+	answers, silent := s.askMembers(ctx, req)
+	status.IsSaveDue = isSaveDue(status, answers)
 	status.Silent = silent
 	status.Faults = listFaults(answers, status.SavedBlobs > 0)
 	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)

@@ -46,3 +46,6 @@ type storeLock interface {
 }
 
 var errLocked = errors.New("another backup is writing")
+
+// IsLocked reports whether err means that another command is writing to the directory.
+func IsLocked(err error) bool { return errors.Is(err, errLocked) }

@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
@@ -32,6 +36,8 @@ func bucketSaveCommand() *cobra.Command {
 blobs back. After that the disks may evict them. Once a day, a save also deletes old
 snapshots and the blobs that only they need. A save does not count as a backup.
 
+While the command runs with --watch, pushes and syncs wait for a save if a disk is full.
+
 Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and delete.`,
 		Example: "  flotilla bucket save --watch",
 		Args:    cli.NoArguments,
@@ -41,7 +47,7 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 	o.addStoreFlags(c)
 	o.addEncryptionFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
-	c.Flags().BoolVar(&o.watch, "watch", false, "keep running, and save at each interval")
+	c.Flags().BoolVar(&o.watch, "watch", false, "keep running, and save at each interval, or sooner when the disks fill")
 	cli.AddDurationFlag(c.Flags(), &o.save.Interval, "every", time.Hour, "the interval between saves; status warns after three missed ones")
 	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots stay, with the blobs that only they need")
 	c.Flags().BoolVar(&o.save.Verify, "verify", false, "first read all objects, and replace damaged ones")
@@ -61,14 +67,15 @@ func (o *saveOptions) run(c *cobra.Command) error {
 	case o.save.Verify || o.save.AdoptSnapshots || o.save.RewriteMarker:
 		return cli.NewUsageError(errors.New("--verify, --adopt-snapshots and --rewrite-marker are for a single save: omit --watch"))
 	}
-	for {
-		if err := o.saveOnce(c); err != nil && c.Context().Err() == nil {
-			cli.Warnf(c, "%v", err)
-		}
-		if !backoff.Sleep(c.Context(), o.save.Interval) {
-			return nil
-		}
+	w := saveWatcher{
+		interval: o.save.Interval,
+		poll: func(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error) {
+			return o.Client().PollBucket(ctx, state)
+		},
+		save: func(status admin.BucketStatus) (bool, error) { return o.saveAndPrint(c, status) },
+		warn: func(text string) { cli.Warnf(c, "%s", text) },
 	}
+	return w.watch(c.Context())
 }
 
 func (o *saveOptions) saveOnce(c *cobra.Command) error {
@@ -79,17 +86,35 @@ func (o *saveOptions) saveOnce(c *cobra.Command) error {
 	if status.URL == "" {
 		return errNoBucket
 	}
+	_, err = o.saveAndPrint(c, status)
+	return err
+}
+
+func (o *saveOptions) saveAndPrint(c *cobra.Command, status admin.BucketStatus) (isCommitted bool, _ error) {
 	store, err := o.openBucket(c, status.URL, status.Bucket)
 	if err != nil {
-		return err
+		return false, err
+	}
+	defer o.closeConnections()
+	var counts saveProgress
+	if !term.IsTerminal(int(os.Stderr.Fd())) {
+		defer counts.startLogging(c.Context(), c.ErrOrStderr(), status.UnsavedBytes)()
 	}
 	bar := progress.On(os.Stderr)
 	save := o.save
 	save.Mesh = o.Client()
 	save.Status = status
-	save.Fetch = func(ctx context.Context, known io.Reader) (io.ReadCloser, error) { return o.requestArchive(ctx, known) }
+	save.Fetch = func(ctx context.Context, known io.Reader) (io.ReadCloser, error) {
+		download, err := o.requestArchive(ctx, known)
+		if err != nil {
+			return nil, err
+		}
+		download.Reader = io.TeeReader(download.Reader, &counts)
+		return download, nil
+	}
 	save.Warn = func(text string) { cli.Warnf(c, "%s", text) }
 	save.OnVerified = func(bytes, total int64) {
+		counts.verified.Store(bytes)
 		if bar.Due() {
 			bar.Show(bytes, total, fmt.Sprintf("read back %s of %s", cli.FormatSize(bytes), cli.FormatSize(total)))
 		}
@@ -97,7 +122,7 @@ func (o *saveOptions) saveOnce(c *cobra.Command) error {
 	saved, err := archive.Save(c.Context(), store, save)
 	bar.End()
 	if saved.Snapshot == "" {
-		return err
+		return false, err
 	}
 	printErr := cli.PrintResult(c, o.asJSON, saved, func(out io.Writer, saved archive.Saved) error {
 		return printIncrementalResult(out, incrementalResult{Added: saved.Added, Pruned: saved.Pruned})
@@ -106,5 +131,31 @@ func (o *saveOptions) saveOnce(c *cobra.Command) error {
 	if saved.PruningHeld != "" {
 		cli.Warnf(c, "nothing is deleted from the bucket, because %s", saved.PruningHeld)
 	}
-	return errors.Join(err, printErr)
+	return true, errors.Join(err, printErr)
+}
+
+const progressLineInterval = 30 * time.Second
+
+// saveProgress counts the bytes of a save, for a log that cannot show a progress bar.
+type saveProgress struct{ received, verified atomic.Int64 }
+
+// Write counts bytes as received.
+func (p *saveProgress) Write(b []byte) (int, error) {
+	p.received.Add(int64(len(b)))
+	return len(b), nil
+}
+
+func (p *saveProgress) startLogging(ctx context.Context, out io.Writer, expected int64) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var logging sync.WaitGroup
+	logging.Go(func() {
+		for backoff.Sleep(ctx, progressLineInterval) {
+			fmt.Fprintf(out, "saving: received %s of about %s, read back %s\n",
+				cli.FormatSize(p.received.Load()), cli.FormatSize(expected), cli.FormatSize(p.verified.Load()))
+		}
+	})
+	return func() {
+		cancel()
+		logging.Wait()
+	}
 }

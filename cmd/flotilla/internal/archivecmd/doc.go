@@ -8,6 +8,7 @@
 //	restore_takeover.go    restore --take-over
 //	bucket.go              bucket, with its subcommand status
 //	bucket_save.go         bucket save
+//	bucket_watch.go        bucket save --watch
 //	backup_output.go       what a backup holds and lacks, for both commands
 //	backup_progress.go     their progress bar
 //	bundle.go              bundle, with its subcommands key, trust and inventory

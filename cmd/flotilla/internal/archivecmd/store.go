@@ -3,6 +3,7 @@ package archivecmd
 import (
 	"cmp"
 	"errors"
+	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -29,6 +30,8 @@ type storeOptions struct {
 	bucketTimeout    time.Duration
 	urlStyle         string
 	encryption       archive.Encryption // reading needs none
+
+	transports []http.RoundTripper // of the buckets that were opened
 }
 
 func (o *storeOptions) addStoreFlags(c *cobra.Command) {
@@ -84,9 +87,20 @@ func (o *storeOptions) openBucket(c *cobra.Command, location string, section adm
 	if err := options.UseNetwork(network.Network{}, o.usesInstanceRole || section.InstanceRole); err != nil {
 		return nil, cli.NewUsageError(err)
 	}
+	o.transports = append(o.transports, options.Transport, options.MetadataTransport)
 	store, err := archive.NewBucketStore(location, options)
 	if err != nil {
 		return nil, cli.NewUsageError(err)
 	}
 	return store, nil
+}
+
+// closeConnections is for a command that opens its bucket again and again.
+func (o *storeOptions) closeConnections() {
+	for _, transport := range o.transports {
+		if pool, ok := transport.(interface{ CloseIdleConnections() }); ok {
+			pool.CloseIdleConnections()
+		}
+	}
+	o.transports = nil
 }

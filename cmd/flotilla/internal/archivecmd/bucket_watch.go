@@ -1,0 +1,130 @@
+package archivecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/node/backoff"
+)
+
+const (
+	bucketPollInterval = 2 * time.Second
+	// maxSaveRetryDelay is short, because full disks refuse pushes until a save succeeds.
+	maxSaveRetryDelay = 30 * time.Second
+	// pollWarningInterval is the time between two warnings while polls fail.
+	pollWarningInterval = time.Minute
+)
+
+// saveWatcher is the loop of bucket save --watch. It polls also during a save and a back-off, because pushes wait for room
+// only while the mesh hears from a saver.
+type saveWatcher struct {
+	interval time.Duration
+	poll     func(context.Context, admin.BucketSaverState) (admin.BucketStatus, error)
+	save     func(admin.BucketStatus) (isCommitted bool, err error)
+	warn     func(text string)
+
+	state      admin.BucketSaverState
+	retryDelay time.Duration
+	nextSaveAt time.Time         // the earliest time of a save that the disks do not need
+	lastUsage  admin.BucketUsage // before the last snapshot; while it stays the same, another one would free nothing
+}
+
+// watch runs until ctx ends, or until an error that waiting cannot cure.
+func (w *saveWatcher) watch(ctx context.Context) error {
+	w.state = admin.BucketSaverReady
+	var warnedAt time.Time
+	wasAccepted := false // after that, a refusal may only mean that the secret is being replaced
+	for {
+		status, err := w.poll(ctx, w.state)
+		wasAccepted = wasAccepted || err == nil
+		switch {
+		case err != nil:
+		case status.URL == "":
+			err = errNoBucket
+		case w.isDue(status):
+			err = w.saveAndReschedule(ctx, status)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case isUsageError(err), !wasAccepted && isRefusedLogin(err):
+			return err
+		case err != nil && time.Since(warnedAt) >= pollWarningInterval:
+			w.warn(fmt.Sprintf("%v; waiting", err))
+			warnedAt = time.Now()
+		}
+		if !backoff.Sleep(ctx, min(bucketPollInterval, w.interval)) {
+			return nil
+		}
+	}
+}
+
+func (w *saveWatcher) isDue(status admin.BucketStatus) bool {
+	isFailing := w.state == admin.BucketSaverFailing
+	if time.Now().Before(w.nextSaveAt) {
+		return status.IsSaveDue && !isFailing && status.BucketUsage != w.lastUsage
+	}
+	// The mesh's time of the last save covers other savers and restarts. nextSaveAt covers clocks that differ.
+	return status.IsSaveDue || isFailing || status.Failure != "" || time.Since(status.SavedAt).Abs() >= w.interval
+}
+
+// saveAndReschedule returns only usage errors, and warns of others.
+func (w *saveWatcher) saveAndReschedule(ctx context.Context, status admin.BucketStatus) error {
+	began := time.Now()
+	isCommitted, err := w.saveWhilePolling(ctx, status)
+	if ctx.Err() != nil || isUsageError(err) {
+		return err
+	}
+	w.state = admin.BucketSaverReady
+	if isCommitted {
+		w.lastUsage = status.BucketUsage
+	}
+	delays := backoff.Exponential{First: bucketPollInterval, Max: maxSaveRetryDelay}
+	switch {
+	case err == nil:
+		w.retryDelay = 0
+		w.nextSaveAt = began.Add(w.interval)
+		return nil
+	case archive.IsLocked(err): // another saver does the work
+		return nil
+	case isCommitted: // each attempt adds a snapshot
+		delays.Max = w.interval
+	default:
+		w.state = admin.BucketSaverFailing
+	}
+	w.retryDelay = delays.Next(w.retryDelay)
+	w.nextSaveAt = time.Now().Add(w.retryDelay)
+	w.warn(fmt.Sprintf("%v; trying again in %s", err, w.retryDelay))
+	return nil
+}
+
+func (w *saveWatcher) saveWhilePolling(ctx context.Context, status admin.BucketStatus) (isCommitted bool, err error) {
+	var polling sync.WaitGroup
+	defer polling.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	polling.Go(func() {
+		for backoff.Sleep(ctx, bucketPollInterval) {
+			_, _ = w.poll(ctx, admin.BucketSaverReady) // the save reports an outage of the mesh
+		}
+	})
+	return w.save(status)
+}
+
+func isUsageError(err error) bool {
+	_, isUsage := errors.AsType[cli.UsageError](err)
+	return isUsage
+}
+
+func isRefusedLogin(err error) bool {
+	status := client.StatusCode(err)
+	return status == http.StatusUnauthorized || status == http.StatusForbidden
+}
