@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -28,7 +29,8 @@ func (m *Mirror) copyLimitsFor(repo string) *copyLimits {
 // fetchAndReplicate runs a Hold request on this node. It downloads the blob unless the mesh has it,
 // and stores durable copies at its owners.
 func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
-	if waiter := m.findRoomWaiter(); waiter != nil {
+	waiter := m.findRoomWaiter()
+	if waiter != nil {
 		ctx = oci.WithRoomWaiter(ctx, waiter)
 	}
 	if !m.Held(j.Digest) {
@@ -44,7 +46,11 @@ func (m *Mirror) fetchAndReplicate(ctx context.Context, j *fetchJob) error {
 			return err
 		}
 	}
-	return m.blobs.Adopt(ctx, j.Digest)
+	err := m.blobs.Adopt(ctx, j.Digest)
+	if waiter != nil && errors.Is(err, oci.ErrBlobUnknown) { // on a disk full of unsaved blobs, it was the only cached one
+		return oci.ErrUnavailable.Because("the blob was evicted right after its download")
+	}
+	return err
 }
 
 func (m *Mirror) findRoomWaiter() oci.RoomWaiter {

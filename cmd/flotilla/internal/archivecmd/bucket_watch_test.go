@@ -1,0 +1,70 @@
+package archivecmd
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+func TestSaveWatcherSchedule(t *testing.T) {
+	errDown := errors.New("connection refused")
+	for name, tc := range map[string]struct {
+		age             time.Duration // of the mesh's last save, which never changes
+		isDue, isPushed bool
+		outage          time.Duration // of the mesh, at the start
+		saveTime        time.Duration
+		saveErr         error
+		isUncommitted   bool
+		want            []int // the seconds at which saves begin
+	}{
+		"after the mesh's last save": {age: 40 * time.Second, want: []int{60}},
+		"clocks differ":              {age: time.Hour, want: []int{0, 100}},
+		"disks fill":                 {isDue: true, isPushed: true, saveTime: 49 * time.Second, want: []int{0, 51, 102}},
+		"a save does not help":       {isDue: true, want: []int{0, 100}},
+		"mesh is down":               {isDue: true, outage: time.Minute, want: []int{60}},
+		"bucket is down":             {isDue: true, isPushed: true, saveErr: errDown, isUncommitted: true, want: []int{0, 2, 6, 14, 30, 60, 90, 120}},
+		"snapshots are incomplete":   {isDue: true, saveErr: errDown, want: []int{0, 2, 6, 14, 30, 62, 126}},
+		"wrong flag":                 {isDue: true, saveErr: cli.NewUsageError(errDown), want: []int{0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				lastPoll := began
+				status := admin.BucketStatus{Bucket: admin.Bucket{URL: "s3://layers/mesh"}, IsSaveDue: tc.isDue}
+				status.SavedAt = began.Add(-tc.age)
+				var got []int
+				w := saveWatcher{interval: 100 * time.Second, warn: func(string) {}}
+				w.poll = func(_ context.Context, state admin.BucketSaverState) (admin.BucketStatus, error) {
+					isFailing := tc.isUncommitted && time.Now().After(began)
+					if pause := time.Since(lastPoll); pause > 2*bucketPollInterval || isFailing != (state == admin.BucketSaverFailing) {
+						t.Errorf("a poll says %q after a pause of %s", state, pause)
+					}
+					lastPoll = time.Now()
+					if time.Since(began) < tc.outage {
+						return admin.BucketStatus{}, errDown
+					}
+					if tc.isPushed {
+						status.UnsavedBlobs++
+					}
+					return status, nil
+				}
+				w.save = func(admin.BucketStatus) (bool, error) {
+					got = append(got, int(time.Since(began).Seconds()))
+					time.Sleep(tc.saveTime)
+					return !tc.isUncommitted, tc.saveErr
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 129*time.Second)
+				defer cancel()
+				if err := w.watch(ctx); (err != nil) != isUsageError(tc.saveErr) || !slices.Equal(got, tc.want) {
+					t.Errorf("saves at %v, want %v; error %v", got, tc.want, err)
+				}
+			})
+		})
+	}
+}
