@@ -14,6 +14,7 @@ import (
 type bucketService interface {
 	Status(ctx context.Context) (admin.BucketStatus, error)
 	Poll(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error)
+	Summarize(ctx context.Context) *admin.BucketStatus
 	ListBlobs(ctx context.Context, after digest.Digest) (admin.BucketBlobList, error)
 	BeginSave(ctx context.Context, start admin.BucketSaveStart) (admin.BucketSave, error)
 	ContinueSave(ctx context.Context, step admin.BucketSaveStep) error

@@ -68,12 +68,25 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 	if list.Quotas, err = s.listVisibleQuotas(r, repos.Items); err != nil {
 		return err
 	}
-	state := requestStateFrom(r)
-	maySeeAll := state.isOperator || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
-	if s.IdleUploadBytes != nil && maySeeAll && p.Last == "" && r.URL.Query().Get("repo") == "" {
-		list.IdleUploadBytes = s.IdleUploadBytes(ctx)
+	if s.maySeeAllSpace(r) && p.Last == "" && r.URL.Query().Get("repo") == "" {
+		list.Bucket = s.summarizeBucket(ctx)
+		if s.IdleUploadBytes != nil {
+			list.IdleUploadBytes = s.IdleUploadBytes(ctx)
+		}
 	}
 	return writeJSON(w, http.StatusOK, list)
+}
+
+func (s *server) maySeeAllSpace(r *http.Request) bool {
+	state := requestStateFrom(r)
+	return state.isOperator || s.Auth.Open() || s.Auth.Allow(state.principal, "", auth.Audit) == nil
+}
+
+func (s *server) summarizeBucket(ctx context.Context) *admin.BucketStatus {
+	if s.Admin.Bucket == nil {
+		return nil
+	}
+	return s.Admin.Bucket.Summarize(ctx)
 }
 
 // listVisibleQuotas returns the quotas that cover the repositories in repos to which the sender may push. A

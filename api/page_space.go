@@ -37,6 +37,9 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 	view.EarlierReleases = admin.SpaceList{Repositories: view.Largest}.SumEarlierReleases()
 	slices.SortStableFunc(view.Largest, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	view.Repositories, view.Largest = len(names), view.Largest[:min(len(names), rowsPerPage)]
+	if s.maySeeAllSpace(r) {
+		view.Bucket = s.summarizeBucket(r.Context())
+	}
 	if view.Admin {
 		view.Quotas, err = s.Admin.Quotas.AllQuotas(r.Context())
 	} else {

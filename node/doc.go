@@ -107,6 +107,7 @@
 //	metrics_edge.go           how a site follows its centre
 //	metrics_sites.go          states of the sites that follow this mesh
 //	metrics_space.go          space of repositories, and usage of quotas
+//	metrics_bucket.go         state, contents and traffic of the bucket
 //	metrics_retention.go      what the retention rules remove and hold back
 //	metrics_syncs.go          results of syncs
 //	metrics_upstreams.go      traffic and problems of upstreams

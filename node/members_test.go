@@ -222,6 +222,7 @@ func TestMembersRefused(t *testing.T) {
 			{http.MethodPut, "members/n1/drain"}, {http.MethodDelete, "members/n1/drain"}, {http.MethodDelete, "members/n1"},
 			{http.MethodGet, "gc"}, {http.MethodPost, "gc"}, {http.MethodPut, "gc/untagged?after=0"},
 			{http.MethodPost, "backup"}, {http.MethodPost, "backup/confirm"}, {http.MethodPost, "restore"},
+			{http.MethodGet, "bucket/blobs"}, {http.MethodPost, "bucket/check"}, {http.MethodPost, "bucket/saves"}, {http.MethodPut, "bucket/saves"},
 		} {
 			path := "/flotilla/v1/" + row.path
 			c.do(1, http.StatusUnauthorized, row.method, path, nil)

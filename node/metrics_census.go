@@ -18,7 +18,7 @@ func (p *componentCollector) collectCensus(out scrape, pass mesh.Health) {
 	out.gauge("blobs_short_seconds", "How long the oldest of flotilla_blobs_short has lacked a copy, in seconds.", secondsSince(c.ShortSince))
 	out.gauge("blobs_one_zone", "Blobs with all live copies in one zone although their owners are in two. Each blob is counted on one node, from about a second after its push.", float64(c.OneZone))
 	out.gauge("blobs_one_zone_seconds", "How long the oldest of flotilla_blobs_one_zone has been in one zone only, in seconds.", secondsSince(c.OneZoneSince))
-	out.gauge("blobs_unavailable", "Blobs that no live member has, but a member that is down may have. Each blob is counted on one node.", float64(c.Unavailable))
+	out.gauge("blobs_unavailable", "Blobs that no live member has, but a member that is down or a failing bucket may have. Each blob is counted on one node.", float64(c.Unavailable))
 	out.gauge("blobs_lost", "Blobs that no member has any more. Each blob is counted on one node.", float64(c.Lost))
 
 	zones := map[string]bool{p.n.cfg.Zone: true}

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/bucket"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
@@ -32,6 +33,8 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	counting.Go(func() { atRisk = n.census.Summarize(ctx) })
 	var running *sitelist.RunningSummary
 	counting.Go(func() { running = n.machines.Summarize(ctx) })
+	var saved *admin.BucketStatus
+	counting.Go(func() { saved = n.bucket.Summarize(ctx) })
 	snapshot := n.cachedMeshSnapshot(ctx)
 	counting.Wait()
 	s := Status{
@@ -40,6 +43,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Transfers:      snapshot.transfers,
 		TransfersTotal: snapshot.transferCount,
 		Running:        running,
+		Bucket:         saved,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
 		Cluster: n.describeCluster(c),
@@ -61,6 +65,9 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		s.Health = "no leader: pulls are served, pushes are refused"
 	}
 	atRisk.Fill(&s)
+	if s.Copies.Unavailable > 0 && s.Bucket.IsFailing() {
+		setMeshProblem(&s, "some images cannot be pulled, and "+bucket.DescribeHealth(s.Bucket))
+	}
 	setMeshProblem(&s, atRisk.Problem(s.Copies))
 	setMeshProblem(&s, n.newBrokenImageService().Problem(ctx))
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
@@ -84,18 +91,20 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	if refusal != "" {
 		setMeshProblem(&s, refusal+": pulls are served, pushes are refused")
 	}
+	setMeshProblem(&s, bucket.DescribeHealth(s.Bucket))
 	setMeshProblem(&s, describeFailingRequests(warnings, s.Node.Name))
 	setMeshProblem(&s, describeUncountedFailures(warnings, !n.auth.Open()))
 	return statusReport{Status: s, warnings: notes}
 }
 
-// statusForClient returns the status to show to a client. If digests is false, it removes blob digests and
-// any message that may contain one.
+// statusForClient returns the status to show to a client. If digests is false, it removes blob digests,
+// any message that may contain one, and the address of the bucket.
 func (n *Node) statusForClient(ctx context.Context, digests bool) Status {
 	s := n.Status(ctx)
 	if digests {
 		return s
 	}
+	s.Bucket = bucket.Redact(s.Bucket)
 	s.Transfers = slices.Clone(s.Transfers) // the slice belongs to the cached snapshot, which other requests share
 	for i := range s.Transfers {
 		s.Transfers[i].Digest = ""

@@ -67,16 +67,18 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 			WithProblem(admin.Pluralize(c.Lost, "blob is lost", "blobs are lost")))
 	}
 	if c.Unavailable > 0 {
-		add(health.New(health.BlobsUnavailable, admin.Pluralize(c.Unavailable, "blob has no live copy: start the members that are down, or push its images again", "blobs have no live copy: start the members that are down, or push their images again")).
-			WithProblem(admin.Pluralize(c.Unavailable, "blob has no live copy", "blobs have no live copy")))
+		add(warnOfUnavailableBlobs(s))
 	}
 	if c.Unknown != "" && len(s.ZoneStatus) > 0 {
 		add(health.New(health.BlobsUncounted, "it is unknown which blobs are in one zone only: "+c.Unknown))
 	}
-	if c.Short > 0 && !backlog.isNew {
+	if c.Short > 0 && (!backlog.isNew || c.OnlyInBucket > 0) {
 		line := admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
+		}
+		if c.OnlyInBucket > 0 {
+			line += fmt.Sprintf("; only the bucket has %d", c.OnlyInBucket)
 		}
 		if backlog.bytes > 0 {
 			line += fmt.Sprintf("; %s to copy, %s left", FormatSize(backlog.bytes), max(backlog.timeLeft.Round(time.Second), time.Second))
@@ -93,6 +95,20 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		add(health.New(health.BlobsInOneDomain, admin.Pluralize(c.OneDomain, "blob has", "blobs have")+" all copies in one failure domain"))
 	}
 	return notes
+}
+
+func warnOfUnavailableBlobs(s Status) health.Warning {
+	problem := admin.Pluralize(s.Copies.Unavailable, "blob has no live copy", "blobs have no live copy")
+	advice := ": start the members that are down, or push their images again"
+	switch {
+	case health.IsBucketSoleCause(s):
+		advice = " until the bucket can be read again"
+	case s.Bucket.IsFailing():
+		advice = " while the bucket fails and members are down"
+	case s.Copies.Unavailable == 1:
+		advice = ": start the members that are down, or push its images again"
+	}
+	return health.New(health.BlobsUnavailable, problem+advice).WithProblem(problem)
 }
 
 // blockedRepairWarnings warns if blobs lack copies, and --out-after will not end that because of the given members.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/node/internal/bucket"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -60,7 +61,7 @@ func capitalizeUnlessName(line string, members []MemberStatus) string {
 // toWebMesh converts a status for the web pages, which use the glossary's terms instead of the
 // API's.
 func toWebMesh(s statusReport) web.Mesh {
-	m := web.Mesh{Notes: webWarnings(s), MoreTransfers: s.TransfersTotal - len(s.Transfers)}
+	m := web.Mesh{Notes: webWarnings(s), MoreTransfers: s.TransfersTotal - len(s.Transfers), Bucket: bucket.Redact(s.Bucket)}
 	if s.Running != nil {
 		m.Running = s.Running.String()
 	}

@@ -19,7 +19,9 @@ type BucketReader = bucket.Reader
 
 func (n *Node) bucketFeature() feature {
 	return feature{
-		name: "bucket",
+		name:     "bucket",
+		metrics:  n.collectBucketMetrics,
+		warnings: bucket.ListWarningSources(),
 		sections: &documentSections{
 			live:      func() []settings.Section { return []settings.Section{n.bucket.Section()} },
 			dryRun:    func(*mirror.Mirror) []settings.Section { return []settings.Section{bucket.SectionForDryRun()} },

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -18,6 +19,18 @@ type Bucket struct {
 	Zones []string `json:"zones" yaml:"zones"`
 	// OutlastsZones is the operator's statement that the bucket survives the loss of any one of Zones.
 	OutlastsZones bool `json:"outlastsZones,omitempty" yaml:"outlastsZones,omitempty"`
+}
+
+// DescribeZones names the zones whose disks the bucket relieves.
+func (b Bucket) DescribeZones() string {
+	text := strings.Join(b.Zones, ", ")
+	switch {
+	case len(b.Zones) == 0:
+		return "none; the disks keep all copies"
+	case b.OutlastsZones:
+		return text + "; the bucket outlasts each, as stated"
+	}
+	return text
 }
 
 // BucketStatus is the response of GET /bucket. Its URL is "" if the mesh has no bucket.
@@ -45,6 +58,9 @@ const (
 	BucketSaverFailing BucketSaverState = "failing"
 )
 
+// IsFailing reports whether some member cannot rely on the bucket. s may be nil.
+func (s *BucketStatus) IsFailing() bool { return s != nil && len(s.Faults) > 0 }
+
 // BucketUsage counts the blobs that the mesh must keep.
 type BucketUsage struct {
 	SavedBlobs   int64 `json:"savedBlobs"`
@@ -52,6 +68,15 @@ type BucketUsage struct {
 	OnlyBytes    int64 `json:"onlyBytes"` // the part of SavedBytes that has no home on a disk
 	UnsavedBlobs int64 `json:"unsavedBlobs"`
 	UnsavedBytes int64 `json:"unsavedBytes"`
+}
+
+// DescribeUsage returns a phrase with the sizes. It does not say that the disks have the rest, because they may still be fetching it.
+func (u BucketUsage) DescribeUsage() string {
+	text := FormatSize(u.SavedBytes) + " saved, " + FormatSize(u.UnsavedBytes) + " not yet"
+	if u.OnlyBytes > 0 {
+		text += "; " + FormatSize(u.OnlyBytes) + " are kept only there, and would be lost with it"
+	}
+	return text
 }
 
 // BucketSaveResult is what the mesh remembers of its saves.

@@ -74,6 +74,8 @@ type SpaceList struct {
 	// IdleUploadBytes is as in Garbage. Only auditors and administrators get it, on the first page of a list
 	// without a pattern.
 	IdleUploadBytes int64 `json:"idleUploadBytes,omitempty"`
+	// Bucket is given under the same conditions, if the mesh has one.
+	Bucket *BucketStatus `json:"bucket,omitempty"`
 }
 
 // Total returns the sum over the repositories.

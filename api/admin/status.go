@@ -40,6 +40,8 @@ type Status struct {
 	BrokenLinksTotal int          `json:"brokenLinksTotal,omitempty"`
 	// Running is nil if no machine of a Kubernetes cluster reports to the mesh, or if a warning says that it is unknown.
 	Running *sitelist.RunningSummary `json:"running,omitempty"`
+	// Bucket is nil if the mesh has none. Only auditors and administrators get its address, and the causes of its faults.
+	Bucket *BucketStatus `json:"bucket,omitempty"`
 	// Transfers lists running blob transfers to the members that responded, ordered by
 	// remaining bytes, largest first. The list is cut at mesh.MaxTransfers entries.
 	Transfers []TransferStatus `json:"transfers"`
@@ -98,8 +100,10 @@ type CopiesStatus struct {
 	UnkeptAt []string `json:"unkeptAt,omitempty"`
 	// OneDomain counts the blobs whose live copies all share a failure domain, although the mesh has another.
 	OneDomain int64 `json:"oneDomain,omitempty"`
-	// Unavailable counts the blobs that no live member holds, but a member that is down may.
+	// Unavailable counts the blobs that no live member holds, but a member that is down, or a bucket that fails, may.
 	Unavailable int64 `json:"unavailable,omitempty"`
+	// OnlyInBucket counts the saved blobs that have homes on disks, but are on none yet. BucketUsage.OnlyBytes omits them.
+	OnlyInBucket int64 `json:"onlyInBucket,omitempty"`
 	// Unknown says why Short, OneZone, Lost and Unavailable may be out of date. If it is empty,
 	// they cover every push that was confirmed before the request.
 	Unknown string `json:"unknown,omitempty"`

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"net/url"
@@ -22,6 +23,7 @@ func (c *Client) Space(ctx context.Context, pattern string) (admin.SpaceList, er
 		page, err := callJSON[admin.SpaceList](ctx, c, request{method: http.MethodGet, path: spacePath, query: query, tokenOptional: true})
 		all.Repositories = append(all.Repositories, page.Repositories...)
 		all.IdleUploadBytes += page.IdleUploadBytes
+		all.Bucket = cmp.Or(all.Bucket, page.Bucket)
 		for _, q := range page.Quotas {
 			if !slices.ContainsFunc(all.Quotas, func(known admin.QuotaUsage) bool { return known.Name() == q.Name() }) {
 				all.Quotas = append(all.Quotas, q)

@@ -89,6 +89,8 @@ type Mesh struct {
 	ZoneRisks []ZoneRisk // sorted by name; empty in a mesh with one zone
 	Running   string     // the summary of the running images; empty unless machines report them
 
+	Bucket *admin.BucketStatus // nil if there is none; without its address
+
 	SiteCounts map[string]int // by admin.SiteStates; shown only with Frame.HasSites
 
 	Transfers     []Transfer // running blob transfers, most remaining bytes first

@@ -11,6 +11,7 @@ type Space struct {
 	Largest      []admin.RepositorySpace // largest first
 
 	EarlierReleases admin.EarlierReleases // of all repositories
+	Bucket          *admin.BucketStatus   // nil if there is none, or the client is no auditor
 }
 
 func (Space) templateName() string { return "space" }

@@ -41,7 +41,10 @@ groups:
           manual: docs/guides/operate/failover.md#broken-images
       - alert: FlotillaBlobsUnavailable
         # A node without a leader is cut off, and cannot tell which members are down.
-        expr: sum by (job) (flotilla_blobs_unavailable and on (job, instance) flotilla_raft_has_leader == 1) > 0
+        # While all members are up, a failing bucket is the only cause.
+        expr: |
+          sum by (job) (flotilla_blobs_unavailable and on (job, instance) flotilla_raft_has_leader == 1) > 0
+            unless (min by (job) (flotilla_bucket_up) == 0 and max by (job) (flotilla_members - flotilla_members_alive) == 0)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -49,6 +52,15 @@ groups:
           description: '"flotilla status" shows which members are down, and "flotilla broken" lists the images.'
           remedy: Start the nodes that are down. If that takes long, push the broken images again or move their tags back.
           manual: docs/guides/operate/failover.md#broken-images
+      - alert: FlotillaBucketFailing
+        expr: count by (job) (flotilla_bucket_up == 0)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The bucket fails at {{ $value }} nodes. Pulls of evicted images may fail, and the disks may fill up.
+          description: '"flotilla bucket status" names the nodes and the cause.'
+          remedy: Remove the cause that "flotilla bucket status" gives. Delete no images, because they return with the bucket.
+          manual: docs/guides/operate/bucket.md
       - alert: FlotillaErrors
         expr: |
           sum by (job) (rate(flotilla_http_requests_total{status=~"5..", route!~"ready|health|metrics|status"}[5m]))
@@ -72,7 +84,7 @@ groups:
       - alert: FlotillaCriticalWarning
         expr: |
           max by (job, code) (max_over_time(
-            flotilla_warnings{severity="critical", code!~"blobs-lost|blobs-unavailable|disk-full|no-quorum|isolated"}[2m])) > 0
+            flotilla_warnings{severity="critical", code!~"blobs-lost|blobs-unavailable|disk-full|no-quorum|isolated|bucket-failing"}[2m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -88,7 +100,7 @@ groups:
           max by (job, code) (max_over_time(flotilla_warnings{severity="warning",
             code!~"members-down|link-broken|survival-goal|disk-failing|certificate-expiry|clock-skew|apply-failing|audit-log",
             code!~"upstream-down|upstream-account|upstream-secret|syncs|pins|running-images|machines-bypass|scan-result",
-            code!~"secrets-stolen|secret-rotation|quotas|retention|webhooks|sites|edge|metadata-repaired"}[5m])) > 0
+            code!~"secrets-stolen|secret-rotation|quotas|retention|webhooks|sites|edge|metadata-repaired|bucket-saves"}[5m])) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -370,6 +382,15 @@ groups:
           summary: The last backup of the mesh was taken {{ $value | humanizeDuration }} ago.
           description: The log of the machine that runs "flotilla backup" shows why it stopped.
           remedy: Run "flotilla backup --with-blobs" or "--incremental", and repair the job that does. The alert needs a first backup. Later ones count only with blobs.
+      - alert: FlotillaBucketNotSaved
+        expr: max by (job) (max_over_time(flotilla_warnings{code="bucket-saves"}[5m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Saves into the bucket fail, have been missed three times, or may not prune it.
+          description: '"flotilla bucket status" says which. The log of "flotilla bucket save --watch" has the errors.'
+          remedy: Remove the cause that "flotilla bucket status" gives, and keep "flotilla bucket save --watch" running.
+          manual: docs/guides/operate/bucket.md
       - alert: FlotillaScanOld
         expr: max by (job) (max_over_time(flotilla_scan_result_old[10m])) == 1
         for: 2h

@@ -21,4 +21,6 @@
 //	room.go      when a save is due, and writes that wait for it
 //	takeover.go  a restore that adopts a bucket
 //	status.go    what the bucket holds, and its problems
+//	summary.go   the part of the mesh's status, and what every account may know
+//	metrics.go   what a scrape gets without waiting
 package bucket

@@ -60,6 +60,7 @@ type Config struct {
 type Service struct {
 	cfg      Config
 	targets  settings.Cache[*target]
+	traffic  traffic
 	checkDue chan struct{} // capacity 1
 	room     roomState
 }
@@ -73,6 +74,7 @@ type target struct {
 	marker   cached.Value[markerCheck]
 	suspects suspectSet
 	usage    cached.Value[admin.BucketUsage]
+	summary  cached.Value[*admin.BucketStatus]
 
 	announced atomic.Pointer[markerCheck] // the last result of checkMarker
 }
@@ -116,7 +118,7 @@ func (s *Service) newTarget(spec admin.Bucket) *target {
 	if err != nil {
 		reader = failingReader{err}
 	}
-	return &target{Bucket: spec, reader: reader}
+	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}}
 }
 
 // failingReader is the Reader of a node that cannot send requests to the bucket.

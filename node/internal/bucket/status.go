@@ -111,6 +111,8 @@ func DescribeSaveProblems(status admin.BucketStatus, now time.Time) (lines []str
 	interval := cmp.Or(time.Duration(status.IntervalSeconds)*time.Second, defaultSaveInterval)
 	switch {
 	case status.URL == "":
+	case status.Failure == hiddenCause:
+		lines = append(lines, "the last save into the bucket has failed: "+hiddenCause)
 	case status.Failure != "":
 		lines = append(lines, fmt.Sprintf("the last save into the bucket has failed: %q", status.Failure))
 	case status.SavedAt.IsZero():

@@ -38,6 +38,8 @@ type Counts struct {
 	Unavailable int64 `json:"unavailable,omitempty"` // see Availability
 	Lost        int64 `json:"lost,omitempty"`        // see Availability
 
+	OnlyInBucket int64 `json:"onlyInBucket,omitempty"` // see admin.CopiesStatus
+
 	// ShortSince and OneZoneSince are when the condition began for the first blob in the count.
 	ShortSince   time.Time `json:"shortSince,omitzero"`
 	OneZoneSince time.Time `json:"oneZoneSince,omitzero"`
@@ -50,6 +52,7 @@ func (c *Counts) add(o Counts) {
 	c.addShort(Tally{o.Short, o.ShortSince})
 	c.addOneZone(Tally{o.OneZone, o.OneZoneSince})
 	c.OneDomain += o.OneDomain
+	c.OnlyInBucket += o.OnlyInBucket
 	c.Unproven, c.Unavailable, c.Lost = c.Unproven+o.Unproven, c.Unavailable+o.Unavailable, c.Lost+o.Lost
 	for zone, t := range o.OnlyInZone {
 		c.OnlyInZone[zone] = c.OnlyInZone[zone].plus(t)
@@ -90,6 +93,9 @@ func (c *Counts) addEntry(e entry) {
 	if e.isOneDomain {
 		c.OneDomain++
 	}
+	if e.isOnlyInBucket {
+		c.OnlyInBucket++
+	}
 	if e.onlyZone != "" {
 		c.OnlyInZone[e.onlyZone] = c.OnlyInZone[e.onlyZone].plus(one)
 	}
@@ -108,6 +114,7 @@ type risk struct {
 	availability       Availability
 	isShort, isOneZone bool
 	isOneDomain        bool
+	isOnlyInBucket     bool
 	// isAwaited is set if a copy may arrive at any moment, or a member must be asked again.
 	isAwaited bool
 	// dependsOnRoster is set if a member that owns nothing may change the result by going down,
@@ -125,9 +132,12 @@ func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time)
 	if r.availability == Unwanted {
 		return risk{}
 	}
+	isDown := func(n ring.Node) bool { return n.Down }
 	switch {
 	case len(at.holders) > 0 && t.isMultiZone && !spansZones(at.holders):
 		r.onlyZone, r.isOneZone = at.holders[0].Zone, spansZones(at.owners)
+	case r.availability == Unavailable && t.isMultiZone && len(at.placement.BucketZones) == 1 && !slices.ContainsFunc(at.placement.Homes, isDown):
+		r.onlyZone = at.placement.BucketZones[0]
 	case r.availability == Unavailable && t.isMultiZone && len(t.downZones) == 1:
 		r.onlyZone = t.downZones[0]
 	}
@@ -140,6 +150,7 @@ func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time)
 		return r
 	}
 	r.isShort = r.availability != Lost && !at.isComplete()
+	r.isOnlyInBucket = at.isReadableInBucket && len(at.holders) == len(at.placement.BucketZones)
 	r.dependsOnRoster = len(at.holders) == 0 || hasWeightlessHolder
 	liveOwnerLacks := slices.ContainsFunc(at.owners, func(n ring.Node) bool { return !n.Down && !containsNode(at.holders, n.ID) })
 	r.isAwaited = !use.IsLost && (liveOwnerLacks || at.hasSilent || now.Sub(use.LinkedAt) < standInWindow)

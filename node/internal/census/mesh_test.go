@@ -26,6 +26,7 @@ import (
 type testMesh struct {
 	t               *testing.T
 	replicas, limit int
+	bucket          Bucket
 
 	mu       sync.Mutex
 	nodes    []ring.Node
@@ -64,7 +65,7 @@ func (m *testMesh) newCensus(id string) *Census {
 	c.ledger.limit = m.limit
 	yes := func() bool { return true }
 	c.Connect(Config{
-		ID: id, Catalog: replica{m, id}, Blobs: m, Members: m, Client: &http.Client{Transport: m},
+		ID: id, Catalog: replica{m, id}, Blobs: m, Members: m, Bucket: m.bucket, Client: &http.Client{Transport: m},
 		IsReady: yes, HasLeader: yes, Log: slog.New(slog.DiscardHandler),
 	})
 	return c

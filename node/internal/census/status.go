@@ -16,6 +16,7 @@ func (sum Summary) Fill(s *admin.Status) {
 	c.Unknown = sum.whyUnknown(s.Members)
 	c.Unavailable = sum.Unavailable
 	c.OneDomain = sum.OneDomain
+	c.OnlyInBucket = sum.OnlyInBucket
 	if c.Unknown == "" {
 		c.Short = sum.Short
 		c.OneZone = sum.OneZone

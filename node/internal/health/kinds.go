@@ -43,6 +43,8 @@ const (
 	MemberSlow         Code = "member-slow"
 	MemberSilent       Code = "member-silent"
 	MeshOfTwo          Code = "mesh-of-two"
+	BucketFailing      Code = "bucket-failing"
+	BucketSaves        Code = "bucket-saves"
 	BlobsLost          Code = "blobs-lost"
 	BlobsUnavailable   Code = "blobs-unavailable"
 	ImagesBroken       Code = "images-broken"
@@ -120,6 +122,7 @@ var (
 	seeNodes     = web.More{Page: "#nodes", Name: "Nodes"}
 	seePins      = web.More{Page: "/pins", Name: "Pins"}
 	seeBroken    = web.More{Command: "flotilla broken"}
+	seeBucket    = web.More{Command: "flotilla bucket status"}
 	seeBlocks    = web.More{Page: "/blocks", Name: "Blocks", Command: "flotilla block list"}
 	seeStatus    = web.More{Command: "flotilla status"}
 	seeSecrets   = web.More{Command: "flotilla secret status"}
@@ -178,8 +181,10 @@ var Kinds = []Kind{
 	{Code: MemberSilent, Severity: critical, Scope: wholeMesh, Summary: "a member is up, but does not answer", More: seeNodes},
 	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter"},
 	{Code: BlobsLost, Severity: critical, Scope: wholeMesh, Summary: "blobs are lost", More: seeBroken},
+	{Code: BucketFailing, Severity: critical, Scope: wholeMesh, Summary: "the bucket fails", More: seeBucket},
 	{Code: BlobsUnavailable, Severity: critical, Scope: wholeMesh, Summary: "blobs have no live copy", More: seeBroken},
 	{Code: ImagesBroken, Severity: critical, Scope: wholeMesh, Summary: "parts of tagged images were deleted", More: seeBroken},
+	{Code: BucketSaves, Severity: warning, Scope: wholeMesh, Summary: "the saves into the bucket need attention", More: seeBucket},
 	{Code: BlobsUncounted, Severity: info, Scope: wholeMesh, Summary: "it is unknown which blobs are in one zone only"},
 	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies"},
 	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins},

@@ -1,9 +1,15 @@
 package health
 
-import "github.com/flotilla-registry/flotilla/api/admin"
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
 
 const failoverRemedy = "start or reconnect the voters that are down; " +
 	"if they are lost permanently, fail over as flotilla recover --help describes"
+
+const bucketRemedy = "remove the cause that flotilla bucket status gives; the nodes then use the bucket again by themselves"
 
 // Remedy says what an operator should do about warnings of this kind. Every row of Kinds has one.
 func (k Kind) Remedy() string {
@@ -74,6 +80,10 @@ func (k Kind) Remedy() string {
 		return "check its CPU limit, memory, open files and link, and read its log; keep clients away from it until it answers"
 	case MeshOfTwo:
 		return "add a third node"
+	case BucketFailing:
+		return bucketRemedy
+	case BucketSaves:
+		return "remove the cause that flotilla bucket status gives, and keep flotilla bucket save --watch running"
 	case BlobsUnavailable:
 		return "start the members that are down; flotilla broken lists the images that need them"
 	case BlobsLost:
@@ -166,6 +176,23 @@ func (w Warning) WithRemedy(s admin.Status) Warning {
 		if isQuorumLost(s) {
 			w.Remedy = failoverRemedy
 		}
+	case BlobsUnavailable, BlobsShort, BlobsInOneZone:
+		if IsBucketSoleCause(s) {
+			w.Remedy = bucketRemedy
+		}
+	case DiskFull, DiskLow, DrainWaiting:
+		if s.Bucket.IsFailing() && len(s.Bucket.Zones) > 0 { // no saved blob leaves a disk meanwhile
+			w.Remedy = bucketRemedy
+		}
 	}
 	return w
+}
+
+// IsBucketSoleCause reports whether the bucket explains the missing copies, because all members are up. The count of
+// unavailable blobs may begin a moment before the fault, and outlast it.
+func IsBucketSoleCause(s admin.Status) bool {
+	if s.Bucket == nil || slices.ContainsFunc(s.Members, func(m admin.MemberStatus) bool { return m.State != "up" }) {
+		return false
+	}
+	return s.Bucket.IsFailing() || s.Copies.Unavailable > 0
 }

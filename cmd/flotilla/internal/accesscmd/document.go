@@ -31,7 +31,7 @@ const applyHelp = `Apply a configuration document. To change the configuration, 
 
 The sections are the access policy (rules, addUpRules, anonymous, immutable and limits
 together), accounts, robots, teams, login, trust, tokenServer, upstreams, syncs, pins,
-sitePins, retention, quotas, signers, require, scanning, webhooks and settings.
+sitePins, retention, quotas, signers, require, scanning, webhooks, bucket and settings.
 A section that is present replaces the current one completely; an omitted section is not
 changed. "pins: []" removes all pins, whereas "pins:" alone keeps them, with a warning.
 The document "{}" clears the access policy.

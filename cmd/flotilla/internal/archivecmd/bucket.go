@@ -42,7 +42,7 @@ func printBucketStatus(out io.Writer, s admin.BucketStatus) error {
 		savedAt = cli.FormatTimestamp(s.SavedAt)
 	}
 	fmt.Fprintf(out, "bucket      %s\n", s.URL)
-	fmt.Fprintf(out, "zones       %s\n", describeZones(s.Bucket))
+	fmt.Fprintf(out, "zones       %s\n", s.DescribeZones())
 	fmt.Fprintf(out, "last save   %s\n", savedAt)
 	fmt.Fprintf(out, "saved       %s (%s)\n", cli.Pluralize(s.SavedBlobs, "blob"), cli.FormatSize(s.SavedBytes))
 	fmt.Fprintf(out, "only there  %s\n", cli.FormatSize(s.OnlyBytes))
@@ -51,17 +51,6 @@ func printBucketStatus(out io.Writer, s admin.BucketStatus) error {
 		_, err = fmt.Fprintf(out, "no answer   %s\n", cli.FormatShortList(s.Silent))
 	}
 	return err
-}
-
-func describeZones(bucket admin.Bucket) string {
-	text := strings.Join(bucket.Zones, ", ")
-	switch {
-	case len(bucket.Zones) == 0:
-		return "none; the disks keep all copies"
-	case len(bucket.Zones) > 1:
-		return text + "; the bucket outlasts each, as stated"
-	}
-	return text
 }
 
 func checkBucketStatus(s admin.BucketStatus) error {

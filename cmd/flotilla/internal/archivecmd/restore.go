@@ -245,7 +245,7 @@ func (o *restoreOptions) restoreWhole(c *cobra.Command, r io.Reader, size int64)
 	if err != nil {
 		return err
 	}
-	err = cli.PrintResult(c, o.asJSON, got, func(out io.Writer, got admin.Restored) error { return printRestored(c, out, got) })
+	err = cli.PrintResult(c, o.asJSON, got, func(out io.Writer, got admin.Restored) error { return o.printRestored(c, out, got) })
 	cli.PrintWarnings(c, strings.FieldsFunc(got.Warning, func(r rune) bool { return r == '\n' }))
 	o.warnUnreadablePasswords(c)
 	return err
@@ -271,8 +271,12 @@ func (o *restoreOptions) warnUnreadablePasswords(c *cobra.Command) {
 	}
 }
 
-func printRestored(c *cobra.Command, out io.Writer, got admin.Restored) error {
-	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", cli.Pluralize(got.Blobs, "blob"), cli.FormatSize(got.Bytes))
+func (o *restoreOptions) printRestored(c *cobra.Command, out io.Writer, got admin.Restored) error {
+	if o.takesOver {
+		fmt.Fprintln(out, "restored the metadata; the blobs stay in the bucket")
+	} else {
+		fmt.Fprintf(out, "restored the metadata and %s (%s)\n", cli.Pluralize(got.Blobs, "blob"), cli.FormatSize(got.Bytes))
+	}
 	if got.Damaged > 0 {
 		fmt.Fprintf(out, "skipped %s whose content was damaged\n", cli.Pluralize(got.Damaged, "blob"))
 	}

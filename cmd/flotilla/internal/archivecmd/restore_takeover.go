@@ -76,7 +76,7 @@ func (o *restoreOptions) takeOver(c *cobra.Command, store archive.Store, snapsho
 	messages := cli.MessageWriter(c, o.asJSON)
 	if !o.confirm.Yes {
 		fmt.Fprintf(messages, "The blobs would stay in %s, which would become this mesh's bucket (zones: %s). "+
-			"No other mesh could save or back up there any more.\n", store, describeZones(bucket))
+			"No other mesh could save or back up there any more.\n", store, bucket.DescribeZones())
 	}
 	if err := o.confirmFullRestore(c, "snapshot "+snapshot.Name, backup); err != nil {
 		return err

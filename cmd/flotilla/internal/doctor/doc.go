@@ -10,6 +10,7 @@
 //	login.go        the login, as a container runtime performs it
 //	credentials.go  the logins that docker and podman have saved
 //	site.go         how a site follows its centre, and what it cannot fetch
+//	bucket.go       whether the nodes can read the mesh's bucket, and saves arrive
 //	proxy.go        what a reverse proxy does to requests and responses
 //	image.go        one image
 //	upstream.go     where a mirrored image would come from

@@ -66,6 +66,7 @@ type doctor struct {
 	client       *http.Client // nil until the server is known to be a registry that may get credentials
 	session      session
 	site         *admin.EdgeStatus // nil unless the mesh is a site, and a login may read its state
+	status       admin.Status      // empty unless checkMesh has read it
 }
 
 // check is a step of the diagnosis.
@@ -95,7 +96,7 @@ func (d *doctor) runChecks(ctx context.Context) {
 	}
 	d.onFinding = report
 	if isReached {
-		d.runStages(ctx, [][]check{{{"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}})
+		d.runStages(ctx, [][]check{{{"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}, {"bucket", d.checkBucket}}})
 	} else if d.hasFound(causeClientsRefused) { // such a node may still serve its status, which has the remedy
 		d.runStages(ctx, [][]check{{{"mesh", d.checkMesh}}})
 	}

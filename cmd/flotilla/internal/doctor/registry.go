@@ -49,6 +49,7 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 	if err != nil {
 		return append(d.checkReadiness(ctx), unknown("the warnings of the mesh are not available: %.300v", err))
 	}
+	d.status = status
 	isHealthExplained := status.Health == "ok"
 	for _, w := range status.Warnings {
 		f := finding{Result: resultWarning, Cause: w.Code, Message: w.Message, Remedy: cmp.Or(w.Remedy, "see the details with flotilla status")}
@@ -61,7 +62,7 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 			f.Message = w.Node + ": " + f.Message
 		}
 		found = append(found, f)
-		isHealthExplained = isHealthExplained || w.Message == status.Health || f.Message == status.Health
+		isHealthExplained = isHealthExplained || strings.HasSuffix(status.Health, w.Message)
 	}
 	if len(status.Warnings) == 0 { // earlier releases have no codes
 		for _, note := range status.Notes {

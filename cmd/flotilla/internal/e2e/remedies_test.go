@@ -335,11 +335,12 @@ func listUntestedRemedies() map[string][]string {
 		},
 		"the command only shows details, and changes nothing": {
 			"metadata-resync", "blobs-uncounted", "blobs-short", "blobs-in-one-zone", "blobs-unavailable", "pin-blobs-missing", "disk-full",
-			"blobs-in-one-domain",
+			"blobs-in-one-domain", "bucket-failing",
 			"disk-low", "sealed-values", "apply-failing", "running-images", "machines-bypass", "machines-unknown", "signing",
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
 		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},
+		"it needs an S3 server; see TestStatusFollowsSaves":                                         {"bucket-saves"},
 		"it compares the members' speeds, so the machine's load would decide":                       {"member-slow"},
 		"it needs voters in three zones, whose elections depend on the machine's load":              {"voter-placement"},
 		"it begins an hour after a change; see TestLossOfAMigratedRegistryIsAnnouncedAndHeld":       {"retention"},

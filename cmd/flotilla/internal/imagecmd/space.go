@@ -71,6 +71,9 @@ the reason why it is kept, or the day on which it will be deleted.`,
 
 func printSpace(out io.Writer, list admin.SpaceList) error {
 	defer printIdleUploads(out, list.IdleUploadBytes)
+	if b := list.Bucket; b != nil {
+		defer fmt.Fprintf(out, "\nbucket %s: %s\n", b.URL, b.DescribeUsage())
+	}
 	if len(list.Repositories) == 0 {
 		_, err := fmt.Fprintln(out, "no repositories")
 		return err

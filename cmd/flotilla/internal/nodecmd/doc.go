@@ -4,6 +4,7 @@
 //	dev_sites.go      dev --sites: the centre's account, and the enrolment of the sites
 //	status.go         status
 //	status_zones.go   the table of zones in status
+//	status_bucket.go  the bucket in status and remove
 //	mesh_settings.go  settings: those that all nodes share
 //	switchover.go     settings set main-zone: waits for the votes to move
 //	members.go        drain and remove

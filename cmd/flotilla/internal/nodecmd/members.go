@@ -222,13 +222,15 @@ with the node; flotilla broken then lists their images.`,
 			} else if err != nil {
 				return err
 			}
+			bucket, _ := r.Client().BucketStatus(c.Context()) // an earlier version has none
+			loss := describeSoleCopies(member) + describeBucketInRemoval(bucket)
 			if !confirm.Yes {
 				if confirm.DryRun {
 					cli.WarnIfRefused(c, func(mesh *client.Client) error { return mesh.RemoveMember(c.Context(), member.Name) })
 				}
-				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(c, member))
+				return confirm.StopWithPreview(c, asJSON, loss+"\n"+describeNodeRemoval(c, member))
 			}
-			fmt.Fprintln(cli.MessageWriter(c, asJSON), describeSoleCopies(member))
+			fmt.Fprintln(cli.MessageWriter(c, asJSON), loss)
 			if err := r.Client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
@@ -246,8 +248,8 @@ with the node; flotilla broken then lists their images.`,
 }
 
 func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {
-	text := fmt.Sprintf("%s\n%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
-		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", describeSoleCopies(m), m.Name, m.ID, m.State)
+	text := fmt.Sprintf("%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
+		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", m.Name, m.ID, m.State)
 	if m.State == "up" {
 		text += fmt.Sprintf("\nThe node is up: use %s instead, so that it hands over its blobs first.", cli.FormatCommand(c, "drain "+m.Name))
 	}

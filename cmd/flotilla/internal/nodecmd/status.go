@@ -29,8 +29,8 @@ The command fails (exit code 1) unless the health is ok: that node serves pulls,
 a leader and has free disk space, enough members are up to confirm a push, no blob is
 lost or without a live copy, no tagged image lacks a part that a client has deleted, and
 on no member do most pulls or pushes fail. A member that is up must also answer, and have
-no expired certificate and no clock that breaks logins. With --fail-on, warnings make it
-fail too.
+no expired certificate and no clock that breaks logins. If the mesh has a bucket, it must
+fail at no member. With --fail-on, warnings make the command fail too.
 
 In a mesh with several zones, a table shows for each zone whether pushes go on without
 it, how many blobs exist only there, and how many log entries it is behind.`,
@@ -110,7 +110,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	}
 	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, formatHealth(s))
 	for _, note := range s.Notes {
-		if note != s.Health {
+		if !strings.HasSuffix(s.Health, note) {
 			fmt.Fprintf(out, "         %s\n", note)
 		}
 	}
@@ -130,6 +130,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 			fmt.Fprintf(out, "deltas   %s: %s\n", m.Name, work)
 		}
 	}
+	printBucket(out, s.Bucket)
 	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tWEIGHT\tFREE\tVERSION\tLEVEL\tADDRESS\tID")
@@ -189,10 +190,13 @@ func formatCopies(s admin.Status) string {
 		}
 	}
 	text := fmt.Sprintf("%d of each blob", s.Cluster.Replicas)
+	if b := s.Bucket; b != nil && len(b.Zones) > 0 {
+		text = fmt.Sprintf("%d of each unsaved blob", s.Cluster.Replicas)
+	}
 	if missing := s.Cluster.Replicas - owners; owners > 0 && missing > 0 {
 		text += fmt.Sprintf("; %d until %s can store blobs", owners, cli.Pluralize(missing, "more member"))
 	}
-	return text
+	return text + describeSavedCopies(s)
 }
 
 // formatDiskSpace describes the node's free space. It adds the member with the least free space, if that
