@@ -104,6 +104,8 @@ func (s *bucketStore) openAt(ctx context.Context, name string, off int64) (*resu
 		return err
 	})
 	switch {
+	case s.isConfigured && isBare404(err): // it must not pass as proof that an object is gone
+		return nil, s.explainError("read", name, errBare404)
 	case responseOf(err).Code == minio.NoSuchKey:
 		return nil, fmt.Errorf("%s/%s: %w", s, name, fs.ErrNotExist)
 	case responseOf(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:

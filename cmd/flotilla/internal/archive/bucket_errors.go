@@ -17,6 +17,14 @@ import (
 
 var errWebPage = errors.New("the server answered with a web page")
 
+var errBare404 = errors.New("the server answered 404, but not as an S3 server does")
+
+// isBare404 reports whether the library has made up the code NoSuchKey, as it does for the 404 of any web server or proxy.
+func isBare404(err error) bool {
+	response := responseOf(err)
+	return response.Code == minio.NoSuchKey && response.XMLName.Local == ""
+}
+
 // requestError is a failed request to a bucket, which says nothing about the files in it. It does not wrap its
 // cause, so that a broken connection cannot pass for a truncated or absent file.
 type requestError struct{ text string }
@@ -79,6 +87,8 @@ func suggestRemedy(verb, name string, err error) string {
 		return keyFailure.suggestRemedy()
 	case errors.Is(err, errWebPage), errors.As(err, new(*xml.SyntaxError)):
 		return "check that AWS_ENDPOINT_URL names the server's S3 port, and not its web console"
+	case errors.Is(err, errBare404):
+		return "check AWS_ENDPOINT_URL, and the routes of any proxy before the server"
 	case isBucketFull(response):
 		return "the bucket is full: raise its quota, or free space with a lower --keep and --with-blobs=false, and repeat the command"
 	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota

@@ -29,6 +29,7 @@ type bucketReader struct{ store *bucketStore }
 // NewBucketReader returns the client with which a node on the machine's network reads its mesh's bucket.
 func NewBucketReader(spec admin.Bucket) (node.BucketReader, error) {
 	o := BucketOptions{Timeout: nodeRetryTimeout, Endpoint: spec.Endpoint, Region: spec.Region, URLStyle: spec.URLStyle, Warn: func(string) {}}
+	o.IsConfigured = true
 	if err := o.UseNetwork(network.Network{}, spec.InstanceRole); err != nil {
 		return nil, err
 	}
