@@ -112,6 +112,9 @@ func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
 	s := &bucketStore{bucket: bucket, prefix: prefix, encryption: o.Encryption, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
 	s.retry = newRetryRule(o.Timeout, s.warnOfOutage)
 	s.isConfigured = o.IsConfigured
+	if o.IsConfigured {
+		s.warn = func(text string) { o.Warn(rewordForSave(text)) }
+	}
 	region := cmp.Or(o.Region, readRegionVariable())
 	provider, err := selectCredentials(region, o, s.retry)
 	if err != nil {

@@ -48,7 +48,7 @@ func rewordForNode(err error) error {
 	}
 	gaveUp := fmt.Sprintf("gave up after %v (--s3-timeout): ", nodeRetryTimeout)
 	text := strings.NewReplacer(", and repeat the command", "", gaveUp, "").Replace(err.Error())
-	return errors.New(nameSectionFields(text))
+	return errors.New(nameSectionFields(rewordForSave(text)))
 }
 
 // ReadOwner implements node.BucketReader.

@@ -25,6 +25,7 @@
 //	directory_add.go     adds a snapshot to it
 //	directory_prune.go   deleting old snapshots and unused blobs; finding damage
 //	save.go              a save into the directory that is a mesh's bucket
+//	save_messages.go     rewords the messages of backups for a save
 //	takeover.go          gives such a directory to a new mesh
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories

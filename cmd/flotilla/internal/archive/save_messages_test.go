@@ -23,3 +23,11 @@ func TestThe404OfAWebServerProvesNothing(t *testing.T) {
 		t.Errorf("probe: %v", err)
 	}
 }
+
+func TestASaveDoesNotSpeakOfBackups(t *testing.T) {
+	t.Parallel()
+	store := NewDiskStore(t.TempDir())
+	lockTestDirectory(t, store)
+	_, err := Save(t.Context(), store, SaveOptions{})
+	wantError(t, err, "another save is writing")
+}

@@ -44,7 +44,7 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 		RunE:    func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	o.AddFlags(c)
-	o.addStoreFlags(c)
+	o.addRoleAndTimeoutFlags(c)
 	o.addEncryptionFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.watch, "watch", false, "keep running, and save at each interval, or sooner when the disks fill")
@@ -127,7 +127,11 @@ func (o *saveOptions) saveAndPrint(c *cobra.Command, status admin.BucketStatus) 
 	printErr := cli.PrintResult(c, o.asJSON, saved, func(out io.Writer, saved archive.Saved) error {
 		return printIncrementalResult(out, incrementalResult{Added: saved.Added, Pruned: saved.Pruned})
 	})
-	warnIfStaleOrIncomplete(c.ErrOrStderr(), saved.Summary)
+	if saved.Lost > 0 {
+		cli.Warnf(c, "the snapshot lacks %s that the mesh had already lost", cli.Pluralize(saved.Lost, "blob"))
+	}
+	printMissing(c.ErrOrStderr(), saved.Missing, saved.MissingTotal)
+	printGaps(c.ErrOrStderr(), saved.Gaps)
 	if saved.PruningHeld != "" {
 		cli.Warnf(c, "nothing is deleted from the bucket, because %s", saved.PruningHeld)
 	}

@@ -35,12 +35,16 @@ type storeOptions struct {
 }
 
 func (o *storeOptions) addStoreFlags(c *cobra.Command) {
+	o.addRoleAndTimeoutFlags(c)
+	c.Flags().StringVar(&o.urlStyle, "s3-url-style", "auto",
+		"where requests name the bucket: path, virtual (in the host name) or auto")
+}
+
+func (o *storeOptions) addRoleAndTimeoutFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&o.usesInstanceRole, "s3-instance-role", false,
 		"without a key in the environment, get one from the metadata service of the instance or container")
 	cli.AddDurationFlag(c.Flags(), &o.bucketTimeout, "s3-timeout", defaultBucketTimeout,
 		"give up when a request to the bucket has failed or made no progress for this long")
-	c.Flags().StringVar(&o.urlStyle, "s3-url-style", "auto",
-		"where requests name the bucket: path, virtual (in the host name) or auto")
 }
 
 func (o *storeOptions) addEncryptionFlags(c *cobra.Command) {
