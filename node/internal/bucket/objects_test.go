@@ -1,0 +1,141 @@
+package bucket
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+func sendWrongBytes(f *fixture) {
+	f.object = "LAYER"
+	f.SuspectObject(f.layer)
+}
+
+func TestEveryFaultStopsEvictionsButOnlyProofRemovesAMark(t *testing.T) {
+	for name, row := range map[string]struct {
+		change              func(*fixture)
+		isProof, isReadable bool
+	}{
+		"the object is gone":       {change: deleteObject, isProof: true},
+		"it has another size":      {change: func(f *fixture) { f.object += "s" }, isProof: true},
+		"it has wrong bytes twice": {change: sendWrongBytes, isProof: true},
+		"it is refused":            {change: func(f *fixture) { f.objectErr = errRefused }},
+		"it will expire":           {change: func(f *fixture) { f.expires = true }, isReadable: true},
+		"the marker is gone":       {change: deleteMarker},
+		"it cannot be read":        {change: refuseMarker},
+		"it is that of a backup":   {change: markAsBackup},
+		"it names another mesh":    {change: changeOwner, isReadable: true},
+		"the server has become empty": {change: func(f *fixture) {
+			deleteObject(f)
+			deleteMarker(f)
+			f.ProbeObject(f.t.Context(), f.layer)
+			f.runFor(time.Second) // with the marker from before
+		}},
+	} {
+		runSaved(t, name, func(t *testing.T, f *fixture) {
+			if !f.confirmLayer() {
+				t.Error("a sound object is not confirmed")
+			}
+			row.change(f)
+			if f.confirmLayer() || f.ProbeObject(t.Context(), f.layer) {
+				t.Error("the object is confirmed")
+			}
+			f.runFor(time.Second)
+			isReadable := f.IsReadable(t.Context(), f.layer)
+			faults := f.readStatus().Faults
+			if f.Has(f.layer) == row.isProof || isReadable != row.isReadable || (faults == nil) != row.isProof {
+				t.Errorf("marked: %t, readable: %t, faults: %v", f.Has(f.layer), isReadable, faults)
+			}
+		})
+	}
+}
+
+func TestSuspects(t *testing.T) {
+	runSaved(t, "wrong bytes once", func(t *testing.T, f *fixture) {
+		f.SuspectObject(f.layer)
+		f.runFor(time.Second)
+		if !f.confirmLayer() {
+			t.Error("the object stays a suspect")
+		}
+	})
+	runSaved(t, "wrong bytes during a probe", func(t *testing.T, f *fixture) {
+		f.duringNextRead(func() { sendWrongBytes(f) })
+		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}))
+		if f.confirmLayer() {
+			t.Error("the last byte has cleared the object")
+		}
+	})
+	runSaved(t, "wrong bytes beside many other faults", func(t *testing.T, f *fixture) {
+		for i := range maxSuspects {
+			f.current().suspects.add(digest.FromString(fmt.Sprint(i)), suspect{cause: errRefused})
+		}
+		sendWrongBytes(f)
+		if f.confirmLayer() {
+			t.Error("the object is confirmed")
+		}
+	})
+	runSaved(t, "saved again during the examination", func(t *testing.T, f *fixture) {
+		deleteObject(f)
+		f.duringNextRead(f.saveLayer)
+		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}))
+		if !f.Has(f.layer) {
+			t.Error("the new mark is gone")
+		}
+	})
+	runSaved(t, "a read finds another size", func(t *testing.T, f *fixture) {
+		f.object += "s"
+		if _, _, err := f.OpenObject(t.Context(), f.layer, 0); err == nil || f.IsReadable(t.Context(), f.layer) {
+			t.Errorf("the object is no suspect: %v", err)
+		}
+	})
+	runSaved(t, "the client has left", func(t *testing.T, f *fixture) {
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		f.objectErr = ctx.Err()
+		if _, _, err := f.OpenObject(ctx, f.layer, 0); err == nil || !f.IsReadable(t.Context(), f.layer) {
+			t.Errorf("the object is a suspect: %v", err)
+		}
+	})
+	runSaved(t, "the other members are told once", func(t *testing.T, f *fixture) {
+		f.addMember("a", &memberReport{})
+		f.objectErr = errRefused
+		f.confirmLayer()
+		f.runFor(2 * checkInterval)
+		if len(f.otherHeard) != 1 {
+			t.Fatalf("the member has heard %+v", f.otherHeard)
+		}
+		f.objectErr = nil
+		f.runFor(2 * checkInterval)
+		hasRecovered := f.IsReadable(t.Context(), f.layer)
+		if report := f.answerMember(t.Context(), f.otherHeard[0]); !hasRecovered || report.ObjectFault == "" {
+			t.Errorf("recovered: %t; a member that is told reports %+v", hasRecovered, report)
+		}
+	})
+}
+
+func TestNobodyWaitsForTheBucketInVain(t *testing.T) {
+	runSaved(t, "in a known outage", func(t *testing.T, f *fixture) {
+		refuseMarker(f)
+		f.runFor(markerTTL + 2*checkInterval)
+		f.onRead = func() { t.Error("the bucket was asked") }
+		f.confirmLayer()
+		f.ProbeObject(t.Context(), f.layer)
+		f.onRead = func() {}
+		f.markerErr = nil
+		f.runFor(2 * checkInterval)
+		if !f.confirmLayer() {
+			t.Error("the outage does not end")
+		}
+	})
+	runFixture(t, "without a mark", func(t *testing.T, f *fixture) {
+		for _, section := range []string{"{}", "{url: s3://one}"} {
+			f.must(f.apply(section))
+			if f.MayHave(t.Context(), f.layer) || f.RelievedZones(f.layer) != nil || f.confirmLayer() {
+				t.Errorf("with %s, the blob counts as saved", section)
+			}
+		}
+	})
+}

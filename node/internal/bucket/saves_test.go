@@ -1,0 +1,96 @@
+package bucket
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func TestPruningWaits(t *testing.T) {
+	runSaved(t, "for the adoption of unknown snapshots", func(t *testing.T, f *fixture) {
+		wantHeld := func(save admin.BucketSave, isHeld bool) {
+			t.Helper()
+			if (save.PruningHeld != "") != isHeld || f.readStatus().PruningHeld != save.PruningHeld {
+				t.Errorf("got %q, and in the status %q", save.PruningHeld, f.readStatus().PruningHeld)
+			}
+		}
+		wantHeld(f.begin("s2", "s1"), false)
+		wantHeld(f.begin("s3", "s2", "clone"), true)
+		wantHeld(f.begin("s4", "s3", "clone"), true)
+		save, err := f.BeginSave(t.Context(), admin.BucketSaveStart{URL: "s3://one", Snapshot: "s5", Snapshots: []string{"clone"}, AdoptSnapshots: true})
+		f.must(err)
+		wantHeld(save, false)
+		wantHeld(f.begin("s6", "s5", "clone"), false)
+		wantHeld(f.begin("s7", "s1"), true) // its name went with the snapshot
+	})
+	runSaved(t, "for lost metadata", func(t *testing.T, f *fixture) {
+		f.addMember("a", &memberReport{MayLackReferences: true})
+		if held := f.begin("s2").PruningHeld; !strings.Contains(held, "n2 has lost metadata") {
+			t.Errorf("got %q", held)
+		}
+	})
+}
+
+func TestStepsOfASave(t *testing.T) {
+	runFixture(t, "refusals", func(t *testing.T, f *fixture) {
+		begin := func(url string) error {
+			_, err := f.BeginSave(t.Context(), admin.BucketSaveStart{URL: url, Snapshot: "s"})
+			return err
+		}
+		f.wantError(begin("s3://one"), "has no bucket")
+		f.must(f.apply("{url: s3://one}"))
+		f.wantError(begin("s3://two"), "is now s3://one")
+		step := admin.BucketSaveStep{ID: f.begin("s1").ID}
+		f.begin("s2")
+		f.wantError(f.ContinueSave(t.Context(), step), "another save has begun")
+		step.Verified = make([]digest.Digest, admin.MaxBucketBlobs+1)
+		f.wantError(f.ContinueSave(t.Context(), step), "at most")
+		changeOwner(f)
+		f.wantError(begin("s3://one"), "belongs to the mesh")
+	})
+	runSaved(t, "the node examines suspects itself", func(t *testing.T, f *fixture) {
+		for _, want := range []int{1, 0} {
+			f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: f.begin("s").ID, Suspects: []digest.Digest{f.layer}}))
+			if list, err := f.ListBlobs(t.Context(), ""); len(list.Blobs) != want || list.More || err != nil {
+				t.Errorf("got %+v, %v", list, err)
+			}
+			deleteObject(f)
+		}
+	})
+	runSaved(t, "a failure keeps the times of the last success", func(t *testing.T, f *fixture) {
+		first := f.begin("s2")
+		f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: first.ID, End: &admin.BucketSaveEnd{SavedAt: first.BeganAt, IsPruned: true}}))
+		time.Sleep(time.Second)
+		second := f.begin("s3")
+		f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: second.ID, End: &admin.BucketSaveEnd{Failure: strings.Repeat("<", 9999)}}))
+		got := f.readStatus().BucketSaveResult
+		if !got.SavedAt.Equal(first.BeganAt) || got.PrunedAt.IsZero() || !got.PrunedAt.Equal(second.PrunedAt) || got.Failure == "" {
+			t.Errorf("got %+v", got)
+		}
+	})
+}
+
+func TestTakeOver(t *testing.T) {
+	for name, missing := range map[string][]digest.Digest{"complete": nil, "incomplete": {digest.FromString(layerContent)}} {
+		runSaved(t, name, func(t *testing.T, old *fixture) {
+			backup, err := old.catalog.Backup(t.Context())
+			old.must(err)
+			defer backup.Close()
+			f := newFixture(t)
+			req := admin.BucketTakeOver{Bucket: admin.Bucket{URL: "s3://one"}, Missing: missing}
+			changeOwner(f)
+			_, err = f.CheckTakeOver(t.Context(), req.Bucket)
+			f.must(err)
+			f.wantError(f.TakeOver(t.Context(), backup, time.Now(), req), "belongs to the mesh")
+			f.owner = f.catalog.Cluster().ID
+			f.must(f.TakeOver(t.Context(), backup, time.Now(), req))
+			if save := f.begin("s2", "s1"); f.Has(f.layer) != (missing == nil) || save.PruningHeld != "" || save.PrunedAt.IsZero() {
+				t.Errorf("marked: %t; the first save is %+v", f.Has(f.layer), save)
+			}
+		})
+	}
+}

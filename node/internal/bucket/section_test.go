@@ -1,0 +1,97 @@
+package bucket
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+func TestMistakesInTheSection(t *testing.T) {
+	runFixture(t, "two zones", func(t *testing.T, f *fixture) {
+		f.addMember("b", &memberReport{Marker: markerCheck{State: markerOwn}})
+		for section, want := range map[string]string{
+			"{zones: []}":                                         "url must be",
+			"{url: 'https://one'}":                                "url must be",
+			"{url: 's3://key:secret@one'}":                        "url must be",
+			"{url: s3://one/../two}":                              "url must be",
+			"{url: s3://one, endpoint: 'http://key:secret@s3'}":   "endpoint must be",
+			"{url: s3://one, endpoint: 'http://s3/one'}":          "endpoint must be",
+			"{url: s3://one, region: a b}":                        "region must be",
+			"{url: s3://one, urlStyle: dns}":                      "urlStyle must be",
+			"{url: s3://one}":                                     "zones is required",
+			"{url: s3://one, zones: [c]}":                         "no member is in the zone",
+			"{url: s3://one, zones: [a, b]}":                      "outlastsZones",
+			"{url: s3://one, zones: [a, b], outlastsZones: true}": "",
+			"{url: s3://one/, zones: [a, a]}":                     "",
+		} {
+			err := f.apply(section)
+			f.wantError(err, want)
+			if err != nil && strings.Contains(err.Error(), "secret") {
+				t.Errorf("%v quotes the key", err)
+			}
+		}
+	})
+}
+
+func TestEveryMemberMustReadANewBucket(t *testing.T) {
+	for want, change := range map[string]func(*fixture){
+		"":                     deleteMarker,
+		"n1 cannot use":        refuseMarker,
+		"belongs to the mesh":  changeOwner,
+		"holds backups":        markAsBackup,
+		"once all members run": func(f *fixture) { f.level-- },
+		"no answer from n2":    func(f *fixture) { f.addMember("a", nil) },
+		"n2 cannot use":        func(f *fixture) { f.addMember("a", &memberReport{Marker: markerCheck{State: markerFailed}}) },
+	} {
+		runFixture(t, want, func(_ *testing.T, f *fixture) {
+			change(f)
+			f.wantError(f.apply("{url: s3://one}"), want)
+		})
+	}
+	runFixture(t, "unless nobody attends", func(_ *testing.T, f *fixture) {
+		changeOwner(f)
+		_, err := f.applyWith("{url: s3://one}", settings.ApplyOptions{IsUnattended: true})
+		f.must(err)
+	})
+}
+
+func TestRelyingMoreOnTheBucketNeedsItsMarker(t *testing.T) {
+	runSaved(t, "also unattended", func(t *testing.T, f *fixture) {
+		deleteMarker(f)
+		f.must(f.apply("{url: s3://one/}"))
+		if !slices.Equal(f.RelievedZones(f.layer), []string{"a"}) || !f.ServesZone("a") {
+			t.Error("the only zone is not relieved")
+		}
+		f.must(f.apply("{url: s3://one, zones: []}"))
+		for _, section := range []string{"{url: s3://one, zones: [a]}", "{url: s3://one, zones: [], endpoint: 'http://other'}"} {
+			_, err := f.applyWith(section, settings.ApplyOptions{IsUnattended: true})
+			f.wantError(err, "has no file")
+		}
+		if !f.Has(f.layer) || f.RelievedZones(f.layer) != nil {
+			t.Errorf("marked: %t, for %v", f.Has(f.layer), f.RelievedZones(f.layer))
+		}
+	})
+}
+
+func TestLeavingWaitsForTheDisks(t *testing.T) {
+	for name, section := range map[string]string{"no bucket": "{}", "another one": "{url: s3://two}"} {
+		runSaved(t, name, func(t *testing.T, f *fixture) {
+			f.addMember("a", &memberReport{Marker: markerCheck{State: markerAbsent}, Capacity: int64(len(layerContent))})
+			f.wantError(f.apply(section), "first apply zones: []")
+			warnings, err := f.applyWith("{url: s3://one, zones: []}", settings.ApplyOptions{})
+			if err != nil || !strings.Contains(warnings, "n1 must then hold") || strings.Contains(warnings, "n2") {
+				t.Errorf("got %q, %v", warnings, err)
+			}
+			for _, id := range []string{f.cfg.ID, otherNodeID} {
+				f.wantError(f.apply(section), "still lack copies of 1 blob")
+				f.holders = append(f.holders, id)
+			}
+			f.must(f.apply(section))
+			if isSaved, err := f.catalog.IsInBucket(f.layer); isSaved || err != nil {
+				t.Errorf("the mark stays: %v", err)
+			}
+		})
+	}
+}
