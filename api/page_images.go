@@ -132,6 +132,10 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 		case admin.PartUnknown:
 			part.Lost = "unknown"
 		}
+		part.InBucket = p.Bucket == admin.BucketReadable
+		if p.Bucket == admin.BucketUnreadable && len(p.Holders) == 0 {
+			part.Lost = "in the bucket, but unreadable"
+		}
 		for _, z := range found.Zones {
 			part.Copies = append(part.Copies, len(p.Holders[z.Zone]))
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -82,7 +83,7 @@ func (c imageConfirmer) confirm(ctx context.Context, images []publishedImage) (l
 		return true, parts.errAbsent
 	}
 	progress.BeginWait(ctx, "confirming the copies", maxRestoreStepTime)
-	if err := requireLiveCopies(ctx, c.blobs, parts.needed); err != nil {
+	if err := c.requireLiveCopies(ctx, parts.needed); err != nil {
 		return lacksBlobs, err
 	}
 	return lacksBlobs, c.blobs.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) {
@@ -127,16 +128,20 @@ func describeAbsentBlobs(image publishedImage, absent []oci.Descriptor) error {
 	return oci.ErrManifestBlobUnknown.Because("%s lacks the blob %s of the image %s", image.repo, digests[0], image.digest).WithDetail(digests)
 }
 
-// errNoLiveCopy is the cause of a refusal by requireLiveCopies.
+// errNoLiveCopy is the cause of a refusal by requireLiveCopies, unless the bucket has the blob.
 var errNoLiveCopy = errors.New("no live copy")
 
-// requireLiveCopies returns ErrUnavailable if no node that is up holds one of the linked blobs ds.
-func requireLiveCopies(ctx context.Context, copies copyChecker, ds []digest.Digest) error {
+// requireLiveCopies returns ErrUnavailable if neither a node that is up nor the bucket supplies one of the linked blobs ds.
+func (c imageConfirmer) requireLiveCopies(ctx context.Context, ds []digest.Digest) error {
 	check := func(ds []digest.Digest) error {
 		for _, d := range ds {
-			if !copies.HasLiveCopy(ctx, d) {
-				return oci.ErrUnavailable.Because("no node that holds the blob %s can be reached: wait for the nodes that are down, or push the image again", d).Wrap(errNoLiveCopy)
+			if c.blobs.HasLiveCopy(ctx, d) {
+				continue
 			}
+			if isSaved, _ := c.catalog.IsInBucket(d); isSaved { // an error only changes the advice
+				return admin.NewBucketError("the blob " + d.String())
+			}
+			return oci.ErrUnavailable.Because("no node that holds the blob %s can be reached: wait for the nodes that are down, or push the image again", d).Wrap(errNoLiveCopy)
 		}
 		return nil
 	}

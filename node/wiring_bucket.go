@@ -47,6 +47,7 @@ func (n *Node) openBucket() *bucket.Service {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err
 		},
+		ListSiteImages:  n.protection.ListSiteImages,
 		MeasureCapacity: n.measureBlobCapacity,
 		RecountBlobs:    n.census.OnBlobs,
 		WakeRepair:      n.wakeRepairAndEviction,

@@ -89,6 +89,7 @@ func (n *Node) newBrokenImageService() *broken.Service {
 		IsBlocked:    func(repo string, d digest.Digest) bool { return n.blocks.CheckManifest(repo, d) != nil },
 		Catalog:      n.catalog,
 		Settings:     api.Settings(n.catalog),
+		Bucket:       n.bucket,
 		CheckBlobs:   n.census.Check,
 		ReadManifest: n.readManifestBlob,
 		IsMirrored: func(repo string) bool {

@@ -88,6 +88,9 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
+		LookUpInBucket: func(ctx context.Context, d digest.Digest) (isSaved, isReadable bool) {
+			return n.bucket.Has(d), n.bucket.IsReadable(ctx, d)
+		},
 		HasLiveCopy:      n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) }),
 		HasProvenCopy:    n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasProvenCopy(ctx, d) }),
 		DateTags:         n.retention.DateMigratedTags,

@@ -51,6 +51,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		SitePins:     n.fleet,
 		RunningPins:  running.ReadPins,
 		Blobs:        n.blobs,
+		Bucket:       n.bucket,
 		Mirror:       n.mirror,
 		Members:      n.members,
 		Client:       n.memberClient,

@@ -51,6 +51,11 @@ func (n *Node) openMachines() *running.Service {
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		Locate: func(ctx context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error) {
 			found, err := n.blobs.Where(ctx, blobs)
+			for d, ids := range found.Holders {
+				if n.bucket.IsReadable(ctx, d) { // it counts as a further copy, but never as the only one
+					found.Holders[d] = append(ids, "bucket")
+				}
+			}
 			return found.Holders, err
 		},
 		ReadManifest:   n.readManifestBlob,

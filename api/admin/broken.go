@@ -25,7 +25,7 @@ type BrokenImage struct {
 	Tag         string        `json:"tag,omitempty"`
 	Digest      digest.Digest `json:"digest"`
 	Lost        int           `json:"lost"`        // blobs that no member holds, and deleted layers and platforms
-	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold
+	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold, or a failing bucket
 	// LacksAllPlatforms says that the image is an index which was pushed without any of its images. Lost counts those.
 	LacksAllPlatforms bool `json:"lacksAllPlatforms,omitempty"`
 	// LastComplete is the tag's image in the newest earlier release that can be pulled and tagged, if any.
@@ -33,7 +33,7 @@ type BrokenImage struct {
 	LastComplete digest.Digest `json:"lastComplete,omitempty"`
 	Replaced     time.Time     `json:"replaced,omitzero"`
 	// Restriction, unless empty, is why the tag must not be moved back: RestrictionMirrored,
-	// RestrictionImmutable or RestrictionSignature.
+	// RestrictionImmutable, RestrictionSignature or RestrictionBucket.
 	Restriction string `json:"restriction,omitempty"`
 	Plan        string `json:"plan,omitempty"`   // see Rollback
 	Remark      string `json:"remark,omitempty"` // which releases were skipped, and why
@@ -51,6 +51,8 @@ const (
 	// RestrictionSignature marks a tag such as sha256-HEX.sig. An earlier image of it could bring
 	// back a signature that was withdrawn.
 	RestrictionSignature = "signature"
+	// RestrictionBucket marks an image that works again once the mesh's bucket can be read.
+	RestrictionBucket = "bucket"
 )
 
 // Rollback is the body of POST /flotilla/v1/broken/rollback, and its response.

@@ -123,15 +123,17 @@ type ReleaseImage struct {
 	Tag        string        `json:"tag,omitempty"`     // under which sites get it; empty for a line with only a digest
 	Digest     digest.Digest `json:"digest,omitempty"`  // empty if it is not recorded
 	Version    string        `json:"version,omitempty"` // a tag that has only ever named this image
-	// State is empty for an image that can be pulled. Otherwise it is ImageBlocked, ImageIncomplete, ImageDeleted or ImageGone.
+	// State is empty for an image that can be pulled. Otherwise it is ImageBlocked, ImageIncomplete, ImageUnavailable,
+	// ImageDeleted or ImageGone.
 	State   string `json:"state,omitempty"`
 	Changed bool   `json:"changed,omitempty"` // the release before did not have it
 }
 
 // The further values of ReleaseImage.State.
 const (
-	ImageBlocked    = "blocked"
-	ImageIncomplete = "incomplete"
+	ImageBlocked     = "blocked"
+	ImageIncomplete  = "incomplete"
+	ImageUnavailable = "unavailable" // until the mesh's bucket can be read
 )
 
 // Label returns the image's version tag, or else its short digest.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -45,6 +46,8 @@ type ImagePart struct {
 	State    string        `json:"state"`              // PartPlaced, PartInLog, PartAbsent or PartUnknown
 	// Holders maps each zone to the names of its nodes that hold the part. It is set for PartPlaced.
 	Holders map[string][]string `json:"holders,omitempty"`
+	// Bucket is BucketReadable or BucketUnreadable if the part is saved in the mesh's bucket.
+	Bucket string `json:"bucket,omitempty"`
 	// Lacking names the nodes that should hold the part, and reported not holding it.
 	Lacking []string `json:"lacking,omitempty"`
 	// AttachedTo is set for the parts of a signature or another attachment. It is the manifest that
@@ -66,15 +69,28 @@ const (
 	PartUnknown = "unknown" // the responding node lacks a record of the part, and cannot prove that it is absent
 )
 
+// The values of ImagePart.Bucket.
+const (
+	BucketReadable   = "readable"
+	BucketUnreadable = "unreadable"
+)
+
+// NewBucketError returns the error for content that no disk has, while the bucket fails.
+func NewBucketError(content string) error {
+	return oci.ErrUnavailable.Because("%s depends on the mesh's bucket, which does not supply it now: flotilla status names the cause", content)
+}
+
 // AttestationPlatform is the platform under which BuildKit lists an attestation in an index.
 const AttestationPlatform = "unknown/unknown"
 
 // ZoneParts reports how many of an image's placed parts the nodes of one zone hold between them.
 type ZoneParts struct {
 	Zone    string `json:"zone"`
-	Blobs   int    `json:"blobs"`   // parts that some node of the zone holds
+	Blobs   int    `json:"blobs"`   // parts that some node of the zone holds, or its bucket
 	Of      int    `json:"of"`      // all placed parts of the image, and its missing blobs
 	Missing int64  `json:"missing"` // total size in bytes of the parts that the zone lacks
+	// InBucket counts those of Blobs that are on none of the zone's disks, because the bucket relieves these.
+	InBucket int `json:"inBucket,omitempty"`
 	// Unsure reports that some members of the zone did not respond, so the zone may hold more.
 	Unsure bool `json:"unsure,omitempty"`
 	// Received is how many bytes of Missing have arrived so far. If the request names a zone,

@@ -384,6 +384,7 @@ type Part struct {
 	Digest         string
 	Size           int64
 	Everywhere     bool   // the part is stored in the metadata, so every node has it
+	InBucket       bool   // the part can be read from the mesh's bucket
 	Lost           string // why no node has the part; empty if it is stored
 	Copies         []int  // number of copies in each zone, in the order of Image.Places
 }

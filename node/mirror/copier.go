@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -123,6 +124,9 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 			if c.hasBlob(ctx, b) { // by the copy of another image, since the diff
 				return nil
 			}
+			if isSaved, _ := c.lookUpInBucket(ctx, b); isSaved { // an outage must not have everything downloaded again
+				return admin.NewBucketError("the blob " + admin.ShortDigest(b.Digest))
+			}
 			return c.copyBlob(ctx, b)
 		})
 	}
@@ -131,11 +135,25 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 
 // hasBlob reports whether b need not be copied.
 func (c *copier) hasBlob(ctx context.Context, b oci.Descriptor) bool {
-	switch {
+	switch _, isReadable := c.lookUpInBucket(ctx, b); {
+	case isReadable: // a probe would cost a request for each blob in each run, and each save notices missing objects
+		return true
 	case c.trustsLinks:
 		return c.mirror.seemsKept(ctx, c.repo, b)
 	case c.isPermanent:
 		return c.mirror.isKept(ctx, c.repo, b)
 	}
 	return c.mirror.isLinked(c.repo, b, false)
+}
+
+// lookUpInBucket is Config.LookUpInBucket for a blob that has the link which c would make.
+func (c *copier) lookUpInBucket(ctx context.Context, b oci.Descriptor) (isSaved, isReadable bool) {
+	if c.mirror.LookUpInBucket == nil {
+		return false, false
+	}
+	isSaved, isReadable = c.mirror.LookUpInBucket(ctx, b.Digest)
+	if !isSaved || !c.mirror.isLinked(c.repo, b, c.isPermanent) {
+		return false, false
+	}
+	return true, isReadable
 }

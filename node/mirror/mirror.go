@@ -119,6 +119,8 @@ type Config struct {
 	HasLiveCopy func(ctx context.Context, d digest.Digest) bool
 	// HasProvenCopy is like HasLiveCopy, but a member must say that it holds the blob. The default is HasLiveCopy.
 	HasProvenCopy func(ctx context.Context, d digest.Digest) bool
+	// LookUpInBucket reports, without a request, whether a blob is saved in the mesh's bucket, and can be read there. It is optional.
+	LookUpInBucket func(ctx context.Context, d digest.Digest) (isSaved, isReadable bool)
 	// DateTags is called for each repository of a take-over, before that counts as the mesh's own, with the time
 	// at which the take-over began, and the order of versions. It is optional.
 	DateTags func(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error

@@ -164,7 +164,7 @@ func (h inventoryHolder) listLayers(ctx context.Context) []recentLayer {
 func (h inventoryHolder) locate(ctx context.Context, ds []digest.Digest) (shared []Base) {
 	isChecked := map[digest.Digest]bool{}
 	for _, d := range ds {
-		if h.has[d] && !isChecked[d] && h.transport.HasLiveCopy(ctx, d) {
+		if h.has[d] && !isChecked[d] && (h.isInZoneBucket(ctx, d) || h.transport.HasLiveCopy(ctx, d)) {
 			shared = append(shared, Base{Digest: d})
 		}
 		isChecked[d] = true

@@ -156,9 +156,12 @@ func (s *Service) awaitInputs(ctx context.Context, x exchange) (isDeferred bool,
 	return false, ""
 }
 
-// findRemoteBase returns the best base of x if it is worth fetching from another zone, and otherwise "".
+// findRemoteBase returns the best base of x if it is worth fetching from the bucket or another zone, and otherwise "".
 func (s *Service) findRemoteBase(ctx context.Context, x exchange) digest.Digest {
 	best := x.bases[:1]
+	if s.isInZoneBucket(ctx, best[0]) && len(s.LocateInZone(ctx, best)) == 0 { // it crosses no link
+		return best[0]
+	}
 	if !x.mayFetchBase || !x.waitsForDelta || len(s.LocateInZone(ctx, best)) > 0 {
 		return ""
 	}

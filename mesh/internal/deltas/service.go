@@ -65,6 +65,9 @@ type Config struct {
 	Scratch   NewScratch   // nil if it neither sends nor receives any
 	Derived   DerivedStore // nil if deltas are kept only in scratch files
 
+	// IsInZoneBucket reports, without a request, whether a bucket that serves this zone can supply d. It may be nil.
+	IsInZoneBucket func(ctx context.Context, d digest.Digest) bool
+
 	OffersRecentLayers bool // the layers that this zone fetched lately are bases of last resort
 }
 
@@ -81,6 +84,7 @@ type Service struct {
 	writes    *scratchWrites
 	cores     *cores.Scheduler
 
+	isInZoneBucket     func(ctx context.Context, d digest.Digest) bool
 	offersRecentLayers bool
 	recentLayers       recentLayers
 
@@ -102,8 +106,11 @@ func New(cfg Config) *Service {
 	if cfg.Derived == nil {
 		cfg.Derived = noDerivedStore{}
 	}
+	if cfg.IsInZoneBucket == nil {
+		cfg.IsInZoneBucket = func(context.Context, digest.Digest) bool { return false }
+	}
 	return &Service{
-		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport,
+		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport, isInZoneBucket: cfg.IsInZoneBucket,
 		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes, offersRecentLayers: cfg.OffersRecentLayers,
 		derived: cfg.Derived, cores: cores.NewScheduler(), cache: newDeltaCache(), rebuilds: newRebuildPool(),
 		buffers: sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},

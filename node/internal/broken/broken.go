@@ -30,10 +30,17 @@ type Catalog interface {
 	TagHere(repo, tag string) (metadata.TagDetails, error)
 }
 
-// Service implements api.BrokenImages. All fields but IsBlocked are required. It is safe for concurrent use.
+// Bucket has the saved blobs. bucket.Service implements it.
+type Bucket interface {
+	Has(d digest.Digest) bool
+	HasFault(ctx context.Context) bool
+}
+
+// Service implements api.BrokenImages. All fields but Bucket and IsBlocked are required. It is safe for concurrent use.
 type Service struct {
 	Catalog  Catalog
 	Settings settings.Store
+	Bucket   Bucket
 	// CheckBlobs asks the members for the availability of blobs; see census.Census.Check.
 	CheckBlobs func(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
 	// ReadManifest reads a manifest body that is stored as a blob.

@@ -81,7 +81,7 @@ func (c *candidates) inspectInRounds(ctx context.Context, tags []recall.Tag) err
 			moves := c.planner.ListMoves(tag)
 			for _, move := range slices.Backward(moves[max(0, len(moves)-maxMovesInRounds):]) {
 				known := c.images[imageID{tag.Repo, move.Digest}]
-				if len(round) == limit || (known != nil && (known.isComplete() || c.service.IsMirrored(tag.Repo))) {
+				if len(round) == limit || (known != nil && (known.isComplete() || known.awaitsBucket() || c.service.IsMirrored(tag.Repo))) {
 					break
 				}
 				if known == nil && move.Digest != "" {
@@ -122,7 +122,7 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 	return recall.Checks{
 		MustLeave: func(tag recall.Tag, current digest.Digest) (bool, error) {
 			i, err := c.inspect(ctx, tag.Repo, current)
-			return i.isBlocked() || c.isBlockedAtSites(i) || (!isRecall && i.isBroken()), err
+			return i.isBlocked() || c.isBlockedAtSites(i) || (!isRecall && i.isBroken() && !i.awaitsBucket()), err
 		},
 		FindObstacle: func(tag recall.Tag, d digest.Digest) (obstacle string, err error) {
 			if restriction := c.service.rollbackRestriction(tag.Repo, tag.Name, isRecall); restriction != "" && tag != subject {
@@ -210,13 +210,16 @@ func (c *candidates) findObstacle(ctx context.Context, target metadata.TagTarget
 		return "it is blocked", nil
 	case c.isBlockedAtSites(i):
 		return "sites still block it", nil
-	case i.isComplete():
+	case i.isComplete(), i.awaitsBucket(): // the commit refuses the latter for as long as the fault lasts
 	case !isRecall || !s.IsMirrored(target.Repo):
 		return "it is not complete", nil
 	case s.CheckMirrored(ctx, target.Repo, target.Digest) != nil:
 		return "neither the cache nor the upstream supplies it", context.Cause(ctx)
 	}
 	err = s.CheckRequirements(ctx, target, pending.tags, pending.manifests, pending.load)
+	if errors.Is(err, oci.ErrUnavailable) && s.Bucket != nil && s.Bucket.HasFault(ctx) { // the commit reads the signatures again
+		return "", context.Cause(ctx)
+	}
 	if refusal, ok := errors.AsType[*oci.Error](err); ok { // an unreadable signature must not fail the plans of other tags
 		return refusal.Message, context.Cause(ctx)
 	}

@@ -64,7 +64,7 @@ func (c *candidates) inspectExpired(ctx context.Context, id imageID) (_ *image, 
 	if err := after.inspect(ctx, i); err != nil || i.isBlocked() {
 		return i, pending, err
 	}
-	if !i.isComplete() {
+	if !i.isComplete() && !i.awaitsBucket() {
 		i, err = c.refetchMirrored(ctx, id)
 		return i, pending, err
 	}
@@ -148,6 +148,11 @@ func (s *Service) previewUndeletion(ctx context.Context, plan metadata.Undeletio
 	})
 	if err == nil {
 		preview.blobs, err = s.CheckBlobs(ctx, references)
+	}
+	for d, availability := range preview.blobs {
+		if s.awaitsBucket(d, availability) { // its link returns too
+			preview.blobs[d] = census.Available
+		}
 	}
 	return preview, err
 }

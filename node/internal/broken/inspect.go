@@ -27,6 +27,7 @@ type image struct {
 	blocked digest.Digest // the first of its manifests that is blocked, if any
 
 	lost, unavailable, unproven int // blobs in each state; see census.Availability
+	inBucket                    int // further blobs that cannot be pulled, because the bucket does not supply them
 
 	lacksAllPlatforms bool // its only damage is that it is an index without any of its images
 }
@@ -37,7 +38,11 @@ func (i *image) hasAnyManifest(ds []digest.Digest) bool {
 	return slices.ContainsFunc(i.parts.Parts, func(p oci.Part) bool { return p.Kind == oci.PartManifest && slices.Contains(ds, p.Digest) })
 }
 
-func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven > 0 }
+func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven+i.inBucket > 0 }
+
+// awaitsBucket reports whether a fault of the bucket is all that breaks i. Such a fault affects most images at once, and
+// loses none, so no tag leaves or skips an image for it.
+func (i *image) awaitsBucket() bool { return i.inBucket > 0 && i.lost+i.unavailable+i.unproven == 0 }
 
 // newLoader returns a loader for the manifests of repo. One that is stored as a blob counts as absent if no
 // live member has it, because a download would wait for a member that is down.
@@ -102,6 +107,8 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 			switch availability := found[p.Digest]; {
 			case availability == census.Lost, isGone && !s.IsMirrored(i.repo):
 				i.lost++
+			case s.awaitsBucket(p.Digest, availability):
+				i.inBucket++
 			case availability == census.Unavailable:
 				i.unavailable++
 			case availability == census.Unproven, needsLink && p.State == oci.PartUnknown:
@@ -114,6 +121,11 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 		}
 	}
 	return nil
+}
+
+// awaitsBucket reports whether the blob d is saved, and cannot be pulled now.
+func (s *Service) awaitsBucket(d digest.Digest, availability census.Availability) bool {
+	return availability >= census.Unproven && s.Bucket != nil && s.Bucket.Has(d)
 }
 
 // countPlatformsIfAllAbsent returns the number of images that a stored index lists, if the repository has none of them, and

@@ -48,9 +48,13 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 			tags = []string{""}
 		}
 		for _, tag := range tags {
+			restriction := s.rollbackRestriction(i.repo, tag, i.isBlocked())
+			if i.awaitsBucket() && !i.isBlocked() {
+				restriction = admin.RestrictionBucket
+			}
 			list.Images = append(list.Images, admin.BrokenImage{
-				Repository: i.repo, Tag: tag, Digest: i.digest, Lost: i.lost, Unavailable: i.unavailable + i.unproven,
-				Restriction: s.rollbackRestriction(i.repo, tag, i.isBlocked()), LacksAllPlatforms: i.lacksAllPlatforms,
+				Repository: i.repo, Tag: tag, Digest: i.digest, Lost: i.lost, Unavailable: i.unavailable + i.unproven + i.inBucket,
+				Restriction: restriction, LacksAllPlatforms: i.lacksAllPlatforms,
 			})
 		}
 	}

@@ -52,7 +52,7 @@ func (s *Service) planRollbacks(ctx context.Context, rows []admin.BrokenImage) (
 	var tags []recall.Tag
 	isListed := map[recall.Tag]bool{}
 	for _, row := range rows {
-		if tag := (recall.Tag{Repo: row.Repository, Name: row.Tag}); row.Tag != "" {
+		if tag := (recall.Tag{Repo: row.Repository, Name: row.Tag}); row.Tag != "" && row.Restriction != admin.RestrictionBucket {
 			tags = append(tags, tag)
 			isListed[tag] = true
 		}

@@ -120,6 +120,9 @@ func (c *candidates) planRequest(ctx context.Context, tag recall.Tag, r admin.Ro
 		}
 	}
 	to, err := c.inspect(ctx, r.Repository, r.To)
+	if err == nil && to.awaitsBucket() {
+		err = admin.NewBucketError("the image " + r.To.String())
+	}
 	if err == nil && !to.isComplete() {
 		err = oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", r.To, r.Tag)
 	}
@@ -173,6 +176,8 @@ func (s *Service) checkMayLeave(r admin.Rollback, from *image) error {
 	case from.isBlocked():
 	case !from.isBroken():
 		return oci.ErrConflict.Because("the image %s is not broken any more, so tag %s was not moved", r.From, r.Tag)
+	case from.awaitsBucket():
+		return admin.NewBucketError("the image of tag " + r.Tag)
 	case from.lost+from.unavailable == 0:
 		return oci.ErrUnavailable.Because("a member that may hold the blobs of tag %s does not answer; try again", r.Tag)
 	}

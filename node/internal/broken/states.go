@@ -58,7 +58,10 @@ func (s *Service) InspectImages(ctx context.Context, ids []api.ImageID) (map[api
 		switch id := (api.ImageID{Repository: i.repo, Digest: i.digest}); {
 		case i.isBlocked():
 			states[id] = admin.ImageBlocked
-		case !i.isComplete() && !s.IsMirrored(i.repo): // an upstream supplies what the cache lacks
+		case s.IsMirrored(i.repo): // an upstream supplies what the cache lacks
+		case i.awaitsBucket():
+			states[id] = admin.ImageUnavailable
+		case !i.isComplete():
 			states[id] = admin.ImageIncomplete
 		}
 	}

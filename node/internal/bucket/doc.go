@@ -13,6 +13,7 @@
 //	service.go   the Service, its dependencies, and the marks
 //	section.go   the section of the configuration document
 //	leave.go     whether the disks can do without the bucket
+//	site_blobs.go  the blobs that keep their homes for the sites
 //	objects.go   reads and probes of objects
 //	marker.go    whether this node can read the bucket, and whose it is
 //	suspects.go  examines objects that have failed, and removes their marks

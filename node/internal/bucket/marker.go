@@ -105,6 +105,7 @@ func (s *Service) Run(ctx context.Context) {
 		if t == nil {
 			continue
 		}
+		s.updateSiteBlobs(ctx, t, true)
 		maxAge := time.Second
 		if s.lastMarker(ctx, t).State == markerOwn {
 			maxAge = markerTTL

@@ -36,6 +36,17 @@ func (s *Service) ProbeObject(ctx context.Context, d digest.Digest) bool {
 	return err == nil
 }
 
+// RefreshReadable probes the saved blobs among ds, so that IsReadable knows of their faults.
+func (s *Service) RefreshReadable(ctx context.Context, ds []digest.Digest) {
+	forEachBlob(ds, func(_ int, d digest.Digest) { s.ProbeObject(ctx, d) })
+}
+
+// HasFault reports whether this node knows of a fault of the bucket, or of any object.
+func (s *Service) HasFault(ctx context.Context) bool {
+	t := s.current()
+	return t != nil && (!s.lastMarker(ctx, t).isReadable() || t.suspects.describe() != "")
+}
+
 // ConfirmObjects implements mesh.Bucket. During a known outage it answers at once, because a pass may ask once for each
 // cached copy before it starts its repairs.
 func (s *Service) ConfirmObjects(ctx context.Context, ds []digest.Digest) []bool {
@@ -47,7 +58,7 @@ func (s *Service) ConfirmObjects(ctx context.Context, ds []digest.Digest) []bool
 		return isConfirmed
 	}
 	t := s.current()
-	if t == nil || s.checkMarker(ctx, t, 0).State != markerOwn {
+	if t == nil || s.checkMarker(ctx, t, 0).State != markerOwn || !s.updateSiteBlobs(ctx, t, false) {
 		return isConfirmed
 	}
 	forEachBlob(ds, func(i int, d digest.Digest) { isConfirmed[i] = s.ProbeObject(ctx, d) })

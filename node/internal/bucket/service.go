@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -43,6 +44,8 @@ type Config struct {
 	FeatureLevel func() uint32
 	// LocateBlobs returns the IDs of the live members that hold each blob.
 	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)
+	// ListSiteImages returns the images whose blobs keep their homes, from the local replica.
+	ListSiteImages func() (map[oci.ImageID]bool, error)
 	// MeasureCapacity returns how many bytes of blobs this node can hold, including those that it has.
 	MeasureCapacity func(context.Context) int64
 	// MeasureRoom returns how many more it can take, if it evicts its cache.
@@ -76,6 +79,7 @@ type target struct {
 	usage    cached.Value[admin.BucketUsage]
 	summary  cached.Value[*admin.BucketStatus]
 
+	siteBlobs cached.Value[blobSet]
 	announced atomic.Pointer[markerCheck] // the last result of checkMarker
 }
 
@@ -166,7 +170,7 @@ func (s *Service) MayHave(ctx context.Context, d digest.Digest) bool {
 // RelievedZones implements mesh.Bucket.
 func (s *Service) RelievedZones(d digest.Digest) []string {
 	t := s.findSaved(d)
-	if t == nil || len(t.Zones) == 0 {
+	if t == nil || len(t.Zones) == 0 || s.isKeptForSites(t, d) {
 		return nil
 	}
 	return t.Zones

@@ -9,6 +9,7 @@
 //	keeper_previous.go  the images that a recall of pinned tags needs
 //	keeper_space.go     the space that those images take
 //	source.go      Source: a node's one Protection, and what syncs and site lists ask its Keeper
+//	site_images.go  the images of the sites' current and previous releases
 //	blobs.go       which cached blobs are parts of images that must stay
 //	reasons.go     what a preview says of pins and pulls
 //	undelete.go    which deleted images and tags return together

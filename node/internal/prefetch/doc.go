@@ -25,6 +25,7 @@
 //	locate_upstream.go     whether the upstream has further parts
 //	locate_progress.go     how much of the missing parts has arrived
 //	locate_cache.go        rate-limited locations for the web pages
+//	locate_bucket.go       the parts that are saved in the bucket
 //
 // # How a pin takes effect
 //

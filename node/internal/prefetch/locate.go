@@ -81,7 +81,8 @@ func (l *Locator) WhereFor(ctx context.Context, repo string, ref oci.Reference, 
 		Repository: repo, Reference: ref.String(), Digest: root.Digest, Degraded: root.Degraded, Age: root.Age,
 		Parts: list.parts, ExternalLayers: list.externalLayers, More: list.isTruncated,
 	}
-	l.fillHolders(&location, held)
+	l.probeEvicted(ctx, list, held)
+	l.fillHolders(ctx, &location, held)
 	if !l.cfg.isMirrored(repo) { // there, one copy is enough
 		l.fillLacking(ctx, location.Parts, held)
 	}
@@ -284,7 +285,7 @@ func manifestKind(mediaType string) string {
 
 // fillHolders adds to location the current names of the members that hold each part, and the
 // totals for each zone.
-func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts) {
+func (l *Locator) fillHolders(ctx context.Context, location *admin.Whereabouts, held mesh.Whereabouts) {
 	names := l.cfg.memberNames()
 	zones := map[string]*admin.ZoneParts{}
 	for _, name := range names {
@@ -313,13 +314,22 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 				p.Holders[name.Zone] = append(p.Holders[name.Zone], name.Name)
 			}
 		}
+		p.Bucket = l.readBucketState(ctx, p.Digest)
+		relieved := l.listRelievedZones(p.Digest)
 		for zone, z := range zones {
 			z.Of++
 			slices.Sort(p.Holders[zone])
-			if len(p.Holders[zone]) > 0 {
+			switch {
+			case len(p.Holders[zone]) > 0:
 				z.Blobs++
-			} else {
+			case !slices.Contains(relieved, zone):
 				z.Missing += p.Size
+			case p.Bucket == admin.BucketReadable:
+				z.Blobs++
+				z.InBucket++
+			default:
+				z.Missing += p.Size
+				z.Why = reasonBucketFails
 			}
 		}
 	}
@@ -334,6 +344,9 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 // fillLacking names the homes of each part that lack it. A full owner is named only if no other node can stand in.
 func (l *Locator) fillLacking(ctx context.Context, parts []admin.ImagePart, held mesh.Whereabouts) {
 	members := l.cfg.Members.Ring()
+	place := func(d digest.Digest, stateOf func(ring.Node) ring.CopyState) ring.Placement {
+		return members.PlaceWithBucket(d, l.listRelievedZones(d), stateOf)
+	}
 	isSilent := func(n ring.Node) bool { return slices.Contains(held.Silent, n.ID) }
 	listLacking := func(d digest.Digest, homes []ring.Node) []ring.Node {
 		return slices.DeleteFunc(homes, func(n ring.Node) bool { return isSilent(n) || slices.Contains(held.Holders[d], n.ID) })
@@ -341,7 +354,7 @@ func (l *Locator) fillLacking(ctx context.Context, parts []admin.ImagePart, held
 	var short []*admin.ImagePart
 	var digests []digest.Digest
 	for i, p := range parts {
-		if p.State == admin.PartPlaced && len(listLacking(p.Digest, members.Place(p.Digest, nil).Homes)) > 0 {
+		if p.State == admin.PartPlaced && len(listLacking(p.Digest, place(p.Digest, nil).Homes)) > 0 {
 			short = append(short, &parts[i])
 			digests = append(digests, p.Digest)
 		}
@@ -359,7 +372,7 @@ func (l *Locator) fillLacking(ctx context.Context, parts []admin.ImagePart, held
 		for _, a := range answers {
 			states[a.Member.ID] = a.Value[i]
 		}
-		placement := members.Place(p.Digest, func(n ring.Node) ring.CopyState { return states[n.ID] })
+		placement := place(p.Digest, func(n ring.Node) ring.CopyState { return states[n.ID] })
 		irreplaceable := slices.DeleteFunc(placement.Refusing, func(n ring.Node) bool { return !placement.NeedsCopyOn(n) })
 		for _, n := range listLacking(p.Digest, slices.Concat(placement.Homes, irreplaceable)) {
 			if name, isMember := names[n.ID]; isMember {

@@ -72,7 +72,7 @@ func (l *Locator) locateAll(ctx context.Context, lists map[api.ImageID]*partList
 	isIncomplete := map[string]bool{}
 	for image, list := range lists {
 		location := admin.Whereabouts{Repository: image.Repository, Digest: image.Digest, Parts: list.parts, More: list.isTruncated}
-		l.fillHolders(&location, held)
+		l.fillHolders(ctx, &location, held)
 		locations[image] = location
 		for _, z := range location.Zones {
 			isIncomplete[z.Zone] = isIncomplete[z.Zone] || (z.Blobs < z.Of && !z.Unsure)

@@ -104,6 +104,8 @@ type Config struct {
 	// does not answer soon, or runs an earlier version, is missing from the result.
 	CopyFailures func(ctx context.Context, ids []string) map[string][]mesh.Failure
 
+	// Bucket, if set, has the saved blobs.
+	Bucket Bucket
 	// SitePins, if set, supplies the pins for sites, whose mirrored images the mesh holds.
 	SitePins SitePins
 	// RunningPins, if set, returns the pins of running images. They follow no upstream, and have a status of their own.

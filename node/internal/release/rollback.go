@@ -133,7 +133,7 @@ func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series
 		if err := s.addChangeFacts(ctx, changes); err != nil {
 			return release, nil, err
 		}
-		obstacle := describeObstacle(changes)
+		obstacle := describeObstacle(changes, admin.ImageUnavailable) // an outage must not lead to an older release
 		if obstacle == "" {
 			return release, abbreviateSkipped(skipped), nil
 		}
@@ -226,6 +226,11 @@ func (s *Service) buildPlan(
 	}
 	if err := s.addChangeFacts(ctx, plan.Changes); err != nil {
 		return plan, err
+	}
+	for _, c := range plan.Changes {
+		if c.ToState == admin.ImageUnavailable {
+			return plan, admin.NewBucketError(c.Repository + "@" + admin.ShortDigest(c.To))
+		}
 	}
 	classes, warnings := s.surveySites(ctx, viewer)
 	countFollowers(plan.Changes, classes, viewer, awaitsResume)

@@ -145,12 +145,14 @@ func (d *doctor) judgeParts(where admin.Whereabouts, isMirrored bool) finding {
 		isNeeded := p.AttachedTo == "" && p.Platform != admin.AttestationPlatform
 		part := p.Kind + " " + cli.ShortDigest(p.Digest)
 		switch {
-		case !isNeeded, p.State == admin.PartInLog, p.State == admin.PartPlaced && len(p.Holders) > 0:
+		case !isNeeded, p.State == admin.PartInLog, p.State == admin.PartPlaced && len(p.Holders) > 0, p.Bucket == admin.BucketReadable:
 		case isMirrored:
 			if f, isUnfetchable := d.explainUnfetchable("the " + part + " of " + d.imageName()); isUnfetchable {
 				return f
 			}
 			return unknown("the mesh has no copy of the %s of %s, so a pull depends on the upstream", part, d.imageName()).withRemedy("if the pull fails, run flotilla upstream list")
+		case p.Bucket == admin.BucketUnreadable:
+			return fault("layer-unavailable", "the mesh's bucket does not supply the %s of %s", part, d.imageName()).withRemedy("flotilla status names the cause")
 		case p.State == admin.PartUnknown:
 			isUnsure = true
 		case p.State == admin.PartPlaced && len(where.Silent) > 0:

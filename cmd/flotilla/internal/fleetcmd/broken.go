@@ -30,7 +30,8 @@ func BrokenCommand() *cobra.Command {
 history. A blob is lost if no member has it. It is unavailable if only a member that
 is down may have it; the image works again when that member returns. A layer or platform
 that a client has deleted counts as lost. So do the platforms of a tagged index that
-was pushed without any of them.
+was pushed without any of them. An image that only waits for the mesh's bucket is
+listed, but its tags are not moved.
 
 With --rollback, the command moves these tags back to their last complete images, after
 it has shown them and asked for confirmation. It does not move a tag that was pushed in
@@ -136,6 +137,8 @@ func describeRemedy(b admin.BrokenImage) string {
 		push = "push its platforms"
 	}
 	switch {
+	case b.Restriction == admin.RestrictionBucket:
+		return "wait for the bucket"
 	case b.Restriction == admin.RestrictionMirrored:
 		return "pull or sync again (mirrored)"
 	case b.Restriction == admin.RestrictionSignature:
@@ -152,7 +155,11 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	if err := printBroken(out, list); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 }) {
+	awaitsBucket := func(b admin.BrokenImage) bool { return b.Restriction == admin.RestrictionBucket }
+	if slices.ContainsFunc(list.Images, awaitsBucket) {
+		fmt.Fprintln(out, "The mesh's bucket does not supply some blobs now. flotilla status names the cause.")
+	}
+	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 && !awaitsBucket(b) }) {
 		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
 	}
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.LacksAllPlatforms }) {

@@ -35,7 +35,8 @@ default tag is latest. For a multi-platform image, all platforms are included un
 With --zone, the command succeeds only if that zone holds the whole image, and
 otherwise fails with the reason. --wait waits for the image, for example in a pipeline
 between push and rollout. --fetch copies the image to the zone now. To copy every new
-push and keep it there, use flotilla pin.
+push and keep it there, use flotilla pin. A bucket that relieves the zone counts as part
+of it while it can be read; --fetch copies from there to the disks.
 
 With --wait and without --fetch, NAME:TAG@DIGEST first waits until the tag names that
 digest. Use it for a mirrored tag, which moves here later than in its upstream.
@@ -98,7 +99,7 @@ func runWhereForZone(c *cobra.Command, r *cli.Remote, until zoneWait, image fram
 	if err != nil {
 		return frame.ExplainMissingTag(c.Context(), r, err, image)
 	}
-	_, err = fmt.Fprintf(c.OutOrStdout(), "%s is complete at %s\n", image, until.zone)
+	_, err = fmt.Fprintf(c.OutOrStdout(), "%s is complete at %s%s\n", image, until.zone, formatBucketShare(findZone(found, until.zone)))
 	return err
 }
 
@@ -120,6 +121,12 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 			fmt.Fprint(w, "attached ")
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), cli.ShortDigest(p.Digest), cli.FormatSize(p.Size), formatHolders(p, found.Zones))
+		switch p.Bucket {
+		case admin.BucketReadable:
+			fmt.Fprint(w, "\tin the bucket")
+		case admin.BucketUnreadable:
+			fmt.Fprint(w, "\tin the bucket, but unreadable")
+		}
 		if len(p.Lacking) > 0 {
 			fmt.Fprintf(w, "\tmissing at %s", cli.FormatShortList(p.Lacking))
 		}
@@ -205,7 +212,7 @@ func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
 	case z.Blobs == z.Of && hasMissingBlob:
 		return z.Zone + ": incomplete"
 	case z.Blobs == z.Of:
-		return z.Zone + ": complete"
+		return z.Zone + ": complete" + formatBucketShare(z)
 	}
 	format := "%s: %d of %d blobs, %s missing"
 	if z.Unsure {
@@ -216,4 +223,21 @@ func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
 		sum += " (" + why + ")"
 	}
 	return sum
+}
+
+func formatBucketShare(z admin.ZoneParts) string {
+	if z.InBucket == 0 {
+		return ""
+	}
+	return ", with " + cli.Pluralize(z.InBucket, "blob") + " in the bucket"
+}
+
+// findZone returns the zero value for a zone without members.
+func findZone(found admin.Whereabouts, zone string) admin.ZoneParts {
+	for _, z := range found.Zones {
+		if z.Zone == zone {
+			return z
+		}
+	}
+	return admin.ZoneParts{}
 }

@@ -86,7 +86,7 @@ func (a *zoneWait) waitForImage(ctx context.Context, r *cli.Remote, i frame.Imag
 		if now, err = r.Client().Where(ctx, query); err == nil {
 			found = now
 			bar.show(found, a.zone)
-			if err = checkZoneComplete(found, a.zone); !errors.As(err, new(incompleteError)) {
+			if err = a.checkComplete(found); !errors.As(err, new(incompleteError)) {
 				return found, err
 			}
 		} else if ctx.Err() != nil || !isRetryable(err, found.Repository != "") {
@@ -144,6 +144,15 @@ func isRetryable(err error, answered bool) bool {
 type incompleteError string
 
 func (n incompleteError) Error() string { return string(n) }
+
+// checkComplete is checkZoneComplete, but with --fetch only the disks count.
+func (a *zoneWait) checkComplete(found admin.Whereabouts) error {
+	err := checkZoneComplete(found, a.zone)
+	if evicted := findZone(found, a.zone).InBucket; err == nil && a.fetch && evicted > 0 {
+		return incompleteError(cli.Pluralize(evicted, "blob") + " still to come from the bucket")
+	}
+	return err
+}
 
 // checkZoneComplete returns nil if the zone holds the whole image, an incompleteError if it may do
 // so later, and another error if it never will.
