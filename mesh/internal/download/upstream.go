@@ -25,12 +25,12 @@ import (
 // node to fetch it; the other nodes follow that node's growing copy like any other. An upstream
 // never waits for a node of this mesh, so a download from it cannot be part of a deadlock.
 
-// Import downloads d from its upstream to this node, unless another live member has a copy. It calls
+// Import downloads d from its upstream to this node, unless another live member or the bucket has a copy. It calls
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
 func (svc *Service) Import(ctx context.Context, d digest.Digest, read oci.Read, resume bool, grows func()) error {
-	if svc.local.Has(d) || (!resume && svc.isHeldByOtherMember(ctx, d)) {
+	if svc.local.Has(d) || (!resume && svc.isHeldByOtherMember(ctx, d)) || svc.bucket.ProbeObject(ctx, d) {
 		return nil
 	}
 	dl := svc.newDownload(d, purpose{kind: forImport, read: read, resumesImport: resume})
@@ -74,14 +74,14 @@ func (svc *Service) isHeldByOtherMember(ctx context.Context, d digest.Digest) bo
 
 // openSourceOnce makes one round over all sources, with the bucket and the upstream last, and opens the first that serves
 // the bytes from off. An import skips the members, except to resume from a partial copy that an earlier
-// import left.
+// import left. It also skips the bucket, because its caller takes the bytes as proof that the upstream has the blob.
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
 	find := dl.openFromMembers
 	if dl.isImport() {
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
-	if errors.Is(err, errNoSource) {
+	if errors.Is(err, errNoSource) && !dl.isImport() {
 		body, err = dl.openBucket(ctx, off)
 	}
 	if err == nil || errors.Is(err, errNoReader) || !dl.svc.hasUpstreams {
