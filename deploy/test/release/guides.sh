@@ -170,6 +170,7 @@ run_page() {
   write_blocks "$1" "$blocks"
   for block in "$blocks"/*; do
     ((10#${block##*/} < last_line)) || break
+    sed -i '/^flotilla dev /d' "$block" # tour.sh runs it, with the console blocks that use it
     if grep -q '^bin/flotilla upstream add' "$block"; then cat "$work/export-line" >>"$lab/workstation/session"; fi
     for name in $(list_machines "$block"); do
       say "== $1:$((10#${block##*/})) on $name, after $((SECONDS - started)) s"

@@ -38,6 +38,10 @@ replay_page() {
   while IFS= read -r line; do
     case $is_in_block:$line in
       ':```console') is_in_block=yes && say "$line" ;;
+      ':flotilla dev '*) # the README's first block shows no output
+        say "$line"
+        start_dev "$line" >/dev/null
+        ;;
       :*) say "$line" ;;
       'yes:```') is_in_block='' && say "$line" ;;
       'yes:^C')
