@@ -8,7 +8,7 @@ PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
-RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
+RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -171,7 +171,7 @@ edge: ## run a centre and eight edge sites over shaped links and nginx, with fau
 	@deploy/test/lab/edge.sh $(EDGE_CASES)
 
 ##@ Real clients and servers
-.PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 scan proxies ollama web monitoring helm agent kube
+.PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 bucket scan proxies ollama web monitoring helm agent kube
 
 tools: ## compile the clients and registries that the checks below use
 	@deploy/test/lib/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
@@ -210,6 +210,9 @@ bundles: ## read bundles with skopeo and ctr, and import the archives of docker,
 
 backup-s3: ## back up to a directory and three S3 servers under faults, and check the speed, and the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB, MINIO)
 	@deploy/test/clients/backup-s3.sh $(BACKUP_CASES)
+
+bucket: ## keep the layers in SeaweedFS and MinIO under faults, lose zones and disks, and compare with CNCF distribution (BUCKET_CASES, BUCKET_SERVERS)
+	@deploy/test/clients/bucket.sh $(BUCKET_CASES)
 
 scan: ## follow the guide to scanning with real Trivy and Grype, offline, through a recall at two sites (SCANNERS)
 	@deploy/test/clients/scan.sh $(SCANNERS)

@@ -12,43 +12,8 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
-
-declare -A server=() # HOST:PORT by name
-
-# add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
-add_server() {
-  server[$1]=127.0.0.1:$port
-  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = long-secret\n' \
-    "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
-  await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
-  await 120 rclone copyto "$root/LICENSE" "$1:backups/probe" || die "$1 stores nothing; $(tail -n 5 "$work/$1.log")"
-}
-
-start_rclone() {
-  mkdir "$work/rclone"
-  free_port
-  spawn rclone rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,long-secret "$work/rclone"
-  add_server rclone
-}
-
-start_seaweedfs() {
-  local flag ports=()
-  mkdir "$work/seaweedfs"
-  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"long-secret"}],"actions":["Admin"]}]}' >"$work/keys.json"
-  for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
-  spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
-    -volume.max=32 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
-    -s3 -s3.config="$work/keys.json" -s3.localSocket="$work/s3.sock" -s3.port.iceberg=0
-  add_server seaweedfs
-}
-
-start_minio() {
-  free_port
-  spawn minio env MINIO_ROOT_USER=key MINIO_ROOT_PASSWORD=long-secret MINIO_BROWSER=off MINIO_UPDATE=off \
-    MINIO_KMS_SECRET_KEY="backups:$(head -c 32 /dev/urandom | base64)" \
-    "$MINIO" server --address "127.0.0.1:$port" --certs-dir "$work/minio-certs" "$work/minio"
-  add_server minio
-}
+# shellcheck source=deploy/test/lib/lib-s3.sh
+source "$root/deploy/test/lib/lib-s3.sh"
 
 case_suite() {
   FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]} minio=${server[minio]}" FLOTILLA_TEST_RELEASED=$RELEASED CGO_ENABLED=0 \
@@ -188,25 +153,8 @@ case_memory() {
   mesh_stop
 }
 
-install_minio() {
-  if [[ -z ${MINIO:-} ]]; then
-    PATH=$PATH:$cache/minio/bin
-    if ! command -v minio >/dev/null; then
-      command -v micromamba >/dev/null || die "install MinIO's server, name it in MINIO, or install micromamba"
-      micromamba create -q -y -p "$cache/minio" -c conda-forge minio-server
-    fi
-  fi
-  export MINIO=${MINIO:-minio}
-  command -v "$MINIO" >/dev/null || die "MINIO names no program: $MINIO"
-}
-
 install_programs() {
-  PATH=$cache/s3/bin:$PATH
-  if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
-    command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
-    micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
-  fi
-  install_minio
+  install_s3_servers
   [[ -n ${FLOTILLA:-} ]] || build_all
   need /usr/bin/time time
   need jq
@@ -225,8 +173,7 @@ cases=$*
 enter_own_network install_programs "$@"
 nodes=(1)
 
-unset "${!AWS_@}" "${!RCLONE_@}" "${!MINIO_@}" # the user's own keys and servers
-export RCLONE_CONFIG=$work/rclone.conf AWS_EC2_METADATA_DISABLED=true
+isolate_s3_clients
 start_rclone
 start_seaweedfs
 start_minio

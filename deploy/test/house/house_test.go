@@ -103,6 +103,7 @@ var (
 		"deploy/test/disktrace":   {},
 		"deploy/test/crowd":       {},
 		"deploy/test/puller":      {},
+		"deploy/test/s3proxy":     {},
 		"deploy/test/trivydb":     {},
 		"deploy/test/balancer":    {},
 		"deploy/test/edgescale":   {"api/sitelist"},

@@ -184,6 +184,12 @@ free_port() {
 # mesh_start FLAGS...: starts $nodes with empty folders. The first founds the mesh, with the flags; the others join it.
 # shellcheck disable=SC2120 # the flags are optional
 mesh_start() {
+  mesh_launch "$@"
+  await_voters
+}
+
+# mesh_launch FLAGS...: like mesh_start, but does not wait until all nodes vote.
+mesh_launch() {
   local i
   founder=("$@")
   for i in "${nodes[@]}"; do
@@ -195,7 +201,11 @@ mesh_start() {
     node_start "$i"
     node_ready "$i"
   done
-  # A mesh takes writes as soon as its first node is ready; the checks begin when it can also lose any node.
+}
+
+# await_voters: a mesh takes writes as soon as its first node is ready; the checks begin when it can also lose any node.
+await_voters() {
+  local i
   for i in "${nodes[@]}"; do
     await 30 voters "$i" || die "node $i does not see ${#nodes[@]} voters; $(tail -n 5 "$work/node$i.log")"
   done
@@ -417,8 +427,9 @@ isolate() {
 
 # enter_own_network SETUP [ARGUMENT...]: calls the function SETUP, which may download, and then runs the script again with the
 # arguments in a network that has only loopback. It returns only in that second run, which has the variables that SETUP exported.
+# If with_own_mounts is set, that run may also mount.
 enter_own_network() {
-  local flags=(--net)
+  local flags=(--net ${with_own_mounts:+--mount})
   if [[ ${OWN_NETWORK_OF:-} == "$0" ]]; then
     ip link set lo up
     return

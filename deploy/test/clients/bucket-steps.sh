@@ -1,0 +1,164 @@
+# shellcheck shell=bash disable=SC2154,SC2034,SC2119,SC2120 # variables of lib.sh and bucket.sh; optional arguments
+# The steps of bucket.sh's cases. An IMAGE is NAME:vNUMBER, and has one layer. Steps without a NODE use the first of $nodes.
+
+# retry SECONDS COMMAND...: like await, but shows the last output, and leaves more CPU to the nodes.
+retry() {
+  local deadline=$((SECONDS + $1))
+  until ("${@:2}") >"$work/attempt" 2>&1; do
+    ((SECONDS < deadline)) || die "$(<"$work/attempt")"$'\n'"not within $1 s: ${*:2}"
+    sleep 1
+  done
+  cat "$work/attempt"
+}
+
+# expect STATUS PATTERN COMMAND...: checks the exit status, which may be "any", and the output, which stays in $work/output.
+expect() {
+  local status=0
+  "${@:3}" >"$work/output" 2>&1 || status=$?
+  say "\$ ${*:3}"$'\n'"$(<"$work/output")"
+  [[ $1 == any || $1 == "$status" ]] || die "want the status $1, got $status"
+  grep -qE -- "$2" "$work/output" || die "want an output with: $2"
+}
+
+reject_output() { ! grep -E -- "$1" "$work/output" || die "want an output without: $1"; }
+
+# ask_s3 PATH FLAGS...: sends a signed request for a path in the case's folder, past the proxy.
+ask_s3() {
+  curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u key:long-secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
+    -H 'Content-Type: application/octet-stream' "${@:2}" "http://${server[$store]}/$folder/$1"
+}
+
+# create_reader_key sets reader_key to the variables of a key that can only read and list.
+create_reader_key() {
+  local policy='{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:GetObject","s3:ListBucket"],"Resource":["arn:aws:s3:::*"]}]}' answer
+  reader_key=(AWS_ACCESS_KEY_ID=reader AWS_SECRET_ACCESS_KEY=other-secret)
+  [[ $store == minio ]] || return 0
+  answer=$(curl -sSf --aws-sigv4 aws:amz:us-east-1:sts -u key:long-secret -d 'Action=AssumeRole&Version=2011-06-15' \
+    --data-urlencode "Policy=$policy" "http://${server[minio]}/")
+  [[ $answer =~ AccessKeyId\>([^<]+).*SecretAccessKey\>([^<]+).*SessionToken\>([^<]+) ]] || die "MinIO issues no key: $answer"
+  reader_key=("AWS_ACCESS_KEY_ID=${BASH_REMATCH[1]}" "AWS_SECRET_ACCESS_KEY=${BASH_REMATCH[2]}" "AWS_SESSION_TOKEN=${BASH_REMATCH[3]}")
+}
+
+as_reader() {
+  local -x "${reader_key[@]}"
+  "$@"
+}
+
+start_proxy() {
+  free_port
+  endpoint=http://127.0.0.1:$port
+  spawn proxy "$root/bin/s3proxy" -listen "127.0.0.1:$port" -backend "${server[$store]}" -fault-file "$work/fault"
+  await 30 curl -s "$endpoint"
+}
+
+# set_fault FAULT [IMAGE]: a fault of s3proxy, or "none", for the image's layer or for all requests.
+set_fault() {
+  say "$1 ${2:+$(object_of "$2")}" >"$work/fault.new"
+  mv "$work/fault.new" "$work/fault"
+}
+
+# count_gets IMAGE: how often the proxy has been asked for the layer, apart from probes of its last byte.
+count_gets() {
+  local last=$(($(stat -c %s "$(layer_of "$1")") - 1))
+  grep "GET .*$(object_of "$1")" "$work/proxy.log" | grep -vc "bytes=$last-" || true
+}
+
+# start_nodes NODE...: starts a mesh, which later steps use. Each node has a disk that resize_disks can change.
+start_nodes() {
+  local i every=(--min-free 1GiB "${every[@]}")
+  nodes=("$@")
+  for i; do
+    mkdir -p "$work/data/$i"
+    mount -t tmpfs -o size=2G,mode=700 tmpfs "$work/data/$i"
+  done
+  as_reader mesh_launch
+  [[ ${own[*]} != *--zone* ]] || retry 30 run settings set survive zone
+  await_voters
+}
+
+kill_nodes() { for i; do end "node$i" KILL || true; done; }
+
+resize_disks() { for i in "${nodes[@]}"; do mount -o "remount,size=$1" "$work/data/$i"; done; }
+
+# run_at NODE COMMAND...: like manage, for a node of the current mesh.
+run_at() {
+  FLOTILLA_SERVER=http://${public[$1]} FLOTILLA_SECRET_FILE=${secret_file:-$work/data/${nodes[0]}/mesh.secret} timeout 120 "$flotilla" "${@:2}"
+}
+
+run() { run_at "${nodes[0]}" "$@"; }
+
+# apply_bucket [FIELDS [FLAGS...]]
+apply_bucket() { run apply -f - "${@:2}" <<<"bucket: {url: 's3://$folder', endpoint: '$endpoint', ${1:-}}"; }
+
+# restore_at NODE FLAGS...
+restore_at() { AWS_ENDPOINT_URL=$endpoint run_at "$1" restore "s3://$folder" "${@:2}"; }
+
+layer_of() { say "$work/${1%:*}/layer.${1#*:v}"; }
+
+object_of() { say "blobs/$(hash "$(layer_of "$1")" | tr : /)"; }
+
+# url_of NODE IMAGE
+url_of() { say "http://${public[$1]}/v2/${2%:*}/blobs/$(hash "$(layer_of "$2")")"; }
+
+# push IMAGE...: makes the layers that do not exist yet. Smaller ones would be evicted only after ten seconds.
+push() {
+  local image
+  for image; do
+    mkdir -p "$work/${image%:*}"
+    [[ -e $(layer_of "$image") ]] || head -c 1100K /dev/urandom >"$(layer_of "$image")"
+    push_version "${nodes[0]}" "${image%:*}" "${image#*:v}"
+  done
+}
+
+# pull IMAGE...: every node serves each image, with the layer that was pushed.
+pull() {
+  local image i
+  for image; do
+    for i in "${nodes[@]}"; do
+      walk "${public[i]}" "${image%:*}" "${image#*:}" >"$work/pulled" || die "node $i does not serve $image"
+      grep -q "$(hash "$(layer_of "$image")")" "$work/pulled" || die "node $i serves another layer for $image"
+    done
+  done
+}
+
+# request_layer IMAGE FLAGS...: prints the status, and the body of an error.
+request_layer() {
+  local code
+  code=$(ask -sS --max-time 60 -o "$work/body" -w '%{http_code}' "${@:2}" "$(url_of "${nodes[0]}" "$1")") || return
+  if ((code < 400)); then say "$code"; else say "$code $(<"$work/body")"; fi
+}
+
+# has_copies COUNT IMAGE...: so many disks of $nodes have each layer.
+has_copies() {
+  local image object
+  for image in "${@:2}"; do
+    object=$(object_of "$image")
+    equal "$(find "${nodes[@]/#/$work/data/}" -path '*/blobs/*' -name "${object##*/}" | wc -l) of $image" "$1 of $image" || return
+  done
+}
+
+# evict IMAGE...: takes the disks below --min-free until these layers have gone. Other layers go too, if they may.
+evict() {
+  resize_disks 1G
+  retry 60 has_copies 0 "$@"
+  resize_disks 2G
+}
+
+# try_evicting: takes the disks below --min-free until the first node reports that it can evict no more.
+try_evicting() {
+  retry 60 is_above_floor
+  resize_disks 1G
+  retry 60 expect any 'than --min-free' run status
+  resize_disks 2G
+}
+
+is_above_floor() { [[ $(run status 2>&1) != *--min-free* ]]; }
+
+# fill_bucket IMAGE...: gives the mesh its bucket, and pushes and saves the images.
+fill_bucket() {
+  apply_bucket
+  push "$@"
+  run bucket save
+}
+
+await_health() { retry 90 expect 0 'health +ok' run status; }

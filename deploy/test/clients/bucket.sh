@@ -1,0 +1,110 @@
+#!/usr/bin/env bash
+# Checks a mesh that keeps its layers in a bucket, with SeaweedFS and MinIO in a network of their own. The arguments select cases,
+# which are the functions case_NAME of these files:
+#
+#   bucket-dangers.sh    faults with which a layer could be lost, or status be false
+#   bucket-lifecycle.sh  zones, drains, leaving, take-overs, restores and older versions
+#   bucket-reports.sh    what users of other registries have reported
+#   bucket-speed.sh      "speed", beside CNCF distribution
+#
+# The case "migration" runs bucket-migration.sh. BUCKET_SERVERS ("seaweedfs minio") selects servers, and BUCKET_JOBS (4) cases run at
+# once. RELEASED names a binary of 0.7.0, and DISTRIBUTION one of CNCF distribution; both are built otherwise.
+set -euo pipefail
+# shellcheck source=deploy/test/lib/lib.sh
+source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-s3.sh
+source "$root/deploy/test/lib/lib-s3.sh"
+# shellcheck source=deploy/test/lib/lib-layers.sh
+source "$root/deploy/test/lib/lib-layers.sh"
+for part in steps dangers lifecycle reports speed; do
+  # shellcheck source=/dev/null
+  source "$root/deploy/test/clients/bucket-$part.sh"
+done
+
+is_selected() { [[ " ${cases[*]} " == *" $1 "* ]]; }
+
+install_programs() {
+  install_s3_servers
+  need jq
+  need openssl
+  [[ -n ${FLOTILLA:-} ]] || build_all
+  go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}
+  if is_selected old_member || is_selected old_backup; then
+    export RELEASED=${RELEASED:-$work/released}
+    [[ -x $RELEASED ]] || build_commit a3c29e2 "$RELEASED" # the last release without buckets
+  fi
+  if is_selected speed && [[ -z ${DISTRIBUTION:-} ]]; then install_tool registry; fi
+  if is_selected migration; then "$root/deploy/test/clients/bucket-migration.sh"; fi # it downloads, and then enters its own network
+}
+
+# run_case NAME STORE: runs in a subshell, with its own folder, processes and proxy.
+run_case() {
+  store=$2
+  folder=backups/$1
+  work=$work/$1.$store
+  pid=()
+  trap cleanup EXIT
+  set -E
+  trap 'say "failed at ${BASH_SOURCE[0]##*/}:$LINENO in ${FUNCNAME[*]}" >&2' ERR
+  mkdir "$work"
+  create_reader_key
+  start_proxy
+  "case_$1"
+}
+
+# report_case NAME STORE: runs the case, and prints its result.
+report_case() {
+  local began=$SECONDS output=$work/$1.$2.out
+  run_case "$@" >"$output" 2>&1 &
+  if wait $!; then
+    [[ $1 != speed ]] || cat "$output"
+    say "ok $1 with $2 ($((SECONDS - began)) s)"
+  else
+    say "FAIL $1 with $2"$'\n'"$(tail -n 30 "$output" | sed 's/^/  /')"
+    say "$1 with $2" >>"$work/failures"
+  fi
+}
+
+# await_cases COUNT: waits until at most so many cases run.
+await_cases() {
+  local finished
+  while ((${#running[@]} > $1)); do
+    for finished in "${!running[@]}"; do
+      kill -0 "$finished" 2>/dev/null || unset "running[$finished]"
+    done
+    sleep 0.5
+  done
+}
+
+# start_case NAME LIMIT: starts the case with each server, as soon as fewer than LIMIT others run.
+start_case() {
+  for store in "${stores[@]}"; do
+    await_cases $(($2 - 1))
+    next_port=$((next_port + 100))
+    report_case "$1" "$store" &
+    running[$!]=$1
+  done
+}
+
+cases=("$@")
+(($# > 0)) || mapfile -t cases < <(compgen -A function case_ | cut -d _ -f 2- && say migration)
+for name in "${cases[@]}"; do
+  [[ $name == migration ]] || declare -F "case_$name" >/dev/null || die "there is no case $name"
+done
+with_own_mounts=yes
+enter_own_network install_programs "$@"
+
+next_port=10000
+running=() # names of cases, by process ID
+read -ra stores <<<"${BUCKET_SERVERS:-seaweedfs minio}"
+isolate_s3_clients
+for store in "${stores[@]}"; do "start_$store"; done
+export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret
+
+for name in "${cases[@]}"; do
+  [[ $name == speed || $name == migration ]] || start_case "$name" "${BUCKET_JOBS:-4}"
+done
+if is_selected speed; then start_case speed 1; fi
+await_cases 0
+[[ ! -e $work/failures ]] || die "failed: $(paste -sd , "$work/failures")"
+say "bucket: passed with ${stores[*]}: ${cases[*]}"
