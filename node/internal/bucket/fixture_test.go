@@ -18,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -84,6 +85,7 @@ func newFixture(t *testing.T) *fixture {
 		LocateBlobs: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
 			return map[digest.Digest][]string{f.layer: f.holders}, nil
 		},
+		ListSiteImages:  func() (map[oci.ImageID]bool, error) { return nil, nil },
 		MeasureCapacity: func(context.Context) int64 { return 1 },
 		RecountBlobs:    func([]digest.Digest) {},
 		WakeRepair:      func() {},
