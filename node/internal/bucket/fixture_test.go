@@ -87,6 +87,7 @@ func newFixture(t *testing.T) *fixture {
 		},
 		ListSiteImages:  func() (map[oci.ImageID]bool, error) { return nil, nil },
 		MeasureCapacity: func(context.Context) int64 { return 1 },
+		MeasureRoom:     func() int64 { return 1 },
 		RecountBlobs:    func([]digest.Digest) {},
 		WakeRepair:      func() {},
 		Log:             slog.New(slog.DiscardHandler),
