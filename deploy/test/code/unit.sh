@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs every test. The two packages that start many whole nodes run one after the other, or they would starve each other, and
 # beside all others. RACE=1 adds the race detector, which needs a C compiler and several times the CPU; RACE_NODE=0 exempts those
-# two from it. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests that run at once.
+# two from it, and those in slow_with_race. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests
+# that run at once.
 # TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock. CHECK_SEED (the file seed) decides
 # the cases of property tests. Temporary files are in memory where there is room, unless TMPDIR is set.
 #
@@ -35,6 +36,8 @@ disk=${TMPDIR:-/tmp}
 flags=() with='' parallel=8 packages_at_once=3
 # These never run with the race detector: it changes the use of memory, and brings the largest transaction near its timeout.
 unraced='^(TestMemoryOfDeltas|TestUndeleteInSeveralTransactions)'
+# These spend their time in parsers, encoders, large catalogues or whole nodes, and take many times as long with the detector.
+slow_with_race='/(house|puller|recode|delta|state|retention|broken|deletion)$'
 if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
@@ -102,6 +105,12 @@ echo "test: compiling every package$with"
 tested=$(go list -export "${build_flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 on_disk=(./node/disk ./node/durable ./metadata/internal/raftstore) # their subject is the file system
 mapfile -t rest < <(grep -vE '/(node|promises|node/disk|node/durable|raftstore)$' <<<"$tested")
+exempt=()
+if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
+  mapfile -t exempt < <(grep -E "$slow_with_race" <<<"$tested")
+  mapfile -t rest < <(printf '%s\n' "${rest[@]}" | grep -vE "$slow_with_race")
+  echo "test: ${exempt[*]#"$module/"} run without the race detector"
+fi
 echo "test: running ${with_nodes[*]}, and beside them $((${#rest[@]} + ${#on_disk[@]})) others$with"
 "${test_nodes[@]}" "${node_flags[@]}" -p 1 "${with_nodes[@]}" &
 node=$!
@@ -112,7 +121,8 @@ failed=()
 TMPDIR=$disk go test "${flags[@]}" -p "$packages_at_once" "${on_disk[@]}" || failed+=("disk")
 go test "${flags[@]}" -p "$packages_at_once" "${rest[@]}" || failed+=("others")
 wait "$node" || failed+=("node or promises")
+((${#exempt[@]} == 0)) || "${test_nodes[@]}" -skip "$unraced" "${exempt[@]}" || failed+=("exempt")
 [[ -z $with ]] || CGO_ENABLED=0 go test -vet=off "$@" -run "$unraced" ./mesh ./node/internal/deletion || failed+=("unraced")
 trap - EXIT
 ((${#failed[@]} == 0)) || { echo "test: FAILED in ${failed[*]} after $SECONDS s"; exit 1; }
-echo "test: $((${#rest[@]} + ${#on_disk[@]} + ${#with_nodes[@]})) packages passed in $SECONDS s"
+echo "test: $((${#rest[@]} + ${#on_disk[@]} + ${#exempt[@]} + ${#with_nodes[@]})) packages passed in $SECONDS s"
