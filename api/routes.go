@@ -149,7 +149,7 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
 		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
 		{"admin", "/flotilla/v1/bucket", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.getBucket))}},
-		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdmin(s.requireBucketSupport(s.listBucketBlobs))}},
+		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.listBucketBlobs))}},
 		{"admin", "/flotilla/v1/bucket/check", methodHandlers{"POST": s.requireAdmin(s.requireBucketSupport(s.checkBucket))}},
 		{"admin", "/flotilla/v1/bucket/saves", methodHandlers{
 			"POST": s.requireAdmin(s.requireBucketSupport(s.beginBucketSave)), "PUT": s.requireAdmin(s.requireBucketSupport(s.continueBucketSave)),

@@ -49,7 +49,7 @@ func TestStatusFollowsSaves(t *testing.T) {
 		}
 		c.noted(0, "no save", false)
 		c.awaitBucketMetric(0, "last_save_timestamp_seconds", s.Bucket.SavedAt.Unix())
-		c.pull(0, "app", "v1", img)
+		c.do(0, http.StatusOK, http.MethodGet, "/v2/app/blobs/"+img.layer().String(), nil)
 		c.awaitBucketMetric(0, "read_bytes_total", size)
 		c.awaitBucketMetric(0, `requests_total{kind="read"}`, 1)
 		for _, path := range []string{"/", "/space"} {

@@ -44,6 +44,7 @@ func TestDiff(t *testing.T) {
 		{"sync/a", `{"every":60000000000}`, `{"every":3600000000000}`, "sync/a|every|1m0s|1h0m0s"},
 		{"pin/a", `{"names":"` + lines + `"}`, `{"names":"` + lines + `app:v2\n"}`, "pin/a|names[30]||app:v2"},
 		{"upstream/a", `{"url":"https://a.example"}`, `{"url":"https://b.example/x"}`, "upstream/a|url|https://a.example|https://b.example/(hidden)"},
+		{"bucket/a", `{"url":"s3://a/b"}`, `{"url":"s3://a/c"}`, "bucket/a|url|s3://a/b|s3://a/c"},
 		{"upstream/a", `{"a":1}`, `{"a":1}`, ""},
 		{"account-released/1", `{}`, `{"ann@example.com":"2026-12-18T17:00:00Z"}`, "account-released/1|ann@example.com||2026-12-18T17:00:00Z"},
 		{"account-use/1", "", `{"ann":1}`, ""},

@@ -125,7 +125,7 @@ func redactText(text string, t treatment) string {
 	isPublicKey := (strings.Contains(text, "-----BEGIN") || strings.Contains(text, `"kty"`)) && !strings.Contains(text, "PRIVATE")
 	isTrustedRoot := strings.Contains(text, "vnd.dev.sigstore.trustedroot")
 	switch {
-	case t == showText:
+	case t == showText, t == showOrigin && strings.HasPrefix(text, "s3://"): // a folder is no secret, unlike the path of a webhook
 		return RedactURLs(text)
 	case t == showOrigin && urlOrigin.MatchString(text):
 		origin := urlOrigin.FindString(RedactURLs(text))

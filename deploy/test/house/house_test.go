@@ -68,7 +68,7 @@ var (
 
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "metadata/state", "node", "node/filelock"},
-		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/sitelist", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress"},
+		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/sitelist", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress", "node"},
 		"cmd/flotilla/internal/imagearchive":  {"api/bundle"},
 		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig"},
 		"cmd/flotilla/internal/mirrorcmd":     {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/runtimeconfig"},

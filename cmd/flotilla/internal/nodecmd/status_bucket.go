@@ -57,7 +57,7 @@ func describeBucketInRemoval(b admin.BucketStatus) string {
 	case b.SavedBlobs == 0:
 		return ""
 	case b.IsFailing():
-		return " The bucket fails, so the count includes saved blobs, which return with it."
+		return " The bucket fails, so it counts as no copy now, but saved blobs return with it."
 	case len(b.Zones) == 0:
 		return " Saved blobs return from the bucket."
 	}
