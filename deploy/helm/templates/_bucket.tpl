@@ -30,7 +30,7 @@
 {{- /* The template of a pod that runs a command with the saver's key, from (list . COMPONENT ARGS). ARGS is a list. */ -}}
 {{- define "flotilla.saverPod" -}}
 {{- $root := first . -}}
-{{- $server := pick $root.Values.bucket "endpoint" "region" "urlStyle" "instanceRole" "caConfigMap" -}}
+{{- $server := pick $root.Values.bucket "endpoint" "region" "instanceRole" "caConfigMap" -}}
 {{- $access := merge $server ($root.Values.bucket.saver | default dict) -}}
 {{- if not (or $access.secretName $access.serviceAccountName $access.instanceRole) -}}
   {{- fail "the saver needs credentials to write bucket.url: set bucket.saver.secretName or bucket.saver.serviceAccountName" -}}

@@ -7,6 +7,7 @@
   {{- if or $restore.directory $restore.repository (not (.Values.bucket).url) }}
     {{- fail "restore.takeOver needs bucket.url, and excludes restore.directory and restore.repository" }}
   {{- end }}
+  {{- with .Values.bucket.urlStyle }}{{ $args = append $args (print "--s3-url-style=" .) }}{{ end }}
   {{- $pod = include "flotilla.saverPod" (list . "restore" (concat $args (list "--take-over" .Values.bucket.url))) }}
 {{- else }}
   {{- if and (include "flotilla.restoresAll" .) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}

@@ -52,6 +52,13 @@ refused() {
 holds() { check "$1" grep -qE -- "$2" "$work/out.yaml"; }
 lacks() { check "$1" test "$(grep -cE -- "$2" "$work/out.yaml")" = 0; }
 
+# knows_args: flotilla knows all flags in the args of the only container that was rendered last.
+knows_args() {
+  local words
+  mapfile -t words < <(awk '$1 != "-" { inside = 0 } inside { print $2 } / args:$/ { inside = 1 }' "$work/out.yaml" | tr -d '"')
+  ((${#words[@]} > 0)) && "$flotilla" "${words[@]}" --help >/dev/null
+}
+
 # has_hooks NAME COMPONENT HOOKS: the jobs of this component that were rendered last are these hooks, in order.
 has_hooks() {
   check "$1" equal "$(awk -v job="$2" '/^    app.kubernetes.io\/component:/ { of = $2 } $1 == "helm.sh/hook:" && of == job { print $2 }' "$work/out.yaml" | sort | xargs)" "$3"
@@ -360,6 +367,12 @@ holds "has its job" '- --take-over$'
 holds "which knows the server" 'AWS_ENDPOINT_URL, value: "https://127.0.0.1:1"'
 holds "and has the saver's key" 'secretRef: \{ name: "writer" \}'
 lacks "neither saves nor mirrors meanwhile" 'component: saver$|^    upstreams:'
+options=bucket.urlStyle=path,bucket.instanceRole=true,bucket.saver.timeout=20m,bucket.saver.encryption=aws:kms,bucket.saver.encryptionKeyId=alias/layers
+render "${layers[@]}" --set "$options,bucket.saver.every=15m,bucket.saver.keepFor=3d" -s templates/bucket.yaml
+check "the saver knows its flags" knows_args
+render "${layers[@]}" --set "$options,restore.takeOver=true" -s templates/restore.yaml
+check "and so does the take-over" knows_args
+holds "which needs the style of URLs" '- --s3-url-style=path$'
 refused "a take-over without a bucket" 'needs bucket.url' --set restore.takeOver=true
 refused "a take-over of one repository" 'excludes restore' "${layers[@]}" --set restore.takeOver=true,restore.repository=app
 refused "a bucket without a key to read" 'the nodes need credentials' "${layers[@]}" --set bucket.secretName=
