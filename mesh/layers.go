@@ -40,6 +40,7 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		Deltas: deltas.Config{
 			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Derived: b.has.derived,
 			Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
+			HoldInCache: b.reconciler.HoldInCache,
 			IsInZoneBucket: func(ctx context.Context, d digest.Digest) bool {
 				return b.bucket.ServesZone(b.self.Zone) && b.bucket.IsReadable(ctx, d)
 			},

@@ -58,7 +58,7 @@ func TestWhereCountsTheBucketWhileItCanBeRead(t *testing.T) {
 
 		b.isDown.Store(true) // no node has noticed it yet
 		found = c.where(1, "app", "v1")
-		if z := found.Zones[0]; z.Blobs != 0 || !strings.Contains(z.Why, "bucket") || found.Parts[2].Bucket != admin.BucketUnreadable {
+		if z := found.Zones[0]; z.Blobs == z.Of || !strings.Contains(z.Why, "bucket") || found.Parts[2].Bucket != admin.BucketUnreadable {
 			t.Fatalf("%+v", found)
 		}
 		wantText(t, []byte(c.readPage(http.StatusOK, "/images/app:v1")), "in the bucket, but unreadable")
@@ -182,5 +182,39 @@ func TestBrokenMovesNoTagForTheBucket(t *testing.T) {
 		c.setBucketDown(b, false, images[1].layer())
 		c.where(0, "app", "stable")
 		c.await("the rollback of an image whose object is lost", func() error { return api.RollBack(t.Context(), move) })
+	})
+}
+
+func TestZonesFetchAnEvictedImage(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		b := &memoryBucket{}
+		c := newCluster(t, 1, b.connect, func(cfg *Config) { cfg.CacheSize = "500KiB" })
+		c.add(b.connect, alwaysDeltas, func(cfg *Config) { cfg.Zone, cfg.Weight = "far", 0 })
+		c.applyDocument(bucketDocument + "  zones: [default]\n")
+		fetch := func(tag, zone string) {
+			c.expectNoError(nil, c.webhookClient(0).Prefetch(t.Context(), client.ImageQuery{Repo: "app", Ref: tag, Zone: zone}))
+			c.await(tag+" on the disks of "+zone, func() error {
+				if missing := c.where(0, "app", tag).MissingAt(zone); missing != nil {
+					return fmt.Errorf("it lacks %v", missing)
+				}
+				return nil
+			})
+		}
+		old, renewed := newUpgrade(600<<10, 100)
+		c.push(0, "app", "v1", old)
+		fetch("v1", "far")
+		c.push(0, "app", "v2", renewed)
+		c.push(0, "other", "v1", newImage(400<<10)) // fills the cache
+		c.moveToBucket(b, renewed)
+		if far := c.where(0, "app", "v2").Zones[1]; far.Blobs == far.Of || c.nodes[0].disk.Has(old.layer()) {
+			t.Fatalf("the base is not evicted, or the bucket counts in a zone that it does not relieve: %+v", far)
+		}
+		before := c.crossed()
+		fetch("v2", "far")
+		fetch("v1", defaultZone)
+		if crossed := c.crossed() - before; crossed > 10_000 {
+			t.Errorf("%d bytes crossed the link", crossed)
+		}
 	})
 }

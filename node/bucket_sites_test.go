@@ -4,11 +4,15 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
+
+// deltaInputTTL is how long the inputs of a delta may exceed the cache afterwards.
+const deltaInputTTL = 2 * time.Minute
 
 func newBucketOffice(t *testing.T) (*headOffice, *memoryBucket) {
 	b := &memoryBucket{}
@@ -82,6 +86,7 @@ func TestSiteGetsADeltaFromAnEvictedBase(t *testing.T) {
 		shop.nodes[0].Stop()
 		h.publish("pos/till", "stable", versions[1])
 		h.publish("pos/till", "stable", versions[2])
+		time.Sleep(deltaInputTTL)
 		h.moveToBucket(b, versions[0])
 		shop.restart(0)
 		if cost := h.awaitRollout("stable", 1); cost.Bytes == 0 || cost.Bytes > cost.Size/3 {
@@ -93,7 +98,7 @@ func TestSiteGetsADeltaFromAnEvictedBase(t *testing.T) {
 func TestDeltasBetweenTwoEvictedLayers(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		c, b := newBucketCluster(t, 3)
+		c, b := newBucketCluster(t, 2)
 		centre := &headOffice{cluster: c}
 		old, renewed := newUpgrade(600<<10, 100)
 		c.push(0, "app", "v1", old)
@@ -104,9 +109,11 @@ func TestDeltasBetweenTwoEvictedLayers(t *testing.T) {
 		c.moveToBucket(b, old, renewed)
 		shop.expectShare("a pull", 3, renewed, func() { shop.pullAndStore(0, "app", "v2", renewed) })
 
+		shop.stopAll()
 		ship := &headOffice{cluster: newCluster(t, 1)}
 		ship.trustKeyOf(centre)
 		whole := centre.carryBundle(ship, "app", "v1")
+		time.Sleep(deltaInputTTL)
 		c.awaitEvicted(old.layer(), renewed.layer())
 		if size := centre.carryBundle(ship, "app", "v2"); size > whole/10 {
 			t.Errorf("the bundle has %d bytes, and the first had %d", size, whole)

@@ -129,6 +129,9 @@ func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*D
 // awaitCompleteDelta returns the delta for q once it is encoded and stored. The caller must release it. report is called while
 // the work or the queue advances.
 func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64, report func(Progress)) (*cachedDelta, error) {
+	holding, release := context.WithCancel(ctx)
+	defer release()
+	s.holdInputs(holding, q)
 	if _, err := s.fetchIntoZone(ctx, q.bases[:min(len(q.bases), LeadingBases)]); err != nil {
 		return nil, err
 	}

@@ -133,6 +133,7 @@ func (s *Service) awaitInputs(ctx context.Context, x exchange) (isDeferred bool,
 	case x.isTooSmallForDelta(x.size):
 		return false, ResultTooSmall
 	}
+	s.holdInputs(ctx, x.Request)
 	remoteBase := s.findRemoteBase(ctx, x)
 	if !s.local.Has(x.digest) {
 		usable := s.LocateInZone(ctx, x.bases)
@@ -188,4 +189,14 @@ func (s *Service) awaitBlob(ctx context.Context, x exchange, d digest.Digest, op
 		s.deferDelta(x, progress.Load, readDepth, func(ctx context.Context) error { return a.await(ctx, &progress) })
 	}
 	return decision
+}
+
+// holdInputs keeps the saved ones among the blob and the leading bases of q in the cache until ctx ends. In a small
+// cache, they would otherwise displace each other.
+func (s *Service) holdInputs(ctx context.Context, q Request) {
+	for _, d := range append([]digest.Digest{q.digest}, q.bases[:min(len(q.bases), LeadingBases)]...) {
+		if s.isInZoneBucket(ctx, d) {
+			s.holdInCache(ctx, d)
+		}
+	}
 }

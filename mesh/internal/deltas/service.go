@@ -67,6 +67,8 @@ type Config struct {
 
 	// IsInZoneBucket reports, without a request, whether a bucket that serves this zone can supply d. It may be nil.
 	IsInZoneBucket func(ctx context.Context, d digest.Digest) bool
+	// HoldInCache lets such a blob exceed the cache until some time after ctx has ended.
+	HoldInCache func(ctx context.Context, d digest.Digest)
 
 	OffersRecentLayers bool // the layers that this zone fetched lately are bases of last resort
 }
@@ -85,6 +87,7 @@ type Service struct {
 	cores     *cores.Scheduler
 
 	isInZoneBucket     func(ctx context.Context, d digest.Digest) bool
+	holdInCache        func(ctx context.Context, d digest.Digest)
 	offersRecentLayers bool
 	recentLayers       recentLayers
 
@@ -110,7 +113,8 @@ func New(cfg Config) *Service {
 		cfg.IsInZoneBucket = func(context.Context, digest.Digest) bool { return false }
 	}
 	return &Service{
-		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport, isInZoneBucket: cfg.IsInZoneBucket,
+		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport,
+		isInZoneBucket: cfg.IsInZoneBucket, holdInCache: cfg.HoldInCache,
 		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes, offersRecentLayers: cfg.OffersRecentLayers,
 		derived: cfg.Derived, cores: cores.NewScheduler(), cache: newDeltaCache(), rebuilds: newRebuildPool(),
 		buffers: sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},

@@ -148,6 +148,20 @@ func (rc *Reconciler) NoteRangeRead(d digest.Digest, size int64) {
 	}
 }
 
+// HoldInCache treats d, whatever its size, as read in ranges until ctx ends. A full disk may still evict it.
+func (rc *Reconciler) HoldInCache(ctx context.Context, d digest.Digest) {
+	rc.rangeReads.Store(d, time.Now())
+	go func() {
+		for ctx.Err() == nil {
+			select {
+			case <-ctx.Done():
+			case <-time.After(rc.rangeReadTTL / 2):
+			}
+			rc.rangeReads.Store(d, time.Now())
+		}
+	}()
+}
+
 // mayBeReadInRanges reports whether v exceeds the cache, but has a reader that may be between two requests. No open
 // file protects it then, and its bytes would cross the link again.
 func (p *pass) mayBeReadInRanges(v blobState) bool {
