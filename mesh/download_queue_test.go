@@ -179,8 +179,9 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 	}{
 		"in the manifest's order": {order: keepOrder, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
 		// containerd 2 lets the requests for all layers race for its three slots. Until a client requests a low layer, it looks
-		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end.
-		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 28 * time.Second, maxAll: 28 * time.Second, resent: 8},
+		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end. The scheduler
+		// decides who is passed by: runs take 25 to 30 s, and a node sends up to 21 layers. Without relays, both would be 60.
+		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 3 * slowImageTime, maxAll: 3 * slowImageTime, resent: 11},
 		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
