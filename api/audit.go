@@ -31,7 +31,8 @@ func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, 
 		return
 	}
 	op := s.findOperation(r, served.Route)
-	if (isRoutineRead && !isExport(op)) || (!isRefused && formatRoute(r) == machineReportRoute) {
+	isPeriodic := formatRoute(r) == machineReportRoute || isSaverPoll(r)
+	if (isRoutineRead && !isExport(op)) || (!isRefused && isPeriodic) {
 		return
 	}
 	attrs := []slog.Attr{

@@ -54,21 +54,21 @@ func (c *cluster) runBesideSaver(b *memoryBucket, delay time.Duration, work func
 
 func TestBucketRoomForPushes(t *testing.T) {
 	t.Parallel()
-	for name, capacityOfFirst := range map[string]string{"all disks are full": "2MiB", "only the other nodes are full": "1GiB"} {
+	for name, capacityOfLast := range map[string]string{"all disks are full": "2MiB", "only the other nodes are full": "1GiB"} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
-				isFirst := true
+				count := 0
 				c, b := newBucketCluster(t, 3, steady, withTinyDisk, func(cfg *Config) {
-					if isFirst {
-						cfg.Capacity = capacityOfFirst
+					count++
+					if count == 3 {
+						cfg.Capacity = capacityOfLast
 					}
-					isFirst = false
 				})
 				var images []image
 				for i := range 7 {
 					img := newImage(halfDiskSize)
 					images = append(images, img)
-					if err := c.runBesideSaver(b, 20*time.Second, func() error { return c.tryPush(0, "app", fmt.Sprint(i), img) }); err != nil {
+					if err := c.runBesideSaver(b, 20*time.Second, func() error { return c.tryPush(2, "app", fmt.Sprint(i), img) }); err != nil {
 						t.Fatalf("push %d: %v", i, err)
 					}
 				}

@@ -58,7 +58,7 @@ func (n *Node) listZoneNeighbours() (ids []string) {
 	return ids
 }
 
-// findFault returns this node's worst condition. It asks no other node.
+// findFault returns this node's worst condition. It asks other nodes only whether a save will relieve a full disk.
 func (n *Node) findFault() fitness.Fault {
 	now := time.Now()
 	raft := n.catalog.Status()

@@ -302,7 +302,8 @@ func listBackupOperations() []operation {
 		{"POST /backup/confirm", "confirmBackup", forAdmins, "Record that a current and complete backup is stored",
 			params{switchParam("blobs", "The backup includes the blobs.")}, nil, 200, struct{}{}},
 		{"GET /bucket", "getBucket", forAuditors, "Show the bucket, what it holds, and who cannot read it",
-			params{textParam("saver", "ready or failing: the sender, an admin, saves when that is due. While one is ready, pushes wait for room.")}, nil, 200, admin.BucketStatus{}},
+			params{textParam("saver", "ready or failing: the sender, an admin, saves when that is due. While one is ready, pushes wait for room. "+
+				"The response then omits faults and problems.")}, nil, 200, admin.BucketStatus{}},
 		{"GET /bucket/blobs", "listBucketBlobs", forAuditors, "List the blobs that are saved in the bucket", params{lastParam("digest")}, nil, 200, admin.BucketBlobList{}},
 		{"POST /bucket/check", "checkBucket", forAdmins, "Check that the mesh could take over a bucket", nil, admin.Bucket{}, 200, admin.Bucket{}},
 		{"POST /bucket/saves", "beginBucketSave", forAdmins, "Begin a save into the bucket", nil, admin.BucketSaveStart{}, 200, admin.BucketSave{}},

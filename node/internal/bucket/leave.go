@@ -74,7 +74,7 @@ func (s *Service) warnOfRoom(ctx context.Context, p *settings.Plan, spec admin.B
 	if err != nil {
 		return err
 	}
-	answers, silent := s.askMembers(ctx, memberRequest{})
+	answers, silent := s.askMembers(ctx, memberRequest{NeedsCapacity: true})
 	fits := true
 	for _, a := range answers {
 		if need := needed[a.Member.ID]; need > a.Value.Capacity {

@@ -34,20 +34,20 @@ const (
 type memberRequest struct {
 	Candidate *admin.Bucket `json:"candidate,omitempty"` // the report is about this bucket, and not the mesh's
 	// HasNews means that the section, the marker or marks have changed. The member catches up, and starts a pass.
-	HasNews  bool            `json:"hasNews,omitempty"`
-	Suspects []digest.Digest `json:"suspects,omitempty"`
-	Cause    string          `json:"cause,omitempty"` // why the first of Suspects has failed
-	// Saver is set if the poll of a saver has caused the request.
-	Saver admin.BucketSaverState `json:"saver,omitempty"`
+	HasNews       bool            `json:"hasNews,omitempty"`
+	Suspects      []digest.Digest `json:"suspects,omitempty"`
+	Cause         string          `json:"cause,omitempty"`         // why the first of Suspects has failed
+	HasWaiters    bool            `json:"hasWaiters,omitempty"`    // a write at the sender waits for a save
+	NeedsCapacity bool            `json:"needsCapacity,omitempty"` // measuring it reads directories
 }
 
 type memberReport struct {
-	Marker            markerCheck `json:"marker"`
-	ObjectFault       string      `json:"objectFault,omitempty"`
-	MayLackReferences bool        `json:"mayLackReferences,omitempty"`
-	Capacity          int64       `json:"capacity"`             // see Config.MeasureCapacity
-	Room              int64       `json:"room"`                 // see Config.MeasureRoom
-	HasWaiters        bool        `json:"hasWaiters,omitempty"` // a write waits for a save
+	Marker            markerCheck            `json:"marker"`
+	ObjectFault       string                 `json:"objectFault,omitempty"`
+	MayLackReferences bool                   `json:"mayLackReferences,omitempty"`
+	Capacity          int64                  `json:"capacity"`        // see Config.MeasureCapacity
+	Room              int64                  `json:"room"`            // see Config.MeasureRoom
+	Saver             admin.BucketSaverState `json:"saver,omitempty"` // the best state among the savers that poll this member
 }
 
 type memberAnswer = peer.Answer[metadata.Member, memberReport]
@@ -66,7 +66,10 @@ func (s *Service) Handler(writeError func(http.ResponseWriter, error)) http.Hand
 }
 
 func (s *Service) answerMember(ctx context.Context, req memberRequest) memberReport {
-	report := memberReport{MayLackReferences: s.cfg.Catalog.MayLackReferences(), Capacity: s.cfg.MeasureCapacity(ctx)}
+	report := memberReport{MayLackReferences: s.cfg.Catalog.MayLackReferences()}
+	if req.NeedsCapacity {
+		report.Capacity = s.cfg.MeasureCapacity(ctx)
+	}
 	if req.Candidate != nil {
 		report.Marker = s.readMarker(ctx, s.newTarget(*req.Candidate))
 		return report
@@ -79,9 +82,11 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 	if t == nil {
 		return report
 	}
-	s.room.recordPoll(req.Saver)
+	if req.HasWaiters {
+		s.room.remoteWaiter.record()
+	}
 	report.Room = s.cfg.MeasureRoom()
-	report.HasWaiters = s.room.waiters.Load() > 0
+	report.Saver = s.room.readLocalSaver()
 	cause := errors.New(req.Cause)
 	if req.Cause == errExpires.Error() {
 		cause = errExpires

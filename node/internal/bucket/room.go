@@ -11,11 +11,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
 	// saverTTL is how long the poll of a saver counts. It bridges a restart of the saver, and one failed save.
 	saverTTL = 15 * time.Second
+	// saverLookupTTL is how often a node with a full disk asks the members for a saver.
+	saverLookupTTL = 2 * time.Second
+	// waiterTTL is how long the waiting write of another member counts. It spans two such lookups.
+	waiterTTL = 5 * time.Second
+	// idleRoomTTL is how long polls rely on the members' rooms while the metadata does not change.
+	idleRoomTTL = time.Minute
 	// allSavedTimeout is how long a writer waits although every blob is saved. Evictions follow the marks, and the
 	// blobs of running pushes are not linked yet.
 	allSavedTimeout = 5 * time.Second
@@ -24,37 +31,95 @@ const (
 	dueRoomFactor = 3
 )
 
-// roomState is what a node knows about savers, and about the writers that wait for them.
+// roomState is what a node knows about savers, and about the writers that wait for them. Only the polled node hears from a
+// saver, and the others ask when their disks are full, so that an idle mesh sends nothing for it.
 type roomState struct {
-	readyPoll, failingPoll atomic.Pointer[time.Time] // the last poll of a saver in each state
+	readyPoll, failingPoll lastEvent
+	remoteSaver            lastEvent // another member has reported a ready saver
+	remoteWaiter           lastEvent // another member has reported a waiting write
 	waiters                atomic.Int64
 	hasTimedOut            atomic.Bool // a writer has waited for oci.RoomTimeout, and none has succeeded since
+
+	rooms  cached.Value[[]memberAnswer]
+	savers cached.Value[[]admin.BucketSaverState]
 }
 
-func (r *roomState) recordPoll(state admin.BucketSaverState) {
+// lastEvent is when something last happened. The zero value means never.
+type lastEvent struct{ at atomic.Pointer[time.Time] }
+
+func (e *lastEvent) record() {
 	now := time.Now()
-	switch state {
-	case admin.BucketSaverReady:
-		r.readyPoll.Store(&now)
-	case admin.BucketSaverFailing:
-		r.failingPoll.Store(&now)
-	}
+	e.at.Store(&now)
 }
 
-func isRecentPoll(at *time.Time) bool { return at != nil && time.Since(*at) < saverTTL }
+func (e *lastEvent) isWithin(ttl time.Duration) bool {
+	at := e.at.Load()
+	return at != nil && time.Since(*at) < ttl
+}
 
-// Poll is Status for a saver that keeps running. All members learn of it.
+// readLocalSaver returns "" if no saver polls this node.
+func (r *roomState) readLocalSaver() admin.BucketSaverState {
+	switch {
+	case r.readyPoll.isWithin(saverTTL):
+		return admin.BucketSaverReady
+	case r.failingPoll.isWithin(saverTTL):
+		return admin.BucketSaverFailing
+	}
+	return ""
+}
+
+// Poll records that a saver is running. It returns the status without the members' faults and the problems.
 func (s *Service) Poll(ctx context.Context, state admin.BucketSaverState) (admin.BucketStatus, error) {
-	return s.describe(ctx, memberRequest{Saver: state})
+	if state == admin.BucketSaverReady {
+		s.room.readyPoll.record()
+	} else {
+		s.room.failingPoll.record()
+	}
+	status, err := s.describeLocally(ctx)
+	if err != nil || len(status.Zones) == 0 || status.UnsavedBlobs == 0 {
+		return status, err
+	}
+	index := s.cfg.Catalog.Applied()
+	answers, err := s.room.rooms.Get(ctx, index, func() (cached.Entry[[]memberAnswer], error) {
+		answers, _ := s.askMembers(ctx, memberRequest{})
+		return cached.Entry[[]memberAnswer]{Value: answers, Index: index, Expiry: time.Now().Add(idleRoomTTL)}, ctx.Err()
+	})
+	status.IsSaveDue = s.isSaveDue(status, answers)
+	return status, err
 }
 
 // isSaveDue reports whether a disk needs a save. It assumes that each owner holds all unsaved blobs, which errs on the
 // early side.
-func isSaveDue(status admin.BucketStatus, answers []memberAnswer) bool {
-	return status.UnsavedBlobs > 0 && slices.ContainsFunc(answers, func(a memberAnswer) bool {
+func (s *Service) isSaveDue(status admin.BucketStatus, answers []memberAnswer) bool {
+	hasWaiters := s.room.waiters.Load() > 0 || s.room.remoteWaiter.isWithin(waiterTTL)
+	lacksRoom := slices.ContainsFunc(answers, func(a memberAnswer) bool {
 		isRelievedOwner := a.Member.Weight > 0 && slices.Contains(status.Zones, a.Member.Zone)
-		return a.Value.HasWaiters || (isRelievedOwner && a.Value.Room <= dueRoomFactor*status.UnsavedBytes)
+		return isRelievedOwner && a.Value.Room <= dueRoomFactor*status.UnsavedBytes
 	})
+	return status.UnsavedBlobs > 0 && (hasWaiters || lacksRoom)
+}
+
+// lookUpSavers asks the members for the savers that poll them, and tells them of this node's waiters.
+func (s *Service) lookUpSavers(ctx context.Context) []admin.BucketSaverState {
+	local := s.room.readLocalSaver()
+	if local == admin.BucketSaverReady {
+		return []admin.BucketSaverState{local}
+	}
+	ctx = context.WithoutCancel(ctx) // other writers share the result, and askMembers has a timeout
+	states, _ := s.room.savers.Get(ctx, 0, func() (found cached.Entry[[]admin.BucketSaverState], _ error) {
+		answers, silent := s.askMembers(ctx, memberRequest{HasWaiters: s.room.waiters.Load() > 0})
+		for _, a := range answers {
+			found.Value = append(found.Value, a.Value.Saver)
+		}
+		if slices.Contains(found.Value, admin.BucketSaverReady) {
+			s.room.remoteSaver.record()
+		} else if len(silent) > 0 && s.room.remoteSaver.isWithin(saverTTL) { // the node that serves a save is busy
+			found.Value = append(found.Value, admin.BucketSaverReady)
+		}
+		found.Expiry = time.Now().Add(saverLookupTTL)
+		return found, nil
+	})
+	return append(slices.Clone(states), local)
 }
 
 // RoomWaiter returns nil unless the bucket relieves any disk.
@@ -112,7 +177,7 @@ func (s *Service) ExplainFullDisk(err error) error {
 	if t == nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*reportTimeout)
 	defer cancel()
 	switch obstacle := s.findObstacle(ctx, t); {
 	case obstacle != "":
@@ -138,12 +203,13 @@ const slowSaveObstacle = "no save into its bucket has made room in time: check t
 
 // findObstacle says why no save will make room, or returns "". Every client that may push reads it, so it has no details.
 func (s *Service) findObstacle(ctx context.Context, t *target) string {
+	savers := s.lookUpSavers(ctx)
 	switch marker := s.lastMarker(ctx, t).State; {
 	case marker != markerOwn && marker != markerAbsent: // the first save writes the marker
 		return "its bucket is unavailable: check flotilla bucket status"
-	case isRecentPoll(s.room.readyPoll.Load()):
+	case slices.Contains(savers, admin.BucketSaverReady):
 		return ""
-	case isRecentPoll(s.room.failingPoll.Load()):
+	case slices.Contains(savers, admin.BucketSaverFailing):
 		return "saves into its bucket fail: check the output of flotilla bucket save --watch"
 	}
 	return "nothing saves into its bucket: keep flotilla bucket save --watch running"

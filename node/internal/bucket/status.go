@@ -25,10 +25,21 @@ const (
 
 // Status describes the bucket from this node's metadata and the members' last checks. It needs no leader.
 func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
-	return s.describe(ctx, memberRequest{})
+	status, err := s.describeLocally(ctx)
+	if err != nil || status.URL == "" {
+		return status, err
+	}
+	answers, silent := s.askMembers(ctx, memberRequest{})
+	status.IsSaveDue = s.isSaveDue(status, answers)
+	status.Silent = silent
+	status.Faults = listFaults(answers, status.SavedBlobs > 0)
+	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
+	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
+	return status, nil
 }
 
-func (s *Service) describe(ctx context.Context, req memberRequest) (admin.BucketStatus, error) {
+// describeLocally returns the part of the status that needs no other member.
+func (s *Service) describeLocally(ctx context.Context) (admin.BucketStatus, error) {
 	status := admin.BucketStatus{Bucket: admin.Bucket{Zones: []string{}}, Mesh: s.cfg.Catalog.Cluster().ID}
 	t := s.current()
 	if t == nil {
@@ -42,12 +53,6 @@ func (s *Service) describe(ctx context.Context, req memberRequest) (admin.Bucket
 	if _, status.BucketSaveResult, err = s.readSaves(); err != nil {
 		return status, err
 	}
-	answers, silent := s.askMembers(ctx, req)
-	status.IsSaveDue = isSaveDue(status, answers)
-	status.Silent = silent
-	status.Faults = listFaults(answers, status.SavedBlobs > 0)
-	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
-	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
 	return status, nil
 }
 
