@@ -196,6 +196,7 @@ var actions = map[string]action{
 	"take-bucket":      {run: (*world).takeBucketOver},
 	"fail-bucket":      {run: (*world).failBucket},
 	"lose-object":      {run: (*world).loseObject},
+	"undo-release":     {run: (*world).undoRelease},
 	"lose-disk":        {run: (*world).loseDisk},
 	"evicted":          {run: (*world).checkEvicted},
 	"pruned":           {run: (*world).checkPruned},

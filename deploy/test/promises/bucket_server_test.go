@@ -119,7 +119,7 @@ func (b *bucketServer) serveFromStore(w http.ResponseWriter, r *http.Request, ke
 	answer := httptest.NewRecorder()
 	b.store.ServeHTTP(answer, r)
 	isSaver := r.Header.Get("Authorization") != ""
-	request := r.Method + " " + cmp.Or(key, "?"+r.URL.Query().Get("prefix"))
+	request := r.Method + " " + cmp.Or(key, "?"+r.URL.RawQuery)
 	if t := b.trap.Load(); t != nil && isSaver && t.request.MatchString(request) && b.trap.CompareAndSwap(t, nil) {
 		close(t.caught)
 		<-t.released

@@ -18,7 +18,7 @@ const (
 )
 
 // bucketMove is a few steps, separated by ";". NEW is a new image, OLD an earlier one, NODE a node and POINT one of savePoints.
-// Of the values in "key=a|b", one is drawn. Each image has its name as a tag.
+// Of the values in "key=a|b", one is drawn. The tags are "stable" and the names of the images.
 type bucketMove struct {
 	weight     int
 	steps      string
@@ -27,21 +27,21 @@ type bucketMove struct {
 }
 
 const (
-	pushNew  = "push repo=pos/till tag=NEW image=NEW at=NODE;"
-	oldImage = " repo=pos/till tag=OLD image=OLD "
-	purgeOld = "rm" + oldImage + "how=image; gc how=deleted;"
-	checkOld = "check-unreadable image=OLD at=NODE;"
+	pushNew    = "push repo=pos/till tag=NEW image=NEW at=NODE;"
+	oldImage   = " repo=pos/till tag=OLD image=OLD "
+	purgeOld   = "rm" + oldImage + "how=image; gc how=deleted;"
+	releaseNew = "tag repo=pos/till tag=stable image=OLD; push repo=pos/till tag=stable image=NEW at=NODE;"
+	evictNew   = "save at=NODE; evicted image=NEW;"
+	checkNew   = "check-unreadable image=NEW at=NODE;"
+	checkOld   = "check-unreadable image=OLD at=NODE;"
 )
 
 var bucketMoves = []bucketMove{
-	{weight: 3, steps: pushNew},
-	{weight: 3, steps: pushNew + "save at=NODE; evicted image=NEW"},
+	{weight: 2, steps: pushNew},
+	{weight: 2, steps: pushNew + evictNew},
 	{weight: 2, steps: "push" + oldImage + "at=NODE"},
 	{weight: 1, steps: "promote" + oldImage + "to=pos/pay at=NODE"},
-	{
-		weight: 2, steps: "tag repo=pos/till tag=stable image=OLD; push repo=pos/till tag=stable image=NEW at=NODE",
-		later: "move-back repo=pos/till tag=stable image=OLD at=NODE",
-	},
+	{weight: 2, steps: releaseNew, later: "undo-release repo=pos/till tag=stable at=NODE"},
 	{weight: 3, steps: "rm" + oldImage + "how=tag|image|image", later: "undelete-tag" + oldImage + "at=NODE"},
 	{weight: 2, steps: purgeOld, later: "push" + oldImage + "at=NODE"},
 
@@ -50,12 +50,14 @@ var bucketMoves = []bucketMove{
 	{weight: 3, steps: purgeOld + pushNew + "kill-save at=NODE how=POINT"},
 	{weight: 1, steps: pushNew + "stall-save at=NODE how=POINT", later: "resume-save"},
 	{weight: 2, steps: purgeOld + pushNew + "stall-save how=POINT; push" + oldImage, later: "resume-save"},
-	{weight: 1, steps: "clone-centre", later: "save-as-clone; save how=|adopt-snapshots"},
+	{weight: 1, steps: "clone-centre", later: "save; save-as-clone; save how=|adopt-snapshots"},
 	{weight: 2, steps: "bucket at=|a|centre"},
 
-	{weight: 2, steps: "fail-bucket how=refusing|forbidden|silent", later: checkOld + "fail-bucket"},
+	{weight: 1, steps: pushNew + evictNew + "fail-bucket how=refusing|silent", later: checkNew + "fail-bucket"},
+	{weight: 1, steps: "fail-bucket how=refusing|forbidden|silent", later: checkOld + "fail-bucket"},
 	{weight: 1, steps: "fail-bucket image=OLD how=archived|expiring", later: checkOld + "fail-bucket"},
-	{weight: 2, steps: "lose-object image=OLD how=|short|corrupt", later: checkOld + "rollback"},
+	{weight: 2, steps: releaseNew + evictNew + "lose-object image=NEW how=|short|corrupt", later: checkNew + "rollback"},
+	{weight: 1, steps: "lose-object image=OLD how=|short|corrupt", later: checkOld},
 	{weight: 1, steps: "lose-object image=OLD how=|short|corrupt", later: "push" + oldImage + "at=NODE"},
 
 	{weight: 1, steps: "restart at=NODE how=kill"},
@@ -130,7 +132,7 @@ func checkBucketCoverage(t *testing.T, sum tally) {
 	t.Helper()
 	for _, name := range []string{
 		string(claimEvicted), string(claimUnreadable), objectsPruned, objectsDownloaded,
-		"kill-save", "resume-save", "save-twice", "save-as-clone", "take-bucket",
+		"kill-save", "resume-save", "save-twice", "save-as-clone", "take-bucket", "undo-release",
 	} {
 		if sum[name].done == 0 {
 			t.Errorf("the scripts with a bucket never reached %q", name)

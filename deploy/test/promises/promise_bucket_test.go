@@ -36,6 +36,7 @@ type bucketState struct {
 
 	stalled         *saver // nil if there is none
 	hasLeaseExpired bool   // that of stalled
+	savesSinceClone int
 
 	saved          map[name]confirmedTag  // tags that the newest snapshot has
 	damagedObjects map[digest.Digest]blob // by a step, and not saved again since
@@ -244,14 +245,17 @@ func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirme
 	if err := cmp.Or(statusErr, brokenErr, whereErr); err != nil {
 		return err
 	}
+	isDestroyed := w.isDestroyed[c.image.topLayer().Digest]
 	at := slices.IndexFunc(broken.Images, func(b admin.BrokenImage) bool { return c.name == name{b.Repository, b.Tag} })
 	switch {
 	case status.Health == "ok":
 		return errors.New("the status is ok")
 	case at < 0:
 		return errors.New("broken does not list it")
-	case broken.Images[at].Lost > 0 && !w.isDestroyed[c.image.topLayer().Digest]:
+	case broken.Images[at].Lost > 0 && !isDestroyed:
 		return errors.New("broken calls it lost")
+	case broken.Images[at].Lost == 0 && isDestroyed && w.isPatient: // a random script may have an outage too
+		return errors.New("broken does not call it lost")
 	case !slices.ContainsFunc(found.Parts, isWithoutSource):
 		return fmt.Errorf("where has a source for each part: %+v", found.Parts)
 	}
@@ -259,7 +263,7 @@ func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirme
 }
 
 func isWithoutSource(p admin.ImagePart) bool {
-	return p.State != admin.PartInLog && len(p.Holders) == 0
+	return p.State != admin.PartInLog && len(p.Holders) == 0 && p.Bucket != admin.BucketReadable
 }
 
 // pullThroughBreak pulls an evicted image once, while its stream from the bucket breaks.

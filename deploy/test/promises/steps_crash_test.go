@@ -23,6 +23,7 @@ var tagSetterByName = map[string]func(*world, context.Context, step) error{
 	"push": (*world).pushImage, "tag": (*world).setTag, "tag-batch": (*world).setTagBatch, "promote": (*world).promoteImage,
 	"mount": (*world).pushWithMounts, "move-back": (*world).moveTagBack, "undelete-tag": (*world).undeleteTag,
 	"restore-tag": (*world).restoreTag, "tag-among": (*world).setTagAmongOthers, "tag-form": (*world).submitTagForm,
+	"undo-release": (*world).undoRelease,
 }
 
 // pushWithMounts pushes an image to the second repository, and takes its blobs from the first.

@@ -180,6 +180,18 @@ func (w *world) rollBack(ctx context.Context, s step) error {
 	return cmp.Or(err, errors.New("no tag can be moved back"))
 }
 
+// undoRelease is "flotilla rollback" for one tag.
+func (w *world) undoRelease(ctx context.Context, s step) error {
+	request := admin.RollbackRequest{Repository: s.repo, Tag: s.tag}
+	preview, err := w.nodeAt(s.at).admin.PreviewRollback(ctx, request)
+	if err != nil || len(preview.Changes) != 1 {
+		return cmp.Or(err, fmt.Errorf("the preview is %+v", preview))
+	}
+	request.Plan = preview.Plan
+	_, err = w.nodeAt(s.at).admin.RollBackRelease(ctx, request)
+	return w.recordTag(ctx, s.action, s.tagName(), w.sent[s.repo][preview.Changes[0].To], err)
+}
+
 // deletePart sends a DELETE of the registry API. how is "tag", "image", "platform" or "layer".
 func (w *world) deletePart(ctx context.Context, s step) error {
 	i, kind := buildImage(s.image), "/manifests/"

@@ -23,7 +23,7 @@ const leaseTTL = 125 * time.Second
 // savePoints are the steps of a save, in their order. Each is the request to the bucket after which the saver has got so far.
 var savePoints = map[string]string{
 	"locked":    `^PUT locks/`,
-	"begun":     `^GET \?blobs/`, // the mesh knows the snapshot's name
+	"begun":     `^GET \?.*list-type=2&.*prefix=blobs`, // the mesh knows the snapshot's name
 	"uploading": `^PUT blobs/`,
 	"uploaded":  `^PUT .*/catalogue`,
 	"committed": `^PUT .*/info.json`,
@@ -37,6 +37,7 @@ var savePoints = map[string]string{
 // saver is a running "flotilla bucket save".
 type saver struct {
 	process *os.Process
+	trap    *trap      // holds its request while it is stalled
 	result  chan error // gets a denial if the command fails
 }
 
@@ -66,7 +67,7 @@ func (w *world) startSaver(ctx context.Context, place, flag string) (*saver, err
 		return nil, fmt.Errorf("%w: %v", errStuck, err)
 	}
 	w.forgetChangedTags()
-	started := &saver{cmd.Process, make(chan error, 1)}
+	started := &saver{process: cmd.Process, result: make(chan error, 1)}
 	go func() {
 		defer cancel()
 		err := cmd.Wait()
@@ -107,6 +108,7 @@ func (w *world) recordSave(result error) error {
 		return result
 	}
 	w.saved = maps.Clone(w.confirmed)
+	w.savesSinceClone++
 	for _, c := range w.saved {
 		for _, b := range c.image.listBlobs() {
 			switch {
@@ -148,16 +150,17 @@ func (w *world) stallSave(ctx context.Context, s step) error {
 	t := &trap{regexp.MustCompile(savePoints[s.how]), make(chan struct{}), make(chan struct{})}
 	w.bucket.trap.Store(t)
 	defer w.bucket.trap.Store(nil)
-	defer close(t.released)
 	started, err := w.startSaver(ctx, s.at, "")
 	if err != nil {
 		return err
 	}
 	select {
 	case err := <-started.result:
+		close(t.released)
 		return cmp.Or(w.recordSave(err), errors.New("the save had no such step"))
 	case <-t.caught:
 	}
+	started.trap = t
 	w.stalled = started
 	w.hasLeaseExpired = false
 	return started.process.Signal(syscall.SIGSTOP)
@@ -173,6 +176,7 @@ func (w *world) killStalledSaver() {
 	if w.stalled != nil {
 		_ = w.stalled.process.Kill() // its timeout may have ended it
 		<-w.stalled.result
+		close(w.stalled.trap.released)
 		w.stalled = nil
 	}
 }
@@ -191,17 +195,19 @@ func (w *world) resumeSave(context.Context, step) error {
 	w.bucket.endFaults()
 	w.forgetChangedTags()
 	w.stalled = nil
+	close(stalled.trap.released)
 	return cmp.Or(stalled.process.Signal(syscall.SIGCONT), <-stalled.result)
 }
 
 // cloneCentre copies the centre's disks for saveAsClone.
 func (w *world) cloneCentre(ctx context.Context, _ step) error {
+	w.savesSinceClone = 0
 	return w.copyCentreDisks(ctx, ".clone", "")
 }
 
 // saveAsClone saves from the copied disks, which lack all that came later. The clone needs the centre's addresses, so
-// that is down meanwhile.
-func (w *world) saveAsClone(ctx context.Context, _ step) error {
+// that is down meanwhile. how is a flag of the command.
+func (w *world) saveAsClone(ctx context.Context, s step) error {
 	if _, err := os.Stat(w.centre[0].Data + ".clone"); err != nil {
 		return err
 	}
@@ -209,7 +215,13 @@ func (w *world) saveAsClone(ctx context.Context, _ step) error {
 		return err
 	}
 	w.expireLeases()
-	started, err := w.startSaver(ctx, "", "")
+	// Until the centre has made a snapshot whose name the clone lacks, only --keep-for protects it. Its first save may
+	// reuse the name that a killed one has recorded.
+	flag := s.how
+	if flag == "" && w.savesSinceClone < 2 {
+		flag = "keep-for=24h"
+	}
+	started, err := w.startSaver(ctx, "", flag)
 	if err != nil {
 		return err
 	}
