@@ -118,3 +118,18 @@ func TestNextRankStandsIn(t *testing.T) {
 		}
 	}
 }
+
+func TestCopiesOutsideTheHomes(t *testing.T) {
+	d := digest.FromString("layer")
+	if New([]Node{{ID: "cache"}}, 1).Place(d, nil).IsComplete(nil) {
+		t.Error("a blob with neither homes nor a bucket is complete")
+	}
+	r := New([]Node{{ID: "a", Domain: "x", Weight: 1}, {ID: "b", Domain: "x", Weight: 1}, {ID: "full", Domain: "y", Weight: 1}}, 2)
+	p := r.Place(d, func(n Node) CopyState { return map[string]CopyState{"full": CopyRefused}[n.ID] })
+	if p.NeedsCopyOn(Node{ID: "cache", Domain: "x"}) || !p.NeedsCopyOn(Node{ID: "cache", Domain: "y"}) {
+		t.Error("only a copy in a second domain is needed")
+	}
+	if !r.NeedsCopyOn(d, r.Owners(d)[0]) {
+		t.Error("an owner's copy is not needed")
+	}
+}

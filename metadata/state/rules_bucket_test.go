@@ -161,3 +161,19 @@ func TestOnlyATakeOverRestoresTheBucket(t *testing.T) {
 		})
 	}
 }
+
+// An ordinary backup may have no settings, and no record that sorts after those of the bucket.
+func TestTakeOverOfAnEmptyBackupReplacesOnlyTheBucket(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(LevelHealing))
+	backup := r.stream()
+	r.wipe()
+	r.applyInTurn(afterSave(changes(setTo("user/own", "v")))...)
+	stream, err := r.RewriteForTakeOver(bytes.NewReader(backup), Position{Term: 9, Index: 99}, BucketTakeOver{otherBucket, []byte("taken"), []byte("new")})
+	must(t, err)
+	must(t, r.Restore(stream))
+	r.wantBucket(t, "[] [] [new]")
+	if all, err := r.Settings(""); len(all) != 2 || all[0].Key != otherBucket || all[0].Revision != 99 || all[1].Key != "user/own" {
+		t.Errorf("the settings are %v, %v", all, err)
+	}
+}

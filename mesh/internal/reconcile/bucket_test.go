@@ -163,3 +163,33 @@ func TestRepairFromTheBucket(t *testing.T) {
 		})
 	}
 }
+
+func TestBucketIsAskedOnlyIfItsAnswerDecides(t *testing.T) {
+	for name, change := range map[string]func(scene){
+		"no copy here":        func(s scene) { s.deleteCopies(s.cache) },
+		"no zone is relieved": func(s scene) { s.bucket.zones = nil },
+		"another zone is silent": func(s scene) {
+			s.second.update(moveToZoneB)
+			s.second.isSilent = true
+		},
+	} {
+		runSavedScene(t, name, func(t *testing.T, s scene) {
+			change(s)
+			s.bucket.onConfirm = func() { t.Error("the bucket was asked") }
+			s.cache.update(markDraining)
+			s.cache.mustRunPass()
+		})
+	}
+}
+
+func TestCopyStaysWithoutOwnersAndBucket(t *testing.T) {
+	runScene(t, "no node has weight", func(t *testing.T, s scene) {
+		for _, n := range s.nodes {
+			n.update(func(n *ring.Node) { n.Weight = 0 })
+		}
+		s.cache.cacheSize = 1
+		if s.cache.mustRunPass().Evicted > 0 {
+			t.Error("the copy was evicted")
+		}
+	})
+}

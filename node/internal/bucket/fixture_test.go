@@ -175,12 +175,18 @@ func (f *fixture) ReadOwner(context.Context) (string, bool, error) {
 	return f.owner, f.isBackup, f.markerErr
 }
 
-func (f *fixture) ProbeBlob(context.Context, digest.Digest, int64) (int64, bool, error) {
+func (f *fixture) ProbeBlob(_ context.Context, d digest.Digest, size int64) (int64, bool, error) {
+	if d != f.layer || size != int64(len(layerContent)) {
+		f.t.Errorf("%q is probed with the size %d", d, size)
+	}
 	f.onRead()
 	return int64(len(f.object)), f.expires, f.objectErr
 }
 
-func (f *fixture) OpenBlob(_ context.Context, _ digest.Digest, off int64) (io.ReadCloser, int64, error) {
+func (f *fixture) OpenBlob(_ context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
+	if d != f.layer {
+		f.t.Errorf("%q is read", d)
+	}
 	f.onRead()
 	return io.NopCloser(strings.NewReader(f.object[off:])), int64(len(f.object)), f.objectErr
 }

@@ -3,10 +3,13 @@ package bucket
 import (
 	"context"
 	"fmt"
+	"io"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 func sendWrongBytes(f *fixture) {
@@ -36,8 +39,8 @@ func TestEveryFaultStopsEvictionsButOnlyProofRemovesAMark(t *testing.T) {
 		}},
 	} {
 		runSaved(t, name, func(t *testing.T, f *fixture) {
-			if !f.confirmLayer() {
-				t.Error("a sound object is not confirmed")
+			if !f.confirmLayer() || f.readStatus().Faults != nil {
+				t.Error("a sound object has a fault")
 			}
 			row.change(f)
 			if f.confirmLayer() || f.ProbeObject(t.Context(), f.layer) {
@@ -55,10 +58,17 @@ func TestEveryFaultStopsEvictionsButOnlyProofRemovesAMark(t *testing.T) {
 
 func TestSuspects(t *testing.T) {
 	runSaved(t, "wrong bytes once", func(t *testing.T, f *fixture) {
+		var recounted []digest.Digest
+		f.cfg.RecountBlobs = func(ds []digest.Digest) { recounted = append(recounted, ds...) }
 		f.SuspectObject(f.layer)
 		f.runFor(time.Second)
-		if !f.confirmLayer() {
-			t.Error("the object stays a suspect")
+		if !f.confirmLayer() || len(recounted) != 2 {
+			t.Errorf("confirmed: %t; the census has heard of %v", f.confirmLayer(), recounted)
+		}
+		body, size, err := f.OpenObject(t.Context(), f.layer, 2)
+		f.must(err)
+		if rest, err := io.ReadAll(body); string(rest) != layerContent[2:] || size != int64(len(layerContent)) {
+			t.Errorf("got %q of %d bytes, %v", rest, size, err)
 		}
 	})
 	runSaved(t, "wrong bytes during a probe", func(t *testing.T, f *fixture) {
@@ -102,7 +112,7 @@ func TestSuspects(t *testing.T) {
 	runSaved(t, "the other members are told once", func(t *testing.T, f *fixture) {
 		f.addMember("a", &memberReport{})
 		f.objectErr = errRefused
-		f.confirmLayer()
+		f.RefreshReadable(t.Context(), []digest.Digest{f.layer})
 		f.runFor(2 * checkInterval)
 		if len(f.otherHeard) != 1 {
 			t.Fatalf("the member has heard %+v", f.otherHeard)
@@ -121,12 +131,13 @@ func TestNobodyWaitsForTheBucketInVain(t *testing.T) {
 		refuseMarker(f)
 		f.runFor(markerTTL + 2*checkInterval)
 		f.onRead = func() { t.Error("the bucket was asked") }
-		f.confirmLayer()
-		f.ProbeObject(t.Context(), f.layer)
+		if f.confirmLayer() || f.ProbeObject(t.Context(), f.layer) || !f.HasFault(t.Context()) {
+			t.Error("the outage is not known")
+		}
 		f.onRead = func() {}
 		f.markerErr = nil
 		f.runFor(2 * checkInterval)
-		if !f.confirmLayer() {
+		if !f.confirmLayer() || f.HasFault(t.Context()) {
 			t.Error("the outage does not end")
 		}
 	})
@@ -136,6 +147,15 @@ func TestNobodyWaitsForTheBucketInVain(t *testing.T) {
 			if f.MayHave(t.Context(), f.layer) || f.RelievedZones(f.layer) != nil || f.confirmLayer() {
 				t.Errorf("with %s, the blob counts as saved", section)
 			}
+		}
+	})
+}
+
+func TestBlobOfASiteIsNotRelieved(t *testing.T) {
+	runSaved(t, "listed", func(t *testing.T, f *fixture) {
+		f.current().siteBlobs.Store(cached.Entry[blobSet]{Value: blobSet{f.layer: true}, Expiry: time.Now()})
+		if zones := f.RelievedZones(f.layer); zones != nil {
+			t.Errorf("got %v", zones)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -68,13 +69,21 @@ func TestStepsOfASave(t *testing.T) {
 		second := f.begin("s3")
 		f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: second.ID, End: &admin.BucketSaveEnd{Failure: strings.Repeat("<", 9999)}}))
 		got := f.readStatus().BucketSaveResult
-		if !got.SavedAt.Equal(first.BeganAt) || got.PrunedAt.IsZero() || !got.PrunedAt.Equal(second.PrunedAt) || got.Failure == "" {
+		if got.SavedAt.IsZero() || !got.SavedAt.Equal(first.BeganAt) || got.PrunedAt.IsZero() || !got.PrunedAt.Equal(second.PrunedAt) || got.Failure == "" {
 			t.Errorf("got %+v", got)
 		}
 	})
 }
 
 func TestTakeOver(t *testing.T) {
+	runFixture(t, "of any directory that can be read", func(t *testing.T, f *fixture) {
+		for _, change := range []func(*fixture){func(*fixture) {}, changeOwner, markAsBackup, deleteMarker, refuseMarker} {
+			change(f)
+			if _, err := f.CheckTakeOver(t.Context(), admin.Bucket{URL: "s3://one"}); (err != nil) != errors.Is(f.markerErr, errRefused) {
+				t.Errorf("got %v, with the marker's error %v", err, f.markerErr)
+			}
+		}
+	})
 	for name, missing := range map[string][]digest.Digest{"complete": nil, "incomplete": {digest.FromString(layerContent)}} {
 		runSaved(t, name, func(t *testing.T, old *fixture) {
 			backup, err := old.catalog.Backup(t.Context())
@@ -83,8 +92,6 @@ func TestTakeOver(t *testing.T) {
 			f := newFixture(t)
 			req := admin.BucketTakeOver{Bucket: admin.Bucket{URL: "s3://one"}, Missing: missing}
 			changeOwner(f)
-			_, err = f.CheckTakeOver(t.Context(), req.Bucket)
-			f.must(err)
 			f.wantError(f.TakeOver(t.Context(), backup, time.Now(), req), "belongs to the mesh")
 			f.owner = f.catalog.Cluster().ID
 			f.must(f.TakeOver(t.Context(), backup, time.Now(), req))

@@ -1,10 +1,16 @@
 package bucket
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
@@ -50,10 +56,11 @@ func TestEveryMemberMustReadANewBucket(t *testing.T) {
 			f.wantError(f.apply("{url: s3://one}"), want)
 		})
 	}
-	runFixture(t, "unless nobody attends", func(_ *testing.T, f *fixture) {
+	runFixture(t, "unless nobody attends", func(t *testing.T, f *fixture) {
 		changeOwner(f)
-		_, err := f.applyWith("{url: s3://one}", settings.ApplyOptions{IsUnattended: true})
-		f.must(err)
+		if warnings, err := f.applyWith("{url: s3://one}", settings.ApplyOptions{IsUnattended: true}); warnings != "" || err != nil {
+			t.Errorf("got %q, %v", warnings, err)
+		}
 	})
 }
 
@@ -94,4 +101,24 @@ func TestLeavingWaitsForTheDisks(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLeavingCountsEveryPageOfBlobs(t *testing.T) {
+	runSaved(t, "two pages", func(t *testing.T, f *fixture) {
+		step := admin.BucketSaveStep{ID: f.begin("s2").ID}
+		var links errgroup.Group
+		links.SetLimit(100)
+		for i := range admin.MaxBucketBlobs {
+			d := digest.FromString(fmt.Sprint(i))
+			step.Verified = append(step.Verified, d)
+			links.Go(func() error { return f.catalog.LinkBlob(t.Context(), "app", d, 1, time.Now()) })
+		}
+		f.must(links.Wait())
+		f.must(f.ContinueSave(t.Context(), step))
+		if page, err := f.ListBlobs(t.Context(), ""); len(page.Blobs) != admin.MaxBucketBlobs || !page.More {
+			t.Errorf("the first page has %d blobs, %v", len(page.Blobs), err)
+		}
+		f.must(f.apply("{url: s3://one, zones: []}"))
+		f.wantError(f.apply("{}"), admin.Pluralize(admin.MaxBucketBlobs+1, "blob", "blobs"))
+	})
 }

@@ -43,6 +43,11 @@ func TestBucketReaderProbes(t *testing.T) {
 	ignoreRange := func(r *http.Response) { r.Header.Del("Content-Range") }
 	cutBody := func(r *http.Response) { r.Body = io.NopCloser(iotest.ErrReader(errCut)) }
 	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
+		for size, content := range []string{"", "x"} {
+			if stored, _, err := openBucketReader(serveObject(content)).ProbeBlob(t.Context(), digest.FromString(content), int64(size)); stored != int64(size) || err != nil {
+				t.Errorf("%q has %d bytes, %v", content, stored, err)
+			}
+		}
 		for name, row := range map[string]struct {
 			send transportFunc
 			want string

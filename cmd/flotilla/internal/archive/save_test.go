@@ -37,13 +37,18 @@ type savingMesh struct {
 	snapshot string
 	marks    map[digest.Digest]int64
 	suspects []digest.Digest
+	batches  int // steps that have set marks
+	warnings int
 	end      admin.BucketSaveEnd
 }
 
 func newSavingMesh(t *testing.T) *savingMesh {
-	m := &savingMesh{t: t, path: t.TempDir(), marks: map[digest.Digest]int64{}, begun: admin.BucketSave{BeganAt: time.Now()}}
+	m := &savingMesh{t: t, path: t.TempDir(), marks: map[digest.Digest]int64{}, begun: admin.BucketSave{ID: "save", BeganAt: time.Now()}}
 	m.store = NewDiskStore(m.path)
-	m.options = SaveOptions{Mesh: m, Status: admin.BucketStatus{Mesh: "mesh"}, OnVerified: func(_, _ int64) {}, Warn: func(string) {}}
+	m.options = SaveOptions{
+		Mesh: m, Status: admin.BucketStatus{Mesh: "mesh", Bucket: admin.Bucket{URL: "url"}}, Interval: time.Minute, AdoptSnapshots: true,
+		OnVerified: func(_, _ int64) {}, Warn: func(string) { m.warnings++ },
+	}
 	return m
 }
 
@@ -64,7 +69,8 @@ func (m *savingMesh) save(linked string) (Saved, error) {
 }
 
 func (m *savingMesh) BeginBucketSave(ctx context.Context, start admin.BucketSaveStart) (admin.BucketSave, error) {
-	if !slices.Equal(start.Snapshots, must(listSnapshots(ctx, m.store))) {
+	hasOptions := start.URL == "url" && start.IntervalSeconds == 60 && start.AdoptSnapshots
+	if !hasOptions || !slices.Equal(start.Snapshots, must(listSnapshots(ctx, m.store))) {
 		m.t.Errorf("the save begins with %+v", start)
 	}
 	m.snapshot = start.Snapshot
@@ -79,7 +85,16 @@ func (m *savingMesh) BucketBlobs(context.Context) (blobs []admin.BucketBlob, _ e
 }
 
 func (m *savingMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSaveStep) error {
-	m.suspects = append(m.suspects, step.Suspects...)
+	if step.ID != m.begun.ID || len(step.Suspects)+len(step.Verified) > admin.MaxBucketBlobs {
+		m.t.Errorf("the step of %q has %d suspects and %d marks", step.ID, len(step.Suspects), len(step.Verified))
+	}
+	for _, d := range step.Suspects {
+		m.suspects = append(m.suspects, d)
+		if verifyBlob(ctx, m.store, d) != nil {
+			delete(m.marks, d)
+		}
+	}
+	m.batches += min(1, len(step.Verified))
 	for _, d := range step.Verified {
 		content, _ := os.ReadFile(blobPath(m.path, d))
 		if digest.FromBytes(content) != d || !slices.Contains(must(listSnapshots(ctx, NewDiskStore(m.path))), m.snapshot) {
@@ -179,7 +194,13 @@ func TestSavePrunesOnlyWhenItMay(t *testing.T) {
 				must(m.save("old"))
 				time.Sleep(2 * time.Hour)
 				row.change(m)
-				_, err := m.save("missing")
+				saved, err := m.save("missing new")
+				if saved.PruningHeld != m.begun.PruningHeld || m.end.IsPruned != (name == "due" || name == "the snapshot is young") {
+					t.Errorf("got %+v and %+v", saved, m.end)
+				}
+				if len(m.marks) > 0 {
+					must(os.Stat(m.pathOf("new")))
+				}
 				_, statErr := os.Stat(m.pathOf("old"))
 				snapshots := must(listSnapshots(t.Context(), NewDiskStore(m.path)))
 				if (statErr != nil) != (name == "due") || len(snapshots) != row.snapshots || m.end.SavedAt.IsZero() == row.isSaved {
@@ -212,24 +233,25 @@ func TestSaveReportsAndReplacesFaultyObjects(t *testing.T) {
 	t.Parallel()
 	m := newSavingMesh(t)
 	must(m.save("a b"))
-	check := func(fault string, suspects, uploads int) {
+	check := func(fault string, suspects, uploads, warnings int) {
 		m.suspects = nil
-		if saved := must(m.save("a b")); len(m.suspects) != suspects || saved.NewBlobs != uploads {
-			t.Errorf("%s: %d suspects and %d uploads", fault, len(m.suspects), saved.NewBlobs)
+		m.warnings = 0
+		if saved := must(m.save("a b")); len(m.suspects) != suspects || saved.NewBlobs != uploads || m.warnings != warnings {
+			t.Errorf("%s: %d suspects, %d uploads, %d warnings", fault, len(m.suspects), saved.NewBlobs, m.warnings)
 		}
 		m.want("a b", 2)
 	}
 	must(0, os.Remove(m.pathOf("a")))
-	check("gone", 1, 1)
+	check("gone", 1, 1, 1)
 	must(0, os.WriteFile(m.pathOf("a"), []byte("aa"), 0o600))
-	check("another size", 1, 1)
+	check("another size", 1, 1, 1)
 	m.options.Verify = true
 	must(0, os.WriteFile(m.pathOf("a"), []byte("x"), 0o600))
-	check("other bytes", 1, 1)
+	check("other bytes", 1, 1, 2)
 	m.store = &oddStore{Store: m.store, edit: func(file *storedFile) { file.isArchived = file.name == blobName(digest.FromString("a")) }}
-	check("archived", 1, 0)
+	check("archived", 1, 0, 0)
 	clear(m.marks)
-	check("archived, without marks", 0, 1)
+	check("archived, without marks", 0, 1, 0)
 }
 
 func TestSaveNeedsItsOwnMarker(t *testing.T) {
@@ -267,7 +289,7 @@ func TestTakeOverSendsOnlyLastCopiesAndNamesMissingBlobs(t *testing.T) {
 	must(d.Add(t.Context(), fetching(withLastCopies(archiveOf("a gone mirrored", "a deleted", admin.BackupReport{}), "mirrored", "gone")), d.now))
 	must(0, os.Remove(blobPath(d.path, digest.FromString("gone"))))
 	var out bytes.Buffer
-	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{}))
+	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}))
 	entries := tar.NewReader(&out)
 	var request admin.BucketTakeOver
 	for i, want := range []string{admin.BackupTakeOverEntry, "blobs/sha256/" + digest.FromString("mirrored").Encoded(), admin.BackupMetadataEntry} {
@@ -278,7 +300,51 @@ func TestTakeOverSendsOnlyLastCopiesAndNamesMissingBlobs(t *testing.T) {
 			must(0, json.NewDecoder(entries).Decode(&request))
 		}
 	}
-	if !slices.Equal(request.Missing, []digest.Digest{digest.FromString("gone"), digest.FromString("deleted")}) || request.SavedAt.Unix() != d.now.Unix() {
+	missing := []digest.Digest{digest.FromString("gone"), digest.FromString("deleted")}
+	if !slices.Equal(request.Missing, missing) || request.Bucket.URL != "url" || request.SavedAt.Unix() != d.now.Unix() {
 		t.Errorf("got %+v", request)
+	}
+}
+
+func TestSaveSplitsLongLists(t *testing.T) {
+	t.Parallel()
+	m := newSavingMesh(t)
+	must(m.save("0"))
+	clear(m.marks)
+	var blobs []string
+	for i := range admin.MaxBucketBlobs + 1 {
+		blob := fmt.Sprint(i)
+		blobs = append(blobs, blob)
+		must(0, os.WriteFile(m.pathOf(blob), []byte(blob), 0o600))
+		m.marks[digest.FromString("empty and gone"+blob)] = 0
+	}
+	m.options.Fetch = fetching(archiveOf("", strings.Join(blobs, " "), admin.BackupReport{}))
+	must(Save(t.Context(), m.store, m.options))
+	if len(m.suspects) != len(blobs) || len(m.marks) != len(blobs) {
+		t.Errorf("%d suspects and %d marks", len(m.suspects), len(m.marks))
+	}
+}
+
+func TestSaveMarksLargeObjectsOneByOne(t *testing.T) {
+	t.Parallel()
+	m := newSavingMesh(t)
+	must(m.save("a b"))
+	clear(m.marks)
+	store := &oddStore{Store: m.store, edit: func(file *storedFile) { file.size = markBatchSize }}
+	m.options.Fetch = fetching(archiveOf("", "a b", admin.BackupReport{}))
+	must(Save(t.Context(), store, m.options))
+	if m.batches != 1+2 {
+		t.Errorf("two saves have set their marks in %d steps", m.batches)
+	}
+}
+
+func TestTakeOverReadsTheSectionOfTheSnapshot(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	for key, want := range map[string][]string{"bucket/id": {"a"}, "other": nil} {
+		must(d.Add(t.Context(), fetching(archiveWithSetting(key, `{"zones":["a"]}`)), d.now))
+		if got := must(must(OpenSnapshot(t.Context(), d.store, "")).ReadBucket(t.Context())); !slices.Equal(got.Zones, want) {
+			t.Errorf("%s: got %+v", key, got)
+		}
 	}
 }

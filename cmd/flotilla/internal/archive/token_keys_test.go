@@ -11,10 +11,12 @@ import (
 )
 
 // archiveWithSetting returns an archive whose metadata has one empty setting.
-func archiveWithSetting(name string) []byte {
+func archiveWithSetting(name, value string) []byte {
 	key := "\x05" + name
 	stream := append([]byte("flotilla\x01\x04\x00\x00\x00\x00"), byte(len(key)))
-	stream = append(stream, key+"\x00\x00"...)
+	stream = append(stream, key...)
+	stream = append(stream, byte(2+len(value)), 1, byte(len(value))) // the record's length, the revision, the value's length
+	stream = append(stream, value+"\x00"...)
 	stream = binary.BigEndian.AppendUint64(stream, 1)
 	sum := sha256.Sum256(stream)
 	stream = append(stream, sum[:]...)
@@ -29,7 +31,7 @@ func archiveWithSetting(name string) []byte {
 func TestTokenKeysOfAnOlderNodeAreFound(t *testing.T) {
 	d := newTestDirectory(t)
 	for setting, want := range map[string]bool{"auth/roster": false, admin.TokenKeysSetting: true, "webhook/a": false} {
-		archive := archiveWithSetting(setting)
+		archive := archiveWithSetting(setting, "")
 		inFile := must(Check(bytes.NewReader(archive), func() {})).HasTokenKeys
 		inDirectory := must(d.Add(t.Context(), fetching(archive), d.now)).HasTokenKeys
 		if inFile != want || inDirectory != want {
