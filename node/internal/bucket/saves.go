@@ -165,8 +165,8 @@ func subtractNames(names, others []string) []string {
 // explainHeldPruning says why the bucket may have images that the metadata lacks, or returns "".
 func explainHeldPruning(result admin.BucketSaveResult, answers []memberAnswer) string {
 	if result.UnknownSnapshots > 0 {
-		return fmt.Sprintf("it has %s that this mesh has not made, as after a clone or a recovery: stop any other copy of the mesh, "+
-			"restore what you need with flotilla restore --repo, and then run flotilla bucket save --adopt-snapshots",
+		return fmt.Sprintf("it has %s that this mesh has not made, as after a clone, a recovery or the take-over of a backup: "+
+			"stop any other copy of the mesh, restore what you need with flotilla restore --repo, and then run flotilla bucket save --adopt-snapshots",
 			admin.Pluralize(result.UnknownSnapshots, "snapshot", "snapshots"))
 	}
 	for _, a := range answers {

@@ -62,6 +62,8 @@ type UntaggedTotal struct {
 	UntaggedBytes  int64 `json:"untaggedBytes,omitempty"`
 
 	EarlierReleases admin.EarlierReleases `json:"earlierReleases,omitzero"`
+
+	hasBucket bool
 }
 
 // FetchUntaggedTotal returns the number and size of all untagged images. It returns the zero value on error,
@@ -72,7 +74,7 @@ func FetchUntaggedTotal(ctx context.Context, r *cli.Remote) UntaggedTotal {
 		return UntaggedTotal{}
 	}
 	total := list.Total()
-	return UntaggedTotal{total.UntaggedImages, total.UntaggedBytes, list.SumEarlierReleases()}
+	return UntaggedTotal{total.UntaggedImages, total.UntaggedBytes, list.SumEarlierReleases(), list.Bucket != nil}
 }
 
 // Print prints the total as a part of the output of gc.
@@ -83,5 +85,8 @@ func (t UntaggedTotal) Print(out io.Writer) {
 	}
 	if text := t.EarlierReleases.Describe(); text != "" {
 		fmt.Fprintln(out, "among all images, tagged or not,", text)
+	}
+	if t.hasBucket {
+		fmt.Fprintln(out, "the bucket keeps deleted blobs until a save removes their snapshots; flotilla bucket save --keep-for 0s does that now")
 	}
 }
