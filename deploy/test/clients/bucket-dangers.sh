@@ -46,10 +46,9 @@ case_outage() {
     ask -sSf "http://${public[1]}/readyz?write"
   done
   retry 60 expect 1 'bucket fails' run status
-  retry 60 expect any '^app +v1 +[^ ]+ +0 +[12] ' run broken
-  expect any bucket run broken
+  retry 60 expect any '^app +v1 .*wait for the bucket' run broken
   reject_output 'or delete|^cached'
-  expect 1 'incomplete|lacks' run backup --with-blobs "$work/backup.tar"
+  expect 1 'is incomplete' run backup --with-blobs "$work/backup.tar"
   for i in "${nodes[@]}"; do equal "$(sum_metric "$i" flotilla_blobs_lost)" 0; done
   set_fault none
   await_health
@@ -71,7 +70,7 @@ check_copy_stays() {
   evict app:v1
 }
 
-case_archived() { check_copy_stays archived 'InvalidObjectState|archiv'; }
+case_archived() { check_copy_stays archived 'archive storage class'; }
 
 case_expiring() { check_copy_stays expiring 'lifecycle rule'; }
 
@@ -108,12 +107,12 @@ case_damaged_object() {
   await_health
 }
 
-# start_centre: a mesh of one node that pins app:stable for the site "shop". The versions 1 to 3 of app differ in a few bytes.
+# start_centre: a mesh of one node that pins app:stable for the site "shop". The versions 1 and 2 of app differ in a few bytes.
 start_centre() {
   local version
   mkdir "$work/app"
   head -c 2M /dev/urandom >"$work/program"
-  for version in 1 2 3; do
+  for version in 1 2; do
     say "$version" >>"$work/program"
     tar -C "$work" -cf "$(layer_of "app:v$version")" program
   done
@@ -132,7 +131,7 @@ start_site() {
 
 # A site that has missed releases holds a base which the centre has evicted.
 case_delta() {
-  every=(--deltas always)
+  every+=(--deltas always)
   start_centre
   fill_bucket app:v1
   run tag app:v1 stable
@@ -176,14 +175,13 @@ case_placement() {
   start_nodes 1 2 3
   run pin add --zone default --repo pinned
   fill_bucket app:v1 pinned:v1
-  expect 1 'AccessDenied|denied' as_reader run bucket save
+  expect 1 AccessDenied as_reader run bucket save
   before=$(count_gets app:v1)
   evict app:v1
   has_copies 1 pinned:v1
   await_health
-  expect 0 bucket run status
-  reject_output '3 of each blob$'
-  expect 0 bucket run where app:v1
+  expect 0 'saved blobs are only cached' run status
+  expect 0 'in the bucket' run where app:v1
   reject_output missing
   has_copies 0 app:v1
   for i in "${nodes[@]}"; do
@@ -197,7 +195,7 @@ case_placement() {
   equal "$(($(count_gets app:v1) - before))" 1
 }
 
-# The bucket has the last copy of a synced image whose upstream is offline.
+# The bucket has the last copy of a synced image whose upstream is offline. It outlasts the sync, and pruning.
 case_offline_sync() {
   start_nodes 2
   push app:v1
@@ -206,12 +204,14 @@ case_offline_sync() {
   start_nodes 1
   run upstream add old.test --url "http://${public[2]}"
   run sync add old.test/app
-  retry 30 run sync run old.test/app
+  retry 60 expect 0 current run sync status
   fill_bucket
   evict app:v1
-  run upstream set old.test --offline --yes
+  run upstream set old.test --offline
   kill_nodes 2
-  expect 1 'bucket.*--force' run sync remove old.test/app
+  run sync remove old.test/app
+  run gc --deleted --yes
+  run bucket save --keep-for 0s
   pull old.test/app:v1
 }
 

@@ -166,7 +166,7 @@ upgrade_node() {
 case_old_member() {
   flotilla=$RELEASED start_nodes 1 2 3
   push app:v1
-  expect 1 'upgrade|version' run bucket save
+  expect 1 'earlier version' run bucket save
   upgrade_node 1
   upgrade_node 2
   retry 30 expect 1 'all members run' apply_bucket
@@ -175,5 +175,10 @@ case_old_member() {
   run bucket save
   expect 1 'later version' back_up_with "$RELEASED"
   expect 1 bucket back_up_with "$flotilla"
-  ask_s3 "$(object_of app:v1)" | cmp - "$(layer_of app:v1)"
+  evict app:v1
+  end node3
+  flotilla=$RELEASED node_start 3 # it would take evicted layers for lost
+  retry 30 grep '^flotilla: .*upgrade' "$work/node3.log"
+  nodes=(1 2)
+  pull app:v1
 }

@@ -6,10 +6,12 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-s3.sh
+source "$root/deploy/test/lib/lib-s3.sh"
 
 if [[ -z ${BUCKET_MIGRATION_INSIDE:-} ]]; then
   ((EUID == 0)) || die "run as root: the check mounts small disks, and installs what is missing"
-  MINIO=$(command -v "${MINIO:-minio}") || die "MinIO's server is missing: set MINIO"
+  install_minio
   for command in curl jq openssl skopeo ip/iproute2 unshare/util-linux; do need "${command%/*}" "${command#*/}"; done
   unpack_old_registry
   [[ -n ${FLOTILLA:-} ]] || build_all

@@ -8,7 +8,7 @@ case_quirks() {
   ask_s3 '' -X PUT -d ''
   fill_bucket app:v1
   for path in blobs/ blobs/sha256/ snapshots/ locks/; do ask_s3 "$path" -X PUT -d ''; done
-  head -c 40M /dev/urandom >"$(layer_of app:v2)"
+  head -c 12M /dev/urandom >"$(layer_of app:v2)"
   : >"$(layer_of app:v3)"
   push app:v2 app:v3
   set_fault throttled
@@ -17,8 +17,8 @@ case_quirks() {
   start_nodes 2
   restore_at 2 --take-over --yes
   expect 0 ^200 request_layer app:v3 --head
-  expect 0 ^206 request_layer app:v2 --range 30000000-30000099
-  cmp -n 100 "$work/body" "$(layer_of app:v2)" 0 30000000
+  expect 0 ^206 request_layer app:v2 --range 11000000-11000099
+  cmp -n 100 "$work/body" "$(layer_of app:v2)" 0 11000000
   pull app:v1 app:v2 app:v3
 }
 
@@ -32,7 +32,7 @@ case_deletion() {
   evict app:v1 app:v2 app:v3 other:v4
   ask_s3 "$(object_of app:v3)" -X DELETE
   run rm --all app --yes
-  run gc --deleted --yes
+  expect 0 'keep-for 0s' run gc --deleted --yes
   expect 0 deleted run bucket save --keep-for 0s
   expect 22 404 ask_s3 "$(object_of app:v2)" -o /dev/null
   pull other:v1

@@ -95,6 +95,7 @@ check_shared_gets() {
 
 case_speed() {
   local mib=${BUCKET_MIB:-48} proxy=$endpoint
+  every=()
   endpoint=http://${server[$store]}
   {
     start_distribution redirects false

@@ -1,6 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2034,SC2119,SC2120 # variables of lib.sh and bucket.sh; optional arguments
 # The steps of bucket.sh's cases. An IMAGE is NAME:vNUMBER, and has one layer. Steps without a NODE use the first of $nodes.
 
+every=(--min-free 1GiB) # makes evict work at once, while --cache-size applies only ten minutes after a start
+
 # retry SECONDS COMMAND...: like await, but shows the last output, and leaves more CPU to the nodes.
 retry() {
   local deadline=$((SECONDS + $1))
@@ -65,7 +67,7 @@ count_gets() {
 
 # start_nodes NODE...: starts a mesh, which later steps use. Each node has a disk that resize_disks can change.
 start_nodes() {
-  local i every=(--min-free 1GiB "${every[@]}")
+  local i
   nodes=("$@")
   for i; do
     mkdir -p "$work/data/$i"
@@ -112,11 +114,15 @@ push() {
 
 # pull IMAGE...: every node serves each image, with the layer that was pushed.
 pull() {
-  local image i
+  local image i url
   for image; do
     for i in "${nodes[@]}"; do
-      walk "${public[i]}" "${image%:*}" "${image#*:}" >"$work/pulled" || die "node $i does not serve $image"
-      grep -q "$(hash "$(layer_of "$image")")" "$work/pulled" || die "node $i serves another layer for $image"
+      url=http://${public[i]}/v2/${image%:*}
+      get "$url/manifests/${image#*:}" "$work/pulled"
+      [[ $(<"$work/pulled") =~ (sha256:[0-9a-f]+).*(sha256:[0-9a-f]+) ]] # the config and the layer
+      get "$url/blobs/${BASH_REMATCH[1]}" "$work/pulled"
+      get "$url/blobs/${BASH_REMATCH[2]}" "$work/pulled"
+      cmp "$work/pulled" "$(layer_of "$image")"
     done
   done
 }

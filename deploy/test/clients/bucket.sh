@@ -7,8 +7,8 @@
 #   bucket-reports.sh    what users of other registries have reported
 #   bucket-speed.sh      "speed", beside CNCF distribution
 #
-# The case "migration" runs bucket-migration.sh. BUCKET_SERVERS ("seaweedfs minio") selects servers, and BUCKET_JOBS (4) cases run at
-# once. RELEASED names a binary of 0.7.0, and DISTRIBUTION one of CNCF distribution; both are built otherwise.
+# BUCKET_SERVERS ("seaweedfs minio") selects servers, and BUCKET_JOBS (4) cases run at once.
+# RELEASED names a binary of 0.7.0, and DISTRIBUTION one of CNCF distribution; both are built otherwise.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -34,7 +34,6 @@ install_programs() {
     [[ -x $RELEASED ]] || build_commit a3c29e2 "$RELEASED" # the last release without buckets
   fi
   if is_selected speed && [[ -z ${DISTRIBUTION:-} ]]; then install_tool registry; fi
-  if is_selected migration; then "$root/deploy/test/clients/bucket-migration.sh"; fi # it downloads, and then enters its own network
 }
 
 # run_case NAME STORE: runs in a subshell, with its own folder, processes and proxy.
@@ -87,9 +86,9 @@ start_case() {
 }
 
 cases=("$@")
-(($# > 0)) || mapfile -t cases < <(compgen -A function case_ | cut -d _ -f 2- && say migration)
+(($# > 0)) || mapfile -t cases < <(compgen -A function case_ | cut -d _ -f 2-)
 for name in "${cases[@]}"; do
-  [[ $name == migration ]] || declare -F "case_$name" >/dev/null || die "there is no case $name"
+  declare -F "case_$name" >/dev/null || die "there is no case $name"
 done
 with_own_mounts=yes
 enter_own_network install_programs "$@"
@@ -102,7 +101,7 @@ for store in "${stores[@]}"; do "start_$store"; done
 export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret
 
 for name in "${cases[@]}"; do
-  [[ $name == speed || $name == migration ]] || start_case "$name" "${BUCKET_JOBS:-4}"
+  [[ $name == speed ]] || start_case "$name" "${BUCKET_JOBS:-4}"
 done
 if is_selected speed; then start_case speed 1; fi
 await_cases 0
