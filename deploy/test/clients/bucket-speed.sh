@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034,SC2119,SC2120 # variables of lib.sh and bucket.sh; optional arguments
 # The case "speed" of bucket.sh: meshes of one and three nodes beside CNCF distribution, all with default settings and on the same
-# server. Each of BUCKET_ROUNDS (5) has new images of BUCKET_MIB (48) in four layers.
+# server. Each of BUCKET_ROUNDS (5) has new images of BUCKET_MIB (24) in four layers.
 
 declare -A address=() # HOST:PORT by the name of a contender
 speed_layers=4
@@ -94,7 +94,7 @@ check_shared_gets() {
 }
 
 case_speed() {
-  local mib=${BUCKET_MIB:-48} proxy=$endpoint
+  local mib=${BUCKET_MIB:-24} proxy=$endpoint
   every=()
   endpoint=http://${server[$store]}
   {
