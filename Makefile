@@ -212,8 +212,8 @@ backup-s3: ## back up to a directory and three S3 servers under faults, and chec
 	@deploy/test/clients/backup-s3.sh $(BACKUP_CASES)
 
 bucket: ## keep the layers in SeaweedFS and MinIO under faults, lose zones and disks, and compare with CNCF distribution (as root on Debian; BUCKET_CASES, BUCKET_SERVERS)
-	@deploy/test/clients/bucket.sh $(BUCKET_CASES)
 	@$(if $(BUCKET_CASES),,deploy/test/clients/bucket-migration.sh)
+	@deploy/test/clients/bucket.sh $(BUCKET_CASES)
 
 scan: ## follow the guide to scanning with real Trivy and Grype, offline, through a recall at two sites (SCANNERS)
 	@deploy/test/clients/scan.sh $(SCANNERS)

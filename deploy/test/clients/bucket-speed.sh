@@ -61,18 +61,31 @@ measure_rounds() {
   done
 }
 
+# measure_floor MESH HOPS: here all processes share the cores, and each hop receives and hashes the image. As many clients that
+# read it from the bucket at once do that work, and nothing else.
+measure_floor() {
+  local round hop
+  for ((round = 0; round < ${BUCKET_ROUNDS:-5}; round++)); do
+    for ((hop = 0; hop < $2; hop++)); do transfer "${address[redirects]}" "v$round" & done | sort -n | tail -n 1 >>"$work/floor.$1"
+  done
+}
+
 # median_speed KIND NAME: in MiB/s.
 median_speed() { sort -n "$work/$1.$2" | awk -v mib="$mib" '{ ns[NR] = $1 } END { printf "%.1f", mib * 1e9 / ns[int((NR + 1) / 2)] }'; }
 
 # judge_speed KIND GOAL: compares each mesh with each distribution.
 judge_speed() {
-  local mesh rival ours theirs ratio verdict
+  local mesh rival ours theirs ratio verdict floor
   for mesh in one-node three-nodes; do
     for rival in redirects no-redirects; do
       ours=$(median_speed "$1" "$mesh")
       theirs=$(median_speed "$1" "$rival")
       ratio=$(awk "BEGIN { printf \"%.2f\", $ours / $theirs }")
       verdict=$(judge_goal "$ratio" '>=' "$2" || true)
+      if [[ $1 == evicted && $verdict == *MISSED* ]]; then
+        floor=$(median_speed floor "$mesh")
+        verdict="missed; the floor of $floor MiB/s: $(judge_goal "$ours" '>=' "$floor" || true)"
+      fi
       printf '%-8s %-12s %7s MiB/s; distribution, %-13s %7s MiB/s; %5s times, goal %s: %s\n' "$1" "$mesh" "$ours" "$rival" "$theirs" "$ratio" "$2" "$verdict"
     done
   done
@@ -109,6 +122,8 @@ case_speed() {
     empty_disks one-node 1
     empty_disks three-nodes 2 3 4
     measure_rounds evicted
+    measure_floor one-node 2
+    measure_floor three-nodes 3
     measure_rounds cached
     endpoint=$proxy apply_bucket '' --yes
   } >"$work/steps.log"

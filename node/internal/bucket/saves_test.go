@@ -101,3 +101,15 @@ func TestTakeOver(t *testing.T) {
 		})
 	}
 }
+
+func TestStatusNamesASaverThatCannotBegin(t *testing.T) {
+	runSaved(t, "until another is ready", func(t *testing.T, f *fixture) {
+		for _, state := range []admin.BucketSaverState{admin.BucketSaverFailing, admin.BucketSaverReady} {
+			_, err := f.Poll(t.Context(), state)
+			f.must(err)
+			if failure := f.readStatus().Failure; (failure != "") != (state == admin.BucketSaverFailing) {
+				t.Errorf("after the poll of a %s saver, the failure is %q", state, failure)
+			}
+		}
+	})
+}

@@ -32,10 +32,17 @@ func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
 	answers, silent := s.askMembers(ctx, memberRequest{})
 	status.IsSaveDue = s.isSaveDue(status, answers)
 	status.Silent = silent
+	if status.Failure == "" && hasSaver(answers, admin.BucketSaverFailing) && !hasSaver(answers, admin.BucketSaverReady) {
+		status.Failure = "it could not begin; see the output of flotilla bucket save --watch"
+	}
 	status.Faults = listFaults(answers, status.SavedBlobs > 0)
 	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
 	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
 	return status, nil
+}
+
+func hasSaver(answers []memberAnswer, state admin.BucketSaverState) bool {
+	return slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.Value.Saver == state })
 }
 
 // describeLocally returns the part of the status that needs no other member.
