@@ -199,6 +199,7 @@ var actions = map[string]action{
 	"undo-release":     {run: (*world).undoRelease},
 	"lose-disk":        {run: (*world).loseDisk},
 	"evicted":          {run: (*world).checkEvicted},
+	"on-disk":          {run: (*world).checkOnDisk},
 	"pruned":           {run: (*world).checkPruned},
 	"check-images":     {run: (*world).checkImages},
 	"check-unreadable": {run: (*world).checkUnreadable},

@@ -183,6 +183,16 @@ func (w *world) checkEvicted(ctx context.Context, s step) error {
 	return err
 }
 
+// checkOnDisk returns an error while the centre's disks lack a blob of an image.
+func (w *world) checkOnDisk(_ context.Context, s step) error {
+	for _, b := range buildImage(s.image).listBlobs() {
+		if len(w.listHolders(b)) == 0 {
+			return fmt.Errorf("no disk has the blob %.19s", b.Digest)
+		}
+	}
+	return nil
+}
+
 // checkPruned returns a denial while the bucket has the top layer of an image.
 func (w *world) checkPruned(_ context.Context, s step) error {
 	if w.bucket.readObject(buildImage(s.image).topLayer().Digest) != nil {
