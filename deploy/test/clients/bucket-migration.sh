@@ -106,7 +106,9 @@ check_pulls() {
 check_refusal() {
   local i
   for ((i = 0; i < 5; i++)); do push_image "${public[1]}" "late/app$i" 2>"$work/refusal" || break; done
-  cat "$work/refusal"
+  grep 507 "$work/refusal" # skopeo does not show the message of such a response
+  layer "$work/late" "$((disk_mib / 2))"
+  ask -sS -X POST -T "$work/late" "http://${public[1]}/v2/late/app/blobs/uploads?digest=$(hash "$work/late")" | tee "$work/refusal"
   grep -o 'nothing saves into its bucket' "$work/refusal" >"$work/summary"
 }
 
