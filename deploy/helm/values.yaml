@@ -152,7 +152,7 @@ bucket:
     secretName: "" # a Secret with the same variables, for a key that may also write and delete
     serviceAccountName: "" # an existing account, for a web identity in place of a key
     every: "" # default: 1h
-    keepFor: "" # how long snapshots stay; default: 1d
+    keepFor: "" # how long snapshots stay, at least three times "every"; default: 1d
     encryption: "" # AES256, aws:kms or aws:kms:dsse, if the bucket's policy demands it
     encryptionKeyId: "" # with aws:kms: the ID or ARN of the key
     timeout: "" # how long a request is repeated; default: 5m

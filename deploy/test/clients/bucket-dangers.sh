@@ -211,7 +211,7 @@ case_offline_sync() {
   kill_nodes 2
   run sync remove old.test/app
   run gc --deleted --yes
-  run bucket save --keep-for 0s
+  run bucket save --keep-for 0s --no-clones
   pull old.test/app:v1
 }
 

@@ -105,7 +105,7 @@ case_take_over() {
   has_copies 0 app:v1 app:v2
   pull app:v1 app:v2
   push app:v3
-  run bucket save --keep-for 0s
+  run bucket save --keep-for 0s --no-clones
   evict app:v1 app:v2 app:v3
   pull app:v1 app:v2 app:v3
   await_health
@@ -134,8 +134,8 @@ case_old_backup() {
   restore_at 2 --take-over --yes
   has_copies 0 app:v1
   pull app:v1
-  expect 0 --adopt-snapshots run bucket save --keep-for 0s
-  expect 0 'deleted 2 snapshots' run bucket save --keep-for 0s --adopt-snapshots
+  expect 0 --adopt-snapshots run bucket save --keep-for 0s --no-clones
+  expect 0 'deleted 2 snapshots' run bucket save --keep-for 0s --no-clones --adopt-snapshots
   await_health
   nodes=(1)
   expect 1 'later version' back_up_with "$RELEASED"

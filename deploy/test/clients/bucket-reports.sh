@@ -12,7 +12,7 @@ case_quirks() {
   : >"$(layer_of app:v3)"
   push app:v2 app:v3
   set_fault throttled
-  run bucket save --keep-for 0s
+  run bucket save --keep-for 0s --no-clones
   kill_nodes 1
   start_nodes 2
   restore_at 2 --take-over --yes
@@ -33,7 +33,7 @@ case_deletion() {
   ask_s3 "$(object_of app:v3)" -X DELETE
   run rm --all app --yes
   expect 0 'keep-for 0s' run gc --deleted --yes
-  expect 0 deleted run bucket save --keep-for 0s
+  expect 0 deleted run bucket save --keep-for 0s --no-clones
   expect 22 404 ask_s3 "$(object_of app:v2)" -o /dev/null
   pull other:v1
   ask_s3 "$(object_of other:v4)" -X PUT -d ''
@@ -52,7 +52,7 @@ case_private_ca() {
   export AWS_CA_BUNDLE=$work/ca.crt
   start_nodes 2
   fill_bucket app:v1
-  expect 0 deleted run bucket save --keep-for 0s
+  expect 0 deleted run bucket save --keep-for 0s --no-clones
   start_nodes 3
   restore_at 3 --take-over --yes
   expect 0 linux/amd64 run inspect app:v1

@@ -50,7 +50,7 @@ func (w *world) listBucketVariables() []string {
 
 // startSaver starts a save that prunes all that it may. flag is the name of another flag, or "".
 func (w *world) startSaver(ctx context.Context, place, flag string) (*saver, error) {
-	line := "bucket save --keep-for 0s"
+	line := "bucket save --keep-for 0s --no-clones"
 	if flag != "" {
 		line += " --" + flag
 	}

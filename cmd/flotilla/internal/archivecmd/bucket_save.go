@@ -20,11 +20,16 @@ import (
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
+// minKeptIntervals protects a mesh from a copy of its disks. Such a clone stops pruning only once the original has written
+// a snapshot that it does not know, so the original's earlier ones must last until then.
+const minKeptIntervals = 3
+
 // saveOptions holds the flags of the command bucket save.
 type saveOptions struct {
 	backupOptions
-	save  archive.SaveOptions
-	watch bool
+	save        archive.SaveOptions
+	watch       bool
+	hasNoClones bool
 }
 
 func bucketSaveCommand() *cobra.Command {
@@ -49,7 +54,8 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.watch, "watch", false, "keep running, and save at each interval, or sooner when the disks fill")
 	cli.AddDurationFlag(c.Flags(), &o.save.Interval, "every", time.Hour, "the interval between saves; status warns after three missed ones")
-	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots stay, with the blobs that only they need")
+	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots stay, with the blobs that only they need; at least three times --every")
+	c.Flags().BoolVar(&o.hasNoClones, "no-clones", false, "allow a shorter --keep-for, by stating that no other copy of this mesh uses the bucket")
 	c.Flags().BoolVar(&o.save.Verify, "verify", false, "first read all objects, and replace damaged ones")
 	c.Flags().BoolVar(&o.save.AdoptSnapshots, "adopt-snapshots", false, "let pruning delete the snapshots that this mesh has not made")
 	c.Flags().BoolVar(&o.save.RewriteMarker, "rewrite-marker", false, "continue in a folder that has lost its files; blobs that were only there then count as lost")
@@ -57,11 +63,18 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 }
 
 func (o *saveOptions) run(c *cobra.Command) error {
+	minKeepFor := minKeptIntervals * o.save.Interval
+	if !c.Flags().Changed("keep-for") {
+		o.save.KeepFor = max(o.save.KeepFor, minKeepFor)
+	}
 	switch {
 	case o.save.Interval < time.Second:
 		return cli.NewUsageError(errors.New("--every must be 1s or more"))
 	case o.save.KeepFor < 0:
 		return cli.NewUsageError(errors.New("--keep-for must not be negative"))
+	case o.save.KeepFor < minKeepFor && !o.hasNoClones:
+		return cli.NewUsageError(fmt.Errorf("with --keep-for below %s, a mesh that runs on copied disks could delete the original's blobs: "+
+			"raise it, or add --no-clones if no other copy of this mesh uses the bucket", minKeepFor))
 	case !o.watch:
 		return o.saveOnce(c)
 	case o.save.Verify || o.save.AdoptSnapshots || o.save.RewriteMarker:

@@ -87,6 +87,6 @@ func (t UntaggedTotal) Print(out io.Writer) {
 		fmt.Fprintln(out, "among all images, tagged or not,", text)
 	}
 	if t.hasBucket {
-		fmt.Fprintln(out, "the bucket keeps deleted blobs until a save removes their snapshots; flotilla bucket save --keep-for 0s does that now")
+		fmt.Fprintln(out, "the bucket keeps deleted blobs until a save removes their snapshots; flotilla bucket save --keep-for 0s --no-clones does that now")
 	}
 }
