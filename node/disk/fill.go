@@ -247,8 +247,8 @@ func (s *Store) runFill(ctx context.Context, f *fill, src Sender) {
 	if err != nil && !errors.Is(err, oci.ErrOverdue) { // with ErrOverdue, the Sender has ended a download that nothing needs
 		s.stats.update(func(s *Stats) { s.FillsFailed++ })
 		level := slog.LevelWarn
-		if errors.Is(err, oci.ErrBlobUnknown) || ctx.Err() != nil {
-			level = slog.LevelDebug // a missing blob or a shutdown is not a fault
+		if errors.Is(err, oci.ErrBlobUnknown) || oci.IsOutOfRoom(err) || ctx.Err() != nil {
+			level = slog.LevelDebug // a missing blob or a shutdown is not a fault, and a full disk has its own warning
 		}
 		s.log.Log(ctx, level, "fill failed", "digest", f.digest, "request", oci.RequestID(ctx), "error", err)
 	}
