@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2034,SC2119,SC2120 # variables of lib.sh and bucket.sh; optional arguments
 # The case "speed" of bucket.sh: meshes of one and three nodes beside CNCF distribution, all with default settings and on the same
-# server. Each of BUCKET_ROUNDS (5) has new images of BUCKET_MIB (24) in four layers.
+# server. Each of BUCKET_ROUNDS (9) has new images of BUCKET_MIB (24) in four layers.
 
 declare -A address=() # HOST:PORT by the name of a contender
 speed_layers=4
@@ -53,7 +53,7 @@ transfer() {
 # measure_rounds KIND FLAGS...: each round begins with another contender.
 measure_rounds() {
   local names=("${!address[@]}") round turn name
-  for ((round = 0; round < ${BUCKET_ROUNDS:-5}; round++)); do
+  for ((round = 0; round < ${BUCKET_ROUNDS:-9}; round++)); do
     for turn in "${!names[@]}"; do
       name=${names[(round + turn) % ${#names[@]}]}
       transfer "${address[$name]}" "v$round" "${@:2}" >>"$work/$1.$name"
@@ -61,13 +61,21 @@ measure_rounds() {
   done
 }
 
-# measure_floor MESH HOPS: here all processes share the cores, and each hop receives and hashes the image. As many clients that
-# read it from the bucket at once do that work, and nothing else.
-measure_floor() {
-  local round hop
-  for ((round = 0; round < ${BUCKET_ROUNDS:-5}; round++)); do
-    for ((hop = 0; hop < $2; hop++)); do transfer "${address[redirects]}" "v$round" & done | sort -n | tail -n 1 >>"$work/floor.$1"
-  done
+# start_cache NAME ORIGIN: all processes share the cores, so a cache that only hashes and stores shows what a node can reach.
+start_cache() {
+  free_port
+  address[$1]=127.0.0.1:$port
+  mkdir "$work/$1"
+  spawn "$1" "$root/bin/barecache" -listen "${address[$1]}" -origin "${address[$2]}" -folder "$work/$1"
+  await 30 curl -sf "http://${address[$1]}/v2/" || die "the cache does not start; $(tail -n 5 "$work/$1.log")"
+}
+
+# start_floors: with three nodes, most layers pass through two of them.
+start_floors() {
+  start_cache floor-one-node redirects
+  start_cache relay redirects
+  start_cache floor-three-nodes relay
+  unset 'address[relay]'
 }
 
 # median_speed KIND NAME: in MiB/s.
@@ -82,8 +90,8 @@ judge_speed() {
       theirs=$(median_speed "$1" "$rival")
       ratio=$(awk "BEGIN { printf \"%.2f\", $ours / $theirs }")
       verdict=$(judge_goal "$ratio" '>=' "$2" || true)
-      if [[ $1 == evicted && $verdict == *MISSED* ]]; then
-        floor=$(median_speed floor "$mesh")
+      if [[ $1 != push && $verdict == *MISSED* ]]; then
+        floor=$(median_speed "$1" "floor-$mesh")
         verdict="missed; the floor of $floor MiB/s: $(judge_goal "$ours" '>=' "$floor" || true)"
       fi
       printf '%-8s %-12s %7s MiB/s; distribution, %-13s %7s MiB/s; %5s times, goal %s: %s\n' "$1" "$mesh" "$ours" "$rival" "$theirs" "$ratio" "$2" "$verdict"
@@ -121,9 +129,8 @@ case_speed() {
     transfer "${address[three-nodes]}" shared -push $((mib << 20))
     empty_disks one-node 1
     empty_disks three-nodes 2 3 4
+    start_floors
     measure_rounds evicted
-    measure_floor one-node 2
-    measure_floor three-nodes 3
     measure_rounds cached
     endpoint=$proxy apply_bucket '' --yes
   } >"$work/steps.log"

@@ -28,7 +28,7 @@ install_programs() {
   need jq
   need openssl
   [[ -n ${FLOTILLA:-} ]] || build_all
-  go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}
+  go_build "$root" -o bin/ ./deploy/test/{balancer,barecache,puller,s3proxy}
   if is_selected old_member || is_selected old_backup; then
     export RELEASED=${RELEASED:-$work/released}
     [[ -x $RELEASED ]] || build_commit a3c29e2 "$RELEASED" # the last release without buckets

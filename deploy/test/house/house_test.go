@@ -104,6 +104,7 @@ var (
 		"deploy/test/crowd":       {},
 		"deploy/test/puller":      {},
 		"deploy/test/s3proxy":     {},
+		"deploy/test/barecache":   {},
 		"deploy/test/trivydb":     {},
 		"deploy/test/balancer":    {},
 		"deploy/test/edgescale":   {"api/sitelist"},
