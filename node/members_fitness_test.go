@@ -102,9 +102,16 @@ func TestLastNodesPassTheBalancersCheck(t *testing.T) {
 		firewall.block()
 		c.awaitVoters(3)
 		c.awaitBrokenLinks()
-		for i := range c.nodes {
-			c.awaitPreferred(i, http.StatusOK)
-		}
+		// A node that has yet to recover passes the check too, but only until the others have been fit for some seconds.
+		c.await("the end of all faults", func() error {
+			for i, n := range c.nodes {
+				if fault, _ := n.fitness.Check(); fault != "" {
+					return fmt.Errorf("node %d: %s", i, fault)
+				}
+			}
+			return nil
+		})
+		c.wantPreferredFor(10*time.Second, 0, 1, 2)
 
 		// The leader falls silent, and then one more node. All three may be the last one that clients reach.
 		leader := c.leader(0, 1, 2)

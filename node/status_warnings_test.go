@@ -7,8 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/bucket"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -25,7 +28,7 @@ func TestFullDiskIsLogged(t *testing.T) {
 	}
 	full, roomy := open(1<<60), open(0)
 	var log logRecord
-	n := &Node{}
+	n := &Node{bucket: bucket.New(bucket.Config{Settings: settings.EmptyStore{}, Ring: func() *ring.Ring { return ring.New(nil, 1) }})}
 	round := health.NewChangeLogger(n.diskFeature().warnings[:1], slog.New(slog.NewTextHandler(&log, nil)))
 	for _, n.disk = range []*disk.Store{roomy, full, full, roomy, roomy} {
 		round(t.Context())
