@@ -212,6 +212,7 @@ func listOwnAlerts() map[health.Code]string {
 		health.SecretsStolen: "FlotillaSecretsStolen", health.SecretRotation: "FlotillaSecretChangeUnfinished",
 		health.Quotas: "FlotillaQuotaNearlyFull", health.Retention: "FlotillaRetentionHeld", health.Webhooks: "FlotillaWebhookBehind",
 		health.Sites: "FlotillaSitesFailing", health.Edge: "FlotillaEdgeNotFollowing",
+		health.BucketFailing: "FlotillaBucketFailing", health.BucketSaves: "FlotillaBucketNotSaved",
 	}
 }
 
