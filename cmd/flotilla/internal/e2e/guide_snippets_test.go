@@ -2,11 +2,13 @@ package e2e
 
 import (
 	"cmp"
+	"context"
 	"crypto/rsa"
 	"encoding/base64"
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -18,6 +20,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -38,7 +41,7 @@ func listGuideSnippets(t *testing.T) map[string]string {
 		}
 		for i, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 			var sections map[string]yaml.Node
-			isDocument := yaml.Unmarshal([]byte(block[1]), &sections) == nil
+			isDocument := !strings.HasPrefix(block[1], "# Values of the chart") && yaml.Unmarshal([]byte(block[1]), &sections) == nil
 			for name := range sections {
 				isDocument = isDocument && slices.Contains(fields, name)
 			}
@@ -103,6 +106,13 @@ func (n *operatedNode) localizeSnippet(snippet string, server *httptest.Server) 
 	})
 }
 
+// emptyBucket has no marker, so a node asks it for no blob.
+type emptyBucket struct{ node.BucketReader }
+
+func openEmptyBucket(admin.Bucket) (node.BucketReader, error) { return emptyBucket{}, nil }
+
+func (emptyBucket) ReadOwner(context.Context) (string, bool, error) { return "", false, fs.ErrNotExist }
+
 func TestGuideSnippetsLeaveCIAbleToPush(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../../../../docs/guides/datacenters.md")
@@ -116,7 +126,7 @@ func TestGuideSnippetsLeaveCIAbleToPush(t *testing.T) {
 	for name, snippet := range snippets {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n := startOperatedNode(t, node.Config{Name: "a"})
+			n := startOperatedNode(t, node.Config{Name: "a", NewBucketReader: openEmptyBucket})
 			n.run("user add ann --admin --password-stdin")
 			secret := strings.TrimSpace(n.run("robot add ci --expires 365d").stdout)
 			n.run("apply -f " + n.saveFile(string(policy[1])))
