@@ -471,12 +471,12 @@ understood "keys from secrets" --set-json 'signers=[{"name": "release", "keysFro
   --set-json 'trust=[{"issuer": "https://id.example", "audience": "a", "keysFrom": "issuer", "robots": []}]'
 holds "a signer's are in the key cosign.pub" 'file: secrets/cosign/cosign.pub'
 holds "an issuer's are in jwks.json" 'file: secrets/issuer/jwks.json'
-# The values leave out the fields that would hold a secret, and take an upstream's URL only as text.
+# The values leave out the fields that would hold a secret, and take the URLs of upstreams and the bucket only as text.
 check "the values have every section and field of the document" equal "$(jq -rn --slurpfile chart "$chart/values.schema.json" '
   input as $document | def resolve: if ."$ref" then (."$ref" | split("/")[1:]) as $path | $document | getpath($path) else . end;
   def fields: resolve | .items // . | resolve | .propertyNames.enum // (.properties // {} | keys);
   ($chart[0].properties | . + .policy.properties) as $values | $document.properties | del(."$schema", .anonymous, .immutable, .limits) | to_entries[]
-  | .key + "." + ((.value | fields) - ($values[.key] | fields) - ["password", "secret", "clientKey"])[]' "$root/deploy/mesh.schema.json")" upstreams.urlFrom
+  | .key + "." + ((.value | fields) - ($values[.key] | fields) - ["password", "secret", "clientKey"])[]' "$root/deploy/mesh.schema.json")" $'bucket.urlFrom\nupstreams.urlFrom'
 refused "a team with rules" rules --set-json 'teams=[{"name": "shop", "rules": []}]'
 refused "a robot that cannot log in" 'needs secretFrom, or an entry in trust' --set-json 'robots=[{"name": "ci"}],policy={}'
 refused "a robot for the machines without a policy" 'needs a rule' --set name=registry.internal --set-json 'robots=[]'
