@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
-// siteBlobsPause is how many times as long as a listing of the sites' blobs has taken Run waits before the next.
+// siteBlobsPause is the pause between two listings of the sites' blobs, as a multiple of a listing's duration.
 const siteBlobsPause = 50
 
 // blobSet is nil if it is not known.

@@ -17,7 +17,7 @@ const (
 	defaultSaveInterval = time.Hour
 	// maxMissedSaves is the number of intervals without a complete save after which status warns.
 	maxMissedSaves = 3
-	// usageTTLFactor is how many times longer than its scan a usage stays valid, so that a large mesh spends little on it.
+	// usageTTLFactor is the TTL of a usage as a multiple of its scan's duration, so that a large mesh scans rarely.
 	usageTTLFactor = 30
 	// cheapScanTime is the duration up to which a scan is repeated after each change.
 	cheapScanTime = 50 * time.Millisecond
