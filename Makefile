@@ -91,7 +91,7 @@ fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUN
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/code/vuln.sh
 
-# The linker drops the debug information, so the compiler need not write it.
+# With the flags of "make packages", both targets share their compiled packages.
 cross: ## build for the other platforms (PLATFORMS; CROSS_TYPES_ONLY=1: only check the types)
 ifeq ($(CROSS_TYPES_ONLY),1)
 	@CGO_ENABLED=0 go -C .tools build -trimpath -o '$(CURDIR)/.cache/crosscheck' ./crosscheck
@@ -99,7 +99,7 @@ ifeq ($(CROSS_TYPES_ONLY),1)
 	@echo "cross: no type errors for $(PLATFORMS)"
 else
 	@for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags=all=-dwarf=false -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
 	  echo "built $$p"; \
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
