@@ -29,6 +29,9 @@ func (n *Node) Ready() error {
 	if len(n.members.Ring().Nodes()) == 0 { // onMembersChanged fills the ring shortly after the entry is applied
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
+	if n.dataDir.CurrentState().Founding { // a directory in this state can be neither joined nor recovered
+		return oci.ErrUnavailable.Because("this node is still creating its mesh")
+	}
 	return nil
 }
 

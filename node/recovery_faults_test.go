@@ -259,6 +259,22 @@ func TestJoinWhileFounding(t *testing.T) {
 	})
 }
 
+func TestFounderIsReadyOnlyAsMember(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newCluster(t, 1).nodes[0]
+		if !n.dataDir.CurrentState().IsMember() {
+			t.Error("the node is ready, but a restart would create its mesh again")
+		}
+		if err := n.dataDir.SaveMembership(n.catalog.Cluster(), true); err != nil {
+			t.Fatal(err)
+		}
+		if err := n.Ready(); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("readiness before the membership is saved: %v", err)
+		}
+	})
+}
+
 // TestEnterOutlastsItsAttempt: that the news of a mesh takes until the attempt to
 // join it is over does not undo the joining.
 func TestEnterOutlastsItsAttempt(t *testing.T) {
