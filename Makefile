@@ -6,6 +6,7 @@ SHELL       := /bin/bash
 GOTEST_TIMEOUT ?= 40m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
+USER_GOFLAGS   := $(shell go env GOFLAGS 2>/dev/null)
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
 RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
@@ -15,7 +16,7 @@ test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
 house lint reference reference-check test-tools mutate promises: export CGO_ENABLED = 0
-house lint reference reference-check test-tools mutate promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+house lint reference reference-check test-tools mutate promises: export GOFLAGS := $(USER_GOFLAGS) -trimpath
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
