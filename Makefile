@@ -15,8 +15,10 @@ RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises q
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
-house lint reference reference-check test-tools mutate promises: export CGO_ENABLED = 0
-house lint reference reference-check test-tools mutate promises: export GOFLAGS := $(USER_GOFLAGS) -trimpath
+GO_TARGETS := house lint reference reference-check test-tools mutate promises fuzz repeat-short repeat-changed \
+	webhooks faults-mutants lab mirror-bench login-bench far-node delta-bounds retention-scale
+$(GO_TARGETS): export CGO_ENABLED = 0
+$(GO_TARGETS): export GOFLAGS := $(USER_GOFLAGS) -trimpath
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
