@@ -26,6 +26,7 @@ type bucketStore struct {
 
 	encryption   Encryption // only for requests that begin an object; Amazon refuses its headers on all others
 	warnings     bucketWarnings
+	wording      messageTerms
 	isConfigured bool // see BucketOptions
 
 	lease      *bucketLease     // nil without the lock
@@ -37,6 +38,8 @@ func (s *bucketStore) String() string {
 }
 
 func (s *bucketStore) transfers() transferBudget { return s.budget }
+
+func (s *bucketStore) terms() messageTerms { return s.wording }
 
 // listObjects yields the objects below folder, with keys that are relative to the store. After a failure it
 // continues behind the last one.

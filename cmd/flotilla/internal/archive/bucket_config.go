@@ -40,7 +40,7 @@ type BucketOptions struct {
 
 	// Endpoint and Region, if set, replace the variables. They come from the section "bucket".
 	Endpoint, Region string
-	// IsConfigured means that the bucket is a mesh's, so that errors name the fields of its section.
+	// IsConfigured means that the bucket is a mesh's, so that messages speak of saves, and name the fields of its section.
 	IsConfigured bool
 }
 
@@ -82,15 +82,19 @@ func IsBucketURL(location string) bool { return strings.HasPrefix(location, buck
 
 // NewBucketStore returns the Store for s3://BUCKET/PREFIX. It sends no request.
 func NewBucketStore(location string, o BucketOptions) (Store, error) {
-	s, err := newBucketStore(location, o)
+	terms := newBackupTerms()
+	if o.IsConfigured {
+		terms = newSaveTerms()
+	}
+	s, err := newBucketStore(location, o, terms)
 	if err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
-	bucket, prefix, err := parseBucketURL(location)
+func newBucketStore(location string, o BucketOptions, terms messageTerms) (*bucketStore, error) {
+	bucket, prefix, err := parseBucketURL(location, terms)
 	if err != nil {
 		return nil, err
 	}
@@ -105,18 +109,16 @@ func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	lookup, err := parseURLStyle(o.URLStyle, endpoint)
+	lookup, err := parseURLStyle(o.URLStyle, endpoint, terms)
 	if err != nil {
 		return nil, err
 	}
 	s := &bucketStore{bucket: bucket, prefix: prefix, encryption: o.Encryption, warn: o.Warn, budget: newTransferBudget(bucketTransfers)}
 	s.retry = newRetryRule(o.Timeout, s.warnOfOutage)
 	s.isConfigured = o.IsConfigured
-	if o.IsConfigured {
-		s.warn = func(text string) { o.Warn(rewordForSave(text)) }
-	}
+	s.wording = terms
 	region := cmp.Or(o.Region, readRegionVariable())
-	provider, err := selectCredentials(region, o, s.retry)
+	provider, err := selectCredentials(region, o, s.retry, terms)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +128,7 @@ func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
 		MaxRetries: 1, // the library counts attempts, and s.retry makes all further ones
 	})
 	if err != nil {
-		return nil, fmt.Errorf("AWS_ENDPOINT_URL: %w", err)
+		return nil, fmt.Errorf("%s: %w", terms.endpoint, err)
 	}
 	if server != "" && !strings.Contains(endpoint.Host, "dualstack") {
 		// The library would replace Amazon's endpoint with its dual-stack one, which a private network may not reach.
@@ -135,7 +137,7 @@ func newBucketStore(location string, o BucketOptions) (*bucketStore, error) {
 	return s, nil
 }
 
-func parseURLStyle(style string, endpoint *url.URL) (minio.BucketLookupType, error) {
+func parseURLStyle(style string, endpoint *url.URL, terms messageTerms) (minio.BucketLookupType, error) {
 	switch style {
 	case "", "auto":
 		return minio.BucketLookupAuto, nil
@@ -143,7 +145,7 @@ func parseURLStyle(style string, endpoint *url.URL) (minio.BucketLookupType, err
 		return minio.BucketLookupPath, nil
 	case "virtual":
 		if s3utils.IsValidIP(endpoint.Hostname()) {
-			return 0, errors.New("--s3-url-style virtual needs a host name in AWS_ENDPOINT_URL, not an IP address")
+			return 0, fmt.Errorf("%s needs a host name in %s, not an IP address", terms.virtualStyle, terms.endpoint)
 		}
 		return minio.BucketLookupDNS, nil
 	}
@@ -151,13 +153,13 @@ func parseURLStyle(style string, endpoint *url.URL) (minio.BucketLookupType, err
 }
 
 // parseBucketURL returns a prefix that is "" or ends with a slash. Its error omits location, which may contain a key.
-func parseBucketURL(location string) (bucket, prefix string, _ error) {
+func parseBucketURL(location string, terms messageTerms) (bucket, prefix string, _ error) {
 	bucket, prefix, _ = strings.Cut(strings.TrimPrefix(location, bucketScheme), "/")
 	prefix = strings.Trim(prefix, "/")
 	isValidPrefix := prefix == "" || (prefix != "." && fs.ValidPath(prefix) && !strings.Contains(prefix, "?"))
 	if s3utils.CheckValidBucketName(bucket) != nil || strings.Contains(bucket, ":") || !isValidPrefix {
 		return "", "", errors.New("a bucket's URL must be s3://BUCKET or s3://BUCKET/FOLDER; " +
-			"the server goes into AWS_ENDPOINT_URL, and the key into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+			"the server goes into " + terms.endpoint + ", and the key into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 	}
 	if prefix != "" {
 		prefix += "/"

@@ -43,24 +43,13 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 	if err == nil {
 		return nil
 	}
+	terms := s.terms()
 	reason := describeFailure(err)
-	if outage, isOutage := errors.AsType[outageError](err); isOutage {
-		reason = fmt.Sprintf("gave up after %v (--s3-timeout): %s", outage.timeout, reason)
+	if outage, isOutage := errors.AsType[outageError](err); isOutage && terms.timeoutFlag != "" {
+		reason = fmt.Sprintf("gave up after %v (%s): %s", outage.timeout, terms.timeoutFlag, reason)
 	}
-	advice := cmp.Or(suggestRemedy(verb, name, err), "check the server at "+s.client.EndpointURL().Host+", and repeat the command")
-	if s.isConfigured {
-		advice = nameSectionFields(advice)
-	}
+	advice := cmp.Or(suggestRemedy(verb, name, err, terms), "check the server at "+s.client.EndpointURL().Host+terms.repeatAdvice)
 	return requestError{fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice)}
-}
-
-// nameSectionFields rewords advice about the variables and flags that the section "bucket" replaces.
-func nameSectionFields(advice string) string {
-	return strings.NewReplacer(
-		"AWS_ENDPOINT_URL_", "AWS_ENDPOINT_URL_", "AWS_ENDPOINT_URL", "bucket.endpoint", "AWS_REGION", "bucket.region",
-		"--s3-url-style", "bucket.urlStyle:", "--s3-instance-role", "bucket.instanceRole: true",
-		"a lower --keep and --with-blobs=false", "flotilla rm and a lower --keep-for",
-	).Replace(advice)
 }
 
 func (s *bucketStore) warnOfOutage(cause error) {
@@ -74,7 +63,7 @@ func describeFailure(err error) string {
 	return err.Error()
 }
 
-func suggestRemedy(verb, name string, err error) string {
+func suggestRemedy(verb, name string, err error, terms messageTerms) string {
 	response := responseOf(err)
 	isForbidden := response.StatusCode == http.StatusForbidden || response.StatusCode == http.StatusUnauthorized
 	keyFailure, lacksKey := errors.AsType[keyError](err)
@@ -84,17 +73,17 @@ func suggestRemedy(verb, name string, err error) string {
 	case errors.Is(err, context.Canceled):
 		return "repeat the command"
 	case lacksKey:
-		return keyFailure.suggestRemedy()
+		return keyFailure.suggestRemedy(terms)
 	case errors.Is(err, errWebPage), errors.As(err, new(*xml.SyntaxError)):
-		return "check that AWS_ENDPOINT_URL names the server's S3 port, and not its web console"
+		return "check that " + terms.endpoint + " names the server's S3 port, and not its web console"
 	case errors.Is(err, errBare404):
-		return "check AWS_ENDPOINT_URL, and the routes of any proxy before the server"
+		return "check " + terms.endpoint + ", and the routes of any proxy before the server"
 	case isBucketFull(response):
-		return "the bucket is full: raise its quota, or free space with a lower --keep and --with-blobs=false, and repeat the command"
+		return "the bucket is full: raise its quota, or free space with " + terms.spaceRemedy + terms.repeatAdvice
 	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota
-		return "check the server's log, and whether the bucket or its disks are full, and repeat the command"
+		return "check the server's log, and whether the bucket or its disks are full" + terms.repeatAdvice
 	case code == minio.NoSuchBucket:
-		return "create the bucket, or check its name and AWS_ENDPOINT_URL"
+		return "create the bucket, or check its name and " + terms.endpoint
 	case code == "RequestTimeTooSkewed":
 		return "correct this machine's clock"
 	case code == "ExpiredToken":
@@ -102,13 +91,13 @@ func suggestRemedy(verb, name string, err error) string {
 	case code == "InvalidObjectState":
 		return "bring the object back from its archive storage class"
 	case code == minio.AuthorizationHeaderMalformed, response.StatusCode == http.StatusMovedPermanently:
-		return "set AWS_REGION to the bucket's region"
+		return "set " + terms.region + " to the bucket's region"
 	case code == minio.InvalidAccessKeyID, code == minio.SignatureDoesNotMatch:
 		return "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 	case mentionsAny(response, "virtual host", "virtualhost", "virtual-host", "pathstyle", "path-style", "path style", "secondleveldomain"):
-		return "the server wants the bucket in the host name: add --s3-url-style virtual"
+		return "the server wants the bucket in the host name: add " + terms.virtualStyle
 	case mentionsAny(response, "retention policy", "retentionpolicy", "object lock", "objectlock", "worm protected"):
-		return "the bucket's retention protects the object: " + suggestExemption(name)
+		return "the bucket's retention protects the object: " + suggestExemption(name, terms)
 	case verb == "write" && isAboutEncryption(response):
 		return "check --s3-encryption and --s3-encryption-key-id, that the server supports them, and the permissions kms:GenerateDataKey and kms:Decrypt"
 	case isAboutEncryption(response):
@@ -116,18 +105,18 @@ func suggestRemedy(verb, name string, err error) string {
 	case verb == "write" && isForbidden: // the same key has just read the directory
 		return "check the permissions and quota of the bucket, and whether its policy demands --s3-encryption or a certain --s3-encryption-key-id"
 	case verb == "delete" && isForbidden: // the same key has just written the lock
-		return "the bucket's retention or the key's permissions forbid this: allow s3:DeleteObject, and " + suggestExemption(name)
+		return "the bucket's retention or the key's permissions forbid this: allow s3:DeleteObject, and " + suggestExemption(name, terms)
 	case isForbidden:
-		return "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the permissions and quota of the bucket, and whether the server needs --s3-url-style virtual"
+		return "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the permissions and quota of the bucket, and whether the server needs " + terms.virtualStyle
 	}
 	return ""
 }
 
-func suggestExemption(name string) string {
+func suggestExemption(name string, terms messageTerms) string {
 	if strings.HasPrefix(name, locksDir+"/") {
-		return locksDir + "/ must be exempt from retention, because each backup deletes its lock there"
+		return locksDir + "/ must be exempt from retention, because each " + terms.operation + " deletes its lock there"
 	}
-	return "retention must end before a backup deletes the object; versioning with Object Lock protects backups without refusing that"
+	return "retention must end before a " + terms.operation + " deletes the object; versioning with Object Lock protects backups without refusing that"
 }
 
 func isBucketFull(response minio.ErrorResponse) bool {

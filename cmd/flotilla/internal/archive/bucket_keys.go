@@ -16,7 +16,7 @@ import (
 
 // selectCredentials returns the first source of keys that is configured. If that source fails, no other is tried,
 // so that the error names the cause.
-func selectCredentials(region string, o BucketOptions, retry *retryRule) (credentials.Provider, error) {
+func selectCredentials(region string, o BucketOptions, retry *retryRule, terms messageTerms) (credentials.Provider, error) {
 	hasID := os.Getenv("AWS_ACCESS_KEY_ID") != ""
 	hasSecret := os.Getenv("AWS_SECRET_ACCESS_KEY") != ""
 	switch {
@@ -30,7 +30,7 @@ func selectCredentials(region string, o BucketOptions, retry *retryRule) (creden
 		return newMetadataService(keyTransport{o.MetadataTransport, retry}), nil
 	}
 	return nil, errors.New("there is no key for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
-		"or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or add --s3-instance-role")
+		"or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or add " + terms.instanceRole)
 }
 
 // keyService gets and renews the key of a role. It marks its failures, which the library returns as those of a
@@ -85,9 +85,9 @@ func (e keyError) Error() string { return fmt.Sprintf("no key from %s: %v", e.se
 // Unwrap returns the failure of the service.
 func (e keyError) Unwrap() error { return e.cause }
 
-func (e keyError) suggestRemedy() string {
+func (e keyError) suggestRemedy(terms messageTerms) string {
 	if isTransient(e.cause) {
-		return "check that service, and repeat the command"
+		return "check that service" + terms.repeatAdvice
 	}
 	return "check " + e.service.settings
 }

@@ -3,10 +3,8 @@ package archive
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
-	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -33,22 +31,12 @@ func NewBucketReader(spec admin.Bucket) (node.BucketReader, error) {
 	if err := o.UseNetwork(network.Network{}, spec.InstanceRole); err != nil {
 		return nil, err
 	}
-	store, err := newBucketStore(spec.URL, o)
+	store, err := newBucketStore(spec.URL, o, newNodeTerms())
 	if err != nil {
-		return nil, rewordForNode(err)
+		return nil, err
 	}
 	store.retry.minSilence = nodeSilenceTimeout
 	return bucketReader{store}, nil
-}
-
-// rewordForNode removes from err what only the user of a command can do.
-func rewordForNode(err error) error {
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	gaveUp := fmt.Sprintf("gave up after %v (--s3-timeout): ", nodeRetryTimeout)
-	text := strings.NewReplacer(", and repeat the command", "", gaveUp, "").Replace(err.Error())
-	return errors.New(nameSectionFields(rewordForSave(text)))
 }
 
 // ReadOwner implements node.BucketReader.
@@ -57,7 +45,7 @@ func (r bucketReader) ReadOwner(ctx context.Context) (mesh string, isBackup bool
 	if errors.Is(err, errNoMarker) {
 		return "", false, fs.ErrNotExist
 	}
-	return marker.Mesh, marker.Format == directoryFormat, rewordForNode(err)
+	return marker.Mesh, marker.Format == directoryFormat, err
 }
 
 // ProbeBlob implements node.BucketReader.
@@ -67,20 +55,20 @@ func (r bucketReader) ProbeBlob(ctx context.Context, d digest.Digest, size int64
 		return -1, false, nil
 	}
 	if err != nil {
-		return 0, false, rewordForNode(err)
+		return 0, false, err
 	}
 	defer object.Close()
 	if object.size == size {
 		_, err = io.Copy(io.Discard, object)
 	}
-	return object.size, object.expires, rewordForNode(err)
+	return object.size, object.expires, err
 }
 
 // OpenBlob implements node.BucketReader. The body does not resume, because a download then tries all its sources.
 func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
 	object, err := r.store.openAt(ctx, blobName(d), off)
 	if err != nil {
-		return nil, 0, rewordForNode(err)
+		return nil, 0, err
 	}
 	return object.ReadCloser, object.size, nil
 }

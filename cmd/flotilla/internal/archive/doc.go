@@ -8,6 +8,7 @@
 //	store.go             Store, the interface to the files of a backup directory
 //	store_disk.go        the Store on a file system
 //	store_archived.go    which objects are in an archive storage class
+//	terms.go             the words in which messages differ for backups, saves and nodes
 //	transfers.go         several transfers at once, in bounded memory
 //	steady.go            keeps a request to a node alive while its source pauses
 //	bucket.go            the Store in an S3 bucket: listing, reading and deleting
@@ -25,7 +26,6 @@
 //	directory_add.go     adds a snapshot to it
 //	directory_prune.go   deleting old snapshots and unused blobs; finding damage
 //	save.go              a save into the directory that is a mesh's bucket
-//	save_messages.go     rewords the messages of backups for a save
 //	takeover.go          gives such a directory to a new mesh
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories

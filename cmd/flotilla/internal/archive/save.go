@@ -71,12 +71,7 @@ type saver struct {
 //  3. The blobs and the snapshot are written, as for a backup.
 //  4. Each object without a mark is read back, and then marked.
 //  5. Old snapshots go, and the objects that no other needs.
-func Save(ctx context.Context, store Store, o SaveOptions) (_ Saved, err error) {
-	defer func() {
-		if err != nil {
-			err = saveError{err}
-		}
-	}()
+func Save(ctx context.Context, store Store, o SaveOptions) (Saved, error) {
 	dir, err := lockDirectory(ctx, store, directoryClaim{
 		marker:          directoryMarker{Format: bucketFormat, Mesh: o.Status.Mesh},
 		mustExist:       o.Status.SavedBlobs > 0,
@@ -117,7 +112,7 @@ func (d *Directory) saveOnce(ctx context.Context, o SaveOptions) (saved Saved, e
 		end.IsPruned = err == nil
 	}
 	if err != nil {
-		end.Failure = rewordForSave(err.Error())
+		end.Failure = err.Error()
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
 	defer cancel()

@@ -26,6 +26,8 @@ type Store interface {
 	lock(ctx context.Context) (storeLock, error)
 	// transfers returns the budget that all transfers from and to the store share.
 	transfers() transferBudget
+	// terms returns the words for messages about the store.
+	terms() messageTerms
 }
 
 // storedFile is an entry of a listing. A name that ends with a slash is a folder; a store need not list those.
@@ -45,7 +47,8 @@ type storeLock interface {
 	release(ctx context.Context) error
 }
 
-var errLocked = errors.New("another backup is writing")
+// errLocked gets its subject from lockDirectory.
+var errLocked = errors.New("is writing")
 
 // IsLocked reports whether err means that another command is writing to the directory.
 func IsLocked(err error) bool { return errors.Is(err, errLocked) }

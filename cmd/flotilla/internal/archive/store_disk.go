@@ -34,6 +34,8 @@ func (s *diskStore) String() string { return s.root }
 
 func (s *diskStore) transfers() transferBudget { return s.budget }
 
+func (s *diskStore) terms() messageTerms { return newBackupTerms() }
+
 func (s *diskStore) pathOf(name string) string {
 	return filepath.Join(s.root, filepath.FromSlash(name))
 }
