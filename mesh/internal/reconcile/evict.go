@@ -151,15 +151,17 @@ func (rc *Reconciler) NoteRangeRead(d digest.Digest, size int64) {
 // HoldInCache treats d, whatever its size, as read in ranges until ctx ends. A full disk may still evict it.
 func (rc *Reconciler) HoldInCache(ctx context.Context, d digest.Digest) {
 	rc.rangeReads.Store(d, time.Now())
-	go func() {
+	rc.self.Tasks.Go(func(lifetime context.Context) {
 		for ctx.Err() == nil {
 			select {
+			case <-lifetime.Done():
+				return
 			case <-ctx.Done():
 			case <-time.After(rc.rangeReadTTL / 2):
 			}
 			rc.rangeReads.Store(d, time.Now())
 		}
-	}()
+	})
 }
 
 // mayBeReadInRanges reports whether v exceeds the cache, but has a reader that may be between two requests. No open

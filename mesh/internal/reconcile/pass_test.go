@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -220,6 +222,33 @@ func TestEviction(t *testing.T) {
 			if err != nil || s.cache.Has(s.blob) == row.forRoom || (freed == blobSize) != row.forRoom {
 				t.Errorf("held: %t; %d bytes freed; %v", s.cache.Has(s.blob), freed, err)
 			}
+		})
+	}
+}
+
+func TestAHoldInTheCacheEndsWithItsRequestOrItsNode(t *testing.T) {
+	for _, ended := range []string{"nothing", "request", "node"} {
+		t.Run(ended, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rc := &Reconciler{self: &peers.Self{}, rangeReadTTL: time.Minute}
+				defer rc.self.Tasks.Close()
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				blob := digest.FromString("layer")
+				rc.HoldInCache(ctx, blob)
+				switch ended {
+				case "request":
+					cancel()
+				case "node":
+					rc.self.Tasks.Close()
+				}
+				time.Sleep(2 * rc.rangeReadTTL)
+				p := &pass{Reconciler: rc}
+				p.forgetOldRangeReads()
+				if isHeld := p.mayBeReadInRanges(blobState{digest: blob}); isHeld != (ended == "nothing") {
+					t.Errorf("held: %t", isHeld)
+				}
+			})
 		})
 	}
 }
