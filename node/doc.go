@@ -11,7 +11,6 @@
 //	wiring_admission.go       the metrics and the warning of the admission limit
 //	wiring_backup.go          connects package backup
 //	wiring_bucket.go          the bucket
-//	wiring_bucket_room.go     full disks that the bucket relieves
 //	wiring_diagnostics.go     connects package diagnostics
 //	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight

@@ -345,7 +345,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.letWritesWait(h)))), n.log)
+	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))), n.log)
 	n.publicServer.ConnState = n.clients.TrackConnState
 	n.publicServer.ConnContext = api.WithConn
 	n.pushes.Attach(n.publicServer)

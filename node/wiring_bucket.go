@@ -47,12 +47,12 @@ func (n *Node) openBucket() *bucket.Service {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err
 		},
-		ListSiteImages:  n.protection.ListSiteImages,
-		MeasureCapacity: n.measureBlobCapacity,
-		RecountBlobs:    n.census.OnBlobs,
-		WakeRepair:      n.wakeRepairAndEviction,
-		MeasureRoom:     n.measureBlobRoom,
-		Log:             n.log,
+		ListSiteImages: n.protection.ListSiteImages,
+		Disk:           n.disk,
+		RecountBlobs:   n.census.OnBlobs,
+		WakeRepair:     func() { n.blobs.Wake() },
+		MeasureCache:   func() int64 { return n.blobs.Health().CacheBytes },
+		Log:            n.log,
 
 		HasRepeatedPushes: func() bool { return n.blobs.HasRepeatedPushes() },
 	})
@@ -70,9 +70,5 @@ func (n *Node) newBucketReader(spec admin.Bucket) (bucket.Reader, error) {
 	return n.cfg.NewBucketReader(spec)
 }
 
-// measureBlobCapacity counts nothing that the disk fails to report.
-func (n *Node) measureBlobCapacity(ctx context.Context) int64 {
-	room, _ := n.disk.Room()
-	stored, _ := n.disk.StoredBytes(ctx)
-	return max(0, room+stored)
-}
+// checkBlobDisk is disk.Store.Full, except that a disk which a save is about to relieve is not full.
+func (n *Node) checkBlobDisk() error { return n.bucket.ExplainFullDisk(n.disk.Full()) }

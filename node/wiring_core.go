@@ -67,7 +67,7 @@ func (n *Node) blobsFeature() feature {
 			blobs := n.blobs.PeerHandler()
 			mux.Handle("/blobs/", blobs)
 			mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
-			mux.Handle("/uploads/", n.pushes.Track(n.letWritesWait(blobs)))
+			mux.Handle("/uploads/", n.pushes.Track(n.bucket.LetWritesWait(blobs)))
 			mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.startLocalCollection() })
 			mux.HandleFunc("POST "+purgePath, n.servePurge)
 		},

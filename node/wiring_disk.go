@@ -28,7 +28,7 @@ func (n *Node) diskFeature() feature {
 		warnings: []health.Source{
 			health.FromLine(health.DiskFull, n.diskFullProblem),
 			health.FromLine(health.DiskUnwritable, n.diskPermissionProblem),
-			health.FromLine(health.DiskLow, func() string { return diskPressureProblem(n.measureDiskPressure()) }),
+			health.FromLine(health.DiskLow, func() string { return diskPressureProblem(n.bucket.MeasureDiskPressure()) }),
 			health.FromLine(health.DiskFailing, func() string { return n.disk.DescribeDamage() }),
 			health.FromLine(health.MetadataUnwritable, n.metadataDiskProblem),
 		},

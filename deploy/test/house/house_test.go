@@ -158,7 +158,7 @@ var (
 		"node/durable":              {},
 		"node/filelock":             {},
 		"node/internal/backup":      {"api/admin", "metadata", "node/internal/census"},
-		"node/internal/bucket":      {"api/admin", "api/settings", "mesh/ring", "metadata", "node/internal/cached", "node/internal/health"},
+		"node/internal/bucket":      {"api/admin", "api/settings", "mesh/ring", "metadata", "node/disk", "node/internal/cached", "node/internal/health"},
 		"node/internal/health":      {"api/admin", "api/web", "mesh", "node/internal/tolerance"},
 		"node/internal/block":       {"node/internal/health", "api/admin", "api/settings", "api/sitelist", "metadata"},
 		"node/internal/broken":      {"node/internal/recall", "api", "api/admin", "api/settings", "metadata", "node/internal/census", "node/mirror"},

@@ -19,6 +19,7 @@
 //	suspects.go  examines objects that have failed, and removes their marks
 //	members.go   requests between members
 //	saves.go     the steps of a save
+//	disk.go      the room on this node's disk
 //	room.go      when a save is due, and writes that wait for it
 //	takeover.go  a restore that adopts a bucket
 //	status.go    what the bucket holds, and its problems

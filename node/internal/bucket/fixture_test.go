@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
@@ -50,6 +51,14 @@ type fixture struct {
 	otherReport *memberReport // nil if the second member does not answer
 	otherHeard  []memberRequest
 }
+
+// oneByteDisk is an empty Disk with room for one byte.
+type oneByteDisk struct{}
+
+func (oneByteDisk) Room() (int64, error)                       { return 1, nil }
+func (oneByteDisk) StoredBytes(context.Context) (int64, error) { return 0, nil }
+func (oneByteDisk) Pressure() disk.Pressure                    { return disk.Pressure{} }
+func (oneByteDisk) RetryEvictions()                            {}
 
 // runFixture runs a subtest in a mesh without a bucket.
 func runFixture(t *testing.T, name string, test func(*testing.T, *fixture)) {
@@ -85,12 +94,12 @@ func newFixture(t *testing.T) *fixture {
 		LocateBlobs: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
 			return map[digest.Digest][]string{f.layer: f.holders}, nil
 		},
-		ListSiteImages:  func() (map[oci.ImageID]bool, error) { return nil, nil },
-		MeasureCapacity: func(context.Context) int64 { return 1 },
-		MeasureRoom:     func() int64 { return 1 },
-		RecountBlobs:    func([]digest.Digest) {},
-		WakeRepair:      func() {},
-		Log:             slog.New(slog.DiscardHandler),
+		ListSiteImages: func() (map[oci.ImageID]bool, error) { return nil, nil },
+		Disk:           oneByteDisk{},
+		MeasureCache:   func() int64 { return 0 },
+		RecountBlobs:   func([]digest.Digest) {},
+		WakeRepair:     func() {},
+		Log:            slog.New(slog.DiscardHandler),
 	})
 	return f
 }

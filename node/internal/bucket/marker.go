@@ -81,7 +81,7 @@ func (s *Service) announceMarker(t *target, check markerCheck) {
 		return
 	}
 	s.cfg.Log.Info("this node can read the bucket", "url", t.URL)
-	s.cfg.WakeRepair()
+	s.wakeRepairAndEviction()
 }
 
 // lastMarker waits for the bucket only if this node has never asked it.

@@ -45,8 +45,8 @@ type memberReport struct {
 	Marker            markerCheck            `json:"marker"`
 	ObjectFault       string                 `json:"objectFault,omitempty"`
 	MayLackReferences bool                   `json:"mayLackReferences,omitempty"`
-	Capacity          int64                  `json:"capacity"`        // see Config.MeasureCapacity
-	Room              int64                  `json:"room"`            // see Config.MeasureRoom
+	Capacity          int64                  `json:"capacity"`        // see Service.measureCapacity
+	Room              int64                  `json:"room"`            // see Service.measureRoom
 	Saver             admin.BucketSaverState `json:"saver,omitempty"` // the best state among the savers that poll this member
 }
 
@@ -68,7 +68,7 @@ func (s *Service) Handler(writeError func(http.ResponseWriter, error)) http.Hand
 func (s *Service) answerMember(ctx context.Context, req memberRequest) memberReport {
 	report := memberReport{MayLackReferences: s.cfg.Catalog.MayLackReferences()}
 	if req.NeedsCapacity {
-		report.Capacity = s.cfg.MeasureCapacity(ctx)
+		report.Capacity = s.measureCapacity(ctx)
 	}
 	if req.Candidate != nil {
 		report.Marker = s.readMarker(ctx, s.newTarget(*req.Candidate))
@@ -76,7 +76,7 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 	}
 	if req.HasNews {
 		_ = s.syncCatalog(ctx) // otherwise Run and the next pass catch up
-		defer s.cfg.WakeRepair()
+		defer s.wakeRepairAndEviction()
 	}
 	t := s.current()
 	if t == nil {
@@ -85,7 +85,7 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 	if req.HasWaiters {
 		s.room.remoteWaiter.record()
 	}
-	report.Room = s.cfg.MeasureRoom()
+	report.Room = s.measureRoom()
 	report.Saver = s.room.readLocalSaver()
 	cause := errors.New(req.Cause)
 	if req.Cause == errExpires.Error() {

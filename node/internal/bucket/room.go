@@ -3,6 +3,7 @@ package bucket
 import (
 	"cmp"
 	"context"
+	"net/http"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -122,6 +123,18 @@ func (s *Service) lookUpSavers(ctx context.Context) []admin.BucketSaverState {
 	return append(slices.Clone(states), local)
 }
 
+// LetWritesWait makes the requests that may store blobs wait for a save if a disk is full. Pulls never wait.
+func (s *Service) LetWritesWait(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			if waiter := s.RoomWaiter(); waiter != nil {
+				r = r.WithContext(oci.WithRoomWaiter(r.Context(), waiter))
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // RoomWaiter returns nil unless the bucket relieves any disk.
 func (s *Service) RoomWaiter() oci.RoomWaiter {
 	if t := s.current(); t == nil || len(t.Zones) == 0 {
@@ -132,7 +145,7 @@ func (s *Service) RoomWaiter() oci.RoomWaiter {
 
 // awaitRoom is an oci.RoomWaiter. Each attempt has the disk evict what has been saved meanwhile.
 func (s *Service) awaitRoom(ctx context.Context, zone string, size int64, err error, write func() error) error {
-	if zone == "" && size > s.cfg.MeasureCapacity(ctx) {
+	if zone == "" && size > s.measureCapacity(ctx) {
 		return err
 	}
 	s.room.waiters.Add(1)

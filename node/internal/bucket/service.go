@@ -37,6 +37,7 @@ type Config struct {
 	ID       string // this node's UUID
 	Catalog  *metadata.Catalog
 	Settings settings.Store
+	Disk     Disk
 	Ring     func() *ring.Ring
 	Peers    *http.Client // sends requests to https://<member UUID>/
 	// NewReader sends no request. It fails if this node has no key, or must not use a bucket.
@@ -46,10 +47,8 @@ type Config struct {
 	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)
 	// ListSiteImages returns the images whose blobs keep their homes, from the local replica.
 	ListSiteImages func() (map[oci.ImageID]bool, error)
-	// MeasureCapacity returns how many bytes of blobs this node can hold, including those that it has.
-	MeasureCapacity func(context.Context) int64
-	// MeasureRoom returns how many more it can take, if it evicts its cache.
-	MeasureRoom func() int64
+	// MeasureCache returns the bytes of this node's cached copies, as of the last reconcile pass.
+	MeasureCache func() int64
 	// HasRepeatedPushes is the method of mesh.Blobs.
 	HasRepeatedPushes func() bool
 	// RecountBlobs is told of blobs whose availability or homes have changed without a log entry; nil stands for all.
@@ -108,7 +107,7 @@ func (s *Service) loadTarget() (*target, error) {
 		return last, nil
 	}
 	s.cfg.RecountBlobs(nil)
-	s.cfg.WakeRepair()
+	s.wakeRepairAndEviction()
 	if row.ID == "" {
 		return nil, nil
 	}

@@ -87,6 +87,6 @@ func (s *Service) announceSiteBlobs(before, after blobSet) {
 	}
 	if before == nil || len(changed) > 0 {
 		s.cfg.RecountBlobs(changed)
-		s.cfg.WakeRepair()
+		s.wakeRepairAndEviction()
 	}
 }

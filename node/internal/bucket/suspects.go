@@ -160,7 +160,7 @@ func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Dig
 	if len(sound) > 0 {
 		t.suspects.remove(sound)
 		s.cfg.RecountBlobs(sound)
-		s.cfg.WakeRepair()
+		s.wakeRepairAndEviction()
 		backoff.Wake(s.checkDue) // the other suspects may have recovered too
 	}
 	if len(unshared) > 0 {
