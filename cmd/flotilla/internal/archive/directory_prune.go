@@ -120,14 +120,23 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 	if err != nil {
 		return nil, err
 	}
-	return d.removeDamagedAmong(ctx, slices.Sorted(maps.Keys(stored)), stored, onProgress)
+	var blobsRead, bytesRead int64
+	return d.removeDamagedAmong(ctx, slices.Sorted(maps.Keys(stored)), func(blob digest.Digest, readErr error) error {
+		blobsRead++
+		bytesRead += stored[blob]
+		onProgress(blobsRead, bytesRead)
+		if errors.Is(readErr, errDamaged) {
+			return nil
+		}
+		return readErr
+	})
 }
 
-// removeDamagedAmong is RemoveDamaged for some of the stored blobs.
-func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Digest, stored blobSizes, onProgress func(blobs, bytes int64)) (damaged []digest.Digest, _ error) {
-	var mu sync.Mutex // guards the next three
+// removeDamagedAmong is RemoveDamaged for some of the stored blobs. It calls onRead for one blob at a time, with the result
+// of verifyBlob. An error of onRead ends the reading.
+func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Digest, onRead func(digest.Digest, error) error) (damaged []digest.Digest, _ error) {
+	var mu sync.Mutex // guards found, and the calls of onRead
 	var found []digest.Digest
-	var blobsRead, bytesRead int64
 	readErr := d.store.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, blob digest.Digest) error {
 		err := verifyBlob(ctx, d.store, blob)
 		if errors.Is(err, errDamaged) { // it may be the last copy, and damaged only in transit
@@ -135,14 +144,10 @@ func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Diges
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		blobsRead++
-		bytesRead += stored[blob]
-		onProgress(blobsRead, bytesRead)
 		if errors.Is(err, errDamaged) {
 			found = append(found, blob)
-			return nil
 		}
-		return err
+		return onRead(blob, err)
 	})
 	slices.Sort(found)
 	for _, blob := range found { // also after readErr, or one unreadable blob would keep all others from being repaired

@@ -48,6 +48,8 @@ const (
 	maxPruneInterval = 24 * time.Hour
 	// markBatchSize is how many bytes are read back before their marks are set, so that full disks need not wait for all.
 	markBatchSize = 1 << 30
+	// maxUnreadableObjects is how many failed reads are skipped. More suggest an outage, in which each would take its time.
+	maxUnreadableObjects = 20
 	// endTimeout limits the report of a save that was interrupted.
 	endTimeout = 10 * time.Second
 )
@@ -140,7 +142,9 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	var verifyErr error // an object that cannot be read must not keep new blobs from being saved
 	if s.Verify {
 		all := slices.Sorted(maps.Keys(w.known))
-		_, verifyErr = s.verifyObjects(ctx, all, 0, w.known.sum(all))
+		check := &verification{totalBytes: w.known.sum(all)}
+		_, err := s.verifyObjects(ctx, all, check)
+		verifyErr = cmp.Or(err, check.firstFailure)
 	}
 	if err := s.reportSuspects(ctx); err != nil {
 		return Added{}, err
@@ -207,7 +211,7 @@ func (s *saver) isArchived(d digest.Digest) bool {
 }
 
 // markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
-func (s *saver) markNewBlobs(ctx context.Context) (result error) {
+func (s *saver) markNewBlobs(ctx context.Context) error {
 	w := &s.writer
 	blobs, err := readBlobList(ctx, w.store, w.added.Snapshot)
 	if err != nil {
@@ -219,42 +223,62 @@ func (s *saver) markNewBlobs(ctx context.Context) (result error) {
 			unmarked = append(unmarked, blob.Digest)
 		}
 	}
-	total := w.known.sum(unmarked)
-	for done := int64(0); len(unmarked) > 0; {
+	check := &verification{totalBytes: w.known.sum(unmarked)}
+	for len(unmarked) > 0 {
 		count := 0
 		size := int64(0)
 		for count < min(len(unmarked), admin.MaxBucketBlobs) && size < markBatchSize {
 			size += w.known[unmarked[count]]
 			count++
 		}
-		verified, err := s.verifyObjects(ctx, unmarked[:count], done, total)
-		if err != nil {
+		verified, verifyErr := s.verifyObjects(ctx, unmarked[:count], check)
+		markErr := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Verified: verified})
+		if err := cmp.Or(verifyErr, markErr); err != nil {
 			return err
 		}
-		if len(verified) < count {
-			result = errDamagedObjects
-		}
-		if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Verified: verified}); err != nil {
-			return err
-		}
-		done += size
 		unmarked = unmarked[count:]
 	}
-	return result
+	if check.hasDamage {
+		return errDamagedObjects
+	}
+	return check.firstFailure
 }
 
-// verifyObjects deletes the damaged objects among blobs, and returns the others. done and total are bytes, for the progress.
-func (s *saver) verifyObjects(ctx context.Context, blobs []digest.Digest, done, total int64) ([]digest.Digest, error) {
+// verification tracks the reading of a list of objects, across its batches.
+type verification struct {
+	doneBytes, totalBytes int64
+	hasDamage             bool
+	unreadable            int   // objects that could not be read
+	firstFailure          error // of the first unreadable object
+}
+
+// verifyObjects deletes the damaged objects among blobs, and records the unreadable ones in check. It returns those that
+// match their digests, also with an error.
+func (s *saver) verifyObjects(ctx context.Context, blobs []digest.Digest, check *verification) (verified []digest.Digest, _ error) {
 	known := s.writer.known
-	damaged, err := s.writer.removeDamagedAmong(ctx, blobs, known, func(_, bytes int64) { s.OnVerified(done+bytes, total) })
+	damaged, err := s.writer.removeDamagedAmong(ctx, blobs, func(d digest.Digest, readErr error) error {
+		check.doneBytes += known[d]
+		s.OnVerified(check.doneBytes, check.totalBytes)
+		switch {
+		case readErr == nil:
+			verified = append(verified, d)
+		case errors.Is(readErr, errDamaged):
+			check.hasDamage = true
+		default:
+			check.unreadable++
+			check.firstFailure = cmp.Or(check.firstFailure, readErr)
+		}
+		if check.unreadable > maxUnreadableObjects {
+			return check.firstFailure
+		}
+		return nil
+	})
 	for _, d := range damaged {
 		s.Warn(fmt.Sprintf("the object of %s was damaged, and was deleted", d))
 		delete(known, d)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return slices.DeleteFunc(slices.Clone(blobs), func(d digest.Digest) bool { return !known.has(d) }), nil
+	slices.Sort(verified)
+	return verified, err
 }
 
 func (s *saver) isPruningDue() bool {

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -227,6 +228,56 @@ func TestSaveReadsEachNewObjectBackOnce(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	m.want("a b c", 3)
+}
+
+func TestSaveMarksTheObjectsBesideAnUnreadableOne(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int64{1, markBatchSize} { // one batch, and one for each object
+		for _, blob := range []string{"a", "b", "c"} {
+			m := newSavingMesh(t)
+			must(m.save("a b c"))
+			clear(m.marks)
+			unreadable := digest.FromString(blob)
+			resized := &oddStore{Store: m.store, edit: func(file *storedFile) { file.size = size }}
+			m.options.Fetch = fetching(archiveOf("", "a b c", admin.BackupReport{}))
+			_, err := Save(t.Context(), &faultyStore{Store: resized, unreadable: blobName(unreadable)}, m.options)
+			if _, isMarked := m.marks[unreadable]; isMarked || !errors.Is(err, errInjected) || !m.end.SavedAt.IsZero() || m.end.IsPruned {
+				t.Errorf("%s of %d bytes: marked: %t; %v is reported as %+v", blob, size, isMarked, err, m.end)
+			}
+			m.want("a b c", 2)
+		}
+	}
+}
+
+// failingBlobStore lets only the first read of a blob succeed.
+type failingBlobStore struct {
+	Store
+	reads atomic.Int64
+}
+
+func (s *failingBlobStore) open(ctx context.Context, name string) (io.ReadCloser, int64, error) {
+	if strings.HasPrefix(name, "blobs/") && s.reads.Add(1) > 1 {
+		time.Sleep(time.Second) // in simulated time, the previous failure takes effect meanwhile
+		return nil, 0, errInjected
+	}
+	return s.Store.open(ctx, name)
+}
+
+func TestSaveStopsReadingBackInAnOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := newSavingMesh(t)
+		store := &failingBlobStore{Store: m.store}
+		m.store = store
+		var blobs []string
+		for i := range 2 * maxUnreadableObjects {
+			blobs = append(blobs, fmt.Sprint(i))
+		}
+		_, err := m.save(strings.Join(blobs, " "))
+		if reads := int(store.reads.Load()); !errors.Is(err, errInjected) || len(m.marks) != 1 || reads == len(blobs) {
+			t.Errorf("got %v, with %d marks after %d reads", err, len(m.marks), reads)
+		}
+	})
 }
 
 func TestSaveReportsAndReplacesFaultyObjects(t *testing.T) {
