@@ -210,6 +210,8 @@ func (c *candidates) findObstacle(ctx context.Context, target metadata.TagTarget
 		return "it is blocked", nil
 	case c.isBlockedAtSites(i):
 		return "sites still block it", nil
+	case pending.awaitsBucket: // its signatures cannot be checked, and ExpandRollback refuses it for as long as the fault lasts
+		return "", nil
 	case i.isComplete(), i.awaitsBucket(): // the commit refuses the latter for as long as the fault lasts
 	case !isRecall || !s.IsMirrored(target.Repo):
 		return "it is not complete", nil

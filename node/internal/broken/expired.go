@@ -47,6 +47,8 @@ type undeletion struct {
 	tags      []metadata.TagTarget
 	manifests []oci.Manifest
 	load      oci.ManifestLoader
+	// awaitsBucket means that the lists are incomplete, because the bucket does not supply a manifest.
+	awaitsBucket bool
 }
 
 // inspectExpired inspects a deleted image as it would be after its undeletion. The image is nil unless housekeeping has
@@ -69,7 +71,15 @@ func (c *candidates) inspectExpired(ctx context.Context, id imageID) (_ *image, 
 		return i, pending, err
 	}
 	pending.load = after.newLoader(id.repo)
+	awaited, err := c.service.listAwaitedManifests(ctx, plan)
+	if err != nil {
+		return nil, pending, err
+	}
 	for _, d := range plan.Manifests {
+		if slices.Contains(awaited, d) {
+			pending.awaitsBucket = true
+			continue
+		}
 		m, _, err := pending.load(ctx, d)
 		if err != nil { // the undeletion would fail too
 			return nil, pending, context.Cause(ctx)
@@ -81,6 +91,15 @@ func (c *candidates) inspectExpired(ctx context.Context, id imageID) (_ *image, 
 	}
 	c.undeletions[id] = plan
 	return i, pending, nil
+}
+
+// listAwaitedManifests returns the manifests of plan that are stored as blobs, and that the bucket does not supply now.
+func (s *Service) listAwaitedManifests(ctx context.Context, plan metadata.Undeletion) ([]digest.Digest, error) {
+	if s.Bucket == nil || !slices.ContainsFunc(plan.Manifests, s.Bucket.Has) {
+		return nil, nil
+	}
+	found, err := s.CheckBlobs(ctx, plan.Manifests)
+	return slices.DeleteFunc(slices.Clone(plan.Manifests), func(d digest.Digest) bool { return !s.awaitsBucket(d, found[d]) }), err
 }
 
 // refetchMirrored caches an expired manifest again, as a pull by digest would, because a deletion holds no cached layers. It

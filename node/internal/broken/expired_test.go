@@ -1,13 +1,17 @@
 package broken
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -38,6 +42,47 @@ func TestARecallUndeletesOnlyWhatHasExpired(t *testing.T) {
 				}
 				l.must(l.carryOut(planned))
 				l.expectServed(row.want)
+			})
+		})
+	}
+}
+
+// oneBlobBucket is a Bucket that has saved one blob.
+type oneBlobBucket struct{ saved digest.Digest }
+
+func (b oneBlobBucket) Has(d digest.Digest) bool      { return d == b.saved }
+func (b oneBlobBucket) HasFault(context.Context) bool { return false }
+
+func TestARecallWaitsForAnExpiredManifestInTheBucket(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		availability       census.Availability
+		steps, saved, want string
+		isRefused          bool
+	}{
+		"the bucket is up":              {census.Available, "", "large2", "large2", false},
+		"the bucket is down":            {census.Unavailable, "", "large2", "large2", true},
+		"the signatures cannot be read": {census.Unavailable, "unsigned:large2", "large2", "large2", true},
+		"the manifest is not saved":     {census.Unavailable, "", "", "l1", false},
+		"the image is blocked":          {census.Unavailable, "block:large2", "large2", "l1", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				l := newReleaseLab(t, metadata.FeatureLevel, "l1 large2 l3 expire:large2 "+row.steps)
+				l.PlanUndelete = deletion.New(l.catalog, nil).PlanUndelete
+				l.Bucket = oneBlobBucket{l.digests[row.saved]}
+				l.damage[l.digests["large2"]] = row.availability
+				planned := l.previewAndBlock("l3")
+				if got := l.nameOf(planned.LastComplete); got != row.want {
+					t.Fatalf("the tag would return to %s, with the remark %q", got, planned.Remark)
+				}
+				request := admin.Rollback{Repository: "l", Tag: "stable", From: planned.Digest, To: planned.LastComplete, Plan: planned.Plan}
+				_, _, err := l.ExpandRollback(t.Context(), request)
+				if !row.isRefused {
+					l.must(err)
+				} else if !strings.Contains(fmt.Sprint(err), "depends on the mesh's bucket") {
+					t.Errorf("got %v", err)
+				}
 			})
 		})
 	}

@@ -27,7 +27,19 @@ type transaction struct {
 // ExpandRollback returns the moves that RollBack would make for r now, and the undeletions that they need first.
 func (s *Service) ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error) {
 	t, err := s.prepareRollback(ctx, r)
-	return t.moves, t.undeletions, err
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, plan := range t.undeletions {
+		awaited, err := s.listAwaitedManifests(ctx, plan)
+		if err != nil {
+			return nil, nil, err
+		}
+		if len(awaited) > 0 {
+			return nil, nil, admin.NewBucketError("the expired image " + plan.Repo + "@" + admin.ShortDigest(awaited[0]))
+		}
+	}
+	return t.moves, t.undeletions, nil
 }
 
 // RollBack implements api.BrokenImages. It plans again, because the operator may have confirmed a list that is
