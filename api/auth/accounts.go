@@ -361,7 +361,7 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 			}
 		}
 		if s.accounts[name].kind == admin.SSOAccount && s.login != nil && !s.isBlocked(name) {
-			p.Warnf("a login through the identity provider creates %s again; to shut the person out, run flotilla user block", name)
+			p.Warnf("a login through the identity provider creates %s again; to shut the person out, run flotilla user block NAME", name)
 		}
 		if len(s.accounts) > 1 && !s.hasAdminGroups() && a.hasAdministratorExcept(s, "") && !a.hasAdministratorExcept(s, name) {
 			p.Warnf(noAdministratorWarning)

@@ -32,7 +32,7 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 	case err != nil:
 		return err
 	case len(before.accounts) > 0 && len(after.accounts) == 0 && !after.hasExternalLogin():
-		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove --yes")
+		return oci.ErrConflict.Because("the document removes the last account, and without accounts anyone may do everything; if you want that, use flotilla user remove NAME --yes")
 	case len(before.accounts)+len(after.accounts) == 0, a.hasAdministrator(after):
 	case a.hasAdministrator(before):
 		return oci.ErrConflict.Because("the document leaves no administrator who can log in; set admin: true for an account")
@@ -41,9 +41,9 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(after.accounts)) {
 		if before.accounts[name] == nil && after.isBlocked(name) {
-			p.Warnf("the name %s is blocked, so the new account cannot log in until you run flotilla user unblock", name)
+			p.Warnf("the name %s is blocked, so the new account cannot log in until you run flotilla user unblock NAME", name)
 		} else if removal, wasRemoved := before.removals[name]; wasRemoved && before.accounts[name] == nil {
-			p.Warnf("the account %s was removed on %s, and this document adds it again; to keep it out, use flotilla user block", name, removal.At.Format(time.DateOnly))
+			p.Warnf("the account %s was removed on %s, and this document adds it again; to keep it out, use flotilla user block NAME", name, removal.At.Format(time.DateOnly))
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(before.accounts)) {

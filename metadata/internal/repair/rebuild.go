@@ -197,7 +197,7 @@ func (f *Findings) describe() Report {
 func (f *Findings) describeRemedy() string {
 	const (
 		alone = "keep the data folder, start the node with another, empty one, and run flotilla restore with a backup " +
-			"(a site needs only a token from flotilla edge add --replace)"
+			"(a site needs only a token from flotilla edge add NAME --replace)"
 		rejoin = "then delete everything but mesh.secret and blobs/ in this data folder, and start this node with --join"
 	)
 	others := "stop another member, run flotilla recover there without this node in --voters, and start it; " + rejoin

@@ -467,7 +467,7 @@ func addAccount(c *cobra.Command, r *cli.Remote, in admin.NewAccount, asJSON boo
 		cli.Warnf(c, "the mesh records its own changes as %s, so the history and the logs call this account %s", in.Name, actor)
 	}
 	if made.Account.Blocked {
-		cli.Warnf(c, "the name %s is blocked, so the account cannot log in until you run flotilla user unblock", in.Name)
+		cli.Warnf(c, "the name %s is blocked, so the account cannot log in until you run flotilla user unblock NAME", in.Name)
 	}
 	if made.Account.Admin && !in.Admin {
 		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)

@@ -20,7 +20,7 @@ import (
 var (
 	programName = regexp.MustCompile("(?:^|[\\s\"`(>])flotilla ")
 	quotedValue = regexp.MustCompile(` '[^'\n]*'`)
-	adviceEnd   = regexp.MustCompile("[,.:](\\s|$)|[;\n\x00\"`()<>|#]| (and|or) [^-]")
+	adviceEnd   = regexp.MustCompile("[,.:](\\s|$)|[;\n\x00\"`()<>|#]| (and|or) [^-]| takes ")
 	commandWord = regexp.MustCompile(`^[a-z][a-z-]*$`)
 	flagWord    = regexp.MustCompile(`^(--?)([a-z][a-z0-9-]*)`)
 )
@@ -37,7 +37,8 @@ func findAdvice(text string) (lines []string) {
 	return lines
 }
 
-// checkAdvice returns an error if line names a subcommand or a flag that does not exist below c.
+// checkAdvice returns an error if line names a subcommand or a flag that does not exist below c, or if it has only flags
+// for a command that needs an argument.
 func checkAdvice(c *cobra.Command, line string) error {
 	words := strings.Fields(line)
 	for len(words) > 0 && c.HasSubCommands() && !flagWord.MatchString(words[0]) {
@@ -65,6 +66,10 @@ func checkAdvice(c *cobra.Command, line string) error {
 		if flag == nil {
 			return fmt.Errorf("%s has no flag %s", c.CommandPath(), match[0])
 		}
+	}
+	hasOnlyFlags := len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !flagWord.MatchString(word) })
+	if hasOnlyFlags && !slices.Contains(words, "--help") {
+		return c.ValidateArgs(nil)
 	}
 	return nil
 }
@@ -144,6 +149,7 @@ func TestWrongAdviceIsFound(t *testing.T) {
 	for _, text := range []string{
 		"see flotilla sites", "run `flotilla edge delete NAME`", "<code>flotilla apply -x FILE</code>",
 		"run flotilla sync set %s --semver '>=1, <2' with --latest", "flotilla settings --copies=2",
+		"use flotilla user remove --yes", "(flotilla mirror config --remove takes this part back)",
 	} {
 		if checkAdvice(Root(), findAdvice(text)[0]) == nil {
 			t.Errorf("%q passes", text)

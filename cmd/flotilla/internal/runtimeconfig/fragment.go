@@ -22,6 +22,17 @@ const (
 	endMarker   = "# flotilla: end"
 )
 
+const beginLine = beginMarker + " (flotilla mirror config CLIENT --remove takes this part back)"
+
+// anyBeginLine matches beginLine in the wording of every version.
+var anyBeginLine = regexp.MustCompile(beginMarker + `[^\r\n]*`)
+
+// isInstalled reports whether a file has the wanted content. The remarks behind its markers do not count, so that an upgrade
+// does not rewrite installed files.
+func isInstalled(old, wanted []byte) bool {
+	return bytes.Equal(anyBeginLine.ReplaceAll(old, []byte(beginMarker)), anyBeginLine.ReplaceAll(wanted, []byte(beginMarker)))
+}
+
 // parserFor returns the unmarshal function for a file's format, or nil for certificates.
 func parserFor(file string) func([]byte, any) error {
 	switch filepath.Ext(file) {
@@ -166,8 +177,7 @@ func insertMarkedBlock(old []byte, place int, text string) []byte {
 	if bytes.Contains(old, []byte("\r\n")) {
 		end = "\r\n"
 	}
-	// The remark keeps its released wording, so that an upgrade does not rewrite installed files.
-	block := beginMarker + " (flotilla mirror config --remove takes this part back)\n" + text + endMarker + "\n"
+	block := beginLine + "\n" + text + endMarker + "\n"
 	block = strings.ReplaceAll(block, "\n", end)
 	if place > 0 && old[place-1] != '\n' { // the file has no final newline; removeFragments restores that
 		block = end + strings.TrimSuffix(block, end)

@@ -1,7 +1,6 @@
 package runtimeconfig
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -85,7 +84,7 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 		if err != nil {
 			return nil, fmt.Errorf("%s %w; nothing was changed", file, err)
 		}
-		if !bytes.Equal(old, content) || (isSecret && isReadableByOthers(file)) {
+		if !isInstalled(old, content) || (isSecret && isReadableByOthers(file)) {
 			changes = append(changes, Change{Path: file, content: content, isSecret: isSecret, Removed: had && len(content) == 0})
 		}
 	}

@@ -113,7 +113,7 @@ func (j *journal) install(f Fragment) error {
 	if err != nil {
 		return fmt.Errorf("%s %w", f.file, err)
 	}
-	if bytes.Equal(old, content) && !(f.isSecret && isReadableByOthers(file)) {
+	if isInstalled(old, content) && !(f.isSecret && isReadableByOthers(file)) {
 		return nil
 	}
 	if !hasManagedFragment(old) { // the first change, or someone has replaced the file since

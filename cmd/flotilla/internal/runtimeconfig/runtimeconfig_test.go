@@ -359,3 +359,26 @@ func TestCRIOMustBeReloaded(t *testing.T) {
 		t.Errorf("podman beside CRI-O: %q, %v", beside.RestartHint, err)
 	}
 }
+
+func TestAnUpgradeDoesNotRewriteInstalledFiles(t *testing.T) {
+	fragment := Fragment{file: "hosts.toml", text: "a = 1\n"}
+	writeReleasedFile := func(text string) (root string) {
+		root = t.TempDir()
+		content := "# flotilla: begin (flotilla mirror config --remove takes this part back)\n" + text + "# flotilla: end\n"
+		if err := os.WriteFile(filepath.Join(root, fragment.file), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return root
+	}
+	for installed, want := range map[string]int{"a = 1\n": 0, "a = 2\n": 1} {
+		changes, err := Runtime{}.Install(writeReleasedFile(installed), []Fragment{fragment})
+		if err != nil || len(changes) != want {
+			t.Errorf("%q: the command makes %d changes, %v", installed, len(changes), err)
+		}
+		root := writeReleasedFile(managedRemark + installed)
+		j := &journal{root: root, file: filepath.Join(root, "journal.json")}
+		if err := j.install(fragment); err != nil || len(j.changes) != want {
+			t.Errorf("%q: the agent makes %d changes, %v", installed, len(j.changes), err)
+		}
+	}
+}
