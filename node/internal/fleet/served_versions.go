@@ -33,20 +33,51 @@ type servedVersions struct {
 type servedTag struct {
 	name sitelist.Name
 	admin.TagAtSite
+	isRefused bool // the sites have confirmed a block of Served
 }
 
-// readServedVersions returns an element for each of views. The sites of a class share theirs.
-func (c *Centre) readServedVersions(views []siteView) (all []*servedVersions, _ error) {
-	byClass := map[classKey]*servedVersions{}
+// describePullable is DescribeServed, except that a blocked image does not count.
+func (t servedTag) describePullable() string {
+	if t.isRefused {
+		return "none (" + t.DescribeServed() + " is blocked)"
+	}
+	return t.DescribeServed()
+}
+
+// servedKey identifies the sites that share their servedVersions.
+type servedKey struct {
+	class           classKey
+	confirmedBlocks int
+}
+
+// newServedVersions leaves the versions and the summary to the caller.
+func (e *evaluation) newServedVersions(v siteView, key servedKey) *servedVersions {
+	served := &servedVersions{tags: v.newClass(key.class).listServedTags()}
+	for i, tag := range served.tags {
+		served.tags[i].isRefused = e.isRefused(tag.Served, key.confirmedBlocks)
+	}
+	for _, tag := range v.known.Report.Leaving {
+		if !e.isRefused(tag.Digest, key.confirmedBlocks) {
+			served.leaving = append(served.leaving, tag)
+		}
+	}
+	return served
+}
+
+// readServedVersions returns an element for each of views. The sites with one servedKey share theirs.
+func (c *Centre) readServedVersions(e *evaluation, views []siteView) (all []*servedVersions, _ error) {
+	centre, _ := c.centreID() // without one, no report counts
+	ranks := e.rankBlocks(centre)
+	byClass := map[servedKey]*servedVersions{}
 	images := map[oci.ImageID]bool{}
 	for _, v := range views {
 		if !v.mayHaveImages() {
 			all = append(all, &servedVersions{})
 			continue
 		}
-		key := v.buildClassKey()
+		key := servedKey{class: v.buildClassKey(), confirmedBlocks: ranks.countConfirmed(v)}
 		if byClass[key] == nil {
-			byClass[key] = &servedVersions{tags: v.newClass(key).listServedTags(), leaving: v.known.Report.Leaving}
+			byClass[key] = e.newServedVersions(v, key)
 			for _, tag := range byClass[key].tags {
 				images[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Served}] = true
 				images[oci.ImageID{Repository: tag.name.Repo, Digest: tag.Listed}] = true
@@ -141,12 +172,12 @@ func (s *servedVersions) summarizeRepository(tags []servedTag) (text string, wil
 		case tag.Served != tag.Listed:
 			next = append(next, tag.DescribeListed())
 			if tag.Served != "" || tag.Unknown {
-				replaced = append(replaced, tag.DescribeServed())
+				replaced = append(replaced, tag.describePullable())
 			}
 		case tag.ServedVersion == tag.name.Tag:
-			fixed = append(fixed, tag.ServedVersion)
+			fixed = append(fixed, tag.describePullable())
 		default:
-			moving = append(moving, tag.DescribeServed())
+			moving = append(moving, tag.describePullable())
 		}
 	}
 	if len(next) == 0 {

@@ -291,7 +291,7 @@ func (c *Centre) buildSiteList(found survey, query admin.SiteQuery, limit int) (
 	}
 	list.Indirect = found.sumIndirectSites()
 	list.LastUpdates = costs.summarize()
-	served, err := c.readServedVersions(page)
+	served, err := c.readServedVersions(found.evaluation, page)
 	for i, v := range page {
 		list.Sites[i].Serves = served[i].describeAt(v)
 	}
@@ -354,7 +354,7 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	}
 	slices.SortFunc(details.Sparse, sitelist.Name.Compare)
 	details.Sparse = slices.Compact(details.Sparse)
-	served, err := c.readServedVersions(found.sites)
+	served, err := c.readServedVersions(found.evaluation, found.sites)
 	details.Serves = served[0].describeAt(v)
 	details.Versions = map[string]admin.TagAtSite{}
 	for _, tag := range served[0].tags {

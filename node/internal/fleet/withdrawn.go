@@ -81,6 +81,21 @@ func (e *evaluation) findBlock(d digest.Digest) int {
 	return slices.IndexFunc(e.directives.Blocks, func(b sitelist.Block) bool { return b.Digest == d || slices.Contains(b.Parts, d) })
 }
 
+// rankBlocks ranks the blocks among the directives.
+func (e *evaluation) rankBlocks(centre string) blockRanks {
+	ranks := blockRanks{}
+	for i, b := range e.directives.Blocks {
+		ranks[b.Mark(centre)] = i + 1
+	}
+	return ranks
+}
+
+// isRefused reports whether a site refuses pulls of an image, given the number of blocks that it has confirmed.
+func (e *evaluation) isRefused(d digest.Digest, confirmedBlocks int) bool {
+	i := e.findBlock(d)
+	return i >= 0 && i < confirmedBlocks
+}
+
 // taggedImage is an image under one of its tags.
 type taggedImage struct {
 	sitelist.Name
@@ -108,11 +123,8 @@ func (c *Centre) findWithdrawnAtSites(found survey) (result admin.WithdrawnAtSit
 		return result, err
 	}
 	s := withdrawnSearch{
-		evaluation: found.evaluation, ranks: blockRanks{}, histories: map[string]repositoryHistory{},
+		evaluation: found.evaluation, ranks: found.evaluation.rankBlocks(centre), histories: map[string]repositoryHistory{},
 		dropped: map[listPair][]taggedImage{}, images: map[taggedImage]*imageSearch{},
-	}
-	for i, b := range found.evaluation.directives.Blocks {
-		s.ranks[b.Mark(centre)] = i + 1
 	}
 	err = c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		s.view = view
@@ -145,7 +157,7 @@ func (s *withdrawnSearch) listLingering(v siteView) (images []imageSearch) {
 		if image == nil || isFound[id] {
 			continue
 		}
-		isRefused := image.isBlocked && s.evaluation.findBlock(image.digest) < s.ranks.countConfirmed(v)
+		isRefused := image.isBlocked && s.evaluation.isRefused(image.digest, s.ranks.countConfirmed(v))
 		if !isRefused && v.isLingering(*image) {
 			isFound[id] = true
 			images = append(images, *image)
