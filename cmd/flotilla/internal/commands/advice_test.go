@@ -37,7 +37,7 @@ func findAdvice(text string) (lines []string) {
 	return lines
 }
 
-// checkAdvice returns an error if line names a subcommand or a flag that does not exist below c, or if it has only flags
+// checkAdvice returns an error if line names a subcommand or a flag that does not exist below c, or if it has only switches
 // for a command that needs an argument.
 func checkAdvice(c *cobra.Command, line string) error {
 	words := strings.Fields(line)
@@ -54,6 +54,7 @@ func checkAdvice(c *cobra.Command, line string) error {
 		words = words[1:]
 	}
 	c.InitDefaultHelpFlag()
+	switches := 0 // flags that take no value
 	for _, word := range words {
 		match := flagWord.FindStringSubmatch(word)
 		if match == nil {
@@ -66,9 +67,12 @@ func checkAdvice(c *cobra.Command, line string) error {
 		if flag == nil {
 			return fmt.Errorf("%s has no flag %s", c.CommandPath(), match[0])
 		}
+		if flag.NoOptDefVal != "" {
+			switches++
+		}
 	}
-	hasOnlyFlags := len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !flagWord.MatchString(word) })
-	if hasOnlyFlags && !slices.Contains(words, "--help") {
+	hasOnlySwitches := switches > 0 && switches == len(words)
+	if hasOnlySwitches && !slices.Contains(words, "--help") {
 		return c.ValidateArgs(nil)
 	}
 	return nil
