@@ -28,7 +28,7 @@ then move in one step, with the checks of flotilla tag, and only if none has mov
 Without --to, no tag returns to an image from which it was taken back.
 A second rollback goes one release further back. To undo a rollback, run the command that
 it prints after "To undo". No image is blocked, and paused sites wait for flotilla edge resume;
-to keep an image from every site, use flotilla block add --rollback.`,
+to keep an image from every site, use flotilla block add NAME@DIGEST --reason TEXT --rollback.`,
 		Example: `  flotilla rollback 'pos/**:stable' --dry-run
   flotilla rollback 'pos/**:stable' --to 5c1e07a9d2 --yes`,
 		Args: cli.OneArgument("pattern of tags"),
