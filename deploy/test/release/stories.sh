@@ -178,7 +178,8 @@ story_lists() {
 
 # tell STORY: try has a shell of its own, and the nodes are its children.
 tell() {
-  trap 'kill -s KILL "${pid[@]}"; wait; umount "$work/data/102" 2>/dev/null || true; rm -rf "$work/data"' EXIT
+  # Bash reports each killed job, and forty such lines would displace the cause of a failure.
+  trap 'exec 2>/dev/null; kill -s KILL "${pid[@]}"; wait; umount "$work/data/102" || true; rm -rf "$work/data"' EXIT
   XDG_CONFIG_HOME=$work/$1 "story_$1"
 }
 
