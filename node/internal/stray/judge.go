@@ -95,7 +95,8 @@ func (j *Judge) IsRemovalCredible(ctx context.Context, witness string) bool {
 		}
 	}
 	isMemberOfLiveMesh := func(s standing) bool { return s.Leader != "" && s.CallerAddr != "" }
-	return j.countVoters(ctx, j.Catalog.Status().Voters, isMemberOfLiveMesh) == 0
+	objections := j.countVoters(ctx, j.Catalog.Status().Voters, isMemberOfLiveMesh)
+	return objections == 0 && ctx.Err() == nil // the end of ctx may have cut off an objection
 }
 
 // isAdmittedElsewhere reports whether id belongs to this mesh and epoch, although the current metadata does not know it.

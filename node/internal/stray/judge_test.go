@@ -269,3 +269,28 @@ func TestRemovalIsCredibleOnlyFromThisHistory(t *testing.T) {
 		})
 	}
 }
+
+// A starting node asks within the deadline of its attempt to join, which silent peers may have nearly used up.
+func TestRemovalIsNotCredibleBeforeTheVotersHadTimeToAnswer(t *testing.T) {
+	for name, row := range map[string]struct {
+		timeLeft, voterDelay time.Duration
+		want                 bool
+	}{
+		"the caller gives up first":   {timeLeft: probeTimeout / 4, voterDelay: probeTimeout / 2},
+		"the voter answers in time":   {timeLeft: time.Minute, voterDelay: probeTimeout / 2},
+		"the voter exceeds its limit": {timeLeft: time.Minute, voterDelay: 2 * probeTimeout, want: true},
+	} {
+		runCase(t, name, func(t *testing.T) {
+			voter := newNode(t, "c", view{members: "a b c", leader: "c"})
+			voter.delay = row.voterDelay
+			voter.start()
+			a := newNode(t, "a", threeVoters)
+			a.peers = listPeers("a b c")
+			ctx, cancel := context.WithTimeout(t.Context(), row.timeLeft)
+			defer cancel()
+			if got := a.newJudge().IsRemovalCredible(ctx, idOf("b")); got != row.want {
+				t.Errorf("the removal is credible: %t", got)
+			}
+		})
+	}
+}
