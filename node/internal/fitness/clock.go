@@ -18,10 +18,16 @@ type ClockWatch struct{ comparedAt time.Time }
 func (w *ClockWatch) ClaimComparison(isSkewed bool) bool {
 	now := time.Now()
 	elapsed := now.Sub(w.comparedAt)
-	step := now.Round(0).Sub(w.comparedAt) - elapsed // Round drops the monotonic reading
-	isDue := w.comparedAt.IsZero() || step.Abs() >= minClockStep || (isSkewed && elapsed >= skewRecheckInterval)
+	wallElapsed := now.Round(0).Sub(w.comparedAt) // Round drops the monotonic reading
+	isDue := w.comparedAt.IsZero() || isComparisonDue(elapsed, wallElapsed, isSkewed)
 	if isDue {
 		w.comparedAt = now
 	}
 	return isDue
+}
+
+// isComparisonDue decides by the time since the last comparison, as the monotonic clock and the wall clock measure it.
+func isComparisonDue(elapsed, wallElapsed time.Duration, isSkewed bool) bool {
+	step := wallElapsed - elapsed
+	return step.Abs() >= minClockStep || (isSkewed && elapsed >= skewRecheckInterval)
 }
