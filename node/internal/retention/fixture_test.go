@@ -380,3 +380,23 @@ func (m *testMesh) hasManifest(repo string, d digest.Digest) bool {
 	_, err := m.leader().ManifestHere(repo, d)
 	return err == nil
 }
+
+// runOnOneNode runs a parallel test on a new mesh of one node.
+func runOnOneNode(t *testing.T, test func(*testMesh)) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) { test(newTestMesh(t, 1)) })
+}
+
+// newService returns a second Service on the leader's catalog. No background task uses it, so a test may change its Config.
+func (m *testMesh) newService() *Service {
+	s := New()
+	s.Connect(m.leader().serviceConfig())
+	return s
+}
+
+func (m *testMesh) snapshot() *snapshot {
+	m.Helper()
+	current, err := m.leader().service.currentSnapshot()
+	m.must(err)
+	return current
+}

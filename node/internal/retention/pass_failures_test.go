@@ -1,0 +1,138 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+var errUnreadable = errors.New("unreadable")
+
+// failingInputs makes one read of a Service fail: of the tags, the protection, a pin, the sites or the pulls.
+type failingInputs struct {
+	Catalog
+	readsLeft int // before the one that fails
+}
+
+func (f *failingInputs) countRead() error {
+	f.readsLeft--
+	if f.readsLeft == -1 {
+		return errUnreadable
+	}
+	return nil
+}
+
+func (f *failingInputs) ViewTags(fn func(*metadata.TagView) error) error {
+	if err := f.countRead(); err != nil {
+		return err
+	}
+	return f.Catalog.ViewTags(fn)
+}
+
+func (f *failingInputs) attachTo(s *Service) {
+	sound := s.cfg
+	f.Catalog = sound.Catalog
+	s.cfg.Catalog = f
+	s.cfg.CollectPulls = func(context.Context) ([]string, error) { return nil, f.countRead() }
+	s.cfg.SiteImages = func(ctx context.Context) (siteFilter, error) {
+		isAtSite, err := sound.SiteImages(ctx)
+		return isAtSite, errors.Join(err, f.countRead())
+	}
+	s.cfg.Protection = func(from settings.Reader) (deletion.Protection, error) {
+		p, err := sound.Protection(from)
+		p.Pins[0].SelectTags = func(*metadata.TagView, string) (func(string) bool, error) {
+			return func(string) bool { return false }, f.countRead()
+		}
+		return p, errors.Join(err, f.countRead())
+	}
+}
+
+// failEachRead calls act with a Service whose first read fails, then with one whose second does, and so on. act reports
+// whether it has succeeded, which it must do only once no read fails.
+func (m *testMesh) failEachRead(what string, act func(*Service) bool) {
+	m.Helper()
+	for reads := 0; ; reads++ {
+		s := m.newService()
+		inputs := &failingInputs{readsLeft: reads}
+		inputs.attachTo(s)
+		hasSucceeded := act(s)
+		if hasFailed := inputs.readsLeft < 0; hasSucceeded == hasFailed {
+			m.Fatalf("%s: read %d has failed: %t; the action has succeeded: %t", what, reads, hasFailed, hasSucceeded)
+		}
+		if hasSucceeded {
+			return
+		}
+	}
+}
+
+func TestNothingGoesAfterAFailedRead(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], newest: 1, untagged: 2d}`)
+		untagged := m.push("app")
+		m.advance(3 * day)
+		m.push("app", "old")
+		m.push("app", "new")
+		m.failEachRead("the period", func(s *Service) bool { return s.KeepUntagged("app") > 0 })
+		m.failEachRead("a client's read", func(s *Service) bool { return !s.MustStay("app", untagged) })
+		m.failEachRead("the expiry", func(s *Service) bool {
+			rules, err := s.PrepareExpiry(m.Context())
+			m.must(err)
+			return rules.Shortest > 0 && !rules.IsHeld(metadata.Candidate{Repo: "app", Digest: untagged})
+		})
+		m.failEachRead("the pass", func(s *Service) bool {
+			m.wantTags("app", "new old")
+			s.RunIfDue(m.Context())
+			return s.failures.Load() == 0
+		})
+		m.wantTags("app", "new")
+	})
+}
+
+func TestNothingIsConfirmedAfterAFailedRead(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.push("app", "old")
+		m.push("app", "new")
+		m.activate(`{repositories: [app], newest: 1}`)
+		m.failEachRead("the confirmation", func(s *Service) bool {
+			m.wantState(admin.RetentionHeld)
+			_, err := s.ConfirmRetention(m.Context(), "ann", admin.RetentionConfirmation{Tags: 1})
+			return !errors.Is(err, errUnreadable)
+		})
+		m.failEachRead("the progress", func(s *Service) bool {
+			m.wantState(admin.RetentionWaiting)
+			next := m.snapshot().progress
+			next.IsActive = true
+			return s.storeProgress(m.Context(), m.snapshot(), next) == nil
+		})
+	})
+}
+
+func TestInvalidStoredRulesStopThePass(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		s := m.newService()
+		record := rulesRecord{Rules: []admin.RetentionRule{{Repositories: []string{"app"}, Newest: 1, For: "a year"}}}
+		_, err := settings.Update(m.Context(), s.cfg.Settings, "", func(p *settings.Plan) error { return rulesTable().Put(p, rowID, record) })
+		m.must(err)
+		m.wantText(s.runPass(m.Context()), "read the retention rules: retention[0].for")
+	})
+}
+
+func TestCancelledSurveyIsNotComplete(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.push("a", "1")
+		m.push("b", "1")
+		ctx, cancel := context.WithCancel(m.Context())
+		defer cancel()
+		err := m.newService().surveyMesh(ctx, m.snapshot().policy, time.Time{}, func(repoSurvey) error {
+			cancel()
+			return nil
+		})
+		m.wantText(err, context.Canceled.Error())
+	})
+}

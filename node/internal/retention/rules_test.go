@@ -1,0 +1,66 @@
+package retention
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestLimitsOfRules(t *testing.T) {
+	app := []string{"app"}
+	for _, row := range []struct {
+		rule admin.RetentionRule
+		want string // the field with a problem
+	}{
+		{admin.RetentionRule{Repositories: listNumbered("r", 50), Tags: listNumbered("t", 50), Newest: 1000, For: "1h"}, ""},
+		{admin.RetentionRule{Repositories: app, Tags: []string{"*", "v1.*"}}, ""},
+		{admin.RetentionRule{Repositories: app, Untagged: "24h"}, ""},
+		{admin.RetentionRule{Repositories: listNumbered("r", 51)}, "repositories"},
+		{admin.RetentionRule{Repositories: app, Tags: listNumbered("t", 51)}, "tags"},
+		{admin.RetentionRule{Repositories: app, Newest: 1001}, "newest"},
+		{admin.RetentionRule{Repositories: app, For: "59m"}, "for"},
+		{admin.RetentionRule{Repositories: app, For: "0h"}, "for"},
+		{admin.RetentionRule{Repositories: app, Untagged: "23h"}, "untagged"},
+		{admin.RetentionRule{Repositories: app, Untagged: "0h"}, "untagged"},
+		{admin.RetentionRule{Repositories: app, Untagged: "never"}, "untagged"},
+	} {
+		_, problems := compileRules([]admin.RetentionRule{{Repositories: app}, row.rule}, day)
+		var fields []string
+		for _, problem := range problems {
+			fields = append(fields, strings.TrimPrefix(problem.Path, "retention[1]."))
+		}
+		if !slices.Equal(fields, strings.Fields(row.want)) {
+			t.Errorf("%+v: got %v, want %q", row.rule, problems, row.want)
+		}
+	}
+	for count, want := range map[int]int{200: 0, 201: 1} {
+		if _, problems := compileRules(slices.Repeat([]admin.RetentionRule{{Repositories: app}}, count), day); len(problems) != want {
+			t.Errorf("%d rules: got %v", count, problems)
+		}
+	}
+}
+
+func TestRulesAreAcceptedFromTheirFeatureLevelOn(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		for level, rule := range map[uint32]string{admin.LevelZones: `{repositories: [a], for: 1d}`, metadata.LevelLifecycle: `{repositories: [a], for: 1d, ignore: [pulls]}`} {
+			s := m.newService()
+			s.cfg.FeatureLevel = func() uint32 { return level }
+			s.cfg.Catalog = nil // as for a mesh that does not exist yet
+			document := settings.Document{Store: s.cfg.Settings, Sections: []settings.Section{s.Section()}}
+			changes, _, err := document.Apply(m.Context(), []byte("retention: ["+rule+"]"), settings.ApplyOptions{DryRun: true})
+			m.must(err)
+			m.wantText(changes, "retention: a")
+		}
+	})
+}
+
+func TestEmptyPeriodsAreRefused(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		_, _, err := m.applyWith(`retention: [{repositories: [a]}, {repositories: [b], newest: 1, for: "", untagged: ""}]`, settings.ApplyOptions{})
+		m.wantText(err, "retention[1].for: must not be empty", "retention[1].untagged: must not be empty")
+	})
+}
