@@ -199,6 +199,8 @@ func TestRunComparesWhileASampleHangsAndWaitsForIt(t *testing.T) {
 		m.wantCheck("before the hang is sustained", "", false)
 		time.Sleep(time.Millisecond)
 		m.wantCheck("once the hang is sustained", "this node's own checks hang", true)
+		m.receiveAnswer("b", Unusable)
+		m.wantCheck("the neighbour is unusable too", "this node's own checks hang", false)
 
 		cancel()
 		synctest.Wait()

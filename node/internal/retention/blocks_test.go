@@ -66,3 +66,20 @@ func TestABlockedImageIsNotTheLastImage(t *testing.T) {
 		m.wantImages("digests", false, bad)
 	})
 }
+
+func TestABlockedTagDoesNotReplaceTheLastUntaggedImage(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: ["**"], untagged: 2d}`)
+		m.block(m.push("blocked", "1"))
+		m.push("sound", "1")
+		s := m.newService()
+		for repo, want := range map[string]bool{"blocked": true, "sound": false} {
+			if got := s.MustStay(repo, m.push(repo)); got != want {
+				m.Errorf("the untagged image of %s stays: %t", repo, got)
+			}
+			if cached := s.lastUntagged.Load(); cached == nil || cached.repo != repo {
+				m.Errorf("the next read of %s would search it again", repo)
+			}
+		}
+	})
+}

@@ -100,3 +100,15 @@ func TestChangeOfRulesStoresOnlyANeededConfirmation(t *testing.T) {
 		}
 	})
 }
+
+func TestConfirmedDeletionMayGrowByATwentieth(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	for _, p := range []progressRecord{{Confirmed: 1000}, {Allowed: 1000, AllowedUntil: now.Add(day)}} {
+		for due, want := range map[int]int{1050: 0, 1051: 1051} {
+			f := forecast{now: now, allTags: due, dueTags: due, weekTags: due, dayLoss: due, weekLoss: due}
+			if held, _ := judgeForecast(&f, p, 0); held != want {
+				t.Errorf("%d of %d tags are held under %+v", held, due, p)
+			}
+		}
+	}
+}

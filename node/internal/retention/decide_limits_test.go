@@ -108,6 +108,9 @@ func TestImageRanksByItsLatestTag(t *testing.T) {
 			m.put(repo, image, tags[1])
 			m.pass()
 			m.wantTags(repo, "a z")
+			m.push(repo, "newer")
+			m.pass()
+			m.wantTags(repo, "newer")
 		}
 	})
 }

@@ -136,3 +136,15 @@ func TestCancelledSurveyIsNotComplete(t *testing.T) {
 		m.wantText(err, context.Canceled.Error())
 	})
 }
+
+func TestRulesForTagsAloneDoNotNeedTheImagesOfSites(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], newest: 1}`)
+		m.push("app", "old")
+		m.push("app", "new")
+		s := m.newService()
+		s.cfg.SiteImages = func(context.Context) (siteFilter, error) { return nil, errUnreadable }
+		m.must(s.runPass(m.Context()))
+		m.wantTags("app", "new")
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -81,9 +82,10 @@ type testNode struct {
 	peers  []gossip.Peer
 	rivals []gossip.Rival
 
-	failures map[string]int // status codes, by path
-	delay    time.Duration  // of each response
-	requests atomic.Int64
+	failures    map[string]int // status codes, by path
+	delay       time.Duration  // of each response
+	requests    atomic.Int64
+	closedConns atomic.Int64
 }
 
 // newNode returns a node whose peer port is still closed.
@@ -167,6 +169,11 @@ func (n *testNode) start() (stop func()) {
 	}
 	port := trust.NewPort(listener, n.trust, nil, slog.New(slog.DiscardHandler))
 	server := &http.Server{Handler: n.newHandler()}
+	server.ConnState = func(_ net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			n.closedConns.Add(1)
+		}
+	}
 	go func() { _ = server.Serve(port.HTTP()) }()
 	stop = func() {
 		_ = server.Close()

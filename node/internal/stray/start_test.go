@@ -156,3 +156,30 @@ func TestStartAsksFewPeersOfALargeMesh(t *testing.T) {
 		}
 	})
 }
+
+// If the same peers were always asked, five that are gone would hide the mesh from every start.
+func TestStartAsksOtherPeersEachTime(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
+		last := newNode(t, "g", threeVoters)
+		last.start()
+		for range 30 { // each start misses it with a chance of one in six
+			wantError(t, checkStart(t, newStartOfA("b c d e f g")), "")
+			if last.requests.Load() > 0 {
+				return
+			}
+		}
+		t.Error("the last peer was never asked")
+	})
+}
+
+func TestStartLeavesNoConnectionOpen(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
+		b := newNode(t, "b", threeVoters)
+		b.start()
+		wantError(t, checkStart(t, newStartOfA("b")), "")
+		time.Sleep(time.Second)
+		if got := b.closedConns.Load(); got != 1 {
+			t.Errorf("%d connections are closed, want 1", got)
+		}
+	})
+}
