@@ -7,8 +7,11 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -58,6 +61,103 @@ func TestDeletionFollowsThePolicy(t *testing.T) {
 		}
 		if !strings.Contains(audit.String(), `"repositories":["own","foreign"],"status":403`) {
 			t.Errorf("audit log: %s", audit)
+		}
+	})
+}
+
+func (m *fakeMesh) Delete(_ context.Context, r admin.DeletionRequest) (admin.Deletion, error) {
+	return m.deletion, m.call("Delete", r.Targets[0].Repository, r.Plan)
+}
+
+func (m *fakeMesh) DeleteAsAdmin(_ context.Context, r admin.DeletionRequest) (admin.Deletion, error) {
+	return m.deletion, m.call("DeleteAsAdmin", r.Targets[0].Repository, r.Plan)
+}
+
+func (m *fakeMesh) CheckUnlisted(_ context.Context, repo string, ref oci.Reference, isAdmin bool) error {
+	return m.call("CheckUnlisted", repo, ref.Tag+ref.Digest.String(), isAdmin)
+}
+
+const (
+	previewDeletion = `POST /flotilla/v1/deletions {"targets":[{"repository":"short","all":true}]}`
+	commitDeletion  = `POST /flotilla/v1/deletions {"targets":[{"repository":"short","all":true}],"plan":"p1"}`
+)
+
+func TestADeletionReportsWhatItTakes(t *testing.T) {
+	inMirror := func(image string, tags, images int) func(*fakeMesh) {
+		return func(m *fakeMesh) {
+			m.cacheOldLayer()
+			m.deletion.Results = []admin.DeletionResult{{Repository: "a", Digest: m.digests[image], TagCount: tags, Images: images}}
+		}
+	}
+	const final, loss = `"final":true`, "OnLoss[[a]]"
+	runHandlerCases(t, map[string]handlerCase{
+		"a preview": {
+			arrange: inMirror("", 1, 0), sender: operator, request: previewDeletion, status: 200,
+			shows: []string{"DeleteAsAdmin[a ]", `"preview":true`, `"undoFor":"1d"`, final}, omits: []string{loss, "Warning:"},
+		},
+		"a tag of a cached image": {arrange: inMirror("OLD", 1, 0), request: commitDeletion, status: 200, shows: []string{"DeleteAsAdmin[a p1]", loss, final, "not yet applied"}},
+		"a tag of a pushed image": {arrange: inMirror("NEW", 1, 0), request: commitDeletion, status: 200, omits: []string{final}},
+		"an untagged image":       {arrange: inMirror("OLD", 0, 1), request: commitDeletion, status: 200, shows: []string{loss}, omits: []string{final}},
+		"nothing":                 {arrange: inMirror("", 0, 0), request: commitDeletion, status: 200, omits: []string{loss}},
+		"own repositories": {
+			arrange: func(m *fakeMesh) {
+				m.deletion = admin.Deletion{Everywhere: true, Results: []admin.DeletionResult{
+					{Repository: "a", Digest: m.digests["NEW"], Images: 1, Platforms: 2, Attachments: 4},
+					{Repository: "b", Digest: m.digests["NEW"], TagCount: 1, Tags: []string{"prod"}},
+					{Repository: "c", Manifests: []digest.Digest{m.digests["OLD"]}, TagCount: 2, Images: 1},
+				}}
+			},
+			request: commitDeletion, status: 200, omits: []string{"OnLoss[", final, "Warning:"},
+			shows: []string{`"deleted":["a@NEW","b:prod","c@OLD"],"tagCount":3,"manifestCount":8`},
+		},
+		"an ordinary account": {
+			arrange: func(m *fakeMesh) { m.deletion.InUse = []string{"pinned for sites shop-1"} },
+			rights:  "list, delete", request: previewDeletion, status: 200, shows: []string{"Delete[a ]", `"pinned for sites"`},
+		},
+		"no account":       {sender: anonymous, request: previewDeletion, status: 401, shows: []string{"repository:a:delete"}},
+		"no target":        {request: "POST /flotilla/v1/deletions {}", status: 400},
+		"a malformed plan": {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
+		"a malformed name": {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
+		"no service":       {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
+		"older members":    {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
+		"no undo yet":      {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
+		"the first undo":   {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+	})
+}
+
+func TestASingleDeletionAsksTheSiteListAndReportsItsLoss(t *testing.T) {
+	const tag, image, blob = "DELETE /v2/a/manifests/prod", "DELETE /v2/a/manifests/NEW", "DELETE /v2/a/blobs/LAYER"
+	mirror := func(m *fakeMesh) { m.mirrored = "a" }
+	list := func(m *fakeMesh) { m.fail("CheckUnlisted", oci.ErrDenied) }
+	unreported := []string{"OnLoss[", "OnDeleted["}
+	runHandlerCases(t, map[string]handlerCase{
+		"a tag": {
+			arrange: mirror, request: tag, status: 202, tags: "- NEW",
+			shows: []string{"CheckUnlisted[a prod true]", "OnLoss[[a]]", `"digest":"NEW"`}, omits: []string{"OnDeleted[", `"tags"`},
+		},
+		"an image": {
+			arrange: mirror, rights: "delete", request: image, status: 202, tags: "- NEW",
+			shows: []string{"CheckUnlisted[a NEW false]", "OnLoss[[a]]", "OnDeleted[a NEW]", `"tags":["prod"]`},
+		},
+		"a blob":           {arrange: mirror, request: blob, status: 202, shows: []string{"CheckUnlisted[a LAYER true]", "OnLoss[[a]]", "OnDeleted[a LAYER]"}},
+		"a listed tag":     {arrange: list, request: tag, status: 403},
+		"a listed image":   {arrange: list, request: image, status: 403, omits: unreported},
+		"a listed blob":    {arrange: list, rights: "delete", request: blob, status: 403, shows: []string{"CheckUnlisted[a LAYER false]"}, omits: unreported},
+		"an unknown image": {arrange: mirror, request: "DELETE /v2/a/manifests/LAYER", status: 404, omits: unreported},
+		"an immutable tag": {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/prod", status: 403},
+		"its image":        {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/NEW", status: 403},
+	})
+}
+
+func TestOnlyTheSecretMakesAnAdministratorInAMeshWithoutAccounts(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		for tag, token := range map[string]string{"true": "1.good", "false": "1.bad"} {
+			ask(m.handler, "DELETE", "/v2/a/manifests/"+tag, head{"Authorization": "Bearer " + token}, "")
+			if want := "CheckUnlisted[a " + tag + " " + tag + "]"; !strings.Contains(m.transcript.String(), want) {
+				t.Errorf("the token %s did not lead to %s", token, want)
+			}
 		}
 	})
 }
