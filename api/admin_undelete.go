@@ -62,14 +62,19 @@ func (s *server) planUndelete(r *http.Request) (result admin.Undeletion, plan me
 func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (result admin.Undeletion, _ error) {
 	repo := mux.Vars(r)["name"]
 	state := requestStateFrom(r)
+	// require checks a further right now, and adds it to those that publish checks again before the commit.
 	require := func(act auth.Action) error {
 		if state.isOperator {
 			return nil
 		}
-		if err := s.Auth.Allow(state.principal, repo, act); err != nil {
-			return s.addAuthChallenge(w, r, err, requiredTokenScope(repo, act))
+		checkEarlierRights := state.authorize
+		state.authorize = func() error {
+			if err := callIfSet(checkEarlierRights); err != nil {
+				return err
+			}
+			return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, repo, act), requiredTokenScope(repo, act))
 		}
-		return nil
+		return state.authorize()
 	}
 	hasProgress := false
 	err := s.publish(r, []string{repo}, func() (p publication, err error) {

@@ -92,3 +92,12 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		"an outage":             {arrange: inOrder(prod, outage), request: "GET /flotilla/v1/undelete?repo=a", status: 200, omits: []string{"refused"}},
 	})
 }
+
+func TestAnUndeletionNeedsItsRightsUntilItsCommit(t *testing.T) {
+	cases := map[string]handlerCase{}
+	for lost, left := range map[string]string{"push": "pull, list, delete", "list": "pull, push, delete", "delete": "pull, push, list"} {
+		revoke := func(m *fakeMesh) { m.during("Confirm", func() { m.grant(left) }) }
+		cases[lost] = handlerCase{arrange: inOrder((*fakeMesh).deleteNew, revoke), rights: "pull, push, list, delete", request: undeleteAll, status: 403}
+	}
+	runHandlerCases(t, cases)
+}
