@@ -43,13 +43,18 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	}
 	sender := requestStateFrom(r)
 	sender.auditAttrs = append(sender.auditAttrs, targetsAuditAttr(request.Targets))
+	var targetRepos []string
 	for i := range request.Targets {
 		if err := s.resolveAndAuthorizeDeletion(w, r, &request.Targets[i]); err != nil {
 			return err
 		}
+		targetRepos = append(targetRepos, request.Targets[i].Repository)
 	}
 	deletion, err := s.deleteAsSender(r, request)
 	if err != nil {
+		if request.Plan != "" && mayHaveDeleted(err) {
+			s.markSyncsBehind(r.Context(), targetRepos...)
+		}
 		return err
 	}
 	if request.Plan == "" {
@@ -72,6 +77,13 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	}
 	sender.auditAttrs = append(sender.auditAttrs, deletionAuditAttrs(deletion, request.Plan == "")...)
 	return writeJSON(w, http.StatusOK, deletion)
+}
+
+// mayHaveDeleted reports whether a deletion that failed with err may have committed something. ErrConflict ends one
+// after some of its batches. ErrUnavailable ends one after all of them, or while the outcome of one is unknown.
+func mayHaveDeleted(err error) bool {
+	kind := toClientError(err).Kind
+	return kind == oci.ErrConflict.Kind || kind == oci.ErrUnavailable.Kind
 }
 
 // resolveAndAuthorizeDeletion resolves the repository of t, and checks that the client may delete from it.

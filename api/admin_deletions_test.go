@@ -161,3 +161,20 @@ func TestOnlyTheSecretMakesAnAdministratorInAMeshWithoutAccounts(t *testing.T) {
 		}
 	})
 }
+
+func TestADeletionThatStopsPartwayMarksItsSyncsAsBehind(t *testing.T) {
+	failWith := func(err error) func(*fakeMesh) {
+		return func(m *fakeMesh) {
+			m.mirrored = "a"
+			m.fail("DeleteAsAdmin", err)
+		}
+	}
+	loss := []string{"OnLoss[[a]]"}
+	runHandlerCases(t, map[string]handlerCase{
+		"a later batch is refused": {arrange: failWith(oci.ErrConflict.Wrap(oci.ErrDenied)), request: commitDeletion, status: 409, shows: loss},
+		"the last step fails":      {arrange: failWith(oci.ErrUnavailable), request: commitDeletion, status: 503, shows: loss},
+		"the outcome is unknown":   {arrange: failWith(context.DeadlineExceeded), request: commitDeletion, status: 503, shows: loss},
+		"an outdated plan":         {arrange: failWith(oci.ErrOutdated), request: commitDeletion, status: 412, omits: loss},
+		"a preview fails":          {arrange: failWith(oci.ErrUnavailable), request: previewDeletion, status: 503, omits: loss},
+	})
+}
