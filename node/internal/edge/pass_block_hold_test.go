@@ -41,7 +41,7 @@ func TestOnlyACurrentCentresOwnBlockPassesAHold(t *testing.T) {
 		"a replaced centre":      "a:v=1; c/2 a:v=2 resumed; a:v=1 !2",
 		"another centre's block": "a:v=2; a:v=2 !2; c/2 a:v=1",
 		"a blocked replacement":  "a:v=2 !1; c/2 a:v=1 !2",
-		"a poll behind a bundle": "a:v=2; c/2 #5 a:v=1 !2 bundle; c/2 #4 a:v=1 !2",
+		"a poll behind a bundle": "a:v=2; c/2 #5 a:v=1 !2 bundle; c/2 #4 a:v=3 !2",
 	}, func(m *testMesh, script string) {
 		m.applyInTurn(script)
 		m.expectTags("a:v=2")
