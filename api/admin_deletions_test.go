@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -133,19 +134,20 @@ func TestASingleDeletionAsksTheSiteListAndReportsItsLoss(t *testing.T) {
 	runHandlerCases(t, map[string]handlerCase{
 		"a tag": {
 			arrange: mirror, request: tag, status: 202, tags: "- NEW",
-			shows: []string{"CheckUnlisted[a prod true]", "OnLoss[[a]]", `"digest":"NEW"`}, omits: []string{"OnDeleted[", `"tags"`},
+			shows: []string{"CheckUnlisted[a prod true]", "changed by root", "OnLoss[[a]]", `"digest":"NEW"`}, omits: []string{"OnDeleted[", `"tags"`},
 		},
 		"an image": {
 			arrange: mirror, rights: "delete", request: image, status: 202, tags: "- NEW",
-			shows: []string{"CheckUnlisted[a NEW false]", "OnLoss[[a]]", "OnDeleted[a NEW]", `"tags":["prod"]`},
+			shows: []string{"CheckUnlisted[a NEW false]", "changed by alice", "OnLoss[[a]]", "OnDeleted[a NEW]", `"tags":["prod"]`},
 		},
-		"a blob":           {arrange: mirror, request: blob, status: 202, shows: []string{"CheckUnlisted[a LAYER true]", "OnLoss[[a]]", "OnDeleted[a LAYER]"}},
-		"a listed tag":     {arrange: list, request: tag, status: 403},
-		"a listed image":   {arrange: list, request: image, status: 403, omits: unreported},
-		"a listed blob":    {arrange: list, rights: "delete", request: blob, status: 403, shows: []string{"CheckUnlisted[a LAYER false]"}, omits: unreported},
-		"an unknown image": {arrange: mirror, request: "DELETE /v2/a/manifests/LAYER", status: 404, omits: unreported},
-		"an immutable tag": {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/prod", status: 403},
-		"its image":        {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/NEW", status: 403},
+		"a blob":              {arrange: mirror, request: blob, status: 202, shows: []string{"CheckUnlisted[a LAYER true]", "changed by root", "OnLoss[[a]]", "OnDeleted[a LAYER]"}},
+		"a listed tag":        {arrange: list, request: tag, status: 403},
+		"a listed image":      {arrange: list, request: image, status: 403, omits: unreported},
+		"a listed blob":       {arrange: list, rights: "delete", request: blob, status: 403, shows: []string{"CheckUnlisted[a LAYER false]"}, omits: unreported},
+		"an unknown image":    {arrange: mirror, request: "DELETE /v2/a/manifests/LAYER", status: 404, omits: unreported},
+		"an immutable tag":    {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/prod", status: 403},
+		"another image":       {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/OLD", status: 202, shows: []string{"changed by root"}, omits: []string{"Warning:"}},
+		"the immutable image": {arrange: (*fakeMesh).makeProdImmutable, request: "DELETE /v2/b/manifests/NEW", status: 403},
 	})
 }
 
@@ -177,4 +179,16 @@ func TestADeletionThatStopsPartwayMarksItsSyncsAsBehind(t *testing.T) {
 		"an outdated plan":         {arrange: failWith(oci.ErrOutdated), request: commitDeletion, status: 412, omits: loss},
 		"a preview fails":          {arrange: failWith(oci.ErrUnavailable), request: previewDeletion, status: 503, omits: loss},
 	})
+}
+
+func TestTheAuditLogNamesTheFirstRepositoriesOfADeletionOnce(t *testing.T) {
+	targets := `{"repository":"r1"}`
+	for i := 1; i <= 101; i++ {
+		targets += fmt.Sprintf(`,{"repository":"r%d"}`, i)
+	}
+	t.Parallel()
+	simnet.Run(t, handlerCase{
+		request: `POST /flotilla/v1/deletions {"targets":[` + targets + `]}`, status: 200,
+		shows: []string{`"repositories":["r1","r2",`, `"r100"]`},
+	}.run)
 }

@@ -37,7 +37,7 @@ type handlerCase struct {
 
 	status int
 	tags   string // what a:prod and b:prod name afterwards, with - for nothing; unchanged by default
-	// shows and omits are parts of the transcript, which has the calls of the fakes, the audit log and the response.
+	// shows and omits are parts of the transcript: the calls of the fakes, the audit log, the response, and describeLastChange.
 	shows, omits []string
 }
 
@@ -63,7 +63,7 @@ func (c handlerCase) run(t *testing.T) {
 	wantTags := cmp.Or(c.tags, m.describeTags())
 	start := len(m.transcript.String())
 	got := m.send(sender, c.request)
-	transcript := m.nameDigests(fmt.Sprintln(m.transcript.String()[start:], got.header, got.body))
+	transcript := m.nameDigests(fmt.Sprintln(m.transcript.String()[start:], got.header, got.body, m.describeLastChange()))
 	if tags := m.describeTags(); got.status != c.status || tags != wantTags {
 		t.Errorf("got %d and the tags %s, want %d and %s", got.status, tags, c.status, wantTags)
 	}
@@ -206,6 +206,14 @@ func (m *fakeMesh) describeTags() string {
 	return m.nameDigests(strings.Join(names, " "))
 }
 
+func (m *fakeMesh) describeLastChange() string {
+	changes, err := m.catalog.History(m.t.Context(), 0, 1, func(string, []string) bool { return true })
+	if err != nil || len(changes.Items) == 0 {
+		m.t.Fatalf("no history: %v", err)
+	}
+	return "changed by " + changes.Items[0].By
+}
+
 // call records a call as NAME[ARGUMENTS], and returns the result of its hook.
 func (m *fakeMesh) call(name string, arguments ...any) error {
 	fmt.Fprintf(&m.transcript, "%s%v\n", name, arguments)
@@ -298,6 +306,20 @@ func (m *fakeMesh) SetTags(ctx context.Context, targets []metadata.TagTarget) er
 type fakeMeshBlobs struct {
 	api.Blobs
 	mesh *fakeMesh
+}
+
+func (b fakeMeshBlobs) Put(ctx context.Context, d digest.Digest, size int64, content io.Reader) error {
+	if err := b.mesh.call("PutBlob", d); err != nil {
+		return err
+	}
+	return b.Blobs.Put(ctx, d, size, content)
+}
+
+func (b fakeMeshBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if err := b.mesh.call("ReadBlob", d); err != nil {
+		return nil, 0, err
+	}
+	return b.Blobs.Open(ctx, d)
 }
 
 func (b fakeMeshBlobs) HasLiveCopy(_ context.Context, d digest.Digest) bool {

@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -37,7 +40,8 @@ func TestAPublicationIsChargedForWhatItAdds(t *testing.T) {
 	runHandlerCases(t, map[string]handlerCase{
 		"an image": {
 			request: pushOldAs("prod?tag=v1"), status: 201, tags: "OLD NEW",
-			shows: []string{"CheckManifests[a [OLD] false]", "Reserve[a [OLD]]", `"digest":"OLD","replaced":"NEW","tags":["v1"]`},
+			shows: []string{"CheckManifests[a [OLD] false]", "Reserve[a [OLD]]", `"digest":"OLD","replaced":"NEW","tags":["v1"]`, "changed by root"},
+			omits: []string{"PutBlob["},
 		},
 		"a signature":                  {request: pushOldAs(signatureTag), status: 201, shows: []string{"CheckManifests[a [OLD] true]"}, omits: []string{"replaced", "Oci-Tag"}},
 		"a referrer":                   {request: "PUT /v2/a/manifests/sbom " + referrer, status: 201, shows: []string{"] true]"}},
@@ -87,7 +91,50 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 		"a tag is put back":           {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
 		"a new tag comes with it":     {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
 		"its image is deleted":        {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
+		"a promotion by a pusher":     {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
 		"a promotion without a login": {sender: anonymous, request: promoteOldTo("b"), status: 401, shows: []string{"repository:b:pull,push", `repository:a:pull"`}},
+	})
+}
+
+func TestAPublicationConfirmsEveryPartOfItsImages(t *testing.T) {
+	var tooMany []string
+	for i := range oci.MaxWalkManifests + 1 {
+		tooMany = append(tooMany, fmt.Sprint(i))
+	}
+	pushLarge := func(m *fakeMesh) {
+		body := manifestOf("NEW", `,"padding":"`+strings.Repeat("x", m.catalog.InlineLimit())+`"`)
+		m.digests["LARGE"] = digest.FromString(body)
+		m.prepare("PUT /v2/a/manifests/large " + body)
+	}
+	runHandlerCases(t, map[string]handlerCase{
+		"too many platforms": {request: "PUT /v2/a/manifests/prod " + indexOf(tooMany...), status: 400, shows: []string{"Confirm[", "names more than"}},
+		"a large manifest":   {arrange: pushLarge, request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 200, tags: "LARGE NEW"},
+		"a large manifest is undeleted": {
+			arrange: inOrder(pushLarge, func(m *fakeMesh) {
+				m.prepare("DELETE /v2/a/manifests/LARGE")
+				m.undeletion.Manifests = []digest.Digest{m.digests["LARGE"]}
+			}),
+			request: undeleteAll, status: 200, shows: []string{"ReadBlob[LARGE]"},
+		},
+		"a link reaches the replica after the first check": {
+			arrange: inOrder(pushLarge, func(m *fakeMesh) {
+				m.prepare("DELETE /v2/b/blobs/LAYER")
+				m.during("ReadBlob", func() { m.link("b", "layer of OLD") })
+			}),
+			request: `POST /flotilla/v1/tags/batch {"tags":[{"repository":"b","image":"OLD","tag":"prod"},{"repository":"a","image":"large","tag":"prod"}]}`,
+			status:  200, tags: "LARGE OLD",
+		},
+		"only a silent bucket has a layer": {
+			arrange: func(m *fakeMesh) {
+				m.unreachable = m.digests["LAYER"]
+				save := metadata.BucketSave{ID: "s1", BeginsIn: metadata.BucketSettingPrefix + "b1", Blobs: []digest.Digest{m.unreachable}}
+				_, err := api.Settings(m.catalog).Change(m.t.Context(), "test", settings.Change{Key: save.BeginsIn, Value: []byte("{}")})
+				if err := errors.Join(err, m.catalog.RecordBucketSave(m.t.Context(), save)); err != nil {
+					m.t.Fatal(err)
+				}
+			},
+			request: pushOldAs("prod"), status: 503, shows: []string{"the blob LAYER depends on"},
+		},
 	})
 }
 
@@ -116,6 +163,24 @@ func TestConfirmImageChecksOnlyTheSelectedPlatforms(t *testing.T) {
 			filter := oci.WalkFilter{Platforms: []v1.Platform{{OS: "linux", Architecture: architecture}}}
 			if err := api.ConfirmImage(t.Context(), m.catalog, m.cfg.Blobs, "a", digest.FromString(index), filter); !errors.Is(err, want) {
 				t.Errorf("%s: got %v, want %v", architecture, err, want)
+			}
+		}
+	})
+}
+
+func TestAPublicationReportsItsLongWaits(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.cacheOldLayer()
+		steps := map[string]string{"Open": "copying LAYER from the upstream", "Confirm": "confirming the copies"}
+		for call := range steps {
+			m.during(call, func() { time.Sleep(5 * time.Second) })
+		}
+		got := ask(m.handler, "POST", promotePath, head{progress.RequestHeader: "1"}, promotion("a", m.digests["OLD"].String(), "c", "prod"))
+		for _, step := range steps {
+			if strings.Count(m.nameDigests(got.body), step) < 2 {
+				t.Errorf("want repeated reports of %q, got %s", step, got.body)
 			}
 		}
 	})
