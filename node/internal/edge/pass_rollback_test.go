@@ -23,6 +23,7 @@ func TestOnlyARecallOrASwitchToStoredImagesPassesALimit(t *testing.T) {
 		"no obstacle":                  {"a:v=1", nil, false, false, false},
 		"no tag switches":              {"a:v=2", errClosedWindow, false, false, false},
 		"only a signature switches":    {"a:sig=3", errClosedWindow, false, false, false},
+		"a tag of its own digest":      {"a:sig=1", errClosedWindow, false, true, false},
 		"a manifest is missing":        {"a:v=1 b:v=absent", errClosedWindow, false, false, false},
 		"a blob is missing":            {"a:v=1 b:v=partial", errClosedWindow, false, false, false},
 		"a platform is missing":        {"a:v=1 b:v=hollow", errClosedWindow, false, false, false},
