@@ -14,7 +14,7 @@
 //	operators.go  the changes that are made
 //	exempt.go     the code that is left alone
 //	build.go      the test program, with switches.go.txt added to the package
-//	sandbox.go    one run of a test, with limits and away from the checkout
+//	sandbox.go    one run of a test, with limits and away from the checkout and the network
 //	trial.go      which tests run for a mutant, and the verdict
 //	report.go     the output, and the file for -survivors
 package main

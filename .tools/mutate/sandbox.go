@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -25,12 +26,14 @@ const (
 
 // sandbox runs a test program whose mutants may write or delete at an empty or wrong path. The working directory is
 // in a read-only copy of the checkout, and each run has its own TMPDIR and HOME. Only root can also change the user.
+// Each run has its own network, because a mutant may replace a simulated network with the real one.
 type sandbox struct {
 	buildDir   string // on disk, because a tmpfs may forbid programs
 	scratchDir string // in memory where possible
 	workDir    string
 	program    string
 	user       *syscall.Credential // owns no other file; nil unless the command runs as root
+	launcher   []string            // precedes each command; nil where no network can be made
 }
 
 type limits struct{ cpu, elapsed time.Duration }
@@ -68,7 +71,31 @@ func newSandbox(ctx context.Context, testDir string) (*sandbox, error) {
 		s.remove()
 		return nil, err
 	}
+	if err := s.isolateNetwork(ctx); err != nil {
+		fmt.Fprintln(os.Stderr, "mutate: warning: the mutants can reach this machine's network, because no other can be made:", err)
+	}
 	return s, nil
+}
+
+// isolateNetwork makes later commands run in a network that has only loopback. It needs user namespaces, util-linux and iproute2.
+func (s *sandbox) isolateNetwork(ctx context.Context) error {
+	// With the capabilities, a mutant could write to the read-only checkout.
+	const script = `ip link set lo up && exec setpriv --ambient-caps=-all --inh-caps=-all "$0" "$@"`
+	s.launcher = []string{"unshare", "--net", "--map-current-user", "--keep-caps", "sh", "-c", script}
+	output, err := s.newCommand(ctx, "true").CombinedOutput()
+	if err != nil {
+		s.launcher = nil
+		return fmt.Errorf("%w: %s", err, output)
+	}
+	return nil
+}
+
+func (s *sandbox) newCommand(ctx context.Context, args ...string) *exec.Cmd {
+	args = slices.Concat(s.launcher, args)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Dir = s.workDir
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: s.user}
+	return cmd
 }
 
 func (s *sandbox) remove() {
@@ -137,11 +164,9 @@ func (s *sandbox) runProgram(ctx context.Context, number int, limit limits, args
 	defer output.Close()
 
 	script := fmt.Sprintf(`ulimit -t %.0f; ulimit -d %d; ulimit -f %d; exec "$0" "$@"`, limit.cpu.Seconds(), maxMemoryBytes/1024, maxFileBytes/512)
-	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", script, s.program}, args...)...)
-	cmd.Dir = s.workDir
+	cmd := s.newCommand(ctx, append([]string{"sh", "-c", script, s.program}, args...)...)
 	cmd.Stdout = output
 	cmd.Stderr = output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: s.user}
 	// Property tests must repeat the cases of the recording, and need not shrink a failure.
 	cmd.Env = append(cmd.Environ(), "RAPID_SEED=1", "RAPID_SHRINKTIME=0s", "TMPDIR="+home, "HOME="+home, "MUTATE_ACTIVE="+strconv.Itoa(number))
 	logPath := filepath.Join(home, "reached")
