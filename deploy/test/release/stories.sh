@@ -149,7 +149,7 @@ story_shops() {
 
 # story_lists times whole commands, at the leader, the other voters and a non-voter: the median of nine, each.
 story_lists() {
-  local i command began ms most results=''
+  local i command began ms most verdict results=''
   mesh_start --allow-sparse
   join 4 node4 --voter=false
   node_ready 4
@@ -170,10 +170,11 @@ story_lists() {
       ms=$(sort -n "$work/times" | sed -n 5p)
       most=$((ms > most ? ms : most))
     done
-    results+=", $command $most ms"
-    judge_goal "$most" '<' 200 || { say "$command takes $most ms" && return 1; }
+    verdict=$(judge_goal "$most" '<' 200) || true
+    results+=", $command $most ms ($verdict)"
   done
-  say "100,000 tags in 1,000 repositories, at the slowest of four nodes$results" >"$work/summary"
+  say "100,000 tags in 1,000 repositories, at the slowest of four nodes$results" | tee "$work/summary"
+  [[ $results != *MISSED* ]]
 }
 
 # tell STORY: try has a shell of its own, and the nodes are its children.
