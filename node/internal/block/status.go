@@ -161,7 +161,7 @@ func (s *Service) describeEffectOnSites() (lines []string) {
 	states, _ := s.cfg.Fleet.CountStates()
 	// A ship, and a site that has left this centre for another, stay held.
 	const passesHold = "that serve the image switch to what its tag names here, in spite of their hold; " +
-		"check with flotilla where --site, because flotilla edge resume would move their other tags too"
+		"check with flotilla where IMAGE --site SITE, because flotilla edge resume would move their other tags too"
 	if n := states[admin.SiteHeld]; n > 0 {
 		lines = append(lines, fmt.Sprintf("held sites: %d; after a restore, connected ones %s", n, passesHold))
 	}

@@ -166,7 +166,7 @@ func subtractNames(names, others []string) []string {
 func explainHeldPruning(result admin.BucketSaveResult, answers []memberAnswer) string {
 	if result.UnknownSnapshots > 0 {
 		return fmt.Sprintf("it has %s that this mesh has not made, as after a clone, a recovery or the take-over of a backup: "+
-			"stop any other copy of the mesh, restore what you need with flotilla restore --repo, and then run flotilla bucket save --adopt-snapshots",
+			"stop any other copy of the mesh, restore what you need with flotilla restore --repo NAME URL, and then run flotilla bucket save --adopt-snapshots",
 			admin.Pluralize(result.UnknownSnapshots, "snapshot", "snapshots"))
 	}
 	for _, a := range answers {

@@ -222,7 +222,7 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 		}
 	}
 	if excluded > 0 {
-		plan.Warnf("a pin grants no access, so %d of its %d sites get only a part of it or nothing: %s; change that with flotilla edge set --allow", excluded, len(sites), example)
+		plan.Warnf("a pin grants no access, so %d of its %d sites get only a part of it or nothing: %s; change that with flotilla edge set SITE --allow PATTERN", excluded, len(sites), example)
 	}
 	return nil
 }
