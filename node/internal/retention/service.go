@@ -69,10 +69,11 @@ type Service struct {
 
 	previewSlot chan struct{} // lets one preview at a time read all tags
 
+	lastUntagged atomic.Pointer[cachedLastImages] // valid for one index of the log, so it is never stale
+
 	// These caches serve reads, and never a decision to delete.
 	lastJudge       atomic.Pointer[cachedJudge]
 	lastSiteImages  atomic.Pointer[cachedSiteImages]
-	lastUntagged    atomic.Pointer[cachedLastImages]
 	earlierReleases *lru.Cache[repositoryState, admin.EarlierReleases]
 
 	schedule struct {
