@@ -251,7 +251,7 @@ has_changed() { ! cmp -s "$1" "$2"; }
 # run_case NAME runs in a subshell of try, so it ends its own processes.
 run_case() {
   trap 'for name in "${!pid[@]}"; do end "$name" KILL || true; done; tail -n 8 "$work/node1.log"; umount "$card"' EXIT
-  trap 'say "failed: $BASH_COMMAND"' ERR
+  trap 'say "failed in line $LINENO: $BASH_COMMAND"' ERR
   set -E
   : >"$work/node1.log"
   "case_$1"
