@@ -225,8 +225,13 @@ func (b *backupBench) hasPartialUpload() bool {
 	if b.isMinIO() { // it lists uploads only by their exact name
 		prefix += "/blobs/sha256/" + digest.FromString(b.blobs["large"]).Encoded()
 	}
-	out, err := b.shell("AWS_CA_BUNDLE= rclone backend list-multipart-uploads " + prefix).Output()
-	b.check(err)
+	out, err := b.shell("AWS_CA_BUNDLE= rclone backend list-multipart-uploads " + prefix).CombinedOutput()
+	if bytes.Contains(out, []byte("NoSuchUpload")) { // the answer of rclone's server until the bucket's first upload
+		return false
+	}
+	if err != nil {
+		b.t.Fatalf("%v: %s", err, out)
+	}
 	return bytes.Contains(out, []byte(filepath.Base(b.location)+"/blobs/"))
 }
 
