@@ -73,7 +73,7 @@ func TestARecallEndsOnceItsReplacementsCanBePulled(t *testing.T) {
 		"all are served":             {"a:v=bad,g b:v=1", replaced + "b:v=1,g", "a:v"},
 		"one has not switched":       {"a:v=bad,g b:v=1 c:v=2", replaced + "b:v=1,g c:v=1,g", ""},
 		"one lacks a blob":           {"a:v=bad,g b:v=partial", replaced + "b:v=partial,g", ""},
-		"the rollback is to come":    {"a:v=bad,g b:v=2,g b:@=1,g", replaced + "b:@=1,g,fallback", ""},
+		"the rollback is pending":    {"a:v=bad,g b:v=2,g b:@=1,g", replaced + "b:@=1,g,fallback", ""},
 		"an unlisted tag":            {"a:v=bad a:w=1 b:v=bad,fallback b:w=1", "a:w=1 b:w=1", "b:v"},
 		"a good tag was superseded":  {"a:v=2,g b:v=1,g", "b:v=1,g c:v=bad,g,blocked", "a:v"},
 		"its group has not switched": {"a:v=2,g b:v=2,g c:v=1,g", "b:v=1,g c:v=1,g", ""},

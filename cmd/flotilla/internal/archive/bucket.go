@@ -39,7 +39,7 @@ func (s *bucketStore) String() string {
 
 func (s *bucketStore) transfers() transferBudget { return s.budget }
 
-func (s *bucketStore) terms() messageTerms { return s.wording }
+func (s *bucketStore) messageTerms() messageTerms { return s.wording }
 
 // listObjects yields the objects below folder, with keys that are relative to the store. After a failure it
 // continues behind the last one.

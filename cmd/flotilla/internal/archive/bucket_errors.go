@@ -43,7 +43,7 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 	if err == nil {
 		return nil
 	}
-	terms := s.terms()
+	terms := s.messageTerms()
 	reason := describeFailure(err)
 	if outage, isOutage := errors.AsType[outageError](err); isOutage && terms.timeoutFlag != "" {
 		reason = fmt.Sprintf("gave up after %v (%s): %s", outage.timeout, terms.timeoutFlag, reason)

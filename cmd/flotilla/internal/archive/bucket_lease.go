@@ -58,7 +58,7 @@ func (s *bucketStore) lock(ctx context.Context) (storeLock, error) {
 			return nil, err
 		}
 		if isFirst {
-			s.warn(fmt.Sprintf("%s is locked; waiting up to %v to see whether that %s still runs", s, leaseTTL, s.terms().operation))
+			s.warn(fmt.Sprintf("%s is locked; waiting up to %v to see whether that %s still runs", s, leaseTTL, s.messageTerms().operation))
 		}
 		if !backoff.Sleep(ctx, leasePollInterval+mathrand.N(leasePollInterval)) {
 			return nil, context.Cause(ctx)
@@ -236,7 +236,7 @@ func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) er
 		return err
 	}
 	if _, isListed := objects[l.confirmed]; !isListed {
-		return fmt.Errorf("%s: %w, and another %s has taken it: repeat the command", l.store, errLeaseLost, l.store.terms().operation)
+		return fmt.Errorf("%s: %w, and another %s has taken it: repeat the command", l.store, errLeaseLost, l.store.messageTerms().operation)
 	}
 	replaced := l.confirmed
 	l.confirmed = name
@@ -255,7 +255,7 @@ func (l *bucketLease) prepare(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
 	if err := l.store.abortBrokenUploads(ctx); err != nil {
-		l.store.warn(fmt.Sprintf("the uploads of interrupted %ss may still take up space: %v", l.store.terms().operation, err))
+		l.store.warn(fmt.Sprintf("the uploads of interrupted %ss may still take up space: %v", l.store.messageTerms().operation, err))
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func (s *bucketStore) inspectWrite(name string, answer minio.UploadInfo) {
 	s.warnings.expiry.Do(func() {
 		s.warn(fmt.Sprintf("the bucket's lifecycle rule %.100q expires this %s's new objects on %s, and older ones earlier, "+
 			"although new snapshots use old blobs: exempt %s from the rule%s",
-			answer.ExpirationRuleID, s.terms().operation, answer.Expiration.UTC().Format(time.DateOnly), s, s.terms().keepAdvice))
+			answer.ExpirationRuleID, s.messageTerms().operation, answer.Expiration.UTC().Format(time.DateOnly), s, s.messageTerms().keepAdvice))
 	})
 }
 

@@ -53,7 +53,7 @@ func lockDirectory(ctx context.Context, store Store, claim directoryClaim) (*Dir
 	}
 	lock, err := store.lock(ctx)
 	if errors.Is(err, errLocked) {
-		return nil, fmt.Errorf("another %s %w to %s: wait until it has ended", store.terms().operation, err, store)
+		return nil, fmt.Errorf("another %s %w to %s: wait until it has ended", store.messageTerms().operation, err, store)
 	}
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func readMarker(ctx context.Context, store Store) (m directoryMarker, err error)
 	case err != nil:
 		return m, err
 	case json.Unmarshal(text, &m) != nil:
-		return m, fmt.Errorf("%s/%s is damaged: delete it; a restore does not need it, and %s writes it again", store, markerFile, store.terms().markerWriter)
+		return m, fmt.Errorf("%s/%s is damaged: delete it; a restore does not need it, and %s writes it again", store, markerFile, store.messageTerms().markerWriter)
 	case m.Format != directoryFormat && m.Format != bucketFormat:
 		return m, fmt.Errorf("%s/%s is damaged, or was written by a later version of flotilla", store, markerFile)
 	}
@@ -120,7 +120,7 @@ func checkUnmarkedDirectory(ctx context.Context, store Store, mesh string) (hasS
 		}
 	}
 	if !isOwnerKnown {
-		return true, fmt.Errorf("%s has lost %s, and no snapshot tells whose %ss it holds: choose an empty or new directory", store, markerFile, store.terms().operation)
+		return true, fmt.Errorf("%s has lost %s, and no snapshot tells whose %ss it holds: choose an empty or new directory", store, markerFile, store.messageTerms().operation)
 	}
 	return true, nil
 }
@@ -160,7 +160,7 @@ func checkDirectoryIsEmpty(ctx context.Context, store Store) error {
 		}
 		name, _, _ := strings.Cut(file.name, "/")
 		if !isSystemEntry(name) && name != lockFile && name != locksDir && !strings.HasPrefix(name, markerFile) {
-			return fmt.Errorf("%s %s, and contains %q: choose an empty or new directory", store, store.terms().foreignDirectory, name)
+			return fmt.Errorf("%s %s, and contains %q: choose an empty or new directory", store, store.messageTerms().foreignDirectory, name)
 		}
 	}
 	return nil

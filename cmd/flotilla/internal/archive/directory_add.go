@@ -65,7 +65,7 @@ func (w *snapshotWriter) write(ctx context.Context, fetch Fetcher, now time.Time
 		return Added{}, err
 	}
 	if err := w.commit(ctx, received); err != nil {
-		return Added{}, fmt.Errorf("the %s is incomplete: %w", w.store.terms().result, err)
+		return Added{}, fmt.Errorf("the %s is incomplete: %w", w.store.messageTerms().result, err)
 	}
 	return w.added, nil
 }
@@ -99,7 +99,7 @@ func (w *snapshotWriter) receiveWithRetry(ctx context.Context, fetch Fetcher) (S
 		if err == nil {
 			return received, nil
 		}
-		interruption = fmt.Errorf("the %s is incomplete: %w", w.store.terms().result, err)
+		interruption = fmt.Errorf("the %s is incomplete: %w", w.store.messageTerms().result, err)
 		switch {
 		case !stream.isBroken || ctx.Err() != nil || errors.As(err, new(requestError)):
 			return Summary{}, interruption

@@ -48,7 +48,7 @@ const (
 	maxPruneInterval = 24 * time.Hour
 	// markBatchSize is how many bytes are read back before their marks are set, so that full disks need not wait for all.
 	markBatchSize = 1 << 30
-	// maxUnreadableObjects is how many failed reads are skipped. More suggest an outage, in which each would take its time.
+	// maxUnreadableObjects is how many unreadable objects a save skips before it assumes an outage and stops reading.
 	maxUnreadableObjects = 20
 	// endTimeout limits the report of a save that was interrupted.
 	endTimeout = 10 * time.Second

@@ -26,8 +26,8 @@ type Store interface {
 	lock(ctx context.Context) (storeLock, error)
 	// transfers returns the budget that all transfers from and to the store share.
 	transfers() transferBudget
-	// terms returns the words for messages about the store.
-	terms() messageTerms
+	// messageTerms returns the words for messages about the store.
+	messageTerms() messageTerms
 }
 
 // storedFile is an entry of a listing. A name that ends with a slash is a folder; a store need not list those.

@@ -34,7 +34,7 @@ func (s *diskStore) String() string { return s.root }
 
 func (s *diskStore) transfers() transferBudget { return s.budget }
 
-func (s *diskStore) terms() messageTerms { return newBackupTerms() }
+func (s *diskStore) messageTerms() messageTerms { return newBackupTerms() }
 
 func (s *diskStore) pathOf(name string) string {
 	return filepath.Join(s.root, filepath.FromSlash(name))
