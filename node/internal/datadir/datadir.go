@@ -55,8 +55,10 @@ type Dir struct {
 	restored     []string    // the files that SyncCopies has replaced
 	deletedFence string      // the epoch of a fence that this start found deleted
 
-	mu    sync.Mutex // guards state
-	state State
+	// A change of state holds both mutexes, so either is enough to read it.
+	mu      sync.Mutex // held while a file is saved
+	stateMu sync.Mutex // never held while waiting for the disk
+	state   State
 }
 
 // CatalogDir is the subdirectory of the data directory that holds the metadata.
@@ -210,10 +212,11 @@ func (f *Dir) createKey() error {
 	return nil
 }
 
-// CurrentState returns a copy of the content of node.json.
+// CurrentState returns a copy of the content of node.json. It does not wait for a save, so that a node with a
+// stalled disk still answers.
 func (f *Dir) CurrentState() State {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	f.stateMu.Lock()
+	defer f.stateMu.Unlock()
 	return f.state
 }
 
@@ -315,6 +318,8 @@ func (f *Dir) save(next State) error {
 	if err := durable.WriteWithCopy(f.Path("node.json"), append(b, '\n')); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
+	f.stateMu.Lock()
+	defer f.stateMu.Unlock()
 	f.state = next
 	return nil
 }
