@@ -80,9 +80,8 @@ repeat_changed() {
   local count=${REPEAT_COUNT:-20} base folder tests total=0
   base=$(git merge-base "${REPEAT_BASE:-main}" HEAD)
   list_changed_tests "$base" >"$work/changed"
-  export CGO_ENABLED=0
   while read -r folder tests; do # before the machine is busy
-    go test -C "$folder" -trimpath -vet=off -c -o "$work/${folder//\//.}.test"
+    go test -C "$folder" -vet=off -c -o "$work/${folder//\//.}.test"
   done <"$work/changed"
   spawn_busy_loops
   while read -r folder tests; do

@@ -53,7 +53,7 @@ func lockDirectory(ctx context.Context, store Store, claim directoryClaim) (*Dir
 	}
 	lock, err := store.lock(ctx)
 	if errors.Is(err, errLocked) {
-		return nil, fmt.Errorf("another %s %w to %s: wait until it has ended", store.messageTerms().operation, err, store)
+		return nil, lockedError{store}
 	}
 	if err != nil {
 		return nil, err

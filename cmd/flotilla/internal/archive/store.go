@@ -47,8 +47,16 @@ type storeLock interface {
 	release(ctx context.Context) error
 }
 
-// errLocked gets its subject from lockDirectory.
-var errLocked = errors.New("is writing")
+var errLocked = errors.New("another command holds the lock")
+
+// lockedError is errLocked in the words for one store.
+type lockedError struct{ store Store }
+
+func (e lockedError) Error() string {
+	return fmt.Sprintf("another %s is writing to %s: wait until it has ended", e.store.messageTerms().operation, e.store)
+}
+
+func (lockedError) Unwrap() error { return errLocked }
 
 // IsLocked reports whether err means that another command is writing to the directory.
 func IsLocked(err error) bool { return errors.Is(err, errLocked) }
