@@ -9,6 +9,10 @@ need git
 faults_tools
 go_build "$root" -o "$work/faults" ./cmd/faults
 
+# Each bug recompiles all packages above it. Without inlining and debug information, that takes about half the time.
+GOFLAGS=$(printf "%s '-toolexec=env GOGC=400' '-gcflags=%s/...=-l -dwarf=false' -ldflags=-w" "$(go env GOFLAGS)" "$(go list -C "$root" -m)")
+export GOFLAGS
+
 # field NAME PATCH: a line "NAME: value" before the patch itself.
 field() { sed -n "/^diff /q; s/^$1: //p" "$2"; }
 
