@@ -10,7 +10,7 @@ faults_tools
 go_build "$root" -o "$work/faults" ./cmd/faults
 
 # Each bug recompiles all packages above it. Without inlining and debug information, that takes about half the time.
-GOFLAGS=$(printf "%s '-toolexec=env GOGC=400' '-gcflags=%s/...=-l -dwarf=false' -ldflags=-w" "$(go env GOFLAGS)" "$(go list -C "$root" -m)")
+GOFLAGS=$(printf "%s '-toolexec=env GOGC=400' '-gcflags=%s/...=-l -dwarf=false' -ldflags=-w -vet=off" "$(go env GOFLAGS)" "$(go list -C "$root" -m)")
 export GOFLAGS
 
 # field NAME PATCH: a line "NAME: value" before the patch itself.
@@ -24,16 +24,20 @@ plant() {
   (cd "$tree" && git apply "$1")
 }
 
-# check: runs the check that is to catch the bug.
+export PROMISE_FIRST=1 # a bug is caught by the same seed in every run
+test_promises=(go test ./deploy/test/promises -count=1 -timeout 1h -run)
+
+# check: runs the check that is to catch the bug. Random checks stop at their first failure.
 check() {
   local how
   read -ra how <<<"$1"
   case ${how[0]} in
-    model) # stops at what it finds
+    model)
       (cd "$tree" && FLOTILLA_MODEL_FOR=3m go test -count=1 -timeout 8m -run '^TestModel$' ./node)
       ;;
-    promises) (cd "$tree" && env PROMISE_SHRINK_MINUTES=0 "${how[@]:1}" make promises) ;; # stops at what it finds
-    directed) (cd "$tree" && PROMISE_DIRECTED=1 go test -count=1 -run "^TestDirectedScripts\$/^${how[1]}\$" ./deploy/test/promises) ;;
+    scripts) (cd "$tree" && env PROMISE_SHRINK_MINUTES=0 PROMISE_SEEDS=200 "${how[@]:1}" "${test_promises[@]}" '^TestRandomScripts$') ;;
+    history) (cd "$tree" && PROMISE_HISTORIES=3 PROMISE_PARALLEL=1 "${test_promises[@]}" '^TestRandomHistories$/^seed-') ;;
+    directed) (cd "$tree" && PROMISE_DIRECTED=1 "${test_promises[@]}" "^TestDirectedScripts\$/^${how[1]}\$") ;;
     test) (cd "$tree" && go test -count=1 "${how[@]:1}") ;;
     faults)
       go_build "$tree" -o "$work/flotilla" ./cmd/flotilla || return
