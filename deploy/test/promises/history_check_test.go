@@ -235,6 +235,11 @@ func (h *history) awaitHousekeeping(ctx context.Context, step time.Duration, fin
 			_, err = h.operator().ConfirmRetention(ctx, status.NumberToConfirm())
 			h.logf("confirm %d: %v", status.NumberToConfirm(), err)
 		}
+		if step > nudge { // these leaps add up to more than the week for which a report keeps its image
+			if err := runInTurn(ctx, h.running...); err != nil {
+				return err
+			}
+		}
 		if err := h.leap(ctx, step); err != nil {
 			return err
 		}
