@@ -24,7 +24,7 @@ plant() {
   (cd "$tree" && git apply "$1")
 }
 
-export PROMISE_FIRST=1 # a bug is caught by the same seed in every run
+export PROMISE_FIRST=1 # every run tries the same seeds; a patch may name a later start
 test_promises=(go test ./deploy/test/promises -count=1 -timeout 1h -run)
 
 # check: runs the check that is to catch the bug. Random checks stop at their first failure.
