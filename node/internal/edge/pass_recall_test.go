@@ -50,8 +50,13 @@ func (s *testSite) followText(text string, change func(*sitelist.List)) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		return f.running == nil && f.outcomeHash == list.Hash
+		return f.running == nil && f.outcomeHash == list.Hash && !slices.ContainsFunc(f.outcome.Incomplete, isUntried)
 	})
+}
+
+// isUntried reports whether the pass was interrupted, or ran between the arrival of the first list and the record of that contact.
+func isUntried(tag IncompleteTag) bool {
+	return tag.Message == "" || tag.Message == errNoContact.Error()
 }
 
 func TestARecallPassesEachRestrictionOnce(t *testing.T) {
