@@ -683,10 +683,13 @@ func (s *trickle) Write(p []byte) (int, error) {
 
 // runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want.
 func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *peer)) {
-	simulateCase(t, name, func(t *testing.T) {
-		if got := transfer(t).deltaResults(); got != want {
-			t.Errorf("results: %q, want %q", got, want)
-		}
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		simnet.RunSimulated(t, func(t *testing.T) { // on a busy machine, loopback is a thin link too
+			if got := transfer(t).deltaResults(); got != want {
+				t.Errorf("results: %q, want %q", got, want)
+			}
+		})
 	})
 }
 

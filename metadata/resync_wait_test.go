@@ -67,7 +67,7 @@ func TestPassingReadErrorOnAllVoters(t *testing.T) {
 // A lone node repairs nothing after a failed read, until it has lasted as a bad sector does.
 func TestReadErrorOnLoneNode(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // hours pass
 		n := newMesh(t).add("z")
 		must(t, n.push("r", "x", 1))
 		for _, pattern := range []string{"raft/*.wal", "state/*/MANIFEST-*"} {

@@ -13,7 +13,8 @@
 //	}
 //
 // With TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
-// delayed there too. A test that uses [RunSimulated] in place of Run stays in simulated time.
+// delayed there too. A test that uses [RunSimulated] in place of Run stays in simulated time. Run fails a test that
+// takes more than ten simulated minutes.
 //
 // SetAddresses makes a host a machine with addresses, routes and a resolver of its own. Like SetBandwidth and StartService,
 // it needs RunSimulated. CheckSilence is the test that every outgoing client must pass.

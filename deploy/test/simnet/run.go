@@ -15,6 +15,8 @@ import (
 const (
 	// lingerTimeout is the simulated time after a test in which goroutines that wait for a timer can end.
 	lingerTimeout = 10 * time.Minute
+	// maxSocketDuration is the most simulated time for a test that also runs on sockets, where it would really take that long.
+	maxSocketDuration = 10 * time.Minute
 	// A test fails when maxStalledChecks checks in a row, stallCheckInterval apart on the wall clock, find its clock stopped.
 	stallCheckInterval = 5 * time.Second
 	maxStalledChecks   = 3
@@ -46,7 +48,15 @@ func register(t testing.TB, f *fabric) *Network {
 func Run(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	if os.Getenv("TEST_SOCKETS") != "1" {
-		RunSimulated(t, test)
+		RunSimulated(t, func(t *testing.T) {
+			began := time.Now()
+			test(t)
+			took := time.Since(began)
+			t.Log("simulated time:", took)
+			if took > maxSocketDuration {
+				t.Errorf("more than %v is too long for TEST_SOCKETS=1: call simnet.RunSimulated", maxSocketDuration)
+			}
+		})
 		return
 	}
 	t.Log("on sockets and the wall clock")
