@@ -122,7 +122,7 @@ func inBothFormats(t *testing.T, rules string, test func(*bench)) {
 	t.Parallel()
 	for name, isBundle := range map[string]bool{"bundle": true, "tag": false} {
 		t.Run(name, func(t *testing.T) {
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // certificates must expire
 				b := newBench(t, rules)
 				b.isBundle = isBundle
 				test(b)
