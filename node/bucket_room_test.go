@@ -160,7 +160,7 @@ func TestBucketRoomRefusalNamesCause(t *testing.T) {
 
 func TestBucketRoomWaitIsBounded(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // minutes pass
 		c, b := newBucketCluster(t, 1, steady, withTinyDisk)
 		service := c.nodes[0].bucket
 		wait := func() error {

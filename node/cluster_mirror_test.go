@@ -89,7 +89,7 @@ func (c *cluster) pullManifest(i int, form func(rest string) string, d digest.Di
 	for _, b := range m.Blobs {
 		a, err := c.try(i, http.MethodGet, form("/blobs/"+b.Digest.String()), nil)
 		if err != nil || a.status != http.StatusOK || digest.FromBytes(a.body) != b.Digest {
-			return fmt.Errorf("GET of blob %s: %d, %.300s, %w", b.Digest, a.status, a.body, err)
+			return fmt.Errorf("GET of blob %s: %d, %.300s, %v", b.Digest, a.status, a.body, err)
 		}
 	}
 	if len(m.Children) > 0 { // the platform that is asked for

@@ -68,9 +68,9 @@ func once(t *testing.T, s *registrytest.Server) {
 func TestMirrorCrowd(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		// Not parallel: the crowd would starve the meshes of other tests.
-		c := newCluster(t, 4, steady, func(cfg *Config) { cfg.Zone = "a" })
+		c := newCluster(t, 4, withPatientDownloads, func(cfg *Config) { cfg.Zone = "a" })
 		for range 4 {
-			c.add(steady, func(cfg *Config) { cfg.Zone = "b" })
+			c.add(withPatientDownloads, func(cfg *Config) { cfg.Zone = "b" })
 		}
 		c.awaitUp()
 		hub := c.outside(0, registrytest.DockerHub)
