@@ -128,18 +128,6 @@ func steady(cfg *Config) {
 	}
 }
 
-// withPatientDownloads is steady for a crowd, in which the race detector can delay a peer's answer by many seconds.
-func withPatientDownloads(cfg *Config) {
-	steady(cfg)
-	adjust := cfg.adjustTiming
-	cfg.adjustTiming = func(t *timing) {
-		adjust(t)
-		t.blobs.Answer = 20 * time.Second
-		t.blobs.Gateway = time.Minute
-		t.blobs.Stall = time.Minute
-	}
-}
-
 // toleratePauses lengthens the failure detection of Quick to seconds. On sockets, nodes can wait that long for the CPU.
 func toleratePauses(t *timing) {
 	if t.gossip == quickTiming().gossip {

@@ -66,11 +66,11 @@ func once(t *testing.T, s *registrytest.Server) {
 // TestMirrorCrowd: the eight nodes of two sites pull an image at the same moment. To the
 // registry they look like one client, and between the sites each blob goes once.
 func TestMirrorCrowd(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // a fetcher that waits five seconds for the CPU is replaced
 		// Not parallel: the crowd would starve the meshes of other tests.
-		c := newCluster(t, 4, withPatientDownloads, func(cfg *Config) { cfg.Zone = "a" })
+		c := newCluster(t, 4, steady, func(cfg *Config) { cfg.Zone = "a" })
 		for range 4 {
-			c.add(withPatientDownloads, func(cfg *Config) { cfg.Zone = "b" })
+			c.add(steady, func(cfg *Config) { cfg.Zone = "b" })
 		}
 		c.awaitUp()
 		hub := c.outside(0, registrytest.DockerHub)
