@@ -405,10 +405,18 @@ has_tags() {
   done
 }
 
+# read_state_hashes asks all nodes at once, because the log may grow faster than a busy machine asks one after the other.
+read_state_hashes() (
+  for node in "${nodes[@]}"; do
+    { ask -sf "http://${public[node]}/flotilla/v1/statehash" || say null; } &
+  done
+  wait
+)
+
 # replicas_agree: all nodes are at the same log entry, and have the same metadata there.
 replicas_agree() {
-  local node hashes
-  hashes=$(for node in "${nodes[@]}"; do ask -sf "http://${public[node]}/flotilla/v1/statehash" || say null; done | jq -cS . | sort -u)
+  local hashes
+  hashes=$(read_state_hashes | jq -cS . | sort -u)
   [[ $hashes == '{'*'}' && $hashes != *$'\n'* ]] || { say "the replicas are at: $hashes" && return 1; }
 }
 
