@@ -1,6 +1,15 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # the variables are shared with upgrade.sh
 # The part of upgrade.sh that replays upgrade-commands.txt with the release and with this build.
 
+has_retention_start() { manage retention status --json | jq -e .starts; }
+
+# await_retention_start: the field "starts" appears at the leader's next look at the rules, within a minute. If the release has
+# happened to show it, this build must have the time to do so too.
+await_retention_start() {
+  grep -qsF 'retention status --json: starts ' "$work/outputs.released" || return 0
+  await 90 has_retention_start </dev/null || true # the comparison names the field
+}
+
 # replay_commands RELEASE FILE: runs the lines that $release knows with $flotilla, expects the exit codes of RELEASE, and writes
 # the path and the type of every JSON field to FILE.
 replay_commands() {
@@ -21,6 +30,7 @@ replay_commands() {
     if [[ $codes =~ ,$1=([0-9]) ]]; then want=${BASH_REMATCH[1]}; fi
     eval "args=(${line#await })"
     if [[ $line == 'await '* ]]; then await 20 manage "${args[@]}" </dev/null || true; fi
+    if [[ $line == 'retention status --json' ]]; then await_retention_start; fi
     manage "${args[@]}" <<<'a long password' >stdout 2>stderr || got=$?
     ((got == want)) || { say "$line: exit code $got, want $want: $(<stderr)" && wrong=1; }
     if [[ $line == *--json* && -s stdout ]]; then printf '[%d,%s]\n' "$count" "$(<stdout)" >>outputs; fi
