@@ -136,6 +136,15 @@ func toleratePauses(t *timing) {
 	}
 }
 
+// runScalable is simnet.Run for a test that an environment variable enlarges. The large form is too long for sockets.
+func runScalable(t *testing.T, variable string, test func(*testing.T)) {
+	if os.Getenv(variable) != "" {
+		simnet.RunSimulated(t, test)
+		return
+	}
+	simnet.Run(t, test)
+}
+
 // testLog shows what the nodes say where FLOTILLA_TEST_LOG is set.
 func testLog(t *testing.T) *slog.Logger {
 	if os.Getenv("FLOTILLA_TEST_LOG") == "" {

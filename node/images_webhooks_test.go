@@ -123,7 +123,7 @@ func (f *faultyReceiver) receive(name string, r webhookRequest) (fault string) {
 // 10,000 pushes.
 func TestWebhookEventsSurviveFaults(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	runScalable(t, "FLOTILLA_WEBHOOK_PUSHES", func(t *testing.T) {
 		pushes, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_WEBHOOK_PUSHES"), "40"))
 		if err != nil {
 			t.Fatal(err)

@@ -14,8 +14,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // listBlobFiles returns the paths of the blobs of all nodes, by file name.
@@ -321,7 +319,7 @@ func TestDamageSweepOfCopies(t *testing.T) {
 	for i, mesh := range meshes {
 		t.Run(fmt.Sprintf("%d nodes, restarts %v", mesh.size, mesh.hasRestarts), func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			runScalable(t, "DAMAGE_CASES", func(t *testing.T) {
 				l := newCopiesLab(t, mesh.size, mesh.hasRestarts)
 				outcomes := map[string]int{}
 				for number := range casesEach {

@@ -218,7 +218,7 @@ func TestDamageToOccasionalFiles(t *testing.T) {
 	for name, size := range sizes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			runScalable(t, "DAMAGE_CASES", func(t *testing.T) {
 				l := newDamageLab(t, size, false)
 				cases := l.listOccasionalCases()
 				random := rand.New(rand.NewPCG(seed, uint64(size)))

@@ -20,7 +20,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -304,7 +303,7 @@ func TestDamageSweep(t *testing.T) {
 	for i, mesh := range meshes {
 		t.Run(mesh.name, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			runScalable(t, "DAMAGE_CASES", func(t *testing.T) {
 				outcomes := newDamageLab(t, mesh.size, mesh.hasSnapshot).sweep(rand.New(rand.NewPCG(seed, uint64(i))), casesEach)
 				for _, outcome := range slices.Sorted(maps.Keys(outcomes)) {
 					t.Logf("%4d %s", outcomes[outcome], outcome)

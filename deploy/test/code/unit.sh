@@ -62,10 +62,10 @@ if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
   test_nodes=(env CGO_ENABLED=0 go test -parallel "${TEST_PARALLEL:-4}" "${common[@]}")
 fi
 
-# list_simulated prints the tests of package node that call simnet.Run or simnet.RunSimulated, separated by "|".
+# list_simulated prints the tests of package node that call simnet.Run, simnet.RunSimulated or runScalable, separated by "|".
 list_simulated() {
   awk '/^func / { name = $2; sub(/\(.*/, "", name) }
-    name ~ /^Test/ && /^\t+simnet\.Run(Simulated)?\(/ { print name; name = "" }' node/*_test.go | paste -s -d '|' -
+    name ~ /^Test/ && /^\t+(simnet\.Run(Simulated)?|runScalable)\(/ { print name; name = "" }' node/*_test.go | paste -s -d '|' -
 }
 
 # test_files runs the tests in FILES, one package after another.
