@@ -425,7 +425,8 @@ func push(t *testing.T, addr string, blob []byte) string {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusCreated {
-		t.Fatalf("push: %s", resp.Status)
+		answer, _ := io.ReadAll(resp.Body)
+		t.Fatalf("push: %s: %s", resp.Status, answer)
 	}
 	return "http://" + addr + "/v2/app/blobs/" + d
 }

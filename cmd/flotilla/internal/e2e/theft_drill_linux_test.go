@@ -108,6 +108,12 @@ func (n *drillNode) issueToken() string {
 	return answer.Token
 }
 
+// readBundleKey shows the command's standard error only after a failure, because it is no part of the key.
+func (n *drillNode) readBundleKey() string {
+	n.t.Helper()
+	return n.run("flotilla bundle key 2>stderr || { cat stderr; exit 1; }")
+}
+
 func (n *drillNode) pullWith(token string) int {
 	req, _ := http.NewRequest(http.MethodGet, "http://"+n.cfg.Listen+"/v2/pos/till/tags/list", nil)
 	req.Header.Set("Authorization", "Bearer "+token)
@@ -159,7 +165,7 @@ func TestTheftDrill(t *testing.T) {
 	n1.awaitSuccess("flotilla edge trust show")
 
 	// Everything that the node has works.
-	earlyToken, stolenKey := n3.issueToken(), n3.run("flotilla bundle key 2>/dev/null")
+	earlyToken, stolenKey := n3.issueToken(), n3.readBundleKey()
 	n3.run("flotilla bundle export early.tar --repo 'pos/**'")
 	shop.run("flotilla bundle import early.tar --dry-run")
 	n3.Stop()
@@ -205,7 +211,7 @@ func TestTheftDrill(t *testing.T) {
 	thief := newDrillNode(t, dir, "copy", func(cfg *node.Config) { cfg.Name = "n3" })
 	thief.awaitSuccess("flotilla bundle export forged.tar --repo 'pos/**'")
 	forgedToken := thief.issueToken()
-	if key := thief.run("flotilla bundle key 2>/dev/null"); key != stolenKey || thief.pullWith(forgedToken) != http.StatusOK {
+	if key := thief.readBundleKey(); key != stolenKey || thief.pullWith(forgedToken) != http.StatusOK {
 		t.Fatalf("the copy does not work; its key is %s", key)
 	}
 	for _, n := range []*drillNode{n1, n2} {
