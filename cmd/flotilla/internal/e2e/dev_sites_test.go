@@ -57,7 +57,7 @@ func (f *devFleetRun) interrupt(t *testing.T) {
 func (f *devFleetRun) release(t *testing.T, version string) {
 	t.Helper()
 	f.want(t, 0, "", 0, "tag", "pos/till:"+version, "pos/pay:"+version, "stable")
-	f.want(t, 0, "complete at 2 of 2 sites", 0, "where", "pos/till:stable", "--site", "*", "--wait", "1m")
+	f.want(t, 0, "complete at 2 of 2 sites", 0, "where", "pos/till:stable", "--site", "*", "--wait", patience.String())
 }
 
 func pullSampleManifest(t *testing.T, addr, tag string) string {
