@@ -155,8 +155,9 @@ type cancelOnClose struct {
 	cancel context.CancelCauseFunc
 }
 
+// Close cancels first, so that a blocked Read ends at once. From Go 1.27, net/http would otherwise try to drain the body.
 func (b cancelOnClose) Close() error {
-	defer b.cancel(nil)
+	b.cancel(nil)
 	return b.ReadCloser.Close()
 }
 
