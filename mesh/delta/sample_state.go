@@ -9,9 +9,10 @@ type SampleState struct {
 	Counts      map[uint64]int32 // by hash
 }
 
-// State returns what RestoreSample needs. The whole target must have been written, and no Probe started.
+// State returns what RestoreSample needs. The whole target must have been written, and no Probe started. The result shares
+// its map with s, and is valid until s is used again.
 func (s *Sample) State() SampleState {
-	return SampleState{Bits: s.bits, Size: s.size, Zeros: s.zeros, Counts: maps.Clone(s.numbers)}
+	return SampleState{Bits: s.bits, Size: s.size, Zeros: s.zeros, Counts: s.numbers}
 }
 
 // RestoreSample returns a Sample to which the target of state has been written.

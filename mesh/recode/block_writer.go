@@ -70,6 +70,7 @@ func (e *pendingBlock) memorySize() int { return 100 + e.headerSize + e.literalS
 // token within as many more. The klauspost family extends a block as long as its codes fit the data,
 // which with pgzip can be a whole chunk.
 const (
+	fewTokens       = 1 << 13 // up to this number, the buffer of tokens grows gradually
 	typicalTokens   = 1 << 16
 	maxTokens       = pgzipChunkSize + typicalTokens
 	maxPendingBytes = 1 << 20
@@ -135,6 +136,8 @@ func (b *blockWriter) addTokens(tokens []token) error {
 		return fmt.Errorf("%w: a block of more than %d tokens", errCorruptLayout, maxTokens)
 	case n > max(cap(b.tokens), typicalTokens): // grow once to the limit; gradual growth would leave several copies in memory
 		b.tokens = append(make([]token, 0, maxTokens), b.tokens...)
+	case n > max(cap(b.tokens), fewTokens):
+		b.tokens = append(make([]token, 0, typicalTokens), b.tokens...)
 	}
 	b.tokens = append(b.tokens, tokens...)
 	return b.writeReadyBlocks()
