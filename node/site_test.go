@@ -131,6 +131,29 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	})
 }
 
+func TestSiteShowsTodaysTrafficAfterARestartWithoutItsCentre(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const size = 1 << 20
+		h := newHeadOffice(t)
+		till := newImage(size)
+		h.publish("pos/till", "stable", till)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", till)
+		h.nodes[0].Stop()
+		shop.nodes[0].Stop()
+		shop.restart(0)
+		shop.await("the stored count", func() error {
+			status, _ := shop.nodes[0].site.LocalStatus()
+			if !status.LastContact.IsZero() || status.Report.BytesToday < size {
+				return fmt.Errorf("%+v", status)
+			}
+			return nil
+		})
+	})
+}
+
 func TestClientOfThePollerLiftsTheRateOfItsDownload(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -158,15 +158,19 @@ func (s *Site) BackgroundLimits() (rate int64, err error) {
 	return limits.Rate, f.checkMayCopy()
 }
 
-// usedToday returns the bytes that count against today's budget, or 0 until the date is certain.
+// usedToday returns the bytes that count against today's budget.
 func (f *follower) usedToday() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock() // keeps concurrent readings of the counter in order
 	f.usage.observe(f.cfg.NodeID, f.receivedHere())
-	if f.lastContact.IsZero() || f.schedule.location == nil {
+	if f.schedule.location == nil {
 		return 0
 	}
-	return f.usage.accrueDailyTotal(f.schedule.day(f.clock.now()))
+	day := f.schedule.day(f.clock.now())
+	if f.lastContact.IsZero() { // a wrong clock must not renew the budget
+		return f.usage.readDailyTotal(day)
+	}
+	return f.usage.accrueDailyTotal(day)
 }
 
 func (c *copyLoop) isPassDue() bool {

@@ -49,6 +49,16 @@ func (m *usageMeter) observe(node string, counter int64) {
 	m.counters[node] = counter
 }
 
+// readDailyTotal returns the count for day. Unlike accrueDailyTotal, it never starts a new day.
+func (m *usageMeter) readDailyTotal(day string) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.today.Day != day {
+		return 0
+	}
+	return m.today.Bytes
+}
+
 // accrueDailyTotal adds the bytes observed since the last call to the count for day, which must be today, and
 // returns that count. A new day starts at zero.
 func (m *usageMeter) accrueDailyTotal(day string) int64 {
