@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/nodecmd"
 )
@@ -113,6 +115,23 @@ func TestDevSites(t *testing.T) {
 	f.start(t, "--sites", "2", "--samples")
 	f.release(t, "v1")
 	f.interrupt(t)
+}
+
+func TestDevSamplesKeepMovedTagsAndBlocks(t *testing.T) {
+	t.Parallel()
+	f := newDevFleetRun(t, 0)
+	f.start(t, "--nodes", "1", "--samples")
+	f.want(t, 0, "", 0, "tag", "pos/pay:v1", "pos/till:v1")
+	moved := pullSampleManifest(t, f.addrs[0], "v1")
+	bad := digest.FromString(pullSampleManifest(t, f.addrs[0], "v2"))
+	f.want(t, 0, "is blocked", 0, "block", "add", "pos/till@"+bad.String(), "--reason", "corrupts receipts")
+	f.interrupt(t)
+
+	f.start(t, "--nodes", "1", "--samples")
+	f.want(t, 0, "corrupts receipts", 0, "block", "list")
+	if served := pullSampleManifest(t, f.addrs[0], "v1"); served != moved {
+		t.Errorf("after a restart, the moved tag names\n%s\nwant\n%s", served, moved)
+	}
 }
 
 func TestDevSitesKeepAnEarlierPolicy(t *testing.T) {

@@ -21,7 +21,6 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/buildinfo"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/samples"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -40,6 +39,8 @@ type devMesh struct {
 
 	host      string // of listen
 	firstPort int    // of listen
+
+	isTemporary bool // data is removed on exit
 }
 
 // devNode is a running node of the mesh, or the one node of a site.
@@ -51,7 +52,7 @@ type devNode struct {
 // devFleet tracks the nodes that `flotilla dev` has started so far.
 type devFleet struct {
 	nodes, sites []devNode
-	samples      []string // names of the pushed images
+	samples      []string // names of the sample images
 }
 
 // DevCommand builds the command "dev".
@@ -68,8 +69,8 @@ Each site is a real node with its own data, and fetches changed layers as deltas
 centre needs an account, so the mesh gets the administrator "admin". Pushes then need
 a login. Pulls stay open to everyone, unless the mesh is from a run without --sites.
 
---samples pushes pos/pay and pos/till with the tags v1 and v2. These images are
-generated, need no network, and cannot be run.`,
+--samples pushes pos/pay and pos/till with the tags v1 and v2, unless those tags exist.
+These images are generated, need no network, and cannot be run.`,
 		Example: `  flotilla dev
   flotilla dev --sites 3 --samples --data fleet
   flotilla dev --sites 3 --data fleet --without-centre`,
@@ -96,6 +97,7 @@ func (d devMesh) run(ctx context.Context, out io.Writer) error {
 		}
 		defer os.RemoveAll(dir)
 		d.data = dir
+		d.isTemporary = true
 	}
 	var fleet devFleet
 	defer fleet.stop()
@@ -160,7 +162,7 @@ func (d devMesh) startFleet(ctx context.Context, fleet *devFleet) error {
 	}
 	centre := d.centreClient()
 	if d.withSamples {
-		names, err := samples.Push(ctx, centre.Pusher())
+		names, err := pushSamples(ctx, centre)
 		if err != nil {
 			return err
 		}
@@ -307,6 +309,9 @@ func (d devMesh) printWelcome(out io.Writer, fleet devFleet) {
 		d.printCentreSteps(out)
 	default:
 		d.printMeshSteps(out, fleet.nodes)
+	}
+	if d.isTemporary {
+		fmt.Fprintln(out, "\nStopping deletes all images and settings. To keep them, use --data DIRECTORY.")
 	}
 	fmt.Fprintf(out, "\nThe data is in %s. Press Ctrl-C to stop.\n", d.data)
 }

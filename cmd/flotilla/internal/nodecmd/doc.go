@@ -1,6 +1,7 @@
 // Package nodecmd has the commands that show and manage the nodes of a mesh, and the mesh for development.
 //
 //	dev.go            dev: several nodes in one process
+//	dev_samples.go    dev --samples
 //	dev_sites.go      dev --sites: the centre's account, and the enrolment of the sites
 //	status.go         status
 //	status_zones.go   the table of zones in status

@@ -32,8 +32,9 @@ const (
 	versions  = 2
 )
 
-// Registry takes pushes; client.Pusher implements it.
+// Registry is the mesh that gets the samples.
 type Registry interface {
+	HasTag(ctx context.Context, repo, tag string) (bool, error)
 	PushBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error
 	PushManifest(ctx context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error
 }
@@ -44,7 +45,8 @@ type image struct {
 	manifest, config, layer []byte
 }
 
-// Push stores all sample images in registry, and returns their names as REPOSITORY:TAG.
+// Push stores the sample images that registry lacks, and returns the names of all samples as REPOSITORY:TAG.
+// An existing tag stays as it is, because the user may have moved it, or blocked its image.
 func Push(ctx context.Context, registry Registry) (names []string, _ error) {
 	for _, repo := range []string{"pos/pay", "pos/till"} {
 		for version := 1; version <= versions; version++ {
@@ -53,7 +55,7 @@ func Push(ctx context.Context, registry Registry) (names []string, _ error) {
 				return nil, fmt.Errorf("generating version %d of %s: %w", version, repo, err)
 			}
 			name := img.repo + ":" + img.tag
-			if err := img.push(ctx, registry); err != nil {
+			if err := img.pushIfMissing(ctx, registry); err != nil {
 				return nil, fmt.Errorf("pushing %s: %w", name, err)
 			}
 			names = append(names, name)
@@ -62,7 +64,14 @@ func Push(ctx context.Context, registry Registry) (names []string, _ error) {
 	return names, nil
 }
 
-func (img image) push(ctx context.Context, registry Registry) error {
+func (img image) pushIfMissing(ctx context.Context, registry Registry) error {
+	exists, err := registry.HasTag(ctx, img.repo, img.tag)
+	if err != nil {
+		return err
+	}
+	if exists {
+		return nil
+	}
 	for _, blob := range [][]byte{img.config, img.layer} {
 		if err := registry.PushBlob(ctx, img.repo, digest.FromBytes(blob), bytes.NewReader(blob)); err != nil {
 			return err

@@ -28,6 +28,10 @@ func newMemoryRegistry() *memoryRegistry {
 	return &memoryRegistry{content: map[digest.Digest][]byte{}, tags: map[string]digest.Digest{}}
 }
 
+func (r *memoryRegistry) HasTag(_ context.Context, repo, tag string) (bool, error) {
+	return r.tags[repo+":"+tag] != "", nil
+}
+
 func (r *memoryRegistry) PushBlob(_ context.Context, _ string, d digest.Digest, content io.Reader) error {
 	b, err := io.ReadAll(content)
 	if err != nil || digest.FromBytes(b) != d {
@@ -78,7 +82,7 @@ func TestImagesAreValidAndDistinct(t *testing.T) {
 	}
 }
 
-// A second run of flotilla dev with the same data must move no tag.
+// The README and the tour print the digests.
 func TestImagesAreReproducible(t *testing.T) {
 	first := newMemoryRegistry()
 	second := newMemoryRegistry()
