@@ -30,7 +30,7 @@ func ReadSecrets(file string, create bool) ([][]byte, error) {
 		return [][]byte{secret}, err
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("secret file %s does not exist: copy mesh.secret from the data folder of a member, and name it with --secret-file", file)
+		return nil, fmt.Errorf("secret file %s does not exist: copy mesh.secret from the data folder of a member, and name it with --secret-file or FLOTILLA_SECRET_FILE", file)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)

@@ -115,7 +115,7 @@ func describePausedSites(classes []*fleet.SiteClass, isBlocked map[digest.Digest
 	slices.Sort(unknown)
 	line := fmt.Sprint("paused sites: ", paused)
 	if len(serving) > 0 {
-		line += fmt.Sprintf("; the image is served at %d, where the pause holds up no replacement: %s", len(serving), health.AbbreviateNames(serving))
+		line += fmt.Sprintf("; the image is served at %d, where a replacement takes effect despite the pause: %s", len(serving), health.AbbreviateNames(serving))
 	}
 	if len(unknown) > 0 {
 		line += fmt.Sprintf("; it may be served at %d, whose reports do not tell: %s", len(unknown), health.AbbreviateNames(unknown))

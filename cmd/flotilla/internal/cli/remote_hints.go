@@ -35,7 +35,7 @@ func (r *Remote) addHint(err error) error {
 		}
 		return fmt.Errorf("%w; or use an account: flotilla login", err)
 	case client.StatusCode(err) == http.StatusUnauthorized && r.secretSource == EnvVarName("secret-file") && isReadable(r.SecretFile):
-		return fmt.Errorf("%w; the command has used %s", err, r.describeTarget())
+		return fmt.Errorf("%w; the command has used %s; if that secret is of another mesh, change or unset FLOTILLA_SECRET_FILE", err, r.describeTarget())
 	case errors.Is(err, client.ErrPlaintext):
 		return errPlaintextPassword
 	case IsUnknownRoute(err) && strings.HasSuffix(strings.TrimSuffix(r.Server, "/"), "/v2"):
