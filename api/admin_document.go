@@ -39,7 +39,8 @@ func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 
 // putPolicy handles PUT /flotilla/v1/policy with a configuration document in YAML or JSON, and responds with
 // the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a change that the sender
-// has not seen. ?confirm-deletions=N allows new retention rules to remove N tags.
+// has not seen. ?confirm-deletions=N allows new retention rules to remove N tags, and ?accept-missing=N a change of
+// the bucket to give up N saved blobs.
 func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 	text, err := readBodyUpTo(r, settings.MaxSourceSize)
 	if err != nil {
@@ -47,6 +48,11 @@ func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 	}
 	state := requestStateFrom(r)
 	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: isSwitchOn(r, "dry-run")}
+	if text := r.URL.Query().Get("accept-missing"); text != "" {
+		if opts.AcceptedMissing, err = strconv.Atoi(text); err != nil {
+			return oci.ErrUnsupported.Because("accept-missing must be a number of blobs")
+		}
+	}
 	if text := r.URL.Query().Get("confirm-deletions"); text != "" {
 		if opts.ConfirmedDeletions, err = strconv.Atoi(text); err != nil {
 			return oci.ErrUnsupported.Because("confirm-deletions must be a number of tags")

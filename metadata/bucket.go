@@ -20,7 +20,7 @@ type BucketSave struct {
 	BeginsIn      string // in the first step, the key of the bucket's setting
 	AddSnapshots  []string
 	DropSnapshots []string
-	Blobs         []digest.Digest // those that are wanted are marked as saved
+	Blobs         []digest.Digest // those that must stay are marked as saved
 	Result        []byte          // unless empty, it replaces that of the last save; up to 4 KiB
 }
 
@@ -56,6 +56,32 @@ func (c *Catalog) RecordBucketLoss(ctx context.Context, ds []digest.Digest, asOf
 	op := &wire.BucketLoss{Blobs: digestStrings(ds), AsOf: asOf}
 	_, err := c.write(ctx, &wire.Command{Op: &wire.Command_BucketLoss{BucketLoss: op}})
 	return wrapWrite("record loss in the bucket", err)
+}
+
+// BucketBlob is a digest whose object, if there is one, must stay in the bucket.
+type BucketBlob = state.BucketBlob
+
+// BucketBlobs lists up to n of them from the local replica, in their order. from is the first one to consider, or "".
+func (c *Catalog) BucketBlobs(from digest.Digest, n int) ([]BucketBlob, error) {
+	blobs, err := c.state.BucketBlobs(from, n)
+	return blobs, wrapReadError("blobs of the bucket", err)
+}
+
+// BucketFaults returns from the local replica the finding about each object that has a recorded fault.
+func (c *Catalog) BucketFaults() (map[digest.Digest][]byte, error) {
+	findings, err := c.state.BucketFaults()
+	return findings, wrapReadError("faults of the bucket", err)
+}
+
+// RecordBucketFaults stores findings of up to 4 KiB about the objects of marked blobs. An empty one ends a fault, as does
+// a new mark. asOf is as for RecordBucketLoss. The mesh must have LevelBucketFaults.
+func (c *Catalog) RecordBucketFaults(ctx context.Context, findings map[digest.Digest][]byte, asOf uint64) error {
+	op := &wire.BucketFaults{AsOf: asOf}
+	for d, finding := range findings {
+		op.Faults = append(op.Faults, &wire.BucketFault{Blob: d.String(), Finding: finding})
+	}
+	_, err := c.write(ctx, &wire.Command{Op: &wire.Command_BucketFaults{BucketFaults: op}})
+	return wrapWrite("record faults of the bucket", err)
 }
 
 // TakeOverBucket is Restore for a backup whose blobs stay in their bucket. The mesh must have LevelBucket.

@@ -39,6 +39,9 @@ const LevelKeyless = state.LevelKeyless
 // LevelBucket is the feature level from which a mesh may have a bucket.
 const LevelBucket = state.LevelBucket
 
+// LevelBucketFaults is the feature level from which a mesh records the faults of its bucket, and may move it.
+const LevelBucketFaults = state.LevelBucketFaults
+
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

@@ -33,6 +33,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		Disk:           n.disk,
 		Census:         n.census,
 		Mirror:         mirroredBlobs{n},
+		Bucket:         n.bucket,
 		TakeOverBucket: n.bucket.TakeOver,
 		IsOpen:         func() bool { return n.auth.Open() },
 		CountSites:     n.fleet.CountSites,
@@ -116,6 +117,15 @@ func (m mirroredBlobs) Origins(ds []digest.Digest) ([]backup.Origin, error) {
 		return metadata.Elsewhere
 	})
 	return origins, err
+}
+
+// findLastCopies reports for each unlinked blob whether eviction spares its last copy.
+func (m mirroredBlobs) findLastCopies(ds []digest.Digest) (isLastCopy []bool, _ error) {
+	origins, err := m.Origins(ds)
+	for _, origin := range origins {
+		isLastCopy = append(isLastCopy, origin == backup.OriginGone)
+	}
+	return isLastCopy, err
 }
 
 // Locate implements backup.Mirror.

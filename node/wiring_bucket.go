@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -22,6 +23,12 @@ func (n *Node) bucketFeature() feature {
 		name:     "bucket",
 		metrics:  n.collectBucketMetrics,
 		warnings: bucket.ListWarningSources(),
+		jobs: []job{{
+			name:     "return last copies from the bucket",
+			interval: 10 * time.Minute,
+			trigger:  func() <-chan struct{} { return n.bucket.ReturnDue() },
+			run:      func(ctx context.Context) { n.bucket.ReturnLastCopies(ctx) },
+		}},
 		sections: &documentSections{
 			live:      func() []settings.Section { return []settings.Section{n.bucket.Section()} },
 			dryRun:    func(*mirror.Mirror) []settings.Section { return []settings.Section{bucket.SectionForDryRun()} },
@@ -47,6 +54,9 @@ func (n *Node) openBucket() *bucket.Service {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err
 		},
+		FindLastCopies: mirroredBlobs{n}.findLastCopies,
+		IsHeld:         n.disk.Has,
+		FetchBlob:      func(ctx context.Context, d digest.Digest) error { return n.blobs.Fetch(ctx, d) },
 		ListSiteImages: n.protection.ListSiteImages,
 		Disk:           n.disk,
 		RecountBlobs:   n.census.OnBlobs,

@@ -41,6 +41,8 @@ type BucketStatus struct {
 	Mesh   string        `json:"mesh"` // ID of this mesh
 	Faults []BucketFault `json:"faults,omitempty"`
 	Silent []string      `json:"silent,omitempty"` // names of the members that did not say whether they can read the bucket
+	// FeatureLevel is that of the mesh, or 0 from nodes before 0.9.0. It tells a saver which fields it may send.
+	FeatureLevel uint32 `json:"featureLevel,omitempty"`
 	// IsSaveDue means that disks need a save before its usual time.
 	IsSaveDue bool `json:"saveDue,omitempty"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".
@@ -68,6 +70,8 @@ type BucketUsage struct {
 	OnlyBytes    int64 `json:"onlyBytes"` // the part of SavedBytes that has no home on a disk
 	UnsavedBlobs int64 `json:"unsavedBlobs"`
 	UnsavedBytes int64 `json:"unsavedBytes"`
+	// ReplaceableBlobs counts the saved blobs whose objects have faults, and which a disk has.
+	ReplaceableBlobs int64 `json:"replaceableBlobs,omitempty"`
 }
 
 // DescribeUsage returns a phrase with the sizes. It does not say that the disks have the rest, because they may still be fetching it.
@@ -91,6 +95,13 @@ type BucketSaveResult struct {
 	Failure string `json:"failure,omitempty"`
 }
 
+// BucketLifecycle is what a saver has found out about rules that delete or archive the blobs' objects.
+type BucketLifecycle struct {
+	AreRulesKnown bool   `json:"rulesKnown,omitempty"` // the saver could read the bucket's rules
+	Rule          string `json:"rule,omitempty"`       // the name of one that covers blobs
+	IsAnnounced   bool   `json:"announced,omitempty"`  // the server has announced the expiry of an object
+}
+
 // BucketFault is a reason why some members cannot rely on the bucket.
 type BucketFault struct {
 	Members []string `json:"members"` // names
@@ -103,7 +114,10 @@ const MaxBucketBlobs = 1000
 // BucketBlob is a blob that the mesh counts as saved.
 type BucketBlob struct {
 	Digest digest.Digest `json:"digest"`
-	Size   int64         `json:"size"`
+	Size   int64         `json:"size"` // -1 if it is not known
+	// Fault says why its object cannot be read, or is "". IsReplaceable means that a disk then has the blob.
+	Fault         string `json:"fault,omitempty"`
+	IsReplaceable bool   `json:"replaceable,omitempty"`
 }
 
 // BucketBlobList is the response of GET /bucket/blobs, in the order of the digests.
@@ -120,7 +134,20 @@ type BucketSaveStart struct {
 	// AdoptSnapshots makes all of them the mesh's own, which pruning may delete.
 	AdoptSnapshots  bool  `json:"adoptSnapshots,omitempty"`
 	IntervalSeconds int64 `json:"intervalSeconds"`
+
+	// The remaining fields need feature level 12.
+
+	// Endpoint is that of the section which the saver has read.
+	Endpoint *string `json:"endpoint,omitempty"`
+	// IsSingle leaves the interval of a saver that keeps running as it is.
+	IsSingle bool `json:"single,omitempty"`
+	// IsExclusive stands in for the directory's lock, which a full bucket refuses: no other save begins until this one
+	// ends, or has sent no step for BucketExclusionTTL.
+	IsExclusive bool `json:"exclusive,omitempty"`
 }
+
+// BucketExclusionTTL is how long an exclusive save keeps others out after its last step.
+const BucketExclusionTTL = time.Minute
 
 // BucketSave is the response of POST /bucket/saves.
 type BucketSave struct {
@@ -138,6 +165,12 @@ type BucketSaveStep struct {
 	// Verified are blobs of the committed snapshot whose objects were read back.
 	Verified []digest.Digest `json:"verified,omitempty"`
 	End      *BucketSaveEnd  `json:"end,omitempty"`
+
+	// The remaining fields need feature level 12.
+
+	// Unreadable has the error of each object that could not be read to its end. Such a step needs no ID.
+	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
+	Lifecycle  *BucketLifecycle         `json:"lifecycle,omitempty"`
 }
 
 // BucketSaveEnd says how a save went.
@@ -145,6 +178,8 @@ type BucketSaveEnd struct {
 	SavedAt  time.Time `json:"savedAt,omitzero"` // BucketSave.BeganAt, if the snapshot is complete
 	IsPruned bool      `json:"pruned,omitempty"`
 	Failure  string    `json:"failure,omitempty"`
+	// HasMarkedUnlinked means that the objects which only manifests reference have marks too. It needs feature level 12.
+	HasMarkedUnlinked bool `json:"markedUnlinked,omitempty"`
 }
 
 // BackupTakeOverEntry is a BucketTakeOver. It comes before the metadata in an archive whose blobs stay in their bucket.
@@ -155,4 +190,7 @@ type BucketTakeOver struct {
 	Bucket  Bucket          `json:"bucket"`
 	SavedAt time.Time       `json:"savedAt"`
 	Missing []digest.Digest `json:"missing,omitempty"` // blobs of the backup that the bucket lacks
+	// Unlinked are the objects that only manifests reference, and Unreadable is as in BucketSaveStep. Both need feature level 12.
+	Unlinked   []digest.Digest          `json:"unlinked,omitempty"`
+	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
 }

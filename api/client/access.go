@@ -130,12 +130,17 @@ type ApplyOptions struct {
 	// ConfirmedDeletions is the number of tags that new retention rules would remove. It is required if
 	// that is more than a tenth of all tags.
 	ConfirmedDeletions int
+	// AcceptedMissing is the number of saved blobs that the new place of the bucket may lack.
+	AcceptedMissing int
 }
 
 // ApplyDocument is ApplyPolicy with more options.
 func (c *Client) ApplyDocument(ctx context.Context, document []byte, opts ApplyOptions) (admin.Applied, error) {
 	query := url.Values{}
 	maps.Copy(query, boolFlagQuery("dry-run", opts.DryRun))
+	if opts.AcceptedMissing > 0 {
+		query.Set("accept-missing", strconv.Itoa(opts.AcceptedMissing))
+	}
 	if opts.ConfirmedDeletions > 0 {
 		query.Set("confirm-deletions", strconv.Itoa(opts.ConfirmedDeletions))
 	}

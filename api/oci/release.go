@@ -8,7 +8,7 @@ func DescribeLevel(level uint32) string {
 	for _, release := range []struct {
 		version string
 		level   uint32
-	}{{"0.1.0", 4}, {"0.2.0", 6}, {"0.3.0", 7}, {"0.4.0", 8}, {"0.5.0", 9}, {"0.7.0", 10}, {"0.8.0", 11}} {
+	}{{"0.1.0", 4}, {"0.2.0", 6}, {"0.3.0", 7}, {"0.4.0", 8}, {"0.5.0", 9}, {"0.7.0", 10}, {"0.8.0", 11}, {"0.9.0", 12}} {
 		if level <= release.level {
 			return fmt.Sprintf("version %s or later, at feature level %d", release.version, level)
 		}

@@ -114,6 +114,8 @@ type ApplyOptions struct {
 
 	// ConfirmedDeletions is the number of tags whose removal by retention rules the operator has confirmed.
 	ConfirmedDeletions int
+	// AcceptedMissing is the number of saved blobs that the operator gives up with a change of the bucket.
+	AcceptedMissing int
 	// IsUnattended is set if no operator can confirm a change. A section must then not ask for confirmation.
 	IsUnattended bool
 }

@@ -160,7 +160,7 @@ type tx struct {
 	firstChange    uint64 // number of the first history record of the current entry
 	trimmedBefore  uint64 // this batch has deleted all history records with a lower number
 	membersChanged bool
-	releasedBlobs  []rawDigest // the current entry may have made them unwanted
+	releasedBlobs  []rawDigest // the current entry may have removed their last references
 
 	settingsUsage   settingsUsage
 	settingsChanged bool
@@ -340,6 +340,8 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applyBucketSave(op.BucketSave)
 	case *wire.Command_BucketLoss:
 		return t.applyBucketLoss(op.BucketLoss)
+	case *wire.Command_BucketFaults:
+		return t.applyBucketFaults(op.BucketFaults)
 	case *wire.Command_AuditOnly:
 		return decision{}, nil
 	case *wire.Command_Amend:

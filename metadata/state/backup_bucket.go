@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"io"
 	"slices"
+
+	"github.com/opencontainers/go-digest"
 )
 
 // A bucket belongs to one mesh. So a restore drops the bucket and the marks of a backup, and the mesh keeps its own bucket,
@@ -51,6 +53,29 @@ func ReadBackupBucket(stream io.Reader) (setting []byte, _ error) {
 		return err
 	})
 	return setting, err
+}
+
+// ReadBackupSaves returns the names of the snapshots that the mesh of a backup had begun in its bucket.
+func ReadBackupSaves(stream io.Reader) (snapshots []string, _ error) {
+	err := scanStream(stream, bucketSnapshotKey(""), func(name, _ []byte) error {
+		snapshots = append(snapshots, string(name))
+		return nil
+	})
+	return snapshots, err
+}
+
+// ReadBackupReferences returns the digests whose objects must stay in the bucket of a backup's mesh.
+func ReadBackupReferences(stream io.Reader) (map[digest.Digest]bool, error) {
+	isReferenced := map[digest.Digest]bool{}
+	err := scanStream(stream, []byte{keyDigest}, func(key, _ []byte) error {
+		n := rawDigestLen(key)
+		if n == 0 {
+			return ErrRecord
+		}
+		isReferenced[formatDigest(key[:n])] = true
+		return nil
+	})
+	return isReferenced, err
 }
 
 func isBucketSetting(key []byte) bool { return bytes.HasPrefix(key, settingKey(BucketSettingPrefix)) }

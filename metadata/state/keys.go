@@ -24,6 +24,7 @@ import (
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
 //	0x0b                                 log time        pulls before this time are not known (level 8)
 //	0x0c 00 'b' blob                     log index       the blob is saved in the bucket, and since when (level 11)
+//	0x0c 00 'b' 'f' blob                 settingRecord   the fault of a marked blob's object (level 12)
 //	0x0c 00 'b' 'n' name                 -               a snapshot that this mesh has begun there (level 11)
 //	0x0c 00 'b' 'r'                      opaque          the result of the last save (level 11)
 //	0x0c 00 'b' 's'                      ID              the save that has begun last (level 11)
@@ -321,6 +322,7 @@ func tagStackPrefix() []byte { return []byte{keyUse, 0, 's'} }
 // The keys of the bucket lie under keyUse too. A rawDigest begins with a byte below all letters.
 func bucketPrefix() []byte                 { return []byte{keyUse, 0, 'b'} }
 func bucketMarkKey(d rawDigest) []byte     { return append(bucketPrefix(), d...) }
+func bucketFaultKey(d rawDigest) []byte    { return append(bucketPrefix(), "f"+d...) }
 func bucketSnapshotKey(name string) []byte { return append(bucketPrefix(), "n"+name...) }
 func bucketResultKey() []byte              { return append(bucketPrefix(), 'r') }
 func bucketSaveKey() []byte                { return append(bucketPrefix(), 's') }

@@ -8,7 +8,7 @@ import (
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 11
+const FeatureLevel = 12
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -44,6 +44,9 @@ const LevelKeyless = 10
 
 // LevelBucket added the marks of blobs that are saved in a bucket (rules_bucket.go).
 const LevelBucket = 11
+
+// LevelBucketFaults added the faults of saved objects, and marks for the blobs that only a manifest references.
+const LevelBucketFaults = 12
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
@@ -97,6 +100,8 @@ func Needs(cmd *wire.Command) uint32 {
 		return LevelZones
 	case *wire.Command_BucketSave, *wire.Command_BucketLoss:
 		return LevelBucket
+	case *wire.Command_BucketFaults:
+		return LevelBucketFaults
 	case *wire.Command_Amend:
 		return LevelOptional
 	case *wire.Command_Manifest:

@@ -13,7 +13,7 @@ import (
 // A mark says that the bucket has a blob, so that disks may give up their copies. Pruning deletes the objects that no
 // snapshot needs, and two rules keep it from deleting a marked one:
 //
-//   - a mark goes with the entry that makes its blob unwanted;
+//   - a mark goes with the entry after which its blob need not stay;
 //   - a save begins before it takes its snapshot, and from then on no earlier save can set a mark.
 //
 // So each marked blob is in the snapshot of the save that has marked it, and in all later ones.
@@ -21,7 +21,7 @@ import (
 // BucketSettingPrefix begins the key of the setting that names the bucket. All records of the bucket go with that setting.
 const BucketSettingPrefix = "bucket/"
 
-// maxBucketResultSize affects the result of an entry, so changing it requires a new feature level.
+// maxBucketResultSize limits the result of a save, and the finding about an object. Changing it requires a new feature level.
 const maxBucketResultSize = 4 << 10
 
 func (t *tx) applyBucketSave(op *wire.BucketSave) (decision, error) {
@@ -52,7 +52,7 @@ func (t *tx) applyBucketSave(op *wire.BucketSave) (decision, error) {
 		}
 	}
 	for _, d := range blobs {
-		if err := t.markIfWanted(d); err != nil {
+		if err := t.markAsSaved(d); err != nil {
 			return decision{}, err
 		}
 	}
@@ -78,15 +78,94 @@ func (t *tx) beginOrContinueSave(op *wire.BucketSave) (isCurrent bool, err error
 	return true, t.batch.Set(bucketSaveKey(), []byte(op.Id), nil)
 }
 
-func (t *tx) markIfWanted(d rawDigest) error {
-	isWanted, err := t.isWanted(d)
-	if !isWanted {
+// mustStayInBucket is the rule of the disks' garbage collection: any reference counts, also that of a mirrored manifest,
+// whose upstream may go offline at any time.
+func (t *tx) mustStayInBucket(d rawDigest) (bool, error) {
+	if t.level < LevelBucketFaults {
+		return t.isWanted(d)
+	}
+	return hasKeyWithPrefix(t.batch, append([]byte{keyDigest}, d...))
+}
+
+// markAsSaved also ends a loss and a fault, because the saver has read the whole object.
+func (t *tx) markAsSaved(d rawDigest) error {
+	mustStay, err := t.mustStayInBucket(d)
+	if !mustStay {
 		return err
 	}
+
 	if err := t.clearLost(d); err != nil {
 		return err
 	}
+	if err := t.clearBucketFault(d); err != nil {
+		return err
+	}
 	return t.batch.Set(bucketMarkKey(d), encodeBucketMark(t.progress.index), nil)
+}
+
+func (t *tx) unmarkBlob(d rawDigest) error {
+	if err := t.clearBucketFault(d); err != nil {
+		return err
+	}
+	return t.deleteKeys(bucketMarkKey(d))
+}
+
+// clearBucketFault writes no tombstone for an absent fault, which each listing of the faults would have to skip.
+func (t *tx) clearBucketFault(d rawDigest) error {
+	if t.level < LevelBucketFaults {
+		return nil
+	}
+	exists, err := get(t.batch, bucketFaultKey(d), nil)
+	if !exists {
+		return err
+	}
+	return t.deleteKeys(bucketFaultKey(d))
+}
+
+func (t *tx) applyBucketFaults(op *wire.BucketFaults) (decision, error) {
+	blobs := make([]rawDigest, len(op.Faults))
+	for i, fault := range op.Faults {
+		d, ok := parseDigest(fault.Blob)
+		if !ok {
+			return decision{verdict: badDigest}, nil
+		}
+		if len(fault.Finding) > maxBucketResultSize {
+			return decision{verdict: badRequest}, nil
+		}
+		blobs[i] = d
+	}
+
+	for i, d := range blobs {
+		if err := t.recordBucketFault(d, op.Faults[i].Finding, op.AsOf); err != nil {
+			return decision{}, err
+		}
+	}
+	return decision{}, nil
+}
+
+// recordBucketFault ignores a finding that is older than the blob's mark or its recorded fault.
+func (t *tx) recordBucketFault(d rawDigest, finding []byte, asOf uint64) error {
+	markedAt, isMarked, err := getBucketMark(t.batch, d)
+	if err != nil {
+		return err
+	}
+	var recorded settingRecord
+	_, err = get(t.batch, bucketFaultKey(d), func(v []byte) (err error) {
+		recorded, err = decodeSetting(v)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	switch {
+	case max(markedAt, recorded.revision) > asOf:
+		return nil
+	case len(finding) == 0, !isMarked:
+		return t.clearBucketFault(d)
+	}
+	record := settingRecord{revision: t.progress.index, value: finding}
+	return t.batch.Set(bucketFaultKey(d), record.encode(), nil)
 }
 
 func (t *tx) applyBucketLoss(op *wire.BucketLoss) (decision, error) {
@@ -102,7 +181,7 @@ func (t *tx) applyBucketLoss(op *wire.BucketLoss) (decision, error) {
 		if !isMarked || markedAt > op.AsOf {
 			continue
 		}
-		if err := t.deleteKeys(bucketMarkKey(d)); err != nil {
+		if err := t.unmarkBlob(d); err != nil {
 			return decision{}, err
 		}
 	}
@@ -114,11 +193,23 @@ func (t *tx) unmarkReleasedBlobs() error {
 	released := t.releasedBlobs
 	t.releasedBlobs = nil
 	for _, d := range released {
-		if err := t.deleteIfUnwanted(bucketMarkKey(d), d); err != nil {
+		if err := t.unmarkIfReleased(d); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (t *tx) unmarkIfReleased(d rawDigest) error {
+	isMarked, err := get(t.batch, bucketMarkKey(d), nil)
+	if !isMarked {
+		return err
+	}
+	mustStay, err := t.mustStayInBucket(d)
+	if mustStay || err != nil {
+		return err
+	}
+	return t.unmarkBlob(d)
 }
 
 // addsSecondBucket reports whether changes would leave two buckets, as two concurrent requests can with their different

@@ -74,12 +74,8 @@ func (t *tx) clearLost(d rawDigest) error {
 // releaseBlob keeps the marks of d from outliving its last use. Call it after deleting a link or a manifest body.
 func (t *tx) releaseBlob(d rawDigest) error {
 	t.releasedBlobs = append(t.releasedBlobs, d)
-	return t.deleteIfUnwanted(lostKey(d), d)
-}
 
-// deleteIfUnwanted removes a mark of d if no link or manifest body needs d any more.
-func (t *tx) deleteIfUnwanted(mark []byte, d rawDigest) error {
-	isMarked, err := get(t.batch, mark, nil)
+	isMarked, err := isLost(t.batch, d)
 	if !isMarked {
 		return err
 	}
@@ -87,7 +83,7 @@ func (t *tx) deleteIfUnwanted(mark []byte, d rawDigest) error {
 	if isWanted || err != nil {
 		return err
 	}
-	return t.deleteKeys(mark)
+	return t.deleteKeys(lostKey(d))
 }
 
 func (t *tx) isWanted(d rawDigest) (bool, error) {

@@ -193,6 +193,7 @@ func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, re
 		if err := t.deleteKeys(referenceKey(ref, repo, d)); err != nil {
 			return err
 		}
+		t.releasedBlobs = append(t.releasedBlobs, ref)
 		if err := t.advanceUntaggedSince(repo, ref, retainedUntil); err != nil {
 			return err
 		}
@@ -373,6 +374,7 @@ func (t *tx) deleteManifest(repo string, d rawDigest, old manifestInfo, retained
 	if err := t.deleteKeys(gone...); err != nil {
 		return err
 	}
+	t.releasedBlobs = append(t.releasedBlobs, d)
 	for _, tag := range tags {
 		if err := t.pruneTagStack(repo, tag); err != nil {
 			return err

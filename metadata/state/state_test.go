@@ -203,6 +203,8 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_BucketSave{BucketSave: op}
 	case *wire.BucketLoss:
 		c.Op = &wire.Command_BucketLoss{BucketLoss: op}
+	case *wire.BucketFaults:
+		c.Op = &wire.Command_BucketFaults{BucketFaults: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}

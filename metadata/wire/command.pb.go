@@ -59,6 +59,7 @@ type Command struct {
 	//	*Command_AuditOnly
 	//	*Command_BucketSave
 	//	*Command_BucketLoss
+	//	*Command_BucketFaults
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	Audit         *AuditEntry  `protobuf:"bytes,120,opt,name=audit,proto3" json:"audit,omitempty"` // appended to the audit trail if the operation is accepted (level 8; ignored below)
 	unknownFields protoimpl.UnknownFields
@@ -346,6 +347,15 @@ func (x *Command) GetBucketLoss() *BucketLoss {
 	return nil
 }
 
+func (x *Command) GetBucketFaults() *BucketFaults {
+	if x != nil {
+		if x, ok := x.Op.(*Command_BucketFaults); ok {
+			return x.BucketFaults
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetAudit() *AuditEntry {
 	if x != nil {
 		return x.Audit
@@ -453,6 +463,10 @@ type Command_BucketLoss struct {
 	BucketLoss *BucketLoss `protobuf:"bytes,131,opt,name=bucket_loss,json=bucketLoss,proto3,oneof"`
 }
 
+type Command_BucketFaults struct {
+	BucketFaults *BucketFaults `protobuf:"bytes,132,opt,name=bucket_faults,json=bucketFaults,proto3,oneof"`
+}
+
 func (*Command_Link) isCommand_Op() {}
 
 func (*Command_Unlink) isCommand_Op() {}
@@ -500,6 +514,8 @@ func (*Command_AuditOnly) isCommand_Op() {}
 func (*Command_BucketSave) isCommand_Op() {}
 
 func (*Command_BucketLoss) isCommand_Op() {}
+
+func (*Command_BucketFaults) isCommand_Op() {}
 
 // AuditEntry says who asked for a command, and what it does.
 type AuditEntry struct {
@@ -2937,7 +2953,7 @@ type BucketSave struct {
 	BeginsIn      string                 `protobuf:"bytes,2,opt,name=begins_in,json=beginsIn,proto3" json:"begins_in,omitempty"` // unless "", the save begins, provided that the setting with this key exists
 	AddSnapshots  []string               `protobuf:"bytes,3,rep,name=add_snapshots,json=addSnapshots,proto3" json:"add_snapshots,omitempty"`
 	DropSnapshots []string               `protobuf:"bytes,4,rep,name=drop_snapshots,json=dropSnapshots,proto3" json:"drop_snapshots,omitempty"`
-	Blobs         []string               `protobuf:"bytes,5,rep,name=blobs,proto3" json:"blobs,omitempty"`   // those that are wanted are marked as saved
+	Blobs         []string               `protobuf:"bytes,5,rep,name=blobs,proto3" json:"blobs,omitempty"`   // those that must stay are marked as saved
 	Result        []byte                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"` // unless empty, it replaces that of the last save; not interpreted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3068,11 +3084,116 @@ func (x *BucketLoss) GetAsOf() uint64 {
 	return 0
 }
 
+// BucketFaults records what reads have found out about the objects of marked blobs (level 12).
+type BucketFaults struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Faults        []*BucketFault         `protobuf:"bytes,1,rep,name=faults,proto3" json:"faults,omitempty"`
+	AsOf          uint64                 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3" json:"as_of,omitempty"` // log index; a mark or a fault that a later entry has set stays as it is
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketFaults) Reset() {
+	*x = BucketFaults{}
+	mi := &file_command_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketFaults) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketFaults) ProtoMessage() {}
+
+func (x *BucketFaults) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketFaults.ProtoReflect.Descriptor instead.
+func (*BucketFaults) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *BucketFaults) GetFaults() []*BucketFault {
+	if x != nil {
+		return x.Faults
+	}
+	return nil
+}
+
+func (x *BucketFaults) GetAsOf() uint64 {
+	if x != nil {
+		return x.AsOf
+	}
+	return 0
+}
+
+type BucketFault struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blob          string                 `protobuf:"bytes,1,opt,name=blob,proto3" json:"blob,omitempty"`
+	Finding       []byte                 `protobuf:"bytes,2,opt,name=finding,proto3" json:"finding,omitempty"` // not interpreted; empty if the object is sound
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketFault) Reset() {
+	*x = BucketFault{}
+	mi := &file_command_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketFault) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketFault) ProtoMessage() {}
+
+func (x *BucketFault) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketFault.ProtoReflect.Descriptor instead.
+func (*BucketFault) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *BucketFault) GetBlob() string {
+	if x != nil {
+		return x.Blob
+	}
+	return ""
+}
+
+func (x *BucketFault) GetFinding() []byte {
+	if x != nil {
+		return x.Finding
+	}
+	return nil
+}
+
 var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x11flotilla.metadata\"\xd5\v\n" +
+	"\rcommand.proto\x12\x11flotilla.metadata\"\x9e\f\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
@@ -3108,7 +3229,8 @@ const file_command_proto_rawDesc = "" +
 	"\vbucket_save\x18\x82\x01 \x01(\v2\x1d.flotilla.metadata.BucketSaveH\x00R\n" +
 	"bucketSave\x12A\n" +
 	"\vbucket_loss\x18\x83\x01 \x01(\v2\x1d.flotilla.metadata.BucketLossH\x00R\n" +
-	"bucketLoss\x123\n" +
+	"bucketLoss\x12G\n" +
+	"\rbucket_faults\x18\x84\x01 \x01(\v2\x1f.flotilla.metadata.BucketFaultsH\x00R\fbucketFaults\x123\n" +
 	"\x05audit\x18x \x01(\v2\x1d.flotilla.metadata.AuditEntryR\x05auditB\x04\n" +
 	"\x02op\"y\n" +
 	"\n" +
@@ -3325,7 +3447,13 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"BucketLoss\x12\x14\n" +
 	"\x05blobs\x18\x01 \x03(\tR\x05blobs\x12\x13\n" +
-	"\x05as_of\x18\x02 \x01(\x04R\x04asOfB5Z3github.com/flotilla-registry/flotilla/metadata/wireb\x06proto3"
+	"\x05as_of\x18\x02 \x01(\x04R\x04asOf\"[\n" +
+	"\fBucketFaults\x126\n" +
+	"\x06faults\x18\x01 \x03(\v2\x1e.flotilla.metadata.BucketFaultR\x06faults\x12\x13\n" +
+	"\x05as_of\x18\x02 \x01(\x04R\x04asOf\";\n" +
+	"\vBucketFault\x12\x12\n" +
+	"\x04blob\x18\x01 \x01(\tR\x04blob\x12\x18\n" +
+	"\afinding\x18\x02 \x01(\fR\afindingB5Z3github.com/flotilla-registry/flotilla/metadata/wireb\x06proto3"
 
 var (
 	file_command_proto_rawDescOnce sync.Once
@@ -3339,7 +3467,7 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_command_proto_goTypes = []any{
 	(*Command)(nil),          // 0: flotilla.metadata.Command
 	(*AuditEntry)(nil),       // 1: flotilla.metadata.AuditEntry
@@ -3380,7 +3508,9 @@ var file_command_proto_goTypes = []any{
 	(*Amendment)(nil),        // 36: flotilla.metadata.Amendment
 	(*BucketSave)(nil),       // 37: flotilla.metadata.BucketSave
 	(*BucketLoss)(nil),       // 38: flotilla.metadata.BucketLoss
-	nil,                      // 39: flotilla.metadata.Manifest.AnnotationsEntry
+	(*BucketFaults)(nil),     // 39: flotilla.metadata.BucketFaults
+	(*BucketFault)(nil),      // 40: flotilla.metadata.BucketFault
+	nil,                      // 41: flotilla.metadata.Manifest.AnnotationsEntry
 }
 var file_command_proto_depIdxs = []int32{
 	3,  // 0: flotilla.metadata.Command.link:type_name -> flotilla.metadata.Link
@@ -3407,31 +3537,33 @@ var file_command_proto_depIdxs = []int32{
 	2,  // 21: flotilla.metadata.Command.audit_only:type_name -> flotilla.metadata.AuditOnly
 	37, // 22: flotilla.metadata.Command.bucket_save:type_name -> flotilla.metadata.BucketSave
 	38, // 23: flotilla.metadata.Command.bucket_loss:type_name -> flotilla.metadata.BucketLoss
-	1,  // 24: flotilla.metadata.Command.audit:type_name -> flotilla.metadata.AuditEntry
-	39, // 25: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
-	7,  // 26: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
-	9,  // 27: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
-	10, // 28: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
-	14, // 29: flotilla.metadata.Pulls.pulls:type_name -> flotilla.metadata.Pull
-	20, // 30: flotilla.metadata.Undelete.tags:type_name -> flotilla.metadata.TagState
-	17, // 31: flotilla.metadata.Forget.names:type_name -> flotilla.metadata.DeletedName
-	21, // 32: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
-	19, // 33: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
-	20, // 34: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
-	20, // 35: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
-	23, // 36: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
-	25, // 37: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
-	25, // 38: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
-	21, // 39: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
-	31, // 40: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
-	28, // 41: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
-	33, // 42: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
-	36, // 43: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	39, // 24: flotilla.metadata.Command.bucket_faults:type_name -> flotilla.metadata.BucketFaults
+	1,  // 25: flotilla.metadata.Command.audit:type_name -> flotilla.metadata.AuditEntry
+	41, // 26: flotilla.metadata.Manifest.annotations:type_name -> flotilla.metadata.Manifest.AnnotationsEntry
+	7,  // 27: flotilla.metadata.Tags.targets:type_name -> flotilla.metadata.TagTarget
+	9,  // 28: flotilla.metadata.Promote.manifests:type_name -> flotilla.metadata.PromotedManifest
+	10, // 29: flotilla.metadata.PromotedManifest.tags:type_name -> flotilla.metadata.PromotedTag
+	14, // 30: flotilla.metadata.Pulls.pulls:type_name -> flotilla.metadata.Pull
+	20, // 31: flotilla.metadata.Undelete.tags:type_name -> flotilla.metadata.TagState
+	17, // 32: flotilla.metadata.Forget.names:type_name -> flotilla.metadata.DeletedName
+	21, // 33: flotilla.metadata.Deletion.settings:type_name -> flotilla.metadata.SettingsMark
+	19, // 34: flotilla.metadata.Deletion.repos:type_name -> flotilla.metadata.RepoDeletion
+	20, // 35: flotilla.metadata.RepoDeletion.tags:type_name -> flotilla.metadata.TagState
+	20, // 36: flotilla.metadata.RepoDeletion.kept:type_name -> flotilla.metadata.TagState
+	23, // 37: flotilla.metadata.Member.cluster:type_name -> flotilla.metadata.Cluster
+	25, // 38: flotilla.metadata.Expire.links:type_name -> flotilla.metadata.Name
+	25, // 39: flotilla.metadata.Expire.manifests:type_name -> flotilla.metadata.Name
+	21, // 40: flotilla.metadata.Expire.settings:type_name -> flotilla.metadata.SettingsMark
+	31, // 41: flotilla.metadata.Settings.changes:type_name -> flotilla.metadata.Setting
+	28, // 42: flotilla.metadata.Settings.policies:type_name -> flotilla.metadata.Policy
+	33, // 43: flotilla.metadata.Sites.changes:type_name -> flotilla.metadata.SiteChange
+	36, // 44: flotilla.metadata.Amend.manifests:type_name -> flotilla.metadata.Amendment
+	40, // 45: flotilla.metadata.BucketFaults.faults:type_name -> flotilla.metadata.BucketFault
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -3464,6 +3596,7 @@ func file_command_proto_init() {
 		(*Command_AuditOnly)(nil),
 		(*Command_BucketSave)(nil),
 		(*Command_BucketLoss)(nil),
+		(*Command_BucketFaults)(nil),
 	}
 	file_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_command_proto_msgTypes[10].OneofWrappers = []any{}
@@ -3479,7 +3612,7 @@ func file_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -54,13 +54,14 @@ type Census interface {
 	Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
 }
 
-// Config holds the dependencies of an Archiver. Mirror, CountSites, AfterRestore and StallTimeout are optional.
+// Config holds the dependencies of an Archiver. Mirror, Bucket, CountSites, AfterRestore and StallTimeout are optional.
 type Config struct {
 	Catalog Catalog
 	Blobs   Blobs
 	Disk    Disk
 	Census  Census
 	Mirror  Mirror
+	Bucket  Bucket
 	// TakeOverBucket replaces Catalog.Restore for an archive with admin.BackupTakeOverEntry.
 	TakeOverBucket func(ctx context.Context, r io.Reader, placed time.Time, req admin.BucketTakeOver) error
 	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.

@@ -130,7 +130,7 @@ func (w *archiveWriter) writeBlobs(ctx context.Context) error {
 		switch {
 		case err != nil:
 		case position < len(w.isKnown) && w.isKnown[position]:
-		case blob.Lost:
+		case blob.Lost, whyMissing == errLostInBucket:
 			w.report.Lost++
 		case whyMissing != nil:
 			err = w.reportMissing(ctx, blob.Digest, whyMissing)

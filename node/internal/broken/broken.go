@@ -32,6 +32,8 @@ type Catalog interface {
 
 // Bucket has the saved blobs. bucket.Service implements it.
 type Bucket interface {
+	// FindUnreadableLastCopies returns the layers of mirrored images among ds that only a failing object could supply.
+	FindUnreadableLastCopies(ctx context.Context, ds []digest.Digest) (map[digest.Digest]bool, error)
 	Has(d digest.Digest) bool
 	HasFault(ctx context.Context) bool
 }

@@ -136,3 +136,7 @@ func TestABlockNamesTheDeletedTagsOfSites(t *testing.T) {
 		})
 	}
 }
+
+func (oneBlobBucket) FindUnreadableLastCopies(context.Context, []digest.Digest) (map[digest.Digest]bool, error) {
+	return nil, nil
+}

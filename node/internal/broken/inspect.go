@@ -100,6 +100,13 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 	if err != nil {
 		return err
 	}
+	var isUnreadable map[digest.Digest]bool
+	if s.Bucket != nil {
+		if isUnreadable, err = s.Bucket.FindUnreadableLastCopies(ctx, ds); err != nil {
+			return err
+		}
+	}
+
 	for _, i := range images {
 		for _, p := range i.parts.Parts {
 			needsLink := p.Kind == oci.PartConfig || p.Kind == oci.PartLayer
@@ -107,7 +114,7 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 			switch availability := found[p.Digest]; {
 			case availability == census.Lost, isGone && !s.IsMirrored(i.repo):
 				i.lost++
-			case s.awaitsBucket(p.Digest, availability):
+			case s.awaitsBucket(p.Digest, availability), isUnreadable[p.Digest]:
 				i.inBucket++
 			case availability == census.Unavailable:
 				i.unavailable++

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
@@ -45,4 +46,5 @@ func (s *Service) MeasureDiskPressure() disk.Pressure {
 func (s *Service) wakeRepairAndEviction() {
 	s.cfg.Disk.RetryEvictions()
 	s.cfg.WakeRepair()
+	backoff.Wake(s.returnDue)
 }

@@ -6,17 +6,21 @@
 //   - A disk gives up a copy only after reading the object's last byte, and the marker that names this mesh.
 //   - A push does not rely on a mark either.
 //   - Only proof removes a mark: a missing object beside a readable marker, a wrong size, or wrong bytes twice. Any other
-//     failure makes the blob unavailable, and never lost.
+//     failure makes the blob unavailable, and never lost. The metadata records it until a read or a save succeeds.
 //
 // The files:
 //
 //	service.go   the Service, its dependencies, and the marks
 //	section.go   the section of the configuration document
 //	leave.go     whether the disks can do without the bucket
+//	move.go      takes the marks to a copy of the bucket
+//	last_copies.go  the saved layers of mirrored images whose upstream is gone
 //	site_blobs.go  the blobs that keep their homes for the sites
 //	objects.go   reads and probes of objects
 //	marker.go    whether this node can read the bucket, and whose it is
-//	suspects.go  examines objects that have failed, and removes their marks
+//	suspects.go  the objects that have failed at this node
+//	examine.go   reads them again, and records their faults or removes their marks
+//	findings.go  the faults and lifecycle rules that the metadata records
 //	members.go   requests between members
 //	saves.go     the steps of a save
 //	disk.go      the room on this node's disk

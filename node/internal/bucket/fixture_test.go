@@ -84,7 +84,7 @@ func runSaved(t *testing.T, name string, test func(*testing.T, *fixture)) {
 func newFixture(t *testing.T) *fixture {
 	catalog := catalogtest.Found(t)
 	f := &fixture{
-		t: t, catalog: catalog, layer: digest.FromString(layerContent), level: metadata.LevelBucket,
+		t: t, catalog: catalog, layer: digest.FromString(layerContent), level: metadata.FeatureLevel,
 		owner: catalog.Cluster().ID, object: layerContent, onRead: func() {},
 	}
 	f.Service = New(Config{
@@ -94,6 +94,7 @@ func newFixture(t *testing.T) *fixture {
 		LocateBlobs: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
 			return map[digest.Digest][]string{f.layer: f.holders}, nil
 		},
+		FindLastCopies: func([]digest.Digest) ([]bool, error) { return []bool{true}, nil },
 		ListSiteImages: func() (map[oci.ImageID]bool, error) { return nil, nil },
 		Disk:           oneByteDisk{},
 		MeasureCache:   func() int64 { return 0 },

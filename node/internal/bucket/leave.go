@@ -15,35 +15,44 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
-// checkDisksSuffice returns an error unless the mesh loses nothing with the marks of stored.
-func (s *Service) checkDisksSuffice(ctx context.Context, stored admin.Bucket) error {
+// checkDisksSuffice returns an error unless the mesh loses nothing with the marks of stored, beyond the accepted number of
+// blobs. That refusal is an oci.ErrDenied.
+func (s *Service) checkDisksSuffice(ctx context.Context, stored admin.Bucket, accepted int) error {
 	if len(stored.Zones) > 0 {
 		return oci.ErrDenied.Because("the disks may lack blobs of %s: first apply zones: [], and wait until flotilla status shows all copies", stored.URL)
 	}
+
 	progress.Begin(ctx, "looking for the bucket's blobs on the disks")
-	lacking := 0
-	after := digest.Digest("")
-	for hasMore := true; hasMore; {
-		page, err := s.ListBlobs(ctx, after)
-		if err != nil {
-			return err
+	var linked []digest.Digest
+	err := s.visitBlobs(ctx, "", func(blob metadata.BucketBlob) bool {
+		if blob.MarkedAt > 0 && !blob.IsUnlinked {
+			linked = append(linked, blob.Digest)
 		}
-		var ds []digest.Digest
-		for _, blob := range page.Blobs {
-			ds = append(ds, blob.Digest)
-			after = blob.Digest
-		}
-		holders, err := s.cfg.LocateBlobs(ctx, ds)
-		if err != nil {
-			return err
-		}
-		lacking += s.countWithoutQuorum(ds, holders)
-		hasMore = page.More
-		progress.SetDigest(ctx, after)
+		return true
+	})
+	if err != nil {
+		return err
 	}
-	if lacking > 0 {
-		return oci.ErrDenied.Because("the disks still lack copies of %s of %s: wait until flotilla status shows all copies",
-			admin.Pluralize(lacking, "blob", "blobs"), stored.URL)
+	lastCopies, err := s.listEvictedLastCopies(ctx, func(digest.Digest) bool { return true })
+	if err != nil {
+		return err
+	}
+	if len(lastCopies) > 0 {
+		s.askMembers(ctx, memberRequest{HasNews: true}) // their upstream may have gone since the last search
+	}
+
+	lacking := len(lastCopies)
+	for batch := range slices.Chunk(linked, admin.MaxBucketBlobs) {
+		holders, err := s.cfg.LocateBlobs(ctx, batch)
+		if err != nil {
+			return err
+		}
+		lacking += s.countWithoutQuorum(batch, holders)
+		progress.SetDigest(ctx, batch[0])
+	}
+	if lacking > max(0, accepted) {
+		return oci.ErrDenied.Because("the disks still lack copies of %s of %s: wait until flotilla status shows all copies, and repeat the command; "+
+			"if the bucket is gone, give them up with flotilla apply --accept-missing %d", admin.Pluralize(lacking, "blob", "blobs"), stored.URL, lacking)
 	}
 	return nil
 }
@@ -65,9 +74,16 @@ func (s *Service) countWithoutQuorum(ds []digest.Digest, holders map[digest.Dige
 func (s *Service) warnOfRoom(ctx context.Context, p *settings.Plan, spec admin.Bucket) error {
 	r := s.cfg.Ring()
 	needed := map[string]int64{}
-	err := s.visitWanted(ctx, "", func(blob metadata.Want, _ bool) bool {
-		for _, home := range r.PlaceWithBucket(blob.Digest, spec.Zones, nil).Homes {
-			needed[home.ID] += blob.Size
+	err := s.visitBlobs(ctx, "", func(blob metadata.BucketBlob) bool {
+		homes := r.PlaceWithBucket(blob.Digest, spec.Zones, nil).Homes
+		if blob.IsUnlinked {
+			if blob.MarkedAt == 0 || !s.isLastCopy(blob.Digest) {
+				return true
+			}
+			homes = homes[:min(1, len(homes))]
+		}
+		for _, home := range homes {
+			needed[home.ID] += max(0, blob.Size)
 		}
 		return true
 	})

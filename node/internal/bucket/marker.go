@@ -106,6 +106,8 @@ func (s *Service) Run(ctx context.Context) {
 			continue
 		}
 		s.updateSiteBlobs(ctx, t, true)
+		s.currentFindings(t) // also in an outage, in which nothing is examined
+
 		maxAge := time.Second
 		if s.lastMarker(ctx, t).State == markerOwn {
 			maxAge = markerTTL

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"net/http"
 	"slices"
 	"time"
@@ -34,11 +33,15 @@ const (
 type memberRequest struct {
 	Candidate *admin.Bucket `json:"candidate,omitempty"` // the report is about this bucket, and not the mesh's
 	// HasNews means that the section, the marker or marks have changed. The member catches up, and starts a pass.
-	HasNews       bool            `json:"hasNews,omitempty"`
-	Suspects      []digest.Digest `json:"suspects,omitempty"`
-	Cause         string          `json:"cause,omitempty"`         // why the first of Suspects has failed
-	HasWaiters    bool            `json:"hasWaiters,omitempty"`    // a write at the sender waits for a save
-	NeedsCapacity bool            `json:"needsCapacity,omitempty"` // measuring it reads directories
+	HasNews       bool `json:"hasNews,omitempty"`
+	HasFindings   bool `json:"hasFindings,omitempty"`   // like HasNews, but a pass starts only if they change anything
+	HasWaiters    bool `json:"hasWaiters,omitempty"`    // a write at the sender waits for a save
+	NeedsCapacity bool `json:"needsCapacity,omitempty"` // measuring it reads directories
+
+	// The rest replaces the metadata below metadata.LevelBucketFaults.
+	Suspects []digest.Digest         `json:"suspects,omitempty"`
+	Cause    string                  `json:"cause,omitempty"`  // why the first of Suspects has failed
+	Faults   map[digest.Digest]fault `json:"faults,omitempty"` // of Suspects; 0.8.0 sends none
 }
 
 type memberReport struct {
@@ -74,8 +77,10 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 		report.Marker = s.readMarker(ctx, s.newTarget(*req.Candidate))
 		return report
 	}
-	if req.HasNews {
+	if req.HasNews || req.HasFindings {
 		_ = s.syncCatalog(ctx) // otherwise Run and the next pass catch up
+	}
+	if req.HasNews {
 		defer s.wakeRepairAndEviction()
 	}
 	t := s.current()
@@ -87,20 +92,22 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 	}
 	report.Room = s.measureRoom()
 	report.Saver = s.room.readLocalSaver()
-	cause := errors.New(req.Cause)
-	if req.Cause == errExpires.Error() {
-		cause = errExpires
+
+	if req.HasNews {
+		s.forgetReplacedSuspects(t)
 	}
+	first := fault{Cause: req.Cause, Expires: req.Cause == errExpires.Error()}
 	for _, d := range req.Suspects {
 		if s.Has(d) {
-			s.addSuspect(t, d, suspect{cause: cause, isShared: true})
+			s.addSuspect(t, d, suspect{fault: cmp.Or(req.Faults[d], first), asOf: s.cfg.Catalog.Applied(), isShared: true})
 		}
 	}
+
 	report.Marker = s.lastMarker(ctx, t)
 	if req.HasNews && report.Marker.State != markerOwn {
 		report.Marker = s.checkMarker(ctx, t, 0)
 	}
-	report.ObjectFault = t.suspects.describe()
+	report.ObjectFault = s.describeObjectFaults(t)
 	return report
 }
 

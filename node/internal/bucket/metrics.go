@@ -40,7 +40,7 @@ func (s *Service) Metrics() *Metrics {
 	}
 	if marker := t.announced.Load(); marker != nil {
 		awaitsFirstSave := marker.State == markerAbsent && m.SavedAt.IsZero() && usage.Value.SavedBlobs == 0
-		m.IsUp = (marker.State == markerOwn || awaitsFirstSave) && t.suspects.describe() == ""
+		m.IsUp = (marker.State == markerOwn || awaitsFirstSave) && s.describeObjectFaults(t) == ""
 	}
 	return m
 }

@@ -3,10 +3,15 @@ package bucket
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // maxParallelProbes hides the round trips of an eviction.
@@ -15,25 +20,33 @@ const maxParallelProbes = 16
 var (
 	errDamaged = errors.New("the object does not match its blob")
 	errExpires = errors.New("a lifecycle rule will delete it, so it stays on the disks: exempt the folder from the rule")
+	// errUnclaimedSize proves nothing, because no link has confirmed the manifest's claim.
+	errUnclaimedSize = errors.New("the object's size is not the one in its manifest")
 )
 
 // IsReadable implements mesh.Bucket.
 func (s *Service) IsReadable(ctx context.Context, d digest.Digest) bool {
 	t := s.findSaved(d)
-	return t != nil && s.lastMarker(ctx, t).isReadable() && !t.suspects.isUnreadable(d)
+	return t != nil && s.lastMarker(ctx, t).isReadable() && !t.findFault(s.lastFindings(t), d).isUnreadable()
 }
 
 // ProbeObject implements mesh.Bucket. During a known outage it answers at once.
 func (s *Service) ProbeObject(ctx context.Context, d digest.Digest) bool {
 	t := s.findSaved(d)
-	if t == nil || s.lastMarker(ctx, t).State != markerOwn || t.suspects.needsHash(d) {
+	if t == nil || s.lastMarker(ctx, t).State != markerOwn {
 		return false
 	}
+	found := s.currentFindings(t)
+	if t.findFault(found, d).Check > checkLastByte {
+		return false
+	}
+
 	err := s.readLastByte(ctx, t, d)
 	if err != nil {
-		s.noteFailure(ctx, t, d, err)
+		s.noteFailure(ctx, t, d, newFault(err, checkLastByte, 0))
+		return false
 	}
-	return err == nil
+	return found.obstacle == ""
 }
 
 // RefreshReadable probes the saved blobs among ds, so that IsReadable knows of their faults.
@@ -44,7 +57,7 @@ func (s *Service) RefreshReadable(ctx context.Context, ds []digest.Digest) {
 // HasFault reports whether this node knows of a fault of the bucket, or of any object.
 func (s *Service) HasFault(ctx context.Context) bool {
 	t := s.current()
-	return t != nil && (!s.lastMarker(ctx, t).isReadable() || t.suspects.describe() != "")
+	return t != nil && (!s.lastMarker(ctx, t).isReadable() || s.describeObjectFaults(t) != "")
 }
 
 // ConfirmObjects implements mesh.Bucket. During a known outage it answers at once, because a pass may ask once for each
@@ -65,56 +78,87 @@ func (s *Service) ConfirmObjects(ctx context.Context, ds []digest.Digest) []bool
 	return isConfirmed
 }
 
-// OpenObject implements mesh.Bucket.
+// OpenObject implements mesh.Bucket. It returns oci.ErrBlobUnknown while known damage lasts, so that no client gets a
+// part of the blob, and no download waits for the rest.
 func (s *Service) OpenObject(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
 	t := s.current()
 	if t == nil {
 		return nil, 0, errNoBucket
 	}
+	if known := t.findFault(s.lastFindings(t), d); known.Check == checkContent {
+		if _, err := t.copyRange(ctx, io.Discard, d, known.Offset, 1); err != nil {
+			return nil, 0, oci.ErrBlobUnknown.Wrap(err)
+		}
+	}
+
+	noteFailure := func(err error, offset int64) {
+		if s.lastMarker(ctx, t).isReadable() { // an outage must not have all objects examined afterwards
+			s.noteFailure(ctx, t, d, newFault(err, checkRange, offset))
+		}
+	}
 	body, size, err := t.reader.OpenBlob(ctx, d, off)
-	if err == nil && s.hasOtherSize(d, size) {
+	if err == nil && compareSize(s.lookUpBlob(d), size) == errDamaged {
 		_ = body.Close()
 		err = errDamaged
 	}
 	if err != nil {
-		s.noteFailure(ctx, t, d, err)
+		noteFailure(err, off)
 		return nil, 0, err
 	}
-	return body, size, nil
+	return &watchedBody{body: body, offset: off, size: size, onFailure: noteFailure}, size, nil
 }
 
-func (s *Service) hasOtherSize(d digest.Digest, size int64) bool {
-	use := s.lookUpUse(d)
-	return use.IsWanted && use.Size != size
+// watchedBody reports an object that ends early, which is how servers with checksums answer for a damaged file.
+type watchedBody struct {
+	body         io.ReadCloser
+	offset, size int64
+	onFailure    func(err error, offset int64)
+	isClosed     atomic.Bool // a Read that fails from then on says nothing about the object
+}
+
+func (b *watchedBody) Read(p []byte) (int, error) {
+	n, err := b.body.Read(p)
+	b.offset += int64(n)
+
+	isRestExpected := b.offset < b.size && !b.isClosed.Load()
+	if err != nil && isRestExpected {
+		b.onFailure(newEarlyEndError(b.offset, b.size, err), b.offset)
+	}
+	return n, err
+}
+
+func (b *watchedBody) Close() error {
+	b.isClosed.Store(true)
+	return b.body.Close()
+}
+
+func newEarlyEndError(offset, size int64, cause error) error {
+	return fmt.Errorf("the server stops after %d of %d bytes: %w", offset, size, cause)
+}
+
+// compareSize returns nil unless the metadata contradicts an object of that size.
+func compareSize(blob metadata.BucketBlob, size int64) error {
+	switch {
+	case blob.Digest == "", blob.Size < 0, blob.Size == size:
+		return nil
+	case blob.IsUnlinked:
+		return errUnclaimedSize
+	}
+	return errDamaged
 }
 
 // readLastByte stands in for HEAD, which also succeeds for an archived object.
 func (s *Service) readLastByte(ctx context.Context, t *target, d digest.Digest) error {
-	size, expires, err := t.reader.ProbeBlob(ctx, d, s.lookUpUse(d).Size)
-	switch {
-	case err != nil:
-		return err
-	case s.hasOtherSize(d, size):
-		return errDamaged
-	case expires:
-		return errExpires
-	}
-	return nil
-}
-
-// verifyContent returns errDamaged unless the object matches d.
-func (t *target) verifyContent(ctx context.Context, d digest.Digest) error {
-	body, _, err := t.reader.OpenBlob(ctx, d, 0)
+	blob := s.lookUpBlob(d)
+	size, expires, err := t.reader.ProbeBlob(ctx, d, max(0, blob.Size))
 	if err != nil {
 		return err
 	}
-	defer body.Close()
-	verifier := d.Verifier()
-	if _, err := io.Copy(verifier, body); err != nil {
+	if err := compareSize(blob, size); err != nil {
 		return err
 	}
-	if !verifier.Verified() {
-		return errDamaged
+	if expires {
+		return errExpires
 	}
 	return nil
 }

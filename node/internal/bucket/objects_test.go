@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -79,8 +80,8 @@ func TestSuspects(t *testing.T) {
 		}
 	})
 	runSaved(t, "wrong bytes beside many other faults", func(t *testing.T, f *fixture) {
-		for i := range maxSuspects {
-			f.current().suspects.add(digest.FromString(fmt.Sprint(i)), suspect{cause: errRefused})
+		for i := range 2 * maxSuspects {
+			f.current().suspects.add(digest.FromString(fmt.Sprint(i)), suspect{fault: newFault(errRefused, checkRange, 0)})
 		}
 		sendWrongBytes(f)
 		if f.confirmLayer() {
@@ -109,7 +110,8 @@ func TestSuspects(t *testing.T) {
 			t.Errorf("the object is a suspect: %v", err)
 		}
 	})
-	runSaved(t, "the other members are told once", func(t *testing.T, f *fixture) {
+	runSaved(t, "older members are told once", func(t *testing.T, f *fixture) {
+		f.level = metadata.LevelBucket
 		f.addMember("a", &memberReport{})
 		f.objectErr = errRefused
 		f.RefreshReadable(t.Context(), []digest.Digest{f.layer})

@@ -77,6 +77,7 @@ func (s *Service) Poll(ctx context.Context, state admin.BucketSaverState) (admin
 		s.room.failingPoll.record()
 	}
 	status, err := s.describeLocally(ctx)
+	status.IsSaveDue = status.ReplaceableBlobs > 0
 	if err != nil || len(status.Zones) == 0 || status.UnsavedBlobs == 0 {
 		return status, err
 	}
@@ -89,15 +90,16 @@ func (s *Service) Poll(ctx context.Context, state admin.BucketSaverState) (admin
 	return status, err
 }
 
-// isSaveDue reports whether a disk needs a save. It assumes that each owner holds all unsaved blobs, which errs on the
-// early side.
+// isSaveDue reports whether a disk or a faulty object needs a save. It assumes that each owner holds all unsaved blobs,
+// which errs on the early side.
 func (s *Service) isSaveDue(status admin.BucketStatus, answers []memberAnswer) bool {
 	hasWaiters := s.room.waiters.Load() > 0 || s.room.remoteWaiter.isWithin(waiterTTL)
 	lacksRoom := slices.ContainsFunc(answers, func(a memberAnswer) bool {
 		isRelievedOwner := a.Member.Weight > 0 && slices.Contains(status.Zones, a.Member.Zone)
 		return isRelievedOwner && a.Value.Room <= dueRoomFactor*status.UnsavedBytes
 	})
-	return status.UnsavedBlobs > 0 && (hasWaiters || lacksRoom)
+	needsRoom := hasWaiters || lacksRoom
+	return status.ReplaceableBlobs > 0 || (status.UnsavedBlobs > 0 && needsRoom)
 }
 
 // lookUpSavers asks the members for the savers that poll them, and tells them of this node's waiters.
@@ -220,6 +222,8 @@ func (s *Service) findObstacle(ctx context.Context, t *target) string {
 	switch marker := s.lastMarker(ctx, t).State; {
 	case marker != markerOwn && marker != markerAbsent: // the first save writes the marker
 		return "its bucket is unavailable: check flotilla bucket status"
+	case !s.relievesDisks(t):
+		return "its bucket would not keep the blobs: check flotilla bucket status"
 	case slices.Contains(savers, admin.BucketSaverReady):
 		return ""
 	case slices.Contains(savers, admin.BucketSaverFailing):
@@ -231,7 +235,7 @@ func (s *Service) findObstacle(ctx context.Context, t *target) string {
 // expectsRoom reports whether any copies are about to become evictable.
 func (s *Service) expectsRoom(ctx context.Context, t *target) bool {
 	usage, err := s.measureUsage(ctx, t)
-	return (err == nil && usage.UnsavedBlobs > 0) || s.cfg.HasRepeatedPushes()
+	return (err == nil && usage.UnsavedBlobs > 0) || s.cfg.HasRepeatedPushes() || s.countReplaceable(ctx, t) > 0
 }
 
 func newRefusal(obstacle string) error {

@@ -1,11 +1,13 @@
 package bucket
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -15,14 +17,38 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
 	// maxNamesPerEntry limits the snapshots that one save adopts or forgets. The next one continues.
 	maxNamesPerEntry = 10_000
 	// maxFailureLength keeps a result within its limit, even if JSON escapes every byte.
-	maxFailureLength = 500
+	maxFailureLength  = 500
+	maxRuleNameLength = 64
+	// replaceableTTL is how long the saver's polls rely on a search for the copies of faulty objects.
+	replaceableTTL = 5 * time.Minute
 )
+
+// saveRecord is what the metadata keeps of the saves.
+type saveRecord struct {
+	admin.BucketSaveResult
+	HasMarkedUnlinked bool                  `json:"markedUnlinked,omitempty"`
+	Lifecycle         admin.BucketLifecycle `json:"lifecycle,omitzero"`
+	// LifecyclePlace identifies the URL and server at which a saver has found Lifecycle.
+	LifecyclePlace string `json:"lifecyclePlace,omitempty"`
+	// ExclusiveAt is the time of the last step of an exclusive save that has not ended.
+	ExclusiveAt time.Time `json:"exclusiveAt,omitzero"`
+}
+
+// checkNotExcluded returns an error while an exclusive save runs.
+func (r saveRecord) checkNotExcluded() error {
+	if time.Since(r.ExclusiveAt).Abs() < admin.BucketExclusionTTL {
+		return oci.ErrConflict.Because("another command is freeing or moving the bucket: repeat this one in a minute")
+	}
+	return nil
+}
 
 // ListBlobs returns a page of the saved blobs.
 func (s *Service) ListBlobs(ctx context.Context, after digest.Digest) (admin.BucketBlobList, error) {
@@ -30,17 +56,69 @@ func (s *Service) ListBlobs(ctx context.Context, after digest.Digest) (admin.Buc
 	if err := s.cfg.Catalog.Sync(ctx); err != nil {
 		return list, err
 	}
-	if s.current() == nil {
+	t := s.current()
+	if t == nil {
 		return list, nil
 	}
-	err := s.visitWanted(ctx, after, func(blob metadata.Want, isSaved bool) bool {
-		if isSaved {
+
+	err := s.visitBlobs(ctx, after, func(blob metadata.BucketBlob) bool {
+		if blob.MarkedAt > 0 {
 			list.Blobs = append(list.Blobs, admin.BucketBlob{Digest: blob.Digest, Size: blob.Size})
 		}
 		list.More = len(list.Blobs) == admin.MaxBucketBlobs
 		return !list.More
 	})
-	return list, err
+	if err != nil {
+		return list, err
+	}
+	return list, s.addFaults(ctx, t, list.Blobs)
+}
+
+// addFaults fills in the faults of blobs, and whether a save can replace their objects.
+func (s *Service) addFaults(ctx context.Context, t *target, blobs []admin.BucketBlob) error {
+	found := s.currentFindings(t)
+	var faulty []digest.Digest
+	for i, blob := range blobs {
+		f := found.faults[blob.Digest]
+		if !s.recordsFaults() {
+			f = t.suspects.find(blob.Digest).fault
+		}
+		if f.isUnreadable() {
+			blobs[i].Fault = f.Cause
+			faulty = append(faulty, blob.Digest)
+		}
+	}
+	if len(faulty) == 0 {
+		return nil
+	}
+
+	holders, err := s.cfg.LocateBlobs(ctx, faulty)
+	for i, blob := range blobs {
+		blobs[i].IsReplaceable = blob.Fault != "" && len(holders[blob.Digest]) > 0
+	}
+	return err
+}
+
+// countReplaceable counts the objects with recorded faults that a save can replace, among one page of them.
+func (s *Service) countReplaceable(ctx context.Context, t *target) int64 {
+	faults := s.currentFindings(t).faults
+	if len(faults) == 0 {
+		return 0
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	index := s.cfg.Catalog.Applied()
+	count, _ := t.replaceable.Get(ctx, index, func() (cached.Entry[int64], error) {
+		var blobs []admin.BucketBlob
+		for _, d := range slices.Sorted(maps.Keys(faults))[:min(len(faults), admin.MaxBucketBlobs)] {
+			blobs = append(blobs, admin.BucketBlob{Digest: d})
+		}
+		_ = s.addFaults(ctx, t, blobs) // the next regular save finds what a silent member has
+		blobs = slices.DeleteFunc(blobs, func(blob admin.BucketBlob) bool { return !blob.IsReplaceable })
+		return cached.Entry[int64]{Value: int64(len(blobs)), Index: index, Expiry: time.Now().Add(replaceableTTL)}, nil
+	})
+	return count
 }
 
 // BeginSave records the name of the new snapshot, and says whether the saver may prune. Earlier saves can mark no more blobs.
@@ -53,20 +131,35 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	if start.URL != t.URL {
 		return save, oci.ErrConflict.Because("the mesh's bucket is now %s: repeat the command", t.URL)
 	}
+	if start.Endpoint != nil && *start.Endpoint != t.Endpoint {
+		return save, oci.ErrConflict.Because("the mesh's bucket has moved to another server: repeat the command")
+	}
 	if marker := s.checkMarker(ctx, t, 0); marker.State != markerOwn { // the saver may be writing to another server
 		return save, oci.ErrUnavailable.Because("the node cannot read what is saved: %s", marker.Reason)
 	}
+	hasWatcher := start.IsSingle && cmp.Or(s.lookUpSavers(ctx)...) != ""
+
 	known, result, err := s.readSaves()
 	if err != nil {
 		return save, err
 	}
-	step := metadata.BucketSave{ID: save.ID, BeginsIn: metadata.BucketSettingPrefix + deriveSettingID(t.Bucket)}
+	if err := result.checkNotExcluded(); err != nil {
+		return save, err
+	}
+	result.ExclusiveAt = time.Time{}
+	if start.IsExclusive {
+		result.ExclusiveAt = time.Now().UTC()
+	}
+	if !hasWatcher {
+		result.IntervalSeconds = start.IntervalSeconds
+	}
+
+	step := metadata.BucketSave{ID: save.ID, BeginsIn: metadata.BucketSettingPrefix + t.settingID}
 	unknown := subtractNames(start.Snapshots, known)
 	if start.AdoptSnapshots {
 		step.AddSnapshots = unknown[:min(len(unknown), maxNamesPerEntry)]
 	}
 	result.UnknownSnapshots = len(unknown) - len(step.AddSnapshots)
-	result.IntervalSeconds = start.IntervalSeconds
 	step.AddSnapshots = append(step.AddSnapshots, start.Snapshot)
 	gone := subtractNames(known, start.Snapshots)
 	step.DropSnapshots = gone[:min(len(gone), maxNamesPerEntry)]
@@ -76,20 +169,25 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	if err := s.recordStep(ctx, step); err != nil {
 		return save, err
 	}
+
 	answers, _ := s.askMembers(ctx, memberRequest{HasNews: result.SavedAt.IsZero()}) // the marker may be new
 	save.PrunedAt = result.PrunedAt
-	save.PruningHeld = explainHeldPruning(result, answers)
+	save.PruningHeld = explainHeldPruning(result.BucketSaveResult, answers)
 	return save, nil
 }
 
 // ContinueSave records a step. It returns ErrConflict if another save has begun since.
 func (s *Service) ContinueSave(ctx context.Context, report admin.BucketSaveStep) error {
-	if len(report.Suspects)+len(report.Verified) > admin.MaxBucketBlobs {
+	if len(report.Suspects)+len(report.Verified)+len(report.Unreadable) > admin.MaxBucketBlobs {
 		return oci.ErrUnsupported.Because("a step may name at most %d blobs", admin.MaxBucketBlobs)
 	}
 	t, err := s.syncTarget(ctx)
 	if err != nil {
 		return err
+	}
+
+	if len(report.Unreadable) > 0 {
+		return s.recordUnreadable(ctx, t, report.Unreadable)
 	}
 	if len(report.Suspects) > 0 {
 		progress.BeginWait(ctx, "examining objects", progress.MaxWait)
@@ -97,39 +195,98 @@ func (s *Service) ContinueSave(ctx context.Context, report admin.BucketSaveStep)
 			return err
 		}
 	}
+
 	step := metadata.BucketSave{ID: report.ID, Blobs: report.Verified}
-	if report.End == nil {
-		return s.recordStep(ctx, step)
-	}
-	if step.Result, err = s.encodeResult(*report.End); err != nil {
+	if step.Result, err = s.encodeResult(t, report); err != nil {
 		return err
 	}
 	if err := s.recordStep(ctx, step); err != nil {
 		return err
 	}
-	s.askMembers(ctx, memberRequest{HasNews: true})
+	if report.End != nil {
+		s.askMembers(ctx, memberRequest{HasNews: true})
+	}
 	return nil
 }
 
-func (s *Service) encodeResult(end admin.BucketSaveEnd) ([]byte, error) {
-	_, result, err := s.readSaves()
+// recordUnreadable takes a saver's word for the faults at once. This node then examines them, and ends any false one.
+func (s *Service) recordUnreadable(ctx context.Context, t *target, causes map[digest.Digest]string) error {
+	faults := map[digest.Digest]fault{}
+	recorded := s.currentFindings(t).faults
+	for d, cause := range causes {
+		if s.Has(d) && recorded[d].Check < checkContent {
+			faults[d] = fault{Cause: fmt.Sprintf("the saver reports %q", cause), Check: checkContent}
+		}
+	}
+
+	defer backoff.Wake(s.checkDue)
+	return s.shareFaults(ctx, t, faults, s.cfg.Catalog.Applied())
+}
+
+// encodeResult returns the saveRecord after a step, or nil if it stays the same.
+func (s *Service) encodeResult(t *target, step admin.BucketSaveStep) ([]byte, error) {
+	_, stored, err := s.readSaves()
 	if err != nil {
 		return nil, err
 	}
+
+	record := stored
+	if !record.ExclusiveAt.IsZero() {
+		record.ExclusiveAt = time.Now().UTC()
+	}
+	if step.Lifecycle != nil {
+		record.noteLifecycle(*step.Lifecycle, hashText(t.URL+" "+t.Endpoint))
+	}
+	if step.End != nil {
+		record.noteEnd(*step.End)
+	}
+
+	if record == stored {
+		return nil, nil
+	}
+	return json.Marshal(record)
+}
+
+// noteLifecycle keeps a known rule of the same place until a saver has read the rules again.
+func (r *saveRecord) noteLifecycle(found admin.BucketLifecycle, place string) {
+	if found.AreRulesKnown || place != r.LifecyclePlace {
+		r.Lifecycle.Rule = admin.Truncate(found.Rule, maxRuleNameLength)
+	}
+	r.Lifecycle.IsAnnounced = found.IsAnnounced
+	r.LifecyclePlace = place
+}
+
+func (r *saveRecord) noteEnd(end admin.BucketSaveEnd) {
 	if !end.SavedAt.IsZero() {
-		result.SavedAt = end.SavedAt
+		r.SavedAt = end.SavedAt
 	}
 	if end.IsPruned {
-		result.PrunedAt = time.Now().UTC()
+		r.PrunedAt = time.Now().UTC()
 	}
-	result.Failure = admin.Truncate(end.Failure, maxFailureLength)
-	return json.Marshal(result)
+	r.Failure = admin.Truncate(end.Failure, maxFailureLength)
+	r.HasMarkedUnlinked = r.HasMarkedUnlinked || end.HasMarkedUnlinked
+	r.ExclusiveAt = time.Time{}
+}
+
+// interruptSave ends any running save, and lets change edit the record.
+func (s *Service) interruptSave(ctx context.Context, t *target, change func(*saveRecord)) error {
+	_, record, err := s.readSaves()
+	if err != nil {
+		return err
+	}
+	change(&record)
+
+	step := metadata.BucketSave{ID: rand.Text(), BeginsIn: metadata.BucketSettingPrefix + t.settingID}
+	if step.Result, err = json.Marshal(record); err != nil {
+		return err
+	}
+	return s.recordStep(ctx, step)
 }
 
 func (s *Service) recordStep(ctx context.Context, step metadata.BucketSave) error {
 	err := s.cfg.Catalog.RecordBucketSave(ctx, step)
 	if errors.Is(err, oci.ErrConflict) {
-		return oci.ErrConflict.Because("another save has begun, or the mesh has left the bucket: repeat the command")
+		return oci.ErrConflict.Because("another save has begun, or the mesh has left or moved its bucket: repeat the command")
 	}
 	return err
 }
@@ -146,7 +303,7 @@ func (s *Service) syncTarget(ctx context.Context) (*target, error) {
 	return t, nil
 }
 
-func (s *Service) readSaves() (snapshots []string, result admin.BucketSaveResult, _ error) {
+func (s *Service) readSaves() (snapshots []string, result saveRecord, _ error) {
 	snapshots, encoded, err := s.cfg.Catalog.BucketSaves()
 	if len(encoded) > 0 {
 		err = json.Unmarshal(encoded, &result)

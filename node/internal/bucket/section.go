@@ -2,6 +2,7 @@ package bucket
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/url"
@@ -29,8 +30,16 @@ func newTable() settings.Table[admin.Bucket] {
 	return settings.Table[admin.Bucket]{Prefix: metadata.BucketSettingPrefix, Noun: "buckets", Max: 1}
 }
 
-// deriveSettingID makes a change of the URL delete the old setting, and with it the marks.
-func deriveSettingID(spec admin.Bucket) string { return digest.FromString(spec.URL).Encoded()[:16] }
+// deriveSettingID names the setting of a new bucket. The marks last as long as that setting, so a move keeps its ID.
+func deriveSettingID(spec admin.Bucket) string { return hashText(spec.URL) }
+
+func hashText(text string) string { return digest.FromString(text).Encoded()[:16] }
+
+// isSameServer reports whether both sections make a node send the same requests.
+func isSameServer(a, b admin.Bucket) bool {
+	isSamePlace := a.URL == b.URL && a.Endpoint == b.Endpoint && a.Region == b.Region
+	return isSamePlace && a.URLStyle == b.URLStyle && a.InstanceRole == b.InstanceRole
+}
 
 // readSetting returns the zero value if the mesh has no bucket.
 func readSetting(from settings.Reader) (settings.Row[admin.Bucket], error) {
@@ -44,7 +53,7 @@ func readSetting(from settings.Reader) (settings.Row[admin.Bucket], error) {
 // Check returns the mistakes in a section that do not depend on the state of a mesh. Its errors quote no URL, which may
 // contain a key.
 func Check(spec admin.Bucket) error {
-	if describeServer(spec) == describeServer(admin.Bucket{}) && spec.Zones == nil && !spec.OutlastsZones {
+	if isSameServer(spec, admin.Bucket{}) && spec.Zones == nil && !spec.OutlastsZones {
 		return nil
 	}
 	switch {
@@ -173,22 +182,73 @@ func (s *Service) stageSetting(ctx context.Context, p *settings.Plan, spec admin
 		s.askMembers(ctx, memberRequest{HasNews: true})
 		return nil
 	})
-	if stored.URL != "" && stored.URL != spec.URL {
-		if err := s.checkDisksSuffice(ctx, stored); err != nil {
+
+	switch {
+	case spec.URL == "":
+		if err := s.checkDisksSuffice(ctx, stored, p.Options().AcceptedMissing); err != nil {
 			return spec, err
 		}
-		if err := newTable().Delete(p, row.ID); err != nil {
-			return spec, err
+		return spec, newTable().Delete(p, row.ID)
+	case stored.URL == "":
+		return spec, s.stageNewBucket(ctx, p, row, spec)
+	}
+	return spec, s.stageChange(ctx, p, row, spec)
+}
+
+// stageNewBucket replaces the stored section, if there is one, with a bucket that has no marks.
+func (s *Service) stageNewBucket(ctx context.Context, p *settings.Plan, stored settings.Row[admin.Bucket], spec admin.Bucket) error {
+	if err := s.requireUsableFolder(ctx, p, spec); err != nil {
+		return err
+	}
+
+	id := deriveSettingID(spec)
+	if id == stored.ID { // the mesh has once moved away from this URL, and only another key ends the marks
+		id = hashText(id)
+	}
+	if stored.ID != "" {
+		if err := newTable().Delete(p, stored.ID); err != nil {
+			return err
 		}
-		stored = admin.Bucket{}
 	}
-	if spec.URL == "" {
-		return spec, nil
+	return newTable().Put(p, id, spec)
+}
+
+// stageChange checks that the members can read the bucket before they rely on it more than they did, or at another place.
+func (s *Service) stageChange(ctx context.Context, p *settings.Plan, row settings.Row[admin.Bucket], spec admin.Bucket) error {
+	stored := row.Value
+	if !isSubset(stored.Zones, spec.Zones) {
+		if err := s.warnOfRoom(ctx, p, spec); err != nil {
+			return err
+		}
 	}
-	if err := s.reviewChange(ctx, p, stored, spec); err != nil {
-		return spec, err
+	if isSameServer(stored, spec) && isSubset(spec.Zones, stored.Zones) {
+		return newTable().Put(p, row.ID, spec)
 	}
-	return spec, newTable().Put(p, deriveSettingID(spec), spec)
+
+	snapshots, record, err := s.readSaves()
+	if err != nil {
+		return err
+	}
+	isUnused := len(snapshots) == 0 && record.SavedAt.IsZero()
+	switch {
+	case isUnused && stored.URL != spec.URL:
+		return s.stageNewBucket(ctx, p, row, spec)
+	case isUnused:
+		err = s.requireUsableFolder(ctx, p, spec)
+	case isSameServer(stored, spec):
+		err = s.requireMarker(ctx, spec, markerOwn)
+	default:
+		err = s.stageMove(ctx, p, spec)
+	}
+
+	mayStartOver := errors.Is(err, oci.ErrDenied) && stored.URL != spec.URL
+	if mayStartOver && s.checkDisksSuffice(ctx, stored, 0) == nil {
+		return s.stageNewBucket(ctx, p, row, spec)
+	}
+	if err != nil {
+		return err
+	}
+	return newTable().Put(p, row.ID, spec)
 }
 
 // normalize fills in the defaults of a section that has passed Check. optionalZones need have no members.
@@ -218,23 +278,8 @@ func (s *Service) normalize(spec admin.Bucket, optionalZones []string) (admin.Bu
 	return spec, nil
 }
 
-// reviewChange checks that the members can read the bucket before they rely on it more than they did.
-func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, stored, spec admin.Bucket) error {
-	if !isSubset(stored.Zones, spec.Zones) {
-		if err := s.warnOfRoom(ctx, p, spec); err != nil {
-			return err
-		}
-	}
-	if describeServer(stored) == describeServer(spec) && isSubset(spec.Zones, stored.Zones) {
-		return nil
-	}
-	saved, err := s.ListBlobs(ctx, "")
-	if err != nil {
-		return err
-	}
-	if stored.URL != "" && len(saved.Blobs) > 0 {
-		return s.requireMarker(ctx, spec, markerOwn)
-	}
+// requireUsableFolder checks a bucket in which nothing is saved yet.
+func (s *Service) requireUsableFolder(ctx context.Context, p *settings.Plan, spec admin.Bucket) error {
 	if p.Options().IsUnattended { // a new mesh must start in order to take its bucket over; status names any fault
 		return nil
 	}

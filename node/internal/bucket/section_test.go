@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestMistakesInTheSection(t *testing.T) {
@@ -47,7 +48,7 @@ func TestEveryMemberMustReadANewBucket(t *testing.T) {
 		"n1 cannot use":        refuseMarker,
 		"belongs to the mesh":  changeOwner,
 		"holds backups":        markAsBackup,
-		"once all members run": func(f *fixture) { f.level-- },
+		"once all members run": func(f *fixture) { f.level = metadata.LevelBucket - 1 },
 		"no answer from n2":    func(f *fixture) { f.addMember("a", nil) },
 		"n2 cannot use":        func(f *fixture) { f.addMember("a", &memberReport{Marker: markerCheck{State: markerFailed}}) },
 	} {
@@ -83,16 +84,17 @@ func TestRelyingMoreOnTheBucketNeedsItsMarker(t *testing.T) {
 }
 
 func TestLeavingWaitsForTheDisks(t *testing.T) {
-	for name, section := range map[string]string{"no bucket": "{}", "another one": "{url: s3://two}"} {
-		runSaved(t, name, func(t *testing.T, f *fixture) {
+	for section, refusal := range map[string]string{"{}": "still lack copies of 1 blob", "{url: s3://two}": "lacks 1 of the mesh's 1 saved"} {
+		runSaved(t, section, func(t *testing.T, f *fixture) {
+			deleteMarker(f)
 			f.addMember("a", &memberReport{Marker: markerCheck{State: markerAbsent}, Capacity: int64(len(layerContent))})
-			f.wantError(f.apply(section), "first apply zones: []")
+			f.wantError(f.apply(section), "zones: []")
 			warnings, err := f.applyWith("{url: s3://one, zones: []}", settings.ApplyOptions{})
 			if err != nil || !strings.Contains(warnings, "n1 must then hold") || strings.Contains(warnings, "n2") {
 				t.Errorf("got %q, %v", warnings, err)
 			}
 			for _, id := range []string{f.cfg.ID, otherNodeID} {
-				f.wantError(f.apply(section), "still lack copies of 1 blob")
+				f.wantError(f.apply(section), refusal)
 				f.holders = append(f.holders, id)
 			}
 			f.must(f.apply(section))

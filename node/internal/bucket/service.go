@@ -45,6 +45,11 @@ type Config struct {
 	FeatureLevel func() uint32
 	// LocateBlobs returns the IDs of the live members that hold each blob.
 	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)
+	// FindLastCopies reports for each unlinked blob whether a mirrored image has it that no upstream can supply.
+	FindLastCopies func([]digest.Digest) ([]bool, error)
+	// IsHeld reports whether this node has a blob, and FetchBlob stores one here.
+	IsHeld    func(digest.Digest) bool
+	FetchBlob func(context.Context, digest.Digest) error
 	// ListSiteImages returns the images whose blobs keep their homes, from the local replica.
 	ListSiteImages func() (map[oci.ImageID]bool, error)
 	// MeasureCache returns the bytes of this node's cached copies, as of the last reconcile pass.
@@ -60,30 +65,37 @@ type Config struct {
 
 // Service implements mesh.Bucket, and the routes of the bucket. It is safe for concurrent use.
 type Service struct {
-	cfg      Config
-	targets  settings.Cache[*target]
-	traffic  traffic
-	checkDue chan struct{} // capacity 1
-	room     roomState
+	cfg       Config
+	targets   settings.Cache[*target]
+	traffic   traffic
+	checkDue  chan struct{} // capacity 1
+	returnDue chan struct{} // capacity 1
+	room      roomState
 }
 
 // target is one revision of the section, with what this node has learned about its bucket.
 type target struct {
 	admin.Bucket
-	revision uint64
-	reader   Reader
+	settingID string
+	revision  uint64
+	reader    Reader
+	lister    blobLister // nil if the Reader cannot list
 
 	marker   cached.Value[markerCheck]
 	suspects suspectSet
+	findings cached.Value[*findings]
 	usage    cached.Value[admin.BucketUsage]
 	summary  cached.Value[*admin.BucketStatus]
 
-	siteBlobs cached.Value[blobSet]
-	announced atomic.Pointer[markerCheck] // the last result of checkMarker
+	replaceable cached.Value[int64]
+	siteBlobs   cached.Value[blobSet]
+	announced   atomic.Pointer[markerCheck] // the last result of checkMarker
 }
 
 // New returns a Service. The caller calls Run.
-func New(cfg Config) *Service { return &Service{cfg: cfg, checkDue: make(chan struct{}, 1)} }
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, checkDue: make(chan struct{}, 1), returnDue: make(chan struct{}, 1)}
+}
 
 // current returns nil if the mesh has no bucket. While the settings cannot be read, the last ones apply.
 func (s *Service) current() *target {
@@ -112,6 +124,7 @@ func (s *Service) loadTarget() (*target, error) {
 		return nil, nil
 	}
 	t := s.newTarget(row.Value)
+	t.settingID = row.ID
 	t.revision = row.Revision
 	return t, nil
 }
@@ -121,7 +134,8 @@ func (s *Service) newTarget(spec admin.Bucket) *target {
 	if err != nil {
 		reader = failingReader{err}
 	}
-	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}}
+	lister, _ := reader.(blobLister)
+	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}, lister: lister}
 }
 
 // failingReader is the Reader of a node that cannot send requests to the bucket.
@@ -154,14 +168,22 @@ func (s *Service) Has(d digest.Digest) bool { return s.findSaved(d) != nil }
 
 // MayHave implements mesh.Bucket. Other members may have evicted a blob before this one has applied its mark.
 func (s *Service) MayHave(ctx context.Context, d digest.Digest) bool {
-	if s.current() == nil {
+	t := s.current()
+	if t == nil {
 		return false
 	}
 	if s.Has(d) {
 		return true
 	}
-	if !s.lookUpUse(d).IsWanted {
+
+	blob := s.lookUpBlob(d)
+	if blob.Digest == "" || (blob.IsUnlinked && !s.isLastCopy(d)) {
 		return false
+	}
+	if blob.IsUnlinked {
+		_ = s.syncCatalog(ctx) // most of these were never pulled, and a node without a leader must still deny them
+		exists, err := s.hasUnmarkedObject(ctx, t, d)
+		return s.Has(d) || exists || err != nil
 	}
 	return s.syncCatalog(ctx) != nil || s.Has(d)
 }
@@ -169,10 +191,15 @@ func (s *Service) MayHave(ctx context.Context, d digest.Digest) bool {
 // RelievedZones implements mesh.Bucket.
 func (s *Service) RelievedZones(d digest.Digest) []string {
 	t := s.findSaved(d)
-	if t == nil || len(t.Zones) == 0 || s.isKeptForSites(t, d) {
+	if t == nil || !s.relievesDisks(t) || s.isKeptForSites(t, d) {
 		return nil
 	}
 	return t.Zones
+}
+
+// relievesDisks reports whether saved blobs may leave any disk.
+func (s *Service) relievesDisks(t *target) bool {
+	return len(t.Zones) > 0 && s.lastFindings(t).obstacle == ""
 }
 
 // ServesZone implements mesh.Bucket.
@@ -181,13 +208,16 @@ func (s *Service) ServesZone(zone string) bool {
 	return t != nil && slices.Contains(t.Zones, zone)
 }
 
-// lookUpUse returns the zero value if the metadata cannot be read.
-func (s *Service) lookUpUse(d digest.Digest) metadata.BlobUse {
-	uses, err := s.cfg.Catalog.BlobUses([]digest.Digest{d})
+// lookUpBlob returns the zero value if nothing references d, or the metadata cannot be read.
+func (s *Service) lookUpBlob(d digest.Digest) metadata.BucketBlob {
+	blobs, err := s.cfg.Catalog.BucketBlobs(d, 1)
 	if err != nil {
-		return metadata.BlobUse{}
+		return metadata.BucketBlob{}
 	}
-	return uses[0]
+	if len(blobs) == 0 || blobs[0].Digest != d {
+		return metadata.BucketBlob{}
+	}
+	return blobs[0]
 }
 
 // syncTimeout is how long a client or a full disk waits for the leader.
@@ -199,25 +229,23 @@ func (s *Service) syncCatalog(ctx context.Context) error {
 	return s.cfg.Catalog.Sync(ctx)
 }
 
-// visitWanted calls visit with the blobs that the mesh must keep, in the order of their digests, until it returns false.
-func (s *Service) visitWanted(ctx context.Context, after digest.Digest, visit func(blob metadata.Want, isSaved bool) bool) error {
+// visitBlobs calls visit with the blobs that must stay in the bucket once they are there, in the order of their digests,
+// until it returns false.
+func (s *Service) visitBlobs(ctx context.Context, after digest.Digest, visit func(metadata.BucketBlob) bool) error {
 	for ctx.Err() == nil {
-		page, err := s.cfg.Catalog.Wanted(after, admin.MaxBucketBlobs)
+		page, err := s.cfg.Catalog.BucketBlobs(after, admin.MaxBucketBlobs)
 		if err != nil {
 			return err
 		}
-		if len(page) == 0 {
-			return nil
-		}
 		for _, blob := range page {
-			isSaved, err := s.cfg.Catalog.IsInBucket(blob.Digest)
-			if err != nil {
-				return err
-			}
-			if !visit(blob, isSaved) {
+			if blob.Digest != after && !visit(blob) {
 				return nil
 			}
 		}
+		if len(page) < admin.MaxBucketBlobs {
+			return nil
+		}
+
 		after = page[len(page)-1].Digest
 		progress.SetDigest(ctx, after)
 	}

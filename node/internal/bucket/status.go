@@ -48,6 +48,7 @@ func hasSaver(answers []memberAnswer, state admin.BucketSaverState) bool {
 // describeLocally returns the part of the status that needs no other member.
 func (s *Service) describeLocally(ctx context.Context) (admin.BucketStatus, error) {
 	status := admin.BucketStatus{Bucket: admin.Bucket{Zones: []string{}}, Mesh: s.cfg.Catalog.Cluster().ID}
+	status.FeatureLevel = s.cfg.FeatureLevel()
 	t := s.current()
 	if t == nil {
 		return status, nil
@@ -57,16 +58,18 @@ func (s *Service) describeLocally(ctx context.Context) (admin.BucketStatus, erro
 	if status.BucketUsage, err = s.measureUsage(ctx, t); err != nil {
 		return status, err
 	}
-	if _, status.BucketSaveResult, err = s.readSaves(); err != nil {
-		return status, err
-	}
-	return status, nil
+	status.ReplaceableBlobs = s.countReplaceable(ctx, t)
+
+	_, record, err := s.readSaves()
+	status.BucketSaveResult = record.BucketSaveResult
+	return status, err
 }
 
 func (s *Service) measureUsage(ctx context.Context, t *target) (admin.BucketUsage, error) {
 	index := s.cfg.Catalog.Applied()
 	isFresh := func(e cached.Entry[admin.BucketUsage]) bool { return e.Index >= index || time.Now().Before(e.Expiry) }
 	return t.usage.GetIf(ctx, isFresh, func() (cached.Entry[admin.BucketUsage], error) {
+		s.currentFindings(t) // they decide which blobs have homes
 		began := time.Now()
 		usage, err := s.scanUsage(ctx)
 		ttl := usageTTLFactor * (time.Since(began) - cheapScanTime)
@@ -76,15 +79,16 @@ func (s *Service) measureUsage(ctx context.Context, t *target) (admin.BucketUsag
 
 func (s *Service) scanUsage(ctx context.Context) (usage admin.BucketUsage, err error) {
 	r := s.cfg.Ring()
-	err = s.visitWanted(ctx, "", func(blob metadata.Want, isSaved bool) bool {
+	err = s.visitBlobs(ctx, "", func(blob metadata.BucketBlob) bool {
+		blob.Size = max(0, blob.Size)
 		switch {
-		case isSaved:
+		case blob.MarkedAt > 0:
 			usage.SavedBlobs++
 			usage.SavedBytes += blob.Size
 			if len(r.PlaceWithBucket(blob.Digest, s.RelievedZones(blob.Digest), nil).Homes) == 0 {
 				usage.OnlyBytes += blob.Size
 			}
-		case !blob.Lost:
+		case !blob.Lost && !blob.IsUnlinked:
 			usage.UnsavedBlobs++
 			usage.UnsavedBytes += blob.Size
 		}

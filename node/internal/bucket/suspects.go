@@ -1,55 +1,78 @@
 package bucket
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
-	"maps"
-	"slices"
 	"sync"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
-	// maxSuspects limits the objects with faults that a node remembers.
+	// maxSuspects limits the failed probes that a node remembers. It has room for as many failed reads beyond them.
 	maxSuspects = 1000
 	// retriesPerRound limits the requests for faults that last, such as those of archived objects.
 	retriesPerRound = 4
 )
 
-// suspect is a saved blob whose object has failed.
+// suspect is a saved blob whose object has failed at this node.
 type suspect struct {
-	cause     error
-	needsHash bool // its bytes have been wrong once, so its last byte proves nothing
-	isShared  bool // the other members have been told
+	fault
+	asOf     uint64 // the applied index before the failure; a later mark is for another object
+	isShared bool   // the other members have been told
 }
 
-// suspectSet holds the suspects until they prove sound or lose their marks. The zero value is empty.
+// suspectSet holds the suspects until they prove sound, are saved again or lose their marks. The zero value is empty.
 type suspectSet struct {
 	mu     sync.Mutex
 	byBlob map[digest.Digest]suspect
 }
 
-// add merges found with what is known of d, and reports whether d is new.
-func (set *suspectSet) add(d digest.Digest, found suspect) (isNew bool) {
+// add merges found with what is known of d, and reports whether that is news.
+func (set *suspectSet) add(d digest.Digest, found suspect) (isNews bool) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
+
 	known, isKnown := set.byBlob[d]
-	if !isKnown && len(set.byBlob) >= maxSuspects && !found.needsHash { // no later probe would find wrong bytes
+	if !isKnown && !set.hasRoom(found.Check) {
 		return false
 	}
 	if set.byBlob == nil {
 		set.byBlob = map[digest.Digest]suspect{}
 	}
-	set.byBlob[d] = suspect{found.cause, found.needsHash || known.needsHash, found.isShared || known.isShared}
-	return !isKnown
+
+	found.fault = known.merge(found.fault)
+	isNews = !isKnown || found.Check > known.Check
+	found.asOf = max(found.asOf, known.asOf)
+	found.isShared = found.isShared || (known.isShared && !isNews)
+	set.byBlob[d] = found
+	return isNews
+}
+
+// hasRoom always admits wrong bytes, which no later probe would find. The caller holds set.mu.
+func (set *suspectSet) hasRoom(check objectCheck) bool {
+	switch check {
+	case checkLastByte:
+		return len(set.byBlob) < maxSuspects
+	case checkRange:
+		return len(set.byBlob) < 2*maxSuspects
+	}
+	return true
+}
+
+// removeIfCovered forgets d, unless it has failed meanwhile in a way that the check of passed does not cover.
+func (set *suspectSet) removeIfCovered(d digest.Digest, passed fault) (isRemoved bool) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+
+	if set.byBlob[d].Check > passed.Check {
+		return false
+	}
+	delete(set.byBlob, d)
+	return true
 }
 
 func (set *suspectSet) remove(ds []digest.Digest) {
@@ -66,11 +89,15 @@ func (set *suspectSet) find(d digest.Digest) suspect {
 	return set.byBlob[d]
 }
 
-func (set *suspectSet) needsHash(d digest.Digest) bool { return set.find(d).needsHash }
+func (set *suspectSet) listFaults() map[digest.Digest]fault {
+	set.mu.Lock()
+	defer set.mu.Unlock()
 
-func (set *suspectSet) isUnreadable(d digest.Digest) bool {
-	cause := set.find(d).cause
-	return cause != nil && !errors.Is(cause, errExpires)
+	faults := map[digest.Digest]fault{}
+	for d, known := range set.byBlob {
+		faults[d] = known.fault
+	}
+	return faults
 }
 
 // listDue returns all new suspects, and a few of the others at random.
@@ -89,28 +116,34 @@ func (set *suspectSet) listDue() (due []digest.Digest) {
 	return due
 }
 
-// describe returns "" if there are no suspects.
-func (set *suspectSet) describe() string {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	if len(set.byBlob) == 0 {
-		return ""
+// newFault returns the zero value for nil.
+func newFault(err error, check objectCheck, offset int64) fault {
+	if err == nil {
+		return fault{}
 	}
-	first := slices.Min(slices.Collect(maps.Keys(set.byBlob)))
-	count := admin.Pluralize(len(set.byBlob), "object has", "objects have")
-	return fmt.Sprintf("at least %s a fault, such as %s: %v", count, admin.ShortDigest(first), set.byBlob[first].cause)
+	if errors.Is(err, errUnclaimedSize) {
+		check = checkContent
+	}
+	return fault{
+		Cause:   err.Error(),
+		Check:   check,
+		Offset:  offset,
+		Expires: errors.Is(err, errExpires),
+		IsGone:  errors.Is(err, fs.ErrNotExist) || errors.Is(err, errDamaged),
+	}
 }
 
 // SuspectObject implements mesh.Bucket.
 func (s *Service) SuspectObject(d digest.Digest) {
-	if t := s.findSaved(d); t != nil {
-		s.addSuspect(t, d, suspect{cause: errDamaged, needsHash: true})
+	if t := s.current(); t != nil {
+		s.noteFailure(context.Background(), t, d, newFault(errDamaged, checkContent, 0))
 	}
 }
 
-func (s *Service) noteFailure(ctx context.Context, t *target, d digest.Digest, cause error) {
+// noteFailure ignores a read whose caller has left.
+func (s *Service) noteFailure(ctx context.Context, t *target, d digest.Digest, f fault) {
 	if ctx.Err() == nil && s.Has(d) {
-		s.addSuspect(t, d, suspect{cause: cause})
+		s.addSuspect(t, d, suspect{fault: f, asOf: s.cfg.Catalog.Applied()})
 	}
 }
 
@@ -121,82 +154,16 @@ func (s *Service) addSuspect(t *target, d digest.Digest, found suspect) {
 	}
 }
 
-func (s *Service) examineSuspects(ctx context.Context, t *target) {
-	if err := s.examineObjects(ctx, t, t.suspects.listDue()); err != nil {
-		s.cfg.Log.Debug("objects of the bucket could not be examined", "error", err)
-	}
-}
-
-// examineObjects reads the objects of ds, and removes the marks of those that prove to be gone or damaged. All members
-// learn of the others that fail, so that none calls their images complete.
-func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Digest) error {
-	asOf := s.cfg.Catalog.Applied()
-	failures := make([]error, len(ds))
-	isHashed := make([]bool, len(ds))
-	forEachBlob(ds, func(i int, d digest.Digest) {
-		isHashed[i] = t.suspects.needsHash(d)
-		failures[i] = s.examineObject(ctx, t, d)
-	})
-	if cmp.Or(failures...) != nil {
-		if marker := s.checkMarker(ctx, t, 0); !marker.isReadable() {
-			return oci.ErrUnavailable.Because("%s", marker.Reason)
+// forgetReplacedSuspects drops the suspects that a save has written and read back since their failure.
+func (s *Service) forgetReplacedSuspects(t *target) {
+	var replaced []digest.Digest
+	for d := range t.suspects.listFaults() {
+		if s.lookUpBlob(d).MarkedAt > t.suspects.find(d).asOf {
+			replaced = append(replaced, d)
 		}
 	}
-	var sound, gone, unshared []digest.Digest
-	for i, d := range ds {
-		switch err := failures[i]; {
-		case err == nil && !isHashed[i] && t.suspects.needsHash(d): // it has sent wrong bytes meanwhile
-		case err == nil:
-			sound = append(sound, d)
-		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errDamaged):
-			gone = append(gone, d)
-		default:
-			if !t.suspects.find(d).isShared {
-				unshared = append(unshared, d)
-			}
-			s.addSuspect(t, d, suspect{cause: err, isShared: true})
-		}
+	if len(replaced) > 0 {
+		t.suspects.remove(replaced)
+		s.cfg.RecountBlobs(replaced)
 	}
-	if len(sound) > 0 {
-		t.suspects.remove(sound)
-		s.cfg.RecountBlobs(sound)
-		s.wakeRepairAndEviction()
-		backoff.Wake(s.checkDue) // the other suspects may have recovered too
-	}
-	if len(unshared) > 0 {
-		s.askMembers(ctx, memberRequest{Suspects: unshared, Cause: fmt.Sprint(t.suspects.find(unshared[0]).cause)})
-	}
-	if err := s.recordLoss(ctx, gone, asOf); err != nil {
-		return err
-	}
-	t.suspects.remove(gone)
-	return nil
-}
-
-func (s *Service) examineObject(ctx context.Context, t *target, d digest.Digest) error {
-	if !s.Has(d) {
-		return nil
-	}
-	if marker := s.lastMarker(ctx, t); !marker.isReadable() { // each of many requests would wait for its timeout
-		return errors.New(marker.Reason)
-	}
-	if t.suspects.needsHash(d) {
-		return t.verifyContent(ctx, d)
-	}
-	return s.readLastByte(ctx, t, d)
-}
-
-// recordLoss gives ds their homes back. Repair then copies each, or records it as lost.
-func (s *Service) recordLoss(ctx context.Context, ds []digest.Digest, asOf uint64) error {
-	if len(ds) == 0 {
-		return nil
-	}
-	for batch := range slices.Chunk(ds, admin.MaxBucketBlobs) {
-		if err := s.cfg.Catalog.RecordBucketLoss(ctx, batch, asOf); err != nil {
-			return err
-		}
-	}
-	s.cfg.Log.Error("saved blobs are missing or damaged in the bucket", "blobs", len(ds), "first", ds[0])
-	s.askMembers(ctx, memberRequest{HasNews: true})
-	return nil
 }

@@ -2,8 +2,10 @@ package bucket
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -55,5 +57,23 @@ func (s *Service) TakeOver(ctx context.Context, backup io.Reader, placed time.Ti
 	if err := s.recordLoss(ctx, req.Missing, s.cfg.Catalog.Applied()); err != nil {
 		s.cfg.Log.Error("blobs that the bucket lacks count as saved until the next save", "blobs", len(req.Missing), "error", err)
 	}
+	if err := s.adoptFindings(ctx, req); err != nil {
+		s.cfg.Log.Error("the take-over has not recorded all objects: run flotilla bucket save --verify", "error", err)
+	}
 	return nil
+}
+
+// adoptFindings marks the objects that only manifests reference, and records the faults that the old mesh knew.
+func (s *Service) adoptFindings(ctx context.Context, req admin.BucketTakeOver) error {
+	t, err := s.syncTarget(ctx)
+	if err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(req.Unlinked, admin.MaxBucketBlobs) {
+		step := metadata.BucketSave{ID: rand.Text(), BeginsIn: metadata.BucketSettingPrefix + t.settingID, Blobs: batch}
+		if err := s.recordStep(ctx, step); err != nil {
+			return err
+		}
+	}
+	return s.recordUnreadable(ctx, t, req.Unreadable)
 }

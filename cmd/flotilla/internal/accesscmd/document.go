@@ -115,6 +115,7 @@ func ApplyCommand(short string) *cobra.Command {
 	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
 	c.Flags().BoolVar(&opts.DryRun, "dry-run", false, "print what would change, and change nothing")
 	c.Flags().BoolVar(&yes, "yes", false, cli.LossesYesUsage)
+	c.Flags().IntVar(&opts.AcceptedMissing, "accept-missing", 0, "the number of saved blobs that may be missing when the mesh moves or leaves its bucket")
 	c.Flags().IntVar(&opts.ConfirmedDeletions, "confirm-deletions", 0, "the number of tags that new retention rules remove; required for more than a tenth of all tags")
 	return c
 }

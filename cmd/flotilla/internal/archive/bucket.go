@@ -30,6 +30,7 @@ type bucketStore struct {
 	isConfigured bool // see BucketOptions
 
 	lease      *bucketLease     // nil without the lock
+	isUnlocked bool             // see runUnlocked
 	unfinished *multipartUpload // the upload that the next put of the same name continues, or nil
 }
 
@@ -126,7 +127,7 @@ func (s *bucketStore) openAt(ctx context.Context, name string, off int64) (*resu
 	}
 	return &resumingReader{
 		ReadCloser: body, ctx: ctx, store: s, name: name, offset: off, size: off + info.Size,
-		expires: strings.Contains(header.Get("x-amz-expiration"), "expiry-date"), tries: attempts{rule: s.retry},
+		expires: announcesExpiry(header), tries: attempts{rule: s.retry},
 	}, nil
 }
 
@@ -184,7 +185,7 @@ func (r *resumingReader) resume(began time.Time, cause error) error {
 // delete gives up before the lease can expire, because the next holder may rely on the file.
 func (s *bucketStore) delete(ctx context.Context, name string) error {
 	s.warnIfVersioned()
-	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.deleteObject(ctx, name) })
+	return s.runWhileLocked(ctx, func(ctx context.Context) error { return s.deleteObject(ctx, name) })
 }
 
 func (s *bucketStore) deleteObject(ctx context.Context, name string) error {

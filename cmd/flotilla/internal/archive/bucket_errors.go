@@ -27,10 +27,18 @@ func isBare404(err error) bool {
 
 // requestError is a failed request to a bucket, which says nothing about the files in it. It does not wrap its
 // cause, so that a broken connection cannot pass for a truncated or absent file.
-type requestError struct{ text string }
+type requestError struct {
+	text      string
+	mayBeFull bool // a write was refused in a way in which servers report a full bucket
+}
 
 // Error implements error.
 func (e requestError) Error() string { return e.text }
+
+func mayBeFull(err error) bool {
+	failure, _ := errors.AsType[requestError](err)
+	return failure.mayBeFull
+}
 
 // responseOf returns the server's answer in err, or the zero value. The library's function does not unwrap errors.
 func responseOf(err error) minio.ErrorResponse {
@@ -49,7 +57,11 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 		reason = fmt.Sprintf("gave up after %v (%s): %s", outage.timeout, terms.timeoutFlag, reason)
 	}
 	advice := cmp.Or(suggestRemedy(verb, name, err, terms), "check the server at "+s.client.EndpointURL().Host+terms.repeatAdvice)
-	return requestError{fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice)}
+	response := responseOf(err)
+	return requestError{
+		text:      fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice),
+		mayBeFull: verb == "write" && (isBucketFull(response) || response.StatusCode == http.StatusInternalServerError),
+	}
 }
 
 func (s *bucketStore) warnOfOutage(cause error) {
@@ -81,7 +93,7 @@ func suggestRemedy(verb, name string, err error, terms messageTerms) string {
 	case isBucketFull(response):
 		return "the bucket is full: raise its quota, or free space with " + terms.spaceRemedy + terms.repeatAdvice
 	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota
-		return "check the server's log, and whether the bucket or its disks are full" + terms.repeatAdvice
+		return "check the server's log, and whether the bucket or its disks are full; if so, free space with " + terms.spaceRemedy + terms.repeatAdvice
 	case code == minio.NoSuchBucket:
 		return "create the bucket, or check its name and " + terms.endpoint
 	case code == "RequestTimeTooSkewed":
@@ -120,7 +132,8 @@ func suggestExemption(name string, terms messageTerms) string {
 }
 
 func isBucketFull(response minio.ErrorResponse) bool {
-	return response.StatusCode == http.StatusInsufficientStorage || strings.Contains(response.Code, "Quota")
+	return response.StatusCode == http.StatusInsufficientStorage || strings.Contains(response.Code, "Quota") ||
+		mentionsAny(response, "quota is reached", "quota exceeded", "cap exceeded")
 }
 
 // encryptionTerms avoids the bare words "kms" and "encryption", because a message may quote the name of a bucket or a role.

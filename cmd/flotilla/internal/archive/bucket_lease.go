@@ -36,10 +36,10 @@ type bucketLease struct {
 	renewals     sync.WaitGroup
 
 	mu        lock.Mutex
-	written   int         // the number of the newest object
-	confirmed string      // the object of the last successful renewal
-	renewedAt time.Time   // when that renewal began
-	expiry    *time.Timer // ends the latest change of runUntilExpiry, or nil
+	written   int       // the number of the newest object
+	confirmed string    // the object of the last successful renewal
+	renewedAt time.Time // when that renewal began
+	expiries  sync.Map  // has as its keys the *time.Timer that ends each running change of runUntilExpiry
 }
 
 // lock waits until another command's lease ends or expires, and returns errLocked if it is renewed instead.
@@ -64,6 +64,20 @@ func (s *bucketStore) lock(ctx context.Context) (storeLock, error) {
 			return nil, context.Cause(ctx)
 		}
 	}
+}
+
+func (s *bucketStore) runUnlocked(change func() error) error {
+	s.isUnlocked = true
+	defer func() { s.isUnlocked = false }()
+	return change()
+}
+
+// runWhileLocked runs a change that must not reach the bucket under the lock of another command.
+func (s *bucketStore) runWhileLocked(ctx context.Context, change func(context.Context) error) error {
+	if s.isUnlocked {
+		return change(ctx)
+	}
+	return s.lease.runWhileHeld(ctx, change)
 }
 
 // rivalLeases records when a waiting command first saw each object of another lease.
@@ -178,8 +192,7 @@ var errLeaseLost = errors.New("the lock expired during an interruption")
 var errLeaseExpired = errors.New("the lock could not be renewed in time")
 
 // runWhileHeld cancels change once the lease may have expired, so that no late attempt reaches the bucket under the
-// lock of another command. It calls change again if a renewal then shows that no other has taken the lock. Calls
-// must not overlap.
+// lock of another command. It calls change again if a renewal then shows that no other has taken the lock.
 func (l *bucketLease) runWhileHeld(ctx context.Context, change func(context.Context) error) error {
 	var firstExpiry time.Time
 	for {
@@ -205,9 +218,11 @@ func (l *bucketLease) runUntilExpiry(ctx context.Context, change func(context.Co
 	l.mu.Lock()
 	remaining := leaseTTL - time.Since(l.renewedAt)
 	expiry := time.AfterFunc(remaining, func() { cancel(errLeaseExpired) })
-	l.expiry = expiry
+	l.expiries.Store(expiry, true)
 	l.mu.Unlock()
+	defer l.expiries.Delete(expiry)
 	defer expiry.Stop()
+
 	if remaining <= 0 { // the renewal had to wait for the end of an outage
 		return errLeaseExpired
 	}
@@ -241,9 +256,12 @@ func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) er
 	replaced := l.confirmed
 	l.confirmed = name
 	l.renewedAt = began
-	if l.expiry != nil && l.expiry.Stop() {
-		l.expiry.Reset(leaseTTL - time.Since(began))
+	for key := range l.expiries.Range {
+		if expiry := key.(*time.Timer); expiry.Stop() {
+			expiry.Reset(leaseTTL - time.Since(began))
+		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout) // the next renewal must not wait for this
 	defer cancel()
 	_ = l.store.deleteObject(ctx, replaced) // cleanUp tries again

@@ -19,6 +19,8 @@ const (
 	nodeRetryTimeout = time.Second
 	// nodeSilenceTimeout is how long a node waits for the next byte.
 	nodeSilenceTimeout = 5 * time.Second
+	// nodeListingTimeout is how long a node repeats the request for a page of a listing.
+	nodeListingTimeout = 25 * time.Second
 )
 
 // bucketReader implements node.BucketReader.
@@ -71,4 +73,13 @@ func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) 
 		return nil, 0, err
 	}
 	return object.ReadCloser, object.size, nil
+}
+
+// ListBlobs lets a node compare a copy of the bucket with its marks. An operator waits for that, and no client, so a
+// throttled page does not end the listing.
+func (r bucketReader) ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error {
+	s := r.store
+	patient := &bucketStore{client: s.client, bucket: s.bucket, prefix: s.prefix, wording: s.wording}
+	patient.retry = newRetryRule(nodeListingTimeout, func(error) {})
+	return visitBlobs(ctx, patient, visit)
 }

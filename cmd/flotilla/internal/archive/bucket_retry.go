@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -190,6 +191,9 @@ func (t bucketTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	t.store.retry.hasAnswered.Store(true)
+	if announcesExpiry(resp.Header) && strings.Contains(req.URL.Path, "/"+t.store.prefix+blobsDir+"/sha") {
+		t.store.warnings.hasExpiringBlob.Store(true)
+	}
 	if isEncryptionIgnored(req, resp) { // the library does not return that header
 		t.store.warnOfIgnoredEncryption()
 	}

@@ -73,7 +73,7 @@ func (s *bucketStore) publish(ctx context.Context, name string, request func(con
 	if strings.HasPrefix(name, blobsDir+"/") {
 		return request(ctx)
 	}
-	return s.lease.runWhileHeld(ctx, request)
+	return s.runWhileLocked(ctx, request)
 }
 
 // putObject signs the body as a whole, because not all servers decode the library's signed chunks.

@@ -15,7 +15,8 @@ import (
 type bucketWarnings struct {
 	expiry, versioning, encryption sync.Once
 
-	hasVersionIDs atomic.Bool
+	hasVersionIDs   atomic.Bool
+	hasExpiringBlob atomic.Bool // a response about a blob has announced its expiry
 }
 
 // inspectWrite looks for lifecycle rules and versioning in the server's answer to the write of name.

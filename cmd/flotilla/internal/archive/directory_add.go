@@ -48,7 +48,12 @@ func (d *Directory) AddMetadata(ctx context.Context, fetch Fetcher, now time.Tim
 // snapshotWriter adds one snapshot to a directory.
 type snapshotWriter struct {
 	*Directory
-	isMetadataOnly bool
+	isMetadataOnly  bool
+	isSave          bool                     // a snapshot without new blobs relies on the first listing
+	hasReplacements bool                     // known omits files that exist
+	unreadable      map[digest.Digest]string // see snapshotInfo
+
+	linked, unlinked []digest.Digest // the blobs of the snapshot, once it is committed
 
 	mu    sync.Mutex // guards the rest while uploads run
 	known blobSizes  // the blobs that the directory had, and those that were stored since
@@ -68,6 +73,12 @@ func (w *snapshotWriter) write(ctx context.Context, fetch Fetcher, now time.Time
 		return Added{}, fmt.Errorf("the %s is incomplete: %w", w.store.messageTerms().result, err)
 	}
 	return w.added, nil
+}
+
+// replaceBlob has the node send d again. That needs no proof of a fault, because the name of a file is its digest.
+func (w *snapshotWriter) replaceBlob(d digest.Digest) {
+	delete(w.known, d)
+	w.hasReplacements = true
 }
 
 // chooseName returns a name that sorts after all others even if the clock was set back, so that the newest
@@ -171,15 +182,22 @@ func (w *snapshotWriter) putBlob(ctx context.Context, blob digest.Digest, size i
 
 // commit makes the snapshot exist, after its blobs and its metadata are durable.
 func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
-	info, err := w.compareWithStore(ctx, received)
+	blobs, hasTokenKeys, err := w.readMetadataBack(ctx)
 	if err != nil {
 		return err
 	}
+	info, err := w.compareWithStore(ctx, received, blobs)
+	if err != nil {
+		return err
+	}
+
 	w.added.Summary = info.Summary
-	w.added.HasTokenKeys, err = w.hasTokenKeys(ctx)
-	if err != nil {
-		return err
+	w.added.HasTokenKeys = hasTokenKeys
+	w.unlinked = info.LastCopies
+	for _, blob := range blobs {
+		w.linked = append(w.linked, blob.Digest)
 	}
+
 	if err := w.lock.sync(ctx); err != nil {
 		return err
 	}
@@ -189,26 +207,40 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 	return w.lock.sync(ctx)
 }
 
-func (w *snapshotWriter) hasTokenKeys(ctx context.Context) (bool, error) {
+// readMetadataBack verifies the stored metadata in one download.
+func (w *snapshotWriter) readMetadataBack(ctx context.Context) (blobs []state.BackupBlob, hasTokenKeys bool, _ error) {
 	metadata, _, err := w.store.open(ctx, snapshotFileName(w.added.Snapshot, metadataFile))
 	if err != nil {
-		return false, err
+		return nil, false, err
 	}
 	defer metadata.Close()
-	return state.BackupHasSetting(metadata, admin.TokenKeysSetting)
+
+	var head bytes.Buffer // the settings come before all that grows with the images
+	hasTokenKeys, err = state.BackupHasSetting(io.TeeReader(metadata, &head), admin.TokenKeysSetting)
+	if err != nil {
+		return nil, false, explainMetadataError(err)
+	}
+	blobs, err = state.ReadBackupBlobs(io.MultiReader(&head, metadata))
+	return blobs, hasTokenKeys, explainMetadataError(err)
 }
 
-// compareWithStore verifies the stored metadata, and compares it with a new listing of the blobs.
-func (w *snapshotWriter) compareWithStore(ctx context.Context, received Summary) (snapshotInfo, error) {
+// listStoredBlobs spares an idle save its second listing, for which a service charges each hour.
+func (w *snapshotWriter) listStoredBlobs(ctx context.Context) (blobSizes, error) {
+	if w.isSave && w.added.NewBlobs == 0 && !w.hasReplacements {
+		return w.known, nil
+	}
+	return listBlobs(ctx, w.store)
+}
+
+// compareWithStore compares the blobs of the stored metadata with a new listing.
+func (w *snapshotWriter) compareWithStore(ctx context.Context, received Summary, blobs []state.BackupBlob) (snapshotInfo, error) {
 	info := snapshotInfo{Summary: Summary{Metadata: received.Metadata, BackupReport: received.BackupReport}, MetadataOnly: w.isMetadataOnly}
-	blobs, err := readBlobList(ctx, w.store, w.added.Snapshot)
+	info.Unreadable = w.unreadable
+	stored, err := w.listStoredBlobs(ctx)
 	if err != nil {
 		return info, err
 	}
-	stored, err := listBlobs(ctx, w.store)
-	if err != nil {
-		return info, err
-	}
+
 	isMissing := map[digest.Digest]bool{}
 	for _, m := range received.Missing {
 		isMissing[m.Digest] = true

@@ -29,9 +29,19 @@ type Pruned struct {
 //
 // Nothing is deleted if a kept snapshot cannot be read.
 func (d *Directory) Prune(ctx context.Context, keep int) (pruned Pruned, err error) {
-	names, stored, err := listContents(ctx, d.store)
+	unused, err := d.pruneSnapshots(ctx, keep, &pruned)
 	if err != nil {
 		return pruned, err
+	}
+	err = d.deleteBlobs(ctx, unused, &pruned)
+	return pruned, err
+}
+
+// pruneSnapshots is the first half of Prune. It adds to pruned, and returns the blobs that may go.
+func (d *Directory) pruneSnapshots(ctx context.Context, keep int, pruned *Pruned) (unused blobSizes, _ error) {
+	names, stored, err := listContents(ctx, d.store)
+	if err != nil {
+		return nil, err
 	}
 	isNeeded := map[digest.Digest]bool{}
 	var replaced []string
@@ -45,7 +55,7 @@ func (d *Directory) Prune(ctx context.Context, keep int) (pruned Pruned, err err
 			continue
 		}
 		if err := s.scanBlobsAndSummarize(ctx); err != nil {
-			return pruned, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", s.location(), err)
+			return nil, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", s.location(), err)
 		}
 		hasBlobs := !s.info.MetadataOnly
 		if hasBlobs && newerWithBlobs >= keep && !s.isWhole() {
@@ -64,20 +74,28 @@ func (d *Directory) Prune(ctx context.Context, keep int) (pruned Pruned, err err
 		}
 	}
 	if err := d.deleteSnapshots(ctx, replaced); err != nil {
-		return pruned, err
+		return nil, err
 	}
-	pruned.Snapshots = len(replaced)
-	for blob, size := range stored {
-		if isNeeded[blob] {
-			continue
-		}
+	pruned.Snapshots += len(replaced)
+
+	maps.DeleteFunc(stored, func(blob digest.Digest, _ int64) bool { return isNeeded[blob] })
+	return stored, nil
+}
+
+// deleteBlobs deletes several at once, and adds them to pruned.
+func (d *Directory) deleteBlobs(ctx context.Context, blobs blobSizes, pruned *Pruned) error {
+	var mu sync.Mutex // guards pruned
+	return d.store.transfers().transferEach(ctx, slices.Collect(maps.Keys(blobs)), nil, func(ctx context.Context, blob digest.Digest) error {
 		if err := d.store.delete(ctx, blobName(blob)); err != nil {
-			return pruned, err
+			return err
 		}
+
+		mu.Lock()
+		defer mu.Unlock()
 		pruned.Blobs++
-		pruned.Bytes += size
-	}
-	return pruned, nil
+		pruned.Bytes += blobs[blob]
+		return nil
+	})
 }
 
 // deleteSnapshots removes each snapshot atomically. The removals are durable when it returns, so a crash

@@ -18,6 +18,7 @@
 //	bucket_keys.go       its credentials, and the services that issue a role's key
 //	bucket_encryption.go asks its server to encrypt objects
 //	bucket_warnings.go   warns of lifecycle rules, versioning and ignored encryption
+//	bucket_lifecycle.go  finds the lifecycle rules that cover its blobs
 //	bucket_upload.go     writing to a bucket, in parts
 //	bucket_lease.go      a bucket's lock
 //	bucket_reader.go     the client with which a node reads its mesh's bucket
@@ -26,6 +27,8 @@
 //	directory_add.go     adds a snapshot to it
 //	directory_prune.go   deleting old snapshots and unused blobs; finding damage
 //	save.go              a save into the directory that is a mesh's bucket
+//	save_verify.go       reads its objects back
+//	save_prune.go        prunes it, also when it is full
 //	takeover.go          gives such a directory to a new mesh
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories

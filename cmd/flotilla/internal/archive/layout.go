@@ -63,20 +63,60 @@ func (s blobSizes) sum(ds []digest.Digest) (total int64) {
 	return total
 }
 
-// listBlobs skips the files that are not named after a digest.
+// take moves those of ds that s has into its result.
+func (s blobSizes) take(ds []digest.Digest) blobSizes {
+	taken := blobSizes{}
+	for _, d := range ds {
+		if s.has(d) {
+			taken[d] = s[d]
+			delete(s, d)
+		}
+	}
+	return taken
+}
+
+// deleteBatchSize is how many objects a bucket deletes within a few seconds.
+const deleteBatchSize = 200
+
+// takeBatch moves up to deleteBatchSize blobs into its result.
+func (s blobSizes) takeBatch() blobSizes {
+	var ds []digest.Digest
+	for d := range s {
+		if len(ds) == deleteBatchSize {
+			break
+		}
+		ds = append(ds, d)
+	}
+	return s.take(ds)
+}
+
+func toSet(ds []digest.Digest) map[digest.Digest]bool {
+	set := make(map[digest.Digest]bool, len(ds))
+	for _, d := range ds {
+		set[d] = true
+	}
+	return set
+}
+
 func listBlobs(ctx context.Context, store Store) (blobSizes, error) {
 	sizes := blobSizes{}
+	err := visitBlobs(ctx, store, func(d digest.Digest, size int64, _ bool) { sizes[d] = size })
+	return sizes, err
+}
+
+// visitBlobs skips the files that are not named after a digest.
+func visitBlobs(ctx context.Context, store Store, visit func(d digest.Digest, size int64, isArchived bool)) error {
 	for _, folder := range listBlobFolders() {
 		for file, err := range store.list(ctx, folder+"/") {
 			if err != nil {
-				return nil, err
+				return err
 			}
 			if blob, err := oci.ParseDigest(path.Base(folder) + ":" + strings.TrimPrefix(file.name, folder+"/")); err == nil {
-				sizes[blob] = file.size
+				visit(blob, file.size, file.isArchived)
 			}
 		}
 	}
-	return sizes, nil
+	return nil
 }
 
 // listSnapshotFolders reports for each folder with the name of a snapshot whether it has its infoFile.

@@ -5,17 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // SavingMesh is the mesh whose bucket a save fills. client.Client implements it.
 type SavingMesh interface {
+	BucketStatus(ctx context.Context) (admin.BucketStatus, error)
 	BeginBucketSave(ctx context.Context, start admin.BucketSaveStart) (admin.BucketSave, error)
 	ContinueBucketSave(ctx context.Context, step admin.BucketSaveStep) error
 	BucketBlobs(ctx context.Context) ([]admin.BucketBlob, error)
@@ -23,11 +25,13 @@ type SavingMesh interface {
 
 // SaveOptions describe one save.
 type SaveOptions struct {
-	Mesh   SavingMesh
-	Status admin.BucketStatus
-	Fetch  Fetcher
+	Mesh          SavingMesh
+	Status        admin.BucketStatus
+	Fetch         Fetcher
+	FetchMetadata Fetcher // requests an archive without blobs
 
 	Interval       time.Duration // until the next save
+	IsSingle       bool          // see admin.BucketSaveStart
 	KeepFor        time.Duration // how long pruning spares a snapshot
 	Verify         bool          // read all objects, and not only the new ones
 	AdoptSnapshots bool          // see admin.BucketSaveStart
@@ -44,25 +48,28 @@ type Saved struct {
 	PruningHeld string `json:"pruningHeld,omitempty"`
 }
 
-const (
-	maxPruneInterval = 24 * time.Hour
-	// markBatchSize is how many bytes are read back before their marks are set, so that full disks need not wait for all.
-	markBatchSize = 1 << 30
-	// maxUnreadableObjects is how many unreadable objects a save skips before it assumes an outage and stops reading.
-	maxUnreadableObjects = 20
-	// endTimeout limits the report of a save that was interrupted.
-	endTimeout = 10 * time.Second
-)
+// endTimeout limits the report of a save that was interrupted.
+const endTimeout = 10 * time.Second
 
-// errDamagedObjects ends a save whose snapshot lacks blobs that the next one can supply.
-var errDamagedObjects = errors.New("objects did not match their digests when they were read back: check the bucket's server")
-
-// saver is one save, under the lock of the directory.
-type saver struct {
+// saveRun is one call of Save, which may take several snapshots.
+type saveRun struct {
 	SaveOptions
+	store Store
+
+	damaged    []digest.Digest         // objects that had wrong bytes when they were read without the lock
+	unreadable map[digest.Digest]error // objects that could not be read, and have not been replaced since
+	isReported map[digest.Digest]bool  // the mesh has recorded these faults
+	pruned     Pruned
+}
+
+// saver takes one snapshot, under the lock of the directory.
+type saver struct {
+	*saveRun
 	writer  snapshotWriter
 	save    admin.BucketSave
-	isSaved map[digest.Digest]bool // the mesh's marks
+	isSaved map[digest.Digest]bool // the mesh's marks, except those of objects that are to be replaced
+
+	hasFailedReadBack bool // another snapshot would replace an object
 }
 
 // Save adds a snapshot to the mesh's bucket, has its blobs marked as saved, and prunes if that is due. The result has a
@@ -70,68 +77,124 @@ type saver struct {
 //
 //  1. The mesh records the snapshot's name, so that it can tell its own snapshots from those of a clone.
 //  2. Blobs whose objects are gone lose their marks, so that no mark vouches for their new objects.
-//  3. The blobs and the snapshot are written, as for a backup.
-//  4. Each object without a mark is read back, and then marked.
+//  3. The blobs and the snapshot are written, as for a backup. That replaces the faulty objects whose blobs a disk has.
+//  4. The mesh learns of lifecycle rules. Each object without a mark is read back, and then marked.
 //  5. Old snapshots go, and the objects that no other needs.
 func Save(ctx context.Context, store Store, o SaveOptions) (Saved, error) {
-	dir, err := lockDirectory(ctx, store, directoryClaim{
-		marker:          directoryMarker{Format: bucketFormat, Mesh: o.Status.Mesh},
-		mustExist:       o.Status.SavedBlobs > 0,
-		acceptsUnmarked: o.RewriteMarker,
-	})
+	r := &saveRun{SaveOptions: o, store: store, unreadable: map[digest.Digest]error{}, isReported: map[digest.Digest]bool{}}
+	var verifyErr error // it must not keep new blobs from being saved
+	if o.Verify {
+		verifyErr = r.verifyAll(ctx)
+	}
+
+	saved, err := r.lockAndSave(ctx)
+	if mayBeFull(err) && r.freeSpace(ctx, err) {
+		saved, err = r.lockAndSave(ctx)
+	}
+	saved.Pruned = r.pruned
+	return saved, cmp.Or(err, verifyErr, r.explainUnreadable())
+}
+
+// recordsFaults reports whether the mesh accepts the fields of requests that need state.LevelBucketFaults.
+func (r *saveRun) recordsFaults() bool { return r.Status.FeatureLevel >= state.LevelBucketFaults }
+
+func (r *saveRun) ownMarker() directoryMarker {
+	return directoryMarker{Format: bucketFormat, Mesh: r.Status.Mesh}
+}
+
+func (r *saveRun) lockAndSave(ctx context.Context) (Saved, error) {
+	claim := directoryClaim{marker: r.ownMarker(), mustExist: r.Status.SavedBlobs > 0, acceptsUnmarked: r.RewriteMarker}
+	dir, err := lockDirectory(ctx, r.store, claim)
+	for r.Verify && IsLocked(err) && backoff.Sleep(ctx, leaseRenewalInterval) { // hours of reading must not be lost
+		dir, err = lockDirectory(ctx, r.store, claim)
+	}
 	if err != nil {
 		return Saved{}, err
 	}
 	defer func() {
 		if err := dir.Unlock(ctx); err != nil {
-			o.Warn("the lock was not released, so the next save may have to wait for it: " + err.Error())
+			r.Warn("the lock was not released, so the next save may have to wait for it: " + err.Error())
 		}
 	}()
 	if dir.HadLostMarker {
-		o.Warn(fmt.Sprintf("%s had lost its file %s, which was written again: stop the lifecycle rule or job that deletes files there", store, markerFile))
+		r.Warn(fmt.Sprintf("%s had lost its file %s, which was written again: stop the lifecycle rule or job that deletes files there", r.store, markerFile))
 	}
-	saved, err := dir.saveOnce(ctx, o)
-	if errors.Is(err, errDamagedObjects) {
-		o.Verify = false
-		return dir.saveOnce(ctx, o)
+
+	mayReplace := true
+	for {
+		s := &saver{saveRun: r, writer: snapshotWriter{Directory: dir, isSave: true}}
+		saved, err := s.saveOnce(ctx)
+		switch {
+		case errors.Is(err, errPruningPaused):
+		case s.hasFailedReadBack && mayReplace && ctx.Err() == nil:
+			mayReplace = false
+		default:
+			return saved, err
+		}
 	}
-	return saved, err
 }
 
-func (d *Directory) saveOnce(ctx context.Context, o SaveOptions) (saved Saved, err error) {
-	s := &saver{SaveOptions: o, writer: snapshotWriter{Directory: d}}
-	if err := s.begin(ctx); err != nil {
+func (s *saver) saveOnce(ctx context.Context) (saved Saved, err error) {
+	if err := s.begin(ctx, admin.BucketSaveStart{}); err != nil {
 		return saved, err
 	}
+
 	var end admin.BucketSaveEnd
 	saved.Added, err = s.addSnapshot(ctx)
 	saved.PruningHeld = s.save.PruningHeld
 	if err == nil {
 		end.SavedAt = s.save.BeganAt
+		end.HasMarkedUnlinked = s.recordsFaults()
 	}
+
 	if err == nil && s.isPruningDue() {
-		saved.Pruned, err = s.prune(ctx)
+		err = s.reportEnd(ctx, end) // the disks need not wait for the pruning
+		if err == nil {
+			err = s.prune(ctx)
+		}
 		end.IsPruned = err == nil
 	}
-	if err != nil {
+
+	if err != nil && !errors.Is(err, errPruningPaused) {
 		end.Failure = err.Error()
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
-	defer cancel()
-	return saved, cmp.Or(err, s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, End: &end}))
+	return saved, cmp.Or(err, s.reportEnd(ctx, end))
 }
 
-func (s *saver) begin(ctx context.Context) (err error) {
-	start := admin.BucketSaveStart{URL: s.Status.URL, AdoptSnapshots: s.AdoptSnapshots, IntervalSeconds: int64(s.Interval.Seconds())}
+func (s *saver) begin(ctx context.Context, start admin.BucketSaveStart) (err error) {
+	start.URL = s.Status.URL
+	start.AdoptSnapshots = s.AdoptSnapshots
+	start.IntervalSeconds = int64(s.Interval.Seconds())
+	if s.recordsFaults() {
+		start.Endpoint = &s.Status.Endpoint
+		start.IsSingle = s.IsSingle
+	}
 	if start.Snapshots, err = listSnapshots(ctx, s.writer.store); err != nil {
 		return err
 	}
 	if start.Snapshot, err = s.writer.chooseName(ctx, time.Now()); err != nil {
 		return err
 	}
+
 	s.writer.added.Snapshot = start.Snapshot
 	s.save, err = s.Mesh.BeginBucketSave(ctx, start)
 	return err
+}
+
+// reportEnd also works after ctx has ended.
+func (s *saver) reportEnd(ctx context.Context, end admin.BucketSaveEnd) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
+	defer cancel()
+	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, End: &end})
+}
+
+// confirmMetadata returns an error unless the metadata that was just received has every marked blob. It may be stale, from
+// after a restore, or of a new mesh at the same address. The last two do not know this save.
+func (s *saver) confirmMetadata(ctx context.Context, received Summary) error {
+	if received.Stale {
+		return errors.New("no leader confirms the metadata, so no snapshot was made: check flotilla status")
+	}
+	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID})
 }
 
 func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
@@ -139,29 +202,26 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if w.known, err = listBlobs(ctx, w.store); err != nil {
 		return Added{}, err
 	}
-	var verifyErr error // an object that cannot be read must not keep new blobs from being saved
-	if s.Verify {
-		all := slices.Sorted(maps.Keys(w.known))
-		check := &verification{totalBytes: w.known.sum(all)}
-		_, err := s.verifyObjects(ctx, all, check)
-		verifyErr = cmp.Or(err, check.firstFailure)
-	}
-	if err := s.reportSuspects(ctx); err != nil {
+	if err := s.deleteDamaged(ctx); err != nil {
 		return Added{}, err
 	}
+	if err := s.compareMarks(ctx); err != nil {
+		return Added{}, err
+	}
+
 	received, err := w.receiveWithRetry(ctx, s.Fetch)
 	if err != nil {
 		return Added{}, err
 	}
-	if received.Stale { // it could lack marked blobs, which pruning would then delete
-		return Added{}, errors.New("no leader confirms the metadata, so no snapshot was made: check flotilla status")
-	}
-	// The metadata may be from after a restore, or of a new mesh at the same address. Neither knows this save.
-	if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID}); err != nil {
+	if err := s.confirmMetadata(ctx, received); err != nil {
 		return Added{}, err
 	}
 	if err := w.commit(ctx, received); err != nil {
 		return Added{}, err
+	}
+
+	if err := s.reportLifecycle(ctx); err != nil {
+		return w.added, err
 	}
 	if err := s.markNewBlobs(ctx); err != nil {
 		return w.added, err
@@ -169,40 +229,85 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if !w.added.IsComplete() {
 		return w.added, fmt.Errorf("the snapshot lacks %s: check flotilla status", admin.Pluralize(w.added.MissingTotal, "blob", "blobs"))
 	}
-	return w.added, verifyErr
+	return w.added, nil
 }
 
-// reportSuspects compares the mesh's marks with the listing, and sets s.isSaved.
-func (s *saver) reportSuspects(ctx context.Context) error {
+// compareMarks compares the mesh's marks with the listing, sets s.isSaved, and chooses the objects to replace.
+func (s *saver) compareMarks(ctx context.Context) error {
 	marked, err := s.Mesh.BucketBlobs(ctx)
 	if err != nil {
 		return err
 	}
-	s.isSaved = make(map[digest.Digest]bool, len(marked))
-	var suspects, archived []digest.Digest
-	for _, blob := range marked {
-		size, exists := s.writer.known[blob.Digest]
-		if !exists || size != blob.Size {
-			suspects = append(suspects, blob.Digest)
-			continue
-		}
-		s.isSaved[blob.Digest] = true
-		if s.isArchived(blob.Digest) && len(archived) < admin.MaxBucketBlobs {
-			archived = append(archived, blob.Digest)
-		}
+	hasSuspects, err := s.reportSuspects(ctx, marked)
+	if err != nil {
+		return err
 	}
-	if len(suspects) > 0 {
-		s.Warn(fmt.Sprintf("the bucket has lost %s, such as %s; those that a disk still has are saved again",
-			admin.Pluralize(len(suspects), "blob", "blobs"), suspects[0]))
-	}
-	for batch := range slices.Chunk(append(suspects, archived...), admin.MaxBucketBlobs) {
-		if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Suspects: batch}); err != nil {
+	if hasSuspects { // the node has removed their marks, or recorded their faults
+		if marked, err = s.Mesh.BucketBlobs(ctx); err != nil {
 			return err
 		}
 	}
-	// An old object without a mark could not be read back. The node sends its blob again if the snapshot needs that.
-	maps.DeleteFunc(s.writer.known, func(d digest.Digest, _ int64) bool { return !s.isSaved[d] && s.isArchived(d) })
+
+	w := &s.writer
+	s.isSaved = make(map[digest.Digest]bool, len(marked))
+	w.unreadable = map[digest.Digest]string{}
+	for _, blob := range marked {
+		d := blob.Digest
+		switch {
+		case blob.IsReplaceable:
+			w.replaceBlob(d)
+		case !s.hasObject(blob):
+		case blob.Fault != "":
+			s.isSaved[d] = true
+			w.unreadable[d] = blob.Fault
+		case s.unreadable[d] == nil:
+			s.isSaved[d] = true
+		case s.isReported[d]: // since the report, a node has read it or another save has replaced it
+			s.isSaved[d] = true
+			delete(s.unreadable, d)
+		}
+	}
+	if len(w.unreadable) > 0 {
+		s.Warn(fmt.Sprintf("no disk can replace %s with a fault: push, restore or delete the images that flotilla broken lists",
+			admin.Pluralize(len(w.unreadable), "object", "objects")))
+	}
+
+	for d := range w.known { // these could not be read back
+		if !s.isSaved[d] && (s.isArchived(d) || s.unreadable[d] != nil) {
+			w.replaceBlob(d)
+		}
+	}
 	return nil
+}
+
+func (s *saver) hasObject(blob admin.BucketBlob) bool {
+	size, exists := s.writer.known[blob.Digest]
+	return exists && (size == blob.Size || blob.Size < 0)
+}
+
+// reportSuspects has a node examine the marked blobs whose objects the listing lacks, or shows as archived.
+func (s *saver) reportSuspects(ctx context.Context, marked []admin.BucketBlob) (hasSuspects bool, _ error) {
+	var missing, archived []digest.Digest
+	for _, blob := range marked {
+		switch {
+		case !s.hasObject(blob):
+			missing = append(missing, blob.Digest)
+		case s.isArchived(blob.Digest) && blob.Fault == "" && len(archived) < admin.MaxBucketBlobs:
+			archived = append(archived, blob.Digest)
+		}
+	}
+	if len(missing) > 0 {
+		s.Warn(fmt.Sprintf("the bucket has lost %s, such as %s; those that a disk still has are saved again",
+			admin.Pluralize(len(missing), "blob", "blobs"), missing[0]))
+	}
+
+	suspects := append(missing, archived...)
+	for batch := range slices.Chunk(suspects, admin.MaxBucketBlobs) {
+		if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Suspects: batch}); err != nil {
+			return true, err
+		}
+	}
+	return len(suspects) > 0, nil
 }
 
 func (s *saver) isArchived(d digest.Digest) bool {
@@ -210,92 +315,20 @@ func (s *saver) isArchived(d digest.Digest) bool {
 	return isArchived
 }
 
-// markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
-func (s *saver) markNewBlobs(ctx context.Context) error {
-	w := &s.writer
-	blobs, err := readBlobList(ctx, w.store, w.added.Snapshot)
-	if err != nil {
-		return err
-	}
-	var unmarked []digest.Digest
-	for _, blob := range blobs {
-		if w.known.has(blob.Digest) && !s.isSaved[blob.Digest] {
-			unmarked = append(unmarked, blob.Digest)
-		}
-	}
-	check := &verification{totalBytes: w.known.sum(unmarked)}
-	for len(unmarked) > 0 {
-		count := 0
-		size := int64(0)
-		for count < min(len(unmarked), admin.MaxBucketBlobs) && size < markBatchSize {
-			size += w.known[unmarked[count]]
-			count++
-		}
-		verified, verifyErr := s.verifyObjects(ctx, unmarked[:count], check)
-		markErr := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Verified: verified})
-		if err := cmp.Or(verifyErr, markErr); err != nil {
-			return err
-		}
-		unmarked = unmarked[count:]
-	}
-	if check.hasDamage {
-		return errDamagedObjects
-	}
-	return check.firstFailure
-}
-
-// verification tracks the reading of a list of objects, across its batches.
-type verification struct {
-	doneBytes, totalBytes int64
-	hasDamage             bool
-	unreadable            int   // objects that could not be read
-	firstFailure          error // of the first unreadable object
-}
-
-// verifyObjects deletes the damaged objects among blobs, and records the unreadable ones in check. It returns those that
-// match their digests, also with an error.
-func (s *saver) verifyObjects(ctx context.Context, blobs []digest.Digest, check *verification) (verified []digest.Digest, _ error) {
+// reportLifecycle tells the mesh whether a rule will delete blobs. The sample is the largest one, because rules that are to
+// save money may spare small objects.
+func (s *saver) reportLifecycle(ctx context.Context) error {
 	known := s.writer.known
-	damaged, err := s.writer.removeDamagedAmong(ctx, blobs, func(d digest.Digest, readErr error) error {
-		check.doneBytes += known[d]
-		s.OnVerified(check.doneBytes, check.totalBytes)
-		switch {
-		case readErr == nil:
-			verified = append(verified, d)
-		case errors.Is(readErr, errDamaged):
-			check.hasDamage = true
-		default:
-			check.unreadable++
-			check.firstFailure = cmp.Or(check.firstFailure, readErr)
+	var sample digest.Digest
+	for d, size := range known {
+		if size > known[sample] && s.writer.unreadable[d] == "" {
+			sample = d
 		}
-		if check.unreadable > maxUnreadableObjects {
-			return check.firstFailure
-		}
+	}
+
+	found := s.store.inspectLifecycle(ctx, sample, known[sample])
+	if !s.recordsFaults() {
 		return nil
-	})
-	for _, d := range damaged {
-		s.Warn(fmt.Sprintf("the object of %s was damaged, and was deleted", d))
-		delete(known, d)
 	}
-	slices.Sort(verified)
-	return verified, err
-}
-
-func (s *saver) isPruningDue() bool {
-	sinceLast := s.save.BeganAt.Sub(s.save.PrunedAt).Abs()
-	return s.save.PruningHeld == "" && sinceLast >= min(s.KeepFor, maxPruneInterval)
-}
-
-// prune keeps the new snapshot, which has all marked blobs, and the young ones.
-func (s *saver) prune(ctx context.Context) (Pruned, error) {
-	names, err := listSnapshots(ctx, s.writer.store)
-	if err != nil {
-		return Pruned{}, err
-	}
-	if len(names) == 0 || names[len(names)-1] != s.writer.added.Snapshot {
-		return Pruned{}, errors.New("nothing was pruned, because the server does not list the new snapshot as the last one")
-	}
-	newest, _ := time.Parse(snapshotNameLayout, s.writer.added.Snapshot) // listSnapshots has checked it
-	old, _ := slices.BinarySearch(names, newest.Add(-s.KeepFor).Format(snapshotNameLayout))
-	return s.writer.Prune(ctx, len(names)-old)
+	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Lifecycle: &found})
 }

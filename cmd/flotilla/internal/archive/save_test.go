@@ -22,6 +22,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // savingMesh is a SavingMesh whose blobs are words. It checks at each step that no object is marked too early.
@@ -76,6 +77,10 @@ func (m *savingMesh) BeginBucketSave(ctx context.Context, start admin.BucketSave
 	}
 	m.snapshot = start.Snapshot
 	return m.begun, nil
+}
+
+func (m *savingMesh) BucketStatus(context.Context) (admin.BucketStatus, error) {
+	return m.options.Status, nil
 }
 
 func (m *savingMesh) BucketBlobs(context.Context) (blobs []admin.BucketBlob, _ error) {
@@ -340,7 +345,7 @@ func TestTakeOverSendsOnlyLastCopiesAndNamesMissingBlobs(t *testing.T) {
 	must(d.Add(t.Context(), fetching(withLastCopies(archiveOf("a gone mirrored", "a deleted", admin.BackupReport{}), "mirrored", "gone")), d.now))
 	must(0, os.Remove(blobPath(d.path, digest.FromString("gone"))))
 	var out bytes.Buffer
-	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}))
+	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}, state.LevelBucket))
 	entries := tar.NewReader(&out)
 	var request admin.BucketTakeOver
 	for i, want := range []string{admin.BackupTakeOverEntry, "blobs/sha256/" + digest.FromString("mirrored").Encoded(), admin.BackupMetadataEntry} {

@@ -29,6 +29,10 @@ type snapshotInfo struct {
 	MetadataOnly bool `json:"metadataOnly,omitempty"`
 	// LastCopies lists the blobs of mirrored images that the snapshot needs, although its metadata does not link them.
 	LastCopies []digest.Digest `json:"lastCopies,omitempty"`
+	// IsTrimmed means that Deleted also has the blobs of images that were deleted later, to free a full bucket.
+	IsTrimmed bool `json:"trimmed,omitempty"`
+	// Unreadable has the known fault of each object that a save could not replace.
+	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
 }
 
 func (s *Snapshot) readInfo(ctx context.Context) (info snapshotInfo, err error) {
@@ -175,18 +179,19 @@ func (s *Snapshot) scanBlobsAndSummarize(ctx context.Context) error {
 		return err
 	}
 	s.Summary = Summary{Metadata: info.Metadata, BackupReport: admin.BackupReport{Stale: info.Stale, CurrentAsOf: info.CurrentAsOf}}
+	isDeleted := toSet(info.Deleted)
 	omitted := 0 // absent blobs of info.Deleted, which may have been lost without a mark in the metadata
 	for _, blob := range blobs {
 		switch size, exists := sizes[blob.Digest]; {
 		case exists:
 			s.blobs = append(s.blobs, blob.Digest)
 			s.Summary.Blobs, s.Summary.Bytes = s.Summary.Blobs+1, s.Summary.Bytes+size
-		case blob.Lost:
+		case blob.Lost, info.IsTrimmed && isDeleted[blob.Digest]:
 			s.Summary.Lost++
 			s.absent[blob.Digest] = true
 		case info.MetadataOnly:
 			s.absent[blob.Digest] = true
-		case !slices.Contains(info.Deleted, blob.Digest):
+		case !isDeleted[blob.Digest]:
 			s.absent[blob.Digest] = true
 			s.Summary.addMissing(blob.Digest, reasonAbsent)
 		default:

@@ -6,11 +6,15 @@ import (
 	"fmt"
 	"io"
 	"iter"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // Store holds the files of a backup directory, on a file system or in a bucket. Names are relative to the
-// directory, and have slashes. Only the holder of the lock may call put and delete. Calls of open, and of put for
-// blobs up to maxBufferedSize, may run at the same time as any other.
+// directory, and have slashes. Only the holder of the lock may call put and delete. Calls of open and delete, and of put
+// for blobs up to maxBufferedSize, may run at the same time as any other.
 type Store interface {
 	// String returns the path or the URL of the directory, for messages.
 	fmt.Stringer
@@ -24,6 +28,10 @@ type Store interface {
 	delete(ctx context.Context, name string) error
 	// lock excludes other writers, or returns errLocked.
 	lock(ctx context.Context) (storeLock, error)
+	// runUnlocked lets change call put and delete without the lock. The caller excludes other writers in another way.
+	runUnlocked(change func() error) error
+	// inspectLifecycle looks for rules that delete or archive blobs, and warns of them. sample is a stored blob, or "".
+	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64) admin.BucketLifecycle
 	// transfers returns the budget that all transfers from and to the store share.
 	transfers() transferBudget
 	// messageTerms returns the words for messages about the store.

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -18,10 +19,11 @@ type Archived struct {
 }
 
 // classRecorder is a Store that remembers the archived files of its listings, so that naming them needs no request.
-// Calls of list and delete must not overlap.
+// A call of list must overlap with no other list or delete.
 type classRecorder struct {
 	Store
 	archived map[string]int64 // sizes by name
+	deleting sync.Mutex       // guards archived while deletions run
 }
 
 func newClassRecorder(store Store) *classRecorder {
@@ -44,11 +46,14 @@ func (r *classRecorder) list(ctx context.Context, folder string) iter.Seq2[store
 }
 
 func (r *classRecorder) delete(ctx context.Context, name string) error {
-	err := r.Store.delete(ctx, name)
-	if err == nil {
-		delete(r.archived, name)
+	if err := r.Store.delete(ctx, name); err != nil {
+		return err
 	}
-	return err
+
+	r.deleting.Lock()
+	defer r.deleting.Unlock()
+	delete(r.archived, name)
+	return nil
 }
 
 func (r *classRecorder) summarizeArchived(include func(name string) bool) (archived Archived) {

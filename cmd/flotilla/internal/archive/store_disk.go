@@ -12,6 +12,9 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/filelock"
 )
@@ -35,6 +38,12 @@ func (s *diskStore) String() string { return s.root }
 func (s *diskStore) transfers() transferBudget { return s.budget }
 
 func (s *diskStore) messageTerms() messageTerms { return newBackupTerms() }
+
+func (s *diskStore) runUnlocked(change func() error) error { return change() }
+
+func (s *diskStore) inspectLifecycle(context.Context, digest.Digest, int64) admin.BucketLifecycle {
+	return admin.BucketLifecycle{AreRulesKnown: true}
+}
 
 func (s *diskStore) pathOf(name string) string {
 	return filepath.Join(s.root, filepath.FromSlash(name))

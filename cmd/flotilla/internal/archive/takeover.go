@@ -39,11 +39,43 @@ func TakeDirectory(ctx context.Context, store Store, mesh string) (*Directory, e
 	return lockDirectory(ctx, store, directoryClaim{marker: marker, acceptsUnmarked: true, replacesMarker: true})
 }
 
-// WriteTakeOver is like WriteArchive, but the linked blobs stay in the directory, which becomes the mesh's bucket.
-func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.Bucket) error {
+// ListUnknownOthers returns the directory's other snapshots that the mesh of this one had neither made nor adopted.
+func (s *Snapshot) ListUnknownOthers(ctx context.Context) ([]string, error) {
+	marker, err := readMarker(ctx, s.store)
+	if err == nil && marker.Format == directoryFormat { // a mesh keeps no list of its backups
+		return nil, nil
+	}
+	stream, err := s.OpenMetadata(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+
+	known, err := state.ReadBackupSaves(stream)
+	if err != nil {
+		return nil, explainMetadataError(err)
+	}
+	if !slices.Contains(known, s.Name) { // it is a backup that was taken over
+		return nil, nil
+	}
+	return slices.DeleteFunc(slices.Clone(s.Others), func(name string) bool { return slices.Contains(known, name) }), nil
+}
+
+// WriteTakeOver is like WriteArchive, but the blobs stay in the directory, which becomes the bucket of a mesh with the
+// given feature level.
+func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.Bucket, level uint32) error {
 	request := admin.BucketTakeOver{Bucket: bucket, Missing: slices.Sorted(maps.Keys(s.absent))}
 	request.SavedAt, _ = time.Parse(snapshotNameLayout, s.Name) // listSnapshots has checked it
 	request.Missing = append(request.Missing, slices.DeleteFunc(slices.Clone(s.info.Deleted), s.stored.has)...)
+
+	// At a lower level only a linked blob can have a mark, so the last copies of mirrored images return to the disks.
+	lastCopies := slices.DeleteFunc(slices.Clone(s.info.LastCopies), func(d digest.Digest) bool { return s.absent[d] || !s.stored.has(d) })
+	if level >= state.LevelBucketFaults {
+		request.Unlinked = lastCopies
+		request.Unreadable = s.info.Unreadable
+		lastCopies = nil
+	}
+
 	text, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -52,7 +84,5 @@ func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.
 	if err := entries.write(admin.BackupTakeOverEntry, int64(len(text)), bytes.NewReader(text)); err != nil {
 		return err
 	}
-	// Only a linked blob can have a mark, so the last copies of mirrored images return to the disks.
-	lastCopies := slices.DeleteFunc(slices.Clone(s.info.LastCopies), func(d digest.Digest) bool { return s.absent[d] || !s.stored.has(d) })
 	return s.writeEntries(ctx, entries, lastCopies)
 }

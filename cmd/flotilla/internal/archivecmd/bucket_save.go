@@ -39,7 +39,8 @@ func bucketSaveCommand() *cobra.Command {
 		Short: "Write the new blobs and a snapshot of the metadata into the bucket",
 		Long: `Write the new blobs and a snapshot of the metadata into the mesh's bucket, and read the
 blobs back. After that the disks may evict them. Once a day, a save also deletes old
-snapshots and the blobs that only they need. A save does not count as a backup.
+snapshots and the blobs that only they need, even if the bucket is full. A save does not
+count as a backup.
 
 While the command runs with --watch, pushes and syncs wait for a save if a disk is full.
 
@@ -56,7 +57,7 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 	cli.AddDurationFlag(c.Flags(), &o.save.Interval, "every", time.Hour, "the interval between saves; status warns after three missed ones")
 	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots stay, with the blobs that only they need; at least three times --every")
 	c.Flags().BoolVar(&o.hasNoClones, "no-clones", false, "allow a shorter --keep-for, by stating that no other copy of this mesh uses the bucket")
-	c.Flags().BoolVar(&o.save.Verify, "verify", false, "first read all objects, and replace damaged ones")
+	c.Flags().BoolVar(&o.save.Verify, "verify", false, "first read all objects, and replace damaged ones; other saves go on meanwhile")
 	c.Flags().BoolVar(&o.save.AdoptSnapshots, "adopt-snapshots", false, "let pruning delete the snapshots that this mesh has not made")
 	c.Flags().BoolVar(&o.save.RewriteMarker, "rewrite-marker", false, "continue in a folder that has lost its files; blobs that were only there then count as lost")
 	return c
@@ -117,6 +118,7 @@ func (o *saveOptions) saveAndPrint(c *cobra.Command, status admin.BucketStatus) 
 	save := o.save
 	save.Mesh = o.Client()
 	save.Status = status
+	save.IsSingle = !o.watch
 	save.Fetch = func(ctx context.Context, known io.Reader) (io.ReadCloser, error) {
 		download, err := o.requestArchive(ctx, known)
 		if err != nil {
@@ -124,6 +126,9 @@ func (o *saveOptions) saveAndPrint(c *cobra.Command, status admin.BucketStatus) 
 		}
 		download.Reader = io.TeeReader(download.Reader, &counts)
 		return download, nil
+	}
+	save.FetchMetadata = func(ctx context.Context, _ io.Reader) (io.ReadCloser, error) {
+		return o.Client().BackupUnconfirmed(ctx, false, nil)
 	}
 	save.Warn = func(text string) { cli.Warnf(c, "%s", text) }
 	save.OnVerified = func(bytes, total int64) {

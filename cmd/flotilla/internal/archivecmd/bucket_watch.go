@@ -34,7 +34,18 @@ type saveWatcher struct {
 	state      admin.BucketSaverState
 	retryDelay time.Duration
 	nextSaveAt time.Time         // the earliest time of a save that the disks do not need
+	lastPlace  bucketPlace       // of the last poll
 	lastUsage  admin.BucketUsage // before the last snapshot; while it stays the same, another one would free nothing
+}
+
+// bucketPlace is what a move changes.
+type bucketPlace struct{ url, endpoint string }
+
+// notePlace reports whether the bucket has moved since the last poll. Its copy may lack the newest snapshot.
+func (w *saveWatcher) notePlace(status admin.BucketStatus) (hasMoved bool) {
+	last := w.lastPlace
+	w.lastPlace = bucketPlace{status.URL, status.Endpoint}
+	return last.url != "" && last != w.lastPlace
 }
 
 // watch runs until ctx ends, or until an error that waiting cannot cure.
@@ -45,11 +56,15 @@ func (w *saveWatcher) watch(ctx context.Context) error {
 	for {
 		status, err := w.poll(ctx, w.state)
 		wasAccepted = wasAccepted || err == nil
+		if err == nil && !status.IsSaveDue { // a later need is a new one, even if its figures are the same
+			w.lastUsage = admin.BucketUsage{}
+		}
+
 		switch {
 		case err != nil:
 		case status.URL == "":
 			err = errNoBucket
-		case w.isDue(status):
+		case w.notePlace(status), w.isDue(status):
 			err = w.saveAndReschedule(ctx, status)
 		}
 		switch {

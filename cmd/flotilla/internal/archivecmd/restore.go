@@ -152,6 +152,10 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) erro
 	if err != nil {
 		return err
 	}
+	if err := o.checkForClones(c, snapshot); err != nil {
+		return err
+	}
+
 	name := "snapshot " + snapshot.Name
 	if !o.confirm.Yes && len(snapshot.Others) > 0 {
 		fmt.Fprintf(cli.MessageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -41,17 +42,17 @@ func (o *restoreOptions) checkTakeOverFlags(c *cobra.Command, location string) e
 	return nil
 }
 
-// planTakeOver returns the section that the mesh will have, once all members have read the bucket, and the mesh's ID.
-func (o *restoreOptions) planTakeOver(c *cobra.Command, store archive.Store, snapshot *archive.Snapshot) (bucket admin.Bucket, meshID string, _ error) {
+// planTakeOver returns the section that the mesh will have, once all members have read the bucket, and its status so far.
+func (o *restoreOptions) planTakeOver(c *cobra.Command, store archive.Store, snapshot *archive.Snapshot) (bucket admin.Bucket, _ admin.BucketStatus, _ error) {
 	status, err := o.Client().BucketStatus(c.Context())
 	if err != nil {
-		return bucket, "", err
+		return bucket, status, err
 	}
 	bucket = status.Bucket // the nodes may reach the server at another address than this command
 	if bucket.URL != store.String() {
 		old, err := snapshot.ReadBucket(c.Context())
 		if err != nil {
-			return bucket, "", err
+			return bucket, status, err
 		}
 		bucket = archive.DescribeBucket(store.String())
 		bucket.URLStyle = strings.TrimPrefix(o.urlStyle, "auto")
@@ -64,12 +65,33 @@ func (o *restoreOptions) planTakeOver(c *cobra.Command, store archive.Store, sna
 		bucket.OutlastsZones = o.outlastsZones
 	}
 	bucket, err = o.Client().CheckBucket(c.Context(), bucket)
-	return bucket, status.Mesh, err
+	return bucket, status, err
+}
+
+// checkForClones does not guess whose snapshot is wanted, if two copies of a mesh have saved into its bucket. It refuses a
+// take-over, which cannot be undone, and warns before any other restore.
+func (o *restoreOptions) checkForClones(c *cobra.Command, newest *archive.Snapshot) error {
+	if o.snapshot != "" || len(newest.Others) == 0 {
+		return nil
+	}
+	unknown, err := newest.ListUnknownOthers(c.Context())
+	if len(unknown) == 0 {
+		return err
+	}
+
+	slices.Reverse(unknown)
+	err = fmt.Errorf("the mesh of the newest snapshot, %s, has not made %s, as when a clone has saved here too: "+
+		"choose one with --snapshot", newest.Name, cli.FormatShortList(unknown))
+	if o.takesOver {
+		return err
+	}
+	cli.Warnf(c, "%v", err)
+	return nil
 }
 
 // takeOver changes the marker last of all that can be checked, because the old owner cannot take it back.
 func (o *restoreOptions) takeOver(c *cobra.Command, store archive.Store, snapshot *archive.Snapshot, backup preview) error {
-	bucket, meshID, err := o.planTakeOver(c, store, snapshot)
+	bucket, status, err := o.planTakeOver(c, store, snapshot)
 	if err != nil {
 		return err
 	}
@@ -84,14 +106,16 @@ func (o *restoreOptions) takeOver(c *cobra.Command, store archive.Store, snapsho
 	if _, err := o.Client().DryRun().Restore(c.Context(), http.NoBody); err != nil {
 		return err
 	}
-	dir, err := archive.TakeDirectory(c.Context(), store, meshID)
+	dir, err := archive.TakeDirectory(c.Context(), store, status.Mesh)
 	if err != nil {
 		return err
 	}
 	if err := dir.Unlock(c.Context()); err != nil {
 		cli.Warnf(c, "the lock was not released, so the first save may have to wait for it: %v", err)
 	}
-	write := func(ctx context.Context, w io.Writer) error { return snapshot.WriteTakeOver(ctx, w, bucket) }
+	write := func(ctx context.Context, w io.Writer) error {
+		return snapshot.WriteTakeOver(ctx, w, bucket, status.FeatureLevel)
+	}
 	if err := archive.SendSteadily(c.Context(), write, func(stream io.Reader) error { return o.restoreWhole(c, stream, 0) }); err != nil {
 		return err
 	}

@@ -1,0 +1,204 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/node/lock"
+)
+
+const (
+	// markBatchSize is how many bytes are read back before their marks are set, so that full disks need not wait for all.
+	markBatchSize = 1 << 30
+	// maxUnreadableObjects is how many unreadable objects a save skips before it assumes an outage and stops reading.
+	maxUnreadableObjects = 20
+	// verifyStallTimeout is how long verifyAll waits for the next byte. Servers report damage with errors that are
+	// otherwise retried for minutes, in which the good copies could be evicted.
+	verifyStallTimeout = 20 * time.Second
+)
+
+// errDamagedObjects ends a save whose snapshot lacks blobs that the next one can supply.
+var errDamagedObjects = errors.New("objects did not match their digests when they were read back: check the bucket's server")
+
+// verifyAll reads all objects without the lock, so that other saves go on. The mesh hears of each fault at once.
+func (r *saveRun) verifyAll(ctx context.Context) error {
+	stored, err := listBlobs(ctx, r.store)
+	if err != nil {
+		return err
+	}
+	all := slices.Sorted(maps.Keys(stored))
+	total := stored.sum(all)
+
+	var mu lock.Mutex // guards done, the findings in r, and the calls of OnVerified
+	var done int64
+	return r.store.transfers().transferEach(ctx, all, nil, func(ctx context.Context, d digest.Digest) error {
+		fault, err := r.findFault(ctx, d)
+		if err != nil {
+			return err
+		}
+
+		mu.Lock()
+		defer mu.Unlock()
+		done += stored[d]
+		r.OnVerified(done, total)
+		switch {
+		case fault == nil:
+			return nil
+		case errors.Is(fault, errDamaged):
+			r.damaged = append(r.damaged, d)
+		default:
+			r.unreadable[d] = fault
+		}
+		r.reportFault(ctx, d, fault)
+		return nil
+	})
+}
+
+// findFault returns why d has failed twice while the server answered for the marker. err means an outage.
+func (r *saveRun) findFault(ctx context.Context, d digest.Digest) (fault, err error) {
+	for range 2 {
+		fault = verifyUnlessStalled(ctx, r.store, d)
+		if fault == nil || errors.Is(fault, fs.ErrNotExist) { // it was pruned meanwhile, or compareMarks will miss it
+			return nil, nil
+		}
+
+		_, err := readMarker(ctx, r.store) // it waits for the end of an outage
+		if err != nil && !errors.Is(err, errNoMarker) {
+			return nil, err
+		}
+	}
+	return fault, ctx.Err()
+}
+
+func verifyUnlessStalled(ctx context.Context, store Store, d digest.Digest) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	opening := time.AfterFunc(verifyStallTimeout, cancel)
+	content, _, err := store.open(ctx, blobName(d))
+	opening.Stop()
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+
+	return copyVerified(io.Discard, &outbound.IdleReader{Body: content, Timeout: verifyStallTimeout, Abort: cancel}, d)
+}
+
+// reportFault only warns of a failure, because the save that follows replaces the object all the same.
+func (r *saveRun) reportFault(ctx context.Context, d digest.Digest, fault error) {
+	if !r.recordsFaults() {
+		return
+	}
+	err := r.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{Unreadable: map[digest.Digest]string{d: fault.Error()}})
+	if err != nil {
+		r.Warn(fmt.Sprintf("the mesh has not recorded the fault of %s: %v", d, err))
+		return
+	}
+	r.isReported[d] = true
+}
+
+// explainUnreadable returns an error if an object could be neither read nor replaced.
+func (r *saveRun) explainUnreadable() error {
+	if len(r.unreadable) == 0 {
+		return nil
+	}
+	first := slices.Min(slices.Collect(maps.Keys(r.unreadable)))
+	return fmt.Errorf("%s could be neither read nor replaced, such as %s (flotilla broken lists the affected images): %w",
+		admin.Pluralize(len(r.unreadable), "object", "objects"), first, r.unreadable[first])
+}
+
+// deleteDamaged reads the damaged objects again, because another save may have replaced them before this one got the lock.
+func (s *saver) deleteDamaged(ctx context.Context) error {
+	damaged := slices.DeleteFunc(s.damaged, func(d digest.Digest) bool { return !s.writer.known.has(d) })
+	s.damaged = nil
+	_, err := s.verifyObjects(ctx, damaged, &verification{totalBytes: s.writer.known.sum(damaged)})
+	return err
+}
+
+// markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
+func (s *saver) markNewBlobs(ctx context.Context) error {
+	w := &s.writer
+	unmarked := slices.Clone(w.linked)
+	if s.recordsFaults() {
+		unmarked = append(unmarked, w.unlinked...)
+	}
+	unmarked = slices.DeleteFunc(unmarked, func(d digest.Digest) bool { return !w.known.has(d) || s.isSaved[d] })
+
+	check := &verification{totalBytes: w.known.sum(unmarked)}
+	for len(unmarked) > 0 {
+		count := 0
+		size := int64(0)
+		for count < min(len(unmarked), admin.MaxBucketBlobs) && size < markBatchSize {
+			size += w.known[unmarked[count]]
+			count++
+		}
+		verified, verifyErr := s.verifyObjects(ctx, unmarked[:count], check)
+		s.hasFailedReadBack = check.hasDamage || check.unreadable > 0
+		markErr := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Verified: verified})
+		if err := cmp.Or(verifyErr, markErr); err != nil {
+			return err
+		}
+		unmarked = unmarked[count:]
+	}
+
+	if check.hasDamage {
+		return errDamagedObjects
+	}
+	for _, d := range w.linked { // also those that the node has not sent again
+		if !s.isSaved[d] && s.unreadable[d] != nil {
+			return s.unreadable[d]
+		}
+	}
+	return nil
+}
+
+// verification tracks the reading of a list of objects, across its batches.
+type verification struct {
+	doneBytes, totalBytes int64
+	hasDamage             bool
+	unreadable            int   // objects that could not be read
+	firstFailure          error // of the first unreadable object
+}
+
+// verifyObjects deletes the damaged objects among blobs, and records the unreadable ones in check. It returns those that
+// match their digests, also with an error.
+func (s *saver) verifyObjects(ctx context.Context, blobs []digest.Digest, check *verification) (verified []digest.Digest, _ error) {
+	known := s.writer.known
+	damaged, err := s.writer.removeDamagedAmong(ctx, blobs, func(d digest.Digest, readErr error) error {
+		check.doneBytes += known[d]
+		s.OnVerified(check.doneBytes, check.totalBytes)
+		switch {
+		case readErr == nil:
+			verified = append(verified, d)
+			delete(s.unreadable, d)
+		case errors.Is(readErr, errDamaged):
+			check.hasDamage = true
+		default:
+			s.unreadable[d] = readErr
+			check.unreadable++
+			check.firstFailure = cmp.Or(check.firstFailure, readErr)
+		}
+		if check.unreadable > maxUnreadableObjects {
+			return check.firstFailure
+		}
+		return nil
+	})
+	for _, d := range damaged {
+		s.Warn(fmt.Sprintf("the object of %s was damaged, and was deleted", d))
+		delete(known, d)
+	}
+	slices.Sort(verified)
+	return verified, err
+}
