@@ -336,6 +336,7 @@ func TestMixedLevels(t *testing.T) {
 			"copies":  func() error { return n.SetReplicas(ctx, "x", 2) },
 			"save":    func() error { return n.RecordBucketSave(ctx, BucketSave{ID: "save"}) },
 			"unmark":  func() error { return n.RecordBucketLoss(ctx, nil, 0) },
+			"faults":  func() error { return n.RecordBucketFaults(ctx, nil, 0) },
 			"promote": func() error { return n.Promote(ctx, Promotion{From: "r", To: "s"}) },
 			"expire": func() error {
 				_, err := n.write(ctx, &wire.Command{Op: &wire.Command_Expire{Expire: &wire.Expire{}}})

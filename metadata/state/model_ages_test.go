@@ -73,6 +73,15 @@ func (m *model) tagged(at [2]string) bool {
 	return false
 }
 
+func (m *model) isReferenced(d string) bool {
+	for k, man := range m.manifests {
+		if k[1] == d || names(man, d) {
+			return true
+		}
+	}
+	return len(m.wants(d)) > 0
+}
+
 // wants returns the links on d, on manifests that are d, and of deletions that keep d.
 func (m *model) wants(d string) (all []linkRecord) {
 	for _, from := range []map[[2]string]linkRecord{m.links, m.placed, m.unlinked} {
@@ -154,11 +163,7 @@ func (m *model) agreeIndexes(t *rapid.T, s *State) {
 	for _, name := range slices.Concat(modelBlobs, modelManifests, []string{"never"}) {
 		d := sha(name)
 		uses := len(m.wants(d)) > 0
-		is := uses
-		for k, man := range m.manifests {
-			is = is || k[1] == d || names(man, d)
-		}
-		all, named, wanted = append(all, digest.Digest(d)), append(named, is), append(wanted, uses)
+		all, named, wanted = append(all, digest.Digest(d)), append(named, m.isReferenced(d)), append(wanted, uses)
 	}
 	if got, err := s.Referenced(all); err != nil || !slices.Equal(got, named) {
 		t.Fatalf("referenced %v %v, want %v", got, err, named)

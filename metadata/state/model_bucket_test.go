@@ -33,13 +33,18 @@ func (m *model) loseInBucket(op *wire.BucketLoss) {
 	maps.DeleteFunc(m.saved, func(d string, index uint64) bool { return slices.Contains(op.Blobs, d) && index <= op.AsOf })
 }
 
-// settleBucket states what pruning relies on: after any entry, only wanted blobs have marks.
+// settleBucket states what pruning relies on: after any entry, only the blobs that must stay have marks.
 func (m *model) settleBucket() {
 	if !m.hasBucket() {
 		m.saveID = ""
 		clear(m.saved)
 	}
-	maps.DeleteFunc(m.saved, func(d string, _ uint64) bool { return len(m.wants(d)) == 0 })
+	maps.DeleteFunc(m.saved, func(d string, _ uint64) bool {
+		if m.level() < LevelBucketFaults {
+			return len(m.wants(d)) == 0
+		}
+		return !m.isReferenced(d)
+	})
 }
 
 func (m *model) agreeBucket(t *rapid.T, s *State) {

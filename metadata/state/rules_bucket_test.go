@@ -92,6 +92,49 @@ func TestBucketMarks(t *testing.T) {
 	}
 }
 
+func TestBucketFaultsAndUnlinkedBlobs(t *testing.T) {
+	markIndex := uint64(len(afterSave()))
+	find := func(blob, finding string, asOf uint64) *wire.BucketFaults {
+		return &wire.BucketFaults{Faults: []*wire.BucketFault{{Blob: sha(blob), Finding: []byte(finding)}}, AsOf: asOf}
+	}
+	fault := find("x", "cut", markIndex)
+	image := imageOf("a", "m", nil, "x")
+
+	r := newReplica(t)
+	for name, row := range map[string]struct {
+		ops    []any
+		marks  string
+		faults int
+	}{
+		"a fault":                    {[]any{fault}, "[x]", 1},
+		"of an earlier object":       {[]any{find("x", "cut", markIndex-1)}, "[x]", 0},
+		"without a mark":             {[]any{find("y", "cut", markIndex)}, "[x]", 0},
+		"a later read succeeds":      {[]any{fault, find("x", "", markIndex+1)}, "[x]", 0},
+		"an earlier read succeeds":   {[]any{fault, find("x", "", markIndex)}, "[x]", 1},
+		"another blob is saved":      {[]any{fault, saveStep("1", "y")}, "[x y]", 1},
+		"it is saved again":          {[]any{fault, saveStep("1", "x")}, "[x]", 0},
+		"it proves to be gone":       {[]any{fault, &wire.BucketLoss{Blobs: []string{sha("x")}, AsOf: markIndex}}, "[]", 0},
+		"its last link goes":         {[]any{fault, unlinked("a", "x")}, "[]", 0},
+		"but a manifest has it":      {[]any{fault, image, unlinked("a", "x")}, "[x]", 1},
+		"until that goes too":        {[]any{fault, image, unlinked("a", "x"), &wire.Unmanifest{Repo: "a", Digest: sha("m"), Final: true}}, "[]", 0},
+		"an unlinked blob is marked": {[]any{imageOf("a", "m", nil, "y"), unlinked("a", "y"), saveStep("1", "y")}, "[x y]", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			log := afterSave(row.ops...)
+			log[0] = founderOfLevel(LevelBucketFaults)
+			r.wipe()
+			for _, op := range log {
+				r.must(command(0, op))
+			}
+
+			r.wantBucket(t, row.marks+" [s1] [result]")
+			if faults, err := r.BucketFaults(); len(faults) != row.faults {
+				t.Errorf("the faults are %q, %v; want %d", faults, err, row.faults)
+			}
+		})
+	}
+}
+
 func TestBucketRefusals(t *testing.T) {
 	r := newReplica(t)
 	for name, row := range map[string]struct {

@@ -204,7 +204,7 @@ func (s *Service) describeObjectFaults(t *target) string {
 	count := admin.Pluralize(len(faults), "object has", "objects have")
 	text := fmt.Sprintf("at least %s a fault, such as %s: %s", count, admin.ShortDigest(first), faults[first].Cause)
 	if faults[first].isUnreadable() {
-		text += "; the next save replaces it if a disk has the blob, so push, restore or delete the images that flotilla broken lists"
+		text += "; the next save replaces it if a disk has the blob; if the fault lasts, push or restore the images that flotilla broken lists"
 	}
 	return cmp.Or(found.obstacle, text)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
@@ -124,6 +125,24 @@ func TestSuspects(t *testing.T) {
 		hasRecovered := f.IsReadable(t.Context(), f.layer)
 		if report := f.answerMember(t.Context(), f.otherHeard[0]); !hasRecovered || report.ObjectFault == "" {
 			t.Errorf("recovered: %t; a member that is told reports %+v", hasRecovered, report)
+		}
+	})
+}
+
+func TestRecordedFaultBindsEveryMember(t *testing.T) {
+	runSaved(t, "until a whole read succeeds", func(t *testing.T, f *fixture) {
+		f.must(f.ContinueSave(t.Context(), admin.BucketSaveStep{Unreadable: map[digest.Digest]string{f.layer: "cut"}}))
+		f.Service = New(f.cfg) // it knows only the metadata
+		if f.confirmLayer() || f.ProbeObject(t.Context(), f.layer) || f.Metrics().IsUp {
+			t.Error("the last byte has cleared the object")
+		}
+		if f.RelievedZones(f.layer) == nil {
+			t.Error("the blob is called back to the disks")
+		}
+
+		f.runFor(2 * checkInterval)
+		if !f.confirmLayer() || !f.Metrics().IsUp {
+			t.Errorf("the sound object keeps its fault: %v", f.readStatus().Faults)
 		}
 	})
 }

@@ -73,7 +73,7 @@ func (s *bucketStore) listObjects(ctx context.Context, folder string) iter.Seq2[
 func (s *bucketStore) list(ctx context.Context, folder string) iter.Seq2[storedFile, error] {
 	return func(yield func(storedFile, error) bool) {
 		for object, err := range s.listObjects(ctx, folder) {
-			if !yield(storedFile{name: object.Key, size: object.Size, isArchived: isArchiveClass(object.StorageClass)}, err) {
+			if !yield(storedFile{name: object.Key, size: object.Size, modified: object.LastModified, isArchived: isArchiveClass(object.StorageClass)}, err) {
 				return
 			}
 		}

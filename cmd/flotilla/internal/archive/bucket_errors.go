@@ -29,7 +29,7 @@ func isBare404(err error) bool {
 // cause, so that a broken connection cannot pass for a truncated or absent file.
 type requestError struct {
 	text      string
-	mayBeFull bool // a write was refused in a way in which servers report a full bucket
+	mayBeFull bool // a write has failed; full servers answer with 400, 403, 500 or 507, or close the connection
 }
 
 // Error implements error.
@@ -57,10 +57,9 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 		reason = fmt.Sprintf("gave up after %v (%s): %s", outage.timeout, terms.timeoutFlag, reason)
 	}
 	advice := cmp.Or(suggestRemedy(verb, name, err, terms), "check the server at "+s.client.EndpointURL().Host+terms.repeatAdvice)
-	response := responseOf(err)
 	return requestError{
 		text:      fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice),
-		mayBeFull: verb == "write" && (isBucketFull(response) || response.StatusCode == http.StatusInternalServerError),
+		mayBeFull: verb == "write" && !errors.Is(err, context.Canceled),
 	}
 }
 
@@ -92,7 +91,7 @@ func suggestRemedy(verb, name string, err error, terms messageTerms) string {
 		return "check " + terms.endpoint + ", and the routes of any proxy before the server"
 	case isBucketFull(response):
 		return "the bucket is full: raise its quota, or free space with " + terms.spaceRemedy + terms.repeatAdvice
-	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota
+	case verb == "write" && (response.StatusCode == http.StatusInternalServerError || code == "IncompleteBody"): // a full SeaweedFS or MinIO
 		return "check the server's log, and whether the bucket or its disks are full; if so, free space with " + terms.spaceRemedy + terms.repeatAdvice
 	case code == minio.NoSuchBucket:
 		return "create the bucket, or check its name and " + terms.endpoint

@@ -31,11 +31,7 @@ func startMesh(t *testing.T, name string, size int) *client.Client {
 	secret := filepath.Join(dir, "0", "mesh.secret")
 	var last *node.Node
 	for i := range size {
-		cfg := node.Config{
-			Name: fmt.Sprint(name, i), Data: filepath.Join(dir, fmt.Sprint(i)), Weight: 1, Drain: time.Second,
-			Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
-			Network: network.New(simnet.Of(t).Host(fmt.Sprint(name, i))), Log: slog.New(slog.DiscardHandler),
-		}
+		cfg := newNodeConfig(t, fmt.Sprint(name, i), filepath.Join(dir, fmt.Sprint(i)))
 		if last != nil {
 			cfg.Join = []string{last.GossipAddr()}
 			cfg.SecretFile = secret
@@ -44,13 +40,25 @@ func startMesh(t *testing.T, name string, size int) *client.Client {
 		t.Cleanup(last.Stop)
 		must(0, last.AwaitReady(t.Context()))
 	}
+	return newOperatorClient(t, last, secret)
+}
+
+func newNodeConfig(t *testing.T, name, data string) node.Config {
+	return node.Config{
+		Name: name, Data: data, Weight: 1, Drain: time.Second,
+		Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
+		Network: network.New(simnet.Of(t).Host(name)), Log: slog.New(slog.DiscardHandler),
+	}
+}
+
+func newOperatorClient(t *testing.T, n *node.Node, secret string) *client.Client {
 	token := func() (string, error) { return node.OperatorToken(secret, time.Now()) }
 	// Reports of progress wait for a sync.Mutex while the client does not read, which would stop the simulated clock.
 	withoutReports := transportFunc(func(r *http.Request) (*http.Response, error) {
 		r.Header.Del(progress.RequestHeader)
 		return simnet.Of(t).Client().Do(r)
 	})
-	return client.New(client.Config{Server: "http://" + last.Addr(), HTTPClient: &http.Client{Transport: withoutReports}, Token: token})
+	return client.New(client.Config{Server: "http://" + n.Addr(), HTTPClient: &http.Client{Transport: withoutReports}, Token: token})
 }
 
 // TestNodesOutlastAnOutageOfTheBucket has outages that are longer than a node waits, in the middle of large objects.

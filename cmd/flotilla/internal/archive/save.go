@@ -268,7 +268,7 @@ func (s *saver) compareMarks(ctx context.Context) error {
 		}
 	}
 	if len(w.unreadable) > 0 {
-		s.Warn(fmt.Sprintf("no disk can replace %s with a fault: push, restore or delete the images that flotilla broken lists",
+		s.Warn(fmt.Sprintf("no disk can replace %s with a fault: if that lasts, push, restore or delete the images that flotilla broken lists",
 			admin.Pluralize(len(w.unreadable), "object", "objects")))
 	}
 

@@ -75,13 +75,17 @@ func (s *saver) isSaveDue(ctx context.Context, sinceLast time.Duration) bool {
 // freeSpace prunes a bucket that has refused a write with cause, if that is due, and reports whether anything went. A
 // server above its quota refuses even the lock, so the mesh keeps other saves out instead.
 func (r *saveRun) freeSpace(ctx context.Context, cause error) (hasFreed bool) {
+	if r.mayBeLocked(ctx) { // a saver whose key may not write must not end the saves of another
+		return false
+	}
 	if !r.recordsFaults() {
 		r.Warn("a full bucket can be pruned only once all members run " + oci.DescribeLevel(state.LevelBucketFaults))
 		return false
 	}
+
 	s := &saver{saveRun: r, writer: snapshotWriter{Directory: &Directory{store: newClassRecorder(r.store)}}}
 	if err := s.begin(ctx, admin.BucketSaveStart{IsExclusive: true}); err != nil {
-		r.Warn("the full bucket was not pruned: " + err.Error())
+		r.Warn("no space was freed in the bucket: " + err.Error())
 		return false
 	}
 
@@ -96,15 +100,28 @@ func (r *saveRun) freeSpace(ctx context.Context, cause error) (hasFreed bool) {
 		end.IsPruned = err == nil
 	}
 	if err := cmp.Or(err, s.reportEnd(ctx, end)); err != nil {
-		r.Warn("the full bucket was not pruned: " + err.Error())
+		r.Warn("no space was freed in the bucket: " + err.Error())
 	}
 
 	if r.pruned == before {
 		return false
 	}
-	r.Warn(fmt.Sprintf("the bucket was full, so %s and %s (%s) were deleted first; its server may take minutes to count that",
+	r.Warn(fmt.Sprintf("the bucket has refused a write, so %s and %s (%s) were deleted first; its server may take minutes to count that",
 		admin.Pluralize(r.pruned.Snapshots, "snapshot", "snapshots"), admin.Pluralize(r.pruned.Blobs, "blob", "blobs"), admin.FormatSize(r.pruned.Bytes)))
 	return true
+}
+
+// mayBeLocked reports whether another command seems to hold the lock, or the server does not say.
+func (r *saveRun) mayBeLocked(ctx context.Context) bool {
+	for file, err := range r.store.list(ctx, locksDir+"/") {
+		if err != nil {
+			return true
+		}
+		if time.Since(file.modified) < leaseTTL {
+			return true
+		}
+	}
+	return false
 }
 
 // pruneWithoutSnapshot deletes what the next snapshot would replace, except for the newest complete one and its successors.

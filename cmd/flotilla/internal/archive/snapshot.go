@@ -141,6 +141,9 @@ func (s *Snapshot) FindOtherWhole(ctx context.Context) string {
 	return s.findOther(func(other *Snapshot) bool { return other.scanBlobsAndSummarize(ctx) == nil && other.isWhole() })
 }
 
+// CountUnreadable returns the number of the snapshot's objects that were known to fail when it was made.
+func (s *Snapshot) CountUnreadable() int { return len(s.info.Unreadable) }
+
 // isWhole reports whether the directory has the blobs of all of the snapshot's images.
 func (s *Snapshot) isWhole() bool { return len(s.absent) == 0 && s.Summary.Lost == 0 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -42,7 +43,8 @@ type Store interface {
 type storedFile struct {
 	name       string
 	size       int64
-	isArchived bool // its storage class cannot be read at once
+	modified   time.Time // by the server's clock; zero on a disk
+	isArchived bool      // its storage class cannot be read at once
 }
 
 // storeLock is the right to change a Store.

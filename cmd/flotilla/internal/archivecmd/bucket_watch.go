@@ -56,8 +56,8 @@ func (w *saveWatcher) watch(ctx context.Context) error {
 	for {
 		status, err := w.poll(ctx, w.state)
 		wasAccepted = wasAccepted || err == nil
-		if err == nil && !status.IsSaveDue { // a later need is a new one, even if its figures are the same
-			w.lastUsage = admin.BucketUsage{}
+		if err == nil && status.ReplaceableBlobs == 0 { // the next faulty object is another one, although the count is the same
+			w.lastUsage.ReplaceableBlobs = 0
 		}
 
 		switch {

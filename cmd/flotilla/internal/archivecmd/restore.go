@@ -157,6 +157,9 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) erro
 	}
 
 	name := "snapshot " + snapshot.Name
+	if count := snapshot.CountUnreadable(); count > 0 {
+		cli.Warnf(c, "%s has %s that could not be read when it was made", name, cli.Pluralize(count, "blob"))
+	}
 	if !o.confirm.Yes && len(snapshot.Others) > 0 {
 		fmt.Fprintf(cli.MessageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))
 		warnOfArchived(c, "the rest of the directory", snapshot.ArchivedOfOthers())
