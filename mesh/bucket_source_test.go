@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,6 +24,8 @@ type oneBlobBucket struct {
 	content   []byte
 	digest    digest.Digest
 	breaksFor time.Duration // if set, the first stream ends halfway, and an outage of this length follows
+	rate      int           // bytes per second of each connection; 0 is unlimited
+	isTorn    bool          // the first stream ends halfway, and the object's fault is recorded from then on
 
 	isDown, isDamaged, isSuspected atomic.Bool
 	reads                          atomic.Int64 // that were served
@@ -41,6 +44,9 @@ func (b *oneBlobBucket) OpenObject(_ context.Context, _ digest.Digest, off int64
 	if b.isDown.Load() {
 		return nil, 0, io.ErrClosedPipe
 	}
+	if b.isTorn && b.reads.Load() > 0 {
+		return nil, 0, oci.ErrBlobUnknown
+	}
 	size := int64(len(b.content))
 	body := io.Reader(bytes.NewReader(b.content[off:]))
 	if b.isDamaged.Load() {
@@ -51,7 +57,24 @@ func (b *oneBlobBucket) OpenObject(_ context.Context, _ digest.Digest, off int64
 		b.isDown.Store(true)
 		time.AfterFunc(b.breaksFor, func() { b.isDown.Store(false) })
 	}
+	if b.isTorn {
+		body = io.LimitReader(body, size/2)
+	}
+	if b.rate > 0 {
+		body = pacedObject{body, b.rate}
+	}
 	return io.NopCloser(body), size, nil
+}
+
+type pacedObject struct {
+	io.Reader
+	rate int // bytes per second
+}
+
+func (o pacedObject) Read(p []byte) (int, error) {
+	n, err := o.Reader.Read(p[:min(len(p), 32<<10)])
+	time.Sleep(time.Duration(n) * time.Second / time.Duration(o.rate))
+	return n, err
 }
 
 func newClusterWithSavedBlob(t *testing.T, size int, zones ...string) (*cluster, *oneBlobBucket) {
@@ -116,6 +139,20 @@ func TestFaultsOfTheBucket(t *testing.T) {
 		c, b := newClusterWithSavedBlob(t, 2<<20, "a", "a")
 		b.breaksFor = 5 * shortLink.Link
 		c.nodes[0].mustRead(t, b.content)
+	})
+	simulateCase(t, "a recorded fault ends the download soon", func(t *testing.T) {
+		c, b := newClusterWithSavedBlob(t, 2<<20, "a", "a")
+		b.isTorn = true
+		for _, p := range slices.Concat(c.nodes, c.nodes) {
+			began := time.Now()
+			_, err := p.read(t.Context(), b.digest)
+			if !errors.Is(err, oci.ErrUnavailable) || errors.Is(err, oci.ErrBlobUnknown) {
+				t.Errorf("the pull ended with %v, want only ErrUnavailable", err)
+			}
+			if took := time.Since(began); took > 3*shortLink.Answer {
+				t.Errorf("the pull failed after %v, want at most %v", took, 3*shortLink.Answer)
+			}
+		}
 	})
 	simulateCase(t, "an outage is no loss", func(t *testing.T) {
 		c, b := newClusterWithSavedBlob(t, 1000, "a", "a")

@@ -83,6 +83,8 @@ func (n *Node) findFault() fitness.Fault {
 		return fitness.Fault{Grade: fitness.NoPushes, Reason: "this node cannot store blobs"}
 	case n.links.IsSlow():
 		return fitness.Fault{Grade: fitness.Slow, Reason: "this node is much slower than the others"}
+	case n.bucket.IsUnreachable():
+		return fitness.Fault{Grade: fitness.NoBucket, Reason: "this node cannot read the bucket"}
 	}
 	return fitness.Fault{}
 }

@@ -83,7 +83,7 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 }
 
 // recordFailedRound notes whether the download is stranded: every member that is up has denied
-// having more of a pushed blob. It returns errNoLiveHolder once that has lasted too long.
+// having more of a pushed or saved blob, and so has the bucket. It returns an error once that has lasted too long.
 //
 // A holder may be restarting, or behind a link that is down for a moment, so the download waits for
 // Patience.Link. It waits as long as for any source if half of the members seem down, because then
@@ -91,7 +91,7 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 func (dl *download) recordFailedRound() error {
 	nodes := dl.svc.self.Members.Ring().Nodes()
 	down := 0
-	isStranded := !dl.isImport() && !dl.svc.bucket.Has(dl.digest)
+	isStranded := !dl.isImport()
 	for _, n := range nodes {
 		switch {
 		case n.ID == dl.svc.self.ID || dl.denied[n.ID]:
@@ -101,7 +101,7 @@ func (dl *download) recordFailedRound() error {
 			isStranded = false
 		}
 	}
-	if !isStranded || !dl.svc.reconciler.IsPushed(dl.digest) {
+	if !isStranded || !dl.dependsOnMembers() {
 		dl.isStranded.Store(false)
 		return nil
 	}
@@ -113,9 +113,26 @@ func (dl *download) recordFailedRound() error {
 		timeout = dl.svc.self.Timeouts.Answer
 	}
 	if 2*down < len(nodes) && time.Since(dl.strandedAt) >= timeout {
-		return errNoLiveHolder
+		return dl.svc.explainStranding(dl.digest)
 	}
 	return nil
+}
+
+// dependsOnMembers reports whether it is pointless to wait for the bucket or an upstream. The bucket denies only an object
+// with a lasting fault, so a download outlasts an outage.
+func (dl *download) dependsOnMembers() bool {
+	if dl.svc.bucket.Has(dl.digest) {
+		return dl.denied[bucketSource]
+	}
+	return dl.svc.reconciler.IsPushed(dl.digest)
+}
+
+// explainStranding returns the error for the clients of a stranded download of d.
+func (svc *Service) explainStranding(d digest.Digest) error {
+	if svc.bucket.Has(d) {
+		return errBucketFails
+	}
+	return errNoLiveHolder
 }
 
 // isStranded reports whether this node has a download of d that no live node can complete.
@@ -124,12 +141,12 @@ func (svc *Service) isStranded(d digest.Digest) bool {
 	return dl != nil && dl.isStranded.Load()
 }
 
-// refuseIfNoLiveHolder returns errNoLiveHolder if the running download of d has no live source for its
+// refuseIfNoLiveHolder returns an error if the running download of d has no live source for its
 // remaining bytes, so that a reader that joined it would get a part of the blob and then hang. It asks the
 // members again, because the download may not have noticed yet that a holder is back.
 func (svc *Service) refuseIfNoLiveHolder(ctx context.Context, d digest.Digest) error {
 	if svc.isStranded(d) && !svc.isHeldByAny(ctx, svc.self.Members.Ring().Nodes(), d) {
-		return errNoLiveHolder
+		return svc.explainStranding(d)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ import (
 //     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
 //     d. all other live members, several at once, and then those that seem down or silent;
 //     e. nodes that recently sent wrong bytes of d;
-//     f. the bucket, which in its own zones comes before the members of others (openBucket);
+//     f. the bucket, if need be through another member; in its zones it comes before the members of others (openBucket);
 //     g. the upstream, if this node is assigned to fetch d (openUpstream).
 //  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
 //

@@ -54,6 +54,7 @@ type blobRequest struct {
 	durableOnly bool       // a growing copy is not acceptable
 	mayBeAhead  bool       // see aheadHeader
 	isPassive   bool       // see passiveReadHeader
+	isForObject bool       // the receiver reads the bucket instead of its copy, see serveObject
 	repo        string     // see repositoryHintHeader
 
 	partial    schedule.Priority // see partialHeader; Unwanted for a stream
@@ -108,6 +109,14 @@ func (q blobRequest) lastByte(size int64) int64 {
 		return min(q.end, size) - 1
 	}
 	return size - 1
+}
+
+// checkOffset refuses a range that starts after a blob of the given size.
+func (q blobRequest) checkOffset(size int64) error {
+	if q.off >= size && q.off > 0 {
+		return oci.ErrSizeInvalid.Because("the blob has only %d bytes", size)
+	}
+	return nil
 }
 
 // requestBlobWithTimeout sends q and waits for the response header. Each "102 Processing" extends
@@ -172,7 +181,11 @@ func traceLatency(ctx context.Context) (context.Context, func() time.Duration) {
 // sendBlobRequest encodes q as an HTTP request and sends it. It turns an unsuccessful response into
 // an error.
 func (svc *Service) sendBlobRequest(ctx context.Context, method string, q blobRequest) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, method, "https://"+q.node+"/blobs/"+q.digest.String(), nil)
+	url := "https://" + q.node + "/blobs/" + q.digest.String()
+	if q.isForObject {
+		url += "/object"
+	}
+	req, err := http.NewRequestWithContext(ctx, method, url, nil)
 	if err != nil {
 		return nil, err
 	}

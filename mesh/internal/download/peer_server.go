@@ -20,6 +20,7 @@ import (
 func (svc *Service) Routes() map[string]func(http.ResponseWriter, *http.Request) error {
 	return map[string]func(http.ResponseWriter, *http.Request) error{
 		"GET /blobs/{digest}":           svc.serveBlob, // also matches HEAD
+		"GET /blobs/{digest}/object":    svc.serveObject,
 		"POST /blobs/{digest}/line":     svc.serveProgressReport,
 		"POST /blobs/{digest}/plan":     svc.serveReport,
 		"POST /blobs/{digest}/queue":    svc.serveQueueJoin,
@@ -73,8 +74,8 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 			_ = f.Close()
 		}
 	}()
-	if q.off >= size && q.off > 0 {
-		return oci.ErrSizeInvalid.Because("the blob has only %d bytes", size)
+	if err := q.checkOffset(size); err != nil {
+		return err
 	}
 	if svc.deltas.ServePeer(w, r, q.delta, size) {
 		return nil
@@ -82,6 +83,13 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {
 		return err
 	}
+	svc.sendRange(w, r, q, f, size)
+	return nil
+}
+
+// sendRange answers q with the bytes of f, which is at q.off in a blob of the given size. After the header, only a short
+// body can signal an error.
+func (svc *Service) sendRange(w http.ResponseWriter, r *http.Request, q blobRequest, f io.Reader, size int64) (sent int64) {
 	status := http.StatusOK
 	length := q.lastByte(size) + 1 - q.off
 	if q.off > 0 || q.end > 0 {
@@ -92,7 +100,7 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Length", strconv.FormatInt(length, 10))
 	w.WriteHeader(status)
 	if r.Method == http.MethodHead {
-		return nil
+		return 0
 	}
 	_ = http.NewResponseController(w).Flush() // the requester learns the size even if no byte is here yet
 	if q.place > 0 {
@@ -105,7 +113,7 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		svc.self.Log.Debug("a peer did not get all of a blob",
 			"digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
-	return nil // the header is already sent, so the short body signals the error
+	return sent
 }
 
 // applyPeerPriority passes the priority of a peer's request on to this node's download of the blob, and returns the

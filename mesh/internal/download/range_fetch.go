@@ -143,6 +143,11 @@ func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, rou
 	if f.dl.CurrentCause() == link.CausePush {
 		q.cause = link.CausePush
 	}
+	if route.BucketReader != "" {
+		q.node = route.BucketReader
+		body, _, err := svc.requestObject(ctx, q, func() link.Cause { return q.cause })
+		return body, err
+	}
 	if q.node == peers.UpstreamID {
 		return svc.requestUpstreamRange(ctx, q)
 	}

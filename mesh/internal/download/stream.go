@@ -28,6 +28,7 @@ type sourceInfo struct {
 	isComplete    bool // it has the whole blob, and may be asked over several connections
 	refusesRanges bool
 	latency       time.Duration
+	bucketReader  string // see schedule.Route.BucketReader
 }
 
 // describeRoute returns the route of a download that has chosen node. While any node is a suspect, all bytes come from
@@ -37,7 +38,7 @@ func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Resp
 	if dl.isImport() {
 		node = peers.UpstreamID // a member with a partial copy is waiting for this node
 	}
-	route := schedule.Route{Source: node, Latency: info.latency, RefusesRanges: info.refusesRanges}
+	route := schedule.Route{Source: node, Latency: info.latency, RefusesRanges: info.refusesRanges, BucketReader: info.bucketReader}
 	route.Zone, route.IsRemote = svc.self.RemoteZoneOf(node)
 	route.IsLimited = route.IsRemote && svc.links.IsLimited(route.Zone)
 	if len(svc.suspects.forBlob(dl.digest)) > 0 {
@@ -85,6 +86,7 @@ func (dl *download) scheduleStream(ctx context.Context, body link.Body, q blobRe
 	switch {
 	case q.partial != schedule.Unwanted:
 		f.kind = schedule.OpeningStream
+		f.mayUseDelta = f.mayUseDelta && route.BucketReader == ""
 		s.end.Store(q.end)
 	case resp.IsDelta():
 		f.kind = schedule.DeltaStream

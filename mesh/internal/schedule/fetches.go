@@ -21,6 +21,8 @@ const (
 	pieceGrowth        = 4
 	minPieceSize       = 64 << 10
 	firstPieceSize     = 256 << 10
+	// minBucketPieceSize spares requests to a bucket. Each is charged, and costs a connection unless it reaches the object's end.
+	minBucketPieceSize = 64 << 20
 	// unsplitPieceTime is for a distant source that no other can relieve, such as a registry that counts requests.
 	unsplitPieceTime = 10 * time.Second
 	// maxBackgroundPieceTime limits the pieces of background work, which grow with the time since the last read.
@@ -266,6 +268,9 @@ func (s *Scheduler) pieceTime() time.Duration {
 // pieceSize returns the bytes that one connection to src brings in duration. The last pieces of a split download
 // are shorter, so that all connections end together.
 func (p *planner) pieceSize(src *source, duration time.Duration) int64 {
+	if p.route.BucketReader != "" {
+		return max(minBucketPieceSize, min(int64(src.connectionRate()*duration.Seconds()), pieceGrowth*src.lastPiece))
+	}
 	if src.lastPiece == 0 {
 		return firstPieceSize
 	}

@@ -108,6 +108,8 @@ type Route struct {
 	Holders []string
 	// MaySplit allows trials. It requires that Source has the whole blob: in a chain, each link is in use already.
 	MaySplit bool
+	// BucketReader is set if Source stands for the bucket. It is the node that sends the requests there.
+	BucketReader string
 	// RefusesRanges is set if Source is known to send only streams.
 	RefusesRanges bool
 	Zone          string

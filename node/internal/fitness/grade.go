@@ -11,6 +11,7 @@ type Grade uint8
 // The grades, from the best to the worst.
 const (
 	Fit      Grade = 0
+	NoBucket Grade = 5  // evicted layers come only through other nodes; all nodes have it in an outage, so it hides no other grade
 	Slow     Grade = 10 // requests succeed, but much more slowly than at other nodes
 	NoPushes Grade = 20 // all pulls work
 	Stale    Grade = 30 // only pulls of the images that the node knows work
