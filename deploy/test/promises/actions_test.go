@@ -204,4 +204,8 @@ var actions = map[string]action{
 	"check-images":     {run: (*world).checkImages},
 	"check-unreadable": {run: (*world).checkUnreadable},
 	"pull-with-break":  {run: (*world).pullThroughBreak},
+	"copy-bucket":      {run: (*world).copyBucket},
+	"move-bucket":      {run: (*world).moveBucket},
+	"lose-upstream":    {run: (*world).loseUpstream},
+	"compare":          {run: (*world).recordPulls},
 }

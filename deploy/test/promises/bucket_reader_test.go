@@ -5,10 +5,12 @@ package promises
 import (
 	"context"
 	"encoding/json"
+	"encoding/xml"
 	"fmt"
 	"io"
 	"io/fs"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -25,7 +27,7 @@ type bucketReader struct {
 
 func newBucketReader(spec admin.Bucket) (node.BucketReader, error) {
 	transport := &http.Transport{ResponseHeaderTimeout: 5 * time.Second}
-	return bucketReader{&http.Client{Transport: transport}, spec.Endpoint + "/bucket/"}, nil
+	return bucketReader{&http.Client{Transport: transport}, spec.Endpoint + "/" + strings.TrimPrefix(spec.URL, "s3://") + "/"}, nil
 }
 
 // get returns the bytes of an object from off, and its whole size.
@@ -75,4 +77,33 @@ func (r bucketReader) ProbeBlob(ctx context.Context, d digest.Digest, size int64
 func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
 	body, size, _, err := r.get(ctx, objectKey(d), off)
 	return body, size, err
+}
+
+// ListBlobs lets a move compare listings, as it does with the real reader.
+func (r bucketReader) ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error {
+	server := registryClient{http: r.http, url: r.url}
+	for token := ""; ; {
+		body, err := server.send(ctx, http.MethodGet, "?list-type=2&prefix="+blobPrefix+"&continuation-token="+token, blob{})
+		if err != nil {
+			return err
+		}
+		var page struct {
+			NextContinuationToken string
+			Contents              []struct {
+				Key  string
+				Size int64
+			}
+		}
+		if err := xml.Unmarshal(body, &page); err != nil {
+			return err
+		}
+
+		for _, object := range page.Contents {
+			visit(parseObjectKey(object.Key), object.Size, false)
+		}
+		token = page.NextContinuationToken
+		if token == "" {
+			return nil
+		}
+	}
 }

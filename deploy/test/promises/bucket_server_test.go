@@ -4,9 +4,11 @@ package promises
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"regexp"
 	"strings"
 	"sync"
@@ -18,10 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
 )
 
-const (
-	bucketURL  = "s3://bucket"
-	blobPrefix = "blobs/sha256/"
-)
+const blobPrefix = "blobs/sha256/"
 
 // fault is how the bucket answers for one object or for all. "" is none.
 type fault string
@@ -41,15 +40,19 @@ const breakPeriod = 10 * time.Second
 // bucketServer is the centre's S3 server, with its faults.
 type bucketServer struct {
 	*httptest.Server
+	name  string // of the bucket
 	store *fakes3.Server
 	trap  atomic.Pointer[trap]
+	// isRetired refuses the nodes. A saver that has not noticed a move can still write.
+	isRetired atomic.Bool
 
 	downloads atomic.Int64 // of whole objects, by nodes
 	pruned    atomic.Int64 // sound objects of blobs that were deleted
 
 	mu       sync.Mutex
-	faults   map[string]fault // by key; "" stands for all
-	brokenAt time.Time        // when faultBreaking has ended a download
+	faults   map[string]fault       // by key; "" stands for all
+	isTorn   map[digest.Digest]bool // see tearObject
+	brokenAt time.Time              // when faultBreaking has ended a download
 }
 
 // trap withholds the answer to a saver's first request that matches, after that has taken effect.
@@ -59,13 +62,38 @@ type trap struct {
 	released chan struct{}
 }
 
-func startBucket() *bucketServer {
-	b := &bucketServer{store: fakes3.New(), faults: map[string]fault{}}
+func startBucket(name string) *bucketServer {
+	b := &bucketServer{name: name, store: fakes3.New(), faults: map[string]fault{}, isTorn: map[digest.Digest]bool{}}
 	b.Server = httptest.NewServer(b)
 	return b
 }
 
+// startCopy starts a server with all objects but the damaged ones.
+func (b *bucketServer) startCopy(name string) *bucketServer {
+	copied := startBucket(name)
+	b.store.Lock()
+	defer b.store.Unlock()
+	copied.store.Lock()
+	defer copied.store.Unlock()
+
+	copied.store.Skew = b.store.Skew
+	for key, object := range b.store.Objects {
+		if !strings.HasPrefix(key, blobPrefix) || key == objectKey(digest.FromBytes(object.Body)) {
+			copied.store.Objects[key] = object
+		}
+	}
+	return copied
+}
+
+func (b *bucketServer) folderURL() string { return "s3://" + b.name }
+
+func isFromSaver(r *http.Request) bool { return r.Header.Get("Authorization") != "" }
+
 func objectKey(d digest.Digest) string { return blobPrefix + d.Encoded() }
+
+func parseObjectKey(key string) digest.Digest {
+	return digest.Digest("sha256:" + strings.TrimPrefix(key, blobPrefix))
+}
 
 func (b *bucketServer) setFault(key string, f fault) {
 	b.mu.Lock()
@@ -78,6 +106,12 @@ func (b *bucketServer) endFaults() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	clear(b.faults)
+}
+
+func (b *bucketServer) hasFaults() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.faults) > 0
 }
 
 func (b *bucketServer) findFault(key string) fault {
@@ -94,8 +128,13 @@ func (b *bucketServer) findFault(key string) fault {
 }
 
 func (b *bucketServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	key := strings.TrimPrefix(r.URL.Path, "/bucket/")
+	key, isOwn := strings.CutPrefix(r.URL.Path, "/"+b.name+"/")
+	r.URL.Path = "/bucket/" + key // the only name that the store knows
 	switch f := b.findFault(key); {
+	case !isOwn:
+		fakes3.Refuse(w, http.StatusNotFound, "NoSuchBucket")
+	case b.isRetired.Load() && !isFromSaver(r):
+		panic(http.ErrAbortHandler)
 	case f == faultSilent:
 		for b.findFault(key) == faultSilent && r.Context().Err() == nil {
 			time.Sleep(100 * time.Millisecond)
@@ -113,12 +152,14 @@ func (b *bucketServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (b *bucketServer) serveFromStore(w http.ResponseWriter, r *http.Request, key string, f fault) {
-	if hash, isBlob := strings.CutPrefix(key, blobPrefix); isBlob && r.Method == http.MethodDelete && b.isSound(digest.Digest("sha256:"+hash)) {
+	d := parseObjectKey(key)
+	if r.Method == http.MethodDelete && b.isSound(d) {
 		b.pruned.Add(1)
 	}
 	answer := httptest.NewRecorder()
 	b.store.ServeHTTP(answer, r)
-	isSaver := r.Header.Get("Authorization") != ""
+	b.cutAtTear(answer, d)
+	isSaver := isFromSaver(r)
 	request := r.Method + " " + cmp.Or(key, "?"+r.URL.RawQuery)
 	if t := b.trap.Load(); t != nil && isSaver && t.request.MatchString(request) && b.trap.CompareAndSwap(t, nil) {
 		close(t.caught)
@@ -140,6 +181,33 @@ func (b *bucketServer) serveFromStore(w http.ResponseWriter, r *http.Request, ke
 	maps.Copy(w.Header(), answer.Header())
 	w.WriteHeader(answer.Code)
 	_, _ = answer.Body.WriteTo(w) // the client may have been killed
+}
+
+// tearObject says whether the server notices damage in the middle of d's object. Like MinIO, it then ends each body there
+// instead of sending a wrong byte.
+func (b *bucketServer) tearObject(d digest.Digest, isTorn bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.isTorn[d] = isTorn
+}
+
+// endsEarly reports whether the object of d is torn, and has been neither replaced nor deleted since.
+func (b *bucketServer) endsEarly(d digest.Digest) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.isTorn[d] && b.readObject(d) != nil && !b.isSound(d)
+}
+
+func (b *bucketServer) cutAtTear(answer *httptest.ResponseRecorder, d digest.Digest) {
+	if !b.endsEarly(d) {
+		return
+	}
+
+	start := 0
+	_, _ = fmt.Sscanf(answer.Header().Get("Content-Range"), "bytes %d-", &start) // a whole object has no such header
+	if length := len(b.readObject(d))/2 - start; length >= 0 {
+		answer.Body.Truncate(min(length, answer.Body.Len()))
+	}
 }
 
 // readObject returns nil if the bucket lacks d.
@@ -164,6 +232,17 @@ func (b *bucketServer) isSound(d digest.Digest) bool { return digest.FromBytes(b
 // hidesDamage reports whether only a read of all its bytes shows that the object of layer is damaged.
 func (b *bucketServer) hidesDamage(layer blob) bool {
 	return len(b.readObject(layer.Digest)) == len(layer.body) && !b.isSound(layer.Digest)
+}
+
+func (b *bucketServer) findNewestSnapshot() (name string) {
+	b.store.Lock()
+	defer b.store.Unlock()
+	for key := range b.store.Objects {
+		if folder, isInfo := strings.CutSuffix(key, "/info.json"); isInfo {
+			name = max(name, path.Base(folder))
+		}
+	}
+	return name
 }
 
 func (b *bucketServer) advanceClock(by time.Duration) {

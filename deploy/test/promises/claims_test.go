@@ -66,7 +66,7 @@ const (
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
-	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable,
+	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

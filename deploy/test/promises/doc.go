@@ -74,6 +74,13 @@
 // damaged its object and may also have left it without a home on a disk, and only until it is pushed again. A run counts
 // the evicted layers and the pruned objects. The directed scripts are named bucket-*.
 //
+// A "torn" object ends each body in its middle. Once the mesh has read such damage, a push or a save must mend it. A move goes to
+// a copy on a new server, and excuses an image only after --accept-missing.
+//
+// A script that ends in "compare" runs twice, with a healthy bucket and without one. Both meshes evict all that may go, and must
+// serve the same images, as must their backups. Only mirrored images may be left in the bucket alone. The seeds that are multiples
+// of 4 make such scripts of comparedMoves.
+//
 // # Running
 //
 // "make promises" runs the directed scripts, and then histories and random scripts. It shrinks a random script that
@@ -163,6 +170,7 @@
 //	steps_backup_stored_test.go a backup counts once it is stored
 //	steps_commands_test.go    exit codes of the real command
 //	steps_saves_test.go       savers that end, stall, die and compete; a clone; the take-over of the bucket
+//	steps_moves_test.go       copies of the bucket, and moves to them
 //	claims_test.go            how any claim is checked
 //	promise_survival_test.go  promise 1
 //	promise_centre_test.go    promise 2 at the centre and in its zones
@@ -170,6 +178,7 @@
 //	promise_monitors_test.go  promise 2 in metrics and probes
 //	promise_healing_test.go   promise 6
 //	promise_bucket_test.go    promise 7, and the faults that test it
+//	promise_comparison_test.go one history with and without a bucket
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
 //	history_releases_test.go  its releases

@@ -21,6 +21,8 @@ const (
 	claimNotLost    claim = "no image lost"
 	claimEvicted    claim = "layer evicted"
 	claimUnreadable claim = "unreadable is shown"
+	claimMoved      claim = "bucket moved"
+	claimSameImages claim = "same without bucket"
 )
 
 // The names under which a tally counts what the bucket has seen.
@@ -32,51 +34,76 @@ const (
 // bucketState is the centre's bucket, and what the test knows of it.
 type bucketState struct {
 	bucket        *bucketServer
+	bucketCopy    *bucketServer // nil unless there is a copy to move to
+	allBuckets    []*bucketServer
+	relievedPlace string // of the last section that was applied
 	relievedZones []string
+	pulls         pullResults // of the step "compare"
 
 	stalled         *saver // nil if there is none
 	hasLeaseExpired bool   // that of stalled
 	savesSinceClone int
+	hasCloneSaved   bool
 
 	saved          map[name]confirmedTag  // tags that the newest snapshot has
 	damagedObjects map[digest.Digest]blob // by a step, and not saved again since
 	isDestroyed    map[digest.Digest]bool // a step may have destroyed the last copy, so the blob's images are excused
+	isDamageKnown  map[digest.Digest]bool // the mesh has read all of the object since a step damaged it
 	hasLostDisk    bool
 	hadDamage      bool // a step has damaged an object at some time
 }
 
 func newBucketState() bucketState {
-	return bucketState{bucket: startBucket(), damagedObjects: map[digest.Digest]blob{}, isDestroyed: map[digest.Digest]bool{}}
+	first := startBucket("bucket")
+	return bucketState{
+		bucket:         first,
+		allBuckets:     []*bucketServer{first},
+		damagedObjects: map[digest.Digest]blob{},
+		isDestroyed:    map[digest.Digest]bool{},
+		isDamageKnown:  map[digest.Digest]bool{},
+	}
 }
 
 func (w *world) closeBucket() {
 	w.killStalledSaver()
-	w.bucket.endFaults()
-	w.bucket.Close()
-	w.tally.add(objectsPruned, 0, int(w.bucket.pruned.Load()))
-	w.tally.add(objectsDownloaded, 0, int(w.bucket.downloads.Load()))
+	for _, b := range w.allBuckets {
+		b.endFaults()
+		b.Close()
+		w.tally.add(objectsPruned, 0, int(b.pruned.Load()))
+		w.tally.add(objectsDownloaded, 0, int(b.downloads.Load()))
+	}
 }
 
 // applyBucket applies the section bucket for the zones of a place, or for none.
 func (w *world) applyBucket(ctx context.Context, s step) error {
+	return w.applySection(ctx, w.bucket, s.at, client.ApplyOptions{})
+}
+
+func (w *world) applySection(ctx context.Context, server *bucketServer, place string, options client.ApplyOptions) error {
 	var zones []string
-	for _, m := range w.machinesAt(s.at) {
+	for _, m := range w.machinesAt(place) {
 		zones = append(zones, m.Zone)
 	}
 	document := fmt.Appendf(nil, "bucket: {url: %q, endpoint: %q, region: test, zones: [%s], outlastsZones: %t}",
-		bucketURL, w.bucket.URL, strings.Join(zones, ", "), s.at == "centre")
-	_, err := w.operator().ApplyDocument(ctx, document, client.ApplyOptions{})
+		server.folderURL(), server.URL, strings.Join(zones, ", "), place == "centre")
+	_, err := w.operator().ApplyDocument(ctx, document, options)
 	if err == nil {
+		w.relievedPlace = place
 		w.relievedZones = zones
 	} else if !isRefusal(err) {
 		w.relievedZones = append(w.relievedZones, zones...)
 	}
 	for _, layer := range w.damagedObjects {
-		if w.bucket.hidesDamage(layer) { // an eviction reads only the last byte
+		if w.isDamageHidden(layer) { // an eviction reads only the last byte
 			w.excuseUnlessOnDisk(layer)
 		}
 	}
 	return err
+}
+
+// isDamageHidden reports whether the mesh may take the damaged object of layer for sound.
+func (w *world) isDamageHidden(layer blob) bool {
+	return w.bucket.hidesDamage(layer) && !w.isDamageKnown[layer.Digest]
 }
 
 func (w *world) isRelieved(m *machine) bool { return slices.Contains(w.relievedZones, m.Zone) }
@@ -96,7 +123,7 @@ func (w *world) excuseDamagedObjects() {
 
 // endExcuses follows a confirmed push, which must not have relied on an object that is gone.
 func (w *world) endExcuses(i image) {
-	if layer := i.topLayer(); !w.bucket.hidesDamage(layer) {
+	if layer := i.topLayer(); !w.isDamageHidden(layer) {
 		delete(w.isDestroyed, layer.Digest)
 	}
 }
@@ -114,13 +141,17 @@ func (w *world) failBucket(_ context.Context, s step) error {
 	return nil
 }
 
-// loseObject deletes the object of an image's top layer, or makes it "short" or "corrupt". No node is told.
+// loseObject deletes the object of an image's top layer, or makes it "short", "corrupt" or "torn". No node is told.
 func (w *world) loseObject(_ context.Context, s step) error {
 	layer := buildImage(s.image).topLayer()
 	if !w.bucket.isSound(layer.Digest) {
 		return errors.New("the bucket lacks the object")
 	}
-	bodies := map[string][]byte{"short": layer.body[:layer.Size/2], "corrupt": make([]byte, layer.Size)}
+	torn := slices.Clone(layer.body)
+	torn[layer.Size/2]++
+	bodies := map[string][]byte{"short": layer.body[:layer.Size/2], "corrupt": make([]byte, layer.Size), "torn": torn}
+	w.bucket.tearObject(layer.Digest, s.how == "torn")
+	delete(w.isDamageKnown, layer.Digest)
 	w.bucket.replaceObject(layer.Digest, bodies[s.how])
 	w.damagedObjects[layer.Digest] = layer
 	w.hadDamage = true
@@ -243,6 +274,9 @@ func (w *world) checkUnreadable(ctx context.Context, s step) error {
 	if isReadable {
 		return &denial{claimUnreadable, "the image can be pulled"}
 	}
+	if !w.bucket.hasFaults() && len(w.damagedObjects) == 1 { // nothing else can have failed the pull
+		w.isDamageKnown[c.image.topLayer().Digest] = true
+	}
 	w.tally.add(string(claimUnreadable), 1, 1)
 	return nil
 }
@@ -256,6 +290,7 @@ func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirme
 		return err
 	}
 	isDestroyed := w.isDestroyed[c.image.topLayer().Digest]
+	isProvenLost := isDestroyed && !w.bucket.endsEarly(c.image.topLayer().Digest) // a short body proves nothing
 	at := slices.IndexFunc(broken.Images, func(b admin.BrokenImage) bool { return c.name == name{b.Repository, b.Tag} })
 	switch {
 	case status.Health == "ok":
@@ -264,7 +299,7 @@ func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirme
 		return errors.New("broken does not list it")
 	case broken.Images[at].Lost > 0 && !isDestroyed:
 		return errors.New("broken calls it lost")
-	case broken.Images[at].Lost == 0 && isDestroyed && w.isPatient: // a random script may have an outage too
+	case broken.Images[at].Lost == 0 && isProvenLost && w.isPatient: // a random script may have an outage too
 		return errors.New("broken does not call it lost")
 	case !slices.ContainsFunc(found.Parts, isWithoutSource):
 		return fmt.Errorf("where has a source for each part: %+v", found.Parts)

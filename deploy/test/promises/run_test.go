@@ -63,6 +63,7 @@ type outcome struct {
 	steps     script // those that ran
 	trace     string // the same, with their times and errors as comments
 	tally     tally
+	pulls     pullResults // of the step "compare"
 }
 
 // runOptions says how a script runs.
@@ -73,8 +74,15 @@ type runOptions struct {
 	program    string        // see world
 }
 
-// runScript runs the steps in a new world, up to the first violation.
-func runScript(ctx context.Context, steps script, options runOptions) (o outcome) {
+func runScript(ctx context.Context, steps script, options runOptions) outcome {
+	if steps.isCompared() {
+		return runComparison(ctx, steps, options)
+	}
+	return runSteps(ctx, steps, options)
+}
+
+// runSteps runs the steps in a new world, up to the first violation.
+func runSteps(ctx context.Context, steps script, options runOptions) (o outcome) {
 	keepIn := os.Getenv("PROMISE_KEEP")
 	dir, err := os.MkdirTemp(keepIn, "promises")
 	if err != nil {
@@ -91,6 +99,7 @@ func runScript(ctx context.Context, steps script, options runOptions) (o outcome
 	}
 	defer w.close()
 	w.program = options.program
+	w.isPatient = steps.isCompared() // a timeout in one world would look like a difference
 	if options.isSingle {
 		w.centre = w.centre[:1]
 		w.centre[0].ZoneRate = 0
@@ -112,6 +121,7 @@ func runScript(ctx context.Context, steps script, options runOptions) (o outcome
 			o.violation, _ = errors.AsType[*violation](err)
 		}
 	}
+	o.pulls = w.pulls
 	return o
 }
 

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -56,6 +57,8 @@ func (w *world) startSaver(ctx context.Context, place, flag string) (*saver, err
 	}
 	if w.bucket.findFault("") != "" {
 		line += " --s3-timeout 1s"
+	} else if slices.ContainsFunc(slices.Collect(maps.Keys(w.damagedObjects)), w.bucket.endsEarly) {
+		line += " --s3-timeout 3s" // it would try to resume for minutes
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*settleTimeout)
 	cmd := w.prepareCommand(ctx, w.nodeAt(place), w.listBucketVariables(), line)
@@ -99,7 +102,13 @@ func (w *world) saveBucket(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
-	return w.recordSave(<-started.result)
+	result := <-started.result
+	if result == nil && s.how == "verify" {
+		for _, c := range w.confirmed {
+			w.isDamageKnown[c.image.topLayer().Digest] = true
+		}
+	}
+	return w.recordSave(result)
 }
 
 // recordSave returns the result of a save during which no tag has changed. After a success, the bucket must have all images.
@@ -115,7 +124,7 @@ func (w *world) recordSave(result error) error {
 			case w.isDestroyed[b.Digest]:
 			case w.bucket.isSound(b.Digest):
 				delete(w.damagedObjects, b.Digest)
-			case !w.bucket.hidesDamage(b):
+			case !w.isDamageHidden(b):
 				return &violation{claimSaved, fmt.Errorf("the bucket lacks the blob %.19s of %s", b.Digest, c.target)}
 			}
 		}
@@ -226,6 +235,7 @@ func (w *world) saveAsClone(ctx context.Context, s step) error {
 		return err
 	}
 	result := <-started.result
+	w.hasCloneSaved = true
 	w.saved = nil // the newest snapshot may be the clone's
 	return cmp.Or(w.swapWithClone(ctx), result)
 }
@@ -256,7 +266,7 @@ func (w *world) takeBucketOver(ctx context.Context, s step) error {
 	if err := w.foundCentre(ctx); err != nil {
 		return err
 	}
-	line := "restore --yes --take-over " + bucketURL
+	line := "restore --yes --take-over " + w.bucket.folderURL()
 	if len(w.damagedObjects) > 0 {
 		line += " --allow-incomplete"
 	}
@@ -265,7 +275,11 @@ func (w *world) takeBucketOver(ctx context.Context, s step) error {
 			return nil
 		}
 		w.expireLeases()
-		return w.runCommandWith(ctx, w.nodeAt(s.at), w.listBucketVariables(), line)
+		err := w.runCommandWith(ctx, w.nodeAt(s.at), w.listBucketVariables(), line)
+		if w.hasCloneSaved && strings.Contains(fmt.Sprint(err), "--snapshot") {
+			line += " --snapshot " + w.bucket.findNewestSnapshot() // w.saved would be empty if that were the clone's
+		}
+		return err
 	}); err != nil {
 		return &violation{claimSaved, err}
 	}

@@ -63,6 +63,17 @@ func (w *world) unpublishImage(_ context.Context, s step) error {
 	return w.startUpstream()
 }
 
+// loseUpstream sets the upstream offline. If the centre then serves the step's mirrored image, its last copy must stay.
+func (w *world) loseUpstream(ctx context.Context, s step) error {
+	if err := w.setUpstream(ctx, step{how: "offline"}); err != nil {
+		return err
+	}
+	if err := w.evictCaches(ctx, step{at: "centre"}); err != nil { // an eviction may have been under way
+		return err
+	}
+	return w.recordTag(ctx, s.action, s.tagName(), buildImage(s.image), w.pullImage(ctx, s))
+}
+
 // runSync starts a run of every sync.
 func (w *world) runSync(ctx context.Context, _ step) error {
 	list, err := w.operator().Syncs(ctx)

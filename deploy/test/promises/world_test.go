@@ -269,7 +269,7 @@ func (w *world) start(ctx context.Context, steps script) error {
 			return err
 		}
 	}
-	if slices.ContainsFunc(steps, func(s step) bool { return s.action == "bucket" }) {
+	if steps.isCompared() || slices.ContainsFunc(steps, func(s step) bool { return s.action == "bucket" }) {
 		for _, m := range w.centre {
 			m.CacheSize = "1" // so that each copy goes as soon as it may
 		}
