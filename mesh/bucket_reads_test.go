@@ -149,6 +149,23 @@ func TestRangeOfEvictedLayerDoesNotWaitForItsStart(t *testing.T) {
 		pull.Wait()
 		e.expectRequests(2)
 	})
+	simulateCase(t, "several ranges in one request", func(t *testing.T) {
+		e := newEvictedLayer(t, nil, "a", "a")
+		table := span(evictedSize/2, 4096)
+		f, err := e.zoneA[1].openRanges(t.Context(), e.bucket.digest, evictedSize, table, footer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		e.expectRange(e.zoneA[1], table, 300*time.Millisecond)
+		e.expectRange(e.zoneA[1], footer, 10*time.Millisecond)
+		e.expectRequests(3)
+	})
+	simulateCase(t, "across an outage", func(t *testing.T) {
+		e := newEvictedLayer(t, nil, "a", "a")
+		e.bucket.breaksFor = 2 * time.Second
+		e.expectRange(e.zoneA[1], footer, 3*time.Second)
+	})
 	simulateCase(t, "the rest follows in one request", func(t *testing.T) {
 		e := newEvictedLayer(t, nil, "a")
 		e.expectRange(e.nodes[0], footer, 300*time.Millisecond)
@@ -160,6 +177,36 @@ func TestRangeOfEvictedLayerDoesNotWaitForItsStart(t *testing.T) {
 		e.expectPulls(e.nodes...)
 		e.expectRequests(1)
 	})
+}
+
+func TestRecordedFaultOfEvictedLayerEndsAllItsReaders(t *testing.T) {
+	t.Parallel()
+	for name, r := range map[string]oci.ByteRange{"whole": {}, "resumed": span(evictedSize/2, evictedSize/2)} {
+		simulateCase(t, name, func(t *testing.T) {
+			e := newEvictedLayer(t, nil, "a", "a", "a", "b")
+			e.bucket.isTorn = true
+			e.bucket.rate *= 6
+			read := func(p *peer) error {
+				if r.Len() > 0 {
+					return p.readRange(t.Context(), e.bucket.digest, e.bucket.content, r)
+				}
+				_, err := p.read(t.Context(), e.bucket.digest)
+				return err
+			}
+
+			began := time.Now()
+			var pulls sync.WaitGroup
+			for _, p := range e.nodes {
+				pulls.Go(func() {
+					err := read(p)
+					if took := time.Since(began); !errors.Is(err, oci.ErrUnavailable) || took >= shortLink.Persist/2 {
+						t.Errorf("the pull ended with %v after %v, want ErrUnavailable before %v", err, took, shortLink.Persist/2)
+					}
+				})
+			}
+			pulls.Wait()
+		})
+	}
 }
 
 func TestNodeReadsTheBucketThroughAnother(t *testing.T) {

@@ -109,7 +109,10 @@ func (dl *download) recordFailedRound() error {
 		dl.strandedAt = time.Now()
 	}
 	timeout := dl.svc.self.Timeouts.Link
-	if down == 0 {
+	switch {
+	case down == 0 && dl.denied[bucketSource]:
+		timeout = 0 // the fault has lasted already, and each node of a chain would wait in turn
+	case down == 0:
 		timeout = dl.svc.self.Timeouts.Answer
 	}
 	if 2*down < len(nodes) && time.Since(dl.strandedAt) >= timeout {

@@ -152,6 +152,9 @@ func (p *planner) isNearStream(off int64) bool {
 	if off < p.state.Offset && p.state.Stream != NoStream {
 		return true // it has arrived, and is being written
 	}
+	if p.route.BucketReader != "" && p.state.Stream == OpeningStream {
+		return off == p.state.Offset // the probe brings it, also for a node that probes this one
+	}
 	isMoving := p.now.Sub(p.streamMovedAt) < p.KeepAliveInterval/2
 	return p.isStreaming() && isMoving && off-p.state.Offset <= max(nearBytes, int64(p.sources[0].connectionRate()*nearTime.Seconds()))
 }
