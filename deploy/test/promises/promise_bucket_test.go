@@ -40,10 +40,10 @@ type bucketState struct {
 	relievedZones []string
 	pulls         pullResults // of the step "compare"
 
-	stalled         *saver // nil if there is none
-	hasLeaseExpired bool   // that of stalled
-	savesSinceClone int
-	hasCloneSaved   bool
+	stalled                 *saver // nil if there is none
+	hasLeaseExpired         bool   // that of stalled
+	savesSinceClone         int
+	mayHaveUnknownSnapshots bool // so a take-over may ask for --snapshot
 
 	saved          map[name]confirmedTag  // tags that the newest snapshot has
 	damagedObjects map[digest.Digest]blob // by a step, and not saved again since

@@ -235,7 +235,7 @@ func (w *world) saveAsClone(ctx context.Context, s step) error {
 		return err
 	}
 	result := <-started.result
-	w.hasCloneSaved = true
+	w.mayHaveUnknownSnapshots = true
 	w.saved = nil // the newest snapshot may be the clone's
 	return cmp.Or(w.swapWithClone(ctx), result)
 }
@@ -276,7 +276,7 @@ func (w *world) takeBucketOver(ctx context.Context, s step) error {
 		}
 		w.expireLeases()
 		err := w.runCommandWith(ctx, w.nodeAt(s.at), w.listBucketVariables(), line)
-		if w.hasCloneSaved && strings.Contains(fmt.Sprint(err), "--snapshot") {
+		if w.mayHaveUnknownSnapshots && strings.Contains(fmt.Sprint(err), "--snapshot") {
 			line += " --snapshot " + w.bucket.findNewestSnapshot() // w.saved would be empty if that were the clone's
 		}
 		return err
