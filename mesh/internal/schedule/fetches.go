@@ -21,6 +21,8 @@ const (
 	pieceGrowth        = 4
 	minPieceSize       = 64 << 10
 	firstPieceSize     = 256 << 10
+	// minBucketPieceSize spares requests to a bucket. Each is charged, and costs a connection unless it reaches the object's end.
+	minBucketPieceSize = 64 << 20
 	// unsplitPieceTime is for a distant source that no other can relieve, such as a registry that counts requests.
 	unsplitPieceTime = 10 * time.Second
 	// maxBackgroundPieceTime limits the pieces of background work, which grow with the time since the last read.
@@ -150,6 +152,9 @@ func (p *planner) isNearStream(off int64) bool {
 	if off < p.state.Offset && p.state.Stream != NoStream {
 		return true // it has arrived, and is being written
 	}
+	if p.route.BucketReader != "" && p.state.Stream == OpeningStream {
+		return off == p.state.Offset // the probe brings it, also for a node that probes this one
+	}
 	isMoving := p.now.Sub(p.streamMovedAt) < p.KeepAliveInterval/2
 	return p.isStreaming() && isMoving && off-p.state.Offset <= max(nearBytes, int64(p.sources[0].connectionRate()*nearTime.Seconds()))
 }
@@ -266,6 +271,9 @@ func (s *Scheduler) pieceTime() time.Duration {
 // pieceSize returns the bytes that one connection to src brings in duration. The last pieces of a split download
 // are shorter, so that all connections end together.
 func (p *planner) pieceSize(src *source, duration time.Duration) int64 {
+	if p.route.BucketReader != "" {
+		return max(minBucketPieceSize, min(int64(src.connectionRate()*duration.Seconds()), pieceGrowth*src.lastPiece))
+	}
 	if src.lastPiece == 0 {
 		return firstPieceSize
 	}
