@@ -72,8 +72,6 @@ check_copy_stays() {
 
 case_archived() { check_copy_stays archived 'archive storage class'; }
 
-case_expiring() { check_copy_stays expiring 'lifecycle rule'; }
-
 # Without a leader, a mark may be stale: a node reads the bucket, but evicts nothing.
 case_no_leader() {
   start_nodes 1 2 3

@@ -71,14 +71,14 @@ case_drain() {
   pull app:v1 app:v2
 }
 
-remove_bucket() { run apply -f - --yes <<<'bucket: {}'; }
+remove_bucket() { run apply -f - --yes "$@" <<<'bucket: {}'; }
 
 case_leave() {
   start_nodes 1 2 3
   fill_bucket app:v1 app:v2
   evict app:v1 app:v2
   expect 1 'zones: \[\]' remove_bucket
-  folder=backups/elsewhere expect 1 'zones: \[\]' apply_bucket
+  folder=backups/elsewhere expect 1 --accept-missing apply_bucket
   expect any 'have room' apply_bucket 'zones: []' --dry-run
   set_fault down
   apply_bucket 'zones: []' --yes
@@ -123,6 +123,33 @@ case_old_mesh() {
   has_copies 1 app:v1
   expect 1 'belongs to' run bucket save
   expect 1 'belongs to' run bucket status
+}
+
+# A clone of the node's disk saves after the original. A take-over must not choose between their snapshots.
+case_clone() {
+  local snapshot
+  start_nodes 1
+  fill_bucket app:v1
+  end node1
+  cp -a "$work/data/1" "$work/clone"
+  restart_nodes
+  push original:v1
+  snapshot=$(run bucket save --json | jq -er .snapshot)
+  end node1
+  find "$work/data/1" -mindepth 1 -delete
+  cp -a "$work/clone/." "$work/data/1"
+  restart_nodes
+  push cloned:v1
+  run bucket save
+  run bucket save
+  kill_nodes 1
+  start_nodes 2
+  expect any "$snapshot" restore_at 2 --take-over
+  expect 1 --snapshot restore_at 2 --take-over --yes
+  restore_at 2 --take-over --yes --snapshot "$snapshot"
+  pull app:v1 original:v1
+  run bucket save --keep-for 0s --no-clones
+  has_sound_object cloned:v1
 }
 
 case_old_backup() {

@@ -24,21 +24,65 @@ expect() {
 
 reject_output() { ! grep -E -- "$1" "$work/output" || die "want an output without: $1"; }
 
-# ask_s3 PATH FLAGS...: sends a signed request for a path in the case's folder, past the proxy.
-ask_s3() {
-  curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u key:long-secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \
-    -H 'Content-Type: application/octet-stream' "${@:2}" "http://${server[$store]}/$folder/$1"
+# ask_server PATH FLAGS...: sends a signed request, past the proxy.
+ask_server() {
+  curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u key:long-secret -H "x-amz-content-sha256: ${payload_hash:-UNSIGNED-PAYLOAD}" \
+    -H 'Content-Type: application/octet-stream' "${@:2}" "http://${server[$store]}/$1"
 }
 
-# create_reader_key sets reader_key to the variables of a key that can only read and list.
-create_reader_key() {
-  local policy='{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:GetObject","s3:ListBucket"],"Resource":["arn:aws:s3:::*"]}]}' answer
-  reader_key=(AWS_ACCESS_KEY_ID=reader AWS_SECRET_ACCESS_KEY=other-secret)
-  [[ $store == minio ]] || return 0
+# ask_s3 PATH FLAGS...: the same for a path in the case's folder.
+ask_s3() { ask_server "$folder/$1" "${@:2}"; }
+
+# use_own_bucket [NAME]: later steps use a new bucket, whose settings affect no other case.
+use_own_bucket() {
+  local name=${1:-case-$BASHPID}
+  ask_server "$name" -X PUT
+  folder=$name/registry
+}
+
+# configure_bucket SETTING XML
+configure_bucket() { ask_server "${folder%%/*}?$1=" -X PUT -H "Content-MD5: $(printf %s "$2" | openssl md5 -binary | base64)" -d "$2"; }
+
+# use_own_server [SIZE]: later steps use a new server, with a disk of that size.
+use_own_server() {
+  RCLONE_CONFIG=$work/rclone.conf
+  mkdir "$work/$store"
+  mount -t tmpfs -o "size=${1:-1G}" tmpfs "$work/$store"
+  unset "${!AWS_@}" # SeaweedFS would add this key
+  "start_$store"
+  export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret AWS_EC2_METADATA_DISABLED=true
+  create_key reader_key reader
+  start_proxy
+}
+
+# print_policy NAME: a "reader" may read every bucket. The others are for s3://layers/registry, as the guide to buckets has
+# them. An "earlier-saver" has the policy of 0.8.0, with which it cannot read lifecycle rules.
+print_policy() {
+  local bucket=layers objects='layers/registry/*' on_bucket=ListBucket on_objects=GetObject
+  [[ $1 != reader ]] || bucket='*' objects='*'
+  [[ $1 != *saver ]] || on_bucket+=' ListBucketMultipartUploads' on_objects+=' PutObject DeleteObject AbortMultipartUpload'
+  [[ $1 != saver ]] || on_bucket+=' GetLifecycleConfiguration'
+  jq -cn '{Version: "2012-10-17", Statement: [$ARGS.positional[] / " " |
+    {Effect: "Allow", Resource: "arn:aws:s3:::\(.[0])", Action: ["s3:" + .[1:][]]}]}' --args "$bucket $on_bucket" "$objects $on_objects"
+}
+
+# create_key ARRAY POLICY: sets the array to the variables of a key with a policy of print_policy.
+create_key() {
+  local -n variables=$1
+  local answer
+  variables=("AWS_ACCESS_KEY_ID=$2" AWS_SECRET_ACCESS_KEY=other-secret)
+  if [[ $store == seaweedfs ]]; then
+    [[ $2 != reader ]] || return 0 # it has that key from its start
+    print_policy "$2" >"$work/policy.json"
+    tell_seaweedfs "s3.policy -put -name $2 -file $work/policy.json" \
+      "s3.configure -user $2 -access_key $2 -secret_key other-secret -policies $2 -apply"
+    retry 30 ask_server layers -u "$2:other-secret" -o /dev/null
+    return
+  fi
   answer=$(curl -sSf --aws-sigv4 aws:amz:us-east-1:sts -u key:long-secret -d 'Action=AssumeRole&Version=2011-06-15' \
-    --data-urlencode "Policy=$policy" "http://${server[minio]}/")
+    --data-urlencode "Policy=$(print_policy "$2")" "http://${server[minio]}/")
   [[ $answer =~ AccessKeyId\>([^<]+).*SecretAccessKey\>([^<]+).*SessionToken\>([^<]+) ]] || die "MinIO issues no key: $answer"
-  reader_key=("AWS_ACCESS_KEY_ID=${BASH_REMATCH[1]}" "AWS_SECRET_ACCESS_KEY=${BASH_REMATCH[2]}" "AWS_SESSION_TOKEN=${BASH_REMATCH[3]}")
+  variables=("AWS_ACCESS_KEY_ID=${BASH_REMATCH[1]}" "AWS_SECRET_ACCESS_KEY=${BASH_REMATCH[2]}" "AWS_SESSION_TOKEN=${BASH_REMATCH[3]}")
 }
 
 as_reader() {
@@ -46,7 +90,9 @@ as_reader() {
   "$@"
 }
 
+# start_proxy gives the server a new address, and ends the previous one.
 start_proxy() {
+  end proxy || true
   free_port
   endpoint=http://127.0.0.1:$port
   spawn proxy "$root/bin/s3proxy" -listen "127.0.0.1:$port" -backend "${server[$store]}" -fault-file "$work/fault"
@@ -80,14 +126,30 @@ start_nodes() {
 
 kill_nodes() { for i; do end "node$i" KILL || true; done; }
 
+# restart_nodes: all are killed at once, so that no memory of a process lasts.
+restart_nodes() {
+  local i
+  kill_nodes "${nodes[@]}"
+  for i in "${nodes[@]}"; do as_reader node_start "$i"; done
+  await_voters
+}
+
 resize_disks() { for i in "${nodes[@]}"; do mount -o "remount,size=$1" "$work/data/$i"; done; }
 
 # run_at NODE COMMAND...: like manage, for a node of the current mesh.
 run_at() {
-  FLOTILLA_SERVER=http://${public[$1]} FLOTILLA_SECRET_FILE=${secret_file:-$work/data/${nodes[0]}/mesh.secret} timeout 120 "$flotilla" "${@:2}"
+  FLOTILLA_SERVER=http://${public[$1]} FLOTILLA_SECRET_FILE=${secret_file:-$work/data/${nodes[0]}/mesh.secret} \
+    timeout "${command_timeout:-120}" "$flotilla" "${@:2}"
 }
 
 run() { run_at "${nodes[0]}" "$@"; }
+
+# start_saver NAME FLAGS...: runs "bucket save" in the background.
+start_saver() {
+  spawn "$1" "$flotilla" bucket save --server "http://${public[nodes[0]]}" --secret-file "$work/data/${nodes[0]}/mesh.secret" "${@:2}"
+}
+
+is_all_saved() { run bucket status --json | jq -e '.savedBlobs > 0 and .unsavedBlobs == 0'; }
 
 # apply_bucket [FIELDS [FLAGS...]]
 apply_bucket() { run apply -f - "${@:2}" <<<"bucket: {url: 's3://$folder', endpoint: '$endpoint', ${1:-}}"; }
@@ -102,12 +164,20 @@ object_of() { say "blobs/$(hash "$(layer_of "$1")" | tr : /)"; }
 # url_of NODE IMAGE
 url_of() { say "http://${public[$1]}/v2/${2%:*}/blobs/$(hash "$(layer_of "$2")")"; }
 
+# make_layer IMAGE SIZE: the layer is random text, which a search can find in a server's files.
+make_layer() {
+  mkdir -p "$work/${1%:*}"
+  head -c "$2" /dev/urandom | base64 -w 0 >"$(layer_of "$1")"
+  truncate -s "$2" "$(layer_of "$1")"
+}
+
+has_sound_object() { ask_s3 "$(object_of "$1")" --max-time 20 | cmp - "$(layer_of "$1")"; }
+
 # push IMAGE...: makes the layers that do not exist yet. Smaller ones would be evicted only after ten seconds.
 push() {
   local image
   for image; do
-    mkdir -p "$work/${image%:*}"
-    [[ -e $(layer_of "$image") ]] || head -c 1100K /dev/urandom >"$(layer_of "$image")"
+    [[ -e $(layer_of "$image") ]] || make_layer "$image" 1100K
     push_version "${nodes[0]}" "${image%:*}" "${image#*:v}"
   done
 }
@@ -168,3 +238,8 @@ fill_bucket() {
 }
 
 await_health() { retry 90 expect 0 'health +ok' run status; }
+
+delete_repository() {
+  run rm --all "$1" --yes
+  run gc --deleted --yes
+}

@@ -3,12 +3,17 @@
 # which are the functions case_NAME of these files:
 #
 #   bucket-dangers.sh    faults with which a layer could be lost, or status be false
+#   bucket-damage.sh     damage to the server's own files, and failures that only look like it
+#   bucket-expiry.sh     lifecycle rules, and keys with the guide's policies
+#   bucket-mirrors.sh    layers that only a mirrored image needs
+#   bucket-moves.sh      moves to another bucket or server
+#   bucket-upkeep.sh     full servers, quotas, and saves beside --verify
 #   bucket-lifecycle.sh  zones, drains, leaving, take-overs, restores and older versions
 #   bucket-reports.sh    what users of other registries have reported
-#   bucket-speed.sh      "speed", beside CNCF distribution
+#   bucket-speed.sh      "speed", with the delay and bandwidth of a hosted bucket
 #
 # BUCKET_SERVERS ("seaweedfs minio") selects servers, and BUCKET_JOBS (4) cases run at once.
-# RELEASED names a binary of 0.7.0, and DISTRIBUTION one of CNCF distribution; both are built otherwise.
+# RELEASED names a binary of 0.7.0, and BASELINE one of 0.8.0; both are built otherwise.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -16,7 +21,7 @@ source "$(dirname "$0")/../lib/lib.sh"
 source "$root/deploy/test/lib/lib-s3.sh"
 # shellcheck source=deploy/test/lib/lib-layers.sh
 source "$root/deploy/test/lib/lib-layers.sh"
-for part in steps dangers lifecycle reports speed; do
+for part in steps dangers damage expiry mirrors moves upkeep lifecycle reports speed; do
   # shellcheck source=/dev/null
   source "$root/deploy/test/clients/bucket-$part.sh"
 done
@@ -28,12 +33,15 @@ install_programs() {
   need jq
   need openssl
   [[ -n ${FLOTILLA:-} ]] || build_all
-  go_build "$root" -o bin/ ./deploy/test/{balancer,barecache,puller,s3proxy}
+  go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}
   if is_selected old_member || is_selected old_backup; then
     export RELEASED=${RELEASED:-$work/released}
     [[ -x $RELEASED ]] || build_commit a3c29e2 "$RELEASED" # the last release without buckets
   fi
-  if is_selected speed && [[ -z ${DISTRIBUTION:-} ]]; then install_tool registry; fi
+  if is_selected speed; then
+    export BASELINE=${BASELINE:-$work/baseline}
+    [[ -x $BASELINE ]] || build_commit 30795c2 "$BASELINE"
+  fi
 }
 
 # run_case NAME STORE: runs in a subshell, with its own folder, processes and proxy.
@@ -46,7 +54,7 @@ run_case() {
   set -E
   trap 'say "failed at ${BASH_SOURCE[0]##*/}:$LINENO in ${FUNCNAME[*]}" >&2' ERR
   mkdir "$work"
-  create_reader_key
+  create_key reader_key reader
   start_proxy
   "case_$1"
 }

@@ -1,12 +1,14 @@
-# shellcheck shell=bash disable=SC2154 # what lib.sh sets
+# shellcheck shell=bash disable=SC2154,SC2034 # what lib.sh sets, and what the checks read
 # Real S3 servers, for checks that have called enter_own_network. Each has the bucket "backups", and the key "key" with the
 # secret "long-secret". MINIO names MinIO's server, if it is not on PATH.
 
-declare -A server=() # HOST:PORT by name
+declare -A server=()       # HOST:PORT by name
+declare -A server_files=() # the folder with its data, by name
 
 # add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
 add_server() {
   server[$1]=127.0.0.1:$port
+  server_files[$1]=$work/$1
   printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = long-secret\n' \
     "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
   await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
@@ -22,15 +24,19 @@ start_rclone() {
 
 start_seaweedfs() {
   local flag ports=()
-  mkdir "$work/seaweedfs"
+  mkdir -p "$work/seaweedfs"
   say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"long-secret"}],"actions":["Admin"]},
     {"name":"reader","credentials":[{"accessKey":"reader","secretKey":"other-secret"}],"actions":["Read","List"]}]}' >"$work/keys.json"
   for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
+  seaweedfs_master=127.0.0.1:${ports[1]#*=}.${ports[0]#*=}
   spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
-    -volume.max=32 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
+    -volume.max=200 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
     -s3 -s3.config="$work/keys.json" -s3.localSocket="$work/s3.sock" -s3.port.iceberg=0
   add_server seaweedfs
 }
+
+# tell_seaweedfs COMMAND...: runs lines of its shell.
+tell_seaweedfs() { printf '%s\n' lock "$@" unlock | weed shell -master="$seaweedfs_master"; }
 
 start_minio() {
   free_port

@@ -1,5 +1,15 @@
-// Command s3proxy stands in front of an S3 server, logs each request, and adds the fault that a file names. The file has
-// the fault's name, and optionally a space and a text that the path must contain.
+// Command s3proxy stands in front of an S3 server, logs each request and the size of its response, and adds the fault that
+// a file names. The file has the fault's name, and optionally a space and a text that the path must contain.
+//
+//	down, silent        the connection ends, or gets no response
+//	throttled           every third request gets SlowDown
+//	overloaded          every request gets SlowDown
+//	denied, archived    AccessDenied; InvalidObjectState for a GET
+//	expiring            responses announce an expiry, as at Amazon
+//	expiring-at-google  the same with Google's header
+//	broken              bodies end at 512 KiB
+//	slow                bodies arrive at 8 kB/s, until the fault ends
+//	distant             60 ms for a request and 70 MB/s for a response, as at a hosted bucket
 package main
 
 import (
@@ -8,30 +18,51 @@ import (
 	"io"
 	"log"
 	"net/http"
+	"net/http/httptest"
 	"net/http/httputil"
 	"os"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/fakes3"
 )
 
-// brokenOffset is where the fault "broken" ends each object.
-const brokenOffset = 1 << 19
+const (
+	brokenOffset          = 1 << 19 // where the fault "broken" ends each object
+	slowBytesPerSecond    = 8e3
+	distantBytesPerSecond = 70e6
+	distantDelay          = 60 * time.Millisecond
+)
 
 type proxy struct {
 	backend   string // HOST:PORT
+	transport http.RoundTripper
 	faultFile string
 	requests  atomic.Int64
 }
 
 func main() {
-	var p proxy
+	p := proxy{transport: &http.Transport{MaxIdleConnsPerHost: 64, DisableCompression: true}}
 	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
-	flag.StringVar(&p.backend, "backend", "", "HOST:PORT of the S3 server")
-	flag.StringVar(&p.faultFile, "fault-file", "", "file with one of: down, silent, throttled, denied, archived, expiring, broken")
+	flag.StringVar(&p.backend, "backend", "", `HOST:PORT of the S3 server (default: one in memory, with the bucket "bucket")`)
+	flag.StringVar(&p.faultFile, "fault-file", "", "file that names the fault")
 	flag.Parse()
+	if p.backend == "" {
+		p.transport = memoryTransport{fakes3.New()}
+	}
+
 	server := http.Server{Addr: *listen, Handler: &p, ReadHeaderTimeout: time.Minute}
 	log.Fatal(server.ListenAndServe())
+}
+
+// memoryTransport buffers the responses of a fake server, whose writes must not block.
+type memoryTransport struct{ server *fakes3.Server }
+
+func (t memoryTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	recorder := httptest.NewRecorder()
+	t.server.ServeHTTP(recorder, r)
+	return recorder.Result(), nil
 }
 
 func (p *proxy) readFault(path string) string {
@@ -51,42 +82,90 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	case fault == "silent":
 		<-r.Context().Done()
-	case fault == "throttled" && p.requests.Add(1)%3 == 0:
-		writeError(w, http.StatusServiceUnavailable, "SlowDown")
+	case fault == "overloaded", fault == "throttled" && p.requests.Add(1)%3 == 0:
+		fakes3.Refuse(w, http.StatusServiceUnavailable, "SlowDown")
 	case fault == "denied":
-		writeError(w, http.StatusForbidden, "AccessDenied")
+		fakes3.Refuse(w, http.StatusForbidden, "AccessDenied")
 	case fault == "archived" && r.Method == http.MethodGet: // HEAD succeeds for an archived object
-		writeError(w, http.StatusForbidden, "InvalidObjectState")
+		fakes3.Refuse(w, http.StatusForbidden, "InvalidObjectState")
 	default:
 		p.forward(w, r, fault)
 	}
 }
 
 func (p *proxy) forward(w http.ResponseWriter, r *http.Request, fault string) {
-	forwarder := httputil.ReverseProxy{FlushInterval: -1}
+	forwarder := httputil.ReverseProxy{Transport: p.transport, FlushInterval: -1}
 	forwarder.Rewrite = func(r *httputil.ProxyRequest) { // the header Host stays, because it is signed
 		r.Out.URL.Scheme = "http"
 		r.Out.URL.Host = p.backend
 	}
 	forwarder.ModifyResponse = func(resp *http.Response) error {
+		body := &loggedBody{reader: resp.Body, closer: resp.Body, path: r.URL.Path}
 		switch fault {
 		case "expiring":
 			resp.Header.Set("X-Amz-Expiration", `expiry-date="Fri, 01 Jan 2100 00:00:00 GMT", rule-id="monthly"`)
+		case "expiring-at-google":
+			resp.Header.Set("X-Goog-Expiration", "Fri, 01 Jan 2100 00:00:00 GMT")
 		case "broken":
 			var offset int64
 			_, _ = fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-", &offset) // 0 without a range
-			resp.Body = struct {
-				io.Reader
-				io.Closer
-			}{io.LimitReader(resp.Body, brokenOffset-offset), resp.Body}
+			body.reader = io.LimitReader(resp.Body, brokenOffset-offset)
+		case "slow":
+			body.reader = paceReader(resp.Body, slowBytesPerSecond, func() bool { return p.readFault(r.URL.Path) == fault })
+		case "distant":
+			time.Sleep(distantDelay)
+			body.reader = paceReader(resp.Body, distantBytesPerSecond, func() bool { return true })
 		}
+		resp.Body = body
 		return nil
 	}
 	forwarder.ServeHTTP(w, r)
 }
 
-func writeError(w http.ResponseWriter, status int, code string) {
-	w.Header().Set("Content-Type", "application/xml")
-	w.WriteHeader(status)
-	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>a fault of s3proxy</Message></Error>", code)
+// loggedBody logs its size when it is closed.
+type loggedBody struct {
+	reader io.Reader
+	closer io.Closer
+	path   string
+	size   int64
+}
+
+func (b *loggedBody) Read(p []byte) (int, error) {
+	n, err := b.reader.Read(p)
+	b.size += int64(n)
+	return n, err
+}
+
+func (b *loggedBody) Close() error {
+	log.Printf("sent %d of %s", b.size, b.path)
+	return b.closer.Close()
+}
+
+// maxPacingCredit is how much lost time a paced reader makes up for, as the buffers of a connection would.
+const maxPacingCredit = distantDelay
+
+// pacedReader limits its rate for as long as isLimited returns true.
+type pacedReader struct {
+	reader         io.Reader
+	bytesPerSecond float64
+	isLimited      func() bool
+	due            time.Time // when the bytes that were read so far may have arrived
+}
+
+func paceReader(r io.Reader, bytesPerSecond float64, isLimited func() bool) io.Reader {
+	return &pacedReader{reader: r, bytesPerSecond: bytesPerSecond, isLimited: isLimited, due: time.Now()}
+}
+
+func (r *pacedReader) Read(p []byte) (int, error) {
+	if !r.isLimited() {
+		return r.reader.Read(p)
+	}
+
+	n, err := r.reader.Read(p[:min(len(p), int(r.bytesPerSecond))])
+	if earliest := time.Now().Add(-maxPacingCredit); r.due.Before(earliest) {
+		r.due = earliest
+	}
+	r.due = r.due.Add(time.Duration(float64(n) / r.bytesPerSecond * float64(time.Second)))
+	time.Sleep(time.Until(r.due))
+	return n, err
 }

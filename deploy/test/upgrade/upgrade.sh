@@ -6,13 +6,17 @@
 # release offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level
 # held, and goes back to the release with everything that was pushed meanwhile.
 #
-# That is the part "mesh". The parts "commands" and "sites" are in upgrade-commands.sh and upgrade-sites.sh; UPGRADE_PARTS
+# That is the part "mesh". The parts "commands", "sites" and "bucket" are in the files upgrade-PART.sh; UPGRADE_PARTS
 # selects some. The check runs for all released commits side by side, built from the git history. RELEASES names other commits,
 # or is "oldest-and-newest".
 # RELEASED names a binary to use instead of building one, and RELEASES then says which release it is (default: the latest).
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-layers.sh
+source "$root/deploy/test/lib/lib-layers.sh"
+# shellcheck source=deploy/test/upgrade/upgrade-bucket.sh
+source "$root/deploy/test/upgrade/upgrade-bucket.sh"
 # shellcheck source=deploy/test/upgrade/upgrade-commands.sh
 source "$root/deploy/test/upgrade/upgrade-commands.sh"
 # shellcheck source=deploy/test/upgrade/upgrade-lifecycle.sh
@@ -176,6 +180,7 @@ has_level_7() { grep -qx ' edge' "$work/offers.released"; }
 # has_level_8: the release has undelete, blocks, signers, paused sites and the audit trail.
 has_level_8() { grep -qx ' undelete' "$work/offers.released"; }
 has_level_9() { grep -qx ' vulnerabilities' "$work/offers.released"; }
+has_bucket() { grep -qx ' bucket' "$work/offers.released"; }
 
 # add_upstream mirrors a fake registry with a password, and syncs its image "synced". The images "node1" to "node3" stay
 # uncached until that node is upgraded.
@@ -712,7 +717,7 @@ upgrade_each_release() {
   for release in "${releases[@]}"; do
     build_commit "$release" "$work/$release"
     spawn "$release" env RELEASES="$release" RELEASED="$work/$release" FLOTILLA="$flotilla" UPGRADE_HASTY="$hasty" \
-      UPGRADE_UPSTREAMS="$fake_registry" UPGRADE_FIRST_PORT=$((first_port += 200)) "$0"
+      UPGRADE_UPSTREAMS="$fake_registry" UPGRADE_S3="$fake_s3" UPGRADE_FIRST_PORT=$((first_port += 200)) "$0"
   done
   for release in "${releases[@]}"; do
     wait "${pid[$release]}" || failed=$((failed + 1))
@@ -725,7 +730,7 @@ upgrade_each_release() {
 }
 
 # has_part NAME: UPGRADE_PARTS selects this part of the check.
-has_part() { [[ " ${UPGRADE_PARTS:-commands sites mesh} " == *" $1 "* ]]; }
+has_part() { [[ " ${UPGRADE_PARTS:-commands sites bucket mesh} " == *" $1 "* ]]; }
 
 # report_total prints the total, and fails if a case has.
 report_total() {
@@ -742,6 +747,8 @@ if has_part mesh; then
   [[ -e $hasty ]] || build_hasty "$hasty"
   [[ -n ${UPGRADE_UPSTREAMS:-} ]] || go_build "$root" -buildvcs=auto -o "$fake_registry" ./deploy/test/upstreams
 fi
+fake_s3=${UPGRADE_S3:-$work/s3proxy}
+if has_part bucket && [[ ! -e $fake_s3 ]]; then go_build "$root" -o "$fake_s3" ./deploy/test/s3proxy; fi
 if [[ -z ${RELEASED:-} ]]; then
   upgrade_each_release
   exit
@@ -753,6 +760,7 @@ offers "$today" >"$work/offers.today"
 try offers kept offers
 if has_part commands; then check_commands; fi
 if has_part sites && has_level_7; then check_sites; fi
+if has_part bucket && has_bucket; then check_bucket; fi
 has_part mesh || { report_total; exit; }
 
 flotilla=$released
