@@ -3,10 +3,7 @@
 
 # find_stored_bytes IMAGE: prints FILE:OFFSET:TEXT for each place at which the server keeps the middle of the layer.
 find_stored_bytes() {
-  local layer text
-  layer=$(layer_of "$1")
-  text=$(dd if="$layer" bs=1 skip=$(($(stat -c %s "$layer") / 2 + 1000)) count=32 status=none)
-  LC_ALL=C grep -rsaboF -- "$text" "${server_files[$store]}" || true # other cases delete files meanwhile
+  LC_ALL=C grep -rsaboFf "$(layer_of "$1").label" "${server_files[$store]}" || true # other cases delete files meanwhile
 }
 
 # damage_files IMAGE...: overwrites four bytes of each layer. MinIO then ends a body early, or answers 503 within its first MiB.
@@ -69,7 +66,7 @@ check_rot_is_remembered() {
   run bucket save --s3-timeout 5s
   has_sound_object app:v1
   await_health
-  apply_bucket '' --yes
+  apply_bucket '' --yes # after zones: []
   evict app:v1
   pull app:v1
 }

@@ -111,14 +111,8 @@ case_policies() {
   pull app:v1
   await_health
 
-  set_rule "$(print_filter registry/blobs/)$expiry"
-  if [[ $store == seaweedfs ]]; then # MinIO sends the header
-    create_key saver_key saver
-    export "${saver_key[@]}"
-  fi
-  expect any . run bucket save
-  retry 20 expect 1 'lifecycle rule' run status
-  remove_rule
-  run bucket save
-  await_health
+  expect_rule harmful "$(print_filter '')$expiry"
+  create_key saver_key saver
+  export "${saver_key[@]}"
+  expect_rule harmful "$(print_filter registry/blobs/)$expiry"
 }

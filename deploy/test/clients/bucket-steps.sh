@@ -71,14 +71,7 @@ create_key() {
   local -n variables=$1
   local answer
   variables=("AWS_ACCESS_KEY_ID=$2" AWS_SECRET_ACCESS_KEY=other-secret)
-  if [[ $store == seaweedfs ]]; then
-    [[ $2 != reader ]] || return 0 # it has that key from its start
-    print_policy "$2" >"$work/policy.json"
-    tell_seaweedfs "s3.policy -put -name $2 -file $work/policy.json" \
-      "s3.configure -user $2 -access_key $2 -secret_key other-secret -policies $2 -apply"
-    retry 30 ask_server layers -u "$2:other-secret" -o /dev/null
-    return
-  fi
+  [[ $store == minio ]] || return 0 # SeaweedFS has keys of these names, with its own kind of rights
   answer=$(curl -sSf --aws-sigv4 aws:amz:us-east-1:sts -u key:long-secret -d 'Action=AssumeRole&Version=2011-06-15' \
     --data-urlencode "Policy=$(print_policy "$2")" "http://${server[minio]}/")
   [[ $answer =~ AccessKeyId\>([^<]+).*SecretAccessKey\>([^<]+).*SessionToken\>([^<]+) ]] || die "MinIO issues no key: $answer"
@@ -164,11 +157,13 @@ object_of() { say "blobs/$(hash "$(layer_of "$1")" | tr : /)"; }
 # url_of NODE IMAGE
 url_of() { say "http://${public[$1]}/v2/${2%:*}/blobs/$(hash "$(layer_of "$2")")"; }
 
-# make_layer IMAGE SIZE: the layer is random text, which a search can find in a server's files.
+# make_layer IMAGE SIZE: random bytes, which no server compresses, around a label that a search can find in its files.
 make_layer() {
-  mkdir -p "$work/${1%:*}"
-  head -c "$2" /dev/urandom | base64 -w 0 >"$(layer_of "$1")"
-  truncate -s "$2" "$(layer_of "$1")"
+  local layer label=label-$SRANDOM-$SRANDOM
+  layer=$(layer_of "$1")
+  mkdir -p "${layer%/*}"
+  head -c "$2" /dev/urandom >"$layer"
+  say "$label" | tee "$layer.label" | dd of="$layer" bs=1 seek=$(($(stat -c %s "$layer") / 2 + 1000)) conv=notrunc status=none
 }
 
 has_sound_object() { ask_s3 "$(object_of "$1")" --max-time 20 | cmp - "$(layer_of "$1")"; }

@@ -25,8 +25,12 @@ start_rclone() {
 start_seaweedfs() {
   local flag ports=()
   mkdir -p "$work/seaweedfs"
-  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"long-secret"}],"actions":["Admin"]},
-    {"name":"reader","credentials":[{"accessKey":"reader","secretKey":"other-secret"}],"actions":["Read","List"]}]}' >"$work/keys.json"
+  jq -n 'def key($name; $secret; $actions): {$name, credentials: [{accessKey: $name, secretKey: $secret}], $actions};
+    {identities: [
+      key("key"; "long-secret"; ["Admin"]),
+      key("reader"; "other-secret"; ["Read", "List"]),
+      key("node"; "other-secret"; ["Read:layers", "List:layers"]),
+      key("saver", "earlier-saver"; "other-secret"; ["Read:layers", "List:layers", "Write:layers"])]}' >"$work/keys.json"
   for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
   seaweedfs_master=127.0.0.1:${ports[1]#*=}.${ports[0]#*=}
   spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
