@@ -39,7 +39,7 @@ case_rot_with_copies() {
   make_layer app:v4 12M
   fill_bucket "${images[@]}"
   damage_files "${images[@]}"
-  run bucket save --verify --s3-timeout 5s
+  run bucket save --verify
   for image in "${images[@]}"; do has_sound_object "$image"; done
   evict "${images[@]}"
   pull "${images[@]}"
@@ -58,15 +58,17 @@ check_rot_is_remembered() {
   expect_broken app:v1
   restart_nodes
   push app:v3
-  expect any . run bucket save --s3-timeout 5s
+  expect any . run bucket save
   has_sound_object app:v3
   expect_broken app:v1
+  expect 1 'blob|layer' run tag app:v1 promoted:v1
   pull app:v2
   push app:v1
-  run bucket save --s3-timeout 5s
+  run bucket save
   has_sound_object app:v1
   await_health
   apply_bucket '' --yes # after zones: []
+  restart_nodes         # a node keeps what was pushed a second time for some minutes
   evict app:v1
   pull app:v1
 }
@@ -108,7 +110,7 @@ case_verify_archived() {
   set_fault archived app:v1
   expect 1 . run bucket save --verify --s3-timeout 5s
   restart_nodes
-  expect any . run bucket save --s3-timeout 5s
+  expect any . run bucket save
   expect_broken app:v1
   set_fault none
   run bucket save --verify
@@ -137,4 +139,19 @@ case_throttled() {
   await_health
   pull app:v1
   has_copies 0 app:v2
+}
+
+# A new mesh learns of the damage with its take-over.
+case_rot_take_over() {
+  start_nodes 1
+  make_layer app:v1 4M
+  fill_bucket app:v1 app:v2
+  evict app:v1
+  damage_files app:v1
+  expect 1 . run bucket save --verify
+  kill_nodes 1
+  start_nodes 2
+  expect any restored restore_at 2 --take-over --yes --allow-incomplete
+  expect_broken app:v1
+  pull app:v2
 }

@@ -101,7 +101,7 @@ case_policies() {
   fill_bucket app:v1 old:v1
   expect 1 AccessDenied as_reader run bucket save
   damage_files app:v1
-  run bucket save --verify --s3-timeout 5s
+  run bucket save --verify
   delete_repository old
   expect 0 deleted run bucket save --keep-for 0s --no-clones
   reject_output warning

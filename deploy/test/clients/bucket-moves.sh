@@ -116,3 +116,52 @@ case_leave_with_loss() {
   pull app:v1 app:v2
   await_health
 }
+
+# The copy is sound, while the old bucket has got a damaged object and a lifecycle rule since.
+case_move_from_faults() {
+  use_own_bucket
+  start_nodes 1
+  make_layer app:v1 4M
+  fill_bucket app:v1
+  evict app:v1
+  download_folder copy
+  damage_files app:v1
+  set_rule "$(print_filter '')$expiry"
+  expect 1 . run bucket save --verify
+  folder=backups/sound-copy
+  upload_folder copy
+  apply_bucket '' --yes
+  run bucket save
+  await_health
+  pull app:v1
+}
+
+# A repeated "rclone copy" leaves snapshots in the copy that the mesh has pruned meanwhile. They are not a clone's.
+case_move_after_pruning() {
+  start_nodes 1
+  fill_bucket app:v1
+  download_folder copy
+  run bucket save --keep-for 0s --no-clones
+  run bucket save
+  evict app:v1
+  download_folder copy
+  folder+=-new
+  upload_folder copy
+  apply_bucket '' --yes
+  check_new_place app:v1
+}
+
+# The copy has all blobs, but has not reached the snapshots yet. Status must not claim a save that no take-over would find.
+case_move_without_snapshots() {
+  start_nodes 1
+  fill_bucket app:v1
+  evict app:v1
+  download_folder copy
+  rm -r "$work/copy/snapshots"
+  folder+=-new
+  upload_folder copy
+  apply_bucket '' --yes
+  equal "$(run bucket status --json | jq .savedAt)" null
+  run bucket save
+  check_new_place app:v1
+}

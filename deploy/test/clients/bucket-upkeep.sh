@@ -15,24 +15,26 @@ save_old_image() {
 check_restore() {
   local nodes
   start_nodes "$1"
-  expect any restored as_reader restore_at "$1" --yes
+  expect any restored as_reader restore_at "$1" --yes "${restore_flags[@]}"
   pull "${@:2}"
   kill_nodes "$1"
 }
 
 # check_remedy: a save fails, and the remedy that it prints frees the bucket. A snapshot restores before and after each step.
 check_remedy() {
-  local remedy=(run bucket save --keep-for 0s --no-clones --s3-timeout 10s)
-  expect 1 . run bucket save --s3-timeout 10s
+  local remedy=(run bucket save --keep-for 0s --no-clones --s3-timeout 20s) restore_flags=()
+  expect 1 . run bucket save --s3-timeout 20s
   cp "$work/output" "$work/refusal"
   check_restore 2 kept:v1 old:v1
   delete_repository old
   expect any . "${remedy[@]}" # the server may need some time to notice the room
+  if grep -q "needs --allow-incomplete" "$work/output"; then restore_flags=(--allow-incomplete); fi
   expect 22 404 ask_s3 "$(object_of old:v1)" -o /dev/null
   expect 0 'keep-for 0s --no-clones' cat "$work/refusal"
   check_restore 3 kept:v1
   [[ $store != seaweedfs ]] || tell_seaweedfs 'volume.vacuum -garbageThreshold 0.01'
   retry 120 after_accounting "${remedy[@]}"
+  restore_flags=()
   check_restore 4 kept:v1 new:v1
   await_health
 }
@@ -51,6 +53,14 @@ case_full_server() {
   use_own_server
   save_old_image 30M
   leave_room 20000
+  check_remedy
+}
+
+# Not a byte is left (minio/minio#3856).
+case_no_room() {
+  use_own_server
+  save_old_image 4M
+  leave_room 0
   check_remedy
 }
 

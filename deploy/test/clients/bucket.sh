@@ -30,7 +30,6 @@ is_selected() { [[ " ${cases[*]} " == *" $1 "* ]]; }
 
 install_programs() {
   install_s3_servers
-  need jq
   need openssl
   [[ -n ${FLOTILLA:-} ]] || build_all
   go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}

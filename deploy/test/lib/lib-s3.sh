@@ -63,6 +63,7 @@ install_minio() {
 }
 
 install_s3_servers() {
+  need jq
   PATH=$cache/s3/bin:$PATH
   if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
     command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
