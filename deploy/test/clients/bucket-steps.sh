@@ -49,7 +49,7 @@ use_own_server() {
   mkdir "$work/$store"
   mount -t tmpfs -o "size=${1:-1G}" tmpfs "$work/$store"
   unset "${!AWS_@}" # SeaweedFS would add this key
-  "start_$store"
+  WEED_MASTER_VOLUME_GROWTH_COPY_1=1 "start_$store" # each further volume would add half a minute to a vacuum
   export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret AWS_EC2_METADATA_DISABLED=true
   create_key reader_key reader
   start_proxy

@@ -32,12 +32,29 @@ check_remedy() {
   expect 22 404 ask_s3 "$(object_of old:v1)" -o /dev/null
   expect 0 'keep-for 0s --no-clones' cat "$work/refusal"
   check_restore 3 kept:v1
-  [[ $store != seaweedfs ]] || tell_seaweedfs 'volume.vacuum -garbageThreshold 0.01'
+  [[ $store != seaweedfs ]] || compact_volumes
   retry 120 after_accounting "${remedy[@]}"
   restore_flags=()
   check_restore 4 kept:v1 new:v1
   await_health
 }
+
+# compact_volumes: SeaweedFS frees the space of deleted objects only by copying a volume, for which it is lent some room.
+compact_volumes() {
+  local size
+  size=$(measure_disk size)
+  resize_server 1G
+  retry 180 vacuum_below 20000
+  resize_server "${size}k"
+}
+
+# vacuum_below KIB
+vacuum_below() { tell_seaweedfs 'volume.vacuum -garbageThreshold 0.1' && (($(measure_disk used) < $1)); }
+
+# measure_disk size|used: of the server's disk, in KiB.
+measure_disk() { df -k --output="$1" "$work/$store" | tr -dc 0-9; }
+
+resize_server() { mount -o "remount,size=$1" "$work/$store"; }
 
 # after_accounting COMMAND...: SeaweedFS compares its buckets with their quotas only when it is told to.
 after_accounting() {
@@ -46,7 +63,7 @@ after_accounting() {
 }
 
 # leave_room KIB: shrinks the server's disk.
-leave_room() { mount -o "remount,size=$(($(df -k --output=used "$work/$store" | tail -n 1) + $1))k" "$work/$store"; }
+leave_room() { resize_server "$(($(measure_disk used) + $1))k"; }
 
 # The new layer does not fit (minio/minio#6376).
 case_full_server() {
