@@ -41,7 +41,6 @@ list_bucket_fields() {
 # 0.8.0 removes the layer's mark.
 fill_bucket() {
   manage apply -f - <<<"bucket: {url: 's3://bucket/registry', endpoint: '$AWS_ENDPOINT_URL'}"
-  push_layer 4 base 0
   manage upstream add vendor.test --url "http://${public[4]}"
   walk "${public[1]}" vendor.test/base v0
   manage upstream set vendor.test --offline
@@ -52,7 +51,7 @@ fill_bucket() {
   await_eviction "$work"/{base,cold}/layer.0
   manage rm --all base --yes
   manage gc --deleted --yes
-  [[ $release != 30795c2 ]] || send 404 "http://${public[1]}/v2/vendor.test/base/blobs/$(hash "$work/base/layer.0")"
+  [[ $release != 30795c2 ]] || send 404 "${asking[@]}" "http://${public[1]}/v2/vendor.test/base/blobs/$(hash "$work/base/layer.0")"
   say "only the bucket has the layers of a pushed and a mirrored image" >"$work/summary"
 }
 
@@ -84,9 +83,12 @@ check_bucket() {
   local -x AWS_ENDPOINT_URL=http://127.0.0.1:$port AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret
   spawn s3 "$fake_s3" -listen "127.0.0.1:$port"
   mesh_start
+  push_layer 4 base 0
   nodes=(1 2 3)
   every=(--min-free 100%)
   mesh_start
+  accounts >"$work/accounts.out" 2>&1 || die "no accounts; $(tail -n 5 "$work/accounts.out")" # replicas_agree needs an admin
+  asking=(-u 'root:a secret of root')
   try released-bucket fill_bucket
   end node4
   unset 'public[4]'
