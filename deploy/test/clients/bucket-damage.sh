@@ -98,6 +98,7 @@ case_rot_restore() {
   retry 90 expect any '^app +v1 ' run broken
   run restore --repo app --yes "$work/backup.tar"
   pull app:v1
+  [[ $store == minio ]] || run bucket save # wrong bytes have removed the mark, so the layer waits on the disks like a new one
   retry 90 has_sound_object app:v1
   await_health
 }

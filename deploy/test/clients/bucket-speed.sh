@@ -82,7 +82,7 @@ measure_saves() {
   after=$(count_idle_bytes)
   record_figure "bytes of an idle save of $blobs blobs ($after), as a share of those of 0.8.0 ($before)" "$(compute "$after / $before")" '<=' 0.5
 
-  delete_repository app
+  delete_repository app 2>&1
   began=${EPOCHREALTIME/,/.}
   run bucket save --keep-for 0s --no-clones
   seconds=$(compute "${EPOCHREALTIME/,/.} - $began")
