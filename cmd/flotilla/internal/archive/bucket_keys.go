@@ -17,12 +17,11 @@ import (
 // selectCredentials returns the first source of keys that is configured. If that source fails, no other is tried,
 // so that the error names the cause.
 func selectCredentials(region string, o BucketOptions, retry *retryRule, terms messageTerms) (credentials.Provider, error) {
-	hasID := os.Getenv("AWS_ACCESS_KEY_ID") != ""
-	hasSecret := os.Getenv("AWS_SECRET_ACCESS_KEY") != ""
+	if err := checkKeyIsWhole(); err != nil {
+		return nil, err
+	}
 	switch {
-	case hasID != hasSecret:
-		return nil, errors.New("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
-	case hasID:
+	case os.Getenv("AWS_ACCESS_KEY_ID") != "":
 		return &credentials.EnvAWS{}, nil
 	case os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "": // with this variable, IAM asks only the token service
 		return newTokenService(region, keyTransport{o.Transport, retry}), nil

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/systemd"
 	"github.com/flotilla-registry/flotilla/node"
@@ -57,7 +58,8 @@ user and against its sandbox. It starts no node and changes no file.
 The settings may be meant for another machine, so what these checks find is only a
 warning, unless root checks the unit's file. Likely mistakes are warnings too.
 With --strict or --apply, all of them are errors. A certificate that clients would
-refuse stays a warning, because it works behind a proxy that does not verify it.`,
+refuse stays a warning, because it works behind a proxy that does not verify it.
+So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.`,
 		Example: `  flotilla config validate --strict /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -130,8 +132,11 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 	}
 	err := cfg.Check()
 	switch {
-	case err != nil || v.skipFiles:
+	case err != nil:
 		return err
+	case v.skipFiles:
+		v.warnOfBucketVariables(c)
+		return nil
 	case v.unit != nil:
 		isStrict = isStrict || os.Geteuid() == 0 // only root sees the files as the service does
 		err = checkFilesAsService(cfg, v.unit)
@@ -139,6 +144,7 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 		err = cfg.CheckFiles()
 	}
 	warnOfCertificateDefects(c, cfg)
+	v.warnOfBucketVariables(c) // after checkFilesAsService, which switches to the service's user
 	if err == nil {
 		return nil
 	}
@@ -159,6 +165,19 @@ func warnOfCertificateDefects(c *cobra.Command, cfg node.Config) {
 	}
 	for _, defect := range node.ListCertificateDefects(pair.Leaf, time.Now()) {
 		cli.Warnf(c, "--tls-cert: clients will refuse the certificate: it %s", defect)
+	}
+}
+
+// warnOfBucketVariables only warns, even with --strict: a node reads these variables only if its mesh has a bucket.
+func (v validation) warnOfBucketVariables(c *cobra.Command) {
+	const prefix = "the node could not read a bucket: "
+	for _, mistake := range archive.ListVariableMistakes(!v.skipFiles) {
+		cli.Warnf(c, prefix+"%v", explainPermissionError(mistake))
+	}
+
+	bundle := os.Getenv("AWS_CA_BUNDLE")
+	if directive, isHidden := v.unit.IsHidden(bundle); isHidden {
+		cli.Warnf(c, prefix+"AWS_CA_BUNDLE: the systemd unit hides %s with %s=; move the file to /etc/flotilla", bundle, directive)
 	}
 }
 
@@ -195,6 +214,9 @@ func loadEnvFile(path string) error {
 		}
 		if trailingComment.MatchString(value) {
 			return fmt.Errorf("%s: line %d: the comment would be part of the value; put it on a line of its own", path, n)
+		}
+		if strings.HasPrefix(name, "AWS_") { // the flags remove the quotes of their own variables
+			value = systemd.Unquote(value)
 		}
 		if !ok || os.Setenv(name, value) != nil {
 			return fmt.Errorf("%s: line %d: expected a line such as FLOTILLA_ZONE=paris", path, n)

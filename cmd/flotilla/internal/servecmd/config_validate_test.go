@@ -43,3 +43,34 @@ func TestValidateWarnsOfCertificateThatClientsRefuse(t *testing.T) {
 		}
 	}
 }
+
+func TestValidateWarnsOfBucketVariables(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, row := range []struct{ id, secret, bundle, flag, want string }{
+		{"", "", "", "--strict", ""},
+		{"id", "secret", "", "--strict", ""},
+		{"id", "", "", "--strict", "set both"},
+		{"", "secret", "", "--skip-files", "set both"},
+		{"id", `"secret "`, "", "--strict", "AWS_SECRET_ACCESS_KEY begins or ends with a space"},
+		{" id", `'secret'`, `""`, "--strict", ""}, // systemd removes these blanks and quotes
+		{"id", "secret", "absent.crt", "--strict", "AWS_CA_BUNDLE: open absent.crt"},
+		{"id", "secret", "absent.crt", "--skip-files", ""},
+	} {
+		lines := ""
+		for name, value := range map[string]string{"AWS_ACCESS_KEY_ID": row.id, "AWS_SECRET_ACCESS_KEY": row.secret, "AWS_CA_BUNDLE": row.bundle} {
+			t.Setenv(name, "") // restores the variable, which the command sets
+			lines += name + "=" + value + "\n"
+		}
+		if err := os.WriteFile("node.env", []byte(lines), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		var warnings strings.Builder
+		c := configValidateCommand()
+		c.SetErr(&warnings)
+		err := clitest.Execute(t.Context(), c, row.flag, "node.env")
+		if got := warnings.String(); err != nil || !strings.Contains(got, row.want) || (got == "") != (row.want == "") {
+			t.Errorf("%+v: error %v and the warnings %q", row, err, got)
+		}
+	}
+}

@@ -105,6 +105,17 @@ func (u Unit) ReadEnvironment() map[string]string {
 	return env
 }
 
+// Unquote returns a value of an environment file without the blanks and the pair of quotes around it.
+func Unquote(value string) string {
+	value = strings.TrimSpace(value)
+	for _, quote := range []string{`"`, `'`} {
+		if len(value) > 1 && strings.HasPrefix(value, quote) && strings.HasSuffix(value, quote) {
+			return value[1 : len(value)-1]
+		}
+	}
+	return value
+}
+
 // ReadsEnvironmentFile reports whether the service gets its environment from the file at path.
 func (u Unit) ReadsEnvironmentFile(path string) bool {
 	file, err := os.Stat(path)
