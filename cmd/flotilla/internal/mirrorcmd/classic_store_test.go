@@ -11,7 +11,7 @@ func TestDockerGetsTheSettingForItsClassicStore(t *testing.T) {
 		"docker --registry docker.io": true, "docker --registry *": true, "docker --registry quay.io": false, "containerd --registry docker.io": false,
 	} {
 		var notes strings.Builder
-		c := mirrorConfigCommand()
+		c := mirrorConfigCommand(lookUpInTable)
 		c.SetArgs(append(strings.Fields(args), "--node", "http://a.example:5000", "--root", t.TempDir()))
 		c.SetOut(io.Discard)
 		c.SetErr(&notes)

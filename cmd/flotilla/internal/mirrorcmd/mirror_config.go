@@ -23,7 +23,7 @@ import (
 func MirrorCommand() *cobra.Command {
 	c := &cobra.Command{Use: "mirror", Short: "Configure container runtimes to use the mesh as a mirror", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(mirrorConfigCommand(), mirrorAgentCommand())
+	c.AddCommand(mirrorConfigCommand(lookUpAddresses), mirrorAgentCommand())
 	return c
 }
 
@@ -38,10 +38,12 @@ type mirrorConfig struct {
 	takenOver                []string
 	username                 string
 	passwordStdin, referrers bool
+
+	lookUp addressLookup
 }
 
-func mirrorConfigCommand() *cobra.Command {
-	var m mirrorConfig
+func mirrorConfigCommand(lookUp addressLookup) *cobra.Command {
+	m := mirrorConfig{lookUp: lookUp}
 	c := &cobra.Command{
 		Use:   "config containerd|docker|podman|crio|buildkit|k3s|rke2|talos|openshift",
 		Short: "Print or install a client's configuration for this mesh",
@@ -206,6 +208,10 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 	}
 	if s.Nodes, err = m.findNodes(c, !runtime.HasFiles()); err != nil {
 		return s, err
+	}
+	s.AddressCounts = countAddresses(c.Context(), m.lookUp, s.Nodes)
+	if len(m.nodes) > 0 { // findNodes has checked the nodes that it chose itself
+		cli.PrintWarnings(c, describeUncoveredNodes(c.Context(), s))
 	}
 	for _, node := range s.Nodes {
 		if s.Username != "" && m.CheckPasswordTransport(node) != nil {

@@ -2,6 +2,7 @@ package mirrorcmd
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -46,7 +48,7 @@ func TestMirrorConfigRefusals(t *testing.T) {
 	}
 	both := mirrorConfig{write: true, remove: true, root: t.TempDir()}
 	var usage cli.UsageError
-	if err := both.run(mirrorConfigCommand(), "podman"); !errors.As(err, &usage) {
+	if err := both.run(mirrorConfigCommand(lookUpInTable), "podman"); !errors.As(err, &usage) {
 		t.Errorf("--write with --remove: %v, want an error in the command line", err)
 	}
 }
@@ -165,7 +167,7 @@ func TestMirrorConfigCommand(t *testing.T) {
 		{"k3s --only", false, "warning: --only would not hold", "nothing was changed"},
 		{"k3s --only --write", true, "nothing was changed", "wrote"},
 	} {
-		c := mirrorConfigCommand()
+		c := mirrorConfigCommand(lookUpInTable)
 		var out bytes.Buffer
 		c.SilenceUsage = true
 		c.SetOut(&out)
@@ -215,7 +217,7 @@ func TestMirrorConfigWritesOnlyUsableFiles(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(root, "ca.pem"), authority, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c := mirrorConfigCommand()
+		c := mirrorConfigCommand(lookUpInTable)
 		var out bytes.Buffer
 		c.SilenceUsage = true
 		c.SetOut(&out)
@@ -225,6 +227,59 @@ func TestMirrorConfigWritesOnlyUsableFiles(t *testing.T) {
 		err := c.ExecuteContext(t.Context())
 		if (err != nil) != row.fails || strings.Count(out.String(), row.saysOnce) != 1 {
 			t.Errorf("%+v: %v\n%s", row, err, &out)
+		}
+	}
+}
+
+// lookUpInTable replaces DNS. The command contacts no host that the table lacks, and none over plain HTTP.
+func lookUpInTable(_ context.Context, host string) (ips []net.IP) {
+	table := map[string]string{
+		"localhost":    "127.0.0.1",
+		"127.0.0.1":    "127.0.0.1",
+		"dual.example": "192.0.2.1 2001:db8::1",
+		"four.example": "192.0.2.1 192.0.2.2 192.0.2.3 192.0.2.4",
+	}
+	for address := range strings.FieldsSeq(table[host]) {
+		ips = append(ips, net.ParseIP(address))
+	}
+	return ips
+}
+
+// configureContainerd returns the file and the warnings for these values of --node.
+func configureContainerd(t *testing.T, nodes string) string {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	var out strings.Builder
+	c := mirrorConfigCommand(lookUpInTable)
+	c.SetOut(&out)
+	c.SetErr(&out)
+	c.SetArgs([]string{"containerd", "--registry", "docker.io", "--root", t.TempDir(), "--node", nodes})
+	if err := c.ExecuteContext(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return out.String()
+}
+
+func TestDialTimeoutCoversEveryAddress(t *testing.T) {
+	for nodes, want := range map[string]string{
+		"four.example":                        `["8s"]`,
+		"unknown.example":                     `["6s"]`,
+		"four.example,dual.example,192.0.2.1": `["8s" "1s" "2s"]`,
+	} {
+		got := regexp.MustCompile(`"\d+s"`).FindAllString(configureContainerd(t, nodes), -1)
+		if fmt.Sprint(got) != want {
+			t.Errorf("--node %s has the timeouts %s, want %s", nodes, got, want)
+		}
+	}
+}
+
+func TestNamedNodeMustBeInItsCertificate(t *testing.T) {
+	server := httptest.NewTLSServer(http.NotFoundHandler())
+	defer server.Close()
+	uncovered := strings.Replace(server.URL, "127.0.0.1", "localhost", 1)
+	for node, wantsWarning := range map[string]bool{server.URL: false, uncovered: true, "https://unknown.example": false} {
+		out := configureContainerd(t, node)
+		if strings.Contains(out, "must name each node") != wantsWarning || !strings.Contains(out, `[host."`+node) {
+			t.Errorf("--node %s: want its entry, and a warning: %t\n%s", node, wantsWarning, out)
 		}
 	}
 }

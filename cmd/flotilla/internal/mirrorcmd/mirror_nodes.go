@@ -19,6 +19,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -29,7 +30,7 @@ const maxMirrorNodes = 3
 // certificateProbeTimeout bounds the connection that fetches a node's certificate.
 const certificateProbeTimeout = 2 * time.Second
 
-// addressLookupTimeout bounds all DNS lookups that compare the server with the members.
+// addressLookupTimeout bounds the DNS lookups of one step together.
 const addressLookupTimeout = 5 * time.Second
 
 // findNodes returns the URLs of --node, or else asks the mesh for nodes near the server.
@@ -74,15 +75,61 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	return nodes, nil
 }
 
+// addressLookup returns the IP addresses of a host, or none if it does not resolve.
+type addressLookup func(ctx context.Context, host string) []net.IP
+
+func lookUpAddresses(ctx context.Context, host string) []net.IP {
+	ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host)
+	return ips
+}
+
+// countAddresses returns the number of addresses of each node's host. Only the larger family counts, because clients
+// try IPv4 and IPv6 at the same time.
+func countAddresses(ctx context.Context, lookUp addressLookup, nodes []*url.URL) map[string]int {
+	ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
+	defer cancel()
+
+	counts := map[string]int{}
+	for _, node := range nodes {
+		var v4, v6 int
+		for _, ip := range lookUp(ctx, node.Hostname()) {
+			if ip.To4() != nil {
+				v4++
+			} else {
+				v6++
+			}
+		}
+		counts[node.Hostname()] = max(v4, v6)
+	}
+	return counts
+}
+
+const certificateAdvice = "the certificate must name each node; add the names to it, or give --node names that it has"
+
+// describeUncoveredNodes returns a warning for each node whose certificate lacks its name. A node that does not answer
+// gets none, because the file may be for another network.
+func describeUncoveredNodes(ctx context.Context, s runtimeconfig.Setup) (warnings []string) {
+	for _, node := range s.Nodes {
+		if node.Scheme != "https" || s.AddressCounts[node.Hostname()] == 0 {
+			continue
+		}
+		certificate := fetchCertificate(ctx, network.Network{}, node, certificateProbeTimeout)
+		if certificate != nil && certificate.VerifyHostname(node.Hostname()) != nil {
+			warnings = append(warnings, describeUncoveredNode(node))
+		}
+	}
+	return warnings
+}
+
+func describeUncoveredNode(node *url.URL) string {
+	return fmt.Sprintf("the certificate of %s is not for that name, so clients will refuse it: %s", node.Host, certificateAdvice)
+}
+
 // isAddressOfMember reports whether host leads directly to a member's machine. Any other host is a proxy, a
 // Kubernetes Service or a forwarded port, which reveals nothing about how clients reach the members.
 func isAddressOfMember(ctx context.Context, host string, members []admin.MemberStatus) bool {
 	ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
 	defer cancel()
-	resolve := func(host string) []net.IP {
-		ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host) // a name that does not resolve matches nothing
-		return ips
-	}
 	interfaces, _ := net.InterfaceAddrs() // without them, only loopback addresses are local
 	isLocal := func(ip net.IP) bool {
 		return ip.IsLoopback() || slices.ContainsFunc(interfaces, func(a net.Addr) bool {
@@ -90,14 +137,14 @@ func isAddressOfMember(ctx context.Context, host string, members []admin.MemberS
 			return ok && network.IP.Equal(ip)
 		})
 	}
-	serverIPs := resolve(host)
+	serverIPs := lookUpAddresses(ctx, host)
 	isServerLocal := slices.ContainsFunc(serverIPs, isLocal)
 	isSameMachine := func(ip net.IP) bool {
 		return slices.ContainsFunc(serverIPs, ip.Equal) || (isServerLocal && isLocal(ip))
 	}
 	return slices.ContainsFunc(members, func(m admin.MemberStatus) bool {
 		memberHost, _, _ := net.SplitHostPort(m.Address)
-		return strings.EqualFold(memberHost, host) || slices.ContainsFunc(resolve(memberHost), isSameMachine)
+		return strings.EqualFold(memberHost, host) || slices.ContainsFunc(lookUpAddresses(ctx, memberHost), isSameMachine)
 	})
 }
 
@@ -209,9 +256,9 @@ func useCertificateHostNames(
 			}
 		case i == 0:
 			usable = append(usable, node)
-			warnings = append(warnings, fmt.Sprintf("the certificate of %s is not for that name, so clients will refuse it: name the nodes with --node", node.Host))
+			warnings = append(warnings, describeUncoveredNode(node))
 		default:
-			warnings = append(warnings, fmt.Sprintf("%s is left out, because its certificate is not for that name: name the nodes with --node", node.Host))
+			warnings = append(warnings, fmt.Sprintf("%s is left out, because its certificate is not for that name: %s", node.Host, certificateAdvice))
 		}
 	}
 	return usable, warnings

@@ -2,12 +2,14 @@ package runtimeconfig
 
 import (
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelletier/go-toml/v2"
 )
@@ -80,7 +82,7 @@ func (s Setup) hostEntry(registry string, node *url.URL) (address, settings stri
 	default:
 		settings = `capabilities = ["pull", "resolve"]` + "\n"
 	}
-	settings += `dial_timeout = "1s"` + "\n"
+	settings += "dial_timeout = " + quoteString(s.chooseDialTimeout(node).String()) + "\n"
 	if s.hasCA(node) {
 		settings += "ca = " + quoteString(s.CAFile) + "\n"
 	}
@@ -91,6 +93,28 @@ func (s Setup) hostEntry(registry string, node *url.URL) (address, settings stri
 		settings += "header = { Authorization = " + quoteString("Basic "+s.basicCredentials()) + " }\n"
 	}
 	return quoteString(address), settings
+}
+
+const (
+	// addressDialTimeout is the least time that Go's dialer gives an address before it tries the next of the same name.
+	addressDialTimeout = 2 * time.Second
+	// minAddressesOfLastName allows for addresses that DNS gets later, or that only the client sees.
+	minAddressesOfLastName = 3
+)
+
+// chooseDialTimeout returns how long containerd tries to connect to all addresses of a node's host together. A single
+// machine is given up quickly if another entry follows.
+func (s Setup) chooseDialTimeout(node *url.URL) time.Duration {
+	addresses := max(1, s.AddressCounts[node.Hostname()])
+	isLast := node == s.Nodes[len(s.Nodes)-1]
+	if !isLast && addresses == 1 {
+		return time.Second
+	}
+
+	if isLast && net.ParseIP(node.Hostname()) == nil {
+		addresses = max(addresses, minAddressesOfLastName)
+	}
+	return time.Duration(addresses) * addressDialTimeout
 }
 
 // hostFolder describes the files that others have put into a registry's folder.

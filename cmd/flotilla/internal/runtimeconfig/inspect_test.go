@@ -143,7 +143,7 @@ func TestReferrersCapability(t *testing.T) {
 
 func TestTakenOver(t *testing.T) {
 	s := Setup{Nodes: nodeURLs(t, "https://a.example"), Registries: []string{"old.example:5000"}, TakenOver: []string{"old.example:5000"}}
-	const host = "override_path = true\ndial_timeout = \"1s\"\n"
+	const host = "override_path = true\ndial_timeout = \"6s\"\n"
 	const hosts = "server = \"https://a.example/v2/old.example_5000\"\n" + host + "[host.\"https://a.example/v2/old.example_5000\"]\n  override_path = true\n"
 	for client, want := range map[string]string{
 		"containerd": hosts, "docker": hosts, "talos": "skipFallback: true", "k3s": "endpoint", "buildkit": "mirrors",

@@ -24,6 +24,9 @@ type Setup struct {
 	CAFile     string     // absolute path of the CA certificates for the nodes; "" for the system's
 	CAPEM      string     // contents of CAFile, for runtimes that need a copy
 
+	// AddressCounts has the number of IP addresses of each node's host name, where that is known.
+	AddressCounts map[string]int
+
 	// Username and Password are the runtime's account at the mesh; "" for none.
 	Username, Password string
 	// Referrers lets containerd ask the nodes for referrers. Versions before 2.2 reject such a file.
