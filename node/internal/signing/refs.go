@@ -16,6 +16,7 @@ var (
 	subjectWithRef = regexp.MustCompile(`@refs/[^*]`)
 	// sourceWithRef finds an @ in the path. One before the host follows a user name.
 	sourceWithRef = regexp.MustCompile(`[^/]/[^/].*@`)
+	secondRef     = regexp.MustCompile(`[,|]\s*refs/`)
 )
 
 func isOnGitHub(spec admin.Signer) bool { return strings.Contains(spec.Subject, "/.github/workflows/") }
@@ -36,6 +37,10 @@ func describeMisleadingSigner(spec admin.Signer) string {
 		return name + " was exported by version 0.7.0, and accepts nothing: write its source and sourceRef again"
 	case sourceWithRef.MatchString(spec.Source):
 		return name + " has a ref in its source, so it accepts nothing: move what follows the @ into sourceRef"
+	case secondRef.MatchString(spec.SourceRef):
+		return name + " accepts none of the refs in its sourceRef, which is one pattern and no list: add one signer for each ref"
+	case strings.ContainsAny(spec.SourceRef, "[?"): // Git allows neither in a ref
+		return name + " accepts nothing, because * is the only wildcard in a sourceRef: write one such as refs/tags/v*"
 	case isOnGitHub(spec) && limitsRef(spec) && !strings.HasPrefix(spec.SourceRef, "refs"):
 		return name + " accepts nothing, because GitHub's refs begin with refs/: write a sourceRef such as refs/heads/main"
 	case hasRefOnlyInSubject(spec) && isOtherRepository(spec.Source, spec.Subject):

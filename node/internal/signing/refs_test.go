@@ -22,6 +22,11 @@ func TestMisleadingSigners(t *testing.T) {
 		{Source: "ssh://git@git.example/acme/till"}:                           "",
 		{Source: "git@git.example:acme/till"}:                                 "",
 		{Subject: ciSource + "/.github/workflows/*", SourceRef: "main"}:       "begin with refs/",
+		{SourceRef: "refs/heads/main,refs/tags/v*"}:                           "one signer for each ref",
+		{SourceRef: "refs/heads/main | refs/tags/v*"}:                         "one signer for each ref",
+		{SourceRef: "refs/tags/v[0-9]*"}:                                      "only wildcard",
+		{SourceRef: "refs/tags/v?"}:                                           "only wildcard",
+		{SourceRef: "refs/heads/a,b"}:                                         "",
 		{Source: placeholderSource}:                                           "exported by version 0.7.0",
 	} {
 		got := describeMisleadingSigner(spec)
