@@ -59,7 +59,10 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 			}
 			// Nodes renew the summary of a site that they hear, so an old one proves nothing.
 			isOnlineElsewhere := !summary.IsOffline && now.Sub(summary.LastContact) < maxSummaryAge+time.Hour+s.silenceLimit()
-			views[i] = siteView{site: s, known: known, sent: r.sent[s.name], directives: e.directives.Hash, isOnline: isOnlineElsewhere || s.isRecent(known.LastContact, now), at: now}
+			// Until the first summary is stored, the enrolment is the only contact that all nodes know.
+			isNew := known.LastContact.IsZero() && s.isRecent(s.Enrolled, now)
+			isOnline := isOnlineElsewhere || isNew || s.isRecent(known.LastContact, now)
+			views[i] = siteView{site: s, known: known, sent: r.sent[s.name], directives: e.directives.Hash, isOnline: isOnline, at: now}
 		}
 	})
 	unmatched := e.listUnmatchedPins()

@@ -207,3 +207,24 @@ func TestARarePollIsStoredBeforeTheNodeStops(t *testing.T) {
 		shop.wantState(admin.SiteEmpty)
 	})
 }
+
+func TestEnrolmentCountsAsContact(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		m.addSite("shop-1", "pos/**") // at node 0
+		m.await("node 1 to call the new site unknown, and not offline", func() bool {
+			states, _ := m.nodes[1].CountStates()
+			if states[admin.SiteOffline] > 0 {
+				t.Fatal("node 1 calls a site offline that has just enrolled")
+			}
+			return states[admin.SiteUnknown] == 1
+		})
+
+		m.skew.Store(int64(offlineTimeout))
+		m.await("a site that stays silent to be offline", func() bool {
+			states, _ := m.nodes[1].CountStates()
+			return states[admin.SiteOffline] == 1
+		})
+	})
+}
