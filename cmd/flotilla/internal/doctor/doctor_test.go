@@ -89,6 +89,7 @@ func TestBrokenSetups(t *testing.T) {
 		{"a second address with another certificate", "fault addresses certificate-name", "at 127.0.0.2:", func(s *setup) { s.addAddress(issue(s.root, "other.test", nil)) }},
 		{"a second address without TLS", "fault addresses plain-http", "at 127.0.0.2:", func(s *setup) { s.addAddress(nil) }},
 		{"a closed port", "fault connection connection-refused", "nothing listens", func(s *setup) { s.host = registryName + ":" + findClosedPort(s.t) }},
+		{"the hint at port 80", "fault connection connection-refused", "add :80", func(s *setup) { s.host = registryName + ":" + findClosedPort(s.t) }},
 		{"a dead forward proxy", "fault connection forward-proxy", "NO_PROXY", func(s *setup) { useProxy(s, "127.0.0.1:"+findClosedPort(s.t)) }},
 		{"a forward proxy that refuses", "fault protocol forward-proxy", "407", func(s *setup) {
 			proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusProxyAuthRequired) }))

@@ -92,7 +92,7 @@ func (d *doctor) checkConnection(ctx context.Context) []finding {
 	case len(open) == 0 && d.proxy != nil:
 		return one(fault("forward-proxy", "the proxy %s cannot be reached: %v", target, err).withRemedy(proxyRemedy, d.server.Hostname()))
 	case len(open) == 0 && errors.Is(errors.Join(errs...), syscall.ECONNREFUSED):
-		return one(fault("connection-refused", "nothing listens at %s", target).withRemedy("start the node, or correct the port; a node listens at 5000 by default, and a name without a port means 443"))
+		return one(fault("connection-refused", "nothing listens at %s", target).withRemedy("start the node, or correct the port; a node listens at 5000 by default, and a name without a port means 443: for plain HTTP on port 80, add :80"))
 	case len(open) == 0:
 		return one(fault("unreachable", "%s cannot be reached: %v", target, err).withRemedy("check routes and firewalls; if this network needs a proxy, set HTTPS_PROXY"))
 	case len(closed) > 0 && d.firstHop().Hostname() != "localhost":
