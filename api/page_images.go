@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // These constants limit how much one page shows.
@@ -90,6 +91,7 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	s.addTagDetails(&view, r)
 	s.addTagHistory(&view, r)
 	addRollout(r.Context(), &view, s.Fleet, ref)
+	view.IsTakenBack = view.Sites.TakenBack || s.isTakenBack(repo, found.Digest)
 	mayChange := s.Auth.Open() || !requestStateFrom(r).principal.Anonymous()
 	view.MayTag = mayChange // a promotion needs no right to push here
 	view.MayFetch = s.Sites != nil && mayChange
@@ -186,4 +188,26 @@ func (s *server) addOtherTags(view *web.Image, r *http.Request, d digest.Digest)
 		tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == view.Tag })
 		view.Tags = tags[:min(len(tags), maxShownItems)]
 	}
+}
+
+// isTakenBack reports whether a tag of repo has returned from the image d to an earlier one.
+func (s *server) isTakenBack(repo string, d digest.Digest) bool {
+	var moved map[string][]metadata.TagMove
+	_ = s.Catalog.ViewTags(func(view *metadata.TagView) (err error) { // the page works without the note
+		moved, err = view.MovedTags(repo)
+		return err
+	})
+
+	for tag, moves := range moved {
+		var last metadata.TagMove // decides, because an image can be released again
+		for _, move := range moves {
+			if move.Digest == d {
+				last = move
+			}
+		}
+		if last.IsTakenBack && oci.AttachedTo(tag) == "" {
+			return true
+		}
+	}
+	return false
 }

@@ -105,3 +105,23 @@ func TestMirroredTagsAreCopies(t *testing.T) {
 		b.follow(b.get("/images/up.example/synced:v1"), "Delete the tag…").want(200, "cannot be put back").lacks("you can put")
 	})
 }
+
+func TestPageSaysThatImageWasTakenBack(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, nil)
+		r.pushImage("", "app", "v1", "")
+		r.pushImage("", "app", "v2", "")
+		b := r.browser()
+		release := func(image, button string) { b.post(b.previewTag(image, "stable").form(button), nil).want(303) }
+		release("app:v1", "Set the tag")
+		release("app:v2", "Move the tag")
+		b.get("/images/app:v1").want(200).lacks("taken back")
+
+		release("app:v1", "Move the tag")
+		b.get("/images/app:v2").want(200, "This image was taken back", "Tag or promote anyway")
+		b.get("/images/app:v1").want(200).lacks("taken back")
+
+		release("app:v2", "Move the tag")
+		b.get("/images/app:v2").want(200).lacks("taken back")
+	})
+}

@@ -342,6 +342,8 @@ type Image struct {
 
 	Absent []string // platforms that the index lists and the mesh lacks
 
+	IsTakenBack bool // a tag or a pin has returned from the image to an earlier one
+
 	Details         admin.ImageDetails
 	ExpandsFindings bool // the client has asked for the long list of Details.Findings
 
