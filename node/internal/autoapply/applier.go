@@ -117,6 +117,12 @@ func readDocument(path string) ([]byte, error) {
 	return settings.LoadFile(path)
 }
 
+var initialComment = regexp.MustCompile(`\A(\s*#.*\n)*\s*# apply: only to a new mesh\s*\n`)
+
+// isInitial reports whether a leading comment limits the document to the creation of a mesh. It is a comment so that
+// a node of an older version, which applies the document like any other, never creates an open mesh.
+func isInitial(document []byte) bool { return initialComment.Match(document) }
+
 // CheckOpen returns ErrUnavailable while a new node must refuse clients and other new nodes.
 func (a *Applier) CheckOpen() error {
 	if a == nil || !a.isWaiting.Load() {
@@ -152,7 +158,7 @@ func (a *Applier) ApplyToNewMesh(ctx context.Context) error {
 	if err := a.awaitStableDocument(ctx); err != nil {
 		return err
 	}
-	if err := a.reconcile(ctx); err != nil && !errors.Is(err, errPartial) {
+	if err := a.reconcile(ctx, true); err != nil && !errors.Is(err, errPartial) {
 		return fmt.Errorf("%s: %w", a.cfg.Path, err)
 	}
 	a.isWaiting.Store(false)
@@ -233,7 +239,7 @@ func (a *Applier) poll(ctx context.Context) {
 	began := time.Now()
 	if mesh := a.meshConfigFingerprint(); mesh == "" || mesh != a.compared {
 		if err = a.cfg.Check(document); err == nil {
-			err = a.reconcile(ctx)
+			err = a.reconcile(ctx, false)
 		}
 		a.compared = mesh
 		if err != nil {
@@ -330,7 +336,7 @@ var (
 
 // reconcile applies a.document if the version history shows that it is due. Otherwise it reports how the
 // document differs from the mesh's configuration.
-func (a *Applier) reconcile(ctx context.Context) error {
+func (a *Applier) reconcile(ctx context.Context, isNewMesh bool) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	d := a.cfg.Document()
@@ -343,6 +349,10 @@ func (a *Applier) reconcile(ctx context.Context) error {
 	// After a restore, the mesh may not know that it has replaced this file.
 	isForgotten := !slices.Contains(h.Versions, version) && a.seen.Superseded.matches(a.document)
 	isDue := !isForgotten && h.shouldApply(version, a.seen)
+	// The history cannot hold back an initial document, because a restore or a new secret can replace the history.
+	if isInitial(a.document) && !isNewMesh {
+		isDue = h.isCurrent(version) && h.IsPartial
+	}
 	switch {
 	case notSynced != nil && isDue:
 		return oci.ErrUnavailable.Because("the mesh cannot take changes now").Wrap(notSynced)
@@ -426,6 +436,10 @@ func (a *Applier) rememberVersion(h history, version string, isNew bool) {
 // reportConfigDrift compares the file with the mesh's configuration in a dry run, and sets Status.Difference.
 // The individual changes go only to the log, because every account may read the status.
 func (a *Applier) reportConfigDrift(ctx context.Context, d settings.Document, isCurrent bool) error {
+	if isInitial(a.document) { // commands are meant to change what it declares
+		a.status.Store(&Status{Failure: a.Status().Failure})
+		return nil
+	}
 	changes, _, err := d.Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, DryRun: true, IsUnattended: true})
 	if IsTemporary(err) {
 		return errors.Join(errNotCompared, err)

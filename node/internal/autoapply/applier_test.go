@@ -347,3 +347,40 @@ func TestRestAfterFullDisk(t *testing.T) {
 		t.Error("the next poll stages the document again")
 	}
 }
+
+func TestInitialDocumentUndoesNothing(t *testing.T) {
+	t.Parallel()
+	m := newMesh()
+	start := func(dir, value string, isNew bool) *Applier {
+		text := "# a comment\r\n# apply: only to a new mesh\r\nsettings: x\nvalue: " + value + "\n"
+		if err := os.WriteFile(filepath.Join(dir, "mesh.yaml"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return m.start(t, dir, isNew)
+	}
+	check := func(event string, a *Applier) {
+		settle(t, a)
+		if m.values != "AM" || a.Status() != (Status{}) || a.CheckOpen() != nil {
+			t.Errorf("after %s, the mesh has had %s, with %+v and %v; want AM, no warning and an open node", event, m.values, a.Status(), a.CheckOpen())
+		}
+	}
+
+	dir := t.TempDir()
+	first := start(dir, "A", true)
+	if err := first.ApplyToNewMesh(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte("M")})
+	m.hasZones = true
+	check("a command", first)
+	if m.records[deferredField].Key == "" {
+		t.Error("the deferred section has not followed")
+	}
+
+	check("a restart", start(dir, "A", false))
+	check("a new node with another file", start(t.TempDir(), "B", true))
+	m.secrets = "y"
+	check("a new secret", start(dir, "A", false))
+	delete(m.records, historyTable().Prefix+historyID)
+	check("a restore", start(t.TempDir(), "A", true))
+}

@@ -9,4 +9,6 @@
 // its file, and the leader has no special role. A version is applied once, by the first node that
 // sees it. The mesh remembers the versions, so that a node that is late does not bring an older one
 // back. Changes by commands stay until the next version, and nodes warn of the difference.
+//
+// An initial document, such as that of flotilla init, is applied only by the node that creates a mesh.
 package autoapply
