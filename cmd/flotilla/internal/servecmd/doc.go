@@ -2,6 +2,7 @@
 // into a node.Config.
 //
 //	serve.go                 serve, with every flag of a node
+//	serve_help.go            the groups of flags in its help
 //	serve_settings.go        settings from a YAML file, and unknown settings
 //	serve_values.go          the forms that a setting's value may have
 //	serve_process.go         signals, panics, Go's garbage collector and its memory limit

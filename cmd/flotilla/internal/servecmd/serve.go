@@ -73,6 +73,7 @@ On SIGHUP the node reopens its audit log, for log rotation, and reads its TLS fi
 		},
 	}
 	logs = addServeFlags(c.Flags(), &cfg)
+	c.SetUsageFunc(printGroupedUsage)
 	c.PreRunE = func(c *cobra.Command, _ []string) (err error) {
 		unknown, err = loadSettings(c.Flags())
 		return err
