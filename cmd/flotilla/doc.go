@@ -5,6 +5,7 @@
 // The commands are in the packages below internal:
 //
 //	commands     the tree of commands, exit codes, completion and man pages; start here
+//	setupcmd     init and install
 //	servecmd     serve and config validate
 //	nodecmd      dev, status, settings, drain, remove and recover
 //	imagecmd     images, tags, inspect, rm, retention, gc, space, quota and webhook

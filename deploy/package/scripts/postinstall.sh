@@ -32,8 +32,8 @@ fi
 # The first start creates a mesh, unless the settings say which one to join. So it waits for the administrator.
 if [ "$1" = 1 ] || { [ "$1" = configure ] && [ -z "$2" ]; }; then
   echo "flotilla is installed, but not started."
-  echo "To create a mesh: systemctl enable --now flotilla"
-  echo "To join a mesh, first copy /var/lib/flotilla/mesh.secret from one of its nodes, and set FLOTILLA_JOIN in /etc/flotilla/flotilla.env"
-  echo "To be a site of a centre, first set FLOTILLA_EDGE_OF and FLOTILLA_EDGE_TOKEN_FILE there"
+  echo "To prepare a mesh with TLS and an administrator, on your workstation: flotilla init REGISTRY NODE..."
+  echo "To make this machine a node or a site, with its file: flotilla install --start FILE"
+  echo "To create a mesh of one node that is open to everyone: systemctl enable --now flotilla"
   echo "The manual begins at /usr/share/doc/flotilla/docs/guides/getting-started.md"
 fi

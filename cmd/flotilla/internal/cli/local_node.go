@@ -95,14 +95,15 @@ func (n LocalNode) findAddress(ctx context.Context) (string, bool) {
 	defer cancel()
 	for _, network := range []string{"ip4", "ip6"} { // the order of net.Listen
 		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, network, host)
-		if i := slices.IndexFunc(addresses, isOwnAddress); i >= 0 {
+		if i := slices.IndexFunc(addresses, IsOwnAddress); i >= 0 {
 			return net.JoinHostPort(addresses[i].Unmap().String(), port), true
 		}
 	}
 	return "", false
 }
 
-func isOwnAddress(address netip.Addr) bool {
+// IsOwnAddress reports whether the address is one of this machine.
+func IsOwnAddress(address netip.Addr) bool {
 	own, _ := net.InterfaceAddrs()
 	return address.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool {
 		network, ok := a.(*net.IPNet)

@@ -18,7 +18,7 @@ var subcommandSynonyms = map[string]string{"passwd": "rotate", "password": "rota
 // images.
 var rootSynonyms = map[string]string{"ls": "images", "list": "images", "repo": "images", "repos": "images", "image": "images", "catalog": "images",
 	"delete": "rm", "rmi": "rm", "untag": "rm", "members": "status", "nodes": "status", "node": "status", "ps": "status", "info": "status", "health": "status",
-	"start": "serve", "run": "serve", "join": "serve", "init": "serve", "up": "dev", "passwd": "user passwd", "log": "history", "find": "where", "search": "images",
+	"start": "serve", "run": "serve", "join": "serve", "setup": "init", "bootstrap": "init", "up": "dev", "passwd": "user passwd", "log": "history", "find": "where", "search": "images",
 	"promote": "tag", "copy": "tag", "retag": "tag", "site": "edge", "sites": "edge list", "fleet": "edge list", "enrol": "edge add", "enroll": "edge add",
 	"pause": "edge pause", "resume": "edge resume", "forecast": "edge forecast", "rollout": "where", "prefetch": "pin add", "unpin": "pin remove",
 	"recall": "block add --rollback", "unblock": "block remove", "revert": "rollback", "undo": "history", "migrate": "sync add --all",

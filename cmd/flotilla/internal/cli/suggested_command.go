@@ -30,9 +30,9 @@ func FormatCommand(c *cobra.Command, arguments string) string {
 			}
 		case hasValueOfVariable(flag):
 		case name == "server":
-			words = append(words, "--server", quoteForShell(removeAccount(value)))
+			words = append(words, "--server", QuoteForShell(removeAccount(value)))
 		default:
-			words = append(words, "--"+name, quoteForShell(value))
+			words = append(words, "--"+name, QuoteForShell(value))
 		}
 	}
 	return strings.Join(words, " ")
@@ -59,8 +59,8 @@ func removeAccount(server string) string {
 
 var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
-// quoteForShell returns text as one word of a POSIX shell.
-func quoteForShell(text string) string {
+// QuoteForShell returns text as one word of a POSIX shell.
+func QuoteForShell(text string) string {
 	if plainShellWord.MatchString(text) {
 		return text
 	}

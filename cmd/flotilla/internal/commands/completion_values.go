@@ -124,7 +124,7 @@ func chooseArgumentCompleter(path, use string) completer {
 		return completeInOrder(completeFixed(nodecmd.ListMeshSettings()...), completeSettingValue)
 	case "mirror config":
 		return completeInOrder(completeFixed(strings.Split(strings.TrimPrefix(use, "config "), "|")...))
-	case "backup", "restore", "bundle export", "bundle import", "bundle inspect", "bundle report", "config validate":
+	case "backup", "restore", "bundle export", "bundle import", "bundle inspect", "bundle report", "config validate", "install":
 		return nil
 	}
 	return completeFixed()

@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/nodecmd"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/scan"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/servecmd"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/setupcmd"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/upstreamcmd"
 )
 
@@ -31,11 +32,20 @@ const (
 	ExitUsage  = 2
 )
 
+const introduction = `A decentralised container registry. First steps:
+
+  flotilla dev --samples                            # try a mesh on this machine
+  flotilla init registry.example {a,b,c}.example    # set up three machines, with TLS and a login
+  flotilla login https://registry.example           # work with a mesh that runs
+
+The manual begins at docs/README.md, which the Linux packages put into /usr/share/doc/flotilla.`
+
 // Root builds the tree of all commands.
 func Root() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "flotilla",
 		Short:         "A decentralised container registry",
+		Long:          introduction,
 		Version:       buildinfo.Parse(debug.ReadBuildInfo()).FullVersion(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -44,7 +54,7 @@ func Root() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Nodes:", []*cobra.Command{servecmd.ServeCommand(buildinfo.Version()), nodecmd.DevCommand(), nodecmd.StatusCommand(), doctor.Command(buildinfo.Version()), nodecmd.MeshSettingsCommand(), servecmd.ConfigCommand(), nodecmd.DrainCommand(), nodecmd.RemoveNodeCommand(), accesscmd.SecretCommand(), chartcmd.ScaleCommand()}},
+		{"Nodes:", []*cobra.Command{setupcmd.InitCommand(), setupcmd.InstallCommand(), servecmd.ServeCommand(buildinfo.Version()), nodecmd.DevCommand(), nodecmd.StatusCommand(), doctor.Command(buildinfo.Version()), nodecmd.MeshSettingsCommand(), servecmd.ConfigCommand(), nodecmd.DrainCommand(), nodecmd.RemoveNodeCommand(), accesscmd.SecretCommand(), chartcmd.ScaleCommand()}},
 		{"Images:", []*cobra.Command{imagecmd.ImagesCommand(), imagecmd.TagsCommand(), imagecmd.InspectCommand(), imagecmd.VerifyCommand(), scan.Command(), imagecmd.VulnerabilitiesCommand(), imagecmd.HistoryCommand(), imagecmd.TagCommand(), fleetcmd.ReleasesCommand(), fleetcmd.RollbackCommand(), imagecmd.RmCommand(), imagecmd.UndeleteCommand(), imagecmd.RetentionCommand(), fleetcmd.WhereCommand(), fleetcmd.BrokenCommand(), fleetcmd.BlockCommand(), fleetcmd.PinCommand(), archivecmd.BundleCommand(), imagecmd.SpaceCommand(), imagecmd.QuotaCommand(), imagecmd.WebhookCommand(), imagecmd.GCCommand()}},
 		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), cli.LoginsCommand(), cli.WhoamiCommand(), accesscmd.UserCommand(), accesscmd.RobotCommand(), accesscmd.TeamCommand(), accesscmd.AccessCommand(), accesscmd.PolicyCommand(), accesscmd.TokenCommand(), accesscmd.AuditCommand(), mirrorcmd.CredentialProviderCommand()}},
 		{"Edge sites:", []*cobra.Command{fleetcmd.EdgeCommand()}},

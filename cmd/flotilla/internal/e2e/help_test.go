@@ -51,3 +51,19 @@ func TestWordsOfTheManualSuggestTheirCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestHelpBeginsWithFirstSteps(t *testing.T) {
+	t.Parallel()
+	introduction, _, _ := strings.Cut(runArguments(t, nil, []string{"--help"}).stdout, "Usage:")
+	if strings.Count(introduction, "\n  flotilla ") != 3 || !strings.Contains(introduction, "docs/README.md") {
+		t.Errorf("want three commands and the manual:\n%s", introduction)
+	}
+}
+
+func TestHelpOfServeGroupsEveryFlag(t *testing.T) {
+	t.Parallel()
+	_, others, _ := strings.Cut(runArguments(t, nil, []string{"serve", "--help"}).stdout, "Other flags:\n")
+	if strings.Count(others, "\n") != 1 || !strings.Contains(others, "--help") {
+		t.Errorf("want only --help outside the groups:\n%s", others)
+	}
+}

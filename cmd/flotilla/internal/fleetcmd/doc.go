@@ -14,6 +14,7 @@
 //	pins.go             pin
 //	pins_sites.go       pin --site
 //	edge.go             edge add, token, set, remove and resume
+//	edge_file.go        --file, which writes a token as a site's machine file
 //	edge_list.go        edge list and show
 //	edge_cost.go        what updates have taken on the links, for several commands
 //	edge_forecast.go    edge forecast

@@ -122,6 +122,7 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 	var r cli.Remote
 	var asJSON bool
 	var profile siteProfileFlags
+	var file siteFile
 	validFor := cli.DayDuration(7 * 24 * time.Hour)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if validFor <= 0 {
@@ -131,16 +132,26 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 		if err != nil {
 			return err
 		}
+
+		deliverToken := printToken
+		if file.path != "" {
+			if err := file.prepare(c, &r); err != nil {
+				return fmt.Errorf("--file: %w", err)
+			}
+			deliverToken = file.save
+		}
+
 		token, err := send(c.Context(), r.Client(), enrolmentRequest{name: args[0], edit: edit, validFor: time.Duration(validFor)})
 		if err != nil {
 			return err
 		}
-		return printToken(c, asJSON, token)
+		return deliverToken(c, asJSON, token)
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	profile.addFlags(c, "label")
 	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
+	c.Flags().StringVar(&file.path, "file", "", "write the token, with the centre's address and authority, into this file for flotilla install")
 	return c
 }
 

@@ -1,0 +1,290 @@
+package setup
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/node"
+)
+
+const (
+	certificateTTL = 365 * 24 * time.Hour
+	authorityTTL   = 10 * certificateTTL
+	// clockTolerance dates certificates back, for machines whose clock is behind or in the wrong time zone.
+	clockTolerance = 24 * time.Hour
+	// issuedName is the common name by which Update knows a certificate that it may replace.
+	issuedName = "flotilla node"
+)
+
+// updateCertificate takes the user's certificate, or issues one if that is due. It then checks the certificate as a client would.
+func (d *directory) updateCertificate(r Request) (err error) {
+	switch {
+	case r.CertFile != "" || r.KeyFile != "" || r.CAFile != "":
+		err = d.importCertificate(r)
+	case d.IsNew:
+		err = d.createAuthorityAndCertificate()
+	default:
+		err = d.renewIfDue(r.Renews)
+	}
+	if err != nil {
+		return err
+	}
+
+	_, d.HasAuthority = d.files[AuthorityFile]
+	return d.checkCertificate()
+}
+
+func (d *directory) importCertificate(r Request) error {
+	if r.CertFile == "" || r.KeyFile == "" {
+		return errors.New("your own certificate needs both --tls-cert and --tls-key")
+	}
+	for name, path := range map[string]string{certificateFile: r.CertFile, keyFile: r.KeyFile, AuthorityFile: r.CAFile} {
+		if path == "" {
+			continue
+		}
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		d.files[name] = string(content)
+	}
+
+	if old, exists := d.stored[AuthorityFile]; exists && old != d.files[AuthorityFile] {
+		return fmt.Errorf("--tls-ca: %s has another authority, which clients may trust: append the new one to that file, and omit the flag", d.locate(AuthorityFile))
+	}
+	return nil
+}
+
+func (d *directory) createAuthorityAndCertificate() error {
+	key, err := d.generateKey(authorityKeyFile)
+	if err != nil {
+		return err
+	}
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "Registry CA " + d.ID}, // OpenSSL confuses authorities of the same name
+		NotBefore:             d.now.Add(-clockTolerance),
+		NotAfter:              d.now.Add(authorityTTL),
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+		MaxPathLenZero:        true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return fmt.Errorf("create the authority: %w", err)
+	}
+	d.files[AuthorityFile] = encodePEM("CERTIFICATE", der)
+	return d.issueWithNewKey()
+}
+
+// renewIfDue issues a certificate if the user asks for that, has changed the names, or has deleted the key. Otherwise the key
+// stays, so that a node has to reload only one file.
+func (d *directory) renewIfDue(isRequested bool) error {
+	chain, err := d.parseCertificates(certificateFile)
+	if err != nil {
+		return err
+	}
+	current := chain[0]
+	isUsers := current.Subject.CommonName != issuedName
+	_, hasKey := d.files[keyFile]
+
+	switch {
+	case isUsers && isRequested:
+		return errors.New("--renew: the certificate is your own: get a new one, and name it with --tls-cert and --tls-key")
+	case isUsers:
+		return nil
+	case !hasKey && isRequested:
+		return d.issueWithNewKey()
+	case !hasKey:
+		return fmt.Errorf("%s is missing: put it back, or add --renew for a new key", d.locate(keyFile))
+	case isRequested, !slices.Equal(listNames(current), d.listHosts()):
+		return d.issueCertificate(current.PublicKey)
+	}
+	return nil
+}
+
+func listNames(c *x509.Certificate) []string {
+	names := slices.Clone(c.DNSNames)
+	for _, address := range c.IPAddresses {
+		names = append(names, address.String())
+	}
+	slices.Sort(names)
+	return names
+}
+
+func (d *directory) issueWithNewKey() error {
+	key, err := d.generateKey(keyFile)
+	if err != nil {
+		return err
+	}
+	return d.issueCertificate(key.Public())
+}
+
+func (d *directory) issueCertificate(key crypto.PublicKey) error {
+	authority, err := d.loadAuthority()
+	if err != nil {
+		return err
+	}
+
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: issuedName},
+		NotBefore:             d.now.Add(-clockTolerance),
+		NotAfter:              d.now.Add(certificateTTL),
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		BasicConstraintsValid: true,
+	}
+	if end := authority.Leaf.NotAfter; end.Before(template.NotAfter) { // the nodes warn only of their own certificate's end
+		template.NotAfter = end
+		d.Warnings = append(d.Warnings, "the authority expires on "+end.Format(time.DateOnly)+": replace it, as docs/guides/operate/tls.md shows")
+	}
+	for _, host := range d.listHosts() {
+		if address := net.ParseIP(host); address != nil {
+			template.IPAddresses = append(template.IPAddresses, address)
+		} else {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+
+	der, err := x509.CreateCertificate(rand.Reader, template, authority.Leaf, key, authority.PrivateKey)
+	if err != nil {
+		return fmt.Errorf("issue the certificate: %w", err)
+	}
+	d.files[certificateFile] = encodePEM("CERTIFICATE", der)
+	return nil
+}
+
+// loadAuthority returns the authority whose key the directory has. While one replaces another, AuthorityFile holds both.
+func (d *directory) loadAuthority() (tls.Certificate, error) {
+	if d.files[authorityKeyFile] == "" {
+		return tls.Certificate{}, fmt.Errorf("%s is missing, and a new certificate needs it: put it back", d.locate(authorityKeyFile))
+	}
+	authorities, err := d.parseCertificates(AuthorityFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+
+	for _, authority := range authorities {
+		pair, err := d.pairWithKey(authority, authorityKeyFile)
+		if err == nil && d.now.Before(authority.NotAfter) {
+			return pair, nil
+		}
+	}
+	return tls.Certificate{}, fmt.Errorf("the authority has expired, or %s is not its plain key: see docs/guides/operate/tls.md", d.locate(authorityKeyFile))
+}
+
+func (d *directory) checkCertificate() error {
+	chain, err := d.parseCertificates(certificateFile)
+	if err != nil {
+		return err
+	}
+	leaf := chain[0]
+	d.Expires = leaf.NotAfter
+	if _, err := d.pairWithKey(leaf, keyFile); err != nil {
+		return err
+	}
+	if defects := node.ListCertificateDefects(leaf, d.now); len(defects) > 0 {
+		return fmt.Errorf("the certificate %s: replace it with --renew, or your own with --tls-cert", defects[0])
+	}
+
+	registry, _ := splitRegistry(d.Registry)
+	for _, host := range d.listHosts() {
+		switch {
+		case leaf.VerifyHostname(host) == nil:
+		case host == registry || slices.Contains(d.TLSNames, host):
+			return fmt.Errorf("the certificate lacks the name %s; it has %s", host, strings.Join(listNames(leaf), ", "))
+		default: // public authorities do not sign internal names
+			d.Warnings = append(d.Warnings, fmt.Sprintf("the certificate lacks the name %s, so clients can reach that node only as %s", host, registry))
+		}
+	}
+	return d.verifyChain(chain)
+}
+
+// verifyChain only warns if the directory has no authority, because clients may trust others than this machine does.
+func (d *directory) verifyChain(chain []*x509.Certificate) error {
+	options := x509.VerifyOptions{CurrentTime: d.now, Intermediates: newPool(chain[1:])}
+	if !d.HasAuthority {
+		if _, err := chain[0].Verify(options); err != nil {
+			d.Warnings = append(d.Warnings, fmt.Sprintf("this machine does not trust the certificate (%v): append its intermediates, or name a private authority with --tls-ca", err))
+		}
+		return nil
+	}
+
+	authorities, err := d.parseCertificates(AuthorityFile)
+	if err != nil {
+		return err
+	}
+	options.Roots = newPool(authorities)
+	if _, err := chain[0].Verify(options); err != nil {
+		return fmt.Errorf("clients with %s would refuse the certificate: append its authority to that file: %w", AuthorityFile, err)
+	}
+	return nil
+}
+
+func newPool(certificates []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range certificates {
+		pool.AddCert(c)
+	}
+	return pool
+}
+
+// parseCertificates returns the certificates in a file, which are at least one.
+func (d *directory) parseCertificates(name string) (all []*x509.Certificate, _ error) {
+	blocks, err := textfile.Certificates([]byte(d.files[name]))
+	if err != nil {
+		return nil, fmt.Errorf("%s %w", name, err)
+	}
+	for block, rest := pem.Decode(blocks); block != nil; block, rest = pem.Decode(rest) {
+		c, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		all = append(all, c)
+	}
+	return all, nil
+}
+
+func (d *directory) pairWithKey(c *x509.Certificate, name string) (tls.Certificate, error) {
+	key, err := textfile.PrivateKey([]byte(d.files[name]))
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("%s %w", name, err)
+	}
+	pair, err := tls.X509KeyPair([]byte(encodePEM("CERTIFICATE", c.Raw)), key)
+	if err != nil {
+		return pair, fmt.Errorf("the key is not that of the certificate: %w", err)
+	}
+	return pair, nil
+}
+
+// generateKey makes a key the content of the named file.
+func (d *directory) generateKey(name string) (crypto.Signer, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("generate %s: %w", name, err)
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, fmt.Errorf("encode %s: %w", name, err)
+	}
+	d.files[name] = encodePEM("PRIVATE KEY", der)
+	return key, nil
+}
+
+func encodePEM(kind string, der []byte) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+}

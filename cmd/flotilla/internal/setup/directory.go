@@ -1,0 +1,282 @@
+package setup
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// The names of files. Each is the same in the directory and on a machine.
+const (
+	AuthorityFile    = "ca.crt"
+	PasswordFile     = "admin.password"
+	authorityKeyFile = "ca.key"
+	certificateFile  = "tls.crt"
+	keyFile          = "tls.key"
+	secretFile       = "mesh.secret"
+	documentFile     = "initial.yaml"
+	tokenFile        = "token"
+	meshFile         = "nodes.json"
+)
+
+const initialDocument = `# apply: only to a new mesh
+accounts:
+  - {name: %q, admin: true, password: %q}
+`
+
+// Request describes a new mesh, or changes to the directory of an existing one. Nodes have the form [NAME=]HOST[@ZONE].
+type Request struct {
+	Dir      string
+	Registry string   // required for a new mesh; an existing one must have the same
+	Nodes    []string // of a new mesh; an existing one must have them
+	Admin    string   // "" for admin, or for that of an existing mesh
+
+	Add, Witnesses []string
+	Remove         []string // names or hosts
+	TLSNames       []string // replace Mesh.TLSNames, unless nil
+	Renews         bool
+
+	CertFile, KeyFile, CAFile string // the user's own certificate, and its private authority
+}
+
+// Result describes a directory after Update.
+type Result struct {
+	Mesh
+	IsNew        bool      `json:"new"`
+	HasAuthority bool      `json:"privateAuthority"` // clients need AuthorityFile
+	Expires      time.Time `json:"certificateExpires"`
+	Written      []string  `json:"written"` // names of the files that have changed
+	Warnings     []string  `json:"warnings,omitempty"`
+}
+
+// directory collects the changes of one Update in memory.
+type directory struct {
+	Result
+	path    string
+	now     time.Time
+	stored  map[string]string // the files as they were found, by name
+	files   map[string]string // the files as they should be
+	removed []Node
+}
+
+// Update creates or changes a directory, and brings its machine files up to date. If it refuses, it has written nothing.
+func Update(r Request, now time.Time) (Result, error) {
+	d := &directory{path: r.Dir, now: now, stored: map[string]string{}}
+	if err := d.readFiles(meshFile, secretFile, documentFile, PasswordFile, AuthorityFile, authorityKeyFile, certificateFile, keyFile); err != nil {
+		return Result{}, err
+	}
+	d.files = maps.Clone(d.stored)
+
+	_, exists := d.stored[meshFile]
+	open := d.createMesh
+	if exists {
+		open = d.loadMesh
+	}
+	if err := open(r); err != nil {
+		return Result{}, err
+	}
+
+	if err := d.changeNames(r); err != nil {
+		return Result{}, err
+	}
+	if err := d.updateCertificate(r); err != nil {
+		return Result{}, err
+	}
+	for _, n := range d.Nodes {
+		if err := d.updateMachineFile(n); err != nil {
+			return Result{}, err
+		}
+	}
+
+	if err := d.save(); err != nil {
+		return Result{}, err
+	}
+	return d.Result, nil
+}
+
+func (d *directory) locate(name string) string { return filepath.Join(d.path, name) }
+
+// readFiles adds those of the files that exist to d.stored.
+func (d *directory) readFiles(names ...string) error {
+	for _, name := range names {
+		text, exists, err := readIfExists(d.locate(name))
+		if err != nil {
+			return err
+		}
+		if exists {
+			d.stored[name] = text
+		}
+	}
+	return nil
+}
+
+func (d *directory) createMesh(r Request) (err error) {
+	if len(r.Nodes) == 0 {
+		return fmt.Errorf("there is no %s: for a new mesh, name the registry and its nodes; for an existing one, name its directory with --dir", d.locate(meshFile))
+	}
+	if len(r.Add)+len(r.Remove) > 0 || r.Renews {
+		return fmt.Errorf("there is no %s: --add, --remove and --renew need the directory of an existing mesh; name it with --dir", d.locate(meshFile))
+	}
+
+	d.IsNew = true
+	d.ID = rand.Text()
+	d.Admin = cmp.Or(r.Admin, "admin")
+	if err := auth.CheckAccountName(d.Admin); err != nil {
+		return fmt.Errorf("--admin: %w", err)
+	}
+	if d.Registry, err = parseRegistry(r.Registry); err != nil {
+		return err
+	}
+
+	secret := make([]byte, 32)
+	rand.Read(secret)
+	d.files[secretFile] = base64.StdEncoding.EncodeToString(secret) + "\n"
+
+	password := rand.Text()
+	d.files[PasswordFile] = password + "\n"
+	d.files[documentFile] = fmt.Sprintf(initialDocument, d.Admin, password)
+	return d.addNodes(r.Nodes, false)
+}
+
+// loadMesh reads the existing mesh, and checks that r is about it.
+func (d *directory) loadMesh(r Request) error {
+	if err := json.Unmarshal([]byte(d.stored[meshFile]), &d.Mesh); err != nil || d.ID == "" || len(d.Nodes) == 0 {
+		return fmt.Errorf("%s is damaged: restore it from your copy of the directory", d.locate(meshFile))
+	}
+	for _, name := range []string{secretFile, documentFile, certificateFile} {
+		if d.stored[name] == "" {
+			return fmt.Errorf("%s is missing or empty: put it back; every node has a copy", d.locate(name))
+		}
+	}
+	if _, err := trust.ParseSecrets([]byte(d.stored[secretFile])); err != nil {
+		return fmt.Errorf("%s %w", d.locate(secretFile), err)
+	}
+
+	registry, err := parseRegistry(cmp.Or(r.Registry, d.Registry))
+	if err != nil {
+		return err
+	}
+	if registry != d.Registry {
+		return fmt.Errorf("%s belongs to the mesh %s: for another mesh, name another directory with --dir", d.locate(meshFile), d.Registry)
+	}
+	if r.Admin != "" && r.Admin != d.Admin {
+		return fmt.Errorf("--admin: the first account of this mesh is %s; add others with flotilla user add", d.Admin)
+	}
+
+	for _, text := range r.Nodes {
+		n, err := parseNode(text, false)
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(d.Nodes, n) {
+			return fmt.Errorf("%s has a mesh without the node %q: add it with --add, or name another directory with --dir", d.locate(meshFile), text)
+		}
+	}
+	return nil
+}
+
+// changeNames removes and adds nodes, in that order, and sets the further names of the certificate.
+func (d *directory) changeNames(r Request) (err error) {
+	if d.removed, err = d.removeNodes(r.Remove); err != nil {
+		return err
+	}
+	if err := d.addNodes(r.Add, false); err != nil {
+		return err
+	}
+	if err := d.addNodes(r.Witnesses, true); err != nil {
+		return err
+	}
+
+	if r.TLSNames != nil {
+		d.TLSNames = nil
+	}
+	for _, text := range r.TLSNames {
+		host, err := parseHost(text)
+		if err != nil {
+			return fmt.Errorf("--tls-name: %w", err)
+		}
+		d.TLSNames = append(d.TLSNames, host)
+	}
+	return nil
+}
+
+// updateMachineFile keeps the node's file as it is, if only its time would change.
+func (d *directory) updateMachineFile(n Node) error {
+	f := MachineFile{Mesh: d.ID, Registry: d.Registry, Settings: d.buildSettings(n), Files: map[string]string{}}
+	for _, name := range []string{secretFile, documentFile} {
+		f.Files[name] = string(textfile.Decode([]byte(d.files[name])))
+	}
+
+	// Only the expected blocks go to the machines: a PEM file of the user may also hold the authority's key.
+	extractors := map[string]func([]byte) ([]byte, error){certificateFile: textfile.Certificates, keyFile: textfile.PrivateKey}
+	if d.HasAuthority {
+		extractors[AuthorityFile] = textfile.Certificates
+	}
+	for name, extract := range extractors {
+		blocks, err := extract([]byte(d.files[name]))
+		if err != nil {
+			return fmt.Errorf("%s %w", d.locate(name), err)
+		}
+		f.Files[name] = string(blocks)
+	}
+
+	name := n.FileName()
+	if err := d.readFiles(name); err != nil {
+		return err
+	}
+	old, err := decodeMachineFile([]byte(d.stored[name]))
+	if err == nil && old.Mesh != d.ID {
+		return fmt.Errorf("%s belongs to another mesh, or to a site: move it away", d.locate(name))
+	}
+
+	f.Written = old.Written
+	if f.encode() != d.stored[name] {
+		f.Written = d.now.UTC()
+	}
+	d.files[name] = f.encode()
+	return nil
+}
+
+// save writes the files that have changed.
+func (d *directory) save() error {
+	d.files[meshFile] = encodeJSON(d.Mesh)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(d.files)), func(name string) bool { return name == meshFile })
+	d.Written = slices.DeleteFunc(append(names, meshFile), func(name string) bool { return d.files[name] == d.stored[name] })
+	for _, name := range d.Written {
+		if _, exists := d.stored[name]; exists && d.IsNew {
+			return fmt.Errorf("%s exists, and may belong to another mesh: name an empty directory with --dir", d.locate(name))
+		}
+	}
+
+	if err := os.MkdirAll(d.path, 0o700); err != nil {
+		return err
+	}
+	for _, n := range d.removed {
+		if _, isAddedAgain := d.files[n.FileName()]; isAddedAgain {
+			continue
+		}
+		if err := os.Remove(d.locate(n.FileName())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	for _, name := range d.Written {
+		if err := durable.WriteFile(d.locate(name), []byte(d.files[name])); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,84 @@
+package setupcmd
+
+import (
+	"fmt"
+	"io"
+	"os/exec"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/setup"
+)
+
+// InstallCommand returns the command install.
+func InstallCommand() *cobra.Command {
+	var name string
+	var starts, asJSON bool
+	c := &cobra.Command{
+		Use:   "install FILE",
+		Short: "Install the file of a node or a site on this machine",
+		Long: `Install the file of a node or a site, as root on a machine with the Linux package.
+A node's file comes from flotilla init, and a site's from flotilla edge add NAME --file FILE.
+
+The command adds the settings to /etc/flotilla/flotilla.env, and writes the files that
+they name. It first makes the checks of flotilla config validate, and changes nothing if
+one fails, or if the file is damaged, or is for another machine or another mesh.
+
+Run it again with a newer file, such as one with a renewed certificate. It keeps your
+own settings and files, and never replaces the mesh's secret.`,
+		Example: `  flotilla install --start hq-1.flotilla`,
+		Args:    cli.OneArgument("file of this machine"),
+		RunE: func(c *cobra.Command, args []string) error {
+			file, err := setup.ReadMachineFile(args[0])
+			if err != nil {
+				return err
+			}
+			done, err := setup.Install(c.Context(), file, name)
+			if err != nil {
+				return err
+			}
+
+			cli.PrintWarnings(c, done.Warnings)
+			if err := cli.PrintResult(c, asJSON, done, printInstalled); err != nil {
+				return err
+			}
+
+			switch {
+			case done.HasRun && done.NeedsRestart:
+				fmt.Fprintln(c.ErrOrStderr(), "If the node runs, restart it for the new settings: systemctl restart flotilla")
+			case !done.HasRun && !starts:
+				fmt.Fprintln(c.ErrOrStderr(), "To start it: systemctl enable --now flotilla")
+			}
+			if starts {
+				return startService(c)
+			}
+			return nil
+		},
+	}
+	c.Flags().BoolVar(&starts, "start", false, "also enable and start the service; a running node is not restarted")
+	c.Flags().StringVar(&name, "name", "", "confirm that this machine is that node, although it has neither its host name nor its address")
+	cli.AddJSONFlag(c, &asJSON)
+	return c
+}
+
+func printInstalled(out io.Writer, done setup.Installed) error {
+	for _, path := range done.Written {
+		fmt.Fprintln(out, "wrote", path)
+	}
+	if len(done.Written) == 0 {
+		fmt.Fprintln(out, "nothing to change")
+	}
+	_, err := fmt.Fprintf(out, "This machine is %s.\n", done.Role)
+	return err
+}
+
+func startService(c *cobra.Command) error {
+	systemctl := exec.CommandContext(c.Context(), "systemctl", "enable", "--now", "flotilla")
+	systemctl.Stdout = c.ErrOrStderr()
+	systemctl.Stderr = c.ErrOrStderr()
+	if err := systemctl.Run(); err != nil {
+		return fmt.Errorf("the file is installed, but the service did not start (%w): see journalctl -u flotilla", err)
+	}
+	return nil
+}
