@@ -4,7 +4,7 @@
 # runs. GUIDES names the pages to run, and PACKAGES the output of "make packages". "make kube" runs edge-cluster.md, and
 # tour.sh the console blocks of the README and of the tour.
 #
-# apt, the Debian package, Docker, OpenSSL and iptables are real. These are stand-ins:
+# apt, the Debian package, Docker, containerd, OpenSSL and iptables are real. These are stand-ins:
 #
 #   systemctl, scp, sudo, make   the scripts in guides/, each of which says what it does instead
 #   Docker Hub                   a node with the names of its hosts, and images of random content
@@ -162,13 +162,15 @@ list_machines() {
   esac
 }
 
-# run_page PAGE [HEADING]: runs the blocks of a page in order, up to the heading, and fails with the first command that does.
+# run_page PAGE [END [START]]: runs the blocks of a page in order, between these headings, and fails with the first command that does.
 run_page() {
-  local block name last_line blocks=$lab/blocks-${1##*/} blocks_before=$blocks_run
+  local block name first_line=0 last_line blocks=$lab/blocks-${1##*/} blocks_before=$blocks_run
   last_line=$(wc -l <"$root/$1")
   [[ -z ${2:-} ]] || last_line=$(grep -nxF "$2" "$root/$1" | cut -d : -f 1)
-  write_blocks "$1" "$blocks"
+  [[ -z ${3:-} ]] || first_line=$(grep -nxF "$3" "$root/$1" | cut -d : -f 1)
+  [[ -d $blocks ]] || write_blocks "$1" "$blocks"
   for block in "$blocks"/*; do
+    ((10#${block##*/} > first_line)) || continue
     ((10#${block##*/} < last_line)) || break
     sed -i '/^flotilla dev /d' "$block" # tour.sh runs it, with the console blocks that use it
     if grep -q '^bin/flotilla upstream add' "$block"; then cat "$work/export-line" >>"$lab/workstation/session"; fi
@@ -212,13 +214,54 @@ check_silent_zone() {
   for name; do on "$name" iptables -D INPUT -i eth0 -j DROP; done
 }
 
-# start_centre MACHINE...: sets up the centre of thin-links.md, beside these machines.
-start_centre() {
+# type_on MACHINE LINE: runs a line in the machine's shell.
+type_on() {
+  say "$2" >"$lab/typed"
+  run_block "$1" "$lab/typed"
+}
+
+# start_anonymous_uploads MACHINE...: a client without a login tries to upload at each, until the machines are powered off.
+start_anonymous_uploads() {
+  local name urls=()
+  for name; do urls+=({"https://$name.example","http://$name.example:5000"}/v2/app/blobs/uploads/); done
+  # shellcheck disable=SC2016 # the machine's shell expands these
+  spawn anonymous on hub bash -c 'while sleep 0.2; do curl -ks -m 1 -X POST -w "%{stderr}%{http_code}\n" "$@" >/dev/null; done 2>"$0"' \
+    "$lab/anonymous" "${urls[@]}"
+}
+
+# check_anonymous_uploads: that client has met closed ports, nodes that wait and nodes that ask for a login, and nothing else.
+check_anonymous_uploads() {
+  sort "$lab/anonymous" | uniq -c
+  equal "$(grep -E '^[0-9]{3}$' "$lab/anonymous" | sort -u | xargs)" '000 401 503'
+}
+
+# check_silent_nodes FLAGS...: with the file that mirror config writes, containerd pulls while each node in turn drops all packets.
+# The client resolves the hosts, and is of version 2, because Debian's ignores dial_timeout.
+check_silent_nodes() {
+  local name started ctr=(on workstation timeout 120 "$(tool ctr)" --address /run/docker/containerd/containerd.sock)
+  type_on workstation "flotilla mirror config containerd --registry docker.io --only --write --username admin --password-stdin $* <admin.password"
+  on workstation grep -E '^(server|.host|.*dial_timeout)' /etc/containerd/certs.d/docker.io/hosts.toml
+  for name in '' "${registry[@]}"; do # the first pull fills the mirror
+    await 120 holds 'all(.members[]; .state == "up")' status
+    [[ -z $name ]] || on "$name" iptables -I INPUT -i eth0 -j DROP
+    started=$SECONDS
+    "${ctr[@]}" content fetch --hosts-dir /etc/containerd/certs.d docker.io/library/alpine:latest >/dev/null
+    say "containerd pulled in $((SECONDS - started)) s while ${name:-no node} was silent"
+    "${ctr[@]}" images rm --sync docker.io/library/alpine:latest
+    equal "$("${ctr[@]}" content ls --quiet)" ''
+    [[ -z $name ]] || on "$name" iptables -D INPUT -i eth0 -j DROP
+  done
+}
+
+# boot_centre MACHINE...: boots the machines of the centre of thin-links.md, and these.
+boot_centre() {
   registry=(hq-{1,2,3})
   boot_machines workstation "${registry[@]}" "$@"
+  start_docker workstation
   enter_clone workstation
-  run_page docs/guides/thin-links.md '## 3. Enrol the shops'
 }
+
+start_centre() { run_page docs/guides/thin-links.md '## 3. Enrol the shops'; }
 
 # check_pull MACHINE IMAGE LAYOUT FLAGS...: skopeo, which has no store, pulls the whole image. It has the layers of the layout in $work.
 check_pull() {
@@ -257,10 +300,8 @@ guide_datacenters() {
 }
 
 guide_thin-links() {
-  registry=(hq-{1,2,3})
-  boot_machines workstation "${registry[@]}" shop-1 shop-2 ship-1
-  start_docker workstation shop-1 ship-1
-  enter_clone workstation
+  boot_centre shop-1 shop-2 ship-1
+  start_docker shop-1 ship-1
   on ship-1 ip link set eth0 down
   run_page docs/guides/thin-links.md
   check_crontab hq-3
@@ -272,8 +313,9 @@ guide_keep-your-registry() {
   local repo
   need htpasswd apache2-utils
   unpack_old_registry
-  start_centre harbor shop-1
-  start_docker workstation shop-1
+  boot_centre harbor shop-1
+  start_centre
+  start_docker shop-1
   start_harbor
   run_page docs/guides/keep-your-registry.md
   on shop-1 ip link set eth0 down
@@ -281,9 +323,69 @@ guide_keep-your-registry() {
   for repo in harbor.example/pos/till pos/till pos/pay; do check_pull shop-1 "127.0.0.1:5000/$repo:stable" busybox; done
 }
 
+# serves_current_certificate MACHINE: its node presents the certificate of the workstation's directory.
+serves_current_certificate() {
+  on workstation openssl s_client -connect "$1.example:443" </dev/null | openssl x509 | cmp - "$lab/workstation/home/registry/tls.crt"
+}
+
+guide_init() {
+  local page=docs/guides/operate/init.md name
+  install ctr
+  boot_centre hq-4
+  start_anonymous_uploads hq-{1,2,3,4}
+  start_centre
+  equal "$(on hq-1 stat -c %U:%G:%a /var/lib/flotilla/mesh.secret /etc/flotilla/{tls.key,initial.yaml,ca.crt} | xargs)" \
+    'flotilla:flotilla:600 root:flotilla:640 root:flotilla:640 root:flotilla:644'
+
+  type_on workstation 'flotilla upstream add docker.io --expect-login'
+  check_silent_nodes
+  check_silent_nodes --node https://registry.example # as with a certificate for only that name
+
+  run_page "$page" '## Replacing a node'
+  on hq-1 systemctl stop flotilla
+  on hq-1 find /var/lib/flotilla -mindepth 1 -delete
+  await 120 holds 'any(.members[]; .state == "down")' status
+  run_page "$page" '' '## Replacing a node'
+  for name in hq-{1,2,3,4}; do await 60 serves_current_certificate "$name"; done
+  await 120 holds '[.members[].state] == ["up", "up", "up", "up"] and all(.warnings[]?; .severity == "info")' status
+  check_anonymous_uploads
+}
+
+# The table of init.md: IPv6 addresses in place of names, with zones and a witness, in reverse order and with a strict umask.
+guide_init-addresses() {
+  local name
+  boot_machines workstation a b c
+  on workstation ip address add fd77::9/64 dev eth0 nodad
+  on workstation install "$flotilla" /usr/local/bin/flotilla
+  type_on workstation 'flotilla init fd77::b a=fd77::a@berlin b=fd77::b@lisbon --witness c=fd77::c'
+  for name in c b a; do
+    on "$name" ip -4 address flush dev eth0
+    on "$name" ip address add "fd77::$name/64" dev eth0 nodad
+    on "$name" dpkg -i "${debs[0]}"
+    type_on "$name" "umask 077; flotilla install --start $lab/workstation/home/$name.flotilla"
+  done
+  await 60 type_on workstation "flotilla login 'https://[fd77::b]' --ca ca.crt --username admin --password-stdin <admin.password"
+  await 60 holds '[.members[] | select(.state == "up").zone] | sort == ["berlin", "lisbon", "witness"]' status
+}
+
+guide_by-hand() {
+  local name
+  registry=(hq-{1,2,3})
+  boot_machines workstation "${registry[@]}" shop-1
+  for name in workstation "${registry[@]}" shop-1; do on "$name" dpkg -i "${debs[0]}"; done
+  authority ca
+  certificate ca tls serverAuth DNS:registry.example,DNS:hq-1.example,DNS:hq-2.example,DNS:hq-3.example
+  cp "$work"/{ca.crt,tls.crt,tls.key} "$lab/workstation/home/"
+  start_anonymous_uploads "${registry[@]}"
+  run_page docs/guides/operate/by-hand.md
+  await 60 holds '[.sites[].state] == ["empty"]' edge list
+  check_anonymous_uploads
+}
+
 # The page's backup and its way back end in a pull from every node. The version stays the same: "make upgrade" changes versions.
 guide_upgrading() {
   local page=docs/guides/operate/upgrading.md login name
+  boot_centre
   start_centre
   login=ci:$(<"$lab/workstation/home/registry/ci.secret")
   local push=(on workstation skopeo copy --quiet --dest-tls-verify=false --dest-creds "$login")
@@ -304,7 +406,7 @@ run_guide() {
   say "ran $blocks_run blocks in $((SECONDS - started)) s" >"$work/summary"
 }
 
-read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry upgrading}"
+read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading}"
 for name in "${guides[@]}"; do declare -F "guide_$name" >/dev/null || die "there is no guide $name"; done
 ((EUID == 0)) || { say "guides: SKIPPED: needs root" && exit 0; }
 for name in ip/iproute2 iptables pgrep/procps curl jq openssl skopeo make; do need "${name%/*}" "${name#*/}"; done
