@@ -49,15 +49,15 @@ var (
 	errDerivedDamaged   = errors.New("the checksum does not match")
 )
 
-// SaveDerived copies r to the cache of derived files, and replaces any file with the same key. It evicts only other
-// derived files, and returns ErrDiskFull if that is not enough. If r has a Size method, nothing is evicted for a
-// file that cannot fit.
+// SaveDerived copies r to the cache of derived files, and replaces any file with the same key. It evicts other
+// derived files, and returns ErrDiskFull if that is not enough. If r has a Size method, older cached blobs give way too,
+// and nothing is evicted for a file that exceeds the share of derived files.
 func (s *Store) SaveDerived(ctx context.Context, key [32]byte, r io.Reader) (DerivedFile, error) {
 	var declaredSize int64
 	if sized, ok := r.(interface{ Size() int64 }); ok {
 		declaredSize = sized.Size()
 	}
-	f, err := s.createDerived(key, declaredSize)
+	f, err := s.createDerived(ctx, key, declaredSize)
 	if err != nil {
 		return nil, fmt.Errorf("save derived file: %w", err)
 	}
@@ -89,17 +89,12 @@ func (s *Store) OpenDerived(key [32]byte) (DerivedFile, error) {
 }
 
 // createDerived adds an empty file to the cache. It can be evicted at once, but its key finds it only after publish.
-func (s *Store) createDerived(key [32]byte, declaredSize int64) (*derivedFile, error) {
+func (s *Store) createDerived(ctx context.Context, key [32]byte, declaredSize int64) (*derivedFile, error) {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return nil, err
 	}
-	s.recountTempFiles()
-	r, err := s.measureRoom()
-	if err != nil {
+	if err := s.makeRoomForDerived(ctx, roundUpToBlock(declaredSize+crc32.Size)); err != nil {
 		return nil, err
-	}
-	if !r.allowsDerived(derivedUsage{bytes: roundUpToBlock(declaredSize + crc32.Size), files: 1}) {
-		return nil, errNoRoomForDerived
 	}
 	c := &s.derived
 	c.changeMu.Lock()
@@ -114,6 +109,29 @@ func (s *Store) createDerived(key [32]byte, declaredSize int64) (*derivedFile, e
 		return nil, asDiskError(err)
 	}
 	return f, nil
+}
+
+// makeRoomForDerived has cached blobs evicted for a new file of n bytes. It fails unless the file then fits, if need
+// be in place of other derived files.
+func (s *Store) makeRoomForDerived(ctx context.Context, n int64) error {
+	s.recountTempFiles()
+	r, err := s.measureRoom()
+	if err != nil {
+		return err
+	}
+	if n > r.derivedShare() {
+		return errNoRoomForDerived
+	}
+
+	s.requestOptionalRoom(ctx, min(n, r.derivedShare()-r.derived.bytes))
+	r, err = s.measureRoom()
+	if err != nil {
+		return err
+	}
+	if !r.allowsDerived(derivedUsage{bytes: n, files: 1}) {
+		return errNoRoomForDerived
+	}
+	return nil
 }
 
 // copyFrom writes the content and the checksum of a new file, and publishes it.

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"container/list"
+	"context"
 	"encoding/hex"
 	"errors"
 	"hash/crc32"
@@ -29,7 +30,7 @@ const (
 var errDerivedInTheWay = errors.New("derived files take the space")
 
 // derivedCache lists the derived files. They only borrow their space: every measurement of room counts it as free,
-// and a write that needs it evicts them first.
+// and a write that needs it evicts them once no older cached blob is left.
 type derivedCache struct {
 	dir          string       // ends in a separator; created with the first file
 	bytes        atomic.Int64 // a copy of spaceBudget.derived.bytes, so that Stats waits for no measurement
@@ -50,11 +51,27 @@ type derivedUsage struct{ bytes, files int64 }
 // spareBytes returns the bytes that can be written before a blob is evicted, even for the floor or the headroom.
 func (r room) spareBytes() int64 { return r.bytesBeforeLimit() - r.headroom() }
 
+// derivedShare returns the bytes that derived files may take of an empty disk.
+func (r room) derivedShare() int64 { return min(r.size/derivedShareDivisor, maxDerivedBytes) }
+
+// derivedLimit returns the bytes that derived files may take beside the stored blobs. The floor refuses no write, so it
+// leaves them as much as the headroom.
+func (r room) derivedLimit() int64 {
+	return min(r.derivedShare(), r.writable(), max(r.aboveFloor, r.headroom()))
+}
+
+// bytesBesideDerived returns the bytes that can be written before derivedLimit falls below what the files take.
+func (r room) bytesBesideDerived() int64 {
+	if r.derived.bytes <= r.headroom() {
+		return r.writable() - r.derived.bytes
+	}
+	return r.unusedBytes()
+}
+
 // allowsDerived reports whether the derived files may take u in total.
 func (r room) allowsDerived(u derivedUsage) bool {
-	maxBytes := min(r.size/derivedShareDivisor, maxDerivedBytes, r.spareBytes())
 	maxFiles := min(maxDerivedFiles, r.inodes-extraInodes)
-	return u.bytes <= maxBytes && u.files <= maxFiles
+	return u.bytes <= r.derivedLimit() && u.files <= maxFiles
 }
 
 // hasExcessDerived reports whether derived files must be evicted.
@@ -178,13 +195,15 @@ func (s *Store) tryClaimForDerived(n int64) (bool, error) {
 	return true, nil
 }
 
-// claimEvictingDerived is tryClaimSpace, but evicts the derived files that are in the way.
-func (s *Store) claimEvictingDerived(n int64, keepFloor bool) error {
+// claimEvictingDerived is tryClaimSpace, but evicts the derived files that are in the way, or cached blobs in their place.
+func (s *Store) claimEvictingDerived(ctx context.Context, n int64, keepFloor bool) error {
 	err := s.tryClaimSpace(n, keepFloor)
 	if !errors.Is(err, errDerivedInTheWay) {
 		return err
 	}
 	s.recountTempFiles()
+	s.requestOptionalRoom(ctx, n)
+
 	s.derived.changeMu.Lock()
 	defer s.derived.changeMu.Unlock()
 	for {
@@ -196,26 +215,20 @@ func (s *Store) claimEvictingDerived(n int64, keepFloor bool) error {
 	}
 }
 
-// trimDerivedAndMeasure evicts derived files until they are within their limits, and returns the room that is left.
-func (s *Store) trimDerivedAndMeasure() (room, error) {
-	r, err := s.measureRoom()
-	if err != nil {
-		return r, err
+// trimDerived evicts derived files until they are within their limits.
+func (s *Store) trimDerived() {
+	hasExcess := func() bool {
+		r, err := s.measureRoom()
+		return err == nil && r.hasExcessDerived()
 	}
-	if !r.hasExcessDerived() {
-		return r, nil
+	if s.derived.bytes.Load() == 0 || !hasExcess() {
+		return
 	}
+
 	s.recountTempFiles()
 	s.derived.changeMu.Lock()
 	defer s.derived.changeMu.Unlock()
-	for {
-		r, err := s.measureRoom()
-		if err != nil {
-			return r, err
-		}
-		if !r.hasExcessDerived() {
-			return r, nil
-		}
+	for hasExcess() {
 		s.derived.evictOldestLocked()
 	}
 }
@@ -234,11 +247,11 @@ func (s *Store) clearDerivedIfRefused(err error) (hasRemoved bool) {
 	return hasRemoved
 }
 
-// expire removes the files that have been unused for derivedTTL.
-func (c *derivedCache) expire(now time.Time) {
+// removeUsedBefore removes the files whose last use was before cutoff.
+func (c *derivedCache) removeUsedBefore(cutoff time.Time) {
 	for {
 		f, usedAt := c.oldest()
-		if f == nil || now.Sub(usedAt) < derivedTTL {
+		if f == nil || !usedAt.Before(cutoff) {
 			return
 		}
 		f.remove()

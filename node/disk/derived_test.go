@@ -118,7 +118,7 @@ func TestDerivedLimits(t *testing.T) {
 }
 
 func TestDerivedGivesWayToWrites(t *testing.T) {
-	for name, cfg := range map[string]Config{"reserve": {Reserve: 14 * mib}, "capacity": {Capacity: 6 * mib}, "floor": {MinFree: 14 * mib}} {
+	for name, cfg := range map[string]Config{"reserve": {Reserve: 14 * mib}, "capacity": {Capacity: 6 * mib}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCard(t, &card{size: 20 * mib}, cfg, 1)
@@ -140,14 +140,14 @@ func TestDerivedGivesWayToWrites(t *testing.T) {
 				if after := measure(); after != before {
 					t.Errorf("the room went from %v to %v", before, after)
 				}
-				b, d := content(5 * mib)
-				must(t, c.Put(t.Context(), d, 5*mib, bytes.NewReader(b)))
+				b, d := content(6 * mib)
+				must(t, c.Put(t.Context(), d, 6*mib, bytes.NewReader(b)))
 				wantDerived(t, c.Store)
 				must(t, sender.Close())
 				wantErr(t, <-stalled, oci.ErrDiskFull)
 				_, err := c.SaveDerived(t.Context(), [32]byte{3}, zeros(1))
 				wantErr(t, err, oci.ErrDiskFull)
-				c.wantCached(t, 1)
+				c.wantCached(t, 0)
 			})
 		})
 	}
@@ -155,17 +155,27 @@ func TestDerivedGivesWayToWrites(t *testing.T) {
 
 func TestDerivedGivesWayToOtherPrograms(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCard(t, &card{size: 40 * mib, inodes: 100}, Config{}, 1)
+		c := newCard(t, &card{size: 40 * mib, inodes: 100}, Config{}, 0)
 		for key := range byte(3) {
 			saveDerived(t, c.Store, key, mib-blockSize)
 		}
-		c.other.Store(35 * mib)
+		c.other.Store(38 * mib)
 		advance(roomCheckInterval)
 		wantDerived(t, c.Store, 1, 2)
-		c.otherFiles.Store(100 - minInodeReserve - extraInodes - 2)
+		c.otherFiles.Store(100 - minInodeReserve - extraInodes - 1)
 		advance(roomCheckInterval)
 		wantDerived(t, c.Store, 2)
-		c.wantCached(t, 1)
+	})
+}
+
+func TestFloorLeavesDerivedFilesTheHeadroom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCard(t, &card{size: 20 * mib}, Config{MinFree: 17 * mib}, 0)
+		saveDerived(t, c.Store, 1, mib*3/4)
+		saveDerived(t, c.Store, 2, mib*3/4)
+		must(t, c.putNew(t, 4*mib))
+		advance(roomCheckInterval)
+		wantDerived(t, c.Store, 2)
 	})
 }
 

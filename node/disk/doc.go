@@ -11,6 +11,7 @@
 //
 //	space.go             free space and inodes: which writes fit
 //	capacity.go          counts the bytes that Config.Capacity limits
+//	give_way.go          the order in which files give way on a full disk
 //	evict.go             decides when cached blobs are evicted, and how many
 //	readonly.go          serves from a read-only file system
 //	permission.go        finds a file system that forbids what a commit needs
@@ -25,6 +26,7 @@
 //	fill.go              downloads from a Sender, one per blob
 //	fill_reader.go       readers of a download that is still running
 //	fill_resume.go       resumes interrupted downloads
+//	fill_wanted.go       which of them a site's list wants, or has withdrawn
 //	fill_sparse.go       writes ranges anywhere in the file of a download
 //	fill_range_table.go  records which ranges a partial download has
 //	fill_side_file.go    the journal of a download, an append-only file beside it
@@ -115,6 +117,6 @@
 // much to free: before it refuses a write, when other programs take the space, and
 // to keep the floor and some headroom free.
 //
-// Derived files borrow what is left beyond the floor and the headroom. Their space
-// is reported as free, and they are evicted as soon as anything else needs it.
+// The space of derived files is reported as free, because they give way to every
+// durable blob. give_way.go has the whole order.
 package disk

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
@@ -41,7 +42,7 @@ type EvictionGoal = struct {
 	Bytes int64 // bytes that are missing; if negative, the room that is left
 	Files int64 // inodes that are missing
 	// Headroom is how many bytes should be free beyond Bytes, if that costs only a small part of
-	// the cache.
+	// the cache. It is negative if Bytes only save work, and must cost no blob that cannot be fetched again.
 	Headroom int64
 	// IsAllOrNothing means that fewer than Bytes are of no use, so the cache stays if it is smaller.
 	IsAllOrNothing bool
@@ -57,7 +58,8 @@ type evictionQueue struct {
 	loop         atomic.Pointer[evictionLoop] // nil without an Evictor
 	isBelowFloor atomic.Bool                  // the last periodic check could not free Config.MinFree
 	lastRefusal  atomic.Pointer[refusal]
-	hasNewCache  atomic.Bool // see RetryEvictions
+	hasNewCache  atomic.Bool               // see RetryEvictions
+	oldestVictim atomic.Pointer[time.Time] // see evictByLastUse
 }
 
 // refusal records a write that did not fit even after eviction.
@@ -80,7 +82,11 @@ type roomRequest struct {
 	// all of it can fit, and says so in canFit.
 	total  int64
 	canFit *atomic.Bool
-	done   chan struct{} // closed when the loop has done what it can
+	// isOptional means that the room only saves work; see planOptionalRoom.
+	isOptional bool
+	// cacheBytes, unless nil, receives the size of the cache. The loop then evicts nothing.
+	cacheBytes *atomic.Int64
+	done       chan struct{} // closed when the loop has done what it can
 }
 
 // evictionLoop runs the evictions of a Store, one at a time. Each one lists all blobs, so the loop
@@ -102,13 +108,17 @@ type evictionLoop struct {
 type evictionReason int
 
 const (
-	forWrite    evictionReason = iota // a write does not fit
-	forLimits                         // the floor or the capacity is violated, or inodes are short
-	forReserve                        // other programs have written into the reserve
-	forMetadata                       // they have left less than minMetadataRoom
-	forHeadroom                       // little room is left
+	forWrite     evictionReason = iota // a write does not fit
+	forLimits                          // the floor or the capacity is violated, or inodes are short
+	forReserve                         // other programs have written into the reserve
+	forMetadata                        // they have left less than minMetadataRoom
+	forHeadroom                        // little room is left
+	forSavedWork                       // scratch files or derived files need room
 	evictionReasons
 )
+
+// evictionPlan returns what to evict, given the room that is left.
+type evictionPlan func(room) (goal EvictionGoal, isNeeded bool)
 
 // futileEviction records an eviction that freed nothing.
 type futileEviction struct {
@@ -151,7 +161,7 @@ func (s *Store) requestRoom(ctx context.Context, req roomRequest) {
 		return
 	}
 	timeout := evictionTimeout
-	if !req.wasRefused && s.Fits(max(req.bytes, req.total)) {
+	if !req.wasRefused && req.cacheBytes == nil && s.Fits(max(req.bytes, req.total)) {
 		timeout = briefEvictionTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -195,7 +205,16 @@ func (l *evictionLoop) run(ctx context.Context) {
 // makeRoom evicts cached blobs until the write described by req fits. It then evicts what it can so that the
 // write also leaves the free space above the floor. Nothing is evicted for a write that cannot fit.
 func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
-	if req.wasRefused {
+	switch {
+	case req.cacheBytes != nil:
+		_, evictable, _ := l.evictor(ctx, EvictionGoal{Bytes: unlimited, IsAllOrNothing: true}) // 0 after an error
+		req.cacheBytes.Store(evictable)
+		return
+	case req.isOptional:
+		l.evict(ctx, forSavedWork, planOptionalRoom(req.bytes))
+		return
+	case req.wasRefused:
+		l.store.removeUnwantedFiles()
 		l.callEvictor(ctx, forWrite, EvictionGoal{Bytes: req.bytes, Headroom: maxHeadroom})
 		return
 	}
@@ -235,46 +254,19 @@ func (l *evictionLoop) wouldFitAfterEviction(ctx context.Context, n int64) bool 
 	return !cache.at.IsZero() && missing <= cache.evictable+l.store.stats.snapshot().BytesWritten-cache.written
 }
 
-// sumRemovablePartials returns the bytes that removeIdlePartials can free.
-func (s *Store) sumRemovablePartials() (bytes int64) {
-	for _, p := range s.listRemovablePartials() {
-		bytes += p.Size()
-	}
-	return bytes
-}
-
-// removeIdleFilesFor removes idle partial downloads and idle uploads if evicting the whole cache is not enough to
-// fit n bytes, but removing them as well is. Uploads go only as far as the downloads do not suffice. It reports
-// whether it removed any.
-func (l *evictionLoop) removeIdleFilesFor(n int64) bool {
-	s := l.store
-	r, err := s.measureRoom()
-	missing := n - r.writable() - l.futile[forWrite].evictable
-	if err != nil || missing <= 0 {
-		return false
-	}
-	if rest := missing - s.sumRemovablePartials(); rest > 0 && rest <= s.IdleUploadBytes() {
-		missing -= s.removeIdleUploads(0, rest)
-	}
-	if missing > 0 && !s.removeIdlePartials(missing) {
-		return false
-	}
-	l.futile[forWrite] = futileEviction{}
-	return true
-}
-
 // maintainFreeSpace evicts cached blobs when other programs fill the disk, and keeps the headroom free. If
 // the whole cache is too small to free the reserve, it frees only minMetadataRoom. If the cache is too small
 // even for that, it frees nothing: writes would be refused anyway, and the cache can still serve pulls.
 func (l *evictionLoop) maintainFreeSpace(ctx context.Context) {
 	s := l.store
-	isTight := func(r room) bool { return r.bytesBeforeLimit() < r.headroom()/2 || r.inodes < 1 }
-	if r, err := s.trimDerivedAndMeasure(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
+	isTight := func(r room) bool { return r.unusedBytes() < r.headroom()/2 || r.inodes < 1 }
+	defer s.trimDerived() // last, because older blobs may make room for them
+	if r, err := s.measureRoom(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
 		s.evictions.isBelowFloor.Store(false)
 		return
 	}
 	s.recountTempFiles()
-	evict := func(reason evictionReason, plan func(room) (EvictionGoal, bool)) {
+	evict := func(reason evictionReason, plan evictionPlan) {
 		if time.Now().After(l.pausedUntil) {
 			l.evict(ctx, reason, plan)
 		}
@@ -290,8 +282,12 @@ func (l *evictionLoop) maintainFreeSpace(ctx context.Context) {
 		missing := -min(r.aboveFloor, r.belowCapacity)
 		return EvictionGoal{Bytes: max(missing, 0), Files: r.missingInodes()}, missing > 0 || r.inodes < 1
 	})
+	evict(forSavedWork, func(r room) (EvictionGoal, bool) {
+		goal, isNeeded := planOptionalRoom(0)(r)
+		return goal, isNeeded && r.bytesBeforeLimit() >= 0
+	})
 	evict(forHeadroom, func(r room) (EvictionGoal, bool) {
-		return EvictionGoal{Bytes: -r.bytesBeforeLimit()}, r.bytesBeforeLimit() >= 0 && r.bytesBeforeLimit() < r.headroom()/2
+		return EvictionGoal{Bytes: -r.unusedBytes()}, r.unusedBytes() >= 0 && r.unusedBytes() < r.headroom()/2
 	})
 	r, err := s.measureRoom()
 	s.evictions.isBelowFloor.Store(err == nil && r.aboveFloor < 0)
@@ -299,6 +295,9 @@ func (l *evictionLoop) maintainFreeSpace(ctx context.Context) {
 
 // bytesBeforeLimit returns the bytes that can be written before the first limit is reached, the floor included.
 func (r room) bytesBeforeLimit() int64 { return min(r.writable(), r.aboveFloor) }
+
+// unusedBytes is bytesBeforeLimit for a write that leaves the derived files alone.
+func (r room) unusedBytes() int64 { return r.bytesBeforeLimit() - r.derived.bytes }
 
 // headroom returns how many bytes eviction keeps free ahead of writes.
 func (r room) headroom() int64 { return min(r.size/20, maxHeadroom) }
@@ -312,8 +311,8 @@ func (r room) missingInodes() int64 {
 }
 
 // evict measures the free space, asks plan for an eviction goal, and calls the Evictor if plan says that
-// eviction is needed. Abandoned uploads go first. It reports whether anything was freed.
-func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan func(room) (goal EvictionGoal, isNeeded bool)) bool {
+// eviction is needed. Unwanted files go first. It reports whether anything was freed.
+func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan evictionPlan) bool {
 	before, err := l.store.measureRoom()
 	if err == nil && before.inodes < 1 {
 		l.reclaimInodes()
@@ -326,12 +325,12 @@ func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan fu
 	if !isNeeded {
 		return false
 	}
-	if l.store.RemoveAbandonedUploads() > 0 {
+	if l.store.removeUnwantedFiles() {
 		l.evict(ctx, reason, plan)
 		return true
 	}
-	goal.Headroom = before.headroom()
-	freed := l.callEvictor(ctx, reason, goal)
+	goal.Headroom = cmp.Or(goal.Headroom, before.headroom())
+	freed := l.evictByLastUse(ctx, reason, goal)
 	if freed > 0 {
 		l.reclaimedAt = time.Time{}
 	}
@@ -391,7 +390,7 @@ func (f futileEviction) shouldSkipEviction(reason evictionReason, goal EvictionG
 // awaitSpaceReleased waits briefly for the space of evicted blobs to become free, and returns false if it
 // does not. Btrfs and ZFS release space seconds later, and a snapshot or an open reader keeps the space in
 // use. Evicting again at once would then empty the cache.
-func (l *evictionLoop) awaitSpaceReleased(ctx context.Context, before room, freed int64, plan func(room) (EvictionGoal, bool)) bool {
+func (l *evictionLoop) awaitSpaceReleased(ctx context.Context, before room, freed int64, plan evictionPlan) bool {
 	const tolerance = 256 << 10 // bytes by which other writes may move the free space
 	deadline := time.Now().Add(roomCheckInterval)
 	for freed > 2*tolerance {

@@ -214,6 +214,7 @@ func (s *Store) tryJoinOrStartFill(ctx context.Context, d digest.Digest, src Sen
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	f := newFill(d, cancel, &s.stats)
 	s.fills.byDigest[d] = f
+	s.wanted.noteDownload(d)
 	f.ref()
 	s.stats.update(func(s *Stats) { s.FillsStarted++ })
 	s.fills.running.Go(func() { s.runFill(ctx, f, src) })

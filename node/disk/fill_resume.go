@@ -20,8 +20,8 @@ import (
 // An interrupted download stays in fills/ if its Sender can resume, whether the
 // sources failed, the process was killed or the power was cut. The file name holds the digest and
 // the blob's size. The next resumable download of the blob rehashes the file and fetches what it lacks.
-// A partial file is removed after Config.PartialTTL, or when its space is needed and the cache cannot
-// supply it. The same rules apply to the journal of a download, see Store.Journal.
+// A partial file is removed after Config.PartialTTL, or when its space is needed; see
+// give_way.go. The same rules apply to the journal of a download, see Store.Journal.
 
 // minResumableSize is the smallest blob size, in bytes, for which a partial download is kept. A smaller blob
 // must fit into one time window of a site, and takes half a minute at the lowest rate.
@@ -218,8 +218,11 @@ func (s *Store) listIdlePartials() (list []idlePartial) {
 	entries, _ := os.ReadDir(s.fillsDir) // what cannot be listed stays
 	for _, e := range entries {
 		rest, isPartial := strings.CutPrefix(e.Name(), partialPrefix)
+		if !isPartial {
+			continue
+		}
 		info, err := e.Info()
-		if !isPartial || err != nil {
+		if err != nil {
 			continue
 		}
 		alg, rest, _ := strings.Cut(rest, "-")
@@ -232,28 +235,36 @@ func (s *Store) listIdlePartials() (list []idlePartial) {
 	return slices.DeleteFunc(list, func(p idlePartial) bool { return s.fills.byDigest[p.digest] != nil })
 }
 
-// listRemovablePartials is listIdlePartials without those whose download may be retried at any moment.
+// listRemovablePartials is listIdlePartials without the wanted ones.
 func (s *Store) listRemovablePartials() []idlePartial {
-	return slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool { return time.Since(p.ModTime()).Abs() < partialRetryWindow })
+	return slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool { return s.judgePartial(p) == wantedPartial })
 }
 
-// removePartial removes p, unless a download has started since p was listed.
-func (s *Store) removePartial(p idlePartial) {
+// sumRemovablePartials returns the bytes that removeIdlePartials can free.
+func (s *Store) sumRemovablePartials() (bytes int64) {
+	for _, p := range s.listRemovablePartials() {
+		bytes += p.Size()
+	}
+	return bytes
+}
+
+// removePartial removes p, unless a download has started since p was listed. It reports whether it did.
+func (s *Store) removePartial(p idlePartial) bool {
 	s.fills.mu.Lock()
 	defer s.fills.mu.Unlock()
-	if s.fills.byDigest[p.digest] == nil {
-		_ = os.Remove(s.fillsDir + p.Name())
-	}
+	return s.fills.byDigest[p.digest] == nil && os.Remove(s.fillsDir+p.Name()) == nil
 }
 
 // sweepPartials removes idle partial files that have expired, exceed maxIdlePartials, or belong to a blob
 // that is already stored. No file expires until the Store has been open for UploadTTL, because a download
-// cannot resume while the machine is off, and the clock may be wrong after a boot.
-func (s *Store) sweepPartials(now time.Time) {
+// cannot resume while the machine is off, and the clock may be wrong after a boot. While the disk is
+// full, only the listed and the recent ones stay.
+func (s *Store) sweepPartials(now time.Time, isFull bool) {
 	list := s.listIdlePartials()
 	for i, p := range list {
 		isExpired := now.Sub(p.ModTime()) > s.cfg.PartialTTL && now.Sub(s.openedAt) > s.cfg.UploadTTL
-		if isExpired || len(list)-i > maxIdlePartials || s.Has(p.digest) {
+		isInTheWay := isFull && now.Sub(p.ModTime()) > partialRetryWindow && !s.wanted.isListed(p.digest)
+		if isExpired || isInTheWay || len(list)-i > maxIdlePartials || s.Has(p.digest) {
 			s.removePartial(p)
 		}
 	}

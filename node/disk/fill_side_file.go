@@ -90,7 +90,7 @@ func (s *Store) addSideFile(d digest.Digest, isJournal bool) (f *sideFile, isNew
 			return f, false, nil
 		}
 	}
-	f = &sideFile{store: s, isJournal: isJournal, path: s.fillsDir + "side-" + randomID()}
+	f = &sideFile{store: s, isJournal: isJournal, ended: owner.done, path: s.fillsDir + "side-" + randomID()}
 	if isJournal {
 		f.path = s.journalPath(d)
 	}
@@ -121,6 +121,7 @@ type sideFile struct {
 	store     *Store
 	path      string
 	isJournal bool
+	ended     <-chan struct{}
 
 	file      atomic.Pointer[os.File]
 	size      atomic.Int64 // payload bytes
@@ -170,6 +171,9 @@ func (f *sideFile) load() {
 }
 
 func (f *sideFile) Size() int64 { return f.size.Load() }
+
+// Ended returns a channel that is closed when the file's download has ended.
+func (f *sideFile) Ended() <-chan struct{} { return f.ended }
 
 // ReadAt implements io.ReaderAt.
 func (f *sideFile) ReadAt(p []byte, off int64) (int, error) {

@@ -92,5 +92,6 @@ func (s *Store) removeIfUnused(d digest.Digest, cutoff time.Time) (bool, error) 
 	if err := s.noteWriteResult(os.Remove(path)); err != nil {
 		return false, oci.ErrUnavailable.Wrap(err)
 	}
+	s.evictions.noteVictim(info.ModTime())
 	return true, nil
 }

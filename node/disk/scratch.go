@@ -25,8 +25,8 @@ type Scratch = interface {
 }
 
 // Scratch copies r to a private temporary file that does not outlive the process. The limits of
-// all other writes apply, but no blob is evicted to make the file fit, and it must leave room for the
-// running downloads. It returns ErrSizeInvalid if r has more than limit bytes.
+// all other writes apply, and it must leave room for the running downloads. Cached blobs give way to it only
+// within scratchShareDivisor. It returns ErrSizeInvalid if r has more than limit bytes.
 //
 // If ctx stems from a Sender's Next, any download may take the file's space unless it is mapped.
 // ReadAt and Map then return ErrDiskFull.
@@ -39,6 +39,7 @@ func (s *Store) Scratch(ctx context.Context, r io.Reader, limit int64) (Scratch,
 }
 
 func (s *Store) writeScratchFile(ctx context.Context, r io.Reader, limit int64) (*scratchFile, error) {
+	s.makeRoomForScratch(ctx, smallBufferSize)
 	if err := s.checkWritable(-1); err != nil {
 		return nil, err
 	}

@@ -41,6 +41,7 @@ type room struct {
 	aboveFloor    int64
 	belowCapacity int64
 	inodes        int64 // files that may still be created
+	scratch       int64 // bytes of the scratch files
 	derived       derivedUsage
 }
 
@@ -76,6 +77,7 @@ func (s *Store) measureRoomLocked() (room, error) {
 		return room{}, oci.ErrUnavailable.Wrap(err)
 	}
 	r := room{free: int64(min(free, unlimited)), size: int64(min(total, unlimited)), aboveFloor: unlimited, belowCapacity: unlimited, inodes: unlimited}
+	r.scratch = s.budget.usage.scratch
 	r.derived = s.budget.derived
 	r.free += r.derived.bytes
 	r.aboveReserve = r.free - s.cfg.Reserve - s.budget.inFlight
@@ -108,11 +110,12 @@ func (s *Store) detectInodeLimit() bool {
 // would reach the floor. The caller must call finishWrite after the write.
 func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error {
 	if w.isScratch {
+		s.makeRoomForScratch(ctx, n)
 		if err := s.checkLeavesRoomForFills(n); err != nil {
 			return err
 		}
 	}
-	err := s.claimEvictingDerived(n, true)
+	err := s.claimEvictingDerived(ctx, n, true)
 	if !errors.Is(err, oci.ErrDiskFull) {
 		return err
 	}
@@ -120,15 +123,15 @@ func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error
 	if !w.isScratch {
 		s.requestRoom(ctx, roomRequest{bytes: n})
 	}
-	err = s.claimEvictingDerived(n, false)
+	err = s.claimEvictingDerived(ctx, n, false)
 	if errors.Is(err, oci.ErrDiskFull) && w.fill != nil {
-		err = s.retryRevoking(func() error { return s.claimEvictingDerived(n, false) })
+		err = s.retryRevoking(func() error { return s.claimEvictingDerived(ctx, n, false) })
 	}
 	if w.fill == nil && !w.isScratch { // a pull may share any download, and never waits
 		err = oci.AwaitRoom(ctx, "", n, err, func() error {
 			s.recountTempFiles()
 			s.requestRoom(ctx, roomRequest{bytes: n})
-			return s.claimEvictingDerived(n, false)
+			return s.claimEvictingDerived(ctx, n, false)
 		})
 	}
 	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
@@ -159,7 +162,7 @@ func (s *Store) tryClaimSpace(n int64, keepFloor bool) error {
 			return oci.ErrDiskFull
 		}
 		if r.derived.bytes > 0 {
-			unborrowed := r.spareBytes() - r.derived.bytes
+			unborrowed := r.bytesBesideDerived()
 			if unborrowed < n {
 				return errDerivedInTheWay
 			}
@@ -257,9 +260,12 @@ func (s *Store) evictUntilWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err
 	}
-	r, err := s.trimDerivedAndMeasure()
+	r, err := s.measureRoom()
 	if err != nil {
 		return err
+	}
+	if r.hasExcessDerived() {
+		s.trimDerived()
 	}
 	if r.checkFits(sizeOrMinimum(n)) == nil && (n < 0 || r.aboveFloor >= n) {
 		return nil
@@ -287,12 +293,6 @@ func (s *Store) Free() (free, total uint64, err error) {
 		return min(free, uint64(max(capacity-s.budget.usage.total(), 0))), min(total, uint64(capacity)), nil
 	}
 	return free, total, nil
-}
-
-// Room returns the bytes that can be written now without eviction. It is negative if a limit is exceeded.
-func (s *Store) Room() (int64, error) {
-	r, err := s.measureRoom()
-	return r.writable(), err
 }
 
 // SpareRoom returns the bytes that can be written before anything is evicted, even for the floor or the headroom,

@@ -171,6 +171,7 @@ type Store struct {
 	uploads  uploadTable     // open and finished upload sessions
 	deferred deferredUploads // sessions that are not in uploads yet
 	fills    fillTable       // running downloads
+	wanted   wantedBlobs
 
 	fingerprints fingerprintIndex
 	derived      derivedCache

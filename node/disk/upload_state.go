@@ -236,14 +236,11 @@ func (s *Store) Sweep(now time.Time) (expired int) {
 		fillsDeadline = now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))
 	}
 	s.removeStaleFiles(s.fillsDir, fillsDeadline, func(name string) bool {
-		if name == derivedDirName {
-			return false
-		}
-		return isFull || !strings.HasPrefix(name, partialPrefix)
+		return name != derivedDirName && !strings.HasPrefix(name, partialPrefix)
 	})
-	s.derived.expire(now)
+	s.derived.removeUsedBefore(now.Add(-derivedTTL))
 	s.derived.saveUseTimes()
-	s.sweepPartials(now)
+	s.sweepPartials(now, isFull)
 	s.removeStaleFiles(s.uploadsDir, deadline, func(name string) bool {
 		s.uploads.mu.Lock()
 		defer s.uploads.mu.Unlock()

@@ -59,7 +59,7 @@ type hashingWriter struct {
 	// onRead, if set, is called after each read with the number of bytes received, written or not.
 	// It returns true if a reader is waiting: the bytes are then written within readerFlushDelay.
 	onRead func(size int64) bool
-	// isScratch marks a file that only saves work, and is therefore not worth an eviction.
+	// isScratch marks a file that only saves work, see makeRoomForScratch.
 	isScratch bool
 
 	checkpoints    checkpointSchedule // zero for a file that no later download would resume

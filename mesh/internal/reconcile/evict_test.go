@@ -139,6 +139,8 @@ func TestEvictionForRoomStopsAtItsGoal(t *testing.T) {
 		"at most a tenth for headroom":  {cached: 10, goal: EvictionGoal{Headroom: 999}, want: 1},
 		"no large blob for headroom":    {cached: 9, goal: EvictionGoal{Headroom: 999}},
 		"no irreplaceable one either":   {cached: 10, goal: EvictionGoal{Headroom: 999}, isIrreplaceable: true},
+		"room that only saves work":     {cached: 4, goal: EvictionGoal{Bytes: 1, Headroom: -1}, want: 1},
+		"costs no irreplaceable blob":   {cached: 4, goal: EvictionGoal{Bytes: 1, Headroom: -1}, isIrreplaceable: true},
 		"a client is about to read":     {cached: 1, goal: EvictionGoal{Bytes: 1}, isFresh: true},
 		"but a write needs the bytes":   {cached: 1, goal: EvictionGoal{Bytes: 1, IsAllOrNothing: true}, isFresh: true, want: 1},
 		"but the disk is out of inodes": {cached: 1, goal: EvictionGoal{Files: 1}, isFresh: true, want: 1},

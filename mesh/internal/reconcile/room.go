@@ -64,8 +64,11 @@ func (rc *Reconciler) EvictForRoom(ctx context.Context, goal EvictionGoal) (free
 	if goal.IsAllOrNothing && evictable < goal.Bytes {
 		return 0, evictable, nil
 	}
-	headroom := min(goal.Headroom, evictable/headroomShare)
+	headroom := min(max(goal.Headroom, 0), evictable/headroomShare)
 	list := p.surplus.sorted()
+	if goal.Headroom < 0 { // the room only saves work
+		list = slices.DeleteFunc(list, func(v blobState) bool { return v.isIrreplaceable || p.mayBeReadInRanges(v) })
+	}
 	if !goal.IsAllOrNothing && goal.Files == 0 {
 		list = slices.DeleteFunc(list, p.mayAwaitReader)
 	}
