@@ -111,6 +111,21 @@ func (t *Turn) Expedite() {
 	}
 }
 
+// HoldsUpUrgent reports whether an urgent task waits that could start in the lane of t.
+func (t *Turn) HoldsUpUrgent() bool {
+	s := t.scheduler
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.IndexFunc(s.lanes, func(l *lane) bool { return l.holder == t })
+	if i < 0 {
+		return false
+	}
+
+	vacated := *s.lanes[i]
+	vacated.holder = nil
+	return slices.ContainsFunc(s.waiting, func(other *Turn) bool { return other.isUrgent && vacated.admits(other) })
+}
+
 // End leaves the queue or the lane. Further calls do nothing.
 func (t *Turn) End() {
 	s := t.scheduler

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// maxDeltaCacheBytes limits the total size of the deltas in temporary files. The disk limits the stored ones itself.
+	// maxDeltaCacheBytes is the total size of the deltas in temporary files beyond which the unused ones go. Only the disk
+	// limits those in use, and the stored ones.
 	// maxDeltaCacheEntries limits the number of entries, including cached failures.
 	maxDeltaCacheBytes   = 1 << 30
 	maxDeltaCacheEntries = 1024
@@ -182,25 +183,25 @@ func (c *deltaCache) freeIfUseless(m *cachedDelta) {
 	}
 }
 
-// makeRoom evicts the least recently used deltas until n more bytes fit. It returns false if the
-// deltas in use leave too little room.
-func (c *deltaCache) makeRoom(n int64) bool {
+// makeRoom evicts the least recently used deltas until the cache is within its limits. It returns false if too many
+// entries are in use.
+func (c *deltaCache) makeRoom() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
+		hasFreeEntry := len(c.entries) <= maxDeltaCacheEntries
 		var sum int64
 		var oldest *cachedDelta
 		for _, m := range c.entries {
-			sum += m.spool.ownLength()
-			if m.done && m.users == 0 && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
+			length := m.spool.ownLength()
+			sum += length
+			isEvictable := m.done && m.users == 0 && (length > 0 || !hasFreeEntry)
+			if isEvictable && (oldest == nil || m.lastUsed.Before(oldest.lastUsed)) {
 				oldest = m
 			}
 		}
-		if sum+n <= maxDeltaCacheBytes && len(c.entries) <= maxDeltaCacheEntries {
-			return true
-		}
-		if oldest == nil {
-			return false
+		if oldest == nil || (hasFreeEntry && sum <= maxDeltaCacheBytes) {
+			return hasFreeEntry
 		}
 		c.remove(oldest)
 	}
@@ -234,7 +235,7 @@ func (c *deltaCache) isPending(blob digest.Digest) bool {
 
 // hasRoomFor reports whether q could start a delta now.
 func (c *deltaCache) hasRoomFor(q Request, size int64) bool {
-	if !c.makeRoom(0) {
+	if !c.makeRoom() {
 		return false
 	}
 	c.mu.Lock()
@@ -256,6 +257,13 @@ func (c *deltaCache) failureOf(m *cachedDelta) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return m.failure
+}
+
+// isKept reports whether later requests will find the finished delta m.
+func (c *deltaCache) isKept(m *cachedDelta) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return m.isKept && c.touch(m)
 }
 
 func (c *deltaCache) refusalOf(m *cachedDelta) string {

@@ -32,6 +32,7 @@
 //	feed.go            that node's side
 //	reuse.go           takes an equal delta that is running or stored
 //	encode.go          computes a delta
+//	room.go            refuses one for which the disk is too small
 //	gate.go            keeps a delta from costing more than its blob
 //	checkpoint.go      limits the cost of a delta for a receiver that has the start of the blob
 //	cache.go           deltas that are being encoded or were encoded recently
@@ -42,6 +43,8 @@
 //
 //	receiver.go        what a download keeps from one delta to the next
 //	rebuild.go         rebuilds the blob from a delta that arrives over a link
+//	rebuild_body.go    the bytes that one response yields
+//	suspend.go         keeps a rebuild through a break of the link
 //	journal.go         the received part of a delta, on disk
 //	inbox.go           moves a delta from the link to the journal, and on to the decoder
 //	decode.go          turns the records of a delta into verified pieces of its blob
@@ -73,8 +76,8 @@
 //
 // The receiver saves a delta in the download's journal. After an interruption it sends the length and
 // hash of what it has. Encoding is deterministic, so any sender can make the delta again, compare the
-// hash, and send only the rest. The receiver then rebuilds the blob from its start, and skips the
-// bytes that the store has.
+// hash, and send only the rest. After a short break, the suspended rebuild goes on. Otherwise the receiver
+// rebuilds the blob from its start, and skips the bytes that the store has.
 //
 // Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
 // reading a base never makes one download wait for another. A sender that lacks the blob fetches it before it starts the

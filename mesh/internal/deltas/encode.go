@@ -39,6 +39,7 @@ func (p *producer) encode(ctx context.Context, turn *cores.Turn, out *deltaSink,
 	m.status.beginPart(encodePercent, 100, m.size)
 	split := p.splitVerified(ctx, meterProgress(ctx, file), plan)
 	if err := p.encodeDelta(gate, splitAhead(turn, split), m.size, plan, baseFile); err != nil {
+		p.neededBytes = baseFile.Size() + m.spool.neededBytes() + gate.held.neededBytes()
 		return err
 	}
 	p.self.Log.Debug("made a delta", "digest", m.blob, "base", m.base, "bytes", out.offset, "size", m.size, "took", time.Since(m.arrivedAt))

@@ -22,6 +22,8 @@ type RemoteReceiver struct {
 	// IsOlder says that it is of release 0.5, which names no formats. That one accepts only deltaFormat2, and asks
 	// for no delta below MinAwaitedBlobSize.
 	IsOlder bool
+	// MayUseBase, if not nil, reports whether the mesh has the right to a delta from one of its blobs.
+	MayUseBase func(digest.Digest) bool
 }
 
 // Estimator tells what blobs will take on a link, by computing the deltas that the receivers will then get. It does that once
@@ -29,6 +31,8 @@ type RemoteReceiver struct {
 type Estimator struct {
 	// OnProgress, if not nil, is called while Estimate advances. percent is of all its work on the blob.
 	OnProgress func(isQueued bool, percent int)
+	// OnNotKept, if not nil, is called if the disk has no room to keep a delta until the receivers ask for it.
+	OnNotKept func()
 
 	service *Service
 	known   map[deltaKey]estimate
@@ -54,6 +58,9 @@ func (e *Estimator) Estimate(ctx context.Context, repo string, blob oci.Descript
 		return blob.Size, ResultUnsupported, nil
 	}
 	q := s.newFileRequest(ctx, repo, blob, to.Has, to.Formats)
+	if to.MayUseBase != nil {
+		q.bases = slices.DeleteFunc(q.bases, func(base digest.Digest) bool { return !to.MayUseBase(base) })
+	}
 	if !q.OffersBases() {
 		return blob.Size, ResultNoBase, context.Cause(ctx)
 	}
@@ -86,7 +93,7 @@ func (e *Estimator) measureDelta(ctx context.Context, q Request, size int64) (es
 	case ctx.Err() != nil:
 		return estimate{}, context.Cause(ctx)
 	case isRefused && refused.result == ResultBusy:
-		return estimate{}, oci.ErrUnavailable.Because("this node has no room for another delta, or is stopping: try again later")
+		return estimate{}, oci.ErrUnavailable.Because("this node has too many deltas in its queue, or is stopping: try again later")
 	case isRefused:
 		return estimate{size - refused.savedBytes, refused.result}, nil
 	case errors.As(err, new(*oci.Error)):
@@ -129,6 +136,9 @@ func (e *Estimator) prepareDelta(ctx context.Context, q Request, size int64) (in
 			return 0, err
 		}
 		saveFinding(ctx, e.service, m.recipeKey(), recipeFinding{Recipe: recipe, IsProven: true})
+	}
+	if e.OnNotKept != nil && !e.service.cache.isKept(m) {
+		e.OnNotKept()
 	}
 	return m.spool.length(), nil
 }

@@ -114,7 +114,7 @@ func (p *producer) requestFeed(ctx context.Context, node string, stored *storedK
 	defer cancel(nil)
 	giveUp := func() { cancel(errEncoderStalled) }
 	headerTimer := time.AfterFunc(p.self.Timeouts.Answer, giveUp)
-	body, err := p.peers.OpenStream(feedCtx, peer.Request{Node: node, Path: FeedPath, JSON: request, MaxResponse: 2 * maxDeltaCacheBytes})
+	body, err := p.peers.OpenStream(feedCtx, peer.Request{Node: node, Path: FeedPath, JSON: request, MaxResponse: 2 * max(p.m.size, maxDeltaCacheBytes)})
 	headerTimer.Stop()
 	if err == nil {
 		defer body.Close()

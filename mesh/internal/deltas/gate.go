@@ -87,9 +87,12 @@ func (g *costGate) flush() error {
 	if g.held == nil {
 		return nil
 	}
-	defer g.discard()
 	g.sent += g.held.length()
-	return copyRecords(g.to, &spoolReader{spool: g.held})
+	if err := copyRecords(g.to, &spoolReader{spool: g.held}); err != nil {
+		return err // the owner measures the held records, and discards them
+	}
+	g.discard()
+	return nil
 }
 
 // discard deletes the records that are held back.

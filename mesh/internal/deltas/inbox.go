@@ -69,6 +69,7 @@ type deltaInbox struct {
 	mu         sync.Mutex
 	changed    sync.Cond
 	journal    io.ReaderAt
+	discards   int    // partialDelta.discards, which identifies the journal's content
 	next, end  int64  // the part of the journal that the decoder has not read
 	unsaved    []byte // bytes that follow the journal's
 	isWanted   bool   // the decoder waits for bytes
@@ -76,6 +77,7 @@ type deltaInbox struct {
 	status     senderStatus // of the last keep-alive; senderAdvanced stays until the decoder has seen it
 	lastHeard  time.Time
 	hasSaved   bool
+	hasUnsaved bool // some bytes have bypassed the journal
 	isClosed   bool
 	linkBroke  bool
 	err        error // why no more bytes will come
@@ -175,6 +177,32 @@ func (in *deltaInbox) hasLinkBroken() bool {
 	return in.isClosed || (in.linkBroke && in.next == in.end)
 }
 
+func (in *deltaInbox) wasClosed() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.isClosed
+}
+
+// isAllSaved reports whether the journal has every byte that the decoder was given.
+func (in *deltaInbox) isAllSaved() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return !in.hasUnsaved
+}
+
+// continueAfter makes read go on where it has ended in earlier, whose goroutine must have returned. It returns false if
+// the sender has begun another delta since.
+func (in *deltaInbox) continueAfter(earlier *deltaInbox) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.discards != earlier.discards {
+		return false
+	}
+	in.next = earlier.next
+	in.received.Add(earlier.received.Load())
+	return true
+}
+
 // receive reads the body of resp until it ends, fails or is closed. label describes its delta.
 func (in *deltaInbox) receive(ctx context.Context, label deltaLabel, resp Response) {
 	source := &inboxLink{inbox: in}
@@ -200,7 +228,11 @@ func (in *deltaInbox) receiveRecords(
 	if err := p.resumeOrRestartAt(label, offset, resp.hasPreamble); err != nil {
 		return err
 	}
-	in.update(func() { in.journal, in.next, in.end = p.journal, p.start, p.start+p.saved })
+	in.update(func() {
+		in.journal = p.journal
+		in.discards = p.discards
+		in.next, in.end = p.start, p.start+p.saved
+	})
 	for framing := p.framing; ; {
 		if framing.isAtBoundary() {
 			err = in.consumeKeepAlives(body)
@@ -214,7 +246,11 @@ func (in *deltaInbox) receiveRecords(
 		chunk := buffered[:framing.consumeToRecordEnd(buffered)]
 		source.isUnsaved = source.isUnsaved || p.save(ctx, chunk) != nil
 		if source.isUnsaved {
-			in.update(func() { in.unsaved, in.isWanted = append(in.unsaved, chunk...), false })
+			in.update(func() {
+				in.unsaved = append(in.unsaved, chunk...)
+				in.hasUnsaved = true
+				in.isWanted = false
+			})
 		} else {
 			in.update(func() {
 				in.next = max(in.next, p.start)

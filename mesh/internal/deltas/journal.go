@@ -58,6 +58,7 @@ type partialDelta struct {
 	sum      hash.Hash // of the saved bytes
 	framing  recordFraming
 	restarts int // how often this download has lost saved bytes, because a sender restarted the delta
+	discards int // calls of discard; while it stays the same, the journal only grows
 
 	receiverDone chan struct{} // closed when the last deltaInbox has stopped; nil if there was none
 }
@@ -182,6 +183,7 @@ func (p *partialDelta) discard() {
 	if p.journal != nil {
 		p.journal.Clear()
 	}
+	p.discards++
 	p.label = deltaLabel{}
 	p.start = 0
 	p.saved = 0
@@ -194,7 +196,7 @@ func (rx *Receiver) startReceiving(ctx context.Context, inbox *deltaInbox, node 
 	p := &rx.partial
 	done := make(chan struct{})
 	p.receiverDone = done
-	p.limit = min(size, maxDeltaCacheBytes) // a longer delta saves nothing, or does not fit at its sender
+	p.limit = size // a longer delta saves nothing
 	label := deltaLabel{Base: resp.base, Format: resp.format, Node: node, ID: resp.offset.id, BlobOffset: blobOffset}
 	isStarted := rx.service.self.Tasks.Start(ctx, func(ctx context.Context) {
 		defer close(done)

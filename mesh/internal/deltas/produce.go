@@ -16,6 +16,8 @@ type producer struct {
 	m        *cachedDelta
 	from     []Base      // the candidate bases
 	encoders []ring.Node // the nodes to ask before this one computes
+
+	neededBytes int64 // the temporary files that encode needed when it failed
 }
 
 // deltaPlan is all that decides the bytes of a delta.
@@ -35,7 +37,7 @@ func (p *producer) run(ctx context.Context) {
 	m.spool.markEnded() // readers need not wait for the disk
 	err = p.keepDelta(ctx)
 	if err != nil {
-		p.self.Log.Debug("a delta is not kept", "digest", m.blob, "base", m.base, "error", err)
+		p.self.Log.Info("a delta is not kept, so the next request computes it again", "digest", m.blob, "base", m.base, "error", err)
 	}
 	p.cache.markDone(m, deltaOutcome{isKept: err == nil})
 }
@@ -62,7 +64,7 @@ func (p *producer) writeRecords(ctx context.Context) error {
 		return err
 	}
 	return p.runStep(ctx, cores.Encode, func(ctx context.Context, turn *cores.Turn) error {
-		return p.encode(ctx, turn, out, plan)
+		return p.encodeIfItFits(ctx, turn, out, plan)
 	})
 }
 

@@ -5,14 +5,12 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
-	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
@@ -39,8 +37,7 @@ const (
 // rebuildReader rebuilds a blob from a delta. It returns the blob's own bytes from an offset, and
 // only pieces whose checksum matches.
 //
-// The store reads it like any other body. While it is computing or throttled, it does not count as
-// stalled. If it fails, the store requests the rest from the offset reached.
+// One rebuildBody uses it at a time. After a break of the link it may pass to the next; see suspend.go.
 type rebuildReader struct {
 	rx     *Receiver
 	ctx    context.Context // context of the transfer
@@ -60,11 +57,10 @@ type rebuildReader struct {
 	beganInBackground bool
 
 	isComputing atomic.Bool
-	closed      atomic.Bool
 
-	reading sync.Mutex // held by Read and while releasing resources; guards the fields below
 	deltaDecoder
-	err error
+	chunks chunkDecoder
+	err    error
 
 	linkBroke      bool          // reading body failed
 	senderAdvanced bool          // a keep-alive has reported progress
@@ -91,53 +87,15 @@ func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, re
 	r.offersTokens = resp.offersTokens
 	r.inbox = newDeltaInbox(body, &rx.partial, r.waits)
 	rx.startReceiving(ctx, r.inbox, node, resp, off, size)
-	return r
-}
-
-// LinkState implements link.Body. The body also counts as held while this node is computing, or has
-// recently heard from a live sender.
-func (r *rebuildReader) LinkState() (crosses, held bool) {
-	crosses, held = r.body.LinkState()
-	down := r.node != peers.UpstreamID && r.rx.service.self.Members.Down(r.node)
-	return crosses, held || r.isComputing.Load() || (r.inbox.silence() < r.rx.service.self.Timeouts.Stall && !down)
-}
-
-// Read implements io.Reader.
-func (r *rebuildReader) Read(p []byte) (int, error) {
-	r.reading.Lock()
-	r.computeStart = time.Now()
-	defer func() {
-		r.computeTime += time.Since(r.computeStart)
-		r.reading.Unlock()
-		if r.closed.Load() {
-			r.releaseUnlessReading()
-		}
-	}()
-	r.isComputing.Store(true)
-	defer r.isComputing.Store(false)
-	for len(r.ready) == 0 && r.err == nil {
-		r.err = r.rebuildNextChunk()
-		if r.err != nil {
-			r.finishAndRecordOutcome()
-		}
-	}
-	if len(r.ready) == 0 {
-		return 0, r.err
-	}
-	return r.takeVerified(p), nil
+	return newRebuildBody(r)
 }
 
 // rebuildNextChunk decodes and compresses the next chunk of the blob. It returns io.EOF when the
 // blob is complete.
 func (r *rebuildReader) rebuildNextChunk() error {
-	if r.uncompressed == nil {
-		if err := r.openDecoder(); err != nil {
-			return err
-		}
-	}
 	r.reportRebuilding()
 	r.expediteIfUrgent()
-	err := r.decodeChunk(r.ctx)
+	err := r.chunks.decodeNext()
 	if err == nil || err == io.EOF {
 		r.recordProgress()
 	}
@@ -147,16 +105,15 @@ func (r *rebuildReader) rebuildNextChunk() error {
 	return err
 }
 
-// openDecoder acquires a rebuild slot, reads the recipe, decompresses the base, and sets up the
-// decoder and the compressor.
-func (r *rebuildReader) openDecoder() error {
+// readAndCheckHead reads the recipe and the bases, and decides whether the delta is of use.
+func (r *rebuildReader) readAndCheckHead() error {
 	if !r.waits { // a download that waits takes no slot while its sender defers the delta
 		if err := r.acquireSlot(); err != nil {
 			return err
 		}
 	}
-	r.records = newRecordReader(timedInboxReader{r})
-	r.hasRecordReady = r.inbox.hasRecordReady
+	r.records = newRecordReader(suspendingReader{r})
+	r.hasRecordReady = func() bool { return r.inbox.hasRecordReady() } // the inbox changes with each response
 	if err := r.readHead(r.format, r.from); err != nil {
 		return err
 	}
@@ -169,6 +126,11 @@ func (r *rebuildReader) openDecoder() error {
 		}
 		r.rx.kind = kind
 	}
+	return nil
+}
+
+// openDecoder acquires a rebuild slot, decompresses the base, and sets up the decoder and the compressor.
+func (r *rebuildReader) openDecoder() error {
 	if err := r.acquireSlot(); err != nil {
 		return err
 	}
@@ -176,6 +138,7 @@ func (r *rebuildReader) openDecoder() error {
 	if err := r.open(r.ctx, r.rx.service, r.format, r.size, r.off, baseObserver{r}); err != nil {
 		return err
 	}
+	r.chunks.start(func() error { return r.decodeChunk(r.ctx) })
 	r.lastProgressAt = r.computeTime + time.Since(r.computeStart)
 	return nil
 }
@@ -221,15 +184,14 @@ func (r *rebuildReader) expediteIfUrgent() {
 	}
 }
 
-// finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
-// link the delta can resume, and after a wrong recipe one of tokens can follow. Any other failure disables deltas for
-// this download.
-func (r *rebuildReader) finishAndRecordOutcome() {
-	r.releaseResources()
+// recordOutcome ends the response after r.err is set, and counts the result. It reports whether the download will ask for
+// the rest of the same delta, as after a broken link. After a wrong recipe, a delta of tokens can follow. Any other failure
+// disables deltas for this download.
+func (r *rebuildReader) recordOutcome() (willResume bool) {
 	rx, result := r.rx, r.result
 	var declined noDeltaError
 	var stopped deltaAbortedError
-	isInterrupted := r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) ||
+	isInterrupted := r.linkBroke || r.inbox.wasClosed() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) ||
 		errors.Is(r.err, errDeltaDeferred)
 	if r.err != io.EOF {
 		r.inbox.close()
@@ -243,14 +205,14 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 			rx.service.rebuilds.recordSpeed(kindOfRecipe(r.recipe), r.format, r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		}
 		rx.RecordResult(r.node, result)
-		return
+		return false
 	case errors.Is(r.err, errNowUrgent):
 		if rx.partial.length() <= maxRecipeRecordSize { // a saved delta would keep its format, and make a client wait for it
 			rx.partial.discard()
 		}
 		rx.download.NoteProgress()
 		rx.download.AllowRetry(r.node)
-		return
+		return rx.partial.length() > 0
 	case errors.As(r.err, &declined):
 		result = declined.reason
 	case errors.As(r.err, &stopped):
@@ -262,7 +224,7 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 		result = ResultDiskFull
 	case isInterrupted:
 		if r.shouldRetryAfterInterruption() {
-			return
+			return true
 		}
 		result = ResultBroken
 	case r.offersTokens && r.mayNeedTokens():
@@ -271,7 +233,7 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 		rx.needsTokens = true
 		rx.partial.discard()
 		rx.download.AllowRetry(r.node)
-		return
+		return false
 	default:
 		result = ResultBroken
 		rx.service.self.Log.Warn("a layer could not be made from a delta; the rest crosses the link as it is",
@@ -287,6 +249,7 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 		rx.download.AllowRetry(r.node) // the same node can serve the rest as plain bytes
 	}
 	rx.RecordResult(r.node, result)
+	return false
 }
 
 // shouldRetryAfterInterruption counts an interrupted attempt, and reports whether the download should request
@@ -312,32 +275,12 @@ func (r *rebuildReader) shouldRetryAfterInterruption() bool {
 	return rx.emptyAttempts < limit && rx.partial.restarts < maxDeltaRestarts && !rx.service.lostDeltas.isAtLimit(rx.digest)
 }
 
-// Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases
-// the resources itself.
-func (r *rebuildReader) Close() error {
-	r.closed.Store(true)
-	r.inbox.close()
-	err := r.body.Close()
-	r.releaseUnlessReading()
-	return err
-}
-
-// releaseUnlessReading releases r's resources unless a Read is running. In that case, Read releases them when
-// it returns.
-func (r *rebuildReader) releaseUnlessReading() {
-	if r.reading.TryLock() {
-		r.releaseResources()
-		r.reading.Unlock()
-	}
-}
-
-// releaseResources frees the decoder, the base file and the rebuild slot. The caller holds
-// r.reading.
+// releaseResources frees the decoder, the base file and the rebuild slot.
 func (r *rebuildReader) releaseResources() {
+	r.chunks.stop()
 	r.release(&r.rx.service.rebuilds)
 	r.rx.service.waitDepths.set(r.rx.digest, 0)
-	r.rx.service.incoming.remove(r.rx.digest)
-	if r.err == nil {
-		r.err = fs.ErrClosed
+	if !r.rx.hasSuspended.Load() { // otherwise the progress is that of the suspended rebuild
+		r.rx.service.incoming.remove(r.rx.digest)
 	}
 }

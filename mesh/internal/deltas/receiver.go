@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -40,6 +41,9 @@ type Receiver struct {
 	disabledReason string       // the delta result that rules out further deltas, or ""
 	needsTokens    bool         // a recipe has failed to reproduce the blob, so only deltaFormatTokens can
 	reported       bool         // the outcome has been counted
+
+	suspended    chan *rebuildReader // yields the rebuild that waits for the link, and is closed once there is none; may be nil
+	hasSuspended atomic.Bool         // such a rebuild exists; any goroutine may read this
 
 	askedInBackground bool          // the last request was not urgent
 	arrivalWait       time.Duration // how long senders have deferred the delta because they lacked the blob

@@ -79,7 +79,7 @@ func (s *Service) selectBaseAndStartDelta(ctx context.Context, q Request, size i
 // The caller must release the delta. If it is nil, the result gives the reason.
 func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []Base) (*cachedDelta, string) {
 	cache := &s.cache
-	if !cache.makeRoom(0) {
+	if !cache.makeRoom() {
 		return nil, ResultBusy
 	}
 	p := &producer{Service: s, from: from}
@@ -99,12 +99,7 @@ func (s *Service) startDelta(ctx context.Context, q Request, size int64, from []
 	if cache.isQueueFull(q, size) || cache.closed {
 		return nil, ResultBusy
 	}
-	p.m = newCachedDelta(key, size, func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
-		if !cache.makeRoom(most) {
-			return nil, noDeltaError{ResultBusy, errors.New("other deltas take all the space")}
-		}
-		return s.scratch(ctx, r, most)
-	})
+	p.m = newCachedDelta(key, size, s.scratch)
 	p.m.id = cache.nameEncoding(key)
 	cache.addUser(p.m, q.isUrgent)
 	if !s.self.Tasks.Start(ctx, p.run) {

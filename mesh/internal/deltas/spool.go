@@ -26,6 +26,8 @@ type NewScratch func(ctx context.Context, r io.Reader, most int64) (Scratch, err
 const (
 	// spoolPartSize is how many bytes a spool buffers in memory before it writes them to a file.
 	spoolPartSize = 1 << 20
+	// spoolPartsPerFile is how many parts a spool joins into one file, so that a large delta needs few descriptors.
+	spoolPartsPerFile = 64
 	// spoolMaxInMemory is how many bytes of a complete spool may stay in memory. It is small because
 	// a node has many spools.
 	spoolMaxInMemory = 16 << 10
@@ -36,14 +38,15 @@ const (
 type spool struct {
 	scratch NewScratch
 
-	mu    sync.Mutex
-	grown chan struct{} // closed and replaced when the spool grows or ends
-	parts []Scratch     // files of spoolPartSize bytes; after flushToDisk the last may be shorter
-	tail  []byte
-	file  io.ReaderAt // replaces parts and tail after replaceContent
-	size  int64
-	ended bool
-	err   error // the first write error, which fails all later writes
+	mu     sync.Mutex
+	grown  chan struct{} // closed and replaced when the spool grows or ends
+	joined []Scratch     // each has spoolPartsPerFile parts; they come before parts
+	parts  []Scratch     // each has spoolPartSize bytes; after flushToDisk the last may be shorter
+	tail   []byte
+	file   io.ReaderAt // replaces parts and tail after replaceContent
+	size   int64
+	ended  bool
+	err    error // the first write error, which fails all later writes
 }
 
 func newSpool(scratch NewScratch) *spool {
@@ -66,21 +69,52 @@ func (s *spool) write(ctx context.Context, p []byte) error {
 		if len(tail) < spoolPartSize {
 			break
 		}
-		part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPartSize)
-		s.mu.Lock()
-		s.err = err
-		if err != nil {
-			defer s.mu.Unlock()
+		if err := s.writePart(ctx, tail); err != nil {
 			return err
 		}
-		s.parts, s.tail = append(s.parts, part), s.tail[:0]
-		s.mu.Unlock()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.size += int64(len(p))
 	s.wakeReaders()
 	return nil
+}
+
+// writePart moves the full memory buffer to a file. The last of spoolPartsPerFile takes the others with it.
+func (s *spool) writePart(ctx context.Context, tail []byte) error {
+	var contents []io.Reader
+	s.mu.Lock()
+	isJoining := len(s.parts) == spoolPartsPerFile-1
+	if isJoining {
+		for _, part := range s.parts {
+			contents = append(contents, io.NewSectionReader(part, 0, spoolPartSize))
+		}
+	}
+	s.mu.Unlock()
+	contents = append(contents, bytes.NewReader(tail))
+	file, err := s.scratch(ctx, io.MultiReader(contents...), int64(len(contents))*spoolPartSize)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil {
+		s.err = err
+		return err
+	}
+	s.tail = s.tail[:0]
+	if isJoining {
+		closeScratchFiles(s.parts)
+		s.parts = nil
+		s.joined = append(s.joined, file)
+	} else {
+		s.parts = append(s.parts, file)
+	}
+	return nil
+}
+
+func closeScratchFiles(files []Scratch) {
+	for _, file := range files {
+		_ = file.Close()
+	}
 }
 
 // appendToTail appends p to the memory buffer. Once the buffer outgrows spoolMaxInMemory, it is
@@ -142,6 +176,24 @@ func (s *spool) ownLength() int64 {
 	return s.size
 }
 
+// neededBytes returns the disk space of the spool's files, and of one that could not be written. s may be nil.
+func (s *spool) neededBytes() int64 {
+	if s == nil {
+		return 0
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	parts := len(s.joined)*spoolPartsPerFile + len(s.parts)
+	switch {
+	case s.err == nil:
+	case len(s.parts) == spoolPartsPerFile-1:
+		parts += spoolPartsPerFile
+	default:
+		parts++
+	}
+	return int64(parts) * spoolPartSize
+}
+
 // hasFailed reports whether a write has failed, and so will all others.
 func (s *spool) hasFailed() bool {
 	s.mu.Lock()
@@ -185,12 +237,19 @@ func (s *spool) copyAt(p []byte, off int64) (int, error) {
 	if s.file != nil {
 		return s.file.ReadAt(p, off)
 	}
-	i := int(off / spoolPartSize)
-	at := off % spoolPartSize
-	if i >= len(s.parts) {
-		return copy(p, s.tail[at:]), nil
+	const joinedSize = spoolPartsPerFile * spoolPartSize
+	if i := int(off / joinedSize); i < len(s.joined) {
+		return readWithinFile(s.joined[i], p, off%joinedSize)
 	}
-	n, err := s.parts[i].ReadAt(p[:min(int64(len(p)), spoolPartSize-at)], at)
+	if i := int(off % joinedSize / spoolPartSize); i < len(s.parts) {
+		return readWithinFile(s.parts[i], p, off%spoolPartSize)
+	}
+	return copy(p, s.tail[off%spoolPartSize:]), nil
+}
+
+// readWithinFile reads at off, and no further than the end of file.
+func readWithinFile(file Scratch, p []byte, off int64) (int, error) {
+	n, err := file.ReadAt(p[:min(int64(len(p)), file.Size()-off)], off)
 	if n > 0 {
 		err = nil
 	}
@@ -221,9 +280,9 @@ func (s *spool) close() { s.replaceContent(io.NewSectionReader(nil, 0, 0)) }
 func (s *spool) replaceContent(content *io.SectionReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, part := range s.parts {
-		_ = part.Close()
-	}
+	closeScratchFiles(s.joined)
+	closeScratchFiles(s.parts)
+	s.joined = nil
 	s.parts = nil
 	s.tail = nil
 	s.file = content

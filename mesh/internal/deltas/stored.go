@@ -21,7 +21,7 @@ type DerivedFile = interface {
 	Touch() bool
 }
 
-// DerivedStore keeps what can be computed again, through restarts and for as long as no blob needs the room. disk.Store implements it.
+// DerivedStore keeps what can be computed again, through restarts and for as long as the disk has room. disk.Store implements it.
 type DerivedStore interface {
 	SaveDerived(ctx context.Context, key [sha256.Size]byte, r io.Reader) (DerivedFile, error)
 	OpenDerived(key [sha256.Size]byte) (DerivedFile, error)
@@ -64,7 +64,7 @@ func (r sizedReader) Size() int64 { return r.size }
 
 // finding is a stored result of reading a layer.
 type finding interface {
-	recipeFinding | targetFinding | probeFinding
+	recipeFinding | targetFinding | probeFinding | roomFinding
 }
 
 // loadFinding returns the value that saveFinding has stored under key, and whether it is still there.
