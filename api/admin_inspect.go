@@ -135,7 +135,7 @@ func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, 
 	if link, err := i.s.Catalog.BlobHere(repo, d); err == nil {
 		declared = link.Size
 	}
-	return declared, i.s.localMetadataHasBlob(ctx, repo, d)
+	return declared, localMetadataHasBlob(ctx, i.s.Catalog, i.s.mirror, repo, d)
 }
 
 // Open uses Blobs even for a mirrored blob, because only Mirror.Open starts a download from an upstream.

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
 	"github.com/flotilla-registry/flotilla/api/internal/document"
+	"github.com/flotilla-registry/flotilla/api/internal/transfer"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -170,6 +171,8 @@ type server struct {
 	inspector        *inspect.Inspector
 	housekeeping     settings.Cache[document.Housekeeping]
 	operations       map[string]openapi.Operation // by formatRoute
+
+	transfers transfer.Table
 
 	sitePolls, siteDownloads *siteLimiter
 }

@@ -268,6 +268,7 @@ type deadlineBody struct {
 	bytesRead   atomic.Int64
 	isComplete  atomic.Bool // the body was read to its end
 	hasFailed   atomic.Bool // a read failed, so no more data will arrive
+	isAborted   atomic.Bool
 
 	totalDeadline time.Time // deadline for the whole body, or zero; see requireMinBodyRate
 }
@@ -281,6 +282,13 @@ func requireMinBodyRate(r *http.Request, maxSize int64) {
 	}
 }
 
+// abort is deadlineWriter.abort for reads.
+func (b *deadlineBody) abort() {
+	b.isAborted.Store(true)
+	b.hasFailed.Store(true)
+	b.control.SetReadDeadline(time.Unix(1, 0))
+}
+
 // Read waits for data until the idle timeout or the total deadline, whichever is earlier. A body
 // that times out or ends early gives ErrUploadInvalid.
 func (b *deadlineBody) Read(p []byte) (int, error) {
@@ -289,6 +297,9 @@ func (b *deadlineBody) Read(p []byte) (int, error) {
 		deadline = b.totalDeadline
 	}
 	b.control.SetReadDeadline(deadline)
+	if b.isAborted.Load() { // checked last, so that a concurrent abort is not overwritten
+		b.abort()
+	}
 	b.attempt.BeginClientWait()
 	n, err := b.ReadCloser.Read(p)
 	b.attempt.EndClientWait()

@@ -11,6 +11,7 @@
 //	routes.go           the route table, and the wrapper for request IDs, logging and errors
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
+//	admin_transfers.go  long requests outlast their connections, with package internal/transfer
 //	outcomes.go         how pushes and pulls end, with package internal/outcome
 //	namespace.go        mapping the requested name and the ns parameter to a repository
 //	namespace_takeover.go  the names of a registry that the mesh has taken over
@@ -28,6 +29,7 @@
 // The registry API:
 //
 //	registry_manifests.go        getting, pushing and deleting manifests
+//	registry_delta_bases.go      which blobs a client may have a delta from
 //	registry_blobs.go            getting and deleting blobs
 //	registry_blob_ranges.go      what a request wants of a blob, such as its ranges
 //	registry_blob_pending.go     the headers of a blob whose first byte takes long

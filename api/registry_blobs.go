@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -14,7 +13,6 @@ import (
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -118,40 +116,6 @@ func (s *server) serveDelta(
 		return true, wasOpened, nil
 	}
 	return false, wasOpened, openErr
-}
-
-// mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob base
-// with the same credentials. Only then does a delta against base reveal nothing new. A base that fails this
-// check is treated as unknown.
-func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Digest) bool {
-	if base == oci.EmptyDeltaBase || s.localMetadataHasBlob(r.Context(), repo, base) {
-		return true
-	}
-	const maxRepositories = 32 // if none of these is readable, the delta does without the base
-	others, err := s.Catalog.Linking(base, "", maxRepositories)
-	return err == nil && slices.ContainsFunc(others, func(other string) bool {
-		mayPull := s.Auth.Open() || s.Auth.Allow(requestStateFrom(r).principal, other, auth.Pull) == nil
-		return mayPull && (!s.isMirrored(other) || s.servesMirroredBlob(r.Context(), other, base))
-	})
-}
-
-// servesMirroredBlob reports whether a mirrored repository would serve the blob d without a wait for its upstream. It
-// does not if the upstream has withdrawn the mesh's access, or has never shown that the repository has the blob.
-func (s *server) servesMirroredBlob(ctx context.Context, repo string, d digest.Digest) bool {
-	if !s.mirror.HasHere(ctx, repo, d) {
-		return false
-	}
-	_, err := s.mirror.Blob(ctx, repo, d)
-	return err == nil
-}
-
-// localMetadataHasBlob reports whether this node's metadata shows the blob in repo.
-func (s *server) localMetadataHasBlob(ctx context.Context, repo string, d digest.Digest) bool {
-	if s.isMirrored(repo) {
-		return s.mirror.HasHere(ctx, repo, d)
-	}
-	_, err := s.Catalog.BlobHere(repo, d)
-	return err == nil
 }
 
 // deleteBlob handles DELETE of a blob (end-10). It removes only this repository's link.

@@ -71,3 +71,8 @@ type ExistingTag struct {
 	Digest    digest.Digest `json:"digest"`
 	Immutable bool          `json:"immutable,omitempty"`
 }
+
+// ResumePoint is the response of GET /flotilla/v1/transfer.
+type ResumePoint struct {
+	Sent int64 `json:"sent"` // bytes of the request's body that the node has read
+}

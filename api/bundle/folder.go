@@ -114,6 +114,7 @@ type FolderWriter struct {
 	maxFileSize int64
 	isNew       bool            // the folder did not exist before
 	signature   []byte          // held back until Finish
+	unsynced    []string        // the paths of the files that Finish must sync
 	folders     map[string]bool // those with new entries, to be synced
 }
 
@@ -155,7 +156,7 @@ func (w *FolderWriter) writeBlob(blob File, content io.Reader) error {
 	return nil
 }
 
-// createFile writes and syncs a file. name is a constant, or was made from a valid digest.
+// createFile writes a file. name is a constant, or was made from a valid digest.
 func (w *FolderWriter) createFile(name string, size int64, content io.Reader) error {
 	path := filepath.Join(w.path, filepath.FromSlash(name))
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -168,21 +169,40 @@ func (w *FolderWriter) createFile(name string, size int64, content io.Reader) er
 	if err != nil {
 		return err
 	}
-	if err = copyExactly(f, content, size); err == nil {
-		err = f.Sync()
+	w.unsynced = append(w.unsynced, path)
+	return errors.Join(copyExactly(f, content, size), f.Close())
+}
+
+// syncFiles makes the new files durable. That can take minutes on a slow drive, so no source should wait for it.
+func (w *FolderWriter) syncFiles() error {
+	for _, path := range w.unsynced {
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(f.Sync(), f.Close()); err != nil {
+			return err
+		}
 	}
-	return errors.Join(err, f.Close())
+	w.unsynced = nil
+	return nil
 }
 
 // Finish implements Writer. It writes the signature once all other files are durable, so that a
 // drive that is unplugged early holds no bundle that looks whole.
 func (w *FolderWriter) Finish() error {
+	if err := w.syncFiles(); err != nil {
+		return err
+	}
 	for _, folder := range slices.Sorted(maps.Keys(w.folders)) {
 		if err := durable.SyncFolder(folder); err != nil {
 			return err
 		}
 	}
 	if err := w.createFile(signatureFile, int64(len(w.signature)), bytes.NewReader(w.signature)); err != nil {
+		return err
+	}
+	if err := w.syncFiles(); err != nil {
 		return err
 	}
 	return durable.SyncFolder(filepath.Join(w.path, "flotilla"))

@@ -23,7 +23,7 @@ const (
 // closes it. The metadata is the last entry, so an archive without it is incomplete. The
 // transfer may take as long as it advances.
 func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
-	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: boolFlagQuery("blobs", withBlobs)})
+	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: boolFlagQuery("blobs", withBlobs), isResumable: true})
 }
 
 // BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
@@ -44,7 +44,7 @@ func (c *Client) requestBackup(ctx context.Context, query url.Values, withBlobs 
 	if withBlobs {
 		query.Set("blobs", "")
 	}
-	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known})
+	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known, isResumable: true})
 }
 
 // ConfirmBackup tells any node that a current and complete backup is stored. It succeeds without effect at a node
@@ -70,7 +70,10 @@ func (c *Client) RestoreBestEffort(ctx context.Context, archive io.Reader) (admi
 }
 
 func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bool) (restored admin.Restored, _ error) {
-	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: boolFlagQuery("best-effort", isBestEffort), body: io.NopCloser(archive), waitsForCopies: true})
+	body, err := c.callStream(ctx, request{
+		method: http.MethodPost, path: restorePath, query: boolFlagQuery("best-effort", isBestEffort),
+		body: io.NopCloser(archive), waitsForCopies: true, isResumable: true,
+	})
 	if err != nil {
 		return restored, err
 	}
@@ -97,7 +100,7 @@ func (c *Client) ExistingTags(ctx context.Context, repo string) (all []admin.Exi
 // RestoreBlob stores content as the blob d of repo. The transfer may take as long as it advances.
 func (c *Client) RestoreBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error {
 	query := url.Values{"repo": {repo}, "digest": {d.String()}}
-	return c.callTransfer(ctx, request{method: http.MethodPut, path: restorePath + "/blob", query: query, body: io.NopCloser(content)})
+	return c.callTransfer(ctx, request{method: http.MethodPut, path: restorePath + "/blob", query: query, body: io.NopCloser(content), isResumable: true})
 }
 
 // RelinkBlob is like RestoreBlob, with the bytes that the mesh still has. It fails if no

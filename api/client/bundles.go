@@ -20,7 +20,7 @@ const (
 
 // ExportBundle returns a bundle as a tar archive, which the caller closes.
 func (c *Client) ExportBundle(ctx context.Context, req admin.BundleRequest) (io.ReadCloser, error) {
-	return c.callStream(ctx, request{method: http.MethodPost, path: bundlesPath + "/export", json: req})
+	return c.callStream(ctx, request{method: http.MethodPost, path: bundlesPath + "/export", json: req, isResumable: true})
 }
 
 // ImportBundle sends a bundle as a tar archive. The archive may omit the blobs that the mesh has, and
@@ -33,7 +33,9 @@ func (c *Client) ImportBundle(ctx context.Context, archive io.Reader, opts admin
 		}
 	}
 	body := &failureRecorder{r: archive}
-	result, err := callSlowJSON[admin.BundleImport](ctx, c, request{method: http.MethodPost, path: importPath, query: query, body: body, waitsForCopies: true})
+	result, err := callSlowJSON[admin.BundleImport](ctx, c, request{
+		method: http.MethodPost, path: importPath, query: query, body: body, waitsForCopies: true, isResumable: !opts.DryRun,
+	})
 	return result, body.preferBodyError(err)
 }
 

@@ -13,10 +13,12 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/internal/transfer"
 	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
@@ -89,6 +91,7 @@ type Doer interface {
 type Client struct {
 	config   Config
 	isDryRun bool
+	uploads  *atomic.Int64 // running calls that keep their last bytes for a resume
 }
 
 // New returns a client. It does not connect, so an invalid Config shows in the first call.
@@ -101,12 +104,14 @@ func New(config Config) *Client {
 	if config.WrapError == nil {
 		config.WrapError = func(err error) error { return err }
 	}
-	return &Client{config: config}
+	return &Client{config: config, uploads: new(atomic.Int64)}
 }
 
 // DryRun returns a client whose changes get the node's warnings and refusals, but are not made. A node refuses
 // operations that have no dry run, and before version 0.7.0 answers all with 404.
-func (c *Client) DryRun() *Client { return &Client{config: c.config, isDryRun: true} }
+func (c *Client) DryRun() *Client {
+	return &Client{config: c.config, isDryRun: true, uploads: c.uploads}
+}
 
 // request is one call of the API.
 type request struct {
@@ -123,6 +128,12 @@ type request struct {
 	tokenOptional bool
 	// waitsForCopies marks transfers that pause while a blob is copied to other zones, such as a restore or a push.
 	waitsForCopies bool
+	// isResumable marks transfers that go on after a broken connection; see resume.go.
+	isResumable bool
+	transferID  string // names such a transfer at the node
+	// closesConnection lets a load balancer give the next request to another node.
+	closesConnection bool
+	onResponse       func(*http.Response) // if set, sees the response before its status is checked
 }
 
 // callJSON sends a request and decodes the JSON response.
@@ -163,7 +174,11 @@ func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, erro
 	if r.waitsForCopies {
 		factor = restoreTimeoutFactor
 	}
-	return c.openResponse(ctx, r, factor*min(c.config.Timeout, math.MaxInt64/factor))
+	timeout := factor * min(c.config.Timeout, math.MaxInt64/factor)
+	if r.isResumable && !c.isDryRun {
+		return c.openResumable(ctx, r, timeout)
+	}
+	return c.openResponse(ctx, r, timeout)
 }
 
 // openResponse sends a request with credentials and returns the body of a 2xx response. unframedTimeout
@@ -184,6 +199,9 @@ func (c *Client) openResponse(ctx context.Context, r request, unframedTimeout ti
 	resp, err := progress.Do(c.send, req, options)
 	if err != nil {
 		return nil, c.explainInterruption(err)
+	}
+	if r.onResponse != nil {
+		r.onResponse(resp)
 	}
 	if resp.StatusCode/100 != 2 {
 		defer resp.Body.Close()
@@ -259,6 +277,10 @@ func (c *Client) newHTTPRequest(ctx context.Context, r request) (*http.Request, 
 	if r.contentType != "" {
 		req.Header.Set("Content-Type", r.contentType)
 	}
+	if r.transferID != "" {
+		req.Header.Set(transfer.Header, r.transferID)
+	}
+	req.Close = r.closesConnection
 	return req, nil
 }
 

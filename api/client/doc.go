@@ -6,13 +6,16 @@
 // responses are the types of package admin. The package links neither Raft nor a database.
 //
 // A refusal by the node is an [*Error]. The client never retries: a 503 or 429 may
-// succeed later, and [StatusCode] tells them apart from permanent errors.
+// succeed later, and [StatusCode] tells them apart from permanent errors. Backups, restores,
+// bundles and pushed blobs go on after a broken connection, if the node still runs them.
 //
 // Methods that change a setting of the mesh return a result with the field Everywhere.
 // If it is false, the change is committed, but some live nodes have not applied it yet.
 //
 //	client.go       Config, and how a request is sent
 //	credentials.go  which credentials are sent, and how they are kept out of errors
+//	resume.go       long transfers go on after a broken connection
+//	resume_body.go  sends the body of such a transfer again from any recent byte
 //	errors.go       error types
 //	mesh.go         status, members and settings of the mesh
 //	images.go       repositories, tags, history, and where an image is stored

@@ -70,7 +70,8 @@ func (p *Pusher) PushBlob(ctx context.Context, repo string, d digest.Digest, con
 		return body.preferBodyError(p.client.RestoreBlob(ctx, repo, d, body))
 	}
 	query := url.Values{"digest": {d.String()}}
-	return body.preferBodyError(p.client.callTransfer(ctx, request{method: http.MethodPost, path: "/v2/" + repo + "/blobs/uploads/", query: query, body: body}))
+	push := request{method: http.MethodPost, path: "/v2/" + repo + "/blobs/uploads/", query: query, body: body, isResumable: true}
+	return body.preferBodyError(p.client.callTransfer(ctx, push))
 }
 
 // PushManifest stores a manifest in repo, and points tag at it unless that is empty.

@@ -299,6 +299,13 @@ func listBackupOperations() []operation {
 			switchParam("blobs", "Include the blobs."), switchParam("best-effort", "Continue without some blobs; with the operator token, also without a leader."),
 			switchParam("unconfirmed", "With best-effort: count the backup only after POST /backup/confirm."),
 		}, omitted, 200, tarBody("The backup.")},
+		{"GET /transfer", "getTransfer", forAccounts, "Get how far the request has come that the header Flotilla-Transfer names", nil, nil, 200, admin.ResumePoint{}},
+		{"POST /transfer", "resumeTransfer", forAccounts, "Continue the request that the header Flotilla-Transfer names", params{
+			numberParam("sent", "The byte of the request's body at which this body begins.").asRequired(),
+			numberParam("received", "How many bytes of the response have arrived.").asRequired(),
+		}, rawBody{mediaTypes: []string{"*/*"}, description: "The rest of the request's body.", isOptional: true},
+			200, rawBody{mediaTypes: []string{"application/json", "application/x-tar"}, description: "The rest of the response, with its own status."}},
+		{"DELETE /transfer", "cancelTransfer", forAccounts, "End the request that the header Flotilla-Transfer names", nil, nil, 200, emptyObject{}},
 		{"POST /backup/confirm", "confirmBackup", forAdmins, "Record that a current and complete backup is stored",
 			params{switchParam("blobs", "The backup includes the blobs.")}, nil, 200, struct{}{}},
 		{"GET /bucket", "getBucket", forAuditors, "Show the bucket, what it holds, and who cannot read it",

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -76,8 +78,8 @@ type frameWriter struct {
 	to     http.ResponseWriter
 	header http.Header // the handler's own, because a report may send the header of to at any time
 
-	mu        sync.Mutex
-	hasStatus bool // the handler has written its header
+	mu        lock.Mutex // held while the client keeps a write waiting
+	hasStatus bool       // the handler has written its header
 	isFramed  bool
 	hasData   bool // the handler has written since the last report was due
 	// hasClearedDeadline is set if a report has cleared the write deadline since the last Write. The

@@ -25,6 +25,7 @@ type tracker struct {
 	report      Report
 	hasAdvanced bool      // since the last call of take
 	waitsUntil  time.Time // the step counts as advancing until then
+	successor   *tracker  // sends the reports in place of this one; see HandOver
 }
 
 type trackerKey struct{}
@@ -39,6 +40,25 @@ func update(ctx context.Context, change func(*tracker)) {
 	defer t.mu.Unlock()
 	change(t)
 	t.hasAdvanced = true
+	t.updateSuccessor()
+}
+
+// HandOver sends the reports of the work under from to the client of to, which has taken over from a broken connection.
+func HandOver(from, to context.Context) {
+	successor, _ := to.Value(trackerKey{}).(*tracker)
+	update(from, func(t *tracker) { t.successor = successor })
+}
+
+// updateSuccessor copies the progress to the successor, if there is one. The caller holds t.mu.
+func (t *tracker) updateSuccessor() {
+	if t.successor == nil {
+		return
+	}
+	t.successor.mu.Lock()
+	defer t.successor.mu.Unlock()
+	t.successor.report = t.report
+	t.successor.waitsUntil = t.waitsUntil
+	t.successor.hasAdvanced = true
 }
 
 // pollProgress returns the current report, and whether the work has advanced since the last call.
@@ -46,7 +66,7 @@ func (t *tracker) pollProgress() (_ Report, hasAdvanced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	hasAdvanced, t.hasAdvanced = t.hasAdvanced || time.Now().Before(t.waitsUntil), false
-	return t.report, hasAdvanced
+	return t.report, hasAdvanced && t.successor == nil
 }
 
 // IsWatched reports whether the client of ctx receives reports, and so waits as long as they come.
