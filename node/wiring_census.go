@@ -60,6 +60,21 @@ func (n *Node) reportIfMissing(search func(context.Context, digest.Digest) bool)
 	}
 }
 
+// findLostBlobs returns those of ds that the status calls lost.
+func (n *Node) findLostBlobs(ctx context.Context, ds []digest.Digest) (map[digest.Digest]bool, error) {
+	found, err := n.census.Check(ctx, ds)
+	if err != nil {
+		return nil, err
+	}
+	lost := map[digest.Digest]bool{}
+	for d, availability := range found {
+		if availability == census.Lost {
+			lost[d] = true
+		}
+	}
+	return lost, nil
+}
+
 // onBlobsLost tells the syncs and the site list that blobs have no live copy, so that they stop calling their
 // images complete, and fetch them again. nil stands for all blobs.
 func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {

@@ -56,6 +56,7 @@ func (n *Node) siteListConfig() edge.ApplierConfig {
 			return api.ConfirmImage(ctx, n.catalog, n.blobs, repo, d, filter)
 		},
 		CollectPulls:    func(ctx context.Context) ([]string, error) { return n.pulls.Collect(ctx) },
+		FindLost:        n.findLostBlobs,
 		CheckFromCentre: n.mirror.CheckFromCentre,
 		Protection:      n.protection,
 		Now:             time.Now,
@@ -108,6 +109,8 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Log:  n.log,
 
 		FindDelta:      n.findIncomingDelta,
+		MeasureCache:   n.disk.MeasureCache,
+		KeepPartials:   n.disk.KeepPartials,
 		PartialSizes:   n.disk.PartialSizes,
 		Meter:          &n.downloads,
 		ReadBundleSite: n.bundles.ReadSiteName,
@@ -126,10 +129,12 @@ func (n *Node) openSite() (*edge.Site, error) {
 
 // describeSiteDisk returns the space of a store. What cannot be measured is zero.
 func describeSiteDisk(store *disk.Store) edge.Disk {
+	hasWithdrawnDownload := store.HasWithdrawnDownload() // before Room, which then misses no download that has just ended
 	free, total, _ := store.Free()
 	room, _ := store.Room()
 	pressure := store.Pressure()
 	d := edge.Disk{Disk: sitelist.Disk{Total: int64(total), Free: int64(free)}, Room: room, Lacking: max(pressure.BelowFloor, -room)}
+	d.HasWithdrawnDownload = hasWithdrawnDownload
 	if pressure.Refused > 0 {
 		d.Lacking = max(d.Lacking, pressure.Refused-room)
 	}

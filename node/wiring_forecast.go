@@ -1,6 +1,7 @@
 package node
 
 import (
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/forecast"
 )
@@ -12,6 +13,7 @@ func (n *Node) newForecastService() *forecast.Service {
 		Blobs:             n.blobs,
 		Manifests:         bundle.StoredManifests{Catalog: n.catalog, ReadManifest: n.readManifestBlob},
 		ResolveMirrored:   n.mirror.Resolve,
+		MayUseAsDeltaBase: api.NewDeltaBaseRule(n.catalog, n.mirror),
 		CheckPlatform:     n.mirror.CheckPlatform,
 		ClassifyReceivers: n.fleet.ClassifyReceivers,
 	})

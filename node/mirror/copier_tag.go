@@ -55,8 +55,8 @@ type tagCopier struct {
 	upstreamTags []string // sorted; set by listTags
 	// hasNoTagList means that listTags failed, so each of cosign's tags is tried.
 	hasNoTagList bool
-	// onBlobCopied is called with the size of each blob that was linked.
-	onBlobCopied func(size int64)
+	// onBytesCopied, unless nil, is told of the bytes of blobs as they arrive. Those of a failed copy are taken back.
+	onBytesCopied func(change int64)
 
 	absentLayers sync.Map // set of the non-distributable layers that the upstream lacks
 
@@ -66,7 +66,7 @@ type tagCopier struct {
 }
 
 func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier {
-	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo, onBlobCopied: func(int64) {}}
+	c := &tagCopier{copySession: s, rule: rule, upstreamRepo: upstreamRepo}
 	c.copier = copier{
 		mirror: s.m, isPermanent: rule.isRun, repo: s.u.LocalName(upstreamRepo), filter: oci.WalkFilter{Platforms: rule.platforms},
 		loadManifest: c.readOrFetchManifest, storeManifest: c.storeIfAbsent, copyBlob: c.copyBlobViaFetcher,
@@ -380,12 +380,13 @@ func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) er
 	defer release()
 	request := fetchRequest{Repo: c.repo, Name: c.upstreamRepo, Digest: b.Digest, Size: b.Size, Hold: true, Cause: c.rule.cause()}
 	mayExist := func(err error) bool { return !errors.Is(err, oci.ErrBlobUnknown) }
+	finishCount := c.countArrivingBytes(ctx, request)
 	err = c.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: mayExist}, func() error {
 		return c.m.linkBlob(ctx, c.repo, b, c.isPermanent, func() error { return c.m.replicateBlob(ctx, c.u, request) })
 	})
+	finishCount(err == nil)
 	switch {
 	case err == nil:
-		c.onBlobCopied(b.Size)
 		return nil
 	case ctx.Err() != nil:
 		return context.Cause(ctx)

@@ -37,6 +37,7 @@
 //	untagged.go           limits on content that is pulled by digest alone
 //	stats.go              statistics and the status of upstreams
 //	copier.go             compares an image with what is linked, and copies the rest
+//	copier_progress.go    counts the bytes of a blob for a sync, while they arrive
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
 //	copier_list_blob.go   downloads for a site list: their rate, and how they are stopped

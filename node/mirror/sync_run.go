@@ -95,7 +95,7 @@ func (r *syncCopier) newRepoCopier(name string) *repoCopier {
 		platforms: r.plan.ParsedPlatforms(), isSync: true, isRun: true, isFirstRun: !r.plan.HasRun(), selectsTag: isSelected,
 	})
 	c.trustsLinks = r.plan.IsProven()
-	c.onBlobCopied = func(size int64) { r.run.UpdateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
+	c.onBytesCopied = func(change int64) { r.run.UpdateStatus(func(s *api.SyncStatus) { s.Bytes += change }) }
 	load := c.loadManifest
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		parsed, body, err := load(ctx, d)

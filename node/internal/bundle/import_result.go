@@ -63,7 +63,7 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 		return admin.BundleImport{}, err
 	}
 	result := r.describeResult(preview)
-	result.Switched, result.LacksBytes = nil, r.lackingBytes()
+	result.Switched, result.LacksBytes = nil, r.lackingBytes(ctx)
 	for _, name := range names {
 		if reason := obstacles[name]; reason == "" {
 			result.Switched = append(result.Switched, name.String())

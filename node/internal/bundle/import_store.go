@@ -90,8 +90,8 @@ func (s *Service) holdsBlob(ctx context.Context, d digest.Digest) (bool, error) 
 }
 
 // lackingBytes returns the space that this node lacks for its share of the needed blobs, and for
-// the temporary files of the largest rebuild.
-func (r *importRun) lackingBytes() int64 {
+// the temporary files of the largest rebuild, once its cache has given way.
+func (r *importRun) lackingBytes(ctx context.Context) int64 {
 	share, _ := r.cfg.Storage()
 	stored := format.SumSizes(r.plan.needed)
 	temporary := int64(0)
@@ -104,14 +104,17 @@ func (r *importRun) lackingBytes() int64 {
 	if want == 0 || err != nil { // a disk that cannot be measured reports its fault at the first write
 		return 0
 	}
-	return max(0, want-room)
+	if want <= room {
+		return 0
+	}
+	return max(0, want-room-r.cfg.Disk.MeasureCache(ctx))
 }
 
 // makeRoom has old images deleted if the needed blobs do not fit. A bundle that certainly would not fit even
 // then is refused, and nothing is deleted for it. The new manifests are stored first, so that the layers that
 // they share with old images stay.
 func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
-	lacking := r.lackingBytes()
+	lacking := r.lackingBytes(ctx)
 	if lacking == 0 {
 		return nil
 	}
@@ -128,7 +131,7 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 			return err
 		}
 	}
-	lacking = r.lackingBytes()
+	lacking = r.lackingBytes(ctx)
 	if lacking > 0 && !hasCache {
 		return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
 	}

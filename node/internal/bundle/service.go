@@ -59,6 +59,7 @@ type Deltas interface {
 // Disk is this node's blob store; disk.Store implements it.
 type Disk interface {
 	Room() (int64, error)
+	MeasureCache(ctx context.Context) int64
 	Check(ctx context.Context, d digest.Digest) error
 }
 

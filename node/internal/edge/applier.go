@@ -24,6 +24,7 @@ type Catalog interface {
 	TagHere(repo, tag string) (metadata.TagDetails, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	ViewTags(fn func(*metadata.TagView) error) error
+	Parts(repo string, d digest.Digest, fn func(blobs []digest.Digest) error) (whole bool, err error)
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	Linking(d digest.Digest, after string, n int) ([]string, error)
 
@@ -68,6 +69,8 @@ type ApplierConfig struct {
 	Confirm func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error
 	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
 	Purge func(context.Context) int64
+	// FindLost returns those of the blobs that no member has, although all have answered. It is optional.
+	FindLost func(context.Context, []digest.Digest) (map[digest.Digest]bool, error)
 	// Protection says which tags and images stay although no list has them any more.
 	Protection *deletion.Source
 	// CollectPulls has all members record their pulls, and returns those that did not. It is optional.
@@ -248,11 +251,13 @@ func (a *Applier) Listed(scope string) (sitelist.List, bool) {
 // OnLoss stops calling the lists complete that have images in one of repos, and makes a site check and repair
 // its images. Call it when these repositories have lost content; nil stands for all repositories.
 func (a *Applier) OnLoss(ctx context.Context, repos []string) error {
-	if view, err := a.cfg.Ledger.load(); err != nil || len(view.Scopes) == 0 {
+	view, err := a.cfg.Ledger.load()
+	if err != nil || len(view.Scopes) == 0 {
 		return err
 	}
+
 	isAffected := func(image sitelist.Image) bool { return repos == nil || slices.Contains(repos, image.Repo) }
-	return a.cfg.Ledger.update(ctx, func(l *ledger) error {
+	err = a.cfg.Ledger.update(ctx, func(l *ledger) error {
 		for _, s := range l.Scopes {
 			if slices.ContainsFunc(s.List.Images, isAffected) {
 				s.Complete, s.Losses = "", s.Losses+1
@@ -260,4 +265,8 @@ func (a *Applier) OnLoss(ctx context.Context, repos []string) error {
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return a.mendEarlierImages(ctx, nil, a.cfg.Now()) // without a link, no pass would follow
 }

@@ -66,18 +66,20 @@ type copyLoop struct {
 	cancel     func()       // nil unless a pass is running
 	done       chan error   // receives the result of the running pass
 
-	retries        retryDelays
-	due            time.Time // of the next pass
-	seenRevision   uint64    // of the ledger after the last pass; an import changes it
-	seenReconnects int
-	neededRoom     int64  // the room at which a group that did not fit is tried again; 0 if all did
-	roomRetryHash  string // the list for which a group that seemed to fit has had its early retry
+	retries         retryDelays
+	due             time.Time // of the next pass
+	seenRevision    uint64    // of the ledger after the last pass; an import changes it
+	seenReconnects  int
+	neededRoom      int64  // the room at which a group that did not fit is tried again; 0 if all did
+	awaitsWithdrawn bool   // a group that did not fit is tried again once Disk.HasWithdrawnDownload is false
+	roomRetryHash   string // the list for which a group that seemed to fit has had its early retry
 }
 
 // runCopies runs a pass whenever the list or the conditions change, and retries failed passes.
 func (f *follower) runCopies(ctx context.Context) {
 	ctx = metadata.WithActor(ctx, actor)
 	c := &copyLoop{follower: f, done: make(chan error, 1)}
+	defer f.cfg.KeepPartials(nil)
 	defer c.closeCopier()
 	defer c.interruptPass()
 	tick := time.NewTicker(f.cfg.Second)
@@ -178,7 +180,7 @@ func (c *copyLoop) isPassDue() bool {
 	isBack := c.reconnects != c.seenReconnects && hasReason(c.outcome, sitelist.ReasonError)
 	c.mu.Unlock()
 	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
-	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || (c.neededRoom > 0 && c.cfg.Disk().Room >= c.neededRoom)
+	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || c.hasRoomGrown()
 }
 
 // hasChangedTag reports whether a client has moved or removed a tag that the last pass left complete.
@@ -223,6 +225,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	}
 	from.copier = c.copier
 	from.centre = c.copier
+	from.keepPartials = c.cfg.KeepPartials
 	p, err := c.cfg.Applier.newPass(ctx, ApplyOptions{}, from)
 	c.mu.Lock()
 	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
@@ -300,6 +303,7 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 	var outcome ApplyResult
 	hash, isRoomMade := c.conditions.hash, false
 	c.neededRoom = 0
+	c.awaitsWithdrawn = false
 	if p != nil {
 		outcome, hash, isRoomMade = p.snapshot(), p.list.Hash, c.makeRoomFor(ctx, p)
 	}
@@ -316,7 +320,7 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 		delay = 0
 	case err != nil, hasReason(outcome, sitelist.ReasonError) && c.conditions.mayAskCentre():
 		delay = c.retries.next(maxRetryDelay)
-	case hasReason(outcome, sitelist.ReasonMissingAtCentre), hasReason(outcome, sitelist.ReasonBlocked):
+	case hasReason(outcome, sitelist.ReasonMissingAtCentre), hasReason(outcome, sitelist.ReasonBlocked), p != nil && p.hasFailedToMend:
 		delay = c.retries.next(recheckInterval)
 	}
 	c.due, c.seenRevision = time.Now().Add(c.scale(delay)), c.cfg.Applier.cfg.Ledger.loadOrLast().revision
@@ -332,40 +336,6 @@ func (c *copyLoop) logFailure(outcome ApplyResult, err error) {
 	c.mu.Unlock()
 	if reason != "" && reason != sitelist.ReasonStaged && reason != lastReason {
 		c.cfg.Log.Info("the site does not have all listed images", "reason", reason, "details", message)
-	}
-}
-
-// makeRoomFor deletes old images to make room for the smallest group of p that did not fit on disk, and
-// reports whether any space was freed. If none was, the group waits until there is room, because each retry
-// would waste bytes on the link.
-func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
-	bytes, isFound := p.smallestUnfitGroup()
-	if !isFound {
-		return false
-	}
-	room := c.cfg.Disk().Room
-	isFreed, err := c.cfg.Applier.MakeRoom(ctx, max(1, bytes-room))
-	if err != nil {
-		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
-	}
-	if bytes > room {
-		c.neededRoom = bytes
-	} else if c.roomRetryHash != p.list.Hash { // temporary files may have had the room; if it fails again, another node's disk is full
-		c.roomRetryHash = p.list.Hash
-		c.neededRoom = bytes
-	}
-	return isFreed
-}
-
-// pruneIfDiskFull deletes images that the lists have dropped, if other writes lack disk space.
-func (c *copyLoop) pruneIfDiskFull(ctx context.Context) {
-	lacking := c.cfg.Disk().Lacking
-	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
-	if lacking <= 0 || c.cancel != nil || view == nil || len(view.Dropped)+len(view.leaving) == 0 {
-		return
-	}
-	if _, err := c.cfg.Applier.makeRoom(ctx, lacking, roomOptions{}); err != nil && ctx.Err() == nil {
-		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
 	}
 }
 

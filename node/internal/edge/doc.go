@@ -20,6 +20,7 @@
 //	prune_tags.go    removes the tags that the list has dropped
 //	prune_grace.go   keeps them for a grace period, unless they are withdrawn or room is needed
 //	prune_images.go  deletes old images, after a week or for room
+//	mend_earlier.go  completes or deletes old images that have lost a blob
 //	protection.go    what clients and retention may not delete
 //	followed.go      which repositories and images the site answers for by itself
 //	imports.go       records the images of a bundle before its list, and makes room for them
@@ -35,6 +36,7 @@
 //	receive_buffer_*.go    the TCP window of that connection
 //	poll.go                long polls, their wait and their retries
 //	copy_loop.go           when a pass starts, stops and is repeated
+//	copy_room.go           when old images give way to a list, or to other writes
 //	schedule.go            windows and budgets, by the centre's clock
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when

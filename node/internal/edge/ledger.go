@@ -20,6 +20,8 @@ type ledger struct {
 	Dropped []droppedImage       `json:"dropped,omitempty"` // oldest first
 	// Deleted has the images of Tags and Dropped that a person has deleted at the centre. Each goes once no tag names it.
 	Deleted []imageRef `json:"deleted,omitempty"`
+	// Broken has the earlier images that have lost a blob, so that a rollback to them needs the link.
+	Broken []imageRef `json:"broken,omitempty"`
 }
 
 // scope is a series of lists that replace each other; see ApplyOptions.Scope.
@@ -312,4 +314,5 @@ func (l *ledger) compactDropped() {
 	})
 	slices.Reverse(l.Dropped)
 	l.Deleted = slices.DeleteFunc(l.Deleted, func(image imageRef) bool { return !seen[image] })
+	l.Broken = slices.DeleteFunc(l.Broken, func(image imageRef) bool { return !seen[image] })
 }

@@ -25,6 +25,8 @@ type source struct {
 	copier Copier
 	centre CentreCopier   // copier, if that downloads from the centre
 	costs  *cost.Recorder // nil unless copier downloads from the centre
+	// keepPartials is SiteConfig.KeepPartials, or nil for a bundle.
+	keepPartials func(map[digest.Digest]bool)
 	// blockedBy, unless nil, is why nothing may be copied. Tags still switch to stored images; see decideExemption
 	// and isUnlimited.
 	blockedBy error
@@ -47,15 +49,18 @@ type pass struct {
 	// hasAllEntries is false if a newer list of another scope overrides an entry.
 	hasAllEntries bool
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
-	attachmentTags map[imageRef][]sitelist.Image
-	copied         map[copyKey]copyCounts // see ledger.listCopied
-	recalls        []recall               // those that were open at the start
+	attachmentTags  map[imageRef][]sitelist.Image
+	copied          map[copyKey]copyCounts // see ledger.listCopied
+	recalls         []recall               // those that were open at the start
+	hasFailedToMend bool                   // a lost blob of an earlier image could not be fetched; valid once the pass has ended
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
 	removed         []sitelist.Name
 	isStaged        bool
 	listedManifests map[imageRef]bool // all manifests that were found for the entries
+	// lackedBlobs has what the stored manifests of the entries lack, also if the centre cannot be asked for the others.
+	lackedBlobs []oci.Descriptor
 }
 
 // entry is the progress of one tag in a pass.
@@ -141,7 +146,11 @@ func (p *pass) run(ctx context.Context) error {
 	if err := errors.Join(removeErr, p.recordInLedger(ctx, unlisted, removeErr == nil)); err != nil || p.isClockUnknown {
 		return err
 	}
-	return p.applier.deleteExpired(ctx, p.now())
+	if err := p.applier.deleteExpired(ctx, p.now()); err != nil {
+		return err
+	}
+	p.mendEarlierImages(ctx)
+	return nil
 }
 
 // copyAndSwitchAll copies the entries, and switches the tags of each group once it is complete. Recalls go first.
@@ -187,16 +196,30 @@ func (p *pass) startEntries(ctx context.Context, queue *imageQueue, entries []*e
 	}
 }
 
-// stopUnneededDownloads ends the downloads that only earlier lists have needed. The entries must know their missing blobs.
+// stopUnneededDownloads ends the downloads that only earlier lists have needed, and lets their parts give way. The entries
+// must know their missing blobs.
 func (p *pass) stopUnneededDownloads(ctx context.Context) {
-	if p.centre == nil || ctx.Err() != nil {
+	if ctx.Err() != nil {
 		return
 	}
 	needed := map[digest.Digest]bool{}
 	for _, b := range p.snapshot().MissingBlobs {
 		needed[b.Digest] = true
 	}
-	p.centre.KeepOnly(needed)
+	if p.centre != nil {
+		p.centre.KeepOnly(needed)
+	}
+	if p.keepPartials == nil {
+		return
+	}
+
+	wanted := maps.Clone(needed)
+	p.mu.Lock()
+	for _, b := range p.lackedBlobs {
+		wanted[b.Digest] = true
+	}
+	p.mu.Unlock()
+	p.keepPartials(wanted)
 }
 
 // finishCopy records the result of copyEntry, and reports whether the entry's group is now complete.
@@ -424,17 +447,22 @@ func (e *entry) missingBytes() (bytes int64) {
 	return bytes
 }
 
-// smallestUnfitGroup returns the missing bytes of the smallest group that failed for lack of space.
-func (p *pass) smallestUnfitGroup() (bytes int64, isFound bool) {
+// smallestUnfitGroup returns the missing bytes of the smallest group that failed for lack of space. arrived has the
+// sizes of the partial downloads.
+func (p *pass) smallestUnfitGroup(arrived map[digest.Digest]int64) (bytes int64, isFound bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, e := range p.entries {
 		if !errors.Is(e.err, oci.ErrDiskFull) {
 			continue
 		}
-		var sum int64
+		missing := map[digest.Digest]oci.Descriptor{}
 		for _, member := range e.group.entries {
-			sum += member.missingBytes()
+			maps.Copy(missing, member.missing)
+		}
+		var sum int64
+		for d, b := range missing {
+			sum += max(b.Size-arrived[d], 0)
 		}
 		if !isFound || sum < bytes {
 			bytes, isFound = sum, true

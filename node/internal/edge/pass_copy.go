@@ -134,6 +134,10 @@ func (p *pass) checkMayChange(repo string) error {
 func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([]digest.Digest, error) {
 	platforms := image.ParsePlatforms()
 	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
+	c.mu.Lock()
+	c.lackedBlobs = append(c.lackedBlobs, diff.Unlinked...)
+	c.mu.Unlock()
+
 	// A child that was absent at the centre before is not requested again.
 	hasAllManifests := err == nil && (len(diff.Absent) == 0 || (c.isIntact && checkNoRequiredChildMissing(image, diff) == nil))
 	switch {

@@ -37,12 +37,7 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	isBase := map[imageRef]bool{}
-	for _, s := range view.Scopes {
-		for _, image := range s.Base {
-			isBase[image] = true
-		}
-	}
+	isBase := view.listBaseImages()
 	for _, image := range slices.DeleteFunc(view.listDeletedUntagged(), func(image imageRef) bool { return isBase[image] }) {
 		if err := plan.addImage(ctx, image); err != nil {
 			return err
@@ -63,6 +58,17 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 		}
 	}
 	return plan.execute(ctx)
+}
+
+// listBaseImages returns the images whose blobs later bundles assume; see ApplyOptions.IsBase.
+func (l *ledger) listBaseImages() map[imageRef]bool {
+	isBase := map[imageRef]bool{}
+	for _, s := range l.Scopes {
+		for _, image := range s.Base {
+			isBase[image] = true
+		}
+	}
+	return isBase
 }
 
 // collectPulls reports whether the catalog has the pulls of all members.

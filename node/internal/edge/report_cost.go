@@ -78,5 +78,8 @@ func (l *ledger) listKeptImages() []string {
 			ids = append(ids, sitelist.ReferrerID(image.Digest))
 		}
 	}
+	for _, image := range l.Broken {
+		ids = slices.DeleteFunc(ids, func(id string) bool { return id == sitelist.ReferrerID(image.Digest) })
+	}
 	return ids
 }

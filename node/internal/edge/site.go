@@ -40,8 +40,10 @@ type Mirror interface {
 // Disk describes this node's space for blobs, in bytes.
 type Disk struct {
 	sitelist.Disk
-	Room    int64 // what can be written now
+	Room    int64 // what can be written without evicting a cached blob
 	Lacking int64 // what other writes have recently lacked, or is missing to --min-free
+	// HasWithdrawnDownload means that a download for an earlier list is about to end, and to add to Room.
+	HasWithdrawnDownload bool
 }
 
 // SiteConfig holds what a Site needs from its node. A field is required unless its comment gives a
@@ -98,6 +100,10 @@ type SiteConfig struct {
 	// Day is the period within which one pull is recorded. The default is 24 hours.
 	Day time.Duration
 
+	// MeasureCache returns what evicting the cached blobs would add to Disk.Room.
+	MeasureCache func(context.Context) int64
+	// KeepPartials tells the disk which blobs the list lacks; see disk.Store.KeepPartials.
+	KeepPartials func(map[digest.Digest]bool)
 	// PartialSizes returns the bytes that have arrived of unfinished downloads. It is optional.
 	PartialSizes func() map[digest.Digest]int64
 	// FindDelta returns the progress of the delta from which this node downloads a blob, if any. It is optional.

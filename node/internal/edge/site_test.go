@@ -87,6 +87,7 @@ func (s *testSite) start() {
 			return "", false, io.EOF
 		},
 		Applier: s.Applier, Mirror: s, Disk: func() Disk { return Disk{} }, Log: s.cfg.Log,
+		MeasureCache: func(context.Context) int64 { return 0 }, KeepPartials: func(map[digest.Digest]bool) {},
 		NewCopier: func(limits mirror.ListLimits) (CentreCopier, error) { return &fakeCopier{s: s, limits: limits}, nil },
 		Now:       func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: s.second,
 	})

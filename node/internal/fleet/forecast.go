@@ -33,6 +33,7 @@ type ReceiverClass struct {
 	// Served has what the sites' tags named at their last reports. Stored has the images that they have beside those.
 	Served, Stored []sitelist.Image
 	IsKnown        bool // Served is whole
+	MayPull        func(repo string) bool
 	ReceiverTraits
 }
 
@@ -138,7 +139,7 @@ func (v siteView) findUsedTodayIn(location *time.Location) int64 {
 
 func (v siteView) newReceiverClass(key receiverKey, wanted [][]sitelist.Image) *ReceiverClass {
 	tags := v.newClass(key.classKey)
-	class := &ReceiverClass{Wanted: wanted, IsKnown: tags.IsKnown(), ReceiverTraits: key.ReceiverTraits}
+	class := &ReceiverClass{Wanted: wanted, IsKnown: tags.IsKnown(), MayPull: v.site.mayPull, ReceiverTraits: key.ReceiverTraits}
 	// An entry of a list tells which platforms and attachments of its image a site has.
 	entries := map[oci.ImageID]sitelist.Image{}
 	names := map[sitelist.Name]sitelist.Image{}

@@ -9,11 +9,13 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
@@ -33,7 +35,8 @@ type servedVersions struct {
 type servedTag struct {
 	name sitelist.Name
 	admin.TagAtSite
-	isRefused bool // the sites have confirmed a block of Served
+	platforms []v1.Platform // those that the sites take; nil for all
+	isRefused bool          // the sites have confirmed a block of Served
 }
 
 // describePullable is DescribeServed, except that a blocked image does not count.
@@ -50,12 +53,9 @@ type servedKey struct {
 	confirmedBlocks int
 }
 
-// newServedVersions leaves the versions and the summary to the caller.
+// newServedVersions leaves the versions, the refused tags and the summary to the caller.
 func (e *evaluation) newServedVersions(v siteView, key servedKey) *servedVersions {
 	served := &servedVersions{tags: v.newClass(key.class).listServedTags()}
-	for i, tag := range served.tags {
-		served.tags[i].isRefused = e.isRefused(tag.Served, key.confirmedBlocks)
-	}
 	for _, tag := range v.known.Report.Leaving {
 		if !e.isRefused(tag.Digest, key.confirmedBlocks) {
 			served.leaving = append(served.leaving, tag)
@@ -87,9 +87,10 @@ func (c *Centre) readServedVersions(e *evaluation, views []siteView) (all []*ser
 	}
 	return all, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		versions, err := offer.ReadVersionTags(view, slices.Collect(maps.Keys(images)))
-		for _, served := range byClass {
+		for key, served := range byClass {
 			for i := range served.tags {
 				tag := &served.tags[i]
+				tag.isRefused = e.isRefusedForAllPlatforms(view, *tag, key.confirmedBlocks)
 				tag.ServedVersion = findVersion(versions, tag.name, tag.Served)
 				tag.ListedVersion = findVersion(versions, tag.name, tag.Listed)
 			}
@@ -97,6 +98,28 @@ func (c *Centre) readServedVersions(e *evaluation, views []siteView) (all []*ser
 		}
 		return err
 	})
+}
+
+// isRefusedForAllPlatforms reports whether the sites refuse the served image of a tag, or each platform that they take of it.
+func (e *evaluation) isRefusedForAllPlatforms(view *metadata.TagView, tag servedTag, confirmedBlocks int) (isRefused bool) {
+	if tag.Served == "" || confirmedBlocks == 0 {
+		return false
+	}
+	if e.isRefused(tag.Served, confirmedBlocks) {
+		return true
+	}
+
+	for v := range block.WalkInView(view, tag.name.Repo, tag.Served, oci.WalkFilter{Platforms: tag.platforms}) {
+		isAttestation := v.Platform != nil && v.Platform.OS == "unknown"
+		if v.State == oci.VisitOtherPlatform || isAttestation || len(v.Manifest.Children) > 0 {
+			continue
+		}
+		if !e.isRefused(v.Digest, confirmedBlocks) {
+			return false
+		}
+		isRefused = true
+	}
+	return isRefused
 }
 
 // findVersion returns the version tag of the image d of a listed tag. A tag such as v3 is its own version, but one such as
@@ -112,7 +135,7 @@ func findVersion(versions map[oci.ImageID]string, name sitelist.Name, d digest.D
 // listServedTags returns the listed tags without their versions. It omits attachments, and blocked tags that are not served.
 func (c *SiteClass) listServedTags() (tags []servedTag) {
 	for _, image := range c.ListImages() {
-		tag := servedTag{name: image.Name()}
+		tag := servedTag{name: image.Name(), platforms: image.ParsePlatforms()}
 		tag.Served = c.FindServed(tag.name)
 		tag.Unknown = tag.Served == "" && !c.IsKnownToLack(tag.name)
 		if !image.IsBlocked() {

@@ -58,6 +58,10 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 	var done int64
 	for _, blob := range missing {
 		r.estimator.OnProgress = beginBlob(ctx, step, blob.Size, done, d.size)
+		r.estimator.OnNotKept = func() {
+			r.addNote("the centre's disk has no room to keep a delta of %s, so sites will wait while it is computed again", blob.image)
+		}
+		receiver.MayUseBase = func(base digest.Digest) bool { return r.MayUseAsDeltaBase(ctx, blob.repo, base, class.MayPull) }
 		done += blob.Size
 		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.HasFastLink)
 		if err != nil {

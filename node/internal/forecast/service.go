@@ -39,6 +39,8 @@ type Config struct {
 	Manifests bundle.ManifestSource // it must not ask an upstream
 	// ResolveMirrored returns the name in this mesh of a mirrored repository.
 	ResolveMirrored func(host, name string) (repo string, ok bool)
+	// MayUseAsDeltaBase is the rule by which the centre accepts the bases that a site offers for a blob of repo.
+	MayUseAsDeltaBase func(ctx context.Context, repo string, base digest.Digest, mayPull func(repo string) bool) bool
 	// CheckPlatform returns an error if the config of a single image states none of the platforms.
 	CheckPlatform     func(ctx context.Context, config oci.Descriptor, platforms []v1.Platform) error
 	ClassifyReceivers func(ctx context.Context, sites admin.SiteSelector, images []oci.ImageID, platforms []string) (fleet.Receivers, error)

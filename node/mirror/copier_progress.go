@@ -1,0 +1,67 @@
+package mirror
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/backoff"
+)
+
+const (
+	// copyProgressInterval is how often the fetchers of a blob are asked how far they are.
+	copyProgressInterval = 3 * time.Second
+	// maxAskedFetchers covers the fetcher of a blob, and those that take over if it fails.
+	maxAskedFetchers = 3
+)
+
+// transferLister is a Blobs that knows the running downloads of members. mesh.Blobs implements it.
+type transferLister interface {
+	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
+}
+
+// countArrivingBytes passes the progress of req to c.onBytesCopied, until the caller calls finish.
+func (c *tagCopier) countArrivingBytes(ctx context.Context, req fetchRequest) (finish func(isCopied bool)) {
+	if c.onBytesCopied == nil {
+		return func(bool) {}
+	}
+
+	var counted int64
+	var counting sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx)
+	counting.Go(func() {
+		for backoff.Sleep(ctx, copyProgressInterval) {
+			growth := max(c.findReceivedBytes(ctx, req)-counted, 0)
+			counted += growth
+			c.onBytesCopied(growth)
+		}
+	})
+
+	return func(isCopied bool) {
+		cancel()
+		counting.Wait()
+		if isCopied {
+			c.onBytesCopied(req.Size - counted)
+		} else {
+			c.onBytesCopied(-counted)
+		}
+	}
+}
+
+// findReceivedBytes returns how much of the blob of req its fetcher has, or 0 if that is not known.
+func (c *tagCopier) findReceivedBytes(ctx context.Context, req fetchRequest) int64 {
+	lister, canList := c.m.blobs.(transferLister)
+	if !canList {
+		return 0
+	}
+	fetchers := c.m.rankFetchers(c.u, req)
+	for _, id := range fetchers[:min(len(fetchers), maxAskedFetchers)] {
+		for _, transfer := range lister.TransfersTo(ctx, []string{id}) {
+			if transfer.Digest == req.Digest {
+				return transfer.Received
+			}
+		}
+	}
+	return 0
+}
