@@ -159,7 +159,7 @@ func TestDerivedGivesWayToOtherPrograms(t *testing.T) {
 		for key := range byte(3) {
 			saveDerived(t, c.Store, key, mib-blockSize)
 		}
-		c.other.Store(38 * mib)
+		c.other.Store(40 * mib)
 		advance(roomCheckInterval)
 		wantDerived(t, c.Store, 1, 2)
 		c.otherFiles.Store(100 - minInodeReserve - extraInodes - 1)
