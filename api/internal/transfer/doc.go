@@ -13,5 +13,5 @@
 //	DELETE /flotilla/v1/transfer                  the client needs nothing more
 //
 // Each response that stems from the handler repeats the header. A node that does not know the ID answers 404, so a
-// client behind a load balancer tries again. Package client has that side, in resume.go.
+// client behind a load balancer tries again. Package client has that side.
 package transfer
