@@ -74,7 +74,7 @@ func TestOperationsMatchRoutes(t *testing.T) {
 		forAuditors:         `require(AdminOrAuditor|AdminAndBundleSupport|FleetAdmin)\(`,
 		forTeamAdmins:       `requireManager\(`,
 		forOwnAccount:       `requireAccountAfterSync\(`,
-		forAccounts:         `requireAccount\(s\.\w+\)`,
+		forAccounts:         `(requireAccount\(s\.\w+\)|requireOwnTransfer\()`,
 		forAccountsThatPull: `requireAccount\(s\.requireActionOrOperator\(auth\.Pull,`,
 		forMachines:         `requireMachineAccount\(`,
 		forPullers:          `requireActionOrOperator\(auth\.Pull,`,

@@ -155,11 +155,11 @@ func TestDerivedGivesWayToWrites(t *testing.T) {
 
 func TestDerivedGivesWayToOtherPrograms(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCard(t, &card{size: 40 * mib, inodes: 100}, Config{}, 0)
+		c := newCard(t, &card{size: 40 * mib, inodes: 100}, Config{Reserve: 2 * mib}, 0)
 		for key := range byte(3) {
 			saveDerived(t, c.Store, key, mib-blockSize)
 		}
-		c.other.Store(40 * mib)
+		c.other.Store(36 * mib)
 		advance(roomCheckInterval)
 		wantDerived(t, c.Store, 1, 2)
 		c.otherFiles.Store(100 - minInodeReserve - extraInodes - 1)
