@@ -12,11 +12,11 @@ import (
 )
 
 // The level of a mesh is the lowest that a member announces, and nothing of a higher level is
-// stored. So a node that announces less than it supports keeps the metadata readable for the release
+// stored. So a node that announces less than it supports keeps the metadata readable for the version
 // of that level, and the operator can go back to it. The hold is a setting of the node rather than
-// of the mesh, because the release that is being left could not store such a setting.
+// of the mesh, because the version that is being left could not store such a setting.
 
-// minFeatureLevel is the level of the first release.
+// minFeatureLevel is the level of the first version.
 const minFeatureLevel = 4
 
 // holdsLevel reports whether Config.FeatureLevel is below the level that this version supports.
@@ -52,7 +52,7 @@ func (c Config) explainLevelRefusal(err error) error {
 }
 
 func (c Config) levelHoldError() error {
-	return fmt.Errorf("%w: --feature-level %d: the mesh already uses a higher level, and may have stored what that release cannot read; remove the setting", ErrConfig, c.FeatureLevel)
+	return fmt.Errorf("%w: --feature-level %d: the mesh already uses a higher level, and may have stored what the version of that level cannot read; remove the setting", ErrConfig, c.FeatureLevel)
 }
 
 // levelHoldWarnings returns a warning that names the members whose --feature-level keeps the mesh at a lower
