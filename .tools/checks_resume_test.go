@@ -14,6 +14,8 @@ const resumedTargets = `
 a b c z: ; @true
 fail: ; @false
 skip: ; @echo SKIPPED
+below: ; @echo BELOW GOAL; echo done
+partial: ; @echo BELOW GOAL; echo INCOMPLETE
 hang: ; @sleep 3600 | cat
 `
 
@@ -48,6 +50,8 @@ func TestResume(t *testing.T) {
 		{"uncommitted changes", "touch new", "a", "a", "1 passed", 0},
 		{"uncommitted changes again", "true", "a", "a", "1 passed", 0},
 		{"a group on a new commit", commit, "b a+c", "a c b", "3 passed", 0},
+		{"a known miss", "true", "below partial", "below partial", "1 below a goal", 0},
+		{"a known miss again", "true", "below partial", "partial", "BELOW GOAL make below", 0},
 		{"a timeout", "export CHECK_TIMEOUT=1s", "hang fail", "hang fail", "timed out after 1s", 1},
 	} {
 		cmd := exec.Command("bash", "-c", step.before+" && deploy/test/lib/checks.sh --resume "+step.targets)

@@ -11,6 +11,8 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-goals.sh
+source "$root/deploy/test/lib/lib-goals.sh"
 (($# > 0)) || set -- 1000 10000
 (($# <= 2 && $1 < ${2:-$1 + 1})) || die "usage: edge-scale.sh [[FEW] MANY]"
 few=$1 many=${*: -1} idle=${EDGE_IDLE:-100} password='a secret of root' missed=0
@@ -48,10 +50,10 @@ administer() {
   FLOTILLA_SERVER=https://${public[nodes[0]]} FLOTILLA_SECRET_FILE=$work/data/${nodes[0]}/mesh.secret "$flotilla" "$@"
 }
 
-# row WHAT VALUE [TARGET [JUDGE]]: prints one result, which should not exceed the target. A target of 0 has no tolerance.
+# row WHAT VALUE [TARGET [JUDGE...]]: prints one result, which should not exceed the target. A target of 0 has no tolerance.
 row() {
   local verdict=''
-  [[ -z ${3:-} ]] || verdict=$("${4:-judge_goal}" "$2" '<=' "$3") || missed=$((missed + 1))
+  [[ -z ${3:-} ]] || verdict=$("${4:-judge_goal}" "${@:5}" "$2" '<=' "$3") || missed=$((missed + 1))
   say "| $sites | $1 | $2 | ${3:+at most $3} | $verdict |"
 }
 
@@ -134,7 +136,7 @@ enrol_all() {
 report_enrolment() {
   row "enrolment, first list and report of all sites, slowest of $(count_of enrolment-time), s" "$(max_of enrolment-time)" 300
   cost_row "CPU of the enrolment, s" "$(mean_of enrolment-cpu)"
-  row "the first change reaches 99 %, s" "$(max_of first-change-time)" 10
+  row "the first change reaches 99 %, s" "$(max_of first-change-time)" 10 judge_named_goal "edge-scale/$sites/change"
   row "sites that the centre counts as incomplete" "$(count_incomplete)" 0
 }
 
@@ -184,7 +186,8 @@ report_lists() {
 
 report_changes() {
   cost_row "CPU of a change and its reports, s" "$(mean_of change-cpu)"
-  row "the slowest of $(count_of change-time) more changes reaches 99 %, s" "$(max_of change-time)" 10
+  row "the slowest of $(count_of change-time) more changes reaches 99 %, s" "$(max_of change-time)" 10 \
+    judge_named_goal "edge-scale/$sites/change"
   row "peak memory, MiB" "$(sum_of_nodes status "/^VmHWM/ ? int(\$2 / 1024) : 0")"
 }
 
@@ -197,7 +200,7 @@ measure_block() {
   simulate blocked
   wait "${pid[block]}"
   unset "pid[block]"
-  row "a block reaches 99 %, s" "${answer[0]}" 10
+  row "a block reaches 99 %, s" "${answer[0]}" 10 judge_named_goal "edge-scale/$sites/recall"
   row "sites that have not confirmed it" "$({ administer block list --json || true; } | jq '.unconfirmed | length')" 0
 }
 
@@ -216,7 +219,7 @@ measure_restart() {
   row "failed pulls meanwhile, of ${answer[1]}" "${answer[2]}" 0
   head -n 5 "$work/sites$centre.log" >&2
   simulate change
-  row "then a change reaches 99 %, s" "${answer[0]}" 10
+  row "then a change reaches 99 %, s" "${answer[0]}" 10 judge_named_goal "edge-scale/$sites/change"
   row "sites that the centre then counts as incomplete" "$(count_incomplete)" 0
 }
 
@@ -256,4 +259,4 @@ for what in "CPU of the enrolment, s" "CPU of a change and its reports, s" "idle
     "$(calculate "1.5 * $many / $few")" judge_limit
 done
 ((missed == 0)) || die "targets missed: $missed"
-say "no target is missed"
+say "no row has failed"

@@ -9,7 +9,8 @@
 #   unit.sh [FLAG...]    the flags go to "go test", such as -short
 #
 # FILES has patterns such as 'node/mirror_*', and selects the tests in these files. TEST_PART=simulated selects the tests of
-# package node that run in simulated time, which no load can disturb, and TEST_PART=rest all others.
+# package node that run in simulated time, which no load can disturb, and TEST_PART=rest all others. TEST_PART=core
+# selects a first test, which must stay under four minutes on two cores after "make build".
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 module=github.com/flotilla-registry/flotilla
@@ -85,6 +86,25 @@ test_files() {
   return "$status"
 }
 
+# test_core selects packages, because building all test programs alone takes longer than its four minutes.
+test_core() {
+  local mesh_tests status=0
+  local packages=(
+    ./api ./api/{auth,oci}
+    ./metadata ./metadata/state
+    ./mesh/internal/reconcile
+    ./node/disk ./node/internal/{block,bucket,fleet,signing}
+    ./cmd/flotilla/internal/archive
+  )
+
+  echo "test: running the short tests of ${#packages[@]} packages, and pushes and pulls in a mesh"
+  FILES=node/images_pushpull_test.go test_files &
+  mesh_tests=$!
+  go test "${flags[@]}" -short "${packages[@]}" || status=1
+  wait "$mesh_tests" || status=1
+  return "$status"
+}
+
 if [[ -n ${FILES:-} ]]; then
   test_files
   exit
@@ -92,6 +112,10 @@ fi
 node_flags=()
 # Both parts apply one pattern to the same packages, so each test is in exactly one.
 case ${TEST_PART:-} in
+  core)
+    test_core
+    exit
+    ;;
   simulated)
     "${test_nodes[@]}" -run "^($(list_simulated))\$" "${with_nodes[@]}"
     echo "test: the tests of ./node in simulated time passed in $SECONDS s"

@@ -21,6 +21,9 @@
 #   rolllocal       how many images leave h0 when a client on h0 pushes LAB_LOCAL_MIB (96), over links of LAB_LOCAL_MBIT (100)
 #   rollcentral     as rollfresh, with one image, and with CNCF distribution on h0 instead of a mesh
 
+# shellcheck source=deploy/test/lib/lib-goals.sh
+source "$root/deploy/test/lib/lib-goals.sh"
+
 # Name, layers, push, and goal. Layers are equal, except in "real": one of 52 %, five smaller ones and eight tiny ones.
 # "settled" images are pushed over fast links before the first run.
 rollout_runs='
@@ -210,12 +213,18 @@ measure_local_push() {
   awk -v sent="$(($(wire "$lab-h0" eth0) - before))" -v bytes="$((mib << 20))" 'BEGIN { printf "%.3f\n", sent / bytes }'
 }
 
-# print_rollout_row WHAT FILE JUDGE: summarizes the file, and judges the median of this build with "reaches" or "keeps".
+# print_rollout_row WHAT FILE KIND: summarizes the file. The median of this build "reaches" a goal, or "keeps" a limit.
 print_rollout_row() {
-  local figures goal=$goal
+  local figures result goal=$goal
   [[ $build == 'this build' ]] || goal=-
   figures=$(summarize_crowd "$2")
-  [[ $goal == - ]] || "$3" "$run" "${figures%%,*}" '<=' "$goal"
+
+  if [[ $goal != - && $3 == keeps ]]; then
+    keeps "$run" "${figures%%,*}" '<=' "$goal"
+  elif [[ $goal != - ]]; then
+    result=$(judge_named_goal "lab/$run/${1// /-}" "${figures%%,*}" '<=' "$goal") || verdict+=" $run"
+    goal+=": $result"
+  fi
   row "$run" "$1" "$build" "$figures" "$goal" "$(paste -sd ' ' "$2")"
 }
 

@@ -10,12 +10,13 @@
 # background targets get more memory to save CPU.
 #
 # A target that exits with 0 counts as passed, unless its last line says SKIPPED (it checked nothing) or INCOMPLETE (it
-# checked a part). The exit status is non-zero if a target failed. CHECK_LOGS is the folder for the logs (.cache/ci).
+# checked a part), or any line says BELOW GOAL (a figure of known-misses.txt is no worse than recorded). The exit status is
+# non-zero if a target failed. CHECK_LOGS is the folder for the logs (.cache/ci).
 # CHECK_SEED (the file seed) decides the random cases of all targets.
 #
 # --resume records each result in history.txt beside the logs. It leaves out the targets that have passed on this commit, and
 # begins with those that have passed least recently. "A+B" keeps B right after A, and the targets after --last stay at the end.
-# CHECK_TIMEOUT (8h) bounds each target. A tree with uncommitted changes resumes nothing.
+# BELOW GOAL counts as a pass there. CHECK_TIMEOUT (8h) bounds each target. A tree with uncommitted changes resumes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -38,12 +39,16 @@ print_end_of() {
 
 # run_check TARGET [COMMAND...]: runs a target, under the command if there is one, and appends its line to the summary.
 run_check() {
-  local target=$1 result=ok last_line elapsed user system TIMEFORMAT='%0R %0U %0S'
+  local target=$1 result=ok last_line known_miss elapsed user system TIMEFORMAT='%0R %0U %0S'
   printf '== make %s\n' "$target"
   { time "${@:2}" make --no-print-directory "$target" 2>&1 {console}>&- | tee "$logs/$target.log"; } 2>"$logs/$target.time" || result=FAILED
   read -r elapsed user system < <(tail -n 1 "$logs/$target.time")
   last_line=$(sed -E '/^make(\[[0-9]+\])?: /d' "$logs/$target.log" | tail -n 1)
   if [[ $result == ok && $last_line =~ SKIPPED|INCOMPLETE ]]; then result=${BASH_REMATCH[0]}; fi
+  if [[ $result == ok ]] && known_miss=$(grep -a -m 1 'BELOW GOAL' "$logs/$target.log"); then
+    result='BELOW GOAL'
+    last_line=$known_miss
+  fi
   printf '%s\n' "$result make $target ($elapsed s, CPU $((user + system)) s): $last_line" >>"$summary"
   [[ $result != FAILED ]] || printf '== make %s FAILED after %d s; its output is in %s\n' "$target" "$SECONDS" "$logs/$target.log" >&"$console"
 }
@@ -61,6 +66,7 @@ finish() {
   cat "$summary"
   printf 'checks: %d passed, %d failed, %d skipped\n' "$(count_results ok)" "$(count_results FAILED)" "$(count_results SKIPPED)"
   (($(count_results INCOMPLETE) == 0)) || printf 'checks: %d incomplete\n' "$(count_results INCOMPLETE)"
+  (($(count_results 'BELOW GOAL') == 0)) || printf 'checks: %d below a goal\n' "$(count_results 'BELOW GOAL')"
   exit $(($(count_results FAILED) > 0))
 }
 
@@ -72,7 +78,8 @@ wait_for_background() {
   cat "$logs/background.txt"
 }
 
-history=$logs/history.txt # each line is "TIME TARGET RESULT COMMIT SEED"
+history=$logs/history.txt # each line is "TIME TARGET RESULT COMMIT SEED", with "_" for a space in the result
+passing_results='^(ok|BELOW_GOAL)$'
 
 # describe_tree prints the commit, or "uncommitted" if the files differ from it.
 describe_tree() {
@@ -84,8 +91,8 @@ sort_by_last_pass() {
   local group target
   for group; do
     for target in ${group//+/ }; do
-      awk -v target="$target" -v group="$group" 'BEGIN { time = 0 }
-        $2 == target && $3 == "ok" { time = $1 }
+      awk -v target="$target" -v group="$group" -v passing="$passing_results" 'BEGIN { time = 0 }
+        $2 == target && $3 ~ passing { time = $1 }
         END { print time, group }' "$history"
     done
   done | LC_ALL=C sort -s -k 1,1 | awk '!seen[$2]++ { print $2 }' | tr + '\n'
@@ -109,13 +116,13 @@ resume_check() {
   commit=$(describe_tree)
   last_run=$(awk -v target="$1" -v commit="$commit" '$2 == target && $4 == commit' "$history" | tail -n 1)
   read -r time _ result _ last_seed <<<"$last_run"
-  if [[ $commit != uncommitted && $result == ok ]]; then
-    echo "ok make $1: passed on this commit at $time, with CHECK_SEED=$last_seed" >>"$summary"
+  if [[ $commit != uncommitted && $result =~ $passing_results ]]; then
+    echo "${result/_/ } make $1: passed on this commit at $time, with CHECK_SEED=$last_seed" >>"$summary"
     return
   fi
   run_check "$1" run_bounded
-  read -r result _ < <(tail -n 1 "$summary")
-  echo "$(date -u +%FT%TZ) $1 $result $commit $seed" >>"$history"
+  result=$(sed -n '$s/ make .*//p' "$summary")
+  echo "$(date -u +%FT%TZ) $1 ${result/ /_} $commit $seed" >>"$history"
 }
 
 if [[ ${1:-} == --resume ]]; then

@@ -6,6 +6,8 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/lib.sh"
+# shellcheck source=deploy/test/lib/lib-goals.sh
+source "$root/deploy/test/lib/lib-goals.sh"
 
 # took: the seconds since the last call, in $took.
 took() {
@@ -170,7 +172,7 @@ story_lists() {
       ms=$(sort -n "$work/times" | sed -n 5p)
       most=$((ms > most ? ms : most))
     done
-    verdict=$(judge_goal "$most" '<' 200) || true
+    verdict=$(judge_named_goal "stories/${command// /-}" "$most" '<' 200) || true
     results+=", $command $most ms ($verdict)"
   done
   say "100,000 tags in 1,000 repositories, at the slowest of four nodes$results" | tee "$work/summary"

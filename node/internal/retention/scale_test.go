@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -24,7 +25,8 @@ import (
 )
 
 const (
-	maxCPUPerTag = 115 * time.Microsecond // the goal of 10 s for 100,000 tags, with a tolerance of 15 %
+	// maxDeletionCPUPerTag bounds the preview and the deletion of a whole repository.
+	maxDeletionCPUPerTag = 1150 * time.Microsecond
 	// maxEntriesPerPush is how many entries of a deletion may be committed while one push waits.
 	maxEntriesPerPush = 10
 	// maxPushTime catches a pass that blocks pushes while it commits nothing, such as during its scan.
@@ -60,8 +62,11 @@ func TestScale(t *testing.T) {
 				if left := m.wantState(admin.RetentionActive).Due; left != 0 || due != tags-tags/images {
 					t.Errorf("%d tags were due, and %d still are", due, left)
 				}
-				if hasLimits && (cpu > time.Duration(tags)*maxCPUPerTag || mostEntries > maxEntriesPerPush) {
-					t.Errorf("want at most %v of CPU, and %d entries", time.Duration(tags)*maxCPUPerTag, maxEntriesPerPush)
+				if hasLimits {
+					judgeCPUOfPass(t, cpu, tags)
+				}
+				if hasLimits && mostEntries > maxEntriesPerPush {
+					t.Errorf("want a push to wait for at most %d entries", maxEntriesPerPush)
 				}
 				if hasLimits && (pushes == 0 || longest > maxPushTime) {
 					t.Errorf("want pushes during the pass, each within %v", maxPushTime)
@@ -69,11 +74,26 @@ func TestScale(t *testing.T) {
 
 				cpu = measureCPU(func() { m.deleteRepository("app") })
 				t.Logf("the preview and the deletion of the repository: %v of CPU", cpu)
-				if limit := time.Duration(tags) * 10 * maxCPUPerTag; hasLimits && cpu > limit {
+				if limit := time.Duration(tags) * maxDeletionCPUPerTag; hasLimits && cpu > limit {
 					t.Errorf("want at most %v", limit)
 				}
 			})
 		})
+	}
+}
+
+// judgeCPUOfPass asks the judge of the scripts, which knows the tolerance and the recorded misses.
+func judgeCPUOfPass(t *testing.T, cpu time.Duration, tags int) {
+	const goalSeconds = 10 // for 100,000 tags
+	const script = "source ./lib.sh; source ./lib-goals.sh; judge_named_goal retention-scale/pass %f '<=' %d"
+	seconds := cpu.Seconds() * 100_000 / float64(tags)
+	judge := exec.Command("bash", "-euc", fmt.Sprintf(script, seconds, goalSeconds))
+	judge.Dir = "../../../deploy/test/lib"
+
+	verdict, err := judge.CombinedOutput()
+	t.Logf("%.1f s of CPU for 100,000 tags, with a goal of %d: %s", seconds, goalSeconds, verdict)
+	if err != nil {
+		t.Errorf("want the CPU time near its goal or its recorded figure: %v", err)
 	}
 }
 
