@@ -103,6 +103,37 @@ func TestFullNodeAnswersProbes(t *testing.T) {
 	})
 }
 
+func TestTheScarcerOfMemoryAndFilesDecides(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		memory, files int64
+		scheme        string
+		want          int
+	}{
+		"memory":          {768 << 10, 80, "http", 6},
+		"files":           {768 << 10, 40, "http", 5},
+		"memory with TLS": {768 << 10, 40, "https", 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
+					cfg.RequestMemory = row.memory
+					cfg.RequestFiles = row.files
+				})
+				url := row.scheme + "://registry.example/v2/app/blobs/" + n.pushBlob(t, "app", "content").String()
+				n.observed(t, 0) // the push has returned its lease
+
+				if got := len(n.stallDownloads(t, "", "[2001:db8::1]:1", url, 20)); got != row.want {
+					t.Errorf("one address holds %d requests, want %d", got, row.want)
+				}
+				if got := len(n.stallDownloads(t, "", "[2001:db8::2]:1", url, 1)); got != 0 {
+					t.Error("another address of the same /64 is admitted, want one share for both")
+				}
+			})
+		})
+	}
+}
+
 func TestCrowdIsAdmittedWithSmallBuffers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

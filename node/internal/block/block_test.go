@@ -20,7 +20,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -30,6 +29,7 @@ import (
 type fixture struct {
 	*testing.T
 	*Service
+	types      catalogtest.MediaTypes
 	images     map[string]digest.Digest
 	fleet      fakeFleet
 	level      uint32
@@ -57,10 +57,10 @@ func (f *fakeFleet) SurveyBlocks(context.Context, []admin.Block) (admin.BlockLis
 
 func runWithFixture(t *testing.T, test func(*fixture)) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
 		catalog := catalogtest.Found(t)
 		now := time.Now()
-		f := &fixture{T: t, images: map[string]digest.Digest{}, level: metadata.LevelRecall}
+		f := &fixture{T: t, types: types, images: map[string]digest.Digest{}, level: metadata.LevelRecall}
 		f.Service = New(Config{
 			Catalog: catalog, Settings: api.Settings(catalog), Fleet: &f.fleet, Log: slog.New(slog.DiscardHandler),
 			Members: &Confirmations{
@@ -75,13 +75,13 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 			Now:                  func() time.Time { return now },
 		})
 		describe := func(name string) string {
-			return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":"%s64"}}`, oci.TypeImage, f.images[name], name)
+			return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":"%s64"}}`, f.types.Image, f.images[name], name)
 		}
 		for _, name := range []string{"amd", "arm", "good"} {
 			f.images[name+" config"] = digest.FromString(name)
-			f.push(name, oci.TypeImage, `"layers":[],"config":`+describe(name+" config"))
+			f.push(name, f.types.Image, `"layers":[],"config":`+describe(name+" config"))
 		}
-		f.push("index", oci.TypeIndex, `"manifests":[`+describe("amd")+","+describe("arm")+"]")
+		f.push("index", f.types.Index, `"manifests":[`+describe("amd")+","+describe("arm")+"]")
 		test(f)
 	})
 }
@@ -253,7 +253,7 @@ func TestImageWithABlockedPlatformIsNoGoodImage(t *testing.T) {
 				}
 				return err
 			}))
-			f.push("outer", oci.TypeIndex, fmt.Sprintf(`"manifests":[{"mediaType":%q,"digest":%q,"size":1}]`, oci.TypeIndex, f.images["index"]))
+			f.push("outer", f.types.Index, fmt.Sprintf(`"manifests":[{"mediaType":%q,"digest":%q,"size":1}]`, f.types.Index, f.images["index"]))
 		}
 	})
 }

@@ -10,12 +10,30 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // NodeID is the ID of the member that Found starts.
 const NodeID = "00000000-0000-4000-8000-000000000001"
+
+// MediaTypes are those of the manifests of one format.
+type MediaTypes struct{ Image, Index string }
+
+// OCI returns the media types of OCI's format.
+func OCI() MediaTypes { return MediaTypes{oci.TypeImage, oci.TypeIndex} }
+
+// RunWithMediaTypes runs test under simnet.Run with OCI's media types, and then with Docker's.
+func RunWithMediaTypes(t *testing.T, test func(*testing.T, MediaTypes)) {
+	run := func(name string, types MediaTypes) {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) { test(t, types) })
+		})
+	}
+	run("oci", OCI())
+	run("docker", MediaTypes{oci.TypeDockerImage, oci.TypeDockerList})
+}
 
 // Mesh describes a mesh of one member.
 type Mesh struct {

@@ -1,6 +1,7 @@
 package deletion
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 type fixture struct {
 	*testing.T
 	*metadata.Catalog
+	types        catalogtest.MediaTypes // OCI's if zero
 	repo         string
 	names        []string
 	immutable    []string
@@ -55,11 +57,13 @@ func cosignTag(image, suffix string) string {
 // "child=NAME" or "subject=NAME".
 func (f *fixture) push(name string, ties ...string) {
 	f.Helper()
-	put := metadata.Put{Repo: f.repo, Manifest: oci.Manifest{MediaType: oci.TypeImage, Digest: digest.FromString(name), Size: 10}, Body: []byte("{}")}
+	types := cmp.Or(f.types, catalogtest.OCI())
+	put := metadata.Put{Repo: f.repo, Manifest: oci.Manifest{MediaType: types.Image, Digest: digest.FromString(name), Size: 10}, Body: []byte("{}")}
 	put.Manifest.Blobs = []oci.Descriptor{{Digest: digest.FromString("layer " + name), Size: 100}, {Digest: digest.FromString("base"), Size: 1000}}
 	for _, tie := range ties {
 		switch kind, other, _ := strings.Cut(tie, "="); kind {
 		case "child":
+			put.Manifest.MediaType = types.Index
 			put.Manifest.Children = append(put.Manifest.Children, oci.Descriptor{Digest: digest.FromString(other)})
 		case "subject":
 			put.Manifest.Subject = &oci.Descriptor{Digest: digest.FromString(other)}
@@ -133,7 +137,9 @@ func TestDelete(t *testing.T) {
 	} {
 		t.Run(repo, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) { run(&fixture{T: t, Catalog: openCatalog(t, false), repo: repo}) })
+			catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
+				run(&fixture{T: t, Catalog: openCatalog(t, false), types: types, repo: repo})
+			})
 		})
 	}
 }

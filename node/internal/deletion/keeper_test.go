@@ -15,9 +15,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -26,8 +26,9 @@ const day = 24 * time.Hour
 // runInApp runs test in the repository app of a new mesh. advance moves the mesh's clock.
 func runInApp(t *testing.T, test func(f *fixture, advance func(time.Duration) time.Time)) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
 		f, advance := newFixtureWithClock(t)
+		f.types = types
 		test(f, func(d time.Duration) time.Time {
 			advance(d)
 			f.changeSetting() // only an entry advances log time
@@ -179,6 +180,9 @@ func TestPullKeepsAnImageUntilTheEndOfItsDay(t *testing.T) {
 		midnight := pulled.Truncate(day).Add(day)
 		f.wantText("that day", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: midnight.Add(-1)}, Pulled), wholeImage)
 		f.wantText("the next day", f.listKept(Protection{}, Criteria{Day: day, UsedAfter: midnight}, Pulled), "")
+		endOfHour := pulled.Truncate(time.Hour).Add(time.Hour)
+		f.wantText("a day of an hour", f.listKept(Protection{}, Criteria{Day: time.Hour, UsedAfter: endOfHour.Add(-1)}, Pulled), wholeImage)
+		f.wantText("after that hour", f.listKept(Protection{}, Criteria{Day: time.Hour, UsedAfter: endOfHour}, Pulled), "")
 		f.wantText("pulls do not count", f.listKept(Protection{}, Criteria{Day: day}, Pulled), "")
 		for _, name := range []string{"early", "index"} {
 			found, err := f.newSource(Protection{}).FindImageReasons("app", digest.FromString(name), Listed, unknownUntil.Add(-time.Hour))
@@ -222,6 +226,8 @@ func TestPinKeepsEarlierGoodReleases(t *testing.T) {
 			"a blocked release":     {blocked, "2", "", true},
 			"sites":                 {pinImage("prod", "", forSites), "1 2 3", "1 2 3", true},
 			"one release for sites": {pinImage("prod", "", forSites).WithKeptReleases(1), "3", "3", true},
+			"two for sites":         {pinImage("prod", "", forSites).WithKeptReleases(2), "2 3", "2 3", true},
+			"two, and one blocked":  {blocked.WithKeptReleases(2), "1 2", "", true},
 			"a tag with its digest": {pinImage("prod", "4"), "", "", false},
 			"an ignored pin":        {pinImage("prod", "", forRepositories), "", "", true},
 		} {

@@ -15,10 +15,11 @@ import (
 )
 
 // newFixtureWithClock returns a fixture whose clock advance moves forward.
-func newFixtureWithClock(t *testing.T) (f *fixture, advance func(time.Duration) time.Time) {
+func newFixtureWithClock(t *testing.T, changes ...func(*catalogtest.Mesh)) (f *fixture, advance func(time.Duration) time.Time) {
 	var offset atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
-	f = &fixture{T: t, repo: "app", Catalog: catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Config.Now = now })}
+	changes = append(changes, func(m *catalogtest.Mesh) { m.Config.Now = now })
+	f = &fixture{T: t, repo: "app", Catalog: catalogtest.Found(t, changes...)}
 	return f, func(d time.Duration) time.Time {
 		offset.Add(int64(d))
 		return now()
@@ -69,6 +70,27 @@ func TestUndeleteSince(t *testing.T) {
 		f.undelete(admin.UndeleteQuery{})
 		f.want("early late stored", "v1", "v2", "v3")
 	})
+}
+
+func TestUndeleteOfARepositoryReachesBackByKeepDeleted(t *testing.T) {
+	t.Parallel()
+	for _, keep := range []time.Duration{3 * time.Hour, 5 * day} {
+		t.Run(keep.String(), func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				f, advance := newFixtureWithClock(t, func(m *catalogtest.Mesh) {
+					m.Config.KeepDeleted = func() (time.Duration, error) { return keep, nil }
+				})
+				f.push("image", "early", "late", "stays")
+				f.remove(admin.DeletionTarget{Tag: "early"})
+				advance(time.Hour)
+				f.remove(admin.DeletionTarget{Tag: "late"})
+				advance(keep - time.Hour/2)
+
+				f.undelete(admin.UndeleteQuery{})
+				f.want("image", "late", "stays")
+			})
+		})
+	}
 }
 
 // TestUndeleteCountsAsUse: otherwise the rule that has deleted an image would delete it again at once.

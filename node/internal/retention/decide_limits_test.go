@@ -20,7 +20,7 @@ func (m *testMesh) wantReason(repo, tag, want string) {
 }
 
 func TestEachKeptTagHasItsReason(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
+	runWithMediaTypes(t, func(m *testMesh) {
 		m.setRules(`{repositories: [all], tags: [v1]}`, `{repositories: [up.example/named], newest: 1, mirrored: true}`, `{repositories: [app, "up.example/*"], newest: 1}`)
 		m.push("all", "v1", "other")
 		m.push("up.example/named", "1")
@@ -116,7 +116,7 @@ func TestImageRanksByItsLatestTag(t *testing.T) {
 }
 
 func TestPlatformsDoNotDisplaceOrHideAnIndex(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
+	runWithMediaTypes(t, func(m *testMesh) {
 		m.setRules(`{repositories: [early], newest: 2}`, `{repositories: [late], newest: 1}`)
 		m.pushIndex("early", []digest.Digest{m.push("early", "1-arm")}, "1")
 		var platforms []digest.Digest

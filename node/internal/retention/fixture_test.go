@@ -43,6 +43,7 @@ type testMesh struct {
 	nodes []*testNode
 	clock atomic.Int64 // the true time, in Unix nanoseconds
 	level uint32
+	types catalogtest.MediaTypes
 
 	// onDelete, if set, takes the place of Catalog.DeleteAll.
 	onDelete func(n *testNode, mark metadata.SettingsMark, d metadata.Deletion, commit commitFunc) error
@@ -75,6 +76,7 @@ type testNode struct {
 
 func newTestMesh(t testing.TB, nodes int) *testMesh {
 	m := &testMesh{TB: t, level: metadata.FeatureLevel, atSite: map[digest.Digest]bool{}, built: map[digest.Digest]time.Time{}}
+	m.types = catalogtest.OCI()
 	m.clock.Store(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano())
 	for i := range nodes {
 		key, _, err := ed25519.GenerateKey(nil)
@@ -321,7 +323,7 @@ func (m *testMesh) pass() {
 func (m *testMesh) newImage() oci.Manifest {
 	m.serial++
 	return oci.Manifest{
-		MediaType: oci.TypeImage, Digest: digest.FromString(fmt.Sprint("manifest", m.serial)), Size: 2,
+		MediaType: m.types.Image, Digest: digest.FromString(fmt.Sprint("manifest", m.serial)), Size: 2,
 		Blobs: []oci.Descriptor{{Digest: digest.FromString("base"), Size: 1000}, {Digest: digest.FromString(fmt.Sprint("layer", m.serial)), Size: 100}},
 	}
 }
@@ -385,6 +387,16 @@ func (m *testMesh) hasManifest(repo string, d digest.Digest) bool {
 func runOnOneNode(t *testing.T, test func(*testMesh)) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) { test(newTestMesh(t, 1)) })
+}
+
+// runWithMediaTypes is runOnOneNode with the manifests of OCI, and then with those of Docker.
+func runWithMediaTypes(t *testing.T, test func(*testMesh)) {
+	t.Parallel()
+	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
+		m := newTestMesh(t, 1)
+		m.types = types
+		test(m)
+	})
 }
 
 // newService returns a second Service on the leader's catalog. No background task uses it, so a test may change its Config.

@@ -23,7 +23,7 @@ var exampleRules = []string{`{repositories: ["**"], tags: ["v*", latest]}`, `{re
 func (m *testMesh) pushIndex(repo string, platforms []digest.Digest, tags ...string) digest.Digest {
 	m.Helper()
 	index := m.newImage()
-	index.MediaType, index.Blobs = oci.TypeIndex, nil
+	index.MediaType, index.Blobs = m.types.Index, nil
 	for _, d := range platforms {
 		index.Children = append(index.Children, oci.Descriptor{Digest: d})
 	}

@@ -218,12 +218,17 @@ type cachedLastImages struct {
 }
 
 func (s *Service) findLastImagesOfView(j untaggedJudge) ([]digest.Digest, error) {
-	if last := s.lastUntagged.Load(); last != nil && last.repo == j.repo && last.index == j.view.Index {
+	return s.loadLastImages(j.repo, j.view.Index, j.findLastImages)
+}
+
+// loadLastImages caches the result of find. It caches no failure, whose empty list would let the last image expire.
+func (s *Service) loadLastImages(repo string, index uint64, find func() ([]digest.Digest, error)) ([]digest.Digest, error) {
+	if last := s.lastUntagged.Load(); last != nil && last.repo == repo && last.index == index {
 		return last.images, nil
 	}
-	images, err := j.findLastImages()
+	images, err := find()
 	if err == nil {
-		s.lastUntagged.Store(&cachedLastImages{j.repo, j.view.Index, images})
+		s.lastUntagged.Store(&cachedLastImages{repo, index, images})
 	}
 	return images, err
 }

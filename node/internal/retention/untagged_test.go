@@ -3,6 +3,7 @@ package retention
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,6 +140,33 @@ func TestSurveyDatesOnlyUntaggedImagesThatCanGo(t *testing.T) {
 			m.Errorf("the survey lacks %v", want)
 		}
 	})
+}
+
+func TestFailedReadOfTheLastImagesIsNotCached(t *testing.T) {
+	s := New()
+	_, err := s.loadLastImages("app", 1, func() ([]digest.Digest, error) { return nil, errUnreadable })
+	if !errors.Is(err, errUnreadable) {
+		t.Fatalf("a failed read: got %v, want %v", err, errUnreadable)
+	}
+
+	for _, row := range []struct {
+		name, repo  string
+		index       uint64
+		found, want digest.Digest
+	}{
+		{"after the failure", "app", 1, "a", "a"},
+		{"the same view", "app", 1, "b", "a"},
+		{"a later view", "app", 2, "c", "c"},
+		{"another repository", "other", 2, "d", "d"},
+	} {
+		got, err := s.loadLastImages(row.repo, row.index, func() ([]digest.Digest, error) { return []digest.Digest{row.found}, nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(got, []digest.Digest{row.want}) {
+			t.Errorf("%s: got %v, want %s", row.name, got, row.want)
+		}
+	}
 }
 
 func TestReadsShareTheImagesOfSitesButNoFailure(t *testing.T) {

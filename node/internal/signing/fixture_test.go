@@ -93,6 +93,8 @@ type bench struct {
 	blobs map[digest.Digest]string
 	image digest.Digest
 	now   time.Time
+
+	manifestType string // of later pushes; OCI's if empty
 }
 
 func newBench(t *testing.T, rules string) *bench {
@@ -154,7 +156,7 @@ func (b *bench) push(tag, moreFields string, layers ...layer) digest.Digest {
 		entries = append(entries, fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d,"annotations":%s}`, l.mediaType, d, len(l.content), annotations))
 	}
 	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]%s}`, entries[0], strings.Join(entries, ","), moreFields)
-	m, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
+	m, err := oci.ParseManifest(cmp.Or(b.manifestType, oci.TypeImage), digest.FromBytes(body), body)
 	b.must(err)
 	b.must(b.cfg.Catalog.PutManifest(b.t.Context(), metadata.Put{Repo: "app", Tags: strings.Fields(tag), Manifest: m, Body: body}))
 	return m.Digest

@@ -1,0 +1,122 @@
+package quota
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+)
+
+// describeImage returns a manifest of 100 bytes, whose layer brings it to size.
+func describeImage(mediaType, name string, size int64) oci.Manifest {
+	layer := oci.Descriptor{Digest: digest.FromString("layer of " + name), Size: size - 100}
+	return oci.Manifest{MediaType: mediaType, Digest: digest.FromString(name), Size: 100, Blobs: []oci.Descriptor{layer}}
+}
+
+func (f *fixture) store(repo string, m oci.Manifest) {
+	f.t.Helper()
+	for _, b := range m.Blobs {
+		f.want(f.catalog.LinkBlob(f.t.Context(), repo, b.Digest, b.Size, f.catalog.LogTime()), nil)
+	}
+	f.want(f.catalog.PutManifest(f.t.Context(), metadata.Put{Repo: repo, Manifest: m, Body: make([]byte, m.Size)}), nil)
+}
+
+func TestEachPartCountsToTheByte(t *testing.T) {
+	t.Parallel()
+	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
+		f := newFixture(t)
+		const used = 1000
+		stored := describeImage(types.Image, "stored", used)
+		f.store("app", stored)
+		linked := []oci.Descriptor{{Digest: digest.FromString("linked"), Size: 1}}
+		f.want(f.catalog.LinkBlob(t.Context(), "app", linked[0].Digest, 700, f.catalog.LogTime()), nil)
+		absent := []oci.Descriptor{{Digest: digest.FromString("absent"), Size: 300}}
+
+		for name, row := range map[string]struct {
+			manifest oci.Manifest
+			growth   int64 // without the manifest itself
+		}{
+			"a stored layer":          {oci.Manifest{MediaType: types.Image, Blobs: stored.Blobs}, 0},
+			"an understated layer":    {oci.Manifest{MediaType: types.Image, Blobs: linked}, 700},
+			"an absent layer":         {oci.Manifest{MediaType: types.Image, Blobs: absent}, 300},
+			"a repeated layer":        {oci.Manifest{MediaType: types.Image, Blobs: slices.Repeat(absent, 2)}, 300},
+			"an absent foreign layer": {oci.Manifest{MediaType: types.Image, Optional: absent}, 0},
+			"a pushed foreign layer":  {oci.Manifest{MediaType: types.Image, Optional: linked}, 700},
+			"an absent platform":      {oci.Manifest{MediaType: types.Index, Children: absent}, 0},
+			"an index of blobs":       {oci.Manifest{MediaType: types.Index, Children: linked}, 700},
+		} {
+			m := row.manifest
+			m.Digest = digest.FromString(name)
+			m.Size = 100
+			for excess, want := range []error{nil, oci.ErrDenied} {
+				f.setQuota(used+m.Size+row.growth-int64(excess), "another", "app")
+				if err := f.CheckManifests(t.Context(), "app", []oci.Manifest{m}, false); !errors.Is(err, want) {
+					t.Errorf("%s, %d bytes above the limit: got %v, want %v", name, excess, err, want)
+				}
+			}
+		}
+
+		f.setQuota(used-1, "another", "app")
+		f.want(f.CheckManifests(t.Context(), "app", []oci.Manifest{stored}, false), nil)
+	})
+}
+
+func TestReserveIsAHundredthAndAtLeastAMebibyte(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		for limit, reserve := range map[int64]int64{5000: 1 << 20, 900_000_100: 9_000_001} {
+			repo := fmt.Sprint("app", limit)
+			f.setQuota(limit, repo)
+			fitting := describeImage(oci.TypeImage, repo, limit+reserve)
+			larger := describeImage(oci.TypeImage, "larger", limit+reserve+1)
+			f.want(f.CheckManifests(t.Context(), repo, []oci.Manifest{fitting}, true), nil)
+			f.want(f.CheckManifests(t.Context(), repo, []oci.Manifest{larger}, true), oci.ErrDenied)
+
+			f.store(repo, fitting)
+			f.want(f.CheckUpload(t.Context(), repo), oci.ErrDenied)
+			f.setQuota(limit+1, repo)
+			f.want(f.CheckUpload(t.Context(), repo), nil)
+		}
+	})
+}
+
+func TestPushWaitsOnlyForARivalThatMayTakeItsRoom(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "team/*")
+		f.setQuota(1000, "other")
+		succeed := func() error { return nil }
+		refuse := func() error { return oci.ErrDenied }
+
+		for name, row := range map[string]struct {
+			rival string // a repository that is getting 600 bytes
+			size  int64
+			want  error
+		}{
+			"both fit":            {"team/b", 400, nil},
+			"only one fits":       {"team/b", 401, context.DeadlineExceeded},
+			"under another quota": {"other", 1000, nil},
+			"too large by itself": {"other", 1001, oci.ErrDenied},
+		} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			err := f.Reserve(ctx, row.rival, []oci.Manifest{describeImage(oci.TypeImage, "rival", 600)}, refuse, func() error {
+				return f.Reserve(ctx, "team/a", []oci.Manifest{describeImage(oci.TypeImage, "own", row.size)}, refuse, succeed)
+			})
+			cancel()
+			if !errors.Is(err, row.want) {
+				t.Errorf("%s: got %v, want %v", name, err, row.want)
+			}
+		}
+	})
+}
