@@ -158,9 +158,10 @@ func TestLaggingReplicaCatchesUpBeforeItDecides(t *testing.T) {
 		image, layer = leader.stock(t, "team-a/source", "latest")
 		askBehind("POST", "/v2/team-a/app/blobs/uploads/?mount="+layer.String(), as(alice), nil).want(t, 201, nil)
 
-		// A promotion takes the signature along.
+		// A promotion finds a new tag, and takes the signature along.
+		leader.stock(t, "team-a/source", "new")
 		signature := sign("team-a/source", image)
-		promotion := fmt.Sprintf(`{"from":"team-a/source","image":%q,"repository":"team-a/target","tag":"latest"}`, image)
+		promotion := `{"from":"team-a/source","image":"new","repository":"team-a/target","tag":"latest"}`
 		askBehind("POST", "/flotilla/v1/tags/promote", with(alice, "application/json"), promotion).want(t, 200, nil)
 		leader.do(t, "GET", "/v2/team-a/target/manifests/"+signature, as(alice), nil).want(t, 200, nil)
 	})
