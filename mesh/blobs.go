@@ -34,7 +34,9 @@ type BlobsConfig struct {
 	// IsUnreachable, if set, reports whether this node has no direct link to a member. Such a member
 	// is tried last.
 	IsUnreachable func(id string) bool
-	Patience      Patience // zero fields take their defaults
+	// RoundTripTo, if set, returns the round trip to a member, or 0 if that is unknown. Clearly nearer zones are read first.
+	RoundTripTo func(id string) time.Duration
+	Patience    Patience // zero fields take their defaults
 	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
 	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see package link.
 	ZoneRate int64

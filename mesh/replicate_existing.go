@@ -32,7 +32,7 @@ func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Dig
 	}
 	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), peers.MaxHoldingsDigests) {
 		copying, copyCtx := errgroup.WithContext(ctx)
-		copying.SetLimit(reconcile.MaxConcurrentRepairs)
+		copying.SetLimit(reconcile.MaxLargeCopies)
 		for _, d := range b.blobsWithoutQuorum(ctx, batch) {
 			copying.Go(func() error { return b.fetchAndReplicate(copyCtx, d) })
 		}

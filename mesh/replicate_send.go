@@ -378,6 +378,7 @@ type copyOffer struct {
 	ackCounter    *atomic.Int64 // counts the bytes that the receiver acknowledges
 	isLowPriority bool          // no push waits for the copy
 	stagedID      string        // the receiver may have a staged copy with this ID
+	blobSize      int64         // tells the receiver of an empty offer how long a search in its zone is worthwhile
 	offersDelta   bool          // the receiver may pull a delta instead
 
 	// savesRoundTrips sends a tiny blob without an empty offer first, and any blob without waiting
@@ -456,6 +457,7 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		offer.stagedID = ""
 		return b.offerCopyOnce(ctx, node, d, offer)
 	}
+	offer.blobSize = size
 	offer.offersDelta = b.deltas.CanSend() && size >= download.MinDeltaSize(b.alwaysDeltas)
 	if offer.savesRoundTrips && size <= download.TinyBlobSize && !offer.offersDelta {
 		return b.putCopy(ctx, node, d, offer, f, size)
@@ -535,6 +537,9 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 	}
 	if offer.isLowPriority {
 		req.Header.Set(link.LowPriorityHeader, "1")
+	}
+	if _, isRemote := b.self.RemoteZoneOf(node); isRemote && offer.blobSize > 0 {
+		req.Header.Set(oci.SizeHeader, strconv.FormatInt(offer.blobSize, 10))
 	}
 	if offer.offersDelta {
 		req.Header.Set(peers.DeltaOfferHeader, strconv.Quote(offer.repo))

@@ -47,6 +47,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Bucket:   n.bucket,
 
 		IsUnreachable: n.links.IsUnreachable,
+		RoundTripTo:   n.links.DistanceTo,
 
 		FindPulledImage: n.recentPulls.FindImage,
 		HasOlderNodes:   func() bool { return api.MeshLevel(n.catalog) < levelOfPlans },

@@ -116,6 +116,76 @@ func (p Placement) IsComplete(stateOf func(Node) CopyState) bool {
 	return hasPlace && !p.lacksCopies && !slices.ContainsFunc(p.Homes, func(n Node) bool { return stateOf(n) != CopyHeld })
 }
 
+// IsAsSafeOn reports whether copies on holders are as many, and in as many zones and failure domains, as those on the homes
+// will be. A blob that is not complete then only moves. That needs homes that are all up and have room.
+func (p Placement) IsAsSafeOn(holders []Node) bool {
+	if !p.canComplete() {
+		return false
+	}
+	homes := slices.Concat(p.Homes, p.BucketCopies())
+	sharesZone := func(a, b Node) bool { return a.Zone == b.Zone }
+	zones := countGroups(homes, sharesZone)
+	domains := countGroups(homes, Node.SharesDomain)
+	if !p.ring.survivesZone { // any wider spread of the homes is chance
+		zones = min(zones, 2)
+		domains = min(domains, 2)
+	}
+	isSpread := countGroups(holders, sharesZone) >= zones && countGroups(holders, Node.SharesDomain) >= domains
+	return isSpread && len(holders) >= len(homes)
+}
+
+func (p Placement) canComplete() bool {
+	hasDownHome := slices.ContainsFunc(p.Homes, func(n Node) bool { return n.Down })
+	return len(p.Homes) > 0 && len(p.Refusing) == 0 && !hasDownHome
+}
+
+// countGroups returns into how many groups areTogether divides nodes.
+func countGroups(nodes []Node, areTogether func(a, b Node) bool) (groups int) {
+	for i, n := range nodes {
+		if !slices.ContainsFunc(nodes[:i], func(earlier Node) bool { return areTogether(n, earlier) }) {
+			groups++
+		}
+	}
+	return groups
+}
+
+// FormerHomes returns the live nodes that probably hold d if it is moving to one of targets: the next ranks in the zone of
+// each and in the whole mesh, which owned it before a node joined, and the nodes that are draining.
+func (r *Ring) FormerHomes(d digest.Digest, targets []Node) (former []Node) {
+	ranked := r.Rank(d)
+	lower := slices.DeleteFunc(ranked[min(r.replicas, len(ranked)):], func(n Node) bool { return n.Down })
+	left := map[string]int{} // by zone
+	for _, n := range targets {
+		left[n.Zone] = r.replicas
+	}
+	for i, n := range lower {
+		if i < r.replicas || left[n.Zone] > 0 {
+			former = append(former, n)
+		}
+		left[n.Zone]--
+	}
+
+	for _, n := range r.nodes {
+		if n.Leaves && !n.Down && n.Weight == 0 {
+			former = append(former, n.Node)
+		}
+	}
+	return former
+}
+
+// ListAwaited returns the homes that lack the blob, or nil unless all homes are up and have room.
+func (p Placement) ListAwaited(stateOf func(Node) CopyState) (awaited []Node) {
+	if !p.canComplete() {
+		return nil
+	}
+	for _, n := range p.Homes {
+		if stateOf(n) != CopyHeld {
+			awaited = append(awaited, n)
+		}
+	}
+	return awaited
+}
+
 // NeedsCopyOn reports whether a copy on n must stay even if the placement is complete. That is so on a home, and on a
 // node that provides a copy, a second zone or a second failure domain for which no home has room. In a mesh that
 // must survive a zone, it is also so on a node of the second zone that has returned, but is still recorded as out.

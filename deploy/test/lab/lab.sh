@@ -4,7 +4,7 @@
 # of Ethernet, IP and TCP alone make that 1.045. Bytes are counted on the wire, as multiples of the image.
 #
 #   lab.sh [RUN...]    the runs named, else all: see the tables below and in lab-crowds.sh, links.sh, lab-deltas.sh,
-#                      lab-rollouts.sh, lab-uploads.sh, lab-downloads.sh, pairs.sh and shops.sh
+#                      lab-rollouts.sh, lab-uploads.sh, lab-downloads.sh, lab-datacenters.sh, pairs.sh and shops.sh
 #
 # LAB_ROUNDS (1) repeats each run and takes the medians. Needs root and iproute2.
 # Where no namespace can be made it says INCOMPLETE and fails, unless LAB_OPTIONAL=1.
@@ -34,6 +34,8 @@ source "$(dirname "$0")/lab-lazy.sh"
 source "$(dirname "$0")/lab-shapes.sh"
 # shellcheck source=deploy/test/lab/lab-pushes.sh
 source "$(dirname "$0")/lab-pushes.sh"
+# shellcheck source=deploy/test/lab/lab-datacenters.sh
+source "$(dirname "$0")/lab-datacenters.sh"
 # shellcheck source=deploy/test/lab/shops.sh
 source "$(dirname "$0")/shops.sh"
 
@@ -169,7 +171,7 @@ need_namespaces
 need curl
 if [[ -z ${FLOTILLA:-} ]]; then
   build_all
-elif [[ $* =~ ^(roll[a-z]+ ?)+$ ]]; then
+elif [[ $* =~ ^((roll[a-z]+|dc[a-z]+|datacenters) ?)+$ ]]; then
   go_build "$root" -o bin/ ./deploy/test/puller
 elif [[ ! $* =~ ^((upload[a-z]+|slow(leader|link|process)|[a-z]+put) ?)+$ ]]; then # these runs need only curl
   go_build "$root" -o bin/ ./deploy/test/puller ./deploy/test/packer ./cmd/faults/leap
@@ -209,5 +211,6 @@ lazy_measure "$@"
 pairs_measure "$@"
 shops_measure "$@"
 pushes_measure "$@"
+datacenters_measure "$@"
 say "$((played - missed)) runs passed, $missed failed"
 ((missed == 0))

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -15,6 +16,23 @@ import (
 func parseDeltaOffer(r *http.Request) (repo string, isOffered bool) {
 	repo, err := strconv.Unquote(r.Header.Get(peers.DeltaOfferHeader))
 	return repo, err == nil
+}
+
+// chooseSourceForOffer returns the node from which this one should pull the blob that the empty PUT r offers: a holder in
+// this zone, or the sender, for a delta. It returns "" if the sender should send the bytes.
+func (dl *download) chooseSourceForOffer(r *http.Request) string {
+	sender := peer.Caller(r.Context())
+	if !dl.svc.isRemote(sender) {
+		return ""
+	}
+	size, _ := strconv.ParseInt(r.Header.Get(oci.SizeHeader), 10, 64) // versions up to 0.8.0 send none
+	if holder, isFound := dl.findHolderInZone(r.Context(), size); isFound {
+		return holder
+	}
+	if dl.acceptsDeltaOffer(r) {
+		return sender
+	}
+	return ""
 }
 
 // acceptsDeltaOffer reports whether this node should pull a blob from the sender of r, an empty PUT that
@@ -48,22 +66,22 @@ func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
 	}
 }
 
-// pullFromOfferer is a download whose first source is the node that offered the blob.
-type pullFromOfferer struct {
+// offeredDownload is a download that begins at the result of chooseSourceForOffer.
+type offeredDownload struct {
 	*download
-	offerer string
+	firstSource string
 }
 
 // Next implements Sender.
-func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+func (f *offeredDownload) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if f.size < 0 {
 		f.joinChainAsOrigin(ctx, off)
 	}
 	if body, err := f.continueWithRanges(ctx, off); body != nil || err != nil {
 		return body, f.size, err
 	}
-	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
-		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
+	if !f.tried[f.firstSource] { // true at the start, and again after a speed probe
+		if body, err := f.openFromNode(ctx, blobRequest{node: f.firstSource, off: off}); err == nil {
 			f.svc.deltas.NoteLayer(f.digest, f.size)
 			return f.throttleInBackground(ctx, body), f.size, nil
 		}

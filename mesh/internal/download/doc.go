@@ -44,6 +44,7 @@
 //	source.go           the stream from one source; when to tolerate its silence
 //	failover.go         leaves a source whose zone has vanished; ends when all holders are down
 //	referral.go         switches to a less busy source in another zone
+//	nearest.go          prefers any holder in this zone, and then the nearest zone
 //	holders.go          asks the members who holds a blob
 //	peer_request.go     requests a blob from a member
 //	suspects.go         tries nodes last that have sent wrong bytes
@@ -56,7 +57,7 @@
 //	stream.go           when the stream ends or starts again; probes
 //	delta_request.go    decides whether a download requests a delta
 //	delta_policy.go     whether a download minimises bytes or time, and which links are slow for it
-//	delta_push.go       pulls a delta instead of accepting a pushed copy
+//	delta_push.go       pulls a delta, or a neighbour's copy, instead of accepting a pushed copy
 //	delta_transport.go  gives package deltas the blobs of other nodes
 //
 // # The chain

@@ -47,6 +47,7 @@ type download struct {
 	tried        map[string]bool // nodes already asked in the current round
 	denied       map[string]bool // nodes that answered that they lack the blob
 	contributors map[string]bool // nodes that sent bytes, and the first node to report the size
+	zoneLackedAt time.Time       // when findHolderInZone last found no holder
 	sizeMismatch bool            // a source reported a different size
 	lastOffset   int64           // of the previous search
 	maxOffset    int64
@@ -219,13 +220,13 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 
 // searchMembers tries the members that include accepts, in this order: likely holders, one by one; the other live
 // members, several at once; members that seem down, because gossip may be wrong; and members suspected of sending wrong
-// bytes, oldest suspicion first.
+// bytes, oldest suspicion first. Before it turns to a live member of another zone, it asks who in this zone holds the blob.
 func (dl *download) searchMembers(ctx context.Context, off int64, include func(id string) bool) (io.ReadCloser, error) {
 	suspects := dl.svc.suspects.forBlob(dl.digest)
 	r := dl.svc.self.Members.Ring()
 	var likely, others, down, suspected []string
 	gateway := ""
-	for _, s := range r.Sources(dl.digest, dl.svc.self.ID, dl.svc.self.Zone) {
+	for _, s := range dl.svc.listSources(r, dl.digest) {
 		if dl.tried[s.ID] || !include(s.ID) {
 			continue
 		}
@@ -243,12 +244,23 @@ func (dl *download) searchMembers(ctx context.Context, off int64, include func(i
 			others = append(others, s.ID)
 		}
 	}
-	for _, id := range likely {
+	firstRemote := slices.IndexFunc(likely, dl.svc.isRemote)
+	for i, id := range likely {
+		if i == firstRemote {
+			if body, err := dl.openInZone(ctx, off); err == nil {
+				return body, nil
+			}
+		}
 		if dl.svc.silentZones.HasNode(id) { // found out during this round
 			down = append(down, id)
 			continue
 		}
 		if body, err := dl.openFromNode(ctx, blobRequest{node: id, off: off, mayFill: id == gateway}); err == nil {
+			return body, nil
+		}
+	}
+	if firstRemote < 0 && slices.ContainsFunc(others, dl.svc.isRemote) {
+		if body, err := dl.openInZone(ctx, off); err == nil {
 			return body, nil
 		}
 	}
@@ -348,6 +360,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		idle := func() { dl.reportProgressAsync(false) }
 		stream := dl.svc.links.LimitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
 		if isRemote {
+			dl.svc.recordLatency(zone, q, info)
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		}
 		src := dl.trackSource(dl.scheduleStream(ctx, stream, q, info, resp), id)

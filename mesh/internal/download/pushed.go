@@ -43,7 +43,7 @@ func parseCopyPurpose(r *http.Request) purpose {
 
 // AnswerEmptyOffer handles a PUT without a body for a blob that is not stored here. Normally it returns
 // ErrBlobUnknown, which asks the sender for the bytes. If the blob is already being downloaded, or can be
-// pulled from the sender as a delta, it waits briefly for that download instead.
+// pulled from this zone or as a delta, it waits briefly for that download instead.
 func (svc *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
 	if err := svc.local.Full(); err != nil {
 		return err
@@ -59,10 +59,11 @@ func (svc *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
 	dl := svc.newDownload(d, why) // needed even if a download is running, which may end at any moment
 	from := Sender(dl)
 	if !isRunning {
-		if !dl.acceptsDeltaOffer(r) {
+		source := dl.chooseSourceForOffer(r)
+		if source == "" {
 			return oci.ErrBlobUnknown
 		}
-		from = &pullFromOfferer{download: dl, offerer: peer.Caller(r.Context())}
+		from = &offeredDownload{download: dl, firstSource: source}
 	}
 	if !dl.startsInBackground() && r.Header.Get(link.LowPriorityHeader) == "" {
 		svc.unthrottle(d)
@@ -76,7 +77,7 @@ func (svc *Service) AnswerEmptyOffer(r *http.Request, d digest.Digest) error {
 	case context.Cause(ctx) == ErrRunning:
 		return ErrRunning
 	case from != Sender(dl) && !errors.Is(err, oci.ErrDiskFull):
-		return oci.ErrBlobUnknown // pulling a delta failed, so request the bytes
+		return oci.ErrBlobUnknown // pulling has failed, so request the bytes
 	}
 	return err
 }

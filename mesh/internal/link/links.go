@@ -14,6 +14,8 @@ type Config struct {
 	Peers     *peers.Client
 	Rate      int64 // bytes per second that this zone may receive from each other zone; 0 means no limit
 	IsMetered bool  // every byte counts, so every link is classified as slow
+
+	RoundTripTo func(id string) time.Duration // 0 if it is unknown; may be nil
 }
 
 // Links is this node's end of the links to all other zones. It is safe for concurrent use.
@@ -22,6 +24,7 @@ type Links struct {
 	peers        *peers.Client
 	perSecond    int64 // this node's setting in bytes; 0 means no limit
 	isMetered    bool
+	roundTripTo  func(id string) time.Duration
 	requestSlots chan struct{} // semaphore: one token per waiting allowance request
 	traffic      TrafficCounters
 
@@ -32,7 +35,7 @@ type Links struct {
 // New returns links of which nothing is measured yet.
 func New(cfg Config) *Links {
 	return &Links{
-		self: cfg.Self, peers: cfg.Peers, perSecond: cfg.Rate, isMetered: cfg.IsMetered,
+		self: cfg.Self, peers: cfg.Peers, perSecond: cfg.Rate, isMetered: cfg.IsMetered, roundTripTo: cfg.RoundTripTo,
 		requestSlots: make(chan struct{}, maxAllowanceRequests), byZone: map[string]*inboundLink{},
 	}
 }

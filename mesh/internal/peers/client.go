@@ -30,6 +30,7 @@ type Client struct {
 	lastAsked     sync.Map             // node ID -> time of the last request to it; at most one entry per member
 	unresponsive  sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
 	uplink        uplink
+	neighbours    neighbours
 
 	mu       sync.Mutex
 	warmedAt time.Time // start of the last round of WarmUpLinks
@@ -65,7 +66,10 @@ func (c *Client) IsUnresponsive(node string) bool {
 // ZonePeers returns the other live and responsive nodes of this zone.
 func (c *Client) ZonePeers() (nodes []ring.Node) {
 	for _, n := range c.self.Members.Ring().Nodes() {
-		if n.Zone == c.self.Zone && n.ID != c.self.ID && !n.Down && !c.IsUnresponsive(n.ID) {
+		if n.Zone != c.self.Zone || n.ID == c.self.ID {
+			continue
+		}
+		if !n.Down && !c.IsUnresponsive(n.ID) && !c.neighbours.isSilent(n.ID) {
 			nodes = append(nodes, n)
 		}
 	}

@@ -14,6 +14,7 @@
 //	decide.go          the decision table: keep, fetch, send or drop
 //	queue.go           the most urgent repairs, in bounded memory
 //	schedule.go        when repairs start: during the scan, after it, or in a resumed scan
+//	window.go          how many copies run at once, by their bytes
 //	repair.go          fetches or sends missing copies
 //	stand_in.go        has the next rank fetch a blob that does not fit here
 //	evict.go           orders and evicts surplus copies

@@ -19,7 +19,7 @@ type Health struct {
 	Membership string    `json:"membership"` // fingerprint of the ring during the scan
 
 	Blobs int64 `json:"blobs"` // wanted blobs that this node counts
-	Short int64 `json:"short"` // counted blobs that lack a copy on a live home
+	Short int64 `json:"short"` // counted blobs that lack a copy on a live home, and are not merely moving there
 	// ShortOnes lists the blobs counted in Short. It is empty if there are more than
 	// MaxRecheckedShort.
 	ShortOnes []digest.Digest `json:"shortOnes,omitempty"`
@@ -172,7 +172,7 @@ func (p *pass) countReplication(v *blobState) {
 	switch {
 	case v.lost:
 		h.Lost++
-	case !v.placement.IsComplete(p.copyStates(v)):
+	case p.isShort(v):
 		h.Short++
 		if h.Short <= MaxRecheckedShort {
 			h.ShortOnes = append(h.ShortOnes, v.digest)
@@ -186,6 +186,16 @@ func (p *pass) countReplication(v *blobState) {
 	if v.held {
 		p.recordLackingOwners(v)
 	}
+}
+
+// isShort reports whether v lacks a copy, and is not merely moving to a new home.
+func (p *pass) isShort(v *blobState) bool {
+	stateOf := p.copyStates(v)
+	if v.placement.IsComplete(stateOf) {
+		return false
+	}
+	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool { return n.Down || stateOf(n) != ring.CopyHeld })
+	return !v.placement.IsAsSafeOn(append(holders, v.placement.BucketCopies()...))
 }
 
 // recordLackingOwners queues a nudge for each owner that lacks v, and meanwhile for the full ones, which fill their stand-ins.

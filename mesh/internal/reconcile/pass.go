@@ -67,7 +67,7 @@ func (rc *Reconciler) RunPass(ctx context.Context) error {
 // that lack copies, evicts surplus copies, and runs the repairs. If the membership changes, it ends early and
 // requests a new pass.
 func (p *pass) run(ctx context.Context) error {
-	defer p.workers.open(ctx)()
+	defer p.workers.open(ctx, p.newCopyWindow())()
 	p.missingPins.beginPass()
 	steps := []func(context.Context) error{p.scanBlobs, p.retryIncompleteSearch, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs}
 	for _, step := range steps {

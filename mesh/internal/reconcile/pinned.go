@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -76,27 +76,45 @@ func (rc *Reconciler) KeepPinned(ctx context.Context, ds []digest.Digest) error 
 		rc.missingPins.add(d)
 	}
 	defer rc.recountMissingPins() // drops the fetched blobs from missingPins, whose size is limited
-	var fetching errgroup.Group
-	fetching.SetLimit(MaxConcurrentRepairs)
-	failed := make(chan error, len(kept))
-	for d := range kept {
-		fetching.Go(func() error {
-			err := rc.downloadUnlessHeld(ctx, d, link.CauseRepair)
-			rc.failures.recordResult(d, 0, err)
-			if err != nil {
-				rc.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })
-				failed <- fmt.Errorf("%s: %w", d, err)
-				return nil // let the other downloads continue
-			}
-			rc.self.Stats.Update(func(s *peers.Stats) { s.Repaired++ })
-			return nil
-		})
+
+	missing := slices.Collect(maps.Keys(kept))
+	sizes := make([]int64, len(missing))
+	if rc.names != nil {
+		known, _ := rc.names.Sizes(missing) // a blob without a size counts as large
+		copy(sizes, known)
 	}
-	_ = fetching.Wait() // the goroutines return no errors
+
+	window := rc.newCopyWindow()
+	failed := make(chan error, len(missing))
+	for i, d := range missing {
+		err := window.start(ctx, sizes[i], func() bool {
+			err := rc.fetchPinned(ctx, d)
+			failed <- err
+			return err == nil
+		})
+		if err != nil {
+			failed <- err
+			break
+		}
+	}
+	window.wait()
+
 	close(failed)
 	var all error
 	for err := range failed {
 		all = errors.Join(all, err)
 	}
 	return all
+}
+
+// fetchPinned downloads d, and records the result.
+func (rc *Reconciler) fetchPinned(ctx context.Context, d digest.Digest) error {
+	err := rc.downloadUnlessHeld(ctx, d, link.CauseRepair)
+	rc.failures.recordResult(d, 0, err)
+	if err != nil {
+		rc.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })
+		return fmt.Errorf("%s: %w", d, err)
+	}
+	rc.self.Stats.Update(func(s *peers.Stats) { s.Repaired++ })
+	return nil
 }

@@ -67,17 +67,26 @@ func (p *pass) planRepairs(v *blobState, action reconcileAction) (tasks []repair
 }
 
 // shouldAskFormerOwners reports whether the pass needs to know if v's former owners still hold it,
-// to tell repair from rebalancing. That matters only if this node will fetch v and the mesh has
+// to tell repair from rebalancing. That matters if this node counts v, or will fetch it in a mesh with
 // several zones.
 func (p *pass) shouldAskFormerOwners(v *blobState) bool {
-	return v.refState == refWanted && v.isOwner && !v.held && len(v.holders) > 0 && countZones(p.ring.Nodes()) > 1
+	if v.refState != refWanted {
+		return false
+	}
+	if v.isReporter && p.isAwaitedByHome(v) {
+		return true
+	}
+	willFetch := v.isOwner && !v.held && len(v.holders) > 0
+	return willFetch && countZones(p.ring.Nodes()) > 1
 }
 
-// formerOwners returns the live nodes that rank just below v's owners. They owned v before a node
-// joined.
+func (p *pass) isAwaitedByHome(v *blobState) bool {
+	return len(v.placement.ListAwaited(p.copyStates(v))) > 0
+}
+
+// formerOwners returns the live nodes from which v may be moving.
 func (p *pass) formerOwners(v *blobState) []ring.Node {
-	others := slices.DeleteFunc(p.ring.Rank(v.digest), func(n ring.Node) bool { return n.Down || peers.ContainsNode(v.owners, n.ID) })
-	return others[:min(p.ring.Replicas(), len(others))]
+	return p.ring.FormerHomes(v.digest, v.placement.ListAwaited(p.copyStates(v)))
 }
 
 // repairCause returns CauseRepair if v has too few copies anywhere in the mesh, lacks a copy in a
@@ -95,14 +104,14 @@ func (p *pass) repairCause(v *blobState) link.Cause {
 
 // repairBlob makes the missing copies of one blob and updates the health figures. It skips a blob
 // that has lost its references since the scan.
-func (p *pass) repairBlob(ctx context.Context, r repairTask) {
+func (p *pass) repairBlob(ctx context.Context, r repairTask) (isRepaired bool) {
 	if ctx.Err() != nil {
-		return
+		return false
 	}
 	named, err := p.names.Referenced([]digest.Digest{r.digest})
 	if err != nil || (!named[0] && !r.isUnreferenced) {
 		p.updateRepairFigures(func(*Health) { delete(p.incoming, r.digest) })
-		return
+		return false
 	}
 	if len(r.targets) > 0 {
 		err = p.sendMissingCopies(ctx, r)
@@ -111,7 +120,7 @@ func (p *pass) repairBlob(ctx context.Context, r repairTask) {
 	}
 	if err != nil && context.Cause(ctx) == errRepairTimeUp {
 		p.Wake()
-		return
+		return false
 	}
 	if len(r.targets) == 0 {
 		p.failures.recordResult(r.digest, r.size, err)
@@ -138,14 +147,15 @@ func (p *pass) repairBlob(ctx context.Context, r repairTask) {
 		}
 	})
 	if isRefused && r.hasStandIn {
-		return
+		return false
 	}
 	if err != nil {
 		p.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })
 		p.self.Log.Debug("copies of a blob are still missing", "digest", r.digest, "error", err)
-		return
+		return false
 	}
 	p.self.Stats.Update(func(s *peers.Stats) { s.Repaired++ })
+	return true
 }
 
 // sendMissingCopies sends the local copy to the owners that lack one, crossing each link only once.

@@ -19,10 +19,6 @@ import (
 //     these are repaired as they are found. While every repair fails, a pass tries only one more
 //     queue's worth, and the next pass continues behind these.
 
-// MaxConcurrentRepairs is how many blobs are repaired at once, which hides the latency of small
-// blobs.
-const MaxConcurrentRepairs = 4
-
 // errRepairTimeUp cancels a pass's repairs after Patience.Repair, or when the pass ends early.
 var errRepairTimeUp = errors.New("the next pass goes on")
 
@@ -32,9 +28,10 @@ type repairCursors [rankNoCopy + 1]digest.Digest
 
 // repairWorkers runs the repairs of one pass.
 type repairWorkers struct {
-	errgroup.Group
-	start  func(work func(context.Context), mayWait bool) bool // runs work if a worker is free, or with mayWait, once one is
-	cancel func()                                              // ends the running repairs with errRepairTimeUp
+	ctx    context.Context
+	cancel func() // ends the running repairs with errRepairTimeUp
+	window *copyWindow
+	early  errgroup.Group // at most one goroutine, which starts the repairs of the first phase
 
 	// isScanOver ends the first phase. It is set while report.mu is held. Until then the scan owns
 	// the pass's figures, and repairs count in earlyFigures.
@@ -43,43 +40,53 @@ type repairWorkers struct {
 }
 
 // open binds the workers to ctx. The returned function cancels them and waits for them.
-func (w *repairWorkers) open(ctx context.Context) (closeWorkers func()) {
+func (w *repairWorkers) open(ctx context.Context, window *copyWindow) (closeWorkers func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	w.SetLimit(MaxConcurrentRepairs)
+	w.ctx = ctx
 	w.cancel = func() { cancel(errRepairTimeUp) }
-	w.start = func(work func(context.Context), mayWait bool) bool {
-		run := func() error { work(ctx); return nil }
-		if !mayWait {
-			return w.TryGo(run)
-		}
-		w.Go(run)
-		return ctx.Err() == nil
-	}
+	w.window = window
+	w.early.SetLimit(1)
 	return func() {
 		w.cancel()
-		_ = w.Wait() // the goroutines return no errors
+		w.wait()
 	}
 }
 
-// startEarlyRepairs starts queued repairs on idle workers while the scan is still running. It leaves blobs
+func (w *repairWorkers) wait() {
+	_ = w.early.Wait() // it fails only with ctx
+	w.window.wait()
+}
+
+// admitRepair waits until the window has room for r, and starts it. It fails only if the workers are cancelled.
+func (p *pass) admitRepair(r repairTask) error {
+	p.updateRepairFigures(func(*Health) { p.addIncoming(r) })
+	size := r.size
+	if len(r.targets) > 0 || r.copies == 0 {
+		size = 0 // the queue of a link limits what is sent, and a blob without a copy costs a search of the mesh
+	}
+	ctx := p.workers.ctx
+	return p.workers.window.start(ctx, size, func() bool { return p.repairBlob(ctx, r) })
+}
+
+// startEarlyRepairs starts queued repairs while the scan is still running. It leaves blobs
 // without a known copy for later, when all others are safe. It starts no repair while the disk is full,
 // because a pass tries each repair only once and the rest of the scan may free space by deleting garbage.
 func (p *pass) startEarlyRepairs() {
-	for range MaxConcurrentRepairs {
-		if !p.repairs.hasAny() {
-			return
-		}
-		p.workers.start(func(ctx context.Context) {
-			for ctx.Err() == nil && !p.workers.isScanOver.Load() && p.local.Full() == nil {
-				r, ok := p.repairs.pop(rankNoCopy - 1)
-				if !ok {
-					return
-				}
-				p.updateRepairFigures(func(*Health) { p.addIncoming(r) })
-				p.repairBlob(ctx, r)
-			}
-		}, false)
+	if !p.repairs.hasAny() {
+		return
 	}
+	p.workers.early.TryGo(func() error {
+		for !p.workers.isScanOver.Load() && p.local.Full() == nil {
+			r, ok := p.repairs.pop(rankNoCopy - 1)
+			if !ok {
+				break
+			}
+			if err := p.admitRepair(r); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // runRepairs makes the missing copies, for at most Patience.Repair. The limit lets the next pass see
@@ -92,7 +99,7 @@ func (p *pass) runRepairs(ctx context.Context) (err error) {
 	for rank := 0; rank <= rankNoCopy && err == nil; rank++ {
 		err = p.startRepairsOfRank(ctx, rank)
 	}
-	_ = p.workers.Wait()                               // the goroutines return no errors
+	p.workers.wait()
 	p.updateHealth(func(*Health) { p.incoming = nil }) // a download that goes on belongs to the next pass
 	if errors.Is(err, errRepairTimeUp) {
 		p.Wake()
@@ -217,13 +224,12 @@ func (p *pass) isAlreadyFetched(r repairTask) (isIncoming bool) {
 	return isIncoming || p.local.Has(r.digest) // in this order, because a finished repair leaves incoming
 }
 
-// startRepair waits for a free worker and gives it r. It returns an error if the pass must end.
+// startRepair is admitRepair after the scan. It returns an error if the pass must end.
 func (p *pass) startRepair(ctx context.Context, r repairTask) error {
 	if p.refreshRing() {
 		return errMembershipChanged
 	}
-	p.updateRepairFigures(func(*Health) { p.addIncoming(r) })
-	if p.workers.start(func(ctx context.Context) { p.repairBlob(ctx, r) }, true) {
+	if err := p.admitRepair(r); err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {

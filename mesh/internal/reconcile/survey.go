@@ -210,12 +210,13 @@ func (rc *Reconciler) ListShort(ctx context.Context, ds []digest.Digest) (short 
 	}
 	p.queryHoldings(ctx, map[string][]*blobState{rc.self.ID: own}, "")
 	p.askOwners(ctx, batch, func(*blobState) bool { return true }, "")
+	p.findHolders(ctx, batch, p.isAwaitedByHome, p.formerOwners, "")
 	named, err := rc.names.Referenced(ds)
 	if err != nil {
 		return nil, err
 	}
 	for i, v := range own {
-		if named[i] && !v.placement.IsComplete(p.copyStates(v)) {
+		if named[i] && p.isShort(v) {
 			short = append(short, v.digest)
 		}
 	}

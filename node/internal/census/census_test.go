@@ -36,6 +36,21 @@ func wantZones(t *testing.T, when string, s admin.Status, want string) {
 	}
 }
 
+func TestBlobThatOnlyMovesIsNotShort(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, "a1 a2 a3 b1 b2", 3, maxEntries).startAll()
+		for i := range 30 {
+			m.push(i, time.Now(), "a1", "a2", "b1")
+		}
+		m.push("in one zone", time.Now(), "a1", "a2", "a3")
+		m.push("two copies", time.Now(), "a1", "b1")
+		if s, _ := m.status("b1"); s.Copies.Short != 2 || s.Copies.Unknown != "" {
+			t.Errorf("the copies are %+v; want only the last two blobs short", s.Copies)
+		}
+	})
+}
+
 func TestPushCountsUntilItsCopyArrives(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -191,6 +206,12 @@ func TestCountsAgainstDisks(t *testing.T) {
 	})
 }
 
+func areTooFew(holders, owners []ring.Node) bool {
+	hasDownOwner := slices.ContainsFunc(owners, func(n ring.Node) bool { return n.Down })
+	lacksZone := spansZones(owners) && !spansZones(holders)
+	return hasDownOwner || lacksZone || len(holders) < len(owners)
+}
+
 func compareWithDisks(m *testMesh) error {
 	s, problem := m.freshStatus("a1")
 	for deadline := time.Now().Add(time.Minute); s.Copies.Unknown != ""; s, problem = m.freshStatus("a1") {
@@ -198,15 +219,18 @@ func compareWithDisks(m *testMesh) error {
 			return fmt.Errorf("still unknown: %s", s.Copies.Unknown)
 		}
 	}
-	var short, noCopy int64
+	var short, misplaced, noCopy int64
 	onlyIn, onlyOn := map[string]int64{}, map[string]int64{}
 	for d, use := range m.uses {
 		if !use.IsWanted {
 			continue
 		}
 		live := slices.DeleteFunc(m.ring.Nodes(), func(n ring.Node) bool { return n.Down || !slices.Contains(m.holders[d], n.ID) })
-		if slices.ContainsFunc(m.ring.Owners(d), func(n ring.Node) bool { return !containsNode(live, n.ID) }) {
+		if areTooFew(live, m.ring.Owners(d)) {
 			short++
+		}
+		if slices.ContainsFunc(m.ring.Owners(d), func(n ring.Node) bool { return !containsNode(live, n.ID) }) {
+			misplaced++ // it may count as short, because a copy far down the ranks is overlooked
 		}
 		switch {
 		case len(live) == 0:
@@ -219,7 +243,7 @@ func compareWithDisks(m *testMesh) error {
 		}
 	}
 	c := s.Copies
-	if c.Short < short || c.Unavailable < noCopy || (noCopy > 0 && problem == "") || (m.limit == maxEntries && (c.Short != short || c.Unavailable != noCopy || c.Lost != 0)) {
+	if c.Short < short || c.Unavailable < noCopy || (noCopy > 0 && problem == "") || (m.limit == maxEntries && (c.Short > misplaced || c.Unavailable != noCopy || c.Lost != 0)) {
 		return fmt.Errorf("%+v and %q, but %d are short and %d have no live copy", c, problem, short, noCopy)
 	}
 	for _, z := range s.ZoneStatus {

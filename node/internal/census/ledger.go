@@ -31,7 +31,7 @@ func (t Tally) plus(o Tally) Tally {
 
 // Counts are the numbers of blobs at risk. A blob may be in several of them.
 type Counts struct {
-	Short       int64 `json:"short,omitempty"`       // not lost, but not on every home
+	Short       int64 `json:"short,omitempty"`       // not lost, but not on every home, nor merely moving there
 	OneZone     int64 `json:"oneZone,omitempty"`     // all live copies are in one zone, although the owners span two
 	OneDomain   int64 `json:"oneDomain,omitempty"`   // all live copies are in one named failure domain, although the homes span two
 	Unproven    int64 `json:"unproven,omitempty"`    // see Availability
@@ -149,7 +149,7 @@ func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time)
 	if at.isComplete() && !r.isOneZone && !r.isOneDomain && !hasWeightlessHolder {
 		return r
 	}
-	r.isShort = r.availability != Lost && !at.isComplete()
+	r.isShort = r.availability != Lost && at.isShort()
 	r.isOnlyInBucket = at.isReadableInBucket && len(at.holders) == len(at.placement.BucketZones)
 	r.dependsOnRoster = len(at.holders) == 0 || hasWeightlessHolder
 	liveOwnerLacks := slices.ContainsFunc(at.owners, func(n ring.Node) bool { return !n.Down && !containsNode(at.holders, n.ID) })

@@ -102,9 +102,18 @@ func (l *location) stateOf(n ring.Node) ring.CopyState {
 
 // isComplete reports whether the blob has all its copies where they belong.
 func (l *location) isComplete() bool {
-	lacksBucket := l.placement.BucketZones != nil && !l.isReadableInBucket
-	return !lacksBucket && l.placement.IsComplete(l.stateOf)
+	return !l.lacksBucket() && l.placement.IsComplete(l.stateOf)
 }
+
+// isShort reports whether the blob lacks a copy, and is not merely moving to a new home.
+func (l *location) isShort() bool {
+	if l.isComplete() {
+		return false
+	}
+	return l.hasSilent || l.lacksBucket() || !l.placement.IsAsSafeOn(l.holders)
+}
+
+func (l *location) lacksBucket() bool { return l.placement.BucketZones != nil && !l.isReadableInBucket }
 
 const (
 	// maxFailedRequests is the number of consecutive failures after which a locator stops asking a
@@ -135,8 +144,8 @@ func newLocator(cfg *Config, t *topology) *locator {
 }
 
 // locate finds the holders of each blob. It asks the homes first, then the likely stand-ins if the copies
-// found are only one or all in one zone, and then all live members if no copy was found. It fails only if ctx
-// ends.
+// found are only one or all in one zone, the former homes if it may be moving, and then all live members if no copy
+// was found. It fails only if ctx ends.
 func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, error) {
 	locations := make([]location, len(ds))
 	for i, d := range ds {
@@ -146,6 +155,7 @@ func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, e
 		hasNewHomes = l.queryHolders(ctx, locations, func(at *location) []ring.Node { return at.placement.Homes })
 	}
 	l.queryHolders(ctx, locations, l.standIns)
+	l.queryHolders(ctx, locations, l.listFormerHomes)
 	l.queryHolders(ctx, locations, func(at *location) []ring.Node {
 		if len(at.holders) > 0 {
 			return nil
@@ -174,6 +184,15 @@ func (l *locator) newLocation(ctx context.Context, d digest.Digest) location {
 		}
 	}
 	return at
+}
+
+// listFormerHomes returns the nodes from which the blob may be moving.
+func (l *locator) listFormerHomes(at *location) []ring.Node {
+	awaited := at.placement.ListAwaited(at.stateOf)
+	if len(awaited) == 0 || at.hasSilent {
+		return nil
+	}
+	return l.topology.FormerHomes(at.digest, awaited)
 }
 
 // standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the blob's

@@ -39,9 +39,11 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 		return nil, errHandshakeStalled
 	}
 	slow := time.AfterFunc(m.cfg.Timing.Stall, func() { m.suspect(l) })
+	began := time.Now()
 	c, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
 	slow.Stop()
 	if err == nil {
+		m.recordRoundTrip(id, time.Since(began))
 		return m.track(c, l, ""), nil
 	}
 	m.suspect(l)
@@ -54,6 +56,7 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 // connectWithoutLink opens a direct connection to a node that the last tick did not list. It registers that all the same,
 // because Raft keeps using the connections that it opens in a member's first second.
 func (m *Monitor) connectWithoutLink(ctx context.Context, id, addr string) (net.Conn, error) {
+	began := time.Now()
 	raw, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
 	if err != nil {
 		return nil, err
@@ -61,6 +64,7 @@ func (m *Monitor) connectWithoutLink(ctx context.Context, id, addr string) (net.
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c := &conn{Conn: raw, monitor: m, link: m.findOrCreateLink(id)}
+	c.link.recordRoundTrip(time.Since(began))
 	m.conns[c] = struct{}{}
 	return c, nil
 }

@@ -82,7 +82,7 @@ func (m *Monitor) measureLink(ctx context.Context, self, peer Member, probes int
 			results <- result{roundTrip, err}
 		})
 	}
-	overdue := time.NewTimer(m.distanceTo(peer.ID) + lossTimeout)
+	overdue := time.NewTimer(m.DistanceTo(peer.ID) + lossTimeout)
 	defer overdue.Stop()
 	var sample linkSample
 	for pending := probes; pending > 0; {
@@ -96,7 +96,7 @@ func (m *Monitor) measureLink(ctx context.Context, self, peer Member, probes int
 				continue
 			}
 			sample.isAnswered = true
-			sample.delay = rateProbe(time.Since(began), r.roundTrip, m.distanceTo(peer.ID), peer.Zone == self.Zone)
+			sample.delay = rateProbe(time.Since(began), r.roundTrip, m.DistanceTo(peer.ID), peer.Zone == self.Zone)
 			overdue.Reset(lossTimeout)
 		case <-overdue.C:
 			if sample.isAnswered {
@@ -158,13 +158,21 @@ func (v View) listReferencePeers(self Member) []Member {
 func (m *Monitor) recordRoundTrip(id string, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if l := m.links[id]; l != nil && (took < l.distance || time.Since(l.distanceAt) > distanceTTL) {
+	if l := m.links[id]; l != nil {
+		l.recordRoundTrip(took)
+	}
+}
+
+// recordRoundTrip updates the link's distance. The caller holds Monitor.mu.
+func (l *link) recordRoundTrip(took time.Duration) {
+	if took < l.distance || time.Since(l.distanceAt) > distanceTTL {
 		l.distance = took
 		l.distanceAt = time.Now()
 	}
 }
 
-func (m *Monitor) distanceTo(id string) time.Duration {
+// DistanceTo returns the shortest time in which a connection to the member has lately opened, or 0 if none has.
+func (m *Monitor) DistanceTo(id string) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return cmp.Or(m.links[id], new(link)).distance

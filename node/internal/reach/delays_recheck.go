@@ -113,7 +113,7 @@ func (m *Monitor) confirmFastPath(ctx context.Context, self, peer Member, thresh
 	for range samples {
 		backoff.Sleep(ctx, time.Until(nextAt))
 		nextAt = time.Now().Add(m.cfg.Timing.Sample)
-		limited, cancel := context.WithTimeout(ctx, m.distanceTo(peer.ID)+threshold+lossTimeout)
+		limited, cancel := context.WithTimeout(ctx, m.DistanceTo(peer.ID)+threshold+lossTimeout)
 		sample := m.measureLink(limited, self, peer, probes)
 		cancel()
 		if !sample.isAnswered || sample.delay >= threshold {

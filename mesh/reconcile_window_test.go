@@ -1,0 +1,80 @@
+package mesh_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// repairSmallBlobs has the second node of c fetch so many blobs of 1 KiB from the first, and returns how long that took.
+func repairSmallBlobs(t *testing.T, c *cluster, names *fakeNames, count int) time.Duration {
+	for i := range count {
+		content := bytesOf(uint64(i), 1<<10)
+		c.nodes[0].hold(t, content)
+		names.want(digest.FromBytes(content), len(content))
+	}
+	began := time.Now()
+	c.nodes[1].reconcile(t)
+	if repaired := c.nodes[1].blobs.Health().Repaired; repaired != int64(count) {
+		t.Fatalf("%d blobs were repaired; want %d", repaired, count)
+	}
+	return time.Since(began)
+}
+
+func TestSmallRepairsFillALongLink(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const count, roundTrip = 200, 100 * time.Millisecond
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "b")
+		simnet.Of(t).Delay(c.nodes[0].id, c.nodes[1].id, roundTrip/2)
+		if took := repairSmallBlobs(t, c, names, count); took > 20*roundTrip {
+			t.Errorf("%d repairs took %d round trips; want at most 20, with the handshakes", count, took/roundTrip)
+		}
+	})
+}
+
+func TestSmallRepairsKeepTheRate(t *testing.T) {
+	t.Parallel()
+	const count, rate = 64, 16 << 10
+	for name, limit := range map[string]func(*mesh.BlobsConfig){
+		"of the zone": func(cfg *mesh.BlobsConfig) { cfg.ZoneRate = rate },
+		"of repairs":  func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate },
+	} {
+		simulateCase(t, name, func(t *testing.T) {
+			c, names := newReconcilingCluster(t, option{replicas: 2, config: limit}, "a", "b")
+			if took := repairSmallBlobs(t, c, names, count); took < 3*time.Second {
+				t.Errorf("the bytes of four seconds took %v", took)
+			}
+		})
+	}
+}
+
+func TestMovingBlobIsNotShort(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "-a")
+		blobs := c.spread(t, names, 12)
+		c.set(c.nodes[2], func(n *ring.Node) { n.Weight = 1 })
+		reporter := c.nodes[0]
+		reporter.reconcile(t)
+		if short := reporter.blobs.Health().Short; short != 0 {
+			t.Errorf("%d blobs are short after a join; want none", short)
+		}
+
+		moving := slices.IndexFunc(blobs, func(d digest.Digest) bool {
+			owners := c.Ring().Owners(d)
+			return owners[0].ID == reporter.id && owners[1].ID == c.nodes[2].id
+		})
+		c.nodes[1].lose(t, blobs[moving])
+		reporter.reconcile(t)
+		if short := reporter.blobs.Health().Short; short != 1 {
+			t.Errorf("%d blobs are short after a former owner lost one; want 1", short)
+		}
+	})
+}
