@@ -79,7 +79,7 @@ func TestOneCopyPerZone(t *testing.T) {
 				r.Header.Del("Flotilla-Pass-On")
 				next.ServeHTTP(w, r)
 			})
-		}, 2},
+		}, 1}, // the second owner finds the copy in its zone
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 3}, row.zones...)

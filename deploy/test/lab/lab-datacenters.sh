@@ -98,6 +98,13 @@ add_member() {
   await 120 has_blobs "$1" 1 || die "$1 gets no copy"
 }
 
+# drain_member HOST: returns once its node has ended.
+drain_member() {
+  manage_at h0 drain "$1" >&2
+  timeout 300 tail --pid="${pid[$1]}" -f /dev/null || die "$1 does not leave"
+  end "$1" || true
+}
+
 # replace_member DEAD NEW
 replace_member() {
   await 120 manage_at h0 remove --yes "$1" || die "$1 cannot be removed"
@@ -112,8 +119,7 @@ measure_dcmembers() {
   push_random h0 app 96 120 # too small to leave further copies on entry nodes
 
   measure_excess 'a new node' add_member h4
-  measure_excess 'a drain' manage_at h0 drain --wait 5m h2
-  end h2
+  measure_excess 'a drain' drain_member h2
   end h3 KILL || true
   zone=(h4 h5)
   measure_excess 'a replaced node' replace_member h3 h5
@@ -144,8 +150,7 @@ measure_dcnear() {
   for host in h2 h3 h4; do start_member "$host"; done
   push_random h0 app 36 36
   start_member h1 --weight 0 --voter=false
-  manage_at h0 drain --wait 5m h0 >&2
-  end h0
+  drain_member h0
 
   pull_layer h1 app v1 >&2
   near=$(on h1 curl -sSf http://127.0.0.1:5000/metrics | grep '^flotilla_zone_bytes_total.*from="site1"' | sum_sizes)

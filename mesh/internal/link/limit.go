@@ -125,7 +125,7 @@ func (l *Links) tryGetAllowance(ctx context.Context, req allowanceRequest) (int6
 func (l *Links) shouldSkipLimiter(link *inboundLink, limiter string) bool {
 	link.mu.Lock()
 	defer link.mu.Unlock()
-	return time.Now().Before(link.skipLimiterUntil) || l.peers.IsUnresponsive(limiter)
+	return time.Now().Before(link.skipLimiterUntil) || l.peers.IsSilentNeighbour(limiter)
 }
 
 // askLimiterAndRecord sends req to the limiter node, and records from its response the rate limit and whether

@@ -69,7 +69,7 @@ func (c *Client) ZonePeers() (nodes []ring.Node) {
 		if n.Zone != c.self.Zone || n.ID == c.self.ID {
 			continue
 		}
-		if !n.Down && !c.IsUnresponsive(n.ID) && !c.neighbours.isSilent(n.ID) {
+		if !n.Down && !c.IsSilentNeighbour(n.ID) {
 			nodes = append(nodes, n)
 		}
 	}

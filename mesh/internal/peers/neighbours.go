@@ -61,6 +61,12 @@ func (c *Client) FindHolder(ctx context.Context, nodes []ring.Node, d digest.Dig
 	return holder, holder != ""
 }
 
+// IsSilentNeighbour is IsUnresponsive for a node of this zone whose answer the caller can do without. It also holds for one
+// that FindHolder no longer waits for.
+func (c *Client) IsSilentNeighbour(id string) bool {
+	return c.IsUnresponsive(id) || c.neighbours.isSilent(id)
+}
+
 // askNeighbour queues q for a node. The requests outlive ctx, because other downloads share them.
 func (c *Client) askNeighbour(ctx context.Context, id string, q holdingQuestion) {
 	if wasIdle := c.neighbours.enqueue(id, q); !wasIdle {

@@ -18,6 +18,8 @@
 // A sum is complete only if every live owner has applied the log up to the time of the request, and
 // has scanned under the same view of the members. Otherwise it says why it is unknown.
 //
+// A blob that moves to a new home is not short while its copies are as many, and as widely spread, as they will be.
+//
 // A count may be too high, because a copy on a node that does not own the blob can be overlooked. A
 // blob counts as having no live copy only after every live member has denied holding it.
 package census
