@@ -36,6 +36,9 @@ func TestSmallRepairsFillALongLink(t *testing.T) {
 		if took := repairSmallBlobs(t, c, names, count); took > 20*roundTrip {
 			t.Errorf("%d repairs took %d round trips; want at most 20, with the handshakes", count, took/roundTrip)
 		}
+		if dials := c.dials.Load(); dials > 150 {
+			t.Errorf("%d connections were opened for 64 copies at a time; want at most 150", dials)
+		}
 	})
 }
 

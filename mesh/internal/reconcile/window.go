@@ -18,8 +18,12 @@ const (
 	memoryPerCopy = 8 << 20
 	// windowBytes is the most bytes of small blobs in flight. A large blob counts as its share of them, because TCP limits the rest.
 	windowBytes = 4 << 20
-	// quickCopyTime allows for a new connection between continents. A small copy that takes longer has waited in a queue.
-	quickCopyTime = 1500 * time.Millisecond
+	// quickCopyTime is more than a round trip between continents, and less than one by satellite.
+	quickCopyTime = 500 * time.Millisecond
+	// slowCopyTime also allows for a new connection. A small copy that takes longer has waited in a queue.
+	slowCopyTime = 3 * quickCopyTime
+	// wideningFactor makes the steps few. Until the connections of a step are open, net/http dials one more for each request.
+	wideningFactor = 4
 )
 
 // copyWindow runs copies in the background, and limits their bytes in flight, so that small blobs fill a long link.
@@ -31,8 +35,9 @@ type copyWindow struct {
 	running  sync.WaitGroup
 	maxWidth int64
 
-	mu    sync.Mutex
-	width int64 // how many of the smallest blobs fit
+	mu          sync.Mutex
+	width       int64 // how many of the smallest blobs fit
+	quickCopies int64 // in a row, at this width
 }
 
 func (rc *Reconciler) newCopyWindow() *copyWindow {
@@ -56,7 +61,7 @@ func (w *copyWindow) start(ctx context.Context, size int64, makeCopy func() (isM
 		began := time.Now()
 		isMade := makeCopy()
 		if isSmallBlob(size) {
-			w.adjustWidth(isMade && time.Since(began) < quickCopyTime)
+			w.adjustWidth(isMade, time.Since(began))
 		}
 	})
 	return nil
@@ -75,12 +80,19 @@ func (w *copyWindow) weigh(size int64) int64 {
 	return max(size, windowBytes/w.width)
 }
 
-func (w *copyWindow) adjustWidth(wasQuick bool) {
+// adjustWidth takes the result of a small copy. The window widens once it has been filled with quick ones.
+func (w *copyWindow) adjustWidth(isMade bool, took time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if wasQuick {
-		w.width = min(w.width+1, w.maxWidth)
-	} else {
+	w.quickCopies++
+	switch {
+	case !isMade || took >= slowCopyTime:
 		w.width = max(w.width/2, MaxLargeCopies)
+		w.quickCopies = 0
+	case took >= quickCopyTime:
+		w.quickCopies = 0
+	case w.quickCopies >= w.width:
+		w.width = min(w.width*wideningFactor, w.maxWidth)
+		w.quickCopies = 0
 	}
 }
