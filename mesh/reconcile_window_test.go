@@ -30,11 +30,14 @@ func repairSmallBlobs(t *testing.T, c *cluster, names *fakeNames, count int) tim
 func TestSmallRepairsFillALongLink(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		const count, roundTrip = 200, 100 * time.Millisecond
-		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "b")
+		const count, roundTrip = 600, 100 * time.Millisecond
+		keepConnections := func(cfg *mesh.BlobsConfig) {
+			cfg.Client.Transport.(callerTransport).MaxIdleConnsPerHost = 256 // as a node does
+		}
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: keepConnections}, "a", "b")
 		simnet.Of(t).Delay(c.nodes[0].id, c.nodes[1].id, roundTrip/2)
-		if took := repairSmallBlobs(t, c, names, count); took > 20*roundTrip {
-			t.Errorf("%d repairs took %d round trips; want at most 20, with the handshakes", count, took/roundTrip)
+		if took := repairSmallBlobs(t, c, names, count); took > count/25*roundTrip {
+			t.Errorf("%d repairs took %d round trips; want 25 in each, with the handshakes", count, took/roundTrip)
 		}
 		if dials := c.dials.Load(); dials > 150 {
 			t.Errorf("%d connections were opened for 64 copies at a time; want at most 150", dials)
