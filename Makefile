@@ -1,4 +1,4 @@
-# The everyday commands; "make help" lists them. Programs land in bin/, logs in .cache/, and tools in ~/.cache/flotilla-checks.
+# "make help" lists the everyday commands. Programs land in bin/, logs in .cache/, and tools in ~/.cache/flotilla-checks.
 SHELL       := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 USER_GOFLAGS   := $(shell go env GOFLAGS 2>/dev/null)
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
-RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
+RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -21,10 +21,15 @@ $(GO_TARGETS): export CGO_ENABLED = 0
 $(GO_TARGETS): export GOFLAGS := $(USER_GOFLAGS) -trimpath
 
 ##@ Every day
-.PHONY: help run build test-quick test lint clean
+.PHONY: help help-all run build test-core test-quick test lint clean
 
-help: ## list the commands
-	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+FORMAT_HELP := sed -n -e 's/^\#\#@ \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*\#\# \(.*\)/  make \1\t\2/p'
+
+help: ## list the everyday commands
+	@awk '/^##@/ { group++; next } group == 1' Makefile | $(FORMAT_HELP) | expand -t 19
+
+help-all: ## also list the slow checks, benchmarks and release steps
+	@$(FORMAT_HELP) Makefile | expand -t 24
 
 run: build ## run a mesh of three nodes in one process, to try things out
 	@exec bin/flotilla dev
@@ -32,13 +37,18 @@ run: build ## run a mesh of three nodes in one process, to try things out
 build: ## build flotilla into bin/
 	@CGO_ENABLED=0 go build -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
 
+test-core: build ## run a first test: the core packages, a mesh and the tour
+	@TEST_PART=core GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
+	@deploy/test/release/tour.sh
+	@echo 'test-core: passed. It leaves out most packages and most tests of whole meshes; "make test" runs them all.'
+
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh -short
 
-test: ## run every test (FILES='node/mirror_*': those in these files; RACE=1: with the race detector, which needs a C compiler; TEST_SOCKETS=1: not in simulated time)
+test: ## run every test (FILES='node/mirror_*', RACE=1)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
-lint: ## check format and common mistakes in all Go modules, shell scripts and patches
+lint: ## check format and common mistakes in Go, shell and patches
 	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
 	@if command -v shellcheck >/dev/null; then echo $(SCRIPTS) | xargs -n 4 -P "$$(getconf _NPROCESSORS_ONLN)" shellcheck -x; fi
@@ -70,10 +80,10 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 
 # In the background of .ci/run, these tests get no CPU while another check needs it. Their timeout must outlast those checks.
 test-simulated: ## run the tests of package node that use simulated time
-	@TEST_PART=simulated GOTEST_TIMEOUT=2h deploy/test/code/unit.sh
+	@TEST_PART=simulated GOTEST_TIMEOUT=2h $(MAKE) --no-print-directory test
 
 test-rest: ## run the tests that test-simulated leaves out
-	@TEST_PART=rest GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
+	@TEST_PART=rest $(MAKE) --no-print-directory test
 
 test-race: ## run every test with the race detector, on sockets and the wall clock
 	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/code/unit.sh
@@ -249,7 +259,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 ##@ Speed and size (on an idle machine)
 .PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
-benchmarks: ## run every command of docs/reference/benchmarks.md with one build (two hours; as root on Debian; BENCHMARKS)
+benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three hours; as root on Debian; BENCHMARKS)
 	@deploy/test/bench/benchmarks.sh $(BENCHMARKS)
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)

@@ -26,6 +26,7 @@ func TestNodeThatCannotReadTheBucketServesAndYields(t *testing.T) {
 		c.awaitPreferred(0, http.StatusOK)
 		c.awaitBucketMetric(1, "up", 0)
 		for _, img := range images {
+			c.do(1, http.StatusOK, http.MethodHead, "/v2/app/blobs/"+img.layer().String(), nil)
 			if err := c.tryPull(1, "app", img.layer().Encoded(), img); err != nil {
 				t.Errorf("a pull at the node without a key: %v", err)
 			}

@@ -22,10 +22,10 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/outcome", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
+		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/outcome", "api/internal/transfer", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
 		"api/admin":    {"api/sitelist"},
 		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/settings", "api/sitelist"},
-		"api/client":   {"api/admin"},
+		"api/client":   {"api/admin", "api/internal/transfer"},
 		"api/bundle":   {"api/sitelist"},
 		"api/inspect":  {"api/admin", "api/lru"},
 		"api/lru":      {},
@@ -41,6 +41,7 @@ var (
 
 		"api/internal/admission": {},
 		"api/internal/outcome":   {},
+		"api/internal/transfer":  {},
 		"api/internal/document":  {"api/admin", "api/auth", "api/settings", "metadata"},
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
@@ -103,10 +104,10 @@ var (
 		"deploy/test/flushedgzip": {},
 		"deploy/test/simnet":      {},
 		"deploy/test/disktrace":   {},
+		"deploy/test/delayline":   {},
 		"deploy/test/crowd":       {},
 		"deploy/test/puller":      {},
-		"deploy/test/s3proxy":     {},
-		"deploy/test/barecache":   {},
+		"deploy/test/s3proxy":     {"deploy/test/fakes3"},
 		"deploy/test/trivydb":     {},
 		"deploy/test/balancer":    {},
 		"deploy/test/edgescale":   {"api/sitelist"},

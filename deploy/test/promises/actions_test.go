@@ -184,6 +184,9 @@ var actions = map[string]action{
 	"meter":      {run: (*world).meterShop},
 	"took-delta": {run: (*world).checkDeltaCrossed},
 
+	"fill-caches":           {run: (*world).fillCaches},
+	"release-to-full-sites": {run: (*world).releaseToFullSites},
+
 	// bucketMoves draws most of these.
 	"bucket":           {run: (*world).applyBucket},
 	"save":             {run: (*world).saveBucket},

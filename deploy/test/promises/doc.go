@@ -153,6 +153,7 @@
 //	steps_outcomes_test.go    pushes that fail for an unknown cause
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_limits_test.go      a paused shop without budget
+//	steps_full_caches_test.go caches at their limits, with which every fourth seed begins
 //	steps_cost_test.go        the forecast and the reported cost of a release
 //	steps_blocks_test.go      blocks, and promise 5
 //	steps_leftovers_test.go   what is left beside a blocked image or a blocked name

@@ -161,7 +161,8 @@ func generateScript(seed int) script {
 	if seed >= firstBucketSeed {
 		return generateBucketScript(seed)
 	}
-	return rapid.Custom(func(t *rapid.T) script { return drawScript(t, seed >= firstRolloutSeed) }).Example(seed)
+	steps := rapid.Custom(func(t *rapid.T) script { return drawScript(t, seed >= firstRolloutSeed) }).Example(seed)
+	return withFullCaches(seed, steps)
 }
 
 // listSeeds returns count seeds from first on, with a seed for rollouts and one for the bucket after every third.

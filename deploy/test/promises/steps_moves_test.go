@@ -51,7 +51,6 @@ func (w *world) moveBucket(ctx context.Context, s step) error {
 
 	w.bucket = to
 	w.bucketCopy = nil
-	w.mayHaveUnknownSnapshots = true
 	w.saved = nil // the copy may lack the newest snapshot
 	w.tally.add(string(claimMoved), 0, 1)
 	return w.checkImages(ctx, s)

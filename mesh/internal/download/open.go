@@ -25,7 +25,7 @@ import (
 //     for a source, and again with the offset reached whenever one fails. The order is:
 //     a. the neighbour that the pull's plan names, else one that the zone head assigns (openFromNeighbour);
 //     b. the node that another zone referred this one to;
-//     c. the zone head, the owners and the next ranks, one by one (openFromMembers);
+//     c. the zone head, any holder in the zone, the nearest owners and the next ranks, one by one (searchMembers);
 //     d. all other live members, several at once, and then those that seem down or silent;
 //     e. nodes that recently sent wrong bytes of d;
 //     f. the bucket, if need be through another member; in its zones it comes before the members of others (openBucket);

@@ -21,6 +21,7 @@
 //	suspects.go  the objects that have failed at this node
 //	examine.go   reads them again, and records their faults or removes their marks
 //	findings.go  the faults and lifecycle rules that the metadata records
+//	fitness.go   a node that cannot reach the bucket
 //	members.go   requests between members
 //	saves.go     the steps of a save
 //	disk.go      the room on this node's disk

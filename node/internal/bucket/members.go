@@ -32,6 +32,7 @@ const (
 // memberRequest asks a member for a memberReport.
 type memberRequest struct {
 	Candidate *admin.Bucket `json:"candidate,omitempty"` // the report is about this bucket, and not the mesh's
+	Probe     digest.Digest `json:"probe,omitempty"`     // the report is only about this object
 	// HasNews means that the section, the marker or marks have changed. The member catches up, and starts a pass.
 	HasNews       bool `json:"hasNews,omitempty"`
 	HasFindings   bool `json:"hasFindings,omitempty"`   // like HasNews, but a pass starts only if they change anything
@@ -46,6 +47,7 @@ type memberRequest struct {
 
 type memberReport struct {
 	Marker            markerCheck            `json:"marker"`
+	IsProbed          bool                   `json:"isProbed,omitempty"` // the object of memberRequest.Probe has passed
 	ObjectFault       string                 `json:"objectFault,omitempty"`
 	MayLackReferences bool                   `json:"mayLackReferences,omitempty"`
 	Capacity          int64                  `json:"capacity"`        // see Service.measureCapacity
@@ -69,6 +71,10 @@ func (s *Service) Handler(writeError func(http.ResponseWriter, error)) http.Hand
 }
 
 func (s *Service) answerMember(ctx context.Context, req memberRequest) memberReport {
+	if req.Probe.Validate() == nil {
+		return memberReport{IsProbed: s.probeDirectly(ctx, req.Probe)}
+	}
+
 	report := memberReport{MayLackReferences: s.cfg.Catalog.MayLackReferences()}
 	if req.NeedsCapacity {
 		report.Capacity = s.measureCapacity(ctx)

@@ -30,8 +30,13 @@ func (s *Service) IsReadable(ctx context.Context, d digest.Digest) bool {
 	return t != nil && s.lastMarker(ctx, t).isReadable() && !t.findFault(s.lastFindings(t), d).isUnreadable()
 }
 
-// ProbeObject implements mesh.Bucket. During a known outage it answers at once.
+// ProbeObject implements mesh.Bucket.
 func (s *Service) ProbeObject(ctx context.Context, d digest.Digest) bool {
+	return s.probeDirectly(ctx, d) || s.probeThroughMembers(ctx, d)
+}
+
+// probeDirectly is ProbeObject with this node's own key. During a known outage it answers at once.
+func (s *Service) probeDirectly(ctx context.Context, d digest.Digest) bool {
 	t := s.findSaved(d)
 	if t == nil || s.lastMarker(ctx, t).State != markerOwn {
 		return false
@@ -51,7 +56,7 @@ func (s *Service) ProbeObject(ctx context.Context, d digest.Digest) bool {
 
 // RefreshReadable probes the saved blobs among ds, so that IsReadable knows of their faults.
 func (s *Service) RefreshReadable(ctx context.Context, ds []digest.Digest) {
-	forEachBlob(ds, func(_ int, d digest.Digest) { s.ProbeObject(ctx, d) })
+	forEachBlob(ds, func(_ int, d digest.Digest) { s.probeDirectly(ctx, d) })
 }
 
 // HasFault reports whether this node knows of a fault of the bucket, or of any object.
@@ -74,7 +79,7 @@ func (s *Service) ConfirmObjects(ctx context.Context, ds []digest.Digest) []bool
 	if t == nil || s.checkMarker(ctx, t, 0).State != markerOwn || !s.updateSiteBlobs(ctx, t, false) {
 		return isConfirmed
 	}
-	forEachBlob(ds, func(i int, d digest.Digest) { isConfirmed[i] = s.ProbeObject(ctx, d) })
+	forEachBlob(ds, func(i int, d digest.Digest) { isConfirmed[i] = s.probeDirectly(ctx, d) })
 	return isConfirmed
 }
 

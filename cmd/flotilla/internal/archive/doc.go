@@ -16,6 +16,7 @@
 //	bucket_errors.go     a bucket's errors, and their remedies
 //	bucket_config.go     a bucket's URL and server
 //	bucket_keys.go       its credentials, and the services that issue a role's key
+//	bucket_check.go      mistakes in its variables, for config validate
 //	bucket_encryption.go asks its server to encrypt objects
 //	bucket_warnings.go   warns of lifecycle rules, versioning and ignored encryption
 //	bucket_lifecycle.go  finds the lifecycle rules that cover its blobs
