@@ -3,6 +3,7 @@ package deltas
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -307,7 +308,10 @@ func TestClientEndsPatience(t *testing.T) {
 		const megabit = 125_000 // bytes
 		const rate = 50 * megabit
 		s := newLoneService(t)
-		s.links.Speed("b").RecordCapacity(rate, time.Now())
+		s.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
+			time.Sleep(time.Duration(n-1) * time.Second / rate)
+			return nil
+		})
 		download := &fakeDownload{isInBackground: true}
 		r := &rebuildReader{rx: s.NewReceiver("", download), node: "far", size: 20 * rate, format: deltaFormat2, inbox: &deltaInbox{}, waits: true, beganInBackground: true}
 		if waited := waitForSender(r, senderAdvanced); waited < time.Hour {

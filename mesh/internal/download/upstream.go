@@ -166,7 +166,6 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		return nil, err
 	}
 	dl.size, dl.requestEnd, info.latency = size, 0, latency()
-	dl.svc.recordLatency(peers.UpstreamID, q, info)
 	stream := dl.decodeRemoteBody(ctx, dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil
 }

@@ -34,10 +34,9 @@ type crossZoneBody struct {
 	cancel            context.CancelFunc
 	from              string
 	cause             func() Cause
-	isLowPriorityPush bool  // the body belongs to a push that does not wait for it
-	remaining         int64 // bytes still expected; negative if unknown
-	timer             transferTimer
-	isRequest         bool        // the body may come from a client, at any speed
+	isLowPriorityPush bool        // the body belongs to a push that does not wait for it
+	remaining         int64       // bytes still expected; negative if unknown
+	firstRead         time.Time   // when the first Read returned
 	isDelta           bool        // the body is a delta, so its length is unknown
 	credit            int64       // bytes allowed but not yet read; negative if reading is ahead of the allowance
 	isThrottled       atomic.Bool // a Read is waiting for an allowance
@@ -51,11 +50,13 @@ type crossZoneBody struct {
 // Read implements io.Reader.
 func (c *crossZoneBody) Read(p []byte) (int, error) {
 	link := c.links.forZone(c.from)
-	began := time.Now()
 	n, err := c.body.Read(p[:min(int64(len(p)), link.maxReadSize())])
+	now := time.Now()
+	if c.firstRead.IsZero() {
+		c.firstRead = now
+	}
 	if !c.isDelta { // a delta piles up in buffers while this node computes, which would distort the speed
-		isLast := err == io.EOF || c.remaining == int64(n)
-		c.measureRead(&link.speed, n, began, isLast)
+		link.speed.recordBytes(int64(n), now, now.Sub(c.firstRead) >= SpeedProbeInterval && c.cause() == CausePull)
 	}
 	c.links.traffic.Counter(c.from, c.links.self.Zone, c.cause()).Add(int64(n))
 	if !c.isLowPriority() {
@@ -67,31 +68,6 @@ func (c *crossZoneBody) Read(p []byte) (int, error) {
 		err = waitErr
 	}
 	return n, err
-}
-
-// measureRead adds a Read of n bytes, which has just returned, to what is known of the link's speed.
-func (c *crossZoneBody) measureRead(speed *Speed, n int, began time.Time, isLast bool) {
-	now := time.Now()
-	c.timer.recordRead(n, began, now)
-	roundTrip := speed.shortestRoundTrip()
-
-	isSaturating := c.timer.isPastSlowStart(roundTrip, now) && c.isUnrestrained(now)
-	speed.recordBytes(int64(n), now, isSaturating)
-	if isLast {
-		speed.recordBody(c.timer.classify(roundTrip, now))
-	}
-}
-
-// isUnrestrained reports whether only the link can be holding the body back. The limits for background work from an upstream
-// lie below this reader, so they would look like the link.
-func (c *crossZoneBody) isUnrestrained(now time.Time) bool {
-	if c.cause() == CausePull {
-		return true
-	}
-	if c.isRequest || c.from == peers.UpstreamID {
-		return false
-	}
-	return c.timer.isWaitingForLink(now)
 }
 
 // isLowPriority reports whether the body must give way to client traffic.
@@ -183,13 +159,9 @@ func (l *Links) LimitRequestBody(w http.ResponseWriter, r *http.Request, body io
 	if !ok {
 		return sameZoneBody{body}
 	}
-	if roundTrip := l.findRoundTrip(zone); roundTrip > 0 {
-		l.Speed(zone).RecordRoundTrip(roundTrip)
-	}
 	ctx, cancel := context.WithCancel(r.Context())
 	return &crossZoneBody{
 		body: body, links: l, ctx: ctx, cancel: cancel, from: zone, cause: cause, remaining: r.ContentLength, onThrottled: func() {},
-		isRequest:         true,
 		isLowPriorityPush: r.Header.Get(LowPriorityHeader) != "",
 		keepAlive:         func() { w.WriteHeader(http.StatusProcessing) }, lastKeepAlive: time.Now(),
 	}

@@ -24,7 +24,7 @@ func (l *Links) RankZone(zone string) int {
 		delay = nearDelay // the first connection will tell
 	}
 	if rate, isCapacity := l.Speed(zone).peakRate(time.Now()); isCapacity && rate < LANRate {
-		delay += timeAtRate(typicalBlobSize, rate)
+		delay += typicalBlobSize * time.Second / time.Duration(max(rate, 1))
 	}
 	return bits.Len64(uint64(delay / nearDelay))
 }

@@ -33,26 +33,20 @@ const (
 
 // Speed is what transfers and probes have shown of a link's speed. The zero value is ready to use.
 type Speed struct {
-	probing          lock.Mutex // held by ProbeForBackground, because concurrent probes would share the link; guards the next two fields
-	probedAt         time.Time
-	wasProbeThorough bool // the last probe was for a large blob
+	measuring lock.Mutex // held by RefreshFloor, because concurrent measurements would share the link
 
-	mu           sync.Mutex
-	secondStart  time.Time     // start of the second being counted
-	bytes        int64         // bytes received in that second
-	peak         int64         // most bytes received in one second
-	peakAt       time.Time     // when peak was measured
-	saturatedAt  time.Time     // when a transfer last saturated the link
-	isSaturated  bool          // a transfer saturates the link in the current second
-	slowSeconds  int           // consecutive saturated seconds below peak
-	slowPeak     int64         // most bytes received in one of those seconds
-	sampledAt    time.Time     // when a sample last measured the link
-	floor        int64         // bytes per second that a probe reached without meeting the capacity
-	floorAt      time.Time     // when floor was measured
-	keptUpAt     time.Time     // when a body last reached FastRate, however briefly; zero after a slow one
-	followsPause bool          // the link was idle before the current second, so a shaper may have allowed a burst
-	roundTrip    time.Duration // the shortest within ResampleInterval
-	roundTripAt  time.Time
+	mu          sync.Mutex
+	secondStart time.Time // start of the second being counted
+	bytes       int64     // bytes received in that second
+	peak        int64     // most bytes received in one second
+	peakAt      time.Time // when peak was measured
+	saturatedAt time.Time // when a transfer last saturated the link
+	isSaturated bool      // a transfer saturates the link in the current second
+	slowSeconds int       // consecutive saturated seconds below peak
+	slowPeak    int64     // most bytes received in one of those seconds
+	sampledAt   time.Time // when a sample last measured the link
+	floor       int64     // bytes per second that doubling ranges reached; too rough to count as peak
+	floorAt     time.Time // when floor was measured
 }
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
@@ -66,19 +60,14 @@ func (s *Speed) recordBytes(n int64, now time.Time, saturated bool) {
 	}
 	if now.Sub(s.secondStart) >= time.Second {
 		s.finishSecond(now, s.isSaturated)
-		s.followsPause = now.Sub(s.secondStart) >= 2*time.Second || s.bytes < maxShaperBurst
 		s.secondStart = now
 		s.bytes = 0
 		s.isSaturated = false
 	}
 	s.isSaturated = s.isSaturated || saturated
 	s.bytes += n
-	rate := s.bytes
-	if s.followsPause && rate >= FastRate { // a burst alone must not make the link fast
-		rate = max(FastRate-1, rate-maxShaperBurst)
-	}
-	if rate >= s.peak {
-		s.peak = rate
+	if s.bytes >= s.peak {
+		s.peak = s.bytes
 		s.peakAt = now
 	}
 	if saturated {
@@ -97,7 +86,6 @@ func (s *Speed) finishSecond(now time.Time, saturated bool) {
 	s.slowSeconds, s.slowPeak = s.slowSeconds+1, max(s.slowPeak, s.bytes)
 	if s.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
 		s.peak = s.slowPeak
-		s.floor = min(s.floor, s.peak)
 		s.peakAt = now
 		s.slowSeconds = 0
 		s.slowPeak = 0
@@ -123,8 +111,8 @@ func (s *Speed) NeedsResample(now time.Time) bool {
 	return !s.saturatedAt.IsZero() && now.Sub(s.sampledAt) >= ResampleInterval
 }
 
-// forgetCapacity discards the measurement, so that the next transfer measures the link again.
-func (s *Speed) forgetCapacity() {
+// Reset discards the measurement, so that the next transfer measures the link again.
+func (s *Speed) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.peak = 0
@@ -140,63 +128,11 @@ func (s *Speed) RecordCapacity(rate int64, now time.Time) {
 		s.peak = rate
 		s.peakAt = now
 	}
-	s.floor = min(s.floor, rate)
 	s.saturatedAt = now
 	s.sampledAt = now
 }
 
-// isSettledByFirstSample reports whether a first sample of this rate needs no second: the link is too long for more, or is as
-// slow as it is known to be.
-func (s *Speed) isSettledByFirstSample(rate int64) bool {
-	if s.shortestRoundTrip() >= minSatelliteRoundTrip {
-		return true
-	}
-	capacity, isCapacity := s.peakRate(time.Now())
-	return isCapacity && capacity < FastRate && rate <= capacity*5/4
-}
-
-// RecordRoundTrip notes how long an answer over the link has taken.
-func (s *Speed) RecordRoundTrip(took time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if took <= s.roundTrip || time.Since(s.roundTripAt) >= ResampleInterval {
-		s.roundTrip = took
-		s.roundTripAt = time.Now()
-	}
-}
-
-func (s *Speed) shortestRoundTrip() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.roundTrip
-}
-
-// recordBody notes the result of transferTimer.classify.
-func (s *Speed) recordBody(class Class) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch class {
-	case Fast:
-		s.keptUpAt = time.Now()
-	case Slow:
-		s.keptUpAt = time.Time{}
-	}
-}
-
-func (s *Speed) hasKeptUp() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Since(s.keptUpAt) < SpeedTTL
-}
-
-func (s *Speed) recordFloor(rate int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.floor = rate
-	s.floorAt = time.Now()
-}
-
-// Floor returns the bytes per second that a probe has reached within maxAge, without meeting the link's capacity.
+// Floor returns the bytes per second that RefreshFloor has found within maxAge.
 func (s *Speed) Floor(maxAge time.Duration) (rate int64, isKnown bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,16 +162,13 @@ func (l *Links) Classify(zone string, threshold int64) (Class, int64) {
 	limit := link.rate
 	link.mu.Unlock()
 	peak, isCapacity := link.speed.peakRate(time.Now())
-	floor, _ := link.speed.Floor(ResampleInterval)
 	switch {
 	case limit > 0 && limit < threshold:
 		return Slow, limit // the link itself may be slower than its limit
-	case max(peak, floor) >= threshold:
-		return Fast, max(peak, floor)
+	case peak >= threshold:
+		return Fast, peak
 	case isCapacity:
 		return Slow, peak
-	case threshold <= FastRate && link.speed.hasKeptUp():
-		return Fast, FastRate
 	}
 	return Unknown, 0
 }
