@@ -210,6 +210,7 @@ func listAccessOperations() []operation {
 			nil, 200, rawBody{mediaTypes: []string{"application/yaml"}, description: document}},
 		{"PUT /policy", "applyConfiguration", forAdmins, "Apply a configuration document, which has no references such as passwordFrom", params{
 			switchParam("dry-run", "Only show the changes."),
+			numberParam("accept-missing", "The number of saved blobs that may be missing when the mesh moves or leaves its bucket."),
 			numberParam("confirm-deletions", "The number of tags that new retention rules may remove."),
 			headerParam("If-Match", "The ETag of the document that was edited. If it is outdated, the response is 412."),
 		}, rawBody{mediaTypes: []string{"application/yaml", "application/json"}, description: document}, 200, admin.Applied{}},

@@ -148,7 +148,7 @@ func (p *pass) needsHandover(v *blobState) bool {
 		return false
 	}
 	if v.refState.isMirrorOnly() {
-		return p.health.Leaves && len(v.holders) == 0
+		return p.health.Leaves && len(v.holders) == 0 && !v.isConfirmedInBucket
 	}
 	if v.isOwnedOnlyForPin {
 		return true

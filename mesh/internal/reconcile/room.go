@@ -163,13 +163,13 @@ func (p *pass) scanSurplus(ctx context.Context) (bytes int64, err error) {
 // hasLiveConfirmers reports whether the members that must confirm their copies before v is evicted
 // are up, and likewise the bucket.
 func (p *pass) hasLiveConfirmers(ctx context.Context, v *blobState) bool {
+	if v.refState == refCached {
+		return true
+	}
 	if v.reliesOnBucket() && !(p.synced && p.bucket.IsReadable(ctx, v.digest)) {
 		return false
 	}
-	switch v.refState {
-	case refCached:
-		return true
-	case refOrphaned:
+	if v.refState == refOrphaned && !v.reliesOnBucket() {
 		return slices.ContainsFunc(v.owners, func(n ring.Node) bool { return !n.Down && n.ID != p.self.ID })
 	}
 	return !slices.ContainsFunc(v.owners, func(n ring.Node) bool { return n.Down })

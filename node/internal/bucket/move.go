@@ -23,6 +23,8 @@ import (
 type blobLister interface {
 	// ListBlobs calls visit for each object that is named after a digest, in their order.
 	ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error
+	// FindNewestSnapshot returns zero values if there is none.
+	FindNewestSnapshot(ctx context.Context) (name string, madeAt time.Time, _ error)
 }
 
 // move takes the marks to another URL or server. It needs nothing from the old one.
@@ -33,13 +35,14 @@ type move struct {
 	accepted  int // see settings.ApplyOptions.AcceptedMissing
 
 	comparedAt uint64                  // the applied index before the last comparison
+	expires    bool                    // the new place has announced the expiry of an object
 	saved      int                     // the number of blobs that were compared
 	missing    map[digest.Digest]int64 // the sizes of those that the new place lacks
 }
 
-// stageMove returns oci.ErrDenied unless the place of spec has this mesh's marker and all saved objects, or the operator
-// has accepted what it lacks.
-func (s *Service) stageMove(ctx context.Context, p *settings.Plan, spec admin.Bucket) error {
+// stageMove returns oci.ErrDenied unless the place of spec has this mesh's marker and all saved objects, apart from the
+// accepted number.
+func (s *Service) stageMove(ctx context.Context, p *settings.Plan, spec admin.Bucket, accepted int) error {
 	from, err := s.syncTarget(ctx)
 	if err != nil {
 		return err
@@ -48,7 +51,7 @@ func (s *Service) stageMove(ctx context.Context, p *settings.Plan, spec admin.Bu
 		return oci.ErrDenied.Because("a bucket can move to another url only once all members run %s", oci.DescribeLevel(metadata.LevelBucketFaults))
 	}
 
-	m := &move{Service: s, from: from, to: s.newTarget(spec), accepted: p.Options().AcceptedMissing, missing: map[digest.Digest]int64{}}
+	m := &move{Service: s, from: from, to: s.newTarget(spec), accepted: accepted, missing: map[digest.Digest]int64{}}
 	expected := markerOwn
 	if s.readMarker(ctx, m.to).State == markerAbsent {
 		expected = markerAbsent
@@ -64,6 +67,9 @@ func (s *Service) stageMove(ctx context.Context, p *settings.Plan, spec admin.Bu
 	}
 	if len(m.missing) > 0 {
 		p.Warnf("%s; the next save writes those that a disk has", m.describeMissing(ctx))
+	}
+	if m.expires {
+		p.Warnf("a lifecycle rule will delete the objects of %s: exempt the folder from the rule", spec.URL)
 	}
 
 	if !p.Options().DryRun && !oci.IsDryRun(ctx) {
@@ -160,6 +166,7 @@ func (m *move) dropProbed(ctx context.Context, sizes map[digest.Digest]int64) er
 		failures := make([]error, len(batch))
 		forEachBlob(batch, func(i int, d digest.Digest) { failures[i] = m.readLastByte(ctx, m.to, d) })
 
+		m.expires = m.expires || slices.Contains(failures, errExpires)
 		for i, err := range failures {
 			switch {
 			case errors.Is(err, fs.ErrNotExist), err == errDamaged, err == errUnclaimedSize:
@@ -217,10 +224,36 @@ func (m *move) finish(ctx context.Context) error {
 	if err := m.recordLoss(ctx, slices.Collect(maps.Keys(m.missing)), m.cfg.Catalog.Applied()); err != nil {
 		return err
 	}
+
+	snapshots, record, err := m.readSaves()
+	if err != nil {
+		return err
+	}
+	lastSnapshot := slices.Max(append(snapshots, ""))
+	savedAt := m.findLastSave(ctx, lastSnapshot, record.SavedAt)
+
 	return m.interruptSave(ctx, m.from, func(r *saveRecord) {
 		r.ExclusiveAt = time.Time{}
-		if len(m.missing) > 0 || !m.hasMarker { // the new place has no complete save
-			r.SavedAt = time.Time{}
+		r.SavedAt = savedAt
+		r.Lifecycle.IsAnnounced = r.Lifecycle.IsAnnounced || m.expires
+		if r.UnknownSnapshots == 0 {
+			r.MovedAfter = lastSnapshot
 		}
 	})
+}
+
+// findLastSave returns the time of the last complete save that the new place has, given that of the old one.
+func (m *move) findLastSave(ctx context.Context, lastSnapshot string, savedAt time.Time) time.Time {
+	if len(m.missing) > 0 || !m.hasMarker {
+		return time.Time{}
+	}
+	if m.to.lister == nil {
+		return savedAt
+	}
+
+	name, madeAt, _ := m.to.lister.FindNewestSnapshot(ctx) // a snapshot that cannot be found does not count
+	if name == lastSnapshot || madeAt.After(savedAt) {
+		return savedAt
+	}
+	return madeAt
 }

@@ -38,6 +38,9 @@ type saveRecord struct {
 	Lifecycle         admin.BucketLifecycle `json:"lifecycle,omitzero"`
 	// LifecyclePlace identifies the URL and server at which a saver has found Lifecycle.
 	LifecyclePlace string `json:"lifecyclePlace,omitempty"`
+	// MovedAfter is the last snapshot before a move, until the next save. The old place had no unknown snapshot, so
+	// the older ones of a copy are those that this mesh has pruned since.
+	MovedAfter string `json:"movedAfter,omitempty"`
 	// ExclusiveAt is the time of the last step of an exclusive save that has not ended.
 	ExclusiveAt time.Time `json:"exclusiveAt,omitzero"`
 }
@@ -156,9 +159,12 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 
 	step := metadata.BucketSave{ID: save.ID, BeginsIn: metadata.BucketSettingPrefix + t.settingID}
 	unknown := subtractNames(start.Snapshots, known)
-	if start.AdoptSnapshots {
-		step.AddSnapshots = unknown[:min(len(unknown), maxNamesPerEntry)]
+	adopted := unknown
+	if !start.AdoptSnapshots {
+		adopted = slices.DeleteFunc(slices.Clone(unknown), func(name string) bool { return name >= result.MovedAfter })
 	}
+	result.MovedAfter = ""
+	step.AddSnapshots = adopted[:min(len(adopted), maxNamesPerEntry)]
 	result.UnknownSnapshots = len(unknown) - len(step.AddSnapshots)
 	step.AddSnapshots = append(step.AddSnapshots, start.Snapshot)
 	gone := subtractNames(known, start.Snapshots)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"net/url"
 	"slices"
 	"strings"
@@ -238,12 +239,16 @@ func (s *Service) stageChange(ctx context.Context, p *settings.Plan, row setting
 	case isSameServer(stored, spec):
 		err = s.requireMarker(ctx, spec, markerOwn)
 	default:
-		err = s.stageMove(ctx, p, spec)
+		err = s.stageMove(ctx, p, spec, p.Options().AcceptedMissing)
 	}
 
 	mayStartOver := errors.Is(err, oci.ErrDenied) && stored.URL != spec.URL
 	if mayStartOver && s.checkDisksSuffice(ctx, stored, 0) == nil {
-		return s.stageNewBucket(ctx, p, row, spec)
+		isCopy := s.readMarker(ctx, s.newTarget(spec)).State == markerOwn
+		if !isCopy || !s.recordsFaults() {
+			return s.stageNewBucket(ctx, p, row, spec)
+		}
+		err = s.stageMove(ctx, p, spec, math.MaxInt) // the disks have all that it lacks
 	}
 	if err != nil {
 		return err

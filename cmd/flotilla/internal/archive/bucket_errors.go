@@ -56,7 +56,12 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 	if outage, isOutage := errors.AsType[outageError](err); isOutage && terms.timeoutFlag != "" {
 		reason = fmt.Sprintf("gave up after %v (%s): %s", outage.timeout, terms.timeoutFlag, reason)
 	}
-	advice := cmp.Or(suggestRemedy(verb, name, err, terms), "check the server at "+s.client.EndpointURL().Host+terms.repeatAdvice)
+
+	fallback := "check the server at " + s.client.EndpointURL().Host
+	if s.isConfigured && verb == "write" { // a full SeaweedFS also just stops answering
+		fallback += "; if it is full, free space with " + terms.spaceRemedy
+	}
+	advice := cmp.Or(suggestRemedy(verb, name, err, terms), fallback+terms.repeatAdvice)
 	return requestError{
 		text:      fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice),
 		mayBeFull: verb == "write" && !errors.Is(err, context.Canceled),
@@ -93,6 +98,8 @@ func suggestRemedy(verb, name string, err error, terms messageTerms) string {
 		return "the bucket is full: raise its quota, or free space with " + terms.spaceRemedy + terms.repeatAdvice
 	case verb == "write" && (response.StatusCode == http.StatusInternalServerError || code == "IncompleteBody"): // a full SeaweedFS or MinIO
 		return "check the server's log, and whether the bucket or its disks are full; if so, free space with " + terms.spaceRemedy + terms.repeatAdvice
+	case code == "SlowDownRead" && name == markerFile: // MinIO's answer for a damaged file
+		return "check the server's disks; if only this file is damaged, delete it, and " + terms.markerWriter + " writes it again"
 	case code == minio.NoSuchBucket:
 		return "create the bucket, or check its name and " + terms.endpoint
 	case code == "RequestTimeTooSkewed":

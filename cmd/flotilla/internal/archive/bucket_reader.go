@@ -83,3 +83,14 @@ func (r bucketReader) ListBlobs(ctx context.Context, visit func(d digest.Digest,
 	patient.retry = newRetryRule(nodeListingTimeout, func(error) {})
 	return visitBlobs(ctx, patient, visit)
 }
+
+// FindNewestSnapshot lets a node tell how current a copy of the bucket is.
+func (r bucketReader) FindNewestSnapshot(ctx context.Context) (name string, madeAt time.Time, _ error) {
+	names, err := listSnapshots(ctx, r.store)
+	if len(names) == 0 {
+		return "", madeAt, err
+	}
+	name = names[len(names)-1]
+	madeAt, err = time.Parse(snapshotNameLayout, name)
+	return name, madeAt, err
+}

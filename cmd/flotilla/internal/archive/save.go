@@ -33,6 +33,7 @@ type SaveOptions struct {
 	Interval       time.Duration // until the next save
 	IsSingle       bool          // see admin.BucketSaveStart
 	KeepFor        time.Duration // how long pruning spares a snapshot
+	QuotaTimeout   time.Duration // how long a server may take to count freed space
 	Verify         bool          // read all objects, and not only the new ones
 	AdoptSnapshots bool          // see admin.BucketSaveStart
 	RewriteMarker  bool          // accept a directory that has lost its marker
@@ -60,6 +61,7 @@ type saveRun struct {
 	unreadable map[digest.Digest]error // objects that could not be read, and have not been replaced since
 	isReported map[digest.Digest]bool  // the mesh has recorded these faults
 	pruned     Pruned
+	hasLocked  bool // the last call of lockAndSave got the lock
 }
 
 // saver takes one snapshot, under the lock of the directory.
@@ -69,7 +71,8 @@ type saver struct {
 	save    admin.BucketSave
 	isSaved map[digest.Digest]bool // the mesh's marks, except those of objects that are to be replaced
 
-	hasFailedReadBack bool // another snapshot would replace an object
+	deleted           []digest.Digest // the objects that deleteDamaged has removed
+	hasFailedReadBack bool            // another snapshot would replace an object
 }
 
 // Save adds a snapshot to the mesh's bucket, has its blobs marked as saved, and prunes if that is due. The result has a
@@ -89,7 +92,7 @@ func Save(ctx context.Context, store Store, o SaveOptions) (Saved, error) {
 
 	saved, err := r.lockAndSave(ctx)
 	if mayBeFull(err) && r.freeSpace(ctx, err) {
-		saved, err = r.lockAndSave(ctx)
+		saved, err = r.saveAfterFreeing(ctx)
 	}
 	saved.Pruned = r.pruned
 	return saved, cmp.Or(err, verifyErr, r.explainUnreadable())
@@ -108,6 +111,7 @@ func (r *saveRun) lockAndSave(ctx context.Context) (Saved, error) {
 	for r.Verify && IsLocked(err) && backoff.Sleep(ctx, leaseRenewalInterval) { // hours of reading must not be lost
 		dir, err = lockDirectory(ctx, r.store, claim)
 	}
+	r.hasLocked = err == nil
 	if err != nil {
 		return Saved{}, err
 	}
@@ -226,6 +230,7 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if err := s.markNewBlobs(ctx); err != nil {
 		return w.added, err
 	}
+	s.noteUnreplaced()
 	if !w.added.IsComplete() {
 		return w.added, fmt.Errorf("the snapshot lacks %s: check flotilla status", admin.Pluralize(w.added.MissingTotal, "blob", "blobs"))
 	}

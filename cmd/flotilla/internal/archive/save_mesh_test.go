@@ -45,6 +45,20 @@ func TestVerifyReplacesAnUnreadableObject(t *testing.T) {
 	}
 }
 
+func TestVerifyFailsForWrongBytesWithoutACopy(t *testing.T) {
+	runBucketMesh(t, "evicted", func(t *testing.T, m *bucketMesh) {
+		m.evict("one")
+		server := m.servers[oldServer]
+		server.Lock()
+		server.Objects["a/"+blobName(digestOf("one"))].Body[0]++
+		server.Unlock()
+
+		if _, err := m.save(withVerify); err == nil {
+			t.Error("the command succeeds, although the only copy is damaged")
+		}
+	})
+}
+
 func TestMeshRemembersWhatAnyReaderFinds(t *testing.T) {
 	for reader, read := range map[string]func(*bucketMesh){
 		"pull":   func(m *bucketMesh) { _ = m.pull("one") },

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const maxPruneInterval = 24 * time.Hour
@@ -109,6 +110,18 @@ func (r *saveRun) freeSpace(ctx context.Context, cause error) (hasFreed bool) {
 	r.Warn(fmt.Sprintf("the bucket has refused a write, so %s and %s (%s) were deleted first; its server may take minutes to count that",
 		admin.Pluralize(r.pruned.Snapshots, "snapshot", "snapshots"), admin.Pluralize(r.pruned.Blobs, "blob", "blobs"), admin.FormatSize(r.pruned.Bytes)))
 	return true
+}
+
+// saveAfterFreeing waits for a server that refuses even the lock, because it has not counted the deletions yet.
+func (r *saveRun) saveAfterFreeing(ctx context.Context) (Saved, error) {
+	deadline := time.Now().Add(r.QuotaTimeout)
+	for {
+		saved, err := r.lockAndSave(ctx)
+		isOverQuota := mayBeFull(err) && !r.hasLocked
+		if !isOverQuota || !time.Now().Before(deadline) || !backoff.Sleep(ctx, leasePollInterval) {
+			return saved, err
+		}
+	}
 }
 
 // mayBeLocked reports whether another command seems to hold the lock, or the server does not say.

@@ -124,7 +124,18 @@ func (s *saver) deleteDamaged(ctx context.Context) error {
 	damaged := slices.DeleteFunc(s.damaged, func(d digest.Digest) bool { return !s.writer.known.has(d) })
 	s.damaged = nil
 	_, err := s.verifyObjects(ctx, damaged, &verification{totalBytes: s.writer.known.sum(damaged)})
+	s.deleted = slices.DeleteFunc(damaged, s.writer.known.has)
 	return err
+}
+
+// noteUnreplaced makes the command fail for a damaged object that the snapshot needs, and that no disk has replaced.
+func (s *saver) noteUnreplaced() {
+	for _, d := range s.deleted {
+		_, isNeeded := slices.BinarySearch(s.writer.linked, d)
+		if isNeeded && !s.writer.known.has(d) {
+			s.unreadable[d] = errDamaged
+		}
+	}
 }
 
 // markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
@@ -157,7 +168,7 @@ func (s *saver) markNewBlobs(ctx context.Context) error {
 		return errDamagedObjects
 	}
 	for _, d := range w.linked { // also those that the node has not sent again
-		if !s.isSaved[d] && s.unreadable[d] != nil {
+		if !s.isSaved[d] && s.unreadable[d] != nil && s.unreadable[d] != errDamaged {
 			return s.unreadable[d]
 		}
 	}

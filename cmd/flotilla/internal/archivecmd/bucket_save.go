@@ -118,6 +118,7 @@ func (o *saveOptions) saveAndPrint(c *cobra.Command, status admin.BucketStatus) 
 	save := o.save
 	save.Mesh = o.Client()
 	save.Status = status
+	save.QuotaTimeout = o.bucketTimeout
 	save.IsSingle = !o.watch
 	save.Fetch = func(ctx context.Context, known io.Reader) (io.ReadCloser, error) {
 		download, err := o.requestArchive(ctx, known)

@@ -157,7 +157,7 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	}
 	awaitsBucket := func(b admin.BrokenImage) bool { return b.Restriction == admin.RestrictionBucket }
 	if slices.ContainsFunc(list.Images, awaitsBucket) {
-		fmt.Fprintln(out, "The mesh's bucket does not supply some blobs now. flotilla status names the cause.")
+		fmt.Fprintln(out, "The mesh's bucket does not supply some blobs now. flotilla status names the cause. If an object stays damaged, push or restore its image.")
 	}
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 && !awaitsBucket(b) }) {
 		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")

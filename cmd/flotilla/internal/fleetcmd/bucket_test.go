@@ -25,10 +25,10 @@ func TestWhereNamesTheBucket(t *testing.T) {
 	}
 }
 
-func TestBrokenAdvisesOnlyToWaitForTheBucket(t *testing.T) {
+func TestBrokenAdvisesNoDeletionWhileTheBucketFails(t *testing.T) {
 	list := admin.BrokenList{Images: []admin.BrokenImage{{Repository: "app", Tag: "v1", Unavailable: 1, Restriction: admin.RestrictionBucket}}}
 	var out strings.Builder
-	const want = "wait for the bucket\nThe mesh's bucket does not supply some blobs now. flotilla status names the cause.\n"
+	const want = "wait for the bucket\nThe mesh's bucket does not supply some blobs now. flotilla status names the cause. If an object stays damaged, push or restore its image.\n"
 	if err := printBrokenWithAdvice(&out, list); err != nil || !strings.HasSuffix(out.String(), want) {
 		t.Errorf("%s%v", &out, err)
 	}
