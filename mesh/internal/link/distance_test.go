@@ -47,3 +47,5 @@ func TestRankZone(t *testing.T) {
 		})
 	}
 }
+
+const megabit = 1_000_000 / 8 // in bytes
