@@ -67,7 +67,7 @@ leave_room() { resize_server "$(($(measure_disk used) + $1))k"; }
 
 # The new layer does not fit (minio/minio#6376).
 case_full_server() {
-  use_own_server
+  MINIO_API_DELETE_CLEANUP_INTERVAL=1s use_own_server # by default, deleted objects keep their space for 5 minutes
   save_old_image 30M
   leave_room 20000
   check_remedy

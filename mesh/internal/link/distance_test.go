@@ -16,7 +16,7 @@ func TestRankZone(t *testing.T) {
 	members := peerstest.Members{{ID: "here", Zone: "a"}, {ID: "near", Zone: "b"}, {ID: "unmeasured", Zone: "b"}, {ID: "far", Zone: "c"}}
 	for name, row := range map[string]struct {
 		near, far time.Duration
-		nearRate  int64 // of a repair that the near zone has served
+		nearRate  int64 // of a pull that the near zone has served
 		limit     int64
 		want      int // -1 if the near zone comes first
 	}{
@@ -34,8 +34,8 @@ func TestRankZone(t *testing.T) {
 			links := New(Config{Self: self, Peers: client, Rate: row.limit, RoundTripTo: func(id string) time.Duration { return roundTrips[id] }})
 
 			size := 2 * row.nearRate
-			raw := io.NopCloser(&pacedPath{rate: row.nearRate})
-			body := links.LimitResponseBody(t.Context(), raw, "near", size, func() Cause { return CauseRepair }, func() {})
+			raw := io.NopCloser(pacedReader(row.nearRate))
+			body := links.LimitResponseBody(t.Context(), raw, "near", size, func() Cause { return CausePull }, func() {})
 			defer body.Close()
 			if _, err := io.CopyN(io.Discard, body, size); err != nil {
 				t.Fatal(err)
@@ -49,3 +49,11 @@ func TestRankZone(t *testing.T) {
 }
 
 const megabit = 1_000_000 / 8 // in bytes
+
+// pacedReader yields that many bytes a second, without end.
+type pacedReader int64
+
+func (rate pacedReader) Read(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * time.Second / time.Duration(rate))
+	return len(b), nil
+}
