@@ -42,6 +42,15 @@ func (s *bucketStore) transfers() transferBudget { return s.budget }
 
 func (s *bucketStore) messageTerms() messageTerms { return s.wording }
 
+// withTimeouts returns a store for reading that repeats failed requests for retry, and does not warn of them.
+func (s *bucketStore) withTimeouts(retry, silence time.Duration) *bucketStore {
+	other := &bucketStore{client: s.client, bucket: s.bucket, prefix: s.prefix, wording: s.wording, isConfigured: s.isConfigured}
+	other.wording.timeoutFlag = ""
+	other.retry = newRetryRule(retry, func(error) {})
+	other.retry.minSilence = silence
+	return other
+}
+
 // listObjects yields the objects below folder, with keys that are relative to the store. After a failure it
 // continues behind the last one.
 func (s *bucketStore) listObjects(ctx context.Context, folder string) iter.Seq2[minio.ObjectInfo, error] {

@@ -78,10 +78,7 @@ func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) 
 // ListBlobs lets a node compare a copy of the bucket with its marks. An operator waits for that, and no client, so a
 // throttled page does not end the listing.
 func (r bucketReader) ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error {
-	s := r.store
-	patient := &bucketStore{client: s.client, bucket: s.bucket, prefix: s.prefix, wording: s.wording}
-	patient.retry = newRetryRule(nodeListingTimeout, func(error) {})
-	return visitBlobs(ctx, patient, visit)
+	return visitBlobs(ctx, r.store.withTimeouts(nodeListingTimeout, nodeSilenceTimeout), visit)
 }
 
 // FindNewestSnapshot lets a node tell how current a copy of the bucket is.

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -43,6 +44,21 @@ func TestVerifyReplacesAnUnreadableObject(t *testing.T) {
 			m.check(m.pull("one"))
 		})
 	}
+}
+
+// Until the mesh knows of the fault, it may evict the last good copy.
+func TestVerifyReportsBeforeItWaitsForTheServer(t *testing.T) {
+	runBucketMesh(t, "torn", func(t *testing.T, m *bucketMesh) {
+		m.damageUntilWritten("one", listKindsOfDamage()["the body ends early"])
+		var verifier sync.WaitGroup
+		verifier.Go(func() { _, _ = m.save(withVerify) })
+		defer verifier.Wait()
+
+		time.Sleep(briefOutage) // after which the command warns
+		if must(m.BucketBlobs(t.Context()))[0].Fault == "" {
+			t.Errorf("the mesh knows of no fault after %v", briefOutage)
+		}
+	})
 }
 
 func TestVerifyFailsForWrongBytesWithoutACopy(t *testing.T) {

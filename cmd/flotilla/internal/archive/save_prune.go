@@ -105,6 +105,9 @@ func (r *saveRun) freeSpace(ctx context.Context, cause error) (hasFreed bool) {
 	}
 
 	if r.pruned == before {
+		if end.IsPruned {
+			r.Warn("nothing was left to prune; if space was freed just before, wait until the server has counted it, which may take minutes")
+		}
 		return false
 	}
 	r.Warn(fmt.Sprintf("the bucket has refused a write, so %s and %s (%s) were deleted first; its server may take minutes to count that",

@@ -24,7 +24,7 @@ const (
 	// maxUnreadableObjects is how many unreadable objects a save skips before it assumes an outage and stops reading.
 	maxUnreadableObjects = 20
 	// verifyStallTimeout is how long verifyAll waits for the next byte. Servers report damage with errors that are
-	// otherwise retried for minutes, in which the good copies could be evicted.
+	// otherwise retried for minutes.
 	verifyStallTimeout = 20 * time.Second
 )
 
@@ -47,6 +47,12 @@ func (r *saveRun) verifyAll(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if fault != nil {
+			mu.Lock()
+			r.reportFault(ctx, d, fault)
+			mu.Unlock()
+			fault = r.confirmFault(ctx, d, fault)
+		}
 
 		mu.Lock()
 		defer mu.Unlock()
@@ -60,16 +66,21 @@ func (r *saveRun) verifyAll(ctx context.Context) error {
 		default:
 			r.unreadable[d] = fault
 		}
-		r.reportFault(ctx, d, fault)
-		return nil
+		return ctx.Err()
 	})
 }
 
 // findFault returns why d has failed twice while the server answered for the marker. err means an outage.
+// It gives up as early as a node, because the good copies can be evicted until the mesh knows.
 func (r *saveRun) findFault(ctx context.Context, d digest.Digest) (fault, err error) {
+	store := r.store
+	if bucket, isBucket := store.(*bucketStore); isBucket {
+		store = bucket.withTimeouts(nodeRetryTimeout, verifyStallTimeout)
+	}
+
 	for range 2 {
-		fault = verifyUnlessStalled(ctx, r.store, d)
-		if fault == nil || errors.Is(fault, fs.ErrNotExist) { // it was pruned meanwhile, or compareMarks will miss it
+		fault = verifyUnlessStalled(ctx, store, d)
+		if isSoundOrGone(fault) {
 			return nil, nil
 		}
 
@@ -80,6 +91,17 @@ func (r *saveRun) findFault(ctx context.Context, d digest.Digest) (fault, err er
 	}
 	return fault, ctx.Err()
 }
+
+// confirmFault returns nil if d can be read with more patience, so that throttling does not fail the command.
+func (r *saveRun) confirmFault(ctx context.Context, d digest.Digest, fault error) error {
+	if !errors.Is(fault, errDamaged) && isSoundOrGone(verifyUnlessStalled(ctx, r.store, d)) {
+		return nil
+	}
+	return fault
+}
+
+// isSoundOrGone accepts an absent object, because it was pruned meanwhile, or compareMarks will miss it.
+func isSoundOrGone(readErr error) bool { return readErr == nil || errors.Is(readErr, fs.ErrNotExist) }
 
 func verifyUnlessStalled(ctx context.Context, store Store, d digest.Digest) error {
 	ctx, cancel := context.WithCancel(ctx)
