@@ -237,6 +237,14 @@ func TestSiteFromOneFile(t *testing.T) {
 
 	w.do("edge add shop --replace --file shop.flotilla" + connection)
 	shop.do("install "+w.locate("shop.flotilla"), "wrote "+shop.locate("token"))
+
+	const addOther = "edge add depot --allow other --file "
+	w.fails(`is the file of "shop"`, "", strings.Fields(addOther+"shop.flotilla"+connection)...)
+	w.do(addOther + "depot.flotilla" + connection)
+	idle := newMachine(t, "127.0.0.1")
+	idle.do("install " + w.locate("shop.flotilla"))
+	idle.wantRefusal(w.locate("depot.flotilla"), `has the token of "shop"`)
+	idle.do("install --name depot "+w.locate("depot.flotilla"), "wrote "+idle.locate("token"))
 }
 
 func TestInstallRefusals(t *testing.T) {

@@ -135,6 +135,7 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 
 		deliverToken := printToken
 		if file.path != "" {
+			file.name = args[0]
 			if err := file.prepare(c, &r); err != nil {
 				return fmt.Errorf("--file: %w", err)
 			}

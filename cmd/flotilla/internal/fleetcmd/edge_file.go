@@ -22,6 +22,7 @@ import (
 // siteFile is the machine file that --file asks for. A site reaches the centre as the command does.
 type siteFile struct {
 	path      string
+	name      string // of the site, or of the reusable token
 	centre    string // URL, without an account
 	authority string // PEM; "" for the system's
 }
@@ -52,6 +53,9 @@ func (f *siteFile) prepare(c *cobra.Command, r *cli.Remote) error {
 	if !errors.Is(err, fs.ErrNotExist) && old.Mesh != f.centre {
 		return fmt.Errorf("%s exists, and is not the file of a site of %s: choose another name", f.path, f.centre)
 	}
+	if err == nil && old.Enrols != f.name {
+		return fmt.Errorf("%s is the file of %q: choose another name", f.path, old.Enrols)
+	}
 
 	probe, err := os.CreateTemp(filepath.Dir(f.path), ".probe-")
 	if err != nil {
@@ -62,7 +66,7 @@ func (f *siteFile) prepare(c *cobra.Command, r *cli.Remote) error {
 
 // save writes the file. If that fails, it prints the token, which would otherwise be lost.
 func (f *siteFile) save(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error {
-	if err := setup.NewSiteFile(f.centre, f.authority, token.Token, time.Now()).Save(f.path); err != nil {
+	if err := setup.NewSiteFile(f.centre, f.authority, f.name, token.Token, time.Now()).Save(f.path); err != nil {
 		return errors.Join(fmt.Errorf("--file: %w", err), printToken(c, asJSON, token))
 	}
 

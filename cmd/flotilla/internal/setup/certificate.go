@@ -245,6 +245,9 @@ func newPool(certificates []*x509.Certificate) *x509.CertPool {
 
 // parseCertificates returns the certificates in a file, which are at least one.
 func (d *directory) parseCertificates(name string) (all []*x509.Certificate, _ error) {
+	if d.files[name] == "" {
+		return nil, fmt.Errorf("%s is missing or empty", name)
+	}
 	blocks, err := textfile.Certificates([]byte(d.files[name]))
 	if err != nil {
 		return nil, fmt.Errorf("%s %w", name, err)

@@ -258,7 +258,7 @@ func TestUsersCertificate(t *testing.T) {
 }
 
 func TestDamagedMachineFiles(t *testing.T) {
-	f := NewSiteFile("https://r.example", "authority", "token", time.Now())
+	f := NewSiteFile("https://r.example", "authority", "shop", "token", time.Now())
 	text := f.encode()
 	for i := range len(text) - 1 {
 		flipped := []byte(text)

@@ -44,7 +44,7 @@ type installation struct {
 	isMember bool              // the node has created or joined its mesh
 }
 
-// Install merges f into the settings of this machine's service. confirmedName is the node that the user says this
+// Install merges f into the settings of this machine's service. confirmedName is the node or site that the user says this
 // machine is, or "". If Install refuses, it has changed nothing.
 func Install(ctx context.Context, f MachineFile, confirmedName string) (Installed, error) {
 	s, err := loadService(ctx)
@@ -113,6 +113,10 @@ func (in *installation) loadRecord() error {
 
 // checkMachine refuses the file of a node on another machine.
 func (in *installation) checkMachine(ctx context.Context, confirmedName string) error {
+	if in.file.isForSite() {
+		return in.checkSite(confirmedName)
+	}
+
 	name := in.file.Settings["name"]
 	host := in.file.Settings["advertise"]
 	if confirmedName != "" && confirmedName != name {
@@ -120,11 +124,25 @@ func (in *installation) checkMachine(ctx context.Context, confirmedName string) 
 	}
 
 	isConfirmed := confirmedName != "" || in.previous.Settings["advertise"] == host
-	if in.file.isForSite() || isConfirmed || isThisMachine(ctx, host) {
+	if isConfirmed || isThisMachine(ctx, host) {
 		return nil
 	}
 	return fmt.Errorf("the file is for %s, but %s is neither the name nor an address of this machine: "+
 		"install this machine's own file, or behind NAT confirm with --name %s", in.Role, host, name)
+}
+
+// checkSite refuses another site's token, with which this machine would enrol again once it is revoked.
+func (in *installation) checkSite(confirmedName string) error {
+	name := in.file.Enrols
+	switch {
+	case confirmedName == name:
+	case confirmedName != "":
+		return fmt.Errorf("--name %s: the file is for %q", confirmedName, name)
+	case !in.isFirst() && in.previous.Enrols != name:
+		return fmt.Errorf("this machine has the token of %q, but the file is for %q: install its own file, or confirm with --name %s",
+			in.previous.Enrols, name, cli.QuoteForShell(name))
+	}
+	return nil
 }
 
 // isThisMachine goes by the addresses of host, and accepts a DNS name that begins with the machine's host name.

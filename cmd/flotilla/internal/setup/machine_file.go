@@ -21,8 +21,9 @@ const (
 
 // MachineFile holds all that one node, or the sites of one token, need to start.
 type MachineFile struct {
-	Mesh     string            `json:"mesh"`     // Mesh.ID, or for a site the URL of its centre
-	Registry string            `json:"registry"` // names the mesh or the centre in messages
+	Mesh     string            `json:"mesh"`             // Mesh.ID, or for a site the URL of its centre
+	Registry string            `json:"registry"`         // names the mesh or the centre in messages
+	Enrols   string            `json:"enrols,omitempty"` // the name of the site, or of the reusable token
 	Written  time.Time         `json:"written"`
 	Settings map[string]string `json:"settings"` // by the names of their flags; Install adds those that name Files
 	Files    map[string]string `json:"files"`
@@ -36,11 +37,12 @@ type envelope struct {
 	MachineFile
 }
 
-// NewSiteFile returns the file for sites that enrol with token. authority is empty if the centre has a public certificate.
-func NewSiteFile(centre, authority, token string, now time.Time) MachineFile {
+// NewSiteFile returns the file for the named site, or the sites of the named token. authority is empty if the centre has a public certificate.
+func NewSiteFile(centre, authority, name, token string, now time.Time) MachineFile {
 	f := MachineFile{
 		Mesh:     centre,
 		Registry: centre,
+		Enrols:   name,
 		Written:  now.UTC(),
 		Settings: map[string]string{"edge-of": centre, "listen": "127.0.0.1:5000"}, // a new site has no accounts
 		Files:    map[string]string{tokenFile: token + "\n"},

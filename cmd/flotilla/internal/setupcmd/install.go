@@ -57,7 +57,7 @@ own settings and files, and never replaces the mesh's secret.`,
 		},
 	}
 	c.Flags().BoolVar(&starts, "start", false, "also enable and start the service; a running node is not restarted")
-	c.Flags().StringVar(&name, "name", "", "confirm that this machine is that node, although it has neither its host name nor its address")
+	c.Flags().StringVar(&name, "name", "", "confirm that this machine is that node or site, although its address or its installed token says otherwise")
 	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
