@@ -131,7 +131,7 @@ func CreateFolder(path string, maxFileSize int64) (*FolderWriter, error) {
 	} else if !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	} else if entries, err := os.ReadDir(path); err != nil || len(entries) > 0 {
-		return nil, fmt.Errorf("%s already exists, and is not an empty folder", path)
+		return nil, fmt.Errorf("%s already exists, and is not an empty folder: choose another name, or delete it if an interrupted export has left it", path)
 	}
 	return w, nil
 }
