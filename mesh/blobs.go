@@ -36,7 +36,9 @@ type BlobsConfig struct {
 	IsUnreachable func(id string) bool
 	// RoundTripTo, if set, returns the round trip to a member, or 0 if that is unknown. Clearly nearer zones are read first.
 	RoundTripTo func(id string) time.Duration
-	Patience    Patience // zero fields take their defaults
+	// LinksPath, if set, is the file in which the node remembers the speeds of its links across restarts.
+	LinksPath string
+	Patience  Patience // zero fields take their defaults
 	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
 	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see package link.
 	ZoneRate int64

@@ -18,7 +18,10 @@ import (
 func (b *Blobs) openLayers(cfg BlobsConfig) {
 	b.self = &peers.Self{ID: cfg.ID, Zone: cfg.Zone, Members: cfg.Members, Timeouts: peers.WithDefaults(cfg.Patience), Log: cfg.Log}
 	b.peers = peers.NewClient(b.self, cfg.Client, cfg.IsUnreachable)
-	b.links = link.New(link.Config{Self: b.self, Peers: b.peers, Rate: cfg.ZoneRate, IsMetered: cfg.AlwaysDeltas, RoundTripTo: cfg.RoundTripTo})
+	b.links = link.New(link.Config{
+		Self: b.self, Peers: b.peers, Rate: cfg.ZoneRate, IsMetered: cfg.AlwaysDeltas,
+		RoundTripTo: cfg.RoundTripTo, StatePath: cfg.LinksPath,
+	})
 	b.silentZones = link.NewSilentZones(b.self, b.peers)
 	upstreams := observeUpstreams(completeUpstreams(cfg.Outside), cfg.Observer)
 	var mirror reconcile.Mirror

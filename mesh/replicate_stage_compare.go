@@ -96,11 +96,24 @@ func (b *Blobs) findBasesForStream(r *http.Request, zone string, chain stageChai
 	if err != nil || !b.deltas.CanReceive() {
 		return nil
 	}
-	if class, _ := b.links.Classify(zone, b.deltas.BreakEvenRate(deltas.CompressedBlob)); class == link.Fast {
+	class, _ := b.links.Classify(zone, b.deltas.BreakEvenRate(deltas.CompressedBlob))
+	if class == link.Fast || b.isStreamOnTrial(r) {
 		return nil
 	}
 	// No image has the blob yet, so any unknown digest finds the same layers.
 	return b.deltas.FindEarlierInZone(r.Context(), cmp.Or(chain.digest, digest.FromString(chain.id)), repo)
+}
+
+// isStreamOnTrial reports whether r is a stream over a link that was fast, but has no current measurement. The stream itself
+// then measures it, which spares the push the round trips of a probe.
+func (b *Blobs) isStreamOnTrial(r *http.Request) bool {
+	zone, _, isRemote := b.links.RemoteZoneAndCause(r)
+	if !isRemote || !b.deltas.CanReceive() {
+		return false
+	}
+	threshold := b.deltas.BreakEvenRate(deltas.CompressedBlob)
+	class, _ := b.links.Classify(zone, threshold)
+	return class == link.Unknown && b.links.Speed(zone).WasFast(threshold)
 }
 
 // findFingerprintInZone asks the live nodes of this zone. The result is incomplete if one cannot tell, as an older one.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
@@ -215,6 +216,9 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrUnsupported.Because("the upload has ended, or is staged here already")
 	}
 	limited := b.links.LimitRequestBody(w, r, c.body, func() Cause { return CausePush })
+	if b.isStreamOnTrial(r) {
+		link.PutOnTrial(limited) // the copy that follows a failed stream can be a delta
+	}
 	c.limited = limited
 	err = b.receiveStagedCopy(r.Context(), chain, c, blob)
 	_ = limited.Close()

@@ -48,6 +48,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 
 		IsUnreachable: n.links.IsUnreachable,
 		RoundTripTo:   n.links.DistanceTo,
+		LinksPath:     n.dataDir.Path(datadir.LinksFile),
 
 		FindPulledImage: n.recentPulls.FindImage,
 		HasOlderNodes:   func() bool { return api.MeshLevel(n.catalog) < levelOfPlans },

@@ -3,7 +3,8 @@
 # "datacenters" names all runs.
 #
 # LAB_BASE (version 0.8.0) is the commit or the binary whose figures are printed alongside; empty, there is none. LAB_CASES chooses
-# cases, such as "100ms vpn". LAB_CC ("cubic bbr") lists the congestion controls. LAB_MIB (96) is the size of a release's layer.
+# cases, such as "100ms vpn". LAB_CC ("cubic bbr") lists the congestion controls. LAB_MIB (96) is the size of a release's layer,
+# and LAB_WAYS ("pull pin site") says how it arrives.
 
 # Run, and its cases. measure_RUN CASE prints lines of "NAME|FIGURE|OPERATOR|GOAL". The last two may be empty.
 datacenter_runs='
@@ -14,6 +15,7 @@ dcrepair  100ms
 dcrelease 10ms,100ms
 dcpush    10ms,100ms
 dcthin    vpn,lte,satellite,vpn+burst,lte+burst,satellite+burst
+dcthinned vpn,vpn+burst,satellite
 '
 
 # start_delayed_lab SITES MS...: hosts as for lab_up, and the round trip from the first site to each other. The last one repeats.
@@ -190,9 +192,10 @@ start_receiver() {
   fi
 }
 
-# prepare_release pull|pin|site MS: h1 has app:v1, and h0 has app:v2 too.
+# prepare_release pull|pin|site MS [COMMAND...]: h1 has app:v1, and h0 has app:v2 too. The command may change the link first.
 prepare_release() {
   start_delayed_lab 1,1 "$2"
+  "${@:3}"
   start_member h0
   push_layer app v1 "$work/layer.1"
   push_layer app v2 "$work/layer.2"
@@ -232,7 +235,7 @@ time_release() {
 measure_dcrelease() {
   local way plain took crossed
   make_release "${LAB_MIB:-96}"
-  for way in pull pin site; do
+  for way in ${LAB_WAYS:-pull pin site}; do
     prepare_release "$way" "$1"
     time_release "$way" never
     plain=$took
@@ -242,16 +245,35 @@ measure_dcrelease() {
   done
 }
 
-# measure_dcthin LINK[+burst]: a link of links.sh, without its losses.
-measure_dcthin() {
-  local way took crossed delay jitter down up queue mtu lost burst=8
+# thin_out LINK[+burst]: gives the link the rates of one in links.sh, without its losses.
+thin_out() {
+  local delay jitter down up queue mtu lost burst=8
   [[ $1 != *+burst ]] || burst=1024
   link_set "${1%+burst}"
+  tc -n "$lab-core" qdisc replace dev to1 root tbf rate "${down}kbit" burst "${burst}kb" latency "${queue}ms"
+  tc -n "$lab-core" qdisc replace dev from1 root tbf rate "${up}kbit" burst "${burst}kb" latency "${queue}ms"
+}
+
+# measure_dcthin LINK[+burst]: both versions cross a thin link.
+measure_dcthin() {
+  local way took crossed delay jitter down up queue mtu lost
+  link_set "${1%+burst}"
+  make_release "$((2 + down / 2500))" # over three seconds of the link
+  for way in ${LAB_WAYS:-pull pin site}; do
+    prepare_release "$way" "$((2 * delay))" thin_out "$1"
+    time_release "$way" auto
+    say "kB after a restart: $way|$crossed ($took s)||"
+  done
+}
+
+# measure_dcthinned LINK[+burst]: the link was fast for the first version, which is the most that measuring can cost.
+measure_dcthinned() {
+  local way took crossed delay jitter down up queue mtu lost
+  link_set "${1%+burst}"
   make_release "${LAB_MIB:-96}"
-  for way in pull pin; do
+  for way in ${LAB_WAYS:-pull pin}; do
     prepare_release "$way" "$((2 * delay))"
-    tc -n "$lab-core" qdisc replace dev to1 root tbf rate "${down}kbit" burst "${burst}kb" latency "${queue}ms"
-    tc -n "$lab-core" qdisc replace dev from1 root tbf rate "${up}kbit" burst "${burst}kb" latency "${queue}ms"
+    thin_out "$1"
     time_release "$way" auto
     say "kB after a restart: $way|$crossed ($took s)||"
   done

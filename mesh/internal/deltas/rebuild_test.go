@@ -3,7 +3,6 @@ package deltas
 import (
 	"bytes"
 	"compress/gzip"
-	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -308,10 +307,7 @@ func TestClientEndsPatience(t *testing.T) {
 		const megabit = 125_000 // bytes
 		const rate = 50 * megabit
 		s := newLoneService(t)
-		s.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
-			time.Sleep(time.Duration(n-1) * time.Second / rate)
-			return nil
-		})
+		s.links.Speed("b").RecordCapacity(rate, time.Now())
 		download := &fakeDownload{isInBackground: true}
 		r := &rebuildReader{rx: s.NewReceiver("", download), node: "far", size: 20 * rate, format: deltaFormat2, inbox: &deltaInbox{}, waits: true, beganInBackground: true}
 		if waited := waitForSender(r, senderAdvanced); waited < time.Hour {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
@@ -14,9 +15,9 @@ import (
 // A download minimises either bytes or time. It minimises bytes on every link if they are metered, and on
 // every link but a LAN while it runs in the background. Otherwise it takes a delta only where that is faster.
 
-// minFloorBlobSize is the size of the smallest blob for which a link's floor is measured. The delta of a
+// minProbedBlobSize is the size of the smallest blob for which background work probes a link. The delta of a
 // smaller one takes little time even where it is needless.
-const minFloorBlobSize = 2 << 20
+const minProbedBlobSize = 2 << 20
 
 // refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
 // how large its blob is.
@@ -63,14 +64,25 @@ func (dl *download) classifyLink(zone string) (link.Class, int64) {
 	case dl.CountsEveryByte():
 		return link.Slow, 0
 	case !dl.HasTimeToSpare():
-		return dl.svc.links.Classify(zone, dl.svc.deltas.BreakEvenRate(dl.delta.Kind()))
+		return dl.classifyLinkForClient(zone)
 	}
-	class, _ := dl.svc.links.Classify(zone, link.LANRate)
-	floor, _ := dl.svc.links.Speed(zone).Floor(link.ResampleInterval)
-	if class == link.Fast || (class == link.Unknown && floor >= link.LANRate) {
+	if class, _ := dl.svc.links.Classify(zone, link.LANRate); class == link.Fast {
 		return link.Fast, 0
 	}
 	return link.Slow, 0
+}
+
+// classifyLinkForClient is classifyLink for a download that a client or a push waits for.
+func (dl *download) classifyLinkForClient(zone string) (link.Class, int64) {
+	threshold := dl.svc.deltas.BreakEvenRate(dl.delta.Kind())
+	class, rate := dl.svc.links.Classify(zone, threshold)
+
+	size := max(dl.size, dl.delta.expectedSize)
+	isSmall := size > 0 && size <= link.MaxUncheckedSize
+	if class == link.Unknown && isSmall && dl.svc.links.Speed(zone).WasFast(threshold) {
+		return link.Fast, threshold
+	}
+	return class, rate
 }
 
 // dependsOnBlobKind reports whether the link to zone may be too fast for the delta of a compressed blob, and
@@ -84,34 +96,35 @@ func (dl *download) dependsOnBlobKind(zone string) bool {
 	return compressed != link.Slow && raw != link.Fast
 }
 
-// refreshLinkFloor measures the link to sender with ranges of the blob, if a background download knows nothing
-// else about its speed.
-func (dl *download) refreshLinkFloor(ctx context.Context, zone, sender string) {
-	switch class, _ := dl.svc.links.Classify(zone, link.LANRate); {
-	case class != link.Unknown, dl.CountsEveryByte(), !dl.HasTimeToSpare():
-	case max(dl.size, dl.delta.expectedSize) < minFloorBlobSize, dl.delta.HasSaved():
+// probeLinkInBackground measures the link to sender with ranges of the blob, if a background download needs its speed.
+func (dl *download) probeLinkInBackground(ctx context.Context, zone, sender string) {
+	size := max(dl.size, dl.delta.expectedSize)
+	switch {
+	case dl.CountsEveryByte(), !dl.HasTimeToSpare():
+	case size < minProbedBlobSize, dl.delta.HasSaved():
 	case sender == "", sender == peers.UpstreamID && !dl.svc.upstreams.GivesDeltas(ctx, dl.digest):
 	default:
-		dl.svc.links.Speed(zone).RefreshFloor(ctx, func(ctx context.Context, n int64) error {
-			return dl.discardPrefix(ctx, zone, sender, n)
+		dl.svc.links.ProbeForBackground(ctx, zone, dl.CurrentCause(), size, func(ctx context.Context, n int64) (io.ReadCloser, time.Duration, error) {
+			ctx, latency := traceLatency(ctx)
+			body, err := dl.openPrefix(ctx, sender, n)
+			return body, latency(), err
 		})
 	}
 }
 
-// discardPrefix fetches the first n bytes of the blob from sender, and only counts them.
-func (dl *download) discardPrefix(ctx context.Context, zone, sender string, n int64) (err error) {
-	var body io.ReadCloser
+// openPrefix requests the first n bytes of the blob from sender, outside the link's limits and counters.
+func (dl *download) openPrefix(ctx context.Context, sender string, n int64) (io.ReadCloser, error) {
 	q := blobRequest{node: sender, digest: dl.digest, end: n, isRepair: true, cause: dl.CurrentCause(), durableOnly: true}
 	if sender == peers.UpstreamID {
-		body, err = dl.svc.fetchUpstreamRange(ctx, q)
-	} else {
-		body, _, err = dl.svc.requestBlob(ctx, http.MethodGet, q)
+		return dl.svc.fetchUpstreamRange(ctx, q)
 	}
-	if err != nil {
-		return err
+	body, _, err := dl.svc.requestBlob(ctx, http.MethodGet, q)
+	return body, err
+}
+
+// recordLatency notes the round trip that the response to q has shown, unless its sender had to consider a delta first.
+func (svc *Service) recordLatency(zone string, q blobRequest, info sourceInfo) {
+	if !q.delta.OffersBases() {
+		svc.links.Speed(zone).RecordRoundTrip(info.latency)
 	}
-	defer body.Close()
-	received, err := io.CopyN(io.Discard, body, n)
-	dl.svc.links.CountReceived(zone, q.cause, received)
-	return err
 }

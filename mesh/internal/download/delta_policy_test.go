@@ -1,7 +1,6 @@
 package download
 
 import (
-	"context"
 	"io"
 	"testing"
 	"testing/synctest"
@@ -14,8 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 )
 
-const megabit = 125_000 // bytes
-
 func newBackgroundDownload(svc *Service) *download {
 	return svc.newDownload(digest.FromString("a layer"), purpose{kind: forRepair})
 }
@@ -24,37 +21,6 @@ func newBackgroundDownload(svc *Service) *download {
 func pinningNode(t *testing.T) *Service {
 	svc := newLoneService(t, peerstest.Members{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
 	return svc
-}
-
-// TestFloorTellsLANFromOtherLinks measures simulated links, whose shaper lets a burst pass.
-func TestFloorTellsLANFromOtherLinks(t *testing.T) {
-	t.Parallel()
-	for name, row := range map[string]struct {
-		rate, burst int64
-		roundTrip   time.Duration
-		want        link.Class
-		maxBytes    int64
-	}{
-		"10 Mbit/s":              {10 * megabit, 16 << 10, 20 * time.Millisecond, link.Slow, 65 << 10},
-		"50 Mbit/s":              {50 * megabit, 16 << 10, 0, link.Slow, 65 << 10},
-		"50 Mbit/s, large burst": {50 * megabit, 256 << 10, 0, link.Slow, 449 << 10},
-		"satellite":              {2 * megabit, 0, 600 * time.Millisecond, link.Slow, 1},
-		"LAN":                    {1000 * megabit, 0, time.Millisecond, link.Fast, 1 << 20},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			svc, sent := pinningNode(t), int64(0)
-			for range 2 { // the second download reuses the measurement
-				svc.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
-					sent += n
-					time.Sleep(row.roundTrip + time.Duration(min(n, max(0, sent-row.burst)))*time.Second/time.Duration(row.rate))
-					return nil
-				})
-			}
-			if got, _ := newBackgroundDownload(svc).classifyLink("b"); got != row.want || sent > row.maxBytes {
-				t.Errorf("%s: class %d after %d bytes", name, got, sent)
-			}
-		})
-	}
 }
 
 func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
@@ -143,11 +109,11 @@ func TestQuickAgain(t *testing.T) {
 		}
 		svc.alwaysDeltas = false
 		dl, q, how := ask()
-		if how != deltas.ResultProbing || q.end != link.SpeedSampleSize {
+		if how != deltas.ResultProbing || q.end != link.FirstSampleSize {
 			t.Fatalf("later: %q, up to %d", how, q.end)
 		}
-		q.end = link.SpeedSampleSize
-		body := dl.decodeRemoteBody(t.Context(), &steadyBody{left: link.SpeedSampleSize}, deltas.Response{Result: how}, q)
+		q.end = link.FirstSampleSize
+		body := dl.decodeRemoteBody(t.Context(), &steadyBody{left: link.FirstSampleSize}, deltas.Response{Result: how}, q)
 		if _, err := io.Copy(io.Discard, body); err != nil {
 			t.Fatal(err)
 		}

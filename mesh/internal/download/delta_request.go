@@ -21,8 +21,9 @@ type deltaState struct {
 	*deltas.Receiver
 	basesLoaded  bool
 	bases        []deltas.Base // candidate bases that this zone holds
-	expectedSize int64         // size of the blob according to a manifest; 0 if unknown
-	sampled      bool          // a speed sample has already been requested
+	expectedSize int64         // size of the blob according to a manifest or an offer; 0 if unknown
+	probe        *link.Probe   // nil until a sample of the link has been requested
+	probedZone   string
 }
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
@@ -45,7 +46,7 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 		dl.loadBases(ctx, zone, sender)
 	}
 	if len(s.bases) > 0 {
-		dl.refreshLinkFloor(ctx, zone, sender)
+		dl.probeLinkInBackground(ctx, zone, sender)
 	}
 	class, rate := dl.classifyLink(zone)
 	// The first bytes of a delta take about a second, so the blob must take longer than that on the
@@ -95,19 +96,18 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 }
 
 // prepareDeltaRequest adds the delta bases to q, or returns the reason for not requesting a delta.
-// If the link's speed is unknown or outdated, it requests the blob itself to measure it: first a
-// short sample, then the rest (see speedProbeBody).
+// If the link's speed is unknown or outdated, it requests the blob itself to measure it: first the
+// samples of a probe, then the rest (see speedProbeBody).
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
 	if dl.storesCopy() {
 		dl.delta.LoadSaved()
 	}
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.node, q.off)
 	class, rate := dl.classifyLink(zone)
-	needsResample := !dl.delta.WaitsForDelta() && !dl.delta.sampled && zone != peers.UpstreamID && dl.svc.links.Speed(zone).NeedsResample(time.Now())
-	if len(bases) > 0 && !dl.delta.HasSaved() && (class == link.Unknown || needsResample) {
-		if !dl.delta.sampled {
-			dl.delta.sampled = true
-			q.end = q.off + link.SpeedSampleSize
+	isUncertain := class == link.Unknown || dl.needsResample(zone)
+	if len(bases) > 0 && !dl.delta.HasSaved() && isUncertain {
+		if size := dl.nextSampleSize(zone); size > 0 {
+			q.end = q.off + size
 		}
 		return deltas.ResultProbing
 	}
@@ -117,6 +117,26 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 	}
 	q.delta = dl.delta.NewRequest(bases, minSize, rate)
 	return reason
+}
+
+// needsResample reports whether the download should check that the link from zone is still slow, or is doing so.
+func (dl *download) needsResample(zone string) bool {
+	if dl.delta.WaitsForDelta() || zone == peers.UpstreamID {
+		return false
+	}
+	isProbeOver := dl.delta.probe != nil && dl.delta.probe.NextSize() == 0
+	return !isProbeOver && dl.svc.links.Speed(zone).NeedsResample(time.Now())
+}
+
+// nextSampleSize returns the size of the next sample of the link from zone, or 0 if the download's probe is over.
+func (dl *download) nextSampleSize(zone string) int64 {
+	s := &dl.delta
+	if s.probe == nil || s.probedZone != zone {
+		target := dl.svc.deltas.BreakEvenRate(deltas.CompressedBlob) // speedProbeBody tells higher speeds
+		s.probe = dl.svc.links.Speed(zone).NewProbe(target)
+		s.probedZone = zone
+	}
+	return s.probe.NextSize()
 }
 
 // mayBeAsLargeAs reports whether the blob has at least size bytes, or no manifest says otherwise.
@@ -135,7 +155,7 @@ func (dl *download) decodeRemoteBody(ctx context.Context, body link.Body, resp d
 	case resp.Result == deltas.ResultProbing, resp.Result == deltas.ResultFastLink && dl.size-q.off >= deltas.MinAwaitedBlobSize:
 		t := speedProbeBody{Body: body, dl: dl, node: q.node}
 		if q.end > 0 {
-			return &speedSampleBody{speedProbeBody: t}
+			return &speedSampleBody{speedProbeBody: t, sample: link.NewSample(body)}
 		}
 		return &t
 	}
@@ -196,7 +216,7 @@ func (b *speedProbeBody) Read(p []byte) (int, error) {
 		class, rate := b.dl.classifyLink(zone)
 		b.decided = class == link.Slow
 		if class == link.Fast { // a fast link may slow down; an unknown one is checked again on the next Read
-			b.nextCheck = time.Now().Add(link.SpeedProbeInterval)
+			b.nextCheck = time.Now().Add(link.SpeedProbeInterval / 10)
 		}
 		if left := b.dl.size - b.dl.position.offset.Load(); class == link.Slow && left > max(deltas.MinAwaitedBlobSize, 2*rate) {
 			b.dl.AllowRetry(b.node) // the same node should serve the delta
@@ -220,27 +240,19 @@ func (dl *download) isCompleteAfter(n int) bool { return dl.position.offset.Load
 // crossed it.
 type speedSampleBody struct {
 	speedProbeBody
-	arrivals link.ArrivalLog
+	sample *link.Sample // reads from Body
 }
 
-// Read implements io.Reader. At the end of the sample it records the link's speed, by which the
+// Read implements io.Reader. At the end of the sample the probe judges the link, by which the
 // download then decides how to request the rest.
 func (b *speedSampleBody) Read(p []byte) (int, error) {
-	n, err := b.Body.Read(p[:min(len(p), link.SampleReadSize)])
-	b.arrivals.Record(n, time.Now())
+	n, err := b.sample.Read(p)
 	switch {
 	case b.dl.isCompleteAfter(n):
 		b.dl.delta.RecordResult(b.node, deltas.ResultTooSmall)
 	case err == io.EOF:
 		b.dl.AllowRetry(b.node) // the same node should serve the rest
-		zone, _ := b.dl.svc.self.RemoteZoneOf(b.node)
-		speed := b.dl.svc.links.Speed(zone)
-		switch rate, known := b.arrivals.PeakRate(); {
-		case known && rate < b.dl.svc.deltas.BreakEvenRate(deltas.CompressedBlob): // a sample is too short for higher speeds
-			speed.RecordCapacity(rate, time.Now())
-		case known:
-			speed.Reset()
-		}
+		b.dl.delta.probe.Judge(b.sample)
 	}
 	return n, err
 }

@@ -360,6 +360,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		idle := func() { dl.reportProgressAsync(false) }
 		stream := dl.svc.links.LimitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
 		if isRemote {
+			dl.svc.recordLatency(zone, q, info)
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		}
 		src := dl.trackSource(dl.scheduleStream(ctx, stream, q, info, resp), id)

@@ -176,7 +176,7 @@ func (svc *Service) requestUpstreamRange(ctx context.Context, q blobRequest) (li
 	if err != nil {
 		return nil, err
 	}
-	return svc.links.LimitUpstreamBody(ctx, body, q.end-q.off, func() link.Cause { return q.cause }), nil
+	return svc.links.LimitUpstreamBody(ctx, body, q.end-q.off, func() link.Cause { return q.cause }, false), nil
 }
 
 // openAheadForPeer opens the growing copy of a blob for a node that requests a range which the copy may lack. It

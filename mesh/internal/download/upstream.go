@@ -166,7 +166,12 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		return nil, err
 	}
 	dl.size, dl.requestEnd, info.latency = size, 0, latency()
-	stream := dl.decodeRemoteBody(ctx, dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
+	dl.svc.recordLatency(peers.UpstreamID, q, info)
+
+	isMesh := resp.Result != ""
+	isLimited := dl.isMetered || dl.svc.repairLimiter.Limit() < 2*link.LANRate // the upstreams keep the repair rate too
+	limited := dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause, isMesh && !isLimited)
+	stream := dl.decodeRemoteBody(ctx, limited, resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil
 }
 

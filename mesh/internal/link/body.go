@@ -1,7 +1,9 @@
 package link
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"sync"
@@ -10,6 +12,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
+
+var errTooSlow = errors.New("the link is slower than it was")
 
 // Body is a blob body from another node or an upstream. Its extra method makes the compiler
 // check that each wrapper passes the link state on.
@@ -34,9 +38,12 @@ type crossZoneBody struct {
 	cancel            context.CancelFunc
 	from              string
 	cause             func() Cause
-	isLowPriorityPush bool        // the body belongs to a push that does not wait for it
-	remaining         int64       // bytes still expected; negative if unknown
-	firstRead         time.Time   // when the first Read returned
+	isLowPriorityPush bool  // the body belongs to a push that does not wait for it
+	remaining         int64 // bytes still expected; negative if unknown
+	timer             transferTimer
+	isRequest         bool        // the body may come from a client, at any speed
+	mayLag            bool        // the source or its reader may be slower than the link
+	isOnTrial         bool        // see PutOnTrial
 	isDelta           bool        // the body is a delta, so its length is unknown
 	credit            int64       // bytes allowed but not yet read; negative if reading is ahead of the allowance
 	isThrottled       atomic.Bool // a Read is waiting for an allowance
@@ -50,13 +57,11 @@ type crossZoneBody struct {
 // Read implements io.Reader.
 func (c *crossZoneBody) Read(p []byte) (int, error) {
 	link := c.links.forZone(c.from)
+	began := time.Now()
 	n, err := c.body.Read(p[:min(int64(len(p)), link.maxReadSize())])
-	now := time.Now()
-	if c.firstRead.IsZero() {
-		c.firstRead = now
-	}
 	if !c.isDelta { // a delta piles up in buffers while this node computes, which would distort the speed
-		link.speed.recordBytes(int64(n), now, now.Sub(c.firstRead) >= SpeedProbeInterval && c.cause() == CausePull)
+		isLast := err == io.EOF || c.remaining == int64(n)
+		err = cmp.Or(err, c.measureRead(link, n, began, isLast))
 	}
 	c.links.traffic.Counter(c.from, c.links.self.Zone, c.cause()).Add(int64(n))
 	if !c.isLowPriority() {
@@ -68,6 +73,47 @@ func (c *crossZoneBody) Read(p []byte) (int, error) {
 		err = waitErr
 	}
 	return n, err
+}
+
+// measureRead adds a Read of n bytes, which has just returned, to what is known of the link's speed. It fails if the
+// body is on trial, and too slow.
+func (c *crossZoneBody) measureRead(link *inboundLink, n int, began time.Time, isLast bool) error {
+	speed := &link.speed
+	now := time.Now()
+	c.timer.recordRead(n, began, now)
+	roundTrip := speed.shortestRoundTrip()
+
+	isSaturating := c.timer.isPastSlowStart(roundTrip, now) && c.isUnrestrained(link, now)
+	speed.recordBytes(int64(n), now, isSaturating)
+	if c.mayLag {
+		return nil
+	}
+
+	class := c.timer.classify(roundTrip, now)
+	hasFailedTrial := c.isOnTrial && class == Slow && c.timer.received <= MaxUncheckedSize
+	if isLast || hasFailedTrial {
+		speed.rememberBody(class)
+	}
+	if isLast || isSaturating {
+		speed.rememberPeak(isSaturating)
+	}
+	if hasFailedTrial && !isLast {
+		return errTooSlow
+	}
+	return nil
+}
+
+// isUnrestrained reports whether only the link can be holding the body back.
+func (c *crossZoneBody) isUnrestrained(link *inboundLink, now time.Time) bool {
+	switch {
+	case c.cause() == CausePull:
+		return true
+	case c.isRequest, c.mayLag:
+		return false
+	case c.from == peers.UpstreamID && link.priority.hasClientTraffic(): // background work yields below this reader
+		return false
+	}
+	return c.timer.isWaitingForLink(now)
 }
 
 // isLowPriority reports whether the body must give way to client traffic.
@@ -159,9 +205,13 @@ func (l *Links) LimitRequestBody(w http.ResponseWriter, r *http.Request, body io
 	if !ok {
 		return sameZoneBody{body}
 	}
+	if roundTrip := l.findRoundTrip(zone); roundTrip > 0 {
+		l.Speed(zone).RecordRoundTrip(roundTrip)
+	}
 	ctx, cancel := context.WithCancel(r.Context())
 	return &crossZoneBody{
 		body: body, links: l, ctx: ctx, cancel: cancel, from: zone, cause: cause, remaining: r.ContentLength, onThrottled: func() {},
+		isRequest:         true,
 		isLowPriorityPush: r.Header.Get(LowPriorityHeader) != "",
 		keepAlive:         func() { w.WriteHeader(http.StatusProcessing) }, lastKeepAlive: time.Now(),
 	}
@@ -174,12 +224,12 @@ type upstreamBody struct{ *crossZoneBody }
 func (o upstreamBody) LinkState() (crosses, held bool) { return false, o.isThrottled.Load() }
 
 // LimitUpstreamBody applies the zone's rate limit to an upstream's body, which has remaining bytes
-// left.
-func (l *Links) LimitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64, cause func() Cause) Body {
+// left. showsLink says that the upstream is a mesh, and that body holds no background work below LANRate.
+func (l *Links) LimitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64, cause func() Cause, showsLink bool) Body {
 	ctx, cancel := context.WithCancel(ctx)
 	return upstreamBody{
 		&crossZoneBody{body: body, links: l, ctx: ctx, cancel: cancel, from: peers.UpstreamID, cause: cause,
-			remaining: remaining, onThrottled: func() {}},
+			remaining: remaining, onThrottled: func() {}, mayLag: !showsLink},
 	}
 }
 
@@ -192,5 +242,13 @@ func DescribeBody(body Body, isDelta, isLowPriorityPush bool) {
 		c.isLowPriorityPush = isLowPriorityPush
 	case upstreamBody:
 		c.isDelta = isDelta
+	}
+}
+
+// PutOnTrial makes a body from LimitRequestBody fail if its first MaxUncheckedSize bytes are clearly slower than FastRate.
+// It is for a body that is accepted only because the link was fast, and must be called before the first Read.
+func PutOnTrial(body Body) {
+	if c, ok := body.(*crossZoneBody); ok {
+		c.isOnTrial = true
 	}
 }

@@ -24,7 +24,7 @@ func (l *Links) RankZone(zone string) int {
 		delay = nearDelay // the first connection will tell
 	}
 	if rate, isCapacity := l.Speed(zone).peakRate(time.Now()); isCapacity && rate < LANRate {
-		delay += typicalBlobSize * time.Second / time.Duration(max(rate, 1))
+		delay += timeAtRate(typicalBlobSize, rate)
 	}
 	return bits.Len64(uint64(delay / nearDelay))
 }

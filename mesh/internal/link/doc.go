@@ -13,7 +13,10 @@
 //	limit.go           a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
 //	priority.go        puts client traffic before background traffic
 //	speed.go           the record of a link's speed, which decides whether deltas save time
+//	speed_transfer.go  what an ordinary body shows of that speed, apart from TCP's slow start
+//	speed_memory.go    the estimate that outlasts idle hours and restarts
 //	speed_probe.go     measures a link that no transfer has filled
+//	speed_sample.go    the timing of one range of such a probe
 //	distance.go        which zones are nearer as sources
 //	silence.go         remembers zones that do not answer
 package link

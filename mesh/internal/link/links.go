@@ -2,10 +2,12 @@ package link
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Config holds the dependencies and settings of Links.
@@ -16,6 +18,7 @@ type Config struct {
 	IsMetered bool  // every byte counts, so every link is classified as slow
 
 	RoundTripTo func(id string) time.Duration // 0 if it is unknown; may be nil
+	StatePath   string                        // the file that keeps the links' speeds across restarts; may be empty
 }
 
 // Links is this node's end of the links to all other zones. It is safe for concurrent use.
@@ -28,16 +31,22 @@ type Links struct {
 	requestSlots chan struct{} // semaphore: one token per waiting allowance request
 	traffic      TrafficCounters
 
+	statePath     string
+	saving        lock.Mutex  // held while statePath is written
+	isSavePending atomic.Bool // a goroutine waits for saving
+
 	mu     sync.Mutex
 	byZone map[string]*inboundLink // keyed by the sending zone
 }
 
-// New returns links of which nothing is measured yet.
+// New returns links of which only the estimates in Config.StatePath are known.
 func New(cfg Config) *Links {
-	return &Links{
+	l := &Links{
 		self: cfg.Self, peers: cfg.Peers, perSecond: cfg.Rate, isMetered: cfg.IsMetered, roundTripTo: cfg.RoundTripTo,
-		requestSlots: make(chan struct{}, maxAllowanceRequests), byZone: map[string]*inboundLink{},
+		requestSlots: make(chan struct{}, maxAllowanceRequests), byZone: map[string]*inboundLink{}, statePath: cfg.StatePath,
 	}
+	l.readEstimates()
+	return l
 }
 
 // Rate returns this node's setting of Config.Rate.
@@ -69,6 +78,7 @@ func (l *Links) forZone(from string) *inboundLink {
 	link := l.byZone[from]
 	if link == nil {
 		link = &inboundLink{rate: l.perSecond}
+		link.speed.onEstimate = l.saveEstimates
 		if l.perSecond > 0 {
 			link.zoneBucket = linkqueue.NewBucket(l.perSecond)
 		}

@@ -33,20 +33,28 @@ const (
 
 // Speed is what transfers and probes have shown of a link's speed. The zero value is ready to use.
 type Speed struct {
-	measuring lock.Mutex // held by RefreshFloor, because concurrent measurements would share the link
+	probing          lock.Mutex // held by ProbeForBackground, because concurrent probes would share the link; guards the next two fields
+	probedAt         time.Time
+	wasProbeThorough bool // the last probe was for a large blob
 
-	mu          sync.Mutex
-	secondStart time.Time // start of the second being counted
-	bytes       int64     // bytes received in that second
-	peak        int64     // most bytes received in one second
-	peakAt      time.Time // when peak was measured
-	saturatedAt time.Time // when a transfer last saturated the link
-	isSaturated bool      // a transfer saturates the link in the current second
-	slowSeconds int       // consecutive saturated seconds below peak
-	slowPeak    int64     // most bytes received in one of those seconds
-	sampledAt   time.Time // when a sample last measured the link
-	floor       int64     // bytes per second that doubling ranges reached; too rough to count as peak
-	floorAt     time.Time // when floor was measured
+	onEstimate func() // called after remembered has changed; may be nil
+
+	mu           sync.Mutex
+	remembered   estimate
+	secondStart  time.Time     // start of the second being counted
+	bytes        int64         // bytes received in that second
+	peak         int64         // most bytes received in one second
+	peakAt       time.Time     // when peak was measured
+	saturatedAt  time.Time     // when a transfer last saturated the link
+	isSaturated  bool          // a transfer saturates the link in the current second
+	slowSeconds  int           // consecutive saturated seconds below peak
+	slowPeak     int64         // most bytes received in one of those seconds
+	sampledAt    time.Time     // when a sample last measured the link
+	floor        int64         // bytes per second that a probe reached without meeting the capacity
+	floorAt      time.Time     // when floor was measured
+	followsPause bool          // the link was idle before the current second, so a shaper may have allowed a burst
+	roundTrip    time.Duration // the shortest within ResampleInterval
+	roundTripAt  time.Time
 }
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
@@ -60,18 +68,26 @@ func (s *Speed) recordBytes(n int64, now time.Time, saturated bool) {
 	}
 	if now.Sub(s.secondStart) >= time.Second {
 		s.finishSecond(now, s.isSaturated)
+		s.followsPause = now.Sub(s.secondStart) >= 2*time.Second || s.bytes < maxShaperBurst
 		s.secondStart = now
 		s.bytes = 0
 		s.isSaturated = false
 	}
 	s.isSaturated = s.isSaturated || saturated
 	s.bytes += n
-	if s.bytes >= s.peak {
-		s.peak = s.bytes
+	rate := s.bytes
+	if s.followsPause && rate >= FastRate { // a burst alone must not make the link fast
+		rate = max(FastRate-1, rate-maxShaperBurst)
+	}
+	if rate >= s.peak {
+		s.peak = rate
 		s.peakAt = now
 	}
 	if saturated {
 		s.saturatedAt = now
+	}
+	if saturated && s.peak < doubtfulRate { // the probe has seen only a shaper's burst
+		s.floor = min(s.floor, s.peak)
 	}
 }
 
@@ -86,6 +102,7 @@ func (s *Speed) finishSecond(now time.Time, saturated bool) {
 	s.slowSeconds, s.slowPeak = s.slowSeconds+1, max(s.slowPeak, s.bytes)
 	if s.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
 		s.peak = s.slowPeak
+		s.floor = min(s.floor, s.peak)
 		s.peakAt = now
 		s.slowSeconds = 0
 		s.slowPeak = 0
@@ -106,13 +123,27 @@ func (s *Speed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 // NeedsResample reports whether the link's capacity is known, but was last sampled more than
 // ResampleInterval ago.
 func (s *Speed) NeedsResample(now time.Time) bool {
+	isRemembered := s.loadEstimate().IsCapacity
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !s.saturatedAt.IsZero() && now.Sub(s.sampledAt) >= ResampleInterval
+	hasCapacity := isRemembered || !s.saturatedAt.IsZero()
+	return hasCapacity && now.Sub(s.sampledAt) >= ResampleInterval
 }
 
-// Reset discards the measurement, so that the next transfer measures the link again.
-func (s *Speed) Reset() {
+// postponeResample notes that a sample has not contradicted the known capacity.
+func (s *Speed) postponeResample() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sampledAt = time.Now()
+}
+
+// forgetCapacity discards the measurement after a sample has reached rate, so that the next transfer measures the link again.
+func (s *Speed) forgetCapacity(rate int64) {
+	if s.loadEstimate().isSlowerThan(rate) {
+		s.storeEstimate(estimate{})
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.peak = 0
@@ -128,11 +159,35 @@ func (s *Speed) RecordCapacity(rate int64, now time.Time) {
 		s.peak = rate
 		s.peakAt = now
 	}
+	s.floor = min(s.floor, rate)
 	s.saturatedAt = now
 	s.sampledAt = now
 }
 
-// Floor returns the bytes per second that RefreshFloor has found within maxAge.
+// RecordRoundTrip notes how long an answer over the link has taken.
+func (s *Speed) RecordRoundTrip(took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if took <= s.roundTrip || time.Since(s.roundTripAt) >= ResampleInterval {
+		s.roundTrip = took
+		s.roundTripAt = time.Now()
+	}
+}
+
+func (s *Speed) shortestRoundTrip() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.roundTrip
+}
+
+func (s *Speed) recordFloor(rate int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.floor = rate
+	s.floorAt = time.Now()
+}
+
+// Floor returns the bytes per second that a probe has reached within maxAge, without meeting the link's capacity.
 func (s *Speed) Floor(maxAge time.Duration) (rate int64, isKnown bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,13 +217,17 @@ func (l *Links) Classify(zone string, threshold int64) (Class, int64) {
 	limit := link.rate
 	link.mu.Unlock()
 	peak, isCapacity := link.speed.peakRate(time.Now())
+	floor, _ := link.speed.Floor(ResampleInterval)
+	remembered := link.speed.loadEstimate()
 	switch {
 	case limit > 0 && limit < threshold:
 		return Slow, limit // the link itself may be slower than its limit
-	case peak >= threshold:
-		return Fast, peak
+	case max(peak, floor) >= threshold:
+		return Fast, max(peak, floor)
 	case isCapacity:
 		return Slow, peak
+	case remembered.isSlowerThan(threshold):
+		return Slow, remembered.Rate
 	}
 	return Unknown, 0
 }

@@ -3,142 +3,208 @@ package link
 import (
 	"context"
 	"errors"
+	"io"
 	"time"
 )
 
-// There are two probes, and neither can replace the other:
-//
-//   - A client's download times the bursts of a sample, see ArrivalLog. That cannot tell a LAN, where a reader that is a
-//     few milliseconds late finds the whole sample in its buffer.
-//   - A background download times doubling ranges, see RefreshFloor. That tells a LAN, but misplaces links around
-//     FastRate: TCP's slow start makes 1 Gbit/s with a round trip of 30 ms look like 9 Mbit/s, and a shaper's burst makes
-//     20 Mbit/s look like 26.
+// A sender in slow start doubles its speed in each round trip. If it paces its packets, as BBR does, no timing tells a long,
+// fast link from a thin one before the sender has reached the thin one's speed. So the samples of a probe double too.
+// Slow start spreads each over one round trip with CUBIC, and over up to 1.6 with BBR. The first that takes clearly longer
+// has met the link's capacity.
 
 const (
-	// SpeedSampleSize is how many bytes of a layer are fetched to find out whether the link is slow.
-	SpeedSampleSize = 48 << 10
-	// sampleBurstSize is the burst that even a slow link lets through at once, and about what a new
-	// sender has in flight on a long link.
-	sampleBurstSize = 16 << 10
-	// SampleReadSize is the read size for a sample, and so the resolution of its timing.
-	SampleReadSize = 4 << 10
-	// minRecordGap is less than a slow link needs for a TLS record. A record becomes readable all at once, so
-	// timing that starts within one would count its rest as free, and could triple the speed.
-	minRecordGap = time.Millisecond
+	// FirstSampleSize is all that a link carries if the first sample shows its speed.
+	FirstSampleSize = 48 << 10
+	// largeSampleSize is a size that thin links do not reach, so a mistake costs more than another sample.
+	largeSampleSize = 8 * FirstSampleSize
+	// lastSampleSize exceeds Linux's default send buffer, so a larger sample would be no faster.
+	lastSampleSize = 128 * FirstSampleSize
+	// maxShaperBurst is how many bytes the shaper of a thin link may let through at any speed.
+	maxShaperBurst = 1 << 20
+
+	// maxLANRoundTrip is too short for a path through a provider's shaper.
+	maxLANRoundTrip = 2 * time.Millisecond
+	// minLongRoundTrip is the round trip from which background work waits out slow start only for minLargeBlobSize.
+	minLongRoundTrip = 20 * time.Millisecond
+	// minSatelliteRoundTrip is the round trip from which nothing waits out slow start, which would take many seconds.
+	minSatelliteRoundTrip = 400 * time.Millisecond
+	// minLargeBlobSize is the size from which the further samples on a thin link are about a hundredth of the blob.
+	minLargeBlobSize = 32 << 20
+
+	// A busy machine may delay a sample by lanJitter on a LAN, and by up to wanJitter on a longer link.
+	lanJitter = 2 * time.Millisecond
+	wanJitter = 25 * time.Millisecond
+	// probeTimeout limits ProbeForBackground.
+	probeTimeout = 10 * time.Second
 )
 
-// ArrivalLog records when the bytes of a sample arrived. A slow link delivers them evenly. A fast
-// link with high latency delivers bursts, between which the sender waits for acknowledgements. So
-// the fastest burst shows the capacity, and the total time does not.
-type ArrivalLog struct {
-	arrivals []arrival
-	total    int64
+// Probe finds out whether a link reaches a speed, from the timing of ranges of a blob. One goroutine owns it.
+type Probe struct {
+	speed       *Speed
+	target      int64 // bytes per second
+	minFastSize int64 // of a sample that can show the target
+	nextSize    int64 // 0 once the probe is over
+	thinRate    int64 // the speed of the first sample's bursts, if that is below FastRate
+
+	known   estimate // what was remembered when the probe began
+	wasLate bool     // the last sample took too long, although the link is known to be fast
 }
 
-type arrival struct {
-	at    time.Time
-	total int64 // bytes received up to that time
+// NewProbe returns a probe for a download that keeps the samples. A shaper's burst can pass for the target, so the download
+// must go on watching the link's class.
+func (s *Speed) NewProbe(target int64) *Probe {
+	return &Probe{speed: s, target: target, nextSize: FirstSampleSize, known: s.loadEstimate()}
 }
 
-// Record notes that n bytes have arrived.
-func (l *ArrivalLog) Record(n int, now time.Time) {
-	l.total += int64(n)
-	if n > 0 && l.total >= sampleBurstSize {
-		l.arrivals = append(l.arrivals, arrival{now, l.total})
+// NextSize returns the size of the next sample, or 0 if the probe is over.
+func (p *Probe) NextSize() int64 { return p.nextSize }
+
+// Judge evaluates a sample of NextSize bytes, and updates the link's Speed. It returns Unknown if it needs another.
+func (p *Probe) Judge(sample *Sample) Class {
+	if sample.total != p.nextSize { // it has ended early, or was judged before
+		return Unknown
 	}
-}
-
-// endsRecord reports whether arrival i is the last one, or a pause follows it.
-func (l *ArrivalLog) endsRecord(i int) bool {
-	return i == len(l.arrivals)-1 || l.arrivals[i+1].at.Sub(l.arrivals[i].at) >= minRecordGap
-}
-
-// PeakRate returns the bytes per second of the fastest stretch of at least sampleBurstSize bytes. known is
-// false if the sample was too short.
-func (l *ArrivalLog) PeakRate() (best int64, known bool) {
-	from, lastGap := 0, -1
-	for i, s := range l.arrivals {
-		if !l.endsRecord(i) {
-			continue
-		}
-		for s.total-l.arrivals[from].total >= sampleBurstSize {
-			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
-			n := s.total - l.arrivals[from].total
-			startsWithinRecord := from <= lastGap && !l.endsRecord(from)
-			if startsWithinRecord { // such a stretch can only show that the link is fast
-				n = sampleBurstSize
-			}
-			if rate := int64(float64(n) / took.Seconds()); rate >= FastRate || !startsWithinRecord {
-				best = max(best, rate)
-				known = true
-			}
-			from++
-		}
-		lastGap = i
+	isFirst := p.nextSize == FirstSampleSize
+	rate := sample.meanRate()
+	if isFirst {
+		rate, _ = sample.peakRate()
 	}
-	return best, known
+	if isFirst && rate < FastRate {
+		p.thinRate = rate
+	}
+
+	wasFast := p.known.mayReach(p.target)
+	isLate := sample.duration() > p.allowForSlowStart()
+	isExcused := isLate && wasFast && !p.wasLate // a busy machine can delay one sample
+	p.wasLate = isLate
+
+	switch {
+	case rate >= p.target && p.nextSize >= p.minFastSize:
+		return p.finishFast()
+	case p.speed.shortestRoundTrip() >= minSatelliteRoundTrip:
+		return p.finishSlow(rate)
+	case isLate && !isExcused:
+		return p.finishSlow(max(p.thinRate, sample.finalRate()))
+	case isFirst && p.known.isSlowerThan(p.target) && rate <= p.known.Rate*5/4:
+		p.nextSize = 0
+		p.speed.postponeResample()
+		return Slow
+	case p.nextSize >= lastSampleSize, wasFast && !isLate && p.nextSize >= largeSampleSize:
+		return p.finishFast()
+	}
+	p.nextSize *= 2
+	return Unknown
 }
 
-const (
-	// The ranges of a measurement double from firstFloorRange to lastFloorRange while they arrive at LANRate.
-	// So a slow link carries only the first, and the burst that a shaper allows does not pass for a LAN.
-	firstFloorRange = 64 << 10
-	lastFloorRange  = 512 << 10
-	// maxFloorRoundTrip is the longest round trip after which a measurement goes on. Beyond it, a short range
-	// shows only TCP's slow start.
-	maxFloorRoundTrip = 250 * time.Millisecond
-	// floorJitter is by how much a range may be late on a LAN.
-	floorJitter = 2 * time.Millisecond
-	// floorTimeout limits a whole measurement.
-	floorTimeout = 5 * time.Second
-)
+func (p *Probe) finishFast() Class {
+	p.nextSize = 0
+	p.speed.forgetCapacity(p.target)
+	p.speed.raiseEstimate(p.target)
+	return Fast
+}
 
-// RangeFunc moves n bytes over a link, in one request.
-type RangeFunc func(ctx context.Context, n int64) error
+func (p *Probe) finishSlow(rate int64) Class {
+	p.speed.RecordCapacity(rate, time.Now())
 
-// RefreshFloor measures the floor, unless that was done within ResampleInterval. A sender's refusal says nothing
-// about the link, and is not recorded.
-func (s *Speed) RefreshFloor(ctx context.Context, fetch RangeFunc) {
-	s.measuring.Lock()
-	defer s.measuring.Unlock()
-	if _, isKnown := s.Floor(ResampleInterval); isKnown {
+	// One sample is too little evidence for a month, and is cheap to repeat.
+	if p.nextSize > FirstSampleSize {
+		capacity, _ := p.speed.peakRate(time.Now()) // a recent transfer may have been faster
+		p.speed.storeEstimate(estimate{Rate: capacity, IsCapacity: true})
+	}
+	p.nextSize = 0
+	return Slow
+}
+
+// allowForSlowStart returns how long the current sample may take, from its first byte to its last, on a link that
+// reaches the target.
+func (p *Probe) allowForSlowStart() time.Duration {
+	roundTrip := p.speed.shortestRoundTrip()
+	jitter := min(lanJitter+3*roundTrip, wanJitter)
+	allowed := roundTrip + max(roundTrip*3/4, jitter)
+	if p.thinRate == 0 || p.nextSize >= largeSampleSize {
+		allowed += roundTrip
+	}
+	return max(allowed, timeAtRate(p.nextSize, p.target)+lanJitter)
+}
+
+// RangeFunc requests the first n bytes of a blob over a link. latency is the wait for the response, without the time to connect.
+type RangeFunc func(ctx context.Context, n int64) (body io.ReadCloser, latency time.Duration, err error)
+
+// ProbeForBackground finds out whether the link from a zone reaches LANRate, unless that is known or was tried within
+// ResampleInterval. It discards the samples, because the limits of background work would distort their timing.
+func (l *Links) ProbeForBackground(ctx context.Context, zone string, cause Cause, blobSize int64, open RangeFunc) {
+	s := l.Speed(zone)
+	s.probing.Lock()
+	defer s.probing.Unlock()
+
+	class, rate := l.Classify(zone, LANRate)
+	isProven := s.loadEstimate().IsCapacity || l.IsLimited(zone)
+	isDoubtful := class == Slow && rate >= doubtfulRate && !isProven
+	if class != Unknown && !isDoubtful {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, floorTimeout)
-	defer cancel()
-	if rate, err := measureFloor(ctx, fetch); err == nil || errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.floor = rate
-		s.floorAt = time.Now()
+	isLarge := blobSize >= minLargeBlobSize
+	isRepeated := s.wasProbeThorough || !isLarge
+	if isRepeated && time.Since(s.probedAt) < ResampleInterval {
+		return
 	}
+
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err := s.probeForLANRate(blobSize, func(n int64) (*Sample, error) {
+		body, latency, err := open(ctx, n)
+		if err != nil {
+			return nil, err
+		}
+		defer body.Close()
+		s.RecordRoundTrip(latency)
+
+		sample := NewSample(body)
+		received, err := io.CopyN(io.Discard, sample, n)
+		l.traffic.Counter(zone, l.self.Zone, cause).Add(received)
+		return sample, err
+	})
+	if err != nil && !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return // a sender's refusal says nothing about the link
+	}
+	s.probedAt = time.Now()
+	s.wasProbeThorough = isLarge
 }
 
-// measureFloor returns a link's speed in bytes per second, up to LANRate, or 0 if its round trip is too long.
-// Each range is timed from its request, so a busy machine makes the link look slower.
-func measureFloor(ctx context.Context, fetch RangeFunc) (int64, error) {
-	timeRange := func(n int64) (time.Duration, error) {
-		began := time.Now()
-		err := fetch(ctx, n)
-		return time.Since(began), err
+// probeForLANRate runs a Probe for as long as a blob of blobSize bytes is worth it.
+func (s *Speed) probeForLANRate(blobSize int64, fetchSample func(n int64) (*Sample, error)) error {
+	if _, err := fetchSample(1); err != nil {
+		return err
 	}
-	roundTrip := maxFloorRoundTrip
-	for range 2 { // the first request may have to connect
-		took, err := timeRange(1)
-		if err != nil || took > maxFloorRoundTrip {
-			return 0, err
-		}
-		roundTrip = min(roundTrip, took)
+	if s.shortestRoundTrip() >= minSatelliteRoundTrip {
+		return nil
 	}
-	for n := int64(firstFloorRange); n <= lastFloorRange; n *= 2 {
-		took, err := timeRange(n)
+
+	isLarge := blobSize >= minLargeBlobSize
+	probe := s.NewProbe(LANRate)
+	for {
+		sample, err := fetchSample(probe.nextSize)
 		if err != nil {
-			return 0, err
+			return err
 		}
-		took -= roundTrip
-		if took > time.Duration(n)*time.Second/LANRate+floorJitter {
-			return int64(float64(n) / took.Seconds()), nil
+
+		roundTrip := s.shortestRoundTrip()
+		probe.minFastSize = maxShaperBurst
+		if !isLarge && roundTrip <= maxLANRoundTrip {
+			probe.minFastSize = largeSampleSize
+		}
+		switch probe.Judge(sample) {
+		case Slow:
+			return nil
+		case Fast:
+			s.recordFloor(LANRate)
+			return nil
+		}
+
+		isWorthMore := isLarge || roundTrip < minLongRoundTrip
+		if !isWorthMore || probe.nextSize > blobSize {
+			s.recordFloor(divideByTime(sample.total, roundTrip+sample.duration()))
+			return nil
 		}
 	}
-	return LANRate, nil
 }

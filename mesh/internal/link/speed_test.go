@@ -56,9 +56,9 @@ func TestSlowerLink(t *testing.T) {
 	}
 }
 
-// TestArrivalLog: a thin link is told from a quick one whose ends are far apart, though the first bytes
+// TestSampleShowsBursts: a thin link is told from a quick one whose ends are far apart, though the first bytes
 // take as long on both.
-func TestArrivalLog(t *testing.T) {
+func TestSampleShowsBursts(t *testing.T) {
 	begin := time.Now()
 	for _, row := range []struct {
 		name  string
@@ -80,17 +80,17 @@ func TestArrivalLog(t *testing.T) {
 			return time.Duration(flights)*200*time.Millisecond + time.Duration(at)*8*time.Nanosecond
 		}, FastRate, 1 << 40},
 	} {
-		var f ArrivalLog
-		for at := 0; at < SpeedSampleSize; at += 1000 {
-			f.Record(1000, begin.Add(row.came(at+999)))
+		var f Sample
+		for at := 0; at < FirstSampleSize; at += 1000 {
+			f.record(1000, begin.Add(row.came(at+999)))
 		}
-		if rate, known := f.PeakRate(); !known || rate < row.least || rate > row.most {
+		if rate, known := f.peakRate(); !known || rate < row.least || rate > row.most {
 			t.Errorf("%s: %d bytes a second, known: %v", row.name, rate, known)
 		}
 	}
-	var short ArrivalLog
-	short.Record(SpeedSampleSize/3, begin)
-	if _, known := short.PeakRate(); known {
+	var short Sample
+	short.record(FirstSampleSize/3, begin)
+	if _, known := short.peakRate(); known {
 		t.Error("a few bytes say something")
 	}
 }

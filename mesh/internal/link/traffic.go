@@ -93,11 +93,6 @@ func (l *Links) Traffic() (received, sent []Traffic) {
 	return received, sent
 }
 
-// CountReceived counts n bytes from a zone that did not pass through a Body.
-func (l *Links) CountReceived(from string, cause Cause, n int64) {
-	l.traffic.Counter(from, l.self.Zone, cause).Add(n)
-}
-
 // List returns all counters, sorted by route.
 func (t *TrafficCounters) List() []Traffic {
 	t.mu.Lock()

@@ -38,6 +38,7 @@ import (
 //   - applied.json: the last version of the file of --apply
 //   - pulls.json: pulls that the metadata does not have yet
 //   - address.json: the address that this node chose last
+//   - links.json: the speeds of the links from other zones and upstreams
 //   - last-run.json: the peer address of the last run
 //   - limited: present if the node first started with --capacity or --volume-size
 //   - site.seed: the identity and settings of a site of one node
@@ -69,6 +70,9 @@ const SoleVoterFile = "sole-voter.json"
 
 // KnownPeersFile is the file of the data directory in which gossip remembers the other nodes.
 const KnownPeersFile = "peers.json"
+
+// LinksFile is the file of the data directory for mesh.BlobsConfig.LinksPath.
+const LinksFile = "links.json"
 
 // AddressFile is the file of the data directory in which the node remembers its own address.
 const AddressFile = "address.json"

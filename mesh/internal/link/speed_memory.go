@@ -1,0 +1,161 @@
+package link
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// No short probe tells a thin link behind a generous shaper from a fast one. But the base of a delta has usually crossed the
+// link in full, so a node remembers what that showed, also across restarts. The two results are not trusted alike: a link
+// that was thin gets deltas at once, while one that was fast is checked, because a mistake there costs bytes.
+
+const (
+	// MaxUncheckedSize is how many bytes a waiting client or push takes whole because the link was fast. Samples would take
+	// longer than these.
+	MaxUncheckedSize = 4 << 20
+	// estimateTTL is how long a link is remembered without a new measurement.
+	estimateTTL = 30 * 24 * time.Hour
+	// estimateSaveInterval is how often an estimate that hardly changes is saved, which spares flash cards.
+	estimateSaveInterval = 24 * time.Hour
+	// doubtfulRate is the speed from which a transfer does not prove the link's capacity, because a busy node or the window
+	// of one connection can hold it back too.
+	doubtfulRate = LANRate / 4
+)
+
+// estimate is what remains of a link's measurements once they have expired. The zero value says nothing.
+type estimate struct {
+	Rate       int64     `json:"bytesPerSecond"`
+	IsCapacity bool      `json:"capacity"` // the link is no faster than Rate; otherwise it is no slower
+	MeasuredAt time.Time `json:"measuredAt"`
+}
+
+func (e estimate) isSlowerThan(rate int64) bool { return e.IsCapacity && e.Rate < rate }
+
+// mayReach reports whether the link has come near rate, and is not known to be slower.
+func (e estimate) mayReach(rate int64) bool { return e.Rate >= rate*3/4 && !e.isSlowerThan(rate) }
+
+func (e estimate) resembles(other estimate) bool {
+	isNear := e.Rate*3/4 <= other.Rate && other.Rate*3/4 <= e.Rate
+	return isNear && e.IsCapacity == other.IsCapacity
+}
+
+// loadEstimate returns the remembered estimate, unless that has expired.
+func (s *Speed) loadEstimate() estimate {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.remembered.MeasuredAt) >= estimateTTL {
+		return estimate{}
+	}
+	return s.remembered
+}
+
+// storeEstimate replaces the remembered estimate, unless it says the same and is recent.
+func (s *Speed) storeEstimate(e estimate) {
+	e.MeasuredAt = time.Now()
+
+	s.mu.Lock()
+	isRecent := e.MeasuredAt.Sub(s.remembered.MeasuredAt) < estimateSaveInterval
+	isUnchanged := (isRecent || e.Rate == 0) && e.resembles(s.remembered)
+	if !isUnchanged {
+		s.remembered = e
+	}
+	s.mu.Unlock()
+
+	if !isUnchanged && s.onEstimate != nil {
+		s.onEstimate()
+	}
+}
+
+// WasFast reports whether the link was last seen to be about as fast as rate, or faster.
+func (s *Speed) WasFast(rate int64) bool { return s.loadEstimate().mayReach(rate) }
+
+// raiseEstimate remembers that the link has reached rate, unless it is known to be about as fast.
+func (s *Speed) raiseEstimate(rate int64) {
+	known := s.loadEstimate()
+	if rate > known.Rate*5/4 || (rate >= known.Rate && !known.IsCapacity) {
+		s.storeEstimate(estimate{Rate: rate})
+	}
+}
+
+// rememberPeak updates the estimate from the recent transfers. isSaturated says that one is filling the link.
+func (s *Speed) rememberPeak(isSaturated bool) {
+	peak, _ := s.peakRate(time.Now())
+	switch {
+	case isSaturated && peak < doubtfulRate:
+		s.storeEstimate(estimate{Rate: peak, IsCapacity: true})
+	case isSaturated && !s.loadEstimate().IsCapacity:
+		s.storeEstimate(estimate{Rate: peak})
+	case peak >= FastRate:
+		s.raiseEstimate(peak)
+	}
+}
+
+// rememberBody notes the result of transferTimer.classify, which is too rough to overrule a known capacity.
+func (s *Speed) rememberBody(class Class) {
+	if s.loadEstimate().IsCapacity {
+		return
+	}
+	switch class {
+	case Fast:
+		s.raiseEstimate(FastRate)
+	case Slow:
+		s.storeEstimate(estimate{})
+	}
+}
+
+// readEstimates loads Config.StatePath. The file is only a hint, so a missing or damaged one is ignored.
+func (l *Links) readEstimates() {
+	if l.statePath == "" {
+		return
+	}
+	text, err := durable.ReadFile(l.statePath)
+	if err != nil {
+		return
+	}
+	var byZone map[string]estimate
+	if err := json.Unmarshal(text, &byZone); err != nil {
+		return
+	}
+
+	for zone, e := range byZone {
+		if e.Rate > 0 {
+			l.Speed(zone).remembered = e
+		}
+	}
+}
+
+// saveEstimates writes Config.StatePath in the background, so that a stalled disk delays no transfer.
+func (l *Links) saveEstimates() {
+	if l.statePath == "" || l.isSavePending.Swap(true) {
+		return
+	}
+	l.self.Tasks.Go(func(context.Context) {
+		l.saving.Lock()
+		defer l.saving.Unlock()
+		l.isSavePending.Store(false)
+
+		if err := l.writeEstimates(); err != nil {
+			l.self.Log.Debug("the speeds of the links could not be saved", "error", err)
+		}
+	})
+}
+
+func (l *Links) writeEstimates() error {
+	byZone := map[string]estimate{}
+	l.mu.Lock()
+	for zone, link := range l.byZone {
+		if e := link.speed.loadEstimate(); e.Rate > 0 {
+			byZone[zone] = e
+		}
+	}
+	l.mu.Unlock()
+
+	text, err := json.Marshal(byZone)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(l.statePath, text)
+}

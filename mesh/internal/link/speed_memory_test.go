@@ -1,0 +1,131 @@
+package link
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
+)
+
+// startLinks returns the links of a node that has just started with its state in path.
+func startLinks(t *testing.T, path string) *Links {
+	synctest.Wait() // for the saves of an earlier start
+	self, client := peerstest.NewNode(t, "here", peerstest.TwoZones(), nil)
+	return New(Config{Self: self, Peers: client, StatePath: path})
+}
+
+// copyLayer reads size bytes over path in the background.
+func copyLayer(t *testing.T, links *Links, path pacedPath, size int64) {
+	raw, latency, _ := path.open(t.Context(), size)
+	links.Speed("b").RecordRoundTrip(latency)
+	body := links.LimitResponseBody(t.Context(), raw, "far", size, func() Cause { return CauseRepair }, func() {})
+	defer body.Close()
+
+	if _, err := io.Copy(io.Discard, body); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestRestartedNodeKnowsItsLink(t *testing.T) {
+	t.Parallel()
+	const ms, day = time.Millisecond, 24 * time.Hour
+	fast := pacedPath{rate: 1000 * megabit, roundTrip: 100 * ms}
+	vpn := pacedPath{rate: 20 * megabit, roundTrip: 40 * ms}
+	burst := pacedPath{rate: 20 * megabit, burst: 1 << 20, roundTrip: 40 * ms}
+	lte := pacedPath{rate: 5 * megabit, burst: 1 << 20, roundTrip: 80 * ms}
+
+	for name, row := range map[string]struct {
+		before, after  pacedPath
+		pause          time.Duration
+		isFast         bool
+		minKiB, maxKiB int64
+	}{
+		"a VPN needs no sample":           {vpn, vpn, day, false, 0, 0},
+		"nor does one with a burst":       {burst, burst, day, false, 0, 0},
+		"nor LTE with a burst":            {lte, lte, 29 * day, false, 0, 0},
+		"a fast link is checked briefly":  {fast, fast, day, true, 48, 720},
+		"a link that has become thin":     {fast, vpn, day, false, 48, 720},
+		"an old estimate no longer holds": {vpn, fast, 31 * day, true, 720, 6096},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "links.json")
+			copyLayer(t, startLinks(t, path), row.before, 64<<20)
+			time.Sleep(row.pause)
+
+			links := startLinks(t, path)
+			links.ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, row.after.open)
+
+			class, _ := links.Classify("b", LANRate)
+			sent := row.after.sent >> 10
+			if (class == Fast) != row.isFast || sent < row.minKiB || sent > row.maxKiB {
+				t.Errorf("%s: class %d after %d KiB; want fast: %t, after %d to %d", name, class, sent, row.isFast, row.minKiB, row.maxKiB)
+			}
+		})
+	}
+}
+
+func TestWholeLayerCorrectsTheEstimate(t *testing.T) {
+	t.Parallel()
+	fast := pacedPath{rate: 1000 * megabit, roundTrip: 10 * time.Millisecond}
+	burst := pacedPath{rate: 20 * megabit, burst: 1 << 20, roundTrip: 10 * time.Millisecond}
+
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "links.json")
+		copyLayer(t, startLinks(t, path), burst, 8<<20)
+		copyLayer(t, startLinks(t, path), fast, 64<<20)
+		links := startLinks(t, path)
+		if class, rate := links.Classify("b", LANRate); class == Slow {
+			t.Errorf("after a fast layer, the link still counts as slow, at %d bytes a second", rate)
+		}
+
+		// The short probe of a link that was fast fits into the burst, so only the layer shows the change.
+		links.ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, burst.open)
+		copyLayer(t, links, burst, 4<<20)
+		for when, links := range map[string]*Links{"before": links, "after": startLinks(t, path)} {
+			if class, _ := links.Classify("b", LANRate); class != Slow {
+				t.Errorf("%s a restart, a link that has become thin has class %d", when, class)
+			}
+		}
+	})
+}
+
+func TestOneLateSampleLeavesAFastLinkFast(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		links := newUnmeasuredLinks(t)
+		links.Speed("b").raiseEstimate(LANRate)
+		links.Speed("b").RecordRoundTrip(10 * time.Millisecond)
+		probe := links.Speed("b").NewProbe(LANRate)
+
+		class := Unknown
+		for rate := int64(megabit); class == Unknown; rate = 1000 * megabit {
+			sample := NewSample(io.LimitReader(&pacedPath{rate: rate}, probe.NextSize()))
+			if _, err := io.Copy(io.Discard, sample); err != nil {
+				t.Fatal(err)
+			}
+			class = probe.Judge(sample)
+		}
+		if class != Fast {
+			t.Errorf("the class is %d; want fast", class)
+		}
+	})
+}
+
+func TestDamagedEstimatesAreIgnored(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{"", `{"b":`, `[1]`, `{"b":{"bytesPerSecond":-1,"capacity":true,"measuredAt":"2000-01-01T00:00:00Z"}}`} {
+		synctest.Test(t, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "links.json")
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if class, rate := startLinks(t, path).Classify("b", FastRate); class != Unknown {
+				t.Errorf("%q gives class %d at %d bytes a second; want an unknown link", text, class, rate)
+			}
+		})
+	}
+}
