@@ -62,6 +62,7 @@ func (l *damageLab) listOccasionalFiles() []occasionalFile {
 		{name: "limited", hasCopy: true, check: l.checkRestored},
 		{name: "lost-changes", content: oldLossWarning, hasCopy: true, check: l.checkLossReported},
 		{name: "raft/damaged/000001/report.json", content: `{"At":"` + now + `","Problem":"a test"}`},
+		{name: datadir.LinksFile, content: `{"b":{"bytesPerSecond":625000,"capacity":true,"measuredAt":"` + now + `"}}`},
 		{name: "scrub.cursor", content: blob.String() + "\n"},
 		{name: "provenance/" + blobName, content: labRepo + "\n"},
 		{name: "quarantine/" + blobName, content: "contenu"},
