@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
@@ -117,11 +118,11 @@ func readDocument(path string) ([]byte, error) {
 	return settings.LoadFile(path)
 }
 
-var initialComment = regexp.MustCompile(`\A(\s*#.*\n)*\s*# apply: only to a new mesh\s*\n`)
+var initialComment = regexp.MustCompile(`(?i)\A(\s*(#|---|%).*\n)*\s*(--- +)?#+\s*apply\s*:\s*only +to +a +new +mesh\.?\n`)
 
 // isInitial reports whether a leading comment limits the document to the creation of a mesh. It is a comment so that
 // a node of an older version, which applies the document like any other, never creates an open mesh.
-func isInitial(document []byte) bool { return initialComment.Match(document) }
+func isInitial(document []byte) bool { return initialComment.MatchString(textfile.YAML(document)) }
 
 // CheckOpen returns ErrUnavailable while a new node must refuse clients and other new nodes.
 func (a *Applier) CheckOpen() error {

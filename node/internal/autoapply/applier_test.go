@@ -348,6 +348,23 @@ func TestRestAfterFullDisk(t *testing.T) {
 	}
 }
 
+func TestSpellingsOfTheInitialComment(t *testing.T) {
+	t.Parallel()
+	for top, want := range map[string]bool{
+		"---\n# apply: only to a new mesh":            true,
+		"%YAML 1.1\n--- # apply: only to a new mesh":  true,
+		"# Managed\n\n  #Apply:  only to a new mesh.": true,
+		"#\u00a0apply: only to a new mesh \t":         true,
+		"# apply: only to a new mesh if you dare":     false,
+		"# # apply: only to a new mesh":               false,
+		"value: A\n# apply: only to a new mesh":       false,
+	} {
+		if got := isInitial([]byte(top + "\nsettings: x\n")); got != want {
+			t.Errorf("a document that begins with %q is initial: %v, want %v", top, got, want)
+		}
+	}
+}
+
 func TestInitialDocumentUndoesNothing(t *testing.T) {
 	t.Parallel()
 	m := newMesh()
