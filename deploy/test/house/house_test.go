@@ -82,7 +82,7 @@ var (
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/sitelist", "cmd/flotilla/internal/cli", "mesh/upstream"},
 		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
 		"cmd/flotilla/internal/samples":       {"api/stablegzip"},
-		"cmd/flotilla/internal/setup":         {"api/auth", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node", "node/trust"},
+		"cmd/flotilla/internal/setup":         {"api/admin", "api/auth", "api/settings", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node", "node/trust"},
 		"cmd/flotilla/internal/setupcmd":      {"cmd/flotilla/internal/cli", "cmd/flotilla/internal/setup"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/archive", "cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/logqueue", "cmd/flotilla/internal/systemd", "node"},

@@ -244,6 +244,7 @@ func TestSiteFromOneFile(t *testing.T) {
 	idle := newMachine(t, "127.0.0.1")
 	idle.do("install " + w.locate("shop.flotilla"))
 	idle.wantRefusal(w.locate("depot.flotilla"), `has the token of "shop"`)
+	idle.fails("FLOTILLA_EDGE_NAME", "", "install", "--name", "depot-1", w.locate("depot.flotilla"))
 	idle.do("install --name depot "+w.locate("depot.flotilla"), "wrote "+idle.locate("token"))
 }
 
@@ -274,6 +275,12 @@ func TestInstallRefusals(t *testing.T) {
 	newMachine(t, "127.0.0.1").do("install --name far " + w.locate("far.flotilla"))
 
 	w.put("old", w.read("a.flotilla"))
+	document := w.read("initial.yaml")
+	w.put("initial.yaml", document+"ruels: []\n")
+	w.do("init")
+	m.wantRefusal(file, m.locate("initial.yaml")+": invalid document: line 4")
+	w.put("initial.yaml", document)
+
 	w.do("init --remove far")
 	m.do("install " + file)
 	m.wantRefusal(w.locate("old"), "older than the installed one")
@@ -289,7 +296,11 @@ func TestInstallKeepsWhatIsTheUsers(t *testing.T) {
 	m := newMachine(t, "127.0.0.1")
 	own := m.read("flotilla.env") + "# my note\nFLOTILLA_CAPACITY=50GiB"
 	m.put("flotilla.env", own)
-	m.do(install, "kept your setting FLOTILLA_LISTEN")
+	m.put("tls.key", w.read("tls.key"))
+	if err := errors.Join(os.Chmod(m.locate("tls.key"), 0o644), os.Chmod(w.locate("a.flotilla"), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	m.do(install, "kept your setting FLOTILLA_LISTEN", "lets every user read it")
 	m.do(install, "nothing to change")
 	for name, want := range map[string]fs.FileMode{"flotilla.env": 0o600, "data/mesh.secret": 0o600, "tls.key": 0o640, "initial.yaml": 0o640, "ca.crt": 0o644} {
 		if info, err := os.Stat(m.locate(name)); err != nil || info.Mode() != want {
@@ -302,7 +313,7 @@ func TestInstallKeepsWhatIsTheUsers(t *testing.T) {
 	m.put("ca.crt", "my authorities")
 	m.put("flotilla.env", strings.Replace(m.read("flotilla.env"), m.locate("initial.yaml"), "", 1))
 	w.do("init --renew --add b=::1")
-	m.do(install, "differs from the file's secret", "kept your own", "kept your setting FLOTILLA_APPLY=;")
+	m.do(install, "differs from the file's secret: this node is in no mesh yet", "kept your own", "kept your setting FLOTILLA_APPLY=;")
 
 	env := m.read("flotilla.env")
 	if !strings.HasPrefix(env, own+"\n") || !strings.Contains(env, "FLOTILLA_APPLY=\n") || !strings.HasSuffix(env, ":5002,[::1]:5002\n") {

@@ -72,6 +72,9 @@ func (f *siteFile) save(c *cobra.Command, asJSON bool, token admin.EnrolmentToke
 
 	text := fmt.Sprintf("Wrote %s, which enrols until %s. Copy it to the site, and run there as root:\n  flotilla install --start %s",
 		f.path, cli.FormatTimestamp(token.Expires), cli.QuoteForShell(filepath.Base(f.path)))
+	if f.authority == "" && strings.HasPrefix(f.centre, "https:") {
+		text += "\nThe file has no authority, because --ca was not given: the site's system must trust the centre's certificate."
+	}
 	if err := cli.PrintChangeResult(c, asJSON, token, text); err != nil {
 		return err
 	}

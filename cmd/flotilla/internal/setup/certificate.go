@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -52,19 +53,38 @@ func (d *directory) importCertificate(r Request) error {
 	if r.CertFile == "" || r.KeyFile == "" {
 		return errors.New("your own certificate needs both --tls-cert and --tls-key")
 	}
-	for name, path := range map[string]string{certificateFile: r.CertFile, keyFile: r.KeyFile, AuthorityFile: r.CAFile} {
-		if path == "" {
-			continue
-		}
+	for name, path := range map[string]string{certificateFile: r.CertFile, keyFile: r.KeyFile} {
 		content, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
 		d.files[name] = string(content)
 	}
+	if r.CAFile == "" {
+		return nil
+	}
+	return d.importAuthority(r.CAFile)
+}
 
-	if old, exists := d.stored[AuthorityFile]; exists && old != d.files[AuthorityFile] {
-		return fmt.Errorf("--tls-ca: %s has another authority, which clients may trust: append the new one to that file, and omit the flag", d.locate(AuthorityFile))
+// importAuthority never changes an AuthorityFile that exists, which must then have all certificates of the file at path.
+func (d *directory) importAuthority(path string) error {
+	blocks, err := textfile.ReadCertificates(path)
+	if err != nil {
+		return fmt.Errorf("--tls-ca: %w", err)
+	}
+	if _, exists := d.stored[AuthorityFile]; !exists {
+		d.files[AuthorityFile] = string(blocks)
+		return nil
+	}
+
+	known, err := d.parseCertificates(AuthorityFile)
+	if err != nil {
+		return err
+	}
+	for block, rest := pem.Decode(blocks); block != nil; block, rest = pem.Decode(rest) {
+		if !slices.ContainsFunc(known, func(c *x509.Certificate) bool { return bytes.Equal(c.Raw, block.Bytes) }) {
+			return fmt.Errorf("--tls-ca: %s has another authority, which clients may trust: append the new one to that file", d.locate(AuthorityFile))
+		}
 	}
 	return nil
 }
@@ -76,7 +96,7 @@ func (d *directory) createAuthorityAndCertificate() error {
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "Registry CA " + d.ID}, // OpenSSL confuses authorities of the same name
-		NotBefore:             d.now.Add(-clockTolerance),
+		NotBefore:             d.now.Add(-authorityTTL),                     // so that a renewal mends the work of a clock that was far ahead
 		NotAfter:              d.now.Add(authorityTTL),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,

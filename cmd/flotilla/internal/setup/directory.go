@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,9 +11,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -33,7 +35,10 @@ const (
 	meshFile         = "nodes.json"
 )
 
-const initialDocument = `# apply: only to a new mesh
+// initialComment keeps the nodes from applying the document to a mesh that exists.
+const initialComment = "# apply: only to a new mesh"
+
+const initialDocument = initialComment + `
 accounts:
   - {name: %q, admin: true, password: %q}
 `
@@ -71,6 +76,9 @@ type directory struct {
 	stored  map[string]string // the files as they were found, by name
 	files   map[string]string // the files as they should be
 	removed []Node
+	// nextWritten is the time for changed machine files. It follows that of all earlier ones, also if the clock was set
+	// back, because a machine refuses an older file.
+	nextWritten time.Time
 }
 
 // Update creates or changes a directory, and brings its machine files up to date. If it refuses, it has written nothing.
@@ -95,6 +103,11 @@ func Update(r Request, now time.Time) (Result, error) {
 	}
 	if err := d.updateCertificate(r); err != nil {
 		return Result{}, err
+	}
+
+	d.nextWritten = now.UTC()
+	if !now.After(d.LastWritten) {
+		d.nextWritten = d.LastWritten.Add(time.Millisecond)
 	}
 	for _, n := range d.Nodes {
 		if err := d.updateMachineFile(n); err != nil {
@@ -154,8 +167,9 @@ func (d *directory) createMesh(r Request) (err error) {
 
 // loadMesh reads the existing mesh, and checks that r is about it.
 func (d *directory) loadMesh(r Request) error {
-	if err := json.Unmarshal([]byte(d.stored[meshFile]), &d.Mesh); err != nil || d.ID == "" || len(d.Nodes) == 0 {
-		return fmt.Errorf("%s is damaged: restore it from your copy of the directory", d.locate(meshFile))
+	var err error
+	if d.Mesh, err = decodeMesh(d.stored[meshFile]); err != nil {
+		return fmt.Errorf("%s is damaged (%w): restore it from your copy of the directory, and make changes with flags", d.locate(meshFile), err)
 	}
 	for _, name := range []string{secretFile, documentFile, certificateFile} {
 		if d.stored[name] == "" {
@@ -165,13 +179,40 @@ func (d *directory) loadMesh(r Request) error {
 	if _, err := trust.ParseSecrets([]byte(d.stored[secretFile])); err != nil {
 		return fmt.Errorf("%s %w", d.locate(secretFile), err)
 	}
-
-	registry, err := parseRegistry(cmp.Or(r.Registry, d.Registry))
-	if err != nil {
-		return err
+	if err := checkDocument(d.stored[documentFile]); err != nil {
+		return fmt.Errorf("%s %w", d.locate(documentFile), err)
 	}
-	if registry != d.Registry {
-		return fmt.Errorf("%s belongs to the mesh %s: for another mesh, name another directory with --dir", d.locate(meshFile), d.Registry)
+	return d.checkRequest(r)
+}
+
+// checkDocument refuses an edited document with which nodes would undo later changes, or create an open mesh. Each machine
+// validates the rest. The errors follow the file's name, and never quote the password.
+func checkDocument(text string) error {
+	firstLine, _, _ := strings.Cut(strings.TrimPrefix(textfile.YAML([]byte(text)), "---\n"), "\n")
+	if firstLine != initialComment {
+		return fmt.Errorf("must begin with the line %q, or the nodes would undo later changes to the accounts", initialComment)
+	}
+
+	source, err := settings.Parse([]byte(text))
+	if err != nil {
+		return errors.New("is not valid YAML: correct it, or put it back; every node has a copy")
+	}
+	var accounts []admin.UserEntry
+	_ = source.Decode(map[string]any{"accounts": &accounts}) // reports all other sections as unknown
+	if !slices.ContainsFunc(accounts, func(a admin.UserEntry) bool { return a.Admin }) {
+		return errors.New(`has no administrator in "accounts", which a new mesh needs to refuse anonymous pushes: put it back; every node has a copy`)
+	}
+	return nil
+}
+
+// checkRequest refuses a request that describes another mesh than the directory's.
+func (d *directory) checkRequest(r Request) error {
+	if registry, err := parseRegistry(cmp.Or(r.Registry, d.Registry)); err != nil || registry != d.Registry {
+		advice := "for another mesh, name another directory with --dir"
+		if len(r.Add)+len(r.Remove)+len(r.Witnesses)+len(r.TLSNames) > 0 {
+			advice = "separate the values of a flag with commas; " + advice
+		}
+		return fmt.Errorf("%s belongs to the mesh %s, not %q: %s", d.locate(meshFile), d.Registry, r.Registry, advice)
 	}
 	if r.Admin != "" && r.Admin != d.Admin {
 		return fmt.Errorf("--admin: the first account of this mesh is %s; add others with flotilla user add", d.Admin)
@@ -201,15 +242,22 @@ func (d *directory) changeNames(r Request) (err error) {
 		return err
 	}
 
-	if r.TLSNames != nil {
-		d.TLSNames = nil
+	if r.TLSNames == nil {
+		return nil
 	}
+	earlier := d.TLSNames
+	d.TLSNames = nil
 	for _, text := range r.TLSNames {
 		host, err := parseHost(text)
 		if err != nil {
 			return fmt.Errorf("--tls-name: %w", err)
 		}
 		d.TLSNames = append(d.TLSNames, host)
+	}
+	for _, host := range earlier {
+		if !slices.Contains(d.listHosts(), host) {
+			d.Warnings = append(d.Warnings, "--tls-name has dropped "+host+": if clients still use that name, run the command again with all names")
+		}
 	}
 	return nil
 }
@@ -245,7 +293,8 @@ func (d *directory) updateMachineFile(n Node) error {
 
 	f.Written = old.Written
 	if f.encode() != d.stored[name] {
-		f.Written = d.now.UTC()
+		f.Written = d.nextWritten
+		d.LastWritten = d.nextWritten
 	}
 	d.files[name] = f.encode()
 	return nil

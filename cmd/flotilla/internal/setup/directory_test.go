@@ -119,11 +119,14 @@ func TestLaterRunsReplaceNoSecret(t *testing.T) {
 	first := readDirectory(t, r.Dir)
 
 	must(t, os.Remove(filepath.Join(r.Dir, "a.flotilla")))
-	if written := update(t, r).Written; !slices.Equal(written, []string{"a.flotilla"}) {
-		t.Errorf("the same command wrote %v, want only the missing file", written)
+	if written := update(t, r).Written; !slices.Equal(written, []string{"a.flotilla", meshFile}) {
+		t.Errorf("the same command wrote %v, want only the missing file, and its time", written)
 	}
 	update(t, Request{Dir: r.Dir, Add: []string{"c.example"}, TLSNames: []string{"wrong.example"}})
-	update(t, Request{Dir: r.Dir, Remove: []string{"a", "b"}, Add: []string{"b=new.example"}, TLSNames: []string{"lb.example"}})
+	changed := update(t, Request{Dir: r.Dir, Remove: []string{"a", "b"}, Add: []string{"b=new.example"}, TLSNames: []string{"lb.example"}})
+	if len(changed.Warnings) != 1 || !strings.Contains(changed.Warnings[0], "dropped wrong.example") {
+		t.Errorf("got %q, want one warning of the dropped name", changed.Warnings)
+	}
 
 	later := time.Now().AddDate(1, 1, 0)
 	if _, err := Update(Request{Dir: r.Dir}, later); err == nil || !strings.Contains(err.Error(), "expired") {
@@ -192,6 +195,7 @@ func TestRefusedMeshes(t *testing.T) {
 		"r.example 192.0.2.300":    "IP address",
 		"r.example fe80::1%eth0":   "IP address",
 		"r.example ../a=a.example": "use letters",
+		"r.example root@a.example": "USER@HOST",
 		"r.example a.one a.two":    "the same name",
 		"r.example a=h b=h":        "the host of a",
 		"r.example a@berlin b":     "all nodes have a zone",
@@ -211,6 +215,7 @@ func TestRefusedMeshes(t *testing.T) {
 func TestRefusedChanges(t *testing.T) {
 	for cause, r := range map[string]Request{
 		"belongs to the mesh r.example": {Registry: "other.example"},
+		"with commas":                   {Registry: "c=c.example", Add: []string{"b.example"}},
 		"add it with --add":             {Registry: "r.example", Nodes: []string{"b.example"}},
 		"flotilla user add":             {Admin: "bob"},
 		"has no node":                   {Remove: []string{"b"}},
@@ -223,6 +228,60 @@ func TestRefusedChanges(t *testing.T) {
 		dir := createDirectory(t, "r.example a.example")
 		must(t, os.Remove(filepath.Join(dir, name)))
 		wantRefusal(t, Request{Dir: dir, Add: []string{"b.example"}}, name)
+	}
+}
+
+func TestEditedDirectory(t *testing.T) {
+	for _, row := range []struct{ name, old, next, cause string }{
+		{documentFile, initialComment, "# my accounts", "must begin with the line"},
+		{documentFile, "  - ", "# - ", "no administrator"},
+		{documentFile, "admin: true", "admin: false", "no administrator"},
+		{documentFile, "}", "", "not valid YAML"},
+		{documentFile, initialComment + "\n", "\uFEFF---\r\n" + initialComment + " \r\nrules: []\r\n", ""},
+		{documentFile, "password: ", "passwordFrom: {file: /etc/flotilla/password}} # ", ""},
+		{meshFile, "{", "\uFEFF{", ""},
+		{meshFile, `"name": "b"`, `"name": "../b"`, "use letters"},
+		{meshFile, `"name": "b"`, `"name": "a"`, "the same name"},
+		{meshFile, `"name": "b"`, `"name": "b", "zoen": "oslo"`, "zoen"},
+		{meshFile, "b.example", "b.example:5002", "without a port"},
+		{meshFile, "r.example", "r.example/v2", "invalid registry"},
+		{meshFile, `"admin":`, `"tlsNames": ["a b"], "admin":`, "invalid name"},
+	} {
+		dir := createDirectory(t, "r.example a.example b.example")
+		text := strings.Replace(readDirectory(t, dir)[row.name], row.old, row.next, 1)
+		must(t, os.WriteFile(filepath.Join(dir, row.name), []byte(text), 0o600))
+		if row.cause == "" {
+			update(t, Request{Dir: dir})
+		} else {
+			wantRefusal(t, Request{Dir: dir}, row.cause)
+		}
+	}
+}
+
+func TestRenewalMendsAClockThatWasAhead(t *testing.T) {
+	r := newRequest(t, "r.example a.example")
+	_, err := Update(r, time.Now().AddDate(1, 0, 0))
+	must(t, err)
+	installed := readNode(t, r.Dir, "a")
+	must(t, os.Remove(filepath.Join(r.Dir, "a.flotilla")))
+
+	wantRefusal(t, Request{Dir: r.Dir}, "is not valid before")
+	update(t, Request{Dir: r.Dir, Renews: true})
+	wantTrust(t, r.Dir, time.Now(), "r.example")
+	if renewed := readNode(t, r.Dir, "a"); !renewed.Written.After(installed.Written) {
+		t.Errorf("the renewed file is of %v, so a machine with that of %v would refuse it", renewed.Written, installed.Written)
+	}
+}
+
+func TestHostNameMustFitOnlyOneNode(t *testing.T) {
+	own, err := os.Hostname()
+	must(t, err)
+	host := strings.ToLower(own) + ".berlin.example"
+	for other, want := range map[string]bool{"x" + host: true, strings.ToLower(own) + ".oslo.example": false} {
+		seeds := host + ":5002," + other + ":5002"
+		if isOwnHostName(host, seeds) != want || isOwnHostName(other, seeds) {
+			t.Errorf("among %s, the machine %s should take the first for itself: %v, and never the second", seeds, own, want)
+		}
 	}
 }
 
@@ -248,6 +307,18 @@ func TestUsersCertificate(t *testing.T) {
 	r := bring("r.corp.example", both, both)
 	update(t, r)
 	wantRefusal(t, Request{Dir: r.Dir, Renews: true}, "your own")
+
+	r.CAFile = filepath.Join(other, AuthorityFile)
+	wantRefusal(t, r, "has another authority")
+	r.CAFile = filepath.Join(t.TempDir(), "windows.crt")
+	must(t, os.WriteFile(r.CAFile, []byte(strings.ReplaceAll(encodePEM("CERTIFICATE", der), "\n", "\r\n")), 0o600))
+	if written := update(t, r).Written; len(written) > 0 {
+		t.Errorf("the same authority in another form wrote %v, want nothing", written)
+	}
+	if strings.Contains(readDirectory(t, r.Dir)[AuthorityFile], "PRIVATE KEY") {
+		t.Errorf("%s, which goes to all clients, has a key", AuthorityFile)
+	}
+
 	added := update(t, Request{Dir: r.Dir, Add: []string{"b.internal"}})
 	if len(added.Warnings) != 1 || !strings.Contains(added.Warnings[0], "lacks the name b.internal") {
 		t.Errorf("got %q, want one warning of the new node's name", added.Warnings)

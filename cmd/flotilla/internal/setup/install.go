@@ -124,7 +124,7 @@ func (in *installation) checkMachine(ctx context.Context, confirmedName string) 
 	}
 
 	isConfirmed := confirmedName != "" || in.previous.Settings["advertise"] == host
-	if isConfirmed || isThisMachine(ctx, host) {
+	if isConfirmed || isOwnHostName(host, in.file.Settings["join"]) || resolvesToThisMachine(ctx, host) {
 		return nil
 	}
 	return fmt.Errorf("the file is for %s, but %s is neither the name nor an address of this machine: "+
@@ -137,7 +137,7 @@ func (in *installation) checkSite(confirmedName string) error {
 	switch {
 	case confirmedName == name:
 	case confirmedName != "":
-		return fmt.Errorf("--name %s: the file is for %q", confirmedName, name)
+		return fmt.Errorf("--name %s: the file is for %q; a reusable token enrols a site under its host name, or under FLOTILLA_EDGE_NAME", confirmedName, name)
 	case !in.isFirst() && in.previous.Enrols != name:
 		return fmt.Errorf("this machine has the token of %q, but the file is for %q: install its own file, or confirm with --name %s",
 			in.previous.Enrols, name, cli.QuoteForShell(name))
@@ -145,13 +145,20 @@ func (in *installation) checkSite(confirmedName string) error {
 	return nil
 }
 
-// isThisMachine goes by the addresses of host, and accepts a DNS name that begins with the machine's host name.
-func isThisMachine(ctx context.Context, host string) bool {
+// isOwnHostName reports whether host is the only one of the seeds that begins with this machine's host name.
+func isOwnHostName(host, seeds string) bool {
 	own, _ := os.Hostname()
-	if net.ParseIP(host) == nil && strings.HasPrefix(host+".", strings.ToLower(own)+".") {
-		return true
+	var matches []string
+	for seed := range strings.SplitSeq(seeds, ",") {
+		name, _, _ := net.SplitHostPort(seed)
+		if net.ParseIP(name) == nil && strings.HasPrefix(name+".", strings.ToLower(own)+".") {
+			matches = append(matches, name)
+		}
 	}
+	return slices.Equal(matches, []string{host})
+}
 
+func resolvesToThisMachine(ctx context.Context, host string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
@@ -181,6 +188,8 @@ func (in *installation) planSecret() error {
 	case in.isFirst() && hasSecret:
 		return fmt.Errorf("%s is the secret of another mesh: if no node needs it, delete it", in.secretPath())
 	case in.file.isForSite(): // a site makes its own secret
+	case hasSecret && !in.isMember:
+		in.warnf("kept %s, which differs from the file's secret: this node is in no mesh yet, so to take the file's, delete it and run the command again", in.secretPath())
 	case hasSecret:
 		in.warnf("kept %s, which differs from the file's secret: if you have changed the secret, copy it into the directory on your workstation", in.secretPath())
 	case !in.isFirst() && !hasRun && isAlone:
@@ -224,6 +233,9 @@ func (in *installation) planFiles() error {
 		case err != nil:
 			return err
 		case present == w.text:
+			if in.isFirst() && w.isInPlaceWithOtherRights() {
+				in.writes = append(in.writes, w)
+			}
 		case !exists, hashText(present) == in.previous.Files[name]:
 			in.writes = append(in.writes, w)
 			in.NeedsRestart = in.NeedsRestart || w.flag == "edge-ca" // the node reloads the other files

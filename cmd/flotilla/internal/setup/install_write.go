@@ -44,6 +44,12 @@ func (w fileWrite) save() error {
 	return durable.SyncFolder(dir)
 }
 
+// isInPlaceWithOtherRights reports whether the path is a file with another owner or mode. A link is the user's choice.
+func (w fileWrite) isInPlaceWithOtherRights() bool {
+	info, err := os.Lstat(w.path)
+	return err == nil && info.Mode().IsRegular() && (info.Mode().Perm() != w.mode || readOwner(info) != w.owner)
+}
+
 // validatePlan checks the settings as they will be, with temporary copies of the new files. The copies are beside the
 // environment file, because the service cannot see /tmp.
 func (in *installation) validatePlan(ctx context.Context) error {
@@ -82,7 +88,7 @@ func (in *installation) validatePlan(ctx context.Context) error {
 	}
 	_, warnings, err := in.validate(ctx, flags...)
 	if err != nil {
-		return fmt.Errorf("the node could not start on this machine: %w", err)
+		return fmt.Errorf("the node could not start on this machine: %s", strings.ReplaceAll(err.Error(), stage, filepath.Dir(stage)))
 	}
 	in.Warnings = append(in.Warnings, warnings...)
 	return nil

@@ -1,7 +1,9 @@
 package setup
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -10,7 +12,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -29,6 +33,8 @@ type Mesh struct {
 	Admin    string   `json:"admin"`    // the first account
 	Nodes    []Node   `json:"nodes"`
 	TLSNames []string `json:"tlsNames,omitempty"` // further names in the certificate
+	// LastWritten is the time in the newest machine file.
+	LastWritten time.Time `json:"lastWritten"`
 }
 
 // Node is one machine of a Mesh.
@@ -41,6 +47,36 @@ type Node struct {
 
 // FileName returns the name of the node's machine file in the directory.
 func (n Node) FileName() string { return n.Name + ".flotilla" }
+
+// decodeMesh holds a stored mesh to the rules for arguments, because the user may have edited it.
+func decodeMesh(text string) (Mesh, error) {
+	var m Mesh
+	decoder := json.NewDecoder(bytes.NewReader(textfile.Decode([]byte(text))))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&m); err != nil {
+		return Mesh{}, err
+	}
+	if m.ID == "" || len(m.Nodes) == 0 || decoder.More() {
+		return Mesh{}, errors.New("it must have one mesh, with an ID and nodes")
+	}
+	if registry, _ := parseRegistry(m.Registry); registry == "" || registry != m.Registry {
+		return Mesh{}, fmt.Errorf("invalid registry %q", m.Registry)
+	}
+	for _, name := range m.TLSNames {
+		if host, _ := parseHost(name); host == "" || host != name {
+			return Mesh{}, fmt.Errorf("invalid name %q", name)
+		}
+	}
+
+	var checked Mesh
+	for _, n := range m.Nodes {
+		if err := checked.addNodes([]string{n.Name + "=" + n.Host + "@" + n.Zone}, n.IsWitness); err != nil {
+			return Mesh{}, err
+		}
+	}
+	m.Nodes = checked.Nodes
+	return m, nil
+}
 
 // hostPattern wants a letter at the start of the last label, so that a mistyped address is no name.
 var hostPattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
@@ -104,6 +140,9 @@ func parseNode(text string, isWitness bool) (Node, error) {
 	host, err := parseHost(host)
 	if err != nil {
 		return Node{}, fmt.Errorf("%w: write a node as [NAME=]HOST[@ZONE], without a port", err)
+	}
+	if !hasName && !strings.ContainsAny(host, ".:") && strings.Contains(zone, ".") {
+		return Node{}, fmt.Errorf("the node %q looks like USER@HOST: omit the user; if %s is a zone, write NAME=HOST@ZONE", text, zone)
 	}
 	if isWitness {
 		zone = cmp.Or(zone, "witness")

@@ -3,6 +3,7 @@ package setupcmd
 import (
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
 
 	"github.com/spf13/cobra"
@@ -39,6 +40,9 @@ own settings and files, and never replaces the mesh's secret.`,
 				return err
 			}
 
+			if info, err := os.Stat(args[0]); err == nil && info.Mode().IsRegular() && info.Mode()&0o004 != 0 {
+				done.Warnings = append(done.Warnings, args[0]+" has secrets, and its mode lets every user read it: delete it, or give it the mode 0600")
+			}
 			cli.PrintWarnings(c, done.Warnings)
 			if err := cli.PrintResult(c, asJSON, done, printInstalled); err != nil {
 				return err
