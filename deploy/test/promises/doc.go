@@ -159,7 +159,7 @@
 //	steps_leftovers_test.go   what is left beside a blocked image or a blocked name
 //	steps_names_test.go       blocked names, and promise 5
 //	steps_recall_test.go      recalls, staged releases and old bundles
-//	steps_credentials_test.go withdrawn passwords, tokens and sites
+//	steps_credentials_test.go withdrawn passwords, tokens and sites; the accounts of an initial document
 //	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
 //	steps_placement_test.go   nodes that join and go, failure domains, full disks and unreadable files
 //	steps_keeping_test.go     eviction, running images, and what must stay

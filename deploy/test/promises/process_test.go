@@ -50,6 +50,7 @@ type nodeSettings struct {
 	Replicas              int
 	ZoneRate              int
 	Htpasswd              string
+	Apply                 string
 	FailureDomain         string
 	Capacity              string
 	CacheSize             string
@@ -74,7 +75,7 @@ func serveNode() error {
 	return node.Run(ctx, node.Config{
 		Name: s.Name, Zone: s.Zone, Data: s.Data, SecretFile: s.SecretFile, Weight: s.Weight, Join: s.Join,
 		Listen: s.publicAddr(), PeerListen: s.peerAddr(), GossipListen: s.gossipAddr(), Advertise: s.Host,
-		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile, Htpasswd: s.Htpasswd,
+		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile, Htpasswd: s.Htpasswd, Apply: s.Apply,
 		Replicas: s.Replicas, ZoneRate: strconv.Itoa(s.ZoneRate), CacheSize: s.CacheSize, ScrubRate: "1GiB",
 		FailureDomain: s.FailureDomain, Capacity: s.Capacity, NewBucketReader: newBucketReader,
 		Drain: time.Second, Quick: true,

@@ -153,6 +153,41 @@ func (w *world) grantHtpasswdLine(ctx context.Context, name, how string) (g gran
 	return g, err
 }
 
+const initialPassword = "the initial password"
+
+func (s step) needsInitialDocument() bool {
+	return s.action == "withdraw" && strings.HasPrefix(s.how, "initial-")
+}
+
+// writeInitialDocument gives the nodes of the centre a document that is only for a new mesh, as "flotilla init" does. Its accounts
+// are named after their withdrawals. Each call writes another version, which nodes would apply if it were an ordinary document.
+func (w *world) writeInitialDocument() error {
+	file := filepath.Join(w.dir, "initial.yaml")
+	for _, m := range w.centre {
+		m.Apply = file
+	}
+	return os.WriteFile(file, fmt.Appendf(nil, `# apply: only to a new mesh
+# %s
+accounts:
+  - {name: initial-rotate, admin: true, password: %[2]q}
+  - {name: initial-remove, admin: true, password: %[2]q}
+`, w.makeName("version"), initialPassword), 0o600)
+}
+
+// grantInitialAccount returns the account how of the initial document. Its withdrawal also rewrites that document.
+func (w *world) grantInitialAccount(ctx context.Context, _, how string) (g grant, err error) {
+	g.credentials, err = w.listLogins(ctx, how, registryClient{account: how, password: initialPassword})
+	g.withdraw = func() (err error) {
+		if how == "initial-remove" {
+			_, err = w.operator().RemoveAccount(ctx, how, false)
+		} else {
+			_, err = w.operator().RotateSecret(ctx, how, admin.NewSecret{Password: "the second password"})
+		}
+		return cmp.Or(err, w.writeInitialDocument())
+	}
+	return g, err
+}
+
 // enrolSite enrols as a new machine, and returns its credentials.
 func enrolSite(ctx context.Context, m *machine, name, token string) (login registryClient, _ error) {
 	secret := sitelist.NewSecret()
@@ -213,6 +248,9 @@ func (w *world) withdrawCredentials(ctx context.Context, s step) error {
 	}
 	if s.needsHtpasswd() {
 		makeGrant = w.grantHtpasswdLine
+	}
+	if s.needsInitialDocument() {
+		makeGrant = w.grantInitialAccount
 	}
 	g, err := makeGrant(ctx, w.makeName(s.how), s.how)
 	if err != nil {

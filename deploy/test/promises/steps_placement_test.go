@@ -26,6 +26,7 @@ func (w *world) joinGuest(ctx context.Context, s step) error {
 	m.Zone = first.Zone
 	m.Weight = 3
 	m.Htpasswd = first.Htpasswd
+	m.Apply = first.Apply
 	m.registry.account, m.registry.password = first.registry.account, first.registry.password
 	if s.how == "full" {
 		m.Capacity = "1MiB"

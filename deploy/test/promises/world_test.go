@@ -269,6 +269,11 @@ func (w *world) start(ctx context.Context, steps script) error {
 			return err
 		}
 	}
+	if slices.ContainsFunc(steps, step.needsInitialDocument) {
+		if err := w.writeInitialDocument(); err != nil {
+			return err
+		}
+	}
 	if steps.isCompared() || slices.ContainsFunc(steps, func(s step) bool { return s.action == "bucket" }) {
 		for _, m := range w.centre {
 			m.CacheSize = "1" // so that each copy goes as soon as it may
