@@ -233,6 +233,7 @@ start_anonymous_uploads() {
 check_anonymous_uploads() {
   sort "$lab/anonymous" | uniq -c
   equal "$(grep -E '^[0-9]{3}$' "$lab/anonymous" | sort -u | xargs)" '000 401 503'
+  findings+="; 0 of $(grep -cE '^(401|503)$' "$lab/anonymous") answered anonymous uploads accepted"
 }
 
 # check_silent_nodes FLAGS...: with the file that mirror config writes, containerd pulls while each node in turn drops all packets.
@@ -241,12 +242,13 @@ check_silent_nodes() {
   local name started ctr=(on workstation timeout 120 "$(tool ctr)" --address /run/docker/containerd/containerd.sock)
   type_on workstation "flotilla mirror config containerd --registry docker.io --only --write --username admin --password-stdin $* <admin.password"
   on workstation grep -E '^(server|.host|.*dial_timeout)' /etc/containerd/certs.d/docker.io/hosts.toml
+  findings+="; pulls${*:+ with $*} beside the silent"
   for name in '' "${registry[@]}"; do # the first pull fills the mirror
     await 120 holds 'all(.members[]; .state == "up")' status
     [[ -z $name ]] || on "$name" iptables -I INPUT -i eth0 -j DROP
     started=$SECONDS
     "${ctr[@]}" content fetch --hosts-dir /etc/containerd/certs.d docker.io/library/alpine:latest >/dev/null
-    say "containerd pulled in $((SECONDS - started)) s while ${name:-no node} was silent"
+    [[ -z $name ]] || findings+=" $name $((SECONDS - started)) s"
     "${ctr[@]}" images rm --sync docker.io/library/alpine:latest
     equal "$("${ctr[@]}" content ls --quiet)" ''
     [[ -z $name ]] || on "$name" iptables -D INPUT -i eth0 -j DROP
@@ -269,6 +271,15 @@ check_pull() {
   folder=$(mktemp -d "$lab/pulled.XXXXXX")
   on "$1" skopeo copy --quiet --src-tls-verify=false "${@:4}" "docker://$2" "dir:$folder"
   equal "$(skopeo inspect --config "dir:$folder" | jq -c .rootfs)" "$(skopeo inspect --config "oci:$work/$3:v1" | jq -c .rootfs)"
+}
+
+# check_length GOAL FIRST LAST: thin-links.md has at most so many commands from the first that begins with FIRST to the next that
+# begins with LAST. A pin does not count, because it selects images and sets up no machine.
+check_length() {
+  local count
+  count=$(cat "$lab/blocks-thin-links.md"/* | sed -n "/^$2/,/^$3/{p;/^$3/q}" | grep -cvE '^(#|$|flotilla pin )')
+  ((count <= $1)) || { say "$count commands until $3, want at most $1" && return 1; }
+  findings+="; $count commands until $3"
 }
 
 guide_readme() {
@@ -306,6 +317,8 @@ guide_thin-links() {
   run_page docs/guides/thin-links.md
   check_crontab hq-3
   check_targets docs/guides/thin-links.md
+  check_length 8 'sudo apt install' 'flotilla login' # which follows docker login
+  check_length 4 'flotilla edge token add' 'flotilla install'
   holds '[.sites[].state] == ["complete", "complete", "complete"]' edge list
 }
 
@@ -332,6 +345,7 @@ guide_init() {
   local page=docs/guides/operate/init.md name
   install ctr
   boot_centre hq-4
+  for name in hq-{1,2,3,4}; do on "$name" sed -i "s/.* $name.example/127.0.1.1 $name.example/" /etc/hosts; done # as Debian's installer does
   start_anonymous_uploads hq-{1,2,3,4}
   start_centre
   equal "$(on hq-1 stat -c %U:%G:%a /var/lib/flotilla/mesh.secret /etc/flotilla/{tls.key,initial.yaml,ca.crt} | xargs)" \
@@ -400,10 +414,10 @@ guide_upgrading() {
 # run_guide NAME: runs in a shell of its own.
 run_guide() {
   local started=$SECONDS
-  lab=$work/$1 registry=() blocks_run=0
+  lab=$work/$1 registry=() blocks_run=0 findings=''
   trap power_off_machines EXIT
   "guide_$1"
-  say "ran $blocks_run blocks in $((SECONDS - started)) s" >"$work/summary"
+  say "ran $blocks_run blocks in $((SECONDS - started)) s$findings" >"$work/summary"
 }
 
 read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading}"
