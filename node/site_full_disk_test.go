@@ -169,3 +169,47 @@ func TestSiteGivesUpItsCacheAndThenAnEarlierImage(t *testing.T) {
 		shop.awaitImage("pos/till", "stable", large)
 	})
 }
+
+// Each of the new layers fits alone, so both downloads start, and run out of room together.
+func TestPartsThatRunOutOfRoomOutlastEarlierImages(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 20
+	for _, hasEarlierImage := range []bool{true, false} {
+		t.Run(fmt.Sprint("an earlier image ", hasEarlierImage), func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // the downloads must overlap
+				h := newHeadOffice(t)
+				h.administer(http.MethodPost, "site-pins", stablePin)
+				shop := h.newShopWithRoom(size * 5 / 2)
+				for _, img := range []image{newImage(size), newImage(100)} {
+					repo := "pos/old"
+					if !hasEarlierImage {
+						repo += img.digest.Encoded()
+					}
+					h.publish(repo, "stable", img)
+					shop.awaitImage(repo, "stable", img)
+				}
+				h.administer(http.MethodPatch, "sites?site=shop-1", `{"rate":131072}`)
+				before := shop.received(0)
+
+				till, scale := newImage(size), newImage(size)
+				h.publish("pos/till", "stable", till)
+				h.publish("pos/scale", "stable", scale)
+
+				if hasEarlierImage {
+					shop.awaitImage("pos/till", "stable", till)
+					shop.awaitImage("pos/scale", "stable", scale)
+					expectWithinTenPercent(t, "the bytes on the link", shop.received(0)-before, 2*size)
+					return
+				}
+				time.Sleep(time.Minute)
+				store := shop.nodes[0].disk
+				if store.Has(till.layer()) == store.Has(scale.layer()) || len(store.PartialSizes()) > 0 {
+					t.Errorf("the site has the parts %v, want one whole layer and no part", store.PartialSizes())
+				}
+				if crossed := shop.received(0) - before; crossed > 5*size/2 {
+					t.Errorf("%d bytes have crossed, want no layer twice", crossed)
+				}
+			})
+		})
+	}
+}

@@ -59,6 +59,8 @@ type fill struct {
 	readers   int   // number of open readers
 	refs      int   // counts open readers, runFill and callers of ref
 
+	isStarved atomic.Bool // a write has met a limit of the Store; the file system has not refused it
+
 	scratchFiles       []*scratchFile // those that the Sender has written; it closes them
 	sideFiles          []*sideFile
 	areSideFilesClosed bool // the download is ending, and accepts no more side files

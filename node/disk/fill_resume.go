@@ -159,7 +159,9 @@ func hashPartialFile(ctx context.Context, w *hashingWriter, f *os.File) error {
 // can resume it.
 func (s *Store) keepOrRemovePartial(f *fill, err error) {
 	switch name := f.file.Name(); {
-	case !strings.HasPrefix(name, s.fillsDir+partialPrefix), errors.Is(err, oci.ErrDigestInvalid), errors.Is(err, oci.ErrDiskFull):
+	case !strings.HasPrefix(name, s.fillsDir+partialPrefix), errors.Is(err, oci.ErrDigestInvalid):
+		_ = os.Remove(name)
+	case errors.Is(err, oci.ErrDiskFull) && !s.wanted.keepStarved(f):
 		_ = os.Remove(name)
 	case f.isSparse:
 		_ = s.saveRangeTable(f) // an earlier table only lists fewer bytes

@@ -1,6 +1,10 @@
 package disk
 
 import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,6 +25,7 @@ type wantedBlobs struct {
 	mu        sync.Mutex
 	listed    map[digest.Digest]bool
 	withdrawn map[digest.Digest]time.Time // when each left the list, for partialRetryWindow
+	starved   map[digest.Digest]bool      // the listed ones whose download has run out of room
 }
 
 // KeepPartials names all blobs that a site's list lacks, and takes ownership of the map. Their partial downloads never
@@ -47,6 +52,41 @@ func (s *Store) KeepPartials(listed map[digest.Digest]bool) {
 	}
 	w.listed = listed
 	w.withdrawn = withdrawn
+	maps.DeleteFunc(w.starved, func(d digest.Digest, _ bool) bool { return !listed[d] })
+}
+
+// keepStarved reports whether the part of f, which has failed on a full disk, stays while the site makes room.
+func (w *wantedBlobs) keepStarved(f *fill) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !f.isStarved.Load() || !w.listed[f.digest] {
+		return false
+	}
+	if w.starved == nil {
+		w.starved = map[digest.Digest]bool{}
+	}
+	w.starved[f.digest] = true
+	return true
+}
+
+func (w *wantedBlobs) isStarved(d digest.Digest) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.starved[d]
+}
+
+// DropStarvedPartial deletes the smallest listed part whose download has run out of room, and reports whether there was
+// one. A site that can free nothing else calls it, so that the other downloads can end.
+func (s *Store) DropStarvedPartial() bool {
+	starved := slices.DeleteFunc(s.listIdlePartials(), func(p idlePartial) bool {
+		return !s.wanted.isStarved(p.digest) || strings.HasSuffix(p.Name(), journalSuffix)
+	})
+	if len(starved) == 0 {
+		return false
+	}
+
+	defer s.recountTempFiles()
+	return s.removePartial(slices.MinFunc(starved, func(a, b idlePartial) int { return cmp.Compare(a.Size(), b.Size()) }))
 }
 
 func (w *wantedBlobs) isListed(d digest.Digest) bool {

@@ -13,9 +13,9 @@ import (
 //  3. The other idle partial downloads, and idle uploads, but only for a write that then fits.
 //  4. The scratch files and journals of running downloads, but only for a download; see fill_room.go.
 //  5. The earlier images of a site. Only the site knows them, and deletes them for what Room and MeasureCache leave missing.
+//  6. The parts of the blobs that KeepPartials names, but only those that have run out of room; see DropStarvedPartial.
 //
-// Durable copies never give way, and neither do the parts of the blobs that KeepPartials names. Scratch files and
-// derived files only save work, so only the first two steps make room for them.
+// Durable copies never give way. Scratch files and derived files only save work, so only the first two steps make room for them.
 
 const (
 	// onlyReplaceable is the EvictionGoal.Headroom for a file that only saves work.

@@ -136,6 +136,9 @@ func (s *Store) claimSpace(ctx context.Context, w *hashingWriter, n int64) error
 	}
 	if errors.Is(err, oci.ErrDiskFull) && !w.isScratch {
 		s.evictions.recordRefusal(w.size + n)
+		if w.fill != nil {
+			w.fill.isStarved.Store(true)
+		}
 	}
 	return err
 }

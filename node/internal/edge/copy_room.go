@@ -6,7 +6,8 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Earlier images are the last to give way on a full disk. Package disk has the order, and frees all else by itself.
+// Earlier images, and then the parts of the list itself, are the last to give way on a full disk. Package disk has the order,
+// and frees all else by itself.
 
 // makeRoomFor deletes old images to make room for the smallest group of p that did not fit on disk, and
 // reports whether to try again at once. If not, the group waits until there is room, because each retry
@@ -38,7 +39,7 @@ func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
 	if err != nil {
 		c.cfg.Log.Warn("could not delete old images to make room", "error", err)
 	}
-	return isFreed
+	return isFreed || (needed > disk.Room && c.cfg.DropStarvedPartial())
 }
 
 // hasRoomGrown reports whether a group that did not fit is worth another attempt.

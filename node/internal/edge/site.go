@@ -104,6 +104,8 @@ type SiteConfig struct {
 	MeasureCache func(context.Context) int64
 	// KeepPartials tells the disk which blobs the list lacks; see disk.Store.KeepPartials.
 	KeepPartials func(map[digest.Digest]bool)
+	// DropStarvedPartial deletes one of their parts that has run out of room, and reports whether there was one.
+	DropStarvedPartial func() bool
 	// PartialSizes returns the bytes that have arrived of unfinished downloads. It is optional.
 	PartialSizes func() map[digest.Digest]int64
 	// FindDelta returns the progress of the delta from which this node downloads a blob, if any. It is optional.

@@ -88,8 +88,9 @@ func (s *testSite) start() {
 		},
 		Applier: s.Applier, Mirror: s, Disk: func() Disk { return Disk{} }, Log: s.cfg.Log,
 		MeasureCache: func(context.Context) int64 { return 0 }, KeepPartials: func(map[digest.Digest]bool) {},
-		NewCopier: func(limits mirror.ListLimits) (CentreCopier, error) { return &fakeCopier{s: s, limits: limits}, nil },
-		Now:       func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: s.second,
+		DropStarvedPartial: func() bool { return false },
+		NewCopier:          func(limits mirror.ListLimits) (CentreCopier, error) { return &fakeCopier{s: s, limits: limits}, nil },
+		Now:                func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: s.second,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
