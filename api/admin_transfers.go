@@ -20,17 +20,28 @@ const (
 	maxResumableBlobs    = 64
 )
 
+// The kinds of requests that can be resumed.
+var (
+	backupTransfers  = transfer.Kind{Name: "backup", Max: maxResumableArchives}
+	exportTransfers  = transfer.Kind{Name: "export", Max: maxResumableArchives}
+	restoreTransfers = transfer.Kind{Name: "restore", Max: maxResumableArchives, IsUpload: true}
+	importTransfers  = transfer.Kind{Name: "import", Max: maxResumableImports, IsUpload: true}
+
+	pushedBlobTransfers   = transfer.Kind{Name: "pushed blob", Max: maxResumableBlobs, IsUpload: true, IsPerAccount: true}
+	restoredBlobTransfers = transfer.Kind{Name: "restored blob", Max: maxResumableBlobs, IsUpload: true, IsPerAccount: true}
+)
+
 var errTransferUnknown = oci.ErrNotFound.Because("this node has no such transfer: it has ended, or runs at another node")
 
 // allowResume lets the requests of h outlast a stalled client and a broken connection, if they ask for that. It must
 // run after the access check.
-func (s *server) allowResume(kind string, limit int, h handler) handler {
+func (s *server) allowResume(kind transfer.Kind, h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		if oci.IsDryRun(r.Context()) || isSwitchOn(r, "dry-run") {
 			return h(w, r)
 		}
 		state := requestStateFrom(r)
-		t := s.transfers.Begin(r, transfer.Kind{Name: kind, Max: limit}, state.accountName)
+		t := s.transfers.Begin(r, kind, state.accountName)
 		if t == nil {
 			return h(w, r)
 		}

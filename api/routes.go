@@ -66,7 +66,7 @@ func (s *server) listRegistryRoutes() []routeRow {
 			"DELETE": s.requireAction(auth.Delete, s.deleteManifest),
 		}},
 		{"uploads", "/v2/{name}/blobs/uploads", methodHandlers{ // must precede "blob", which would match "uploads" as a digest
-			"POST": s.requireAction(auth.Push, s.limitConcurrentUploads(s.allowResume("pushed blob", maxResumableBlobs, s.startUpload))),
+			"POST": s.requireAction(auth.Push, s.limitConcurrentUploads(s.allowResume(pushedBlobTransfers, s.startUpload))),
 		}},
 		{"blob", "/v2/{name}/blobs/{digest}", methodHandlers{"GET": s.requireAction(auth.Pull, s.limitAndRecheckSiteDownload(s.getBlob)), "DELETE": s.requireAction(auth.Delete, s.deleteBlob)}},
 		{"upload", "/v2/{name}/blobs/uploads/{id}", methodHandlers{
@@ -148,7 +148,7 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/scrub", methodHandlers{"POST": s.requireAdmin(s.startScrub)}},
 		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdminOrAuditor(s.getStateHash)}},
 		{"admin", "/flotilla/v1/diagnostics", methodHandlers{"POST": s.requireAdmin(s.sendDiagnostics)}},
-		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.allowResume("backup", maxResumableArchives, s.streamBackup))}},
+		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.allowResume(backupTransfers, s.streamBackup))}},
 		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
 		{"admin", "/flotilla/v1/bucket", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.getBucket))}},
 		{"admin", "/flotilla/v1/bucket/blobs", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireBucketSupport(s.listBucketBlobs))}},
@@ -156,20 +156,20 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/bucket/saves", methodHandlers{
 			"POST": s.requireAdmin(s.requireBucketSupport(s.beginBucketSave)), "PUT": s.requireAdmin(s.requireBucketSupport(s.continueBucketSave)),
 		}},
-		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.allowResume("restore", maxResumableArchives, s.restoreBackup))}},
+		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.allowResume(restoreTransfers, s.restoreBackup))}},
 		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{
 			"GET": s.requireRestorableRepository(s.listExistingTags), "PUT": s.requireRestorableRepository(s.restoreTagStack),
 		}},
 		{"admin", "/flotilla/v1/restore/blob?repo={name}&ref={reference}", methodHandlers{
-			"PUT":  s.requireRestorableRepository(s.allowResume("restored blob", maxResumableBlobs, s.restoreBlob)),
+			"PUT":  s.requireRestorableRepository(s.allowResume(restoredBlobTransfers, s.restoreBlob)),
 			"POST": s.requireRestorableRepository(s.relinkBlob),
 		}},
 		{"admin", "/flotilla/v1/restore/manifest?repo={name}&ref={reference}", methodHandlers{"PUT": s.requireRestorableRepository(s.restoreManifest)}},
 		{"admin", "/flotilla/v1/transfer", methodHandlers{
 			"GET": s.requireOwnTransfer(getTransfer), "POST": s.requireOwnTransfer(resumeTransfer), "DELETE": s.requireOwnTransfer(cancelTransfer),
 		}},
-		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume("export", maxResumableArchives, s.exportBundle))}},
-		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume("import", maxResumableImports, s.importBundle))}},
+		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume(exportTransfers, s.exportBundle))}},
+		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.allowResume(importTransfers, s.importBundle))}},
 		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireAdminAndBundleSupport(s.getInventory)}},
 		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.ensureSigningKey)}},
 		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{

@@ -198,3 +198,47 @@ func TestVanishedImportHoldsUpNeitherTheNextNorAStop(t *testing.T) {
 		}
 	})
 }
+
+func TestVanishedUploadLeavesItsRoomToTheRepetition(t *testing.T) {
+	t.Parallel()
+	const size = 2 << 20
+	img := newImage(size)
+	for name, upload := range map[string]func(ctx context.Context, to *client.Client, content io.Reader) error{
+		"restore": func(ctx context.Context, to *client.Client, content io.Reader) error {
+			_, err := to.Restore(ctx, content)
+			return err
+		},
+		"restore of a repository": func(ctx context.Context, to *client.Client, content io.Reader) error {
+			return to.RestoreBlob(ctx, "app", img.layer(), content)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // the node must notice the break first
+				content := img.blobs[img.layer()]
+				if name == "restore" {
+					source := &headOffice{cluster: newCluster(t, 1)}
+					source.push(0, "app", "v1", img)
+					content = source.administer(http.MethodPost, "backup?blobs", "")
+					source.stopAll()
+				}
+				c := newCluster(t, 1, withCapacity("4MiB"))
+				ctx, kill := context.WithCancel(t.Context())
+				defer kill()
+				dying := &troubledReader{from: bytes.NewReader(content), step: size * 7 / 8, times: 1, trouble: func() {
+					time.Sleep(time.Second)
+					simnet.Of(t).Cut("laptop", "n0")
+					kill()
+				}}
+				if err := upload(ctx, c.laptopClient(), dying); err == nil {
+					t.Fatal("a part of the upload has succeeded")
+				}
+				time.Sleep(time.Second)
+				simnet.Of(t).Heal("laptop", "n0")
+
+				if err := upload(t.Context(), c.laptopClient(), bytes.NewReader(content)); err != nil {
+					t.Errorf("the repetition: %v", err)
+				}
+			})
+		})
+	}
+}

@@ -16,6 +16,7 @@
 //	credentials.go  which credentials are sent, and how they are kept out of errors
 //	resume.go       long transfers go on after a broken connection
 //	resume_body.go  sends the body of such a transfer again from any recent byte
+//	resume_pace.go  keeps an upload within what it can send again
 //	errors.go       error types
 //	mesh.go         status, members and settings of the mesh
 //	images.go       repositories, tags, history, and where an image is stored

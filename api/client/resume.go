@@ -60,6 +60,7 @@ func (c *Client) openResumable(ctx context.Context, r request, timeout time.Dura
 	}
 	call := &resumableCall{client: c, id: rand.Text(), timeout: timeout, body: body, hasLongResponse: !r.waitsForCopies}
 	call.ctx, call.stop = context.WithCancel(ctx)
+	body.pacer.call = call
 	c.uploads.Add(1)
 	defer c.uploads.Add(-1)
 

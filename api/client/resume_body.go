@@ -23,9 +23,10 @@ type replayableBody struct {
 	taken     atomic.Int64 // bytes read from source
 	hasFailed atomic.Bool  // another connection would not help
 
-	mu   lock.Mutex // held while source is read, which may outlast a connection
-	sent transfer.Window
-	err  error // of source
+	mu    lock.Mutex // held while source is read, which may outlast a connection
+	pacer uploadPacer
+	sent  transfer.Window
+	err   error // of source
 }
 
 func (c *Client) newReplayableBody(r request) (b *replayableBody, err error) {
@@ -84,8 +85,10 @@ func (b *replayableBody) readAt(p []byte, offset int64) (n int, _ error) {
 		return 0, b.err
 	}
 
+	window := transfer.UploadWindowSize / max(b.uploads.Load(), 1) // concurrent uploads share the link, and so the memory
+	b.pacer.slowDown(offset, window)
 	n, b.err = b.source.Read(p)
 	b.taken.Add(int64(n))
-	b.sent.Append(p[:n], transfer.WindowSize/max(b.uploads.Load(), 1)) // concurrent uploads share the link, and so the memory
+	b.sent.Append(p[:n], window)
 	return n, b.err
 }

@@ -9,8 +9,12 @@ const (
 	Path = "/flotilla/v1/transfer"
 	// Timeout is how long either end waits for the other, whether a drive stalls or the link is down.
 	Timeout = 10 * time.Minute
-	// WindowSize is how many bytes either end can send again. It exceeds what the buffers of a connection usually hold.
-	WindowSize = 16 << 20
+	// UploadWindowSize is how many bytes a client can send again. It asks the node how far that is, and stays within them.
+	UploadWindowSize = 16 << 20
+	// The responses of a node share responseWindowSize for that purpose, but each has at least minResponseWindowSize. The former
+	// exceeds what Linux buffers for a connection through a proxy: 32 MiB for receiving, and 4 MiB at each sender.
+	responseWindowSize    = 48 << 20
+	minResponseWindowSize = 16 << 20
 
 	// An ID must be too long to guess.
 	minIDLength, maxIDLength = 20, 64

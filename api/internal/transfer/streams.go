@@ -135,9 +135,10 @@ func (t *Transfer) hasFullChunk() bool {
 
 // send adds p to the response. If the connection fails, the next one gets p.
 func (t *Transfer) send(p []byte) {
+	window := t.table.shareOfWindow()
 	t.writing.Lock()
 	defer t.writing.Unlock()
-	t.sent.Append(p, WindowSize)
+	t.sent.Append(p, window)
 	c := t.useCurrent()
 	if c == nil {
 		return

@@ -15,7 +15,15 @@ type Kind struct {
 	// Max is how many transfers of the kind a node keeps. Beyond it, one whose client is absent gives way to a new request.
 	// If there is none, the request runs, but cannot be resumed.
 	Max int
+	// IsPerAccount keeps a transfer from giving way to another account. It is for requests that need no administrator.
+	IsPerAccount bool
+	// IsUpload lets a request replace an equal one of its account whose client is absent. The handler of a command that was
+	// killed would otherwise keep the disk space that its repetition needs.
+	IsUpload bool
 }
+
+// displacementTimeout is how long a request waits for the handler whose place it takes.
+const displacementTimeout = 5 * time.Second
 
 // Table holds the transfers of a node. The zero value is ready to use, and is safe for concurrent use.
 type Table struct {
@@ -36,37 +44,69 @@ func (tb *Table) Begin(r *http.Request, kind Kind, account string) *Transfer {
 	if server, ok := r.Context().Value(http.ServerContextKey).(*http.Server); ok {
 		tb.watchServer.Do(func() { server.RegisterOnShutdown(tb.stop) })
 	}
+	t, displaced := tb.add(r, kind, account)
+	if displaced != nil {
+		select {
+		case <-displaced.finished:
+		case <-r.Context().Done():
+		case <-time.After(displacementTimeout):
+		}
+	}
+	return t
+}
+
+// add returns the new transfer, and the one that has given way to r. Either may be nil.
+func (tb *Table) add(r *http.Request, kind Kind, account string) (t, displaced *Transfer) {
 	id := r.Header.Get(Header)
 	isNamed := len(id) >= minIDLength && len(id) <= maxIDLength
 
 	tb.mu.Lock()
 	defer tb.mu.Unlock()
-	hasRoom := tb.makeRoom(kind)
-	if !hasRoom || !isNamed || tb.isStopping || tb.findLocked(id) != nil {
-		return nil
+	others := slices.DeleteFunc(slices.Clone(tb.transfers), func(t *Transfer) bool { return t.kind != kind })
+	displaced = chooseDisplaced(others, r, kind, account)
+	if displaced != nil {
+		tb.removeLocked(displaced, errDisplaced)
 	}
-	t := newTransfer(r.Context(), tb, id, kind, account)
+
+	hasRoom := displaced != nil || len(others) < kind.Max
+	if !hasRoom || !isNamed || tb.isStopping || tb.findLocked(id) != nil {
+		return nil, displaced
+	}
+	t = newTransfer(r, tb, id, kind, account)
 	tb.transfers = append(tb.transfers, t)
-	return t
+	return t, displaced
 }
 
-// makeRoom reports whether another transfer of a kind fits, if need be in place of a finished or deserted one. The
-// caller holds tb.mu.
-func (tb *Table) makeRoom(kind Kind) bool {
-	others := slices.DeleteFunc(slices.Clone(tb.transfers), func(t *Transfer) bool { return t.kind != kind })
-	if len(others) < kind.Max {
-		return true
+// chooseDisplaced returns the one of the transfers of a kind that gives way to r, or nil.
+func chooseDisplaced(others []*Transfer, r *http.Request, kind Kind, account string) *Transfer {
+	isRepeated := func(t *Transfer) bool {
+		return kind.IsUpload && t.Account == account && t.target == r.RequestURI && !t.isFinished() && t.isDeserted()
 	}
+	mayGiveWay := func(t *Transfer) bool { return (!kind.IsPerAccount || t.Account == account) && t.isDeserted() }
 
-	i := slices.IndexFunc(others, (*Transfer).isFinished)
-	if i < 0 {
-		i = slices.IndexFunc(others, (*Transfer).isDeserted)
+	choices := []func(*Transfer) bool{isRepeated}
+	if len(others) >= kind.Max {
+		choices = append(choices, (*Transfer).isFinished, mayGiveWay)
 	}
-	if i < 0 {
-		return false
+	for _, isChosen := range choices {
+		if i := slices.IndexFunc(others, isChosen); i >= 0 {
+			return others[i]
+		}
 	}
-	tb.removeLocked(others[i], errDisplaced)
-	return true
+	return nil
+}
+
+// shareOfWindow returns how many bytes of its response a transfer may keep.
+func (tb *Table) shareOfWindow() int64 {
+	tb.mu.Lock()
+	defer tb.mu.Unlock()
+	var downloads int64
+	for _, t := range tb.transfers {
+		if !t.kind.IsUpload {
+			downloads++
+		}
+	}
+	return max(responseWindowSize/max(downloads, 1), minResponseWindowSize)
 }
 
 // Find returns the transfer that r names, or nil.

@@ -44,6 +44,7 @@ type Transfer struct {
 
 	table    *Table
 	id       string
+	target   string // path and query of the first request
 	kind     Kind
 	ctx      context.Context // of the handler; ends when the transfer leaves the table
 	cancel   context.CancelCauseFunc
@@ -67,12 +68,12 @@ type Transfer struct {
 	sent    Window
 }
 
-func newTransfer(ctx context.Context, table *Table, id string, kind Kind, account string) *Transfer {
+func newTransfer(r *http.Request, table *Table, id string, kind Kind, account string) *Transfer {
 	t := &Transfer{
-		Account: account, table: table, id: id, kind: kind, timeout: Timeout,
+		Account: account, table: table, id: id, target: r.RequestURI, kind: kind, timeout: Timeout,
 		finished: make(chan struct{}), attached: make(chan struct{}),
 	}
-	t.ctx, t.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	t.ctx, t.cancel = context.WithCancelCause(context.WithoutCancel(r.Context()))
 	return t
 }
 
