@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 USER_GOFLAGS   := $(shell go env GOFLAGS 2>/dev/null)
 SCRIPTS         = .ci/run deploy/flotilla-credential-provider deploy/test/release/guides/* $(shell find deploy -name '*.sh')
 # deploy/test/lib/checks.sh explains "+" and --last.
-RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
+RELEASE_CHECKS ?= vuln test-core test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 bucket scan web sso monitoring packages+installs+stories+guides agent kube upgrade kill outages webhooks small-machines interruptions overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds encoders scale retention-scale login-bench edge edge-scale lab lazy repeat-short --last repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
@@ -132,7 +132,7 @@ mutate: ## plant small bugs in the lines that differ from main, or in the guards
 	@.cache/mutate $(MUTATE_FLAGS) $(or $(PACKAGE),-diff main)
 
 ##@ Promises under faults
-.PHONY: promises upgrade kill outages webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
+.PHONY: promises upgrade kill outages webhooks small-machines interruptions overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
 
 promises: ## use all features together, in directed and random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_FIRST, PROMISE_SEED)
 	@PROMISE_DIRECTED=$${PROMISE_DIRECTED:-$(if $(PROMISE_SEED),0,1)} PROMISE_SEEDS=$${PROMISE_SEEDS:-200} \
@@ -154,6 +154,9 @@ webhooks: ## send the events of 10,000 pushes while leaders crash and the receiv
 
 small-machines: ## run a node on a small file system that is full, out of inodes or shared, and with wrong clocks (as root; SMALL_CASES)
 	@deploy/test/faults/small-machines.sh $(SMALL_CASES)
+
+interruptions: ## stall the drives and cut the connections of bundles, backups and restores, and cut a rebuild seven times (INTERRUPTION_CASES)
+	@deploy/test/faults/interruptions.sh $(INTERRUPTION_CASES)
 
 overload: ## send 5,000 slow readers and 64 large manifests to nodes with 256 MiB (as root; OVERLOAD_PROTOCOLS)
 	@deploy/test/faults/overload.sh $(OVERLOAD_PROTOCOLS)

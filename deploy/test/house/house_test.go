@@ -105,6 +105,7 @@ var (
 		"deploy/test/simnet":      {},
 		"deploy/test/disktrace":   {},
 		"deploy/test/delayline":   {},
+		"deploy/test/cutproxy":    {},
 		"deploy/test/crowd":       {},
 		"deploy/test/puller":      {},
 		"deploy/test/s3proxy":     {"deploy/test/fakes3"},
