@@ -57,8 +57,10 @@ use_mesh() { export FLOTILLA_SERVER=http://${address_of[proxy-$1]:-${address_of[
 
 # stall_call CALL FILE COMMAND...: each thread's first such system call on the file returns late.
 stall_call() {
+  local calls=$work/calls.$BASHPID
   if ((is_stalling)); then
-    strace -f -qq --seccomp-bpf -o /dev/null -e "trace=$1" -e "inject=$1:delay_exit=${stall}s:when=1" -P "$2" "${@:3}"
+    strace -f -qq --seccomp-bpf -o "$calls" -e "trace=$1" -e "inject=$1:delay_exit=${stall}s:when=1" -P "$2" "${@:3}"
+    grep -q DELAYED "$calls" || die "nothing has stalled"
   else
     "${@:3}"
   fi
@@ -84,9 +86,9 @@ export_pipe() { "$flotilla" bundle export - --repo app | stall_pipe >"$work/expo
 backup_pipe() { "$flotilla" backup - --with-blobs | stall_pipe >"$work/backup_pipe"; }
 backup_directory() { stall_call /^rename "$work/backup_directory/$(list_backup_layers | head -n 1)" "$flotilla" backup --incremental "$work/backup_directory"; }
 
-import_folder() { stall_call openat "$work/bundle/$last_blob" "$flotilla" bundle import "$work/bundle"; }
+import_folder() { stall_call close "$work/bundle/$first_blob" "$flotilla" bundle import "$work/bundle"; }
 import_pipe() { stall_pipe <"$work/bundle.tar" | "$flotilla" bundle import -; }
-import_unsigned() { stall_call openat "$work/bundle/$last_blob" "$flotilla" bundle import --unsigned "$work/bundle"; }
+import_unsigned() { stall_call close "$work/bundle/$first_blob" "$flotilla" bundle import --unsigned "$work/bundle"; }
 restore_pipe() { stall_pipe <"$work/backup.tar" | "$flotilla" restore --yes -; }
 restore_directory() { stall_call openat "$work/backup/$(list_backup_layers | tail -n 1)" "$flotilla" restore --yes "$work/backup"; }
 restore_repository() { stall_call openat "$work/backup/$(list_backup_layers | tail -n 1)" "$flotilla" restore --yes "$work/backup" --repo app; }
@@ -95,10 +97,8 @@ list_backup_layers() { find "$work/backup" -type f -size +1M -printf '%P\n' | so
 
 # run_command NAME MESH
 run_command() {
-  local began=$SECONDS
   use_mesh "$2"
   "$1"
-  ((is_stalling == 0 || SECONDS - began >= stall)) || die "nothing has stalled"
 }
 
 # check_result NAME: the result has both layers.
@@ -134,12 +134,10 @@ prepare_archives() {
 
 # check_commands CASE
 check_commands() {
-  local name layers first_blob last_blob key is_stalling=0
+  local name first_blob key is_stalling=0
   [[ $1 != stalls ]] || is_stalling=1
   prepare_archives >"$work/notes" 2>&1
-  mapfile -t layers < <(tar -tvf "$work/bundle.tar" | awk '$3 > 1e6 { print $6 }')
-  first_blob=${layers[0]}
-  last_blob=${layers[1]}
+  first_blob=$(tar -tvf "$work/bundle.tar" | awk '$3 > 1e6 && !seen++ { print $6 }')
   key=$(manage bundle key | grep -o 'ed25519:[^ ]*')
   for name in "${readers[@]}"; do
     start_mesh "$name"
