@@ -45,7 +45,7 @@ type BucketOptions struct {
 }
 
 // idleBucketConnections is at least the number of requests that run at once, so that none needs a new connection.
-const idleBucketConnections = 16
+const idleBucketConnections = bucketDeletions
 
 // UseNetwork sets the transports, with the proxy and the authorities of the environment.
 func (o *BucketOptions) UseNetwork(n network.Network, usesInstanceRole bool) error {

@@ -85,7 +85,7 @@ func (d *Directory) pruneSnapshots(ctx context.Context, keep int, pruned *Pruned
 // deleteBlobs deletes several at once, and adds them to pruned.
 func (d *Directory) deleteBlobs(ctx context.Context, blobs blobSizes, pruned *Pruned) error {
 	var mu sync.Mutex // guards pruned
-	return d.store.transfers().transferEach(ctx, slices.Collect(maps.Keys(blobs)), nil, func(ctx context.Context, blob digest.Digest) error {
+	return d.store.transfers().forDeletions().transferEach(ctx, slices.Collect(maps.Keys(blobs)), nil, func(ctx context.Context, blob digest.Digest) error {
 		if err := d.store.delete(ctx, blobName(blob)); err != nil {
 			return err
 		}

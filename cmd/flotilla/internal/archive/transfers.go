@@ -19,6 +19,9 @@ const (
 
 	bucketTransfers = 10 // at once, to hide the round trips
 	diskTransfers   = 1  // more would make a hard disk seek
+
+	// bucketDeletions exceeds bucketTransfers, because a deletion needs neither memory nor bandwidth.
+	bucketDeletions = 32
 )
 
 // transferBudget limits the number and the memory of a store's transfers.
@@ -29,6 +32,14 @@ type transferBudget struct {
 
 func newTransferBudget(maxTransfers int64) transferBudget {
 	return transferBudget{bytes: semaphore.NewWeighted(transferMemory), minShare: transferMemory / maxTransfers}
+}
+
+// forDeletions returns a budget of its own for the deletions in a bucket, and b itself for a disk.
+func (b transferBudget) forDeletions() transferBudget {
+	if b.minShare == transferMemory/diskTransfers {
+		return b
+	}
+	return newTransferBudget(bucketDeletions)
 }
 
 // transferGroup owns the goroutines of some transfers. The first that fails cancels the others. Its creator must
