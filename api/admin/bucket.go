@@ -155,6 +155,8 @@ type BucketSave struct {
 	BeganAt     time.Time `json:"beganAt"`
 	PrunedAt    time.Time `json:"prunedAt,omitzero"`
 	PruningHeld string    `json:"pruningHeld,omitempty"` // as in BucketStatus
+	// LifecycleRule is the BucketLifecycle.Rule that the mesh has recorded.
+	LifecycleRule string `json:"lifecycleRule,omitempty"`
 }
 
 // BucketSaveStep is the request of PUT /bucket/saves.

@@ -43,6 +43,35 @@ case_expiry_rule() { check_expiry set_rule "$(print_filter '')$expiry"; }
 
 case_expiry_at_google() { check_expiry set_fault expiring-at-google; }
 
+# count_expiring_files: SeaweedFS shows an object's expiry only in its shell.
+count_expiring_files() {
+  rclone lsf -R --files-only --include '/{blobs/**,*.json}' "$store:$folder" | sed "s|^|fs.meta.cat /buckets/$folder/|" >"$work/commands"
+  tell_seaweedfs "$(<"$work/commands")" | grep -cE '"ttlSec": +[1-9]' || true
+}
+
+# On SeaweedFS, an object's expiry outlasts the rule (seaweedfs/seaweedfs#11183). Nothing is ok until no object has one.
+case_lasting_expiry() {
+  use_own_bucket
+  start_nodes 1
+  make_layer app:v1 12M
+  fill_bucket app:v1
+  set_rule "$(print_filter '')$expiry"
+  fill_bucket app:v2
+  set_rule "$(print_filter logs/)$expiry"
+  fill_bucket app:v3
+  if [[ $store == seaweedfs ]]; then
+    equal "$(count_expiring_files)" 7
+    expect 0 'whole lifecycle configuration' run bucket save
+    expect 1 'lifecycle rule' run bucket status
+    remove_rule
+    run bucket save
+    equal "$(count_expiring_files)" 0
+  fi
+  await_health
+  evict app:v{1..3}
+  pull app:v{1..3}
+}
+
 # No save runs, so a node finds the expiry when it is about to evict.
 case_expiring() {
   start_nodes 1

@@ -178,6 +178,7 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 
 	answers, _ := s.askMembers(ctx, memberRequest{HasNews: result.SavedAt.IsZero()}) // the marker may be new
 	save.PrunedAt = result.PrunedAt
+	save.LifecycleRule = result.Lifecycle.Rule
 	save.PruningHeld = explainHeldPruning(result.BucketSaveResult, answers)
 	return save, nil
 }

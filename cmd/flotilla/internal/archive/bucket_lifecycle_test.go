@@ -17,6 +17,8 @@ func TestWhichLifecycleRulesCoverBlobs(t *testing.T) {
 		expiringRule + "<Filter><And><Prefix>a/</Prefix><ObjectSizeGreaterThan>9</ObjectSizeGreaterThan></And></Filter>",
 		enabled + "<Expiration><Date>2050-01-01T00:00:00Z</Date></Expiration>",
 		enabled + "<Transition><Days>9</Days><StorageClass>DEEP_ARCHIVE</StorageClass></Transition>",
+		enabled + "<Transition><Days>90</Days><StorageClass>GLACIER</StorageClass></Transition>" +
+			"<Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition>",
 	}
 	harmless := []string{
 		strings.Replace(expiringRule, "Enabled", "Disabled", 1),

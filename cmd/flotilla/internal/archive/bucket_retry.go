@@ -194,6 +194,10 @@ func (t bucketTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if announcesExpiry(resp.Header) && strings.Contains(req.URL.Path, "/"+t.store.prefix+blobsDir+"/sha") {
 		t.store.warnings.hasExpiringBlob.Store(true)
 	}
+	if isFromSeaweedFS(resp.Header) {
+		t.store.warnings.isSeaweedFS.Store(true)
+	}
+	copyBodyIfAsked(req, resp)
 	if isEncryptionIgnored(req, resp) { // the library does not return that header
 		t.store.warnOfIgnoredEncryption()
 	}

@@ -17,6 +17,7 @@ type bucketWarnings struct {
 
 	hasVersionIDs   atomic.Bool
 	hasExpiringBlob atomic.Bool // a response about a blob has announced its expiry
+	isSeaweedFS     atomic.Bool
 }
 
 // inspectWrite looks for lifecycle rules and versioning in the server's answer to the write of name.

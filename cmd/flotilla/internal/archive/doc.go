@@ -30,6 +30,7 @@
 //	save.go              a save into the directory that is a mesh's bucket
 //	save_verify.go       reads its objects back
 //	save_prune.go        prunes it, also when it is full
+//	save_lifecycle.go    reports its lifecycle rules, and rewrites objects that keep a removed rule's expiry
 //	takeover.go          gives such a directory to a new mesh
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories

@@ -60,6 +60,7 @@ type saveRun struct {
 	damaged    []digest.Digest         // objects that had wrong bytes when they were read without the lock
 	unreadable map[digest.Digest]error // objects that could not be read, and have not been replaced since
 	isReported map[digest.Digest]bool  // the mesh has recorded these faults
+	rewritten  map[digest.Digest]bool  // objects that were written again since their lifecycle rule has gone
 	pruned     Pruned
 	hasLocked  bool // the last call of lockAndSave got the lock
 }
@@ -73,6 +74,7 @@ type saver struct {
 
 	deleted           []digest.Digest // the objects that deleteDamaged has removed
 	hasFailedReadBack bool            // another snapshot would replace an object
+	needsRewriting    bool            // the objects still have the expiry of a rule that has gone
 }
 
 // Save adds a snapshot to the mesh's bucket, has its blobs marked as saved, and prunes if that is due. The result has a
@@ -83,6 +85,7 @@ type saver struct {
 //  3. The blobs and the snapshot are written, as for a backup. That replaces the faulty objects whose blobs a disk has.
 //  4. The mesh learns of lifecycle rules. Each object without a mark is read back, and then marked.
 //  5. Old snapshots go, and the objects that no other needs.
+//  6. The objects are written again if they have kept the expiry of a rule that has gone.
 func Save(ctx context.Context, store Store, o SaveOptions) (Saved, error) {
 	r := &saveRun{SaveOptions: o, store: store, unreadable: map[digest.Digest]error{}, isReported: map[digest.Digest]bool{}}
 	var verifyErr error // it must not keep new blobs from being saved
@@ -129,7 +132,7 @@ func (r *saveRun) lockAndSave(ctx context.Context) (Saved, error) {
 		s := &saver{saveRun: r, writer: snapshotWriter{Directory: dir, isSave: true}}
 		saved, err := s.saveOnce(ctx)
 		switch {
-		case errors.Is(err, errPruningPaused):
+		case errors.Is(err, errUpkeepPaused):
 		case s.hasFailedReadBack && mayReplace && ctx.Err() == nil:
 			mayReplace = false
 		default:
@@ -159,7 +162,14 @@ func (s *saver) saveOnce(ctx context.Context) (saved Saved, err error) {
 		end.IsPruned = err == nil
 	}
 
-	if err != nil && !errors.Is(err, errPruningPaused) {
+	if err == nil && s.needsRewriting {
+		err = s.reportEnd(ctx, end)
+		if err == nil {
+			err = s.rewriteObjects(ctx)
+		}
+	}
+
+	if err != nil && !errors.Is(err, errUpkeepPaused) {
 		end.Failure = err.Error()
 	}
 	return saved, cmp.Or(err, s.reportEnd(ctx, end))
@@ -318,22 +328,4 @@ func (s *saver) reportSuspects(ctx context.Context, marked []admin.BucketBlob) (
 func (s *saver) isArchived(d digest.Digest) bool {
 	_, isArchived := s.writer.store.archived[blobName(d)]
 	return isArchived
-}
-
-// reportLifecycle tells the mesh whether a rule will delete blobs. The sample is the largest one, because rules that are to
-// save money may spare small objects.
-func (s *saver) reportLifecycle(ctx context.Context) error {
-	known := s.writer.known
-	var sample digest.Digest
-	for d, size := range known {
-		if size > known[sample] && s.writer.unreadable[d] == "" {
-			sample = d
-		}
-	}
-
-	found := s.store.inspectLifecycle(ctx, sample, known[sample])
-	if !s.recordsFaults() {
-		return nil
-	}
-	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Lifecycle: &found})
 }

@@ -190,6 +190,53 @@ func TestLifecycleRuleCallsTheLayersBack(t *testing.T) {
 	}
 }
 
+func TestRuleCountsWhileObjectsKeepItsExpiry(t *testing.T) {
+	runBucketMesh(t, "SeaweedFS", func(t *testing.T, m *bucketMesh) {
+		m.push("two")
+		m.mustSave()
+		var written sync.Map
+		setRule := func(rule string) {
+			m.setHook(func(r *http.Request, next transportFunc) (*http.Response, error) {
+				if r.Method == http.MethodPut {
+					written.Store(strings.TrimPrefix(r.URL.Path, "/bucket/a/"), true)
+					time.Sleep(2 * time.Second)
+				}
+				switch {
+				case !r.URL.Query().Has("lifecycle"):
+					return answerWithHeader("Server", "SeaweedFS 4.18")(r, next)
+				case rule == "":
+					return refuse(http.StatusNotFound, "NoSuchLifecycleConfiguration")
+				}
+				return answerWithRule(rule)(r, next)
+			})
+		}
+
+		for _, rule := range []string{expiringRule, expiringRule + "<Prefix>logs/</Prefix>"} {
+			setRule(rule)
+			m.mustSave()
+			m.wantProblem("lifecycle rule")
+		}
+
+		setRule("")
+		snapshotsBefore := len(must(listSnapshots(t.Context(), openBucket("a", m.servers[oldServer].send))))
+		m.mustSave(func(o *SaveOptions) { o.Interval = time.Second })
+		if added := len(must(listSnapshots(t.Context(), openBucket("a", m.servers[oldServer].send)))) - snapshotsBefore; added < 2 {
+			t.Errorf("the save has added %d snapshots, want another one for each interval of the rewriting", added)
+		}
+		for _, name := range []string{markerFile, blobName(digestOf("one")), blobName(digestOf("two"))} {
+			if _, isWritten := written.Load(name); !isWritten {
+				t.Errorf("%s was not written again, so it keeps the expiry of the removed rule", name)
+			}
+		}
+
+		m.hook.Store(nil)
+		m.mustSave()
+		m.evict("one", "two")
+		m.check(errors.Join(m.pull("one"), m.pull("two")))
+		m.wantProblem("")
+	})
+}
+
 func TestMoveToACopy(t *testing.T) {
 	for name, to := range map[string]struct{ folder, server string }{"another folder": {"b", oldServer}, "another server": {"a", newServer}} {
 		runBucketMesh(t, name, func(t *testing.T, m *bucketMesh) {
@@ -379,9 +426,9 @@ func TestUpkeepStopsNoSave(t *testing.T) {
 		})
 
 		began := time.Now()
-		saved := m.mustSave(withPruning, func(o *SaveOptions) { o.Interval = time.Second })
-		if rate := float64(saved.Pruned.Blobs) / time.Since(began).Seconds(); saved.Pruned.Blobs != objects || rate < 100 {
-			t.Errorf("%d objects were pruned at %.0f a second, want %d at 100 or more", saved.Pruned.Blobs, rate, objects)
+		saved := m.mustSave(withPruning, func(o *SaveOptions) { o.Interval = 300 * time.Millisecond })
+		if rate := float64(saved.Pruned.Blobs) / time.Since(began).Seconds(); saved.Pruned.Blobs != objects || rate < 200 {
+			t.Errorf("%d objects were pruned at %.0f a second, want %d at 200 or more", saved.Pruned.Blobs, rate, objects)
 		}
 		if saved.Blobs != 2 {
 			t.Errorf("the last snapshot has %d blobs, want also the one that was pushed meanwhile", saved.Blobs)

@@ -20,8 +20,8 @@ import (
 
 const maxPruneInterval = 24 * time.Hour
 
-// errPruningPaused means that pruning goes on after another snapshot.
-var errPruningPaused = errors.New("a save is due")
+// errUpkeepPaused means that pruning or rewriting goes on after another snapshot.
+var errUpkeepPaused = errors.New("a save is due")
 
 func (s *saver) isPruningDue() bool {
 	sinceLast := s.save.BeganAt.Sub(s.save.PrunedAt).Abs()
@@ -58,7 +58,7 @@ func (s *saver) prune(ctx context.Context) error {
 		}
 		mayPause := len(unused) > 0 && !time.Now().Before(firstPause)
 		if mayPause && s.isSaveDue(ctx, time.Since(began)) {
-			return errPruningPaused
+			return errUpkeepPaused
 		}
 	}
 	return nil

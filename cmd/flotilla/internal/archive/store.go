@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-
-	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // Store holds the files of a backup directory, on a file system or in a bucket. Names are relative to the
@@ -32,7 +30,7 @@ type Store interface {
 	// runUnlocked lets change call put and delete without the lock. The caller excludes other writers in another way.
 	runUnlocked(change func() error) error
 	// inspectLifecycle looks for rules that delete or archive blobs, and warns of them. sample is a stored blob, or "".
-	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64) admin.BucketLifecycle
+	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64) lifecycleFinding
 	// transfers returns the budget that all transfers from and to the store share.
 	transfers() transferBudget
 	// messageTerms returns the words for messages about the store.
