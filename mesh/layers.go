@@ -20,7 +20,7 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 	b.peers = peers.NewClient(b.self, cfg.Client, cfg.IsUnreachable)
 	b.links = link.New(link.Config{
 		Self: b.self, Peers: b.peers, Rate: cfg.ZoneRate, IsMetered: cfg.AlwaysDeltas,
-		RoundTripTo: cfg.RoundTripTo, StatePath: cfg.LinksPath,
+		RoundTripTo: cfg.RoundTripTo, StatePath: cfg.LinksPath, RepairRate: cfg.RepairRate,
 	})
 	b.silentZones = link.NewSilentZones(b.self, b.peers)
 	upstreams := observeUpstreams(completeUpstreams(cfg.Outside), cfg.Observer)

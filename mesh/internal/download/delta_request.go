@@ -149,6 +149,9 @@ func (dl *download) mayBeAsLargeAs(size int64) bool {
 // was used.
 func (dl *download) decodeRemoteBody(ctx context.Context, body link.Body, resp deltas.Response, q blobRequest) link.Body {
 	link.DescribeBody(body, resp.IsDelta(), dl.isLowPriority)
+	if q.sourceInfo != nil && !q.sourceInfo.isComplete {
+		link.MarkAsGrowing(body)
+	}
 	switch {
 	case resp.IsDelta():
 		return dl.delta.Rebuild(ctx, body, q.node, resp, dl.delta.bases, q.off, dl.size)

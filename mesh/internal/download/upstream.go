@@ -169,7 +169,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	dl.svc.recordLatency(peers.UpstreamID, q, info)
 
 	isMesh := resp.Result != ""
-	isLimited := dl.isMetered || dl.svc.repairLimiter.Limit() < 2*link.LANRate // the upstreams keep the repair rate too
+	isLimited := dl.isMetered || dl.svc.links.HoldsBackBackground() // the upstreams keep the repair rate too
 	limited := dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause, isMesh && !isLimited)
 	stream := dl.decodeRemoteBody(ctx, limited, resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil

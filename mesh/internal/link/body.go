@@ -43,6 +43,7 @@ type crossZoneBody struct {
 	timer             transferTimer
 	isRequest         bool        // the body may come from a client, at any speed
 	mayLag            bool        // the source or its reader may be slower than the link
+	isGrowing         bool        // see MarkAsGrowing
 	isOnTrial         bool        // see PutOnTrial
 	isDelta           bool        // the body is a delta, so its length is unknown
 	credit            int64       // bytes allowed but not yet read; negative if reading is ahead of the allowance
@@ -85,22 +86,39 @@ func (c *crossZoneBody) measureRead(link *inboundLink, n int, began time.Time, i
 
 	isSaturating := c.timer.isPastSlowStart(roundTrip, now) && c.isUnrestrained(link, now)
 	speed.recordBytes(int64(n), now, isSaturating)
-	if c.mayLag {
+	if c.mayLag || c.isGrowing {
 		return nil
 	}
 
-	class := c.timer.classify(roundTrip, now)
-	hasFailedTrial := c.isOnTrial && class == Slow && c.timer.received <= MaxUncheckedSize
+	class := c.classify(speed, roundTrip, now)
+	hasFailedTrial := c.isOnTrial && class == Slow
 	if isLast || hasFailedTrial {
 		speed.rememberBody(class)
 	}
-	if isLast || isSaturating {
-		speed.rememberPeak(isSaturating)
+	// A pull also counts as saturating behind a rate limit or a slow client, which must not be remembered as the link's speed.
+	showsCapacity := isSaturating && c.timer.isWaitingForLink(now)
+	if isLast || showsCapacity {
+		speed.rememberPeak(showsCapacity)
 	}
 	if hasFailedTrial && !isLast {
 		return errTooSlow
 	}
 	return nil
+}
+
+// classify tells whether the body so far shows a link that reaches FastRate.
+func (c *crossZoneBody) classify(speed *Speed, roundTrip time.Duration, now time.Time) Class {
+	class := c.timer.classify(roundTrip, now)
+	if c.isOnTrial && c.timer.received < minJudgedSize && c.timer.isPastSlowStart(roundTrip, now) {
+		class = Slow
+	}
+	if class != Slow {
+		return class
+	}
+	if peak, _ := speed.peakRate(now); peak >= FastRate { // the body shares the link, or its sender has paused
+		return Unknown
+	}
+	return Slow
 }
 
 // isUnrestrained reports whether only the link can be holding the body back.
@@ -245,7 +263,15 @@ func DescribeBody(body Body, isDelta, isLowPriorityPush bool) {
 	}
 }
 
-// PutOnTrial makes a body from LimitRequestBody fail if its first MaxUncheckedSize bytes are clearly slower than FastRate.
+// MarkAsGrowing says that the source of a body from LimitResponseBody may still be receiving the blob, so that the body's
+// speed is not remembered as the link's. It must be called before the first Read.
+func MarkAsGrowing(body Body) {
+	if c, ok := body.(*crossZoneBody); ok {
+		c.isGrowing = true
+	}
+}
+
+// PutOnTrial makes a body from LimitRequestBody fail if it is clearly slower than FastRate, until the link has reached that.
 // It is for a body that is accepted only because the link was fast, and must be called before the first Read.
 func PutOnTrial(body Body) {
 	if c, ok := body.(*crossZoneBody); ok {

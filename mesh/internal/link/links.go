@@ -17,6 +17,7 @@ type Config struct {
 	Rate      int64 // bytes per second that this zone may receive from each other zone; 0 means no limit
 	IsMetered bool  // every byte counts, so every link is classified as slow
 
+	RepairRate  int64                         // bytes per second for background work; 0 means no limit
 	RoundTripTo func(id string) time.Duration // 0 if it is unknown; may be nil
 	StatePath   string                        // the file that keeps the links' speeds across restarts; may be empty
 }
@@ -27,6 +28,7 @@ type Links struct {
 	peers        *peers.Client
 	perSecond    int64 // this node's setting in bytes; 0 means no limit
 	isMetered    bool
+	repairRate   int64
 	roundTripTo  func(id string) time.Duration
 	requestSlots chan struct{} // semaphore: one token per waiting allowance request
 	traffic      TrafficCounters
@@ -44,6 +46,7 @@ func New(cfg Config) *Links {
 	l := &Links{
 		self: cfg.Self, peers: cfg.Peers, perSecond: cfg.Rate, isMetered: cfg.IsMetered, roundTripTo: cfg.RoundTripTo,
 		requestSlots: make(chan struct{}, maxAllowanceRequests), byZone: map[string]*inboundLink{}, statePath: cfg.StatePath,
+		repairRate: cfg.RepairRate,
 	}
 	l.readEstimates()
 	return l
@@ -54,6 +57,9 @@ func (l *Links) Rate() int64 { return l.perSecond }
 
 // IsLimited reports whether the link from a zone has a rate limit, as far as this node knows.
 func (l *Links) IsLimited(from string) bool { return l.forZone(from).isLimited() }
+
+// HoldsBackBackground reports whether the repair rate is so low that a background body may not show its link's speed.
+func (l *Links) HoldsBackBackground() bool { return l.repairRate > 0 && l.repairRate < 2*LANRate }
 
 // Speed returns the measured speed of the link from a zone.
 func (l *Links) Speed(from string) *Speed { return &l.forZone(from).speed }

@@ -30,7 +30,14 @@ type estimate struct {
 	Rate       int64     `json:"bytesPerSecond"`
 	IsCapacity bool      `json:"capacity"` // the link is no faster than Rate; otherwise it is no slower
 	MeasuredAt time.Time `json:"measuredAt"`
+
+	// IsTentative marks a capacity that only one probe has shown, which a busy machine may have delayed. It holds for
+	// SpeedTTL, and is then kept only for the next probe to confirm.
+	IsTentative bool `json:"tentative,omitempty"`
 }
+
+// hasExpired also holds for a time far ahead, which a wrong clock has written.
+func (e estimate) hasExpired() bool { return time.Since(e.MeasuredAt).Abs() >= estimateTTL }
 
 func (e estimate) isSlowerThan(rate int64) bool { return e.IsCapacity && e.Rate < rate }
 
@@ -39,14 +46,23 @@ func (e estimate) mayReach(rate int64) bool { return e.Rate >= rate*3/4 && !e.is
 
 func (e estimate) resembles(other estimate) bool {
 	isNear := e.Rate*3/4 <= other.Rate && other.Rate*3/4 <= e.Rate
-	return isNear && e.IsCapacity == other.IsCapacity
+	return isNear && e.IsCapacity == other.IsCapacity && e.IsTentative == other.IsTentative
 }
 
-// loadEstimate returns the remembered estimate, unless that has expired.
+// loadEstimate returns the remembered estimate, unless that has expired or awaits confirmation.
 func (s *Speed) loadEstimate() estimate {
+	e := s.lastEstimate()
+	if e.IsTentative && time.Since(e.MeasuredAt).Abs() >= SpeedTTL {
+		return estimate{}
+	}
+	return e
+}
+
+// lastEstimate returns the remembered estimate, unless that has expired.
+func (s *Speed) lastEstimate() estimate {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.remembered.MeasuredAt) >= estimateTTL {
+	if s.remembered.hasExpired() {
 		return estimate{}
 	}
 	return s.remembered
@@ -57,7 +73,7 @@ func (s *Speed) storeEstimate(e estimate) {
 	e.MeasuredAt = time.Now()
 
 	s.mu.Lock()
-	isRecent := e.MeasuredAt.Sub(s.remembered.MeasuredAt) < estimateSaveInterval
+	isRecent := e.MeasuredAt.Sub(s.remembered.MeasuredAt).Abs() < estimateSaveInterval
 	isUnchanged := (isRecent || e.Rate == 0) && e.resembles(s.remembered)
 	if !isUnchanged {
 		s.remembered = e
@@ -147,7 +163,7 @@ func (l *Links) writeEstimates() error {
 	byZone := map[string]estimate{}
 	l.mu.Lock()
 	for zone, link := range l.byZone {
-		if e := link.speed.loadEstimate(); e.Rate > 0 {
+		if e := link.speed.lastEstimate(); e.Rate > 0 {
 			byZone[zone] = e
 		}
 	}

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"context"
 	"io"
 	"os"
 	"path/filepath"
@@ -117,7 +118,13 @@ func TestOneLateSampleLeavesAFastLinkFast(t *testing.T) {
 
 func TestDamagedEstimatesAreIgnored(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{"", `{"b":`, `[1]`, `{"b":{"bytesPerSecond":-1,"capacity":true,"measuredAt":"2000-01-01T00:00:00Z"}}`} {
+	for _, text := range []string{
+		"",
+		`{"b":`,
+		`[1]`,
+		`{"b":{"bytesPerSecond":-1,"capacity":true,"measuredAt":"2000-01-01T00:00:00Z"}}`,
+		`{"b":{"bytesPerSecond":1000,"capacity":true,"measuredAt":"2099-01-01T00:00:00Z"}}`,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "links.json")
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -125,6 +132,147 @@ func TestDamagedEstimatesAreIgnored(t *testing.T) {
 			}
 			if class, rate := startLinks(t, path).Classify("b", FastRate); class != Unknown {
 				t.Errorf("%q gives class %d at %d bytes a second; want an unknown link", text, class, rate)
+			}
+		})
+	}
+}
+
+func TestOneDisturbedProbeIsNotRemembered(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 10 * time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "links.json")
+		fast := pacedPath{rate: 1000 * megabit, roundTrip: roundTrip}
+		disturbed := func(ctx context.Context, n int64) (io.ReadCloser, time.Duration, error) {
+			if n > FirstSampleSize {
+				return (&pacedPath{rate: 10 * megabit, roundTrip: roundTrip}).open(ctx, n)
+			}
+			return fast.open(ctx, n)
+		}
+		startLinks(t, path).ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, disturbed)
+		time.Sleep(SpeedTTL)
+
+		links := startLinks(t, path)
+		links.ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, fast.open)
+		if class, rate := links.Classify("b", LANRate); class != Fast {
+			t.Errorf("an hour after one late sample, the class is %d, at %d bytes a second; want fast", class, rate)
+		}
+	})
+}
+
+func TestTwoProbesProveAThinLink(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "links.json")
+		for day := range 4 {
+			vpn := pacedPath{rate: 20 * megabit, burst: 1 << 20, roundTrip: 40 * time.Millisecond}
+			startLinks(t, path).ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, vpn.open)
+			if day >= 2 && vpn.sent > 0 {
+				t.Errorf("release %d took %d bytes of samples; want none after the second", day+1, vpn.sent)
+			}
+			time.Sleep(24 * time.Hour)
+		}
+	})
+}
+
+func TestOnlyTheLinkIsRememberedAsThin(t *testing.T) {
+	t.Parallel()
+	const size, slow = 4 << 20, 1 << 20
+	for name, row := range map[string]struct {
+		limit, sourceRate int64
+		isGrowing, isThin bool
+	}{
+		"a thin link":                {sourceRate: slow, isThin: true},
+		"a rate limit":               {sourceRate: 1000 * megabit, limit: slow},
+		"a source that is receiving": {sourceRate: slow, isGrowing: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "links.json")
+			self, client := peerstest.NewNode(t, "here", peerstest.TwoZones(), nil)
+			links := New(Config{Self: self, Peers: client, StatePath: path, Rate: row.limit})
+			raw := io.NopCloser(pacedReader(row.sourceRate))
+			body := links.LimitResponseBody(t.Context(), raw, "far", size, func() Cause { return CausePull }, func() {})
+			defer body.Close()
+			if row.isGrowing {
+				MarkAsGrowing(body)
+			}
+			if _, err := io.CopyN(io.Discard, body, size); err != nil {
+				t.Fatal(err)
+			}
+
+			if class, rate := startLinks(t, path).Classify("b", FastRate); (class == Slow) != row.isThin {
+				t.Errorf("%s: after a restart without a limit, the class is %d, at %d bytes a second; want thin: %t", name, class, rate, row.isThin)
+			}
+		})
+	}
+}
+
+func TestBurstDoesNotKeepALinkFast(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	for name, row := range map[string]struct {
+		repairRate int64
+		days       int
+	}{
+		"a repair rate hides the speed of layers": {repairRate: 1 << 20},
+		"short probes renew no estimate":          {days: 30},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			self, client := peerstest.NewNode(t, "here", peerstest.TwoZones(), nil)
+			links := New(Config{Self: self, Peers: client, RepairRate: row.repairRate})
+			links.Speed("b").raiseEstimate(LANRate)
+			for range row.days + 1 {
+				time.Sleep(day)
+				vpn := pacedPath{rate: 20 * megabit, burst: 1 << 20, roundTrip: 10 * time.Millisecond}
+				links.ProbeForBackground(t.Context(), "b", CauseRepair, 100<<20, vpn.open)
+			}
+			if class, _ := links.Classify("b", LANRate); class != Slow {
+				t.Errorf("%s: a link that has become thin has class %d", name, class)
+			}
+		})
+	}
+}
+
+func TestOneSampleDoesNotMakeAThinLinkFast(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		speed := newUnmeasuredLinks(t).Speed("b")
+		speed.storeEstimate(estimate{Rate: 5 * megabit, IsCapacity: true})
+		probe := speed.NewProbe(FastRate)
+		sample := NewSample(io.LimitReader(&pacedPath{rate: 5 * megabit, burst: 1 << 20}, probe.NextSize()))
+		if _, err := io.Copy(io.Discard, sample); err != nil {
+			t.Fatal(err)
+		}
+		probe.Judge(sample)
+		if speed.WasFast(FastRate) {
+			t.Error("after a sample within the shaper's burst, layers would cross unchecked")
+		}
+	})
+}
+
+func TestTrialEndsOnlyOnAThinLink(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	for name, row := range map[string]struct {
+		path           pacedPath
+		size, maxBytes int64
+	}{
+		"fast":         {pacedPath{rate: 1000 * megabit, roundTrip: 200 * ms}, 16 << 20, 16 << 20},
+		"VPN, burst":   {pacedPath{rate: 20 * megabit, burst: 1 << 20, roundTrip: 40 * ms}, 16 << 20, 6 << 20},
+		"a small blob": {pacedPath{rate: megabit, roundTrip: 80 * ms}, 1 << 20, 160 << 10},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			links := newUnmeasuredLinks(t)
+			raw, latency, _ := row.path.open(t.Context(), row.size)
+			links.Speed("b").RecordRoundTrip(latency)
+			body := links.LimitResponseBody(t.Context(), raw, "far", row.size, func() Cause { return CausePush }, func() {})
+			defer body.Close()
+			body.(*crossZoneBody).isRequest = true
+			PutOnTrial(body)
+
+			n, err := io.Copy(io.Discard, body)
+			if shouldPass := row.maxBytes == row.size; n > row.maxBytes || (err == nil) != shouldPass {
+				t.Errorf("%s: the body ended after %d bytes with %v; want at most %d, and success: %t", name, n, err, row.maxBytes, shouldPass)
 			}
 		})
 	}

@@ -47,13 +47,14 @@ type Probe struct {
 	thinRate    int64 // the speed of the first sample's bursts, if that is below FastRate
 
 	known   estimate // what was remembered when the probe began
+	wasThin bool     // an earlier measurement has met the link's capacity, if only tentatively
 	wasLate bool     // the last sample took too long, although the link is known to be fast
 }
 
 // NewProbe returns a probe for a download that keeps the samples. A shaper's burst can pass for the target, so the download
 // must go on watching the link's class.
 func (s *Speed) NewProbe(target int64) *Probe {
-	return &Probe{speed: s, target: target, nextSize: FirstSampleSize, known: s.loadEstimate()}
+	return &Probe{speed: s, target: target, nextSize: FirstSampleSize, known: s.loadEstimate(), wasThin: s.lastEstimate().IsCapacity}
 }
 
 // NextSize returns the size of the next sample, or 0 if the probe is over.
@@ -89,8 +90,12 @@ func (p *Probe) Judge(sample *Sample) Class {
 		p.nextSize = 0
 		p.speed.postponeResample()
 		return Slow
-	case p.nextSize >= lastSampleSize, wasFast && !isLate && p.nextSize >= largeSampleSize:
+	case p.nextSize >= lastSampleSize:
 		return p.finishFast()
+	case wasFast && !isLate && p.nextSize >= largeSampleSize: // these samples fit into a burst, so they renew no estimate
+		p.nextSize = 0
+		p.speed.forgetCapacity(p.target)
+		return Fast
 	}
 	p.nextSize *= 2
 	return Unknown
@@ -99,17 +104,19 @@ func (p *Probe) Judge(sample *Sample) Class {
 func (p *Probe) finishFast() Class {
 	p.nextSize = 0
 	p.speed.forgetCapacity(p.target)
-	p.speed.raiseEstimate(p.target)
+	if !p.known.isSlowerThan(p.target) { // on a link that was thin, this may be a burst, and the layer must show the speed
+		p.speed.raiseEstimate(p.target)
+	}
 	return Fast
 }
 
 func (p *Probe) finishSlow(rate int64) Class {
 	p.speed.RecordCapacity(rate, time.Now())
 
-	// One sample is too little evidence for a month, and is cheap to repeat.
+	// One sample is too little evidence to remember, and is cheap to repeat.
 	if p.nextSize > FirstSampleSize {
 		capacity, _ := p.speed.peakRate(time.Now()) // a recent transfer may have been faster
-		p.speed.storeEstimate(estimate{Rate: capacity, IsCapacity: true})
+		p.speed.storeEstimate(estimate{Rate: capacity, IsCapacity: true, IsTentative: !p.wasThin})
 	}
 	p.nextSize = 0
 	return Slow
@@ -151,7 +158,11 @@ func (l *Links) ProbeForBackground(ctx context.Context, zone string, cause Cause
 
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	err := s.probeForLANRate(blobSize, func(n int64) (*Sample, error) {
+	probe := s.NewProbe(LANRate)
+	if l.HoldsBackBackground() { // the layer could not correct a short probe
+		probe.known = estimate{}
+	}
+	err := probe.runForBackground(blobSize, func(n int64) (*Sample, error) {
 		body, latency, err := open(ctx, n)
 		if err != nil {
 			return nil, err
@@ -171,8 +182,9 @@ func (l *Links) ProbeForBackground(ctx context.Context, zone string, cause Cause
 	s.wasProbeThorough = isLarge
 }
 
-// probeForLANRate runs a Probe for as long as a blob of blobSize bytes is worth it.
-func (s *Speed) probeForLANRate(blobSize int64, fetchSample func(n int64) (*Sample, error)) error {
+// runForBackground takes samples for as long as a blob of blobSize bytes is worth it.
+func (p *Probe) runForBackground(blobSize int64, fetchSample func(n int64) (*Sample, error)) error {
+	s := p.speed
 	if _, err := fetchSample(1); err != nil {
 		return err
 	}
@@ -181,19 +193,18 @@ func (s *Speed) probeForLANRate(blobSize int64, fetchSample func(n int64) (*Samp
 	}
 
 	isLarge := blobSize >= minLargeBlobSize
-	probe := s.NewProbe(LANRate)
 	for {
-		sample, err := fetchSample(probe.nextSize)
+		sample, err := fetchSample(p.nextSize)
 		if err != nil {
 			return err
 		}
 
 		roundTrip := s.shortestRoundTrip()
-		probe.minFastSize = maxShaperBurst
+		p.minFastSize = maxShaperBurst
 		if !isLarge && roundTrip <= maxLANRoundTrip {
-			probe.minFastSize = largeSampleSize
+			p.minFastSize = largeSampleSize
 		}
-		switch probe.Judge(sample) {
+		switch p.Judge(sample) {
 		case Slow:
 			return nil
 		case Fast:
@@ -202,7 +213,7 @@ func (s *Speed) probeForLANRate(blobSize int64, fetchSample func(n int64) (*Samp
 		}
 
 		isWorthMore := isLarge || roundTrip < minLongRoundTrip
-		if !isWorthMore || probe.nextSize > blobSize {
+		if !isWorthMore || p.nextSize > blobSize {
 			s.recordFloor(divideByTime(sample.total, roundTrip+sample.duration()))
 			return nil
 		}
