@@ -2,6 +2,7 @@ package mesh_test
 
 import (
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -81,6 +82,38 @@ func TestMovingBlobIsNotShort(t *testing.T) {
 		reporter.reconcile(t)
 		if short := reporter.blobs.Health().Short; short != 1 {
 			t.Errorf("%d blobs are short after a former owner lost one; want 1", short)
+		}
+	})
+}
+
+// TestPullPassesSmallRepairs fills a link with more small repairs than any window holds.
+func TestPullPassesSmallRepairs(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const bitsPerSecond = 8 << 20
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "b")
+		source, reader := c.nodes[0], c.nodes[1]
+		simnet.Of(t).Delay(source.id, reader.id, 25*time.Millisecond)
+		for _, p := range c.nodes {
+			simnet.Of(t).Host(p.id).SetBandwidth(bitsPerSecond, bitsPerSecond)
+		}
+		for seed := range uint64(200) {
+			content := bytesOf(seed, 32<<10)
+			source.hold(t, content)
+			names.want(digest.FromBytes(content), len(content))
+		}
+		layer := bytesOf(999, 1<<20)
+		source.hold(t, layer)
+
+		var pass sync.WaitGroup
+		defer pass.Wait()
+		pass.Go(func() { reader.reconcile(t) })
+		time.Sleep(2 * time.Second)
+
+		began := time.Now()
+		reader.mustRead(t, layer)
+		if took := time.Since(began); took > 2500*time.Millisecond {
+			t.Errorf("a pull that the link carries in a second took %v", took)
 		}
 	})
 }
