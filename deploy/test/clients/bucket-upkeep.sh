@@ -30,7 +30,7 @@ check_remedy() {
   expect any . "${remedy[@]}" # the server may need some time to notice the room
   if grep -q "needs --allow-incomplete" "$work/output"; then restore_flags=(--allow-incomplete); fi
   expect 22 404 ask_s3 "$(object_of old:v1)" -o /dev/null
-  expect 0 'keep-for 0s --no-clones' cat "$work/refusal"
+  expect 0 'saver stopped, flotilla bucket save --keep-for 0s --no-clones' cat "$work/refusal"
   check_restore 3 kept:v1
   [[ $store != seaweedfs ]] || compact_volumes
   retry 120 after_accounting "${remedy[@]}"

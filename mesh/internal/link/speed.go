@@ -50,6 +50,7 @@ type Speed struct {
 	slowSeconds  int           // consecutive saturated seconds below peak
 	slowPeak     int64         // most bytes received in one of those seconds
 	sampledAt    time.Time     // when a sample last measured the link
+	seemedFastAt time.Time     // when a probe last reached its target
 	floor        int64         // bytes per second that a probe reached without meeting the capacity
 	floorAt      time.Time     // when floor was measured
 	followsPause bool          // the link was idle before the current second, so a shaper may have allowed a burst
@@ -120,14 +121,18 @@ func (s *Speed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 	return s.peak, now.Sub(s.saturatedAt) < SpeedTTL
 }
 
-// NeedsResample reports whether the link's capacity is known, but was last sampled more than
-// ResampleInterval ago.
+// NeedsResample reports whether the link's capacity is known, but was last measured more than
+// ResampleInterval ago, and a sample could show a change.
 func (s *Speed) NeedsResample(now time.Time) bool {
-	isRemembered := s.loadEstimate().IsCapacity
+	known := s.loadEstimate()
+	isRecent := known.IsCapacity && now.Sub(known.MeasuredAt).Abs() < ResampleInterval
+	if isRecent || known.HasBurst {
+		return false
+	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	hasCapacity := isRemembered || !s.saturatedAt.IsZero()
+	hasCapacity := known.IsCapacity || !s.saturatedAt.IsZero()
 	return hasCapacity && now.Sub(s.sampledAt) >= ResampleInterval
 }
 
@@ -149,6 +154,7 @@ func (s *Speed) forgetCapacity(rate int64) {
 	s.peak = 0
 	s.saturatedAt = time.Time{}
 	s.sampledAt = time.Now()
+	s.seemedFastAt = s.sampledAt
 }
 
 // RecordCapacity records the link's capacity in bytes per second, as a sample measured it.

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"time"
@@ -31,6 +32,9 @@ type estimate struct {
 	IsCapacity bool      `json:"capacity"` // the link is no faster than Rate; otherwise it is no slower
 	MeasuredAt time.Time `json:"measuredAt"`
 
+	// HasBurst marks a thin link on which samples have seemed fast, so that further ones would only mislead.
+	HasBurst bool `json:"burst,omitempty"`
+
 	// IsTentative marks a capacity that only one probe has shown, which a busy machine may have delayed. It holds for
 	// SpeedTTL, and is then kept only for the next probe to confirm.
 	IsTentative bool `json:"tentative,omitempty"`
@@ -46,7 +50,7 @@ func (e estimate) mayReach(rate int64) bool { return e.Rate >= rate*3/4 && !e.is
 
 func (e estimate) resembles(other estimate) bool {
 	isNear := e.Rate*3/4 <= other.Rate && other.Rate*3/4 <= e.Rate
-	return isNear && e.IsCapacity == other.IsCapacity && e.IsTentative == other.IsTentative
+	return isNear && e.HasBurst == other.HasBurst && e.IsCapacity == other.IsCapacity && e.IsTentative == other.IsTentative
 }
 
 // loadEstimate returns the remembered estimate, unless that has expired or awaits confirmation.
@@ -101,12 +105,28 @@ func (s *Speed) rememberPeak(isSaturated bool) {
 	peak, _ := s.peakRate(time.Now())
 	switch {
 	case isSaturated && peak < doubtfulRate:
-		s.storeEstimate(estimate{Rate: peak, IsCapacity: true})
+		s.rememberCapacity(peak)
 	case isSaturated && !s.loadEstimate().IsCapacity:
 		s.storeEstimate(estimate{Rate: peak})
 	case peak >= FastRate:
 		s.raiseEstimate(peak)
 	}
+}
+
+// rememberCapacity prefers the later seconds of a transfer to its peak, which may include a shaper's burst.
+func (s *Speed) rememberCapacity(peak int64) {
+	s.mu.Lock()
+	sustained := s.slowPeak
+	hasSeemedFast := time.Since(s.seemedFastAt) < probeTimeout
+	s.mu.Unlock()
+
+	known := s.loadEstimate()
+	if sustained == 0 && known.IsCapacity && !known.IsTentative {
+		return
+	}
+	rate := cmp.Or(sustained, peak)
+	hasMisled := hasSeemedFast || known.HasBurst
+	s.storeEstimate(estimate{Rate: rate, IsCapacity: true, HasBurst: hasMisled && rate < FastRate})
 }
 
 // rememberBody notes the result of transferTimer.classify, which is too rough to overrule a known capacity.

@@ -277,3 +277,38 @@ func TestTrialEndsOnlyOnAThinLink(t *testing.T) {
 		})
 	}
 }
+
+func TestBurstMisleadsOneSample(t *testing.T) {
+	t.Parallel()
+	lte := pacedPath{rate: 5 * megabit, burst: 1 << 20, roundTrip: 80 * time.Millisecond}
+
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "links.json")
+		copyLayer(t, startLinks(t, path), lte, 4<<20)
+		if _, rate := startLinks(t, path).Classify("b", FastRate); rate > lte.rate*5/4 {
+			t.Errorf("the estimate is %d bytes a second; want the link's %d, without the burst", rate, lte.rate)
+		}
+		if startLinks(t, path).Speed("b").NeedsResample(time.Now()) {
+			t.Error("a link that a layer has just measured needs a sample")
+		}
+
+		time.Sleep(time.Hour)
+		links := startLinks(t, path)
+		if !links.Speed("b").NeedsResample(time.Now()) {
+			t.Fatal("after an hour, the link needs no sample")
+		}
+		sample := NewSample(io.LimitReader(&pacedPath{rate: 1000 * megabit}, FirstSampleSize))
+		if _, err := io.Copy(io.Discard, sample); err != nil {
+			t.Fatal(err)
+		}
+		if class := links.Speed("b").NewProbe(FastRate).Judge(sample); class != Fast {
+			t.Fatalf("a quick sample has class %d; want fast", class)
+		}
+		copyLayer(t, links, lte, 4<<20)
+
+		time.Sleep(time.Hour)
+		if startLinks(t, path).Speed("b").NeedsResample(time.Now()) {
+			t.Error("the link needs another sample, although the layer has refuted the last")
+		}
+	})
+}

@@ -86,7 +86,7 @@ func (p *Probe) Judge(sample *Sample) Class {
 		return p.finishSlow(rate)
 	case isLate && !isExcused:
 		return p.finishSlow(max(p.thinRate, sample.finalRate()))
-	case isFirst && p.known.isSlowerThan(p.target) && rate <= p.known.Rate*5/4:
+	case isFirst && p.known.isSlowerThan(p.target):
 		p.nextSize = 0
 		p.speed.postponeResample()
 		return Slow

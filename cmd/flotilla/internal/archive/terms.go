@@ -40,7 +40,7 @@ func newSaveTerms() messageTerms {
 		result:           "snapshot",
 		foreignDirectory: "has no saves",
 		markerWriter:     "flotilla bucket save --rewrite-marker",
-		spaceRemedy:      "flotilla rm, flotilla gc --deleted and flotilla bucket save --keep-for 0s --no-clones",
+		spaceRemedy:      "flotilla rm, flotilla gc --deleted and, with the regular saver stopped, flotilla bucket save --keep-for 0s --no-clones",
 		endpoint:         "bucket.endpoint",
 		region:           "bucket.region",
 		virtualStyle:     "bucket.urlStyle: virtual",

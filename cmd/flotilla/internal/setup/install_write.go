@@ -157,9 +157,14 @@ func replaceSettings(text string, settings map[string]string) string {
 			name, _, _ := strings.Cut(line, "=")
 			return strings.TrimSpace(name) == variable
 		})
-		if settings[flag] != "" {
-			lines = append(lines, variable+"="+settings[flag])
+		if settings[flag] == "" {
+			continue
 		}
+
+		if len(lines) > 0 && strings.HasSuffix(lines[len(lines)-1], `\`) {
+			lines = append(lines, "") // systemd would join the setting to the continued line
+		}
+		lines = append(lines, variable+"="+settings[flag])
 	}
 	return strings.Join(lines, "\n") + "\n"
 }
