@@ -42,6 +42,10 @@ func TestNearZoneIsReadFirstUnlessItFails(t *testing.T) {
 	refuse := func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
+	answerLate := func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		time.Sleep(2 * time.Second)
+		next.ServeHTTP(w, r)
+	}
 	for name, row := range map[string]struct {
 		zoneRate         int64
 		disturb          func(*testing.T, unequalZones)
@@ -52,6 +56,7 @@ func TestNearZoneIsReadFirstUnlessItFails(t *testing.T) {
 		"slow":    {disturb: func(t *testing.T, z unequalZones) { z.slowDownNear(t) }, maxNear: 1, maxTime: 6 * time.Second},
 		"limited": {zoneRate: 1 << 20, minNear: 2, maxNear: blobs - 2, maxTime: 4 * time.Second},
 		"busy":    {disturb: func(_ *testing.T, z unequalZones) { z.near.setTamper(exceptPings(refuse)) }, maxTime: 4 * time.Second},
+		"late":    {disturb: func(_ *testing.T, z unequalZones) { z.near.setTamper(exceptPings(answerLate)) }, maxNear: 1, maxTime: 6 * time.Second},
 		"dead":    {disturb: func(_ *testing.T, z unequalZones) { z.near.kill() }, maxTime: 4 * time.Second},
 		"down":    {disturb: func(_ *testing.T, z unequalZones) { z.setDown(z.near, true) }, maxTime: 4 * time.Second},
 		"silent":  {disturb: func(t *testing.T, z unequalZones) { simnet.Of(t).Hold(z.reader.id, z.near.id) }, maxTime: 7 * time.Second},

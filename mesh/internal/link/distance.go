@@ -11,6 +11,10 @@ const (
 	nearDelay = 20 * time.Millisecond
 	// typicalBlobSize weighs a link's speed against its round trip.
 	typicalBlobSize = 1 << 20
+
+	// An answer that takes minLateAnswer shows a busy source, and counts as its zone's round trip for lateAnswerTTL.
+	minLateAnswer = time.Second
+	lateAnswerTTL = time.Minute
 )
 
 // RankZone returns how far another zone is as a source, in coarse steps from 0. A link whose capacity has shown counts as
@@ -23,6 +27,7 @@ func (l *Links) RankZone(zone string) int {
 	if delay == 0 {
 		delay = nearDelay // the first connection will tell
 	}
+	delay = max(delay, l.Speed(zone).recentLateAnswer())
 	if rate, isCapacity := l.Speed(zone).peakRate(time.Now()); isCapacity && rate < LANRate {
 		delay += timeAtRate(typicalBlobSize, rate)
 	}

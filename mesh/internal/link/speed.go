@@ -56,6 +56,8 @@ type Speed struct {
 	followsPause bool          // the link was idle before the current second, so a shaper may have allowed a burst
 	roundTrip    time.Duration // the shortest within ResampleInterval
 	roundTripAt  time.Time
+	lateAnswer   time.Duration
+	lateAnswerAt time.Time
 }
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
@@ -178,6 +180,20 @@ func (s *Speed) RecordRoundTrip(took time.Duration) {
 		s.roundTrip = took
 		s.roundTripAt = time.Now()
 	}
+	if took >= minLateAnswer {
+		s.lateAnswer = took
+		s.lateAnswerAt = time.Now()
+	}
+}
+
+// recentLateAnswer returns the time of the last answer that took minLateAnswer, or 0 after lateAnswerTTL.
+func (s *Speed) recentLateAnswer() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.lateAnswerAt) >= lateAnswerTTL {
+		return 0
+	}
+	return s.lateAnswer
 }
 
 func (s *Speed) shortestRoundTrip() time.Duration {
