@@ -152,6 +152,7 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	for began := time.Now(); ; {
 		more, isDone, err := c.claimNodesAndCheckQuorum()
 		for _, n := range append(extras, more...) {
+			c.logFurtherCopy(ctx, n, "the running copies may not confirm the push")
 			c.activeLanes.Add(1)
 			c.startLane(ctx, []ring.Node{n}, false)
 		}
@@ -191,7 +192,7 @@ func (c *confirmation) watchLocalCopies(ctx context.Context) {
 		if len(receivers) == 0 || isAboutToEnd || !c.b.peers.HasSpareUplink(ctx, sample, receivers) {
 			continue
 		}
-		c.bypassSlowNode(ctx, c.entryLane)
+		c.bypassSlowNode(ctx, c.entryLane, "the running copies leave the uplink unused")
 		c.markOverdue(receivers)
 		rounds++
 	}

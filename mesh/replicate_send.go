@@ -152,7 +152,7 @@ func (p *placement) markSlow(n ring.Node) {
 }
 
 // bypassSlowNode starts a lane for those of the nodes behind a slow one that are still untried.
-func (p *placement) bypassSlowNode(ctx context.Context, behind []ring.Node) {
+func (p *placement) bypassSlowNode(ctx context.Context, behind []ring.Node, reason string) {
 	p.mu.Lock()
 	lane := slices.DeleteFunc(slices.Clone(behind), func(n ring.Node) bool { return p.transferTo(n).state != copyUntried })
 	if len(lane) == 0 {
@@ -162,7 +162,13 @@ func (p *placement) bypassSlowNode(ctx context.Context, behind []ring.Node) {
 	p.markSending(lane[0])
 	p.activeLanes.Add(1) // the slow node's lane is still active, because it has untried nodes
 	p.mu.Unlock()
+	p.logFurtherCopy(ctx, lane[0], reason)
 	p.startLane(ctx, lane, false)
+}
+
+// logFurtherCopy records why the blob leaves this node once more than planned.
+func (p *placement) logFurtherCopy(ctx context.Context, n ring.Node, reason string) {
+	p.b.self.Log.Debug("a further copy is sent", "node", n.ID, "digest", p.digest, "reason", reason, "request", oci.RequestID(ctx))
 }
 
 // receivers returns the nodes to which a copy is being sent. The caller holds p.mu.
@@ -335,7 +341,7 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	p.mu.Unlock()
 	o.onSlow = func() {
 		if n.Zone == p.b.self.Zone {
-			p.bypassSlowNode(ctx, relayTo) // first, or a waiting push would start a further copy
+			p.bypassSlowNode(ctx, relayTo, "the first receiver accepts no bytes") // first, or a waiting push would start a further copy
 		}
 		p.markSlow(n)
 	}

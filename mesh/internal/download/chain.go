@@ -164,7 +164,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		}
 		isBehind := false
 		if suspects[node].IsZero() && dl.svc.isUsableSource(node, dl.svc.self.Zone) {
-			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
+			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place, reason: "zone head"}
 			body, err := dl.openFromNode(ctx, q)
 			if err == nil {
 				return body, nil

@@ -1,6 +1,7 @@
 package download
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -349,6 +350,8 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		dl.svc.markSuspect(id, dl.digest, err.Error())
 	}
 	if err == nil {
+		dl.svc.self.Log.Debug("a download has a source",
+			"node", id, "digest", dl.digest, "offset", q.off, "reason", cmp.Or(q.reason, "search"), "request", oci.RequestID(ctx))
 		if q.mayFill {
 			dl.svc.self.Stats.Update(func(s *peers.Stats) { s.GatewayServed++ })
 		}

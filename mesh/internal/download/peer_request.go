@@ -56,6 +56,7 @@ type blobRequest struct {
 	isPassive   bool       // see passiveReadHeader
 	isForObject bool       // the receiver reads the bucket instead of its copy, see serveObject
 	repo        string     // see repositoryHintHeader
+	reason      string     // the decision that has chosen node, for the log; "" for a search among the members
 
 	partial    schedule.Priority // see partialHeader; Unwanted for a stream
 	sourceInfo *sourceInfo       // receives what the response reveals about the node; may be nil

@@ -36,7 +36,7 @@ func (p *pull) requestTicket(ctx context.Context) {
 			predecessors = predecessors[1:]
 		}
 		if len(predecessors) > 0 {
-			next.AddSource(predecessors[0], i)
+			next.AddSource(predecessors[0], "ticket", i)
 		}
 	}
 	p.setPlan(next, false)

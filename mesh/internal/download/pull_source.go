@@ -30,6 +30,7 @@ var (
 // route is the part of a plan that concerns one layer.
 type route struct {
 	source     string // "" if the layer's zone head chooses it
+	reason     string // see plan.Source.Reason
 	place      int64
 	revision   int64
 	steering   steering // with byZoneHead, the download only begins at source
@@ -44,6 +45,10 @@ func (p *pull) findRoute(d digest.Digest) route {
 
 func (p *pull) findRouteLocked(layer int) route {
 	r := route{source: p.plan.FindSource(layer), place: p.plan.Place, revision: p.plan.Revision, isUnwanted: p.isUnwantedLocked(layer)}
+	r.reason = p.plan.ExplainSource(layer)
+	if p.isInUpdateQueue {
+		r.reason += " in the queue of updates"
+	}
 	if p.plan.Binds(layer) {
 		r.steering = byPlan
 	}
@@ -147,7 +152,7 @@ func (dl *download) openRoute(ctx context.Context, r route, off int64, timeout t
 	ctx, cancel := context.WithCancelCause(ctx) // released with its parent, which ends with the body
 	timer := time.AfterFunc(timeout, func() { cancel(errNoTurn) })
 	dl.position.setPendingRequest(r.revision, cancel)
-	body, err := dl.openFromNode(ctx, blobRequest{node: r.source, off: off, place: dl.position.place})
+	body, err := dl.openFromNode(ctx, blobRequest{node: r.source, off: off, place: dl.position.place, reason: r.reason})
 	dl.position.setPendingRequest(r.revision, nil)
 	timer.Stop()
 	if cause := context.Cause(ctx); cause != nil {

@@ -132,6 +132,19 @@ func (f *facts) chooseSource(position, layer int) (source string, isInZone bool)
 	return cmp.Or(source, origin), origin != ""
 }
 
+// explainSource names the rule by which chooseSource has returned source.
+func (f *facts) explainSource(reader *node, layer int, source string) string {
+	switch {
+	case f.isLate(reader, layer):
+		return "latecomer"
+	case f.origins[layer] != "" && reader.refused.Has(layer):
+		return "failed relay"
+	case source == f.origins[layer]:
+		return "origin"
+	}
+	return "predecessor"
+}
+
 // isLate reports whether n gets the layer at the end of its chain. A layer without an origin has no such end.
 func (f *facts) isLate(n *node, layer int) bool {
 	return f.origins[layer] != "" && slices.Contains(f.latecomers[layer], n)
@@ -173,7 +186,7 @@ func (f *facts) chooseSources(n *node) Plan {
 		}
 		source, isInZone := f.chooseSource(position, layer)
 		if source != "" {
-			plan.AddSource(source, layer)
+			plan.AddSource(source, f.explainSource(n, layer, source), layer)
 		}
 		if sender := f.findNode(source); sender != nil && sender.held.Has(layer) {
 			plan.Ready.Add(layer)

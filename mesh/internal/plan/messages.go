@@ -98,6 +98,7 @@ type Plan struct {
 type Source struct {
 	Node   string   `json:"node"`
 	Layers LayerSet `json:"layers"`
+	Reason string   `json:"why,omitempty"` // the rule that has chosen the node, for the reader's log
 }
 
 // IsStarving reports whether a node with this inflow should report at every ReportInterval, because it may get a new source.
@@ -107,24 +108,29 @@ func (p Plan) IsStarving(inflow int64) bool { return inflow > 0 && slowFactor*in
 func (p Plan) Binds(layer int) bool { return p.InZone.Has(layer) && !p.IsFromTicket }
 
 // FindSource returns the node from which to read the layer, or "" if the layer's zone head chooses it.
-func (p Plan) FindSource(layer int) string {
+func (p Plan) FindSource(layer int) string { return p.findEntry(layer).Node }
+
+// ExplainSource returns the Source.Reason of the layer.
+func (p Plan) ExplainSource(layer int) string { return p.findEntry(layer).Reason }
+
+func (p Plan) findEntry(layer int) Source {
 	for _, s := range p.Sources {
 		if s.Layers.Has(layer) {
-			return s.Node
+			return s
 		}
 	}
-	return ""
+	return Source{}
 }
 
 // AddSource makes node the source of the layer.
-func (p *Plan) AddSource(node string, layer int) {
+func (p *Plan) AddSource(node, reason string, layer int) {
 	for i := range p.Sources {
-		if p.Sources[i].Node == node {
+		if p.Sources[i].Node == node && p.Sources[i].Reason == reason {
 			p.Sources[i].Layers.Add(layer)
 			return
 		}
 	}
-	source := Source{Node: node}
+	source := Source{Node: node, Reason: reason}
 	source.Layers.Add(layer)
 	p.Sources = append(p.Sources, source)
 }
