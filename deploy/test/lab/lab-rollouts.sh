@@ -13,6 +13,7 @@
 #   rollunpack      until a runtime would have unpacked the layers in order, as fast as the link; a second row has the median client
 #   rollbalancer    three machines without a node pull, and send each request to the next node
 #   rollmany        many small layers
+#   rollshuffle     each client requests the layers in its own random order
 #   rollcontainerd  as rollfresh, with a real containerd on each host, until the image is unpacked
 #   rollupdate      every fourth machine needs everything, and starts 0.5 s early; the other clients lack only seven small layers.
 #                   Times are less one second, and relative to the machine's own missing bytes. So are the bytes that its node receives.
@@ -33,6 +34,7 @@ rollarch       real   settled 1.25
 rollunpack     12     settled 1.45
 rollbalancer   12     settled 1.10
 rollmany       110    settled 1.10
+rollshuffle    12     settled 1.40
 rollcontainerd real   remote  -
 rollupdate     update settled 1.30
 rollcached     update settled 1.30
@@ -134,6 +136,7 @@ pull_rollout() {
   case $run in
   rollspread) at=$((at + 4000000000 * (i - 1) / (n - 1))) ;;
   rollarch) flags=(-arch "${rollout_architectures[i % 2]}") ;;
+  rollshuffle) flags=(-shuffle) ;;
   rollunpack) flags=(-unpack-mbit "$mbit") ;;
   rollbalancer) flags=(-backends "$(for host in "${hosts[@]}"; do say "$(address "$host"):5000"; done | shuf | paste -sd ,)") ;;
   rollcentral) server=$(address h0) ;;

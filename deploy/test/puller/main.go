@@ -17,9 +17,11 @@ import (
 	"hash"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -40,6 +42,7 @@ func main() {
 	backends := flag.String("backends", "", "send each request to the next HOST:PORT of this comma-separated list")
 	unpackMbit := flag.Float64("unpack-mbit", 0, "print when the layers would be unpacked at this many Mbit/s, instead of the last byte")
 	baseLayers := flag.Int("base", 0, `how many bottom layers are the base: a pull skips them, and a push also gives them the tag "base"`)
+	isShuffled := flag.Bool("shuffle", false, "request the layers in a random order, as containerd 2 may")
 	pushBytes := flag.Int64("push", 0, "push a new image with this many bytes for each architecture")
 	shape := flag.String("shape", "real", `the layers to push: a number of equal ones, "real" for those of a typical application, or "update" for seven small ones on five large ones`)
 	flag.Parse()
@@ -47,7 +50,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: puller [flags] http://HOST:PORT/v2/REPOSITORY TAG")
 		os.Exit(2)
 	}
-	p := &puller{repository: flag.Arg(0), architecture: *architecture, baseLayers: *baseLayers, start: time.Unix(0, *at)}
+	p := &puller{repository: flag.Arg(0), architecture: *architecture, baseLayers: *baseLayers, isShuffled: *isShuffled, start: time.Unix(0, *at)}
 	if *backends != "" {
 		p.client.Transport = &roundRobin{backends: strings.Split(*backends, ",")}
 	}
@@ -92,6 +95,7 @@ type puller struct {
 	repository   string
 	architecture string // selects the manifest in an index
 	baseLayers   int    // a pull skips so many bottom layers; a push makes an image of them too
+	isShuffled   bool   // a pull requests the layers in a random order
 	start        time.Time
 	once         sync.Once
 	first        time.Duration  // from start to the first byte of a layer
@@ -135,7 +139,12 @@ func (p *puller) image(ctx context.Context, tag string, parallel int) error {
 	pulls.SetLimit(parallel)
 	pulls.Go(func() error { return p.blob(ctx, m.Config, sha256.New()) })
 	p.arrivals = make([]layerArrival, len(m.Layers))
-	for i, layer := range m.Layers {
+	order := rand.Perm(len(m.Layers))
+	if !p.isShuffled {
+		slices.Sort(order)
+	}
+	for _, i := range order {
+		layer := m.Layers[i]
 		pulls.Go(func() error {
 			err := p.blob(ctx, layer, &timed{Hash: sha256.New(), p: p})
 			p.arrivals[i] = layerArrival{size: layer.Size, end: time.Since(p.start)}
