@@ -17,10 +17,15 @@ import (
 const (
 	// uplinkProbeCost sizes a probe: it has as many bytes as the copies deliver in this time.
 	uplinkProbeCost = 100 * time.Millisecond
+	// confirmingProbeCost sizes the probe that follows a fast one. A shaper saves up what the copies leave unused, and may
+	// pass all of a short probe at once.
+	confirmingProbeCost = 600 * time.Millisecond
 	// spareUplinkFactor is the speed that a probe must reach, as a multiple of that of all copies together.
 	spareUplinkFactor = 2
-	// fullUplinkTTL is how long a failed probe is not repeated, unless the copies slow down.
-	fullUplinkTTL = 5 * time.Second
+	// fullUplinkTTL is how long a failed probe is not repeated, unless the copies slow down by slowdownFactor. A healthy
+	// receiver may halve their rate when it begins to relay, because its acknowledgements then share a full link.
+	fullUplinkTTL  = 5 * time.Second
+	slowdownFactor = 3
 )
 
 // uplink measures the bodies that this node sends within its zone.
@@ -59,7 +64,7 @@ func (c *Client) HasSpareUplink(ctx context.Context, since UplinkSample, receive
 	if u.spareAt.After(since.at) && rate <= u.spareRate*spareUplinkFactor { // a brief pause says nothing about a longer period
 		return true
 	}
-	if time.Since(u.fullAt) < fullUplinkTTL && rate*spareUplinkFactor > u.fullRate {
+	if time.Since(u.fullAt) < fullUplinkTTL && rate*slowdownFactor > u.fullRate {
 		u.fullRate = max(u.fullRate, rate)
 		return false
 	}
@@ -67,7 +72,7 @@ func (c *Client) HasSpareUplink(ctx context.Context, since UplinkSample, receive
 	if !ok {
 		return false
 	}
-	if c.probeUplink(ctx, node, rate) {
+	if c.probeUplink(ctx, node, rate, uplinkProbeCost) && c.probeUplink(ctx, node, rate, confirmingProbeCost) {
 		u.spareAt = time.Now()
 		u.spareRate = rate
 		return true
@@ -93,8 +98,8 @@ func (c *Client) connectToAnyPeer(ctx context.Context, except []ring.Node) (node
 
 // probeUplink reports whether node accepts bytes at spareUplinkFactor times rate, which is in bytes per second. The
 // refusal of an older node counts too, because a needless copy does less harm than a push that waits.
-func (c *Client) probeUplink(ctx context.Context, node string, rate float64) bool {
-	size := min(max(rate*uplinkProbeCost.Seconds(), MinSpeedProbeSize), maxUplinkProbeSize)
+func (c *Client) probeUplink(ctx context.Context, node string, rate float64, cost time.Duration) bool {
+	size := min(max(rate*cost.Seconds(), MinSpeedProbeSize), maxUplinkProbeSize)
 	seconds := min(size/max(rate*spareUplinkFactor, 1), ProbeTimeout.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds*float64(time.Second)))
 	defer cancel()
