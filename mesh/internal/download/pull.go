@@ -24,7 +24,7 @@ const (
 )
 
 // pull is this node's part in the queue of one image, or of a lone blob. Its goroutines belong to Self.Tasks, and end
-// once none of its layers is being downloaded.
+// once none of its layers is being downloaded, and no request waits for its turn.
 type pull struct {
 	svc       *Service
 	digest    digest.Digest // of the manifest, or of the lone blob
@@ -55,7 +55,7 @@ type pull struct {
 	inflow          int64         // see plan.Report.Inflow
 	meter           inflowMeter
 	wasMeasured     bool      // inflow has had a value
-	activeAt        time.Time // when a download was last running
+	activeAt        time.Time // when a download was last running, or a request waiting
 	leftAt          time.Time // when a client's request last ended; at first, startedAt
 	isOver          bool
 	updated         chan struct{} // closed and replaced after each update
@@ -171,6 +171,7 @@ func (p *pull) run(ctx context.Context) {
 	if !p.isLoneBlob() && p.svc.hasOlderNodes() {
 		p.requestTicket(ctx)
 	} else {
+		p.awaitSimultaneousRequests(ctx)
 		p.sendReport(ctx, plan.Report{})
 	}
 	close(p.hasPlan)
@@ -222,7 +223,8 @@ func (p *pull) update(ctx context.Context) bool {
 		layer := &p.window.Layers[i]
 		dl := p.findDownloadLocked(i)
 		layer.IsRunning = layer.WasStarted && !layer.IsHeld && (dl != nil || p.uses[i].readers > 0)
-		if layer.IsRunning {
+		isAwaitingTurn := !layer.WasStarted && p.uses[i].clients > 0
+		if layer.IsRunning || isAwaitingTurn {
 			p.activeAt = now
 		}
 		if dl == nil {

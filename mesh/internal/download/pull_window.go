@@ -18,6 +18,8 @@ const (
 	firstRequestsTimeout = time.Second
 	// firstRequestsPause is the time without a new request after which the client is no longer expected to want lower layers.
 	firstRequestsPause = 250 * time.Millisecond
+	// simultaneousRequestsDelay is the time within which the requests arrive that a client sends together.
+	simultaneousRequestsDelay = 50 * time.Millisecond
 	// relayTimeout is how long a request may wait for a relay before the planner hears of it. Among equal nodes, most waits
 	// are shorter, and would cost a report for each layer.
 	relayTimeout = 150 * time.Millisecond
@@ -31,6 +33,28 @@ func (p *pull) overdueDelay() time.Duration { return p.svc.self.Timeouts.Gateway
 
 // turnTimeout is the longest wait for a layer's turn. It ends before a peer would take this node for unresponsive.
 func (p *pull) turnTimeout() time.Duration { return p.svc.self.Timeouts.Gateway * 9 / 10 }
+
+// awaitSimultaneousRequests keeps the first request that arrives from choosing the queue. Only a pull that looks like an
+// update waits, because no further request can turn another pull into one.
+func (p *pull) awaitSimultaneousRequests(ctx context.Context) {
+	timer := time.NewTimer(simultaneousRequestsDelay)
+	defer timer.Stop()
+	for p.isUpdate() {
+		select {
+		case <-p.updateDue:
+		case <-timer.C:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (p *pull) isUpdate() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.window.IsUpdate()
+}
 
 // noteRequest records that a client has asked for the layer d, which advances the window. p may be nil.
 func (p *pull) noteRequest(d digest.Digest) {
