@@ -29,6 +29,7 @@ type pull struct {
 	svc       *Service
 	digest    digest.Digest // of the manifest, or of the lone blob
 	repo      string        // "" for a lone blob
+	config    digest.Digest // "" for a lone blob
 	layers    []plan.Layer
 	indexes   map[digest.Digest]int // into layers
 	startedAt time.Time
@@ -48,6 +49,7 @@ type pull struct {
 	firstExpected   int           // in the last report, see findFirstExpectedLocked
 	firstPlanned    int           // firstExpected of the last report that has been answered, or has failed
 	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
+	configAt        time.Time     // when the config was last seen downloading; at first, startedAt
 	uses            []layerUse    // for each of layers
 	overdue         plan.LayerSet // see plan.Report.Overdue
 	reportedOverdue plan.LayerSet // in the last report
@@ -76,6 +78,7 @@ func (svc *Service) newPull(d digest.Digest, blobs []oci.Descriptor) *pull {
 	p := &pull{
 		svc: svc, digest: d, indexes: map[digest.Digest]int{}, startedAt: time.Now(), activeAt: time.Now(), leftAt: time.Now(),
 		requestedAt:    time.Now(),
+		configAt:       time.Now(),
 		failedPlanners: map[string]time.Time{},
 		hasPlan:        make(chan struct{}), updateDue: make(chan struct{}, 1), reportDue: make(chan struct{}, 1), updated: make(chan struct{}),
 	}
@@ -130,6 +133,7 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 		return nil
 	}
 	p.repo = read.Repository
+	p.config = image.Blobs[0].Digest
 	p.window.Layers[i].WasRequested = true
 	p.window.IsStack = oci.IsImageConfigType(image.Blobs[0].MediaType)
 	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
@@ -236,6 +240,9 @@ func (p *pull) update(ctx context.Context) bool {
 			layer.Left = stream.size - dl.position.offset.Load()
 		}
 		dl.applyPlan(p, p.findRouteLocked(i))
+	}
+	if now.Sub(p.startedAt) < maxConfigDelay && p.svc.chains.lookup(p.config) != nil {
+		p.configAt = now
 	}
 	p.measureInflowLocked(now)
 	due := p.window.ListDue(p.plan, p.inflow)

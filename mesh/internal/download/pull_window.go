@@ -18,6 +18,8 @@ const (
 	firstRequestsTimeout = time.Second
 	// firstRequestsPause is the time without a new request after which the client is no longer expected to want lower layers.
 	firstRequestsPause = 250 * time.Millisecond
+	// maxConfigDelay bounds how long the download of the config postpones these two.
+	maxConfigDelay = 3 * time.Second
 	// simultaneousRequestsDelay is the time within which the requests arrive that a client sends together.
 	simultaneousRequestsDelay = 50 * time.Millisecond
 	// relayTimeout is how long a request may wait for a relay before the planner hears of it. Among equal nodes, most waits
@@ -213,16 +215,24 @@ func (p *pull) isUnwantedLocked(layer int) bool {
 }
 
 // findFirstExpectedLocked returns the index from which this node expects to download all layers, or the number of layers.
+// The config takes one of the client's parallel requests, so the first requests for layers are not complete before it is.
 func (p *pull) findFirstExpectedLocked(now time.Time) int {
 	switch {
 	case !p.hasClientLocked(now):
 		return len(p.layers)
-	case now.Sub(p.startedAt) >= firstRequestsTimeout:
+	case now.Sub(p.configAt) >= firstRequestsTimeout:
 		return p.window.FindFirstExpected()
-	case now.Sub(p.requestedAt) >= firstRequestsPause:
+	case min(now.Sub(p.requestedAt), now.Sub(p.configAt)) >= firstRequestsPause:
 		return p.window.FindLowestRequest()
 	}
 	return 0
+}
+
+// isOfferedLocked reports whether this node expects to download the layer, or the planner still thinks so. A refusal before
+// the planner knows would count as this node's fault.
+func (p *pull) isOfferedLocked(layer int, now time.Time) bool {
+	reportsChanges := p.plan.IsCrowd && !p.plan.IsFromTicket && p.hasClientLocked(now)
+	return layer >= p.findFirstExpectedLocked(now) || (reportsChanges && layer >= p.firstPlanned)
 }
 
 // awaitLayerForNeighbour is called when a node of a chain requests the layer d from its start. If this node expects to
@@ -250,7 +260,7 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 		if layer.IsHeld || svc.IsRunning(d) {
 			return false
 		}
-		return p.uses[i].readers > 0 || (!layer.WasStarted && i >= p.findFirstExpectedLocked(time.Now()))
+		return p.uses[i].readers > 0 || (!layer.WasStarted && p.isOfferedLocked(i, time.Now()))
 	})
 }
 
