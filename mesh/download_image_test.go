@@ -3,6 +3,7 @@ package mesh_test
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"strings"
 	"sync"
@@ -34,6 +35,7 @@ type imageSpec struct {
 	cacheSize     int64
 	fullDisks     []int
 	hasOlderNodes bool
+	debugLog      *logBuffer // of all nodes; may be nil
 }
 
 // newImageCluster returns a cluster with an image of four layers.
@@ -56,6 +58,9 @@ func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageClus
 	owners := max(1, spec.owners)
 	c.cluster = newCluster(t, option{replicas: owners, full: spec.fullDisks, config: func(cfg *mesh.BlobsConfig) {
 		cfg.CacheSize = spec.cacheSize
+		if spec.debugLog != nil {
+			cfg.Log = slog.New(slog.NewTextHandler(spec.debugLog, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		}
 		cfg.HasOlderNodes = func() bool { return spec.hasOlderNodes }
 		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
 	}}, zones...)

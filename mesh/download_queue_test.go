@@ -3,8 +3,12 @@ package mesh_test
 import (
 	"bytes"
 	"context"
+	"fmt"
+	"math/rand/v2"
 	"net/http"
+	"path"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -179,9 +183,9 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 	}{
 		"in the manifest's order": {order: keepOrder, maxBottom: 6 * time.Second, maxAll: 15 * time.Second},
 		// containerd 2 lets the requests for all layers race for its three slots. Until a client requests a low layer, it looks
-		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end. The scheduler
-		// decides who is passed by: runs take 25 to 30 s, and a node sends up to 21 layers. Without relays, both would be 60.
-		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 3 * slowImageTime, maxAll: 3 * slowImageTime, resent: 11},
+		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end. Runs take
+		// 28 s, and a node sends 15 layers. Without relays, both would be 60.
+		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 30 * time.Second, maxAll: 30 * time.Second, resent: 3},
 		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -190,11 +194,110 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 				c := newSlowImageCluster(t, row.spec)
 				bottom, all := c.pullInTurn(t.Context(), c.nodes[1:], nil, row.order)
 				_, most := c.countSentLayers()
+				t.Logf("the bottom layer took %v and all %v, and a node sent %.1f layers of 12", bottom, all, most)
 				if bottom > row.maxBottom || all > row.maxAll || most > 13+row.resent {
-					t.Errorf("the bottom layer took %v and all %v, and a node sent %.1f layers of 12", bottom, all, most)
+					t.Errorf("want at most %v, %v and %v", row.maxBottom, row.maxAll, 13+row.resent)
 				}
 			})
 		})
+	}
+}
+
+// race describes clients whose requests for the config and four layers race for three slots.
+type race struct {
+	first       []int         // the layers that each client requests together, in the order of their arrival
+	maxGap      time.Duration // between two of these requests
+	pause       time.Duration // until the third slot is free for the other layers
+	isForConfig bool          // the config takes the third slot, and pause is the time of its download
+	planDelay   time.Duration // of each report
+	unwanted    string        // a further reason for which no source may be chosen
+}
+
+// pull plays one client, whose gaps come from random.
+func (r race) pull(c *imageCluster, p *peer, random *rand.Rand) {
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	slots := make(chan struct{}, 3)
+	request := func(get func()) {
+		slots <- struct{}{}
+		requests.Go(func() {
+			get()
+			<-slots
+		})
+	}
+	request(func() {
+		if !r.isForConfig {
+			time.Sleep(r.pause) // simulated
+		} else if _, err := p.read(c.t.Context(), digest.FromString("config")); err != nil {
+			c.t.Errorf("the config at node %s: %v", p.id, err)
+		}
+	})
+	for _, layer := range r.first {
+		request(func() { c.pullLayers([]*peer{p}, layer) })
+		time.Sleep(r.maxGap/2 + time.Duration(random.Int64N(int64(r.maxGap/2)))) // simulated
+	}
+	for layer := range c.layers {
+		if !slices.Contains(r.first, layer) {
+			request(func() { c.pullLayers([]*peer{p}, layer) })
+		}
+	}
+}
+
+// TestRacingRequestsKeepTheQueue has a crowd of six, for which the link needs 8 s. Every second client is in order.
+func TestRacingRequestsKeepTheQueue(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	for name, row := range map[string]race{
+		"the bottom layer arrives first": {first: []int{0, 3}, maxGap: 40 * ms},
+		"the top layer arrives first":    {first: []int{3, 0}, maxGap: 40 * ms},
+		"a change of queue takes long":   {first: []int{3, 0}, maxGap: 150 * ms, planDelay: 300 * ms},
+		"the config takes long":          {first: []int{1, 3}, maxGap: 10 * ms, pause: 1200 * ms, isForConfig: true, unwanted: "latecomer"},
+		"a refusal overtakes its report": {first: []int{0, 3}, maxGap: 10 * ms, pause: 1050 * ms, planDelay: 200 * ms},
+	} {
+		for seed := range uint64(2) {
+			t.Run(fmt.Sprintf("%s, seed %d", name, seed), func(t *testing.T) {
+				t.Parallel()
+				simnet.RunSimulated(t, func(t *testing.T) {
+					log := &logBuffer{}
+					c := startImageCluster(t, imageSpec{layers: 4, debugLog: log}, "a", "-a", "-a", "-a", "-a", "-a", "-a")
+					c.nodes[0].hold(t, []byte("config"))
+					c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+						switch path.Base(r.URL.Path) {
+						case digest.FromString("config").String():
+							time.Sleep(row.pause) // simulated
+						case "plan":
+							time.Sleep(row.planDelay) // simulated
+						}
+						next.ServeHTTP(w, r)
+					})
+					for _, p := range c.nodes {
+						simnet.Of(t).Host(p.id).SetBandwidth(slowImageRate/2, slowImageRate/2)
+					}
+					start := time.Now()
+					var clients sync.WaitGroup
+					for i, p := range c.nodes[1:] {
+						client := row
+						if i%2 == 0 {
+							client.first = []int{0, 1}
+						}
+						clients.Go(func() { client.pull(c, p, rand.New(rand.NewPCG(seed, uint64(i)))) })
+						time.Sleep(5 * ms) // simulated
+					}
+					clients.Wait()
+					took := time.Since(start)
+					_, most := c.countSentLayers()
+					t.Logf("the pulls took %v, and a node sent %.1f layers of 4", took, most)
+					if limit := 10500*ms + 7*row.planDelay + row.pause/2; took > limit || most > 4.4 {
+						t.Errorf("want at most %v and 4.4", limit)
+					}
+					for _, reason := range []string{"queue of updates", "failed relay", row.unwanted} {
+						if reason != "" && strings.Contains(log.String(), reason) {
+							t.Errorf("a source was chosen for the reason %q", reason)
+						}
+					}
+				})
+			})
+		}
 	}
 }
 

@@ -121,6 +121,30 @@ func TestPushLeavesItsNodeOnce(t *testing.T) {
 	}
 }
 
+// A shaper saves up the bandwidth that the copies leave unused, and then passes a short probe at once.
+func TestPushTakesNoBurstForSpareUplink(t *testing.T) {
+	t.Parallel()
+	const burst = 256 << 10
+	push := imagePush{nodes: 6}
+	push.simulate(t, "", func(t *testing.T, c *cluster) {
+		for _, p := range c.nodes[1:] {
+			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.URL.Path != "/blobs/probe" || r.ContentLength > burst {
+					next.ServeHTTP(w, r)
+					return
+				}
+				w.Header().Set("Connection", "close") // the answer does not wait for the body
+				w.WriteHeader(http.StatusNoContent)
+			})
+		}
+		layers, _ := push.run(t, c)
+		c.awaitOwnersExcept(nil, layers)
+		if sent := float64(c.nodes[0].blobs.Stats().BytesToPeers) / pushedImageSize; sent > 1.05 {
+			t.Errorf("the node sent %.2f images, want 1", sent)
+		}
+	})
+}
+
 func TestPushBypassesReceiver(t *testing.T) {
 	t.Parallel()
 	slowDown := func(network *simnet.Network, _, receiver string) {
