@@ -24,11 +24,12 @@ const (
 )
 
 // pull is this node's part in the queue of one image, or of a lone blob. Its goroutines belong to Self.Tasks, and end
-// once none of its layers is being downloaded.
+// once none of its layers is being downloaded, and no request waits for its turn.
 type pull struct {
 	svc       *Service
 	digest    digest.Digest // of the manifest, or of the lone blob
 	repo      string        // "" for a lone blob
+	config    digest.Digest // "" for a lone blob
 	layers    []plan.Layer
 	indexes   map[digest.Digest]int // into layers
 	startedAt time.Time
@@ -48,6 +49,7 @@ type pull struct {
 	firstExpected   int           // in the last report, see findFirstExpectedLocked
 	firstPlanned    int           // firstExpected of the last report that has been answered, or has failed
 	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
+	configAt        time.Time     // when the config was last seen downloading; at first, startedAt
 	uses            []layerUse    // for each of layers
 	overdue         plan.LayerSet // see plan.Report.Overdue
 	reportedOverdue plan.LayerSet // in the last report
@@ -55,7 +57,7 @@ type pull struct {
 	inflow          int64         // see plan.Report.Inflow
 	meter           inflowMeter
 	wasMeasured     bool      // inflow has had a value
-	activeAt        time.Time // when a download was last running
+	activeAt        time.Time // when a download was last running, or a request waiting
 	leftAt          time.Time // when a client's request last ended; at first, startedAt
 	isOver          bool
 	updated         chan struct{} // closed and replaced after each update
@@ -76,6 +78,7 @@ func (svc *Service) newPull(d digest.Digest, blobs []oci.Descriptor) *pull {
 	p := &pull{
 		svc: svc, digest: d, indexes: map[digest.Digest]int{}, startedAt: time.Now(), activeAt: time.Now(), leftAt: time.Now(),
 		requestedAt:    time.Now(),
+		configAt:       time.Now(),
 		failedPlanners: map[string]time.Time{},
 		hasPlan:        make(chan struct{}), updateDue: make(chan struct{}, 1), reportDue: make(chan struct{}, 1), updated: make(chan struct{}),
 	}
@@ -130,6 +133,7 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 		return nil
 	}
 	p.repo = read.Repository
+	p.config = image.Blobs[0].Digest
 	p.window.Layers[i].WasRequested = true
 	p.window.IsStack = oci.IsImageConfigType(image.Blobs[0].MediaType)
 	p.window.HasRoom = svc.reconciler.FitsCache(missing) && svc.local.Fits(missing)
@@ -171,6 +175,7 @@ func (p *pull) run(ctx context.Context) {
 	if !p.isLoneBlob() && p.svc.hasOlderNodes() {
 		p.requestTicket(ctx)
 	} else {
+		p.awaitSimultaneousRequests(ctx)
 		p.sendReport(ctx, plan.Report{})
 	}
 	close(p.hasPlan)
@@ -222,7 +227,8 @@ func (p *pull) update(ctx context.Context) bool {
 		layer := &p.window.Layers[i]
 		dl := p.findDownloadLocked(i)
 		layer.IsRunning = layer.WasStarted && !layer.IsHeld && (dl != nil || p.uses[i].readers > 0)
-		if layer.IsRunning {
+		isAwaitingTurn := !layer.WasStarted && p.uses[i].clients > 0
+		if layer.IsRunning || isAwaitingTurn {
 			p.activeAt = now
 		}
 		if dl == nil {
@@ -234,6 +240,9 @@ func (p *pull) update(ctx context.Context) bool {
 			layer.Left = stream.size - dl.position.offset.Load()
 		}
 		dl.applyPlan(p, p.findRouteLocked(i))
+	}
+	if now.Sub(p.startedAt) < maxConfigDelay && p.svc.chains.lookup(p.config) != nil {
+		p.configAt = now
 	}
 	p.measureInflowLocked(now)
 	due := p.window.ListDue(p.plan, p.inflow)
