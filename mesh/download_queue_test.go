@@ -18,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 )
 
 func TestNoWaitForAClientThatHasLeft(t *testing.T) {
@@ -247,6 +248,7 @@ func (r race) pull(c *imageCluster, p *peer, random *rand.Rand) {
 func TestRacingRequestsKeepTheQueue(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
+	updateQueue := plan.NameUpdateQueue(digest.FromString("manifest"))
 	for name, row := range map[string]race{
 		"the bottom layer arrives first": {first: []int{0, 3}, maxGap: 40 * ms},
 		"the top layer arrives first":    {first: []int{3, 0}, maxGap: 40 * ms},
@@ -266,6 +268,9 @@ func TestRacingRequestsKeepTheQueue(t *testing.T) {
 						case digest.FromString("config").String():
 							time.Sleep(row.pause) // simulated
 						case "plan":
+							if row.maxGap < 50*ms && strings.Contains(r.URL.Path, updateQueue.String()) {
+								t.Error("requests that were sent together have joined the queue of updates")
+							}
 							time.Sleep(row.planDelay) // simulated
 						}
 						next.ServeHTTP(w, r)
@@ -287,7 +292,7 @@ func TestRacingRequestsKeepTheQueue(t *testing.T) {
 					took := time.Since(start)
 					_, most := c.countSentLayers()
 					t.Logf("the pulls took %v, and a node sent %.1f layers of 4", took, most)
-					if limit := 10500*ms + 7*row.planDelay + row.pause/2; took > limit || most > 4.4 {
+					if limit := 11*time.Second + 4*row.planDelay + row.pause/2; took > limit || most > 4.4 {
 						t.Errorf("want at most %v and 4.4", limit)
 					}
 					for _, reason := range []string{"queue of updates", "failed relay", row.unwanted} {
