@@ -33,7 +33,7 @@ check_remedy() {
   expect 0 'saver stopped, flotilla bucket save --keep-for 0s --no-clones' cat "$work/refusal"
   check_restore 3 kept:v1
   [[ $store != seaweedfs ]] || compact_volumes
-  retry 120 after_accounting "${remedy[@]}"
+  retry 420 after_accounting "${remedy[@]}" # MinIO first empties its trash five minutes after its start
   restore_flags=()
   check_restore 4 kept:v1 new:v1
   await_health
@@ -67,7 +67,7 @@ leave_room() { resize_server "$(($(measure_disk used) + $1))k"; }
 
 # The new layer does not fit (minio/minio#6376).
 case_full_server() {
-  MINIO_API_DELETE_CLEANUP_INTERVAL=1s use_own_server # by default, deleted objects keep their space for 5 minutes
+  use_own_server
   save_old_image 30M
   leave_room 20000
   check_remedy
