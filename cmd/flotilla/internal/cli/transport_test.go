@@ -50,9 +50,11 @@ func newSimulatedRemote(t *testing.T, s simnet.Service) *Remote {
 	return r
 }
 
-// A backup or restore waits long for a node that works without reports, but not for one that has gone silent.
+// A backup or restore waits long for a node that works without reports, but not for one that has gone silent. A restore
+// that has sent bytes then tries to reconnect for ten minutes, because only the link may be down.
 func TestTransferTellsSilentNodeFromBusyOne(t *testing.T) {
 	const work = 5 * time.Minute
+	maxReconnectTimes := map[string]time.Duration{"restore": 10*time.Minute + 30*time.Second} // with the last attempt
 	transfers := map[string]func(context.Context, *client.Client) error{
 		"backup": func(ctx context.Context, c *client.Client) error {
 			body, err := c.Backup(ctx, true)
@@ -83,8 +85,10 @@ func TestTransferTellsSilentNodeFromBusyOne(t *testing.T) {
 					r.CA = service.CAFile
 					began := time.Now()
 					err := transfer(t.Context(), r.Client())
-					if took := time.Since(began); (err == nil) != (silentAfter > work) || took > silentAfter+time.Minute {
-						t.Errorf("after %v: %v", took, err)
+
+					limit := silentAfter + time.Minute + maxReconnectTimes[name]
+					if took := time.Since(began); (err == nil) != (silentAfter > work) || took > limit {
+						t.Errorf("after %v, of at most %v: %v", took, limit, err)
 					}
 				})
 			})
