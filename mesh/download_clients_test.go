@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
+	"path"
 	"slices"
 	"sync"
 	"testing"
@@ -144,6 +146,44 @@ func TestMultipartClientsShareDownloads(t *testing.T) {
 		}
 		if images > 1.7 {
 			t.Errorf("a node sent %.2f images, want at most 1.7 for four clients", images)
+		}
+	})
+}
+
+// TestSlowConfigDelaysSuccessorsBriefly has the first client of a queue keep its base, and wait long for the config. Its
+// node offers the base meanwhile, and never downloads it.
+func TestSlowConfigDelaysSuccessorsBriefly(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSlowImageCluster(t, imageSpec{})
+		config := digest.FromString("config")
+		c.nodes[0].hold(t, []byte("config"))
+		c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if path.Base(r.URL.Path) == config.String() {
+				time.Sleep(2500 * time.Millisecond) // simulated
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		first := c.nodes[1]
+		var client sync.WaitGroup
+		client.Go(func() {
+			if _, err := first.read(t.Context(), config); err != nil {
+				t.Errorf("the config at node %s: %v", first.id, err)
+			}
+		})
+		client.Go(func() { c.timePull(first, c.layers[6:]) })
+		time.Sleep(10 * time.Millisecond) // simulated
+		_, took := c.pullInTurn(t.Context(), c.nodes[2:], nil, keepOrder)
+		client.Wait()
+
+		_, most := c.countSentLayers()
+		t.Logf("the successors took %v, and a node sent %.1f layers of 12", took, most)
+		if limit := 19 * time.Second; took > limit {
+			t.Errorf("the successors took %v, want at most %v", took, limit)
+		}
+		if most > 13 {
+			t.Errorf("a node sent %.1f layers, want at most 13", most)
 		}
 	})
 }

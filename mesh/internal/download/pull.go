@@ -49,7 +49,7 @@ type pull struct {
 	firstExpected   int           // in the last report, see findFirstExpectedLocked
 	firstPlanned    int           // firstExpected of the last report that has been answered, or has failed
 	requestedAt     time.Time     // when a client last asked for a layer; at first, startedAt
-	configAt        time.Time     // when the config was last seen downloading; at first, startedAt
+	configAt        time.Time     // when the config last held up the client's requests; at first, startedAt
 	uses            []layerUse    // for each of layers
 	overdue         plan.LayerSet // see plan.Report.Overdue
 	reportedOverdue plan.LayerSet // in the last report
@@ -241,7 +241,7 @@ func (p *pull) update(ctx context.Context) bool {
 		}
 		dl.applyPlan(p, p.findRouteLocked(i))
 	}
-	if now.Sub(p.startedAt) < maxConfigDelay && p.svc.chains.lookup(p.config) != nil {
+	if p.isConfigDelayingRequestsLocked(now) {
 		p.configAt = now
 	}
 	p.measureInflowLocked(now)

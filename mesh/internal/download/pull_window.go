@@ -214,8 +214,16 @@ func (p *pull) isUnwantedLocked(layer int) bool {
 	return !p.isLoneBlob() && !use.hasSource && !p.hasClientLocked(time.Now()) && !p.hasOutsideReaderLocked(layer)
 }
 
+// isConfigDelayingRequestsLocked reports whether the config takes one of the client's parallel requests, so that its first
+// requests for layers are not complete yet. Docker requests the config beside them.
+func (p *pull) isConfigDelayingRequestsLocked(now time.Time) bool {
+	if p.window.HadFullRequests() || now.Sub(p.startedAt) >= maxConfigDelay {
+		return false
+	}
+	return p.svc.chains.lookup(p.config) != nil
+}
+
 // findFirstExpectedLocked returns the index from which this node expects to download all layers, or the number of layers.
-// The config takes one of the client's parallel requests, so the first requests for layers are not complete before it is.
 func (p *pull) findFirstExpectedLocked(now time.Time) int {
 	switch {
 	case !p.hasClientLocked(now):

@@ -96,11 +96,14 @@ func (w *Window) IsUpdate() bool {
 	return w.IsStack && float64(needed)/float64(total) <= maxUpdateShare
 }
 
+// HadFullRequests reports whether the client has had as many layers open at once as Docker and containerd ever have.
+func (w *Window) HadFullRequests() bool { return w.PeakRequests >= windowSize }
+
 // isWholePull reports whether the client takes all its layers from this node. Behind a balancer, a node sees only single
 // requests of a client.
 func (w *Window) isWholePull() bool {
 	s := w.findSpan()
-	return (w.IsStack && w.PeakRequests >= windowSize) || (s.count > 1 && !s.hasGap)
+	return (w.IsStack && w.HadFullRequests()) || (s.count > 1 && !s.hasGap)
 }
 
 // FindFirstExpected returns the index from which the client will request all layers, or the number of layers. A runtime
