@@ -111,9 +111,7 @@ func (b *Blobs) isStreamOnTrial(r *http.Request) bool {
 	if !isRemote || !b.deltas.CanReceive() {
 		return false
 	}
-	threshold := b.deltas.BreakEvenRate(deltas.CompressedBlob)
-	class, _ := b.links.Classify(zone, threshold)
-	return class == link.Unknown && b.links.Speed(zone).WasFast(threshold)
+	return b.links.IsPresumedFast(zone, b.deltas.BreakEvenRate(deltas.CompressedBlob))
 }
 
 // findFingerprintInZone asks the live nodes of this zone. The result is incomplete if one cannot tell, as an older one.

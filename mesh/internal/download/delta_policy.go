@@ -75,14 +75,12 @@ func (dl *download) classifyLink(zone string) (link.Class, int64) {
 // classifyLinkForClient is classifyLink for a download that a client or a push waits for.
 func (dl *download) classifyLinkForClient(zone string) (link.Class, int64) {
 	threshold := dl.svc.deltas.BreakEvenRate(dl.delta.Kind())
-	class, rate := dl.svc.links.Classify(zone, threshold)
-
 	size := max(dl.size, dl.delta.expectedSize)
 	isSmall := size > 0 && size <= link.MaxUncheckedSize
-	if class == link.Unknown && isSmall && dl.svc.links.Speed(zone).WasFast(threshold) {
+	if isSmall && dl.svc.links.IsPresumedFast(zone, threshold) {
 		return link.Fast, threshold
 	}
-	return class, rate
+	return dl.svc.links.Classify(zone, threshold)
 }
 
 // dependsOnBlobKind reports whether the link to zone may be too fast for the delta of a compressed blob, and

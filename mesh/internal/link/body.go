@@ -90,7 +90,10 @@ func (c *crossZoneBody) measureRead(link *inboundLink, n int, began time.Time, i
 		return nil
 	}
 
-	class := c.classify(speed, roundTrip, now)
+	class := Unknown
+	if isLast || c.isOnTrial {
+		class = c.classify(speed, roundTrip, now)
+	}
 	hasFailedTrial := c.isOnTrial && class == Slow
 	if isLast || hasFailedTrial {
 		speed.rememberBody(class)

@@ -14,8 +14,8 @@ import (
 // that was thin gets deltas at once, while one that was fast is checked, because a mistake there costs bytes.
 
 const (
-	// MaxUncheckedSize is how many bytes a waiting client or push takes whole because the link was fast. Samples would take
-	// longer than these.
+	// MaxUncheckedSize limits the blobs that a waiting client or push takes whole because the link was fast. Samples would
+	// take longer than such a blob.
 	MaxUncheckedSize = 4 << 20
 	// estimateTTL is how long a link is remembered without a new measurement.
 	estimateTTL = 30 * 24 * time.Hour
@@ -26,7 +26,7 @@ const (
 	doubtfulRate = LANRate / 4
 )
 
-// estimate is what remains of a link's measurements once they have expired. The zero value says nothing.
+// estimate holds a link's last speed after its measurements have expired. The zero value means that it is unknown.
 type estimate struct {
 	Rate       int64     `json:"bytesPerSecond"`
 	IsCapacity bool      `json:"capacity"` // the link is no faster than Rate; otherwise it is no slower
@@ -89,8 +89,13 @@ func (s *Speed) storeEstimate(e estimate) {
 	}
 }
 
-// WasFast reports whether the link was last seen to be about as fast as rate, or faster.
-func (s *Speed) WasFast(rate int64) bool { return s.loadEstimate().mayReach(rate) }
+// IsPresumedFast reports whether the link from a zone has no current measurement, but last reached about threshold.
+func (l *Links) IsPresumedFast(zone string, threshold int64) bool {
+	class, _ := l.Classify(zone, threshold)
+	return class == Unknown && l.Speed(zone).wasFast(threshold)
+}
+
+func (s *Speed) wasFast(rate int64) bool { return s.loadEstimate().mayReach(rate) }
 
 // raiseEstimate remembers that the link has reached rate, unless it is known to be about as fast.
 func (s *Speed) raiseEstimate(rate int64) {

@@ -244,7 +244,7 @@ func TestOneSampleDoesNotMakeAThinLinkFast(t *testing.T) {
 			t.Fatal(err)
 		}
 		probe.Judge(sample)
-		if speed.WasFast(FastRate) {
+		if speed.wasFast(FastRate) {
 			t.Error("after a sample within the shaper's burst, layers would cross unchecked")
 		}
 	})

@@ -19,7 +19,7 @@ const (
 	largeSampleSize = 8 * FirstSampleSize
 	// lastSampleSize exceeds Linux's default send buffer, so a larger sample would be no faster.
 	lastSampleSize = 128 * FirstSampleSize
-	// maxShaperBurst is how many bytes the shaper of a thin link may let through at any speed.
+	// maxShaperBurst bounds the bytes that the shaper of a thin link lets through at any speed.
 	maxShaperBurst = 1 << 20
 
 	// maxLANRoundTrip is too short for a path through a provider's shaper.

@@ -107,7 +107,7 @@ func TestBodyShowsTheLinksClass(t *testing.T) {
 				_, err = body.Read(buf)
 				class, _ = links.Classify("b", FastRate)
 			}
-			if class == Unknown && links.Speed("b").WasFast(FastRate) {
+			if class == Unknown && links.Speed("b").wasFast(FastRate) {
 				class = Fast
 			}
 			if class != row.want {

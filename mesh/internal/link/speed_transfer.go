@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// initialWindow is what a new TCP connection sends in its first round trip (RFC 6928).
+	// initialWindow is the initial congestion window of TCP, in bytes (RFC 6928).
 	initialWindow = 14600
 	// minJudgedSize is the size of the smallest body that says something about its link.
 	minJudgedSize = maxShaperBurst * 5 / 4
