@@ -18,10 +18,13 @@ import (
 
 const stablePin = `{"site":"shop-*","repo":"pos/**","tag":"stable"}`
 
-// newShopWithRoom starts a site whose capacity leaves so many bytes for blobs, beside the reserve.
+// withRoom sets a capacity that leaves so many bytes for blobs, beside the reserve.
+func withRoom(room int) func(*Config) { return withCapacity(strconv.Itoa(room * 4 / 3)) }
+
+// newShopWithRoom starts a site of one node, see withRoom.
 func (h *headOffice) newShopWithRoom(room int) *cluster {
 	h.t.Helper()
-	shop := h.newShop(1, alwaysDeltas, func(cfg *Config) { cfg.Capacity = strconv.Itoa(room * 4 / 3) })
+	shop := h.newShop(1, alwaysDeltas, withRoom(room))
 	shop.awaitEdgeState(0, admin.EdgeComplete)
 	return shop
 }

@@ -106,8 +106,12 @@ func TestDeltaWithoutRoomIsNotComputedAgain(t *testing.T) {
 func (c *cluster) awaitPart(img image, bytes int64) {
 	c.t.Helper()
 	c.await("a part of the layer", func() error {
-		if n := c.nodes[0].disk.PartialSizes()[img.layer()]; n < bytes {
-			return fmt.Errorf("%d bytes have arrived", n)
+		var arrived int64
+		for _, n := range c.nodes {
+			arrived = max(arrived, n.disk.PartialSizes()[img.layer()])
+		}
+		if arrived < bytes {
+			return fmt.Errorf("%d bytes have arrived", arrived)
 		}
 		return nil
 	})
@@ -116,12 +120,20 @@ func (c *cluster) awaitPart(img image, bytes int64) {
 func TestWithdrawnPartGivesWayToItsFix(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
-	for _, restarts := range []bool{false, true} {
-		t.Run(fmt.Sprint("restart ", restarts), func(t *testing.T) {
+	for name, site := range map[string]struct {
+		nodes    int
+		restarts bool
+	}{
+		"one node":    {nodes: 1},
+		"a restart":   {nodes: 1, restarts: true},
+		"three nodes": {nodes: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) { // the fix must come during the download
 				h := newHeadOffice(t)
 				h.administer(http.MethodPost, "site-pins", stablePin)
-				shop := h.newShopWithRoom(2 * size)
+				shop := h.newShop(site.nodes, alwaysDeltas, withRoom(2*size))
+				shop.awaitEdgeState(0, admin.EdgeComplete)
 				previous, withdrawn, fix := newImage(size*2/3), newImage(size), newImage(size)
 				for _, img := range []image{previous, newImage(100)} {
 					h.publish("pos/till", "stable", img)
@@ -131,11 +143,11 @@ func TestWithdrawnPartGivesWayToItsFix(t *testing.T) {
 				h.publish("pos/till", "stable", withdrawn)
 				shop.awaitPart(withdrawn, size*2/3)
 
-				if restarts {
+				if site.restarts {
 					shop.nodes[0].Stop()
 				}
 				h.publish("pos/till", "stable", fix)
-				if restarts {
+				if site.restarts {
 					shop.restart(0)
 				}
 
