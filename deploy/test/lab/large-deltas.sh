@@ -8,6 +8,7 @@
 #   zstd      each pair with "zstd --patch-from"
 #   floor     what any site must do in turn, on one core: decompress the old layer, and compress the new one as its builder did
 #   limits    this build with the chart's memory limit at the centre, and one core and 256 MiB at the site
+#   model     this build with a blob of 2.3 GB, whose delta exceeds 1 GiB; it needs 20 GB of disk, and runs only if named
 #
 #   PAIRS        some of jdk, pytorch and node (the default), maven, and the real releases of pairs.sh; "small" is all of the latter
 #   BUILDS       "released" (0.7.0), "current", or both (the default)
@@ -80,11 +81,12 @@ prepare_inputs() {
   local name
   for name in curl jq zstd; do need "$name"; done
   if has_case limits; then make_pair "$limits_pair"; fi
+  if has_case model; then make_model_pair; fi
   if has_case floor; then go_build "$root" -o bin/ ./deploy/test/packer; fi
   if has_case compare || has_case zstd || has_case floor; then
     for name in "${selected_pairs[@]}"; do make_pair "$name"; done
   fi
-  if has_case limits || { has_case compare && has_build current; }; then
+  if has_case limits || has_case model || { has_case compare && has_build current; }; then
     [[ -n ${FLOTILLA:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla
   fi
   for name in "${selected_pairs[@]}"; do
@@ -358,7 +360,18 @@ check_limits() {
   expect_one_computation "$limits_pair" limits
 }
 
-for name; do [[ $name =~ ^(compare|zstd|floor|limits)$ ]] || die "unknown case $name"; done
+check_model() {
+  local crossed
+  measure_release model current "$flotilla"
+  print_figures model current
+  expect_one_computation model current
+
+  crossed=$(read_figure model current bytes)
+  ((crossed > 1 << 30)) || misses+=("model: no more than 1 GiB crossed")
+  ((crossed * 100 < $(read_layer_size model) * 55)) || misses+=("model: more than 55 % of the blob crossed")
+}
+
+for name; do [[ $name =~ ^(compare|zstd|floor|limits|model)$ ]] || die "unknown case $name"; done
 for name in "${builds[@]}"; do [[ $name =~ ^(released|current)$ ]] || die "unknown build $name"; done
 enter_own_network prepare_inputs "$@"
 mkdir -p "$results"

@@ -32,6 +32,16 @@ pack_packages() {
   rm -rf "$work/prefix"
 }
 
+# make_model_pair: like the weights of a model, these 2.3 GB do not compress. The first 1.2 GB differ.
+make_model_pair() {
+  local folder=$large_cache/model
+  [[ ! -e $folder/new.tar.gz ]] || return 0
+  mkdir -p "$folder"
+  head -c 2300MB /dev/urandom >"$folder/old.tar.gz"
+  { head -c 1200MB /dev/urandom && tail -c 1100MB "$folder/old.tar.gz"; } >"$folder/new.part"
+  mv "$folder/new.part" "$folder/new.tar.gz"
+}
+
 list_small_pairs() { awk 'NF { print $1 }' <<<"$real_releases" | xargs; }
 
 # make_pair PAIR: writes old.tar.gz and new.tar.gz into $large_cache/PAIR, unless they exist.

@@ -3,9 +3,12 @@
 
 # upload NODE REPOSITORY TYPE FILE: pushes a blob, and prints its descriptor.
 upload() {
-  ask -sSf -o /dev/null --data-binary "@$4" -H 'Content-Type: application/octet-stream' \
-    "http://${public[$1]}/v2/$2/blobs/uploads/?digest=$(hash "$4")"
-  descriptor "$3" "$(hash "$4")" "$(stat -c %s "$4")"
+  local digest
+  digest=$(hash "$4")
+  # curl reads --data-binary into memory, and appends the name of an --upload-file to a URL's path that ends with a slash.
+  ask -sSf -o /dev/null -X POST --upload-file "$4" -H 'Content-Type: application/octet-stream' \
+    --request-target "/v2/$2/blobs/uploads/?digest=$digest" "http://${public[$1]}"
+  descriptor "$3" "$digest" "$(stat -c %s "$4")"
 }
 
 # push_version NODE NAME VERSION: pushes an image with that version of the layer.
@@ -19,4 +22,4 @@ push_version() {
 }
 
 # sum_metric NODE PATTERN
-sum_metric() { ask -sSf "http://${public[$1]}/metrics" | awk -v pattern="^$2" '$0 ~ pattern { n += $NF } END { printf "%d", n }'; }
+sum_metric() { ask -sSf "http://${public[$1]}/metrics" | awk -v pattern="^$2" '$0 ~ pattern { n += $NF } END { printf "%.0f", n }'; }
