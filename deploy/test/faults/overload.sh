@@ -68,7 +68,7 @@ start_nodes() {
 push_blob() { ask -fsS -X POST -T "$1" "$scheme://${public[1]}/v2/app/blobs/uploads?digest=$(hash "$1")"; }
 
 # read_metric NODE NAME
-read_metric() { ask -fsS "$scheme://${public[$1]}/metrics" | awk -v name="flotilla_$2" '$1 == name { printf "%d\n", $2 }'; }
+read_metric() { ask -fsS "$scheme://${public[$1]}/metrics" | awk -v name="flotilla_$2" '$1 == name { printf "%.0f\n", $2 }'; }
 
 # read_socket_bytes NODE: the memory of the node's socket buffers, or 0 if that is unknown.
 read_socket_bytes() {

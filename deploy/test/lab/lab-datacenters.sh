@@ -61,7 +61,7 @@ list_blobs() {
   done
 }
 
-sum_sizes() { awk '{ n += $2 } END { printf "%d", n }'; }
+sum_sizes() { awk '{ n += $2 } END { printf "%.0f", n }'; }
 has_blobs() { (($(list_blobs "$1" | wc -l) >= $2)); }
 seconds_since() { awk -v a="$1" -v b="$EPOCHREALTIME" 'BEGIN { printf "%.2f", b - a }'; }
 

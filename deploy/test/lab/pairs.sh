@@ -143,7 +143,7 @@ format1_bytes() {
 }
 
 # zone_bytes HOST: the bytes of blobs that the host has received from other zones.
-zone_bytes() { on "$1" curl -sSf http://127.0.0.1:5000/metrics | awk '/^flotilla_zone_bytes_total/ { n += $NF } END { printf "%d", n }'; }
+zone_bytes() { on "$1" curl -sSf http://127.0.0.1:5000/metrics | awk '/^flotilla_zone_bytes_total/ { n += $NF } END { printf "%.0f", n }'; }
 
 # median_of VALUE...: the middle one, or the higher of two.
 median_of() { printf '%s\n' "$@" | sort -g | sed -n "$(($# / 2 + 1))p"; }
