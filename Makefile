@@ -60,7 +60,7 @@ clean: ## remove what the commands made in this clone
 	@rm -rf bin .cache
 
 ##@ Code and dependencies
-.PHONY: house reference reference-check apidiff tidy test-simulated test-rest test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed mutate
+.PHONY: house reference reference-check apidiff tidy test-compile test-simulated test-rest test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed mutate
 
 house: ## check the imports, the pinned dependencies and each package's list of files
 	@go test -vet=off ./deploy/test/house
@@ -77,6 +77,9 @@ apidiff: ## compare the exported Go API with the released commits, and require a
 tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
+
+test-compile: ## compile the tests ahead of their run
+	@TEST_PART=compile $(MAKE) --no-print-directory test
 
 # In the background of .ci/run, these tests get no CPU while another check needs it. Their timeout must outlast those checks.
 test-simulated: ## run the tests of package node that use simulated time

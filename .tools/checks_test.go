@@ -38,7 +38,7 @@ INCOMPLETE make fake-part: 3 passed; INCOMPLETE: 1 not checked
 checks: 0 passed, 1 failed, 0 skipped
 checks: 1 incomplete
 `, true},
-		{[]string{"--background", "fake-fail fake-skip", "--wait", "fake-pass"}, `FAILED make fake-fail: INCOMPLETE and broken
+		{[]string{"--background", "fake-fail fake-skip", "--background", "fake-pass"}, `FAILED make fake-fail: INCOMPLETE and broken
 SKIPPED make fake-skip: vuln: SKIPPED: no database
 ok make fake-pass: all good
 checks: 1 passed, 1 failed, 1 skipped

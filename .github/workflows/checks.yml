@@ -24,7 +24,7 @@ jobs:
           - name: static
             targets: house tidy apidiff lint reference-check vuln cross
           - name: test
-            targets: test-simulated test-rest test-tools promises fuzz
+            targets: test-compile test-simulated test-rest test-tools promises fuzz
             options: --privileged
           - name: faults
             targets: faults upgrade lab next-go outages

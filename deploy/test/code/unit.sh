@@ -10,7 +10,8 @@
 #
 # FILES has patterns such as 'node/mirror_*', and selects the tests in these files. TEST_PART=simulated selects the tests of
 # package node that run in simulated time, which no load can disturb, and TEST_PART=rest all others. TEST_PART=core
-# selects a first test, which must stay under four minutes on two cores after "make build".
+# selects a first test, which must stay under four minutes on two cores after "make build". TEST_PART=compile only fills the
+# build cache.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 module=github.com/flotilla-registry/flotilla
@@ -135,6 +136,13 @@ if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
   mapfile -t rest < <(printf '%s\n' "${rest[@]}" | grep -vE "$slow_with_race")
   echo "test: ${exempt[*]#"$module/"} run without the race detector"
 fi
+if [[ ${TEST_PART:-} == compile ]]; then
+  go list -export -test "${build_flags[@]}" "${on_disk[@]}" "${rest[@]}" >/dev/null
+  CGO_ENABLED=0 go list -export -test "${with_nodes[@]}" "${exempt[@]}" >/dev/null
+  echo "test: compiled the tests in $SECONDS s"
+  exit
+fi
+
 echo "test: running ${with_nodes[*]}, and beside them $((${#rest[@]} + ${#on_disk[@]})) others$with"
 "${test_nodes[@]}" "${node_flags[@]}" -p 1 "${with_nodes[@]}" &
 node=$!

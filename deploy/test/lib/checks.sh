@@ -2,12 +2,12 @@
 # Runs make targets in order, also after one has failed, and ends with a summary line for each. Used by .ci/run and
 # "make release-check".
 #
-#   checks.sh [--gate 'TARGET...'] [--background 'TARGET...'] TARGET... [--wait TARGET...]
+#   checks.sh [--gate 'TARGET...'] [[--background 'TARGET...'] TARGET...]...
 #   checks.sh --resume TARGET... [--last TARGET...]
 #
 # The first failure of a gate's target ends the run. The background targets run one after another at the lowest priority, on
-# the CPU time that the others leave idle. --wait, or the end of the list, waits for them and prints their output. Gates and
-# background targets get more memory to save CPU.
+# the CPU time that the others leave idle. The next --background, or the end of the list, waits for them and prints their output.
+# Gates and background targets get more memory to save CPU.
 #
 # A target that exits with 0 counts as passed, unless its last line says SKIPPED (it checked nothing) or INCOMPLETE (it
 # checked a part), or any line says BELOW GOAL (a figure of known-misses.txt is no worse than recorded). The exit status is
@@ -156,7 +156,6 @@ while (($# > 0)); do
       for target in "${targets[@]}"; do run_check "$target" env GOGC=400 nice -n 19; done >"$logs/background.txt" &
       background_pid=$!
       ;;
-    --wait) wait_for_background ;;
     *) run_check "$1" ;;
   esac
   shift
