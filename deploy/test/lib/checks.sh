@@ -41,7 +41,8 @@ print_end_of() {
 run_check() {
   local target=$1 result=ok last_line known_miss elapsed user system TIMEFORMAT='%0R %0U %0S'
   printf '== make %s\n' "$target"
-  { time "${@:2}" make --no-print-directory "$target" 2>&1 {console}>&- | tee "$logs/$target.log"; } 2>"$logs/$target.time" || result=FAILED
+  # Outside a subshell, "time" would add the CPU time of background targets that end meanwhile.
+  (time "${@:2}" make --no-print-directory "$target" 2>&1 {console}>&- | tee "$logs/$target.log") 2>"$logs/$target.time" || result=FAILED
   read -r elapsed user system < <(tail -n 1 "$logs/$target.time")
   last_line=$(sed -E '/^make(\[[0-9]+\])?: /d' "$logs/$target.log" | tail -n 1)
   if [[ $result == ok && $last_line =~ SKIPPED|INCOMPLETE ]]; then result=${BASH_REMATCH[0]}; fi
