@@ -56,6 +56,8 @@ check_rot_is_remembered() {
   damage_files app:v1
   "${@:2}"
   expect_broken app:v1
+  # The first failed read is reported at once, but only the second reaches the metadata, of which a save tells.
+  retry 30 expect any 'no disk can replace|the snapshot lacks' run bucket save
   restart_nodes
   push app:v3
   expect any . run bucket save
