@@ -148,12 +148,17 @@ accounts() {
   manage robot add builder --expires 24h >"$work/builder.secret"
 }
 
-# log_in: ann's tokens as the running nodes give them.
+# log_in: ann's refresh token as the running nodes give it.
 log_in() {
   send 200 --data-urlencode username=ann --data-urlencode 'password=a secret of ann' \
     --data 'grant_type=password&service=flotilla&access_type=offline&scope=repository:team/index:pull,push' "http://${public[1]}/token"
-  jq -er .access_token "$sent" >"$work/access"
   jq -er .refresh_token "$sent" >"$work/refresh"
+}
+
+# fetch_access_token asks node 3, which is upgraded last. On a slow machine, one token would not outlast the whole upgrade.
+fetch_access_token() {
+  send 200 -u 'ann:a secret of ann' "http://${public[3]}/token?service=flotilla&scope=repository:team/index:pull"
+  jq -er .access_token "$sent" >"$work/access"
 }
 
 # begin_uploads: one at each node, of which half is sent.
@@ -549,7 +554,7 @@ sign_token() {
 identity_works() {
   local node section token
   write_identity_sections
-  log_in # the release's access token may have expired by now
+  fetch_access_token # the last one may have expired by now
   for section in teams trust login tokenServer; do manage apply -f "$work/$section.yaml"; done
   token=$(sign_token)
   for node in "${nodes[@]}"; do
@@ -587,13 +592,14 @@ figures() {
   for node in "${nodes[@]}"; do ask -sf "http://${public[node]}/metrics"; done | sed -n 's/^# TYPE //p'
 }
 
-# fields: of every answer in JSON that the commands print.
+# fields: of every answer in JSON that the commands print. idleUploadBytes is left out, because it appears only if the uploads
+# of begin_uploads have waited for a minute.
 fields() {
   local ask asks=(status 'where team/index:v1' 'pin list' 'pin status')
   if has_mirror; then asks+=('upstream list' 'sync list' 'sync status'); fi
   for ask in "${asks[@]}"; do
     # shellcheck disable=SC2086
-    manage $ask --json | jq -r --arg ask "$ask" 'paths | map(if type == "number" then "[]" else . end) | "\($ask): \(join("."))"'
+    manage $ask --json | jq -r --arg ask "$ask" 'paths | select(last != "idleUploadBytes") | map(if type == "number" then "[]" else . end) | "\($ask): \(join("."))"'
   done
 }
 
@@ -788,6 +794,7 @@ spawn pushing pushing
 spawn pulling pulling
 flotilla=$today
 for node in "${nodes[@]}"; do
+  fetch_access_token
   restart "$node"
   try "node$node-upgraded" mixed "$node"
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
