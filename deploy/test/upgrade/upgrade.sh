@@ -148,17 +148,13 @@ accounts() {
   manage robot add builder --expires 24h >"$work/builder.secret"
 }
 
-# log_in: ann's refresh token as the running nodes give it.
+# log_in renews ann's access token, because on a slow machine one would not outlast the upgrade. It asks node 3, which is upgraded
+# last, and keeps the first refresh token.
 log_in() {
   send 200 --data-urlencode username=ann --data-urlencode 'password=a secret of ann' \
-    --data 'grant_type=password&service=flotilla&access_type=offline&scope=repository:team/index:pull,push' "http://${public[1]}/token"
-  jq -er .refresh_token "$sent" >"$work/refresh"
-}
-
-# fetch_access_token asks node 3, which is upgraded last. On a slow machine, one token would not outlast the whole upgrade.
-fetch_access_token() {
-  send 200 -u 'ann:a secret of ann' "http://${public[3]}/token?service=flotilla&scope=repository:team/index:pull"
+    --data 'grant_type=password&service=flotilla&access_type=offline&scope=repository:team/index:pull,push' "http://${public[3]}/token"
   jq -er .access_token "$sent" >"$work/access"
+  [[ -s $work/refresh ]] || jq -er .refresh_token "$sent" >"$work/refresh"
 }
 
 # begin_uploads: one at each node, of which half is sent.
@@ -233,9 +229,7 @@ fill() {
   images >/dev/null
   rules
   if has_mirror; then add_upstream; fi
-  log_in
-  begin_uploads
-  say "$(grep -c /blobs/ "$work/pushed") blobs, $(grep -c /manifests/ "$work/pushed") names of manifests, accounts, rules, pins and uploads" >"$work/summary"
+  say "$(grep -c /blobs/ "$work/pushed") blobs, $(grep -c /manifests/ "$work/pushed") names of manifests, accounts, rules and pins" >"$work/summary"
 }
 
 # served NODE FILE...: the node serves what the files list, bit by bit: a path below /v2/ and its digest in each line.
@@ -554,7 +548,7 @@ sign_token() {
 identity_works() {
   local node section token
   write_identity_sections
-  fetch_access_token # the last one may have expired by now
+  log_in
   for section in teams trust login tokenServer; do manage apply -f "$work/$section.yaml"; done
   token=$(sign_token)
   for node in "${nodes[@]}"; do
@@ -592,14 +586,13 @@ figures() {
   for node in "${nodes[@]}"; do ask -sf "http://${public[node]}/metrics"; done | sed -n 's/^# TYPE //p'
 }
 
-# fields: of every answer in JSON that the commands print. idleUploadBytes is left out, because it appears only if the uploads
-# of begin_uploads have waited for a minute.
+# fields: of every answer in JSON that the commands print.
 fields() {
   local ask asks=(status 'where team/index:v1' 'pin list' 'pin status')
   if has_mirror; then asks+=('upstream list' 'sync list' 'sync status'); fi
   for ask in "${asks[@]}"; do
     # shellcheck disable=SC2086
-    manage $ask --json | jq -r --arg ask "$ask" 'paths | select(last != "idleUploadBytes") | map(if type == "number" then "[]" else . end) | "\($ask): \(join("."))"'
+    manage $ask --json | jq -r --arg ask "$ask" 'paths | map(if type == "number" then "[]" else . end) | "\($ask): \(join("."))"'
   done
 }
 
@@ -785,6 +778,7 @@ manage backup --with-blobs "$work/backup.tar" >"$work/backup.out"
 await 20 manage pin status || die "the pins do not hold; $(manage pin status)"
 fields >"$work/fields.released"
 figures >"$work/figures.released"
+begin_uploads # after fields, because an upload that has paused for a minute adds a field to the status
 try before-upgrade commands "$today" 3
 
 say 'retention: [{repositories: [aging/app], newest: 1}]' >"$work/retention.yaml"
@@ -794,7 +788,7 @@ spawn pushing pushing
 spawn pulling pulling
 flotilla=$today
 for node in "${nodes[@]}"; do
-  fetch_access_token
+  log_in
   restart "$node"
   try "node$node-upgraded" mixed "$node"
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
