@@ -279,7 +279,9 @@ upgrade_ahead() {
 # release, which is otherwise built.
 measure_pairsahead() {
   local today=$flotilla released=${RELEASED:-$work/flotilla-released} flotilla names name host flags=(--deltas) old new
+  local goal=$max_ahead_share
   local -A shares=()
+  [[ -z ${PAIRS:-} ]] || goal=- # the goal is for the median of the default pairs
   read -ra names <<<"${PAIRS:-$ahead_pairs}"
   [[ -x $released ]] || build_commit "${releases[-1]}" "$released"
   for name in "${names[@]}"; do pair "$name" </dev/null; done
@@ -299,7 +301,7 @@ measure_pairsahead() {
   for host in "${hosts[@]:1}"; do
     read -ra old <<<"${shares[$released $host]}"
     read -ra new <<<"${shares[$today $host]}"
-    [[ -n ${PAIRS:-} ]] || reaches bytes "$(median_of "${new[@]}")" '<=' "$max_ahead_share"
-    row "${ahead_way[$host]}" "${ahead_link[$host]:--}" "${old[*]}" "$(median_of "${old[@]}")" "${new[*]}" "$(median_of "${new[@]}")" "$max_ahead_share"
+    [[ $goal == - ]] || reaches bytes "$(median_of "${new[@]}")" '<=' "$goal"
+    row "${ahead_way[$host]}" "${ahead_link[$host]:--}" "${old[*]}" "$(median_of "${old[@]}")" "${new[*]}" "$(median_of "${new[@]}")" "$goal"
   done
 }
