@@ -42,6 +42,7 @@ link_up() {
     tc -n "$lab-core" qdisc replace dev "$device" root tbf rate "${kbit}kbit" burst "$((kbit > 50000 ? 256 : 8))kb" latency "${queue}ms"
     kbit=$up
   done
+  rm -rf "$work/switch$site" # the socket of a killed switch would end the wait too early
   spawn "switch$site" patient ip netns exec "$lab-core" vde_switch --hub --tap "$1" --sock "$work/switch$site"
   await 10 test -S "$work/switch$site/ctl" || die "no switch; $(tail -n 5 "$work/switch$site.log")"
   spawn "filter$site" patient ip netns exec "$lab-core" wirefilter -v "$work/switch$site:tap://$2" -d "$delay+$jitter"
