@@ -22,9 +22,6 @@
 #   rolllocal       how many images leave h0 when a client on h0 pushes LAB_LOCAL_MIB (96), over links of LAB_LOCAL_MBIT (100)
 #   rollcentral     as rollfresh, with one image, and with CNCF distribution on h0 instead of a mesh
 
-# shellcheck source=deploy/test/lib/lib-goals.sh
-source "$root/deploy/test/lib/lib-goals.sh"
-
 # Name, layers, push, and goal. Layers are equal, except in "real": one of 52 %, five smaller ones and eight tiny ones.
 # "settled" images are pushed over fast links before the first run.
 rollout_runs='
