@@ -265,7 +265,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 ##@ Speed and size (on an idle machine)
 .PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
-benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three hours; as root on Debian; BENCHMARKS)
+benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three to four hours; as root on Debian; BENCHMARKS)
 	@deploy/test/bench/benchmarks.sh $(BENCHMARKS)
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/reference/benchmarks.md as they are printed, one after another and with one build. That takes
-# about three hours, and needs an idle machine. As root on Debian.
+# three to four hours, and needs an idle machine. As root on Debian.
 #
 #   benchmarks.sh [PATTERN...]    only the commands that match these regular expressions, in the order of the patterns
 #
