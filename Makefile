@@ -266,7 +266,7 @@ kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of
 .PHONY: benchmarks bench relay mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds encoders scale retention-scale edge-scale
 
 benchmarks: ## run every command of docs/reference/benchmarks.md that has not passed with this build (three to four hours; as root on Debian; BENCHMARKS)
-	@deploy/test/bench/benchmarks.sh $(BENCHMARKS)
+	@deploy/test/bench/benchmarks.sh $(foreach pattern,$(BENCHMARKS),'$(pattern)')
 
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
 	@$(if $(POLICIES),deploy/test/bench/bench-policies.sh,$(if $(BASE),deploy/test/bench/bench-compare.sh $(BASE),deploy/test/bench/bench.sh))

@@ -37,14 +37,15 @@ func TestBenchmarksResume(t *testing.T) {
 	}
 
 	for _, step := range []struct {
-		name, before, wantStarted string
-		wantStatus                int
+		name, before, wantStarted, wantText string
+		wantStatus                          int
 	}{
-		{"an interrupted run", "export INTERRUPT=$$", "pass below skip fail long", 130},
-		{"the rest", "true", "skip fail long", 1},
-		{"a deleted log", "rm .cache/benchmarks/pass.log", "pass skip fail", 1},
-		{"only what has passed", "set -- pass below", "", 0},
-		{"another binary of the same version", "echo >>flotilla", "pass below skip fail long", 1},
+		{"an interrupted run", "export INTERRUPT=$$", "pass below skip fail long", "FAILED make fail", 130},
+		{"the rest", "true", "skip fail long", "of 5 commands, 1 failed and 1 were skipped", 1},
+		{"a deleted log", "rm .cache/benchmarks/pass.log", "pass skip fail", "ok make long (from an earlier run", 1},
+		{"only what has passed", "set -- pass below", "", "of 2 commands, 0 failed", 0},
+		{"overlapping patterns", "set -- fail 'skip|fail'", "fail skip", "of 2 commands, 1 failed", 1},
+		{"another binary of the same version", "echo >>flotilla", "pass below skip fail long", "BELOW GOAL make below", 1},
 	} {
 		cmd := exec.Command("bash", "-c", step.before+` && : >started && exec deploy/test/bench/benchmarks.sh "$@"`)
 		cmd.Dir = dir
@@ -52,6 +53,9 @@ func TestBenchmarksResume(t *testing.T) {
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != step.wantStatus {
 			t.Fatalf("%s: got %v, want exit status %d:\n%s", step.name, err, step.wantStatus, out)
+		}
+		if !strings.Contains(string(out), step.wantText) {
+			t.Errorf("%s: want %q in the output:\n%s", step.name, step.wantText, out)
 		}
 
 		started, err := os.ReadFile(filepath.Join(dir, "started"))

@@ -31,6 +31,7 @@ run_command() {
     failed=$((failed + 1))
   elif [[ $(sed -E '/^make(\[[0-9]+\])?: /d' "$2" | tail -n 1) =~ SKIPPED|INCOMPLETE ]]; then
     result=${BASH_REMATCH[0]}
+    incomplete=$((incomplete + 1))
   elif grep -q 'BELOW GOAL' "$2"; then
     result='BELOW GOAL'
   fi
@@ -43,14 +44,15 @@ run_command() {
 for pattern; do
   list_commands | grep -E -- "$pattern" >>"$work/commands" || die "no command matches $pattern"
 done
-mapfile -t commands <"$work/commands"
+mapfile -t commands < <(awk '!seen[$0]++' "$work/commands") # patterns may overlap
 
 [[ -n ${FLOTILLA:-} ]] || build_all
 cp "$flotilla" "$work/flotilla" # a later build must not replace it
-export FLOTILLA=$work/flotilla LEAP=$root/bin/leap
+export FLOTILLA=$work/flotilla
 checksum=$(hash "$FLOTILLA")
 mkdir -p "$logs"
 failed=0
+incomplete=0
 for command in "${commands[@]}"; do
   log=$logs/$(printf %s "${command#make }" | tr -cs 'a-zA-Z0-9' -).log
   earlier=$(read_result "$log")
@@ -59,5 +61,5 @@ for command in "${commands[@]}"; do
     *) run_command "$command" "$log" ;;
   esac
 done
-say "benchmarks: $failed of ${#commands[@]} commands failed; the figures are in $logs"
+say "benchmarks: of ${#commands[@]} commands, $failed failed and $incomplete were skipped or incomplete; the figures are in $logs"
 ((failed == 0))

@@ -303,6 +303,6 @@ faults_tools
 for command in jq curl openssl; do need "$command"; done
 install_proxy
 install_tool crane
-[[ -n ${FLOTILLA:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla ./cmd/faults/leap
+[[ -n ${FLOTILLA:-} && -n ${LEAP:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla ./cmd/faults/leap
 printf '%s\n' "${cases[@]}" | xargs -P "${OUTAGE_JOBS:-2}" -n 1 unshare --net --mount "$0" --case || die "outages: a case has failed"
 say "outages: ${#cases[@]} cases passed behind $proxy in $SECONDS s"
