@@ -222,7 +222,7 @@ print_rollout_row() {
   if [[ $goal != - && $3 == keeps ]]; then
     keeps "$run" "${figures%%,*}" '<=' "$goal"
   elif [[ $goal != - ]]; then
-    result=$(judge_named_goal "lab/$run/${1// /-}" "${figures%%,*}" '<=' "$goal") || verdict+=" $run"
+    result=$(judge_named_goal "lab/$run/$n/${1// /-}" "${figures%%,*}" '<=' "$goal") || verdict+=" $run"
     goal+=": $result"
   fi
   row "$run" "$1" "$build" "$figures" "$goal" "$(paste -sd ' ' "$2")"
