@@ -2,6 +2,7 @@ package mesh_test
 
 import (
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
 // TestReferral: a node of another zone gets little from an owner that also feeds a chain in its own
@@ -76,5 +78,39 @@ func TestReferral(t *testing.T) {
 		until(t, "the end of the chain has sent a range", func() bool {
 			return last.countResponses(http.MethodGet, d, http.StatusPartialContent) > 0
 		})
+	})
+}
+
+// TestPlannedChainReportsAtOnce: the zone head has not built a planned chain. Until each node has reported its source, the head
+// takes a node in the middle for the end, and another zone would be referred twice.
+func TestPlannedChainReportsAtOnce(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "-a", "b")
+		content := bytesOf(19, 4<<20)
+		owner, pullers := c.nodes[0], c.nodes[1:4]
+		owner.hold(t, content)
+
+		link := time.NewTicker(10 * time.Millisecond)
+		defer link.Stop()
+		began := time.Now()
+		var firstReports sync.Map // node ID -> time since began
+		owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if strings.HasSuffix(r.URL.Path, "/line") {
+				firstReports.LoadOrStore(r.Header.Get("X-Caller"), time.Since(began))
+			}
+			if r.Method == http.MethodGet {
+				w = &pacedWriter{w, r.Context(), link.C, new(atomic.Int64)}
+			}
+			next.ServeHTTP(w, r)
+		})
+
+		pullAll(t, pullers, content).Wait()
+		for _, puller := range pullers {
+			after, hasReported := firstReports.Load(puller.id)
+			if !hasReported || after.(time.Duration) >= line.StepEvery {
+				t.Errorf("%s first reported after %v, want less than %v", puller.id, after, line.StepEvery)
+			}
+		}
 	})
 }

@@ -56,7 +56,8 @@ type Step struct {
 //
 // If the Step had Ask set, an empty From means that no node in the zone is ahead. The node should
 // then fetch from outside the zone or, if Wait is set, ask again later because another node does
-// that. For other Steps, an empty From means no change.
+// that. For other Steps, an empty From means no change. To a node of another zone, Wait says that a
+// later Step will probably be answered with a parent.
 //
 // Stay tells the node to keep a silent parent: no node in the zone is ahead, and more data will
 // come.

@@ -44,6 +44,36 @@ func TestRefer(t *testing.T) {
 	}
 }
 
+// A chain that has just begun has no known lead. The wait for it must end whether or not its nodes report again.
+func TestReferralWaitsOnlyForYoungChain(t *testing.T) {
+	const at = 64 << 10
+	for _, row := range []struct {
+		name     string
+		do       func(c *crowd)
+		from     string
+		wantWait bool
+	}{
+		{"the chain has just begun", func(*crowd) {}, "h", true},
+		{"the source feeds nobody", func(*crowd) {}, "c", false},
+		{"the chain is silent", func(c *crowd) { c.now = c.now.Add(silenceTimeout) }, "h", false},
+		{"the chain is known to be slow", func(c *crowd) {
+			c.now = c.now.Add(StepEvery)
+			for node, from := range map[string]string{"a": "h", "b": "a", "c": "b"} {
+				c.say("blob", Step{Node: node, At: at, From: from})
+			}
+		}, "h", false},
+	} {
+		c := newCrowd()
+		c.chain3(at)
+		row.do(c)
+
+		got := c.Refer(digest.FromString("blob"), Step{Node: "far", At: at, From: row.from}, c.now)
+		if want := (Turn{Wait: row.wantWait}); got != want {
+			t.Errorf("%s: the reply is %+v, want %+v", row.name, got, want)
+		}
+	}
+}
+
 // chain3 puts a, b and c into a chain behind the head, all at at.
 func (c *crowd) chain3(at int64) {
 	c.head.Done = true

@@ -278,6 +278,13 @@ func (p *chainPosition) assign(place int64, from string) {
 	}
 }
 
+// makeReportDue has the next bytes that arrive send a progress report.
+func (p *chainPosition) makeReportDue() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastReport = time.Time{}
+}
+
 func (p *chainPosition) setNextNeighbour(node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -481,7 +488,8 @@ func (dl *download) reportProgressAsync(done bool) {
 		if err != nil {
 			dl.svc.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 		}
-		neighbour, referred := t.From, ""
+		neighbour := t.From
+		var referred line.Turn
 		if neighbour == "" && referralDue {
 			referred = dl.requestReferral(ctx, source, step.At)
 		}
@@ -489,6 +497,9 @@ func (dl *download) reportProgressAsync(done bool) {
 		defer p.mu.Unlock()
 		p.isReporting = false
 		p.reportDelay = t.Delay
+		if referralDue {
+			p.referral.isExpected = referred.Wait
+		}
 		if t.Stay {
 			p.lastToldToStay = time.Now()
 		}
@@ -497,8 +508,8 @@ func (dl *download) reportProgressAsync(done bool) {
 			return
 		case neighbour != p.neighbour && dl.svc.isUsableSource(neighbour, dl.svc.self.Zone):
 			p.nextNeighbour = neighbour
-		case referred != "" && source == p.source:
-			p.referral.node = referred
+		case referred.From != "" && source == p.source:
+			p.referral.node = referred.From
 		default:
 			return
 		}

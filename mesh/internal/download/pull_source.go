@@ -164,8 +164,14 @@ func (dl *download) openRoute(ctx context.Context, r route, off int64, timeout t
 	}
 	if err != nil {
 		cancel(nil)
+		return nil, err
 	}
-	return body, err
+
+	// The zone head has not assigned this source. Until it hears of it, it would refer other zones to a node that is busy.
+	if dl.size > smallBlobSize {
+		dl.position.makeReportDue()
+	}
+	return body, nil
 }
 
 // applyPlan moves a download of p to the source of r. Once bytes flow, only a new revision does that, because a move wastes

@@ -130,10 +130,12 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	now := time.Now()
 	demands := f.readDemands(now)
 	isInChain := dl.svc.chains.relays.Load() > 0 || dl.keepsOneSource()
+	expectsReferral := dl.expectsReferral()
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,
 		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta, IsRelaying: isInChain,
+		ExpectsReferral: expectsReferral,
 	}
 	stream, route := f.stream, f.route
 	state.Offset = state.Present.RunAt(0)

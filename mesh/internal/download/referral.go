@@ -18,6 +18,14 @@ type referral struct {
 	since       time.Time // when the first bytes came from another zone; zero disables referrals
 	nextRequest time.Time // when to ask the remote zone head next; zero for the next progress report
 	node        string    // the node referred to, until the download switches to it
+	isExpected  bool      // the remote zone head has not answered yet, or will soon name a node
+}
+
+// expectsReferral reports whether the download will probably leave its source soon.
+func (dl *download) expectsReferral() bool {
+	dl.position.mu.Lock()
+	defer dl.position.mu.Unlock()
+	return dl.position.referral.isExpected
 }
 
 // setReferralsEnabled starts or stops asking for referrals. They are disabled while a delta arrives,
@@ -40,30 +48,38 @@ func (r *referral) tryStartRequest(now time.Time) bool {
 	if r.since.IsZero() || now.Before(r.nextRequest) {
 		return false
 	}
+	if r.nextRequest.IsZero() {
+		r.isExpected = true
+	}
 	r.nextRequest = now.Add(now.Sub(r.since) / 2)
 	return true
 }
 
-// requestReferral asks the head of source's zone for a better source there. It returns "" if the
+// requestReferral asks the head of source's zone for a better source there. From is "" if the
 // download should keep its source.
-func (dl *download) requestReferral(ctx context.Context, source string, off int64) string {
+func (dl *download) requestReferral(ctx context.Context, source string, off int64) line.Turn {
 	zone, other := dl.svc.self.RemoteZoneOf(source)
 	head := dl.svc.zoneHead(zone, dl.digest)
 	if !other || head == "" {
-		return ""
+		return line.Turn{}
 	}
+
 	t, err := dl.svc.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.svc.self.ID, At: off, From: source})
-	if err != nil || !dl.svc.isUsableSource(t.From, zone) {
-		return ""
+	if err != nil {
+		return line.Turn{}
 	}
+	if !dl.svc.isUsableSource(t.From, zone) {
+		return line.Turn{Wait: t.Wait}
+	}
+
 	cause := dl.CurrentCause()
 	q := blobRequest{node: t.From, digest: dl.digest, off: off, isRepair: cause != link.CausePull, cause: cause}
 	// The HEAD request proves that the node serves the blob, and opens a connection, which shortens
 	// the pause during the switch.
 	if _, _, err := dl.svc.requestBlob(ctx, http.MethodHead, q); err != nil {
-		return ""
+		return line.Turn{}
 	}
-	return t.From
+	return t
 }
 
 // takeReferral returns and clears the node that the download was referred to. It returns "" if there

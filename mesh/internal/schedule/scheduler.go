@@ -56,6 +56,10 @@ type State struct {
 	IsThrottled bool  // a rate limit holds the download back
 	MayUseDelta bool  // a new stream could be a delta
 	IsRelaying  bool  // the node feeds another in a chain, with this blob or any other
+
+	// ExpectsReferral is set while the source's zone will probably name a less busy source. A trial would only take
+	// bandwidth from that zone's chain, and each of the two interrupts the stream, which loses the bytes in transit.
+	ExpectsReferral bool
 }
 
 // Plan is what a download must do after a Step.

@@ -143,7 +143,7 @@ func (p *planner) startTrial(baseRate float64) {
 func (p *planner) isTrialWorthwhile(linkRate float64) bool {
 	backlog := p.backlog()
 	isStalled := linkRate == 0 || p.now.Sub(p.streamMovedAt) > p.sampleTime()
-	isTooEarly := p.now.Before(p.trial.notBefore) || p.now.Before(p.interruption.nextAt)
+	isTooEarly := p.now.Before(p.trial.notBefore) || p.now.Before(p.interruption.nextAt) || p.state.ExpectsReferral
 	if isTooEarly || (p.route.IsRemote && (isStalled || p.isWanted(ShortRead) || backlog < minRemoteBacklog)) {
 		return false
 	}
