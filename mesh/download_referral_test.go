@@ -1,6 +1,9 @@
 package mesh_test
 
 import (
+	"bytes"
+	"encoding/json"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -65,7 +68,7 @@ func TestReferral(t *testing.T) {
 		second := pullAll(t, []*peer{last}, content)
 		until(t, "the second takes from the first", hasJoined)
 		// The first request for a referral must succeed. A later one would race with the trial of more connections.
-		until(t, "the head knows the lead of the chain", func() bool { return reports.Load() >= 2 })
+		until(t, "the head knows the lead of the chain", func() bool { return reports.Load() >= 3 })
 		third := pullAll(t, []*peer{far}, content)
 		until(t, "the other zone takes from the end of the chain", isReferred)
 		finishChain()
@@ -85,7 +88,8 @@ func TestReferral(t *testing.T) {
 // takes a node in the middle for the end, and another zone would be referred twice.
 func TestPlannedChainReportsAtOnce(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	// The test compares durations of less than a second.
+	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "-a", "b")
 		content := bytesOf(19, 4<<20)
 		owner, pullers := c.nodes[0], c.nodes[1:4]
@@ -95,9 +99,16 @@ func TestPlannedChainReportsAtOnce(t *testing.T) {
 		defer link.Stop()
 		began := time.Now()
 		var firstReports sync.Map // node ID -> time since began
+		var plannedReports atomic.Int64
 		owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if strings.HasSuffix(r.URL.Path, "/line") {
 				firstReports.LoadOrStore(r.Header.Get("X-Caller"), time.Since(began))
+				body, _ := io.ReadAll(r.Body)
+				r.Body = io.NopCloser(bytes.NewReader(body))
+				var step line.Step
+				if json.Unmarshal(body, &step) == nil && step.IsPlanned && step.From != "" {
+					plannedReports.Add(1)
+				}
 			}
 			if r.Method == http.MethodGet {
 				w = &pacedWriter{w, r.Context(), link.C, new(atomic.Int64)}
@@ -106,6 +117,9 @@ func TestPlannedChainReportsAtOnce(t *testing.T) {
 		})
 
 		pullAll(t, pullers, content).Wait()
+		if plannedReports.Load() == 0 {
+			t.Fatal("no puller has followed a plan")
+		}
 		for _, puller := range pullers {
 			after, hasReported := firstReports.Load(puller.id)
 			if !hasReported || after.(time.Duration) >= line.StepEvery {

@@ -43,20 +43,26 @@ func TestDeltaAfterFailedTrial(t *testing.T) {
 	})
 }
 
-// TestTrialWaitsForReferral: a trial and a referral each interrupt the stream. So no trial begins while the source's zone head
-// has yet to answer, or announces a referral. It begins once the head has none.
+// TestTrialWaitsForReferral: a trial and a referral each interrupt the stream. So a trial waits while the source's zone head has
+// yet to answer, or announces a referral, but not for long.
 func TestTrialWaitsForReferral(t *testing.T) {
 	t.Parallel()
-	const waitTime = 2 * time.Second
-	for name, answer := range map[string]func(w http.ResponseWriter){
-		"the head is late":   func(http.ResponseWriter) { time.Sleep(waitTime) },
-		"the head says wait": func(w http.ResponseWriter) { _ = json.NewEncoder(w).Encode(line.Turn{Wait: true}) },
+	for _, row := range []struct {
+		name             string
+		replyDelay       time.Duration
+		reply            line.Turn
+		earliest, latest time.Duration // of the first trial
+	}{
+		{"the head has no referral", 0, line.Turn{}, 1, time.Second},
+		{"the head is late", 3 * time.Second, line.Turn{}, time.Second, 2 * time.Second},
+		{"the head always says wait", 0, line.Turn{Wait: true}, 2 * time.Second, 6 * time.Second},
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			// The test compares durations of less than a second.
+			simnet.RunSimulated(t, func(t *testing.T) {
 				c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "b")
-				content := bytesOf(18, 12<<20)
+				content := bytesOf(18, 16<<20)
 				owner, far := c.nodes[0], c.nodes[1]
 				owner.hold(t, content)
 
@@ -65,8 +71,9 @@ func TestTrialWaitsForReferral(t *testing.T) {
 				began := time.Now()
 				var firstTrial atomic.Int64 // time since began
 				owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-					if strings.HasSuffix(r.URL.Path, "/line") && time.Since(began) < waitTime {
-						answer(w)
+					if strings.HasSuffix(r.URL.Path, "/line") {
+						time.Sleep(row.replyDelay)
+						_ = json.NewEncoder(w).Encode(row.reply)
 						return
 					}
 					if part := r.Header.Get("Range"); part != "" && !strings.HasSuffix(part, "-") {
@@ -77,8 +84,8 @@ func TestTrialWaitsForReferral(t *testing.T) {
 				})
 
 				far.mustRead(t, content)
-				if got := time.Duration(firstTrial.Load()); got < waitTime || got > 2*waitTime {
-					t.Errorf("the first trial began after %v, want %v to %v", got, waitTime, 2*waitTime)
+				if got := time.Duration(firstTrial.Load()); got < row.earliest || got > row.latest {
+					t.Errorf("the first trial began after %v, want %v to %v", got, row.earliest, row.latest)
 				}
 			})
 		})

@@ -458,7 +458,7 @@ func (p *chainPosition) isReportDueLocked(now time.Time) bool {
 }
 
 // reportProgressAsync reports the download's offset to the zone head in the background, at most four
-// times a second. The final report (done) is always sent. If the head or a referral names a better
+// times a second from each source. The final report (done) is always sent. If the head or a referral names a better
 // source, the current stream is closed so that the download switches.
 //
 // The head does not move a download that follows a plan. It needs its reports only to refer nodes of other zones.
@@ -498,7 +498,7 @@ func (dl *download) reportProgressAsync(done bool) {
 		p.isReporting = false
 		p.reportDelay = t.Delay
 		if referralDue {
-			p.referral.isExpected = referred.Wait
+			p.referral.recordReply(referred, time.Now())
 		}
 		if t.Stay {
 			p.lastToldToStay = time.Now()

@@ -67,7 +67,7 @@
 //
 // If the zone has a copy and clients pull it, a planner assigns the neighbours, see "Pulls". Otherwise, and if a plan
 // fails, the zone head of the blob does, using package line. The other nodes report their progress to the head: when they
-// need a source, then up to four times a second, and when they finish, unless the blob is small. If the head runs an
+// need a source or have a planned one, then up to four times a second, and when they finish, unless the blob is small. If the head runs an
 // older version without chains, a node goes to the blob's sources directly.
 //
 // If a neighbour dies, denies having the blob or stalls, the download continues at the same offset

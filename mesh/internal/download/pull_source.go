@@ -167,7 +167,7 @@ func (dl *download) openRoute(ctx context.Context, r route, off int64, timeout t
 		return nil, err
 	}
 
-	// The zone head has not assigned this source. Until it hears of it, it would refer other zones to a node that is busy.
+	// Until the zone head learns of this source, it may refer other zones to that busy node.
 	if dl.size > smallBlobSize {
 		dl.position.makeReportDue()
 	}

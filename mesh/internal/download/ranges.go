@@ -130,7 +130,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	now := time.Now()
 	demands := f.readDemands(now)
 	isInChain := dl.svc.chains.relays.Load() > 0 || dl.keepsOneSource()
-	expectsReferral := dl.expectsReferral()
+	expectsReferral := dl.expectsReferral(now)
 	f.mu.Lock()
 	state := schedule.State{
 		Present: f.copy.Present(), Wants: demands.wants, Whole: demands.whole,

@@ -9,6 +9,9 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
+// referralTimeout is how long a referral is expected after the first request for one, or after a reply with Wait.
+const referralTimeout = 4 * line.StepEvery
+
 // referral is the state of a download's search for a less busy source in another zone. The current
 // source usually also feeds its own zone's chain, and a cross-zone transfer gets little of a network
 // interface that it shares with a nearby neighbour. So the download periodically asks that zone's
@@ -18,14 +21,22 @@ type referral struct {
 	since       time.Time // when the first bytes came from another zone; zero disables referrals
 	nextRequest time.Time // when to ask the remote zone head next; zero for the next progress report
 	node        string    // the node referred to, until the download switches to it
-	isExpected  bool      // the remote zone head has not answered yet, or will soon name a node
+	expectedBy  time.Time // see expectsReferral
 }
 
 // expectsReferral reports whether the download will probably leave its source soon.
-func (dl *download) expectsReferral() bool {
+func (dl *download) expectsReferral(now time.Time) bool {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
-	return dl.position.referral.isExpected
+	return now.Before(dl.position.referral.expectedBy)
+}
+
+// recordReply notes whether the remote zone head has announced a referral.
+func (r *referral) recordReply(t line.Turn, now time.Time) {
+	r.expectedBy = time.Time{}
+	if t.Wait {
+		r.expectedBy = now.Add(referralTimeout)
+	}
 }
 
 // setReferralsEnabled starts or stops asking for referrals. They are disabled while a delta arrives,
@@ -49,7 +60,7 @@ func (r *referral) tryStartRequest(now time.Time) bool {
 		return false
 	}
 	if r.nextRequest.IsZero() {
-		r.isExpected = true
+		r.expectedBy = now.Add(referralTimeout)
 	}
 	r.nextRequest = now.Add(now.Sub(r.since) / 2)
 	return true

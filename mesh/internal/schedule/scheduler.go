@@ -58,7 +58,7 @@ type State struct {
 	IsRelaying  bool  // the node feeds another in a chain, with this blob or any other
 
 	// ExpectsReferral is set while the source's zone will probably name a less busy source. A trial would only take
-	// bandwidth from that zone's chain, and each of the two interrupts the stream, which loses the bytes in transit.
+	// bandwidth from that zone's chain. It would also add an interruption of the stream, which loses the bytes in transit.
 	ExpectsReferral bool
 }
 
