@@ -13,6 +13,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
+// isTrialFetch reports whether r asks for a range with an end, which a stream does not.
+func isTrialFetch(r *http.Request) bool {
+	part := r.Header.Get("Range")
+	return part != "" && !strings.HasSuffix(part, "-")
+}
+
 // TestDeltaAfterFailedTrial: a link that was fast has dropped to 200 kB/s, and a second holder does not help. The
 // stream behind the trial notices the drop, and the rest crosses as a delta.
 func TestDeltaAfterFailedTrial(t *testing.T) {
@@ -27,7 +33,7 @@ func TestDeltaAfterFailedTrial(t *testing.T) {
 			hub.hold(t, u.v1)
 			hub.hold(t, u.v2)
 			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if part := r.Header.Get("Range"); part != "" && !strings.HasSuffix(part, "-") {
+				if isTrialFetch(r) {
 					hasTrial.Store(true)
 				}
 				next.ServeHTTP(&trickle{w, link.C, r.Context().Done()}, r)
@@ -76,7 +82,7 @@ func TestTrialWaitsForReferral(t *testing.T) {
 						_ = json.NewEncoder(w).Encode(row.reply)
 						return
 					}
-					if part := r.Header.Get("Range"); part != "" && !strings.HasSuffix(part, "-") {
+					if isTrialFetch(r) {
 						firstTrial.CompareAndSwap(0, int64(time.Since(began)))
 					}
 					time.Sleep(20 * time.Millisecond) // the round trip of a long link

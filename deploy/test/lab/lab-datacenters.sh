@@ -315,7 +315,7 @@ measure_dcpush() {
 
 # compare_builds RUN CASE: measures one build after the other, and prints the rows.
 compare_builds() {
-  local id=$1.$2.$congestion meaning figure operator goal before result
+  local id=$1.$2.$congestion meaning figure operator goal before
   run_labs "$id.new:measure_$1:$2:$flotilla"
   [[ -z $base ]] || run_labs "$id.base:measure_$1:$2:$base"
   touch "$work/$id".{new,base}.figures
@@ -325,10 +325,7 @@ compare_builds() {
   fi
   while IFS='|' read -r meaning figure operator goal; do
     before=$(awk -F '|' -v name="$meaning" '$1 == name { print $2 }' "$work/$id.base.figures")
-    if [[ -n $goal ]]; then
-      result=$(judge_named_goal "lab/$1/$2-$congestion-${meaning##* }" "${figure%% *}" "$operator" "$goal") || verdict+=" $1"
-      goal+=": $result"
-    fi
+    [[ -z $goal ]] || reaches_named_goal "$1" "$2-$congestion-${meaning##* }" "${figure%% *}" "$operator"
     row "$1" "$2, $congestion" "$meaning" "${before:--}" "$figure" "${goal:--}"
   done <"$work/$id.new.figures"
 }

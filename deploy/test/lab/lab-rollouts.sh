@@ -215,15 +215,14 @@ measure_local_push() {
 
 # print_rollout_row WHAT FILE KIND: summarizes the file. The median of this build "reaches" a goal, or "keeps" a limit.
 print_rollout_row() {
-  local figures result goal=$goal
+  local figures goal=$goal
   [[ $build == 'this build' ]] || goal=-
   figures=$(summarize_crowd "$2")
 
   if [[ $goal != - && $3 == keeps ]]; then
     keeps "$run" "${figures%%,*}" '<=' "$goal"
   elif [[ $goal != - ]]; then
-    result=$(judge_named_goal "lab/$run/$n/${1// /-}" "${figures%%,*}" '<=' "$goal") || verdict+=" $run"
-    goal+=": $result"
+    reaches_named_goal "$run" "$n/${1// /-}" "${figures%%,*}" '<='
   fi
   row "$run" "$1" "$build" "$figures" "$goal" "$(paste -sd ' ' "$2")"
 }

@@ -12,8 +12,6 @@
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
-# shellcheck source=deploy/test/lib/lib-goals.sh
-source "$root/deploy/test/lib/lib-goals.sh"
 # shellcheck source=deploy/test/lab/lab-hosts.sh
 source "$(dirname "$0")/lab-hosts.sh"
 # shellcheck source=deploy/test/lab/links.sh

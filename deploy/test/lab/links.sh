@@ -8,6 +8,9 @@
 # TCP controls congestion, such as reno; else as this machine has it. LAB_ONLY_PULLS=N measures N pulls over each link, and
 # leaves out the burst, the idle time and the crashes.
 
+# shellcheck source=deploy/test/lib/lib-goals.sh
+source "$root/deploy/test/lib/lib-goals.sh"
+
 # Name, ms one way, jitter, kbit/s to the site, from it, ms of queue, MTU, packets lost of 1000, hosts at the site; MiB and
 # layers of the image that is pulled there.
 links='
@@ -142,6 +145,14 @@ complaints() {
 
 # keeps NAME VALUE OPERATOR BOUND: notes a promise that is not kept.
 keeps() { judge_limit "${@:2}" >/dev/null || verdict+=" $1"; }
+
+# reaches_named_goal RUN NAME VALUE OPERATOR: judges the value against $goal, which may be the known miss lab/RUN/NAME. It notes
+# a failure, and appends the result to $goal for the row.
+reaches_named_goal() {
+  local result
+  result=$(judge_named_goal "lab/$1/$2" "$3" "$4" "$goal") || verdict+=" $1"
+  goal+=": $result"
+}
 
 # reaches NAME VALUE OPERATOR GOAL: notes a goal that is missed, and reports a figure that is only near it.
 reaches() {
