@@ -163,6 +163,15 @@ func TestReplay(t *testing.T) {
 		if s := a.awaitState(admin.WebhookSending); s.Pending != 3 {
 			t.Errorf("after two replays: %+v", s)
 		}
+		for from, want := range map[uint64]string{1: "", 3: "1 earlier pending event from sequence 1", 4: "2 earlier pending events from sequence 1", 5: "3 earlier"} {
+			got := strings.Join(a.replay(admin.WebhookReplay{From: from}).Warnings, "")
+			if !strings.Contains(got, want) || (got == "") != (want == "") {
+				t.Errorf("a replay from %d with three pending events warns %q, want %q", from, got, want)
+			}
+		}
+		if s := a.awaitState(admin.WebhookSending); s.Pending != 3 {
+			t.Errorf("after replays from later events: %+v, want 3 pending events", s)
+		}
 		a.trimmed.Store(2)
 		if got := a.replay(admin.WebhookReplay{From: 1, DryRun: true}); len(got.Warnings) != 1 {
 			t.Errorf("with a trimmed history: %+v", got)

@@ -56,14 +56,26 @@ func (s *store) stageReplay(ctx context.Context, p *settings.Plan, name string, 
 	wanted := &hook{filter: h.filter}
 	wanted.Start.LogTime = int64(replay.Since.Sub(time.Unix(0, 0))) // unlike UnixNano, Sub cannot overflow
 	count, first, err := s.countPending(ctx, wanted, cursor{Done: max(replay.From, 1) - 1}, math.MaxInt)
-	if err != nil || count == 0 {
+	if err != nil {
 		return replayed, err
 	}
-	replayed = admin.WebhookReplayed{Events: count, From: first.change.Number, Oldest: first.change.Time.UTC()}
+
 	c, _, err := s.loadCursor(h)
-	if err != nil || replay.DryRun {
+	if err != nil {
 		return replayed, err
 	}
+	if err := s.warnOfEarlierPending(ctx, p, h, c, count); err != nil {
+		return replayed, err
+	}
+	if count == 0 {
+		return replayed, nil
+	}
+
+	replayed = admin.WebhookReplayed{Events: count, From: first.change.Number, Oldest: first.change.Time.UTC()}
+	if replay.DryRun {
+		return replayed, nil
+	}
+
 	next := h.record
 	next.Edits++
 	next.Rewind = rewind{Edits: next.Edits, Done: first.change.Number - 1}
@@ -74,6 +86,21 @@ func (s *store) stageReplay(ctx context.Context, p *settings.Plan, name string, 
 		next.Start = markBefore(first.change)
 	}
 	return replayed, s.table.Put(p, name, next)
+}
+
+// warnOfEarlierPending warns if events are pending that are older than the replayed ones. Both series run to the end of
+// the history, so the longer one begins earlier.
+func (s *store) warnOfEarlierPending(ctx context.Context, p *settings.Plan, h *hook, c cursor, replayed int) error {
+	pending, first, err := s.countPending(ctx, h, c, math.MaxInt)
+	if err != nil {
+		return err
+	}
+
+	if pending > replayed {
+		p.Warnf("a replay skips no event: the webhook %s first sends %s from sequence %d; to drop them, remove the webhook, add it again, and repeat the replay",
+			h.Name, admin.Pluralize(pending-replayed, "earlier pending event", "earlier pending events"), first.change.Number)
+	}
+	return nil
 }
 
 // warnOfTrimmedHistory warns if a replay would start before the oldest change that the history still has.
