@@ -33,6 +33,7 @@ replay_commands() {
     if [[ $line == 'retention status --json' ]]; then await_retention_start; fi
     manage "${args[@]}" <<<'a long password' >stdout 2>stderr || got=$?
     ((got == want)) || { say "$line: exit code $got, want $want: $(<stderr)" && wrong=1; }
+    if grep -F 'was ignored' stdout stderr; then say "$line: the command sends what the OpenAPI table lacks" && wrong=1; fi
     if [[ $line == *--json* && -s stdout ]]; then printf '[%d,%s]\n' "$count" "$(<stdout)" >>outputs; fi
     say "$line" >>lines
   done <"$root/deploy/test/upgrade/upgrade-commands.txt"

@@ -6,7 +6,7 @@
 # release offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level
 # held, and goes back to the release with everything that was pushed meanwhile.
 #
-# That is the part "mesh". The parts "commands", "sites" and "bucket" are in the files upgrade-PART.sh; UPGRADE_PARTS
+# That is the part "mesh". The parts "commands", "sites", "init" and "bucket" are in the files upgrade-PART.sh; UPGRADE_PARTS
 # selects some. The check runs for all released commits side by side, built from the git history. RELEASES names other commits,
 # or is "oldest-and-newest".
 # RELEASED names a binary to use instead of building one, and RELEASES then says which release it is (default: the latest).
@@ -19,6 +19,8 @@ source "$root/deploy/test/lib/lib-layers.sh"
 source "$root/deploy/test/upgrade/upgrade-bucket.sh"
 # shellcheck source=deploy/test/upgrade/upgrade-commands.sh
 source "$root/deploy/test/upgrade/upgrade-commands.sh"
+# shellcheck source=deploy/test/upgrade/upgrade-init.sh
+source "$root/deploy/test/upgrade/upgrade-init.sh"
 # shellcheck source=deploy/test/upgrade/upgrade-lifecycle.sh
 source "$root/deploy/test/upgrade/upgrade-lifecycle.sh"
 # shellcheck source=deploy/test/upgrade/upgrade-sites.sh
@@ -729,7 +731,7 @@ upgrade_each_release() {
 }
 
 # has_part NAME: UPGRADE_PARTS selects this part of the check.
-has_part() { [[ " ${UPGRADE_PARTS:-commands sites bucket mesh} " == *" $1 "* ]]; }
+has_part() { [[ " ${UPGRADE_PARTS:-commands sites init bucket mesh} " == *" $1 "* ]]; }
 
 # report_total prints the total, and fails if a case has.
 report_total() {
@@ -759,6 +761,7 @@ offers "$today" >"$work/offers.today"
 try offers kept offers
 if has_part commands; then check_commands; fi
 if has_part sites && has_level_7; then check_sites; fi
+if has_part init && has_init; then check_init; fi
 if has_part bucket && has_bucket; then check_bucket; fi
 has_part mesh || { report_total; exit; }
 
