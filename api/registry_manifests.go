@@ -95,7 +95,7 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 // resolveMirrored returns the digest of a mirrored manifest, and adds the mirror's warning to w.
 func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo string, ref oci.Reference) (d digest.Digest, err error) {
 	// Another mesh would take a presumed 404 for the upstream's, and call its pins and syncs complete.
-	// It sends oci.PassedHeader only to an upstream that has a URL.
+	// It does not always send oci.PassedHeader to an upstream without a URL.
 	isFromMesh := len(oci.Passed(r.Context())) > 0 || strings.HasPrefix(r.UserAgent(), "flotilla/")
 	var warning string
 	if !isFromMesh && oci.AttachedTo(ref.Tag) != "" {

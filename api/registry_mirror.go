@@ -257,3 +257,15 @@ func (s *server) markSyncsBehind(ctx context.Context, repos ...string) {
 		s.Log.Warn("could not mark the syncs as behind after a deletion", "error", err)
 	}
 }
+
+// checkSenderIsOtherMesh refuses a request that this mesh has sent to an upstream, whose address leads back here. Any
+// answer would be taken for the upstream's: a 404 for a deletion, and the mesh's own repositories for images to copy.
+func (s *server) checkSenderIsOtherMesh(w http.ResponseWriter, r *http.Request) error {
+	passed := oci.Passed(r.Context())
+	if len(passed) == 0 || passed[len(passed)-1] != s.Catalog.Cluster().ID {
+		return nil
+	}
+
+	w.Header().Set(oci.OwnMeshHeader, "true")
+	return oci.ErrConflict.Because("the request came from this mesh itself: the address of one of its upstreams leads back to it")
+}

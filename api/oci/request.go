@@ -37,6 +37,9 @@ func IsDryRun(ctx context.Context) bool {
 // order and separated by commas. A mesh that finds its own ID in the list has detected a loop.
 const PassedHeader = "Flotilla-Passed"
 
+// OwnMeshHeader marks the refusal of a request whose sender, the last mesh in PassedHeader, is the receiving mesh itself.
+const OwnMeshHeader = "Flotilla-Own-Mesh"
+
 // CachedOnlyHeader is a mesh's answer to the parameter "pattern" of a catalog request. It is "true" if
 // the mesh mirrors the matching repositories and lists only those that it has cached, and otherwise "false".
 const CachedOnlyHeader = "Flotilla-Cached-Only"

@@ -381,6 +381,9 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 			return nil, err
 		}
 		resp, err := r.transport.sendToTokenServer(req)
+		if err == nil {
+			resp, err = rejectOwnMesh(resp)
+		}
 		if err != nil {
 			return nil, oci.ErrUnavailable.Because("the token server of %s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 		}

@@ -158,7 +158,7 @@ func (r *Registry) unreachableError(err error) error {
 	return oci.ErrUnavailable.Because("%s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 }
 
-// connectionHint returns a message suffix that names a proxy, certificate or DNS problem in err, or "".
+// connectionHint returns a message suffix that names a proxy, certificate, address or DNS problem in err, or "".
 func connectionHint(err error) string {
 	var certificate *tls.CertificateVerificationError
 	var name *net.DNSError
@@ -166,6 +166,8 @@ func connectionHint(err error) string {
 	var operation *net.OpError
 	isOperation := errors.As(err, &operation)
 	switch {
+	case errors.Is(err, errOwnMesh):
+		return ": " + errOwnMesh.Error()
 	case errors.As(err, &refusal):
 		return ": " + refusal.Error()
 	case isOperation && operation.Op == "socks connect":

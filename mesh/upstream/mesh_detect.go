@@ -2,15 +2,21 @@ package upstream
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"sync/atomic"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // meshDetector records whether the registry's last response came from a flotilla mesh. The zero
 // value is ready to use.
-type meshDetector struct{ isKnown, isMesh atomic.Bool }
+type meshDetector struct {
+	isKnown, isMesh atomic.Bool
+	// hasSeenMesh stays set, because a name that is being moved can lead to a mesh and to another registry in turn.
+	hasSeenMesh atomic.Bool
+}
 
 // maxMeshProbes is how often IsMesh asks while a load balancer answers for a node that is down.
 const maxMeshProbes = 3
@@ -24,11 +30,32 @@ func (s *meshDetector) update(resp *http.Response) {
 	if !isFromMesh(resp) && (isGatewayError || (status == http.StatusTooManyRequests && s.isMesh.Load())) {
 		return
 	}
+	if isFromMesh(resp) {
+		s.hasSeenMesh.Store(true)
+	}
 	s.isMesh.Store(isFromMesh(resp))
 	s.isKnown.Store(true)
 }
 
 func isFromMesh(resp *http.Response) bool { return resp.Header.Get("Flotilla-Node") != "" }
+
+// errOwnMesh is the failure of a request that has reached the mesh that sent it. The registry then counts as unreachable.
+var errOwnMesh = errors.New("its address leads to this mesh itself; point it back at the registry until the take-over is done")
+
+// mayBeOwnResponse reports whether a mesh has answered req without knowing its sender, so that it may be this mesh.
+func (r *Registry) mayBeOwnResponse(req *http.Request, resp *http.Response) bool {
+	return r.cfg.Sender != "" && isFromMesh(resp) && req.Header.Get(oci.PassedHeader) == ""
+}
+
+// rejectOwnMesh returns resp, unless this mesh has sent it.
+func rejectOwnMesh(resp *http.Response) (*http.Response, error) {
+	if resp.Header.Get(oci.OwnMeshHeader) == "" {
+		return resp, nil
+	}
+
+	drainAndClose(resp)
+	return nil, errOwnMesh
+}
 
 // isMeshVerdict reports whether resp is a mesh's own 503. A mesh sends that with Retry-After when one
 // of its upstreams fails, and goes on serving all other names.

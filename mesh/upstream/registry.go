@@ -39,6 +39,9 @@ type Config struct {
 	// Mesh is this mesh's ID. If set, it is appended to the oci.PassedHeader of each request, so
 	// that an upstream mesh can detect a loop.
 	Mesh string
+	// Sender is this mesh's ID for a registry that is not expected to be a mesh, so that Mesh is empty. It is sent only
+	// after a mesh has answered, which may be this one.
+	Sender string
 
 	// ReceiveWindow limits the unread bytes of each HTTP/2 response, so that a slow reader slows the link
 	// too. The default is 4 MiB.

@@ -267,11 +267,20 @@ func (r *Registry) sendOnce(ctx context.Context, q request, u *url.URL, authoriz
 	}
 	sentAt := time.Now()
 	resp, err := r.transport.send(req, timeout)
-	if err == nil && isRegistry {
+	if err != nil {
+		return nil, err
+	}
+	if isRegistry {
 		r.budget.update(resp, sentAt)
 		r.detector.update(resp)
 	}
-	return resp, err
+
+	// The detector now knows that a mesh has answered, so the second request names the sender.
+	if isRegistry && r.mayBeOwnResponse(req, resp) {
+		drainAndClose(resp)
+		return r.sendOnce(ctx, q, u, authorization)
+	}
+	return rejectOwnMesh(resp)
 }
 
 // setClientHeaders sets the User-Agent, and the list of meshes that the request has passed.
@@ -279,6 +288,8 @@ func (r *Registry) setClientHeaders(req *http.Request) {
 	req.Header.Set("User-Agent", "flotilla/"+r.cfg.Version)
 	if r.cfg.Mesh != "" {
 		req.Header.Set(oci.PassedHeader, strings.Join(append(slices.Clip(oci.Passed(req.Context())), r.cfg.Mesh), ", "))
+	} else if r.cfg.Sender != "" && r.detector.hasSeenMesh.Load() {
+		req.Header.Set(oci.PassedHeader, r.cfg.Sender)
 	}
 }
 

@@ -53,8 +53,9 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits, maxBlobs int) (o 
 	}
 	cfg.ClientCert, cfg.ClientKey = []byte(u.ClientCert), []byte(key)
 	cfg.UsesOwnTokenEndpoint = u.IsCentre()
+	cfg.Sender = m.Catalog.Cluster().ID
 	if u.URL != "" { // an upstream with a URL may be another mesh
-		cfg.Mesh = m.Catalog.Cluster().ID
+		cfg.Mesh = cfg.Sender
 	}
 	o.anonymousConfig = cfg
 	if u.HasAccount() {

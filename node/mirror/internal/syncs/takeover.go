@@ -22,11 +22,19 @@ func (st *Store) FinishMigration(p *settings.Plan, u *upstreams.Upstream, runnin
 		return err
 	}
 	for _, plan := range plans {
-		if began := plan.last.Began; !began.IsZero() {
-			p.Warnf("the sync %s was removed; what was pushed to %s after %s may be missing", plan.Repo, u.Host, began.UTC().Format(time.RFC3339))
+		// Only a run that has copied everything shows up to which time the mesh has the images.
+		if !plan.hasCopiedAll() {
+			p.Warnf("the sync %s was removed before it had copied everything; any image of %s may be missing", plan.Repo, u.Host)
+			continue
 		}
+		p.Warnf("the sync %s was removed; what was pushed to %s after %s may be missing", plan.Repo, u.Host, plan.last.Began.UTC().Format(time.RFC3339))
 	}
 	return nil
+}
+
+// hasCopiedAll reports whether the last run had today's settings, and copied all that they select.
+func (p *Plan) hasCopiedAll() bool {
+	return p.last.Of == p.revision && p.last.State == admin.SyncCurrent
 }
 
 // checkUpstreamFullyCopied returns ErrConflict unless the syncs of u show that the mesh has its images. An
@@ -40,7 +48,7 @@ func checkUpstreamFullyCopied(u *upstreams.Upstream, plans []*Plan, running map[
 		if live, isRunning := running[p.key]; isRunning && !live.Began.Equal(p.last.Began) {
 			return oci.ErrConflict.Because("the sync %s is running: wait until flotilla sync status says current", p.Repo)
 		}
-		if p.last.Of != p.revision || p.last.State != admin.SyncCurrent {
+		if !p.hasCopiedAll() {
 			return oci.ErrConflict.Because("the sync %s has not copied everything: see flotilla sync status, or use --force to give up the rest", p.Repo)
 		}
 		if p.last.Shadowed > 0 {
