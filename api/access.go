@@ -39,6 +39,8 @@ type requestState struct {
 	diff *committedDiff // the settings that the request has changed; nil if it cannot change any
 	form string         // name of the submitted form of pageWithForms
 
+	inputWarnings inputWarnings
+
 	isOperator bool // the sender has a token made from the mesh's secret
 
 	lease        admission.Lease // the request's part of the node's memory and files

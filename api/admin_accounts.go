@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -149,7 +148,7 @@ func (s *server) blockName(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	requestStateFrom(r).subject = truncateForLog(in.Name)
-	blocked, err := s.managerFor(r).Block(r.Context(), in, isSwitchOn(r, "dry-run"))
+	blocked, err := s.managerFor(r).Block(r.Context(), in, oci.IsDryRun(r.Context()))
 	if err != nil {
 		return err
 	}
@@ -205,19 +204,4 @@ func readBodyUpTo(r *http.Request, limit int64) ([]byte, error) {
 		return nil, oci.ErrUnsupported.Because("the request body is larger than %d KiB", limit>>10)
 	}
 	return b, recheckAuthorization(r)
-}
-
-func decodeJSONBody(r *http.Request, into any) error {
-	return decodeJSONBodyUpTo(r, maxAdminBodySize, into)
-}
-
-func decodeJSONBodyUpTo(r *http.Request, limit int64, into any) error {
-	b, err := readBodyUpTo(r, limit)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(b, into); err != nil {
-		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects").Wrap(err)
-	}
-	return nil
 }

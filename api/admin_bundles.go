@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"log/slog"
 	"net/http"
@@ -45,12 +44,15 @@ func (s *server) requireAdminAndBundleSupport(h handler) handler {
 func (s *server) exportBundle(w http.ResponseWriter, r *http.Request) error {
 	requireMinBodyRate(r, maxBundleRequestSize)
 	var req admin.BundleRequest
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxBundleRequestSize))
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBundleRequestSize+1))
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(body, &req); err != nil {
-		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects, or is larger than %d MiB", maxBundleRequestSize>>20).Wrap(err)
+	if len(body) > maxBundleRequestSize {
+		return oci.ErrUnsupported.Because("the request body is larger than %d MiB", maxBundleRequestSize>>20)
+	}
+	if err := unmarshalBody(r, body, &req); err != nil {
+		return err
 	}
 	if err := recheckAuthorization(r); err != nil {
 		return err
@@ -69,7 +71,7 @@ func (s *server) exportBundle(w http.ResponseWriter, r *http.Request) error {
 // importBundle handles POST /flotilla/v1/bundles/import?dry-run=&allow-older=.
 func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
-	opts := admin.ImportOptions{DryRun: isSwitchOn(r, "dry-run"), AllowOlder: isSwitchOn(r, "allow-older")}
+	opts := admin.ImportOptions{DryRun: oci.IsDryRun(r.Context()), AllowOlder: isSwitchOn(r, "allow-older")}
 	state.subject = "import"
 	state.auditAttrs = append(state.auditAttrs, slog.Bool("dryRun", opts.DryRun), slog.Bool("allowOlder", opts.AllowOlder))
 	result, err := s.Admin.Bundles.Import(contextWithActor(r), r.Body, state.accountName, opts)

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -33,13 +32,12 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Deleter == nil || s.meshLevel() < admin.LevelZones {
 		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run %s", oci.DescribeLevel(admin.LevelZones))
 	}
-	body, err := readBodyUpTo(r, maxDeletionRequestSize)
-	if err != nil {
+	var request admin.DeletionRequest
+	if err := decodeJSONBodyUpTo(r, maxDeletionRequestSize, &request); err != nil {
 		return err
 	}
-	var request admin.DeletionRequest
-	if err := json.Unmarshal(body, &request); err != nil || len(request.Targets) == 0 {
-		return oci.ErrUnsupported.Because("the request body must be JSON with at least one target").Wrap(err)
+	if len(request.Targets) == 0 {
+		return oci.ErrUnsupported.Because("the request body must be JSON with at least one target")
 	}
 	sender := requestStateFrom(r)
 	sender.auditAttrs = append(sender.auditAttrs, targetsAuditAttr(request.Targets))

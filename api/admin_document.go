@@ -47,7 +47,7 @@ func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	state := requestStateFrom(r)
-	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: isSwitchOn(r, "dry-run")}
+	opts := settings.ApplyOptions{Actor: state.accountName, IfMatch: r.Header.Get("If-Match"), DryRun: oci.IsDryRun(r.Context())}
 	if text := r.URL.Query().Get("accept-missing"); text != "" {
 		if opts.AcceptedMissing, err = strconv.Atoi(text); err != nil {
 			return oci.ErrUnsupported.Because("accept-missing must be a number of blobs")

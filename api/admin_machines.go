@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"net/url"
@@ -62,17 +61,13 @@ func (s *server) recordMachineReport(w http.ResponseWriter, r *http.Request) err
 	if s.Admin.Machines == nil {
 		return oci.ErrUnsupported
 	}
-	body, err := readBodyUpTo(r, maxMachineReportSize)
-	if err != nil {
-		return err
-	}
 	var report admin.MachineReport
-	if err := json.Unmarshal(body, &report); err != nil {
-		return oci.ErrUnsupported.Because("the request body is not the report of a machine").Wrap(err)
+	if err := decodeJSONBodyUpTo(r, maxMachineReportSize, &report); err != nil {
+		return err
 	}
 	state := requestStateFrom(r)
 	pull := r.Clone(r.Context())
-	err = s.Admin.Machines.RecordReport(state.accountName, report, func(host, name string) (string, error) {
+	err := s.Admin.Machines.RecordReport(state.accountName, report, func(host, name string) (string, error) {
 		pull.URL.RawQuery = url.Values{"ns": {host}}.Encode()
 		repo, err := s.resolveRepository(w, pull, name)
 		if errors.Is(err, oci.ErrNameUnknown) {

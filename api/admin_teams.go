@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 func (s *server) listTeams(w http.ResponseWriter, r *http.Request) error {
@@ -40,7 +41,7 @@ func (s *server) setTeamRules(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	name := mux.Vars(r)["team"]
-	isDryRun := isSwitchOn(r, "dry-run")
+	isDryRun := oci.IsDryRun(r.Context())
 	applied, err := s.managerFor(r).SetTeamRules(r.Context(), name, in, isDryRun)
 	if isDryRun && err == nil {
 		return writeJSON(w, http.StatusOK, applied)

@@ -111,7 +111,7 @@ func callEveryRoute(t *testing.T, n *node, sender string) map[string]reply {
 // forgetRoutesOfEveryAccount removes the responses that an account without any rights gets too.
 func forgetRoutesOfEveryAccount(t *testing.T, n *node, answered map[string]reply) {
 	t.Helper()
-	aboutSender := regexp.MustCompile(`,"denied":true|,"probeReceipt":"[^"]*"`) // in the list of registries
+	aboutSender := regexp.MustCompile(`"denied":true,|"probeReceipt":"[^"]*"`) // in the list of registries
 	for route, plain := range callEveryRoute(t, n, "mesh-robot") {
 		if got := answered[route]; got.status == plain.status && aboutSender.ReplaceAllString(got.body, "") == aboutSender.ReplaceAllString(plain.body, "") {
 			delete(answered, route)

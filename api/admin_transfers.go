@@ -37,7 +37,7 @@ var errTransferUnknown = oci.ErrNotFound.Because("this node has no such transfer
 // run after the access check.
 func (s *server) allowResume(kind transfer.Kind, h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		if oci.IsDryRun(r.Context()) || isSwitchOn(r, "dry-run") {
+		if oci.IsDryRun(r.Context()) {
 			return h(w, r)
 		}
 		state := requestStateFrom(r)

@@ -145,7 +145,7 @@ func (s *server) appendToAuditTrail(r *http.Request, routeName string, status in
 		return
 	}
 	op := s.findOperation(r, routeName)
-	if !isKeptWithoutDiff(op) || listParameters(r, op)["dry-run"] != "" {
+	if !isKeptWithoutDiff(op) || oci.IsDryRun(r.Context()) {
 		return
 	}
 	e := s.newTrailEntry(r, op)

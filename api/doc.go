@@ -19,6 +19,7 @@
 //	access.go           authentication and authorization middleware, built on package auth
 //	cache_control.go    which responses a cache may store
 //	dry_run.go          changes that are checked, but not committed
+//	ignored_input.go    decoding bodies, and warnings about unknown fields and parameters
 //	query_switch.go     boolean query parameters
 //	errors.go           the only mapping from errors to HTTP statuses
 //	audit.go            the audit log

@@ -1,40 +1,86 @@
 package api
 
 import (
+	"encoding/json"
 	"net/http"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// withDryRunRewrite sends a request below admin.DryRunPrefix to the route of the real change, with a context in which
-// nothing is committed. So both have the same access check, warnings and refusals.
+// dryRunText matches the spellings that other APIs and command lines have taught people.
+var dryRunText = regexp.MustCompile(`(?i)dry[-_. ]?run`)
+
+var errDryRunInBody = oci.ErrUnsupported.Because("this request does not take a dry run in its body, so nothing was changed; add the parameter dry-run=true to the URL")
+
+// withDryRunRewrite gives a request that asks for a dry run a context in which nothing is committed. One below
+// admin.DryRunPrefix also gets the route of the real change. So both have the same access check, warnings and refusals.
 func withDryRunRewrite(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasPrefix(r.URL.Path, admin.DryRunPrefix+"/") {
+		switch {
+		case strings.HasPrefix(r.URL.Path, admin.DryRunPrefix+"/"):
 			r = r.Clone(oci.WithDryRun(r.Context(), true))
 			r.URL.Path = strings.Replace(r.URL.Path, admin.DryRunPrefix, "/flotilla/v1", 1)
 			r.URL.RawPath = strings.Replace(r.URL.RawPath, admin.DryRunPrefix, "/flotilla/v1", 1)
+		case mayChange(r) && hasDryRunParameter(r.URL.RawQuery):
+			r = r.WithContext(oci.WithDryRun(r.Context(), true))
 		}
 		h.ServeHTTP(w, r)
 	})
 }
 
+// mayChange reports whether the method of r is one for changes.
+func mayChange(r *http.Request) bool {
+	return methodOrGet(r) != http.MethodGet && r.Method != http.MethodOptions
+}
+
+// hasDryRunParameter reports whether any parameter of the query turns a dry run on, in any spelling.
+func hasDryRunParameter(rawQuery string) bool {
+	for name, values := range splitQuery(rawQuery) {
+		if isDryRunName(name) && slices.ContainsFunc(values, isSwitchValueOn) {
+			return true
+		}
+	}
+	return false
+}
+
+func isDryRunName(name string) bool { return dryRunText.MatchString(name) }
+
+// isDryRunValue reports whether the value of a JSON field turns a dry run on. Kubernetes uses a list, such as ["All"].
+func isDryRunValue(value json.RawMessage) bool {
+	text := strings.Trim(string(value), `"`)
+	return text != "null" && text != "[]" && isSwitchValueOn(text)
+}
+
 // checkDryRunSupported refuses the dry run of an operation that is not listed here. List one only if all its effects
-// are commits with the request's context, and if its response does not depend on reading them back.
+// are commits with the request's context, and if its response does not depend on reading them back. The handler of
+// an operation that declares the switch asks oci.IsDryRun itself.
 func (s *server) checkDryRunSupported(r *http.Request) error {
 	if !oci.IsDryRun(r.Context()) {
 		return nil
 	}
-	switch s.operations[formatRoute(r)].ID {
+
+	op := s.operations[formatRoute(r)]
+	if slices.Contains(op.Switches, "dry-run") {
+		return nil
+	}
+
+	const refusal = "this operation has no dry run in its URL, so nothing was changed"
+	switch op.ID {
 	case "addPin", "removePin", "addSitePin", "removeSitePin", "editSites", "removeSite", "removeSiteToken",
 		"addUpstream", "removeUpstream", "addSync", "removeSync", "addWebhook", "removeWebhook", "removeQuota", "removeBlock",
 		"putTeam", "removeTeam", "removeAccount", "declareTheft", "trustKey", "distrustKey", "removeMember", "restoreBackup",
-		"setCopies", "setSurvivalGoal", "setMainZone", "clearMainZone", "setUntaggedRetention":
+		"setCopies", "setSurvivalGoal", "setMainZone", "clearMainZone", "setUntaggedRetention", "previewSiteLosses":
 		return nil
+	case "addBlock", "replayWebhook":
+		return oci.ErrUnsupported.Because(`%s; set "dryRun": true in the body`, refusal)
+	case "deleteMany", "deleteReference":
+		return oci.ErrUnsupported.Because("%s; POST /flotilla/v1/deletions without a plan is a preview", refusal)
 	}
-	return oci.ErrUnsupported.Because("this operation has no dry run below %s", admin.DryRunPrefix)
+	return oci.ErrUnsupported.Because("this operation has no dry run, so nothing was changed")
 }
 
 // withoutDryRun returns r for authentication, which stores the keys of identity providers for all logins.

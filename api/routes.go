@@ -365,6 +365,9 @@ func (s *server) dispatch(w http.ResponseWriter, r *http.Request, handlers metho
 	if strings.HasPrefix(r.URL.Path, "/v2") {
 		w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
 	}
+	if err := s.checkSenderIsOtherMesh(w, r); err != nil {
+		return err
+	}
 	// Browsers send stored passwords and client certificates even for requests from other sites.
 	// Other clients are unaffected, because they do not send the headers that this check reads.
 	if err := s.crossOrigin.Check(r); err != nil {
@@ -376,6 +379,9 @@ func (s *server) dispatch(w http.ResponseWriter, r *http.Request, handlers metho
 	}
 	if handlers == nil {
 		return oci.ErrNotFound
+	}
+	if err := s.checkDeclaredInput(r); err != nil {
+		return err
 	}
 	if hasName {
 		repo, err := s.resolveRepository(w, r, name)

@@ -6,7 +6,6 @@ import (
 	"compress/gzip"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"io"
 	"log/slog"
 	"math/rand/v2"
@@ -143,7 +142,7 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	var request sitelist.EnrolRequest
-	if err := decodeSiteBody(r, sitelist.MaxEnrolBytes, &request); err != nil {
+	if err := decodeJSONBodyUpTo(r, sitelist.MaxEnrolBytes, &request); err != nil {
 		return err
 	}
 	if err := request.Check(); err != nil {
@@ -162,17 +161,6 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 	state.subject = response.Name
 	state.auditAttrs = []slog.Attr{slog.String("mesh", request.MeshID)}
 	return writeJSON(w, http.StatusOK, response)
-}
-
-func decodeSiteBody(r *http.Request, limit int64, into any) error {
-	body, err := readBodyUpTo(r, limit)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(body, into); err != nil {
-		return oci.ErrUnsupported.Because("the request body is not the JSON that this endpoint expects").Wrap(err)
-	}
-	return nil
 }
 
 // pollSiteList handles GET of sitelist.ListPath.
@@ -235,7 +223,7 @@ func writeCompressedJSON(w http.ResponseWriter, r *http.Request, compressed []by
 // putSiteReport handles PUT of sitelist.ReportPath.
 func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site string) error {
 	var report sitelist.Report
-	if err := decodeSiteBody(r, sitelist.MaxReportBytes+sitelist.MaxUseBytes, &report); err != nil {
+	if err := decodeJSONBodyUpTo(r, sitelist.MaxReportBytes+sitelist.MaxUseBytes, &report); err != nil {
 		return err
 	}
 	if err := report.Check(); err != nil {

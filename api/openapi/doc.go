@@ -5,7 +5,7 @@
 //	operations.go  the table of operations
 //	operation.go   a row of that table, and its parameters and bodies
 //	access.go      authentication schemes, and who may call an operation
-//	lookup.go      the operations by their routes, for the audit log
+//	lookup.go      the operations by their routes, for the audit log and the checks of requests
 //	schema.go      JSON Schemas of Go types
 //	document.go    the whole description
 //

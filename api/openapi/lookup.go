@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Operation describes an operation for the audit log.
+// Operation describes an operation for the audit log, and for the check of its input.
 type Operation struct {
 	ID string
 	// Params and Switches are the declared parameters in the query. Switches are the boolean ones.
@@ -15,6 +15,8 @@ type Operation struct {
 	IsManagement bool
 	// IsDownload says that the response is a file about the whole mesh, such as a backup or the configuration.
 	IsDownload bool
+	// HasBody says that the operation takes a request body.
+	HasBody bool
 }
 
 // Operations returns all operations by their method and path, such as "GET /flotilla/v1/sites/{site}".
@@ -25,6 +27,7 @@ func Operations() map[string]Operation {
 			op := Operation{ID: o.id, IsManagement: slices.Contains([]access{forAdmins, forAuditors, forAdminsUnlessOpen, forTeamAdmins, forOwnAccount}, o.access)}
 			_, isFile := o.response.(rawBody)
 			op.IsDownload = isFile && op.IsManagement
+			op.HasBody = o.request != nil
 			for _, p := range o.params {
 				switch {
 				case p.in != "query":

@@ -22,7 +22,7 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/outcome", "api/internal/transfer", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
+		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/jsonfields", "api/internal/outcome", "api/internal/transfer", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
 		"api/admin":    {"api/sitelist"},
 		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/settings", "api/sitelist"},
 		"api/client":   {"api/admin", "api/internal/transfer"},
@@ -39,11 +39,12 @@ var (
 		"api/textfile": {},
 		"api/web":      {"api/admin", "api/inspect", "api/sitelist"},
 
-		"api/internal/admission": {},
-		"api/internal/outcome":   {},
-		"api/internal/transfer":  {},
-		"api/internal/document":  {"api/admin", "api/auth", "api/settings", "metadata"},
-		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
+		"api/internal/admission":  {},
+		"api/internal/jsonfields": {},
+		"api/internal/outcome":    {},
+		"api/internal/transfer":   {},
+		"api/internal/document":   {"api/admin", "api/auth", "api/settings", "metadata"},
+		"api/internal/audit":      {"api/admin", "api/settings", "metadata"},
 
 		"api/stablegzip":  {},
 		"api/idp":         {},
