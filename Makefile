@@ -253,8 +253,9 @@ web: ## open the web pages in Chromium and check their layout, contrast and name
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
 	@deploy/test/clients/monitoring.sh
 
-helm: ## render the Helm chart and hold it against Kubernetes' types
+helm: ## render the Helm chart and hold it against Kubernetes' types; follow a version range at sites
 	@deploy/test/kube/helm.sh
+	@deploy/test/clients/ranges.sh
 
 agent: ## compare the verdict of the mirror agent with real pulls, in many configurations of containerd 1.6 and 2 (as root on Debian; AGENT_CASES)
 	@deploy/test/clients/agent.sh $(AGENT_CASES)

@@ -293,12 +293,21 @@ func (s *server) requireAdminOrAuditor(h handler) handler {
 // repository of the request.
 func (s *server) requireAuditorOrPusher(h handler) handler {
 	return s.requireOperatorOr(func(r *http.Request) error {
-		principal := requestStateFrom(r).principal
-		if err := s.Auth.Allow(principal, "", auth.Audit); err == nil || principal.Anonymous() {
-			return err
-		}
-		return s.Auth.Allow(principal, mux.Vars(r)["name"], auth.Push)
+		return s.allowAuditorOrPusher(requestStateFrom(r).principal, mux.Vars(r)["name"])
 	}, h)
+}
+
+func (s *server) allowAuditorOrPusher(principal auth.Principal, repo string) error {
+	if err := s.Auth.Allow(principal, "", auth.Audit); err == nil || principal.Anonymous() {
+		return err
+	}
+
+	// A site may pull too, but must learn nothing of the other sites.
+	_, isSite := principal.SiteName()
+	if !isSite && s.isMirrored(repo) && s.Auth.Allow(principal, repo, auth.Pull) == nil {
+		return nil
+	}
+	return s.Auth.Allow(principal, repo, auth.Push)
 }
 
 // requireManager is like requireAdminOrAuditor, but also allows the administrators of any team. The

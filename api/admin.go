@@ -105,6 +105,8 @@ type Admin struct {
 
 	// Forecast tells what images will take on the links of sites. It is optional.
 	Forecast func(ctx context.Context, query admin.ForecastQuery) (admin.Forecast, error)
+	// IsTagOmitted reports whether the registry API leaves a tag out of its tag list. It is optional.
+	IsTagOmitted func(ctx context.Context, repo, tag string) bool
 	// WriteDiagnostics writes a tar archive of all nodes for a bug report. It is optional.
 	WriteDiagnostics func(ctx context.Context, w io.Writer, cpuProfile time.Duration) error
 	// DescribeNeeds names the signatures and attestations that a tag needs. It is optional.

@@ -98,10 +98,10 @@ func (s *server) editSites(r *http.Request) (any, error) {
 	return s.fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
 }
 
-// pauseSites handles POST /flotilla/v1/site-pause?site=&label=.
+// pauseSites handles POST /flotilla/v1/site-pause?site=&label=&hold-new-tags=.
 func (s *server) pauseSites(r *http.Request) (any, error) {
 	sites := parseSiteSelector(r)
-	return s.fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites)
+	return s.fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites, isSwitchOn(r, "hold-new-tags"))
 }
 
 // resumeSites handles POST /flotilla/v1/site-resume?site=&label=.

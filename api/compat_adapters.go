@@ -100,7 +100,7 @@ func (basicFleet) EditTrust(context.Context, string, admin.SiteTrustEdit) (admin
 	return admin.SitesChanged{}, errNoSiteTrust
 }
 
-func (basicFleet) PauseSites(context.Context, string, admin.SiteSelector) (admin.SitesChanged, error) {
+func (basicFleet) PauseSites(context.Context, string, admin.SiteSelector, bool) (admin.SitesChanged, error) {
 	return admin.SitesChanged{}, oci.ErrUnsupported.Because("this node cannot pause sites")
 }
 

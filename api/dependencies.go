@@ -136,7 +136,7 @@ type fullFleet interface {
 	PreviewLosses(ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error)
 	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)
 	EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error)
-	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
+	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error)
 }
 
 type fullSites interface {

@@ -83,6 +83,7 @@
 //	admin_retention.go  what the retention rules remove, and its confirmation
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins
+//	admin_pins_check.go whether the images of a list exist, before it is pinned
 //	admin_site_losses.go  which sites lose which tags by a change
 //	admin_site_forecast.go  what images will take on the links of sites
 //	admin_sites.go      sites, their tokens and their pins

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -23,12 +24,7 @@ func (s *server) listTags(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	var tags metadata.List[string]
-	if s.isMirrored(repo) {
-		tags, err = s.listMirroredTags(w, r, repo, p)
-	} else {
-		tags, err = s.Catalog.Tags(r.Context(), repo, p)
-	}
+	tags, err := s.listOfferedTags(w, r, repo, p)
 	if err != nil {
 		return err
 	}
@@ -38,6 +34,35 @@ func (s *server) listTags(w http.ResponseWriter, r *http.Request) error {
 		Name string   `json:"name"`
 		Tags []string `json:"tags"`
 	}{strings.TrimPrefix(repo, s.takenOverPrefix(r)), emptyIfNil(tags.Items)})
+}
+
+// listOfferedTags returns a page of the tags of repo, without those of Admin.IsTagOmitted. It fills the page from later
+// ones, because some clients take a short page for the last.
+func (s *server) listOfferedTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (offered metadata.List[string], _ error) {
+	for {
+		page, err := s.listAllTags(w, r, repo, p)
+		if err != nil || s.Admin.IsTagOmitted == nil {
+			return page, err
+		}
+
+		listed := len(page.Items)
+		p.Last = lastOrEmpty(page.Items)
+		kept := slices.DeleteFunc(slices.Clone(page.Items), func(tag string) bool { return s.Admin.IsTagOmitted(r.Context(), repo, tag) })
+		page.Items = append(offered.Items, kept...)
+		offered = page
+
+		p.N = listed - len(kept)
+		if p.N == 0 || !page.More {
+			return offered, nil
+		}
+	}
+}
+
+func (s *server) listAllTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (metadata.List[string], error) {
+	if s.isMirrored(repo) {
+		return s.listMirroredTags(w, r, repo, p)
+	}
+	return s.Catalog.Tags(r.Context(), repo, p)
 }
 
 // listRepositories handles GET _catalog, and lists the repositories that the sender may see. The

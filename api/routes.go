@@ -191,6 +191,7 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/audit", methodHandlers{"GET": s.requireAdminOrAuditor(s.listAuditEntries)}},
 		{"admin", "/flotilla/v1/policy", methodHandlers{"GET": s.requireAdminOrAuditor(s.getPolicy), "PUT": s.requireAdmin(s.putPolicy)}},
 		{"admin", "/flotilla/v1/pins", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listPins), "POST": s.requireAdmin(s.addPin), "DELETE": s.requireAdmin(s.removePin)}},
+		{"admin", "/flotilla/v1/pins/check", methodHandlers{"POST": s.requireAdmin(s.checkImages)}},
 		{"status", "/flotilla/v1/pins/status", methodHandlers{"GET": s.requireAdminUnlessOpen(s.getPinStatus)}},
 		{"admin", "/flotilla/v1/sites", methodHandlers{
 			"GET": s.requireFleetAdmin(http.StatusOK, s.listSites), "POST": s.requireFleetAdmin(http.StatusCreated, s.addSite),
@@ -200,7 +201,7 @@ func (s *server) listAdminRoutes() []routeRow {
 			"GET": s.requireFleetAdmin(http.StatusOK, s.describeSite), "DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSite),
 		}},
 		{"admin", "/flotilla/v1/site-losses", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.previewSiteLosses)}},
-		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireFleetAdmin(http.StatusOK, s.forecastCost)}},
+		{"admin", "/flotilla/v1/site-forecast", methodHandlers{"GET": s.requireOperatorOr(s.allowForecast, s.requireFleet(s.forecastCost))}},
 		{"admin", "/flotilla/v1/site-inventory", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.recordSiteInventory)}},
 		{"admin", "/flotilla/v1/site-pause", methodHandlers{"POST": s.requireFleetAdmin(http.StatusOK, s.pauseSites)}},
 		{"admin", "/flotilla/v1/site-resume", methodHandlers{

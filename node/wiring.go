@@ -315,6 +315,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
 			DescribeNeeds: n.verifier.DescribeNeeds,
+			IsTagOmitted:  n.siteLists.IsTagOmitted,
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,

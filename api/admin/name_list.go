@@ -28,6 +28,23 @@ const (
 // blank lines, and comments after #. It is a string so that a Pin stays comparable.
 type NameList string
 
+// ImageCheck is the request of POST /flotilla/v1/pins/check.
+type ImageCheck struct {
+	Names NameList `json:"names"`
+}
+
+// CheckedImages is the response of POST /flotilla/v1/pins/check.
+type CheckedImages struct {
+	// Unavailable has the images of the list that a pin would not get, in the order of their lines.
+	Unavailable []UnavailableImage `json:"unavailable"`
+}
+
+// UnavailableImage is an image that the mesh lacks, cannot fetch, or has blocked.
+type UnavailableImage struct {
+	Name   string `json:"name"`
+	Reason string `json:"reason"`
+}
+
 // ImageName is a line of a NameList. It has a tag, a digest or both.
 type ImageName struct {
 	Repo, Tag string

@@ -136,6 +136,8 @@ type SitesChanged struct {
 	Sites      int      `json:"sites"`      // how many the request selected
 	Everywhere bool     `json:"everywhere"` // every live node has applied the change
 	Warnings   []string `json:"warnings,omitempty"`
+	// HoldsNewTags confirms the parameter hold-new-tags of a pause, which nodes before 0.10.0 ignore.
+	HoldsNewTags bool `json:"holdsNewTags,omitempty"`
 }
 
 // The states of a site. Each site has the first that applies.

@@ -42,6 +42,19 @@ func (c *Client) PauseSites(ctx context.Context, sites admin.SiteSelector) (admi
 	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-pause", query: siteQuery(sites, nil)})
 }
 
+// PauseSitesAndHoldNewTags is PauseSites, and also keeps the tags that arrive during the pause out of the sites' tag lists.
+// A node before 0.10.0 only pauses the sites, and leaves SitesChanged.HoldsNewTags false.
+func (c *Client) PauseSitesAndHoldNewTags(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
+	query := siteQuery(sites, nil)
+	query.Set("hold-new-tags", "true")
+	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-pause", query: query})
+}
+
+// CheckImages fetches the manifests of the mirrored images among names, and returns the images that a pin would not get.
+func (c *Client) CheckImages(ctx context.Context, names admin.NameList) (admin.CheckedImages, error) {
+	return callJSON[admin.CheckedImages](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/pins/check", json: admin.ImageCheck{Names: names}})
+}
+
 // ResumeSites releases the current lists of the selected sites from a hold or a pause.
 func (c *Client) ResumeSites(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
 	return callJSON[admin.SitesChanged](ctx, c, request{method: http.MethodPost, path: apiPrefix + "/site-resume", query: siteQuery(sites, nil)})

@@ -141,6 +141,8 @@ func listPlacementOperations() []operation {
 			textParam("zone", "The pin's zone.").asRequired(), textParam("repo", "The pin's repository pattern."), textParam("tag", "The pin's tag pattern or digest."),
 			textParam("list", "The name of the pin's list of images, in place of repo and tag."),
 		}, nil, 200, admin.PinChange{}},
+		{"POST /pins/check", "checkImages", forAdmins, "Fetch the manifests of a list's mirrored images, and name the images that a pin would not get",
+			nil, admin.ImageCheck{}, 200, admin.CheckedImages{}},
 		{"GET /pins/status", "getPinStatus", forAdminsUnlessOpen, "Show whether the pins are complete", nil, nil, 200, admin.PinsStatus{}},
 	}
 }
@@ -254,11 +256,13 @@ func listSiteOperations() []operation {
 		{"DELETE /sites/{site}", "removeSite", forAdmins, "Remove a site", nil, nil, 200, admin.SitesChanged{}},
 		{"POST /site-losses", "previewSiteLosses", forAdmins, "Tell which sites would lose which tags by a change", nil, admin.SiteProposal{}, 200, admin.SiteLosses{}},
 		{"POST /site-inventory", "recordSiteInventory", forAdmins, "Record an inventory, without its blobs, as a site's report", params{textParam("site", "The name of the site.").asRequired()}, admin.Inventory{}, 200, admin.SitesChanged{}},
-		{"POST /site-pause", "pauseSites", forAdmins, "Let sites copy their lists, but move and remove no tag", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
+		{"POST /site-pause", "pauseSites", forAdmins, "Let sites copy their lists, but move and remove no tag", params{
+			site.asRequired(), labels, switchParam("hold-new-tags", "Also keep new tags out of the sites' tag lists, so that version ranges do not select them."),
+		}, nil, 200, admin.SitesChanged{}},
 		{"GET /site-resume", "previewResume", forAuditors, "Tell which tags a resume would switch", params{site, labels}, nil, 200, admin.ResumePreview{}},
 		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold or a pause", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
 		{"GET /site-where", "locateImageAtSites", forAuditorsOrPushers, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
-		{"GET /site-forecast", "forecastCost", forAuditors, "Tell what images will take on the links of sites",
+		{"GET /site-forecast", "forecastCost", forAuditorsOrPushers, "Tell what images will take on the links of sites",
 			params{
 				listParam("image", "REPO:TAG or REPO@DIGEST. Name all images of a release.").asRequired(), site, labels,
 				listParam("platform", "Platforms such as linux/arm64, in place of those of the sites' pins."),

@@ -53,6 +53,19 @@ func (s Settings) WithPause() Settings {
 	return s
 }
 
+// holdsNewTagsMark is the Resume.Centre of a paused site that holds new tags. It has that place for the same reason as
+// pausedHash. It names no centre, so older sites obey only the pause.
+const holdsNewTagsMark = "hold-new-tags"
+
+// HoldsNewTags reports whether the site is paused, and is also to keep the tags that arrive meanwhile out of its tag lists.
+func (s Settings) HoldsNewTags() bool { return s.IsPaused() && s.Resume.Centre == holdsNewTagsMark }
+
+// WithNewTagsHeld returns the settings of a paused site that holds new tags. The next Resume ends both.
+func (s Settings) WithNewTagsHeld() Settings {
+	s.Resume = Resume{Centre: holdsNewTagsMark, Hash: pausedHash}
+	return s
+}
+
 // Check validates the settings. It does not look up the time zone, so that a site with an older zone
 // database still accepts its list; Location does.
 func (s Settings) Check() error {

@@ -23,6 +23,7 @@
 //	mend_earlier.go  completes or deletes old images that have lost a blob
 //	protection.go    what clients and retention may not delete
 //	followed.go      which repositories and images the site answers for by itself
+//	tag_lists.go     the blocked and held tags that tag lists omit, for version ranges
 //	imports.go       records the images of a bundle before its list, and makes room for them
 //	reasons.go       why a tag is incomplete
 //

@@ -70,6 +70,8 @@ type ownedTag struct {
 	Skipped digest.Digest `json:"skipped,omitempty"`
 	// IsFallback is set if the last list that named the tag had it only because of a block.
 	IsFallback bool `json:"fallback,omitempty"`
+	// IsHeld keeps the tag out of the tag list until the pause ends; see markHeldTags.
+	IsHeld bool `json:"held,omitempty"`
 	// Followed is the last recall around this tag that the site has completed, or will not need; see recordSupersededTags.
 	Followed recallID `json:"followed,omitzero"`
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.

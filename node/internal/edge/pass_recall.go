@@ -185,17 +185,24 @@ func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
 	}
 }
 
-// acceptWithRecalls is acceptWithDirectives, and also keeps track of recalls.
+// acceptWithRecalls is acceptWithDirectives, and also keeps track of recalls and of held tags.
 func (a *Applier) acceptWithRecalls(ctx context.Context, l *ledger, list sitelist.List, opts ApplyOptions, now time.Time) (bool, error) {
 	if s := l.Scopes[opts.Scope]; s != nil { // the last pass may not have recorded its switches
 		a.closeRecalls(ctx, l, a.listOpenRecalls(ctx, l, opts.Scope, a.newScopeCheck(s)))
 		a.recordSupersededTags(l, opts.Scope)
 	}
+
+	wasKnown := l.listKnownTags()
 	isOlder, err := l.acceptWithDirectives(list, opts, a.readTag, now)
-	if err == nil && !isOlder {
-		a.releaseRecalledGroups(ctx, l, opts, now)
+	if err != nil || isOlder {
+		return isOlder, err
 	}
-	return isOlder, err
+
+	a.releaseRecalledGroups(ctx, l, opts, now)
+	if opts.Scope == "" {
+		a.markHeldTags(ctx, l, wasKnown)
+	}
+	return false, nil
 }
 
 // releaseRecalledGroups lets a restored centre's list move the groups that serve an image which that list blocks. The hold

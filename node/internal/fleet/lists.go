@@ -58,6 +58,8 @@ type siteList struct {
 	hash     string // empty if content.err is set
 	content  *content
 	isPaused bool
+	// holdsNewTags is Settings.HoldsNewTags of the list.
+	holdsNewTags bool
 
 	withoutImage admin.TagsWithoutImage
 }
@@ -99,7 +101,7 @@ func (e *evaluation) listFor(s *site) siteList {
 	if h.evaluation == e && h.revision == s.revision {
 		return h.latest
 	}
-	list := siteList{content: e.contentFor(s), isPaused: s.Settings.IsPaused()}
+	list := siteList{content: e.contentFor(s), isPaused: s.Settings.IsPaused(), holdsNewTags: s.Settings.HoldsNewTags()}
 	if list.content.err == nil {
 		list.withoutImage = e.listTagsWithoutImage(s, list.content)
 		list.hash = sitelist.CombineHash(list.content.hash, s.Settings)

@@ -242,7 +242,7 @@ func (v siteView) describe() admin.Site {
 	}
 	s.Pause = v.pause()
 	if s.Pause != "" {
-		s.Why = strings.TrimSuffix(describePause(s.Pause)+"; "+s.Why, "; ")
+		s.Why = strings.TrimSuffix(v.describePause()+"; "+s.Why, "; ")
 	}
 	s.ByInventory = v.known.isFromInventory()
 	if s.ByInventory {

@@ -12,6 +12,7 @@
 //	rollback.go  the plan of a rollback
 //	undo.go      the plan that undoes a change in the history
 //	recall.go    the rows of a recall, also at paused sites
+//	recall_ranges.go  what version ranges still select after a recall
 //	resume.go    the rows of a resume
 //
 // A repository that the viewer may not list is in no group, so no answer depends on it.

@@ -47,17 +47,25 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 		isBlocked[tag.Digest] = true
 	}
 	change.Warnings = append(change.Warnings, describePausedSites(classes, isBlocked)...)
+
+	var versions []admin.ReleaseChange
 	err := s.read(newAuditor(), func(r *reader) (err error) {
 		if change.Changes, err = r.locateMoves(moves); err != nil {
 			return err
 		}
 		omissions, err := r.warnOfRecallOmissions(moves)
 		change.Warnings = append(change.Warnings, omissions...)
-		return cmp.Or(err, r.addFallbackChanges(change))
+		if err != nil {
+			return err
+		}
+
+		versions, err = r.addFallbackChanges(change)
+		return err
 	})
 	if err != nil {
 		return err
 	}
+	change.Warnings = append(change.Warnings, describeSitesWithBlockedTags(classes, change, isBlocked)...)
 	sortChanges(change.Changes)
 	waits := func(class *fleet.SiteClass) bool { return awaitsResume(class) && !servesAny(class, isBlocked) }
 	countFollowers(change.Changes, classes, newAuditor(), waits)
@@ -72,7 +80,7 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 		}
 	}
 	change.PausedChanges, _, err = s.describeSiteMoves(ctx, passing)
-	return cmp.Or(err, s.addChangeFacts(ctx, change.Changes))
+	return cmp.Or(err, s.addChangeFacts(ctx, change.Changes), s.warnOfTagsInRanges(ctx, change, versions, isBlocked))
 }
 
 // listRecallMoves returns the moves that --rollback makes.
@@ -156,7 +164,8 @@ func listMovesPastPause(class *fleet.SiteClass, isBlocked map[digest.Digest]bool
 }
 
 // addFallbackChanges adds the rows for the pins with a list or --newest, whose sites get an earlier version under other tags.
-func (r *reader) addFallbackChanges(change *admin.BlockChange) error {
+// It returns the rows of the pins with --newest, which version ranges can follow.
+func (r *reader) addFallbackChanges(change *admin.BlockChange) (versions []admin.ReleaseChange, _ error) {
 	for _, p := range r.pins {
 		g := group{ReleaseGroup: describeGroup(p)}
 		i := slices.IndexFunc(change.Fallbacks, func(f admin.Fallback) bool {
@@ -170,7 +179,7 @@ func (r *reader) addFallbackChanges(change *admin.BlockChange) error {
 			continue
 		}
 		if err := r.readReleases(&g, p); err != nil {
-			return err
+			return nil, err
 		}
 		changes, isGuessed := g.describeFallback(change.Fallbacks[i], p.Together)
 		for _, c := range changes {
@@ -181,13 +190,16 @@ func (r *reader) addFallbackChanges(change *admin.BlockChange) error {
 				change.Changes = append(change.Changes, c)
 			}
 		}
+		if g.Kind == admin.ReleasesOfNewest {
+			versions = append(versions, changes...)
+		}
 		if isGuessed && !change.Guessed {
 			change.Guessed = true
 			change.Warnings = append(change.Warnings, "the release that the sites "+p.Selector().String()+
 				" get instead is a guess from the names and times of tags; check it with flotilla releases")
 		}
 	}
-	return nil
+	return versions, nil
 }
 
 // describeFallback returns the rows from the last release with the blocked image of f to the newest earlier one that f brings

@@ -334,10 +334,21 @@ end at once. The site keeps serving the images that it has.`,
 
 func edgePauseCommand() *cobra.Command {
 	var labels []string
+	var holdsNewTags bool
 	c := siteChangeCommand("pause PATTERN", "Let sites download releases, but not switch to them", "requested a pause of",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
-			return mesh.PauseSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: labels})
+			sites := admin.SiteSelector{Site: pattern, Labels: labels}
+			if !holdsNewTags {
+				return mesh.PauseSites(c.Context(), sites)
+			}
+
+			done, err := mesh.PauseSitesAndHoldNewTags(c.Context(), sites)
+			if err == nil && !done.HoldsNewTags {
+				err = errors.New("the sites were paused without --hold-new-tags, because the node runs an earlier version: upgrade all nodes, and pause again")
+			}
+			return done, err
 		})
+	c.Flags().BoolVar(&holdsNewTags, "hold-new-tags", false, "also keep new tags out of the sites' tag lists, so that version ranges do not select them")
 	c.Long = `Let sites download releases, but not switch to them. A paused site moves and removes no
 tag. Its state is "staged" once it has downloaded all images that are pinned for it.
 flotilla edge resume lets it switch.

@@ -71,11 +71,7 @@ func printForecast(out io.Writer, forecast admin.Forecast) error {
 		fmt.Fprintln(w, "SITES\tHAVE\tEACH LACKS\tEACH TAKES\tLIMITS")
 	}
 	for _, g := range forecast.Groups {
-		names := strings.Join(g.Names, ", ")
-		if g.Sites > len(g.Names) {
-			names += ", ..."
-		}
-		fmt.Fprintf(w, "%d (%s)\t%s\t%s\t%s\t%s\n", g.Sites, names, describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes), describeLimits(g.ForecastLimits, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", describeGroupSites(g), describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes), describeLimits(g.ForecastLimits, "-"))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -105,8 +101,10 @@ func describeHave(g admin.ForecastGroup) string {
 	}
 	text := strings.Join(names, ", ")
 	switch {
-	case g.HaveCount > maxNamed:
-		text += fmt.Sprintf(" and %d more", g.HaveCount-maxNamed)
+	case g.HaveCount > 0 && len(names) == 0:
+		text = cli.Pluralize(g.HaveCount, "image")
+	case g.HaveCount > len(names):
+		text += fmt.Sprintf(" and %d more", g.HaveCount-len(names))
 	case g.HaveCount == 0 && g.IsUnknown:
 		text = "unknown"
 	case g.HaveCount == 0:
@@ -138,4 +136,17 @@ func describeLimits(l admin.ForecastLimits, none string) string {
 		text += "; over today's budget at " + cli.Pluralize(l.OverBudget, "site")
 	}
 	return text
+}
+
+// describeGroupSites returns the number of the group's sites, with their first names if the account may see those.
+func describeGroupSites(g admin.ForecastGroup) string {
+	if len(g.Names) == 0 {
+		return fmt.Sprint(g.Sites)
+	}
+
+	names := strings.Join(g.Names, ", ")
+	if g.Sites > len(g.Names) {
+		names += ", ..."
+	}
+	return fmt.Sprintf("%d (%s)", g.Sites, names)
 }

@@ -57,7 +57,9 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	if own := s.Report.OwnSites; own.Count > 0 {
 		row("own sites", fmt.Sprintf("%d, %s", own.Count, own.DescribeProgress()))
 	}
-	if s.Settings.IsPaused() {
+	if s.Settings.HoldsNewTags() {
+		row("paused", "no tag moves, and no new tag is listed, until flotilla edge resume at the centre")
+	} else if s.Settings.IsPaused() {
 		row("paused", "no tag moves until flotilla edge resume at the centre")
 	}
 	if s.Poller != "" || s.ByBundles {

@@ -102,7 +102,7 @@ func pinAddCommand() *cobra.Command {
 	var f pinFlags
 	var confirm cli.Confirmation
 	var copies, newest int
-	var together, asJSON bool
+	var together, isStrict, asJSON bool
 	var platforms, attachments []string
 	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, args []string) error {
@@ -112,6 +112,11 @@ func pinAddCommand() *cobra.Command {
 		}
 		if f.pin.Names, err = f.images.ReadNames(c, &r); err != nil {
 			return err
+		}
+		if isStrict {
+			if err := requireListedImages(c, r.Client(), f.pin.Names); err != nil {
+				return err
+			}
 		}
 		change := cli.Proposal[admin.PinChange]{Preview: "The pin " + name + " would be saved."}
 		if f.isForSites() {
@@ -153,6 +158,7 @@ The command names what that drops, and on a terminal asks first.`
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
 	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and always the highest version number (default: all)")
 	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin at once, when the site has all their images")
+	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
 	c.Example = `  flotilla pin add --zone lisbon --repo 'base/**' --copies 2
   flotilla pin add --zone oslo --repo pos/terminal --tag 'v2.*'

@@ -181,3 +181,24 @@ func printAllPinsStatus(out io.Writer, all allPinsStatus) error {
 	}
 	return err
 }
+
+// requireListedImages returns an error unless the mesh has all images of a list, or can fetch them. Without them, the
+// sites of a pin with --together would switch to the rest.
+func requireListedImages(c *cobra.Command, mesh *client.Client, names admin.NameList) error {
+	if names == "" {
+		return cli.NewUsageError(errors.New("--strict needs --images"))
+	}
+
+	checked, err := mesh.CheckImages(c.Context(), names)
+	if client.StatusCode(err) == http.StatusNotFound {
+		return errors.New("the pin was not saved: the node runs an earlier version, which lacks --strict")
+	}
+	if err != nil || len(checked.Unavailable) == 0 {
+		return err
+	}
+
+	for _, image := range checked.Unavailable {
+		fmt.Fprintf(c.ErrOrStderr(), "%s: %s\n", image.Name, image.Reason)
+	}
+	return fmt.Errorf("the pin was not saved, because the mesh cannot serve %s of the list; to pin the rest, omit --strict", cli.Pluralize(len(checked.Unavailable), "image"))
+}
