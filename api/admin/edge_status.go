@@ -33,6 +33,9 @@ type EdgeStatus struct {
 	Problem string `json:"problem,omitempty"` // the cause of the state, and its remedy
 	Poller  string `json:"poller,omitempty"`  // name of the node that talks to the centre
 
+	// Refused says that the centre has rejected the site's token, name or credential, so that retries alone do not help.
+	Refused bool `json:"refused,omitempty"`
+
 	// ByBundles says that the mesh follows no centre. Tags and Report then cover the lists of all its bundles.
 	ByBundles bool `json:"byBundles,omitempty"`
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -34,7 +35,22 @@ func (s *Site) LocalStatus() (status admin.EdgeStatus, isPoller bool) {
 	var isKnown bool
 	status.Report, isKnown = f.buildReport()
 	status.State, status.Problem = decideState(link, status.Report, isKnown)
+	status.Refused = link.isRefused()
 	return status, true
+}
+
+// isRefused reports whether the centre itself has rejected the last enrolment, or the site's credential. A busy centre
+// and a proxy's answer are no refusal.
+func (l linkState) isRefused() bool {
+	if l.as.name != "" {
+		return l.isRevoked
+	}
+
+	failure, hasStatus := errors.AsType[*statusError](l.pollErr)
+	if !hasStatus || isUnanswered(l.pollErr) {
+		return false
+	}
+	return failure.status/100 == 4 && failure.status != http.StatusTooManyRequests
 }
 
 // describeLedger returns the part of the status that every node knows.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/systemd"
+	"github.com/flotilla-registry/flotilla/node"
 )
 
 const packageDataDir = "/var/lib/flotilla"
@@ -31,13 +32,26 @@ type LocalNode struct {
 // directory of another node, it returns those of the environment, which a container shares with its node.
 func FindLocalNode() LocalNode {
 	if unit := systemd.LoadUnit("flotilla.service"); len(unit) > 0 {
-		env := unit.ReadEnvironment()
-		service := readNodeSettings(unit["ExecStart"], func(name string) string { return env[name] }, unit.Value("WorkingDirectory"))
+		service := readServiceSettings(unit)
 		if dir := os.Getenv("FLOTILLA_DATA"); dir == "" || isSameFile(dir, service.DataDir) {
 			return service
 		}
 	}
 	return readNodeSettings(nil, os.Getenv, "")
+}
+
+func readServiceSettings(unit systemd.Unit) LocalNode {
+	env := unit.ReadEnvironment()
+	return readNodeSettings(unit["ExecStart"], func(name string) string { return env[name] }, unit.Value("WorkingDirectory"))
+}
+
+// ConnectToService returns a connection to the node of this machine's systemd service, whatever the shell's variables
+// and the saved logins name. It reports false if the node listens on no known address of this machine.
+func ConnectToService(ctx context.Context) (*Remote, bool) {
+	service := readServiceSettings(systemd.LoadUnit("flotilla.service"))
+	service.listen = cmp.Or(service.listen, node.Defaults().Listen)
+	address, isFound := service.findAddress(ctx)
+	return &Remote{Server: "http://" + address, SecretFile: service.secretFile, NeedsTLSProbe: true, localAddress: address}, isFound
 }
 
 // readNodeSettings has the precedence of flotilla serve: arguments, variables, and then the configuration

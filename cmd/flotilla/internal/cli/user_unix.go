@@ -59,6 +59,12 @@ func SwitchToUser(name string, extraGroups []string) (isUser bool, err error) {
 	return true, nil
 }
 
+// IsOwnedByOther reports whether the file belongs to another user than that of this process.
+func IsOwnedByOther(info os.FileInfo) bool {
+	owner, ok := info.Sys().(*syscall.Stat_t)
+	return ok && int(owner.Uid) != os.Geteuid()
+}
+
 // setCredentials changes the user last, because only root may change the groups.
 func setCredentials(uid, gid int, groups []int) error {
 	return cmp.Or(syscall.Setgroups(groups), syscall.Setgid(gid), syscall.Setuid(uid))

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -324,4 +325,106 @@ func TestInstallKeepsWhatIsTheUsers(t *testing.T) {
 			t.Errorf("%s has %q, want %q", name, got, want)
 		}
 	}
+}
+
+// installAndStart runs install --start with a systemctl that does nothing, for a node that the test has started.
+func (m *machine) installAndStart(file string) (string, error) {
+	m.put("bin/systemctl", "#!/bin/sh\n")
+	if err := os.Chmod(m.locate("bin/systemctl"), 0o700); err != nil {
+		m.t.Fatal(err)
+	}
+	m.environ = append(m.environ, "PATH="+m.locate("bin"), "FLOTILLA_SERVER=http://127.0.0.1:1")
+	return m.run("", "install", "--start", file)
+}
+
+func TestInstallSaysWhetherTheMachineWorks(t *testing.T) {
+	t.Parallel()
+	check := func(m *machine, file, want string, shouldFail bool) {
+		t.Helper()
+		out, err := m.installAndStart(file)
+		if !strings.Contains(out, want) || (err != nil) != shouldFail {
+			t.Errorf("install --start %s: %v\n%s\nwant %q, and a failure: %v", filepath.Base(file), err, out, want, shouldFail)
+		}
+	}
+	boot := func(file string) *machine {
+		m := newMachine(t, "127.0.0.1")
+		m.do("install " + file)
+		m.start(m)
+		return m
+	}
+
+	waiting := newWorkstation(t, "registry.example a=127.0.0.1 b=127.0.0.2").locate("a.flotilla")
+	lonely := boot(waiting)
+	lonely.awaitAnswer("", "/readyz", "waiting for b")
+	check(lonely, waiting, "waiting for b", false)
+	lonely.stop()
+	check(lonely, waiting, "the node does not answer", false)
+
+	w := newWorkstation(t, "registry.example a=127.0.0.1")
+	centre := boot(w.locate("a.flotilla"))
+	centre.awaitReady()
+	check(centre, w.locate("a.flotilla"), "The node is ready.", false)
+
+	connection := " --ca ca.crt --server https://admin:" + strings.TrimSpace(w.read("admin.password")) + "@" + centre.public
+	w.do("edge token add shops --names no-such-* --uses 9 --allow app --file shops.flotilla" + connection)
+	w.do("edge add shop --allow app --file shop.flotilla" + connection)
+	bootSite := func(file string) *machine {
+		m := newMachine(t, "127.0.0.1")
+		m.do("install " + w.locate(file))
+		m.start()
+		return m
+	}
+	check(bootSite("shops.flotilla"), w.locate("shops.flotilla"), "is for sites named no-such-*", true)
+	check(bootSite("shop.flotilla"), w.locate("shop.flotilla"), "The site is enrolled as shop.", false)
+	check(bootSite("shop.flotilla"), w.locate("shop.flotilla"), "belongs to another machine", true)
+
+	centre.stop()
+	check(bootSite("shop.flotilla"), w.locate("shop.flotilla"), "the centre cannot be reached", false)
+}
+
+func TestInstallOnANewDisk(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("only root can check files as another user")
+	}
+	file := newWorkstation(t, "registry.example a=127.0.0.1").locate("a.flotilla")
+	m := newMachine(t, "127.0.0.1")
+	unit := m.read("flotilla.service") + "User=nobody\n"
+	err := errors.Join(os.Chmod(filepath.Dir(m.dir), 0o755), os.Chmod(m.dir, 0o755), os.MkdirAll(m.locate("data/lost+found"), 0o755))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	m.put("flotilla.service", unit)
+	m.wantRefusal(file, "permission denied")
+	m.put("flotilla.service", unit+"StateDirectory=../.."+m.locate("data")+"\n")
+	m.do("install " + file)
+	m.do("config validate --strict " + m.locate("flotilla.env"))
+}
+
+func TestInstallResolvesReferencesAsTheService(t *testing.T) {
+	t.Parallel()
+	w := newWorkstation(t, "registry.example a=127.0.0.1")
+	file := w.locate("a.flotilla")
+	w.put("initial.yaml", w.read("initial.yaml")+`robots:
+  - {name: ci, secretFrom: {file: ci.secret}}
+  - {name: cd, secretFrom: {env: CD_SECRET}}
+upstreams:
+  - {host: old.example, caFrom: {file: ca.crt}}
+`)
+	w.do("init", "the nodes need CD_SECRET, ci.secret;")
+
+	m := newMachine(t, "127.0.0.1")
+	m.environ = append(m.environ, "CD_SECRET="+rand.Text())
+	m.wantRefusal(file, m.locate("ci.secret")+": no such file")
+	m.put("ci.secret", rand.Text())
+	m.wantRefusal(file, `"CD_SECRET" is not set`)
+	m.wantRefusal(file, "such a variable into flotilla.env")
+
+	m.put("flotilla.service.d/secrets.conf", "[Service]\nEnvironmentFile="+m.locate("secrets")+"\n")
+	m.put("secrets", `CD_SECRET="`+rand.Text()+`"`)
+	m.do("install " + file)
+	m.do("config validate --strict " + m.locate("flotilla.env"))
+	m.put("secrets", "")
+	m.fails(`"CD_SECRET" is not set`, "", "config", "validate", "--strict", m.locate("flotilla.env"))
 }

@@ -53,7 +53,7 @@ whereas serve only warns about them.
 
 The command also reads the files that the settings name, and checks the data directory
 and the addresses. If FILE belongs to the systemd unit, it checks them as the unit's
-user and against its sandbox. It starts no node and changes no file.
+user, with its variables and against its sandbox. It starts no node and changes no file.
 
 The settings may be meant for another machine, so what these checks find is only a
 warning, unless root checks the unit's file. Likely mistakes are warnings too.
@@ -69,10 +69,11 @@ So does a mistake in the AWS_* variables, which only a mesh with a bucket reads.
 		},
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) == 1 && cli.NormalizeKeyword(filepath.Ext(args[0])) == ".env" {
-				v.unit = loadUnitAndSetItsEnv(args[0])
-				if err := loadEnvFile(args[0]); err != nil {
+				unit, err := loadEnvironment(args[0])
+				if err != nil {
 					return cli.NewUsageError(err)
 				}
+				v.unit = unit
 			} else if len(args) == 1 {
 				if err := c.Flags().Set("config", args[0]); err != nil {
 					return err
@@ -215,14 +216,19 @@ func loadEnvFile(path string) error {
 		if trailingComment.MatchString(value) {
 			return fmt.Errorf("%s: line %d: the comment would be part of the value; put it on a line of its own", path, n)
 		}
-		if strings.HasPrefix(name, "AWS_") { // the flags remove the quotes of their own variables
-			value = systemd.Unquote(value)
-		}
-		if !ok || os.Setenv(name, value) != nil {
+		if !ok || os.Setenv(name, unquoteUnlessSetting(name, value)) != nil {
 			return fmt.Errorf("%s: line %d: expected a line such as FLOTILLA_ZONE=paris", path, n)
 		}
 	}
 	return nil
+}
+
+// unquoteUnlessSetting removes the quotes around a value, as systemd does. The flags remove those of their own variables.
+func unquoteUnlessSetting(name, value string) string {
+	if strings.HasPrefix(name, "FLOTILLA_") {
+		return value
+	}
+	return systemd.Unquote(value)
 }
 
 // checkEnvName refuses a variable name that looks like a mistyped setting. Other names are allowed,

@@ -118,7 +118,20 @@ func Update(r Request, now time.Time) (Result, error) {
 	if err := d.save(); err != nil {
 		return Result{}, err
 	}
+	d.warnOfReferences()
 	return d.Result, nil
+}
+
+// warnOfReferences names what the user must bring to the machines beside the new machine files.
+func (d *directory) warnOfReferences() {
+	carried := MachineFile{}.listFileFlags()
+	names := slices.DeleteFunc(listReferences(string(textfile.Decode([]byte(d.files[documentFile])))), func(name string) bool {
+		_, isCarried := carried[name]
+		return isCarried && name != secretFile
+	})
+	if len(names) > 0 && len(d.Written) > 0 {
+		d.Warnings = append(d.Warnings, "the nodes need "+strings.Join(names, ", ")+"; "+referenceAdvice)
+	}
 }
 
 func (d *directory) locate(name string) string { return filepath.Join(d.path, name) }

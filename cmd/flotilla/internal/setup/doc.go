@@ -9,6 +9,8 @@
 //	service.go        the installed service, and config validate as a child process
 //	install.go        decides what a machine file changes, and what stays the user's
 //	install_write.go  validates and writes those changes
+//	references.go     the files and variables that the initial document refers to
+//	startup.go        asks the started node whether it works
 //	owner_*.go        the owners of files
 //
 // Both sides check everything before they write. The file that records a run comes last, so that a run which was

@@ -2,8 +2,8 @@ package setup
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -51,33 +51,38 @@ func (w fileWrite) isInPlaceWithOtherRights() bool {
 }
 
 // validatePlan checks the settings as they will be, with temporary copies of the new files. The copies are beside the
-// environment file, because the service cannot see /tmp.
+// environment file, because the service cannot see /tmp, and the relative paths of the document start there.
 func (in *installation) validatePlan(ctx context.Context) error {
-	stage, err := os.MkdirTemp(filepath.Dir(in.envFile), ".install-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(stage)
-	if err := os.Chmod(stage, 0o711); err != nil {
-		return err
-	}
-
 	settings := maps.Clone(in.settings)
 	writes := slices.Clone(in.writes)
 	if in.secret != nil {
 		writes = append(writes, *in.secret)
 		settings[in.secret.flag] = in.secret.path
 	}
+
+	prefix := ".install-" + rand.Text() + "-"
+	copies := map[string]string{}
+	for _, w := range writes {
+		copies[w.path] = in.locate(prefix + filepath.Base(w.path))
+	}
+	defer func() {
+		for _, path := range copies {
+			_ = os.Remove(path)
+		}
+	}()
+
 	for _, w := range writes {
 		isUsed := settings[w.flag] == w.path || in.variables[cli.EnvVarName(w.flag)] == w.path
-		if !isUsed {
-			continue
+		if isUsed {
+			settings[w.flag] = copies[w.path]
 		}
-		w.path = filepath.Join(stage, filepath.Base(w.path))
+		if w.flag == "apply" {
+			w.text = redirectReferences(w.text, filepath.Dir(w.path), copies)
+		}
+		w.path = copies[w.path]
 		if err := w.save(); err != nil {
 			return err
 		}
-		settings[w.flag] = w.path
 	}
 
 	flags := []string{"--strict"}
@@ -88,9 +93,15 @@ func (in *installation) validatePlan(ctx context.Context) error {
 	}
 	_, warnings, err := in.validate(ctx, flags...)
 	if err != nil {
-		return fmt.Errorf("the node could not start on this machine: %s", strings.ReplaceAll(err.Error(), stage, filepath.Dir(stage)))
+		message := strings.ReplaceAll(err.Error(), prefix, "")
+		if strings.Contains(message, "From: ") {
+			message += "\n" + referenceAdvice
+		}
+		return errors.New("the node could not start on this machine: " + message)
 	}
-	in.Warnings = append(in.Warnings, warnings...)
+	for _, warning := range warnings {
+		in.Warnings = append(in.Warnings, strings.ReplaceAll(warning, prefix, ""))
+	}
 	return nil
 }
 

@@ -79,7 +79,9 @@ func (s service) validate(ctx context.Context, flags ...string) (given map[strin
 	var stderr strings.Builder
 	child := exec.CommandContext(ctx, program, append([]string{"config", "validate", "--json", s.envFile}, flags...)...)
 	child.Stderr = &stderr
-	child.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { // the service does not get the shell's
+
+	// The service gets no variable of the shell. The child drops the others itself, once it has found the unit.
+	child.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		return strings.HasPrefix(variable, "FLOTILLA_") || strings.HasPrefix(variable, "AWS_")
 	})
 

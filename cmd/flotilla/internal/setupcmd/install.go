@@ -27,7 +27,10 @@ they name. It first makes the checks of flotilla config validate, and changes no
 one fails, or if the file is damaged, or is for another machine or another mesh.
 
 Run it again with a newer file, such as one with a renewed certificate. It keeps your
-own settings and files, and never replaces the mesh's secret.`,
+own settings and files, and never replaces the mesh's secret.
+
+With --start, it waits some seconds for the node, and says whether that is ready, or a site
+enrolled. The exit code is 1 if the centre refuses the site, and 0 while waiting can help.`,
 		Example: `  flotilla install --start hq-1.flotilla`,
 		Args:    cli.OneArgument("file of this machine"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -55,7 +58,7 @@ own settings and files, and never replaces the mesh's secret.`,
 				fmt.Fprintln(c.ErrOrStderr(), "To start it: systemctl enable --now flotilla")
 			}
 			if starts {
-				return startService(c)
+				return startService(c, file, done)
 			}
 			return nil
 		},
@@ -77,12 +80,26 @@ func printInstalled(out io.Writer, done setup.Installed) error {
 	return err
 }
 
-func startService(c *cobra.Command) error {
+// startService starts the node, and says whether it works. It fails only if waiting cannot help: the first node of a
+// mesh waits for the others, and a site may be installed before it has a link.
+func startService(c *cobra.Command, file setup.MachineFile, done setup.Installed) error {
+	mayHaveOldToken := len(done.Written) > 0 && setup.IsRunning(c.Context())
+
 	systemctl := exec.CommandContext(c.Context(), "systemctl", "enable", "--now", "flotilla")
 	systemctl.Stdout = c.ErrOrStderr()
 	systemctl.Stderr = c.ErrOrStderr()
 	if err := systemctl.Run(); err != nil {
 		return fmt.Errorf("the file is installed, but the service did not start (%w): see journalctl -u flotilla", err)
+	}
+
+	state := setup.AwaitStartup(c.Context(), file, mayHaveOldToken)
+	switch {
+	case state.IsRefused:
+		return fmt.Errorf("the file is installed and the service runs, but %s; after the correction, run systemctl restart flotilla", state.Message)
+	case state.IsWorking:
+		fmt.Fprintln(c.ErrOrStderr(), state.Message)
+	default:
+		cli.PrintWarnings(c, []string{state.Message})
 	}
 	return nil
 }
