@@ -143,8 +143,8 @@ func (p *componentCollector) Describe(ch chan<- *prometheus.Desc) {
 func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 	out := scrape{ch: ch}
 	out.gauge("info", "Always 1. The labels are the version, name and zone of this node.", 1, label{"version", p.n.cfg.Version}, label{"name", p.n.cfg.Name}, label{"zone", p.n.cfg.Zone})
-	if c := p.n.publicCertificate(); c != nil {
-		out.gauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS certificate of the public port expires.", float64(c.NotAfter.Unix()))
+	if c := p.n.certs.Chain().Ending; c != nil {
+		out.gauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS certificate of the public port, or a CA certificate that it depends on, expires.", float64(c.NotAfter.Unix()))
 	}
 	p.collectRaft(out)
 	p.collectDisk(out)

@@ -32,7 +32,7 @@ type selfReport struct {
 	Disk    DiskStatus `json:"disk"`
 	// LevelHeld reports that --feature-level keeps Level below that of the version.
 	LevelHeld bool `json:"levelHeld,omitempty"`
-	// CertificateExpires is the expiry of the public port's certificate, or zero without TLS.
+	// CertificateExpires is the expiry of the public port's certificate chain, or zero without TLS.
 	CertificateExpires time.Time `json:"certificateExpires,omitzero"`
 	// Failures lists the blobs that the node could not copy, latest first.
 	Failures []mesh.Failure `json:"failures,omitempty"`
@@ -48,7 +48,7 @@ func (n *Node) buildSelfReport(ctx context.Context, withBlobs bool) selfReport {
 	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.prefetch.AddLinkFailures(n.blobs.Failures())}
 	report.Disk, report.Secrets = n.describeDisk(), n.describeOwnSecrets()
 	report.Deltas = n.describeDeltaWork()
-	if c := n.publicCertificate(); c != nil {
+	if c := n.certs.Chain().Ending; c != nil {
 		report.CertificateExpires = c.NotAfter
 	}
 	if withBlobs {

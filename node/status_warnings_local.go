@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 // healthCheckInterval is how often a node runs its health checks to log their changes.
@@ -53,12 +54,18 @@ func (n *Node) publicCertificate() *x509.Certificate {
 	return pair.Leaf
 }
 
-func hasExpired(c *x509.Certificate, now time.Time) bool { return c != nil && !now.Before(c.NotAfter) }
+// publicChainDefects returns the status warnings for the public port's chain, except that of its expiry.
+func (n *Node) publicChainDefects() []string {
+	now := time.Now()
+	chain := n.certs.Chain()
+	return append(certDefectWarnings(n.publicCertificate(), now), ListExpiredExtras(chain.Certificates, chain.Ending, now)...)
+}
 
-// certExpiryProblem returns a message if c has expired or expires soon, otherwise "". Automatic
+// certExpiryProblem returns a message if the chain has expired or expires soon, otherwise "". Automatic
 // renewal happens when a third of the lifetime is left, so the message appears only in the last
 // sixth, when renewal is overdue.
-func certExpiryProblem(c *x509.Certificate, now time.Time) string {
+func certExpiryProblem(chain port.Chain, now time.Time) string {
+	c := chain.Ending
 	if c == nil {
 		return ""
 	}
@@ -70,8 +77,16 @@ func certExpiryProblem(c *x509.Certificate, now time.Time) string {
 	case left <= 0:
 		expires = "expired"
 	}
-	return fmt.Sprintf("the certificate of the public port %s at %s UTC: renew the files of --tls-cert and --tls-key; the node reads them again by itself",
-		expires, c.NotAfter.UTC().Format(time.DateTime))
+
+	event := expires + " at " + c.NotAfter.UTC().Format(time.DateTime) + " UTC"
+	if c.Equal(chain.Certificates[0]) {
+		return "the certificate of the public port " + event + ": renew the files of --tls-cert and --tls-key; the node reads them again by itself"
+	}
+	remedy := "get a current chain from your CA for --tls-cert, and for ca.crt if that has this certificate"
+	if !chain.IsCertain {
+		remedy += "; if it is a cross-signed root, which most clients ignore, remove it from --tls-cert"
+	}
+	return fmt.Sprintf("the certificate of the public port depends on the CA certificate %.200q, which %s: %s", c.Subject, event, remedy)
 }
 
 // isolationProblem returns a message if this member reaches no other member, for example after all

@@ -24,11 +24,11 @@ func (n *Node) statusFeature() feature {
 		},
 		warnings: []health.Source{
 			health.FromStatus(health.ClockSkew, clockSkewWarnings).CriticalIf(exceedsTokenLeeway),
-			health.FromLines(health.CertificateDefect, func() []string { return certDefectWarnings(n.publicCertificate(), time.Now()) }),
+			health.FromLines(health.CertificateDefect, n.publicChainDefects),
 			health.FromStatus(health.MemberSilent, n.silentMemberWarnings),
 			health.FromStatus(health.NoQuorum, health.QuorumWarnings),
-			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.publicCertificate(), time.Now()) }).
-				CriticalIf(func(Status) bool { return hasExpired(n.publicCertificate(), time.Now()) }),
+			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.certs.Chain(), time.Now()) }).
+				CriticalIf(func(Status) bool { return n.certs.Chain().HasExpired(time.Now()) }),
 		},
 	}
 }

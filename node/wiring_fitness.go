@@ -65,7 +65,7 @@ func (n *Node) findFault() fitness.Fault {
 	switch certificate := n.publicCertificate(); {
 	case n.Ready() != nil || n.isStopping.Load():
 		return fitness.Fault{Grade: fitness.Unready}
-	case certificate != nil && (now.After(certificate.NotAfter) || now.Before(certificate.NotBefore)):
+	case certificate != nil && (n.certs.Chain().HasExpired(now) || now.Before(certificate.NotBefore)):
 		return fitness.Fault{Grade: fitness.Unusable, Reason: "this node's certificate is not valid now"}
 	case time.Duration(n.clockAhead.Load()).Abs() > tokenLeeway && !n.auth.Open():
 		return fitness.Fault{Grade: fitness.Unusable, Reason: "this node's clock is wrong, so logins fail"}

@@ -19,7 +19,8 @@ import (
 // CertReloader serves the public port's certificate and the authorities of its clients, and reloads them when their
 // files change, so that a renewal needs no restart. If the new files are incomplete or do not match, it keeps what it had.
 type CertReloader struct {
-	log *slog.Logger
+	log      *slog.Logger
+	certFile string
 
 	mu        sync.Mutex // guards the fields below
 	sources   []*tlsSource
@@ -28,6 +29,10 @@ type CertReloader struct {
 	clientCAs *x509.CertPool // nil if client certificates are not accepted
 	// certified has the verified chains of each open connection with a client certificate.
 	certified map[net.Conn][][]*x509.Certificate
+
+	// chain caches the result of Chain for pair, and for the authorityFile of authorityModTime.
+	chain            Chain
+	authorityModTime time.Time
 }
 
 // tlsSource is a group of files that are loaded together.
@@ -61,11 +66,12 @@ func (s *tlsSource) loadIfChanged(isForced bool) (isLoaded bool, err error) {
 
 // NewCertReloader loads the certificate and key. Its error is a configuration error.
 func NewCertReloader(cert, key string, log *slog.Logger) (*CertReloader, error) {
-	k := &CertReloader{log: log, certified: map[net.Conn][][]*x509.Certificate{}}
+	k := &CertReloader{log: log, certFile: cert, certified: map[net.Conn][][]*x509.Certificate{}}
 	err := k.addSource(&tlsSource{flags: "--tls-cert, --tls-key", files: []string{cert, key}, load: func() error {
 		pair, err := textfile.ReadKeyPair(cert, key)
 		if err == nil {
 			k.pair = &pair
+			k.chain = Chain{}
 		}
 		return err
 	}})

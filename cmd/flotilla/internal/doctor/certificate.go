@@ -64,6 +64,7 @@ func (d *doctor) checkCertificate(context.Context) (found []finding) {
 		for _, defect := range node.ListCertificateDefects(d.ping.TLS.PeerCertificates[0], d.now()) {
 			found = append(found, warning("certificate-invalid", "the certificate %s", defect).withRemedy("issue a new one for a TLS server"))
 		}
+		found = append(found, d.warnOfChainEnd(d.ping.TLS.PeerCertificates)...)
 		return append(found, unknown("not verified; to check it, name the registry as clients do, without --insecure-tls"))
 	}
 	chain := d.ping.TLS.PeerCertificates
@@ -76,7 +77,27 @@ func (d *doctor) checkCertificate(context.Context) (found []finding) {
 	if f := d.judgeChain(chain); f.Result != resultOK || len(found) == 0 {
 		found = append(found, f)
 	}
+
+	ending, _ := node.FindChainEnd(chain, d.flagRoots)
+	for _, line := range node.ListExpiredExtras(chain, ending, d.now()) {
+		found = append(found, warning("certificate-chain", "%s", line).withRemedy("edit the file of --tls-cert at the nodes, or that of the proxy in front of them"))
+	}
 	return found
+}
+
+// warnOfChainEnd returns a warning if the chain expires soon, or has expired because of a CA certificate.
+func (d *doctor) warnOfChainEnd(chain []*x509.Certificate) []finding {
+	ending, _ := node.FindChainEnd(chain, d.flagRoots)
+	left := ending.NotAfter.Sub(d.now())
+	isLeaf := ending.Equal(chain[0])
+	switch {
+	case left >= expiryWarningPeriod, isLeaf && left < 0:
+		return nil
+	case isLeaf:
+		return one(warning("certificate-expiring", "the certificate expires at %s", formatTime(ending.NotAfter)).withRemedy("renew it, unless that happens automatically"))
+	}
+	return one(warning("certificate-expiring", "the certificate depends on the CA certificate %.200q, whose validity ends at %s", ending.Subject, formatTime(ending.NotAfter)).
+		withRemedy("get a current chain from your CA"))
 }
 
 func describeNames(c *x509.Certificate) string {
@@ -96,16 +117,19 @@ func (d *doctor) judgeChain(chain []*x509.Certificate) finding {
 	issuer := fmt.Sprintf("%.200s", chain[len(chain)-1].Issuer)
 	trustRemedy := fmt.Sprintf("save the authority's certificate as /etc/docker/certs.d/%s/ca.crt, or in /etc/containers/certs.d for podman, or add it to the system's", d.server.Host)
 	err := verifyChain(chain, d.flagRoots, d.now())
+	ending, _ := node.FindChainEnd(chain, d.flagRoots)
 	if err == nil {
-		switch {
-		case verifyChain(chain, d.runtimeRoots, d.now()) != nil:
-			return warning("certificate-authority", "only --ca trusts the authority %s, so runtimes on this machine may not", issuer).withRemedy("%s", trustRemedy)
-		case leaf.NotAfter.Sub(d.now()) < expiryWarningPeriod:
-			return warning("certificate-expiring", "the certificate expires at %s", formatTime(leaf.NotAfter)).withRemedy("renew it, unless that happens automatically")
+		if expiring := d.warnOfChainEnd(chain); len(expiring) > 0 {
+			return expiring[0]
 		}
-		return passed("issued by %s, and valid until %s", issuer, formatTime(leaf.NotAfter))
+		if verifyChain(chain, d.runtimeRoots, d.now()) != nil {
+			return warning("certificate-authority", "only --ca trusts the authority %s, so runtimes on this machine may not", issuer).withRemedy("%s", trustRemedy)
+		}
+		return passed("issued by %s, and valid until %s", issuer, formatTime(ending.NotAfter))
 	}
-	for _, c := range chain {
+
+	// The certificate that ends the chain may be a root, which the server does not send.
+	for _, c := range append([]*x509.Certificate{ending}, chain...) {
 		if isValidAt(c, d.now()) {
 			continue
 		}

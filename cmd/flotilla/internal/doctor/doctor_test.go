@@ -112,6 +112,20 @@ func TestBrokenSetups(t *testing.T) {
 		{"an expired certificate", "fault certificate certificate-expired", "renew", func(s *setup) {
 			s.cert = issue(s.root, registryName, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Hour) })
 		}},
+		{"an intermediate that expires soon", "warning certificate certificate-expiring", "depends on the CA certificate", func(s *setup) {
+			intermediate := issue(s.root, "", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(time.Hour) })
+			s.cert = issue(intermediate, registryName, nil)
+			s.cert.Certificate = append(s.cert.Certificate, intermediate.Leaf.Raw)
+		}},
+		{"an expired root", "fault certificate certificate-expired", "CN=authority", func(s *setup) {
+			root := issue(nil, "", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Hour) })
+			writeFile(s.t, filepath.Join(s.machine.certDirs[0], s.host, "ca.crt"), encodeCertificate(root))
+			s.cert = issue(root, registryName, nil)
+		}},
+		{"an expired extra in the chain", "warning certificate certificate-chain", "extra certificate", func(s *setup) {
+			extra := issue(nil, "", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Hour) })
+			s.cert.Certificate = append(s.cert.Certificate, extra.Leaf.Raw)
+		}},
 		{"a missing intermediate", "fault certificate certificate-chain", "full chain", func(s *setup) { sendChain(s, false) }},
 		{"a clock in 1970", "fault certificate clock, warning clock clock", "NTP", func(s *setup) { s.machine.now = func() time.Time { return time.Unix(0, 0) } }},
 

@@ -160,12 +160,8 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 // warnOfCertificateDefects only warns, even with --strict: such a certificate works behind a proxy that does
 // not verify it.
 func warnOfCertificateDefects(c *cobra.Command, cfg node.Config) {
-	pair, err := textfile.ReadKeyPair(cfg.TLSCert, cfg.TLSKey)
-	if err != nil || pair.Leaf == nil { // there is none, or the check of the files reports it
-		return
-	}
-	for _, defect := range node.ListCertificateDefects(pair.Leaf, time.Now()) {
-		cli.Warnf(c, "--tls-cert: clients will refuse the certificate: it %s", defect)
+	for _, line := range cfg.ListCertificateWarnings(time.Now()) {
+		cli.Warnf(c, "--tls-cert: %s", line)
 	}
 }
 

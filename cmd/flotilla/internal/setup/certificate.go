@@ -15,11 +15,9 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 const (
@@ -31,8 +29,11 @@ const (
 	issuedName = "flotilla node"
 )
 
+var errUsersCertificate = errors.New("--renew: the certificate is your own: get a new one, and name it with --tls-cert and --tls-key")
+
 // updateCertificate takes the user's certificate, or issues one if that is due. It then checks the certificate as a client would.
 func (d *directory) updateCertificate(r Request) (err error) {
+	earlier := d.findEarlierChain()
 	switch {
 	case r.CertFile != "" || r.KeyFile != "" || r.CAFile != "":
 		err = d.importCertificate(r)
@@ -46,7 +47,11 @@ func (d *directory) updateCertificate(r Request) (err error) {
 	}
 
 	_, d.HasAuthority = d.files[AuthorityFile]
-	return d.checkCertificate()
+	if err := d.checkCertificate(); err != nil {
+		return err
+	}
+	d.warnOfNewAuthority(earlier)
+	return nil
 }
 
 func (d *directory) importCertificate(r Request) error {
@@ -114,6 +119,9 @@ func (d *directory) createAuthorityAndCertificate() error {
 // renewIfDue issues a certificate if the user asks for that, has changed the names, or has deleted the key. Otherwise the key
 // stays, so that a node has to reload only one file.
 func (d *directory) renewIfDue(isRequested bool) error {
+	if d.files[certificateFile] == "" && isRequested {
+		return d.issueWithNewKey()
+	}
 	chain, err := d.parseCertificates(certificateFile)
 	if err != nil {
 		return err
@@ -123,8 +131,10 @@ func (d *directory) renewIfDue(isRequested bool) error {
 	_, hasKey := d.files[keyFile]
 
 	switch {
+	case isUsers && isRequested && d.files[authorityKeyFile] != "":
+		return fmt.Errorf("%w; to return to a certificate from %s, delete %s and run the command again", errUsersCertificate, authorityKeyFile, d.locate(certificateFile))
 	case isUsers && isRequested:
-		return errors.New("--renew: the certificate is your own: get a new one, and name it with --tls-cert and --tls-key")
+		return errUsersCertificate
 	case isUsers:
 		return nil
 	case !hasKey && isRequested:
@@ -168,7 +178,7 @@ func (d *directory) issueCertificate(key crypto.PublicKey) error {
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
-	if end := authority.Leaf.NotAfter; end.Before(template.NotAfter) { // the nodes warn only of their own certificate's end
+	if end := authority.Leaf.NotAfter; end.Before(template.NotAfter) {
 		template.NotAfter = end
 		d.Warnings = append(d.Warnings, "the authority expires on "+end.Format(time.DateOnly)+": replace it, as docs/guides/operate/tls.md shows")
 	}
@@ -207,68 +217,16 @@ func (d *directory) loadAuthority() (tls.Certificate, error) {
 	return tls.Certificate{}, fmt.Errorf("the authority has expired, or %s is not its plain key: see docs/guides/operate/tls.md", d.locate(authorityKeyFile))
 }
 
-func (d *directory) checkCertificate() error {
-	chain, err := d.parseCertificates(certificateFile)
-	if err != nil {
-		return err
-	}
-	leaf := chain[0]
-	d.Expires = leaf.NotAfter
-	if _, err := d.pairWithKey(leaf, keyFile); err != nil {
-		return err
-	}
-	if defects := node.ListCertificateDefects(leaf, d.now); len(defects) > 0 {
-		return fmt.Errorf("the certificate %s: replace it with --renew, or your own with --tls-cert", defects[0])
-	}
-
-	registry, _ := splitRegistry(d.Registry)
-	for _, host := range d.listHosts() {
-		switch {
-		case leaf.VerifyHostname(host) == nil:
-		case host == registry || slices.Contains(d.TLSNames, host):
-			return fmt.Errorf("the certificate lacks the name %s; it has %s", host, strings.Join(listNames(leaf), ", "))
-		default: // public authorities do not sign internal names
-			d.Warnings = append(d.Warnings, fmt.Sprintf("the certificate lacks the name %s, so clients can reach that node only as %s", host, registry))
-		}
-	}
-	return d.verifyChain(chain)
+func (d *directory) parseCertificates(name string) ([]*x509.Certificate, error) {
+	return parseCertificates(name, d.files[name])
 }
 
-// verifyChain only warns if the directory has no authority, because clients may trust others than this machine does.
-func (d *directory) verifyChain(chain []*x509.Certificate) error {
-	options := x509.VerifyOptions{CurrentTime: d.now, Intermediates: newPool(chain[1:])}
-	if !d.HasAuthority {
-		if _, err := chain[0].Verify(options); err != nil {
-			d.Warnings = append(d.Warnings, fmt.Sprintf("this machine does not trust the certificate (%v): append its intermediates, or name a private authority with --tls-ca", err))
-		}
-		return nil
-	}
-
-	authorities, err := d.parseCertificates(AuthorityFile)
-	if err != nil {
-		return err
-	}
-	options.Roots = newPool(authorities)
-	if _, err := chain[0].Verify(options); err != nil {
-		return fmt.Errorf("clients with %s would refuse the certificate: append its authority to that file: %w", AuthorityFile, err)
-	}
-	return nil
-}
-
-func newPool(certificates []*x509.Certificate) *x509.CertPool {
-	pool := x509.NewCertPool()
-	for _, c := range certificates {
-		pool.AddCert(c)
-	}
-	return pool
-}
-
-// parseCertificates returns the certificates in a file, which are at least one.
-func (d *directory) parseCertificates(name string) (all []*x509.Certificate, _ error) {
-	if d.files[name] == "" {
+// parseCertificates returns the certificates in the text of the named file, which are at least one.
+func parseCertificates(name, text string) (all []*x509.Certificate, _ error) {
+	if text == "" {
 		return nil, fmt.Errorf("%s is missing or empty", name)
 	}
-	blocks, err := textfile.Certificates([]byte(d.files[name]))
+	blocks, err := textfile.Certificates([]byte(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s %w", name, err)
 	}

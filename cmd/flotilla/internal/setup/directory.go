@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -33,6 +35,11 @@ const (
 	documentFile     = "initial.yaml"
 	tokenFile        = "token"
 	meshFile         = "nodes.json"
+)
+
+const (
+	manualPage          = "docs/guides/operate/init.md"
+	lostDirectoryAdvice = `to keep a running mesh without its directory, see "If the directory is lost" in ` + manualPage
 )
 
 // initialComment keeps the nodes from applying the document to a mesh that exists.
@@ -76,6 +83,7 @@ type directory struct {
 	stored  map[string]string // the files as they were found, by name
 	files   map[string]string // the files as they should be
 	removed []Node
+	history history
 	// nextWritten is the time for changed machine files. It follows that of all earlier ones, also if the clock was set
 	// back, because a machine refuses an older file.
 	nextWritten time.Time
@@ -84,7 +92,7 @@ type directory struct {
 // Update creates or changes a directory, and brings its machine files up to date. If it refuses, it has written nothing.
 func Update(r Request, now time.Time) (Result, error) {
 	d := &directory{path: r.Dir, now: now, stored: map[string]string{}}
-	if err := d.readFiles(meshFile, secretFile, documentFile, PasswordFile, AuthorityFile, authorityKeyFile, certificateFile, keyFile); err != nil {
+	if err := d.readFiles(meshFile, historyFile, secretFile, documentFile, PasswordFile, AuthorityFile, authorityKeyFile, certificateFile, keyFile); err != nil {
 		return Result{}, err
 	}
 	d.files = maps.Clone(d.stored)
@@ -95,6 +103,9 @@ func Update(r Request, now time.Time) (Result, error) {
 		open = d.loadMesh
 	}
 	if err := open(r); err != nil {
+		return Result{}, err
+	}
+	if err := d.loadHistory(); err != nil {
 		return Result{}, err
 	}
 
@@ -119,6 +130,7 @@ func Update(r Request, now time.Time) (Result, error) {
 		return Result{}, err
 	}
 	d.warnOfReferences()
+	d.warnOfReadableSecrets()
 	return d.Result, nil
 }
 
@@ -131,6 +143,28 @@ func (d *directory) warnOfReferences() {
 	})
 	if len(names) > 0 && len(d.Written) > 0 {
 		d.Warnings = append(d.Warnings, "the nodes need "+strings.Join(names, ", ")+"; "+referenceAdvice)
+	}
+}
+
+// warnOfReadableSecrets names the secrets that have lost their mode, as they do in a clone of a Git repository.
+func (d *directory) warnOfReadableSecrets() {
+	if runtime.GOOS == "windows" {
+		return
+	}
+	names := []string{authorityKeyFile, secretFile, keyFile, documentFile, PasswordFile}
+	for _, n := range d.Nodes {
+		names = append(names, n.FileName())
+	}
+
+	var readable []string
+	for _, name := range names {
+		info, err := os.Stat(d.locate(name))
+		if err == nil && info.Mode().Perm()&0o077 != 0 {
+			readable = append(readable, cli.QuoteForShell(d.locate(name)))
+		}
+	}
+	if len(readable) > 0 {
+		d.Warnings = append(d.Warnings, "files with secrets are open to other users, as after git clone: run chmod 0600 "+strings.Join(readable, " "))
 	}
 }
 
@@ -152,10 +186,10 @@ func (d *directory) readFiles(names ...string) error {
 
 func (d *directory) createMesh(r Request) (err error) {
 	if len(r.Nodes) == 0 {
-		return fmt.Errorf("there is no %s: for a new mesh, name the registry and its nodes; for an existing one, name its directory with --dir", d.locate(meshFile))
+		return fmt.Errorf("there is no %s: for a new mesh, name the registry and its nodes; for an existing one, name its directory with --dir; %s", d.locate(meshFile), lostDirectoryAdvice)
 	}
 	if len(r.Add)+len(r.Remove) > 0 || r.Renews {
-		return fmt.Errorf("there is no %s: --add, --remove and --renew need the directory of an existing mesh; name it with --dir", d.locate(meshFile))
+		return fmt.Errorf("there is no %s: --add, --remove and --renew need the directory of an existing mesh; name it with --dir; %s", d.locate(meshFile), lostDirectoryAdvice)
 	}
 
 	d.IsNew = true
@@ -184,7 +218,11 @@ func (d *directory) loadMesh(r Request) error {
 	if d.Mesh, err = decodeMesh(d.stored[meshFile]); err != nil {
 		return fmt.Errorf("%s is damaged (%w): restore it from your copy of the directory, and make changes with flags", d.locate(meshFile), err)
 	}
-	for _, name := range []string{secretFile, documentFile, certificateFile} {
+	required := []string{secretFile, documentFile}
+	if !r.Renews && r.CertFile == "" {
+		required = append(required, certificateFile)
+	}
+	for _, name := range required {
 		if d.stored[name] == "" {
 			return fmt.Errorf("%s is missing or empty: put it back; every node has a copy", d.locate(name))
 		}
@@ -275,8 +313,8 @@ func (d *directory) changeNames(r Request) (err error) {
 	return nil
 }
 
-// updateMachineFile keeps the node's file as it is, if only its time would change.
-func (d *directory) updateMachineFile(n Node) error {
+// buildMachineFile returns the node's file, without its time and its lineage.
+func (d *directory) buildMachineFile(n Node) (MachineFile, error) {
 	f := MachineFile{Mesh: d.ID, Registry: d.Registry, Settings: d.buildSettings(n), Files: map[string]string{}}
 	for _, name := range []string{secretFile, documentFile} {
 		f.Files[name] = string(textfile.Decode([]byte(d.files[name])))
@@ -284,16 +322,26 @@ func (d *directory) updateMachineFile(n Node) error {
 
 	// Only the expected blocks go to the machines: a PEM file of the user may also hold the authority's key.
 	extractors := map[string]func([]byte) ([]byte, error){certificateFile: textfile.Certificates, keyFile: textfile.PrivateKey}
-	if d.HasAuthority {
+	if _, exists := d.files[AuthorityFile]; exists {
 		extractors[AuthorityFile] = textfile.Certificates
 	}
 	for name, extract := range extractors {
 		blocks, err := extract([]byte(d.files[name]))
 		if err != nil {
-			return fmt.Errorf("%s %w", d.locate(name), err)
+			return MachineFile{}, fmt.Errorf("%s %w", d.locate(name), err)
 		}
 		f.Files[name] = string(blocks)
 	}
+	return f, nil
+}
+
+// updateMachineFile keeps the node's file as it is, if only its time or its lineage would change.
+func (d *directory) updateMachineFile(n Node) error {
+	f, err := d.buildMachineFile(n)
+	if err != nil {
+		return err
+	}
+	lineage := d.history.add(f)
 
 	name := n.FileName()
 	if err := d.readFiles(name); err != nil {
@@ -305,8 +353,10 @@ func (d *directory) updateMachineFile(n Node) error {
 	}
 
 	f.Written = old.Written
+	f.lineage = old.lineage
 	if f.encode() != d.stored[name] {
 		f.Written = d.nextWritten
+		f.lineage = lineage
 		d.LastWritten = d.nextWritten
 	}
 	d.files[name] = f.encode()
@@ -315,12 +365,18 @@ func (d *directory) updateMachineFile(n Node) error {
 
 // save writes the files that have changed.
 func (d *directory) save() error {
+	// A run that writes no machine file leaves the directory of an earlier version as it is.
+	if d.LastWritten.Equal(d.nextWritten) {
+		d.history.LastWritten = d.LastWritten
+		d.files[historyFile] = encodeJSON(d.history)
+	}
+
 	d.files[meshFile] = encodeJSON(d.Mesh)
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(d.files)), func(name string) bool { return name == meshFile })
 	d.Written = slices.DeleteFunc(append(names, meshFile), func(name string) bool { return d.files[name] == d.stored[name] })
 	for _, name := range d.Written {
 		if _, exists := d.stored[name]; exists && d.IsNew {
-			return fmt.Errorf("%s exists, and may belong to another mesh: name an empty directory with --dir", d.locate(name))
+			return fmt.Errorf("%s exists, and may belong to another mesh: for a new mesh, name an empty directory with --dir; %s", d.locate(name), lostDirectoryAdvice)
 		}
 	}
 

@@ -3,6 +3,7 @@ package setup
 import (
 	"crypto/rand"
 	"crypto/x509"
+	"encoding/json"
 	"maps"
 	"os"
 	"path/filepath"
@@ -119,7 +120,7 @@ func TestLaterRunsReplaceNoSecret(t *testing.T) {
 	first := readDirectory(t, r.Dir)
 
 	must(t, os.Remove(filepath.Join(r.Dir, "a.flotilla")))
-	if written := update(t, r).Written; !slices.Equal(written, []string{"a.flotilla", meshFile}) {
+	if written := update(t, r).Written; !slices.Equal(written, []string{"a.flotilla", historyFile, meshFile}) {
 		t.Errorf("the same command wrote %v, want only the missing file, and its time", written)
 	}
 	update(t, Request{Dir: r.Dir, Add: []string{"c.example"}, TLSNames: []string{"wrong.example"}})
@@ -330,6 +331,7 @@ func TestUsersCertificate(t *testing.T) {
 
 func TestDamagedMachineFiles(t *testing.T) {
 	f := NewSiteFile("https://r.example", "authority", "shop", "token", time.Now())
+	f.lineage = &lineage{UnknownUntil: time.Now().UTC(), Versions: []string{"0123"}}
 	text := f.encode()
 	for i := range len(text) - 1 {
 		flipped := []byte(text)
@@ -350,4 +352,36 @@ func TestDamagedMachineFiles(t *testing.T) {
 			t.Errorf("a site's file may have %s", name)
 		}
 	}
+}
+
+// TestEarlierVersionReadsTheDirectory holds the formats to the decoders of version 0.9.0, whose fields are repeated here.
+func TestEarlierVersionReadsTheDirectory(t *testing.T) {
+	files := readDirectory(t, createDirectory(t, "r.example a.example"))
+	type content struct {
+		Mesh     string            `json:"mesh"`
+		Registry string            `json:"registry"`
+		Enrols   string            `json:"enrols,omitempty"`
+		Written  time.Time         `json:"written"`
+		Settings map[string]string `json:"settings"`
+		Files    map[string]string `json:"files"`
+	}
+	var file struct {
+		Format   int    `json:"flotillaMachineFile"`
+		Checksum string `json:"sha256"`
+		content
+	}
+	must(t, json.Unmarshal([]byte(files["a.flotilla"]), &file))
+	encoded, err := json.MarshalIndent(file.content, "", "  ")
+	must(t, err)
+	if sum := hashText(string(encoded) + "\n"); file.Format != 1 || file.Checksum != sum {
+		t.Errorf("the machine file has the format %d and the checksum %s; want 1 and %s", file.Format, file.Checksum, sum)
+	}
+
+	var mesh struct {
+		ID, Registry, Admin, LastWritten string
+		Nodes                            []struct{ Name, Host string }
+	}
+	decoder := json.NewDecoder(strings.NewReader(files[meshFile]))
+	decoder.DisallowUnknownFields()
+	must(t, decoder.Decode(&mesh))
 }

@@ -17,9 +17,21 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-// recordFile holds the machine file that was installed last, with hashes in place of its files. What differs from it
-// on the machine is the user's own.
 const recordFile = "installed.json"
+
+// installRecord is the content of recordFile: the machine file that was installed last, with hashes in place of its files.
+// What differs from it on the machine is the user's own.
+type installRecord struct {
+	MachineFile
+	// Changes is the number of versions in the file's lineage. It is 0 if the file had none, or an earlier version of flotilla installed it.
+	Changes int `json:"changes,omitempty"`
+}
+
+// InstallOptions are the user's confirmations.
+type InstallOptions struct {
+	Name     string // the node or site that the user says this machine is, or ""
+	IsForced bool   // the file may be older than the installed one, or from another copy of the directory
+}
 
 // Installed is the result of Install.
 type Installed struct {
@@ -36,40 +48,22 @@ type installation struct {
 	Installed
 	service
 	file     MachineFile
-	previous MachineFile       // the content of recordFile; zero for the first installation
-	record   MachineFile       // its next content
+	previous installRecord     // the content of recordFile; zero for the first installation
+	record   installRecord     // its next content
 	settings map[string]string // the settings that change, by flag; "" removes one
 	writes   []fileWrite       // the files that change, except the environment file and the secret
 	secret   *fileWrite        // nil if the machine has the secret, or is a site
 	isMember bool              // the node has created or joined its mesh
 }
 
-// Install merges f into the settings of this machine's service. confirmedName is the node or site that the user says this
-// machine is, or "". If Install refuses, it has changed nothing.
-func Install(ctx context.Context, f MachineFile, confirmedName string) (Installed, error) {
+// Install merges f into the settings of this machine's service. If it refuses, it has changed nothing.
+func Install(ctx context.Context, f MachineFile, options InstallOptions) (Installed, error) {
 	s, err := loadService(ctx)
 	if err != nil {
 		return Installed{}, err
 	}
-	in := &installation{service: s, file: f, record: f, settings: map[string]string{}}
-	in.Role = f.describe()
-	in.Written = []string{}
-	in.record.Settings = maps.Clone(f.Settings)
-	in.record.Files = map[string]string{}
-
-	if err := in.loadRecord(); err != nil {
-		return Installed{}, err
-	}
-	if err := in.checkMachine(ctx, confirmedName); err != nil {
-		return Installed{}, err
-	}
-	if err := in.planSecret(); err != nil {
-		return Installed{}, err
-	}
-	if err := in.planFiles(); err != nil {
-		return Installed{}, err
-	}
-	if err := in.planSettings(); err != nil {
+	in := newInstallation(s, f)
+	if err := in.plan(ctx, options); err != nil {
 		return Installed{}, err
 	}
 	if err := in.validatePlan(ctx); err != nil {
@@ -82,13 +76,47 @@ func Install(ctx context.Context, f MachineFile, confirmedName string) (Installe
 	return in.Installed, nil
 }
 
+func newInstallation(s service, f MachineFile) *installation {
+	in := &installation{service: s, file: f, record: installRecord{MachineFile: f}, settings: map[string]string{}}
+	in.Role = f.describe()
+	in.Written = []string{}
+	in.record.Settings = maps.Clone(f.Settings)
+	in.record.Files = f.hashFiles()
+	if f.lineage != nil {
+		in.record.Changes = len(f.lineage.Versions)
+	}
+	return in
+}
+
+// plan decides what changes, and writes nothing.
+func (in *installation) plan(ctx context.Context, options InstallOptions) error {
+	if err := in.loadRecord(); err != nil {
+		return err
+	}
+	if err := in.checkOrder(options.IsForced); err != nil {
+		return err
+	}
+	if err := in.checkMachine(ctx, options.Name); err != nil {
+		return err
+	}
+	in.warnOfNewAuthority()
+
+	if err := in.planSecret(); err != nil {
+		return err
+	}
+	if err := in.planFiles(); err != nil {
+		return err
+	}
+	return in.planSettings()
+}
+
 func (in *installation) isFirst() bool { return in.previous.Mesh == "" }
 
 func (in *installation) warnf(format string, args ...any) {
 	in.Warnings = append(in.Warnings, fmt.Sprintf(format, args...))
 }
 
-// loadRecord reads the last installation, and checks that the file continues it.
+// loadRecord reads the last installation, and checks that the file is for the same machine and mesh.
 func (in *installation) loadRecord() error {
 	path := in.locate(recordFile)
 	text, exists, err := readIfExists(path)
@@ -99,14 +127,13 @@ func (in *installation) loadRecord() error {
 		return fmt.Errorf("%s is damaged: delete it", path)
 	}
 
-	const advice = `to reuse the machine, see "Starting again" in docs/guides/operate/init.md`
+	const advice = `to reuse the machine, see "Starting again" in ` + manualPage
 	switch {
 	case in.previous.describe() != in.Role:
 		return fmt.Errorf("this machine is %s, but the file is for %s; %s", in.previous.describe(), in.Role, advice)
 	case in.previous.Mesh != in.file.Mesh:
-		return fmt.Errorf("the file is for another mesh of the same name: use the directory from which this machine was set up; %s", advice)
-	case in.file.Written.Before(in.previous.Written):
-		return fmt.Errorf("the file is older than the installed one, which was written at %s: copy the current file", in.previous.Written.Format(time.RFC3339))
+		return fmt.Errorf("the file is for another mesh of the same name: use the directory from which this machine was set up; %s; "+
+			`"Starting again" there deletes the node's images`, lostDirectoryAdvice)
 	}
 	return nil
 }
@@ -184,7 +211,7 @@ func (in *installation) planSecret() error {
 	switch {
 	case hasSecret && strings.TrimSpace(present) == strings.TrimSpace(wanted):
 	case in.isFirst() && hasRun:
-		return fmt.Errorf("%s holds a node of another mesh: if you need none of its images, stop the service and empty that directory", in.dataDir())
+		return fmt.Errorf("%s holds a node of another mesh: if you need none of its images, stop the service and empty that directory; %s", in.dataDir(), lostDirectoryAdvice)
 	case in.isFirst() && hasSecret:
 		return fmt.Errorf("%s is the secret of another mesh: if no node needs it, delete it", in.secretPath())
 	case in.file.isForSite(): // a site makes its own secret
@@ -223,7 +250,6 @@ func (in *installation) planFiles() error {
 		if name == AuthorityFile || name == certificateFile { // the saver and the scanner have users of their own
 			w.mode = 0o644
 		}
-		in.record.Files[name] = hashText(w.text)
 		if w.flag != "" {
 			in.record.Settings[w.flag] = w.path
 		}

@@ -27,6 +27,9 @@ type MachineFile struct {
 	Written  time.Time         `json:"written"`
 	Settings map[string]string `json:"settings"` // by the names of their flags; Install adds those that name Files
 	Files    map[string]string `json:"files"`
+
+	// lineage is nil for a site, and in the files of earlier versions.
+	lineage *lineage
 }
 
 // envelope is the stored form of a MachineFile. The checksum finds damage, but proves no origin. It covers the decoded
@@ -35,6 +38,17 @@ type envelope struct {
 	Format   int    `json:"flotillaMachineFile"`
 	Checksum string `json:"sha256"`
 	MachineFile
+
+	// The lineage has a checksum of its own. Earlier versions ignore both fields, and so still find the first checksum right.
+	Lineage         *lineage `json:"lineage,omitempty"`
+	LineageChecksum string   `json:"lineageSha256,omitempty"`
+}
+
+func (e envelope) hashLineage() string {
+	if e.Lineage == nil {
+		return ""
+	}
+	return hashText(e.Checksum + encodeJSON(*e.Lineage))
 }
 
 // NewSiteFile returns the file for the named site, or the sites of the named token. authority is empty if the centre has a public certificate.
@@ -75,7 +89,9 @@ func (f MachineFile) listFileFlags() map[string]string {
 func (f MachineFile) Save(path string) error { return durable.WriteFile(path, []byte(f.encode())) }
 
 func (f MachineFile) encode() string {
-	return encodeJSON(envelope{machineFileFormat, hashText(encodeJSON(f)), f})
+	e := envelope{Format: machineFileFormat, Checksum: hashText(encodeJSON(f)), MachineFile: f, Lineage: f.lineage}
+	e.LineageChecksum = e.hashLineage()
+	return encodeJSON(e)
 }
 
 // ReadMachineFile reads a file, and checks that it is whole.
@@ -109,7 +125,7 @@ func decodeMachineFile(content []byte) (MachineFile, error) {
 		return MachineFile{}, errors.New("was written by a later version: upgrade this machine")
 	case err != nil, e.Format != machineFileFormat:
 		return MachineFile{}, errors.New("is damaged, or is no machine file: copy the file that ends in .flotilla again")
-	case e.Checksum != hashText(encodeJSON(e.MachineFile)):
+	case e.Checksum != hashText(encodeJSON(e.MachineFile)), e.LineageChecksum != e.hashLineage():
 		return MachineFile{}, errors.New("is damaged or was edited, because its checksum is wrong: copy it again, and put your own settings into flotilla.env")
 	}
 
@@ -123,10 +139,11 @@ func decodeMachineFile(content []byte) (MachineFile, error) {
 			return MachineFile{}, fmt.Errorf("has the invalid setting %.60q", flag)
 		}
 	}
+	e.lineage = e.Lineage
 	return e.MachineFile, nil
 }
 
-func encodeJSON[T Mesh | MachineFile | envelope](value T) string {
+func encodeJSON[T Mesh | history | lineage | MachineFile | envelope | installRecord](value T) string {
 	encoded, _ := json.MarshalIndent(value, "", "  ") // these types have nothing that JSON cannot encode
 	return string(encoded) + "\n"
 }

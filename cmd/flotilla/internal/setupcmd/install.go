@@ -14,7 +14,7 @@ import (
 
 // InstallCommand returns the command install.
 func InstallCommand() *cobra.Command {
-	var name string
+	var options setup.InstallOptions
 	var starts, asJSON bool
 	c := &cobra.Command{
 		Use:   "install FILE",
@@ -27,7 +27,8 @@ they name. It first makes the checks of flotilla config validate, and changes no
 one fails, or if the file is damaged, or is for another machine or another mesh.
 
 Run it again with a newer file, such as one with a renewed certificate. It keeps your
-own settings and files, and never replaces the mesh's secret.
+own settings and files, and never replaces the mesh's secret. It refuses a file from a
+copy of the directory that lacks an installed change.
 
 With --start, it waits some seconds for the node, and says whether that is ready, or a site
 enrolled. The exit code is 1 if the centre refuses the site, and 0 while waiting can help.`,
@@ -38,7 +39,7 @@ enrolled. The exit code is 1 if the centre refuses the site, and 0 while waiting
 			if err != nil {
 				return err
 			}
-			done, err := setup.Install(c.Context(), file, name)
+			done, err := setup.Install(c.Context(), file, options)
 			if err != nil {
 				return err
 			}
@@ -64,7 +65,8 @@ enrolled. The exit code is 1 if the centre refuses the site, and 0 while waiting
 		},
 	}
 	c.Flags().BoolVar(&starts, "start", false, "also enable and start the service; a running node is not restarted")
-	c.Flags().StringVar(&name, "name", "", "confirm that this machine is that node or site, although its address or its installed token says otherwise")
+	c.Flags().BoolVar(&options.IsForced, "force", false, "install a file that is older than the installed one, or from another copy of the directory")
+	c.Flags().StringVar(&options.Name, "name", "", "confirm that this machine is that node or site, although its address or its installed token says otherwise")
 	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
