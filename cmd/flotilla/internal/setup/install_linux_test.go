@@ -127,11 +127,11 @@ func TestStaleCopyUndoesNothing(t *testing.T) {
 		current, stale []Request
 		cause          string
 	}{
-		"one change in each": {[]Request{add}, []Request{renew}, "would remove the node c, the certificate's name 127.0.0.3: use the copy"},
+		"one change in each": {[]Request{add}, []Request{renew}, "would remove the node c, the certificate's name 127.0.0.3: make your change in the copy"},
 		"more in the stale":  {[]Request{add}, []Request{renew, renew, renew}, "lacks the last installed change"},
 		"fewer in the stale": {[]Request{add, renew, renew}, []Request{renew}, "lacks the last installed change"},
 		"a name":             {[]Request{{TLSNames: []string{"lb.example"}}}, []Request{renew}, "remove the certificate's name lb.example"},
-		"nothing is removed": {[]Request{renew}, []Request{add}, "lacks the last installed change: use"},
+		"nothing is removed": {[]Request{renew}, []Request{add}, "lacks the last installed change: make"},
 		"no change":          {[]Request{add}, []Request{{}}, "older than the installed one"},
 	} {
 		for _, origin := range []string{"new", "old directory", "old install"} {
@@ -175,6 +175,7 @@ func TestForceChoosesTheOtherCopy(t *testing.T) {
 		t.Fatalf("--force gave %v and %q; want a warning that it removes d", err, warnings)
 	}
 	m.wantRefused(wrong, "would remove the node c")
+	m.wantRefused(wrong, historyFile+" contains "+right.lineage.Versions[1])
 	m.wantAccepted(w.run(dir, Request{Renews: true}), "")
 }
 

@@ -2,7 +2,6 @@ package setup
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,9 +26,15 @@ func (in *installation) checkOrder(isForced bool) error {
 	if in.file.isForSite() {
 		return fmt.Errorf("%s: copy the file that was written at %s or later, or add --force", problem, written)
 	}
-	return errors.New(problem + ": use the copy of the directory that wrote the installed file at " + written + ", whose " + meshFile +
-		" has that or a later lastWritten, and make your change there; to install this file anyway, add --force")
+
+	source := "the copy of the directory that wrote the installed file at " + written
+	if in.previous.Changes > 0 {
+		source += ", whose " + historyFile + " contains " + in.previous.fingerprint()
+	}
+	return fmt.Errorf("%s: make your change in %s; to install this file anyway, add --force", problem, source)
 }
+
+func (r installRecord) fingerprint() string { return fingerprint(r.MachineFile, r.Files) }
 
 // findOrderProblem returns why the file does not follow the installed one, or "".
 func (in *installation) findOrderProblem(hasRemovals bool) string {
@@ -49,7 +54,7 @@ func (in *installation) findOrderProblem(hasRemovals bool) string {
 		return ""
 	}
 
-	installed := fingerprint(in.previous.MachineFile, in.previous.Files)
+	installed := in.previous.fingerprint()
 	isSame := installed == fingerprint(in.file, in.file.hashFiles())
 	isCountedLater := len(l.Versions) > in.previous.Changes || (len(l.Versions) == in.previous.Changes && isSame)
 	isDescendant := slices.Contains(l.Versions, installed) && isCountedLater
