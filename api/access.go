@@ -288,14 +288,21 @@ func (s *server) requireAdminOrAuditor(h handler) handler {
 }
 
 // requireAuditorOrPusher is like requireAdminOrAuditor, but also allows the accounts that may push to the
-// repository of the request.
+// repository of the request. A mirrored repository is pushed at its upstream, so there the right to pull suffices.
 func (s *server) requireAuditorOrPusher(h handler) handler {
 	return s.requireOperatorOr(func(r *http.Request) error {
 		principal := requestStateFrom(r).principal
 		if err := s.Auth.Allow(principal, "", auth.Audit); err == nil || principal.Anonymous() {
 			return err
 		}
-		return s.Auth.Allow(principal, mux.Vars(r)["name"], auth.Push)
+
+		// A site may pull too, but must learn nothing of the other sites.
+		repo := mux.Vars(r)["name"]
+		_, isSite := principal.SiteName()
+		if !isSite && s.isMirrored(repo) && s.Auth.Allow(principal, repo, auth.Pull) == nil {
+			return nil
+		}
+		return s.Auth.Allow(principal, repo, auth.Push)
 	}, h)
 }
 

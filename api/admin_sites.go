@@ -152,8 +152,11 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
+	summary, _ := s.inspector.Summarize(r.Context(), found.Repository, found.Digest)
+	found.Kind = summary.Kind
 	if !s.maySeeSiteNames(r) {
 		found.Lacking = nil
+		found.NotRunningAt = nil
 		found.LingeringAt = nil
 		found.Indirect.Below.Names = nil
 		found.InUseAt = nil

@@ -82,6 +82,8 @@ func (f basicFleet) AwaitListOrDirectives(ctx context.Context, site, have, _ str
 
 func (basicFleet) WantsUse(sitelist.Use) bool { return false }
 
+func (basicFleet) WantsRuns(string) bool { return false }
+
 func (basicFleet) WantsCost(string) bool { return false }
 
 func (basicFleet) RecordInventory(context.Context, string, string, admin.Inventory) (admin.SitesChanged, error) {

@@ -132,6 +132,8 @@ type fullFleet interface {
 	WantsUse(use sitelist.Use) bool
 	// WantsCost reports whether a site should send the Cost that its last report names.
 	WantsCost(site string) bool
+	// WantsRuns reports whether a site should send the Runs that its last report names.
+	WantsRuns(site string) bool
 	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
 	PreviewLosses(ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error)
 	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)

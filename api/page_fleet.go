@@ -41,4 +41,5 @@ func (s *server) addFleet(w http.ResponseWriter, r *http.Request, view *web.Home
 	view.Sites = overview.Sites
 	view.Indirect = overview.Indirect
 	view.Withdrawn = overview.Withdrawn
+	view.RunningBlocked = overview.RunningBlocked
 }

@@ -248,7 +248,11 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	if err := s.fleet.RecordReport(site, report.Trim()); err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
-	response := sitelist.ReportResponse{WantsUse: s.fleet.WantsUse(report.Use), WantsCost: s.fleet.WantsCost(site)}
+	response := sitelist.ReportResponse{
+		WantsUse:  s.fleet.WantsUse(report.Use),
+		WantsCost: s.fleet.WantsCost(site),
+		WantsRuns: s.fleet.WantsRuns(site),
+	}
 	if response != (sitelist.ReportResponse{}) {
 		return writeJSON(w, http.StatusOK, response)
 	}

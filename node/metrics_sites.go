@@ -19,6 +19,8 @@ func (n *Node) collectFleetMetrics(out scrape) {
 		out.gauge("sites_oldest_inventory_timestamp_seconds", "Unix time of the last inventory of the site without a link that has been silent longest.", float64(oldest.Unix()))
 	}
 	out.gauge("site_pins_absent_images", "Images that pins for sites name by digest or in a list, and that this mesh lacks.", float64(n.fleet.CountAbsentImages()))
+	out.gauge("sites_running_blocked", "Sites whose last report shows a blocked image on their machines. Every node counts all sites.", float64(n.fleet.CountRunningBlocked()))
+	out.gauge("sites_running_unstored", "Sites whose machines have run images for two minutes that the site does not store. Every node counts all sites.", float64(n.fleet.CountRunningUnstored()))
 	trusting := n.fleet.CountTrust()
 	for _, state := range admin.TrustStates() {
 		out.gauge("sites_trust", "Sites that have enrolled or sent an inventory, by whether they use the centre's current names, URL, authorities and bundle key. Every node counts all sites.", float64(trusting[state]), label{"state", state})

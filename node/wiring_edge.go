@@ -119,6 +119,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		CountOwnSites:      n.fleet.CountOwnSites,
 		Second:             n.cfg.timing().siteSecond,
 
+		ListContainers:    n.machines.ListContainers,
 		ListMachineImages: n.machines.ListImages,
 		Day:               n.catalog.LinkAge(),
 	}

@@ -31,6 +31,7 @@ func (n *Node) runningFeature() feature {
 		peerRoutes: func(mux *http.ServeMux) { mux.HandleFunc("GET "+running.PeerPath, n.machines.ServePeer) },
 		metrics:    n.collectRunningMetrics,
 		warnings: []health.Source{
+			health.FromStatus(health.BlockedRunning, running.BlockedWarnings),
 			health.FromStatus(health.RunningImages, n.machines.ImageWarnings),
 			health.FromStatus(health.MachinesBypass, running.BypassWarnings),
 			health.FromStatus(health.MachinesUnknown, running.UnknownWarnings),
@@ -60,6 +61,7 @@ func (n *Node) openMachines() *running.Service {
 		},
 		ReadManifest:   n.readManifestBlob,
 		CheckUnblocked: n.blocks.CheckManifest,
+		BlocksRevision: n.blocks.Revision,
 		Capacity:       n.estimateCapacity,
 		Interval:       n.cfg.timing().housekeepingInterval,
 		Day:            n.catalog.LinkAge(),
@@ -107,6 +109,7 @@ func (n *Node) collectRunningMetrics(out scrape) {
 	if s := list.Summary; isKnown {
 		out.gauge("running_images", "Images that the machines of Kubernetes clusters run. Only the leader exports it.", float64(s.Images))
 		out.gauge("running_images_held", "Running images that can start on another machine without any upstream. Only the leader exports it.", float64(s.Held))
+		out.gauge("running_images_blocked", "Running images that are blocked. Only the leader exports it.", float64(s.Blocked))
 		out.gauge("machines", "Machines that report to the mesh, or should. Only the leader exports it.", float64(s.Machines))
 		out.gauge("machines_using_mesh", "Machines whose pulls are proven to reach the mesh. Only the leader exports it.", float64(s.UsingMesh))
 		out.gauge("machines_bypassing_mesh", "Machines whose pulls are known not to reach the mesh. Only the leader exports it.", float64(s.Bypassing))

@@ -25,6 +25,8 @@ type Block struct {
 	// OnlyIn, unless empty, has the repositories to which a block of a bundle or an upstream is limited.
 	OnlyIn []string   `json:"onlyIn,omitempty"`
 	Sites  BlockSites `json:"sites,omitzero"`
+	// RunningAt is set only in a BlockList.
+	RunningAt BlockRuns `json:"runningAt,omitzero"`
 }
 
 // BlockSites says which of a centre's sites have reported that they enforce a block.
@@ -42,6 +44,8 @@ type BlockList struct {
 	UnconfirmedMembers []string `json:"unconfirmedMembers,omitempty"`
 	// AwaitingReplacement names each site that has blocked an image, and is not known to serve its replacement yet.
 	AwaitingReplacement []LackingSite `json:"awaitingReplacement,omitempty"`
+	// Running names each site that runs a blocked image, sorted by name.
+	Running []SiteRunningBlocked `json:"running,omitempty"`
 	// Indirect is about the sites that follow other sites.
 	Indirect IndirectSites `json:"indirect,omitzero"`
 	// PinnedTags are pinned for sites and name a blocked image, so that the sites do without them.

@@ -45,6 +45,7 @@
 //	forecast.go   what new images will take there
 //	site_versions.go what a site serves, and when it follows a change
 //	site_overview.go the sites of sites, and those that serve a withdrawn image
+//	site_runs.go  whether sites run an image, and which run a blocked one
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams

@@ -20,6 +20,12 @@ const (
 	MachineUnknown      = "unknown" // the files are written, but the agent cannot reach the runtime
 )
 
+// The values of RunningImage.State.
+const (
+	ContainerReady   = "ready"   // it has been ready for 30 seconds
+	ContainerUnready = "unready" // it starts, crashes, or fails its readiness probe
+)
+
 // MachineReport is the report that the agent of one machine of a Kubernetes cluster sends to the mesh.
 type MachineReport struct {
 	Cluster string `json:"cluster,omitempty"` // tells apart the clusters that share a mesh
@@ -39,6 +45,9 @@ type RunningImage struct {
 	// AliasDigest replaces Digest if the runtime knows the image under another repository, as after a promotion. The two
 	// manifests can differ, so it counts only if the repository of Name has it.
 	AliasDigest digest.Digest `json:"aliasDigest,omitempty"`
+	// State is the worst among the machine's containers with this image. It is empty if none is meant to stay ready, as for
+	// jobs, init containers and terminating pods, and from older agents.
+	State string `json:"state,omitempty"`
 }
 
 // ParseName splits Name as a container runtime does: a name without a host is one of Docker Hub. The Repo of name
@@ -96,4 +105,6 @@ type RunningImageStatus struct {
 	Held     bool     `json:"held"`
 	Cause    string   `json:"cause,omitempty"`    // why it is not held
 	Machines []string `json:"machines,omitempty"` // the first few that run it; only for administrators and auditors
+	// Blocked is the blocked manifest that runs: the image itself, or its platform.
+	Blocked digest.Digest `json:"blocked,omitempty"`
 }

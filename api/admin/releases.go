@@ -96,6 +96,8 @@ type Release struct {
 	// A site counts for the newest release whose images it served, or had staged, at its last report.
 	Serving SiteCount `json:"serving,omitzero"`
 	Staged  SiteCount `json:"staged,omitzero"`
+	// RunCounts counts the sites of Serving again, by their pods.
+	RunCounts
 }
 
 // ListNotes returns the remarks that tables show beside a release.
@@ -106,6 +108,7 @@ func (r Release) ListNotes() (notes []string) {
 		}
 	}
 	add(r.Current, "current")
+	add(r.HasPods(), r.DescribeRuns())
 	add(r.Staged.Count > 0, fmt.Sprint("staged at ", r.Staged.Count))
 	add(r.Recall, "recall")
 	add(r.ReturnsTo != "", "back to "+r.ReturnsTo)

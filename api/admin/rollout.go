@@ -36,6 +36,8 @@ type RolloutGroup struct {
 	Label  string               `json:"label,omitempty"` // KEY=VALUE; empty for all sites
 	Sites  int                  `json:"sites"`
 	Phases map[RolloutPhase]int `json:"phases,omitempty"`
+	// RunCounts counts the same sites again, by their pods.
+	RunCounts
 }
 
 // Straggler is a site that a rollout waits for.

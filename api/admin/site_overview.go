@@ -43,6 +43,8 @@ type FleetOverview struct {
 	Sites     *SiteList      // with those that need an operator, the worst first
 	Indirect  IndirectSites
 	Withdrawn WithdrawnAtSites
+	// RunningBlocked has the sites that run a blocked image, sorted by name.
+	RunningBlocked []SiteRunningBlocked
 }
 
 // WithdrawnAtSites describes the sites that may still serve an image that was taken back or blocked.

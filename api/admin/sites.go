@@ -231,6 +231,11 @@ type SiteDetails struct {
 	UseUnknown string `json:"useUnknown,omitempty"`
 	// BlockedInUse has the images of Report.Use that are blocked, or have a blocked platform.
 	BlockedInUse []sitelist.UsedImage `json:"blockedInUse,omitempty"`
+	// Runs has the state of each listed REPO:TAG that has pods. RunsUnknown says why it is not known for any tag.
+	Runs        map[string]RunState `json:"runs,omitempty"`
+	RunsUnknown string              `json:"runsUnknown,omitempty"`
+	// RunningBlocked is nil unless the site runs a blocked image.
+	RunningBlocked *SiteRunningBlocked `json:"runningBlocked,omitempty"`
 	// LastServed has the image that each listed REPO:TAG named at the last report, if that is known. It is
 	// empty for a complete site.
 	LastServed map[string]digest.Digest `json:"lastServed,omitempty"`
@@ -255,6 +260,12 @@ type ImageAtSites struct {
 	Complete   int           `json:"complete"`         // known to serve the image, with its attachments
 	Staged     int           `json:"staged,omitempty"` // not complete, but staged with the image
 	Unlisted   int           `json:"unlisted"`         // whose list lacks the image, so that waiting does not help
+	// RunCounts counts all selected sites again, by their pods. NotRunningAt has the first 100 of the complete sites that
+	// are not known to run the image, sorted by name.
+	RunCounts
+	NotRunningAt []SiteRun `json:"notRunningAt,omitempty"`
+	// Kind is like ImageDetails.Kind, and empty if the manifest is too large or deleted. Only KindImage can run.
+	Kind string `json:"kind,omitempty"`
 	// Blocked is true if sites count as Unlisted because the image is blocked.
 	Blocked bool `json:"blocked,omitempty"`
 	// TakenBack is true if a tag or a pin has returned from the image to an earlier one.

@@ -22,7 +22,7 @@ const (
 	forSites            access = "Needs the credential of a site."
 	forEnrolmentTokens  access = "The token in the body is the only credential."
 
-	forAuditorsOrPushers access = "Needs an administrator, an auditor, or an account that may push to the repository."
+	forAuditorsOrPushers access = "Needs an administrator, an auditor, or an account that may push to the repository, or pull from it if it is mirrored."
 	forWorkloads         access = "Needs the name of a robot, with a workload's token as the password."
 )
 

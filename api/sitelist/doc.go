@@ -18,6 +18,7 @@
 //	report.go     what a site tells its centre
 //	delta.go      the progress of a delta that a site waits for
 //	running.go     the summary of what a site's machines run
+//	runs.go       which of its images are ready there, and which blocked ones run
 //	use.go        the images that a site runs or serves beside its list
 //	cost.go       what the last update has taken on a site's link
 //	routes.go     paths, parameters and intervals

@@ -92,6 +92,10 @@ type Report struct {
 	Running         RunningSummary `json:"running,omitzero"`
 	RunningProblems []string       `json:"runningProblems,omitempty"`
 	Use             Use            `json:"use,omitzero"`
+	// RunsHash stands for the site's Runs. It is empty from older sites, and unless machines report to the site. A report has
+	// the Runs themselves only after a change, and when the centre has asked for them with a ReportResponse.
+	RunsHash string `json:"runsHash,omitempty"`
+	Runs     *Runs  `json:"runs,omitempty"`
 	// OwnSites is zero unless other sites follow this one, and from sites before version 0.8.0.
 	OwnSites OwnSites `json:"ownSites,omitzero"`
 	// CostID changes with the site's Cost, and is empty from older sites. A report has the Cost itself only after a change,
@@ -205,6 +209,8 @@ func (r Report) Check() error {
 		return errors.New("the report has a delta with an invalid stage or percentage")
 	case r.OwnSites.isMalformed():
 		return errors.New("the report has invalid counts of the site's own sites")
+	case r.hasMalformedRuns():
+		return errors.New("the report's running images are invalid, too many, or do not match their hash")
 	case r.Use.isMalformed():
 		return errors.New("the report's images in use are invalid, too many, or do not match their hash")
 	case r.Directives != "" && !IsDirectivesHash(r.Directives), len(r.Blocks) > maxBlockMarks,
@@ -212,7 +218,7 @@ func (r Report) Check() error {
 		slices.ContainsFunc(r.LostBlocks, func(b Block) bool { return len(b.Parts) > 0 }):
 		return errors.New("the report has invalid directives or blocks")
 	case min(int64(r.IncompleteCount), int64(r.RecallCount), int64(r.Uptime), r.MissingBytes, r.BytesToday, r.Disk.Total, r.Disk.Free) < 0,
-		min(r.Running.Images, r.Running.Held, r.Running.Machines, r.Running.UsingMesh, r.Running.Bypassing) < 0:
+		min(r.Running.Images, r.Running.Held, r.Running.Machines, r.Running.UsingMesh, r.Running.Bypassing, r.Running.Blocked, r.Running.Pending) < 0:
 		return errors.New("the report has a negative number")
 	}
 	for _, image := range r.Incomplete {

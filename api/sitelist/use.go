@@ -37,6 +37,7 @@ type UsedImage struct {
 type ReportResponse struct {
 	WantsUse  bool `json:"wantsUse"`            // the next report should have Use.Images
 	WantsCost bool `json:"wantsCost,omitempty"` // the next report should have the Cost
+	WantsRuns bool `json:"wantsRuns,omitempty"` // the next report should have the Runs
 }
 
 // Limit returns u with as many images as a report allows and maxBytes of JSON hold, and with their hash. Running ones come first.

@@ -51,6 +51,8 @@ type Home struct {
 	Indirect  admin.IndirectSites
 	Withdrawn admin.WithdrawnAtSites
 
+	RunningBlocked []admin.SiteRunningBlocked
+
 	IsSite bool              // the mesh follows a centre, or its bundles
 	Site   *admin.EdgeStatus // nil unless IsSite, and the client may see it
 	// RefusesExample says that the page's example of a push would be denied, because its repository is mirrored.

@@ -65,7 +65,10 @@ const maxHomeRollouts = 3
 
 // selectRollouts returns the first groups that have sites, beginning with those that most sites have yet to follow.
 func selectRollouts(groups []admin.ReleaseGroup) []admin.ReleaseGroup {
-	countBehind := func(g admin.ReleaseGroup) int { return g.Rollout.All.Sites - g.Rollout.All.Phases[admin.PhaseServing] }
+	countBehind := func(g admin.ReleaseGroup) int {
+		all := g.Rollout.All
+		return all.Sites - all.Phases[admin.PhaseServing] + all.Unready
+	}
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g admin.ReleaseGroup) bool { return g.Rollout.All.Sites == 0 })
 	slices.SortStableFunc(groups, func(a, b admin.ReleaseGroup) int { return countBehind(b) - countBehind(a) })
 	for i, g := range groups {

@@ -99,7 +99,7 @@ groups:
         expr: |
           max by (job, code) (max_over_time(flotilla_warnings{severity="warning",
             code!~"members-down|link-broken|survival-goal|disk-failing|certificate-expiry|clock-skew|apply-failing|audit-log",
-            code!~"upstream-down|upstream-account|upstream-secret|syncs|pins|running-images|machines-bypass|scan-result",
+            code!~"upstream-down|upstream-account|upstream-secret|syncs|pins|running-images|machines-bypass|scan-result|blocked-running|site-running-images",
             code!~"secrets-stolen|secret-rotation|quotas|retention|webhooks|sites|edge|metadata-repaired|bucket-saves"}[5m])) > 0
         for: 30m
         labels: {severity: warning}
@@ -200,6 +200,15 @@ groups:
           description: '"flotilla machines" names them with the cause.'
           remedy: Follow the causes in "flotilla machines".
           manual: docs/guides/operate/running-images.md
+      - alert: FlotillaBlockedImageRunning
+        expr: max by (job) (flotilla_sites_running_blocked) > 0 or max by (job) (flotilla_running_images_blocked) > 0
+        for: 5m # a recall needs some time to replace the pods
+        labels: {severity: warning}
+        annotations:
+          summary: A blocked image still runs.
+          description: '"flotilla block list" names the sites and the machines.'
+          remedy: Deploy a good image at the places that "flotilla block list" names, and delete the pods, Jobs and CronJobs that still have the blocked one.
+          manual: docs/reference/edge-sites.md#what-runs
       - alert: FlotillaMachinesBypassMesh
         expr: max by (job) (flotilla_machines_bypassing_mesh) > 0
         for: 30m
@@ -474,6 +483,15 @@ groups:
           summary: 'Sites that cannot get their images: {{ $value }}.'
           description: '"flotilla edge list --state failing" shows the causes.'
           remedy: 'Follow the reason in "flotilla edge show NAME": enlarge the site''s disk, pin less, or push the image again.'
+      - alert: FlotillaSitesRunUnstoredImages
+        expr: max by (job) (flotilla_sites_running_unstored) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'Sites whose pods may not start again without the link: {{ $value }}.'
+          description: '"flotilla edge list" names the sites that run images which they do not store.'
+          remedy: Follow the cause that "flotilla edge show NAME" gives for each image; usually it needs a pin for the site.
+          manual: docs/reference/edge-sites.md#what-runs
       - alert: FlotillaSitesHeld
         expr: max by (job) (flotilla_sites{state="held"}) > 0
         for: 15m

@@ -257,6 +257,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="FlotillaMachinesBypassMesh"}', value: 1}
           - {labels: '{alertname="FlotillaRunningImagesNotHeld"}', value: 1}
+  - name: a blocked image runs at a site, and a site lacks a running image; in another mesh, its own cluster runs a blocked one
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_members{job="m", instance="a"}', values: '3x90'}
+      - {series: 'flotilla_sites_running_blocked{job="m", instance="a"}', values: '2x90'}
+      - {series: 'flotilla_sites_running_unstored{job="m", instance="a"}', values: '1x90'}
+      - {series: 'flotilla_members{job="n", instance="b"}', values: '3x90'}
+      - {series: 'flotilla_running_images_blocked{job="n", instance="b"}', values: '1x90'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="FlotillaBlockedImageRunning"}', value: 2}
+          - {labels: '{alertname="FlotillaSitesRunUnstoredImages"}', value: 1}
   - name: the password of an upstream has expired, which only its coordinator sees
     interval: 1m
     input_series:

@@ -176,7 +176,7 @@ var (
 		"node/internal/port":        {"node/internal/tlsbatch"},
 		"node/internal/forecast":    {"api/admin", "api/bundle", "api/sitelist", "mesh", "metadata", "node/internal/cost", "node/internal/fleet"},
 		"node/internal/cost":        {"api/settings", "api/sitelist"},
-		"node/internal/edge":        {"node/internal/cost", "api/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
+		"node/internal/edge":        {"node/internal/cost", "node/internal/running", "api/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
 		"node/internal/fleet":       {"node/internal/offer", "node/internal/block", "api/admin", "api/auth", "api/settings", "api/sitelist", "metadata"},
 		"node/internal/offer":       {"node/internal/recall", "node/internal/block", "api/admin", "api/inspect", "api/settings", "api/sitelist", "metadata", "node/internal/deletion"},
 		"node/internal/release":     {"node/internal/recall", "node/internal/offer", "node/internal/fleet", "node/internal/health", "api", "api/admin", "api/sitelist", "metadata"},

@@ -62,7 +62,8 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 		now := time.Now()
 		f := &fixture{T: t, types: types, images: map[string]digest.Digest{}, level: metadata.LevelRecall}
 		f.Service = New(Config{
-			Catalog: catalog, Settings: api.Settings(catalog), Fleet: &f.fleet, Log: slog.New(slog.DiscardHandler),
+			ListRunning: func(context.Context) []admin.RunningImageStatus { return nil },
+			Catalog:     catalog, Settings: api.Settings(catalog), Fleet: &f.fleet, Log: slog.New(slog.DiscardHandler),
 			Members: &Confirmations{
 				ListOthers: func() ([]metadata.Member, []string) { return []metadata.Member{{ID: "2", Name: "n2"}}, []string{"2"} },
 				HasApplied: func(_ context.Context, id string, index uint64) bool { return id == "2" && f.applied >= index },

@@ -39,7 +39,25 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 	list.Lost = x.removeDecided(list.Lost)
 	list.Blocks = slices.Concat(list.Blocks, x.unrelayed)
 	list.Warnings = append(list.Warnings, s.describeOnlyReceived()...)
+	s.addOwnMachines(ctx, list.Blocks)
 	return list, err
+}
+
+// addOwnMachines notes in each of blocks which of the mesh's own machines run its image.
+func (s *Service) addOwnMachines(ctx context.Context, blocks []admin.Block) {
+	if len(blocks) == 0 {
+		return
+	}
+	for _, image := range s.cfg.ListRunning(ctx) {
+		for i := range blocks {
+			if !slices.Contains(blocks[i].Digests(), image.Blocked) {
+				continue
+			}
+			at := &blocks[i].RunningAt
+			at.Here = true
+			at.Machines = slices.Compact(slices.Sorted(slices.Values(slices.Concat(at.Machines, image.Machines))))
+		}
+	}
 }
 
 // CountBlocks implements api.Blocks.

@@ -45,6 +45,8 @@
 //	report_sites.go  what a report says of the sites that follow this one
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
+//	runs.go                which of the images that it serves are ready in pods
+//	report_runs.go         when a change of that is worth a report
 //	report_cost.go         records what each update takes on the link, for the reports
 //	status.go              flotilla edge status, and warnings
 //	status_pulls.go        what clients cannot pull, and whether the centre would serve it

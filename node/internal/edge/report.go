@@ -154,6 +154,7 @@ func (f *follower) runReports(ctx context.Context) {
 	var costAtCentre string // the ID of the Cost that the centre has received
 	var isCostWanted bool
 	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
+	runs := newRunsReporter(f.Site)
 	blocks := blockConfirmer{site: f.Site}
 	ownSites := ownSitesReporter{site: f.Site}
 	stages := reportedStages{}
@@ -169,6 +170,7 @@ func (f *follower) runReports(ctx context.Context) {
 		index := f.storedScope().List.Index
 		report, isKnown := f.buildReport()
 		report.Blocks = blocks.confirmMarks(ctx, report.Blocks)
+		runs.refresh(ctx, &report)
 		identity := identityState{report.Identity, report.IdentityProblem}
 		key := reportKey{
 			complete: report.Complete, current: report.Current, reason: report.Reason, index: index,
@@ -200,10 +202,11 @@ func (f *follower) runReports(ctx context.Context) {
 		if stages.isNews(report) {
 			interval = min(interval, sitelist.MinReportInterval)
 		}
-		if time.Since(sentAt) < f.scale(interval) && !use.needsReport() && !isCostWanted {
+		if time.Since(sentAt) < f.scale(interval) && !use.needsReport() && !runs.needsReport() && !isCostWanted {
 			continue
 		}
 		report.Use = use.takeNext()
+		runs.addTo(&report)
 		report.OwnSites = ownSites.count(ctx) // an earlier count may precede the tags that this report confirms
 		report.CostID = costID
 		if costID != costAtCentre || isCostWanted {
@@ -216,6 +219,7 @@ func (f *follower) runReports(ctx context.Context) {
 			continue
 		}
 		use.recordResponse(report.Use, response)
+		runs.recordResponse(report, response)
 		stages.record(report)
 		ownSites.sent = report.OwnSites
 		costAtCentre = costID

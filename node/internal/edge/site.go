@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
+	"github.com/flotilla-registry/flotilla/node/internal/running"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -91,7 +92,9 @@ type SiteConfig struct {
 	CountOwnSites func(context.Context) sitelist.OwnSites
 	// ListMachineImages returns the images that the site's machines run or have lately run. Without it, reports have no Use.
 	ListMachineImages func(context.Context) ([]sitelist.UsedImage, error)
-	Log               *slog.Logger
+	// ListContainers returns what the site's machines run now. It may take a few seconds. Without it, reports have no Runs.
+	ListContainers func(context.Context) (_ running.Containers, hasAgents bool)
+	Log            *slog.Logger
 
 	// Now is this machine's clock; the default is time.Now. Windows, budgets and retention use it.
 	Now func() time.Time

@@ -42,7 +42,7 @@ func (r blockRanks) countConfirmed(v siteView) (n int) {
 func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.BlockList, error) {
 	list := admin.BlockList{Blocks: slices.Clone(own)}
 	ranks, rankErr := c.rankBlocks(own)
-	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: "*"}})
+	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: "*"}, WantsUse: true})
 	if err := cmp.Or(rankErr, err); err != nil {
 		return list, err
 	}
@@ -59,6 +59,7 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	}
 	list.Indirect = found.sumIndirectSites()
 	list.Lost = countLostBlocks(found.sites)
+	addRunningAt(&list, found, ranks)
 	confirmed := len(found.sites)
 	for i := range list.Blocks {
 		confirmed -= sitesByCount[i]

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
@@ -86,7 +87,8 @@ type Centre struct {
 	burst      atomic.Pointer[burst] // the latest; never nil
 
 	contactsMu sync.Mutex
-	contacts   map[string]*observation // what this node has heard, by site name
+	contacts   map[string]*observation   // what this node has heard, by site name
+	runs       map[string]*sitelist.Runs // those of contacts, by their hash; see shareRuns
 
 	uses       useTable   // its lock is taken after the directory's, and before contactsMu
 	renewalMu  sync.Mutex // held by RenewUse
@@ -113,6 +115,7 @@ func New() *Centre {
 		contacts:   map[string]*observation{}, syncSlots: make(chan struct{}, maxSyncingPolls), stopping: make(chan struct{}),
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
+	c.runs = map[string]*sitelist.Runs{}
 	c.runID = rand.Text()[:runIDLength]
 	c.uses = useTable{bySite: map[string]*useList{}, byHash: map[string]*useList{}}
 	c.burst.Store(&burst{})

@@ -41,6 +41,8 @@ type SiteClasses struct {
 	Indirect admin.IndirectSites
 	// FindWithdrawn needs no other survey. It is nil if the mesh has no sites.
 	FindWithdrawn func() (admin.WithdrawnAtSites, error)
+	// ListRunningBlocked needs no other survey. It is nil if the mesh has no sites.
+	ListRunningBlocked func() []admin.SiteRunningBlocked
 	// ListSites returns the first sites in some states, without another survey. It is nil if the mesh has no sites.
 	ListSites func(states []string, limit int) (admin.SiteList, error)
 }
@@ -54,6 +56,7 @@ func (c *Centre) ClassifySites(ctx context.Context, sites admin.SiteSelector) (S
 	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, WantsUse: true}) // only then do answers name all incomplete tags
 	result := SiteClasses{Selected: len(found.sites), Silent: found.silent, Indirect: found.sumIndirectSites()}
 	result.FindWithdrawn = func() (admin.WithdrawnAtSites, error) { return c.findWithdrawnAtSites(found) }
+	result.ListRunningBlocked = func() []admin.SiteRunningBlocked { return found.evaluation.listRunningBlocked(found.sites) }
 	result.ListSites = func(states []string, limit int) (admin.SiteList, error) {
 		return c.buildSiteList(found, admin.SiteQuery{States: states}, limit)
 	}

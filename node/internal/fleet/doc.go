@@ -27,6 +27,8 @@
 //	survey_use.go the part of that about images in use
 //	use.go        the images that sites use beside their lists, which count as pulled
 //	use_query.go  which sites serve or run each image, and which are unknown
+//	runs.go       which sites run an image or a release, and when that is unknown
+//	runs_blocked.go  the sites that run blocked images, or images that they do not store
 //	site_set.go   sets of sites, as bits
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
@@ -53,7 +55,7 @@
 // polls and reports write only the day of a pull, once for each image in use.
 // Reports stay in the memory of the node that heard them, and a
 // summary is stored when a site's state has changed. Commands ask all nodes. Metrics and warnings use
-// only the summaries and this node's memory, so they can be some minutes behind.
+// only the summaries and this node's memory, so they can be some minutes behind. The readiness of pods is never stored.
 //
 // # Order
 //

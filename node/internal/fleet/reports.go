@@ -42,6 +42,13 @@ type observation struct {
 	FormerInstances []string  `json:"formerInstances,omitempty"`
 	Cloned          time.Time `json:"cloned,omitzero"` // when that last happened
 
+	// BlockedRuns is Report.Runs.Blocked, which a summary keeps without the rest.
+	BlockedRuns []string `json:"blockedRuns,omitempty"`
+	// UnstoredSince is the first of the reports up to this one that all have running images which are not stored.
+	UnstoredSince time.Time `json:"unstoredSince,omitzero"`
+	// RunsReported is set only in the answer to a survey. It is Reported if the answer has the Runs of that report.
+	RunsReported time.Time `json:"runsReported,omitzero"`
+
 	// These fields are set only in summaries, whose LastContact may be hours behind.
 	IsOffline bool      `json:"offline,omitempty"`
 	Stored    time.Time `json:"stored,omitzero"`
@@ -73,6 +80,8 @@ func (o observation) merge(other observation) observation {
 		o.SentCount = other.SentCount
 		o.Inventory = other.Inventory
 		o.Centre = other.Centre
+		o.BlockedRuns = other.BlockedRuns
+		o.UnstoredSince = other.UnstoredSince
 	}
 	o.Report = completeCost(o.Report, other.Report)
 	return o
@@ -105,17 +114,19 @@ func (o observation) withoutImages() observation {
 	o.Report.Leaving = nil
 	o.Report.RunningProblems = nil
 	o.Report.Use.Images = nil
+	o.Report.Runs = nil
 	return o
 }
 
-// hasSameState reports whether two observations differ at most in progress and times.
+// hasSameState reports whether two observations differ at most in progress, times and the readiness of pods.
 func (o observation) hasSameState(other observation) bool {
 	a, b := o.Report, other.Report
 	return a.Instance == b.Instance && a.Complete == b.Complete && a.Current == b.Current && a.Reason == b.Reason && a.LeavingCount == b.LeavingCount &&
 		a.Directives == b.Directives && (a.IncompleteCount == 0) == (b.IncompleteCount == 0) && o.Cloned.Equal(other.Cloned) && o.SentCount == other.SentCount &&
 		o.Centre == other.Centre && a.Identity == b.Identity && (a.IdentityProblem == "") == (b.IdentityProblem == "") &&
 		a.Running.HasSameProblems(b.Running) && a.Use.Hash == b.Use.Hash && (a.Use.Omitted == 0) == (b.Use.Omitted == 0) &&
-		getFinishedCostID(a) == getFinishedCostID(b) && (a.RecallCount == 0) == (b.RecallCount == 0) && a.OwnSites.HasSameState(b.OwnSites)
+		getFinishedCostID(a) == getFinishedCostID(b) && (a.RecallCount == 0) == (b.RecallCount == 0) && a.OwnSites.HasSameState(b.OwnSites) &&
+		slices.Equal(o.BlockedRuns, other.BlockedRuns)
 }
 
 // silenceLimit returns how long the site may be silent before it is offline.
@@ -235,6 +246,7 @@ func (c *Centre) observeReport(s *site, summary, received observation) {
 	defer c.contactsMu.Unlock()
 	report := received.Report
 	heard := c.touchContact(s)
+	report.Runs = c.shareRuns(report)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances = before.FormerInstances
 	heard.Cloned = before.Cloned
@@ -257,6 +269,7 @@ func (c *Centre) observeReport(s *site, summary, received observation) {
 		heard.Reported = before.Reported.Add(time.Millisecond)
 	}
 	heard.IsItemized = isItemized(report)
+	heard.noteRunningProblems(&before)
 }
 
 // isItemized returns observation.IsItemized for a whole report.

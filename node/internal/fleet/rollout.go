@@ -21,6 +21,7 @@ type rolloutTally struct {
 	all        map[admin.RolloutPhase]int
 	byLabel    map[labelPhase]int
 	stragglers map[admin.RolloutPhase][]admin.Straggler // at most maxStragglers of each phase
+	runs       map[string]admin.RunCounts               // by label, and under "" for all sites
 }
 
 type labelPhase struct {
@@ -29,14 +30,31 @@ type labelPhase struct {
 }
 
 func newRolloutTally() rolloutTally {
-	return rolloutTally{map[admin.RolloutPhase]int{}, map[labelPhase]int{}, map[admin.RolloutPhase][]admin.Straggler{}}
+	return rolloutTally{map[admin.RolloutPhase]int{}, map[labelPhase]int{}, map[admin.RolloutPhase][]admin.Straggler{}, map[string]admin.RunCounts{}}
 }
 
+// countSite counts a site that does not serve the image.
 func (t rolloutTally) countSite(labels []string, phase admin.RolloutPhase) {
+	t.count(labels, phase, admin.RunUnknown)
+}
+
+func (t rolloutTally) countServing(labels []string, run admin.RunState) {
+	t.count(labels, admin.PhaseServing, run)
+}
+
+func (t rolloutTally) count(labels []string, phase admin.RolloutPhase, run admin.RunState) {
 	t.all[phase]++
+	t.countRun("", run)
 	for _, label := range labels {
 		t.byLabel[labelPhase{label, phase}]++
+		t.countRun(label, run)
 	}
+}
+
+func (t rolloutTally) countRun(label string, run admin.RunState) {
+	counts := t.runs[label]
+	counts.CountSite(run)
+	t.runs[label] = counts
 }
 
 func (t rolloutTally) addStraggler(labels []string, s admin.Straggler) {
@@ -47,7 +65,7 @@ func (t rolloutTally) addStraggler(labels []string, s admin.Straggler) {
 }
 
 func (t rolloutTally) summarize() admin.Rollout {
-	rollout := admin.Rollout{All: admin.RolloutGroup{Phases: t.all}}
+	rollout := admin.Rollout{All: admin.RolloutGroup{Phases: t.all, RunCounts: t.runs[""]}}
 	for _, phase := range slices.Backward(admin.RolloutPhases()) {
 		rollout.All.Sites += t.all[phase]
 		rollout.Stragglers = append(rollout.Stragglers, t.stragglers[phase]...)
@@ -80,7 +98,7 @@ func (t rolloutTally) groupLabelsByKey() [][]string {
 }
 
 func (t rolloutTally) summarizeLabel(label string) admin.RolloutGroup {
-	group := admin.RolloutGroup{Label: label, Phases: map[admin.RolloutPhase]int{}}
+	group := admin.RolloutGroup{Label: label, Phases: map[admin.RolloutPhase]int{}, RunCounts: t.runs[label]}
 	for _, phase := range admin.RolloutPhases() {
 		if n := t.byLabel[labelPhase{label, phase}]; n > 0 {
 			group.Phases[phase] = n
@@ -99,11 +117,12 @@ func SummarizeRollout(classes []*SiteClass, findEntries func(*SiteClass) []sitel
 		if len(entries) == 0 {
 			continue
 		}
+		release := newReleaseRuns(entries)
 		for _, v := range class.members {
 			isLacking := func(entry sitelist.Image) bool { return !v.serves(entry) }
 			switch {
 			case class.isUpToDate || !slices.ContainsFunc(entries, isLacking):
-				tally.countSite(v.site.Labels, admin.PhaseServing)
+				tally.countServing(v.site.Labels, release.judgeSite(v))
 			case class.IsStaged:
 				tally.countSite(v.site.Labels, admin.PhaseStaged)
 			default:

@@ -41,6 +41,8 @@ type siteView struct {
 	// used has the images of known.Report.Use, if isUseKnown. Only a survey with WantsUse sets them.
 	used       usedImages
 	isUseKnown bool
+
+	hasSilentMember bool // a member has not answered the survey
 }
 
 // viewSites returns the selected sites, sorted by name, from the summaries and this node's memory.
@@ -231,6 +233,7 @@ func (v siteView) describe() admin.Site {
 	if n := s.Report.LeavingCount; n > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; tags that it still keeps beside its list: %d", s.Why, n), "; ")
 	}
+	s.Why = strings.TrimPrefix(s.Why+describeRunningProblems(s.Report.Running), "; ")
 	if s.Report.Use.Omitted > 0 {
 		s.Why = strings.TrimPrefix(s.Why+"; "+describeOmittedUse(s.Report.Use), "; ")
 	}
@@ -362,6 +365,10 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	details.Versions = map[string]admin.TagAtSite{}
 	for _, tag := range served[0].tags {
 		details.Versions[tag.name.String()] = tag.TagAtSite
+	}
+	v.addRuns(&details)
+	if running := found.evaluation.listRunningBlocked(found.sites); len(running) > 0 {
+		details.RunningBlocked = &running[0]
 	}
 	return details, err
 }

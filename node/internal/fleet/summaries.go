@@ -69,7 +69,8 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 			// A site that polls at intervals does not turn to another node when this one stops.
 			isLastChance := minAge == 0 && s.Settings.Every > 0
 			hasNewBlocks := !hasSameBlocks(next.Report, stored.Report) // the other nodes warn until they know
-			if isFirstReport || hasNewBlocks || (isChanged && age >= minAge) || (hasNewContact && (age >= maxSummaryAge || isLastChance)) {
+			isUrgent := isFirstReport || hasNewBlocks || next.changesWarningsOf(&stored)
+			if isUrgent || (isChanged && age >= minAge) || (hasNewContact && (age >= maxSummaryAge || isLastChance)) {
 				changes = append(changes, newSummaryChange(s, next, now))
 				if isEntryFull(changes) {
 					return

@@ -32,7 +32,7 @@ type surveyRequest struct {
 	Sites          admin.SiteSelector `json:"sites"`
 	Repo           string             `json:"repo,omitempty"`
 	WantsNamesOnly bool               `json:"namesOnly,omitempty"`
-	// WantsUse asks for the images that the sites use beside their lists, and without Repo for all incomplete and leaving tags.
+	// WantsUse asks for the images that the sites use beside their lists and for their Runs, and without Repo for all incomplete and leaving tags.
 	WantsUse bool `json:"use,omitempty"`
 	// Itemized asks for the incomplete and leaving tags of some sites. Nodes before version 0.7.0 ignore it.
 	Itemized *nameRange `json:"itemized,omitempty"`
@@ -52,6 +52,8 @@ type surveyResponse struct {
 	Heard  map[string]observation `json:"heard,omitempty"`  // by site name
 	Online []string               `json:"online,omitempty"` // instead of Heard, for WantsNamesOnly
 	Use    surveyedUse            `json:"use,omitzero"`
+	// Runs has the sitelist.Runs of the sites in Heard, by their hash. It is only for WantsUse.
+	Runs map[string]*sitelist.Runs `json:"runs,omitempty"`
 }
 
 // SurveyHandler returns the handler of SurveyPath.
@@ -79,6 +81,10 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 	err := c.directory.read(func(r *records) {
 		for _, s := range r.selectSites(request.Sites) {
 			heard := c.localObservation(s)
+			if request.WantsUse {
+				response.moveRuns(&heard)
+			}
+			heard.Report.Runs = nil
 			switch {
 			case heard.LastContact.IsZero():
 				continue
@@ -89,7 +95,7 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 				continue
 			case isForOneSite:
 			case heard.Report.IncompleteCount+heard.Report.LeavingCount == 0 && !heard.Reported.After(r.summaryOf(s).Reported): // the caller has that summary too
-				heard = observation{Generation: heard.Generation, LastContact: heard.LastContact}
+				heard = observation{Generation: heard.Generation, LastContact: heard.LastContact, RunsReported: heard.RunsReported}
 			case request.Repo != "":
 				heard.Report.Incomplete = slices.DeleteFunc(slices.Clone(heard.Report.Incomplete), func(i sitelist.IncompleteImage) bool { return i.Repo != request.Repo })
 				unnamed := heard.Report.LeavingCount - len(heard.Report.Leaving)
@@ -160,6 +166,8 @@ func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result
 				v.known = v.known.merge(heard)
 			}
 		}
+		v.takeRuns(answers)
+		v.hasSilentMember = len(result.silent) > 0
 		v.isOnline = v.site.isRecent(v.known.LastContact, now)
 	}
 	if request.WantsUse {

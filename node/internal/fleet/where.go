@@ -65,9 +65,10 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		} else {
 			v.addIfLingering(&result, byTag...)
 		}
+		run := v.addRun(&result, isServed)
 		if isServed {
 			result.Complete++
-			tally.countSite(v.site.Labels, admin.PhaseServing)
+			tally.countServing(v.site.Labels, run)
 			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *offer.Result) bool {
 				return slices.Contains(p.Sparse, entries[0].Name())
 			})

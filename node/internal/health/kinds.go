@@ -81,10 +81,12 @@ const (
 	Edge               Code = "edge"
 	Sites              Code = "sites"
 	SiteWithoutImage   Code = "site-without-image"
+	SiteRunningImages  Code = "site-running-images"
 	Retention          Code = "retention"
 	Webhooks           Code = "webhooks"
 	Signing            Code = "signing"
 	Blocks             Code = "blocks"
+	BlockedRunning     Code = "blocked-running"
 	BlockedTags        Code = "blocked-tags"
 	ApplyDiffers       Code = "apply-differs"
 	BundleKey          Code = "bundle-key"
@@ -196,6 +198,7 @@ var Kinds = []Kind{
 	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus},
 	{Code: Pins, Severity: warning, Scope: wholeMesh, Summary: "a pin needs attention", More: seePins},
 	{Code: PinMembersDown, Severity: info, Scope: wholeMesh, Summary: "members are down in a zone that has pins", More: seePins},
+	{Code: BlockedRunning, Severity: warning, Scope: wholeMesh, Summary: "a blocked image still runs", More: seeBlocks},
 	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some running images are not stored", More: seeMachines},
 	{Code: MachinesBypass, Severity: warning, Scope: wholeMesh, Summary: "some machines bypass the mesh", More: seeMachines},
 	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some machines use the mesh", More: seeMachines},
@@ -218,6 +221,7 @@ var Kinds = []Kind{
 	{Code: SiteWithoutImage, Severity: warning, Scope: wholeMesh, Summary: "a site cannot pull a pinned tag"},
 	{Code: Edge, Severity: warning, Scope: wholeMesh, Summary: "this site does not follow its centre as it should", More: web.More{Command: "flotilla edge status"}},
 	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
+	{Code: SiteRunningImages, Severity: warning, Scope: wholeMesh, Summary: "sites run images that they do not store", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
 	{Code: Signing, Severity: warning, Scope: wholeMesh, Summary: "required signatures are not enforced as intended", More: web.More{Command: "flotilla verify"}},

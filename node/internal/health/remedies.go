@@ -149,6 +149,10 @@ func (k Kind) Remedy() string {
 		return "upgrade all members, correct the signers that are named, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
 	case Blocks:
 		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
+	case BlockedRunning:
+		return "deploy a good image at the places that flotilla block list names, and delete the pods, Jobs and CronJobs that still have the blocked one"
+	case SiteRunningImages:
+		return "find the sites with flotilla edge list, and follow the cause that flotilla edge show gives for each image; usually it needs a pin for the site"
 	case BlockedTags:
 		return "move these tags to a fixed image, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
 	case BundleKey:

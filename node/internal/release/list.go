@@ -157,7 +157,9 @@ func (g group) countSites(page *admin.ReleaseGroup, newest int, classes []*fleet
 		switch {
 		case served > newest: // an earlier page has counted the class
 		case served >= 0:
-			addSites(&page.Releases[newest-served].Serving, class, viewer)
+			release := &page.Releases[newest-served]
+			addSites(&release.Serving, class, viewer)
+			class.CountRuns(&release.RunCounts, selectServedImages(class, release.Images))
 		case !class.HasList(), slices.ContainsFunc(entries, isUnknown):
 			addSites(&page.Unknown, class, viewer)
 		case len(entries) == 0: // the class does not follow the group
@@ -179,6 +181,21 @@ func (g group) countSites(page *admin.ReleaseGroup, newest int, classes []*fleet
 			addSites(&page.Releases[newest-staged].Staged, class, viewer)
 		}
 	}
+}
+
+// selectServedImages returns those images of a release that the sites of a class serve.
+func selectServedImages(class *fleet.SiteClass, images []admin.ReleaseImage) (served []sitelist.Image) {
+	for _, image := range images {
+		if image.Digest == "" {
+			continue
+		}
+		byTag := class.FindServed(sitelist.Name{Repo: image.Repository, Tag: image.Tag})
+		byDigest := class.FindServed(sitelist.Name{Repo: image.Repository, Tag: sitelist.DigestTag(image.Digest)})
+		if byTag == image.Digest || byDigest == image.Digest {
+			served = append(served, sitelist.Image{Repo: image.Repository, Tag: image.Tag, Digest: image.Digest})
+		}
+	}
+	return served
 }
 
 // findCurrentEntries returns the entries that the list of a class has for the current release.

@@ -28,6 +28,7 @@ func (s *Service) ReadOverview(ctx context.Context, viewer api.ReleaseViewer) (o
 	if !viewer.SeesSiteNames {
 		return overview
 	}
+	overview.RunningBlocked = found.ListRunningBlocked()
 	if withdrawn, err := found.FindWithdrawn(); err == nil {
 		overview.Withdrawn = withdrawn
 	}

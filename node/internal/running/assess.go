@@ -3,6 +3,7 @@ package running
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,6 +23,15 @@ const (
 	maxNamedMachines  = 3
 	imageCheckTimeout = 5 * time.Second // a large manifest may be on members that are down
 )
+
+// Every new image has these causes for some seconds.
+const (
+	causeUnstoredReport = "its report is not stored yet"
+	causeUnmeasured     = "the leader has yet to look at it"
+)
+
+// errWasBlocked explains an image whose block is lifted during an assessment.
+var errWasBlocked = errors.New("the image was blocked a moment ago")
 
 // imageKey tells apart the images that a summary counts. Zones and platforms do not.
 type imageKey struct {
@@ -52,22 +62,36 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, _ error) 
 		reports = []*report{u.recallLastReports()}
 	}
 	images := countImages(reports)
-	causes, err := s.findCauses(ctx, images, u, view.failures)
+	known := s.known.update(view, s.cfg.Now())
+	for key, one := range countImages(s.newManifestSearch().selectBlocked(ctx, known)) {
+		one.Cause = toPrintable(mirror.SummarizeError(cmp.Or(s.cfg.CheckUnblocked(one.Repository, one.Blocked), errWasBlocked)))
+		one.variants = nil
+		images[key] = one
+	}
+	causes, isPending, err := s.findCauses(ctx, images, u, view.failures)
 	if err != nil {
 		return list, err
 	}
 	for _, one := range images {
+		isLacking := one.Cause != ""
 		for _, i := range slices.SortedFunc(maps.Keys(one.variants), image.compare) {
 			one.Cause = cmp.Or(one.Cause, causes[i])
+			isLacking = isLacking || (causes[i] != "" && !isPending[i])
 		}
 		one.Held = one.Cause == ""
-		if one.Held {
+		switch {
+		case one.Held:
 			list.Summary.Held++
+		case one.Blocked != "":
+			list.Summary.Blocked++
+		case !isLacking:
+			list.Summary.Pending++
 		}
 		list.Images = append(list.Images, one.RunningImageStatus)
 	}
 	slices.SortFunc(list.Images, func(a, b admin.RunningImageStatus) int {
-		return cmp.Or(compareFalseFirst(a.Held, b.Held), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Account, b.Account))
+		return cmp.Or(compareFalseFirst(a.Blocked == "", b.Blocked == ""), compareFalseFirst(a.Held, b.Held),
+			cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Account, b.Account))
 	})
 	list.Summary.Images, list.Images = len(list.Images), list.Images[:min(len(list.Images), maxListed)]
 	return list, nil
@@ -144,7 +168,7 @@ func countImages(reports []*report) map[imageKey]*countedImage {
 			}
 			counted := images[key]
 			if counted == nil {
-				status := admin.RunningImageStatus{Name: one.Name, Repository: key.repo, Digest: key.digest, Account: key.account, Cause: one.Refusal}
+				status := admin.RunningImageStatus{Name: one.Name, Repository: key.repo, Digest: key.digest, Account: key.account, Cause: one.Refusal, Blocked: one.blocked}
 				counted = &countedImage{status, map[image]bool{}}
 				images[key] = counted
 			}
@@ -159,29 +183,37 @@ func countImages(reports []*report) map[imageKey]*countedImage {
 	return images
 }
 
-// findCauses returns why each variant of images is not held, or "" if it is.
-func (s *Service) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (map[image]string, error) {
-	causes := map[image]string{}
+// findCauses returns why each variant of images is not held, or "" if it is. isPending has those whose blobs are all there,
+// and whose pin is only a matter of seconds, as after every release.
+func (s *Service) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (causes map[image]string, isPending map[image]bool, _ error) {
+	causes = map[image]string{}
+	isPending = map[image]bool{}
 	blobsOf := map[image][]digest.Digest{}
 	var blobs []digest.Digest
 	for _, counted := range images {
 		for i := range counted.variants {
 			causes[i] = s.explainUnpinned(u, i)
-			if causes[i] == "" {
-				blobsOf[i], causes[i] = s.listLinkedBlobs(ctx, i, failures[i])
-				blobs = append(blobs, blobsOf[i]...)
+			awaitsPin := causes[i] == causeUnstoredReport || causes[i] == causeUnmeasured
+			if causes[i] != "" && !awaitsPin {
+				continue
 			}
+			var lack string
+			blobsOf[i], lack = s.listLinkedBlobs(ctx, i, failures[i])
+			causes[i] = cmp.Or(causes[i], lack)
+			isPending[i] = awaitsPin && lack == ""
+			blobs = append(blobs, blobsOf[i]...)
 		}
 	}
 	if len(blobs) == 0 {
-		return causes, ctx.Err()
+		return causes, isPending, ctx.Err()
 	}
 	holders, err := s.cfg.Locate(ctx, blobs)
 	members := slices.DeleteFunc(slices.Clone(s.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.Weight == 0 || m.Draining })
 	for i, blobs := range blobsOf {
 		causes[i] = cmp.Or(causes[i], explainFewCopies(i.Zone, blobs, holders, members))
+		isPending[i] = isPending[i] && !slices.ContainsFunc(blobs, func(d digest.Digest) bool { return len(holders[d]) == 0 })
 	}
-	return causes, err
+	return causes, isPending, err
 }
 
 // explainUnpinned returns why no pin keeps i, or "".
@@ -192,13 +224,13 @@ func (s *Service) explainUnpinned(u *union, i image) string {
 	case e.Admission == admitted:
 		return ""
 	case exists:
-		return "the leader has yet to look at it"
+		return causeUnmeasured
 	case s.cfg.FeatureLevel() < metadata.LevelLifecycle:
 		return "running images are kept only once all members run " + oci.DescribeLevel(metadata.LevelLifecycle)
 	case len(u.entries) >= maxEntries:
 		return fmt.Sprintf("the mesh keeps %d running images already, which is the maximum", maxEntries)
 	}
-	return "its report is not stored yet"
+	return causeUnstoredReport
 }
 
 // listLinkedBlobs returns the blobs of the digest that runs and of the tag's image, or why the repository cannot serve

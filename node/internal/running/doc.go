@@ -9,6 +9,8 @@
 //	gather.go   collecting the reports of all members
 //	assess.go   which images are held, and which machines use the mesh
 //	status.go   the cached assessment, and its warnings
+//	containers.go  which containers are ready, and which run a blocked image
+//	silence.go  the last reports of silent machines
 //	list.go     the digests that a site reports to its centre
 //	runs.go     which machines run each image
 //

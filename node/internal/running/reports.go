@@ -10,6 +10,8 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -43,11 +45,16 @@ type machineState struct {
 	Cause    string `json:"cause,omitempty"`
 }
 
-// reportedImage is an image of a report. If the account cannot pull it from this mesh, only Name and Refusal are set.
+// reportedImage is an image of a report. If the account cannot pull it from this mesh, its image is zero.
 type reportedImage struct {
 	image
 	Name    string `json:"name"`
 	Refusal string `json:"refusal,omitempty"`
+	State   string `json:"state,omitempty"` // see admin.RunningImage.State
+	// Unresolved is the digest that the runtime names, if the image has none. Blocks apply to it too.
+	Unresolved digest.Digest `json:"unresolved,omitempty"`
+
+	blocked digest.Digest // see admin.RunningImageStatus.Blocked; only selectBlocked sets it
 }
 
 // report is the latest report of a machine. It is immutable.
@@ -116,6 +123,15 @@ func (s *Service) resolveImages(all []admin.RunningImage, resolve func(host, nam
 			resolved[n].Refusal = toPrintable(mirror.SummarizeError(err))
 		} else {
 			resolved[n].image = i
+		}
+		if d := cmp.Or(i.Digest, one.AliasDigest); resolved[n].Digest == "" && d.Validate() == nil {
+			resolved[n].Unresolved = d
+		}
+
+		// A state of a later version, or a misspelt one, must not pass for ready.
+		resolved[n].State = one.State
+		if one.State != "" && one.State != admin.ContainerReady {
+			resolved[n].State = admin.ContainerUnready
 		}
 	}
 	return resolved

@@ -2,6 +2,7 @@ package running
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 	"net/http"
 	"sync/atomic"
@@ -51,6 +52,8 @@ type Config struct {
 	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// CheckUnblocked returns an error for a manifest that is blocked.
 	CheckUnblocked func(repo string, d digest.Digest) error
+	// BlocksRevision changes when a block is added.
+	BlocksRevision func() uint64
 	// Capacity returns how many bytes of different blobs fit into the mesh, or 0 if that is unknown.
 	Capacity func() int64
 
@@ -67,6 +70,8 @@ type Service struct {
 	union        settings.Cache[*union]
 	reports      reportTable
 	fetches      fetchTable
+	known        machineMemory
+	started      time.Time
 	status       cached.Value[assessment] // one asks all members, so it is made only on demand
 	statusWanted chan struct{}            // capacity 1; makes Run assess
 
@@ -77,7 +82,7 @@ type Service struct {
 
 // New returns a Service, and starts nothing.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, lastNewDay: cfg.Now(), statusWanted: make(chan struct{}, 1)}
+	return &Service{cfg: cfg, started: cfg.Now(), lastNewDay: cfg.Now(), statusWanted: make(chan struct{}, 1)}
 }
 
 // CountRefusals returns how often this node has refused a report, and an image for which the union had no room.
@@ -91,9 +96,13 @@ func (s *Service) checkLinks(ctx context.Context, i image, ref oci.Reference) (o
 	if err != nil {
 		return oci.Completeness{}, err
 	}
+	return oci.Check(s.walkImage(ctx, i, root), metadata.NewLinkLookup(s.cfg.Catalog, i.Repo))
+}
+
+// walkImage visits root in the repository of i, and the manifests below it for the platform of i.
+func (s *Service) walkImage(ctx context.Context, i image, root digest.Digest) iter.Seq2[oci.Visit, error] {
 	filter := oci.WalkFilter{Platforms: []v1.Platform{i.parsePlatform()}, SkipAttestations: true}
-	walk := oci.Walk(ctx, root, metadata.NewLoader(s.cfg.Catalog, i.Repo, s.cfg.ReadManifest), filter)
-	return oci.Check(walk, metadata.NewLinkLookup(s.cfg.Catalog, i.Repo))
+	return oci.Walk(ctx, root, metadata.NewLoader(s.cfg.Catalog, i.Repo, s.cfg.ReadManifest), filter)
 }
 
 // resolveStored returns the manifest that ref names in this replica.

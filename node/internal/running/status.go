@@ -2,6 +2,7 @@ package running
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -21,9 +22,10 @@ const (
 
 // assessment is a result of Service.assess. It is immutable.
 type assessment struct {
-	list  admin.MachineList
-	err   error
-	began time.Time
+	list   admin.MachineList
+	err    error
+	began  time.Time
+	blocks uint64 // Config.BlocksRevision when it began
 }
 
 // Run makes the assessments that other methods ask for, until ctx ends.
@@ -34,7 +36,7 @@ func (s *Service) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		next := assessment{began: time.Now()}
+		next := assessment{began: time.Now(), blocks: s.cfg.BlocksRevision()}
 		limited, cancel := context.WithTimeout(ctx, assessTimeout)
 		next.list, next.err = s.assess(limited)
 		cancel()
@@ -52,14 +54,14 @@ func (s *Service) isInUse() bool {
 	return err != nil || u.isInUse() || !s.reports.isEmpty()
 }
 
-// requestAssessment returns the last assessment. If that began before since, it asks for a new one, and also returns a
+// requestAssessment returns the last assessment. If that began before since or before a block, it asks for a new one, and also returns a
 // channel that is closed when there is one.
 func (s *Service) requestAssessment(since time.Time) (last assessment, updated <-chan struct{}) {
 	if !s.isInUse() {
 		return assessment{began: time.Now()}, nil
 	}
 	entry, updated := s.status.Peek()
-	if !entry.Value.began.Before(since) {
+	if !entry.Value.began.Before(since) && entry.Value.blocks == s.cfg.BlocksRevision() {
 		return entry.Value, nil
 	}
 	backoff.Wake(s.statusWanted)
@@ -130,10 +132,26 @@ func (s *Service) ImageWarnings(status admin.Status) []string {
 	switch r := status.Running; {
 	case r == nil && s.isInUse():
 		return []string{"it is not known yet whether the running images are stored" + seeMachines}
-	case r != nil && r.Held < r.Images:
-		return []string{admin.Pluralize(r.Images-r.Held, "running image is", "running images are") + " not stored" + seeMachines}
+	case r != nil && r.CountUnstored() > 0:
+		return []string{admin.Pluralize(r.CountUnstored(), "running image is", "running images are") + " not stored" + seeMachines}
 	}
 	return nil
+}
+
+// BlockedWarnings returns the line of a status about blocked images that the mesh's own machines run.
+func BlockedWarnings(status admin.Status) []string {
+	if r := status.Running; r != nil && r.Blocked > 0 {
+		return []string{admin.Pluralize(r.Blocked, "running image is", "running images are") + " blocked" + seeMachines}
+	}
+	return nil
+}
+
+// ListBlocked returns the running images that are blocked. If no new assessment is ready in time, it uses the last one.
+func (s *Service) ListBlocked(ctx context.Context) []admin.RunningImageStatus {
+	ctx, cancel := context.WithTimeout(ctx, summaryTimeout)
+	defer cancel()
+	a, _ := s.awaitAssessment(ctx, s.cfg.Interval/2)
+	return slices.DeleteFunc(slices.Clone(a.list.Images), func(i admin.RunningImageStatus) bool { return i.Blocked == "" })
 }
 
 // BypassWarnings returns the line of a status about machines that do not pull through the mesh.

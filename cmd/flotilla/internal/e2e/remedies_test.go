@@ -337,6 +337,7 @@ func listUntestedRemedies() map[string][]string {
 			"metadata-resync", "blobs-uncounted", "blobs-short", "blobs-in-one-zone", "blobs-unavailable", "pin-blobs-missing", "disk-full",
 			"blobs-in-one-domain", "bucket-failing",
 			"disk-low", "sealed-values", "apply-failing", "running-images", "machines-bypass", "machines-unknown", "signing",
+			"blocked-running", "site-running-images",
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
 		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},

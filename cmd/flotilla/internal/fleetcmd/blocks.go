@@ -24,8 +24,8 @@ import (
 func BlockCommand() *cobra.Command {
 	list := frame.ReportCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the blocks, and the members and sites that have not confirmed them",
-		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.",
+		Short: "List the blocks, where they still run, and who has not confirmed them",
+		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.\nRUNNING AT counts the sites whose machines still run the image. That does not change the\nexit code, but makes flotilla status --fail-on warning fail.",
 	}, (*client.Client).Blocks, printBlocks, func(list admin.BlockList) error {
 		if len(list.Unconfirmed) > 0 {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(len(list.Unconfirmed), "site"))
@@ -266,25 +266,26 @@ func (r blockResult) describeTag(t admin.BrokenImage, verb string) string {
 }
 
 func printBlocks(out io.Writer, list admin.BlockList) error {
-	if len(list.Blocks)+len(list.Lost) == 0 {
+	if len(list.Blocks)+len(list.Lost)+len(list.Running) == 0 {
 		_, err := fmt.Fprintln(out, "no image is blocked")
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "DIGEST\tREPOSITORY\tADDED\tBY\tSITES CONFIRMED\tREASON")
+	fmt.Fprintln(w, "DIGEST\tREPOSITORY\tADDED\tBY\tSITES CONFIRMED\tREASON\tRUNNING AT")
 	for _, b := range list.Blocks {
 		sites := "-"
 		if b.Sites.Total > 0 {
 			sites = fmt.Sprintf("%d of %d", b.Sites.Confirmed, b.Sites.Total)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", cli.ShortDigest(b.Digest), cmp.Or(b.Repository, "-"), cli.FormatLocalTime(b.Added), cmp.Or(b.From, b.By, "-"), sites, b.Reason)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cli.ShortDigest(b.Digest), cmp.Or(b.Repository, "-"), cli.FormatLocalTime(b.Added), cmp.Or(b.From, b.By, "-"), sites, b.Reason, b.RunningAt)
 	}
 	for _, b := range list.Lost {
-		fmt.Fprintf(w, "%s\t-\t%s\tlost here\tkept by %d, such as %s\t%s\n", cli.ShortDigest(b.Digest), cli.FormatLocalTime(b.Added), b.Sites, b.Site, b.Reason)
+		fmt.Fprintf(w, "%s\t-\t%s\tlost here\tkept by %d, such as %s\t%s\t-\n", cli.ShortDigest(b.Digest), cli.FormatLocalTime(b.Added), b.Sites, b.Site, b.Reason)
 	}
 	if text := list.Indirect.DescribeConfirmations(); text != "" {
 		fmt.Fprintln(w, text)
 	}
+	printRunningBlocked(w, list)
 	if len(list.PinnedTags) > 0 {
 		fmt.Fprintln(w, "\nBLOCKED TAGS THAT ARE PINNED FOR SITES")
 	}
@@ -306,6 +307,24 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 		fmt.Fprintln(w, text)
 	}
 	return w.Flush()
+}
+
+// printRunningBlocked names the machines of this mesh, and the sites, that run a blocked image.
+func printRunningBlocked(w io.Writer, list admin.BlockList) {
+	var places []admin.LackingSite
+	for _, b := range list.Blocks {
+		for _, machine := range b.RunningAt.Machines {
+			places = append(places, admin.LackingSite{Name: machine, State: "machine", Why: cli.ShortDigest(b.Digest)})
+		}
+	}
+	for _, site := range list.Running {
+		details := site.DescribeImages() + "; reported " + cli.FormatTimestamp(site.Reported)
+		places = append(places, admin.LackingSite{Name: site.Name, State: site.State, Why: details})
+	}
+	if len(places) > 0 {
+		fmt.Fprintln(w, "\nSTILL RUNNING AT\tSTATE\tBLOCKED IMAGES")
+	}
+	printLackingSites(w, places)
 }
 
 func printLackingSites(w io.Writer, sites []admin.LackingSite) {

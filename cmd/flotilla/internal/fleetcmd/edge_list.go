@@ -217,6 +217,10 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	for _, line := range report.RunningProblems {
 		row(true, "", line)
 	}
+	if s.RunningBlocked != nil {
+		row(true, "runs blocked", s.RunningBlocked.DescribeImages())
+	}
+	row(s.RunsUnknown != "" && report.Running.Machines > 0, "pods", "unknown: "+s.RunsUnknown)
 	for _, line := range frame.DescribeLeavingTags(report) {
 		row(true, "leaving", line)
 	}
@@ -266,6 +270,9 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 			state += formatLastServed(versions.Served) + " (" + versions.String() + ")"
 		default:
 			state += formatLastServed(s.LastServed[image.Name().String()])
+		}
+		if run := s.Runs[image.Name().String()]; run != "" {
+			state += "; pods: " + string(run)
 		}
 		platforms := "all"
 		if slices.Contains(s.Sparse, image.Name()) {

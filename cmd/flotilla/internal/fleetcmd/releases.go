@@ -35,8 +35,9 @@ sites, including pins with --newest and lists.
 One flotilla tag command with several images is one release. If the tags were pushed one
 by one, flotilla guesses which images belong together, and marks the release as a guess.
 An image is shown by its version tag, or else by its digest. SITES counts the sites that
-served the release at their last report. "taken back" marks a release with an image that
-its tag has left for an earlier one, and "back to ID" a return to a whole release.`,
+served the release at their last report, and "running at" those of them whose pods are
+ready. "taken back" marks a release with an image that its tag has left for an earlier
+one, and "back to ID" a return to a whole release.`,
 		Example: `  flotilla releases 'pos/**:stable'
   flotilla releases --list images.txt`,
 		Args: cli.AtMostOneArgument("pattern"),

@@ -46,9 +46,16 @@ login) or with the mesh's secret.
 
 With --site, the command counts the edge sites that have reported that they serve the
 image, and succeeds if --percent of them do. This needs the right to push to the
-repository. Only administrators and auditors see the names of the sites.`,
+repository, or for a mirrored one, an account that may pull. Only administrators and
+auditors see the names of the sites.
+
+With --running, a site counts only if its pods run the image too: each container has
+been ready for 30 seconds, and no pod has the tag's previous image. A site that is
+offline, is older or has no agent is unknown, and never counts. A release that changes
+only configuration keeps its image, so the command cannot wait for it.`,
 		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
-  flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
+  flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95
+  flotilla where pos/till:canary --site 'shop-*' --label ring=1 --running --percent 95 --wait 1h`,
 		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			use := frame.ToRead

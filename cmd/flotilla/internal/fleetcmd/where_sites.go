@@ -22,6 +22,7 @@ type siteWait struct {
 	sites        admin.SiteSelector
 	percent      float64
 	countsStaged bool
+	needsRunning bool
 	showsCost    bool
 }
 
@@ -29,8 +30,9 @@ func (a *siteWait) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&a.sites.Site, "site", "", "succeed only if the sites with this name or pattern serve the image (see flotilla edge)")
 	addLabelSelectorFlag(c, &a.sites.Labels)
 	c.Flags().BoolVar(&a.countsStaged, "staged", false, "with --site: also count paused sites that are ready to switch to the image")
+	c.Flags().BoolVar(&a.needsRunning, "running", false, "with --site: count only the sites whose pods run the image and are ready")
 	c.Flags().BoolVar(&a.showsCost, "cost", false, "with --site: also print what the image has taken on the sites' links")
-	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image")
+	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image, or run it")
 }
 
 // validate checks the site flags and the zone flags together. Of the zone flags, only --wait may be combined
@@ -41,6 +43,10 @@ func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
 		return cli.NewUsageError(errors.New("--label and --percent need --site; --site '*' selects all names"))
 	case a.sites.Site == "" && a.countsStaged:
 		return cli.NewUsageError(errors.New("--staged needs --site"))
+	case a.sites.Site == "" && a.needsRunning:
+		return cli.NewUsageError(errors.New("--running needs --site; flotilla machines shows this mesh's own clusters"))
+	case a.needsRunning && a.countsStaged:
+		return cli.NewUsageError(errors.New("--running does not go with --staged: a staged image does not run yet"))
 	case a.sites.Site == "" && a.showsCost:
 		return cli.NewUsageError(errors.New("--cost needs --site"))
 	case a.sites.Site == "":
@@ -71,6 +77,9 @@ func (a *siteWait) run(c *cobra.Command, r *cli.Remote, image frame.ImageName, w
 		return frame.ExplainMissingTag(c.Context(), r, err, image)
 	}
 	printErr := cli.PrintResult(c, asJSON, found, printImageAtSites)
+	if !asJSON && (a.needsRunning || found.HasPods()) {
+		printRuns(c.OutOrStdout(), found)
+	}
 	if a.showsCost && !asJSON {
 		printImageCost(c.OutOrStdout(), found.Rollout.Cost)
 	}
@@ -80,8 +89,19 @@ func (a *siteWait) run(c *cobra.Command, r *cli.Remote, image frame.ImageName, w
 func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.ImageName, wait time.Duration) (found admin.ImageAtSites, err error) {
 	deadline := time.Now().Add(wait)
 	pauses := backoff.Exponential{First: minPollInterval, Max: maxPollInterval}
+	if a.needsRunning {
+		pauses.Max = maxRunningPollInterval
+	}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		now, err := a.locateImage(ctx, r, image)
+		if err == nil && a.needsRunning {
+			err = checkCanRun(image, now)
+			// While a centre is upgraded, its load balancer may send the next request to a newer node again.
+			isRefused := err != nil && (found.Sites == 0 || !errors.Is(err, errOlderCentre))
+			if isRefused {
+				return admin.ImageAtSites{}, err
+			}
+		}
 		if err == nil {
 			found = now
 			required := a.requiredSites(found.Sites)
@@ -89,6 +109,10 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 			if a.countsStaged {
 				ready += found.Staged
 				what = "staged or complete"
+			}
+			if a.needsRunning {
+				ready = found.Running
+				what = "running"
 			}
 			if ready >= required {
 				return found, nil
@@ -110,6 +134,30 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 		case <-time.After(min(pause, left)):
 		}
 	}
+}
+
+// maxRunningPollInterval is shorter than maxPollInterval, because 30 seconds of the wait for a ready pod are spent already.
+const maxRunningPollInterval = 4 * time.Second
+
+var errOlderCentre = errors.New("--running needs flotilla 0.10.0 or later at the centre; upgrade it")
+
+// checkCanRun returns an error if no wait can show the image as running.
+func checkCanRun(image frame.ImageName, found admin.ImageAtSites) error {
+	switch {
+	case found.RunCounts == admin.RunCounts{}:
+		return errOlderCentre
+	case found.Kind != "" && found.Kind != admin.KindImage:
+		return fmt.Errorf("%s is an artifact of the kind %s, which never runs; with --running, name a container image of the release", image, found.Kind)
+	}
+	return nil
+}
+
+func printRuns(out io.Writer, found admin.ImageAtSites) {
+	fmt.Fprintln(out, found.DescribeRuns())
+	for _, s := range found.NotRunningAt {
+		fmt.Fprintf(out, "  %s: %s; %s\n", s.Name, s.State, s.Why)
+	}
+	printUnnamedSites(out, found.Complete-found.Running, len(found.NotRunningAt))
 }
 
 var errTagMoved = errors.New("the tag has moved to another image during the wait")

@@ -6,19 +6,30 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"time"
 )
 
 // maxListSize limits a response. The largest is a list of pods: a machine has some hundreds, of up to a few tens of KiB each.
 const maxListSize = 32 << 20
 
-// Pod has the fields of a pod that say which images it needs.
+// Pod has the fields of a pod that say which images it needs, and whether they are ready.
 type Pod struct {
-	Metadata struct{ OwnerReferences []struct{ Kind string } }
-	Spec     PodSpec
-	Status   struct {
+	Metadata struct {
+		OwnerReferences   []struct{ Kind string }
+		DeletionTimestamp time.Time // zero unless the pod terminates
+	}
+	Spec   PodSpec
+	Status struct {
 		Phase                                                                string
 		InitContainerStatuses, ContainerStatuses, EphemeralContainerStatuses []ContainerStatus
+		Conditions                                                           []PodCondition
 	}
+}
+
+// PodCondition is a condition of a pod, such as Ready.
+type PodCondition struct {
+	Type, Status       string
+	LastTransitionTime time.Time
 }
 
 // PodSpec is the specification of a pod, or of the pods that a controller will create.
@@ -65,10 +76,17 @@ type CronJob struct {
 }
 
 // Container is a container in the specification of a pod. Its name is unique within the pod.
-type Container struct{ Name, Image string }
+type Container struct {
+	Name, Image   string
+	RestartPolicy string // "Always" makes an init container a sidecar
+}
 
 // ContainerStatus is the kubelet's status of a container. ImageID is empty until the image has been pulled.
-type ContainerStatus struct{ Name, ImageID string }
+type ContainerStatus struct {
+	Name, ImageID string
+	Ready         bool
+	State         struct{ Running struct{ StartedAt time.Time } }
+}
 
 // ListPods returns the pods of a node in all namespaces, from the API server's cache.
 func (c *Client) ListPods(ctx context.Context, node string) ([]Pod, error) {

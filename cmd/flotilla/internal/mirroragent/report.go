@@ -33,7 +33,8 @@ type reporter struct {
 	// These belong to the goroutine of runReports. What Kubernetes said last is kept while its API is down.
 	pods        []admin.RunningImage
 	finished    []admin.RunningImage // of the finished pods of Jobs
-	hasPods     bool
+	podsListed  time.Time            // zero until the pods have been listed
+	nextReady   time.Time            // when a further container counts as ready; zero if none will
 	cronJobs    []admin.RunningImage
 	cronJobsDue time.Time
 	cluster     string
@@ -54,9 +55,18 @@ func (r *reporter) connectTo(s runtimeconfig.Setup) {
 
 // runReports reports until ctx ends, if Config.Machine is set.
 func (a *Agent) runReports(ctx context.Context) {
-	for isRunning := a.cfg.Machine != ""; isRunning; isRunning = backoff.Sleep(ctx, min(a.cfg.Interval, reportInterval)) {
+	for isRunning := a.cfg.Machine != ""; isRunning; isRunning = backoff.Sleep(ctx, a.computeReportDelay()) {
 		a.refreshAndReport(ctx)
 	}
+}
+
+// computeReportDelay shortens the interval when a container is about to count as ready, because a pipeline may wait for that.
+func (a *Agent) computeReportDelay() time.Duration {
+	delay := min(a.cfg.Interval, reportInterval)
+	if untilReady := time.Until(a.reporter.nextReady); untilReady > 0 {
+		return min(delay, max(untilReady, time.Second))
+	}
+	return delay
 }
 
 func (a *Agent) refreshAndReport(ctx context.Context) {
@@ -83,9 +93,19 @@ func (a *Agent) refreshPods(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	pods, err := a.cfg.Kubernetes.ListPods(ctx, a.cfg.Machine)
+	r := &a.reporter
 	if err == nil {
-		a.reporter.pods, a.reporter.finished = splitPodImages(pods)
-		a.reporter.hasPods = true
+		r.pods, r.finished = splitPodImages(pods)
+		r.podsListed = time.Now()
+		r.nextReady = findNextReadyTime(pods)
+		return nil
+	}
+
+	// The mesh must go on keeping the images, but their readiness is no longer known.
+	if time.Since(r.podsListed) > reportInterval {
+		for i := range r.pods {
+			r.pods[i].State = ""
+		}
 	}
 	return err
 }
@@ -94,7 +114,7 @@ func (a *Agent) refreshPods(ctx context.Context) error {
 func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	r := &a.reporter
 	mesh := r.mesh.Load()
-	if mesh == nil || !r.hasPods {
+	if mesh == nil || r.podsListed.IsZero() {
 		return nil
 	}
 	report := admin.MachineReport{Machine: a.cfg.Machine, Images: a.listImages(ctx)}

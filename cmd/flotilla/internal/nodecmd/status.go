@@ -48,6 +48,9 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 			if err := cli.PrintResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}
+			if !asJSON && slices.Contains(listWarningCodes(s.Warnings, admin.SeverityInfo), "blocked-running") {
+				printSitesRunningBlocked(c, &r)
+			}
 			switch {
 			case s.Health == "ok" || (s.IsMeshProblem && nodeOnly):
 			case s.IsMeshProblem:
@@ -63,6 +66,20 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
 	c.Flags().StringVar(&failOn, "fail-on", "", "also fail for warnings of this `severity` or a higher one: critical, warning or info; with --node-only, for that node's only")
 	return c
+}
+
+// printSitesRunningBlocked names the sites that the status only counts, because every account may read it. For a client that
+// may not list the blocks it prints nothing.
+func printSitesRunningBlocked(c *cobra.Command, r *cli.Remote) {
+	list, err := r.Client().Blocks(c.Context())
+	if err != nil || len(list.Running) == 0 {
+		return
+	}
+	var names []string
+	for _, site := range list.Running {
+		names = append(names, site.Name)
+	}
+	fmt.Fprintf(c.OutOrStdout(), "\nA blocked image still runs at %s.\n", cli.FormatShortList(names))
 }
 
 // rateSeverity orders severities from 1 for the mildest. It returns 0 for an unknown one.

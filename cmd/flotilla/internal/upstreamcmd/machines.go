@@ -22,12 +22,15 @@ func MachinesCommand() *cobra.Command {
 		Use:   "machines",
 		Short: "Show whether the mesh stores the images that Kubernetes runs",
 		Long: `Show whether the mesh stores the images that the machines of Kubernetes clusters run, and
-whether the machines pull through the mesh. The command names each image that is not stored
-and each machine that bypasses the mesh, with the cause, and then exits with 1. --json lists
-all images and machines.`,
+whether the machines pull through the mesh. The command names each image that is blocked or
+not stored, and each machine that bypasses the mesh, with the cause, and then exits with 1.
+--json lists all images and machines.`,
 	}, (*client.Client).Machines, printMachines, func(list admin.MachineList) error {
 		var errs []error
-		if n := list.Summary.Images - list.Summary.Held; n > 0 {
+		if n := list.Summary.Blocked; n > 0 {
+			errs = append(errs, errors.New(admin.Pluralize(n, "running image is blocked", "running images are blocked")))
+		}
+		if n := list.Summary.Images - list.Summary.Held - list.Summary.Blocked; n > 0 {
 			errs = append(errs, errors.New(admin.Pluralize(n, "running image is not stored", "running images are not stored")))
 		}
 		if n := list.Summary.Bypassing; n > 0 {
@@ -44,10 +47,13 @@ func printMachines(out io.Writer, list admin.MachineList) error {
 		return err
 	}
 	fmt.Fprintln(out, s)
-	var images, machines []string
+	var blocked, images, machines []string
 	for _, i := range list.Images {
-		if !i.Held {
-			images = append(images, fmt.Sprintf("%s\t%s\t%s\t%s", i.Name, cmp.Or(cli.ShortDigest(i.Digest), "-"), cmp.Or(strings.Join(i.Machines, ","), "-"), i.Cause))
+		row := fmt.Sprintf("%s\t%s\t%s\t%s", i.Name, cmp.Or(cli.ShortDigest(i.Digest), "-"), cmp.Or(strings.Join(i.Machines, ","), "-"), i.Cause)
+		if i.Blocked != "" {
+			blocked = append(blocked, row)
+		} else if !i.Held {
+			images = append(images, row)
 		}
 	}
 	for _, m := range list.Machines {
@@ -55,11 +61,15 @@ func printMachines(out io.Writer, list admin.MachineList) error {
 			machines = append(machines, fmt.Sprintf("%s\t%s\t%s\t%s", m.Machine, cmp.Or(m.Cluster, "-"), m.Verdict, cmp.Or(m.Cause, "-")))
 		}
 	}
-	err := errors.Join(printRowsIfAny(out, "NOT STORED\tDIGEST\tRUNS ON\tCAUSE", images), printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines))
+	err := errors.Join(
+		printRowsIfAny(out, "BLOCKED\tDIGEST\tRUNS ON\tCAUSE", blocked),
+		printRowsIfAny(out, "NOT STORED\tDIGEST\tRUNS ON\tCAUSE", images),
+		printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines),
+	)
 	if list.Unreported > 0 {
 		fmt.Fprintf(out, "\n%s not reported lately; check the agents\n", admin.Pluralize(list.Unreported, "machine has", "machines have"))
 	}
-	if unnamed := s.Images - s.Held - len(images) + s.Machines - s.UsingMesh - list.Unreported - len(machines); unnamed > 0 {
+	if unnamed := s.Images - s.Held - len(blocked) - len(images) + s.Machines - s.UsingMesh - list.Unreported - len(machines); unnamed > 0 {
 		fmt.Fprintf(out, "\nnot named here: %d; only administrators and auditors see all images and machines\n", unnamed)
 	}
 	if len(list.Silent) > 0 {

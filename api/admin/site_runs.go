@@ -1,0 +1,116 @@
+package admin
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// RunState says whether an image or a release runs at a site.
+type RunState string
+
+// The values of RunState.
+const (
+	RunReady   RunState = "running" // the site serves it, and all its containers are ready
+	RunUnready RunState = "unready" // a container is not ready, or a pod still has the image that it replaces
+	RunAbsent  RunState = "absent"  // the site serves it, and no pod that is meant to stay ready has it
+	RunUnknown RunState = "unknown" // the site is silent, is older, has no agent, or does not serve it
+)
+
+// RunCounts counts sites by their RunState. All counts are zero from a centre before version 0.10.0.
+type RunCounts struct {
+	Running        int `json:"running"`
+	Unready        int `json:"unready"`
+	NotRunning     int `json:"notRunning"`
+	RunningUnknown int `json:"runningUnknown"`
+}
+
+// CountSite adds one site.
+func (c *RunCounts) CountSite(state RunState) {
+	switch state {
+	case RunReady:
+		c.Running++
+	case RunUnready:
+		c.Unready++
+	case RunAbsent:
+		c.NotRunning++
+	default:
+		c.RunningUnknown++
+	}
+}
+
+// HasPods reports whether any site is known to have a pod. If none is, as for a chart or a fleet without agents, the counts
+// are not worth showing.
+func (c RunCounts) HasPods() bool { return c.Running+c.Unready > 0 }
+
+// DescribeRuns returns a text such as "running at 3, not ready at 1".
+func (c RunCounts) DescribeRuns() string {
+	parts := []string{fmt.Sprint("running at ", c.Running)}
+	if c.Unready > 0 {
+		parts = append(parts, fmt.Sprint("not ready at ", c.Unready))
+	}
+	if c.NotRunning > 0 {
+		parts = append(parts, fmt.Sprint("no pod at ", c.NotRunning))
+	}
+	if c.RunningUnknown > 0 {
+		parts = append(parts, fmt.Sprint("unknown at ", c.RunningUnknown))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// SiteRun says why a site that serves an image is not known to run it.
+type SiteRun struct {
+	Name  string   `json:"name"`
+	State RunState `json:"state"`
+	Why   string   `json:"why"`
+}
+
+// BlockRuns says where a blocked image still runs.
+type BlockRuns struct {
+	Sites   SiteCount `json:"sites,omitzero"`
+	Unknown int       `json:"unknown,omitempty"` // other sites, for which that cannot be ruled out
+	// Here says that machines of this mesh's own clusters run it, and Machines names the first few.
+	Here     bool     `json:"here,omitempty"`
+	Machines []string `json:"machines,omitempty"`
+}
+
+// String returns a text such as "2 sites, 1 unknown", or "-".
+func (r BlockRuns) String() string {
+	var parts []string
+	if r.Here {
+		parts = append(parts, "this mesh")
+	}
+	if r.Sites.Count > 0 {
+		parts = append(parts, Pluralize(r.Sites.Count, "site", "sites"))
+	}
+	if r.Unknown > 0 {
+		parts = append(parts, fmt.Sprint(r.Unknown, " unknown"))
+	}
+	if len(parts) == 0 {
+		return "-"
+	}
+	return strings.Join(parts, ", ")
+}
+
+// SiteRunningBlocked is a site whose last report shows a blocked image on its machines.
+type SiteRunningBlocked struct {
+	Name     string    `json:"name"`
+	State    string    `json:"state"`
+	Reported time.Time `json:"reported"`
+	// Blocks has the digests of the centre's blocks. It is empty if only the site has the block.
+	Blocks []digest.Digest `json:"blocks,omitempty"`
+}
+
+// DescribeImages returns the short digests of the blocks.
+func (s SiteRunningBlocked) DescribeImages() string {
+	if len(s.Blocks) == 0 {
+		return "an image that the site blocks; flotilla machines there names it"
+	}
+	var names []string
+	for _, d := range s.Blocks {
+		names = append(names, ShortDigest(d))
+	}
+	return strings.Join(names, ", ")
+}
