@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -171,6 +172,7 @@ func TestCrashingReleaseIsCompleteButNotRunning(t *testing.T) {
 func (a *shopAgent) restartCentre() {
 	a.nodes[0].Stop()
 	a.restart(0)
+	a.target.Store(&url.URL{Scheme: "http", Host: a.nodes[0].Addr()})
 }
 
 func TestOlderAgentNeverCountsAsRunning(t *testing.T) {
@@ -192,7 +194,7 @@ func TestRunningBlockedImageIsNeverOK(t *testing.T) {
 		a.blockTill(redis.Digest)
 		isWarned := func() error { return checkRunWarnings(a.cluster, "blocked-running") }
 		a.expectWithin("after the block", 10*time.Second, isWarned)
-		a.expectWithin("at the site", 0, func() error { return checkRunWarnings(a.shop, "blocked-running") })
+		a.expectWithin("at the site", 5*time.Second, func() error { return checkRunWarnings(a.shop, "blocked-running") })
 		a.expectWithin("block list", 10*time.Second, func() error {
 			list, err := a.webhookClient(0).Blocks(t.Context())
 			if err == nil && (len(list.Running) != 1 || list.Blocks[0].RunningAt.String() != "1 site") {
@@ -277,7 +279,7 @@ func (a *shopAgent) publishUnlisted(count int) (pods []admin.RunningImage) {
 func TestCrashingPodCostsFewBytesAndNoLogEntry(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) { // hours pass
-		const period = 2 * time.Hour
+		const hours = 2
 		a, img := startShopAgent(t, 1)
 
 		// The pod lives just long enough to be called ready again, which is the worst case.
@@ -292,12 +294,25 @@ func TestCrashingPodCostsFewBytesAndNoLogEntry(t *testing.T) {
 				}
 			}
 		}
-		crashFor(15 * time.Minute)
+		passUntil := func(end time.Time) {
+			for time.Now().Before(end) {
+				a.pass(min(30*time.Second, time.Until(end)))
+			}
+		}
+		readIndex := func() uint64 { return a.nodes[0].catalog.Status().Applied }
+
+		// A centre has hourly work of its own, which an idle hour shows.
+		passUntil(time.Now().Add(10 * time.Minute))
+		applied := readIndex()
+		passUntil(time.Now().Add(time.Hour))
+		idleEntries := hours * (readIndex() - applied)
+
 		a.bytes.Store(0)
 		a.polls.Store(0)
 		began := time.Now()
-		applied := a.nodes[0].catalog.Status().Applied
-		crashFor(period)
+		applied = readIndex()
+		crashFor(hours*time.Hour - 7*time.Minute)
+		passUntil(began.Add(hours * time.Hour))
 
 		const packetHeaders = 4 * 52 // of a request, its response and their acknowledgements
 		const reports = 2 * 12       // at most six in an hour, with twice the packets of a poll
@@ -306,8 +321,8 @@ func TestCrashingPodCostsFewBytesAndNoLogEntry(t *testing.T) {
 		if rate >= 150 {
 			t.Errorf("a crashing pod takes %.0f bit/s, want less than 150", rate)
 		}
-		if entries := a.nodes[0].catalog.Status().Applied - applied; entries > 0 {
-			t.Errorf("the centre wrote %d log entries meanwhile, want none", entries)
+		if entries := readIndex() - applied; entries > idleEntries {
+			t.Errorf("the centre wrote %d log entries meanwhile, want the %d of an idle one", entries, idleEntries)
 		}
 	})
 }

@@ -191,6 +191,30 @@ report_changes() {
   row "peak memory, MiB" "$(sum_of_nodes status "/^VmHWM/ ? int(\$2 / 1024) : 0")"
 }
 
+count_running() {
+  { administer where pos/app-0:stable --site 'shop-*' --json || true; } | jq .running
+}
+read_log_index() { administer status --json | jq .commit; }
+
+# measure_churn lets the pods of all sites crash and recover. A node replaces a site's summary only once that is five minutes
+# old, so the phase first waits until all earlier changes are stored, and the summaries are old enough to be replaced again.
+measure_churn() {
+  local before after
+  after=$(read_log_index)
+  until [[ ${before:-} == "$after" ]]; do
+    before=$after
+    sleep 335
+    after=$(read_log_index)
+  done
+  simulate crash
+  row "sites that count as running while their pods crash" "$(count_running)" 0
+  sleep 35 # a node stores summaries every 30 s
+  simulate recover
+  row "sites that do not count as running after that" "$((sites - $(count_running)))" 0
+  sleep 35
+  row "log entries for both changes" "$(($(read_log_index) - before))" 0
+}
+
 # measure_block blocks the newest image, and rolls its tag back. The time includes the command.
 measure_block() {
   local image
@@ -246,6 +270,8 @@ for_all begin_idle
 sleep "$idle"
 for_all end_idle
 for_reported report_idle
+select_centre 0
+measure_churn
 # The changes follow the idle time, in which a centre stores the first report of each site.
 for ((turn = 0; turn < 10; turn++)); do for_all measure change change; done
 for_reported report_lists

@@ -9,6 +9,8 @@
 //	enrol TOKEN   starts all sites; answers with the seconds until all have reported their list
 //	change        moves a tag; answers with the seconds until 99 % and all of the sites have the new list
 //	blocked       waits for a block, and answers like change
+//	crash         reports that the pods of all sites are unready; answers with the seconds
+//	recover       reports that they are ready again, and answers like crash
 //	pull ADDRESS  starts a client that keeps pulling an image there; answers after its first pull
 //	settle        waits until no site is disconnected, and stops the clients; answers with the seconds,
 //	              the number of pulls, and that of failed ones
@@ -27,6 +29,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -107,6 +111,14 @@ func (s *simulation) execute(ctx context.Context, command, argument string) (ans
 		return s.measureChange(ctx)
 	case "blocked":
 		return s.measureSpread(start, func(state siteState) bool { return state.blocks > 0 })
+	case "crash", "recover":
+		var reports errgroup.Group
+		reports.SetLimit(maxConnecting)
+		for _, one := range s.sites {
+			reports.Go(func() error { return one.reportPods(ctx, command == "crash") })
+		}
+		err = reports.Wait()
+		return secondsSince(start), err
 	case "pull":
 		return "pulling", s.pulls.start(ctx, s.newClient(argument))
 	case "settle":

@@ -36,6 +36,8 @@ type site struct {
 	transport    *http.Transport
 	state        atomic.Pointer[siteState]
 
+	lastReport atomic.Pointer[sitelist.Report]
+
 	// Only follow uses these fields.
 	isEnrolled bool
 	list       sitelist.List
@@ -133,11 +135,51 @@ func (s *site) pollAndReport(ctx context.Context, token string) error {
 		return nil
 	}
 	report := sitelist.Report{Instance: s.name, Version: "simulated", Complete: s.list.Hash, Current: s.list.Hash, Disk: sitelist.Disk{Total: 1 << 36, Free: 1 << 35}}
-	if _, err := s.call(ctx, http.MethodPut, sitelist.ReportPath, report.WithDirectives(s.list), 0); err != nil {
+	report = report.WithDirectives(s.list)
+	report.Running = sitelist.RunningSummary{Images: listedImages, Held: listedImages, Machines: 1, UsingMesh: 1}
+	var runs sitelist.Runs
+	for _, image := range s.list.Images {
+		runs.Ready = append(runs.Ready, sitelist.RunID(image.Digest))
+	}
+	report = withRuns(report, runs)
+	if _, err := s.call(ctx, http.MethodPut, sitelist.ReportPath, report, 0); err != nil {
 		return err
 	}
+	s.lastReport.Store(&report)
 	s.publishState(true, nil)
 	return nil
+}
+
+func withRuns(report sitelist.Report, runs sitelist.Runs) sitelist.Report {
+	report.Runs = new(runs.Limit())
+	report.RunsHash = report.Runs.ComputeHash()
+	return report
+}
+
+// reportPods repeats the last report, with all images unready if isCrashing. It may run beside followCentre.
+func (s *site) reportPods(ctx context.Context, isCrashing bool) error {
+	report := *s.lastReport.Load()
+	if isCrashing {
+		report = withRuns(report, sitelist.Runs{Unready: report.Runs.Ready})
+	}
+	body, err := json.Marshal(report)
+	if err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, s.baseURL+sitelist.ReportPath, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.SetBasicAuth(sitelist.Credentials(s.name, s.secret))
+	resp, err := s.transport.RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	_, err = readSuccess(resp)
+	return err
 }
 
 func (s *site) acceptList(body []byte) error {

@@ -180,6 +180,12 @@ var actions = map[string]action{
 	"await-tag":        {run: (*world).awaitTag},
 	"check-old-key":    {run: (*world).checkReplacedKey},
 
+	"start-pod":        {run: (*world).startPod},
+	"end-pod":          {run: (*world).endPod},
+	"check-running":    {run: (*world).checkRunning},
+	"check-no-blocked": {run: (*world).checkNoBlockedRuns},
+	"runs-blocked":     {run: (*world).awaitRunningBlocked},
+
 	"forecast":   {run: (*world).forecastAndRelease},
 	"meter":      {run: (*world).meterShop},
 	"took-delta": {run: (*world).checkDeltaCrossed},

@@ -60,6 +60,9 @@ const (
 	claimNoFinding    claim = "no finding"
 	claimCost         claim = "cost of an update"
 	claimForecast     claim = "forecast"
+
+	claimRunning       claim = "where --running"
+	claimNoBlockedRuns claim = "no blocked image runs"
 )
 
 // allClaims must each be checked by the directed scripts.
@@ -67,6 +70,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
 	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
+	claimRunning, claimNoBlockedRuns,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
@@ -77,6 +81,7 @@ var statements = []claim{
 	claimKeptRelease, claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
 	claimSaved, claimEvicted,
+	claimRunning, claimNoBlockedRuns,
 }
 
 // drawnClaims must each be checked in a long run of random scripts.

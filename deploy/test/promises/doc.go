@@ -10,9 +10,10 @@
 //  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block;
 //  6. while one whole copy exists and there is room, the mesh returns to full health by itself, and until then the
 //     status names the cause;
-//  7. with a bucket, no order of events loses a confirmed image, or calls an unreadable one fine.
+//  7. with a bucket, no order of events loses a confirmed image, or calls an unreadable one fine;
+//  8. what is called running does run, and no known blocked image runs behind an "ok".
 //
-// Directed scripts check all seven, random scripts 1, 2 and 5 to 7, and histories 3 to 5. Scripts also compare ranged reads
+// Directed scripts check all eight, random scripts 1, 2 and 5 to 7, and histories 3 to 5. Scripts also compare ranged reads
 // byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
@@ -179,6 +180,7 @@
 //	promise_monitors_test.go  promise 2 in metrics and probes
 //	promise_healing_test.go   promise 6
 //	promise_bucket_test.go    promise 7, and the faults that test it
+//	promise_running_test.go   promise 8, and a site that reports as version 0.9.0 does
 //	promise_comparison_test.go one history with and without a bucket
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history

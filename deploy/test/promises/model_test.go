@@ -44,6 +44,9 @@ type model struct {
 	withdrawn, backedUpWithdrawn []credential
 	namesMade                    int
 
+	pods        []pod
+	olderSecret string // of the site that reports as version 0.9.0 does; "" until it has enrolled
+
 	backedUpAudit []admin.AuditEntry // the newest entry before the backup, if there was one
 
 	backup       []byte

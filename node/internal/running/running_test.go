@@ -32,6 +32,7 @@ func newFixture(t *testing.T) *fixture {
 	f.Service = New(Config{
 		Zone: "a", Settings: api.Settings(catalogtest.Found(t)), Day: day, Log: slog.New(slog.DiscardHandler),
 		IsLeader: func() bool { return true }, FeatureLevel: func() uint32 { return f.level }, Now: func() time.Time { return f.now },
+		BlocksRevision: func() uint64 { return 0 },
 	})
 	return f
 }

@@ -1,10 +1,12 @@
 package fleetcmd
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
 )
 
 func TestWherePrintsUseBesideLists(t *testing.T) {
@@ -27,5 +29,13 @@ func TestCountsOfSitesReadWellWithoutNames(t *testing.T) {
 	err := printImageAtSites(&out, admin.ImageAtSites{Lingering: 1, InUse: 2, UseUnknown: 3})
 	if got := out.String(); err != nil || strings.Contains(got, ":\n") || !strings.Contains(got, "in use beside the list at 2 sites\n") {
 		t.Errorf("%q, %v", got, err)
+	}
+}
+
+func TestGateRefusesAnOlderCentre(t *testing.T) {
+	t.Parallel()
+	err := checkCanRun(frame.ImageName{}, admin.ImageAtSites{Sites: 3, Complete: 3})
+	if !errors.Is(err, errOlderCentre) {
+		t.Errorf("an answer without counts of pods gives %v, want the advice to upgrade", err)
 	}
 }

@@ -91,8 +91,10 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 		t.Fatal("no report while the API is down")
 	}
 	want := admin.MachineReport{Cluster: "u1", Machine: "m1", Expected: 3, Images: []admin.RunningImage{
-		{Name: "busybox", Digest: sum}, {Name: "localhost:5000/debug"}, {Name: "nginx:1.27", Digest: sum},
-		{Name: "quay.io/a/alias:1", AliasDigest: sum}, {Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"}, {Name: "batch"},
+		{Name: "busybox", Digest: sum}, {Name: "localhost:5000/debug", State: admin.ContainerUnready},
+		{Name: "nginx:1.27", Digest: sum, State: admin.ContainerUnready},
+		{Name: "quay.io/a/alias:1", AliasDigest: sum, State: admin.ContainerUnready},
+		{Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"}, {Name: "batch"},
 	}}
 	want.Verdict, want.Cause = a.readVerdict()
 	for i := range want.Images {
@@ -102,5 +104,16 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 		if got := <-reports; !reflect.DeepEqual(got, want) {
 			t.Errorf("got  %+v\nwant %+v", got, want)
 		}
+	}
+
+	a.reporter.podsListed = time.Now().Add(-time.Minute)
+	if countReports(true) != 1 {
+		t.Fatal("no report after the API has been down for a minute")
+	}
+	for i := range want.Images {
+		want.Images[i].State = ""
+	}
+	if got := <-reports; !reflect.DeepEqual(got, want) {
+		t.Errorf("after a minute without the API, got %+v\nwant no states: %+v", got, want)
 	}
 }

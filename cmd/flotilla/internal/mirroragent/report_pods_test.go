@@ -1,0 +1,70 @@
+package mirroragent
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
+)
+
+const readyPod = `{"metadata":{"name":"till"},"spec":{"containers":[{"name":"c","image":"till"}]},
+"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True","lastTransitionTime":"EARLIER"}],
+"containerStatuses":[{"name":"c","ready":true,"state":{"running":{"startedAt":"EARLIER"}}}]}}`
+
+// decodePod returns readyPod with some pairs of texts replaced.
+func decodePod(t *testing.T, changes ...string) (p kubeapi.Pod) {
+	t.Helper()
+	times := strings.NewReplacer(
+		"EARLIER", time.Now().Add(-time.Hour).Format(time.RFC3339),
+		"LATELY", time.Now().Add(-5*time.Second).Format(time.RFC3339),
+	)
+	if err := json.Unmarshal([]byte(times.Replace(strings.NewReplacer(changes...).Replace(readyPod))), &p); err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func TestStateOfAContainer(t *testing.T) {
+	const ready, unready = admin.ContainerReady, admin.ContainerUnready
+	for name, row := range map[string]struct {
+		changes []string
+		want    string
+	}{
+		"ready for long":      {nil, ready},
+		"not ready":           {[]string{`"ready":true`, `"ready":false`}, unready},
+		"waiting":             {[]string{`"running"`, `"waiting"`}, unready},
+		"just started":        {[]string{`"startedAt":"EARLIER"`, `"startedAt":"LATELY"`}, unready},
+		"just became ready":   {[]string{`Time":"EARLIER"`, `Time":"LATELY"`}, unready},
+		"the kubelet is dead": {[]string{`"True"`, `"False"`}, unready},
+		"another condition":   {[]string{`"Ready","status":"True"`, `"PodResizePending","status":"False"`}, ready},
+		"terminating":         {[]string{`"name":"till"`, `"deletionTimestamp":"LATELY"`}, ""},
+		"of a Job":            {[]string{`"name":"till"`, `"ownerReferences":[{"kind":"Job"}]`}, ""},
+		"a template":          {[]string{`"Running"`, `""`}, ""},
+		"an init container":   {[]string{`"containers"`, `"initContainers"`}, ""},
+		"a sidecar":           {[]string{`"containers":[{`, `"initContainers":[{"restartPolicy":"Always",`}, ready},
+	} {
+		if got := listPodImages(decodePod(t, row.changes...))[0].State; got != row.want {
+			t.Errorf("%s: the state is %q, want %q", name, got, row.want)
+		}
+	}
+}
+
+func TestWorstStateOfAnImageCounts(t *testing.T) {
+	for _, states := range [][]string{{"ready", "unready", "unready"}, {"unready", "ready", "unready"}, {"", "ready", "ready"}, {"ready", "", "ready"}} {
+		merged := mergeImages([]admin.RunningImage{{Name: "a", State: states[0]}}, []admin.RunningImage{{Name: "a", State: states[1]}})
+		if len(merged) != 1 || merged[0].State != states[2] {
+			t.Errorf("%q and %q merge to %+v, want one image that is %s", states[0], states[1], merged, states[2])
+		}
+	}
+}
+
+func TestAgentWakesWhenAContainerCountsAsReady(t *testing.T) {
+	a := &Agent{cfg: Config{Interval: time.Hour}}
+	a.reporter.nextReady = findNextReadyTime([]kubeapi.Pod{decodePod(t), decodePod(t, "EARLIER", "LATELY")})
+	if delay := a.computeReportDelay(); delay > 25*time.Second {
+		t.Errorf("5 s after a container became ready, the agent sleeps %s, want at most 25 s", delay)
+	}
+}
