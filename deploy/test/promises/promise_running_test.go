@@ -85,7 +85,7 @@ func (w *world) reportAsOlderSite(ctx context.Context) error {
 		w.olderSecret = secret
 	}
 
-	body, err := w.callAsOlderSite(ctx, http.MethodGet, sitelist.ListPath+"?directives=none", nil)
+	body, err := w.callAsOlderSite(ctx, http.MethodGet, sitelist.ListPath+"?directives="+sitelist.NoDirectives, nil)
 	if err != nil {
 		return err
 	}
