@@ -290,7 +290,7 @@ func (s *server) requireAdminOrAuditor(h handler) handler {
 }
 
 // requireAuditorOrPusher is like requireAdminOrAuditor, but also allows the accounts that may push to the
-// repository of the request.
+// repository of the request. A mirrored repository is pushed at its upstream, so there the right to pull suffices.
 func (s *server) requireAuditorOrPusher(h handler) handler {
 	return s.requireOperatorOr(func(r *http.Request) error {
 		return s.allowAuditorOrPusher(requestStateFrom(r).principal, mux.Vars(r)["name"])
