@@ -358,7 +358,7 @@ func TestPinnedCore(t *testing.T) {
 		"github.com/hashicorp/memberlist v0.7.0",
 		"github.com/hashicorp/raft-wal v0.4.1",
 		"github.com/cockroachdb/pebble/v2 v2.1.7",
-		"go.etcd.io/bbolt v1.5.0", // the repair of the log reads its file format
+		"go.etcd.io/bbolt v1.5.1", // the repair of the log reads its file format
 		"github.com/opencontainers/go-digest v1.0.0",
 		"github.com/gorilla/mux v1.8.1",
 		"github.com/moby/buildkit v0.35.2", // deltas need the exact output of its deflate encoder
