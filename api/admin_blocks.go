@@ -113,19 +113,32 @@ func (s *server) addBlock(w http.ResponseWriter, r *http.Request) (err error) {
 	if b.Repository, err = s.resolveRepository(w, r, b.Repository); err != nil {
 		return err
 	}
+	auditBlock(r, b)
+	done, err := s.addAndDescribeBlock(r, b)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, done)
+}
+
+func auditBlock(r *http.Request, b admin.NewBlock) {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", b.Repository), slog.String("digest", b.Digest.String()),
 		slog.String("blockReason", truncateForLog(b.Reason)), slog.Bool("dryRun", b.DryRun))
+}
+
+// addAndDescribeBlock adds the block, and says what the recall of its image moves.
+func (s *server) addAndDescribeBlock(r *http.Request, b admin.NewBlock) (admin.BlockChange, error) {
 	describeRecall := func(*admin.BlockChange) {}
 	if s.Admin.Releases != nil {
 		describeRecall = s.Admin.Releases.PrepareRecall(r.Context())
 	}
-	done, err := s.Admin.Blocks.AddBlock(r.Context(), state.accountName, b)
+	done, err := s.Admin.Blocks.AddBlock(r.Context(), requestStateFrom(r).accountName, b)
 	if err != nil {
-		return err
+		return done, err
 	}
 	describeRecall(&done)
-	return writeJSON(w, http.StatusOK, done)
+	return done, nil
 }
 
 // removeBlock handles DELETE /flotilla/v1/blocks?digest=.

@@ -71,18 +71,22 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", move.Repository), slog.String("reference", move.Tag),
 		slog.String("digest", move.To.String()), slog.String("replaced", move.From.String()))
+	if err := s.commitTagRollback(r, move); err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, move)
+}
+
+func (s *server) commitTagRollback(r *http.Request, move admin.Rollback) error {
 	repos := []string{move.Repository}
 	if errors.Is(s.checkImageUnblocked(r.Context(), move.Repository, move.From), oci.ErrDenied) {
 		repos = nil // a recall also moves mirrored tags, which accept no push
 	}
-	err = s.publish(r, repos, func() (publication, error) { return describeRollback(s, r, move) })
+	err := s.publish(r, repos, func() (publication, error) { return describeRollback(s, r, move) })
 	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrManifestBlobUnknown) || errors.Is(err, errNoLiveCopy) {
 		err = oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", move.To, move.Tag).Wrap(err)
 	}
-	if err != nil {
-		return err
-	}
-	return writeJSON(w, http.StatusOK, move)
+	return err
 }
 
 // describeRollback returns the publication that moves a tag back with its group.

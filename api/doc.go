@@ -115,6 +115,7 @@
 //	page_tag_previews.go  what setting, promoting or deleting a tag would do
 //	page_tag_forms.go   the forms that then do it
 //	page_releases.go    the page of releases, and the preview and form of a rollback or an undo
+//	page_rollout_forms.go  the previews and forms that pause, resume and recall a rollout
 //	page_mesh.go        the access and upstreams pages
 //	page_fleet.go       the rollouts and sites on the home page
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image

@@ -66,13 +66,17 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 		Effects: []string{tags + " would move in one step. No image would be blocked or deleted."},
 		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
 	}
-	for _, f := range plan.Following {
-		view.Effects = append(view.Effects, formatSentence(f.When.Describe()+": "+admin.Pluralize(f.Sites.Count, "site", "sites")))
-	}
-	for _, warning := range plan.Warnings {
-		view.Warnings = append(view.Warnings, formatSentence(warning))
-	}
+	view.Effects = append(view.Effects, describeFollowing(plan.Following)...)
+	view.Warnings = formatSentences(plan.Warnings)
 	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// describeFollowing returns a sentence for each time at which sites follow a change.
+func describeFollowing(following []admin.FollowingSites) (sentences []string) {
+	for _, f := range following {
+		sentences = append(sentences, formatSentence(f.When.Describe()+": "+admin.Pluralize(f.Sites.Count, "site", "sites")))
+	}
+	return sentences
 }
 
 // handleRollbackForm handles POST /releases/rollback?repo=&tag=&to=&change=&plan=.
@@ -135,10 +139,14 @@ func (s *server) warnOfSplitRelease(w http.ResponseWriter, r *http.Request, repo
 		return nil, err
 	}
 	warnings, err := s.Admin.Releases.WarnOfSplit(viewer, repo, tag)
-	for i, warning := range warnings {
-		warnings[i] = formatSentence(warning)
+	return formatSentences(warnings), err
+}
+
+func formatSentences(warnings []string) (sentences []string) {
+	for _, warning := range warnings {
+		sentences = append(sentences, formatSentence(warning))
 	}
-	return warnings, err
+	return sentences
 }
 
 // formatSentence turns a warning of a command, which is not empty, into one of a page.

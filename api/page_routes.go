@@ -65,6 +65,10 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		releasesPagePath: {"GET": s.withOptionalLogin(s.serveReleasesPage)},
 		rollbackFormPath: {"GET": s.withOptionalLogin(s.serveRollbackPreview), "POST": s.handleRollbackForm},
 
+		pausePagePath:  s.pageWithForms(s.buildPausePreview, formHandlers{"pause-sites": s.handlePauseForm}),
+		resumePagePath: s.pageWithForms(s.buildResumePreview, formHandlers{"resume-sites": s.handleResumeForm}),
+		recallPagePath: s.pageWithForms(s.buildRecallPreview, formHandlers{"add-block": s.handleRecallForm}),
+
 		auditPagePath:        {"GET": s.requireAdminOrAuditor(s.serveAuditPage)},
 		auth.SSOPath:         {"GET": s.beginSSO},
 		auth.SSOCallbackPath: {"GET": s.finishSSO},
@@ -126,6 +130,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.HasSites = s.maySeeSiteNames(r) && s.Fleet != nil && s.fleet.CountSites() > 0
 	f.HasReleases = (f.Admin || f.Account != "") && s.Admin.Releases != nil && s.Fleet != nil && s.fleet.CountSites() > 0
 	f.HasBlocks = f.Admin && s.Admin.Blocks != nil && s.Admin.Blocks.CountBlocks() > 0
+	f.MayControlRollouts = f.HasSites && f.Account != "" && s.Auth.Allow(principal, "", auth.Admin) == nil
 	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f
 }

@@ -67,3 +67,35 @@ type Rollback struct {
 	// Cause is the blocked REPOSITORY:TAG or REPOSITORY@DIGEST behind the plan, if the plan moves no tag of the recalled image.
 	Cause string `json:"cause,omitempty"`
 }
+
+// ToRollback returns the move of the image's tag to LastComplete.
+func (b BrokenImage) ToRollback() Rollback {
+	return Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
+}
+
+// GroupRollbacks returns the moves of each plan. A request for the first carries out all. An older node names no plans,
+// and moves each tag alone.
+func (l BrokenList) GroupRollbacks() (groups [][]Rollback) {
+	var moves []Rollback
+	for _, b := range l.Images {
+		if b.CanRollBack() {
+			moves = append(moves, b.ToRollback())
+		}
+	}
+
+	groupOf := map[string]int{}
+	for _, move := range append(moves, l.Together...) {
+		if i, isKnown := groupOf[move.Plan]; isKnown && move.Plan != "" {
+			groups[i] = append(groups[i], move)
+			continue
+		}
+		groupOf[move.Plan] = len(groups)
+		groups = append(groups, []Rollback{move})
+	}
+	return groups
+}
+
+// GroupRollbacks is BrokenList.GroupRollbacks for the tags of a new block.
+func (c BlockChange) GroupRollbacks() [][]Rollback {
+	return BrokenList{Images: c.Tags, Together: c.Together}.GroupRollbacks()
+}

@@ -34,6 +34,8 @@ type Frame struct {
 	HasScans  bool   // scanning is set up
 
 	HasReleases bool // the mesh has edge sites, and the client has logged in or need not
+
+	MayControlRollouts bool // the mesh has edge sites, and the client may pause, resume and recall
 }
 
 // Home is the home page, with the registry's health and instructions for using it.

@@ -11,10 +11,20 @@ type Preview struct {
 	Effects  []string
 	Diff     string // as the command prints it for --dry-run
 
-	Button string
+	Sites       *SiteChoice // nil unless the client may choose the sites that the change is for
+	NeedsReason bool        // the form has a field for the reason of a block
+
+	Button string            // empty if there is nothing to confirm
 	Action string            // the URL to which Button posts
 	Fields map[string]string // the body of that request
 	Back   string            // the page to which "Cancel" leads
 }
 
 func (Preview) templateName() string { return "preview" }
+
+// SiteChoice is the form in which a client selects the sites of a pause or a resume.
+type SiteChoice struct {
+	admin.SiteSelector
+	OffersHold   bool // the form has a box for HoldsNewTags
+	HoldsNewTags bool
+}

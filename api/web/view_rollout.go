@@ -3,8 +3,11 @@ package web
 import (
 	"cmp"
 	"fmt"
+	"html/template"
+	"net/url"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -77,6 +80,32 @@ func selectRollouts(groups []admin.ReleaseGroup) []admin.ReleaseGroup {
 		}
 	}
 	return groups[:min(len(groups), maxHomeRollouts)]
+}
+
+// formatSiteQuery returns the query that selects the sites of a group's only pin, or "" if it has several. Each of
+// selectors is the text of an admin.SiteSelector.
+func formatSiteQuery(selectors []string) template.URL {
+	if len(selectors) != 1 {
+		return ""
+	}
+
+	site, labels, _ := strings.Cut(strings.TrimSuffix(selectors[0], "]"), "[")
+	query := url.Values{"site": {site}}
+	if labels != "" {
+		query.Set("label", labels)
+	}
+	return template.URL("?" + query.Encode())
+}
+
+// maxRecallButtons limits the buttons of one release. The page of each image has its own.
+const maxRecallButtons = 4
+
+// selectRecallable returns the first images that a release has brought, and that are not blocked.
+func selectRecallable(release admin.Release) []admin.ReleaseImage {
+	images := slices.DeleteFunc(slices.Clone(release.Images), func(image admin.ReleaseImage) bool {
+		return !image.Changed || image.Digest == "" || image.State == admin.ImageBlocked
+	})
+	return images[:min(len(images), maxRecallButtons)]
 }
 
 // nameRelease returns the version that all images of a release share, or else the first images that it has changed.

@@ -83,6 +83,8 @@ func (p *Pages) parseTemplates() (*template.Template, error) {
 		"savedBytes": func(cost admin.LinkCost) int64 { return max(cost.Size-cost.Bytes, 0) },
 
 		"firstRollouts":     selectRollouts,
+		"siteQuery":         formatSiteQuery,
+		"recallable":        selectRecallable,
 		"releaseName":       nameRelease,
 		"rolloutBar":        layOutRolloutBar,
 		"download":          measureDownload,

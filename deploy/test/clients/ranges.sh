@@ -45,7 +45,7 @@ follow_range() {
   release_chart 1.1.0
   await 30 selects 1.1.0
 
-  at_centre block add "$site/till:1.1.0" --reason 'wrong prices' --rollback --yes
+  at_centre block add "$site/till@$(at_centre inspect "$site/till:1.1.0" --json | jq -r .digest)" --reason 'wrong prices' --rollback --yes
   await 30 selects 1.0.0
 
   at_centre edge pause "$site" 2>&1 | grep -F -- --hold-new-tags
@@ -73,6 +73,7 @@ refuse_incomplete_list() {
 }
 
 need curl
+need jq
 install_tool helm
 [[ -n ${FLOTILLA:-} ]] || build_all
 isolate

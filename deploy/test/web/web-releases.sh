@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lists releases and rolls them back with Chromium, at the widths of a desk and a telephone, and checks what a real site serves
+# Lists, rolls back, pauses, resumes and recalls releases with Chromium, at the widths of a desk and a telephone, and checks what a real site serves
 # then. The pictures stay in .cache/web/releases. As root on Debian: what is missing is installed, and everything else happens in
 # a network namespace without a route to the outside.
 set -euo pipefail
@@ -75,4 +75,36 @@ see Activity
 look activity
 END
 expect_at_shop pos/till:v2 pos/pay:v2 pos/menu:v2
+
+say "web: the first page pauses, resumes and recalls a release"
+browse <<END
+open /
+look first-page
+press Pause…
+look pause
+press Pause 1 site
+see Requested a pause
+END
+manage tag pos/till:v3 pos/pay:v3 pos/menu:v2 stable
+manage where pos/till:stable --site shop-1 --staged --wait 1m >/dev/null
+browse <<END
+width 390
+open /
+press Resume…
+see v2 → v3
+look resume
+press Resume 1 site
+see Resumed 1 site
+END
+expect_at_shop pos/till:v3 pos/pay:v3
+browse <<END
+open /
+press Recall pos/till v3…
+type Reason, which refused clients see=wrong prices
+look recall
+press Block and roll back
+see 2 tags were rolled back
+look recalled
+END
+expect_at_shop pos/till:v2 pos/pay:v2
 say "web: the pictures are in $pictures"

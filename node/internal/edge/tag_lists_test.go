@@ -28,7 +28,7 @@ func (m *testMesh) applyRangeStep(step string) {
 	m.t.Helper()
 	var images []sitelist.Image
 	var settings sitelist.Settings
-	var directives *sitelist.Directives
+	directives := &sitelist.Directives{Hash: sitelist.NoDirectives}
 	for word := range strings.FieldsSeq(step) {
 		switch word {
 		case "pause":

@@ -48,7 +48,7 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 	}
 	change.Warnings = append(change.Warnings, describePausedSites(classes, isBlocked)...)
 
-	var versions []admin.ReleaseChange
+	var companions []admin.ReleaseImage
 	err := s.read(newAuditor(), func(r *reader) (err error) {
 		if change.Changes, err = r.locateMoves(moves); err != nil {
 			return err
@@ -59,8 +59,8 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 			return err
 		}
 
-		versions, err = r.addFallbackChanges(change)
-		return err
+		companions, err = r.listCompanions(change, isBlocked)
+		return cmp.Or(err, r.addFallbackChanges(change))
 	})
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 		}
 	}
 	change.PausedChanges, _, err = s.describeSiteMoves(ctx, passing)
-	return cmp.Or(err, s.addChangeFacts(ctx, change.Changes), s.warnOfTagsInRanges(ctx, change, versions, isBlocked))
+	return cmp.Or(err, s.addChangeFacts(ctx, change.Changes), s.warnOfTagsInRanges(ctx, change, companions))
 }
 
 // listRecallMoves returns the moves that --rollback makes.
@@ -164,8 +164,7 @@ func listMovesPastPause(class *fleet.SiteClass, isBlocked map[digest.Digest]bool
 }
 
 // addFallbackChanges adds the rows for the pins with a list or --newest, whose sites get an earlier version under other tags.
-// It returns the rows of the pins with --newest, which version ranges can follow.
-func (r *reader) addFallbackChanges(change *admin.BlockChange) (versions []admin.ReleaseChange, _ error) {
+func (r *reader) addFallbackChanges(change *admin.BlockChange) error {
 	for _, p := range r.pins {
 		g := group{ReleaseGroup: describeGroup(p)}
 		i := slices.IndexFunc(change.Fallbacks, func(f admin.Fallback) bool {
@@ -179,7 +178,7 @@ func (r *reader) addFallbackChanges(change *admin.BlockChange) (versions []admin
 			continue
 		}
 		if err := r.readReleases(&g, p); err != nil {
-			return nil, err
+			return err
 		}
 		changes, isGuessed := g.describeFallback(change.Fallbacks[i], p.Together)
 		for _, c := range changes {
@@ -190,16 +189,13 @@ func (r *reader) addFallbackChanges(change *admin.BlockChange) (versions []admin
 				change.Changes = append(change.Changes, c)
 			}
 		}
-		if g.Kind == admin.ReleasesOfNewest {
-			versions = append(versions, changes...)
-		}
 		if isGuessed && !change.Guessed {
 			change.Guessed = true
 			change.Warnings = append(change.Warnings, "the release that the sites "+p.Selector().String()+
 				" get instead is a guess from the names and times of tags; check it with flotilla releases")
 		}
 	}
-	return versions, nil
+	return nil
 }
 
 // describeFallback returns the rows from the last release with the blocked image of f to the newest earlier one that f brings

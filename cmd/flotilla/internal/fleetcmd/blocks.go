@@ -139,7 +139,7 @@ func addBlock(c *cobra.Command, r *cli.Remote, request admin.NewBlock, rollback,
 	result := blockResult{BlockChange: done, Moved: []admin.Rollback{}, DryRun: request.DryRun}
 	var errs []error
 	if rollback && !request.DryRun {
-		for _, moves := range groupRollbacks(admin.BrokenList{Images: done.Tags, Together: done.Together}) {
+		for _, moves := range done.GroupRollbacks() {
 			if err := r.Client().RollBack(c.Context(), moves[0]); err != nil {
 				errs = append(errs, fmt.Errorf("%s:%s: %w", moves[0].Repository, moves[0].Tag, err))
 			} else {

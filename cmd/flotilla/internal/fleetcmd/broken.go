@@ -83,7 +83,7 @@ func fetchBrokenImages(ctx context.Context, r *cli.Remote, filter frame.ImageNam
 		isSelected := (b.Tag != "" && b.Tag == filter.Ref.Tag) || filter.MatchesDigest(b.Digest)
 		isOmitted := filter.HasRef && !isSelected
 		if isOmitted && b.CanRollBack() { // it may still return with a selected tag
-			list.Together = append(list.Together, toRollback(b))
+			list.Together = append(list.Together, b.ToRollback())
 		}
 		return isOmitted
 	})
@@ -165,17 +165,13 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.LacksAllPlatforms }) {
 		fmt.Fprintln(out, "An index was pushed without its platforms. Copy them with skopeo copy --all; crane and oras skip an index that exists.")
 	}
-	if moves := slices.Concat(groupRollbacks(list)...); len(moves) > 0 {
+	if moves := slices.Concat(list.GroupRollbacks()...); len(moves) > 0 {
 		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
 	}
 	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
 		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
 	}
 	return nil
-}
-
-func toRollback(b admin.BrokenImage) admin.Rollback {
-	return admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
 }
 
 // listCompanions returns the moves of list.Together that belong to a plan of list.Images, and are not listed there. Each
@@ -186,7 +182,7 @@ func listCompanions(list admin.BrokenList) (companions []admin.Rollback) {
 	for _, b := range list.Images {
 		if b.CanRollBack() && b.Plan != "" {
 			hasPlan[b.Plan] = true
-			isSeen[toRollback(b)] = true
+			isSeen[b.ToRollback()] = true
 		}
 	}
 	for _, move := range list.Together {
@@ -196,27 +192,6 @@ func listCompanions(list admin.BrokenList) (companions []admin.Rollback) {
 		}
 	}
 	return companions
-}
-
-// groupRollbacks returns the moves of each plan. A request for the first carries out all. An older node names no plans,
-// and moves each tag alone.
-func groupRollbacks(list admin.BrokenList) (groups [][]admin.Rollback) {
-	var moves []admin.Rollback
-	for _, b := range list.Images {
-		if b.CanRollBack() {
-			moves = append(moves, toRollback(b))
-		}
-	}
-	groupOf := map[string]int{}
-	for _, move := range append(moves, list.Together...) {
-		if i, isKnown := groupOf[move.Plan]; isKnown && move.Plan != "" {
-			groups[i] = append(groups[i], move)
-			continue
-		}
-		groupOf[move.Plan] = len(groups)
-		groups = append(groups, []admin.Rollback{move})
-	}
-	return groups
 }
 
 // rollbackResult is the JSON output of broken --rollback.
@@ -230,7 +205,7 @@ type rollbackResult struct {
 // moved.
 func rollBackTags(c *cobra.Command, r *cli.Remote, list admin.BrokenList, confirm cli.Confirmation, asJSON bool) error {
 	out := cli.MessageWriter(c, asJSON)
-	groups := groupRollbacks(list)
+	groups := list.GroupRollbacks()
 	moves := slices.Concat(groups...)
 	if err := printBroken(out, list); err != nil {
 		return err
@@ -268,7 +243,7 @@ func printRollbacks(out io.Writer, result rollbackResult) error {
 	}
 	left := 0
 	for _, b := range result.Images {
-		if b.Tag != "" && !slices.Contains(result.Moved, toRollback(b)) {
+		if b.Tag != "" && !slices.Contains(result.Moved, b.ToRollback()) {
 			left++
 		}
 	}
