@@ -40,6 +40,12 @@ func (c *Catalog) BucketSaves() (snapshots []string, result []byte, _ error) {
 	return snapshots, result, wrapReadError("saves into the bucket", err)
 }
 
+// BucketSaveID returns from the local replica the ID of the save that has begun last, or "".
+func (c *Catalog) BucketSaveID() (string, error) {
+	id, err := c.state.BucketSaveID()
+	return id, wrapReadError("saves into the bucket", err)
+}
+
 // RecordBucketSave returns ErrConflict if another save has begun since this one, or the mesh has left the bucket.
 func (c *Catalog) RecordBucketSave(ctx context.Context, step BucketSave) error {
 	op := &wire.BucketSave{

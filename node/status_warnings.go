@@ -63,7 +63,11 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 	}
 	c := s.Copies
 	if c.Lost > 0 {
-		add(health.New(health.BlobsLost, admin.Pluralize(c.Lost, "blob is lost: no member has it; push its images again", "blobs are lost: no member has them; push their images again")).
+		advice := "push"
+		if s.Bucket != nil {
+			advice = "run flotilla bucket save, and if that does not help, push"
+		}
+		add(health.New(health.BlobsLost, admin.Pluralize(c.Lost, "blob is lost: no member has it; "+advice+" its images again", "blobs are lost: no member has them; "+advice+" their images again")).
 			WithProblem(admin.Pluralize(c.Lost, "blob is lost", "blobs are lost")))
 	}
 	if c.Unavailable > 0 {

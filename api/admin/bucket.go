@@ -43,12 +43,56 @@ type BucketStatus struct {
 	Silent []string      `json:"silent,omitempty"` // names of the members that did not say whether they can read the bucket
 	// FeatureLevel is that of the mesh, or 0 from nodes before 0.9.0. It tells a saver which fields it may send.
 	FeatureLevel uint32 `json:"featureLevel,omitempty"`
-	// IsSaveDue means that disks need a save before its usual time.
+	// IsSaveDue means that a save is needed before its usual time. In the response to a poll, it leaves out the two
+	// reasons below, for which a saver backs off.
 	IsSaveDue bool `json:"saveDue,omitempty"`
+	// HasUncheckedLoss means that an object was lost, and no save has looked for all others since.
+	HasUncheckedLoss bool `json:"uncheckedLoss,omitempty"`
+	// HasUncheckedExpiry means that a node has seen an announced expiry which no save has confirmed.
+	HasUncheckedExpiry bool `json:"uncheckedExpiry,omitempty"`
+	// Rules is what the mesh knows of the lifecycle rules. Nodes before 0.10.0 omit it.
+	Rules BucketRules `json:"lifecycleRules,omitzero"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".
 	PruningHeld string `json:"pruningHeld,omitempty"`
 	// Problems has a sentence for everything that needs the operator.
 	Problems []string `json:"problems,omitempty"`
+}
+
+// BucketRulesState says whether lifecycle rules threaten the blobs' objects.
+type BucketRulesState string
+
+// Only harmful rules keep the disks from relying on the bucket.
+const (
+	BucketRulesAbsent   BucketRulesState = "absent"
+	BucketRulesHarmless BucketRulesState = "harmless"
+	BucketRulesHarmful  BucketRulesState = "harmful"
+	BucketRulesUnknown  BucketRulesState = "unknown"
+)
+
+// BucketRules is the verdict on a bucket's lifecycle rules. The zero value means that they are unknown.
+type BucketRules struct {
+	State  BucketRulesState `json:"state"`
+	Reason string           `json:"reason,omitempty"` // why they are unknown, and what to do
+}
+
+// IsUnknown reports whether the rules could not be checked.
+func (r BucketRules) IsUnknown() bool { return r.State == "" || r.State == BucketRulesUnknown }
+
+// Describe returns a phrase that begins with the state.
+func (r BucketRules) Describe() string {
+	switch {
+	case r.State == BucketRulesAbsent:
+		return "no rules"
+	case r.State == BucketRulesHarmless:
+		return "checked: no rule deletes or archives the blobs"
+	case r.State == BucketRulesHarmful:
+		return "checked: a rule deletes or archives the blobs"
+	case r.State == "":
+		return "unknown: no save has checked the rules; that needs version 0.10.0 or later at the saver and the nodes"
+	case r.Reason == "":
+		return "unknown: the rules could not be checked"
+	}
+	return "unknown: the rules could not be checked: " + r.Reason
 }
 
 // BucketSaverState is the parameter "saver" of GET /bucket, with which a saver says that it is running.
@@ -70,6 +114,8 @@ type BucketUsage struct {
 	OnlyBytes    int64 `json:"onlyBytes"` // the part of SavedBytes that has no home on a disk
 	UnsavedBlobs int64 `json:"unsavedBlobs"`
 	UnsavedBytes int64 `json:"unsavedBytes"`
+	// LostBlobs counts the blobs that no disk has, and that do not count as saved. A save looks for their objects.
+	LostBlobs int64 `json:"lostBlobs,omitempty"`
 	// ReplaceableBlobs counts the saved blobs whose objects have faults, and which a disk has.
 	ReplaceableBlobs int64 `json:"replaceableBlobs,omitempty"`
 }
@@ -100,6 +146,10 @@ type BucketLifecycle struct {
 	AreRulesKnown bool   `json:"rulesKnown,omitempty"` // the saver could read the bucket's rules
 	Rule          string `json:"rule,omitempty"`       // the name of one that covers blobs
 	IsAnnounced   bool   `json:"announced,omitempty"`  // the server has announced the expiry of an object
+
+	// Rules is the verdict on the rules alone. Savers before 0.10.0 omit it, and take any rule that they do not understand
+	// for harmless.
+	Rules BucketRules `json:"rules,omitzero"`
 }
 
 // BucketFault is a reason why some members cannot rely on the bucket.
@@ -157,6 +207,8 @@ type BucketSave struct {
 	PruningHeld string    `json:"pruningHeld,omitempty"` // as in BucketStatus
 	// LifecycleRule is the BucketLifecycle.Rule that the mesh has recorded.
 	LifecycleRule string `json:"lifecycleRule,omitempty"`
+	// HarmlessRules are those of BucketSaveStep that the mesh has recorded.
+	HarmlessRules []string `json:"harmlessRules,omitempty"`
 }
 
 // BucketSaveStep is the request of PUT /bucket/saves.
@@ -173,6 +225,9 @@ type BucketSaveStep struct {
 	// Unreadable has the error of each object that could not be read to its end. Such a step needs no ID.
 	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
 	Lifecycle  *BucketLifecycle         `json:"lifecycle,omitempty"`
+	// HarmlessRules goes with Lifecycle. It names the rules that expire only noncurrent versions of the blobs, which Ceph
+	// announces as the expiry of current ones.
+	HarmlessRules []string `json:"harmlessRules,omitempty"`
 }
 
 // BucketSaveEnd says how a save went.

@@ -43,6 +43,21 @@ func (s *State) BucketSaves() (snapshots []string, result []byte, _ error) {
 	return snapshots, result, err
 }
 
+// BucketSaveID returns the ID of the save that has begun last, or "".
+func (s *State) BucketSaveID() (id string, _ error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return "", err
+	}
+	defer s.mu.RUnlock()
+
+	_, err = get(db, bucketSaveKey(), func(v []byte) error {
+		id = string(v)
+		return nil
+	})
+	return id, err
+}
+
 // BucketFaults returns the finding about each object that has a recorded fault.
 func (s *State) BucketFaults() (map[digest.Digest][]byte, error) {
 	db, err := s.acquireDB()

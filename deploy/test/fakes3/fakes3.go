@@ -68,6 +68,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Refuse(w, http.StatusNotFound, "NoSuchUpload")
 	case id != "" || query.Has("uploads"):
 		s.serveUpload(w, r, key, body)
+	case query.Has("lifecycle"):
+		Refuse(w, http.StatusNotFound, "NoSuchLifecycleConfiguration")
 	case key == "":
 		s.writePage(w, query.Get("prefix"), max(query.Get("continuation-token"), query.Get("start-after")))
 	case r.Method == http.MethodPut:

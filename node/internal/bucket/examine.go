@@ -2,6 +2,7 @@ package bucket
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"maps"
 	"math"
@@ -31,7 +32,7 @@ func (s *Service) examineSuspects(ctx context.Context, t *target) {
 		}
 	}
 
-	if err := s.examineObjects(ctx, t, due); err != nil {
+	if err := s.examineObjects(ctx, t, due, s.noteLoss); err != nil {
 		s.cfg.Log.Debug("objects of the bucket could not be examined", "error", err)
 	}
 }
@@ -54,7 +55,8 @@ type examination struct {
 
 // examineObjects reads the objects of ds, and removes the marks of those that prove to be gone or damaged. All members
 // learn of the others that fail, so that none relies on them. Without a readable marker, a failure says nothing.
-func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Digest) error {
+// onLoss, unless nil, is called for a loss that was neither recorded before, nor found by a saver that reads all objects.
+func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Digest, onLoss func(context.Context, *target) error) error {
 	asOf := s.cfg.Catalog.Applied()
 	recorded := s.currentFindings(t)
 	results := make([]examination, len(ds))
@@ -74,17 +76,28 @@ func (s *Service) examineObjects(ctx context.Context, t *target, ds []digest.Dig
 	}
 
 	var gone []digest.Digest
+	hasNewLoss := false
 	news := map[digest.Digest]fault{}
 	for _, e := range results {
+		before := recorded.faults[e.blob]
+		isExpected := before.IsGone || before.isFromSaver()
+		hasNewLoss = hasNewLoss || (e.found.IsGone && !isExpected)
+
 		// No metadata can record the loss of a last copy, so it keeps its mark, and its fault tells of the loss.
 		isUnmarked := e.found.IsGone && !s.isLastCopy(e.blob)
 		if isUnmarked {
 			gone = append(gone, e.blob)
-		} else if s.applyExamination(t, e, recorded.faults[e.blob], asOf) {
+		} else if s.applyExamination(t, e, before, asOf) {
 			news[e.blob] = e.found
 		}
 	}
 
+	// This comes before the marks go, because nothing finds the loss of a blob without a mark again.
+	if hasNewLoss && onLoss != nil {
+		if err := onLoss(ctx, t); err != nil {
+			return err
+		}
+	}
 	if err := s.shareFaults(ctx, t, news, asOf); err != nil {
 		return err
 	}
@@ -166,12 +179,12 @@ func (s *Service) examineObject(ctx context.Context, t *target, d digest.Digest,
 
 	check := max(known.Check, probed.Check)
 	if check == checkRange || known.Offset > 0 {
-		if reached, err := t.copyRange(ctx, io.Discard, d, known.Offset, checkedRangeSize); err != nil {
+		if reached, err := s.copyRange(ctx, t, io.Discard, d, known.Offset, checkedRangeSize); err != nil {
 			return newFault(err, checkContent, reached)
 		}
 	}
 	if check == checkContent {
-		if reached, err := t.verifyContent(ctx, d); err != nil {
+		if reached, err := s.verifyContent(ctx, t, d); err != nil {
 			return newFault(err, checkContent, reached)
 		}
 	}
@@ -183,9 +196,9 @@ func (s *Service) examineObject(ctx context.Context, t *target, d digest.Digest,
 }
 
 // verifyContent returns errDamaged unless the object matches d. reached is as for copyRange.
-func (t *target) verifyContent(ctx context.Context, d digest.Digest) (reached int64, _ error) {
+func (s *Service) verifyContent(ctx context.Context, t *target, d digest.Digest) (reached int64, _ error) {
 	verifier := d.Verifier()
-	if reached, err := t.copyRange(ctx, verifier, d, 0, math.MaxInt64); err != nil {
+	if reached, err := s.copyRange(ctx, t, verifier, d, 0, math.MaxInt64); err != nil {
 		return reached, err
 	}
 	if !verifier.Verified() {
@@ -196,12 +209,18 @@ func (t *target) verifyContent(ctx context.Context, d digest.Digest) (reached in
 
 // copyRange copies up to length bytes from off. It resumes while it makes progress, so that a bad link condemns no
 // object. With an error, reached is the first byte that cannot be read.
-func (t *target) copyRange(ctx context.Context, w io.Writer, d digest.Digest, off, length int64) (reached int64, _ error) {
+func (s *Service) copyRange(ctx context.Context, t *target, w io.Writer, d digest.Digest, off, length int64) (reached int64, _ error) {
 	for {
 		body, size, err := t.reader.OpenBlob(ctx, d, off)
 		if err != nil {
 			return off, err
 		}
+		// Only a probe proves a wrong size. This response may be a proxy's page.
+		if compareSize(s.lookUpBlob(d), size) == errDamaged {
+			_ = body.Close()
+			return off, fmt.Errorf("a download has %d bytes, which is not the object's size: check any proxy before the server", size)
+		}
+
 		n, err := io.CopyN(w, body, min(length, size-off))
 		_ = body.Close()
 

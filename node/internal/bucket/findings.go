@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -35,6 +36,11 @@ type fault struct {
 
 func (f fault) isUnreadable() bool { return f.Cause != "" && !f.Expires }
 
+// saverCausePrefix begins the cause of a fault that a saver has reported.
+const saverCausePrefix = "the saver reports"
+
+func (f fault) isFromSaver() bool { return strings.HasPrefix(f.Cause, saverCausePrefix) }
+
 func (f fault) isProvenDamaged() bool {
 	return f.Cause == errDamaged.Error() && f.Check == checkContent
 }
@@ -61,6 +67,11 @@ type findings struct {
 	obstacle string
 	// areMarksComplete means that no blob depends on an object without a mark, as those of 0.8.0 may.
 	areMarksComplete bool
+
+	rules         admin.BucketRules
+	harmlessRules []string // see admin.BucketSaveStep
+
+	hasUncheckedLoss, hasUncheckedExpiry bool // see admin.BucketStatus
 }
 
 // recordsFaults reports whether the mesh has the feature level for findings. Below it, members only tell each other.
@@ -106,7 +117,13 @@ func (s *Service) readFindings() (*findings, error) {
 		return nil, err
 	}
 
-	found := &findings{faults: map[digest.Digest]fault{}, areMarksComplete: record.HasMarkedUnlinked}
+	found := &findings{
+		faults:           map[digest.Digest]fault{},
+		areMarksComplete: record.HasMarkedUnlinked,
+		rules:            record.Lifecycle.Rules,
+		harmlessRules:    record.HarmlessRules,
+		hasUncheckedLoss: record.Loss != "",
+	}
 	lifecycle := record.Lifecycle
 	for d, text := range encoded {
 		var f fault
@@ -116,16 +133,30 @@ func (s *Service) readFindings() (*findings, error) {
 		found.faults[d] = f
 		lifecycle.IsAnnounced = lifecycle.IsAnnounced || f.Expires
 	}
+
 	found.obstacle = describeLifecycle(lifecycle)
+	found.hasUncheckedExpiry = found.obstacle != "" && describeLifecycle(record.Lifecycle) == ""
+
+	// An unknown verdict stays beside an obstacle, because its reason says what keeps a saver from ending that.
+	switch {
+	case found.hasUncheckedExpiry:
+		found.rules = admin.BucketRules{State: admin.BucketRulesUnknown, Reason: "the server announces an expiry that no save has confirmed"}
+	case found.obstacle != "" && found.rules.State != admin.BucketRulesUnknown:
+		found.rules = admin.BucketRules{State: admin.BucketRulesHarmful}
+	}
 	return found, nil
 }
 
 // describeLifecycle returns "" if no rule is known.
 func describeLifecycle(l admin.BucketLifecycle) string {
-	const effect = "so all blobs return to the disks: exempt the folder from the rule, and run flotilla bucket save"
+	effect := "so all blobs return to the disks: exempt the folder from the rule, and run flotilla bucket save"
+	if l.Rules.IsUnknown() {
+		effect += " with a key that may read the rules"
+	}
+
 	switch {
 	case l.Rule != "":
-		return fmt.Sprintf("the lifecycle rule %q will delete or archive its objects, %s with a key that may read the rules", l.Rule, effect)
+		return fmt.Sprintf("the lifecycle rule %q will delete or archive its objects, %s", l.Rule, effect)
 	case l.IsAnnounced:
 		return "a lifecycle rule will delete its objects, " + effect
 	}
@@ -192,10 +223,15 @@ func (t *target) listFaults(found *findings) map[digest.Digest]fault {
 	return faults
 }
 
+const uncheckedLossFault = "it has lost an object, and no save has checked the others since: run flotilla bucket save"
+
 // describeObjectFaults returns "" if nothing is known against any object.
 func (s *Service) describeObjectFaults(t *target) string {
 	found := s.currentFindings(t)
 	faults := t.listFaults(found)
+	if len(faults) == 0 && found.hasUncheckedLoss {
+		return cmp.Or(found.obstacle, uncheckedLossFault)
+	}
 	if len(faults) == 0 {
 		return found.obstacle
 	}

@@ -236,6 +236,8 @@ func (m *move) finish(ctx context.Context) error {
 		r.ExclusiveAt = time.Time{}
 		r.SavedAt = savedAt
 		r.Lifecycle.IsAnnounced = r.Lifecycle.IsAnnounced || m.expires
+		r.Lifecycle.Rules = admin.BucketRules{State: admin.BucketRulesUnknown, Reason: "no save has run since the bucket was moved"}
+		r.HarmlessRules = nil
 		if r.UnknownSnapshots == 0 {
 			r.MovedAfter = lastSnapshot
 		}

@@ -91,7 +91,7 @@ func (s *Service) OpenObject(ctx context.Context, d digest.Digest, off int64) (i
 		return nil, 0, errNoBucket
 	}
 	if known := t.findFault(s.lastFindings(t), d); known.Check == checkContent {
-		if _, err := t.copyRange(ctx, io.Discard, d, known.Offset, 1); err != nil {
+		if _, err := s.copyRange(ctx, t, io.Discard, d, known.Offset, 1); err != nil {
 			return nil, 0, oci.ErrBlobUnknown.Wrap(err)
 		}
 	}
@@ -155,7 +155,7 @@ func compareSize(blob metadata.BucketBlob, size int64) error {
 // readLastByte stands in for HEAD, which also succeeds for an archived object.
 func (s *Service) readLastByte(ctx context.Context, t *target, d digest.Digest) error {
 	blob := s.lookUpBlob(d)
-	size, expires, err := t.reader.ProbeBlob(ctx, d, max(0, blob.Size))
+	size, expires, err := s.probeBlob(ctx, t, d, max(0, blob.Size))
 	if err != nil {
 		return err
 	}
@@ -166,6 +166,23 @@ func (s *Service) readLastByte(ctx context.Context, t *target, d digest.Digest) 
 		return errExpires
 	}
 	return nil
+}
+
+// ruleProber is a Reader that can tell which lifecycle rule announces an expiry.
+type ruleProber interface {
+	// ProbeBlobIgnoring is ProbeBlob, except that an expiry by one of the named rules does not count.
+	ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, rules []string) (stored int64, expires bool, err error)
+}
+
+// probeBlob ignores the expiry by a rule that a saver has read, and found harmless.
+func (s *Service) probeBlob(ctx context.Context, t *target, d digest.Digest, size int64) (stored int64, expires bool, _ error) {
+	isCandidate := t.settingID == "" // no saver has read its rules
+	if t.prober == nil || isCandidate {
+		return t.reader.ProbeBlob(ctx, d, size)
+	}
+
+	s.traffic.probes.Add(1)
+	return t.prober.ProbeBlobIgnoring(ctx, d, size, s.currentFindings(t).harmlessRules)
 }
 
 // forEachBlob calls visit for several blobs at once, and waits for all.

@@ -51,7 +51,7 @@ func TestEveryFaultStopsEvictionsButOnlyProofRemovesAMark(t *testing.T) {
 			f.runFor(time.Second)
 			isReadable := f.IsReadable(t.Context(), f.layer)
 			faults := f.readStatus().Faults
-			if f.Has(f.layer) == row.isProof || isReadable != row.isReadable || (faults == nil) != row.isProof {
+			if f.Has(f.layer) == row.isProof || isReadable != row.isReadable || faults == nil {
 				t.Errorf("marked: %t, readable: %t, faults: %v", f.Has(f.layer), isReadable, faults)
 			}
 		})
@@ -75,7 +75,7 @@ func TestSuspects(t *testing.T) {
 	})
 	runSaved(t, "wrong bytes during a probe", func(t *testing.T, f *fixture) {
 		f.duringNextRead(func() { sendWrongBytes(f) })
-		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}))
+		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}, nil))
 		if f.confirmLayer() {
 			t.Error("the last byte has cleared the object")
 		}
@@ -92,7 +92,7 @@ func TestSuspects(t *testing.T) {
 	runSaved(t, "saved again during the examination", func(t *testing.T, f *fixture) {
 		deleteObject(f)
 		f.duringNextRead(f.saveLayer)
-		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}))
+		f.must(f.examineObjects(t.Context(), f.current(), []digest.Digest{f.layer}, nil))
 		if !f.Has(f.layer) {
 			t.Error("the new mark is gone")
 		}

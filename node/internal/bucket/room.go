@@ -219,12 +219,16 @@ const slowSaveObstacle = "no save into its bucket has made room in time: check t
 // findObstacle says why no save will make room, or returns "". Every client that may push reads it, so it has no details.
 func (s *Service) findObstacle(ctx context.Context, t *target) string {
 	savers := s.lookUpSavers(ctx)
+	hasReadySaver := slices.Contains(savers, admin.BucketSaverReady)
+	// The saver is about to read the rule behind an announced expiry, and may find it harmless.
+	awaitsVerdict := hasReadySaver && s.lastFindings(t).hasUncheckedExpiry
+
 	switch marker := s.lastMarker(ctx, t).State; {
 	case marker != markerOwn && marker != markerAbsent: // the first save writes the marker
 		return "its bucket is unavailable: check flotilla bucket status"
-	case !s.relievesDisks(t):
+	case !s.relievesDisks(t) && !awaitsVerdict:
 		return "its bucket would not keep the blobs: check flotilla bucket status"
-	case slices.Contains(savers, admin.BucketSaverReady):
+	case hasReadySaver:
 		return ""
 	case slices.Contains(savers, admin.BucketSaverFailing):
 		return "saves into its bucket fail: check the output of flotilla bucket save --watch"
@@ -234,6 +238,10 @@ func (s *Service) findObstacle(ctx context.Context, t *target) string {
 
 // expectsRoom reports whether any copies are about to become evictable.
 func (s *Service) expectsRoom(ctx context.Context, t *target) bool {
+	if s.lastFindings(t).hasUncheckedExpiry {
+		return true
+	}
+
 	usage, err := s.measureUsage(ctx, t)
 	return (err == nil && usage.UnsavedBlobs > 0) || s.cfg.HasRepeatedPushes() || s.countReplaceable(ctx, t) > 0
 }

@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -24,9 +25,14 @@ import (
 const (
 	// maxNamesPerEntry limits the snapshots that one save adopts or forgets. The next one continues.
 	maxNamesPerEntry = 10_000
-	// maxFailureLength keeps a result within its limit, even if JSON escapes every byte.
+	// maxRecordSize is the metadata's limit for an encoded saveRecord. The lengths below keep a record within it, even if
+	// JSON escapes every byte.
+	maxRecordSize     = 4 << 10
 	maxFailureLength  = 500
+	shortTextLength   = 150 // of the texts in a record that would be too large
 	maxRuleNameLength = 64
+	maxStateLength    = 16
+	maxHarmlessSize   = 800 // of the encoded names
 	// replaceableTTL is how long the saver's polls rely on a search for the copies of faulty objects.
 	replaceableTTL = 5 * time.Minute
 )
@@ -38,11 +44,35 @@ type saveRecord struct {
 	Lifecycle         admin.BucketLifecycle `json:"lifecycle,omitzero"`
 	// LifecyclePlace identifies the URL and server at which a saver has found Lifecycle.
 	LifecyclePlace string `json:"lifecyclePlace,omitempty"`
+	// HarmlessRules is as in admin.BucketSaveStep.
+	HarmlessRules []string `json:"harmlessRules,omitempty"`
+	// Loss is "" once a save has looked for all objects since the last loss.
+	Loss lossState `json:"loss,omitempty"`
 	// MovedAfter is the last snapshot before a move, until the next save. The old place had no unknown snapshot, so
 	// the older ones of a copy are those that this mesh has pruned since.
 	MovedAfter string `json:"movedAfter,omitempty"`
 	// ExclusiveAt is the time of the last step of an exclusive save that has not ended.
 	ExclusiveAt time.Time `json:"exclusiveAt,omitzero"`
+}
+
+// lossState says how far the mesh has followed up the loss of an object. One loss is rarely alone, as when the bucket's
+// server has returned to an earlier state.
+type lossState string
+
+const (
+	lossFound    lossState = "found"    // a running save may have listed the objects before the loss
+	lossChecking lossState = "checking" // a save has begun since
+)
+
+func (r saveRecord) encode() ([]byte, error) {
+	encoded, err := json.Marshal(r)
+	if len(encoded) <= maxRecordSize {
+		return encoded, err
+	}
+
+	r.Failure = admin.Truncate(r.Failure, shortTextLength)
+	r.Lifecycle.Rules.Reason = admin.Truncate(r.Lifecycle.Rules.Reason, shortTextLength)
+	return json.Marshal(r)
 }
 
 // checkNotExcluded returns an error while an exclusive save runs.
@@ -156,6 +186,9 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	if !hasWatcher {
 		result.IntervalSeconds = start.IntervalSeconds
 	}
+	if result.Loss == lossFound {
+		result.Loss = lossChecking
+	}
 
 	step := metadata.BucketSave{ID: save.ID, BeginsIn: metadata.BucketSettingPrefix + t.settingID}
 	unknown := subtractNames(start.Snapshots, known)
@@ -169,7 +202,7 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	step.AddSnapshots = append(step.AddSnapshots, start.Snapshot)
 	gone := subtractNames(known, start.Snapshots)
 	step.DropSnapshots = gone[:min(len(gone), maxNamesPerEntry)]
-	if step.Result, err = json.Marshal(result); err != nil {
+	if step.Result, err = result.encode(); err != nil {
 		return save, err
 	}
 	if err := s.recordStep(ctx, step); err != nil {
@@ -179,6 +212,7 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	answers, _ := s.askMembers(ctx, memberRequest{HasNews: result.SavedAt.IsZero()}) // the marker may be new
 	save.PrunedAt = result.PrunedAt
 	save.LifecycleRule = result.Lifecycle.Rule
+	save.HarmlessRules = result.HarmlessRules
 	save.PruningHeld = explainHeldPruning(result.BucketSaveResult, answers)
 	return save, nil
 }
@@ -198,7 +232,7 @@ func (s *Service) ContinueSave(ctx context.Context, report admin.BucketSaveStep)
 	}
 	if len(report.Suspects) > 0 {
 		progress.BeginWait(ctx, "examining objects", progress.MaxWait)
-		if err := s.examineObjects(ctx, t, report.Suspects); err != nil {
+		if err := s.examineObjects(ctx, t, report.Suspects, nil); err != nil {
 			return err
 		}
 	}
@@ -222,7 +256,7 @@ func (s *Service) recordUnreadable(ctx context.Context, t *target, causes map[di
 	recorded := s.currentFindings(t).faults
 	for d, cause := range causes {
 		if s.Has(d) && recorded[d].Check < checkContent {
-			faults[d] = fault{Cause: fmt.Sprintf("the saver reports %q", cause), Check: checkContent}
+			faults[d] = fault{Cause: fmt.Sprintf("%s %q", saverCausePrefix, cause), Check: checkContent}
 		}
 	}
 
@@ -232,26 +266,50 @@ func (s *Service) recordUnreadable(ctx context.Context, t *target, causes map[di
 
 // encodeResult returns the saveRecord after a step, or nil if it stays the same.
 func (s *Service) encodeResult(t *target, step admin.BucketSaveStep) ([]byte, error) {
-	_, stored, err := s.readSaves()
+	_, record, err := s.readSaves()
+	if err != nil {
+		return nil, err
+	}
+	stored, err := record.encode()
 	if err != nil {
 		return nil, err
 	}
 
-	record := stored
 	if !record.ExclusiveAt.IsZero() {
 		record.ExclusiveAt = time.Now().UTC()
 	}
 	if step.Lifecycle != nil {
 		record.noteLifecycle(*step.Lifecycle, hashText(t.URL+" "+t.Endpoint))
+		record.HarmlessRules = limitRuleNames(step.HarmlessRules)
 	}
 	if step.End != nil {
 		record.noteEnd(*step.End)
 	}
 
-	if record == stored {
-		return nil, nil
+	// A saver reports both of these only after it has compared the marks with a listing.
+	hasCompared := step.Lifecycle != nil || (step.End != nil && !step.End.SavedAt.IsZero())
+	if hasCompared && record.Loss == lossChecking {
+		record.Loss = ""
 	}
-	return json.Marshal(record)
+
+	encoded, err := record.encode()
+	if bytes.Equal(encoded, stored) {
+		return nil, err
+	}
+	return encoded, err
+}
+
+// limitRuleNames returns the first names that fit into a record. An expiry that another one announces counts.
+func limitRuleNames(names []string) []string {
+	size := 0
+	for i, name := range names {
+		encoded, _ := json.Marshal(name) // every string can be encoded
+		size += len(encoded) + len(",")
+		if size > maxHarmlessSize {
+			return names[:i]
+		}
+	}
+	return names
 }
 
 // noteLifecycle keeps a known rule of the same place until a saver has read the rules again.
@@ -260,6 +318,10 @@ func (r *saveRecord) noteLifecycle(found admin.BucketLifecycle, place string) {
 		r.Lifecycle.Rule = admin.Truncate(found.Rule, maxRuleNameLength)
 	}
 	r.Lifecycle.IsAnnounced = found.IsAnnounced
+	r.Lifecycle.Rules = admin.BucketRules{
+		State:  admin.BucketRulesState(admin.Truncate(string(found.Rules.State), maxStateLength)),
+		Reason: admin.Truncate(found.Rules.Reason, maxFailureLength),
+	}
 	r.LifecyclePlace = place
 }
 
@@ -284,10 +346,40 @@ func (s *Service) interruptSave(ctx context.Context, t *target, change func(*sav
 	change(&record)
 
 	step := metadata.BucketSave{ID: rand.Text(), BeginsIn: metadata.BucketSettingPrefix + t.settingID}
-	if step.Result, err = json.Marshal(record); err != nil {
+	if step.Result, err = record.encode(); err != nil {
 		return err
 	}
 	return s.recordStep(ctx, step)
+}
+
+// noteLoss asks for a save that looks for all objects. It lets a running save go on, because losses may never stop.
+func (s *Service) noteLoss(ctx context.Context, t *target) error {
+	id, err := s.cfg.Catalog.BucketSaveID()
+	if err != nil {
+		return err
+	}
+	if id == "" {
+		return s.interruptSave(ctx, t, func(r *saveRecord) { r.Loss = lossFound })
+	}
+
+	_, record, err := s.readSaves()
+	if err != nil {
+		return err
+	}
+	if record.Loss == lossFound {
+		return nil
+	}
+	record.Loss = lossFound
+
+	step := metadata.BucketSave{ID: id}
+	if step.Result, err = record.encode(); err != nil {
+		return err
+	}
+	err = s.cfg.Catalog.RecordBucketSave(ctx, step)
+	if errors.Is(err, oci.ErrConflict) { // a save has just begun, and has yet to list the objects
+		return nil
+	}
+	return err
 }
 
 func (s *Service) recordStep(ctx context.Context, step metadata.BucketSave) error {

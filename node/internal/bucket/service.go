@@ -80,6 +80,7 @@ type target struct {
 	revision  uint64
 	reader    Reader
 	lister    blobLister // nil if the Reader cannot list
+	prober    ruleProber // nil if it cannot tell rules apart
 
 	marker   cached.Value[markerCheck]
 	suspects suspectSet
@@ -135,7 +136,8 @@ func (s *Service) newTarget(spec admin.Bucket) *target {
 		reader = failingReader{err}
 	}
 	lister, _ := reader.(blobLister)
-	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}, lister: lister}
+	prober, _ := reader.(ruleProber)
+	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}, lister: lister, prober: prober}
 }
 
 // failingReader is the Reader of a node that cannot send requests to the bucket.

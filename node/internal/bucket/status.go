@@ -30,7 +30,7 @@ func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
 		return status, err
 	}
 	answers, silent := s.askMembers(ctx, memberRequest{})
-	status.IsSaveDue = s.isSaveDue(status, answers)
+	status.IsSaveDue = s.isSaveDue(status, answers) || status.HasUncheckedLoss
 	status.Silent = silent
 	if status.Failure == "" && hasSaver(answers, admin.BucketSaverFailing) && !hasSaver(answers, admin.BucketSaverReady) {
 		status.Failure = "it could not begin; see the output of flotilla bucket save --watch"
@@ -38,6 +38,10 @@ func (s *Service) Status(ctx context.Context) (admin.BucketStatus, error) {
 	status.Faults = listFaults(answers, status.SavedBlobs > 0)
 	status.PruningHeld = explainHeldPruning(status.BucketSaveResult, answers)
 	status.Problems = append(DescribeFaults(status), DescribeSaveProblems(status, time.Now())...)
+	if status.LostBlobs > 0 {
+		status.Problems = append(status.Problems, admin.Pluralize(status.LostBlobs, "blob is", "blobs are")+
+			" lost: run flotilla bucket save, which recovers objects that were only missing for a time; then see flotilla broken")
+	}
 	return status, nil
 }
 
@@ -59,6 +63,11 @@ func (s *Service) describeLocally(ctx context.Context) (admin.BucketStatus, erro
 		return status, err
 	}
 	status.ReplaceableBlobs = s.countReplaceable(ctx, t)
+
+	found := s.currentFindings(t)
+	status.Rules = found.rules
+	status.HasUncheckedLoss = found.hasUncheckedLoss
+	status.HasUncheckedExpiry = found.hasUncheckedExpiry
 
 	_, record, err := s.readSaves()
 	status.BucketSaveResult = record.BucketSaveResult
@@ -88,7 +97,9 @@ func (s *Service) scanUsage(ctx context.Context) (usage admin.BucketUsage, err e
 			if len(r.PlaceWithBucket(blob.Digest, s.RelievedZones(blob.Digest), nil).Homes) == 0 {
 				usage.OnlyBytes += blob.Size
 			}
-		case !blob.Lost && !blob.IsUnlinked:
+		case blob.Lost:
+			usage.LostBlobs++
+		case !blob.IsUnlinked:
 			usage.UnsavedBlobs++
 			usage.UnsavedBytes += blob.Size
 		}

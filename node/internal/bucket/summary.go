@@ -47,6 +47,7 @@ func hideCauses(status admin.BucketStatus) admin.BucketStatus {
 	if status.Failure != "" {
 		status.Failure = hiddenCause
 	}
+	status.Rules.Reason = ""
 	status.Problems = nil
 	return status
 }

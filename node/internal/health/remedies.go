@@ -180,6 +180,10 @@ func (w Warning) WithRemedy(s admin.Status) Warning {
 		if IsBucketSoleCause(s) {
 			w.Remedy = bucketRemedy
 		}
+	case BlobsLost:
+		if s.Bucket != nil { // an object may have been missing only for a time
+			w.Remedy = "run flotilla bucket save; if the blobs stay lost, " + w.Remedy
+		}
 	case DiskFull, DiskLow, DrainWaiting:
 		if s.Bucket.IsFailing() && len(s.Bucket.Zones) > 0 { // no saved blob leaves a disk meanwhile
 			w.Remedy = bucketRemedy

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"iter"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -101,7 +102,7 @@ func (s *bucketStore) open(ctx context.Context, name string) (io.ReadCloser, int
 	return object, object.size, nil
 }
 
-var errTooShort = errors.New("the object ends before the requested byte")
+var errRangeRefused = errors.New("the server refuses the requested range")
 
 // openAt returns an object from the byte at off.
 func (s *bucketStore) openAt(ctx context.Context, name string, off int64) (*resumingReader, error) {
@@ -122,22 +123,58 @@ func (s *bucketStore) openAt(ctx context.Context, name string, off int64) (*resu
 	case responseOf(err).Code == minio.NoSuchKey:
 		return nil, fmt.Errorf("%s/%s: %w", s, name, fs.ErrNotExist)
 	case responseOf(err).StatusCode == http.StatusRequestedRangeNotSatisfiable:
-		return nil, errTooShort
+		return nil, errRangeRefused
 	case err != nil:
 		return nil, s.explainError("read", name, err)
 	case name == markerFile && strings.HasPrefix(info.ContentType, "text/html"): // a web console answers every path with its page
 		err = errWebPage
-	case off > 0 && !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", off)):
+	case off > 0 && !startsAt(header, off):
 		err = errors.New("the server ignores the header Range")
 	}
 	if err != nil {
 		_ = body.Close()
 		return nil, s.explainError("read", name, err)
 	}
+
+	size := parseObjectSize(header, info.Size)
+	if size < 0 {
+		size = s.statObject(ctx, name)
+	}
 	return &resumingReader{
-		ReadCloser: body, ctx: ctx, store: s, name: name, offset: off, size: off + info.Size,
-		expires: announcesExpiry(header), tries: attempts{rule: s.retry},
+		ReadCloser: body, ctx: ctx, store: s, name: name, offset: off, size: size,
+		header: header, tries: attempts{rule: s.retry},
 	}, nil
+}
+
+// parseObjectSize returns the size of the whole object, or -1. length is that of the response, which a proxy may omit, and
+// which may be less than was asked for.
+func parseObjectSize(header http.Header, length int64) int64 {
+	_, total, isRange := strings.Cut(header.Get("Content-Range"), "/")
+	if !isRange {
+		return length
+	}
+	size, err := strconv.ParseInt(total, 10, 64)
+	if err != nil {
+		return -1
+	}
+	return size
+}
+
+// statObject returns the size of an object, or -1 if the server does not state it.
+func (s *bucketStore) statObject(ctx context.Context, name string) int64 {
+	var info minio.ObjectInfo
+	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
+		info, err = s.client.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
+		return err
+	})
+	if err != nil {
+		return -1
+	}
+	return info.Size
+}
+
+func startsAt(header http.Header, off int64) bool {
+	return strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", off))
 }
 
 // resumingReader reads an object, and asks for the rest when its connection breaks.
@@ -146,8 +183,8 @@ type resumingReader struct {
 	ctx          context.Context // of the download
 	store        *bucketStore
 	name         string
-	offset, size int64
-	expires      bool // a lifecycle rule will delete the object
+	offset, size int64       // size is -1 if the server does not state it
+	header       http.Header // of the first response
 	tries        attempts
 	err          error // ends the download
 }
@@ -160,6 +197,9 @@ func (r *resumingReader) Read(p []byte) (n int, err error) {
 		r.offset += int64(n)
 		if n > 0 {
 			r.tries.noteProgress()
+		}
+		if err == io.EOF && r.offset < r.size { // a body without a length ends early without an error
+			err = brokenBodyError{io.ErrUnexpectedEOF}
 		}
 		if err == io.EOF || (err != nil && r.offset == r.size) {
 			r.err = io.EOF
@@ -178,13 +218,14 @@ func (r *resumingReader) resume(began time.Time, cause error) error {
 	var options minio.GetObjectOptions
 	options.Set("Range", fmt.Sprintf("bytes=%d-", r.offset))
 	return r.tries.send(r.ctx, func(ctx context.Context) error {
-		rest, info, _, err := r.store.client.GetObject(ctx, r.store.bucket, r.store.prefix+r.name, options)
+		rest, info, header, err := r.store.client.GetObject(ctx, r.store.bucket, r.store.prefix+r.name, options)
 		if err != nil {
 			return err
 		}
 		_ = r.Close()
 		r.ReadCloser = rest
-		if info.Size != r.size-r.offset {
+		isSameObject := r.size >= 0 && parseObjectSize(header, info.Size) == r.size
+		if !isSameObject || (r.offset > 0 && !startsAt(header, r.offset)) {
 			return errors.New("the download broke off, and the server cannot resume it")
 		}
 		return nil

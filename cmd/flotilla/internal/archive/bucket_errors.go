@@ -35,6 +35,10 @@ type requestError struct {
 // Error implements error.
 func (e requestError) Error() string { return e.text }
 
+func newUnknownSizeError(store Store, name string) error {
+	return requestError{text: fmt.Sprintf("read %s/%s: the server does not state the size: let any proxy before it pass on Content-Length", store, name)}
+}
+
 func mayBeFull(err error) bool {
 	failure, _ := errors.AsType[requestError](err)
 	return failure.mayBeFull

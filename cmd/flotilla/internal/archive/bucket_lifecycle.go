@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/minio/minio-go/v7/pkg/lifecycle"
+	"github.com/minio/minio-go/v7"
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -24,7 +24,9 @@ const lifecycleTimeout = 10 * time.Second
 // lifecycleFinding is the result of Store.inspectLifecycle.
 type lifecycleFinding struct {
 	admin.BucketLifecycle
-	hasRules bool // also if none of them covers blobs
+	hasRules      bool     // also if none of them covers blobs
+	harmlessRules []string // see admin.BucketSaveStep
+	unclearRules  []string // the names of those that are not understood
 	// doesExpiryOutlastRules is true for SeaweedFS. It stores a rule's expiry with each object, where no S3 request shows
 	// it, and gives it to new objects until the bucket's whole lifecycle configuration is deleted.
 	doesExpiryOutlastRules bool
@@ -35,22 +37,44 @@ func isFromSeaweedFS(header http.Header) bool {
 	return strings.HasPrefix(header.Get("Server"), "SeaweedFS") || header.Get("Seaweed-X-Amz-ETag") != ""
 }
 
-// announcesExpiry reports whether a response says that its object will be deleted.
-func announcesExpiry(header http.Header) bool {
-	return strings.Contains(header.Get("x-amz-expiration"), "expiry-date") || header.Get("x-goog-expiration") != ""
+func newFinding(state admin.BucketRulesState) (found lifecycleFinding) {
+	found.AreRulesKnown = true
+	found.Rules.State = state
+	return found
+}
+
+func newUnknownFinding(reason string) (found lifecycleFinding) {
+	found.Rules = admin.BucketRules{State: admin.BucketRulesUnknown, Reason: reason}
+	return found
+}
+
+// parseExpiry reports whether a response says that its object will be deleted. rule is "" if it names none.
+func parseExpiry(header http.Header) (rule string, isAnnounced bool) {
+	if header.Get("x-goog-expiration") != "" {
+		return "", true
+	}
+	expiry := header.Get("x-amz-expiration")
+	_, rule, _ = strings.Cut(expiry, `rule-id="`)
+	return strings.TrimSuffix(rule, `"`), strings.Contains(expiry, "expiry-date")
 }
 
 // inspectLifecycle needs both of its requests: some servers announce no expiry, and some keys may not read the rules.
-func (s *bucketStore) inspectLifecycle(ctx context.Context, sample digest.Digest, size int64) lifecycleFinding {
+func (s *bucketStore) inspectLifecycle(ctx context.Context, sample digest.Digest, size int64, harmless []string) lifecycleFinding {
 	if sample != "" {
 		probing, cancel := context.WithTimeout(ctx, lifecycleTimeout)
 		_, _, _ = bucketReader{s}.ProbeBlob(probing, sample, size) // bucketTransport notes the header; nodes check it too
 		cancel()
 	}
-	found := s.readLifecycleRules(ctx)
-	found.IsAnnounced = s.warnings.hasExpiringBlob.Load()
+
+	found := s.readLifecycleRules(ctx, harmless)
+	for rule := range s.warnings.announcedRules.Range {
+		found.IsAnnounced = found.IsAnnounced || !slices.Contains(found.harmlessRules, rule.(string))
+	}
 	found.doesExpiryOutlastRules = s.warnings.isSeaweedFS.Load()
 
+	if found.Rules.IsUnknown() {
+		s.warn("the bucket's lifecycle rules could not be checked: " + found.Rules.Reason)
+	}
 	if found.IsAnnounced || found.Rule != "" {
 		s.warnings.expiry.Do(func() {
 			s.warn(fmt.Sprintf("a lifecycle rule of the bucket will delete or archive saved blobs: exempt %s from the rule", s))
@@ -59,70 +83,101 @@ func (s *bucketStore) inspectLifecycle(ctx context.Context, sample digest.Digest
 	return found
 }
 
-// readLifecycleRules looks for a rule that deletes or archives blobs.
-func (s *bucketStore) readLifecycleRules(ctx context.Context) (found lifecycleFinding) {
+// readLifecycleRules looks for a rule that deletes or archives blobs. The caller has just read the marker, so the bucket
+// exists. harmless is as for Store.inspectLifecycle.
+func (s *bucketStore) readLifecycleRules(ctx context.Context, harmless []string) lifecycleFinding {
 	ctx, cancel := context.WithTimeout(ctx, lifecycleTimeout)
 	defer cancel()
 
-	var config *lifecycle.Configuration
-	var body bytes.Buffer
-	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
-		config, err = s.client.GetBucketLifecycle(context.WithValue(ctx, bodyCopyKey{}, &body), s.bucket)
+	// The library's result is of no use, because it drops the elements that it does not know.
+	var answer copiedAnswer
+	err := s.retry.send(ctx, func(ctx context.Context) error {
+		answer = copiedAnswer{}
+		_, err := s.client.GetBucketLifecycle(context.WithValue(ctx, answerCopyKey{}, &answer), s.bucket)
 		return err
 	})
-	if err != nil {
-		found.AreRulesKnown = responseOf(err).Code == "NoSuchLifecycleConfiguration"
+
+	var root xmlElement
+	isXML := xml.Unmarshal(answer.body.Bytes(), &root) == nil
+	switch {
+	case answer.status == http.StatusOK && isXML && root.XMLName.Local == "LifecycleConfiguration":
+		return judgeRules(root.Children, s.prefix+blobsDir+"/")
+	case answer.deniesRules(responseOf(err)):
+		return newFinding(admin.BucketRulesAbsent)
+	case answer.status == http.StatusForbidden:
+		return newUnknownFinding(describeFailure(err) + "; allow the saver's key s3:GetLifecycleConfiguration")
+	case isTransient(err) || ctx.Err() != nil:
+		found := newUnknownFinding(describeFailure(cmp.Or(err, ctx.Err())) + "; the next save tries again")
+		found.harmlessRules = harmless
 		return found
 	}
+	return newUnknownFinding(fmt.Sprintf("the server's answer with the status %d is no lifecycle configuration; %s", answer.status, manualCheckAdvice))
+}
 
-	var transitions struct { // the library keeps only the last one of each rule
-		Rules []struct {
-			Classes []string `xml:"Transition>StorageClass"`
-		} `xml:"Rule"`
-	}
-	if xml.Unmarshal(body.Bytes(), &transitions) != nil || len(transitions.Rules) != len(config.Rules) {
-		return found
+const manualCheckAdvice = "make sure that no rule deletes or archives the folder's objects"
+
+// judgeRules takes the elements of a lifecycle configuration.
+func judgeRules(rules []xmlElement, folder string) lifecycleFinding {
+	if len(rules) == 0 {
+		return newFinding(admin.BucketRulesAbsent)
 	}
 
-	found.AreRulesKnown = true
-	found.hasRules = len(config.Rules) > 0
-	for i, rule := range config.Rules {
-		if removesObjects(rule, transitions.Rules[i].Classes) && coversFolder(rule, s.prefix+blobsDir+"/") {
-			found.Rule = cmp.Or(rule.ID, "without a name")
-			break
-		}
+	names := map[ruleEffect][]string{}
+	for _, rule := range rules {
+		effect := judgeRule(rule, folder)
+		names[effect] = append(names[effect], cmp.Or(rule.findText("ID"), unnamedRule))
 	}
+
+	found := newFinding(admin.BucketRulesHarmless)
+	if harmful := names[effectRemoves]; len(harmful) > 0 {
+		found = newFinding(admin.BucketRulesHarmful)
+		found.Rule = harmful[0]
+	} else if unclear := names[effectUnclear]; len(unclear) > 0 {
+		found = newUnknownFinding(fmt.Sprintf("flotilla does not understand the rule %.64q; %s", unclear[0], manualCheckAdvice))
+	}
+	found.hasRules = true
+	found.unclearRules = names[effectUnclear]
+
+	// A name that another rule shares does not tell which of them a response announces.
+	others := slices.Concat(names[effectNone], names[effectUnclear], names[effectRemoves])
+	found.harmlessRules = slices.DeleteFunc(names[effectOnNoncurrent], func(name string) bool { return slices.Contains(others, name) })
 	return found
 }
 
-// bodyCopyKey is the context key of a *bytes.Buffer that gets the body of the last response.
-type bodyCopyKey struct{}
+const unnamedRule = "without a name"
 
-func copyBodyIfAsked(req *http.Request, resp *http.Response) {
-	body, isAsked := req.Context().Value(bodyCopyKey{}).(*bytes.Buffer)
-	if !isAsked {
+// answerCopyKey is the context key of a *copiedAnswer that gets the response to a request for lifecycle rules.
+type answerCopyKey struct{}
+
+type copiedAnswer struct {
+	status int // 0 without a response
+	body   bytes.Buffer
+}
+
+// deniesRules reports whether the answer says that there are no rules. Garage sends 404 or 204 without an error document.
+func (a *copiedAnswer) deniesRules(refusal minio.ErrorResponse) bool {
+	switch {
+	case a.status == http.StatusNoContent, refusal.Code == "NoSuchLifecycleConfiguration":
+		return true
+	case a.status != http.StatusNotFound:
+		return false
+	case refusal.XMLName.Local == "Error":
+		return strings.HasPrefix(refusal.Code, "NoSuch") && refusal.Code != minio.NoSuchBucket
+	}
+	isWebPage := bytes.HasPrefix(bytes.TrimSpace(a.body.Bytes()), []byte("<"))
+	return !isWebPage
+}
+
+func copyAnswerIfAsked(req *http.Request, resp *http.Response) {
+	answer, isAsked := req.Context().Value(answerCopyKey{}).(*copiedAnswer)
+	if !isAsked || !req.URL.Query().Has("lifecycle") { // the library may ask for the bucket's region first
 		return
 	}
-	body.Reset()
+
+	answer.status = resp.StatusCode
+	answer.body.Reset()
 	resp.Body = struct {
 		io.Reader
 		io.Closer
-	}{io.TeeReader(resp.Body, body), resp.Body}
-}
-
-// removesObjects is false for a rule about noncurrent versions, delete markers or unfinished uploads. classes are the
-// storage classes of the rule's transitions.
-func removesObjects(rule lifecycle.Rule, classes []string) bool {
-	expires := !rule.Expiration.IsDaysNull() || !rule.Expiration.IsDateNull() || !rule.AllVersionsExpiration.IsNull()
-	return rule.Status == "Enabled" && (expires || slices.ContainsFunc(classes, isArchiveClass))
-}
-
-// coversFolder reports whether rule applies to any object in folder. A saver sets no tags.
-func coversFolder(rule lifecycle.Rule, folder string) bool {
-	filter := rule.RuleFilter
-	if !filter.Tag.IsEmpty() || len(filter.And.Tags) > 0 {
-		return false
-	}
-	prefix := cmp.Or(filter.Prefix, filter.And.Prefix, rule.Prefix)
-	return strings.HasPrefix(folder, prefix) || strings.HasPrefix(prefix, folder)
+	}{io.TeeReader(resp.Body, &answer.body), resp.Body}
 }

@@ -5,46 +5,139 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
+
+func inspectWith(t *testing.T, s3 *fakeS3, hook requestHook, harmless ...string) lifecycleFinding {
+	store := openBucket("a", func(r *http.Request) (*http.Response, error) { return hook(r, s3.send) })
+	return store.inspectLifecycle(t.Context(), "", 0, harmless)
+}
 
 func TestWhichLifecycleRulesCoverBlobs(t *testing.T) {
 	const enabled = "<Status>Enabled</Status>"
 	const tag = "<Tag><Key>k</Key><Value>v</Value></Tag>"
-	covering := []string{
-		expiringRule,
-		expiringRule + "<Prefix>a</Prefix>",
-		expiringRule + "<Filter><Prefix>a/blobs/sha256/0</Prefix></Filter>",
-		expiringRule + "<Filter><And><Prefix>a/</Prefix><ObjectSizeGreaterThan>9</ObjectSizeGreaterThan></And></Filter>",
-		enabled + "<Expiration><Date>2050-01-01T00:00:00Z</Date></Expiration>",
-		enabled + "<Transition><Days>9</Days><StorageClass>DEEP_ARCHIVE</StorageClass></Transition>",
-		enabled + "<Transition><Days>90</Days><StorageClass>GLACIER</StorageClass></Transition>" +
-			"<Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition>",
+	deleteIf := func(condition string) string {
+		return "<Action><Delete/></Action><Condition><Age>30</Age>" + condition + "</Condition>"
 	}
-	harmless := []string{
-		strings.Replace(expiringRule, "Enabled", "Disabled", 1),
-		expiringRule + "<Prefix>ab/</Prefix>",
-		expiringRule + "<Filter><Prefix>a/locks/</Prefix></Filter>",
-		expiringRule + "<Filter><And><Prefix>b/</Prefix></And></Filter>",
-		expiringRule + "<Filter>" + tag + "</Filter>",
-		expiringRule + "<Filter><And><Prefix>a/</Prefix>" + tag + "</And></Filter>",
-		enabled + "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
-		enabled + "<NoncurrentVersionExpiration><NoncurrentDays>9</NoncurrentDays></NoncurrentVersionExpiration>",
-		enabled + "<Transition><Days>30</Days><StorageClass>GLACIER_IR</StorageClass></Transition>",
+	rules := map[admin.BucketRulesState][]string{
+		admin.BucketRulesHarmful: {
+			expiringRule,
+			expiringRule + "<Prefix>a</Prefix>",
+			expiringRule + "<Filter><Prefix>a/blobs/sha256/0</Prefix></Filter>",
+			expiringRule + "<Filter><And><Prefix>a/</Prefix><ObjectSizeGreaterThan>9</ObjectSizeGreaterThan></And></Filter>",
+			expiringRule + "<Filter><Not><Prefix>b/</Prefix></Not><Tag></Tag></Filter>",
+			expiringRule + "<Shred/>",
+			"<Expiration><Days>30</Days></Expiration>",
+			enabled + "<Expiration><Days>0</Days></Expiration>",
+			enabled + "<Expiration><Days>9</Days><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
+			enabled + "<Expiration><Date>2050-01-01T00:00:00Z</Date></Expiration>",
+			enabled + "<AllVersionsExpiration><Days>9</Days></AllVersionsExpiration>",
+			enabled + "<Transition><Days>9</Days><StorageClass>DEEP_ARCHIVE</StorageClass></Transition>",
+			enabled + "<Transition><Days>90</Days><StorageClass>GLACIER</StorageClass></Transition>" +
+				"<Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition>",
+			deleteIf(""),
+			deleteIf("<IsLive>true</IsLive>"),
+			deleteIf("<NumberOfNewerVersions>0</NumberOfNewerVersions>"),
+			deleteIf("<MatchesPrefix>b/</MatchesPrefix><MatchesPrefix>a/</MatchesPrefix>"),
+			deleteIf("<MatchesSuffix>0f</MatchesSuffix>"),
+			deleteIf("<MatchesSuffix>256/0f</MatchesSuffix>"),
+			deleteIf("<IsFullMoon>true</IsFullMoon>"),
+		},
+		admin.BucketRulesHarmless: {
+			strings.Replace(expiringRule, "Enabled", "Disabled", 1),
+			expiringRule + "<Prefix>ab/</Prefix>",
+			expiringRule + "<Filter><Prefix>a/locks/</Prefix></Filter>",
+			expiringRule + "<Filter><And><Prefix>b/</Prefix></And></Filter>",
+			expiringRule + "<Filter>" + tag + "</Filter>",
+			expiringRule + "<Filter><And><Prefix>a/</Prefix>" + tag + "</And></Filter>",
+			enabled + "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
+			enabled + "<Expiration><Days>0</Days><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
+			enabled + "<Expiration><Days/><Date>0001-01-01T00:00:00Z</Date></Expiration>",
+			noncurrentRule,
+			enabled + "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>",
+			enabled + "<Transition><Days>30</Days><StorageClass>GLACIER_IR</StorageClass></Transition>",
+			deleteIf("<IsLive>false</IsLive>"),
+			deleteIf("<NumberOfNewerVersions>2</NumberOfNewerVersions>"),
+			deleteIf("<DaysSinceNoncurrentTime>2</DaysSinceNoncurrentTime>"),
+			deleteIf("<NoncurrentTimeBefore>2050-01-01</NoncurrentTimeBefore>"),
+			deleteIf("<MatchesPrefix>b/</MatchesPrefix>"),
+			deleteIf("<MatchesPrefix><Prefix>b/</Prefix></MatchesPrefix>"),
+			deleteIf("<MatchesSuffix><Suffix>.log</Suffix></MatchesSuffix>"),
+			"<Action><SetStorageClass>ARCHIVE</SetStorageClass></Action><Condition><Age>30</Age></Condition>",
+		},
+		admin.BucketRulesUnknown: {
+			enabled + "<Shred><Days>9</Days></Shred>",
+			enabled + "<Expiration><CreatedBeforeDate>2050-01-01T00:00:00Z</CreatedBeforeDate></Expiration>",
+			enabled + "<Transition><Days>9</Days><StorageClass>TAPE</StorageClass></Transition>",
+			"<Action><Shred/></Action><Condition><Age>30</Age></Condition>",
+			"<Action>Delete</Action>",
+			"</Rule><Policy/><Rule>",
+		},
 	}
 
 	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
-		for _, rule := range slices.Concat(covering, harmless) {
-			store := openBucket("a", func(r *http.Request) (*http.Response, error) { return answerWithRule(rule)(r, s3.send) })
-			found := store.inspectLifecycle(t.Context(), "", 0)
-			if want := slices.Contains(covering, rule); !found.AreRulesKnown || (found.Rule != "") != want {
-				t.Errorf("%s gives %+v, want a finding: %t", rule, found, want)
+		for want, list := range rules {
+			for _, rule := range list {
+				found := inspectWith(t, s3, answerWithRule(rule))
+				isConsistent := found.AreRulesKnown == (want != admin.BucketRulesUnknown) && (found.Rule != "") == (want == admin.BucketRulesHarmful)
+				if found.Rules.State != want || !isConsistent || !found.hasRules {
+					t.Errorf("%s gives %+v, want %s", rule, found, want)
+				}
 			}
 		}
+	})
+}
 
-		for code, want := range map[string]bool{"NoSuchLifecycleConfiguration": true, "AccessDenied": false} {
-			store := openBucket("a", func(*http.Request) (*http.Response, error) { return refuse(http.StatusNotFound, code) })
-			if found := store.inspectLifecycle(t.Context(), "", 0); found.AreRulesKnown != want {
-				t.Errorf("%s gives %+v, want known rules: %t", code, found, want)
+func TestWhichAnswersDenyLifecycleRules(t *testing.T) {
+	refusal := func(code string) string { return "<Error><Code>" + code + "</Code></Error>" }
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		for _, row := range []struct {
+			status       int
+			body, reason string // reason is "" if there are no rules
+		}{
+			{http.StatusOK, "<LifecycleConfiguration/>", ""},
+			{http.StatusNoContent, "", ""},
+			{http.StatusNotFound, "", ""},
+			{http.StatusNotFound, refusal("NoSuchLifecycleConfiguration"), ""},
+			{http.StatusNotFound, refusal("NoSuchLifecycle"), ""},
+			{http.StatusNotFound, refusal("NoSuchBucket"), "404"},
+			{http.StatusNotFound, refusal("AccessDenied"), "404"},
+			{http.StatusNotFound, "<html>Not found</html>", "404"},
+			{http.StatusOK, "", "200"},
+			{http.StatusOK, "<ListBucketResult/>", "200"},
+			{http.StatusOK, "<LifecycleConfiguration><Rule>", "200"},
+			{http.StatusBadRequest, "<LifecycleConfiguration/>", "400"},
+			{http.StatusNotImplemented, "", "501"},
+			{http.StatusForbidden, refusal("AccessDenied"), "s3:GetLifecycleConfiguration"},
+			{http.StatusServiceUnavailable, refusal("SlowDown"), "tries again"},
+		} {
+			found := inspectWith(t, s3, answerForRules(row.status, row.body), "earlier")
+			isAbsent := found.Rules.State == admin.BucketRulesAbsent
+			if isAbsent != (row.reason == "") || found.AreRulesKnown != isAbsent || !strings.Contains(found.Rules.Reason, row.reason) {
+				t.Errorf("%d %s gives %+v, want the reason %q", row.status, row.body, found, row.reason)
+			}
+			if isOutage := row.status == http.StatusServiceUnavailable; (found.harmlessRules != nil) != isOutage {
+				t.Errorf("%d %s keeps the harmless rules %q, want them only in an outage", row.status, row.body, found.harmlessRules)
+			}
+		}
+	})
+}
+
+func TestOnlyRulesForNoncurrentVersionsExcuseAnExpiry(t *testing.T) {
+	const next = "</Rule><Rule><ID>old</ID>"
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		for rule, want := range map[string][]string{
+			noncurrentRule: {"old"},
+			noncurrentRule + "<Expiration><Days>30</Days></Expiration>":  nil,
+			noncurrentRule + "<Shred/>":                                  nil,
+			noncurrentRule + next + expiringRule:                         nil,
+			noncurrentRule + next + "<Shred/>":                           nil,
+			noncurrentRule + next + expiringRule + "<Prefix>b/</Prefix>": nil,
+			"<ID>old</ID>" + expiringRule + "<Prefix>b/</Prefix>":        nil,
+		} {
+			if got := inspectWith(t, s3, answerWithRule(rule)).harmlessRules; !slices.Equal(got, want) {
+				t.Errorf("%s excuses the expiry by %q, want %q", rule, got, want)
 			}
 		}
 	})

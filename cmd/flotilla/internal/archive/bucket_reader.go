@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -52,27 +53,51 @@ func (r bucketReader) ReadOwner(ctx context.Context) (mesh string, isBackup bool
 
 // ProbeBlob implements node.BucketReader.
 func (r bucketReader) ProbeBlob(ctx context.Context, d digest.Digest, size int64) (stored int64, expires bool, _ error) {
-	object, err := r.store.openAt(ctx, blobName(d), max(0, size-1))
-	if errors.Is(err, errTooShort) {
-		return -1, false, nil
+	return r.ProbeBlobIgnoring(ctx, d, size, nil)
+}
+
+// ProbeBlobIgnoring lets a node ignore the expiry that one of the named rules announces.
+func (r bucketReader) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, rules []string) (stored int64, expires bool, _ error) {
+	object, err := r.openSized(ctx, d, max(0, size-1))
+	if errors.Is(err, errRangeRefused) {
+		// A proxy may refuse any range, so only a stated size proves that the object is too short.
+		if stated := r.store.statObject(ctx, blobName(d)); 0 <= stated && stated < size {
+			return -1, false, nil
+		}
+		err = r.store.explainError("read", blobName(d), err)
 	}
 	if err != nil {
 		return 0, false, err
 	}
 	defer object.Close()
+
 	if object.size == size {
 		_, err = io.Copy(io.Discard, object)
 	}
-	return object.size, object.expires, err
+	rule, isAnnounced := parseExpiry(object.header)
+	return object.size, isAnnounced && !slices.Contains(rules, rule), err
 }
 
 // OpenBlob implements node.BucketReader. The body does not resume, because a download then tries all its sources.
 func (r bucketReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
-	object, err := r.store.openAt(ctx, blobName(d), off)
+	object, err := r.openSized(ctx, d, off)
 	if err != nil {
 		return nil, 0, err
 	}
 	return object.ReadCloser, object.size, nil
+}
+
+// openSized fails for an unknown size, which a node would take for a wrong one.
+func (r bucketReader) openSized(ctx context.Context, d digest.Digest, off int64) (*resumingReader, error) {
+	object, err := r.store.openAt(ctx, blobName(d), off)
+	if err != nil {
+		return nil, err
+	}
+	if object.size < 0 {
+		_ = object.Close()
+		return nil, newUnknownSizeError(r.store, blobName(d))
+	}
+	return object, nil
 }
 
 // ListBlobs lets a node compare a copy of the bucket with its marks. An operator waits for that, and no client, so a

@@ -41,6 +41,18 @@ func TestBucketReaderProbes(t *testing.T) {
 		r.Header.Set("x-amz-expiration", `expiry-date="Fri, 23 Dec 2050 00:00:00 GMT"`)
 	}
 	ignoreRange := func(r *http.Response) { r.Header.Del("Content-Range") }
+	dropLength := func(r *http.Response) { r.Header.Del("Content-Length") }
+	refuseRanges := func(r *http.Request) (*http.Response, error) {
+		if r.Method == http.MethodGet {
+			return refuse(http.StatusRequestedRangeNotSatisfiable, "InvalidRange")
+		}
+		return serveObject("layer")(r)
+	}
+	hideTotal := func(r *http.Response) {
+		if r.StatusCode == http.StatusPartialContent {
+			r.Header.Set("Content-Range", "bytes 4-4/*")
+		}
+	}
 	cutBody := func(r *http.Response) { r.Body = io.NopCloser(iotest.ErrReader(errCut)) }
 	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
 		for size, content := range []string{"", "x"} {
@@ -52,15 +64,20 @@ func TestBucketReaderProbes(t *testing.T) {
 			send transportFunc
 			want string
 		}{
-			"sound":          {serveObject("layer"), "5 false"},
-			"longer":         {serveObject("layers"), "6 false"},
-			"shorter":        {serveObject("lay"), "-1 false"},
-			"expiring":       {serveObject("layer", expire), "5 true"},
-			"no such key":    {refuseAll(http.StatusNotFound, "NoSuchKey"), "gone"},
-			"no such bucket": {refuseAll(http.StatusNotFound, "NoSuchBucket"), "fails"},
-			"archived":       {refuseAll(http.StatusForbidden, "InvalidObjectState"), "fails"},
-			"no ranges":      {serveObject("layer", ignoreRange), "fails"},
-			"no body":        {serveObject("layer", cutBody), "fails"},
+			"sound":                 {serveObject("layer"), "5 false"},
+			"longer":                {serveObject("layers"), "6 false"},
+			"shorter":               {serveObject("lay"), "-1 false"},
+			"chunked":               {serveObject("layer", dropLength), "5 false"},
+			"no total":              {serveObject("layer", hideTotal), "5 false"},
+			"no size at all":        {serveObject("layer", hideTotal, dropLength), "fails"},
+			"short, without a size": {serveObject("lay", dropLength), "fails"},
+			"ranges are refused":    {refuseRanges, "fails"},
+			"expiring":              {serveObject("layer", expire), "5 true"},
+			"no such key":           {refuseAll(http.StatusNotFound, "NoSuchKey"), "gone"},
+			"no such bucket":        {refuseAll(http.StatusNotFound, "NoSuchBucket"), "fails"},
+			"archived":              {refuseAll(http.StatusForbidden, "InvalidObjectState"), "fails"},
+			"no ranges":             {serveObject("layer", ignoreRange), "fails"},
+			"no body":               {serveObject("layer", cutBody), "fails"},
 		} {
 			stored, expires, err := openBucketReader(row.send).ProbeBlob(t.Context(), digest.FromString("layer"), 5)
 			got := fmt.Sprint(stored, expires)
@@ -92,6 +109,27 @@ func TestBucketReaderReads(t *testing.T) {
 		for code, status := range map[string]int{"NoSuchKey": http.StatusNotFound, "AccessDenied": http.StatusForbidden} {
 			if _, _, err := openBucketReader(refuseAll(status, code)).ReadOwner(t.Context()); errors.Is(err, fs.ErrNotExist) != (code == "NoSuchKey") {
 				t.Errorf("%s: %v", code, err)
+			}
+		}
+	})
+}
+
+func TestProbeIgnoresOnlyTheNamedRules(t *testing.T) {
+	const date = "Fri, 23 Dec 2050 00:00:00 GMT"
+	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
+		for _, row := range []struct {
+			header, value string
+			expires       bool
+		}{
+			{"x-amz-expiration", `expiry-date="` + date + `", rule-id="old"`, false},
+			{"x-amz-expiration", `expiry-date="` + date + `", rule-id="older"`, true},
+			{"x-amz-expiration", `expiry-date="` + date + `"`, true},
+			{"x-goog-expiration", date, true},
+		} {
+			reader := openBucketReader(serveObject("layer", func(r *http.Response) { r.Header.Set(row.header, row.value) }))
+			_, expires, err := reader.ProbeBlobIgnoring(t.Context(), digest.FromString("layer"), 5, []string{"old"})
+			if expires != row.expires || err != nil {
+				t.Errorf("%s: %s gives %t and %v, want %t", row.header, row.value, expires, err, row.expires)
 			}
 		}
 	})

@@ -191,13 +191,14 @@ func (t bucketTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	t.store.retry.hasAnswered.Store(true)
-	if announcesExpiry(resp.Header) && strings.Contains(req.URL.Path, "/"+t.store.prefix+blobsDir+"/sha") {
-		t.store.warnings.hasExpiringBlob.Store(true)
+	rule, isAnnounced := parseExpiry(resp.Header)
+	if isAnnounced && strings.Contains(req.URL.Path, "/"+t.store.prefix+blobsDir+"/sha") {
+		t.store.warnings.announcedRules.Store(rule, true)
 	}
 	if isFromSeaweedFS(resp.Header) {
 		t.store.warnings.isSeaweedFS.Store(true)
 	}
-	copyBodyIfAsked(req, resp)
+	copyAnswerIfAsked(req, resp)
 	if isEncryptionIgnored(req, resp) { // the library does not return that header
 		t.store.warnOfIgnoredEncryption()
 	}

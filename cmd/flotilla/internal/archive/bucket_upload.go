@@ -84,7 +84,7 @@ func (s *bucketStore) putObject(ctx context.Context, name string, body []byte) e
 		answer, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(body), int64(len(body)),
 			contentMD5, contentSHA256, minio.PutObjectOptions{DisableContentSha256: true, ServerSideEncryption: s.encryption})
 		if err == nil {
-			s.inspectWrite(name, answer)
+			s.inspectWrite(ctx, name, answer)
 		}
 		return err
 	})
@@ -136,23 +136,14 @@ func (s *bucketStore) completeUpload(ctx context.Context, upload *multipartUploa
 	err := s.retry.send(ctx, func(ctx context.Context) error {
 		answer, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+upload.name, upload.id, parts, minio.PutObjectOptions{})
 		if err == nil {
-			s.inspectWrite(upload.name, answer)
+			s.inspectWrite(ctx, upload.name, answer)
 		}
 		return err
 	})
-	if responseOf(err).Code == minio.NoSuchUpload && s.hasObject(ctx, upload.name, size) {
+	if responseOf(err).Code == minio.NoSuchUpload && s.statObject(ctx, upload.name) == size {
 		return nil // an earlier attempt completed the upload, and its answer was lost or late
 	}
 	return s.explainError("write", upload.name, err)
-}
-
-func (s *bucketStore) hasObject(ctx context.Context, name string, size int64) bool {
-	var info minio.ObjectInfo
-	err := s.retry.send(ctx, func(ctx context.Context) (err error) {
-		info, err = s.client.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
-		return err
-	})
-	return err == nil && info.Size == size
 }
 
 // beginUpload makes s.unfinished an upload of name.

@@ -54,6 +54,7 @@ type snapshotWriter struct {
 	unreadable      map[digest.Digest]string // see snapshotInfo
 
 	linked, unlinked []digest.Digest // the blobs of the snapshot, once it is committed
+	info             snapshotInfo    // as it was committed
 
 	mu    sync.Mutex // guards the rest while uploads run
 	known blobSizes  // the blobs that the directory had, and those that were stored since
@@ -155,11 +156,10 @@ func (w *snapshotWriter) receive(ctx context.Context, stream io.Reader) (receive
 
 // receiveBlob verifies a blob as it reads it. A small one is then stored in the background.
 func (w *snapshotWriter) receiveBlob(uploads *transferGroup, blob digest.Digest, size int64, content io.Reader) error {
-	verifier := blob.Verifier()
-	if size == 0 && !verifier.Verified() { // nothing is read of an empty file
-		return errDamaged
+	content, err := newVerifyingReader(content, blob, size)
+	if err != nil {
+		return err
 	}
-	content = &verifyingReader{content, verifier, size}
 	if size > maxBufferedSize {
 		return w.putBlob(uploads.ctx, blob, size, content)
 	}
@@ -193,6 +193,7 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 
 	w.added.Summary = info.Summary
 	w.added.HasTokenKeys = hasTokenKeys
+	w.info = info
 	w.unlinked = info.LastCopies
 	for _, blob := range blobs {
 		w.linked = append(w.linked, blob.Digest)
@@ -271,6 +272,14 @@ type verifyingReader struct {
 	from      io.Reader
 	verifier  digest.Verifier
 	remaining int64
+}
+
+func newVerifyingReader(content io.Reader, d digest.Digest, size int64) (io.Reader, error) {
+	verifier := d.Verifier()
+	if size == 0 && !verifier.Verified() { // nothing is read of an empty file
+		return nil, errDamaged
+	}
+	return &verifyingReader{content, verifier, size}, nil
 }
 
 // Read implements io.Reader.

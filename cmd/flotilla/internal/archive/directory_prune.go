@@ -62,7 +62,7 @@ func (d *Directory) pruneSnapshots(ctx context.Context, keep int, pruned *Pruned
 			replaced = append(replaced, name)
 			continue
 		}
-		for _, blob := range s.blobs {
+		for _, blob := range s.listNeeded() {
 			isNeeded[blob] = true
 		}
 		if !s.Summary.IsComplete() || s.Summary.Stale {
@@ -122,6 +122,11 @@ func (d *Directory) deleteUncommittedSnapshots(ctx context.Context) error {
 		if isCommitted {
 			continue
 		}
+		// A listing that lags may lack the file that has committed the snapshot.
+		if _, err := readFile(ctx, d.store, snapshotFileName(name, infoFile)); err == nil {
+			continue
+		}
+
 		for _, file := range []string{snapshotFileName(name, metadataFile), snapshotsDir + "/" + name + "/"} {
 			if err := d.store.delete(ctx, file); err != nil {
 				return err
@@ -138,35 +143,20 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 	if err != nil {
 		return nil, err
 	}
+
 	var blobsRead, bytesRead int64
-	return d.removeDamagedAmong(ctx, slices.Sorted(maps.Keys(stored)), func(blob digest.Digest, readErr error) error {
+	var found []digest.Digest
+	readErr := verifyBlobs(ctx, d.store, slices.Sorted(maps.Keys(stored)), func(blob digest.Digest, readErr error) error {
 		blobsRead++
 		bytesRead += stored[blob]
 		onProgress(blobsRead, bytesRead)
 		if errors.Is(readErr, errDamaged) {
+			found = append(found, blob)
 			return nil
 		}
 		return readErr
 	})
-}
 
-// removeDamagedAmong is RemoveDamaged for some of the stored blobs. It calls onRead for one blob at a time, with the result
-// of verifyBlob. An error of onRead ends the reading.
-func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Digest, onRead func(digest.Digest, error) error) (damaged []digest.Digest, _ error) {
-	var mu sync.Mutex // guards found, and the calls of onRead
-	var found []digest.Digest
-	readErr := d.store.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, blob digest.Digest) error {
-		err := verifyBlob(ctx, d.store, blob)
-		if errors.Is(err, errDamaged) { // it may be the last copy, and damaged only in transit
-			err = verifyBlob(ctx, d.store, blob)
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		if errors.Is(err, errDamaged) {
-			found = append(found, blob)
-		}
-		return onRead(blob, err)
-	})
 	slices.Sort(found)
 	for _, blob := range found { // also after readErr, or one unreadable blob would keep all others from being repaired
 		if err := d.store.delete(ctx, blobName(blob)); err != nil {
@@ -175,6 +165,21 @@ func (d *Directory) removeDamagedAmong(ctx context.Context, blobs []digest.Diges
 		damaged = append(damaged, blob)
 	}
 	return damaged, readErr
+}
+
+// verifyBlobs calls onRead for one blob at a time, with the result of verifyBlob. An error of onRead ends the reading.
+func verifyBlobs(ctx context.Context, store Store, blobs []digest.Digest, onRead func(digest.Digest, error) error) error {
+	var mu sync.Mutex // guards the calls of onRead
+	return store.transfers().transferEach(ctx, blobs, nil, func(ctx context.Context, blob digest.Digest) error {
+		err := verifyBlob(ctx, store, blob)
+		if errors.Is(err, errDamaged) { // it may be the last copy, and damaged only in transit
+			err = verifyBlob(ctx, store, blob)
+		}
+
+		mu.Lock()
+		defer mu.Unlock()
+		return onRead(blob, err)
+	})
 }
 
 // DamagedSnapshot is a snapshot that has lost a part since it was made.

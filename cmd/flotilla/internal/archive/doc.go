@@ -20,6 +20,7 @@
 //	bucket_encryption.go asks its server to encrypt objects
 //	bucket_warnings.go   warns of lifecycle rules, versioning and ignored encryption
 //	bucket_lifecycle.go  finds the lifecycle rules that cover its blobs
+//	bucket_rules.go      judges one such rule, in Amazon's or Google's form
 //	bucket_upload.go     writing to a bucket, in parts
 //	bucket_lease.go      a bucket's lock
 //	bucket_reader.go     the client with which a node reads its mesh's bucket

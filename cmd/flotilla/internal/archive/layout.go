@@ -166,6 +166,19 @@ func verifyBlob(ctx context.Context, store Store, d digest.Digest) error {
 	return copyVerified(io.Discard, content, d)
 }
 
+// openSized is Store.open for a caller that needs the size.
+func openSized(ctx context.Context, store Store, name string) (io.ReadCloser, int64, error) {
+	content, size, err := store.open(ctx, name)
+	if err != nil {
+		return nil, 0, err
+	}
+	if size < 0 {
+		_ = content.Close()
+		return nil, 0, newUnknownSizeError(store, name)
+	}
+	return content, size, nil
+}
+
 func readFile(ctx context.Context, store Store, name string) ([]byte, error) {
 	content, _, err := store.open(ctx, name)
 	if err != nil {

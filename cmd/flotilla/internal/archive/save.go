@@ -57,8 +57,7 @@ type saveRun struct {
 	SaveOptions
 	store Store
 
-	damaged    []digest.Digest         // objects that had wrong bytes when they were read without the lock
-	unreadable map[digest.Digest]error // objects that could not be read, and have not been replaced since
+	unreadable map[digest.Digest]error // objects that could not be read or had wrong bytes, and have not been replaced since
 	isReported map[digest.Digest]bool  // the mesh has recorded these faults
 	rewritten  map[digest.Digest]bool  // objects that were written again since their lifecycle rule has gone
 	pruned     Pruned
@@ -72,9 +71,8 @@ type saver struct {
 	save    admin.BucketSave
 	isSaved map[digest.Digest]bool // the mesh's marks, except those of objects that are to be replaced
 
-	deleted           []digest.Digest // the objects that deleteDamaged has removed
-	hasFailedReadBack bool            // another snapshot would replace an object
-	needsRewriting    bool            // the objects still have the expiry of a rule that has gone
+	hasFailedReadBack bool // another snapshot would replace an object
+	needsRewriting    bool // the objects still have the expiry of a rule that has gone
 }
 
 // Save adds a snapshot to the mesh's bucket, has its blobs marked as saved, and prunes if that is due. The result has a
@@ -216,9 +214,6 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if w.known, err = listBlobs(ctx, w.store); err != nil {
 		return Added{}, err
 	}
-	if err := s.deleteDamaged(ctx); err != nil {
-		return Added{}, err
-	}
 	if err := s.compareMarks(ctx); err != nil {
 		return Added{}, err
 	}
@@ -237,10 +232,10 @@ func (s *saver) addSnapshot(ctx context.Context) (_ Added, err error) {
 	if err := s.reportLifecycle(ctx); err != nil {
 		return w.added, err
 	}
-	if err := s.markNewBlobs(ctx); err != nil {
+	markErr := s.markNewBlobs(ctx)
+	if err := cmp.Or(markErr, s.recordDamage(ctx)); err != nil {
 		return w.added, err
 	}
-	s.noteUnreplaced()
 	if !w.added.IsComplete() {
 		return w.added, fmt.Errorf("the snapshot lacks %s: check flotilla status", admin.Pluralize(w.added.MissingTotal, "blob", "blobs"))
 	}
@@ -253,11 +248,11 @@ func (s *saver) compareMarks(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	hasSuspects, err := s.reportSuspects(ctx, marked)
+	isExamined, err := s.reportSuspects(ctx, marked)
 	if err != nil {
 		return err
 	}
-	if hasSuspects { // the node has removed their marks, or recorded their faults
+	if len(isExamined) > 0 { // the node has removed their marks, or recorded their faults
 		if marked, err = s.Mesh.BucketBlobs(ctx); err != nil {
 			return err
 		}
@@ -275,6 +270,9 @@ func (s *saver) compareMarks(ctx context.Context) error {
 		case blob.Fault != "":
 			s.isSaved[d] = true
 			w.unreadable[d] = blob.Fault
+		case isExamined[d] && s.isArchived(d):
+			// The node can read the object, but a thawed copy expires. A new object is in the default storage class.
+			w.replaceBlob(d)
 		case s.unreadable[d] == nil:
 			s.isSaved[d] = true
 		case s.isReported[d]: // since the report, a node has read it or another save has replaced it
@@ -301,14 +299,17 @@ func (s *saver) hasObject(blob admin.BucketBlob) bool {
 }
 
 // reportSuspects has a node examine the marked blobs whose objects the listing lacks, or shows as archived.
-func (s *saver) reportSuspects(ctx context.Context, marked []admin.BucketBlob) (hasSuspects bool, _ error) {
-	var missing, archived []digest.Digest
+func (s *saver) reportSuspects(ctx context.Context, marked []admin.BucketBlob) (isExamined map[digest.Digest]bool, _ error) {
+	var missing, archived, faulty []digest.Digest
 	for _, blob := range marked {
 		switch {
 		case !s.hasObject(blob):
 			missing = append(missing, blob.Digest)
-		case s.isArchived(blob.Digest) && blob.Fault == "" && len(archived) < admin.MaxBucketBlobs:
+		case !s.isArchived(blob.Digest):
+		case blob.Fault == "":
 			archived = append(archived, blob.Digest)
+		default:
+			faulty = append(faulty, blob.Digest)
 		}
 	}
 	if len(missing) > 0 {
@@ -316,13 +317,15 @@ func (s *saver) reportSuspects(ctx context.Context, marked []admin.BucketBlob) (
 			admin.Pluralize(len(missing), "blob", "blobs"), missing[0]))
 	}
 
-	suspects := append(missing, archived...)
+	// Objects with a known fault may have been thawed since. They come last, because the nodes also retry them by themselves.
+	archived = append(archived, faulty...)
+	suspects := append(missing, archived[:min(len(archived), admin.MaxBucketBlobs)]...)
 	for batch := range slices.Chunk(suspects, admin.MaxBucketBlobs) {
 		if err := s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Suspects: batch}); err != nil {
-			return true, err
+			return nil, err
 		}
 	}
-	return len(suspects) > 0, nil
+	return toSet(suspects), nil
 }
 
 func (s *saver) isArchived(d digest.Digest) bool {

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -20,6 +23,13 @@ func (s *saver) reportLifecycle(ctx context.Context) error {
 		return nil
 	}
 
+	// A rule that is not understood must not keep another one alive that has been removed.
+	if len(found.unclearRules) > 0 && s.save.LifecycleRule != "" {
+		recorded := strings.TrimSuffix(s.save.LifecycleRule, "…") // the mesh shortens long names
+		isUnclear := slices.ContainsFunc(found.unclearRules, func(name string) bool { return strings.HasPrefix(name, recorded) })
+		found.AreRulesKnown = found.AreRulesKnown || !isUnclear
+	}
+
 	hasRuleGone := s.save.LifecycleRule != "" && found.AreRulesKnown && found.Rule == ""
 	if hasRuleGone && found.doesExpiryOutlastRules {
 		found.Rule = s.save.LifecycleRule
@@ -32,7 +42,12 @@ func (s *saver) reportLifecycle(ctx context.Context) error {
 	if !s.needsRewriting {
 		s.rewritten = nil
 	}
-	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Lifecycle: &found.BucketLifecycle})
+	return s.sendLifecycle(ctx, found)
+}
+
+func (s *saver) sendLifecycle(ctx context.Context, found lifecycleFinding) error {
+	step := admin.BucketSaveStep{ID: s.save.ID, Lifecycle: &found.BucketLifecycle, HarmlessRules: found.harmlessRules}
+	return s.Mesh.ContinueBucketSave(ctx, step)
 }
 
 // inspectLifecycle takes the largest blob as its sample, because rules that are to save money may spare small objects.
@@ -44,7 +59,7 @@ func (s *saver) inspectLifecycle(ctx context.Context) lifecycleFinding {
 			sample = d
 		}
 	}
-	return s.store.inspectLifecycle(ctx, sample, known[sample])
+	return s.store.inspectLifecycle(ctx, sample, known[sample], s.save.HarmlessRules)
 }
 
 // rewriteObjects writes the marker and each blob again, which ends their expiry, and then lets the mesh rely on them.
@@ -79,17 +94,17 @@ func (s *saver) rewriteObjects(ctx context.Context) error {
 	if found.hasRules || !found.AreRulesKnown {
 		return errors.New("the lifecycle rules may have changed while the objects were written again: repeat the command")
 	}
-	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID, Lifecycle: &found.BucketLifecycle})
+	return s.sendLifecycle(ctx, found)
 }
 
 // rewriteObject reads the new object back, and tells the mesh of a fault of either the old or the new one.
 func (s *saver) rewriteObject(ctx context.Context, d digest.Digest) error {
-	content, size, err := s.store.open(ctx, blobName(d))
+	content, size, err := openSized(ctx, s.store, blobName(d))
 	if errors.Is(err, fs.ErrNotExist) { // it has just been pruned, or the next save will miss it
 		return nil
 	}
 	if err == nil {
-		err = s.store.put(ctx, blobName(d), size, &verifyingReader{content, d.Verifier(), size})
+		err = s.putVerified(ctx, d, size, content)
 		_ = content.Close()
 	}
 
@@ -99,4 +114,13 @@ func (s *saver) rewriteObject(ctx context.Context, d digest.Digest) error {
 		return fmt.Errorf("the object of %s cannot be written again; run flotilla bucket save --verify: %w", d, fault)
 	}
 	return cmp.Or(err, outage)
+}
+
+// putVerified leaves the object as it is unless content matches d.
+func (s *saver) putVerified(ctx context.Context, d digest.Digest, size int64, content io.Reader) error {
+	verified, err := newVerifyingReader(content, d, size)
+	if err != nil {
+		return err
+	}
+	return s.store.put(ctx, blobName(d), size, verified)
 }

@@ -140,12 +140,17 @@ func TestPassingFaultsCondemnNoObject(t *testing.T) {
 }
 
 func answerWithRule(rule string) requestHook {
+	return answerForRules(http.StatusOK, "<LifecycleConfiguration><Rule>"+rule+"</Rule></LifecycleConfiguration>")
+}
+
+func answerForRules(status int, body string) requestHook {
 	return func(r *http.Request, next transportFunc) (*http.Response, error) {
 		if !r.URL.Query().Has("lifecycle") {
 			return next(r)
 		}
 		w := httptest.NewRecorder()
-		fmt.Fprintf(w, "<LifecycleConfiguration><Rule>%s</Rule></LifecycleConfiguration>", rule)
+		w.WriteHeader(status)
+		fmt.Fprint(w, body)
 		return w.Result(), nil
 	}
 }
@@ -177,7 +182,7 @@ func TestLifecycleRuleCallsTheLayersBack(t *testing.T) {
 
 			m.restart()
 			if name == "no header" { // as for a key that may not read the rules
-				m.hook.Store(nil)
+				m.setHook(answerForRules(http.StatusForbidden, "<Error><Code>AccessDenied</Code></Error>"))
 			}
 			m.mustSave()
 			m.wantProblem("lifecycle rule")

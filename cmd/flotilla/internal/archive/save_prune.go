@@ -164,7 +164,7 @@ func (s *saver) pruneWithoutSnapshot(ctx context.Context) error {
 		hasComplete = hasComplete || kept.Summary.IsComplete()
 
 		if len(names) > old {
-			unused.take(kept.blobs)
+			unused.take(kept.listNeeded())
 		} else if kept.excuseBlobs(unused) {
 			trimmed = append(trimmed, kept)
 		}

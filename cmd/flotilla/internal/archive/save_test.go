@@ -220,11 +220,11 @@ func TestSavePrunesOnlyWhenItMay(t *testing.T) {
 func TestSaveReadsEachNewObjectBackOnce(t *testing.T) {
 	t.Parallel()
 	m := newSavingMesh(t)
-	m.store = &oddStore{Store: m.store, damages: 3}
+	m.store = &oddStore{Store: m.store, damages: 2}
 	if _, err := m.save("a"); !errors.Is(err, errDamagedObjects) {
 		t.Errorf("got %v", err)
 	}
-	m.want("", 0)
+	m.want("\x00", 0)
 	must(m.save("a"))
 	m.store = &faultyStore{Store: m.store, unreadable: blobName(digest.FromString("a"))}
 	must(m.save("a b"))
@@ -303,9 +303,9 @@ func TestSaveReportsAndReplacesFaultyObjects(t *testing.T) {
 	check("another size", 1, 1, 1)
 	m.options.Verify = true
 	must(0, os.WriteFile(m.pathOf("a"), []byte("x"), 0o600))
-	check("other bytes", 1, 1, 2)
+	check("other bytes", 0, 1, 1)
 	m.store = &oddStore{Store: m.store, edit: func(file *storedFile) { file.isArchived = file.name == blobName(digest.FromString("a")) }}
-	check("archived", 1, 0, 0)
+	check("archived, but readable", 1, 1, 0)
 	clear(m.marks)
 	check("archived, without marks", 0, 1, 0)
 }

@@ -58,16 +58,21 @@ func (r *saveRun) verifyAll(ctx context.Context) error {
 		defer mu.Unlock()
 		done += stored[d]
 		r.OnVerified(done, total)
-		switch {
-		case fault == nil:
+		if fault == nil {
 			return nil
-		case errors.Is(fault, errDamaged):
-			r.damaged = append(r.damaged, d)
-		default:
-			r.unreadable[d] = fault
 		}
+		r.noteUnreadable(d, fault)
 		return ctx.Err()
 	})
+}
+
+// noteUnreadable has the next snapshot replace the object of d. Wrong bytes are no reason to delete it: a proxy may have
+// sent them for the only sound copy.
+func (r *saveRun) noteUnreadable(d digest.Digest, fault error) {
+	if errors.Is(fault, errDamaged) && r.unreadable[d] == nil {
+		r.Warn(fmt.Sprintf("the object of %s is damaged, or a proxy changes it; it is replaced if a disk has the blob", d))
+	}
+	r.unreadable[d] = fault
 }
 
 // findFault returns why d has failed twice while the server answered for the marker. err means an outage.
@@ -141,23 +146,22 @@ func (r *saveRun) explainUnreadable() error {
 		admin.Pluralize(len(r.unreadable), "object", "objects"), first, r.unreadable[first])
 }
 
-// deleteDamaged reads the damaged objects again, because another save may have replaced them before this one got the lock.
-func (s *saver) deleteDamaged(ctx context.Context) error {
-	damaged := slices.DeleteFunc(s.damaged, func(d digest.Digest) bool { return !s.writer.known.has(d) })
-	s.damaged = nil
-	_, err := s.verifyObjects(ctx, damaged, &verification{totalBytes: s.writer.known.sum(damaged)})
-	s.deleted = slices.DeleteFunc(damaged, s.writer.known.has)
-	return err
-}
-
-// noteUnreplaced makes the command fail for a damaged object that the snapshot needs, and that no disk has replaced.
-func (s *saver) noteUnreplaced() {
-	for _, d := range s.deleted {
-		_, isNeeded := slices.BinarySearch(s.writer.linked, d)
-		if isNeeded && !s.writer.known.has(d) {
-			s.unreadable[d] = errDamaged
+// recordDamage adds the objects with wrong bytes to the committed snapshot, so that it does not count them as whole.
+func (s *saver) recordDamage(ctx context.Context) error {
+	w := &s.writer
+	hasDamage := false
+	for _, d := range slices.Concat(w.linked, w.unlinked) {
+		if errors.Is(s.unreadable[d], errDamaged) {
+			w.unreadable[d] = errDamaged.Error()
+			hasDamage = true
 		}
 	}
+	if !hasDamage {
+		return nil
+	}
+
+	w.info.Unreadable = w.unreadable
+	return writeJSONFile(ctx, w.store, snapshotFileName(w.added.Snapshot, infoFile), w.info)
 }
 
 // markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
@@ -189,8 +193,9 @@ func (s *saver) markNewBlobs(ctx context.Context) error {
 	if check.hasDamage {
 		return errDamagedObjects
 	}
-	for _, d := range w.linked { // also those that the node has not sent again
-		if !s.isSaved[d] && s.unreadable[d] != nil && s.unreadable[d] != errDamaged {
+	// The node may not have sent an object again. If that has wrong bytes, the snapshot counts its blob as lost or missing.
+	for _, d := range w.linked {
+		if !s.isSaved[d] && s.unreadable[d] != nil && !errors.Is(s.unreadable[d], errDamaged) {
 			return s.unreadable[d]
 		}
 	}
@@ -205,33 +210,30 @@ type verification struct {
 	firstFailure          error // of the first unreadable object
 }
 
-// verifyObjects deletes the damaged objects among blobs, and records the unreadable ones in check. It returns those that
-// match their digests, also with an error.
+// verifyObjects records the faulty objects among blobs in check. It returns those that match their digests, also with an error.
 func (s *saver) verifyObjects(ctx context.Context, blobs []digest.Digest, check *verification) (verified []digest.Digest, _ error) {
-	known := s.writer.known
-	damaged, err := s.writer.removeDamagedAmong(ctx, blobs, func(d digest.Digest, readErr error) error {
-		check.doneBytes += known[d]
+	err := verifyBlobs(ctx, s.writer.store, blobs, func(d digest.Digest, readErr error) error {
+		check.doneBytes += s.writer.known[d]
 		s.OnVerified(check.doneBytes, check.totalBytes)
-		switch {
-		case readErr == nil:
+		if readErr == nil {
 			verified = append(verified, d)
 			delete(s.unreadable, d)
-		case errors.Is(readErr, errDamaged):
-			check.hasDamage = true
-		default:
-			s.unreadable[d] = readErr
-			check.unreadable++
-			check.firstFailure = cmp.Or(check.firstFailure, readErr)
+			return nil
 		}
+
+		s.noteUnreadable(d, readErr)
+		if errors.Is(readErr, errDamaged) {
+			check.hasDamage = true
+			return nil
+		}
+
+		check.unreadable++
+		check.firstFailure = cmp.Or(check.firstFailure, readErr)
 		if check.unreadable > maxUnreadableObjects {
 			return check.firstFailure
 		}
 		return nil
 	})
-	for _, d := range damaged {
-		s.Warn(fmt.Sprintf("the object of %s was damaged, and was deleted", d))
-		delete(known, d)
-	}
 	slices.Sort(verified)
 	return verified, err
 }

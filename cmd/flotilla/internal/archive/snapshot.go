@@ -209,7 +209,7 @@ func (s *Snapshot) scanBlobsAndSummarize(ctx context.Context) error {
 const reasonAbsent = "it is not in the directory, or has the wrong size"
 
 // statBlobs returns the sizes of the files of blobs. It omits a file whose size differs from that in the metadata,
-// as after an interrupted copy of the directory.
+// as after an interrupted copy of the directory, and one that still has the wrong bytes which a save has found.
 func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map[digest.Digest]int64, error) {
 	sizes := map[digest.Digest]int64{}
 	total := int64(0)
@@ -219,6 +219,8 @@ func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map
 			total += size
 		}
 	}
+	maps.DeleteFunc(sizes, func(d digest.Digest, _ int64) bool { return s.isStillDamaged(ctx, d) })
+
 	if total == s.info.Bytes && !s.info.MetadataOnly { // the backup compared the sizes, which spares a second reading of the metadata
 		return sizes, nil
 	}
@@ -238,7 +240,7 @@ func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map
 	if err != nil {
 		return nil, explainMetadataError(err)
 	}
-	for d := range hasOtherSize { // Prune deletes what is omitted here, so only the digest decides
+	for d := range hasOtherSize { // a listing may be wrong, so only the digest decides
 		if err := verifyBlob(ctx, s.store, d); errors.Is(err, errDamaged) {
 			delete(sizes, d)
 		} else if err != nil {
@@ -246,6 +248,23 @@ func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map
 		}
 	}
 	return sizes, nil
+}
+
+// isStillDamaged reads an object in which the snapshot's save has found wrong bytes, because a later one may have replaced
+// it. The result also holds for the snapshots that are scanned afterwards.
+func (s *Snapshot) isStillDamaged(ctx context.Context, d digest.Digest) bool {
+	isDamaged, isChecked := s.store.isDamaged[d]
+	if !isChecked && s.info.Unreadable[d] == errDamaged.Error() {
+		isDamaged = verifyBlob(ctx, s.store, d) != nil
+		s.store.isDamaged[d] = isDamaged
+	}
+	return isDamaged
+}
+
+// listNeeded returns the blobs that pruning must spare for the snapshot. That includes those that seem to be damaged,
+// because the fault may lie with a proxy.
+func (s *Snapshot) listNeeded() []digest.Digest {
+	return slices.AppendSeq(slices.Clone(s.blobs), maps.Keys(s.absent))
 }
 
 // OpenMetadata implements Source.
@@ -307,7 +326,7 @@ func blobEntryName(d digest.Digest) string {
 
 // addBufferedBlob reads all of d before it takes its turn, so that a slow download holds up no other.
 func (s *Snapshot) addBufferedBlob(ctx context.Context, entries *entryWriter, d digest.Digest) error {
-	f, size, err := s.store.open(ctx, blobName(d))
+	f, size, err := openSized(ctx, s.store, blobName(d))
 	if err != nil {
 		return err
 	}
@@ -323,7 +342,7 @@ func (s *Snapshot) addBufferedBlob(ctx context.Context, entries *entryWriter, d 
 }
 
 func (s *Snapshot) addFile(ctx context.Context, entries *entryWriter, name, storedName string) error {
-	f, size, err := s.store.open(ctx, storedName)
+	f, size, err := openSized(ctx, s.store, storedName)
 	if err != nil {
 		return err
 	}

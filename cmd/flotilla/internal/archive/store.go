@@ -19,7 +19,7 @@ type Store interface {
 	fmt.Stringer
 	// list yields everything below folder, which is "" or ends with a slash. It ends after an error.
 	list(ctx context.Context, folder string) iter.Seq2[storedFile, error]
-	// open returns the content and the size of a file, or fs.ErrNotExist.
+	// open returns the content and the size of a file, or fs.ErrNotExist. The size is -1 if a server does not state it.
 	open(ctx context.Context, name string) (io.ReadCloser, int64, error)
 	// put atomically creates or replaces a file with size bytes of content. It passes on the error of content.
 	put(ctx context.Context, name string, size int64, content io.Reader) error
@@ -30,7 +30,8 @@ type Store interface {
 	// runUnlocked lets change call put and delete without the lock. The caller excludes other writers in another way.
 	runUnlocked(change func() error) error
 	// inspectLifecycle looks for rules that delete or archive blobs, and warns of them. sample is a stored blob, or "".
-	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64) lifecycleFinding
+	// harmless are the harmless rules of the last call, which still count during an outage.
+	inspectLifecycle(ctx context.Context, sample digest.Digest, size int64, harmless []string) lifecycleFinding
 	// transfers returns the budget that all transfers from and to the store share.
 	transfers() transferBudget
 	// messageTerms returns the words for messages about the store.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
@@ -24,14 +26,17 @@ type classRecorder struct {
 	Store
 	archived map[string]int64 // sizes by name
 	deleting sync.Mutex       // guards archived while deletions run
+
+	isDamaged map[digest.Digest]bool // the results of Snapshot.isStillDamaged since the last listing
 }
 
 func newClassRecorder(store Store) *classRecorder {
-	return &classRecorder{Store: store, archived: map[string]int64{}}
+	return &classRecorder{Store: store, archived: map[string]int64{}, isDamaged: map[digest.Digest]bool{}}
 }
 
 func (r *classRecorder) list(ctx context.Context, folder string) iter.Seq2[storedFile, error] {
 	return func(yield func(storedFile, error) bool) {
+		clear(r.isDamaged)
 		for file, err := range r.Store.list(ctx, folder) {
 			if file.isArchived {
 				r.archived[file.name] = file.size

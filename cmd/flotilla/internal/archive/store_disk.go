@@ -41,8 +41,8 @@ func (s *diskStore) messageTerms() messageTerms { return newBackupTerms() }
 
 func (s *diskStore) runUnlocked(change func() error) error { return change() }
 
-func (s *diskStore) inspectLifecycle(context.Context, digest.Digest, int64) lifecycleFinding {
-	return lifecycleFinding{BucketLifecycle: admin.BucketLifecycle{AreRulesKnown: true}}
+func (s *diskStore) inspectLifecycle(context.Context, digest.Digest, int64, []string) lifecycleFinding {
+	return newFinding(admin.BucketRulesAbsent)
 }
 
 func (s *diskStore) pathOf(name string) string {

@@ -47,6 +47,7 @@ func printBucketStatus(out io.Writer, s admin.BucketStatus) error {
 	fmt.Fprintf(out, "saved       %s (%s)\n", cli.Pluralize(s.SavedBlobs, "blob"), cli.FormatSize(s.SavedBytes))
 	fmt.Fprintf(out, "only there  %s\n", cli.FormatSize(s.OnlyBytes))
 	_, err := fmt.Fprintf(out, "not saved   %s (%s)\n", cli.Pluralize(s.UnsavedBlobs, "blob"), cli.FormatSize(s.UnsavedBytes))
+	fmt.Fprintf(out, "lifecycle   %s\n", cli.QuoteIfUnprintable(s.Rules.Describe()))
 	if len(s.Silent) > 0 {
 		_, err = fmt.Fprintf(out, "no answer   %s\n", cli.FormatShortList(s.Silent))
 	}

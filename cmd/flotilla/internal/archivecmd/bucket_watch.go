@@ -19,6 +19,9 @@ const (
 	bucketPollInterval = 2 * time.Second
 	// maxSaveRetryDelay is short, because full disks refuse pushes until a save succeeds.
 	maxSaveRetryDelay = 30 * time.Second
+	// maxLossCheckDelay is the longest pause before the save that follows a new loss. It limits the saves while a server
+	// keeps losing objects.
+	maxLossCheckDelay = 2 * time.Minute
 	// pollWarningInterval is the time between two warnings while polls fail.
 	pollWarningInterval = time.Minute
 )
@@ -36,6 +39,10 @@ type saveWatcher struct {
 	nextSaveAt time.Time         // the earliest time of a save that the disks do not need
 	lastPlace  bucketPlace       // of the last poll
 	lastUsage  admin.BucketUsage // before the last snapshot; while it stays the same, another one would free nothing
+
+	checkDelay time.Duration // the pause between the saves for which needsCheck asks
+	lastEnd    time.Time     // of the last save
+	hadExpiry  bool          // the last save has begun with an unchecked expiry
 }
 
 // bucketPlace is what a move changes.
@@ -82,8 +89,27 @@ func (w *saveWatcher) watch(ctx context.Context) error {
 	}
 }
 
+// needsCheck reports whether a save may find further losses, bring a lost blob back, or refute an announced expiry.
+func needsCheck(status admin.BucketStatus) bool {
+	return status.HasUncheckedLoss || status.HasUncheckedExpiry || status.LostBlobs > 0
+}
+
+// limitCheckDelay keeps a blob that was lost long ago from delaying the reaction to a new finding.
+func (w *saveWatcher) limitCheckDelay(status admin.BucketStatus) time.Duration {
+	hasNewExpiry := status.HasUncheckedExpiry && !w.hadExpiry
+	if status.HasUncheckedLoss || hasNewExpiry {
+		return min(maxLossCheckDelay, w.interval)
+	}
+	return w.interval
+}
+
 func (w *saveWatcher) isDue(status admin.BucketStatus) bool {
 	isFailing := w.state == admin.BucketSaverFailing
+	hasPaused := time.Since(w.lastEnd) >= min(w.checkDelay, w.limitCheckDelay(status))
+	if needsCheck(status) && hasPaused && !isFailing {
+		return true
+	}
+
 	if time.Now().Before(w.nextSaveAt) {
 		return status.IsSaveDue && !isFailing && status.BucketUsage != w.lastUsage
 	}
@@ -98,6 +124,15 @@ func (w *saveWatcher) saveAndReschedule(ctx context.Context, status admin.Bucket
 	if ctx.Err() != nil || isUsageError(err) {
 		return err
 	}
+
+	w.lastEnd = time.Now()
+	if needsCheck(status) {
+		w.checkDelay = backoff.Exponential{First: bucketPollInterval, Max: w.limitCheckDelay(status)}.Next(w.checkDelay)
+	} else {
+		w.checkDelay = 0
+	}
+	w.hadExpiry = status.HasUncheckedExpiry
+
 	w.state = admin.BucketSaverReady
 	if isCommitted {
 		w.lastUsage = status.BucketUsage

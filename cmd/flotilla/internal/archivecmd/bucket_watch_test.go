@@ -68,3 +68,64 @@ func TestSaveWatcherSchedule(t *testing.T) {
 		})
 	}
 }
+
+func TestSaveWatcherFollowsLossesUp(t *testing.T) {
+	lost := admin.BucketUsage{LostBlobs: 1}
+	for name, tc := range map[string]struct {
+		statusAt func(second, saves int) admin.BucketStatus
+		want     []int // the seconds at which saves begin
+	}{
+		"one save ends it": {
+			func(_, saves int) admin.BucketStatus { return admin.BucketStatus{HasUncheckedLoss: saves == 0} },
+			[]int{0},
+		},
+		"losses never end": {
+			func(int, int) admin.BucketStatus { return admin.BucketStatus{HasUncheckedLoss: true} },
+			[]int{0, 2, 6, 14, 30, 62, 126, 246, 366, 486, 606, 726, 846},
+		},
+		"a blob stays lost": {
+			func(int, int) admin.BucketStatus { return admin.BucketStatus{BucketUsage: lost} },
+			[]int{0, 2, 6, 14, 30, 62, 126, 254, 510},
+		},
+		"an expiry stays unconfirmed": {
+			func(int, int) admin.BucketStatus { return admin.BucketStatus{HasUncheckedExpiry: true} },
+			[]int{0, 2, 6, 14, 30, 62, 126, 254, 510},
+		},
+		"a new loss beside an old one": {
+			func(second, saves int) admin.BucketStatus {
+				return admin.BucketStatus{BucketUsage: lost, HasUncheckedLoss: second >= 800 && saves == 9}
+			},
+			[]int{0, 2, 6, 14, 30, 62, 126, 254, 510, 800},
+		},
+		"a new expiry beside an old loss": {
+			func(second, _ int) admin.BucketStatus {
+				return admin.BucketStatus{BucketUsage: lost, HasUncheckedExpiry: second >= 800}
+			},
+			[]int{0, 2, 6, 14, 30, 62, 126, 254, 510, 800},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				var got []int
+				w := saveWatcher{interval: time.Hour, warn: func(string) {}}
+				w.poll = func(context.Context, admin.BucketSaverState) (admin.BucketStatus, error) {
+					status := tc.statusAt(int(time.Since(began).Seconds()), len(got))
+					status.URL = "s3://layers/mesh"
+					status.SavedAt = began
+					return status, nil
+				}
+				w.save = func(admin.BucketStatus) (bool, error) {
+					got = append(got, int(time.Since(began).Seconds()))
+					return true, nil
+				}
+
+				ctx, cancel := context.WithTimeout(t.Context(), 899*time.Second)
+				defer cancel()
+				if err := w.watch(ctx); err != nil || !slices.Equal(got, tc.want) {
+					t.Errorf("saves at %v, want %v; error %v", got, tc.want, err)
+				}
+			})
+		})
+	}
+}

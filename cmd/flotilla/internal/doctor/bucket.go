@@ -28,7 +28,10 @@ func (d *doctor) checkBucket(context.Context) (found []finding) {
 		found = append(found, unknown("it is not known whether %s can read the bucket", cli.FormatShortList(b.Silent)))
 	}
 	if len(found) == 0 {
-		return one(passed("all members can read the bucket: %s", b.DescribeUsage()))
+		found = one(passed("all members can read the bucket: %s", b.DescribeUsage()))
+	}
+	if b.Rules.IsUnknown() {
+		found = append(found, unknown("the bucket's lifecycle is %.1000s", b.Rules.Describe()))
 	}
 	return found
 }

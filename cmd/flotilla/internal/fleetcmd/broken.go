@@ -56,6 +56,9 @@ one tag or image.`,
 			if err != nil {
 				return err
 			}
+			if !asJSON {
+				warnOfBucketLosses(c, &r)
+			}
 			isUnmatched := len(list.Images) == 0 && !list.Degraded && frame.WarnIfUnmatched(c, &r, filter)
 			if isUnmatched && !asJSON {
 				return nil
@@ -71,6 +74,17 @@ one tag or image.`,
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
 	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
+}
+
+// warnOfBucketLosses names the remedy that comes before those of the list.
+func warnOfBucketLosses(c *cobra.Command, r *cli.Remote) {
+	bucket, _ := r.Client().BucketStatus(c.Context()) // the node may be older, or the account may not see the bucket
+	switch {
+	case bucket.LostBlobs > 0:
+		cli.Warnf(c, "run flotilla bucket save first: it recovers the lost blobs whose objects were only missing for a time")
+	case bucket.HasUncheckedLoss:
+		cli.Warnf(c, "the bucket has lost an object, so this list may be incomplete: run flotilla bucket save, which checks the others")
+	}
 }
 
 // fetchBrokenImages returns the broken images that filter selects, sorted by repository and tag.
