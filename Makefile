@@ -230,7 +230,7 @@ bundles: ## read bundles with skopeo and ctr, and import the archives of docker,
 backup-s3: ## back up to a directory and three S3 servers under faults, and check the speed, and the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB, MINIO)
 	@deploy/test/clients/backup-s3.sh $(BACKUP_CASES)
 
-bucket: ## keep the layers in SeaweedFS and MinIO under faults, lose zones and disks, move and fill the bucket, and measure its speed (as root on Debian; BUCKET_CASES, BUCKET_SERVERS)
+bucket: ## keep the layers in SeaweedFS, MinIO and Garage under faults, lose zones and disks, move and fill the bucket, and measure its speed (as root on Debian; BUCKET_CASES, BUCKET_SERVERS)
 	@$(if $(BUCKET_CASES),,deploy/test/clients/bucket-migration.sh)
 	@deploy/test/clients/bucket.sh $(BUCKET_CASES)
 

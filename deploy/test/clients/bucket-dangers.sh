@@ -17,6 +17,53 @@ case_missing_object() {
   await_health
 }
 
+# The server returns to an earlier state. One missing object makes the saver find the other, long before its next hour.
+case_earlier_state() {
+  start_nodes 1
+  fill_bucket app:v1
+  evict app:v1
+  fill_bucket app:v2
+  ask_s3 "$(object_of app:v1)" -X DELETE
+  ask_s3 "$(object_of app:v2)" -X DELETE
+  try_evicting
+  retry 30 expect 1 'no save has checked' run bucket status
+  expect 1 'bucket fails' run status
+  start_saver watcher --watch
+  retry 30 expect any '^app +v1 ' run broken
+  retry 30 has_sound_object app:v2
+}
+
+# check_layer_returns FAULT: the fault makes the only copy of a layer lost. The saver keeps the object, and finds it again.
+check_layer_returns() {
+  start_nodes 1
+  fill_bucket app:v1
+  evict app:v1
+  start_saver watcher --watch
+  set_fault "$1" app:v1
+  expect any '^(curl|404|503)' request_layer app:v1 --max-time 15
+  retry 60 expect any 'bucket save first' run broken
+  retry 60 grep -q 'snapshot lacks\|neither read nor replaced' "$work/watcher.log"
+  has_sound_object app:v1
+  set_fault none
+  retry 90 pull app:v1
+  await_health
+}
+
+case_missing_for_a_moment() { check_layer_returns missing; }
+
+case_changed_by_proxy() { check_layer_returns changed; }
+
+# A proxy drops Content-Length (minio/minio#19259).
+case_chunked() {
+  start_nodes 1
+  fill_bucket app:v1
+  evict app:v1
+  set_fault chunked
+  pull app:v1
+  run bucket save --verify
+  await_health
+}
+
 # One request of a client outlasts a stream that breaks for 15 seconds.
 case_broken_stream() {
   start_nodes 1

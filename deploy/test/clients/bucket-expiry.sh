@@ -34,6 +34,7 @@ check_expiry() {
   remove_rule
   run bucket save
   await_health
+  expect 0 '^lifecycle +no rules' run bucket status
   evict app:v1 app:v2
   pull app:v1 app:v2
 }
@@ -42,6 +43,35 @@ check_expiry() {
 case_expiry_rule() { check_expiry set_rule "$(print_filter '')$expiry"; }
 
 case_expiry_at_google() { check_expiry set_fault expiring-at-google; }
+
+# Google's form of a rule counts. Rules that cannot be read are named as unknown, and fail no command.
+case_unknown_rules() {
+  start_nodes 1
+  fill_bucket app:v1
+  set_fault rule-at-google
+  expect 0 'lifecycle rule' run bucket save
+  expect 1 'lifecycle rule' run bucket status
+  set_fault none
+  run bucket save
+  set_fault rules-denied
+  expect 0 'could not be checked.*AccessDenied' run bucket save
+  expect 0 '^lifecycle +unknown.*AccessDenied' run bucket status
+  expect any '^unknown.*lifecycle' run doctor
+  await_health
+}
+
+# Ceph announces a rule for noncurrent versions for current objects too (ceph/ceph#69642). A node meets it before the hourly save.
+case_announced_noncurrent() {
+  start_nodes 1
+  fill_bucket app:v1
+  start_saver watcher --watch
+  set_fault noncurrent-at-ceph
+  evict app:v1
+  await_health
+  expect 0 '^lifecycle +checked: no rule' run bucket status
+  expect 1 '^0$' grep -c warning "$work/watcher.log"
+  pull app:v1
+}
 
 # count_expiring_files: SeaweedFS shows an object's expiry only in its shell.
 count_expiring_files() {
@@ -96,7 +126,7 @@ expect_rule() {
     remove_rule
     run bucket save
   fi
-  retry 20 run bucket status
+  retry 20 expect 0 '^lifecycle +(no rules|checked|unknown: .*GetLifecycleConfiguration)' run bucket status
 }
 
 # Rules for old versions (usdigitalresponse/usdr-gost#1808) or delete markers (hashicorp/terraform-provider-aws#4241) take
@@ -107,10 +137,12 @@ case_rule_forms() {
   fill_bucket app:v1
   expect_rule harmless "$(print_filter '')$expiry" Disabled
   expect_rule harmless "$(print_filter registry-logs/)$expiry"
-  expect_rule harmless "<Prefix>logs/</Prefix>$expiry"
-  expect_rule harmless "<Filter><Tag><Key>temporary</Key><Value>yes</Value></Tag></Filter>$expiry"
-  expect_rule harmless "$(print_filter '')<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration>"
-  expect_rule harmless "$(print_filter '')<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>"
+  if [[ $store != garage ]]; then # it has neither tags nor versions, and drops the obsolete field
+    expect_rule harmless "<Prefix>logs/</Prefix>$expiry"
+    expect_rule harmless "<Filter><Tag><Key>temporary</Key><Value>yes</Value></Tag></Filter>$expiry"
+    expect_rule harmless "$(print_filter '')<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration>"
+    expect_rule harmless "$(print_filter '')<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>"
+  fi
   expect_rule harmful "<Prefix></Prefix>$expiry"
   expect_rule harmful "$(print_filter reg)$expiry"
   expect_rule harmful "$(print_filter "registry/$(object_of app:v1 | cut -c -14)")$expiry"
@@ -133,6 +165,7 @@ case_policies() {
   run bucket save --verify
   delete_repository old
   expect 0 deleted run bucket save --keep-for 0s --no-clones
+  sed -i '/lifecycle rules could not be checked/d' "$work/output" # this key may not read them
   reject_output warning
   evict app:v1
   start_proxy

@@ -26,7 +26,7 @@ reject_output() { ! grep -E -- "$1" "$work/output" || die "want an output withou
 
 # ask_server PATH FLAGS...: sends a signed request, past the proxy.
 ask_server() {
-  curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u key:long-secret -H "x-amz-content-sha256: ${payload_hash:-UNSIGNED-PAYLOAD}" \
+  curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u "$root_key:$root_secret" -H "x-amz-content-sha256: ${payload_hash:-UNSIGNED-PAYLOAD}" \
     -H 'Content-Type: application/octet-stream' "${@:2}" "http://${server[$store]}/$1"
 }
 
@@ -36,7 +36,7 @@ ask_s3() { ask_server "$folder/$1" "${@:2}"; }
 # use_own_bucket [NAME]: later steps use a new bucket, whose settings affect no other case.
 use_own_bucket() {
   local name=${1:-case-$BASHPID}
-  ask_server "$name" -X PUT
+  if [[ $store == garage ]]; then create_garage_bucket "$name"; else ask_server "$name" -X PUT; fi
   folder=$name/registry
 }
 
@@ -71,6 +71,9 @@ create_key() {
   local -n variables=$1
   local answer
   variables=("AWS_ACCESS_KEY_ID=$2" AWS_SECRET_ACCESS_KEY=other-secret)
+  if [[ $store == garage ]]; then
+    variables=("AWS_ACCESS_KEY_ID=$(print_garage_key "$2")" "AWS_SECRET_ACCESS_KEY=$(print_garage_secret other-secret)")
+  fi
   [[ $store == minio ]] || return 0 # SeaweedFS has keys of these names, with its own kind of rights
   answer=$(curl -sSf --aws-sigv4 aws:amz:us-east-1:sts -u key:long-secret -d 'Action=AssumeRole&Version=2011-06-15' \
     --data-urlencode "Policy=$(print_policy "$2")" "http://${server[minio]}/")

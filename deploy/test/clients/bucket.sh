@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks a mesh that keeps its layers in a bucket, with SeaweedFS and MinIO in a network of their own. The arguments select cases,
-# which are the functions case_NAME of these files:
+# Checks a mesh that keeps its layers in a bucket, with SeaweedFS, MinIO and Garage in a network of their own. The arguments select
+# cases, which are the functions case_NAME of these files:
 #
 #   bucket-dangers.sh    faults with which a layer could be lost, or status be false
 #   bucket-damage.sh     damage to the server's own files, and failures that only look like it
@@ -12,7 +12,7 @@
 #   bucket-reports.sh    what users of other registries have reported
 #   bucket-speed.sh      "speed", with the delay and bandwidth of a hosted bucket
 #
-# BUCKET_SERVERS ("seaweedfs minio") selects servers, and BUCKET_JOBS (4) cases run at once.
+# BUCKET_SERVERS ("seaweedfs minio garage") selects servers, of which Garage runs only $garage_cases. BUCKET_JOBS (4) cases run at once.
 # RELEASED names a binary of 0.7.0, and BASELINE one of 0.8.0; both are built otherwise.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
@@ -26,10 +26,14 @@ for part in steps dangers damage expiry mirrors moves upkeep lifecycle reports s
   source "$root/deploy/test/clients/bucket-$part.sh"
 done
 
+garage_cases='expiry_rule expiry_at_google expiring lasting_expiry rule_forms unknown_rules announced_noncurrent'
+read -ra stores <<<"${BUCKET_SERVERS:-seaweedfs minio garage}"
+
 is_selected() { [[ " ${cases[*]} " == *" $1 "* ]]; }
 
 install_programs() {
   install_s3_servers
+  [[ ${stores[*]} != *garage* ]] || install_garage
   need openssl
   [[ -n ${FLOTILLA:-} ]] || build_all
   go_build "$root" -o bin/ ./deploy/test/{balancer,puller,s3proxy}
@@ -53,6 +57,8 @@ run_case() {
   set -E
   trap 'say "failed at ${BASH_SOURCE[0]##*/}:$LINENO in ${FUNCNAME[*]}" >&2' ERR
   mkdir "$work"
+  use_root_key "$store"
+  export AWS_ACCESS_KEY_ID=$root_key AWS_SECRET_ACCESS_KEY=$root_secret
   create_key reader_key reader
   start_proxy
   "case_$1"
@@ -85,6 +91,7 @@ await_cases() {
 # start_case NAME LIMIT: starts the case with each server, as soon as fewer than LIMIT others run.
 start_case() {
   for store in "${stores[@]}"; do
+    [[ $store != garage || " $garage_cases " == *" $1 "* ]] || continue
     await_cases $(($2 - 1))
     next_port=$((next_port + 100))
     report_case "$1" "$store" &
@@ -102,10 +109,8 @@ enter_own_network install_programs "$@"
 
 next_port=10000
 running=() # names of cases, by process ID
-read -ra stores <<<"${BUCKET_SERVERS:-seaweedfs minio}"
 isolate_s3_clients
 for store in "${stores[@]}"; do "start_$store"; done
-export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=long-secret
 
 for name in "${cases[@]}"; do
   [[ $name == speed ]] || start_case "$name" "${BUCKET_JOBS:-4}"

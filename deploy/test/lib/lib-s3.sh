@@ -1,16 +1,31 @@
 # shellcheck shell=bash disable=SC2154,SC2034 # what lib.sh sets, and what the checks read
 # Real S3 servers, for checks that have called enter_own_network. Each has the bucket "backups", and the key "key" with the
-# secret "long-secret". MINIO names MinIO's server, if it is not on PATH.
+# secret "long-secret". Garage demands another form, which use_root_key sets. MINIO names MinIO's server, if it is not on PATH.
 
 declare -A server=()       # HOST:PORT by name
 declare -A server_files=() # the folder with its data, by name
 
+# use_root_key NAME: sets $root_key and $root_secret for that server.
+use_root_key() {
+  root_key=key
+  root_secret=long-secret
+  [[ $1 == garage ]] || return 0
+  root_key=$(print_garage_key key)
+  root_secret=$(print_garage_secret long-secret)
+}
+
+print_garage_key() { say "GK$(sha256sum <<<"$1" | cut -c -24)"; }
+
+print_garage_secret() { sha256sum <<<"$1" | cut -c -64; }
+
 # add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
 add_server() {
+  local root_key root_secret
+  use_root_key "$1"
   server[$1]=127.0.0.1:$port
   server_files[$1]=$work/$1
-  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = long-secret\n' \
-    "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
+  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = %s\nsecret_access_key = %s\n' \
+    "$1" "${server[$1]}" "$root_key" "$root_secret" >>"$RCLONE_CONFIG"
   await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
   await 120 rclone copyto "$root/LICENSE" "$1:backups/probe" || die "$1 stores nothing; $(tail -n 5 "$work/$1.log")"
 }
@@ -50,6 +65,52 @@ start_minio() {
   add_server minio
 }
 
+# start_garage: it also has the key "reader" with the secret "other-secret", both in Garage's form.
+start_garage() {
+  local rpc_port
+  free_port
+  rpc_port=$port
+  free_port
+  garage_config=$work/garage.toml
+  cat >"$garage_config" <<END
+metadata_dir = "$work/garage/meta"
+data_dir = "$work/garage/data"
+db_engine = "sqlite"
+replication_factor = 1
+rpc_bind_addr = "127.0.0.1:$rpc_port"
+rpc_public_addr = "127.0.0.1:$rpc_port"
+rpc_secret = "$(openssl rand -hex 32)"
+[s3_api]
+s3_region = "us-east-1"
+api_bind_addr = "127.0.0.1:$port"
+END
+  spawn garage garage -c "$garage_config" server
+  await 120 tell_garage status || die "garage does not answer; $(tail -n 5 "$work/garage.log")"
+
+  tell_garage layout assign -z test -c 10G "$(garage -c "$garage_config" node id -q | cut -d @ -f 1)"
+  tell_garage layout apply --version 1
+  tell_garage key import --yes -n key "$(print_garage_key key)" "$(print_garage_secret long-secret)"
+  tell_garage key import --yes -n reader "$(print_garage_key reader)" "$(print_garage_secret other-secret)"
+  create_garage_bucket backups
+  add_server garage
+}
+
+tell_garage() { RUST_LOG=error garage -c "$garage_config" "$@" >/dev/null; }
+
+create_garage_bucket() {
+  tell_garage bucket create "$1"
+  tell_garage bucket allow --read --write --owner --key "$(print_garage_key key)" "$1"
+  tell_garage bucket allow --read --key "$(print_garage_key reader)" "$1"
+}
+
+install_garage() {
+  PATH=$PATH:$cache/garage/bin
+  if ! command -v garage >/dev/null; then
+    command -v micromamba >/dev/null || die "install Garage 2.2, or micromamba"
+    micromamba create -q -y -p "$cache/garage" -c conda-forge garage
+  fi
+}
+
 install_minio() {
   if [[ -z ${MINIO:-} ]]; then
     PATH=$PATH:$cache/minio/bin
@@ -73,6 +134,6 @@ install_s3_servers() {
 }
 
 isolate_s3_clients() {
-  unset "${!AWS_@}" "${!RCLONE_@}" "${!MINIO_@}" # the user's own keys and servers
+  unset "${!AWS_@}" "${!RCLONE_@}" "${!MINIO_@}" "${!GARAGE_@}" # the user's own keys and servers
   export RCLONE_CONFIG=$work/rclone.conf AWS_EC2_METADATA_DISABLED=true
 }

@@ -199,6 +199,7 @@ var actions = map[string]action{
 	"take-bucket":      {run: (*world).takeBucketOver},
 	"fail-bucket":      {run: (*world).failBucket},
 	"lose-object":      {run: (*world).loseObject},
+	"check-loss":       {run: (*world).checkLossFollowedUp},
 	"undo-release":     {run: (*world).undoRelease},
 	"lose-disk":        {run: (*world).loseDisk},
 	"evicted":          {run: (*world).checkEvicted},

@@ -30,6 +30,7 @@ const (
 	faultForbidden fault = "forbidden"
 	faultSilent    fault = "silent"
 	faultArchived  fault = "archived"
+	faultMissing   fault = "missing" // the object is listed, but a download gets NoSuchKey
 	faultExpiring  fault = "expiring"
 	faultBreaking  fault = "breaking" // the next download ends halfway, and those of the following breakPeriod are refused
 )
@@ -144,6 +145,8 @@ func (b *bucketServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fakes3.Refuse(w, http.StatusServiceUnavailable, "SlowDown")
 	case f == faultForbidden:
 		fakes3.Refuse(w, http.StatusForbidden, "AccessDenied")
+	case f == faultMissing && r.Method == http.MethodGet:
+		fakes3.Refuse(w, http.StatusNotFound, "NoSuchKey")
 	case f == faultArchived && r.Method == http.MethodGet:
 		fakes3.Refuse(w, http.StatusForbidden, "InvalidObjectState")
 	default:

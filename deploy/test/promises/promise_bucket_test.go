@@ -281,6 +281,29 @@ func (w *world) checkUnreadable(ctx context.Context, s step) error {
 	return nil
 }
 
+// checkLossFollowedUp takes effect once the mesh has removed the mark of an image's top layer. Other objects may be gone
+// too, so it must ask for a save, and its status must not be ok. No save may have run since the loss.
+func (w *world) checkLossFollowedUp(ctx context.Context, s step) error {
+	m := w.nodeAt(s.at)
+	marked, err := m.admin.BucketBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	layer := buildImage(s.image).topLayer()
+	if slices.ContainsFunc(marked, func(b admin.BucketBlob) bool { return b.Digest == layer.Digest }) {
+		return cmp.Or(m.admin.CollectGarbage(ctx), errors.New("the layer has its mark")) // an eviction looks for the object
+	}
+
+	status, err := m.admin.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if status.Health == "ok" || !status.Bucket.IsSaveDue {
+		return &violation{claimUnreadable, fmt.Errorf("after the loss of an object, the health is %q, and a save is due: %t", status.Health, status.Bucket.IsSaveDue)}
+	}
+	return nil
+}
+
 // checkShownUnreadable also returns an error if an outage is called a loss, whose remedy is to delete the image.
 func (w *world) checkShownUnreadable(ctx context.Context, m *machine, c confirmedTag) error {
 	status, statusErr := m.admin.Status(ctx)

@@ -7,6 +7,12 @@
 //	denied, archived    AccessDenied; InvalidObjectState for a GET
 //	expiring            responses announce an expiry, as at Amazon
 //	expiring-at-google  the same with Google's header
+//	rule-at-google      the bucket has a lifecycle rule in Google's form, which deletes all objects
+//	noncurrent-at-ceph  it has one for noncurrent versions, which responses announce for current ones
+//	rules-denied        AccessDenied for its lifecycle rules
+//	missing             NoSuchKey for a GET
+//	changed             the first bytes of a whole object are wrong
+//	chunked             the response to a GET has no Content-Length
 //	broken              bodies end at 512 KiB
 //	slow                bodies arrive at 8 kB/s, until the fault ends
 //	distant             60 ms for a request and 70 MB/s for a response, as at a hosted bucket
@@ -34,6 +40,15 @@ const (
 	distantBytesPerSecond = 70e6
 	distantDelay          = 60 * time.Millisecond
 )
+
+const (
+	googleRule = "<Action><Delete/></Action><Condition><Age>30</Age></Condition>"
+	cephRule   = "<ID>old</ID><Status>Enabled</Status><NoncurrentVersionExpiration><NoncurrentDays>3</NoncurrentDays></NoncurrentVersionExpiration>"
+)
+
+func writeRule(w io.Writer, rule string) {
+	fmt.Fprintf(w, "<LifecycleConfiguration><Rule>%s</Rule></LifecycleConfiguration>", rule)
+}
 
 type proxy struct {
 	backend   string // HOST:PORT
@@ -77,6 +92,8 @@ func (p *proxy) readFault(path string) string {
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fault := p.readFault(r.URL.Path)
 	log.Printf("%s %s range=%s fault=%s", r.Method, r.URL.Path, r.Header.Get("Range"), fault)
+
+	isForRules := r.URL.Query().Has("lifecycle")
 	switch {
 	case fault == "down":
 		panic(http.ErrAbortHandler)
@@ -84,7 +101,13 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 	case fault == "overloaded", fault == "throttled" && p.requests.Add(1)%3 == 0:
 		fakes3.Refuse(w, http.StatusServiceUnavailable, "SlowDown")
-	case fault == "denied":
+	case fault == "rule-at-google" && isForRules:
+		writeRule(w, googleRule)
+	case fault == "noncurrent-at-ceph" && isForRules:
+		writeRule(w, cephRule)
+	case fault == "missing" && r.Method == http.MethodGet:
+		fakes3.Refuse(w, http.StatusNotFound, "NoSuchKey")
+	case fault == "denied", fault == "rules-denied" && isForRules:
 		fakes3.Refuse(w, http.StatusForbidden, "AccessDenied")
 	case fault == "archived" && r.Method == http.MethodGet: // HEAD succeeds for an archived object
 		fakes3.Refuse(w, http.StatusForbidden, "InvalidObjectState")
@@ -106,6 +129,18 @@ func (p *proxy) forward(w http.ResponseWriter, r *http.Request, fault string) {
 			resp.Header.Set("X-Amz-Expiration", `expiry-date="Fri, 01 Jan 2100 00:00:00 GMT", rule-id="monthly"`)
 		case "expiring-at-google":
 			resp.Header.Set("X-Goog-Expiration", "Fri, 01 Jan 2100 00:00:00 GMT")
+		case "noncurrent-at-ceph":
+			resp.Header.Set("X-Amz-Expiration", `expiry-date="Fri, 01 Jan 2100 00:00:00 GMT", rule-id="old"`)
+		case "changed":
+			if r.Method == http.MethodGet && resp.StatusCode == http.StatusOK {
+				skipped, _ := io.CopyN(io.Discard, resp.Body, 4) // the next read fails too
+				body.reader = io.MultiReader(strings.NewReader("!!!!"[:skipped]), resp.Body)
+			}
+		case "chunked":
+			if r.Method == http.MethodGet {
+				resp.Header.Del("Content-Length")
+				resp.ContentLength = -1
+			}
 		case "broken":
 			var offset int64
 			_, _ = fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-", &offset) // 0 without a range
