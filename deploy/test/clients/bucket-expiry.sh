@@ -137,7 +137,8 @@ case_rule_forms() {
   fill_bucket app:v1
   expect_rule harmless "$(print_filter '')$expiry" Disabled
   expect_rule harmless "$(print_filter registry-logs/)$expiry"
-  if [[ $store != garage ]]; then # it has neither tags nor versions, and drops the obsolete field
+  # Garage has neither tags nor versions, and takes a prefix only from a filter.
+  if [[ $store != garage ]]; then
     expect_rule harmless "<Prefix>logs/</Prefix>$expiry"
     expect_rule harmless "<Filter><Tag><Key>temporary</Key><Value>yes</Value></Tag></Filter>$expiry"
     expect_rule harmless "$(print_filter '')<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration>"

@@ -284,14 +284,20 @@ func (w *world) checkUnreadable(ctx context.Context, s step) error {
 // checkLossFollowedUp takes effect once the mesh has removed the mark of an image's top layer. Other objects may be gone
 // too, so it must ask for a save, and its status must not be ok. No save may have run since the loss.
 func (w *world) checkLossFollowedUp(ctx context.Context, s step) error {
+	c, err := w.findConfirmed(s.image)
+	if err != nil {
+		return err
+	}
 	m := w.nodeAt(s.at)
 	marked, err := m.admin.BucketBlobs(ctx)
 	if err != nil {
 		return err
 	}
-	layer := buildImage(s.image).topLayer()
+
+	layer := c.image.topLayer()
 	if slices.ContainsFunc(marked, func(b admin.BucketBlob) bool { return b.Digest == layer.Digest }) {
-		return cmp.Or(m.admin.CollectGarbage(ctx), errors.New("the layer has its mark")) // an eviction looks for the object
+		// An eviction looks for the object if a disk has the layer, and a pull does otherwise.
+		return cmp.Or(m.admin.CollectGarbage(ctx), m.registry.pull(ctx, c.target), errors.New("the layer has its mark"))
 	}
 
 	status, err := m.admin.Status(ctx)

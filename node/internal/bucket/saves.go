@@ -354,6 +354,9 @@ func (s *Service) interruptSave(ctx context.Context, t *target, change func(*sav
 
 // noteLoss asks for a save that looks for all objects. It lets a running save go on, because losses may never stop.
 func (s *Service) noteLoss(ctx context.Context, t *target) error {
+	if err := s.cfg.Catalog.Sync(ctx); err != nil { // an outdated record would undo the steps of a save
+		return err
+	}
 	id, err := s.cfg.Catalog.BucketSaveID()
 	if err != nil {
 		return err
