@@ -48,6 +48,9 @@ func startShopAgent(t *testing.T, nodes int) (*shopAgent, image) {
 	h.awaitShop(admin.SiteComplete, "", first)
 	a.expectRuns("without an agent", 0, admin.RunCounts{RunningUnknown: 1})
 	a.setPods(a.newPod(first, admin.ContainerReady))
+
+	// The other nodes learn that the site has agents only once its very first report is stored.
+	a.pass(15 * time.Second)
 	a.expectRuns("the first release", 15*time.Second, admin.RunCounts{Running: 1})
 	return a, first
 }

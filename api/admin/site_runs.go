@@ -69,6 +69,7 @@ type SiteRun struct {
 
 // BlockRuns says where a blocked image still runs.
 type BlockRuns struct {
+	Checked bool      `json:"checked"` // false from a node before version 0.10.0, which cannot tell
 	Sites   SiteCount `json:"sites,omitzero"`
 	Unknown int       `json:"unknown,omitempty"` // other sites, for which that cannot be ruled out
 	// Here says that machines of this mesh's own clusters run it, and Machines names the first few.
@@ -78,6 +79,9 @@ type BlockRuns struct {
 
 // String returns a text such as "2 sites, 1 unknown", or "-".
 func (r BlockRuns) String() string {
+	if !r.Checked {
+		return "unknown"
+	}
 	var parts []string
 	if r.Here {
 		parts = append(parts, "this mesh")

@@ -40,6 +40,9 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 	list.Blocks = slices.Concat(list.Blocks, x.unrelayed)
 	list.Warnings = append(list.Warnings, s.describeOnlyReceived()...)
 	s.addOwnMachines(ctx, list.Blocks)
+	for i := range list.Blocks {
+		list.Blocks[i].RunningAt.Checked = true
+	}
 	return list, err
 }
 

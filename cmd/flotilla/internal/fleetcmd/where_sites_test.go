@@ -39,3 +39,12 @@ func TestGateRefusesAnOlderCentre(t *testing.T) {
 		t.Errorf("an answer without counts of pods gives %v, want the advice to upgrade", err)
 	}
 }
+
+func TestBlockListOfAnOlderCentreRulesNothingOut(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	err := printBlocks(&out, admin.BlockList{Blocks: []admin.Block{{Sites: admin.BlockSites{Total: 1, Confirmed: 1}}}})
+	if err != nil || !strings.HasSuffix(out.String(), " unknown\n") {
+		t.Errorf("an answer without places prints %q, %v, want unknown under RUNNING AT", out.String(), err)
+	}
+}
