@@ -10,7 +10,7 @@ UUID=3 /srv/images/ ext4 nofail 0 2
 UUID=4 /mnt/two\040words xfs defaults 0 2
 tmpfs  /tmp         tmpfs defaults 0 0
 `
-	const mounts = "/dev/sda1 / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\n"
+	const mounts = "20 1 8:1 / / rw - ext4 /dev/sda1 rw\n21 20 0:30 / /tmp rw - tmpfs tmpfs rw\n"
 	for dir, want := range map[string]string{
 		"/srv/images":          "/srv/images",
 		"/srv/images/flotilla": "/srv/images",
@@ -25,7 +25,7 @@ tmpfs  /tmp         tmpfs defaults 0 0
 			t.Errorf("%s waits for %q, want %q", dir, got, want)
 		}
 	}
-	if got := findMissingMount("/srv/images", fstab, mounts+"systemd-1 /srv/images autofs rw 0 0\n"); got != "" {
+	if got := findMissingMount("/srv/images", fstab, mounts+"22 20 0:31 / /srv/images rw - autofs systemd-1 rw\n"); got != "" {
 		t.Errorf("%s is mounted", got)
 	}
 	if got := findMissingMount("/srv/images", "", mounts); got != "" {
@@ -33,10 +33,45 @@ tmpfs  /tmp         tmpfs defaults 0 0
 	}
 }
 
+func TestDirectoryBoundOntoItselfIsNoDisk(t *testing.T) {
+	const (
+		root      = "20 1 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n"
+		bind      = "30 20 8:1 /srv/registry /srv/registry rw master:1 - ext4 /dev/sda1 rw\n"
+		btrfsRoot = "20 1 0:25 /@ / ro - btrfs /dev/sda1 rw,subvol=/@\n"
+	)
+	cases := []struct {
+		name      string
+		source    string // in fstab
+		mountinfo string
+		isMissing bool
+	}{
+		{"ReadWritePaths= without the disk", "UUID=1", root + bind, true},
+		{"two such binds", "UUID=1", root + bind + "31 30 8:1 /srv/registry /srv/registry rw - ext4 /dev/sda1 rw\n", true},
+		{"a bind within another disk", "UUID=1", root +
+			"21 20 8:2 / /srv rw - ext4 /dev/sda2 rw\n30 21 8:2 /registry /srv/registry rw - ext4 /dev/sda2 rw\n", true},
+		{"a bind within a subvolume", "UUID=1", btrfsRoot + "30 20 0:25 /@/srv/registry /srv/registry rw - btrfs /dev/sda1 rw,subvol=/@\n", true},
+		{"a bind on top of the disk", "UUID=1", root +
+			"21 20 8:2 / /srv/registry rw - ext4 /dev/sda2 rw\n30 21 8:2 / /srv/registry rw - ext4 /dev/sda2 rw\n", false},
+		{"the same path of another disk", "/mnt/srv/registry", root + "30 20 8:2 /srv/registry /srv/registry rw - ext4 /dev/sda2 rw\n", false},
+		{"another path of the same disk", "/data", root + "30 20 8:1 /data /srv/registry rw - ext4 /dev/sda1 rw\n", false},
+		{"a nested subvolume", "UUID=1", btrfsRoot +
+			"30 20 0:25 /@/srv/registry /srv/registry rw - btrfs /dev/sda1 rw,subvol=/@/srv/registry\n", false},
+		{"a mount whose parent is outside a chroot", "UUID=1", bind, false},
+		{"a bind that fstab asks for", "/srv/registry/", root + bind, false},
+	}
+	for _, c := range cases {
+		point := findMissingMount("/srv/registry/data", c.source+" /srv/registry auto nofail 0 0\n", c.mountinfo)
+		if isMissing := point != ""; isMissing != c.isMissing {
+			t.Errorf("%s: the disk counts as missing: %t, want %t", c.name, isMissing, c.isMissing)
+		}
+	}
+}
+
 func TestUnmountedMetadataIsNotRepaired(t *testing.T) {
 	f := &Dir{Root: t.TempDir(), state: State{Cluster: "a mesh"}}
 	entry := "UUID=1 " + f.Path(CatalogDir) + " ext4 nofail 0 2\n"
-	for mounts, isRefused := range map[string]bool{"": true, entry: false} {
+	mounted := "21 20 8:2 / " + f.Path(CatalogDir) + " rw - ext4 /dev/sda2 rw\n"
+	for mounts, isRefused := range map[string]bool{"": true, mounted: false} {
 		err := f.checkMetadataMounted(func(dir string) string { return findMissingMount(dir, entry, mounts) })
 		if (err != nil) != isRefused {
 			t.Errorf("with the mounts %q: %v", mounts, err)

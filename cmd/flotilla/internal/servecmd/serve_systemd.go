@@ -134,7 +134,7 @@ func (r *serviceReporter) send(assignments ...string) {
 }
 
 // readWritePathsAdvice is the remedy for a path that the unit's sandbox makes read-only.
-const readWritePathsAdvice = `the systemd unit allows writes only to /var/lib/flotilla and /var/log/flotilla: run "systemctl edit flotilla", and add the directory to ReadWritePaths= under [Service]`
+const readWritePathsAdvice = `the systemd unit allows writes only to /var/lib/flotilla and /var/log/flotilla: run "systemctl edit flotilla", and add the directory to ReadWritePaths= under [Service] and to RequiresMountsFor= under [Unit]`
 
 func isSystemdService() bool { return os.Getenv("INVOCATION_ID") != "" }
 
