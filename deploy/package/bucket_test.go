@@ -3,8 +3,6 @@ package main
 import (
 	"slices"
 	"testing"
-
-	"github.com/goreleaser/nfpm/v2/files"
 )
 
 func TestNodeCannotReadSaversKey(t *testing.T) {
@@ -32,10 +30,5 @@ func TestNodeCannotReadSaversKey(t *testing.T) {
 			t.Errorf("%s is the node's: %q", key, saver[key])
 		}
 	}
-	hasPrivateSettings := slices.ContainsFunc(g.files, func(f *files.Content) bool {
-		return "-"+f.Destination == saver["EnvironmentFile"][0] && f.Type == files.TypeConfigNoReplace && f.FileInfo.Mode == 0o600
-	})
-	if !hasPrivateSettings {
-		t.Error("the saver's settings must be private, and survive an upgrade")
-	}
+	checkPrivateExample(t, g, saver["EnvironmentFile"][0])
 }

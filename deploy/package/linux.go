@@ -91,20 +91,38 @@ func (g *stage) fill(bin, legal string) error {
 		all = append(all, file{"/usr/share/man/man1/" + page.name + ".gz", packed, page.mode})
 	}
 	for _, f := range all {
-		if err := g.add(f, files.TypeFile); err != nil {
+		if err := g.add(f); err != nil {
 			return err
 		}
 	}
-	// What the administrator changed stays through upgrades.
+	return g.addSettings()
+}
+
+// addSettings adds an example of each settings file, which postinstall.sh copies to /etc/flotilla if that file is absent.
+// The package installs no file there: at an upgrade, dpkg would ask whether to replace an edited one, and rpm would
+// reset the owner and mode of an unedited one.
+func (g *stage) addSettings() error {
 	for _, f := range g.source.configs {
-		if err := g.add(file{"/etc/flotilla/" + f.name, f.data, f.mode}, files.TypeConfigNoReplace); err != nil {
+		if err := g.add(file{"/usr/share/flotilla/" + f.name, f.data, f.mode}); err != nil {
 			return err
 		}
+	}
+
+	// The packages up to 0.9.0 own the settings files. dpkg leaves such files in place when they become obsolete,
+	// but warns that it cannot delete their directory unless this package has it too.
+	if g.format == "deb" {
+		g.declare("/etc/flotilla", files.TypeDir, 0o755)
+		return nil
+	}
+
+	// rpm would delete them, or rename them to .rpmsave. A ghost keeps a file in the package, and rpm never writes it.
+	for _, f := range g.source.configs {
+		g.declare("/etc/flotilla/"+f.name, files.TypeRPMGhost, f.mode)
 	}
 	return nil
 }
 
-func (g *stage) add(f file, kind string) error {
+func (g *stage) add(f file) error {
 	path := filepath.Join(g.folder, filepath.FromSlash(f.name))
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
@@ -112,11 +130,18 @@ func (g *stage) add(f file, kind string) error {
 	if err := os.WriteFile(path, f.data, 0o644); err != nil {
 		return err
 	}
-	g.files = append(g.files, &files.Content{
-		Source: path, Destination: f.name, Type: kind,
-		FileInfo: &files.ContentFileInfo{Owner: "root", Group: "root", Mode: os.FileMode(f.mode), MTime: g.source.date},
-	})
+	g.declare(f.name, files.TypeFile, f.mode).Source = path
 	return nil
+}
+
+// declare lists a path in the package, without content.
+func (g *stage) declare(path, kind string, mode int64) *files.Content {
+	entry := &files.Content{
+		Destination: path, Type: kind,
+		FileInfo: &files.ContentFileInfo{Owner: "root", Group: "root", Mode: os.FileMode(mode), MTime: g.source.date},
+	}
+	g.files = append(g.files, entry)
+	return entry
 }
 
 // write makes the package of what was collected.

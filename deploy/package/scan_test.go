@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/goreleaser/nfpm/v2/files"
 )
 
 // readDirectives returns the values of each directive in a unit that the package installs.
@@ -67,10 +65,5 @@ func TestScanServiceIsIsolatedAndOff(t *testing.T) {
 	if !slices.Equal(watch["ExecStart"], slices.Insert(scan["ExecStart"], 2, "--watch")) {
 		t.Errorf("the watcher runs %q", watch["ExecStart"])
 	}
-	hasPrivateSettings := slices.ContainsFunc(g.files, func(f *files.Content) bool {
-		return "-"+f.Destination == scan["EnvironmentFile"][0] && f.Type == files.TypeConfigNoReplace && f.FileInfo.Mode == 0o600
-	})
-	if !hasPrivateSettings {
-		t.Error("the scanner's settings must be private, and survive an upgrade")
-	}
+	checkPrivateExample(t, g, scan["EnvironmentFile"][0])
 }

@@ -25,7 +25,7 @@ type source struct {
 	man     []file
 	shells  map[string]file // completions by shell
 	units   []file          // of systemd
-	configs []file          // for /etc/flotilla
+	configs []file          // examples for /etc/flotilla
 }
 
 // file is a file of a package.

@@ -13,6 +13,14 @@ getent passwd flotilla >/dev/null ||
   useradd --system --gid flotilla --home-dir /var/lib/flotilla --no-create-home --shell /usr/sbin/nologin flotilla
 [ -e /var/lib/flotilla ] || install -d -o flotilla -g flotilla -m 0700 /var/lib/flotilla
 
+# The settings belong to the administrator, so only a file that is absent gets the example. A link counts as present, because
+# its target may be on a disk that is not mounted.
+[ -e /etc/flotilla ] || install -d -m 0755 /etc/flotilla
+for example in /usr/share/flotilla/*.env; do
+  settings=/etc/flotilla/${example##*/}
+  [ -e "$settings" ] || [ -L "$settings" ] || cp --preserve=mode "$example" "$settings"
+done
+
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   # A node that runs goes on with the new version. It ran until here, and stops as the unit says: it serves the clients that
