@@ -19,6 +19,12 @@ getent passwd flotilla >/dev/null ||
 for example in /usr/share/flotilla/*.env; do
   settings=/etc/flotilla/${example##*/}
   [ -e "$settings" ] || [ -L "$settings" ] || cp --preserve=mode "$example" "$settings"
+
+  # Going back to a package up to 0.9.0, rpm would reset the owner and mode of a file that equals that package's example.
+  # One more comment prevents that.
+  if [ "$1" != configure ] && [ -f "$settings" ] && ! grep -q -e '^[^#]' -e '^# rpm keeps' "$settings"; then
+    echo '# rpm keeps this file as it is.' >>"$settings" || true
+  fi
 done
 
 if [ -d /run/systemd/system ]; then

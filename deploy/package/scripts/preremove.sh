@@ -16,7 +16,7 @@ fi
 if [ "$1" = 0 ]; then
   for example in /usr/share/flotilla/*.env; do
     settings=/etc/flotilla/${example##*/}
-    if [ -f "$settings" ] && [ "$(cat "$settings")" != "$(cat "$example")" ]; then
+    if [ -f "$settings" ] && [ "$(grep -v '^# rpm keeps' "$settings")" != "$(cat "$example")" ]; then
       cp -p "$settings" "$settings.rpmsave"
       echo "$settings is saved as $settings.rpmsave"
     fi

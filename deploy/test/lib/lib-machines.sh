@@ -112,6 +112,9 @@ enter_root() {
   pivot_root . .
   umount --lazy .
   cd /
+
+  # systemd does this itself only outside a container. Without it, a service gets no credentials. No mount is shared with the host.
+  mount --make-rshared /
 }
 
 # run_in_group GROUP COMMAND...

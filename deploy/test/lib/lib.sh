@@ -394,11 +394,12 @@ certificate() {
       -extfile <(printf 'basicConstraints=critical,CA:FALSE\nextendedKeyUsage=%s\n%s' "$3" "${4:+subjectAltName=$4}")
 }
 
-# proxy_example LANGUAGE [NUMBER]: the first block of that language in docs/guides/operate/proxies.md, or a later one.
-proxy_example() {
-  awk -v language="$1" -v wanted="${2:-1}" '/^```/ { is_wanted = $0 == "```" language && ++seen == wanted; next } is_wanted' \
-    "$root/docs/guides/operate/proxies.md"
+# print_block PAGE LANGUAGE [NUMBER]: prints the first block of that language in a page, or a later one.
+print_block() {
+  awk -v language="$2" -v wanted="${3:-1}" '/^```/ { is_wanted = $0 == "```" language && ++seen == wanted; next } is_wanted' "$root/$1"
 }
+
+proxy_example() { print_block docs/guides/operate/proxies.md "$@"; }
 
 # write_blocks PAGE FOLDER: writes each shell block of a page into a new folder, as a file named after its line in the page.
 write_blocks() {

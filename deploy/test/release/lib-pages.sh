@@ -192,5 +192,6 @@ run_case() {
   lab=$work/$1 registry=() blocks_run=0 findings=''
   trap remove_machines EXIT
   "${@:2}"
-  say "ran $blocks_run blocks in $((SECONDS - started)) s$findings" >"$work/summary"
+  ((blocks_run == 0)) || findings="; $blocks_run printed blocks$findings"
+  say "$((SECONDS - started)) s$findings" >"$work/summary"
 }

@@ -31,12 +31,13 @@ soon() { await 120 "$@" || "$@"; }
 # answers MACHINE URL CODE: an upload without a login gets this status, or 000 if nothing listens.
 answers() { equal "$(on "$1" curl -ks -m 10 -o /dev/null -w '%{http_code}' -X POST "$2/v2/app/blobs/uploads/")" "$3"; }
 
-# describe_settings MACHINE...: prints the owner, mode and hash of each settings file.
+# describe_settings MACHINE...: prints the owner, mode and hash of each settings file. The hash leaves out the comment that the RPM
+# package adds to a file without settings.
 describe_settings() {
-  local name
+  local name file
   for name; do
     on "$name" stat -c '%N %U:%G %a' "${settings_files[@]}"
-    on "$name" sha256sum "${settings_files[@]}"
+    for file in "${settings_files[@]}"; do on "$name" grep -vxF '# rpm keeps this file as it is.' "$file" | sha256sum; done
   done
 }
 
@@ -52,8 +53,7 @@ runs_version() {
 # write_override MACHINE UNIT NUMBER: saves that ini block of getting-started.md, as "systemctl edit" does.
 write_override() {
   on "$1" mkdir -p "/etc/systemd/system/$2.service.d"
-  awk -v wanted="$3" '/^```/ { is_wanted = $0 == "```ini" && ++seen == wanted; next } is_wanted' "$root/docs/guides/getting-started.md" |
-    on "$1" tee "/etc/systemd/system/$2.service.d/override.conf"
+  print_block docs/guides/getting-started.md ini "$3" | on "$1" tee "/etc/systemd/system/$2.service.d/override.conf"
   on "$1" systemctl daemon-reload
 }
 
@@ -200,8 +200,8 @@ install_package() {
   case $1-${3:-} in
     deb-) command=$(grep -m 1 '^apt install .* ./flotilla.deb' "$root/$upgrading") ;;
     deb-old) command=$(grep '^apt install .* ./flotilla-old.deb' "$root/$upgrading") ;;
-    rpm-) command='rpm -U flotilla.rpm' ;;
-    rpm-old) command=$(grep -o 'rpm -U [^`]*' "$root/$upgrading") ;;
+    rpm-) command=$(grep -o 'rpm -U [^`]*flotilla.rpm' "$root/$upgrading") ;;
+    rpm-old) command=$(grep -o 'rpm -U [^`]*flotilla-old.rpm' "$root/$upgrading") ;;
   esac
 
   # Debian's rpm has an empty database, so it finds no dependency.
@@ -394,7 +394,7 @@ start_scans() {
       on a tee "/srv/reports/$digest"
   done
 
-  sed -n '/^scanning:/,/^```/{/^```/q;p}' "$root/$page" >"$lab/scanning.yaml"
+  print_block "$page" yaml 1 >"$lab/scanning.yaml"
   type_on a "flotilla robot add scanner >scan.secret && flotilla apply -f $lab/scanning.yaml"
   run_block a "$(find_block "$page" flotilla-scan.timer)"
 }
