@@ -96,7 +96,7 @@ check_silent_nodes() {
 # begins with LAST. A pin does not count, because it selects images and sets up no machine.
 check_length() {
   local count
-  count=$(cat "$lab/blocks-thin-links.md"/* | sed -n "/^$2/,/^$3/{p;/^$3/q}" | grep -cvE '^(#|$|flotilla pin )')
+  count=$(sed -n "/^$2/,/^$3/{p;/^$3/q}" "$lab/blocks-thin-links.md"/* | grep -cvE '^(#|$|flotilla pin )')
   ((count <= $1)) || { say "$count commands until $3, want at most $1" && return 1; }
   findings+="; $count commands until $3"
 }

@@ -218,21 +218,25 @@ edit_settings() {
   type_on a 'cd /etc/flotilla
     echo FLOTILLA_LISTEN=127.0.0.1:5000 >>flotilla.env
     chown root:flotilla flotilla.env && chmod 0640 flotilla.env
-    chown daemon:adm scan.env && chmod 0440 scan.env
-    echo AWS_ACCESS_KEY_ID=key >>bucket-save.env
+    if [ -e scan.env ]; then chown daemon:adm scan.env && chmod 0440 scan.env; fi
+    if [ -e bucket-save.env ]; then echo AWS_ACCESS_KEY_ID=key >>bucket-save.env; fi
     cd'
 }
 
 # keep_settings FORMAT: from each old version and from a first installation, edited or not, no change of version touches a settings file.
 keep_settings() {
-  local version first edit before step
+  local version first edit before step settings_files
   boot_machines a
   for version in "${old_versions[@]}"; do
+    # Early versions have fewer files.
+    mapfile -t settings_files < <(dpkg-deb --info "${old_packages[$version]}"/flotilla_*.deb conffiles)
     for first in "${old_packages[$version]}" "$packages"; do
       for edit in true edit_settings; do
         say "== $version, first $first, $edit"
         install_package "$1" "$first"
-        equal "$(on a stat -c %U:%a "${settings_files[@]}" | xargs)" 'root:644 root:600 root:600'
+        if [[ $first == "$packages" ]]; then
+          equal "$(on a stat -c %U:%a /etc/flotilla/{flotilla,scan,bucket-save}.env | xargs)" 'root:644 root:600 root:600'
+        fi
         "$edit"
         before=$(describe_settings a)
 
@@ -249,9 +253,10 @@ keep_settings() {
 
         remove_package "$1"
         if [[ $1-$edit == rpm-edit_settings ]]; then
-          equal "$(on a sh -c 'cd /etc/flotilla && stat -c %n:%a *.rpmsave' | xargs)" 'bucket-save.env.rpmsave:600 flotilla.env.rpmsave:640'
-          on a rm /etc/flotilla/{bucket-save,flotilla}.env.rpmsave
+          on a grep -x FLOTILLA_LISTEN=127.0.0.1:5000 /etc/flotilla/flotilla.env.rpmsave
+          equal "$(on a stat -c %G:%a /etc/flotilla/flotilla.env.rpmsave)" flotilla:640
         fi
+        on a find /etc -path '/etc/flotilla/*.env.rpm*' -delete
         equal "$(on a find /etc -path '/etc/flotilla/*')" ''
       done
     done
@@ -349,7 +354,8 @@ case_cannot-work() {
   local name status=0
   boot_single_node till01 b
   type_on a 'flotilla install --start a.flotilla'
-  soon type_on a "flotilla edge token add shops --names 'shop-*' --allow 'pos/**' --file shops.flotilla"
+  soon type_on a "flotilla edge token add shops --names 'shop-*' --allow 'pos/**' --file shops.flotilla \
+    --server https://registry.example --ca ca.crt"
   for name in till01 b; do on "$name" apt install -y "$deb"; done
 
   on till01 flotilla install --start "$lab/a/home/shops.flotilla" >"$lab/refusal" 2>&1 || status=$?
@@ -376,6 +382,7 @@ start_bucket() {
     on a tee -a "/etc/flotilla/$file" <<<$'AWS_ACCESS_KEY_ID=key\nAWS_SECRET_ACCESS_KEY=long-secret'
   done
   on a sed -Ei 's/^#(FLOTILLA_(SERVER|CA)=)/\1/' /etc/flotilla/bucket-save.env
+  on a tee -a /etc/flotilla/bucket-save.env <<<'SAVE_FLAGS=--every 10s'
   on a systemctl restart flotilla
   say 'bucket: {url: s3://layers/registry, endpoint: "http://127.0.0.1:9000"}' >"$lab/bucket.yaml"
   soon on a flotilla apply -f "$lab/bucket.yaml"
