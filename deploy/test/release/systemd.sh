@@ -354,7 +354,7 @@ case_cannot-work() {
   local name status=0
   boot_single_node till01 b
   type_on a 'flotilla install --start a.flotilla'
-  soon type_on a "flotilla edge token add shops --names 'shop-*' --allow 'pos/**' --file shops.flotilla \
+  soon type_on a "flotilla edge token add shops --names 'shop-*' --uses 9 --allow 'pos/**' --file shops.flotilla \
     --server https://registry.example --ca ca.crt"
   for name in till01 b; do on "$name" apt install -y "$deb"; done
 
