@@ -359,13 +359,13 @@ case_cannot-work() {
   for name in till01 b; do on "$name" apt install -y "$deb"; done
 
   on till01 flotilla install --start "$lab/a/home/shops.flotilla" >"$lab/refusal" 2>&1 || status=$?
-  says 'till01' cat "$lab/refusal"
+  says 'is for sites named shop-.*, not for till01' cat "$lab/refusal"
   equal "$status" 1
 
-  # The other node of this mesh is never installed.
-  type_on b 'flotilla init other.example b.example till01.example'
+  # The other node of this mesh does not exist.
+  type_on b 'flotilla init other.example b.example absent=10.77.0.99'
   type_on b 'flotilla install --start b.flotilla' >"$lab/waiting" 2>&1
-  says 'wait.*till01' cat "$lab/waiting"
+  says 'wait.*absent' cat "$lab/waiting"
 }
 
 # start_bucket: runs MinIO on the machine a, and gives its key to the node and the saver, as bucket.md says.
