@@ -79,8 +79,13 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 		// ignore it in a 200 response.
 		w.Header().Set("Location", r.URL.Path)
 	}
-	if _, isFile := content.(syscall.Conn); !isFile { // its first byte may take long
+	_, isFile := content.(syscall.Conn)
+	if !isFile { // its first byte may take long
 		w = headerFlusher{w}
+	}
+	if !isFile && s.isMirrored(repo) {
+		// This tells a mesh that the upstream, and not the link, may set the speed of the response.
+		w.Header().Set("Flotilla-Growing", "1")
 	}
 	return serveContent(w, r, d, content)
 }

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -84,6 +86,45 @@ func TestSlowStartIsNotTheLinksSpeed(t *testing.T) {
 			t.Fatal(err)
 		}
 		return ship
+	})
+}
+
+// A client joins a background delta whose sender crawls. Nothing has measured the link today.
+func TestClientLeavesABackgroundDeltaOnALinkThatWasFast(t *testing.T) {
+	t.Parallel()
+	u := newUpgrade(t, shortText)
+	simnet.RunSimulated(t, func(t *testing.T) {
+		linksPath := filepath.Join(t.TempDir(), "links.json")
+		yesterday := time.Now().Add(-24 * time.Hour).Format(time.RFC3339)
+		if err := os.WriteFile(linksPath, []byte(`{"hub":{"bytesPerSecond":100000000,"measuredAt":"`+yesterday+`"}}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		sender := &deltaCentre{heldSizes: map[int]bool{len(u.v2): true}}
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			cfg.ZoneRate = 0
+			cfg.Patience.Delta = 2 * time.Second
+			if cfg.Zone == "hub" {
+				cfg.Scratch = sender.watchScratch(cfg.ID, cfg.Scratch)
+			} else {
+				cfg.LinksPath = linksPath
+			}
+		}})
+
+		var prefetch sync.WaitGroup
+		defer prefetch.Wait()
+		prefetch.Go(func() {
+			if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
+				t.Error(err)
+			}
+		})
+		until(t, "the sender computes", func() bool { return len(sender.listComputations()) > 0 })
+		defer time.AfterFunc(time.Minute, func() { sender.setHeld(u.v2, false) }).Stop()
+
+		began := time.Now()
+		ship.mustRead(t, u.v2)
+		if took := time.Since(began); took > 10*time.Second || ship.deltaResults() != "fast 1" {
+			t.Errorf("the pull took %v, with results %q; want the whole layer within 10 s", took, ship.deltaResults())
+		}
 	})
 }
 

@@ -38,6 +38,10 @@ func (b *Blobs) DeltaProgress(d digest.Digest) (deltas.Progress, bool) { return 
 // DeltaWorkload returns what this node does for deltas now.
 func (b *Blobs) DeltaWorkload() deltas.Workload { return b.deltas.Workload() }
 
+// FindMinWholeSize returns the size from which this node would download a layer without a delta, if no client waits and the
+// upstream is on the local network. It returns false if there is none, because the link is slow or its bytes count.
+func (b *Blobs) FindMinWholeSize() (int64, bool) { return b.downloads.FindMinWholeSize() }
+
 func compareByRemainingBytes(a, b Transfer) int {
 	return cmp.Or(-cmp.Compare(a.Size-a.Received, b.Size-b.Received), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.To, b.To))
 }

@@ -37,10 +37,12 @@ type headOffice struct {
 	target   atomic.Pointer[url.URL]
 	bytes    atomic.Int64 // in both directions between the sites and the proxy
 	polls    atomic.Int64
-	requests atomic.Int64 // of the registry API
+	requests atomic.Int64 // of the registry API, apart from its version check
 	blobs    atomic.Int64 // those of requests that are for a blob
 	sending  atomic.Int64 // requests for a blob that have not ended
 	asked    sync.Map     // by tag or digest, the Range header of the first request that named it
+
+	hidesFromReports atomic.Pointer[string] // a JSON field that the proxy renames, as if the site were older
 }
 
 type meteredListener struct {
@@ -74,9 +76,13 @@ func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
 	h.proxy = simnet.Of(t).NewServer(simnet.Of(t).Relay(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(h.target.Load())
+		if field := h.hidesFromReports.Load(); field != nil && r.In.URL.Path == sitelist.ReportPath {
+			body, _ := io.ReadAll(r.In.Body) // the centre refuses a report that is cut off
+			r.Out.Body = io.NopCloser(bytes.NewReader(bytes.ReplaceAll(body, []byte(*field), bytes.Repeat([]byte("x"), len(*field)))))
+		}
 		if r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
-		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
+		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") && r.In.URL.Path != "/v2/" {
 			h.asked.LoadOrStore(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], r.In.Header.Get("Range"))
 			h.requests.Add(1)
 			if strings.Contains(r.In.URL.Path, "/blobs/") {

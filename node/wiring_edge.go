@@ -124,6 +124,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 	}
 	if n.cfg.Deltas != "never" {
 		cfg.DeltaFormats = mesh.ListDeltaFormats()
+		cfg.FindMinWholeSize = func() (int64, bool) { return n.blobs.FindMinWholeSize() }
 	}
 	return edge.NewSite(cfg), nil
 }

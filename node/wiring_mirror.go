@@ -76,6 +76,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		RecentPulls:        n.recentPulls,
 		RankPollers:        func() []string { return n.site.RankPollers() },
 		IsSiteMetered:      func() bool { return n.site.IsMetered() },
+		IsCentreLocal:      func() bool { return n.site.IsCentreLocal() },
 		IsReadOnly:         n.catalog.IsReadOnly,
 		RoomWaiter:         n.bucket.RoomWaiter,
 		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },

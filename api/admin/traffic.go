@@ -24,8 +24,9 @@ type ZoneTraffic struct {
 }
 
 // wholeTransferReasons maps a key of ZoneTraffic.Deltas to an explanation of why the layer
-// was sent whole. Small layers and fast links have no entry, because no delta is expected there.
+// was sent whole. Small layers have no entry, because they cost little. A fast link has one, because its bytes may cost money.
 var wholeTransferReasons = map[string]string{
+	WholeFastLink:     "because the link was fast",
 	"no_base":         "without an earlier version",
 	"unknown_encoder": "from an unknown encoder",
 	"unreadable_base": "with an earlier version whose zstd settings are not supported",
@@ -36,7 +37,7 @@ var wholeTransferReasons = map[string]string{
 	"unsupported":     "from a node of an earlier version, or with --deltas=never",
 }
 
-// Whole returns how many layers were sent whole although a delta transfer was wanted,
+// Whole returns how many layers were sent whole, apart from small ones,
 // and the reasons as text, most frequent first.
 func (z ZoneTraffic) Whole() (layers int64, why string) {
 	var results, phrases []string

@@ -24,6 +24,9 @@ const (
 	maxByteCount = 1 << 44
 )
 
+// NeverWhole is the Cost.MinWholeSize of a site that takes deltas for layers of any size.
+const NeverWhole = -1
+
 // Cost is what the last update has taken on a site's link, and what the centre needs to predict the next one. An update
 // begins with the first byte that a list makes the site download, and ends once the site waits for no further one.
 // The counts cover layers and configurations, but not manifests, headers and TLS.
@@ -41,6 +44,9 @@ type Cost struct {
 
 	// Formats names the formats of deltas that the site accepts. It is empty if the site takes no deltas.
 	Formats []string `json:"formats,omitempty"`
+	// MinWholeSize is the size from which the site would download a layer without a delta, because its centre is on a fast
+	// local network. It is NeverWhole on any other link, and 0 from versions up to 0.9.0.
+	MinWholeSize int64 `json:"minWholeSize,omitempty"`
 	// Kept has the ReferrerID of images that the site has served or staged before, and still stores.
 	Kept []string `json:"kept,omitempty"`
 }
@@ -83,6 +89,7 @@ func (c Cost) Trim() Cost {
 	}
 	c.WholeBytes = byReason
 	c.Formats = keepValid(c.Formats, maxCostWords, isWord)
+	c.MinWholeSize = max(c.MinWholeSize, NeverWhole)
 	c.Kept = keepValid(c.Kept, maxKeptImages, isImageID)
 	c.Images = keepValid(slices.SortedStableFunc(slices.Values(c.Images), compareImageCosts), maxCostImages, ImageCost.isValid)
 	for i, image := range c.Images {

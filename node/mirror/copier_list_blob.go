@@ -193,6 +193,15 @@ func (m *Mirror) isMetered(j *fetchJob) bool {
 	return u != nil && u.IsCentre() && m.IsSiteMetered != nil && m.IsSiteMetered()
 }
 
+// isFromRemoteCentre reports whether j downloads from this site's centre, and that is not known to be on the local network.
+func (m *Mirror) isFromRemoteCentre(j *fetchJob) bool {
+	if m.IsCentreLocal != nil && m.IsCentreLocal() {
+		return false
+	}
+	u := m.upstreams.Current().Lookup(j.Repo)
+	return j.list != nil || (u != nil && u.IsCentre())
+}
+
 // isReceiving reports whether any download of the list has lately received bytes.
 func (c *ListCopier) isReceiving() bool {
 	last := c.lastReceived.Load()

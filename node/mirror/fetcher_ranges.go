@@ -40,7 +40,8 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 		cause = CausePull
 	}
 	if !j.bodyStarted.Swap(true) {
-		stats.countReceived(cause, 0, r.Start == 0 && j.Partial) // any other download is counted with its stream
+		// The download keeps these bytes, so its stream will not begin at 0. Any other is counted with its stream.
+		stats.countReceived(cause, 0, r.Start == 0 && (j.Partial || isAwaited))
 	}
 	return m.throttle(ctx, j, &countingBody{body, stats, cause}, func() bool { return isAwaited }), nil
 }

@@ -37,6 +37,7 @@ func (m *Mirror) DescribeFetch(d digest.Digest) mesh.FetchState {
 	return mesh.FetchState{
 		Size:               j.Size,
 		IsMetered:          m.isMetered(j),
+		IsFromRemoteCentre: m.isFromRemoteCentre(j),
 		IsBackgroundPaused: limitErr != nil,
 		IsLinkAlive:        limitErr == nil && j.isOnlyForList() && j.list.isReceiving(),
 	}

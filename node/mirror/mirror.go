@@ -103,6 +103,8 @@ type Config struct {
 	SiteLimits func() (rate int64, err error)
 	// IsSiteMetered is optional. It reports whether the link to this site's centre has a rate or a budget.
 	IsSiteMetered func() bool
+	// IsCentreLocal is optional. It reports whether this site's centre is on its local network.
+	IsCentreLocal func() bool
 	// RankPollers is optional. It returns the node that polls this site's centre, and then those that would succeed it.
 	RankPollers func() []string
 	// Public reports whether anonymous clients may pull from a repository. By default, none is

@@ -167,6 +167,7 @@ func (r *rebuildReader) recordProgress() {
 	}
 	if r.isPatient() {
 		r.patientTime = r.computeTime
+		r.patientAt = time.Now()
 	}
 	if r.verified == 0 {
 		r.startupTime = r.computeTime
@@ -179,6 +180,9 @@ func (r *rebuildReader) checkBudget() error {
 	rate := r.linkRate()
 	if r.isPatient() {
 		rate = 0
+	}
+	if rate == 0 && r.mayBeOvertakenByLink() {
+		return errLinkWasFast
 	}
 	if rate == 0 && r.computeTime-r.lastProgressAt > rebuildStallTimeout {
 		return noDeltaError{ResultBusy, fmt.Errorf("nothing new in %v of computing", r.computeTime-r.lastProgressAt)}
@@ -198,6 +202,21 @@ func (r *rebuildReader) checkBudget() error {
 		return noDeltaError{ResultBusy, fmt.Errorf("%v of computing for %d bytes", r.computeTime, r.verified)}
 	}
 	return nil
+}
+
+// errLinkWasFast ends a delta that began in the background, so that the download measures the link for its client. Unlike a
+// noDeltaError, it allows another delta, because the link may have become thin since.
+var errLinkWasFast = errors.New("a client waits, and the link was fast")
+
+// mayBeOvertakenByLink reports whether a client has waited for a background delta for too long, on a link that was fast when
+// it was last measured. A site's own downloads do not measure their link.
+func (r *rebuildReader) mayBeOvertakenByLink() bool {
+	svc := r.rx.service
+	if !r.beganInBackground || r.isPatient() || time.Since(r.patientAt) <= svc.self.Timeouts.Delta {
+		return false
+	}
+	zone, _ := svc.self.RemoteZoneOf(r.node)
+	return svc.links.IsPresumedFast(zone, svc.rebuilds.breakEvenLinkRate(r.rx.kind))
 }
 
 // hasExcessBytes reports whether abandoning the delta now would waste more than a costGate allows. The

@@ -68,6 +68,7 @@ type rebuildReader struct {
 	saved          int64         // bytes already added to Service.deltaSavings
 	computeTime    time.Duration // time spent computing, here and at the sender
 	patientTime    time.Duration // the part of computeTime during which nobody waited for the blob
+	patientAt      time.Time     // when the rebuild was last known to be patient
 	waitTime       time.Duration // time spent waiting for the sender since its last bytes
 	startupTime    time.Duration // computeTime until the first piece was verified
 	lastVerified   int64         // value of verified at the last progress
@@ -81,6 +82,7 @@ func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, re
 	r := &rebuildReader{
 		rx: rx, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.Result, size: size, off: off, waits: rx.WaitsForDelta(),
 	}
+	r.patientAt = time.Now()
 	r.beganInBackground = !rx.download.CountsEveryByte() && rx.download.HasTimeToSpare()
 	r.from = resp.base.selectFrom(append([]Base{{Digest: oci.EmptyDeltaBase}}, bases...))
 	r.format = resp.format
@@ -206,8 +208,9 @@ func (r *rebuildReader) recordOutcome() (willResume bool) {
 		}
 		rx.RecordResult(r.node, result)
 		return false
-	case errors.Is(r.err, errNowUrgent):
-		if rx.partial.length() <= maxRecipeRecordSize { // a saved delta would keep its format, and make a client wait for it
+	case errors.Is(r.err, errNowUrgent), errors.Is(r.err, errLinkWasFast):
+		// A saved delta would keep its format, and make a client wait for it.
+		if rx.partial.length() <= maxRecipeRecordSize || errors.Is(r.err, errLinkWasFast) {
 			rx.partial.discard()
 		}
 		rx.download.NoteProgress()

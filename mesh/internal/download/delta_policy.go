@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// A download minimises either bytes or time. It minimises bytes on every link if they are metered, and on
-// every link but a LAN while it runs in the background. Otherwise it takes a delta only where that is faster.
+// A download minimises either bytes or time. It minimises bytes on every link if they are metered. In the background, it
+// does so below link.LANRate, and at any speed from a centre beyond the local network. Otherwise it takes a delta only
+// where that is faster.
 
 // minProbedBlobSize is the size of the smallest blob for which background work probes a link. The delta of a
 // smaller one takes little time even where it is needless.
@@ -24,11 +25,30 @@ const minProbedBlobSize = 2 << 20
 func (dl *download) refreshLinkAssumptions() {
 	fetch := dl.svc.upstreams.DescribeFetch(dl.digest)
 	dl.isMetered = fetch.IsMetered
+	dl.isFromRemoteCentre = fetch.IsFromRemoteCentre
 	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, fetch.Size)
 }
 
 // CountsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
 func (dl *download) CountsEveryByte() bool { return dl.svc.alwaysDeltas || dl.isMetered }
+
+// ignoresSpeed reports whether the download wants the smallest delta from zone however fast that link is.
+func (dl *download) ignoresSpeed(zone string) bool {
+	isForSite := zone == peers.UpstreamID && dl.isFromRemoteCentre
+	return dl.CountsEveryByte() || (isForSite && dl.HasTimeToSpare())
+}
+
+// FindMinWholeSize returns the size from which a background download from a centre on the local network would take no delta.
+// It returns false if the link is too slow for that. It predicts probeLinkInBackground and classifyLink.
+func (svc *Service) FindMinWholeSize() (int64, bool) {
+	switch svc.links.PredictForBackground(peers.UpstreamID) {
+	case link.Fast:
+		return 1, true
+	case link.Unknown: // few local networks fail the probe
+		return minProbedBlobSize, true
+	}
+	return 0, false
+}
 
 // HasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
 // because the blob lacks a durable copy until it ends, and a drain may wait for it.
@@ -61,7 +81,7 @@ func MinDeltaSize(minimisesBytes bool) int64 {
 // keep up. That is 0 if it is unknown, or if the download minimises bytes.
 func (dl *download) classifyLink(zone string) (link.Class, int64) {
 	switch {
-	case dl.CountsEveryByte():
+	case dl.ignoresSpeed(zone):
 		return link.Slow, 0
 	case !dl.HasTimeToSpare():
 		return dl.classifyLinkForClient(zone)
@@ -98,7 +118,7 @@ func (dl *download) dependsOnBlobKind(zone string) bool {
 func (dl *download) probeLinkInBackground(ctx context.Context, zone, sender string) {
 	size := max(dl.size, dl.delta.expectedSize)
 	switch {
-	case dl.CountsEveryByte(), !dl.HasTimeToSpare():
+	case dl.ignoresSpeed(zone), !dl.HasTimeToSpare():
 	case size < minProbedBlobSize, dl.delta.HasSaved():
 	case sender == "", sender == peers.UpstreamID && !dl.svc.upstreams.GivesDeltas(ctx, dl.digest):
 	default:

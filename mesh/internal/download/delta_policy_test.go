@@ -77,7 +77,7 @@ func TestSlowerMidway(t *testing.T) {
 		for err == nil && time.Since(began) < time.Minute {
 			_, err = body.Read(buf)
 		}
-		if took := time.Since(began); err != errSlowLink || took < 10*time.Second || took > 20*time.Second {
+		if took := time.Since(began); err != errSlowLink || took < 2*time.Second || took > 3*time.Second {
 			t.Errorf("%v after %v", err, took)
 		}
 		if err := body.Close(); err != nil {

@@ -19,11 +19,12 @@ import (
 // it.
 type deltaState struct {
 	*deltas.Receiver
-	basesLoaded  bool
-	bases        []deltas.Base // candidate bases that this zone holds
-	expectedSize int64         // size of the blob according to a manifest or an offer; 0 if unknown
-	probe        *link.Probe   // nil until a sample of the link has been requested
-	probedZone   string
+	basesLoaded    bool
+	bases          []deltas.Base // candidate bases that this zone holds
+	expectedSize   int64         // size of the blob according to a manifest or an offer; 0 if unknown
+	probe          *link.Probe   // nil until a sample of the link has been requested
+	probedZone     string
+	takesNoSamples bool // the layer itself measures the link from the upstream, or a sample has failed
 }
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
@@ -121,7 +122,7 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 
 // needsResample reports whether the download should check that the link from zone is still slow, or is doing so.
 func (dl *download) needsResample(zone string) bool {
-	if dl.delta.WaitsForDelta() || zone == peers.UpstreamID {
+	if dl.delta.WaitsForDelta() || dl.delta.takesNoSamples {
 		return false
 	}
 	isProbeOver := dl.delta.probe != nil && dl.delta.probe.NextSize() == 0
@@ -131,6 +132,9 @@ func (dl *download) needsResample(zone string) bool {
 // nextSampleSize returns the size of the next sample of the link from zone, or 0 if the download's probe is over.
 func (dl *download) nextSampleSize(zone string) int64 {
 	s := &dl.delta
+	if s.takesNoSamples {
+		return 0
+	}
 	if s.probe == nil || s.probedZone != zone {
 		target := dl.svc.deltas.BreakEvenRate(deltas.CompressedBlob) // speedProbeBody tells higher speeds
 		s.probe = dl.svc.links.Speed(zone).NewProbe(target)

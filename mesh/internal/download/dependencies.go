@@ -77,6 +77,9 @@ type FetchState struct {
 	Size int64 // of the blob, perhaps before any manifest of the mesh names it; 0 if unknown
 	// IsMetered makes the download behave as with Config.AlwaysDeltas, as at a site with a budget.
 	IsMetered bool
+	// IsFromRemoteCentre marks a site's download from a centre beyond its local network. While nobody waits for it, it takes
+	// a delta at any speed, because the speed of such a link does not tell its price.
+	IsFromRemoteCentre bool
 	// IsBackgroundPaused is set while only bytes that a client waits for may be fetched.
 	IsBackgroundPaused bool
 	// IsLinkAlive is set if other downloads on the same connection receive bytes. This one is then silent only because it is

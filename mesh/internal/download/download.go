@@ -40,9 +40,10 @@ type download struct {
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
-	isMetered     bool  // every byte from the upstream counts, see FetchState
-	upstreamErr   error // the last error from the upstream
-	hasReadBucket bool  // the bucket may have sent some of the bytes
+	isMetered          bool  // every byte from the upstream counts, see FetchState
+	isFromRemoteCentre bool  // see FetchState
+	upstreamErr        error // the last error from the upstream
+	hasReadBucket      bool  // the bucket may have sent some of the bytes
 
 	size         int64           // size of the blob; -1 until a source has reported it
 	tried        map[string]bool // nodes already asked in the current round

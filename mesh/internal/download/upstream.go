@@ -25,6 +25,9 @@ import (
 // node to fetch it; the other nodes follow that node's growing copy like any other. An upstream
 // never waits for a node of this mesh, so a download from it cannot be part of a deadlock.
 
+// growingHeader marks the response of a mesh that is still fetching the blob from its own upstream. Package api sets it.
+const growingHeader = "Flotilla-Growing"
+
 // Import downloads d from its upstream to this node, unless another live member or the bucket has a copy. It calls
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
 // durable, here or on that member. resume means that members may already have a partial copy, which
@@ -135,7 +138,14 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	var resp deltas.Response
 	dl.refreshLinkAssumptions()
 	result := dl.prepareDeltaRequest(ctx, peers.UpstreamID, &q)
-	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
+	if q.end > 0 {
+		if body, err := dl.openUpstreamSample(ctx, q); err == nil {
+			return body, nil
+		}
+		dl.delta.takesNoSamples = true
+		q.end = 0
+		result = dl.prepareDeltaRequest(ctx, peers.UpstreamID, &q)
+	}
 	if q.delta.OffersBases() && !dl.svc.upstreams.GivesDeltas(ctx, dl.digest) {
 		q.delta = deltas.Request{}
 	}
@@ -167,12 +177,41 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	}
 	dl.size, dl.requestEnd, info.latency = size, 0, latency()
 	dl.svc.recordLatency(peers.UpstreamID, q, info)
+	if respHeader.Get(growingHeader) != "" {
+		dl.svc.links.Speed(peers.UpstreamID).ExcuseSample()
+	}
 
 	isMesh := resp.Result != ""
 	isLimited := dl.isMetered || dl.svc.links.HoldsBackBackground() // the upstreams keep the repair rate too
 	limited := dl.svc.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause, isMesh && !isLimited)
 	stream := dl.decodeRemoteBody(ctx, limited, resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil
+}
+
+// openUpstreamSample requests the range of q, to check that the link from another mesh is still slow. On an unknown link, the
+// layer itself shows the speed without further round trips. Other registries send no deltas, and may count requests.
+func (dl *download) openUpstreamSample(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
+	size := max(dl.size, dl.delta.expectedSize)
+	class, _ := dl.classifyLink(peers.UpstreamID)
+	if class != link.Slow || size <= q.end || !dl.svc.upstreams.GivesDeltas(ctx, dl.digest) {
+		return nil, errNoSource
+	}
+
+	q.digest = dl.digest
+	q.cause = dl.CurrentCause()
+	traced, latency := traceLatency(ctx)
+	body, err := dl.svc.requestUpstreamRange(traced, q)
+	if err != nil {
+		return nil, err
+	}
+	if dl.size < 0 {
+		dl.size = size
+	}
+
+	info := sourceInfo{latency: latency()}
+	dl.svc.recordLatency(peers.UpstreamID, q, info)
+	resp := deltas.Response{Result: deltas.ResultProbing}
+	return dl.trackUpstream(ctx, dl.decodeRemoteBody(ctx, body, resp, q), q, info, resp), nil
 }
 
 // openUpstreamRange requests the bytes from off to dl.requestEnd from the upstream.

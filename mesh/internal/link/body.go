@@ -85,7 +85,7 @@ func (c *crossZoneBody) measureRead(link *inboundLink, n int, began time.Time, i
 	roundTrip := speed.shortestRoundTrip()
 
 	isSaturating := c.timer.isPastSlowStart(roundTrip, now) && c.isUnrestrained(link, now)
-	speed.recordBytes(int64(n), now, isSaturating)
+	total := speed.recordBytes(int64(n), now, isSaturating)
 	if c.mayLag || c.isGrowing {
 		return nil
 	}
@@ -100,6 +100,10 @@ func (c *crossZoneBody) measureRead(link *inboundLink, n int, began time.Time, i
 	}
 	// A pull also counts as saturating behind a rate limit or a slow client, which must not be remembered as the link's speed.
 	showsCapacity := isSaturating && c.timer.isWaitingForLink(now)
+	linkRate := c.timer.measureLink(total, roundTrip, now)
+	if showsCapacity {
+		speed.overrule(linkRate, c.timer.firstRead, now)
+	}
 	if isLast || showsCapacity {
 		speed.rememberPeak(showsCapacity)
 	}
@@ -226,7 +230,7 @@ func (l *Links) LimitRequestBody(w http.ResponseWriter, r *http.Request, body io
 	if !ok {
 		return sameZoneBody{body}
 	}
-	if roundTrip := l.findRoundTrip(zone); roundTrip > 0 {
+	if roundTrip := l.FindRoundTrip(zone); roundTrip > 0 {
 		l.Speed(zone).RecordRoundTrip(roundTrip)
 	}
 	ctx, cancel := context.WithCancel(r.Context())

@@ -23,7 +23,7 @@ func (l *Links) RankZone(zone string) int {
 	if l.IsLimited(zone) {
 		return 0
 	}
-	delay := l.findRoundTrip(zone)
+	delay := l.FindRoundTrip(zone)
 	if delay == 0 {
 		delay = nearDelay // the first connection will tell
 	}
@@ -34,8 +34,8 @@ func (l *Links) RankZone(zone string) int {
 	return bits.Len64(uint64(delay / nearDelay))
 }
 
-// findRoundTrip returns the shortest round trip to a member of zone, or 0 if none is known.
-func (l *Links) findRoundTrip(zone string) (shortest time.Duration) {
+// FindRoundTrip returns the shortest round trip to a member of zone, or 0 if none is known.
+func (l *Links) FindRoundTrip(zone string) (shortest time.Duration) {
 	if l.roundTripTo == nil {
 		return 0
 	}

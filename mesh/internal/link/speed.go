@@ -26,6 +26,10 @@ const (
 	// slowdownSeconds is how many consecutive saturated seconds below the peak show that a link has
 	// become slower, as when a satellite replaces a cable.
 	slowdownSeconds = 10
+	// overruleDelay is how long a new transfer must be slower than an earlier one to show that the link has changed between them.
+	overruleDelay = 2 * time.Second
+	// minFullWindow is somewhat less than the bytes that Linux's default buffers allow in flight.
+	minFullWindow = 3 << 19
 	// ResampleInterval is how long a link counts as slow before a new sample must confirm it. Deltas
 	// are too small to show that a link has become fast.
 	ResampleInterval = 5 * time.Minute
@@ -41,6 +45,7 @@ type Speed struct {
 
 	mu           sync.Mutex
 	remembered   estimate
+	total        int64         // bytes received so far
 	secondStart  time.Time     // start of the second being counted
 	bytes        int64         // bytes received in that second
 	peak         int64         // most bytes received in one second
@@ -61,8 +66,8 @@ type Speed struct {
 }
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
-// the link.
-func (s *Speed) recordBytes(n int64, now time.Time, saturated bool) {
+// the link. It returns the bytes that all bodies have received so far.
+func (s *Speed) recordBytes(n int64, now time.Time, saturated bool) (total int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if now.Sub(s.peakAt) >= SpeedTTL {
@@ -89,9 +94,30 @@ func (s *Speed) recordBytes(n int64, now time.Time, saturated bool) {
 	if saturated {
 		s.saturatedAt = now
 	}
-	if saturated && s.peak < doubtfulRate { // the probe has seen only a shaper's burst
-		s.floor = min(s.floor, s.peak)
+	s.total += n
+	return s.total
+}
+
+// overrule lowers what samples and earlier transfers have shown to rate, which the link has kept up while a body waited for
+// it. The body began at the given time.
+func (s *Speed) overrule(rate int64, began, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isWindowFullAt(rate) {
+		return
 	}
+	s.floor = min(s.floor, rate)
+
+	isPeakOutdated := s.peakAt.Before(began) && now.Sub(began) >= overruleDelay
+	if isPeakOutdated && rate < s.peak {
+		s.peak = rate
+		s.peakAt = now
+	}
+}
+
+// isWindowFullAt reports whether the window of one connection, and not the link, may hold a transfer to rate. The caller holds s.mu.
+func (s *Speed) isWindowFullAt(rate int64) bool {
+	return float64(rate)*s.roundTrip.Seconds() >= minFullWindow
 }
 
 // finishSecond evaluates the second that has ended, and lowers the peak if the link has stayed below
@@ -157,6 +183,14 @@ func (s *Speed) forgetCapacity(rate int64) {
 	s.saturatedAt = time.Time{}
 	s.sampledAt = time.Now()
 	s.seemedFastAt = s.sampledAt
+}
+
+// ExcuseSample notes that the sender may be slower than the link. A slow transfer then does not prove that the last sample has
+// seen only a shaper's burst, which would end all further samples.
+func (s *Speed) ExcuseSample() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.seemedFastAt = time.Time{}
 }
 
 // RecordCapacity records the link's capacity in bytes per second, as a sample measured it.

@@ -32,6 +32,10 @@ type estimate struct {
 	IsCapacity bool      `json:"capacity"` // the link is no faster than Rate; otherwise it is no slower
 	MeasuredAt time.Time `json:"measuredAt"`
 
+	// WasFull marks a Rate from doubtfulRate on at which a transfer has waited for the link. A busy sender looks the same, so
+	// this is no capacity, but only a thorough probe can refute it.
+	WasFull bool `json:"full,omitempty"`
+
 	// HasBurst marks a thin link on which samples have seemed fast, so that further ones would only mislead.
 	HasBurst bool `json:"burst,omitempty"`
 
@@ -45,12 +49,22 @@ func (e estimate) hasExpired() bool { return time.Since(e.MeasuredAt).Abs() >= e
 
 func (e estimate) isSlowerThan(rate int64) bool { return e.IsCapacity && e.Rate < rate }
 
-// mayReach reports whether the link has come near rate, and is not known to be slower.
-func (e estimate) mayReach(rate int64) bool { return e.Rate >= rate*3/4 && !e.isSlowerThan(rate) }
+// hasMetLimit reports whether the link has kept a transfer or a probe at Rate.
+func (e estimate) hasMetLimit() bool { return e.IsCapacity || e.WasFull }
+
+// mayReach reports whether the link has reached rate, or has come near it without meeting a limit.
+func (e estimate) mayReach(rate int64) bool {
+	if e.hasMetLimit() {
+		return e.Rate >= rate
+	}
+	return e.Rate >= rate*3/4
+}
 
 func (e estimate) resembles(other estimate) bool {
 	isNear := e.Rate*3/4 <= other.Rate && other.Rate*3/4 <= e.Rate
-	return isNear && e.HasBurst == other.HasBurst && e.IsCapacity == other.IsCapacity && e.IsTentative == other.IsTentative
+	other.Rate = e.Rate
+	other.MeasuredAt = e.MeasuredAt
+	return isNear && e == other
 }
 
 // loadEstimate returns the remembered estimate, unless that has expired or awaits confirmation.
@@ -95,12 +109,23 @@ func (l *Links) IsPresumedFast(zone string, threshold int64) bool {
 	return class == Unknown && l.Speed(zone).wasFast(threshold)
 }
 
+// PredictForBackground returns the class that the link from a zone will probably have for background work. It returns Unknown
+// if a probe will decide, and nothing speaks against LANRate.
+func (l *Links) PredictForBackground(zone string) Class {
+	class, _ := l.Classify(zone, LANRate)
+	last := l.Speed(zone).lastEstimate()
+	if class == Unknown && last.hasMetLimit() && last.Rate < LANRate {
+		return Slow
+	}
+	return class
+}
+
 func (s *Speed) wasFast(rate int64) bool { return s.loadEstimate().mayReach(rate) }
 
 // raiseEstimate remembers that the link has reached rate, unless it is known to be about as fast.
 func (s *Speed) raiseEstimate(rate int64) {
 	known := s.loadEstimate()
-	if rate > known.Rate*5/4 || (rate >= known.Rate && !known.IsCapacity) {
+	if rate > known.Rate*5/4 || (rate >= known.Rate && !known.hasMetLimit()) {
 		s.storeEstimate(estimate{Rate: rate})
 	}
 }
@@ -112,7 +137,10 @@ func (s *Speed) rememberPeak(isSaturated bool) {
 	case isSaturated && peak < doubtfulRate:
 		s.rememberCapacity(peak)
 	case isSaturated && !s.loadEstimate().IsCapacity:
-		s.storeEstimate(estimate{Rate: peak})
+		s.mu.Lock()
+		wasFull := !s.isWindowFullAt(peak)
+		s.mu.Unlock()
+		s.storeEstimate(estimate{Rate: peak, WasFull: wasFull})
 	case peak >= FastRate:
 		s.raiseEstimate(peak)
 	}

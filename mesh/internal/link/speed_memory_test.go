@@ -312,3 +312,63 @@ func TestBurstMisleadsOneSample(t *testing.T) {
 		}
 	})
 }
+
+// copyUntilSlow reads a layer as a background download would, and returns the bytes that cross before it turns to a delta.
+func copyUntilSlow(t *testing.T, links *Links, path pacedPath, size int64) (crossed int64) {
+	links.ProbeForBackground(t.Context(), "b", CauseRepair, size, path.open)
+	raw, latency, _ := path.open(t.Context(), size)
+	links.Speed("b").RecordRoundTrip(latency)
+	body := links.LimitResponseBody(t.Context(), raw, "far", size, func() Cause { return CauseRepair }, func() {})
+	defer body.Close()
+
+	buf := make([]byte, sampleReadSize)
+	for {
+		if class, _ := links.Classify("b", LANRate); class != Fast {
+			return path.sent
+		}
+		if _, err := body.Read(buf); err != nil {
+			return path.sent
+		}
+	}
+}
+
+func TestBodyOverrulesWhatWasKnown(t *testing.T) {
+	t.Parallel()
+	const ms, size = time.Millisecond, 100 << 20
+	fibre := pacedPath{rate: 500 * megabit, roundTrip: 10 * ms}
+	for name, row := range map[string]struct {
+		after   pacedPath
+		pause   time.Duration
+		maxTime time.Duration // of the link, for which the layer may cross in full; 0 if all of it must
+	}{
+		"5G, a day later":         {pacedPath{rate: 90 * megabit, roundTrip: 40 * ms}, 24 * time.Hour, 1500 * ms},
+		"5G, ten minutes later":   {pacedPath{rate: 90 * megabit, roundTrip: 40 * ms}, 10 * time.Minute, 2500 * ms},
+		"just below the limit":    {pacedPath{rate: 170 * megabit, roundTrip: 40 * ms}, 24 * time.Hour, 1500 * ms},
+		"just above the limit":    {pacedPath{rate: 250 * megabit, roundTrip: 40 * ms}, 24 * time.Hour, 0},
+		"the window of a sender":  {pacedPath{rate: 180 * megabit, roundTrip: 100 * ms}, 24 * time.Hour, 0},
+		"the same link, an hour":  {fibre, time.Hour, 0},
+		"the same link, a minute": {fibre, time.Minute, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			links := newUnmeasuredLinks(t)
+			copyLayer(t, links, fibre, size)
+			time.Sleep(row.pause)
+
+			crossed := copyUntilSlow(t, links, row.after, size)
+			if row.maxTime == 0 {
+				if crossed < size {
+					t.Errorf("%s: the layer turned to a delta after %d bytes; want all of it in full", name, crossed)
+				}
+				return
+			}
+			if took := timeAtRate(crossed, row.after.rate); took > row.maxTime {
+				t.Errorf("%s: %d bytes crossed in full, which take the link %v; want at most %v", name, crossed, took, row.maxTime)
+			}
+
+			time.Sleep(24 * time.Hour)
+			if links.IsPresumedFast("b", LANRate) {
+				t.Errorf("%s: on the next day, the link is presumed to be fast; want a thorough probe", name)
+			}
+		})
+	}
+}

@@ -20,6 +20,18 @@ type transferTimer struct {
 
 	warmAt    time.Time // when half of minJudgedSize had arrived
 	warmBytes int64     // received since then
+
+	settledAt    time.Time // when slow start and a shaper's burst were over
+	settledTotal int64     // what all bodies had received over the link by then
+}
+
+// measureLink returns the bytes per second of all bodies on the link since this one has settled. total is their sum so far.
+func (t *transferTimer) measureLink(total int64, roundTrip time.Duration, now time.Time) int64 {
+	if now.Sub(t.firstRead) < max(SpeedProbeInterval/2, t.estimateSlowStart(roundTrip)) {
+		t.settledAt = now
+		t.settledTotal = total
+	}
+	return divideByTime(total-t.settledTotal, now.Sub(t.settledAt))
 }
 
 // recordRead notes a Read of n bytes that lasted from began to now.

@@ -41,6 +41,7 @@ type centreClient struct {
 	url         string
 	connections *centreConnections
 	clock       *centreClock
+	distance    centreDistance
 }
 
 func newCentreClient(on network.Network, baseURL string, ca []byte, clock *centreClock) *centreClient {
@@ -96,7 +97,11 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wasSent atomic.Bool
-	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { wasSent.Store(true) }}
+	var connectedAt atomic.Pointer[time.Time] // the handshakes do not count towards the distance
+	trace := &httptrace.ClientTrace{
+		GotConn:      func(httptrace.GotConnInfo) { connectedAt.Store(new(time.Now())) },
+		WroteRequest: func(httptrace.WroteRequestInfo) { wasSent.Store(true) },
+	}
 	req, err := c.newRequest(httptrace.WithClientTrace(ctx, trace), method, path, as, body)
 	if err != nil {
 		return err
@@ -120,6 +125,9 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	resp.Body = watched
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusNoContent {
 		return readStatusError(resp)
+	}
+	if began := connectedAt.Load(); began != nil {
+		c.distance.recordAnswer(path, resp, time.Since(*began))
 	}
 	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
 		c.clock.set(date)

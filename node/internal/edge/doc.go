@@ -31,6 +31,7 @@
 //	enrol.go               the site's secret and name
 //	centre_client.go       requests to the centre, and why they fail
 //	centre_connections.go  their connections, and the loan of one to the copier
+//	centre_distance.go     whether the centre is on the site's local network
 //	centre_record.go       the centre's names and address, as stored
 //	centre_move.go         takes a new URL, authority or key from the centre
 //	receive_buffer_*.go    the TCP window of that connection

@@ -177,11 +177,16 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	if isDiverged(have) {
 		knownHash = sitelist.DivergedHash
 	}
+	began := time.Now()
 	received, err := p.centre.poll(ctx, as, knownHash, p.nameDirectives(have), wait)
 	if err != nil {
 		return false, err
 	}
 	if received == nil {
+		// A late answer may be the only sign of a failover that has broken no connection.
+		if p.centre.distance.isLocal() && time.Since(began) > wait+maxLocalLatency {
+			p.centre.checkDistance(ctx, as)
+		}
 		return false, p.recordAnswer(ctx, nil)
 	}
 	list, err := sitelist.Patch(have, *received)
@@ -193,8 +198,13 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 			return false, unusableListError{err}
 		}
 	}
-	// The copier starts as soon as the list is stored. With a rate, it needs connections with a small window.
-	if list.Settings.Rate == 0 && sitelist.HashImages(list.Images) != sitelist.HashImages(have.Images) {
+	// The copier starts as soon as the list is stored. It must know the distance by then, and with a rate it needs
+	// connections with a small window.
+	hasNewImages := sitelist.HashImages(list.Images) != sitelist.HashImages(have.Images)
+	if hasNewImages && !isMetered(list.Settings) && p.centre.distance.mayBeLocal() {
+		p.centre.checkDistance(ctx, as)
+	}
+	if hasNewImages && list.Settings.Rate == 0 {
 		p.centre.connections.lendToCopier()
 	}
 	p.mu.Lock()

@@ -56,12 +56,25 @@ func (p *pass) finishUpdate(ctx context.Context) {
 func (f *follower) buildCost() (_ sitelist.Cost, id string) {
 	summary := f.costs.Summarize()
 	summary.Formats = f.cfg.DeltaFormats
+	summary.MinWholeSize = f.findMinWholeSize()
 	if view := f.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil {
 		summary.Kept = view.listKeptImages()
 	}
 	summary = summary.Trim()
 	encoded, _ := json.Marshal(summary) // it has only plain fields
 	return summary, digest.FromBytes(encoded).Encoded()[:8]
+}
+
+// findMinWholeSize returns sitelist.Cost.MinWholeSize.
+func (f *follower) findMinWholeSize() int64 {
+	if f.cfg.FindMinWholeSize == nil || f.IsMetered() || !f.centre.distance.isLocal() {
+		return sitelist.NeverWhole
+	}
+	size, takesWhole := f.cfg.FindMinWholeSize()
+	if !takesWhole {
+		return sitelist.NeverWhole
+	}
+	return size
 }
 
 // listKeptImages returns sitelist.Cost.Kept: the previous image of each tag, and then the other complete ones, newest first.

@@ -85,6 +85,9 @@ type SiteConfig struct {
 	Meter     *cost.Meter // counts this node's downloads
 	// DeltaFormats names the formats of deltas that this node accepts, if any.
 	DeltaFormats []string
+	// FindMinWholeSize, if set, returns the size from which this node would download a layer without a delta if its centre
+	// were on the local network. It returns false if there is none, as on a slow link.
+	FindMinWholeSize func() (int64, bool)
 	// AddRunning, if set, adds to a report what the site's machines run. It must not block.
 	AddRunning func(*sitelist.Report)
 	// CountOwnSites, if set, counts the sites that follow this mesh. It may take a few seconds.

@@ -39,9 +39,15 @@ type ReceiverClass struct {
 
 // ReceiverTraits decide how a blob reaches a site.
 type ReceiverTraits struct {
-	IsOlder     bool   // the site does not report its formats
-	Formats     string // sitelist.Cost.Formats, separated by spaces
-	HasFastLink bool   // it has no limit, and its last update came whole because that was faster
+	IsOlder bool   // the site does not report its formats
+	Formats string // sitelist.Cost.Formats, separated by spaces
+	// MinWholeSize is as in sitelist.Cost. It is 0 only if an older site may take whole layers without telling so.
+	MinWholeSize int64
+}
+
+// TakesWhole reports whether the site will ask for no delta of a layer, because its centre is on a fast local network.
+func (t ReceiverTraits) TakesWhole(size int64) bool {
+	return t.MinWholeSize > 0 && size >= t.MinWholeSize
 }
 
 // ReceiverSite is a site with its limits.
@@ -110,10 +116,16 @@ func (v siteView) buildReceiverKey(pins []*offer.Result) receiverKey {
 	cost := v.known.Report.Cost
 	key.IsOlder = cost == nil
 	if cost != nil {
-		isLimited := v.site.Settings.Budget > 0 || v.site.Settings.Rate > 0
 		key.Formats = strings.Join(cost.Formats, " ")
-		key.HasFastLink = !isLimited && cost.WholeBytes[admin.WholeFastLink] > cost.Bytes/2
+		key.MinWholeSize = cost.MinWholeSize
 		key.kept = strings.Join(cost.Kept, " ")
+	}
+
+	// The speed of the link does not matter to a site of any version that has a limit, or that takes no deltas.
+	isLimited := v.site.Settings.Budget > 0 || v.site.Settings.Rate > 0
+	refusesDeltas := cost != nil && len(cost.Formats) == 0
+	if isLimited || refusesDeltas {
+		key.MinWholeSize = sitelist.NeverWhole
 	}
 	return key
 }

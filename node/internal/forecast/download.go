@@ -63,7 +63,7 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 		}
 		receiver.MayUseBase = func(base digest.Digest) bool { return r.MayUseAsDeltaBase(ctx, blob.repo, base, class.MayPull) }
 		done += blob.Size
-		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.HasFastLink)
+		bytes, result, err := r.predictBlob(ctx, blob, receiver, class.ReceiverTraits)
 		if err != nil {
 			return download{}, fmt.Errorf("delta for %s of %s: %w", blob.Digest, blob.image, err)
 		}
@@ -115,9 +115,9 @@ func (r *run) listMissingBlobs(ctx context.Context, class *fleet.ReceiverClass, 
 }
 
 // predictBlob returns the bytes that will cross for a blob, and the result of its delta.
-func (r *run) predictBlob(ctx context.Context, blob missingBlob, receiver mesh.DeltaReceiver, hasFastLink bool) (int64, string, error) {
+func (r *run) predictBlob(ctx context.Context, blob missingBlob, receiver mesh.DeltaReceiver, site fleet.ReceiverTraits) (int64, string, error) {
 	switch {
-	case hasFastLink:
+	case site.TakesWhole(blob.Size):
 		return blob.Size, admin.WholeFastLink, nil
 	case !r.isAtCentre(ctx, blob.Digest):
 		return blob.Size, admin.WholeNotFetched, context.Cause(ctx)

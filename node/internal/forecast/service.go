@@ -160,10 +160,13 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	for _, repo := range receivers.Unpinned {
 		r.addNote("no pin of these sites covers %s yet, so every site that may pull it counts", repo)
 	}
-	var older, unknown int
+	var older, unknown, undecided int
 	for _, class := range receivers.Classes {
 		if class.IsOlder {
 			older += len(class.Sites)
+		}
+		if class.MinWholeSize == 0 {
+			undecided += len(class.Sites)
 		}
 		if !class.IsKnown {
 			unknown += len(class.Sites)
@@ -176,6 +179,7 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 		{receivers.Uninvolved, "sites that are left out, because their pins or rights cover none of the repositories"},
 		{receivers.Unlinked, "sites that are left out, because they have not enrolled; flotilla bundle export --dry-run measures a bundle"},
 		{older, "sites that do not report their formats, and count as version 0.5.0"},
+		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast; upgrade them, or give them a --budget"},
 		{unknown, "sites whose last report does not tell all that they have, so that they may take less"},
 	} {
 		if count.sites > 0 {

@@ -65,7 +65,7 @@ c     z     voter      down, out     5 GiB   ?        ?        ?      c:1      3
 d     z     non-voter  up, out       5 GiB   ?        ?        ?      d:1      4
 
 FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED
-y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  7 layers whole: 5 without an earlier version, 2 from an unknown encoder
+y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  10 layers whole: 5 without an earlier version, 3 because the link was fast, 2 from an unknown encoder
 z     y   0 B      100.0 MiB  0 B      0 B        0 B
 
 BLOB                 FROM   TO     DONE     SIZE      TIME LEFT  FOR
