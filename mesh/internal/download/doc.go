@@ -44,7 +44,7 @@
 //	source.go           the stream from one source; when to tolerate its silence
 //	failover.go         leaves a source whose zone has vanished; ends when all holders are down
 //	referral.go         switches to a less busy source in another zone
-//	nearest.go          prefers any holder in this zone, and then the nearest zone
+//	nearest.go          prefers any holder in this zone, and then the nearest zone, also to relieve a slow holder
 //	holders.go          asks the members who holds a blob
 //	peer_request.go     requests a blob from a member
 //	suspects.go         tries nodes last that have sent wrong bytes

@@ -9,7 +9,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -76,6 +78,25 @@ func (dl *download) listUntriedNeighbours() []ring.Node {
 		isSuspect := !suspects[n.ID].IsZero()
 		return dl.tried[n.ID] || isSuspect || !svc.isUsableSource(n.ID, svc.self.Zone)
 	})
+}
+
+// chooseFallback returns schedule.Route.Fallback and its round trip: the nearest live owner in another zone. It leaves out
+// links that are limited, metered or no faster than a slow neighbour.
+func (dl *download) chooseFallback() (node string, roundTrip time.Duration) {
+	svc := dl.svc
+	r := svc.self.Members.Ring()
+	owners := r.Owners(dl.digest)
+	for _, s := range svc.listSources(r, dl.digest) {
+		isRemoteOwner := s.Zone != svc.self.Zone && peers.ContainsNode(owners, s.ID)
+		if !isRemoteOwner || dl.denied[s.ID] || !svc.isUsableSource(s.ID, s.Zone) || svc.silentZones.HasNode(s.ID) {
+			continue
+		}
+		class, _ := svc.links.Classify(s.Zone, schedule.MaxSlowRate)
+		if class != link.Slow && !svc.links.IsLimited(s.Zone) {
+			return s.ID, svc.links.FindRoundTrip(s.Zone)
+		}
+	}
+	return "", 0
 }
 
 // listSources is Ring.Sources with the live owners of other zones in the order of their distance.

@@ -51,6 +51,9 @@ func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Resp
 			route.Holders = append(route.Holders, s.ID)
 		}
 	}
+	if !route.IsRemote && route.MaySplit && dl.kind != forPush {
+		route.Fallback, route.FallbackLatency = dl.chooseFallback()
+	}
 	return route
 }
 

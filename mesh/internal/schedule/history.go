@@ -12,9 +12,9 @@ const (
 	// historyTTL is how long the result of a trial, or the finding that a holder is slow, stays valid.
 	historyTTL = 5 * time.Minute
 	// A holder is avoided once it was slow in minSlowDownloads in a row. It is reported if it also sent less than
-	// maxSlowRate bytes per second: a faster one is more likely busy than broken.
+	// MaxSlowRate bytes per second: a faster one is more likely busy than broken.
 	minSlowDownloads = 2
-	maxSlowRate      = 2 << 20
+	MaxSlowRate      = 2 << 20
 )
 
 // History is what the downloads of one node have learnt. It has at most one entry for each zone and member. It is
@@ -50,7 +50,7 @@ func (h *History) SlowHolders(now time.Time) (ids []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, holder := range h.slow {
-		if holder.downloads >= minSlowDownloads && holder.rate < maxSlowRate && now.Sub(holder.at) < historyTTL {
+		if holder.downloads >= minSlowDownloads && holder.rate < MaxSlowRate && now.Sub(holder.at) < historyTTL {
 			ids = append(ids, id)
 		}
 	}

@@ -110,6 +110,9 @@ type Route struct {
 	Source string // the node or upstream that the download chose
 	// Holders are other nodes in the zone of Source that may have the whole blob.
 	Holders []string
+	// Fallback is an owner in another zone that may relieve a slow Source in this one, and FallbackLatency its round trip.
+	Fallback        string
+	FallbackLatency time.Duration
 	// MaySplit allows trials. It requires that Source has the whole blob: in a chain, each link is in use already.
 	MaySplit bool
 	// BucketReader is set if Source stands for the bucket. It is the node that sends the requests there.
@@ -143,6 +146,9 @@ func (s *Scheduler) SetRoute(route Route) {
 	s.trial = trial{}
 	for _, id := range slices.Concat([]string{route.Source}, route.Holders) {
 		s.sources = append(s.sources, &source{id: id})
+	}
+	if route.Fallback != "" {
+		s.sources = append(s.sources, &source{id: route.Fallback, isFallback: true})
 	}
 	if s.isLinkLong() { // the first sample would measure TCP's slow start, which any trial beats
 		s.trial.notBefore = s.now.Add(2 * s.sampleTime())

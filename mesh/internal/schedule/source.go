@@ -15,10 +15,11 @@ const (
 
 // source is a node or an upstream that one download can ask for ranges.
 type source struct {
-	id        string
-	hasFailed bool
-	fetches   int   // running
-	lastPiece int64 // length of the longest fetch that it has completed
+	id         string
+	hasFailed  bool
+	isFallback bool  // see Route.Fallback
+	fetches    int   // running
+	lastPiece  int64 // length of the longest fetch that it has completed
 
 	// The next three sums decay while the source is in use.
 	bytes             float64
@@ -59,15 +60,21 @@ func (s *Scheduler) measure(now time.Time, state State) {
 	s.fetches = slices.DeleteFunc(s.fetches, func(f *Fetch) bool { return f.measure(state.Present) })
 }
 
+// isAvailable reports whether src may serve ranges now. The fallback does only in a trial that needs it, and after its success.
+func (s *Scheduler) isAvailable(src *source) bool {
+	isInUse := s.trial.usesFallback && s.trial.phase != measuring
+	return !src.hasFailed && (!src.isFallback || isInUse)
+}
+
 // hasSource reports whether any source may still serve ranges.
 func (s *Scheduler) hasSource() bool {
-	return slices.ContainsFunc(s.sources, func(src *source) bool { return !src.hasFailed })
+	return slices.ContainsFunc(s.sources, s.isAvailable)
 }
 
 // isSlow reports whether src has been in use for long enough to be judged, and another source is far faster.
 func (s *Scheduler) isSlow(src *source) bool {
 	return src.usedFor >= s.sampleTime() && slices.ContainsFunc(s.sources, func(other *source) bool {
-		return !other.hasFailed && other.rate() > slowFactor*src.rate()
+		return s.isAvailable(other) && other.rate() > slowFactor*src.rate()
 	})
 }
 
@@ -78,7 +85,7 @@ func (s *Scheduler) usableSources() []*source {
 	if !first.hasFailed && s.trial.phase == measuring && !s.wasSourceSlow() {
 		return s.sources[:1]
 	}
-	return slices.DeleteFunc(slices.Clone(s.sources), func(src *source) bool { return src.hasFailed || s.isSlow(src) })
+	return slices.DeleteFunc(slices.Clone(s.sources), func(src *source) bool { return !s.isAvailable(src) || s.isSlow(src) })
 }
 
 // wasSourceSlow reports whether the chosen source was slow in recent downloads, and others may replace it.
@@ -104,8 +111,11 @@ func (s *Scheduler) chooseSource() (best *source) {
 
 // Finish records in the History which holders were slow. Only holders that served side by side can be compared.
 func (s *Scheduler) Finish() {
+	// The last trial has ended with the download, but its fallback still counts for the comparison.
+	s.trial.phase = split
+
 	for _, src := range s.sources {
-		if src.bytes > 0 && !src.hasFailed && !s.route.IsRemote {
+		if src.bytes > 0 && !src.hasFailed && !src.isFallback && !s.route.IsRemote {
 			s.History.recordHolder(src.id, src.rate(), s.trial.hasRun && s.isSlow(src), s.now)
 		}
 	}

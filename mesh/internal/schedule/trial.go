@@ -24,6 +24,8 @@ const (
 	longLinkConnections = 12
 	// minRemoteBacklog is the least bytes for a trial across a link, where its handshakes are worth counting.
 	minRemoteBacklog = 4 << 20
+	// fallbackDelay is how long the zone's only holder must be slow before a trial crosses a link. A sound one may pause too.
+	fallbackDelay = time.Second
 	// retrialDelay is the pause after a download's trial has failed.
 	retrialDelay = 10 * time.Second
 )
@@ -45,6 +47,8 @@ type trial struct {
 	received  int64     // Link.received at that time
 	baseRate  float64   // bytes per second before the trial
 	notBefore time.Time
+
+	usesFallback bool // the last trial includes Route.Fallback
 }
 
 func (s *Scheduler) sampleTime() time.Duration {
@@ -71,12 +75,21 @@ func (p *planner) canSplit() bool {
 	if p.state.IsRelaying && !p.route.IsRemote {
 		return false
 	}
-	hasOtherHolder := false
-	for _, src := range p.sources[1:] {
-		hasOtherHolder = hasOtherHolder || !src.hasFailed
-	}
+	hasOtherHolder := slices.ContainsFunc(p.sources[1:], p.isAvailable) || p.needsFallback()
 	isPlain := !p.awaitsDelta && p.state.Stream != OpeningStream
 	return p.route.MaySplit && isPlain && p.isWanted(LongRead) && (hasOtherHolder || (p.isLinkLong() && p.hasSource()))
+}
+
+// needsFallback reports whether the chosen source is slow, and only the fallback is left to try.
+func (s *Scheduler) needsFallback() bool {
+	first := s.sources[0]
+	next := slices.IndexFunc(s.sources[1:], func(src *source) bool { return !src.hasFailed })
+	if next < 0 || !s.sources[1+next].isFallback {
+		return false
+	}
+	wasSlow := slices.Contains(s.History.SlowHolders(s.now), first.id)
+	isJudged := first.usedFor >= fallbackDelay || (wasSlow && first.usedFor >= minSampleTime)
+	return isJudged && first.rate() < MaxSlowRate
 }
 
 // areOtherHoldersSilent reports whether no further holder in this zone has sent a byte. A busy node or a cold disk
@@ -97,6 +110,14 @@ func (s *Scheduler) updateTrial(p *planner) {
 		return
 	case !p.canSplit() || p.state.IsThrottled || t.since.IsZero():
 		t.phase = measuring
+	case t.phase == measuring && s.needsFallback():
+		if elapsed < s.sampleTime() {
+			return
+		}
+		// Concurrent downloads share a sound holder, so the whole zone must send that little.
+		if rate < MaxSlowRate && p.isTrialWorthwhile(rate) && !link.isSaturatedAt(rate, s.now) {
+			p.startTrial(rate)
+		}
 	case t.phase == measuring && !t.hasRun && (s.wasSourceSlow() || (s.isLinkLong() && link.needsSplit(s.now) && p.backlog() >= minRemoteBacklog/4)):
 		p.startTrial(0) // with a base of 0, any byte confirms the history
 	case t.phase == warmingUp && s.areOtherHoldersSilent() && elapsed < firstByteTimeout:
@@ -132,6 +153,10 @@ func (s *Scheduler) updateTrial(p *planner) {
 
 // startTrial begins a trial that must beat baseRate.
 func (p *planner) startTrial(baseRate float64) {
+	p.trial.usesFallback = p.needsFallback()
+	if p.trial.usesFallback {
+		p.route.Latency = max(p.route.Latency, p.route.FallbackLatency)
+	}
 	p.trial.phase = warmingUp
 	p.trial.hasRun = true
 	p.trial.baseRate = baseRate
