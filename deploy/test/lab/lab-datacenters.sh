@@ -3,16 +3,19 @@
 # "datacenters" names all runs.
 #
 # LAB_BASE (version 0.8.0) is the commit or the binary whose figures are printed alongside; empty, there is none. LAB_CASES chooses
-# cases, such as "100ms vpn". LAB_CC ("cubic bbr") lists the congestion controls. LAB_MIB (96) is the size of a release's layer,
-# and LAB_WAYS ("pull pin site") says how it arrives.
+# cases, such as "100ms vpn". LAB_CC ("cubic bbr") lists the congestion controls. LAB_MIB (96) is the size of a release's layer
+# (40 in dcsite), and LAB_WAYS ("pull pin site") says how it arrives.
 
-# Run, and its cases. measure_RUN CASE prints lines of "NAME|FIGURE|OPERATOR|GOAL". The last two may be empty.
+# Run, and its cases. measure_RUN CASE prints lines of "NAME|FIGURE|OPERATOR|GOAL". The last two may be empty. A further
+# "|limit" allows no tolerance.
 datacenter_runs='
 dcmembers 10ms
 dccaches  10ms
 dcnear    10ms
 dcrepair  100ms
 dcrelease 10ms,100ms
+dclan     0ms
+dcsite    2mbit,20mbit,90mbit,400mbit,1000mbit,400mbit+proxy
 dcpush    10ms,100ms
 dcthin    vpn,lte,satellite,vpn+burst,lte+burst,satellite+burst
 dcthinned vpn,vpn+burst,satellite
@@ -30,13 +33,19 @@ start_delayed_lab() {
       ip -n "$lab-core" tuntap add dev "$device" mode tap
       shape "$lab-core" "$device" "$thin"
     done
-    spawn "delay$site" ip netns exec "$lab-core" nice -n -15 "$root/bin/delayline" "to$site" "from$site" "$((${1%ms} * 500))us"
+    delay_link "$site" "$1"
     ip -n "$lab-core" link set "to$site" master br0 up
     ip -n "$lab-core" link set "from$site" master "br$site" up
   done
   for host in "${hosts[@]}"; do
     ip -n "$lab-$host" route change 10.77.0.0/24 dev eth0 src "$(address "$host")" congctl "$congestion"
   done
+}
+
+# delay_link SITE MS: sets the round trip of a site's link. Its connections stay open.
+delay_link() {
+  end "delay$1" || true
+  spawn "delay$1" ip netns exec "$lab-core" nice -n -15 "$root/bin/delayline" "to$1" "from$1" "$((${2%ms} * 500))us"
 }
 
 # start_node HOST FLAG...: starts or restarts a node, and waits for it.
@@ -172,12 +181,12 @@ measure_dcrepair() {
     END { printf "small blobs repaired in a round trip|%.1f|>=|25\n", NR * ms / 1000 / ($1 - first) }'
 }
 
-# make_release MIB: two versions of a layer, which differ in one file of 150 kB.
+# make_release MIB [VERSIONS BYTES]: two or more versions of a layer, which differ in one file of 150 kB, or of so many bytes.
 make_release() {
   local version
   head -c "$(($1 << 20))" /dev/urandom >"$work/same"
-  for version in 1 2; do
-    head -c 150000 /dev/urandom >"$work/changed"
+  for version in $(seq "${2:-2}"); do
+    head -c "${3:-150000}" /dev/urandom >"$work/changed"
     tar -C "$work" -c same changed | "$root/bin/packer" docker >"$work/layer.$version"
   done
   rm "$work/same"
@@ -233,7 +242,7 @@ time_release() {
 }
 
 measure_dcrelease() {
-  local way plain took crossed
+  local way plain took crossed figure
   make_release "${LAB_MIB:-96}"
   for way in ${LAB_WAYS:-pull pin site}; do
     prepare_release "$way" "$1"
@@ -241,8 +250,68 @@ measure_dcrelease() {
     plain=$took
     prepare_release "$way" "$1"
     time_release "$way" auto
-    say "s after a restart / without deltas: $way|$(over "$took" "$plain") ($took / $plain, $((crossed / 1000)) MB)|<=|1.3"
+    figure="s after a restart / without deltas: $way|$(over "$took" "$plain") ($took / $plain, $((crossed / 1000)) MB)"
+    if [[ $way == site && $1 != 0ms ]]; then # beyond a LAN, a site gives seconds for bytes
+      say "$figure||"
+      say "bytes / layer: site|$(over "$((crossed * 1000))" "$(stat -c %s "$work/layer.2")") ($crossed kB)|<=|0.02|limit"
+    else
+      say "$figure|<=|1.3"
+    fi
   done
+}
+
+measure_dclan() { LAB_WAYS=site measure_dcrelease "$1"; }
+
+# start_sites URL: starts or restarts h1 as a site with default settings, and h2 as one that always takes deltas.
+start_sites() {
+  start_node h1 --edge-of "$1" --edge-token-file "$work/token.h1"
+  start_node h2 --edge-of "$1" --edge-token-file "$work/token.h2" --deltas always
+}
+
+# release_to_sites VERSION: returns once both sites have reported it.
+release_to_sites() {
+  manage_at h0 tag "app:v$1" live
+  manage_at h0 where app:live --site '*' --wait 10m
+} >&2
+
+# compare_sites VERSION WHEN: releases a version, and compares the bytes on the wire to h1 with those to h2 and with the forecast.
+compare_sites() {
+  local forecast crossed least
+  forecast=$(manage_at h0 edge forecast "app:v$1" --site h1 --json | jq .bytes)
+  crossed=$(wire "$lab-core" to1) least=$(wire "$lab-core" to2)
+  release_to_sites "$1"
+  crossed=$(($(wire "$lab-core" to1) - crossed)) least=$(($(wire "$lab-core" to2) - least))
+  say "bytes / with --deltas always: $2|$(over "$crossed" "$least") ($((crossed / 1000)) / $((least / 1000)) kB)|<=|1.2|limit"
+  say "error of the forecast: $2|$(over "$((forecast > crossed ? forecast - crossed : crossed - forecast))" "$crossed") ($((forecast / 1000)) kB)|<=|0.15|limit"
+}
+
+# measure_dcsite RATEmbit[+proxy]: two sites get the first version over a LAN, which is the worst that they can remember. Their
+# links then fail over to that rate and 30 ms, without breaking a connection. A proxy at each site may end TCP.
+measure_dcsite() {
+  local host site version mib=${LAB_MIB:-40} url
+  url=http://$(address h0):5000
+  make_release "$mib" 3 "$(((mib << 20) * 3 / 100))"
+  start_delayed_lab 1,1,1 0
+  start_member h0
+  for version in 1 2 3; do push_layer app "v$version" "$work/layer.$version"; done
+  head -c 18 /dev/urandom | base64 | manage_at h0 user add ann --admin --password-stdin >&2
+  for host in h1 h2; do
+    manage_at h0 edge add "$host" --allow app >"$work/token.$host"
+    [[ $1 != *+proxy ]] || spawn "proxy.$host" ip netns exec "$lab-$host" socat TCP-LISTEN:5100,fork,reuseaddr,nodelay "TCP:$(address h0):5000,nodelay"
+  done
+  [[ $1 != *+proxy ]] || url=http://127.0.0.1:5100
+  manage_at h0 pin add --site '*' --repo app --tag live >&2
+  start_sites "$url"
+  release_to_sites 1
+
+  for site in 1 2; do delay_link "$site" 30; done
+  links_carry "${1%mbit*}"
+  sleep 65 # a poll and a report, from which the centre learns of the failover
+  compare_sites 2 failover
+
+  start_sites "$url"
+  sleep 5 # what is said once at the start
+  compare_sites 3 restart
 }
 
 # thin_out LINK[+burst]: gives the link the rates of one in links.sh, without its losses.
@@ -315,7 +384,7 @@ measure_dcpush() {
 
 # compare_builds RUN CASE: measures one build after the other, and prints the rows.
 compare_builds() {
-  local id=$1.$2.$congestion meaning figure operator goal before
+  local id=$1.$2.$congestion meaning figure operator goal kind before
   run_labs "$id.new:measure_$1:$2:$flotilla"
   [[ -z $base ]] || run_labs "$id.base:measure_$1:$2:$base"
   touch "$work/$id".{new,base}.figures
@@ -323,9 +392,13 @@ compare_builds() {
     verdict=' run'
     row "$1" "$2, $congestion" - - failed -
   fi
-  while IFS='|' read -r meaning figure operator goal; do
+  while IFS='|' read -r meaning figure operator goal kind; do
     before=$(awk -F '|' -v name="$meaning" '$1 == name { print $2 }' "$work/$id.base.figures")
-    [[ -z $goal ]] || reaches_named_goal "$1" "$2-$congestion-${meaning##* }" "${figure%% *}" "$operator"
+    if [[ $kind == limit ]]; then
+      keeps "$1" "${figure%% *}" "$operator" "$goal"
+    elif [[ -n $goal ]]; then
+      reaches_named_goal "$1" "$2-$congestion-${meaning##* }" "${figure%% *}" "$operator"
+    fi
     row "$1" "$2, $congestion" "$meaning" "${before:--}" "$figure" "${goal:--}"
   done <"$work/$id.new.figures"
 }
@@ -336,6 +409,7 @@ datacenters_measure() {
   while read -r run cases <&3; do
     [[ -n $run ]] || continue
     (($# == 0)) || [[ " $* " == *" $run "* || " $* " == *" datacenters "* ]] || continue
+    [[ $run != dcsite ]] || { need socat && need jq; } || die "cannot install socat and jq"
     if ((has_header++ == 0)); then
       go_build "$root" -o bin/ ./deploy/test/{delayline,packer}
       printf '%s\n' '' "| run | case | figure | before${base:+: ${base##*/}} | this build | goal | |" '| --- | --- | --- | --- | --- | --- | --- |'

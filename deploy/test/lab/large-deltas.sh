@@ -42,7 +42,7 @@ max_bytes_share=1.05
 probe_bytes=$((1 << 20))
 declare -A memory_limit=([node1]=$((1 << 30)) [site]=$((256 << 20))) # node1 is the centre, with the limit of deploy/helm/values.yaml
 step_timeout=3600 # seconds
-link_mbit=100     # above 200 Mbit/s, a site with default settings takes whole layers
+link_mbit=100     # this link has no delay, so above 200 Mbit/s the site would count it as a LAN, and take whole layers
 idle_pulls=20
 figure_labels='delta_bytes bytes of the delta, by the forecast
 bytes bytes on the link
