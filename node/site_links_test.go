@@ -5,6 +5,8 @@ import (
 	"compress/gzip"
 	"crypto/rand"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -44,10 +47,14 @@ const (
 	proxyHost = "" // the test's own
 )
 
+func onHost(t *testing.T, name string) func(*Config) {
+	return func(cfg *Config) { cfg.Network = network.New(simnet.Of(t).Host(name)) }
+}
+
 func newLinkedShop(t *testing.T, link func(linkedShop)) linkedShop {
 	s := linkedShop{headOffice: newHeadOffice(t, steady)}
 	link(s)
-	s.shop = s.newShop(1, steady, func(cfg *Config) { cfg.Network = network.New(simnet.Of(t).Host(shopHost)) })
+	s.shop = s.newShop(1, steady, onHost(t, shopHost))
 	s.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/till","tag":"stable"}`)
 	return s
 }
@@ -197,15 +204,13 @@ func TestSlowDownloadDoesNotKeepALinkThin(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			simnet.RunSimulated(t, func(t *testing.T) {
-				vendor, head := newCluster(t, 1, steady), newCluster(t, 1, steady)
-				shop := newCluster(t, 1, steady, func(cfg *Config) { cfg.Network = network.New(simnet.Of(t).Host(shopHost)) })
+				vendor := newCluster(t, 1, steady, onHost(t, "vendor"))
+				head := newCluster(t, 1, steady)
+				shop := newCluster(t, 1, steady, onHost(t, shopHost))
+				simnet.Of(t).Host("vendor").SetBandwidth(16e6, 1e9)
 				linkedShop{headOffice: &headOffice{cluster: head}}.setLink(row.megabits, 10*time.Millisecond)
 				head.mirrorMesh(vendor, func(u *Upstream) {
-					u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
-						if resp.ContentLength > 1<<20 {
-							resp.Body = &trickle{resp.Body, time.NewTicker(8 * time.Millisecond)}
-						}
-					})
+					u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, nil)
 				})
 				var samples atomic.Int64
 				shop.mirrorMesh(head, func(u *Upstream) {
@@ -229,6 +234,10 @@ func TestSlowDownloadDoesNotKeepALinkThin(t *testing.T) {
 				time.Sleep(6 * time.Minute)
 				shop.nodes[0].crash()
 				shop.restart(0)
+				known, err := os.ReadFile(filepath.Join(shop.cfgs[0].Data, datadir.LinksFile))
+				if !bytes.Contains(known, []byte(`"capacity":true`)) {
+					t.Fatalf("after two slow downloads, the node remembers %s, %v; want a thin link", known, err)
+				}
 
 				samples.Store(0)
 				shop.pullAndStore(0, "app", "c", versions[2])
