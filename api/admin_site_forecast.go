@@ -47,8 +47,13 @@ func (s *server) forecastCost(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrUnsupported
 	}
 
+	sites := parseSiteSelector(r)
+	if err := s.checkSitePattern(r, sites.Site); err != nil {
+		return err
+	}
+
 	query := r.URL.Query()
-	forecast, err := s.Admin.Forecast(r.Context(), admin.ForecastQuery{SiteSelector: parseSiteSelector(r), Images: query["image"], Platforms: query["platform"]})
+	forecast, err := s.Admin.Forecast(r.Context(), admin.ForecastQuery{SiteSelector: sites, Images: query["image"], Platforms: query["platform"]})
 	if err != nil {
 		return err
 	}

@@ -148,7 +148,12 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	found, err := s.fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, parseSiteSelector(r))
+	sites := parseSiteSelector(r)
+	if err := s.checkSitePattern(r, sites.Site); err != nil {
+		return err
+	}
+
+	found, err := s.fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, sites)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"encoding/json"
 	"net/http"
 	"regexp"
@@ -14,6 +15,9 @@ import (
 // dryRunText matches the spellings that other APIs and command lines have taught people.
 var dryRunText = regexp.MustCompile(`(?i)dry[-_. ]?run`)
 
+// dryRunOffText matches a mention that turns the dry run off, in JSON or a form.
+var dryRunOffText = regexp.MustCompile(`(?i)dry[-_. ]?run\\*"?\s*[:=]\s*\\*"?((false|0|no|off|null)\b|\[\])`)
+
 var errDryRunInBody = oci.ErrUnsupported.Because("this request does not take a dry run in its body, so nothing was changed; add the parameter dry-run=true to the URL")
 
 // withDryRunRewrite gives a request that asks for a dry run a context in which nothing is committed. One below
@@ -25,7 +29,7 @@ func withDryRunRewrite(h http.Handler) http.Handler {
 			r = r.Clone(oci.WithDryRun(r.Context(), true))
 			r.URL.Path = strings.Replace(r.URL.Path, admin.DryRunPrefix, "/flotilla/v1", 1)
 			r.URL.RawPath = strings.Replace(r.URL.RawPath, admin.DryRunPrefix, "/flotilla/v1", 1)
-		case mayChange(r) && hasDryRunParameter(r.URL.RawQuery):
+		case mayChange(r) && (turnsDryRunOn(splitQuery(r.URL.RawQuery)) || turnsDryRunOn(r.Header)):
 			r = r.WithContext(oci.WithDryRun(r.Context(), true))
 		}
 		h.ServeHTTP(w, r)
@@ -37,9 +41,9 @@ func mayChange(r *http.Request) bool {
 	return methodOrGet(r) != http.MethodGet && r.Method != http.MethodOptions
 }
 
-// hasDryRunParameter reports whether any parameter of the query turns a dry run on, in any spelling.
-func hasDryRunParameter(rawQuery string) bool {
-	for name, values := range splitQuery(rawQuery) {
+// turnsDryRunOn reports whether any of the parameters or headers turns a dry run on, in any spelling.
+func turnsDryRunOn(fields map[string][]string) bool {
+	for name, values := range fields {
 		if isDryRunName(name) && slices.ContainsFunc(values, isSwitchValueOn) {
 			return true
 		}
@@ -49,10 +53,21 @@ func hasDryRunParameter(rawQuery string) bool {
 
 func isDryRunName(name string) bool { return dryRunText.MatchString(name) }
 
-// isDryRunValue reports whether the value of a JSON field turns a dry run on. Kubernetes uses a list, such as ["All"].
-func isDryRunValue(value json.RawMessage) bool {
-	text := strings.Trim(string(value), `"`)
-	return text != "null" && text != "[]" && isSwitchValueOn(text)
+// mentionsDryRun reports whether text that no handler reads may ask for a dry run, whatever its format.
+func mentionsDryRun(text []byte) bool {
+	return dryRunText.Match(dryRunOffText.ReplaceAll(text, nil))
+}
+
+// isDryRunField reports whether an unknown JSON field, or one within it, turns a dry run on.
+func isDryRunField(name string, value json.RawMessage) bool {
+	if isDryRunName(name) {
+		// Kubernetes uses a list, such as ["All"].
+		text := strings.Trim(string(value), `"`)
+		return text != "null" && text != "[]" && isSwitchValueOn(text)
+	}
+
+	isNested := bytes.HasPrefix(value, []byte("{")) || bytes.HasPrefix(value, []byte("["))
+	return isNested && mentionsDryRun(value)
 }
 
 // checkDryRunSupported refuses the dry run of an operation that is not listed here. List one only if all its effects

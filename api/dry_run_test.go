@@ -35,6 +35,12 @@ func TestFormsOfDryRun(t *testing.T) {
 			{admin, `{"dryRun": ["All"]}`, true},
 			{admin, `{"dry_run": true`, true},
 			{admin, "dry-run=true", true},
+			{admin, `[{"dryRun": true}]`, true},
+			{admin, `{"options": {"dryRun": true}}`, true},
+			{admin, `"{\"dryRun\": true}"`, true},
+			{admin, "--x\r\nContent-Disposition: form-data; name=\"dry-run\"\r\n\r\ntrue\r\n--x--", true},
+			{admin, "dry-run=now", true},
+			{registry, `{"dryRun": true}`, true},
 
 			{admin + "&dry-run=false", "", false},
 			{admin + "&dry-run=%6Eo", "", false},
@@ -45,6 +51,8 @@ func TestFormsOfDryRun(t *testing.T) {
 			{admin, `{"dryRun": []}`, false},
 			{admin, `{"reason": "dry-run"}`, false},
 			{admin, "dry-run=false", false},
+			{admin, `{"options": {"dryRun": false}}`, false},
+			{registry, `{"dryRun": false}`, false},
 		} {
 			n.pushImage(t, "app", "image", "v1")
 			got := n.do(t, http.MethodDelete, row.path, nil, row.body)
@@ -55,6 +63,10 @@ func TestFormsOfDryRun(t *testing.T) {
 				t.Errorf("DELETE %s with the body %q: %d %s, and the tag is kept: %t; want it kept: %t", row.path, row.body, got.status, got.body, isKept, row.isDryRun)
 			}
 		}
+
+		n.pushImage(t, "app", "image", "v1")
+		n.do(t, http.MethodDelete, registry, head{"X-Dry-Run": "true"}, nil).want(t, http.StatusBadRequest, nil)
+		n.do(t, http.MethodDelete, registry, head{"X-Dry-Run": "false"}, nil).want(t, http.StatusAccepted, nil)
 
 		n.do(t, http.MethodGet, "/v2/?dry-run=true", nil, nil).want(t, http.StatusOK, nil)
 		n.do(t, http.MethodOptions, registry+"?dry-run=true", nil, nil).want(t, http.StatusOK, nil)

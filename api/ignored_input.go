@@ -81,6 +81,9 @@ func (iw *inputWarnings) moveToHeader(w http.ResponseWriter) {
 // checkDeclaredInput compares a request of the admin API with its row of the OpenAPI table. The fields of an expected
 // body are left to unmarshalBody.
 func (s *server) checkDeclaredInput(r *http.Request) error {
+	if strings.HasPrefix(r.URL.Path, "/v2/") && r.Method == http.MethodDelete && r.ContentLength != 0 {
+		return checkUnexpectedBody(r)
+	}
 	if !strings.HasPrefix(r.URL.Path, "/flotilla/v1/") {
 		return nil
 	}
@@ -128,15 +131,15 @@ func checkUnexpectedBody(r *http.Request) error {
 	}
 
 	body = bytes.TrimSpace(body)
-	if json.Valid(body) {
+	if bytes.HasPrefix(body, []byte("{")) && json.Valid(body) {
 		return checkUnknownFields(r, body, reflect.TypeFor[struct{}]())
 	}
 
-	// The body may be a form, or JSON that is malformed or was cut off. It may hold a secret, so it is not quoted.
-	if hasDryRunParameter(string(body)) {
+	// The body may be a form, or JSON that is no object, is malformed or was cut off. It may hold a secret, so it is not quoted.
+	if mentionsDryRun(body) {
 		return errDryRunInBody
 	}
-	if warnings := &requestStateFrom(r).inputWarnings; len(body) > 0 {
+	if warnings := &requestStateFrom(r).inputWarnings; warnings.isEnabled && len(body) > 0 {
 		warnings.pending = append(warnings.pending, "the body was ignored; this request takes its parameters in the URL")
 	}
 	return nil
@@ -159,7 +162,7 @@ func checkUnknownFields(r *http.Request, body []byte, t reflect.Type) error {
 	}
 
 	for field := range jsonfields.ListUnknown(body, t) {
-		if isDryRunName(field.Name) && isDryRunValue(field.Value) {
+		if isDryRunField(field.Name, field.Value) {
 			return errDryRunInBody
 		}
 		warnings.add("field", field.Parent+field.Name, field.Known)

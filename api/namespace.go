@@ -96,7 +96,7 @@ func (s *server) checkHostIsSelf(r *http.Request, host string) error {
 	scheme, public, _ := strings.Cut(s.Auth.PublicURL(), "://")
 	origin, _ := s.Auth.Origin(r)
 	clientScheme, _, _ := strings.Cut(origin, "://")
-	if auth.SameHost(clientScheme, host, r.Host) || auth.SameHost(scheme, host, public) {
+	if auth.SameHost(clientScheme, host, r.Host) || auth.SameHost(scheme, host, public) || areLoopbackNames(host, r.Host) {
 		return nil
 	}
 	members := s.Catalog.Members()
@@ -107,6 +107,16 @@ func (s *server) checkHostIsSelf(r *http.Request, host string) error {
 		return nil
 	}
 	return oci.ErrNameUnknown.Because("this registry does not mirror %.255q; if that is its own name, set it with --public-url or --registry-name", host)
+}
+
+// areLoopbackNames reports whether a and b name the same port of this machine, as localhost:5000 and 127.0.0.1:5000 do.
+func areLoopbackNames(a, b string) bool {
+	isLoopback := func(u url.URL) bool {
+		return strings.EqualFold(u.Hostname(), "localhost") || net.ParseIP(u.Hostname()).IsLoopback()
+	}
+	first := url.URL{Host: a}
+	second := url.URL{Host: b}
+	return isLoopback(first) && isLoopback(second) && first.Port() == second.Port()
 }
 
 func (s *server) isRegistryName(host string) bool {

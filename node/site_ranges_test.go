@@ -130,3 +130,35 @@ func TestAPusherGetsAForecastWithoutNames(t *testing.T) {
 		h.do(0, http.StatusUnauthorized, http.MethodGet, path, nil)
 	})
 }
+
+func TestWhoMaySearchSitesForAMirroredImage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		upstream := newHeadOffice(t)
+		upstream.publishVersions("pos/redis", "8")
+		h.administer(http.MethodPost, "upstreams", `{"host":"up.example","url":"http://`+upstream.nodes[0].Addr()+`","username":"ci","password":"a long password"}`)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		h.newShop(1)
+
+		const mayPull = `{"who":["ci"],"repositories":["up.example/**"],"allow":["pull"]}`
+		const mayPush = `{"who":["ci"],"repositories":["pos/**"],"allow":["pull","push"]}`
+		for _, row := range []struct {
+			rules, site string
+			status      int
+		}{
+			{mayPull, "*", http.StatusOK},
+			{mayPull, "shop-1", http.StatusOK},
+			{mayPull, "shop-*", http.StatusOK},
+			{mayPull, "s*", http.StatusForbidden},
+			{mayPull, "x*", http.StatusForbidden},
+			{mayPull + "," + mayPush, "s*", http.StatusOK},
+			{mayPush, "*", http.StatusForbidden},
+		} {
+			h.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"rules":[`+row.rules+`]}`)...)
+			h.try(0, http.MethodGet, "/v2/up.example/pos/redis/manifests/8", nil, "Authorization", ciLogin)
+			h.do(0, row.status, http.MethodGet, "/flotilla/v1/site-where?repo=up.example/pos/redis&ref=8&site="+row.site, nil, "Authorization", ciLogin)
+			h.do(0, row.status, http.MethodGet, "/flotilla/v1/site-forecast?image=up.example/pos/redis:8&site="+row.site, nil, "Authorization", ciLogin)
+		}
+	})
+}

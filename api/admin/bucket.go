@@ -207,8 +207,8 @@ type BucketSave struct {
 	PruningHeld string    `json:"pruningHeld,omitempty"` // as in BucketStatus
 	// LifecycleRule is the BucketLifecycle.Rule that the mesh has recorded.
 	LifecycleRule string `json:"lifecycleRule,omitempty"`
-	// HarmlessRules are those of BucketSaveStep that the mesh has recorded.
-	HarmlessRules []string `json:"harmlessRules,omitempty"`
+	// HarmlessRules are those of BucketSaveStep that the mesh has recorded, one on each line, so that a BucketSave stays comparable.
+	HarmlessRules string `json:"harmlessRules,omitempty"`
 }
 
 // BucketSaveStep is the request of PUT /bucket/saves.

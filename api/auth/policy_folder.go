@@ -8,9 +8,17 @@ import (
 )
 
 // MayPullFromFolder reports whether p's account may pull some repository whose first component is folder, or any
-// repository if folder is empty. For each pattern that grants pulls, it asks Allow about a name that the pattern
-// matches, so the order of the rules counts as it does for a request.
+// repository if folder is empty.
 func (a *Authority) MayPullFromFolder(p Principal, folder string) bool {
+	return a.mayActInFolder(p, folder, Pull)
+}
+
+// MayPushAnywhere reports whether p's account may push to some repository.
+func (a *Authority) MayPushAnywhere(p Principal) bool { return a.mayActInFolder(p, "", Push) }
+
+// mayActInFolder asks Allow about a name for each pattern that grants act, so the order of the rules counts as it does
+// for a request.
+func (a *Authority) mayActInFolder(p Principal, folder string, act Action) bool {
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return false
@@ -18,7 +26,7 @@ func (a *Authority) MayPullFromFolder(p Principal, folder string) bool {
 	p.token, p.lastDecision = nil, nil // the scope of a token says nothing about its account
 	allowsExample := func(pattern string) bool {
 		repo, ok := exampleRepository(pattern, folder)
-		return ok && a.Allow(p, repo, Pull) == nil
+		return ok && a.Allow(p, repo, act) == nil
 	}
 	if allowsExample("**") || slices.ContainsFunc(s.document.Anonymous.Pull, allowsExample) {
 		return true
@@ -26,15 +34,15 @@ func (a *Authority) MayPullFromFolder(p Principal, folder string) bool {
 	if p.Anonymous() {
 		return false
 	}
-	grantsPull := func(r Rule) bool {
-		return slices.Contains(r.Allow, Pull.String()) && slices.ContainsFunc(r.Repositories, allowsExample)
+	grants := func(r Rule) bool {
+		return slices.Contains(r.Allow, act.String()) && slices.ContainsFunc(r.Repositories, allowsExample)
 	}
 	for _, t := range s.teams {
-		if allowsExample(t.record.Folder+"/**") || slices.ContainsFunc(t.record.Rules, grantsPull) {
+		if allowsExample(t.record.Folder+"/**") || slices.ContainsFunc(t.record.Rules, grants) {
 			return true
 		}
 	}
-	return slices.ContainsFunc(s.document.Rules, grantsPull)
+	return slices.ContainsFunc(s.document.Rules, grants)
 }
 
 // exampleRepository returns a name that matches a pattern and, unless folder is empty, lies below it. Wildcards

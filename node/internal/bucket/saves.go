@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -212,7 +213,7 @@ func (s *Service) BeginSave(ctx context.Context, start admin.BucketSaveStart) (a
 	answers, _ := s.askMembers(ctx, memberRequest{HasNews: result.SavedAt.IsZero()}) // the marker may be new
 	save.PrunedAt = result.PrunedAt
 	save.LifecycleRule = result.Lifecycle.Rule
-	save.HarmlessRules = result.HarmlessRules
+	save.HarmlessRules = strings.Join(result.HarmlessRules, "\n")
 	save.PruningHeld = explainHeldPruning(result.BucketSaveResult, answers)
 	return save, nil
 }

@@ -182,6 +182,12 @@ func (p repositoryPods) isReplacedBy(tag servedTag, c running.Container) bool {
 	if isBlocked || c.Tag == tag.Tag {
 		return true
 	}
+
+	// The ledger knows only one previous image, but a rolling update may have left a pod of any earlier release.
+	if c.Tag == "" && p.isUnlisted(c) {
+		return true
+	}
+
 	followsOtherTag := slices.ContainsFunc(p.tags, func(other servedTag) bool { return other.Tag == c.Tag && other.isRunBy(c) })
 	return !followsOtherTag && runsImage(c, tag.previous, tag.previousPlatforms)
 }

@@ -63,8 +63,9 @@ func TestStateOfAServedImage(t *testing.T) {
 		"the previous image by its own tag":  {pods: pods{good, pod("stable", ready, "v1")}, want: admin.RunReady},
 		"any other image under the tag":      {pods: pods{good, pod("canary", ready, "v0")}, want: admin.RunUnready},
 		"a recalled image":                   {pods: pods{good, pod("", ready, "blocked")}, want: admin.RunUnready},
-		"an unlisted image beside it":        {pods: pods{good, pod("", ready, "v0")}, want: admin.RunReady},
-		"only an unlisted image":             {pods: pods{pod("", ready, "v0")}, want: admin.RunUnready},
+		"a release before the previous one":  {pods: pods{good, pod("", ready, "v0")}, want: admin.RunUnready},
+		"an unlisted tag beside it":          {pods: pods{good, pod("v0", ready, "v0")}, want: admin.RunReady},
+		"only an unlisted tag":               {pods: pods{pod("v0", ready, "v0")}, want: admin.RunUnready},
 		"only another tag":                   {pods: pods{pod("stable", ready, "v1")}, want: admin.RunAbsent},
 	} {
 		runs := judgeRuns(running.Containers{All: row.pods, IsPartial: row.isPartial, Blocked: list("blocked")}, served)

@@ -82,10 +82,20 @@ func (a *Applier) markHeldTags(ctx context.Context, l *ledger, wasKnown map[stri
 		}
 	}
 
-	// A repository without a usable tag has no version to stay at, so its new tags appear.
+	// A repository without a usable tag has no version to stay at, so its new tags appear. If a recall has caused that,
+	// the rest of their release appears with them.
+	canStay := func(repo string) bool { return hasGoodTag[repo] || hasFallback[repo] }
+	isReleased := map[string]bool{}
+	for _, name := range arrivals {
+		group := l.Tags[name.String()].Group
+		if group != "" && hasBlockedTag[name.Repo] && !canStay(name.Repo) {
+			isReleased[group] = true
+		}
+	}
+
 	for _, name := range arrivals {
 		t := l.Tags[name.String()]
 		isReplacement := t.IsFallback && hasFallback[name.Repo]
-		t.IsHeld = !isReplacement && (hasGoodTag[name.Repo] || hasFallback[name.Repo])
+		t.IsHeld = !isReplacement && !isReleased[t.Group] && canStay(name.Repo)
 	}
 }

@@ -103,6 +103,47 @@ func TestTagListsForVersionRanges(t *testing.T) {
 	}
 }
 
+func TestARecallThatEndsAHoldReleasesTheWholeGroup(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.cfg.Blocks = &ledgerBlocks{store: m.cfg.Ledger}
+		list := func(name, group string) sitelist.Image {
+			repo, _, _ := strings.Cut(name, ":")
+			m.place(repo, newImage(name))
+			image := newImage(name).as(name)
+			image.Group = group
+			return image
+		}
+		hold := func(directives *sitelist.Directives, images ...sitelist.Image) {
+			list := m.newList(images...)
+			list.Settings = list.Settings.WithNewTagsHeld()
+			list.Directives = directives
+			list.Hash = list.ComputeHash()
+			m.applyList(list, ApplyOptions{})
+		}
+		wantOmitted := func(when string, want map[string]bool) {
+			t.Helper()
+			for repo, isOmitted := range want {
+				if got := m.IsTagOmitted(t.Context(), repo, "2"); got != isOmitted {
+					t.Errorf("%s, %s:2 is omitted: %t, want %t", when, repo, got, isOmitted)
+				}
+			}
+		}
+
+		m.apply(list("app:1", "g"), list("chart:1", "g"), list("other:1", ""))
+		images := []sitelist.Image{
+			list("app:1", "g"), list("app:2", "g"), list("chart:1", "g"), list("chart:2", "g"), list("new:2", "g"), list("other:1", ""), list("other:2", ""),
+		}
+		hold(&sitelist.Directives{Hash: sitelist.NoDirectives}, slices.Clone(images)...)
+		wantOmitted("during the hold", map[string]bool{"app": true, "chart": true, "new": false, "other": true})
+
+		images[0] = images[0].MarkBlocked()
+		hold(blockImage(newImage("app:1")), images...)
+		wantOmitted("after the block of the only earlier version", map[string]bool{"app": false, "chart": false, "other": true})
+	})
+}
+
 func TestAHoldOmitsPulledTagsButNoSignatures(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -106,6 +106,16 @@ func (c *SiteClass) ListSitesWithBlockedTags() (names []string) {
 	return names
 }
 
+// CountSitesHoldingTags returns how many sites of the class keep new tags out of their tag lists.
+func (c *SiteClass) CountSitesHoldingTags() (n int) {
+	for _, v := range c.members {
+		if v.site.Settings.HoldsNewTags() && !v.listsAllTags() {
+			n++
+		}
+	}
+	return n
+}
+
 // pause returns admin.Site.Pause. A report on an earlier list counts if no list without the pause has left since.
 func (v siteView) pause() string {
 	if !v.site.Settings.IsPaused() {

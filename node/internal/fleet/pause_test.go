@@ -59,7 +59,17 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 			t.Errorf("an older site gets the settings %+v, want a pause", old.list.Settings)
 		}
 
-		_, err := m.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
+		found, err := m.nodes[0].ClassifySites(t.Context(), admin.SiteSelector{Site: "*"})
+		m.must(err)
+		holding := 0
+		for _, class := range found.Classes {
+			holding += class.CountSitesHoldingTags()
+		}
+		if holding != 1 {
+			t.Errorf("%d sites count as holding new tags, want only the newer one", holding)
+		}
+
+		_, err = m.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
 		m.must(err)
 		pause("shop", false, "pause with --hold-new-tags")
 	})

@@ -59,7 +59,8 @@ func (s *saver) inspectLifecycle(ctx context.Context) lifecycleFinding {
 			sample = d
 		}
 	}
-	return s.store.inspectLifecycle(ctx, sample, known[sample], s.save.HarmlessRules)
+	harmlessRules := strings.FieldsFunc(s.save.HarmlessRules, func(c rune) bool { return c == '\n' })
+	return s.store.inspectLifecycle(ctx, sample, known[sample], harmlessRules)
 }
 
 // rewriteObjects writes the marker and each blob again, which ends their expiry, and then lets the mesh rely on them.

@@ -48,7 +48,7 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 			if err := cli.PrintResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}
-			if !asJSON && slices.Contains(listWarningCodes(s.Warnings, admin.SeverityInfo), "blocked-running") {
+			if !asJSON && runsBlockedImage(s) {
 				printSitesRunningBlocked(c, &r)
 			}
 			switch {
@@ -117,7 +117,14 @@ func formatHealth(s admin.Status) string {
 	if codes := listWarningCodes(s.Warnings, admin.SeverityCritical); s.Health == "ok" && len(codes) > 0 {
 		return "needs attention (critical: " + strings.Join(codes, ", ") + ")"
 	}
+	if s.Health == "ok" && runsBlockedImage(s) {
+		return "needs attention (a blocked image still runs)"
+	}
 	return s.Health
+}
+
+func runsBlockedImage(s admin.Status) bool {
+	return slices.Contains(listWarningCodes(s.Warnings, admin.SeverityInfo), "blocked-running")
 }
 
 func printStatus(out io.Writer, s admin.Status) error {
