@@ -87,7 +87,7 @@ func TestOperationsMatchRoutes(t *testing.T) {
 		forSites:            `requireSite\(`,
 		forEnrolmentTokens:  `requireFleet\(s\.enrolSite\)`,
 
-		forAuditorsOrPushers: `requireAuditorOrPusher\(`,
+		forAuditorsOrPushers: `(requireAuditorOrPusher\(|requireOperatorOr\(s\.allowForecast,)`,
 		forWorkloads:         `requireAccountAfterSync\(s\.exchangeToken\)`,
 	}
 	routes, hasID := readRoutes(t), map[string]bool{}

@@ -73,7 +73,7 @@ func probeStartup(ctx context.Context, isSite bool) Startup {
 	case err != nil:
 		return Startup{Message: fmt.Sprintf("the node does not answer (%v): see journalctl -u flotilla", err)}
 	case checks.Read != "ok":
-		return Startup{Message: "the node is not ready yet: " + checks.Read + "; it keeps trying, and systemctl status flotilla shows its state"}
+		return Startup{Message: "the node is not ready yet: " + checks.Read + "; it keeps trying; to see its state, run systemctl status flotilla"}
 	case checks.Write != "ok":
 		return Startup{Message: "the node serves pulls, but no pushes yet: " + checks.Write + "; see flotilla status"}
 	case !isSite:
@@ -93,7 +93,7 @@ func judgeSite(status admin.EdgeStatus) Startup {
 	case status.Refused, status.State == admin.EdgeRevoked:
 		return Startup{Message: state, IsRefused: true}
 	case status.State == admin.EdgeEnrolling, status.State == admin.EdgeDisconnected:
-		return Startup{Message: state + "; it keeps trying, and flotilla edge status shows its state"}
+		return Startup{Message: state + "; it keeps trying; to see its state, run flotilla edge status"}
 	case status.State == admin.EdgeFailing, status.State == admin.EdgeHeld:
 		return Startup{Message: state + "; see flotilla edge status"}
 	}
