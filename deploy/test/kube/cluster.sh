@@ -2,13 +2,13 @@
 # A Kubernetes cluster of several hosts, each a set of namespaces and cgroups: "control" has the control plane, DNS and the
 # network's bridge, "upstream" is a registry with TLS, and n1, n2, ... are machines with kubelet, kube-proxy and containerd.
 # Machine 2 has Debian's containerd 1.6, and the others have containerd 2.
-# Machine N is 10.77.0.1N, its pods are in 10.78.N.0/24, and services in 10.79.0.0/24. Names under .test are the upstream's.
+# Machine N is 10.77.0.1N, its pods are in 10.78.N.0/24, and services in 10.79.0.0/24. Names under .test, and ghcr.io, are the upstream's.
 
 kube_dir=$(realpath -m "${KUBE_DIR:-$cache/kube}")
 tools=$kube_dir/tools state=$kube_dir/state
 cluster=kube$(cksum <<<"$kube_dir" | cut -d ' ' -f 1) # prefix of network namespaces and cgroups
 control_ip=10.77.0.1 upstream_ip=10.77.0.2
-machines=(1 2 3)
+read -ra machines <<<"${KUBE_MACHINES:-1 2 3}"
 namespace=registry # for kubectl and helm
 timeout=${KUBE_TIMEOUT:-300} # seconds for each step
 controllers=(cpu cpuacct cpuset memory devices freezer blkio pids systemd)
@@ -185,7 +185,8 @@ create_credentials() {
   say "$token,admin,admin,system:masters" >"$state/tokens.csv"
   authority authority
   certificate authority api serverAuth "IP:$control_ip,IP:10.79.0.1,DNS:kubernetes.default.svc"
-  certificate authority upstream serverAuth "IP:$upstream_ip,DNS:upstream.test,DNS:private.test,DNS:images.test,DNS:centre.test"
+  certificate authority upstream serverAuth \
+    "IP:$upstream_ip,DNS:upstream.test,DNS:private.test,DNS:images.test,DNS:centre.test,DNS:registry-1.docker.io,DNS:ghcr.io"
   cp "$work"/{authority,api,upstream}.{crt,key} "$state/"
   cat >"$state/kubeconfig" <<END
 apiVersion: v1

@@ -19,3 +19,37 @@ build_flux_controller() {
   cp -r "$source/config" "${program%/*}/"
   store_program "$source/controller" "$program"
 }
+
+# install_flux publishes the controllers' images at the upstream, as ghcr.io/fluxcd/NAME, and applies their manifests.
+install_flux() {
+  local name program module
+  for name in "${flux_controllers[@]}"; do
+    program=$(tool "$name") module=${!name}
+    mkdir -p "$work/flux/$name.files"
+    cp "$program" "$work/flux/$name.files/controller"
+    cp -r "${program%/*}/config" "$work/flux/$name"
+    write_layout "$work/images/$name" "$work/flux/$name.files" '{"User":"65534:65534","Entrypoint":["/controller"]}'
+    publish_image "$work/images/$name" "fluxcd/${name/_/-}:${module##*@}"
+  done
+
+  cat >"$work/flux/kustomization.yaml" <<END
+namespace: flux-system
+labels: [{pairs: {test: flux}}]
+resources: [$(printf '%s, ' {source,kustomize}_controller/{crd,rbac,manager})]
+images: [$(printf '{name: fluxcd/%s-controller, newName: ghcr.io/fluxcd/%s-controller}, ' source source kustomize kustomize)]
+END
+  kubectl create namespace flux-system
+  kubectl label namespace flux-system test=case
+  namespace=flux-system kubectl apply --server-side -k "$work/flux"
+  namespace=flux-system kubectl wait --for=condition=Available deployments --all "--timeout=${timeout}s"
+}
+
+# remove_flux first stops the controllers and removes their finalizers, which would keep the namespace forever.
+remove_flux() {
+  local object namespace=flux-system
+  kubectl delete deployments --all --cascade=foreground >/dev/null
+  for object in $(kubectl get ocirepositories,kustomizations -o name 2>/dev/null); do
+    kubectl patch "$object" --type merge -p '{"metadata": {"finalizers": null}}' >/dev/null
+  done
+  kubectl delete crds,clusterroles,clusterrolebindings -l test=flux >/dev/null 2>&1
+}

@@ -26,10 +26,15 @@ start_control_plane() {
   # As in real networks, the machines' name server knows nothing of the cluster's services.
   cat >/run/Corefile <<END
 . {
-  template IN A test {
+  template IN A test ghcr.io {
     answer "{{ .Name }} 60 IN A $upstream_ip"
   }
-  template ANY ANY test
+  template IN A registry.example {
+    answer "{{ .Name }} 60 IN A 10.77.0.21"
+    answer "{{ .Name }} 60 IN A 10.77.0.22"
+    answer "{{ .Name }} 60 IN A 10.77.0.23"
+  }
+  template ANY ANY test ghcr.io registry.example
   template ANY ANY . {
     rcode NXDOMAIN
   }

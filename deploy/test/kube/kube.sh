@@ -17,6 +17,8 @@ source "$root/deploy/test/kube/images.sh"
 source "$root/deploy/test/kube/release.sh"
 # shellcheck source=deploy/test/kube/load.sh
 source "$root/deploy/test/kube/load.sh"
+# shellcheck source=deploy/test/kube/flux.sh
+source "$root/deploy/test/kube/flux.sh"
 # shellcheck source=deploy/test/kube/cases_use.sh
 source "$root/deploy/test/kube/cases_use.sh"
 # shellcheck source=deploy/test/kube/cases_disruption.sh
@@ -31,6 +33,8 @@ source "$root/deploy/test/kube/cases_outages.sh"
 source "$root/deploy/test/kube/cases_edge.sh"
 # shellcheck source=deploy/test/kube/cases_guide.sh
 source "$root/deploy/test/kube/cases_guide.sh"
+# shellcheck source=deploy/test/kube/cases_shops.sh
+source "$root/deploy/test/kube/cases_shops.sh"
 # shellcheck source=deploy/test/kube/cases_cronjobs.sh
 source "$root/deploy/test/kube/cases_cronjobs.sh"
 # shellcheck source=deploy/test/kube/cases_bucket.sh
@@ -42,7 +46,7 @@ source "$root/deploy/test/clients/scan-databases.sh"
 cases=(running_images edge_online edge_offline new_machine pod_network pod_security silent_upstream agent_verdicts
   install own_name upstream_name helm_test changed_values cold_start backup_restore uninstall backup_s3 scan bucket
   rolling_upgrade drain cut_off_pod lost_volume scale_up votes_apart scale_down old_volume recovery
-  rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide)
+  rendered_twice tls shared_machine two_clusters ordinary_values ingress_login shared_disk workload_identity guide shops)
 
 # run_case NAME: runs in a shell of its own, which ends the processes that the case leaves.
 run_case() {
@@ -100,6 +104,7 @@ build_image
 [[ " ${cases[*]} " != *" running_images "* ]] || build_hasty_image
 [[ " ${cases[*]} " != *" backup_s3 "* && " ${cases[*]} " != *" bucket "* ]] || install_conda_tool rclone
 [[ " ${cases[*]} " != *" scan "* ]] || install_conda_tool trivy
+[[ " ${cases[*]} " != *" shops "* ]] || install_shop_tools
 trap 'finish || cleanup; cleanup' EXIT
 is_cluster_up || { cluster_down && cluster_up; }
 publish_image "$image" "flotilla:$image_tag"
