@@ -10,7 +10,7 @@ centre_network=10.77.0.20/30 # host.sh gives these addresses the name registry.e
 install_shop_tools() {
   local name
   [[ -z ${FLOTILLA:-} ]] || die "the case shops installs the packages of \"make packages\": unset FLOTILLA, or choose other cases"
-  install_conda_tool oras
+  for name in oras docker-compose; do install_conda_tool "$name"; done
   for name in "${flux_controllers[@]}"; do build_flux_controller "$name"; done
 }
 
@@ -25,18 +25,20 @@ join_machine() {
   {
     say "127.0.0.1 localhost"
     say "$upstream_ip registry-1.docker.io ghcr.io images.test"
+    say "10.77.0.30 workstation"
     for n in 1 2 3; do say "10.77.0.2$n hq-$n.example hq-$n registry.example"; done
   } >"$disk/etc/hosts"
 }
 
-# boot_head_office boots the workstation and the machines of the centre.
-boot_head_office() {
+# boot_debian_machines boots the workstation, the machines of the centre, and two shops without Kubernetes.
+boot_debian_machines() {
   local n
   join_machine workstation 10.77.0.30
   for n in 1 2 3; do join_machine "hq-$n" "10.77.0.2$n"; done
+  for n in 2 3; do join_machine "shop-$n" "10.77.0.3$n"; done
   ip -n "$cluster-control" link add office up master lan type veth peer cluster netns "flotilla-$$"
   ip -n "flotilla-$$" link set cluster up master lan
-  power_on workstation hq-{1,2,3}
+  power_on workstation hq-{1,2,3} shop-{2,3}
 
   enter_clone workstation
   ln -s "$root/deploy" "$lab/workstation/home/flotilla/"
@@ -48,7 +50,7 @@ boot_head_office() {
 # publish_guide_images pushes the public images that the guide names. The container of alpine exits at once.
 publish_guide_images() {
   local name
-  for name in nginx:1.28 nginx:1.29 redis:8; do
+  for name in nginx:1.28 nginx:1.29 nginx:1.30 redis:8; do
     write_app "${name/:/-}"
     publish_image "$work/images/${name/:/-}" "library/$name"
   done
@@ -231,6 +233,45 @@ check_upgrade() {
   shop_runs nginx:1.28
 }
 
+# install_plain_site MACHINE: installs a site as docs/guides/edge/edge-site.md says, and waits for its images.
+install_plain_site() {
+  as_administrator edge add "$1" --allow 'pos/**' --file "$lab/$1/home/site.flotilla"
+  on "$1" dpkg -i "$lab/workstation/home/registry/flotilla.deb"
+  on "$1" flotilla install --start "$lab/$1/home/site.flotilla"
+  as_administrator where pos/till:stable --site "$1" --wait 5m
+}
+
+# prepare_engines adapts Podman and Docker to machines that are containers themselves, and may not change their kernel's settings.
+prepare_engines() {
+  on shop-2 tee /etc/containers/storage.conf <<<$'[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"'
+  on shop-2 tee /etc/containers/containers.conf <<<$'[containers]\nnetns = "host"\ncgroups = "disabled"\ndefault_sysctls = []\ndefault_ulimits = []'
+  start_docker shop-3
+  on shop-3 mkdir -p /usr/local/lib/docker/cli-plugins
+  on shop-3 ln -s "$tools/docker-compose/bin/docker-compose" /usr/local/lib/docker/cli-plugins/
+}
+
+# engines_run IMAGE: the containers of Podman and Compose are running, and have the content of this public image.
+engines_run() {
+  equal "$(on shop-2 podman exec till /busybox cat /name)" "${1/:/-}" || return
+  equal "$(on shop-3 docker exec srv-till-1 /busybox cat /name)" "${1/:/-}"
+}
+
+# check_timers: only the timers of the two recipes bring a release, and its recall, to the containers.
+check_timers() {
+  local name
+  prepare_engines
+  for name in shop-{2,3}; do install_plain_site "$name"; done
+  run_printed '^podman create'
+  run_printed 'docker compose'
+  eventually "$timeout" engines_run nginx:1.28
+
+  as_administrator tag docker.io/library/nginx:1.30 pos/till:v4
+  as_administrator tag pos/till:v4 pos/redis:8 pos/deploy:v1 stable
+  eventually "$timeout" engines_run nginx:1.30
+  as_administrator block add "pos/till@$(public_digest nginx:1.30)" --reason test --rollback
+  eventually "$timeout" engines_run nginx:1.28
+}
+
 # remove_shop leaves the cluster as other cases expect it.
 remove_shop() {
   local n
@@ -246,7 +287,7 @@ prepare_shop() {
   reset_cluster
   publish_guide_images
   install_flux
-  boot_head_office
+  boot_debian_machines
   sed -i 's/registry\.k8s\.io/images.test/g' "$(locate_blocks "$shops_page")"/*
   mkdir "$lab/ran"
 }
@@ -256,6 +297,7 @@ case_shops() {
   # This library has functions of the same names as other cases, so only this case's shell loads it.
   # shellcheck source=deploy/test/release/lib-pages.sh
   source "$root/deploy/test/release/lib-pages.sh"
+  machine_packages+=(podman crun)
   machine_folders+=("$kube_dir")
   trap remove_machines EXIT
 
@@ -267,6 +309,7 @@ case_shops() {
   check_crashing_release
   check_recall
   check_upgrade
+  check_timers
   diff <(ls "$(locate_blocks "$shops_page")") <(ls "$lab/ran")
 
   remove_shop

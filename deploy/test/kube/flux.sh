@@ -48,8 +48,8 @@ END
 remove_flux() {
   local object namespace=flux-system
   kubectl delete deployments --all --cascade=foreground >/dev/null
-  for object in $(kubectl get ocirepositories,kustomizations -o name 2>/dev/null); do
+  for object in $(kubectl get ocirepositories,kustomizations -o name 2>/dev/null || true); do
     kubectl patch "$object" --type merge -p '{"metadata": {"finalizers": null}}' >/dev/null
   done
-  kubectl delete crds,clusterroles,clusterrolebindings -l test=flux >/dev/null 2>&1
+  kubectl delete crds,clusterroles,clusterrolebindings -l test=flux >/dev/null
 }
