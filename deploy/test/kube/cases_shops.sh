@@ -243,8 +243,22 @@ install_plain_site() {
 
 # prepare_engines adapts Podman and Docker to machines that are containers themselves, and may not change their kernel's settings.
 prepare_engines() {
-  on shop-2 tee /etc/containers/storage.conf <<<$'[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"'
-  on shop-2 tee /etc/containers/containers.conf <<<$'[containers]\nnetns = "host"\ncgroups = "disabled"\ndefault_sysctls = []\ndefault_ulimits = []'
+  on shop-2 tee /etc/containers/storage.conf <<END
+[storage]
+driver = "vfs"
+runroot = "/run/containers"
+graphroot = "/var/lib/containers"
+END
+  on shop-2 tee /etc/containers/containers.conf <<END
+[containers]
+netns = "host"
+default_sysctls = []
+default_ulimits = []
+pids_limit = 0
+[engine]
+runtime = "runc"
+END
+
   start_docker shop-3
   on shop-3 mkdir -p /usr/local/lib/docker/cli-plugins
   on shop-3 ln -s "$tools/docker-compose/bin/docker-compose" /usr/local/lib/docker/cli-plugins/
