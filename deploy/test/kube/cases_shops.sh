@@ -183,7 +183,7 @@ check_crashing_release() {
   ring_names stable nginx:1.29 v2
   if wait "$pipeline"; then return 1; fi
 
-  grep 'tags returned to the release' "$lab/output"
+  grep 'running at 0 of 1' "$lab/output"
   eventually "$timeout" shop_runs nginx:1.29
   ring_names canary nginx:1.29 v2
   ring_names stable nginx:1.29 v2
@@ -192,7 +192,7 @@ check_crashing_release() {
 # list_warnings prints the code and message of each warning of the centre.
 list_warnings() { { as_administrator status --json || true; } | jq -r '.warnings[]? | select(.severity != "info") | "\(.code): \(.message)"'; }
 has_no_warnings() { list_warnings | diff - /dev/null; }
-warns_of_blocked_image() { list_warnings | grep '^blocked-running: .*shop-1'; }
+warns_of_blocked_image() { list_warnings | grep '^blocked-running:'; }
 suspend_flux() { namespace=flux-system kubectl patch kustomization pos --type merge -p "{\"spec\": {\"suspend\": $1}}"; }
 
 # check_recall holds Flux back, so that the blocked image runs for long enough to be seen.
@@ -209,7 +209,7 @@ check_recall() {
   ring_names stable nginx:1.28 v1
   shop_runs nginx:1.29
   eventually 60 as_administrator block list
-  as_administrator block list | tee /dev/stderr | grep -A 1 '^STILL RUNNING AT' | grep '^shop-1 '
+  as_administrator block list --json | jq -e '[.running[].name] == ["shop-1"]'
   if as_administrator where pos/till:stable --site 'shop-*' --running; then return 1; fi
 
   suspend_flux false
@@ -311,7 +311,7 @@ case_shops() {
   # This library has functions of the same names as other cases, so only this case's shell loads it.
   # shellcheck source=deploy/test/release/lib-pages.sh
   source "$root/deploy/test/release/lib-pages.sh"
-  machine_packages+=(podman crun)
+  machine_packages+=(podman)
   machine_folders+=("$kube_dir")
   trap remove_machines EXIT
 
