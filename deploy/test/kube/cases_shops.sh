@@ -1,15 +1,14 @@
 # shellcheck shell=bash disable=SC2154,SC2034 # kube.sh sources this after lib.sh, and lib-pages.sh reads the variables
-# The case that runs the shell blocks of docs/guides/kubernetes-shops.md. The cluster is shop-1. The workstation and the centre are
-# machines of lib-pages.sh in the cluster's network, with systemd and the Debian package. Flux, Helm and ORAS are real. The upstream
-# stands in for the public registries, and the blocks change only in that registry.k8s.io becomes images.test.
+# The case that runs the shell blocks of docs/guides/kubernetes-shops.md. The cluster is shop-1. The workstation, the centre and the
+# other shops are machines of lib-pages.sh in the cluster's network, with systemd and the Debian package. Flux, Helm, ORAS, Podman and
+# Compose are real. The upstream stands in for the public registries, and the blocks change only in that registry.k8s.io becomes
+# images.test. The case needs the output of "make packages", and runs on any number of machines.
 
 shops_page=docs/guides/kubernetes-shops.md
 centre_network=10.77.0.20/30 # host.sh gives these addresses the name registry.example
 
-# install_shop_tools gets what the case needs, while the host's network is still at hand.
 install_shop_tools() {
   local name
-  [[ -z ${FLOTILLA:-} ]] || die "the case shops installs the packages of \"make packages\": unset FLOTILLA, or choose other cases"
   for name in oras docker-compose; do install_conda_tool "$name"; done
   for name in "${flux_controllers[@]}"; do build_flux_controller "$name"; done
 }
@@ -231,6 +230,10 @@ check_upgrade() {
   equal "$(namespace=flotilla kubectl get pod flotilla-0 -o 'jsonpath={.spec.containers[0].image}')" "registry.example/base/flotilla:$version"
   eventually "$timeout" as_administrator where "base/charts/flotilla:$version" --site shop-1
   shop_runs nginx:1.28
+
+  cut_shop_link
+  helm show chart "oci://$(server)/base/charts/flotilla" --version "$version" --plain-http | grep -x "version: $version"
+  restore_upstream
 }
 
 # install_plain_site MACHINE: installs a site as docs/guides/edge/edge-site.md says, and waits for its images.
@@ -286,11 +289,16 @@ check_timers() {
   eventually "$timeout" engines_run nginx:1.28
 }
 
+# abandon_shop has reset_cluster delete what the guide has created, and leaves the pods for save_diagnostics.
+abandon_shop() {
+  remove_flux
+  kubectl label namespace flotilla pos test=case >/dev/null 2>&1 || true
+}
+
 # remove_shop leaves the cluster as other cases expect it.
 remove_shop() {
   local n
-  remove_flux
-  kubectl label namespace flotilla pos test=case 2>/dev/null || true
+  abandon_shop
   kubectl delete namespace -l test=case "--timeout=${timeout}s" >/dev/null
   for n in "${machines[@]}"; do on_machine "$n" rm -rf /etc/containerd/certs.d/registry.example; done
 }
@@ -308,12 +316,13 @@ prepare_shop() {
 
 case_shops() {
   local lab=$work/shops findings='' blocks_run=0 PACKAGES=${image%/*}
+  [[ -z ${FLOTILLA:-} ]] || die "the case shops installs the packages of \"make packages\": unset FLOTILLA"
   # This library has functions of the same names as other cases, so only this case's shell loads it.
   # shellcheck source=deploy/test/release/lib-pages.sh
   source "$root/deploy/test/release/lib-pages.sh"
   machine_packages+=(podman)
   machine_folders+=("$kube_dir")
-  trap remove_machines EXIT
+  trap 'remove_machines; abandon_shop' EXIT
 
   prepare_shop
   set_up_centre
@@ -328,7 +337,8 @@ case_shops() {
 
   remove_shop
   remove_machines
+  trap - EXIT
   say "${findings#; }"
   [[ ! -e $lab/missed ]]
-  summarize "ran the guide with Flux: a release, one with the link cut, one that crashes, a recall and an upgrade$findings"
+  summarize "ran the guide with Flux: a release, one with the link cut, one that crashes, a recall, an upgrade, and the timers of Podman and Compose$findings"
 }

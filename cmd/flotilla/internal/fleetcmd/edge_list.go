@@ -215,7 +215,7 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	}
 	row(report.Running != sitelist.RunningSummary{}, "running", report.Running.String())
 	for _, line := range report.RunningProblems {
-		row(true, "", line)
+		row(true, "problem", line)
 	}
 	if s.RunningBlocked != nil {
 		row(true, "runs blocked", s.RunningBlocked.DescribeImages())

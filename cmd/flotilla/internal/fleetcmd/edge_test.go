@@ -27,6 +27,23 @@ func TestSiteDetailsNameSparseIndexes(t *testing.T) {
 	}
 }
 
+func TestSiteDetailsLabelTheProblemsOfRunningImages(t *testing.T) {
+	t.Parallel()
+	var site admin.SiteDetails
+	site.Report.RunningProblems = []string{"quay.io/app:1: the mesh has no upstream quay.io"}
+
+	var out strings.Builder
+	err := printSiteDetails(&out, site)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	want := "problem: quay.io/app:1: the mesh has no upstream quay.io"
+	if !strings.Contains(strings.Join(strings.Fields(out.String()), " "), want) {
+		t.Errorf("printed a site with a running image that is not stored; want the line %q in:\n%s", want, &out)
+	}
+}
+
 func TestAnOutdatedReportShowsOnlyWhatWasLastServed(t *testing.T) {
 	t.Parallel()
 	site := admin.SiteDetails{Listed: []sitelist.Image{{Repo: "app", Tag: "v1"}, {Repo: "app", Tag: "v2"}}, LastServed: map[string]digest.Digest{"app:v2": digest.FromString("bad")}}
