@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # kube.sh sources this after lib.sh
+# shellcheck shell=bash disable=SC2154,SC2034 # kube.sh sources this after lib.sh, and cluster.sh reads the variables
 # Flux's source-controller and kustomize-controller, built from their Go modules, and the manifests that these modules contain.
 
 flux_controllers=(source_controller kustomize_controller)
