@@ -164,6 +164,8 @@ var actions = map[string]action{
 	"check-restore": {run: (*world).checkRestore},
 	"block-image":   {run: (*world).blockImage},
 	"restrict":      {run: (*world).restrictShop},
+	"hold-tags":     {run: (*world).holdNewTags},
+	"newest-tag":    {run: (*world).checkNewestTag},
 	"recalled":      {run: (*world).expectRecalled},
 	"await-lost":    {run: (*world).awaitLostBlock},
 	"refuses":       {run: (*world).expectBlocked},

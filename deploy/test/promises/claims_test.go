@@ -63,6 +63,7 @@ const (
 
 	claimRunning       claim = "where --running"
 	claimNoBlockedRuns claim = "no blocked image runs"
+	claimRange         claim = "version range"
 )
 
 // allClaims must each be checked by the directed scripts.
@@ -70,7 +71,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
 	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
-	claimRunning, claimNoBlockedRuns,
+	claimRunning, claimNoBlockedRuns, claimRange,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

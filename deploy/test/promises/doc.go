@@ -153,6 +153,7 @@
 //	steps_strays_test.go      stray and cloned machines
 //	steps_outcomes_test.go    pushes that fail for an unknown cause
 //	steps_rollout_test.go     pauses and rollbacks at the shop
+//	steps_tag_lists_test.go   what a version range selects at the shop
 //	steps_limits_test.go      a paused shop without budget
 //	steps_full_caches_test.go caches at their limits, with which every fourth seed begins
 //	steps_cost_test.go        the forecast and the reported cost of a release
