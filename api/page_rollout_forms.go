@@ -18,7 +18,7 @@ import (
 
 // Each of these pages is the preview of a command, and posts its form to its own URL.
 const (
-	pausePagePath  = "/rollout/pause"  // ?site=&label=&hold-new-tags=
+	pausePagePath  = "/rollout/pause"  // ?site=&label=
 	resumePagePath = "/rollout/resume" // ?site=&label=
 	recallPagePath = "/rollout/recall" // ?repo=&digest=
 )
@@ -37,21 +37,18 @@ func (s *server) requireRolloutAdmin(r *http.Request) error {
 	return nil
 }
 
-// parseSiteChoice reads the fields of web.SiteChoice. Its text field may have several labels.
-func parseSiteChoice(r *http.Request) web.SiteChoice {
+// parseSiteChoice reads the form of web.Preview.Sites. One text field may have several labels.
+func parseSiteChoice(r *http.Request) admin.SiteSelector {
 	query := r.URL.Query()
 	isSeparator := func(c rune) bool { return c == ',' || c == ' ' }
-	return web.SiteChoice{
-		SiteSelector: admin.SiteSelector{
-			Site:   cmp.Or(strings.TrimSpace(query.Get("site")), "*"),
-			Labels: strings.FieldsFunc(strings.Join(query["label"], ","), isSeparator),
-		},
-		HoldsNewTags: isSwitchOn(r, "hold-new-tags"),
+	return admin.SiteSelector{
+		Site:   cmp.Or(strings.TrimSpace(query.Get("site")), "*"),
+		Labels: strings.FieldsFunc(strings.Join(query["label"], ","), isSeparator),
 	}
 }
 
 // newSitesPreview returns a preview without a button. That is the whole page if the choice selects no site.
-func (s *server) newSitesPreview(r *http.Request, verb string, choice web.SiteChoice, failure error) (web.Preview, error) {
+func (s *server) newSitesPreview(r *http.Request, verb string, choice admin.SiteSelector, failure error) (web.Preview, error) {
 	view := web.Preview{Frame: s.newPageFrame(r, verb+" sites?"), Sites: &choice, Action: r.URL.RequestURI(), Back: "/"}
 	isWrongChoice := errors.Is(failure, oci.ErrNotFound) || errors.Is(failure, oci.ErrUnsupported) || errors.Is(failure, oci.ErrNameInvalid)
 	if !isWrongChoice {
@@ -68,8 +65,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	}
 
 	choice := parseSiteChoice(r)
-	choice.OffersHold = true
-	planned, failure := s.fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice.SiteSelector, choice.HoldsNewTags)
+	planned, failure := s.fleet.PauseSites(oci.WithDryRun(r.Context(), true), "", choice, false)
 	view, err := s.newSitesPreview(r, "Pause", choice, failure)
 	if failure != nil {
 		return view, err
@@ -78,6 +74,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	sites := admin.Pluralize(planned.Sites, "site", "sites")
 	view.Title = "Pause " + sites + "?"
 	view.Button = "Pause " + sites
+	view.OffersHold = true
 	view.Fields = map[string]string{"form": "pause-sites"}
 	view.Warnings = formatSentences(planned.Warnings)
 	view.Effects = []string{
@@ -94,7 +91,7 @@ func (s *server) handlePauseForm(w http.ResponseWriter, r *http.Request) error {
 
 	choice := parseSiteChoice(r)
 	actor := auditSiteChange(r, "pause sites "+choice.String(), nil)
-	done, err := s.fleet.PauseSites(r.Context(), actor, choice.SiteSelector, choice.HoldsNewTags)
+	done, err := s.fleet.PauseSites(r.Context(), actor, choice, r.PostForm.Has("hold-new-tags"))
 	if err != nil {
 		return err
 	}
@@ -112,9 +109,9 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 	}
 
 	choice := parseSiteChoice(r)
-	planned, failure := s.Admin.Releases.PreviewResume(r.Context(), choice.SiteSelector)
+	planned, failure := s.Admin.Releases.PreviewResume(r.Context(), choice)
 	if failure == nil && planned.Sites == 0 {
-		failure = oci.ErrNotFound.Because("no site matches %s", choice.SiteSelector)
+		failure = oci.ErrNotFound.Because("no site matches %s", choice)
 	}
 	view, err := s.newSitesPreview(r, "Resume", choice, failure)
 	if failure != nil {
@@ -139,7 +136,7 @@ func (s *server) handleResumeForm(w http.ResponseWriter, r *http.Request) error 
 		return err
 	}
 
-	sites := parseSiteChoice(r).SiteSelector
+	sites := parseSiteChoice(r)
 	planned, err := s.Admin.Releases.PreviewResume(r.Context(), sites)
 	if err != nil {
 		return err

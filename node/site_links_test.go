@@ -253,6 +253,24 @@ func TestSlowDownloadDoesNotKeepALinkThin(t *testing.T) {
 	}
 }
 
+func TestForecastSaysThatALANIsNotMeasured(t *testing.T) {
+	t.Parallel()
+	versions := newRandomVersions(3, 8<<20)
+	simnet.RunSimulated(t, func(t *testing.T) {
+		s := newLinkedShop(t, overLink(100, time.Millisecond))
+		for i, wantsNote := range []bool{true, false} {
+			s.release(versions[i])
+			time.Sleep(sitelist.DefaultWait / 4)
+			s.publish("pos/till", "next", versions[i+1])
+
+			notes := s.forecast("*", "pos/till:next").Notes
+			if hasNote := strings.Contains(strings.Join(notes, " "), "of unknown speed"); hasNote != wantsNote {
+				t.Errorf("the forecast after %d releases has the notes %q; want one about the unknown speed: %t", i+1, notes, wantsNote)
+			}
+		}
+	})
+}
+
 func TestForecastSaysThatOlderSitesMayTakeMore(t *testing.T) {
 	t.Parallel()
 	versions := newRandomVersions(2, 1<<20)

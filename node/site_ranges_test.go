@@ -135,11 +135,12 @@ func TestWhoMaySearchSitesForAMirroredImage(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
-		upstream := newHeadOffice(t)
+		upstream := &headOffice{cluster: newCluster(t, 1)}
 		upstream.publishVersions("pos/redis", "8")
-		h.administer(http.MethodPost, "upstreams", `{"host":"up.example","url":"http://`+upstream.nodes[0].Addr()+`","username":"ci","password":"a long password"}`)
+		h.administer(http.MethodPost, "upstreams", `{"host":"up.example","url":"http://`+upstream.nodes[0].Addr()+`"}`)
 		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
 		h.newShop(1)
+		h.do(0, http.StatusOK, http.MethodGet, "/v2/up.example/pos/redis/manifests/8", nil, "Authorization", annLogin)
 
 		const mayPull = `{"who":["ci"],"repositories":["up.example/**"],"allow":["pull"]}`
 		const mayPush = `{"who":["ci"],"repositories":["pos/**"],"allow":["pull","push"]}`
@@ -156,7 +157,6 @@ func TestWhoMaySearchSitesForAMirroredImage(t *testing.T) {
 			{mayPush, "*", http.StatusForbidden},
 		} {
 			h.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"rules":[`+row.rules+`]}`)...)
-			h.try(0, http.MethodGet, "/v2/up.example/pos/redis/manifests/8", nil, "Authorization", ciLogin)
 			h.do(0, row.status, http.MethodGet, "/flotilla/v1/site-where?repo=up.example/pos/redis&ref=8&site="+row.site, nil, "Authorization", ciLogin)
 			h.do(0, row.status, http.MethodGet, "/flotilla/v1/site-forecast?image=up.example/pos/redis:8&site="+row.site, nil, "Authorization", ciLogin)
 		}

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-registry/flotilla/node"
 )
 
-// confirm posts the form of a preview with its hidden fields, and with a reason unless that is empty.
-func (b browser) confirm(preview reply, reason string) reply {
+// confirm posts the form of a preview with its hidden fields, and with a reason unless that is empty. It ticks the named boxes.
+func (b browser) confirm(preview reply, reason string, boxes ...string) reply {
 	b.t.Helper()
 	fields := url.Values{}
 	for _, match := range regexp.MustCompile(`type="hidden" name="(\w+)" value="([^"]*)"`).FindAllStringSubmatch(preview.body, -1) {
@@ -24,6 +24,9 @@ func (b browser) confirm(preview reply, reason string) reply {
 	}
 	if reason != "" {
 		fields.Set("reason", reason)
+	}
+	for _, name := range boxes {
+		fields.Set(preview.extract(`(?s)method="post" action="/rollout.*type="checkbox" name="(`+name+`)"`), "on")
 	}
 
 	header := map[string]string{"Accept": accepts, "Content-Type": "application/x-www-form-urlencoded", "Origin": b.url, "Sec-Fetch-Site": "same-origin"}
@@ -68,6 +71,9 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		ann.get("/rollout/pause").want(403)
 		ann.confirm(pause, "").want(403)
 		root.confirm(pause, "").want(200, "Requested a pause of 1 site")
+		r.operate(http.MethodGet, "sites/shop-1", nil).want(200).lacks("hold-new-tags")
+		root.confirm(pause, "", "hold-new-tags").want(200, "Requested a pause of 1 site")
+		r.operate(http.MethodGet, "sites/shop-1", nil).want(200, "hold-new-tags")
 
 		release("v2")
 		root.await(page, "1 staged")

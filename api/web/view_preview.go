@@ -11,20 +11,15 @@ type Preview struct {
 	Effects  []string
 	Diff     string // as the command prints it for --dry-run
 
-	Sites       *SiteChoice // nil unless the client may choose the sites that the change is for
-	NeedsReason bool        // the form has a field for the reason of a block
+	Sites       *admin.SiteSelector // nil unless the client may choose the sites that the change is for
+	NeedsReason bool                // the form has a field for the reason of a block
 
 	Button string            // empty if there is nothing to confirm
 	Action string            // the URL to which Button posts
 	Fields map[string]string // the body of that request
 	Back   string            // the page to which "Cancel" leads
+
+	OffersHold bool // the form has a box for --hold-new-tags
 }
 
 func (Preview) templateName() string { return "preview" }
-
-// SiteChoice is the form in which a client selects the sites of a pause or a resume.
-type SiteChoice struct {
-	admin.SiteSelector
-	OffersHold   bool // the form has a box for HoldsNewTags
-	HoldsNewTags bool
-}

@@ -154,7 +154,8 @@ type copiedAnswer struct {
 	body   bytes.Buffer
 }
 
-// deniesRules reports whether the answer says that there are no rules. Garage sends 404 or 204 without an error document.
+// deniesRules reports whether the answer says that there are no rules. Garage sends 404 or 204 without a body. A 404 with
+// any other text may come from a proxy.
 func (a *copiedAnswer) deniesRules(refusal minio.ErrorResponse) bool {
 	switch {
 	case a.status == http.StatusNoContent, refusal.Code == "NoSuchLifecycleConfiguration":
@@ -162,10 +163,9 @@ func (a *copiedAnswer) deniesRules(refusal minio.ErrorResponse) bool {
 	case a.status != http.StatusNotFound:
 		return false
 	case refusal.XMLName.Local == "Error":
-		return strings.HasPrefix(refusal.Code, "NoSuch") && refusal.Code != minio.NoSuchBucket
+		return strings.HasPrefix(refusal.Code, "NoSuchLifecycle")
 	}
-	isWebPage := bytes.HasPrefix(bytes.TrimSpace(a.body.Bytes()), []byte("<"))
-	return !isWebPage
+	return a.body.Len() == 0
 }
 
 func copyAnswerIfAsked(req *http.Request, resp *http.Response) {

@@ -152,7 +152,7 @@ func (w *saveWatcher) saveAndReschedule(ctx context.Context, status admin.Bucket
 	}
 	w.retryDelay = delays.Next(w.retryDelay)
 	w.nextSaveAt = time.Now().Add(w.retryDelay)
-	w.warn(fmt.Sprintf("%v; trying again in %s", err, w.retryDelay))
+	w.warn(fmt.Sprintf("%v; trying again within %s", err, w.retryDelay))
 	return nil
 }
 
