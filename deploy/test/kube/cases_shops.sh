@@ -176,7 +176,8 @@ check_release_without_link() {
 
 check_crashing_release() {
   local pipeline
-  run_printed 'release.sh v3' &
+  # This block must fail, so it prints no stack.
+  (trap - ERR && run_printed 'release.sh v3') &
   pipeline=$!
   eventually 120 has_crashing_pod
   ring_names stable nginx:1.29 v2
@@ -188,8 +189,11 @@ check_crashing_release() {
   ring_names stable nginx:1.29 v2
 }
 
-# list_warnings prints the code and message of each warning of the centre.
-list_warnings() { { as_administrator status --json || true; } | jq -r '.warnings[]? | select(.severity != "info") | "\(.code): \(.message)"'; }
+# list_warnings prints the code and message of each warning of the centre. It fails if the centre gives no status.
+list_warnings() {
+  { as_administrator status --json || true; } | jq -nr 'input | .warnings[]? | select(.severity != "info") | "\(.code): \(.message)"'
+}
+
 has_no_warnings() { list_warnings | diff - /dev/null; }
 warns_of_blocked_image() { list_warnings | grep '^blocked-running:'; }
 suspend_flux() { namespace=flux-system kubectl patch kustomization pos --type merge -p "{\"spec\": {\"suspend\": $1}}"; }
