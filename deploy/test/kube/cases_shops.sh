@@ -304,7 +304,11 @@ remove_shop() {
   local n
   abandon_shop
   kubectl delete namespace -l test=case "--timeout=${timeout}s" >/dev/null
-  for n in "${machines[@]}"; do on_machine "$n" rm -rf /etc/containerd/certs.d/registry.example; done
+  for n in "${machines[@]}"; do
+    on_machine "$n" rm -rf /etc/containerd/certs.d/registry.example
+    # The guide has also created the directory above, on a machine that had none.
+    grep -q '^/etc/containerd/certs.d ' "$state/n$n/containerd-files" || on_machine "$n" rm -rf /etc/containerd/certs.d
+  done
 }
 
 prepare_shop() {
