@@ -34,6 +34,7 @@ func TestStateOfAServedImage(t *testing.T) {
 			previous: digest.FromString("v1"), previousPlatforms: list("v1 amd64", "shared"),
 		},
 		{Name: sitelist.Name{Repo: "till", Tag: "stable"}, digest: digest.FromString("v1")},
+		{Name: sitelist.Name{Repo: "till", Tag: "legacy"}, digest: digest.FromString("legacy")},
 	}}
 	good := pod("", ready, "v2")
 	stale := good
@@ -64,6 +65,7 @@ func TestStateOfAServedImage(t *testing.T) {
 		"any other image under the tag":      {pods: pods{good, pod("canary", ready, "v0")}, want: admin.RunUnready},
 		"a recalled image":                   {pods: pods{good, pod("", ready, "blocked")}, want: admin.RunUnready},
 		"a release before the previous one":  {pods: pods{good, pod("", ready, "v0")}, want: admin.RunUnready},
+		"another listed image beside it":     {pods: pods{good, pod("", ready, "legacy")}, want: admin.RunReady},
 		"an unlisted tag beside it":          {pods: pods{good, pod("v0", ready, "v0")}, want: admin.RunReady},
 		"only an unlisted tag":               {pods: pods{pod("v0", ready, "v0")}, want: admin.RunUnready},
 		"only another tag":                   {pods: pods{pod("stable", ready, "v1")}, want: admin.RunAbsent},
