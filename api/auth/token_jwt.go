@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -51,6 +52,9 @@ func encodeJWT(k tokenKey, tokenType, mesh string, c tokenContent) (string, erro
 // decodeJWT checks a token's header, signature and registered claims, and returns its content. grace widens
 // the check of the times, which verifiedToken.checkTime repeats exactly.
 func decodeJWT(text, tokenType, mesh string, keys *keyring, now time.Time, grace time.Duration) (tokenContent, error) {
+	// Scripts send a token from a file, with its line end.
+	text = strings.TrimRight(text, "\r\n")
+
 	var c tokenClaims
 	_, err := jwt.NewParser(
 		jwt.WithValidMethods([]string{jwt.SigningMethodHS256.Alg()}), jwt.WithStrictDecoding(),

@@ -40,6 +40,9 @@ func TestTokensOfOneNodeAtAnother(t *testing.T) {
 	if _, err := b.Identify(bearer(last)); !errors.Is(err, oci.ErrUnauthorized) {
 		t.Errorf("yesterday's token: %v", err)
 	}
+	if _, err := b.post(t, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {refresh.Refresh + "\r\n"}}); err != nil {
+		t.Errorf("a refresh token with the line end of its file: %v", err)
+	}
 	if _, err := b.post(t, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {refresh.Refresh}}); err != nil {
 		t.Errorf("a refresh token of two keys ago: %v", err)
 	}
