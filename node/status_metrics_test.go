@@ -213,6 +213,7 @@ func listOwnAlerts() map[health.Code]string {
 		health.Quotas: "FlotillaQuotaNearlyFull", health.Retention: "FlotillaRetentionHeld", health.Webhooks: "FlotillaWebhookBehind",
 		health.Sites: "FlotillaSitesFailing", health.Edge: "FlotillaEdgeNotFollowing",
 		health.BucketFailing: "FlotillaBucketFailing", health.BucketSaves: "FlotillaBucketNotSaved",
+		health.BlockedRunning: "FlotillaBlockedImageRunning", health.SiteRunningImages: "FlotillaSitesRunUnstoredImages",
 	}
 }
 

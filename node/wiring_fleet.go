@@ -32,7 +32,6 @@ func (n *Node) fleetFeature() feature {
 		metrics: n.collectFleetMetrics,
 		warnings: []health.Source{
 			health.FromLines(health.Sites, func() []string { return append(n.fleet.Warnings(), n.fleet.TrustWarnings()...) }),
-			health.FromLines(health.BlockedRunning, n.fleet.RunningBlockedWarnings),
 			health.FromLines(health.SiteRunningImages, n.fleet.RunningUnstoredWarnings),
 			health.FromQuery(health.SiteWithoutImage, func(ctx context.Context) []string { // a site can have sites of its own
 				return append(n.site.WithoutImageWarnings(ctx), n.fleet.WithoutImageWarnings()...)

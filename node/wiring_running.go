@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
@@ -31,7 +32,9 @@ func (n *Node) runningFeature() feature {
 		peerRoutes: func(mux *http.ServeMux) { mux.HandleFunc("GET "+running.PeerPath, n.machines.ServePeer) },
 		metrics:    n.collectRunningMetrics,
 		warnings: []health.Source{
-			health.FromStatus(health.BlockedRunning, running.BlockedWarnings),
+			health.FromStatus(health.BlockedRunning, func(s admin.Status) []string {
+				return append(running.BlockedWarnings(s), n.fleet.RunningBlockedWarnings()...)
+			}),
 			health.FromStatus(health.RunningImages, n.machines.ImageWarnings),
 			health.FromStatus(health.MachinesBypass, running.BypassWarnings),
 			health.FromStatus(health.MachinesUnknown, running.UnknownWarnings),
