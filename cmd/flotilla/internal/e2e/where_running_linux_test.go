@@ -51,7 +51,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 
 	c.ok("block add " + nameVersion("pos/till", "v1") + " --reason bad")
 	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, 1 unknown.*STILL RUNNING AT.*shop-2`)
-	c.expect(commands.ExitFailed, "status --fail-on warning", "health   needs attention", "blocked-running", "A blocked image still runs at shop-2")
+	c.expect(commands.ExitFailed, "status --fail-on warning", "health needs attention", "blocked-running", "A blocked image still runs at shop-2")
 	c.ok("edge list", "running images that are blocked: 1")
 	c.ok("edge show shop-2", "runs blocked: sha256:")
 	site.expect(commands.ExitFailed, "machines", `BLOCKED DIGEST`, "1 running image is blocked")
