@@ -85,8 +85,8 @@ func TestBehindNames(t *testing.T) {
 	})
 }
 
-// TestBehindInCircle: two meshes that are upstreams of each other, and one that is its own,
-// answer at once that they lack what neither has.
+// TestBehindInCircle: two meshes that are upstreams of each other answer at once that they lack what neither has.
+// One that is its own upstream cannot know that, and answers at once that the upstream is unavailable.
 func TestBehindInCircle(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -95,17 +95,17 @@ func TestBehindInCircle(t *testing.T) {
 		image := newImage(1000)
 		b.push(0, "b", "v", image)
 		none := "/blobs/" + digest.FromString("none").String()
-		lacks := func(c *cluster) {
+		expectQuick := func(c *cluster, status int) {
 			t.Helper()
 			began := time.Now()
 			for _, rest := range []string{"/manifests/v", "/manifests/" + digest.FromString("none").String(), none, "/tags/list"} {
-				c.do(0, http.StatusNotFound, http.MethodGet, "/v2/none"+rest, nil)
+				c.do(0, status, http.MethodGet, "/v2/none"+rest, nil)
 			}
 			if took := time.Since(began); took > patience/4 {
 				t.Errorf("the answers took %s", took)
 			}
 		}
-		lacks(a)
+		expectQuick(a, http.StatusServiceUnavailable)
 		b.mirrorMesh(a)
 		a.mirrorMesh(b)
 		answers := make(chan error)
@@ -125,7 +125,7 @@ func TestBehindInCircle(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		lacks(b)
+		expectQuick(b, http.StatusNotFound)
 		a.pull(0, "b", "v", image)
 	})
 }

@@ -118,6 +118,10 @@ func (r *run) listMissingBlobs(ctx context.Context, class *fleet.ReceiverClass, 
 func (r *run) predictBlob(ctx context.Context, blob missingBlob, receiver mesh.DeltaReceiver, site fleet.ReceiverTraits) (int64, string, error) {
 	switch {
 	case site.TakesWhole(blob.Size):
+		// A site that knows its link to be fast reports 1.
+		if site.MinWholeSize > 1 {
+			r.addNote("whole layers count for sites on a local network of unknown speed; below 200 Mbit/s, they take deltas instead")
+		}
 		return blob.Size, admin.WholeFastLink, nil
 	case !r.isAtCentre(ctx, blob.Digest):
 		return blob.Size, admin.WholeNotFetched, context.Cause(ctx)

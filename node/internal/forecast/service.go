@@ -160,18 +160,13 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	for _, repo := range receivers.Unpinned {
 		r.addNote("no pin of these sites covers %s yet, so every site that may pull it counts", repo)
 	}
-	var older, unknown, undecided, unmeasured int
+	var older, unknown, undecided int
 	for _, class := range receivers.Classes {
 		if class.IsOlder {
 			older += len(class.Sites)
 		}
 		if class.MinWholeSize == 0 {
 			undecided += len(class.Sites)
-		}
-
-		// A site that knows its link to be fast reports 1.
-		if class.MinWholeSize > 1 {
-			unmeasured += len(class.Sites)
 		}
 		if !class.IsKnown {
 			unknown += len(class.Sites)
@@ -185,7 +180,6 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 		{receivers.Unlinked, "sites that are left out, because they have not enrolled; flotilla bundle export --dry-run measures a bundle"},
 		{older, "sites that do not report their formats, and count as version 0.5.0"},
 		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast; upgrade them, or give them a --budget"},
-		{unmeasured, "sites on a local network of unknown speed, which count whole layers, and take deltas if it is below 200 Mbit/s"},
 		{unknown, "sites whose last report does not tell all that they have, so that they may take less"},
 	} {
 		if count.sites > 0 {
