@@ -118,4 +118,4 @@ done
 if is_selected speed; then start_case speed 1; fi
 await_cases 0
 [[ ! -e $work/failures ]] || die "failed: $(paste -sd , "$work/failures")"
-say "bucket: passed with ${stores[*]}: ${cases[*]}"
+say "bucket: the cases above passed with ${stores[*]}"
