@@ -47,7 +47,7 @@ func TestNoDryRunChangesAnything(t *testing.T) {
 			c.checkDryRun(method, row)
 		}
 
-		before := c.readStateHash()
+		before := c.awaitSettledHash()
 		for _, route := range slices.Sorted(maps.Values(routes)) {
 			method, path, _ := strings.Cut(route, " /flotilla/v1/")
 			path = regexp.MustCompile(`\{\w+\}`).ReplaceAllString(path, "ann")
@@ -137,7 +137,7 @@ func (c *cluster) checkDryRun(method string, row dryRunCase) {
 		return a
 	}
 
-	before := c.readStateHash()
+	before := c.awaitSettledHash()
 	var statuses []int
 	for _, form := range listDryRunForms(row.path) {
 		a := send(form)
@@ -159,6 +159,22 @@ func (c *cluster) checkDryRun(method string, row dryRunCase) {
 	}
 	if c.readStateHash() == before {
 		c.t.Errorf("the real %s %s has changed nothing, so its dry runs show nothing", method, row.path)
+	}
+}
+
+// awaitSettledHash waits for the background work that the last real change has caused, such as new keys after a theft.
+func (c *cluster) awaitSettledHash() string {
+	c.t.Helper()
+
+	// The odd length keeps the next requests apart from the ticks of periodic jobs.
+	const quietPeriod = 3*time.Second + 7*time.Millisecond
+	for hash := c.readStateHash(); ; {
+		time.Sleep(quietPeriod)
+		next := c.readStateHash()
+		if next == hash {
+			return hash
+		}
+		hash = next
 	}
 }
 

@@ -304,11 +304,11 @@ func TestCrashingPodCostsFewBytesAndNoLogEntry(t *testing.T) {
 		}
 		readIndex := func() uint64 { return a.nodes[0].catalog.Status().Applied }
 
-		// A centre has hourly work of its own, which an idle hour shows.
+		// A centre has hourly work of its own, which an idle period of the same length shows.
 		passUntil(time.Now().Add(10 * time.Minute))
 		applied := readIndex()
-		passUntil(time.Now().Add(time.Hour))
-		idleEntries := hours * (readIndex() - applied)
+		passUntil(time.Now().Add(hours * time.Hour))
+		idleEntries := readIndex() - applied
 
 		a.bytes.Store(0)
 		a.polls.Store(0)
@@ -324,7 +324,9 @@ func TestCrashingPodCostsFewBytesAndNoLogEntry(t *testing.T) {
 		if rate >= 150 {
 			t.Errorf("a crashing pod takes %.0f bit/s, want less than 150", rate)
 		}
-		if entries := readIndex() - applied; entries > idleEntries {
+
+		// Periodic work can fall just outside either period, while stored crashes would take several entries in each hour.
+		if entries := readIndex() - applied; entries > idleEntries+1 {
 			t.Errorf("the centre wrote %d log entries meanwhile, want the %d of an idle one", entries, idleEntries)
 		}
 	})
