@@ -100,6 +100,8 @@ type Admin struct {
 	Releases  Releases       // optional
 	Bucket    bucketService  // optional
 
+	Failover failoverService // optional
+
 	MirrorEditor  MirrorEditor  // optional
 	WebhookEditor WebhookEditor // optional
 

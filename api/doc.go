@@ -65,6 +65,7 @@
 //	admin_inspect.go    the description of an image, and downloads of its files
 //	image_findings.go   the findings in that description, and in lists of tags
 //	admin_where.go      locating and prefetching an image
+//	admin_failover.go   taking over from a lost zone
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_diagnostics.go  the archive for a bug report, and the probe of proxies
 //	admin_blocks.go     blocked images: refusals, routes and the page

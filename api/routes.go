@@ -131,6 +131,9 @@ func (s *server) listAdminRoutes() []routeRow {
 		{"admin", "/flotilla/v1/retention/confirm", methodHandlers{"POST": s.requireAdmin(s.requireRetention(s.confirmRetention))}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}/drain", methodHandlers{"PUT": s.requireAdmin(s.drainMember), "DELETE": s.requireAdmin(s.cancelDrain)}},
+		{"admin", "/flotilla/v1/failover", methodHandlers{
+			"GET": s.requireFailoverOperator(s.getFailover), "POST": s.requireFailoverOperator(s.startFailover),
+		}},
 		{"admin", "/flotilla/v1/secrets", methodHandlers{"GET": s.requireAdminOrAuditor(s.requireSecrets(s.getSecretStatus))}},
 		{"admin", "/flotilla/v1/secrets/theft", methodHandlers{"POST": s.requireAdmin(s.requireSecrets(s.declareTheft))}},
 		{"admin", "/flotilla/v1/secrets/accepted", methodHandlers{"POST": s.requireAdmin(s.requireSecrets(s.acceptSecrets))}},

@@ -51,6 +51,7 @@
 //	backup_local.go        backup without a leader
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery
+//	changes.go             the changes in a log that another copy of the mesh lacks
 //	resync.go              replaces corrupt or diverged metadata with the leader's
 //	resync_wait.go         keeps and serves the old metadata until its replacement is certain
 //	resync_votes.go        limits the vote of a node that has lost entries

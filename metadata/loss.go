@@ -27,7 +27,7 @@ func (c *Catalog) RecordLoss(loss Loss) error {
 	c.lossMu.Lock()
 	defer c.lossMu.Unlock()
 	if !slices.ContainsFunc(c.listLosses(), func(known Loss) bool { return known.Cause == loss.Cause }) {
-		c.log.Warn("confirmed pushes may be lost", "reason", loss.Summarize())
+		c.log.Warn("confirmed pushes may be lost", "reason", loss.Summarize(), "changes", loss.Changes)
 	}
 	defer backoff.Wake(c.lossRecorded)
 	return repair.RecordLoss(c.cfg.Dir, loss, c.cfg.Now())
@@ -42,6 +42,20 @@ func (c *Catalog) listLosses() []Loss {
 func (c *Catalog) MayLackReferences() bool {
 	losses, err := repair.ListLosses(c.cfg.Dir, c.cfg.Now())
 	return len(losses) > 0 || err != nil
+}
+
+// DescribeSplit returns a problem while a node of another epoch has changes that this mesh lacks, and otherwise "". That
+// ends when the node has given them up and joined again, although the warning of the loss stays.
+func (c *Catalog) DescribeSplit() string {
+	for _, loss := range c.listLosses() {
+		hasRejoined := slices.ContainsFunc(c.Members(), func(m Member) bool {
+			return m.Name == loss.NodeName && (m.ID != loss.NodeID || slices.Contains(c.cfg.Alive(), m.ID))
+		})
+		if loss.NodeName != "" && !hasRejoined {
+			return "the registry is split: " + loss.NodeName + " has another history, with changes that this mesh may lack"
+		}
+	}
+	return ""
 }
 
 // IsReseeded reports whether a site lacks the tags of its blobs, and FinishReseed has not been called since.

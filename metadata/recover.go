@@ -45,6 +45,11 @@ type RecoverConfig struct {
 	After  Epoch    // an epoch that the new one must follow, besides that of the metadata; may be 0
 	Log    *slog.Logger
 
+	// Since, unless nil, asks for Recovered.Changes.
+	Since *Position
+	// Audit, unless nil, enters the audit trail together with the new epoch.
+	Audit *AuditEntry
+
 	onStep func(step string) // test hook that simulates a crash at a step
 }
 
@@ -61,6 +66,9 @@ type Recovered struct {
 	// LogDamage, unless "", says why the log cannot be used. The other fields then describe the database and the entries
 	// that continue it, and a recovery records a loss.
 	LogDamage string
+
+	// Changes are those in the log that are newer than RecoverConfig.Since.
+	Changes Changes
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
@@ -354,7 +362,11 @@ func (r *recovery) appendNewEpoch(found Recovered) error {
 	for _, m := range found.Kept {
 		op.Keep = append(op.Keep, m.ID)
 	}
-	data, err := proto.Marshal(&wire.Command{Version: 1, Op: &wire.Command_Recover{Recover: op}})
+	cmd := &wire.Command{Version: 1, Op: &wire.Command_Recover{Recover: op}}
+	if r.cfg.Audit != nil {
+		cmd.Audit = toWireAuditEntry(*r.cfg.Audit)
+	}
+	data, err := proto.Marshal(cmd)
 	if err != nil {
 		return err
 	}

@@ -46,6 +46,10 @@ func (r *recovery) preview() (out Recovered, err error) {
 	out.LastCommand.Index, out.LogTime = run.Applied()
 	out.LastCommand.Term = r.commandTerm(out.LastCommand.Index, metas)
 	out.Unfinished = checkNoPendingRecovery(r.cfg.Dir) != nil
+	if r.cfg.Since != nil {
+		out.Changes = changeLog{r.logs, metas, out.LastCommand, r.state.Level()}.readChanges(*r.cfg.Since)
+		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil
+	}
 	if r.damagedLog != nil {
 		out.LogDamage = r.damagedLog.Problem().Error()
 		out.Voters = r.damagedLog.ListVoters()

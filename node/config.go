@@ -131,6 +131,10 @@ type Config struct {
 	sizes         parsedSizes          // the sizes and rates, parsed
 	addressChange address.ChangedError // set when Run restarts the node with a new address
 	isRecoveryDue bool                 // set when Run restarts the node that was chosen to recover the mesh
+	isFenceNew    bool                 // set when Run restarts a node that has just met a later epoch
+	isRestartable bool                 // set by Run
+	keptPort      *publicPort          // set when Run restarts a node for a failover
+	onStart       func(*Node)          // receives each node that Run starts, for tests
 	aloneTimeout  time.Duration        // metadata.Timing.Alone, for tests
 	passwordCost  int                  // bcrypt cost of new passwords, for tests; zero selects the default
 	scrubDelay    time.Duration        // replaces firstScrubDelay, for tests

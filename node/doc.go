@@ -67,6 +67,7 @@
 //	feature_level.go          holding the feature level, so that an upgrade can be undone
 //	leave.go                  leaving after a drain, a removal or a recovery
 //	recover.go                offline recovery after permanent loss of quorum
+//	recover_rejoin.go         lets a node that a recovery has left out join again
 //	recover_loss.go           detects changes that a recovery would discard
 //	managed.go                --managed: new identities and recoveries without an operator
 //	managed_idle.go           what a managed node answers after a drain
@@ -76,6 +77,7 @@
 //
 //	public_auth.go            accounts and client certificates
 //	public_issuer_keys.go     the leader fetches the keys of trusted issuers
+//	public_port.go            the listener and server, which can outlive a restart
 //	public_audit.go           opens the audit log, and audits the file of --apply
 //	peer_port.go              authorization of requests between nodes
 //	admin.go                  drain, remove, garbage collection and scrub

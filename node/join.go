@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -267,7 +268,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		if len(n.catalog.Members()) > 0 {
 			return nil // the local log has been replayed by now and lists the members
 		}
-		err := n.joinSeeds(ctx, n.cfg.Join, failures)
+		err := n.joinSeedsUntilMemberIsSeen(ctx, failures)
 		switch {
 		case err == nil && n.dataDir.CurrentState().MeshID() != "":
 			err = errors.New("this node has no metadata, and no member was found yet; if it was the only one, keep its data folder, " +
@@ -281,11 +282,39 @@ func (n *Node) joinMesh(ctx context.Context) error {
 			return err
 		}
 		peers := n.members.Peers()
-		if i := slices.IndexFunc(peers, func(p mesh.Peer) bool { return p.ID != n.id() && p.Cluster != "" }); i >= 0 {
+		if i := slices.IndexFunc(peers, n.isOtherMember); i >= 0 {
 			return n.requestAdmissionFromAny(ctx, peers[i])
 		}
 		return err
 	})
+}
+
+func (n *Node) isOtherMember(p mesh.Peer) bool { return p.ID != n.id() && p.Cluster != "" }
+
+// joinSeedsUntilMemberIsSeen is joinSeeds for --join. After a recovery it does not wait for the seeds of the lost zone,
+// which may be silent, once gossip has found a member.
+func (n *Node) joinSeedsUntilMemberIsSeen(ctx context.Context, failures map[string]string) error {
+	if n.dataDir.CurrentState().Returning == "" {
+		return n.joinSeeds(ctx, n.cfg.Join, failures)
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		for ctx.Err() == nil {
+			changed := n.members.Changed()
+			if slices.ContainsFunc(n.members.Peers(), n.isOtherMember) {
+				cancel()
+			}
+			select {
+			case <-ctx.Done():
+			case <-changed:
+			}
+		}
+	})
+	return n.joinSeeds(ctx, n.cfg.Join, failures)
 }
 
 // requestAdmissionFromAny asks the members that gossip has found, starting with the given peer, until one
@@ -434,9 +463,13 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 	}
 	// The comparison comes first, because a new identity forgets the old log.
 	if err := n.checkRecoveryKeptChanges(ctx, state, hello); err != nil {
+		if hello.Gone {
+			// The mesh would not miss a removed node. The next attempt repeats a report that fails.
+			_ = n.split.ReportUnnamedChanges(ctx, p.ID, p.Addr, state.After)
+		}
 		return err
 	}
-	if hello.Gone && n.cfg.Managed {
+	if hello.Gone && n.mayRenewIdentity() {
 		return permanentError{ErrRemoved}
 	}
 	return nil

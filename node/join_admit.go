@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -24,7 +25,7 @@ const (
 )
 
 func isJoinPath(path string) bool {
-	return path == helloPath || path == joinPath || path == promisePath || path == failover.Path || path == stray.StandingPath
+	return slices.Contains([]string{helloPath, joinPath, promisePath, failover.Path, split.Path, stray.StandingPath}, path)
 }
 
 // joinHandler serves the join protocol to nodes that have the mesh secret.
@@ -59,6 +60,7 @@ func (n *Node) joinHandler() http.Handler {
 	})
 	identify := func(r *http.Request) string { return callerFromContext(r.Context()).ID }
 	mux.Handle(failover.Path, n.failover.Handler(identify, writePeerError))
+	mux.Handle("POST "+split.Path, n.split.Handler(identify, writePeerError))
 	mux.Handle("POST "+stray.StandingPath, n.strays.StandingHandler(identify, writePeerError))
 	return mux
 }

@@ -2,7 +2,8 @@ package node
 
 // With Config.Managed, an orchestrator runs the node, and no operator is there to prepare its data
 // directory. The node takes those steps itself, at startup and before any component is open. A running
-// node that needs one records that on disk and stops, and Run starts it again.
+// node that needs one records that on disk and stops, and Run starts it again. Other nodes take these
+// steps only for flotilla failover, and after flotilla recover --rejoin.
 
 import (
 	"errors"
@@ -13,9 +14,14 @@ import (
 // errRecoveryDue stops the node that has been chosen to recover the mesh.
 var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and restarts for that")
 
-// isRepairedAtStart reports whether the next start removes the cause of err, with which the node has
-// stopped.
+// isRepairedAtStart reports whether the next start may remove the cause of err, with which the node has
+// stopped. That of a fenced node compares the logs, and fails unless the node may rejoin.
 func (n *Node) isRepairedAtStart(err error) bool {
-	return n.cfg.Managed && (errors.Is(err, errRecoveryDue) || errors.Is(err, datadir.ErrFenced) ||
-		(errors.Is(err, ErrRemoved) && n.dataDir.CurrentState().IsRetired))
+	isRetired := errors.Is(err, ErrRemoved) && n.dataDir.CurrentState().IsRetired
+	return errors.Is(err, errRecoveryDue) || errors.Is(err, datadir.ErrFenced) || (isRetired && n.mayRenewIdentity())
+}
+
+// mayRenewIdentity reports whether this node joins again as a new member once it finds that it was removed.
+func (n *Node) mayRenewIdentity() bool {
+	return n.cfg.Managed || n.dataDir.CurrentState().MayRenewIdentity
 }

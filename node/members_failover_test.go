@@ -76,7 +76,7 @@ func TestFenceAndReturnWithBlobs(t *testing.T) {
 		})
 
 		c.cfgs[a].Join = []string{c.nodes[b].GossipAddr()}
-		c.mustEnd(c.cfgs[a], "everything but mesh.secret and blobs/")
+		c.mustEnd(c.cfgs[a], "lacks no changes of this node")
 		c.nodes[b].Stop()
 		if n, err := Start(t.Context(), c.cfgs[a]); err == nil {
 			n.Stop()

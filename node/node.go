@@ -46,6 +46,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
 	"github.com/flotilla-registry/flotilla/node/internal/space"
+	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -90,6 +91,7 @@ type Node struct {
 	archiver *backup.Archiver
 	rejoin   *rejoin.Service
 	failover *failover.Service
+	split    *split.Service
 	quotas   *quota.Service
 	verifier *signing.Verifier
 	blocks   *block.Service
@@ -128,16 +130,15 @@ type Node struct {
 	joinClient   *http.Client // for the join protocol, which needs no membership
 
 	// The public port.
-	publicLn     net.Listener
-	publicServer *http.Server
-	clients      *port.ConnLimiter
-	overload     overloadRecord
-	outcomes     *api.Outcomes
-	fitness      *fitness.Monitor
-	pushes       port.RequestTracker // requests of both ports that write to the disk
-	certs        *port.CertReloader  // nil if the public port has no TLS
-	auth         *auth.Authority
-	audit        *port.AuditWriter // nil without an audit log
+	publicPort
+	isServing  bool // this node has been attached to publicPort
+	isPortKept bool // stopComponents leaves publicPort open, for Run
+	overload   overloadRecord
+	outcomes   *api.Outcomes
+	fitness    *fitness.Monitor
+	pushes     port.RequestTracker // requests of both ports that write to the disk
+	auth       *auth.Authority
+	audit      *port.AuditWriter // nil without an audit log
 
 	confirmations *block.Confirmations
 
@@ -191,15 +192,24 @@ type Node struct {
 
 // Run starts a node and blocks until ctx has ended and the node has stopped, or returns the error
 // that made the node fail. It restarts the node when the machine's address changes, when a read-only or full
-// disk takes writes again, and when the metadata must be opened again. A managed node is also restarted after a removal or for
-// a recovery, and idles after a drain.
+// disk takes writes again, when the metadata must be opened again, and for a recovery. A managed node is also restarted
+// after a removal, and idles after a drain.
 func Run(ctx context.Context, cfg Config) error {
+	cfg.isRestartable = true
+	defer func() { cfg.keptPort.close() }()
+
 	for start := Start; ; start = restartAcrossReadFailures {
 		n, err := start(ctx, cfg)
 		if err != nil {
 			return err
 		}
+
 		err = n.Wait(ctx)
+		cfg.keptPort = nil
+		if n.isPortKept {
+			cfg.keptPort = new(n.publicPort)
+		}
+
 		if err == nil && ctx.Err() == nil && cfg.Managed { // only a drain ends a node in this way
 			return n.idleAfterDrain(ctx)
 		}
@@ -212,6 +222,7 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 		cfg.addressChange = moved
 		cfg.isRecoveryDue = errors.Is(err, errRecoveryDue)
+		cfg.isFenceNew = errors.Is(err, datadir.ErrFenced)
 	}
 }
 
@@ -241,6 +252,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if cfg.Supervisor != nil {
 		cfg.Supervisor.OnStart(n.Ready)
 	}
+	if cfg.onStart != nil {
+		cfg.onStart(n)
+	}
 	return n, nil
 }
 
@@ -253,6 +267,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.dataDir.IsSecretElsewhere = filepath.Clean(n.cfg.SecretFile) != n.dataDir.Path(datadir.SecretFile)
+	n.compareIfFenced(ctx)
 	recoveries, err := n.dataDir.PrepareToStart(n.cfg.Managed, n.cfg.isRecoveryDue, n.log)
 	if err != nil {
 		return err
@@ -278,7 +293,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.prefetch = prefetch.New()
 	n.census = census.New()
 	n.fleet = fleet.New()
-	n.clients = port.NewConnLimiter(maxOpenFiles(), port.DetectMemory(), n.fleet.WaitingPolls)
+	n.limitClients()
 	n.retention = retention.New()
 	if n.catalog, err = n.openCatalog(); err != nil {
 		return err
@@ -312,6 +327,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.clones = &stray.Clones{Prober: n.prober, Catalog: n.catalog, Gossip: n.members}
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
+	n.split = &split.Service{ID: n.id(), Name: n.cfg.Name, Dir: n.dataDir, Catalog: n.catalog, Caller: n.prober, Log: n.log}
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
 	n.webhooks = n.openWebhooks()
 	n.secrets = n.openSecrets()
@@ -430,16 +446,7 @@ func (n *Node) stopComponents() {
 	defer cancel()
 	n.log.Info("stopping")
 	n.isStopping.Store(true)
-	switch {
-	case n.publicServer != nil:
-		n.fleet.Stop(ctx)
-		if err := n.publicServer.Shutdown(ctx); err != nil {
-			n.log.Warn("requests still in progress were cancelled", "after", n.shutdownTimeout)
-			_ = n.publicServer.Close()
-		}
-	case n.publicLn != nil:
-		_ = n.publicLn.Close()
-	}
+	n.stopPublicPort(ctx)
 	if n.webhooks != nil {
 		n.webhooks.Stop()
 	}

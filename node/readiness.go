@@ -47,6 +47,9 @@ func (n *Node) Writable(ctx context.Context) error {
 	if err := n.catalog.Writable(ctx); err != nil {
 		return err
 	}
+	if err := n.failover.CheckSurvivorsAreBack(ctx); err != nil {
+		return err
+	}
 	if n.isResealDue() { // an operator takes a 200 from /readyz?write as the sign to go on with the next round
 		return oci.ErrUnavailable.Because("this node is encrypting the stored passwords and keys with its first secret")
 	}

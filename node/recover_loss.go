@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/split"
 )
 
 // checkRecoveryKeptChanges compares this node's old Raft log with the log that the mesh was recovered from,
@@ -35,6 +36,10 @@ func (n *Node) checkRecoveryKeptChanges(ctx context.Context, state datadir.State
 		return err
 	}
 	n.log.Error("the recovered mesh may lack changes that this node had; confirmed pushes may be lost", "reason", loss.Cause)
+	if n.mayRenewIdentity() {
+		// The comparison at the start may have reported the same changes by name.
+		loss.ID = split.NameLoss(own.Epoch)
+	}
 	return n.catalog.RecordLoss(*loss)
 }
 

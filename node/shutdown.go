@@ -32,7 +32,7 @@ func (n *Node) stopUnlessStuck() error {
 // stopAfterFailure stops the node after the fatal error err, and returns the error for Wait to return. That
 // is nil if err only reports the removal at the end of a drain.
 func (n *Node) stopAfterFailure(err error) error {
-	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
+	if errors.Is(err, ErrRemoved) && n.mayRenewIdentity() {
 		if err := n.dataDir.RetireIdentity(); err != nil {
 			n.log.Warn("could not record that this node has left the mesh; the next start finds that out again", "error", err)
 		}
@@ -51,6 +51,7 @@ func (n *Node) stopAfterFailure(err error) error {
 	if n.isRepairedAtStart(err) {
 		n.log.Warn("this node was removed, or the mesh is being recovered; restarting the node")
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // the mesh no longer answers this node
+		n.isPortKept = n.cfg.isRestartable && n.front.IsRestartExpected()
 		return cmp.Or(n.stopUnlessStuck(), err)
 	}
 	if errors.Is(err, errWritableAgain) {

@@ -68,6 +68,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	if s.Copies.Unavailable > 0 && s.Bucket.IsFailing() {
 		setMeshProblem(&s, "some images cannot be pulled, and "+bucket.DescribeHealth(s.Bucket))
 	}
+	setMeshProblem(&s, n.catalog.DescribeSplit())
 	setMeshProblem(&s, atRisk.Problem(s.Copies))
 	setMeshProblem(&s, n.newBrokenImageService().Problem(ctx))
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay

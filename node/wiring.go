@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"slices"
 	"time"
@@ -96,12 +95,12 @@ func (n *Node) openTrust() error {
 }
 
 func (n *Node) openPorts(ctx context.Context) (err error) {
-	if n.cfg.TLSCert != "" {
+	if n.cfg.TLSCert != "" && n.cfg.keptPort == nil {
 		if n.certs, err = port.NewCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
-	if n.cfg.TLSClientCA != "" {
+	if n.cfg.TLSClientCA != "" && n.cfg.keptPort == nil {
 		if err := n.certs.AcceptClients(n.cfg.TLSClientCA); err != nil {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
@@ -110,7 +109,7 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	if err := n.refuseToStartAsClone(ctx); err != nil {
 		return err
 	}
-	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.address.ResolveListen(n.cfg.Listen)); err != nil {
+	if err = n.openPublicPort(); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
@@ -311,6 +310,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Machines:  n.machines,
 			Findings:  n.findings,
 			Bucket:    n.bucket,
+			Failover:  n.failover,
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
@@ -348,20 +348,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))), n.log)
-	n.publicServer.ConnState = n.clients.TrackConnState
-	n.publicServer.ConnContext = api.WithConn
-	n.pushes.Attach(n.publicServer)
-	serve := func() error { return n.publicServer.Serve(n.publicLn) }
-	if n.certs != nil {
-		n.certs.Attach(n.publicServer)
-		serve = func() error { return port.ServeTLS(n.publicServer, n.publicLn) }
-	}
+	n.attachToPublicPort(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))))
 	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
-	n.running.Go(func() {
-		if err := serve(); !errors.Is(err, http.ErrServerClosed) {
-			n.fail(fmt.Errorf("public port: %w", err))
-		}
-	})
 	return nil
 }

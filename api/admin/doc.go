@@ -27,6 +27,7 @@
 //	quotas.go     quotas and their usage
 //	signing.go    signers, and the rules that require their signatures
 //	promotion.go  copying an image to another repository
+//	failover.go   taking over from a lost zone
 //	broken.go     images that cannot be pulled
 //	blocks.go     blocked images
 //	secrets.go    a change of the mesh's secret, and what is open after a theft

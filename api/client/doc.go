@@ -22,6 +22,7 @@
 //	images.go       repositories, tags, history, and where an image is stored
 //	inspect.go      the description of an image, and its files
 //	deletions.go    deleting many tags and images, and the retention rules
+//	failover.go     taking over from a lost zone
 //	broken.go       images that cannot be pulled, and moving their tags back
 //	releases.go     releases, rollbacks, and the preview of a resume
 //	blocks.go       blocked images

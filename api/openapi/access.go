@@ -5,6 +5,7 @@ type access string
 
 const (
 	forAdmins           access = "Needs an administrator."
+	forOperators        access = "Needs the mesh's secret."
 	forAuditors         access = "Needs an administrator or an auditor."
 	forAdminsUnlessOpen access = "Needs an administrator or an auditor, unless the mesh has no accounts."
 	forTeamAdmins       access = "Needs an administrator of the mesh, or of a team for that team's rules and robots. An auditor may GET."
@@ -38,6 +39,8 @@ func (a access) describeSecurity() []object {
 	switch a {
 	case forAdmins, forAuditors, forTeamAdmins, forOwnAccount:
 		return []object{password, certificate, operator}
+	case forOperators:
+		return []object{operator}
 	case forAdminsUnlessOpen:
 		return []object{password, certificate, operator, {}}
 	case forAuditorsOrPushers:

@@ -60,6 +60,10 @@ func listMeshOperations() []operation {
 		{"DELETE /members/{member}", "removeMember", forAdmins, "Remove a dead node", nil, nil, 202, emptyObject{}},
 		{"PUT /members/{member}/drain", "drainMember", forAdmins, "Start to drain a node", nil, nil, 202, emptyObject{}},
 		{"DELETE /members/{member}/drain", "cancelDrain", forAdmins, "Cancel a drain", nil, nil, 202, emptyObject{}},
+		{"GET /failover", "getFailover", forOperators, "Preview a failover from a lost zone, or get its progress", params{
+			textParam("zone", "The zone that takes over.").asRequired(), listParam("without", "Lost nodes of zones that survive."),
+		}, nil, 200, admin.Failover{}},
+		{"POST /failover", "startFailover", forOperators, "Start a previewed failover", nil, admin.FailoverRequest{}, 202, admin.Failover{}},
 		{"PUT /settings/copies", "setCopies", forAdmins, "Set how many copies the mesh keeps of each blob",
 			params{numberParam("value", "The number of copies.").asRequired()}, nil, 202, emptyObject{}},
 		{"PUT /settings/survive", "setSurvivalGoal", forAdmins, "Set the loss that a confirmed push must survive",

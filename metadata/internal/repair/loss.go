@@ -32,6 +32,10 @@ type Loss struct {
 	// From and To enclose the changes. Either is zero if it is unknown.
 	From, To time.Time `json:",omitzero"`
 	Cause    string
+	// Changes names some of the changes. It is no part of the warning, which every account may read.
+	Changes []string `json:",omitempty"`
+	// NodeID and NodeName identify a node of another epoch that still has the changes, if there is one.
+	NodeID, NodeName string `json:",omitempty"`
 	// EndsWithList replaces reportTTL on a site, whose centre names its images again; see EndListLosses.
 	EndsWithList bool `json:",omitempty"`
 	// Told has the IDs of the members that are known to have recorded it.
@@ -66,8 +70,12 @@ func (l Loss) Describe(dir string) string {
 	if l.EndsWithList {
 		end = "the site has its list"
 	}
+	file := cmp.Or(l.OldFile, filepath.Join(dir, LossFile))
+	if len(l.Changes) > 0 {
+		file += ", which lists the changes"
+	}
 	return fmt.Sprintf("%s; deletions, removals of accounts and blocks of that time are undone too; this node collects no blobs until %s, "+
-		"or until you delete %s", l.Summarize(), end, cmp.Or(l.OldFile, filepath.Join(dir, LossFile)))
+		"or until you delete %s", l.Summarize(), end, file)
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }
@@ -91,6 +99,12 @@ func RecordLoss(dir string, loss Loss, now time.Time) error {
 		return writeLossFile(dir, append(losses, loss))
 	}
 	known := &losses[i]
+
+	// Another node of the other side may know more, and a side that runs goes on changing. All members are told again.
+	if len(loss.Changes) > 0 && (len(known.Changes) == 0 || loss.To.After(known.To)) {
+		*known = loss
+		return writeLossFile(dir, losses)
+	}
 	if known.From.IsZero() && !loss.From.IsZero() {
 		known.From = loss.From
 		known.To = loss.To

@@ -32,7 +32,10 @@ import (
 //   - last-backup: the time of the last backup through this node
 //   - fenced: present if the mesh was recovered without this node
 //   - recoveries.json: where the log ended in recoveries that continued with it
-//   - failover.json: the IDs of --recover that this node has seen
+//   - origin.json: the recovery with which the epoch began
+//   - comparison.json: what a fenced node and the recovered mesh lack of each other
+//   - before-failover.tar: a backup of the metadata, made by flotilla failover
+//   - failover.json: the IDs of recoveries that this node has seen
 //   - lost-changes: a warning of an earlier release, which the start moves to raft/loss.json
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
@@ -96,6 +99,8 @@ type State struct {
 	// MustKeepChanges is set, the node rejoins only a mesh that has that command.
 	LastChange      LogPosition `json:"lastChange,omitzero"`
 	MustKeepChanges bool        `json:"mustKeepChanges,omitempty"`
+	// MayRenewIdentity lets a returning node that is not managed take a new ID if the recovery has removed it.
+	MayRenewIdentity bool `json:"mayRenewIdentity,omitempty"`
 	// Displaced is the ID of another mesh whose member this node has displaced; see
 	// Node.refuseClientsIfDisplaced.
 	Displaced string `json:"displaced,omitempty"`
@@ -283,14 +288,17 @@ func (f *Dir) IsShadowed() bool {
 // SavePendingRejoin records that this node must rejoin its mesh in another epoch, without using the metadata
 // described by found.
 func (f *Dir) SavePendingRejoin(found metadata.Recovered, isLossAccepted bool) error {
+	return f.savePendingRejoin(found.Cluster, State{LastChange: FindLastChange(found), MustKeepChanges: found.Cluster.SurviveZone && !isLossAccepted})
+}
+
+// savePendingRejoin stores the conditions in next for rejoining the mesh c.
+func (f *Dir) savePendingRejoin(c metadata.Cluster, next State) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := found.Cluster
-	return f.saveIfChanged(State{
-		ID: f.state.ID, Returning: c.ID, After: c.Epoch,
-		LastChange:      LogPosition{Epoch: c.Epoch, Term: found.LastCommand.Term, Index: found.LastCommand.Index, Written: max(found.LogTime.Unix(), 0)},
-		MustKeepChanges: c.SurviveZone && !isLossAccepted,
-	})
+	next.ID = f.state.ID
+	next.Returning = c.ID
+	next.After = c.Epoch
+	return f.saveIfChanged(next)
 }
 
 // PromiseFounder durably records that this node allows the node id to create the mesh. It returns false if it
@@ -381,7 +389,8 @@ func Inspect(dir string, isManaged bool) (State, error) {
 	if err := f.loadIdentity(); err != nil {
 		return f.state, err
 	}
-	if err := f.checkMetadataMounted(missingMountFor); err != nil || isManaged { // a managed node renews its identity by itself
+	isSelfRepairing := isManaged || f.state.MayRenewIdentity
+	if err := f.checkMetadataMounted(missingMountFor); err != nil || isSelfRepairing {
 		return f.state, err
 	}
 	return f.state, f.checkStillMember()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"os"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -20,12 +21,25 @@ const FenceFile = "fenced"
 // ErrFenced marks the error of a node whose fence is on disk.
 var ErrFenced = errors.New("this mesh was recovered without this node")
 
-// fencedError says that the mesh was recovered without this node, and what to do.
+// fencedError says that the mesh was recovered without this node, what each side lacks, and what to do.
 func (f *Dir) fencedError(epoch string) error {
-	return fmt.Errorf("%w, and is of epoch %s now: run flotilla recover on this node too if --voters named it; "+
-		"else delete everything but mesh.secret and blobs/ in its data folder, and start it with --join (blobs/ may hold the only copy of an image); "+
-		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", ErrFenced, epoch, f.Path(FenceFile))
+	const rejoin = "flotilla recover --rejoin"
+	lacks := "its changes could not be compared with those of the recovered mesh, which the next start tries again"
+	advice := "to give up any newer changes, run " + rejoin + " --accept-loss"
+	if c := f.readComparison(); c != nil && c.Own.Epoch == f.CurrentState().Epoch {
+		lacks = fmt.Sprintf("the recovered mesh lacks %s of this node, and this node lacks %s of that mesh", nameChanges(c.Ahead), nameChanges(c.Behind))
+		advice = "repeat this node's changes there, and run " + rejoin + " --accept-loss"
+		if c.Ahead.IsEmpty() {
+			advice = "run " + rejoin
+		}
+	}
+
+	return fmt.Errorf("%w, and is of epoch %s now: %s; %s, which keeps the blobs; "+
+		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", ErrFenced, epoch, lacks, advice, f.Path(FenceFile))
 }
+
+// IsFenced reports whether the node has met a member of a later epoch.
+func (f *Dir) IsFenced() bool { return errors.Is(f.checkNotFenced(), ErrFenced) }
 
 // Fence records that the mesh has reached epoch without this node, and returns the error with which
 // the node must stop.
@@ -35,6 +49,9 @@ func (f *Dir) Fence(epoch metadata.Epoch) error {
 	if err := f.checkNotFenced(); err != nil {
 		return err
 	}
+
+	// An operator may have deleted an earlier fence, and the log has grown since.
+	_ = os.Remove(f.Path(comparisonFile))
 	verdict := f.fencedError(epoch.String())
 	if err := durable.WriteWithCopy(f.Path(FenceFile), []byte(epoch.String()+"\n")); err != nil {
 		return fmt.Errorf("%s; do not restart the node as it is, because this could not be recorded: %w", verdict.Error(), err)

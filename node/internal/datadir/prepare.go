@@ -21,9 +21,10 @@ var ErrRemoved = errors.New("this node was removed from its mesh: to join again 
 // failoverFile holds the failover.Records.
 const failoverFile = "failover.json"
 
-// PrepareToStart returns the failover records of --recover, and fails if the node is removed or fenced. On a
-// managed node it first carries out any pending recovery and replaces a retired identity. isRecoveryDue
-// says that this process has planned the recovery.
+// PrepareToStart returns the failover records, and fails if the node is removed or fenced. It first carries out any
+// pending recovery, lets a fenced node rejoin if it may, and replaces a retired identity. A node that is not managed
+// takes these steps only for flotilla failover and flotilla recover --rejoin. isRecoveryDue says that this process has
+// planned the recovery.
 func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*failover.Records, error) {
 	if err := f.checkMetadataMounted(missingMountFor); err != nil {
 		return nil, err
@@ -40,15 +41,19 @@ func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*
 	if err != nil {
 		return nil, err
 	}
-	if !isManaged {
+
+	if plan := records.Plan(); plan != nil && (isManaged || plan.Zone != "") {
+		if err := f.recoverAsPlanned(records, isRecoveryDue, log); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.prepareRejoinIfFenced(isManaged, log); err != nil {
+		return nil, err
+	}
+	if !isManaged && !f.CurrentState().MayRenewIdentity {
 		return records, f.checkStillMember()
 	}
-	if err := f.recoverAsPlanned(records, isRecoveryDue, log); err != nil {
-		return nil, err
-	}
-	if err := f.prepareRejoinIfFenced(log); err != nil {
-		return nil, err
-	}
+
 	// A managed member without metadata returns under a new ID, unless no other node could admit it.
 	_, seedErr := os.Stat(f.Path(SeedFile))
 	_, soleVoterErr := os.Stat(f.Path(SoleVoterFile))
@@ -71,16 +76,13 @@ func (f *Dir) checkStillMember() error {
 	return f.checkNotFenced()
 }
 
-// recoverAsPlanned starts a new epoch from this node's metadata, if records holds a recovery plan that the
+// recoverAsPlanned starts a new epoch from this node's metadata, by the plan in records that the
 // nodes agreed on. Only the process that made the plan (isFresh) may begin the recovery, because the mesh may
 // have changed since. The plan is kept until node.json has the new epoch, so that a restart completes a
 // recovery that has already changed the metadata.
 func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slog.Logger) error {
 	plan := records.Plan()
 	state := f.CurrentState()
-	if plan == nil {
-		return nil
-	}
 	if plan.Epoch != state.Epoch || f.checkNotFenced() != nil { // finished, or another recovery came first
 		return records.Finish(plan.ID)
 	}
@@ -104,7 +106,7 @@ func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slo
 		}
 	}
 	cfg.DryRun = false
-	epoch, err := f.StartNewEpoch(cfg, found, state.Epoch)
+	epoch, err := f.startNewEpoch(cfg, found, state.Epoch, *plan)
 	if err != nil {
 		return err
 	}
@@ -117,31 +119,71 @@ func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slo
 // Recover does on every node but the first. The fence is removed last, once the node can no longer run in the
 // old epoch. If the recovery removed this node, the node finds out when it joins, and gets a new identity
 // then.
-func (f *Dir) prepareRejoinIfFenced(log *slog.Logger) error {
-	if !errors.Is(f.checkNotFenced(), ErrFenced) {
+func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
+	if !f.IsFenced() {
 		return nil
 	}
+
 	state := f.CurrentState()
-	dir := f.Path(CatalogDir)
-	if state.Cluster != "" {
-		found, err := metadata.Recover(metadata.RecoverConfig{Dir: dir, ID: state.ID, DryRun: true, Log: log})
-		if err != nil {
-			log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
-			found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
+	if state.Cluster == "" {
+		// An earlier attempt has ended halfway.
+		if !isManaged && !state.MayRenewIdentity {
+			return nil
 		}
-		if err := f.copyIdentityTo(dir); err != nil {
-			return err
-		}
-		if err := f.SavePendingRejoin(found, false); err != nil {
-			return err
-		}
-	}
-	aside, err := metadata.SetAside(dir)
-	if err != nil {
+		_, err := f.setAsideAndUnfence()
 		return err
 	}
-	log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
-	return f.Unfence()
+
+	found, err := f.InspectMetadata(nil, log)
+	if err != nil {
+		log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
+		found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
+	}
+
+	c := f.LoadComparison(found)
+	isFailover := c != nil && c.IsFailover
+	hasNothingNewer := c != nil && c.Ahead.IsEmpty()
+	next := State{MayRenewIdentity: !isManaged}
+	switch {
+	case hasNothingNewer && (isManaged || isFailover):
+	case isManaged:
+		next.LastChange = FindLastChange(found)
+		next.MustKeepChanges = found.Cluster.SurviveZone || isFailover
+	default:
+		return nil
+	}
+
+	aside, err := f.PrepareRejoin(found.Cluster, next)
+	if err == nil {
+		log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
+	}
+	return err
+}
+
+// InspectMetadata describes the metadata of the stopped node, with the changes after since unless that is nil.
+func (f *Dir) InspectMetadata(since *metadata.Position, log *slog.Logger) (metadata.Recovered, error) {
+	return metadata.Recover(metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log})
+}
+
+// PrepareRejoin makes the next start join a later epoch of the mesh c, on the conditions in next. It returns the
+// directory to which it has moved the metadata. It can be repeated after an interruption.
+func (f *Dir) PrepareRejoin(c metadata.Cluster, next State) (aside string, err error) {
+	if f.CurrentState().Cluster != "" {
+		if err := f.copyIdentityTo(f.Path(CatalogDir)); err != nil {
+			return "", err
+		}
+	}
+	if err := f.savePendingRejoin(c, next); err != nil {
+		return "", err
+	}
+	return f.setAsideAndUnfence()
+}
+
+func (f *Dir) setAsideAndUnfence() (aside string, err error) {
+	if aside, err = metadata.SetAside(f.Path(CatalogDir)); err != nil {
+		return "", err
+	}
+	return aside, f.Unfence()
 }
 
 // copyIdentityTo copies node.json and node.key into dir, so that an operator can undo a mistaken

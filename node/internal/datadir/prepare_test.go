@@ -246,7 +246,7 @@ func TestRejoinMustKeepChangesThatSurviveAZone(t *testing.T) {
 			Term:    8, Index: 9, LastCommand: state.Position{Term: 2, Index: 3}, LogTime: time.Unix(4, 0),
 		}
 		requireSuccess(t, f.SavePendingRejoin(found, row.isLossAccepted))
-		if f.state.MustKeepChanges != row.want || f.state.LastChange != (LogPosition{1, 2, 3, 4}) {
+		if f.state.MustKeepChanges != row.want || f.state.LastChange != (LogPosition{Epoch: 1, Term: 2, Index: 3, Written: 4}) {
 			t.Errorf("%+v: %+v", row, f.state)
 		}
 	}

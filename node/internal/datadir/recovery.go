@@ -2,7 +2,6 @@ package datadir
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
 )
 
 // recoveriesFile lists the latest recoveries that continued with this node's log. It has several,
@@ -22,26 +22,7 @@ const recoveriesFile = "recoveries.json"
 const maxRecoveries = 8
 
 // LogPosition identifies an entry of the Raft log in one epoch.
-type LogPosition struct {
-	Epoch metadata.Epoch `json:"epoch"`
-	Term  uint64         `json:"term"`
-	Index uint64         `json:"index"`
-	// Written is when the last command up to the entry was written, in Unix seconds; 0 if that is unknown.
-	Written int64 `json:"written,omitempty"`
-}
-
-// Time returns Written, or the zero time.
-func (p LogPosition) Time() time.Time {
-	if p.Written <= 0 {
-		return time.Time{}
-	}
-	return time.Unix(p.Written, 0)
-}
-
-// IsAfter reports whether p is newer than q, which must be of the same epoch.
-func (p LogPosition) IsAfter(q LogPosition) bool {
-	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index)) > 0
-}
+type LogPosition = failover.LogPosition
 
 // LoadRecoveries returns where this node's log ended in each epoch that it recovered from.
 func (f *Dir) LoadRecoveries() (ends []LogPosition, err error) {
@@ -77,6 +58,11 @@ func (f *Dir) saveRecovery(end LogPosition) error {
 // epoch before the recovery. It fails on a fenced node, because recovering that node would create a second
 // mesh.
 func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered, epoch metadata.Epoch) (metadata.Epoch, error) {
+	return f.startNewEpoch(cfg, found, epoch, failover.Plan{})
+}
+
+// startNewEpoch is StartNewEpoch for a recovery that may have a plan.
+func (f *Dir) startNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered, epoch metadata.Epoch, plan failover.Plan) (metadata.Epoch, error) {
 	if err := f.checkNotFenced(); err != nil {
 		return epoch, fmt.Errorf("this node cannot be first in --voters: %w", err)
 	}
@@ -84,9 +70,14 @@ func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered
 	// and comparing the epochs shows whether the metadata was already recovered.
 	isInOldEpoch := found.Cluster.Epoch == epoch
 	if isInOldEpoch {
-		if err := f.saveRecovery(LogPosition{Epoch: epoch, Term: found.Term, Index: found.Index, Written: max(found.LogTime.Unix(), 0)}); err != nil {
+		origin := newOrigin(cfg, found, plan)
+		if err := f.saveRecovery(origin.From); err != nil {
 			return epoch, err
 		}
+		if err := f.SaveOrigin(origin); err != nil {
+			return epoch, err
+		}
+		cfg.Audit = newAuditEntry(origin)
 	}
 	if witness := f.CurrentState().OutdatedBy; witness != "" {
 		cfg.Loss = &metadata.Loss{
@@ -99,6 +90,9 @@ func (f *Dir) StartNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered
 		if found, err = metadata.Recover(cfg); err != nil {
 			return epoch, err
 		}
+	}
+	if err := f.completeOrigin(found.Cluster.Epoch); err != nil {
+		return epoch, err
 	}
 	return found.Cluster.Epoch, f.SaveMembership(found.Cluster, false)
 }

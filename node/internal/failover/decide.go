@@ -22,6 +22,9 @@ type nodeState struct {
 	Index uint64 `json:"index,omitempty"`
 	// IsAbstaining says that the node has a database to recover from, but can help to elect no leader.
 	IsAbstaining bool `json:"abstaining,omitempty"`
+
+	// Command is nil unless the caller has asked for it. Versions up to 0.9.0 never send it.
+	Command *commandState `json:"command,omitempty"`
 }
 
 // survey is the input of a decision.
@@ -37,25 +40,19 @@ type finalError struct{ error }
 
 // checkSelfShouldRecover returns nil if self is the node that should recover, and otherwise the reason.
 func (v survey) checkSelfShouldRecover() error {
-	best, votes := v.self, 0
+	if err := v.checkQuorumIsLost(); err != nil {
+		return err
+	}
+
+	best := v.self
 	for _, n := range v.nodes {
-		if n.HasLeader {
-			return fmt.Errorf("%s has a leader", n.Name)
-		}
-		if n.Index == 0 || !v.isMember(n.ID) {
-			continue
-		}
-		if slices.Contains(v.voters, n.ID) && !n.IsAbstaining {
-			votes++
-		}
-		if v.isBetterCandidate(n, best) {
+		if v.hasLog(n) && v.isBetterCandidate(n, best) {
 			best = n
 		}
 	}
+
 	_, zone := splitRequest(v.self.Request)
 	switch {
-	case 2*votes > len(v.voters):
-		return errors.New("most voters are running, so they can elect a leader")
 	case zone == "" && slices.ContainsFunc(v.members, func(m metadata.Member) bool { return m.Zone != v.self.Zone }):
 		return finalError{errors.New("the mesh has several zones, and only one may recover it: set --recover ID@ZONE, with another ID")}
 	case best.Zone != v.self.Zone && compareLogs(best, v.self) > 0:
@@ -65,6 +62,26 @@ func (v survey) checkSelfShouldRecover() error {
 	}
 	return v.checkZoneMajority(v.self.Zone)
 }
+
+// checkQuorumIsLost returns an error if the nodes that answered have a leader, or can elect one.
+func (v survey) checkQuorumIsLost() error {
+	votes := 0
+	for _, n := range v.nodes {
+		if n.HasLeader {
+			return fmt.Errorf("%s has a leader", n.Name)
+		}
+		if v.hasLog(n) && slices.Contains(v.voters, n.ID) && !n.IsAbstaining {
+			votes++
+		}
+	}
+
+	if 2*votes > len(v.voters) {
+		return errors.New("most voters are running, so they can elect a leader")
+	}
+	return nil
+}
+
+func (v survey) hasLog(n nodeState) bool { return n.Index != 0 && v.isMember(n.ID) }
 
 // isBetterCandidate reports whether a has a newer log than b. Among equal logs it prefers a node that is
 // able to recover, and then the first name.

@@ -21,6 +21,13 @@ type Catalog interface {
 	Members() []metadata.Member
 	LastLogEntry(ctx context.Context) (term, index uint64, err error)
 	Sync(ctx context.Context) error
+	LogTime() time.Time
+}
+
+// Clients is the node's public port, which holds the requests of clients while the node restarts for a recovery.
+type Clients interface {
+	ExpectRestart()
+	IsRestartExpected() bool
 }
 
 // Config configures a Service. All fields but Request are required.
@@ -34,6 +41,15 @@ type Config struct {
 	Client *http.Client
 	// Restart stops the node and starts it again. It is called once Records has a Plan.
 	Restart func()
+	Clients Clients
+	// IsRunning reports whether a member answers at its address, in any epoch.
+	IsRunning func(ctx context.Context, id string) bool
+	// CheckWritable returns nil if this node accepts pushes.
+	CheckWritable func(context.Context) error
+	// SaveBackup saves this node's metadata, and returns the file's path.
+	SaveBackup func(context.Context) (string, error)
+	// LoadOrigin returns the recovery with which this node's epoch began, or nil.
+	LoadOrigin func() *Origin
 	// SettleDelay is how long the same nodes must have been running without a leader before a recovery.
 	SettleDelay time.Duration
 	// IncompleteDelay replaces SettleDelay while a member is missing. That member may be slow to start,
@@ -49,6 +65,10 @@ type Service struct {
 	// restarts nodes one at a time, and gets no further than the first while there is no quorum.
 	request atomic.Pointer[string]
 
+	command      commandSlot
+	isLeaderless atomic.Bool // as of the last CheckCommand
+	openedAt     time.Time
+
 	// These fields belong to Check.
 	candidateAmong []string  // UUIDs of the nodes among which this one is the candidate
 	candidateSince time.Time // when candidateAmong last changed
@@ -58,7 +78,7 @@ type Service struct {
 
 // New returns a Service. It only answers other nodes until Check is called.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg}
+	s := &Service{cfg: cfg, openedAt: time.Now()}
 	s.request.Store(&cfg.Request)
 	return s
 }
@@ -158,13 +178,21 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 	if err := s.checkSettled(v); err != nil {
 		return err
 	}
-	epoch := s.cfg.Catalog.Cluster().Epoch
-	if err := s.collectPromises(ctx, promiseRequest{ID: id, Epoch: epoch, Absent: v.absentMembers()}, v.nodes); err != nil {
+	plan := Plan{ID: id, Epoch: s.cfg.Catalog.Cluster().Epoch, Keep: v.otherSurvivors()}
+	return s.scheduleRecovery(ctx, plan, v.nodes, v.absentMembers())
+}
+
+// scheduleRecovery collects the promises of nodes, stores plan, and restarts this node for it. absent is
+// promiseRequest.Absent.
+func (s *Service) scheduleRecovery(ctx context.Context, plan Plan, nodes []nodeState, absent []string) error {
+	if err := s.collectPromises(ctx, promiseRequest{ID: plan.ID, Epoch: plan.Epoch, Absent: absent}, nodes); err != nil {
 		return err
 	}
-	if err := s.cfg.Records.storePlan(Plan{ID: id, Epoch: epoch, Keep: v.otherSurvivors()}, s.cfg.ID); err != nil {
+	if err := s.cfg.Records.storePlan(plan, s.cfg.ID); err != nil {
 		return err
 	}
+
+	s.cfg.Clients.ExpectRestart()
 	s.cfg.Restart()
 	return nil
 }

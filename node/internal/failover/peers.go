@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Path is the peer route that returns a node's state (GET) and asks for its promise (POST). Callers
-// need the mesh secret, but not membership. Older versions do not serve it.
+// Path is the peer route that returns a node's state (GET), asks for its promise (POST), and passes it a command (PUT).
+// Callers need the mesh secret, but not membership. Older versions do not serve it.
 const Path = "/node/failover"
 
 const (
@@ -26,7 +26,8 @@ const (
 type promiseRequest struct {
 	ID    string         `json:"id"`
 	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
-	// Absent has the UUIDs of the members of the caller's zone that take no part, not even as an empty node.
+	// Absent has the UUIDs of the members that take no part, not even as an empty node. For --recover, it has only those
+	// of the caller's zone.
 	Absent []string `json:"absent,omitempty"`
 }
 
@@ -40,9 +41,14 @@ func (s *Service) Handler(callerID func(*http.Request) string, writeError func(h
 	return func(w http.ResponseWriter, r *http.Request) {
 		var answer any
 		var err error
-		if r.Method == http.MethodPost {
+		switch query := r.URL.Query(); {
+		case r.Method == http.MethodPost:
 			answer, err = s.servePromise(r, callerID(r))
-		} else {
+		case r.Method == http.MethodPut:
+			answer, err = s.serveCommand(r)
+		case query.Has(commandParam):
+			answer, err = s.reportForCommand(r.Context(), query[probeParam])
+		default:
 			answer, err = s.ownState(r.Context())
 		}
 		if err != nil {
@@ -60,6 +66,9 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 		return answer, oci.ErrDenied.Because("invalid recovery request")
 	}
 	answer.IsPromised, err = s.cfg.Records.recordPromise(req, caller)
+	if answer.IsPromised && err == nil {
+		s.cfg.Clients.ExpectRestart()
+	}
 	return answer, err
 }
 

@@ -22,6 +22,11 @@ type Plan struct {
 	ID    string         `json:"id"`
 	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
 	Keep  []string       `json:"keep"`  // UUIDs of the other members that stay
+
+	// Zone is the zone that flotilla failover has named. It is "" for --recover.
+	Zone string `json:"zone,omitempty"`
+	// Backup is the file to which the node has saved its metadata for flotilla failover.
+	Backup string `json:"backup,omitempty"`
 }
 
 // record says who may act on a recovery ID.
@@ -121,6 +126,18 @@ func (r *Records) recordPromise(req promiseRequest, node string) (bool, error) {
 		}
 	}
 	return true, r.save(record{ID: req.ID, PromisedTo: node, Epoch: req.Epoch}, nil)
+}
+
+// listPromises returns the UUIDs of the nodes that may recover the mesh from epoch with this node's consent.
+func (r *Records) listPromises(epoch metadata.Epoch) (nodes []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, o := range r.file.IDs {
+		if o.Epoch == epoch && o.PromisedTo != "" {
+			nodes = append(nodes, o.PromisedTo)
+		}
+	}
+	return nodes
 }
 
 // storePlan stores the recovery plan of the node self. It fails if self has given another promise since it

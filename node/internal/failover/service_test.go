@@ -28,12 +28,17 @@ type fakeNode struct {
 	syncErr  error
 	ignores  string // the method of the requests that it does not answer
 	restarts int
+
+	expectsRestart bool
 }
 
 func (n *fakeNode) Status() metadata.Status    { return n.status }
 func (n *fakeNode) Cluster() metadata.Cluster  { return metadata.Cluster{ID: n.mesh, Epoch: 4} }
 func (n *fakeNode) Members() []metadata.Member { return n.members }
 func (n *fakeNode) Sync(context.Context) error { return n.syncErr }
+func (n *fakeNode) LogTime() time.Time         { return time.Unix(1000, 0) }
+func (n *fakeNode) ExpectRestart()             { n.expectsRestart = true }
+func (n *fakeNode) IsRestartExpected() bool    { return n.expectsRestart }
 
 func (n *fakeNode) LastLogEntry(context.Context) (term, index uint64, err error) {
 	return 1, n.index, nil
@@ -72,7 +77,7 @@ func startAfterOutage(t *testing.T) runningNodes {
 		}
 		n.Service = New(Config{
 			ID: id, Name: id[:1], Zone: "z", Request: "x", Records: &Records{path: filepath.Join(t.TempDir(), "records")},
-			Catalog: n, Peers: nodes.listPeers, Client: &http.Client{Transport: nodes}, Restart: func() { n.restarts++ },
+			Catalog: n, Clients: n, Peers: nodes.listPeers, Client: &http.Client{Transport: nodes}, Restart: func() { n.restarts++ },
 			SettleDelay: time.Minute, IncompleteDelay: 3 * time.Minute, Log: slog.New(slog.DiscardHandler),
 		})
 		nodes[id] = n
@@ -140,7 +145,7 @@ func TestWhenANodeRecovers(t *testing.T) {
 				}
 				time.Sleep(time.Minute)
 			}
-			if plan := a.cfg.Records.Plan(); (fmt.Sprint(plan) == fmt.Sprint(&Plan{"x", 4, []string{"b"}})) != (row.minute > 0) {
+			if plan := a.cfg.Records.Plan(); (fmt.Sprint(plan) == fmt.Sprint(&Plan{ID: "x", Epoch: 4, Keep: []string{"b"}})) != (row.minute > 0) {
 				t.Errorf("%s: the plan is %+v", name, plan)
 			}
 			if err := a.cfg.Records.DropPlan(); err != nil || a.cfg.Records.Plan() != nil || a.isOpen("x") == row.isIDUsed {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -32,7 +33,7 @@ const (
 type ConnLimiter struct {
 	files        int64 // descriptors for all clients together
 	memory       Memory
-	waitingPolls func() int64
+	waitingPolls atomic.Pointer[func() int64]
 	closed       chan struct{} // capacity 1; signals that a connection has ended
 
 	mu     sync.Mutex                 // guards the fields below
@@ -62,11 +63,16 @@ func isHandshaking(conn net.Conn, a connActivity) bool {
 // NewConnLimiter returns a limiter for so many descriptors and so much memory. waitingPolls counts the open
 // polls of sites.
 func NewConnLimiter(maxOpenFiles uint64, memory Memory, waitingPolls func() int64) *ConnLimiter {
-	return &ConnLimiter{
-		files: int64(min(maxOpenFiles, maxClients*FilesPerClient)), memory: memory, waitingPolls: waitingPolls,
+	c := &ConnLimiter{
+		files: int64(min(maxOpenFiles, maxClients*FilesPerClient)), memory: memory,
 		closed: make(chan struct{}, 1), open: map[net.Conn]*list.Element{},
 	}
+	c.CountPollsWith(waitingPolls)
+	return c
 }
+
+// CountPollsWith replaces waitingPolls, for a port that outlives its node.
+func (c *ConnLimiter) CountPollsWith(waitingPolls func() int64) { c.waitingPolls.Store(&waitingPolls) }
 
 // RequestMemory and RequestFiles are the budget of the admission limit. They leave out the spare connections.
 func (c *ConnLimiter) RequestMemory() int64 { return c.memory.Bytes - c.memory.Bytes/spareShare }
@@ -85,7 +91,8 @@ func (c *ConnLimiter) connsInMemory() int64 { return c.memory.Bytes / bytesPerCl
 
 // maxConns returns the current limit of connections, which grows as more of them are polls.
 func (c *ConnLimiter) maxConns() int {
-	return int(min((c.files+(FilesPerClient-1)*c.waitingPolls())/FilesPerClient, c.connsInMemory()))
+	waitingPolls := *c.waitingPolls.Load()
+	return int(min((c.files+(FilesPerClient-1)*waitingPolls())/FilesPerClient, c.connsInMemory()))
 }
 
 // TrackConnState is the http.Server.ConnState hook.

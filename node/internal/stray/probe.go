@@ -35,8 +35,8 @@ type Prober struct {
 	Network network.Network
 }
 
-// call fails unless the node that req names answers at addr.
-func (p Prober) call(ctx context.Context, addr string, req peer.Request, out any) error {
+// Call fails unless the node that req names answers at addr.
+func (p Prober) Call(ctx context.Context, addr string, req peer.Request, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	dialer := trust.Dialer{Trust: p.Trust, Network: p.Network, Resolve: func(string) (string, bool) { return addr, true }}
@@ -45,8 +45,14 @@ func (p Prober) call(ctx context.Context, addr string, req peer.Request, out any
 	return peer.Call(ctx, client, req, out)
 }
 
+// IsRunning reports whether the node id answers at addr.
+func (p Prober) IsRunning(ctx context.Context, id, addr string) bool {
+	_, isRunning := p.greet(ctx, id, addr)
+	return isRunning
+}
+
 // greet reports whether the node id runs at addr.
 func (p Prober) greet(ctx context.Context, id, addr string) (h hello, isRunning bool) {
-	isRunning = addr != "" && p.call(ctx, addr, newHelloRequest(id), &h) == nil
+	isRunning = addr != "" && p.Call(ctx, addr, newHelloRequest(id), &h) == nil
 	return h, isRunning
 }

@@ -77,7 +77,7 @@ func (p Prober) askPeers(ctx context.Context, s Start) (answers []peer.Answer[go
 	rand.Shuffle(len(peers), func(a, b int) { peers[a], peers[b] = peers[b], peers[a] })
 	peers = peers[:min(len(peers), maxAskedPeers)]
 	answers, _ = peer.Gather(ctx, peers, nil, 0, func(ctx context.Context, to gossip.Peer) (theirs standing, err error) {
-		err = p.call(ctx, address.ResolvePeerAddr(peers, to.Addr), newStandingRequest(to.ID, standingRequest{}), &theirs)
+		err = p.Call(ctx, address.ResolvePeerAddr(peers, to.Addr), newStandingRequest(to.ID, standingRequest{}), &theirs)
 		if err == nil && theirs.CallerAddr == s.LastAddr && !s.IsRecoveredElsewhere {
 			cancel()
 		}

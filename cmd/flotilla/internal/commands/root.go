@@ -61,7 +61,7 @@ func Root() *cobra.Command {
 		{"Mirroring:", []*cobra.Command{upstreamcmd.UpstreamCommand(), mirrorcmd.MirrorCommand(), upstreamcmd.MachinesCommand(), upstreamcmd.SyncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{accesscmd.ApplyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			accesscmd.GetCommand("Print the configuration as a document for flotilla apply"), accesscmd.SchemaCommand()}},
-		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.BucketCommand(), archivecmd.RestoreCommand(), nodecmd.RecoverCommand()}},
+		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.BucketCommand(), archivecmd.RestoreCommand(), nodecmd.FailoverCommand(), nodecmd.RecoverCommand()}},
 		{"Names of earlier versions:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})

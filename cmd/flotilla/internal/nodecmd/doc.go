@@ -9,5 +9,7 @@
 //	mesh_settings.go  settings: those that all nodes share
 //	switchover.go     settings set main-zone: waits for the votes to move
 //	members.go        drain and remove
+//	failover.go       failover
 //	recover.go        recover
+//	recover_rejoin.go recover --rejoin
 package nodecmd

@@ -18,11 +18,12 @@ import (
 func RecoverCommand() *cobra.Command {
 	var r node.Recovery
 	var confirm cli.Confirmation
-	var asJSON bool
+	var asJSON, isRejoin bool
 	c := &cobra.Command{
 		Use:   "recover",
 		Short: "Recover after permanent loss of quorum",
 		Long: `Recover the mesh after it has permanently lost its quorum, the majority of its voters.
+If a whole zone is lost and another survives, use flotilla failover, which stops no node.
 
 1. Make sure that the lost nodes stay off: if they are only disconnected, they keep
 confirming pushes. Run flotilla backup. Then stop all remaining nodes.
@@ -35,16 +36,19 @@ nodes, starting with the one that has the most recent log.
 4. Start the nodes.
 
 The mesh continues with the metadata of the first node, so changes that this node
-had not received are lost. Members that are not in --voters are removed, and cannot
-rejoin with their data directories. To add one as a new node, delete everything there
-but mesh.secret and blobs/, which may hold the only copy of an image.
+had not received are lost. Members that are not in --voters are removed. To bring one back,
+run this command there with --rejoin in place of --voters, and start the node. That sets
+its metadata aside, and keeps its blobs, which may be the only copy of an image.
 
 With the setting "survive zone", a node that has newer changes than the first refuses
 to rejoin, and says how to keep them. The full procedure is in docs/guides/operate/failover.md.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			r.Yes = confirm.Yes
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			if len(r.Voters) == 0 {
+			if isRejoin && len(r.Voters) > 0 {
+				return cli.NewUsageError(fmt.Errorf("--rejoin and --voters exclude each other: --rejoin is for a node that a recovery has left out"))
+			}
+			if !isRejoin && len(r.Voters) == 0 {
 				return cli.NewUsageError(fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used"))
 			}
 			if !c.Flags().Changed("data") {
@@ -53,6 +57,10 @@ to rejoin, and says how to keep them. The full procedure is in docs/guides/opera
 			if err := cli.SwitchToDirOwner(r.Data); err != nil {
 				return err
 			}
+			if isRejoin {
+				return runRejoin(c, node.Rejoining{Data: r.Data, Yes: r.Yes, AcceptLoss: r.AcceptLoss, Log: r.Log}, asJSON)
+			}
+
 			done, err := node.Recover(r)
 			if err != nil {
 				return err
@@ -70,8 +78,9 @@ to rejoin, and says how to keep them. The full procedure is in docs/guides/opera
 	r.Data = cli.LocalDataDir
 	cli.AddDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
+	c.Flags().BoolVar(&isRejoin, "rejoin", false, "set this node's metadata aside, so that its next start joins the mesh that was recovered without it")
 	confirm.AddFlags(c, "recover; without this flag, the command only shows what it would do")
-	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks, or be first with metadata of an earlier epoch; the newer changes are lost")
+	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the recovered mesh lacks, or be first with metadata of an earlier epoch; the newer changes are lost")
 	return c
 }
 

@@ -1,0 +1,112 @@
+package split
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
+)
+
+// Path is the peer route at which two nodes exchange their histories. Versions up to 0.9.0 lack it.
+const Path = "/node/history"
+
+// Caller sends a request to the node at addr, whatever its epoch.
+type Caller interface {
+	Call(ctx context.Context, addr string, req peer.Request, out any) error
+}
+
+// history is what a node tells one of another epoch.
+type history struct {
+	Name  string         `json:"name"`
+	Mesh  string         `json:"mesh"`
+	Epoch metadata.Epoch `json:"epoch"`
+	// Ends says where the logs ended with which earlier epochs were continued, oldest first.
+	Ends   []failover.LogPosition `json:"ends,omitempty"`
+	Origin *failover.Origin       `json:"origin,omitempty"`
+	// Changes are those that the receiver lacks. They are nil until the sender has the receiver's history.
+	Changes *metadata.Changes `json:"changes,omitempty"`
+}
+
+// readHistory returns the history of the node name, without changes.
+func readHistory(dir *datadir.Dir, name string) history {
+	state := dir.CurrentState()
+	h := history{Name: name, Mesh: state.Cluster, Epoch: state.Epoch, Origin: dir.LoadOrigin()}
+
+	// A record of this node's own epoch, or of a later one, is from a recovery that it has given up.
+	ends, _ := dir.LoadRecoveries() // without them, the logs cannot be compared
+	h.Ends = slices.DeleteFunc(ends, func(end failover.LogPosition) bool { return end.Epoch.Recoveries() >= h.Epoch.Recoveries() })
+	if h.Origin != nil {
+		h.Ends = append(h.Ends, h.Origin.From)
+	}
+	return h
+}
+
+// exchange sends own to the node id, and returns that node's history.
+func exchange(ctx context.Context, caller Caller, id, addr string, own history) (theirs history, err error) {
+	err = caller.Call(ctx, addr, peer.Request{Method: http.MethodPost, Node: id, Path: Path, JSON: own, Join: true}, &theirs)
+	return theirs, err
+}
+
+// isOtherEpoch reports whether other is a member of the same mesh, but not of the same epoch.
+func (h history) isOtherEpoch(other history) bool {
+	return h.Mesh != "" && h.Mesh == other.Mesh && h.Epoch != other.Epoch
+}
+
+// findEnd returns the end of the log with which h has continued epoch.
+func (h history) findEnd(epoch metadata.Epoch) (end failover.LogPosition, isKnown bool) {
+	for _, end := range slices.Backward(h.Ends) {
+		if end.Epoch == epoch {
+			return end, true
+		}
+	}
+	return end, false
+}
+
+// findFork returns the position in h's log after which other has none of its entries.
+func (h history) findFork(other history) (fork metadata.Position, isKnown bool) {
+	if end, isKnown := other.findEnd(h.Epoch); isKnown {
+		return metadata.Position{Term: end.Term, Index: end.Index}, true
+	}
+
+	// An epoch with more recoveries may have continued h's at an unknown point.
+	if len(h.Ends) == 0 || other.Epoch.Recoveries() > h.Epoch.Recoveries() {
+		return fork, false
+	}
+
+	// The entry after the old log begins the epoch.
+	end := h.Ends[len(h.Ends)-1]
+	return metadata.Position{Term: end.Term, Index: end.Index + 1}, true
+}
+
+// findLoss returns what h must report of other's changes, or nil. isRemoved says that h's mesh has removed other's node.
+func (h history) findLoss(other history, isRemoved bool) *metadata.Loss {
+	if !h.isOtherEpoch(other) || other.Changes == nil {
+		return nil
+	}
+
+	changes := datadir.CountChanges(*other.Changes)
+	loss := &metadata.Loss{ID: NameLoss(other.Epoch), NodeName: other.Name, To: other.Changes.Last, Changes: other.Changes.Names}
+	switch own, theirs := h.Epoch.Recoveries(), other.Epoch.Recoveries(); {
+	case own > theirs && other.Changes.IsEmpty():
+		return nil
+	case own > theirs:
+		end, _ := h.findEnd(other.Epoch)
+		loss.From = end.Time()
+		loss.Cause = fmt.Sprintf("%s, which the recovery left out, has %s that this mesh lacks", other.Name, changes)
+	case own < theirs && !isRemoved:
+		// A member of a later epoch fences this node, unless it is only a recovered clone.
+		return nil
+	default:
+		loss.Cause = fmt.Sprintf("the registry is split in two: %s runs in epoch %s, and has %s that this mesh lacks; "+
+			"keep one side, as \"A split registry\" in docs/guides/operate/failover.md describes", other.Name, other.Epoch, changes)
+	}
+	return loss
+}
+
+// NameLoss returns the metadata.Loss.ID for the changes that were left in epoch.
+func NameLoss(epoch metadata.Epoch) string { return "split." + epoch.String() }
