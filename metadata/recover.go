@@ -69,6 +69,8 @@ type Recovered struct {
 
 	// Changes are those in the log that are newer than RecoverConfig.Since.
 	Changes Changes
+	// IsSplit says that the node has lately met another epoch with changes that it lacks.
+	IsSplit bool
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
@@ -236,6 +238,7 @@ func (r *recovery) run() (out Recovered, err error) {
 }
 
 func (r *recovery) reachStep(name string) {
+	r.log.Debug("the recovery has reached a step", "step", name)
 	if r.cfg.onStep != nil {
 		r.cfg.onStep(name)
 	}

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -46,6 +48,8 @@ func (r *recovery) preview() (out Recovered, err error) {
 	out.LastCommand.Index, out.LogTime = run.Applied()
 	out.LastCommand.Term = r.commandTerm(out.LastCommand.Index, metas)
 	out.Unfinished = checkNoPendingRecovery(r.cfg.Dir) != nil
+	losses, _ := repair.ListLosses(r.cfg.Dir, time.Now()) // an unreadable record is no sign of a split
+	out.IsSplit = slices.ContainsFunc(losses, func(l Loss) bool { return l.NodeName != "" })
 	if r.cfg.Since != nil {
 		out.Changes = changeLog{r.logs, metas, out.LastCommand, r.state.Level()}.readChanges(*r.cfg.Since)
 		out.Changes.IsIncomplete = out.Changes.IsIncomplete || r.damagedLog != nil

@@ -201,7 +201,7 @@ func (r Recovery) resolveVoters(found metadata.Recovered, id string) (name strin
 		keep = append(keep, ids[v])
 	}
 	if !slices.Contains(keep, id) {
-		return "", nil, fmt.Errorf("this node, %s, is not among those that stay: to join again as a new node, with its blobs, run flotilla recover --rejoin", name)
+		return "", nil, fmt.Errorf("this node, %s, is not among those that stay: to join again as a new node, with its blobs, start it after the recovery, and then run flotilla recover --rejoin", name)
 	}
 	return name, keep, nil
 }

@@ -70,6 +70,7 @@ func readRoutes(t *testing.T) map[string]route {
 func TestOperationsMatchRoutes(t *testing.T) {
 	middleware := map[access]string{
 		forAdmins:           `require(Admin|AdminAndBundleSupport|FleetAdmin|RestorableRepository)\(`,
+		forOperators:        `requireFailoverOperator\(`,
 		forAdminsUnlessOpen: `requireAdminUnlessOpen\(`,
 		forAuditors:         `require(AdminOrAuditor|AdminAndBundleSupport|FleetAdmin)\(`,
 		forTeamAdmins:       `requireManager\(`,

@@ -7,6 +7,7 @@
 //	fence.go       keeps a node from starting after a recovery without it
 //	last_run.go    where the node last ran, so that a copy finds its original
 //	prepare.go     the steps before a start: planned recoveries and new identities
+//	rejoin.go      whether and how a node gives up its epoch for another
 //	recovery.go    starts a new epoch, and records where the log ended
 //	origin.go      the recovery with which the epoch began
 //	comparison.go  what a fenced node and the recovered mesh lack of each other

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -113,95 +112,6 @@ func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slo
 	log.Warn("recovered the mesh with this node's metadata; changes that it had not received are lost",
 		"recovery", plan.ID, "epoch", epoch.String(), "written", found.LogTime, "removed", removed)
 	return records.Finish(plan.ID)
-}
-
-// prepareRejoinIfFenced sets a fenced node's metadata aside so that the node can join the recovered mesh, as
-// Recover does on every node but the first. The fence is removed last, once the node can no longer run in the
-// old epoch. If the recovery removed this node, the node finds out when it joins, and gets a new identity
-// then.
-func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
-	if !f.IsFenced() {
-		return nil
-	}
-
-	state := f.CurrentState()
-	if state.Cluster == "" {
-		// An earlier attempt has ended halfway.
-		if !isManaged && !state.MayRenewIdentity {
-			return nil
-		}
-		_, err := f.setAsideAndUnfence()
-		return err
-	}
-
-	found, err := f.InspectMetadata(nil, log)
-	if err != nil {
-		log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
-		found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
-	}
-
-	c := f.LoadComparison(found)
-	isFailover := c != nil && c.IsFailover
-	hasNothingNewer := c != nil && c.Ahead.IsEmpty()
-	next := State{MayRenewIdentity: !isManaged}
-	switch {
-	case hasNothingNewer && (isManaged || isFailover):
-	case isManaged:
-		next.LastChange = FindLastChange(found)
-		next.MustKeepChanges = found.Cluster.SurviveZone || isFailover
-	default:
-		return nil
-	}
-
-	aside, err := f.PrepareRejoin(found.Cluster, next)
-	if err == nil {
-		log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
-	}
-	return err
-}
-
-// InspectMetadata describes the metadata of the stopped node, with the changes after since unless that is nil.
-func (f *Dir) InspectMetadata(since *metadata.Position, log *slog.Logger) (metadata.Recovered, error) {
-	return metadata.Recover(metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log})
-}
-
-// PrepareRejoin makes the next start join a later epoch of the mesh c, on the conditions in next. It returns the
-// directory to which it has moved the metadata. It can be repeated after an interruption.
-func (f *Dir) PrepareRejoin(c metadata.Cluster, next State) (aside string, err error) {
-	if f.CurrentState().Cluster != "" {
-		if err := f.copyIdentityTo(f.Path(CatalogDir)); err != nil {
-			return "", err
-		}
-	}
-	if err := f.savePendingRejoin(c, next); err != nil {
-		return "", err
-	}
-	return f.setAsideAndUnfence()
-}
-
-func (f *Dir) setAsideAndUnfence() (aside string, err error) {
-	if aside, err = metadata.SetAside(f.Path(CatalogDir)); err != nil {
-		return "", err
-	}
-	return aside, f.Unfence()
-}
-
-// copyIdentityTo copies node.json and node.key into dir, so that an operator can undo a mistaken
-// recovery even after the identity was renewed.
-func (f *Dir) copyIdentityTo(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("data folder: %w", err)
-	}
-	for _, name := range []string{"node.json", "node.key"} {
-		b, err := os.ReadFile(f.Path(name))
-		if err == nil {
-			err = durable.WriteFile(filepath.Join(dir, name), b)
-		}
-		if err != nil {
-			return fmt.Errorf("data folder: %w", err)
-		}
-	}
-	return nil
 }
 
 // RetireIdentity records that this node must not run under its ID again.

@@ -151,6 +151,7 @@ func (s *Service) confirmPreview(ctx context.Context, request admin.FailoverRequ
 	}
 
 	v = s.surveyMembers(ctx, request.Keep, lost)
+	v.self.ID = s.cfg.ID
 	if chosen, err = v.chooseForCommand(request.Zone, request.Without); err != nil {
 		return v, chosen, err
 	}

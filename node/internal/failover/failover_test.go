@@ -158,7 +158,7 @@ func TestNextRequest(t *testing.T) {
 	}
 	s := New(Config{
 		ID: "a0", Name: "a0", Zone: "a", Request: "first", Records: records, Catalog: leaderlessCatalog{},
-		Peers: func() []gossip.Peer { return nil }, Restart: func() {}, Log: slog.New(slog.DiscardHandler),
+		Peers: func() []gossip.Peer { return nil }, Restart: func() {}, Clients: new(fakeNode), Log: slog.New(slog.DiscardHandler),
 	})
 	s.Check(t.Context())
 	if request := s.pendingRecoveryRequest(); request != "" || records.Plan() != nil {

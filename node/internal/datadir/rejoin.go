@@ -1,0 +1,156 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// errNoOtherEpoch keeps a member of a healthy mesh from giving up its metadata.
+var errNoOtherEpoch = errors.New("this node has not met a mesh that was recovered without it: start it once it can reach that mesh, " +
+	"and it says whether it needs this command")
+
+// RejoinPlan is what flotilla recover --rejoin would do.
+type RejoinPlan struct {
+	Cluster metadata.Cluster // has the epoch that the node gives up
+	Lost    metadata.Changes
+
+	// unreported is the node's last change, unless the recovered mesh knows what it lacks. The node compares it when it joins.
+	unreported LogPosition
+}
+
+// PlanRejoin returns what a stopped node would give up to join another epoch of its mesh.
+func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
+	state := f.CurrentState()
+	unknown := metadata.Changes{IsIncomplete: true}
+	plan := RejoinPlan{Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}}
+	if state.Returning != "" {
+		plan.unreported = state.LastChange
+		plan.Lost.IsIncomplete = state.MustKeepChanges
+		return plan, nil
+	}
+
+	// If both sides were recovered, this one loses all changes of its epoch.
+	var since *metadata.Position
+	if origin := f.LoadOrigin(); origin != nil && !f.IsFenced() {
+		since = &metadata.Position{Term: origin.From.Term, Index: origin.From.Index + 1}
+	}
+	found, err := f.InspectMetadata(since, log)
+	if !found.IsSplit && !f.IsFenced() {
+		return plan, errNoOtherEpoch
+	}
+	if err != nil {
+		plan.Lost = unknown
+		return plan, nil
+	}
+
+	if c := f.LoadComparison(found); c != nil && f.IsFenced() {
+		plan.Lost = c.Ahead
+		return plan, nil
+	}
+	plan.Lost = found.Changes
+	plan.Lost.IsIncomplete = true
+	plan.unreported = FindLastChange(found)
+	return plan, nil
+}
+
+// Rejoin carries out plan, and returns the directory that has the old metadata.
+func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
+	aside, err = f.prepareRejoin(plan.Cluster, State{MayRenewIdentity: true, LastChange: plan.unreported})
+	return cmp.Or(aside, metadata.Aside(f.Path(CatalogDir))), err
+}
+
+// prepareRejoinIfFenced sets a fenced node's metadata aside so that the node can join the recovered mesh, as
+// Recover does on every node but the first. The fence is removed last, once the node can no longer run in the
+// old epoch. If the recovery removed this node, the node finds out when it joins, and gets a new identity
+// then.
+func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
+	if !f.IsFenced() {
+		return nil
+	}
+
+	state := f.CurrentState()
+	if state.Cluster == "" {
+		// An earlier attempt has ended halfway.
+		if !isManaged && !state.MayRenewIdentity {
+			return nil
+		}
+		_, err := f.setAsideAndUnfence()
+		return err
+	}
+
+	found, err := f.InspectMetadata(nil, log)
+	if err != nil {
+		log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
+		found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
+	}
+
+	c := f.LoadComparison(found)
+	isFailover := c != nil && c.IsFailover
+	hasNothingNewer := c != nil && c.Ahead.IsEmpty()
+	next := State{MayRenewIdentity: !isManaged}
+	switch {
+	case hasNothingNewer && (isManaged || isFailover):
+	case isManaged:
+		next.LastChange = FindLastChange(found)
+		next.MustKeepChanges = found.Cluster.SurviveZone || isFailover
+	default:
+		return nil
+	}
+
+	aside, err := f.prepareRejoin(found.Cluster, next)
+	if err == nil {
+		log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
+	}
+	return err
+}
+
+// InspectMetadata describes the metadata of the stopped node, with the changes after since unless that is nil.
+func (f *Dir) InspectMetadata(since *metadata.Position, log *slog.Logger) (metadata.Recovered, error) {
+	return metadata.Recover(metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: f.CurrentState().ID, DryRun: true, Since: since, Log: log})
+}
+
+// prepareRejoin makes the next start join a later epoch of the mesh c, on the conditions in next. It returns the
+// directory to which it has moved the metadata. It can be repeated after an interruption.
+func (f *Dir) prepareRejoin(c metadata.Cluster, next State) (aside string, err error) {
+	if f.CurrentState().Cluster != "" {
+		if err := f.copyIdentityTo(f.Path(CatalogDir)); err != nil {
+			return "", err
+		}
+	}
+	if err := f.savePendingRejoin(c, next); err != nil {
+		return "", err
+	}
+	return f.setAsideAndUnfence()
+}
+
+func (f *Dir) setAsideAndUnfence() (aside string, err error) {
+	if aside, err = metadata.SetAside(f.Path(CatalogDir)); err != nil {
+		return "", err
+	}
+	return aside, f.Unfence()
+}
+
+// copyIdentityTo copies node.json and node.key into dir, so that an operator can undo a mistaken
+// recovery even after the identity was renewed.
+func (f *Dir) copyIdentityTo(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	for _, name := range []string{"node.json", "node.key"} {
+		b, err := os.ReadFile(f.Path(name))
+		if err == nil {
+			err = durable.WriteFile(filepath.Join(dir, name), b)
+		}
+		if err != nil {
+			return fmt.Errorf("data folder: %w", err)
+		}
+	}
+	return nil
+}

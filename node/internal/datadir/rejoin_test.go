@@ -1,0 +1,255 @@
+package datadir
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
+)
+
+var newerPush = metadata.Changes{Images: 1, Names: []string{"push of app:v2"}}
+
+// compared stores c for the directory's own log, after change has edited it.
+func compared(c Comparison, change ...func(*Comparison)) event {
+	return func(f *Dir) error {
+		found, err := f.InspectMetadata(nil, discard)
+		c.Own = FindLastChange(found)
+		for _, edit := range change {
+			edit(&c)
+		}
+		return errors.Join(err, f.SaveComparison(c))
+	}
+}
+
+func ofEarlierLog(c *Comparison) { c.Own.Index-- }
+
+func planFailover(f *Dir) error {
+	b, _ := json.Marshal(failover.Plan{ID: "x", Epoch: 1, Keep: []string{keptID}, Zone: "a", Backup: "saved.tar"})
+	return writeFile(failoverFile, fmt.Sprintf(`{"ids": [{"id": "x", "promisedTo": "self"}], "plan": %s}`, b))(f)
+}
+
+func TestWhenAFencedNodeRejoins(t *testing.T) {
+	member := foundMesh(t)
+	afterFailover := Comparison{IsFailover: true}
+	halfway := func(state State) event {
+		return func(f *Dir) error { return f.savePendingRejoin(metadata.Cluster{ID: f.state.Cluster, Epoch: 1}, state) }
+	}
+	for name, row := range map[string]struct {
+		event     event
+		isManaged bool
+		want      string
+	}{
+		"nothing newer after a failover":   {event: compared(afterFailover), want: "rejoins"},
+		"nothing newer after recover":      {event: compared(Comparison{}), want: "stays"},
+		"a newer push":                     {event: compared(Comparison{IsFailover: true, Ahead: newerPush}), want: "stays"},
+		"a newer block":                    {event: compared(Comparison{IsFailover: true, Ahead: metadata.Changes{Settings: 1}}), want: "stays"},
+		"a log with a gap":                 {event: compared(Comparison{IsFailover: true, Ahead: metadata.Changes{IsIncomplete: true}}), want: "stays"},
+		"the comparison of an earlier log": {event: compared(afterFailover, ofEarlierLog), want: "stays"},
+		"a damaged comparison":             {event: writeFile(comparisonFile, "{"), want: "stays"},
+		"an interrupted rejoin":            {event: halfway(State{MayRenewIdentity: true}), want: "rejoins"},
+		"an interrupted recover":           {event: halfway(State{}), want: "stays"},
+		"managed, nothing newer":           {event: compared(Comparison{}), isManaged: true, want: "rejoins"},
+		"managed, newer after --recover":   {event: compared(Comparison{Ahead: newerPush}), isManaged: true, want: "rejoins and reports"},
+		"managed, newer after a failover":  {event: compared(Comparison{IsFailover: true, Ahead: newerPush}), isManaged: true, want: "waits"},
+	} {
+		f := copyAfter(t, member, fence, row.event)
+		_, err := f.PrepareToStart(row.isManaged, false, discard)
+
+		got := "rejoins"
+		switch state := f.CurrentState(); {
+		case errors.Is(err, ErrFenced) && metadata.Exists(f.Path(CatalogDir)):
+			got = "stays"
+		case err != nil || state.Returning == "" || state.MayRenewIdentity == row.isManaged || metadata.Exists(f.Path(CatalogDir)):
+			got = fmt.Sprintf("ends with %v and %+v", err, state)
+		case state.MustKeepChanges:
+			got = "waits"
+		case state.LastChange.Index > 0:
+			got = "rejoins and reports"
+		}
+		if got != row.want {
+			t.Errorf("%s: the node %s, want that it %s", name, got, row.want)
+		}
+	}
+}
+
+func TestRemovedNodeRenewsItsIdentityOnlyIfAllowed(t *testing.T) {
+	member := foundMesh(t)
+	f := copyAfter(t, member, fence, compared(Comparison{IsFailover: true}))
+	_, err := f.PrepareToStart(false, false, discard)
+	requireSuccess(t, errors.Join(err, f.RetireIdentity()))
+	if _, err := Inspect(f.Root, false); err != nil {
+		t.Errorf("the check before a start: %v, want none, because the start renews the identity", err)
+	}
+
+	_, err = f.PrepareToStart(false, false, discard)
+	if state := f.CurrentState(); err != nil || state.ID == member.state.ID || state.Returning != member.state.Cluster || state.MayRenewIdentity {
+		t.Errorf("the next start: %v with %+v, want a new ID for the same mesh, which may not be renewed again", err, state)
+	}
+}
+
+func TestPlanRejoin(t *testing.T) {
+	member := foundMesh(t)
+	split := writeFile("raft/loss.json", `{"Losses": [{"At": "2999-01-01T00:00:00Z", "NodeName": "other"}]}`)
+	otherLoss := writeFile("raft/loss.json", `{"Losses": [{"At": "2999-01-01T00:00:00Z"}]}`)
+	waiting := func(mustKeep bool) event {
+		state := State{LastChange: LogPosition{Index: 9}, MustKeepChanges: mustKeep}
+		return func(f *Dir) error { return f.savePendingRejoin(metadata.Cluster{ID: f.state.Cluster, Epoch: 1}, state) }
+	}
+	for name, row := range map[string]struct {
+		events []event
+		want   string
+	}{
+		"a healthy member":           {want: "refused"},
+		"a member with another loss": {events: []event{otherLoss}, want: "refused"},
+		"nothing newer":              {events: []event{fence, compared(Comparison{})}, want: "no changes"},
+		"a newer push":               {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
+		"not compared":               {events: []event{fence}, want: "an unknown number of changes, to report"},
+		"compared before more":       {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
+		"unreadable metadata":        {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
+		"one side of a split":        {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
+		"a repeat":                   {events: []event{waiting(false)}, want: "no changes, to report"},
+		"a node that waits":          {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
+	} {
+		f := copyAfter(t, member, row.events...)
+		plan, err := f.PlanRejoin(discard)
+		got := CountChanges(plan.Lost)
+		if plan.unreported.Index > 0 {
+			got += ", to report"
+		}
+		if errors.Is(err, errNoOtherEpoch) {
+			got = "refused"
+		}
+		if got != row.want {
+			t.Errorf("%s: the plan has %s (%v), want %s", name, got, err, row.want)
+		}
+		if err != nil {
+			continue
+		}
+
+		aside, err := f.Rejoin(plan)
+		want := State{ID: member.state.ID, Returning: member.state.Cluster, After: 1, MayRenewIdentity: true, LastChange: plan.unreported}
+		if err != nil || aside != f.Path("raft.aside-1") || f.CurrentState() != want || f.IsFenced() {
+			t.Errorf("%s: the rejoin: %v, with %+v and %q; want %+v, the metadata aside, and no fence", name, err, f.CurrentState(), aside, want)
+		}
+	}
+}
+
+func TestFenceNamesChangesBeforeAdvice(t *testing.T) {
+	f := copyAfter(t, foundMesh(t), compared(Comparison{}))
+	if err := f.Fence(2); strings.Contains(err.Error(), "no changes") || !strings.Contains(err.Error(), "--accept-loss") {
+		t.Errorf("a new fence says %q, want it to ignore the comparison of an earlier one", err)
+	}
+
+	many := metadata.Changes{Images: 6, IsIncomplete: true, Names: []string{"a\nb", "2", "3", "4", "5", "6"}}
+	requireSuccess(t, compared(Comparison{Ahead: many, Behind: newerPush})(f))
+	message := f.checkNotFenced().Error()
+	names, advice, _ := strings.Cut(message, "--rejoin")
+	isNamed := strings.Contains(names, "at least 6 changes") && strings.Contains(names, "4, 5, ...") && strings.Contains(names, "app:v2")
+	if !isNamed || !strings.HasPrefix(advice, " --accept-loss") || strings.Contains(message, "\n") {
+		t.Errorf("the fence says %q, want one line with both sides' changes, and then the command", message)
+	}
+}
+
+// stepHandler calls itself for each step that a recovery logs.
+type stepHandler func(step string)
+
+func (h stepHandler) Enabled(context.Context, slog.Level) bool { return true }
+func (h stepHandler) WithAttrs([]slog.Attr) slog.Handler       { return h }
+func (h stepHandler) WithGroup(string) slog.Handler            { return h }
+
+func (h stepHandler) Handle(_ context.Context, r slog.Record) error {
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == "step" {
+			h(a.Value.String())
+		}
+		return true
+	})
+	return nil
+}
+
+// The node is not managed. A copy of its directory stands for a kill at each step.
+func TestFailoverIsFinishedOrDroppedAfterAKill(t *testing.T) {
+	member := foundMesh(t)
+	f := copyAfter(t, member, planFailover)
+	killed := map[string]*Dir{"planned": copyAfter(t, f)}
+	_, err := f.PrepareToStart(false, true, slog.New(stepHandler(func(step string) { killed[step] = copyAfter(t, f) })))
+	requireSuccess(t, err)
+	killed["finished"] = copyAfter(t, f)
+
+	for _, step := range []string{"planned", "begun", "applied", "appended", "decided", "snapshot", "emptied", "finished"} {
+		f := killed[step]
+		if f == nil {
+			t.Fatalf("the recovery has no step %s", step)
+		}
+		records, err := f.PrepareToStart(false, false, discard)
+		if err != nil || records.Plan() != nil {
+			t.Fatalf("the start after %s: %v, want no error and no plan", step, err)
+		}
+
+		origin := f.LoadOrigin()
+		if step == "planned" {
+			if f.CurrentState().Epoch != 1 || origin != nil {
+				t.Errorf("a new process has begun epoch %s from an old plan, want it dropped", f.CurrentState().Epoch)
+			}
+			continue
+		}
+		if origin == nil || origin.Zone != "a" || origin.From.Epoch != 1 || origin.Backup != "saved.tar" ||
+			len(origin.Kept) != 2 || origin.Kept[0].ID != member.state.ID || len(origin.Removed) != 1 || origin.Removed[0].ID != removedID {
+			t.Errorf("after %s, epoch %s has the origin %+v, want the failover from epoch 1 without one member", step, f.CurrentState().Epoch, origin)
+		}
+	}
+}
+
+func TestUnmanagedNodeIgnoresThePlanOfASetting(t *testing.T) {
+	f := copyAfter(t, foundMesh(t), planRecovery(1))
+	if _, err := f.PrepareToStart(false, true, discard); err != nil || f.CurrentState().Epoch != 1 {
+		t.Errorf("the start: %v, in epoch %s; want epoch 1", err, f.CurrentState().Epoch)
+	}
+}
+
+func TestOriginBelongsToOneEpoch(t *testing.T) {
+	f := copyAfter(t, foundMesh(t))
+	kept := []failover.Node{{ID: keptID}}
+	for name, row := range map[string]struct {
+		origin  failover.Origin
+		isValid bool
+	}{
+		"this epoch":      {failover.Origin{Epoch: 1, Kept: kept}, true},
+		"another epoch":   {failover.Origin{Epoch: 2, Kept: kept}, false},
+		"unfinished":      {failover.Origin{Kept: kept}, false},
+		"without members": {failover.Origin{Epoch: 1}, false},
+	} {
+		requireSuccess(t, f.SaveOrigin(row.origin))
+		if got := f.LoadOrigin(); (got != nil) != row.isValid {
+			t.Errorf("%s: the origin is %+v, want one: %v", name, got, row.isValid)
+		}
+	}
+
+	// A recovery that an earlier version has begun stores no origin.
+	requireSuccess(t, errors.Join(f.SaveOrigin(failover.Origin{Epoch: 2, Kept: kept}), f.completeOrigin(1)))
+	if got := f.LoadOrigin(); got != nil {
+		t.Errorf("the origin of another epoch has become %+v, want it left alone", got)
+	}
+}
+
+func TestRejoinRemovesTheFenceLast(t *testing.T) {
+	f := copyAfter(t, foundMesh(t), fence)
+	plan, err := f.PlanRejoin(discard)
+	requireSuccess(t, err)
+	rejoin := func() error {
+		_, err := f.Rejoin(plan)
+		return err
+	}
+	disktrace.ExpectOrder(t, f.Root, rejoin, "rename * node.json", "rename raft raft.aside-1", "sync .", "remove fenced")
+	if _, err := os.Stat(f.Path("blobs/a")); err != nil {
+		t.Errorf("the blob after a rejoin: %v, want it kept", err)
+	}
+}

@@ -1,0 +1,345 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// zonedNodes is a mesh of a1 and a2, which were its voters with b1, and of b1, b2 and b3. The map has those that run.
+type zonedNodes map[string]*zonedNode
+
+type zonedNode struct {
+	*fakeNode
+	reaches     []string // the stopped nodes that answer only this one
+	oldStatus   int      // unless 0, the status with which an earlier version or a broken node answers
+	backupErr   error
+	writeErr    error
+	origin      *Origin
+	keepsInZone bool // the goal is "survive node"
+}
+
+func (n *zonedNode) Cluster() metadata.Cluster {
+	return metadata.Cluster{ID: n.mesh, Epoch: 4, SurviveZone: !n.keepsInZone}
+}
+
+// zonedLink delivers the requests of one node.
+type zonedLink struct {
+	nodes zonedNodes
+	from  string
+}
+
+func (l zonedLink) RoundTrip(r *http.Request) (*http.Response, error) {
+	to := l.nodes[r.URL.Hostname()]
+	if to == nil || r.Method == to.ignores {
+		return nil, io.EOF
+	}
+
+	w := httptest.NewRecorder()
+	switch to.oldStatus {
+	case 0:
+	case http.StatusOK:
+		r.URL.RawQuery = ""
+	default:
+		w.WriteHeader(to.oldStatus)
+		return w.Result(), nil
+	}
+	refuse := func(w http.ResponseWriter, _ error) { w.WriteHeader(http.StatusServiceUnavailable) }
+	to.Handler(func(*http.Request) string { return l.from }, refuse)(w, r)
+	return w.Result(), nil
+}
+
+func (nodes zonedNodes) start(t *testing.T, name string) *zonedNode {
+	status := metadata.Status{Voters: []string{"a1", "a2", "b1"}, LastContact: time.Hour}
+	n := &zonedNode{fakeNode: &fakeNode{mesh: "mesh", index: 9, status: status}}
+	for _, member := range []string{"a1", "a2", "b1", "b2", "b3"} {
+		n.members = append(n.members, metadata.Member{ID: member, Name: member, Zone: member[:1]})
+	}
+
+	n.Service = New(Config{
+		ID: name, Name: name, Zone: name[:1], Records: &Records{path: filepath.Join(t.TempDir(), "records")},
+		Catalog: n, Clients: n, Client: &http.Client{Transport: zonedLink{nodes, name}}, Restart: func() { n.restarts++ },
+		IsRunning:     func(_ context.Context, id string) bool { return nodes[id] != nil || slices.Contains(n.reaches, id) },
+		CheckWritable: func(context.Context) error { return n.writeErr },
+		SaveBackup:    func(context.Context) (string, error) { return "saved.tar", n.backupErr },
+		LoadOrigin:    func() *Origin { return n.origin },
+		SettleDelay:   10 * time.Second, Log: slog.New(slog.DiscardHandler),
+	})
+	nodes[name] = n
+	return n
+}
+
+func startAfterLossOfZone(t *testing.T) zonedNodes {
+	nodes := zonedNodes{}
+	for _, name := range []string{"b1", "b2", "b3"} {
+		nodes.start(t, name)
+	}
+	return nodes
+}
+
+// addMember makes name a member, which runs unless it is lost.
+func (nodes zonedNodes) addMember(t *testing.T, name string, isLost bool) {
+	if !isLost {
+		nodes.start(t, name)
+	}
+	for _, n := range nodes {
+		n.members = append(n.members, metadata.Member{ID: name, Name: name, Zone: name[:1]})
+	}
+}
+
+func TestPreviewOfFailover(t *testing.T) {
+	stop := func(names ...string) func(zonedNodes) {
+		return func(nodes zonedNodes) {
+			for _, name := range names {
+				delete(nodes, name)
+			}
+		}
+	}
+	promise := func(to string, epoch metadata.Epoch) func(zonedNodes) {
+		return func(nodes zonedNodes) {
+			nodes["b3"].cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: to, Epoch: epoch}}
+		}
+	}
+	withOffice := func(index uint64) func(zonedNodes) {
+		return func(nodes zonedNodes) {
+			nodes.addMember(t, "0ffice", false)
+			nodes["0ffice"].index = index
+		}
+	}
+
+	for name, row := range map[string]struct {
+		change  func(zonedNodes)
+		zone    string
+		without []string
+		want    string // the chosen node, or a part of the refusal
+	}{
+		"equal logs":                   {want: "b1"},
+		"a newer log":                  {change: func(n zonedNodes) { n["b3"].index++ }, want: "b3"},
+		"an unknown zone":              {zone: "B", want: `no zone "B"`},
+		"the lost zone":                {zone: "a", want: "0 of the 2 members"},
+		"an unknown node":              {without: []string{"b4"}, want: "no such member"},
+		"one zone":                     {change: func(n zonedNodes) { n["b2"].members[0].Zone, n["b2"].members[1].Zone = "b", "b" }, want: "only one zone"},
+		"the asked node is empty":      {change: func(n zonedNodes) { n["b2"].mesh = "" }, want: "ask another survivor"},
+		"a survivor has a leader":      {change: func(n zonedNodes) { n["b3"].status.Leader = "a1" }, want: "b3 has a leader"},
+		"most voters answer":           {change: func(n zonedNodes) { n.start(t, "a1") }, without: []string{"a2"}, want: "most voters"},
+		"a lost node answers another":  {change: func(n zonedNodes) { n["b3"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b3"},
+		"a silent survivor":            {change: stop("b3"), want: "--without b3"},
+		"a lost survivor":              {change: stop("b3"), without: []string{"b3"}, want: "b1"},
+		"too many of them":             {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
+		"half of the zone":             {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
+		"--without a running node":     {without: []string{"b3"}, want: "b3 is in --without"},
+		"an office survives":           {change: withOffice(9), want: "b1"},
+		"with a newer log":             {change: withOffice(10), want: "0ffice has changes that zone b lacks"},
+		"half of an office survives":   {change: func(n zonedNodes) { n.addMember(t, "c1", false); n.addMember(t, "c2", true) }, want: "c1 of zone c answers"},
+		"a survivor of version 0.9.0":  {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusOK }, want: "b3 runs version 0.9.0 or earlier"},
+		"a survivor without the route": {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusNotFound }, want: "b3 runs version 0.9.0 or earlier"},
+		"an unreadable log":            {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusServiceUnavailable }, want: "metadata of b3"},
+		"a damaged log":                {change: func(n zonedNodes) { n["b3"].status.IsAbstaining = true }, want: "metadata of b3"},
+		"a promise to an absent node":  {change: promise("a1", 4), want: "a1 was chosen"},
+		"in an earlier epoch":          {change: promise("a1", 3), want: "b1"},
+		"a promise to a survivor":      {change: promise("b2", 4), want: "b1"},
+		"a used ID":                    {change: promise("", 4), want: "b1"},
+	} {
+		nodes := startAfterLossOfZone(t)
+		if row.change != nil {
+			row.change(nodes)
+		}
+		if row.zone == "" {
+			row.zone = "b"
+		}
+
+		preview, err := nodes["b2"].Describe(t.Context(), row.zone, row.without)
+		isRefused := errors.Is(err, oci.ErrConflict) && strings.Contains(err.Error(), row.want) && len(row.want) > 2
+		isPossible := err == nil && preview.State == admin.FailoverPossible && preview.NewestLog == row.want
+		if !isRefused && !isPossible {
+			t.Errorf("%s: the preview is %+v, %v; want %q", name, preview, err, row.want)
+		}
+	}
+}
+
+func TestPreviewNamesTheRisk(t *testing.T) {
+	for name, row := range map[string]struct {
+		change func(zonedNodes)
+		want   bool
+	}{
+		"survive zone":        {change: func(zonedNodes) {}},
+		"survive node":        {change: func(n zonedNodes) { n["b2"].keepsInZone = true }, want: true},
+		"a survivor was out":  {change: func(n zonedNodes) { n["b2"].members[4].Out = true }, want: true},
+		"a lost node was out": {change: func(n zonedNodes) { n["b2"].members[0].Out = true }},
+		"two zones were lost": {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, want: true},
+	} {
+		nodes := startAfterLossOfZone(t)
+		row.change(nodes)
+		if preview, err := nodes["b2"].Describe(t.Context(), "b", nil); err != nil || preview.MayLosePushes != row.want {
+			t.Errorf("%s: the preview is %+v, %v; want MayLosePushes %v", name, preview, err, row.want)
+		}
+	}
+}
+
+// A node that has started during the outage must not pass that off as a contact.
+func TestLastContact(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := startAfterLossOfZone(t)
+		time.Sleep(time.Hour)
+		if preview, _ := nodes["b2"].Describe(t.Context(), "b", nil); !preview.LastContact.Equal(nodes["b2"].LogTime()) {
+			t.Errorf("without a contact since the start, the last is %s, want the time of the log", preview.LastContact)
+		}
+
+		nodes["b1"].status.LastContact = time.Minute
+		nodes["b3"].status.LastContact = 2 * time.Minute
+		if preview, _ := nodes["b2"].Describe(t.Context(), "b", nil); time.Since(preview.LastContact) != time.Minute {
+			t.Errorf("the last contact is %s, want the latest, a minute ago", preview.LastContact)
+		}
+	})
+}
+
+func TestWhenACommandActs(t *testing.T) {
+	type change func(nodes zonedNodes, second int)
+	at := func(when int, do func(zonedNodes)) change {
+		return func(nodes zonedNodes, second int) {
+			if second == when {
+				do(nodes)
+			}
+		}
+	}
+	seeLeaderOnce := func(nodes zonedNodes, second int) { nodes["b3"].status.Leader = map[int]string{5: "a1"}[second] }
+
+	for name, row := range map[string]struct {
+		change    change
+		abandoned string // "" if it acts after the delay
+	}{
+		"nothing changes":          {change: at(0, func(zonedNodes) {})},
+		"a leader for a moment":    {change: seeLeaderOnce, abandoned: "has a leader"},
+		"a lost node returns":      {change: at(9, func(n zonedNodes) { n["b2"].reaches = []string{"a1"} }), abandoned: "a1 is not lost"},
+		"a survivor stops":         {change: at(9, func(n zonedNodes) { n["b3"].ignores = http.MethodGet }), abandoned: "no answer from b3"},
+		"another log grows":        {change: at(9, func(n zonedNodes) { n["b3"].index++ }), abandoned: "b3 has the newest log"},
+		"a member has left":        {change: at(9, func(n zonedNodes) { n["b1"].members = n["b1"].members[:4] }), abandoned: "has changed"},
+		"the backup fails":         {change: at(0, func(n zonedNodes) { n["b1"].backupErr = io.ErrShortWrite }), abandoned: "cannot save a backup"},
+		"a promise is missing":     {change: at(0, func(n zonedNodes) { n["b3"].ignores = http.MethodPost }), abandoned: "b3 gives no promise"},
+		"the process is suspended": {change: at(3, func(zonedNodes) { time.Sleep(commandTTL) }), abandoned: "expired"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := startAfterLossOfZone(t)
+			chosen := nodes["b1"]
+			preview, _ := nodes["b2"].Describe(t.Context(), "b", nil)
+			for _, via := range []string{"b2", "b1"} {
+				if state, err := nodes[via].Start(t.Context(), preview.ToRequest(nil)); err != nil || state.State != admin.FailoverRunning {
+					t.Fatalf("%s: the command through %s: %+v, %v; want it to run", name, via, state, err)
+				}
+			}
+			if state, err := nodes["b3"].Describe(t.Context(), "b", nil); err != nil || state.State != admin.FailoverRunning {
+				t.Errorf("%s: the progress is %+v, %v; want it running", name, state, err)
+			}
+
+			actedAt := 0
+			for second := range 20 {
+				row.change(nodes, second)
+				chosen.CheckCommand(t.Context())
+				if chosen.restarts > 0 && actedAt == 0 {
+					actedAt = second
+				}
+				time.Sleep(time.Second)
+			}
+
+			plan := chosen.cfg.Records.Plan()
+			_, abandoned := chosen.command.describe()
+			switch {
+			case row.abandoned != "":
+				if plan != nil || chosen.restarts > 0 || !strings.Contains(abandoned, row.abandoned) {
+					t.Errorf("%s: the plan is %+v and the reason %q, want none and %q", name, plan, abandoned, row.abandoned)
+				}
+			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Backup == "" || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
+				t.Errorf("%s: %d restarts, the first after %d s, with %+v; want one after 10 s that keeps b2 and b3", name, chosen.restarts, actedAt, plan)
+			case !chosen.expectsRestart || !nodes["b3"].expectsRestart:
+				t.Errorf("%s: a survivor does not hold its clients, want all to", name)
+			}
+		})
+	}
+}
+
+func TestCommandMustMatchItsPreview(t *testing.T) {
+	for name, change := range map[string]func(zonedNodes, *admin.FailoverRequest){
+		"another epoch":    func(_ zonedNodes, r *admin.FailoverRequest) { r.Epoch = "3" },
+		"an unknown node":  func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = append(r.Keep, "b4") },
+		"no nodes":         func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = nil },
+		"an unknown zone":  func(_ zonedNodes, r *admin.FailoverRequest) { r.Zone = "d" },
+		"a silent office":  func(n zonedNodes, _ *admin.FailoverRequest) { delete(n, "c1") },
+		"a silent chosen":  func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].ignores = http.MethodPut },
+		"another is begun": func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].command.add(admin.FailoverRequest{Zone: "b"}) },
+	} {
+		nodes := startAfterLossOfZone(t)
+		nodes.addMember(t, "c1", false)
+		preview, _ := nodes["b2"].Describe(t.Context(), "b", nil)
+		request := preview.ToRequest(nil)
+		change(nodes, &request)
+
+		_, err := nodes["b2"].Start(t.Context(), request)
+		if c := nodes["b1"].command.get(); !errors.Is(err, oci.ErrConflict) || (c != nil && c.Epoch != "") {
+			t.Errorf("%s: the command gives %v and leaves %+v, want a refusal and nothing", name, err, c)
+		}
+	}
+}
+
+func TestResultOfFailover(t *testing.T) {
+	for name, row := range map[string]struct {
+		change func(zonedNodes)
+		want   string // the state, or "" for a refusal
+	}{
+		"all are writable":       {func(zonedNodes) {}, admin.FailoverDone},
+		"one is not":             {func(n zonedNodes) { n["b3"].writeErr = io.EOF }, admin.FailoverRunning},
+		"one is silent":          {func(n zonedNodes) { delete(n, "b3") }, admin.FailoverRunning},
+		"it was to another zone": {func(n zonedNodes) { n["b2"].origin.Zone = "c" }, ""},
+		"the old zone is back":   {func(n zonedNodes) { n.addMember(t, "a9", true) }, ""},
+		"the leader is lost now": {func(n zonedNodes) { n["b2"].status.Leader = "" }, ""},
+	} {
+		nodes := startAfterLossOfZone(t)
+		for _, n := range nodes {
+			n.members = n.members[2:]
+			n.status.Leader = "b1"
+			n.origin = &Origin{Zone: "b", Kept: []Node{{ID: "b1"}, {ID: "b2"}, {ID: "b3"}}}
+		}
+		row.change(nodes)
+
+		if result, err := nodes["b2"].Describe(t.Context(), "b", nil); result.State != row.want {
+			t.Errorf("%s: the result is %+v, %v; want the state %q", name, result, err, row.want)
+		}
+	}
+}
+
+func TestNodeIsWritableOnlyWithTheOtherSurvivors(t *testing.T) {
+	nodes := startAfterLossOfZone(t)
+	for _, n := range nodes {
+		n.members = n.members[2:]
+		n.status.Leader = "b1"
+	}
+
+	for _, step := range []struct {
+		what       string
+		change     func()
+		isWritable bool
+	}{
+		{"without a failover", func() { nodes["b3"].ignores = http.MethodGet }, true},
+		{"while b3 is silent", nodes["b1"].ExpectRestart, false},
+		{"while b3 has no leader", func() { nodes["b3"].ignores, nodes["b3"].status.Leader = "", "" }, false},
+		{"while b3 has no log", func() { nodes["b3"].status.Leader, nodes["b3"].index = "b1", 0 }, false},
+		{"once b3 is back", func() { nodes["b3"].index = 9 }, true},
+	} {
+		step.change()
+		if err := nodes["b1"].CheckSurvivorsAreBack(t.Context()); (err == nil) != step.isWritable {
+			t.Errorf("%s: %v, want writable: %v", step.what, err, step.isWritable)
+		}
+	}
+}

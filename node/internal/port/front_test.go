@@ -1,0 +1,228 @@
+package port
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+const frontContent = "0123456789"
+
+func newBackend(h http.HandlerFunc) Backend {
+	return Backend{Handler: h, Ready: func() error { return nil }, MayRestart: func() bool { return true }}
+}
+
+func serveFrontContent(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Etag", `"a"`)
+	http.ServeContent(w, r, "", time.Time{}, strings.NewReader(frontContent))
+}
+
+// stallAfter sends the first n bytes of the response, and fails once its request is interrupted.
+func stallAfter(n int, etag string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Etag", etag)
+		http.ServeContent(&stallingWriter{w, r.Context(), n}, r, "", time.Time{}, strings.NewReader(frontContent))
+	}
+}
+
+type stallingWriter struct {
+	http.ResponseWriter
+	ctx  context.Context
+	left int
+}
+
+func (w *stallingWriter) Write(p []byte) (int, error) {
+	_, _ = w.ResponseWriter.Write(p[:w.left])
+	_ = http.NewResponseController(w.ResponseWriter).Flush()
+	<-w.ctx.Done()
+	panic(http.ErrAbortHandler)
+}
+
+// fetch returns the body of a successful response, or else its status, or "broken".
+func fetch(t *testing.T, method, url, byteRange string) string {
+	req, _ := http.NewRequest(method, url, nil)
+	if byteRange != "" {
+		req.Header.Set("Range", "bytes="+byteRange)
+	}
+	resp, err := simnet.Of(t).Client().Do(req)
+	if err != nil {
+		return "broken"
+	}
+	defer resp.Body.Close()
+
+	body, err := io.ReadAll(resp.Body)
+	switch {
+	case err != nil:
+		return "broken"
+	case resp.StatusCode >= http.StatusBadRequest || resp.Header.Get("Retry-After") != "":
+		return resp.Status[:3]
+	}
+	return string(bytes.TrimSpace(body))
+}
+
+func TestRestartIsHiddenFromReads(t *testing.T) {
+	failWhenInterrupted := func(status int) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			<-r.Context().Done()
+			if status != 0 {
+				w.Header().Set("Retry-After", "5")
+				http.Error(w, "stopping", status)
+			}
+		}
+	}
+	refuse := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) }
+	ignoreRange := func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Range")
+		serveFrontContent(w, r)
+	}
+
+	for name, row := range map[string]struct {
+		before, after http.HandlerFunc
+		byteRange     string
+		want          string
+	}{
+		"an error of the old node":  {before: failWhenInterrupted(http.StatusNotFound), want: frontContent},
+		"no answer of the old node": {before: failWhenInterrupted(0), want: frontContent},
+		"an error of the new node":  {before: failWhenInterrupted(0), after: refuse, want: "401"},
+		"half a body":               {before: stallAfter(4, `"a"`), want: frontContent},
+		"half a range":              {before: stallAfter(2, `"a"`), byteRange: "3-7", want: "34567"},
+		"content without a tag":     {before: stallAfter(4, ""), want: "broken"},
+		"content that has changed":  {before: stallAfter(4, `"b"`), want: "broken"},
+		"the rest is refused":       {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
+		"the new node sends it all": {before: stallAfter(4, `"a"`), after: ignoreRange, want: "broken"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				front := new(Front)
+				front.Attach(newBackend(row.before))
+				url := simnet.Of(t).StartServer(front).URL + "/v2/app/blobs/a"
+				if row.after == nil {
+					row.after = serveFrontContent
+				}
+
+				var restart sync.WaitGroup
+				defer restart.Wait()
+				restart.Go(func() {
+					time.Sleep(time.Second)
+					front.Detach(t.Context())
+					time.Sleep(time.Second)
+					front.Attach(newBackend(row.after))
+				})
+				began := time.Now()
+				if got := fetch(t, http.MethodGet, url, row.byteRange); got != row.want || time.Since(began) > 3*time.Second {
+					t.Errorf("the client gets %q after %s, want %q once the new node runs", got, time.Since(began), row.want)
+				}
+			})
+		})
+	}
+}
+
+func TestFailingPullIsRepeatedOnlyDuringARestart(t *testing.T) {
+	for name, row := range map[string]struct {
+		isExpected bool
+		path       string
+		status     int
+		failsFor   time.Duration
+		want       string
+		wantAfter  time.Duration
+	}{
+		"a neighbour restarts": {true, "/v2/a", http.StatusServiceUnavailable, time.Second, frontContent, time.Second},
+		"it does not return":   {true, "/v2/a", http.StatusServiceUnavailable, time.Hour, "503", restartWindow},
+		"an ordinary outage":   {false, "/v2/a", http.StatusServiceUnavailable, time.Second, "503", 0},
+		"an unknown tag":       {true, "/v2/a", http.StatusNotFound, time.Second, "404", 0},
+		"a probe":              {true, "/readyz", http.StatusServiceUnavailable, time.Second, "503", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) {
+				began := time.Now()
+				front := new(Front)
+				front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
+					if time.Since(began) < row.failsFor {
+						w.WriteHeader(row.status)
+						return
+					}
+					serveFrontContent(w, r)
+				}))
+				if row.isExpected {
+					front.ExpectRestart()
+				}
+
+				got := fetch(t, http.MethodGet, simnet.Of(t).StartServer(front).URL+row.path, "")
+				if took := time.Since(began); got != row.want || (took-row.wantAfter).Abs() > 3*replayDelay {
+					t.Errorf("the client gets %q after %s, want %q after %s", got, took, row.want, row.wantAfter)
+				}
+			})
+		})
+	}
+}
+
+func TestRequestsWaitForTheNextNode(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) {
+		front := new(Front)
+		url := simnet.Of(t).StartServer(front).URL
+		expect := func(when, method, path, want string) {
+			if got := fetch(t, method, url+path, ""); !strings.Contains(got, want) {
+				t.Errorf("%s, %s %s gives %q, want %q", when, method, path, got, want)
+			}
+		}
+
+		var isOldRunning atomic.Bool
+		front.Attach(newBackend(func(w http.ResponseWriter, _ *http.Request) {
+			isOldRunning.Store(true)
+			time.Sleep(2 * time.Second)
+			_, _ = io.WriteString(w, "old")
+			isOldRunning.Store(false)
+		}))
+		var clients sync.WaitGroup
+		clients.Go(func() { expect("before the restart", http.MethodPost, "/token", "old") })
+		time.Sleep(time.Second)
+		front.Detach(t.Context())
+		if isOldRunning.Load() {
+			t.Error("the node may stop under a POST, want it to wait")
+		}
+
+		var isReady atomic.Bool
+		next := newBackend(func(w http.ResponseWriter, _ *http.Request) {
+			if !isReady.Load() {
+				w.WriteHeader(http.StatusNotFound)
+			}
+			_, _ = io.WriteString(w, "new")
+		})
+		next.Ready = func() error {
+			if !isReady.Load() {
+				return errors.New("it has no metadata")
+			}
+			return nil
+		}
+		for _, step := range []func(){func() {}, func() { front.Attach(next) }, func() { front.Detach(t.Context()) }, func() { front.Attach(next) }} {
+			step()
+			expect("during the restart", http.MethodGet, "/healthz", "ok")
+			expect("during the restart", http.MethodGet, "/readyz", `"ready":true`)
+			expect("during the restart", http.MethodGet, "/readyz?write", "503")
+			clients.Go(func() { expect("across the restart", http.MethodPost, "/token", "new") })
+			clients.Go(func() { expect("across the restart", http.MethodGet, "/v2/", "new") })
+			time.Sleep(time.Second)
+		}
+		isReady.Store(true)
+		clients.Wait()
+
+		isReady.Store(false)
+		front.Detach(t.Context())
+		expect("after the stop of an unready node", http.MethodGet, "/readyz", "503")
+		expect("if no node starts", http.MethodGet, "/v2/", "503")
+		expect("if no node starts", http.MethodPost, "/token", "503")
+
+		front.ExpectRestart()
+		front.Attach(next)
+		expect("if the node stays unready", http.MethodGet, "/v2/", "404")
+	})
+}

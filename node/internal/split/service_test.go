@@ -1,0 +1,181 @@
+package split
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
+)
+
+var discard = slog.New(slog.DiscardHandler)
+
+// runningNode is a Service with its Catalog. As a Caller, it answers all requests.
+type runningNode struct {
+	*Service
+	members   []metadata.Member
+	changes   metadata.Changes
+	losses    []metadata.Loss
+	recordErr error
+	requests  int
+	isSilent  bool
+}
+
+func (n *runningNode) Members() []metadata.Member      { return n.members }
+func (n *runningNode) WasRemoved(string) (bool, error) { return true, nil }
+
+func (n *runningNode) ListChanges(context.Context, metadata.Position) (metadata.Changes, error) {
+	return n.changes, nil
+}
+
+func (n *runningNode) RecordLoss(loss metadata.Loss) error {
+	n.losses = append(n.losses, loss)
+	return n.recordErr
+}
+
+func (n *runningNode) Call(ctx context.Context, _ string, req peer.Request, out any) (err error) {
+	n.requests++
+	if n.isSilent {
+		return io.EOF
+	}
+
+	body, _ := json.Marshal(req.JSON)
+	w := httptest.NewRecorder()
+	handler := n.Handler(func(*http.Request) string { return "caller" }, func(_ http.ResponseWriter, refusal error) { err = refusal })
+	handler(w, httptest.NewRequestWithContext(ctx, req.Method, req.Path, bytes.NewReader(body)))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(w.Body.Bytes(), out)
+}
+
+func openDir(t *testing.T, root string) *datadir.Dir {
+	dir, err := datadir.Open(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(dir.Close)
+	return dir
+}
+
+// startRecovered returns the node of a failover that has begun epoch, and has removed the node old.
+func startRecovered(t *testing.T, mesh string, epoch metadata.Epoch, end failover.LogPosition, change ...func(*failover.Origin)) *runningNode {
+	dir := openDir(t, t.TempDir())
+	origin := failover.Origin{
+		Epoch: epoch, From: end, At: time.Now(), Zone: "b", Kept: []failover.Node{{ID: "self"}}, Removed: []failover.Node{{ID: "old", Name: "old"}},
+	}
+	for _, edit := range change {
+		edit(&origin)
+	}
+	if err := errors.Join(dir.SaveMembership(metadata.Cluster{ID: mesh, Epoch: epoch}, false), dir.SaveOrigin(origin)); err != nil {
+		t.Fatal(err)
+	}
+
+	n := new(runningNode)
+	n.Service = &Service{ID: "self", Name: "self", Dir: dir, Catalog: n, Log: discard}
+	return n
+}
+
+func TestSearchForRemovedMembers(t *testing.T) {
+	for name, row := range map[string]struct {
+		change   func(*failover.Origin)
+		members  []metadata.Member
+		isWarned bool
+	}{
+		"the other side has recovered too": {change: func(*failover.Origin) {}, isWarned: true},
+		"its node has joined again":        {change: func(*failover.Origin) {}, members: []metadata.Member{{Name: "old"}}},
+		"another node has recovered":       {change: func(o *failover.Origin) { o.Kept[0].ID = "other" }},
+		"the recovery is long ago":         {change: func(o *failover.Origin) { o.At = o.At.Add(-searchTTL - time.Hour) }},
+	} {
+		own := startRecovered(t, "mesh", second, endAt(1, 10), row.change)
+		other := startRecovered(t, "mesh", sibling, endAt(1, 10))
+		own.members = row.members
+		own.Caller = other
+
+		own.SearchRemovedMembers(t.Context())
+		if (len(own.losses) > 0) != row.isWarned || (len(other.losses) > 0) != row.isWarned || (other.requests > 0) != row.isWarned {
+			t.Errorf("%s: %d requests leave %+v and %+v, want losses on both sides: %v", name, other.requests, own.losses, other.losses, row.isWarned)
+		}
+		if row.isWarned && own.losses[0].NodeID != "old" {
+			t.Errorf("%s: the loss names the node %q, want old", name, own.losses[0].NodeID)
+		}
+	}
+}
+
+// writeOldSide returns a stopped node of epoch 1, whose last command is a change, and the position before that.
+func writeOldSide(t *testing.T) (root string, before, after failover.LogPosition) {
+	dir := openDir(t, t.TempDir())
+	simnet.Run(t, func(t *testing.T) {
+		catalog := catalogtest.Found(t, func(m *catalogtest.Mesh) {
+			m.Config.Dir = dir.Path(datadir.CatalogDir)
+			m.Config.ID = dir.CurrentState().ID
+			m.Self.ID = m.Config.ID
+		})
+		before.Term, before.Index, _ = catalog.LastLogEntry(t.Context())
+		if err := errors.Join(catalog.SetMainZone(t.Context(), "ann", "a"), dir.SaveMembership(catalog.Cluster(), false)); err != nil {
+			t.Fatal(err)
+		}
+		after.Term, after.Index, _ = catalog.LastLogEntry(t.Context())
+	})
+	before.Epoch = 1
+	after.Epoch = 1
+	return dir.Root, before, after
+}
+
+func TestFencedNodeCompares(t *testing.T) {
+	root, before, after := writeOldSide(t)
+	for name, row := range map[string]struct {
+		end    failover.LogPosition
+		zone   string
+		change func(*runningNode)
+		want   string
+	}{
+		"nothing newer":               {end: after, zone: "b", want: "no changes, failover"},
+		"after flotilla recover":      {end: after, want: "no changes"},
+		"a newer change":              {end: before, zone: "b", want: "reported, 1 change of settings, accounts or blocks, failover"},
+		"the report is not stored":    {end: before, zone: "b", change: func(n *runningNode) { n.recordErr = io.EOF }, want: "reported, not compared"},
+		"the mesh is silent":          {end: after, zone: "b", change: func(n *runningNode) { n.isSilent = true }, want: "not compared"},
+		"the mesh has missed its end": {end: endAt(7, 1), zone: "b", want: "reported, not compared"},
+	} {
+		copied := t.TempDir()
+		if err := os.CopyFS(copied, os.DirFS(root)); err != nil {
+			t.Fatal(err)
+		}
+		dir := openDir(t, copied)
+		mesh := startRecovered(t, dir.CurrentState().Cluster, second, row.end, func(o *failover.Origin) { o.Zone = row.zone })
+		if row.change != nil {
+			row.change(mesh)
+		}
+
+		err := Fenced{Name: "old", Dir: dir, Peers: []gossip.Peer{{ID: "self"}}, Caller: mesh, Log: discard}.Compare(t.Context())
+		found, _ := dir.InspectMetadata(nil, discard)
+		c := dir.LoadComparison(found)
+		got := "not compared"
+		if c != nil {
+			got = datadir.CountChanges(c.Ahead)
+		}
+		if c != nil && c.IsFailover {
+			got += ", failover"
+		}
+		if len(mesh.losses) > 0 {
+			got = "reported, " + got
+		}
+		if got != row.want || (err == nil) != (c != nil) {
+			t.Errorf("%s: %s (%v), want %s", name, got, err, row.want)
+		}
+	}
+}
