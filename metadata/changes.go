@@ -23,7 +23,7 @@ const maxChangeNames = 100
 type Changes struct {
 	Images   int `json:"images,omitempty"`   // pushes, moves and deletions
 	Settings int `json:"settings,omitempty"` // changes of settings, accounts, blocks and sites
-	// Names describes some of the changes. Those of settings come first, because they may withdraw access.
+	// Names describes some of the changes, without repeats. Those of settings come first, because they may withdraw access.
 	Names []string  `json:"names,omitempty"`
 	Last  time.Time `json:"last,omitzero"` // when the newest was proposed
 	// IsIncomplete says that part of the log is gone or damaged, so there may be more.
@@ -112,8 +112,11 @@ func (l changeLog) readChanges(since Position) (found Changes) {
 	found.Settings = len(settings)
 	slices.Reverse(images)
 	slices.Reverse(settings)
-	names := slices.Concat(settings, images)
-	found.Names = names[:min(len(names), maxChangeNames)]
+	for _, name := range slices.Concat(settings, images) {
+		if len(found.Names) < maxChangeNames && !slices.Contains(found.Names, name) {
+			found.Names = append(found.Names, name)
+		}
+	}
 	return found
 }
 

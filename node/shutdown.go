@@ -49,7 +49,11 @@ func (n *Node) stopAfterFailure(err error) error {
 		return err
 	}
 	if n.isRepairedAtStart(err) {
-		n.log.Warn("this node was removed, or the mesh is being recovered; restarting the node")
+		if errors.Is(err, ErrRemoved) {
+			n.log.Warn("this node was removed; restarting it as a new member")
+		} else {
+			n.log.Warn("restarting the node for a recovery of the mesh")
+		}
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // the mesh no longer answers this node
 		n.isPortKept = n.cfg.isRestartable && n.front.IsRestartExpected()
 		return cmp.Or(n.stopUnlessStuck(), err)

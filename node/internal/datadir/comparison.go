@@ -85,7 +85,7 @@ func nameChanges(c metadata.Changes) string {
 	}
 
 	names := strings.Join(c.Names[:min(len(c.Names), maxNamesInMessage)], ", ")
-	if c.Images+c.Settings > maxNamesInMessage {
+	if len(c.Names) > maxNamesInMessage {
 		names += ", ..."
 	}
 	return fmt.Sprintf("%s (%s)", CountChanges(c), mesh.OneLine(names))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -53,7 +54,7 @@ func (f *Front) Attach(b Backend) {
 }
 
 // Detach makes new requests wait for the next Attach, and interrupts the reads that can be repeated there. It first waits
-// for the other requests, until ctx ends.
+// for the other requests, such as those for tokens, until ctx ends. The caller must end the pushes.
 func (f *Front) Detach(ctx context.Context) {
 	f.ExpectRestart()
 	old := f.backend.Swap(nil)
@@ -137,11 +138,19 @@ func (f *Front) serveOnce(w http.ResponseWriter, r *http.Request) {
 			WriteUnavailable(w, errRestarting)
 			return
 		}
+
+		// A push cannot succeed without a leader, so the restart need not wait for it.
+		if isRegistryRequest(r) {
+			b.Handler.ServeHTTP(w, r)
+			return
+		}
 		if f.serveUnlessDetached(b, w, r) {
 			return
 		}
 	}
 }
+
+func isRegistryRequest(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/") }
 
 // serveUnlessDetached counts the request before it looks at the backend, so that Detach cannot miss it.
 func (f *Front) serveUnlessDetached(b *attachedBackend, w http.ResponseWriter, r *http.Request) (isServed bool) {

@@ -176,7 +176,11 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		}
 
 		var isOldRunning atomic.Bool
-		front.Attach(newBackend(func(w http.ResponseWriter, _ *http.Request) {
+		front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPut {
+				time.Sleep(5 * time.Second)
+				return
+			}
 			isOldRunning.Store(true)
 			time.Sleep(2 * time.Second)
 			_, _ = io.WriteString(w, "old")
@@ -184,10 +188,12 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		}))
 		var clients sync.WaitGroup
 		clients.Go(func() { expect("before the restart", http.MethodPost, "/token", "old") })
+		clients.Go(func() { expect("before the restart", http.MethodPut, "/v2/app/manifests/v1", "") })
 		time.Sleep(time.Second)
+		began := time.Now()
 		front.Detach(t.Context())
-		if isOldRunning.Load() {
-			t.Error("the node may stop under a POST, want it to wait")
+		if isOldRunning.Load() || time.Since(began) > 2*time.Second {
+			t.Errorf("the node may stop after %s, want it to wait for a token and not for a push", time.Since(began))
 		}
 
 		var isReady atomic.Bool

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/backoff"
@@ -27,7 +26,7 @@ func (f *Front) serveRepeatably(w http.ResponseWriter, r *http.Request) {
 
 		// The holder of a blob may restart before or after this node.
 		isRestartToBlame := func(status int) bool {
-			isPullFailure := status >= http.StatusInternalServerError && strings.HasPrefix(r.URL.Path, "/v2/")
+			isPullFailure := status >= http.StatusInternalServerError && isRegistryRequest(r)
 			return f.backend.Load() != b || (isPullFailure && f.IsRestartExpected())
 		}
 		attempt := &replayAttempt{response: response, isRestartToBlame: isRestartToBlame}
