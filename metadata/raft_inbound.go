@@ -44,10 +44,49 @@ func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 		if a.Term < term { // Raft rejects a stale term itself
 			return false
 		}
-		return c.rejectDivergentAppend(rpc, a)
+		if c.rejectDivergentAppend(rpc, a) || c.rejectAppendAfterLostTail(rpc) {
+			return true
+		}
+		c.matchSnapshotEnd(a)
+		return false
 	default:
 		return false
 	}
+	return true
+}
+
+// matchSnapshotEnd lets Raft accept entries that directly follow a snapshot, if this node has some of them already. The
+// leader repeats them after a lost response. Raft would look for the previous entry in the log, reject them, and get the
+// whole snapshot again. It skips that check for a previous index of 0.
+func (c *Catalog) matchSnapshotEnd(a *raft.AppendEntriesRequest) {
+	first, err := c.logs.FirstIndex()
+	if err != nil || len(a.Entries) == 0 || a.PrevLogEntry == 0 || a.PrevLogEntry+1 != first {
+		return
+	}
+
+	snapshots, _ := c.snaps.ListMeta() // without them, Raft decides
+	for _, snapshot := range snapshots {
+		if snapshot.Index == a.PrevLogEntry && snapshot.Term == a.PrevLogTerm {
+			a.PrevLogEntry = 0
+			a.PrevLogTerm = 0
+			return
+		}
+	}
+}
+
+// rejectAppendAfterLostTail has the metadata opened again if a snapshot has emptied a log that went beyond it, and reports
+// whether it did. Raft still remembers the end of that log. It would reject all entries, or accept later ones and panic
+// at the gap.
+func (c *Catalog) rejectAppendAfterLostTail(rpc raft.RPC) bool {
+	// In this order, an append that Raft stores meanwhile cannot look like a lost tail.
+	remembered := c.raft.LastIndex()
+	first, err := c.logs.FirstIndex()
+	if err != nil || first != 0 || remembered <= c.raft.AppliedIndex() {
+		return false
+	}
+
+	c.requestReopen("a snapshot has replaced a longer log")
+	rpc.Respond(nil, ErrReopen)
 	return true
 }
 
