@@ -69,8 +69,8 @@ type Recovered struct {
 
 	// Changes are those in the log that are newer than RecoverConfig.Since.
 	Changes Changes
-	// IsSplit says that the node has lately met another epoch with changes that it lacks.
-	IsSplit bool
+	// HasRival says that the node has lately met a running side of a split, which it could join.
+	HasRival bool
 }
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a

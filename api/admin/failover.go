@@ -30,7 +30,8 @@ type Failover struct {
 	NewestLog string `json:"newestLog,omitempty"`
 	// LastContact is the time up to which the survivors are known to have heard from the leader.
 	LastContact time.Time `json:"lastContact,omitzero"`
-	// MayLosePushes says that pushes which were acknowledged before LastContact may be lost.
+	// MayLosePushes says that pushes which were acknowledged before LastContact may be lost. Even without it, the
+	// survivors may not have finished copying some images; see BrokenList.
 	MayLosePushes bool `json:"mayLosePushes,omitempty"`
 
 	// Backup is the file on the node NewestLog that has the metadata from before the failover.

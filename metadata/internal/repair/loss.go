@@ -36,6 +36,8 @@ type Loss struct {
 	Changes []string `json:",omitempty"`
 	// NodeID and NodeName identify a node of another epoch that still has the changes, if there is one.
 	NodeID, NodeName string `json:",omitempty"`
+	// IsRival says that the epoch of that node follows at least as many recoveries as this one.
+	IsRival bool `json:",omitempty"`
 	// EndsWithList replaces reportTTL on a site, whose centre names its images again; see EndListLosses.
 	EndsWithList bool `json:",omitempty"`
 	// Told has the IDs of the members that are known to have recorded it.

@@ -85,6 +85,9 @@ func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slo
 	if plan.Epoch != state.Epoch || f.checkNotFenced() != nil { // finished, or another recovery came first
 		return records.Finish(plan.ID)
 	}
+
+	// The check of the metadata may take long, so it does not count.
+	isFresh = isFresh && !plan.HasExpired()
 	cfg := metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: state.ID, DryRun: true, Verify: isFresh, Log: log}
 	found, err := metadata.Recover(cfg)
 	if err != nil {
@@ -93,7 +96,7 @@ func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slo
 		return records.Finish(plan.ID)
 	}
 	if hasBegun := found.Unfinished || found.Cluster.Epoch != state.Epoch; !hasBegun && !isFresh {
-		log.Warn("this node stopped before it began the recovery; asking the other nodes again", "recovery", plan.ID)
+		log.Warn("this node was stopped or suspended before it began the recovery, so it does not begin it now", "recovery", plan.ID)
 		return records.DropPlan()
 	}
 	var removed []string

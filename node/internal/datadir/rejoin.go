@@ -42,7 +42,7 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 		since = &metadata.Position{Term: origin.From.Term, Index: origin.From.Index + 1}
 	}
 	found, err := f.InspectMetadata(since, log)
-	if !found.IsSplit && !f.IsFenced() {
+	if !found.HasRival && !f.IsFenced() {
 		return plan, errNoOtherEpoch
 	}
 	if err != nil {

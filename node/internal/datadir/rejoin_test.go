@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -97,8 +98,10 @@ func TestRemovedNodeRenewsItsIdentityOnlyIfAllowed(t *testing.T) {
 
 func TestPlanRejoin(t *testing.T) {
 	member := foundMesh(t)
-	split := writeFile("raft/loss.json", `{"Losses": [{"At": "2999-01-01T00:00:00Z", "NodeName": "other"}]}`)
-	otherLoss := writeFile("raft/loss.json", `{"Losses": [{"At": "2999-01-01T00:00:00Z"}]}`)
+	recordLoss := func(name string, isRival bool) event {
+		return writeFile("raft/loss.json", fmt.Sprintf(`{"Losses": [{"At": "2999-01-01T00:00:00Z", "NodeName": %q, "IsRival": %v}]}`, name, isRival))
+	}
+	split := recordLoss("gone", true)
 	waiting := func(mustKeep bool) event {
 		state := State{LastChange: LogPosition{Index: 9}, MustKeepChanges: mustKeep}
 		return func(f *Dir) error { return f.savePendingRejoin(metadata.Cluster{ID: f.state.Cluster, Epoch: 1}, state) }
@@ -107,16 +110,17 @@ func TestPlanRejoin(t *testing.T) {
 		events []event
 		want   string
 	}{
-		"a healthy member":           {want: "refused"},
-		"a member with another loss": {events: []event{otherLoss}, want: "refused"},
-		"nothing newer":              {events: []event{fence, compared(Comparison{})}, want: "no changes"},
-		"a newer push":               {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
-		"not compared":               {events: []event{fence}, want: "an unknown number of changes, to report"},
-		"compared before more":       {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
-		"unreadable metadata":        {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
-		"one side of a split":        {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
-		"a repeat":                   {events: []event{waiting(false)}, want: "no changes, to report"},
-		"a node that waits":          {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
+		"a healthy member":        {want: "refused"},
+		"the side that took over": {events: []event{recordLoss("gone", false)}, want: "refused"},
+		"the rival has rejoined":  {events: []event{recordLoss("other0", true)}, want: "refused"},
+		"nothing newer":           {events: []event{fence, compared(Comparison{})}, want: "no changes"},
+		"a newer push":            {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
+		"not compared":            {events: []event{fence}, want: "an unknown number of changes, to report"},
+		"compared before more":    {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
+		"unreadable metadata":     {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
+		"one side of a split":     {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
+		"a repeat":                {events: []event{waiting(false)}, want: "no changes, to report"},
+		"a node that waits":       {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
 	} {
 		f := copyAfter(t, member, row.events...)
 		plan, err := f.PlanRejoin(discard)
@@ -204,6 +208,17 @@ func TestFailoverIsFinishedOrDroppedAfterAKill(t *testing.T) {
 		if origin == nil || origin.Zone != "a" || origin.From.Epoch != 1 || origin.Backup != "saved.tar" ||
 			len(origin.Kept) != 2 || origin.Kept[0].ID != member.state.ID || len(origin.Removed) != 1 || origin.Removed[0].ID != removedID {
 			t.Errorf("after %s, epoch %s has the origin %+v, want the failover from epoch 1 without one member", step, f.CurrentState().Epoch, origin)
+		}
+	}
+}
+
+func TestPlanExpiresInASuspendedProcess(t *testing.T) {
+	member := foundMesh(t)
+	for age, isRecovered := range map[time.Duration]bool{time.Second: true, time.Minute: false} {
+		plan, _ := json.Marshal(failover.Plan{ID: "x", Epoch: 1, Zone: "a", At: time.Now().Add(-age)})
+		f := copyAfter(t, member, writeFile(failoverFile, fmt.Sprintf(`{"ids": [{"id": "x"}], "plan": %s}`, plan)))
+		if records, err := f.PrepareToStart(false, true, discard); err != nil || records.Plan() != nil || (f.CurrentState().Epoch != 1) != isRecovered {
+			t.Errorf("a plan that is %s old: %v, epoch %s; want a recovery: %v", age, err, f.CurrentState().Epoch, isRecovered)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -78,7 +79,8 @@ func (s *Service) isRunningCommand(v survey) bool {
 
 // isRestarting reports whether the survivors are about to restart, or are doing so. Their silence means nothing then.
 func (s *Service) isRestarting() bool {
-	return s.cfg.Clients.IsRestartExpected() && s.cfg.Catalog.Status().Leader == ""
+	agreedAt := s.agreedAt.Load()
+	return agreedAt != nil && time.Since(*agreedAt) < planTTL && s.cfg.Catalog.Status().Leader == ""
 }
 
 func (s *Service) describeSurvey(v survey, state, zone string) admin.Failover {

@@ -88,8 +88,9 @@ func (v survey) checkSurvivor(n nodeState, without []string) error {
 			v.nameMember(n.Command.Reaches[0]), n.Name)
 	}
 
+	// An operator who has removed the chosen node has declared it dead.
 	for _, id := range n.Command.Promised {
-		if !v.hasAnswered(id) {
+		if v.isMember(id) && !v.hasAnswered(id) {
 			return newRefusal("%s was chosen for an earlier failover, and may have carried it out: start it and repeat this command; if it is lost, %s",
 				v.nameMember(id), offlineAdvice)
 		}

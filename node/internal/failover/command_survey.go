@@ -116,7 +116,7 @@ func (s *Service) surveyMembers(ctx context.Context, ids, lost []string) survey 
 // CheckSurvivorsAreBack returns an error while a member has no leader shortly after this node has restarted for a
 // recovery. The others restart later, and pushes need copies on them.
 func (s *Service) CheckSurvivorsAreBack(ctx context.Context) error {
-	if !s.cfg.Clients.IsRestartExpected() {
+	if s.areSurvivorsBack.Load() || !s.cfg.Clients.IsRestartExpected() {
 		return nil
 	}
 
@@ -135,6 +135,7 @@ func (s *Service) CheckSurvivorsAreBack(ctx context.Context) error {
 		v := survey{members: s.cfg.Catalog.Members()}
 		return oci.ErrUnavailable.Because("%s has not rejoined the mesh after the failover yet", v.nameMember(silent[0].Member))
 	}
+	s.areSurvivorsBack.Store(true)
 	return nil
 }
 

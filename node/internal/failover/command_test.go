@@ -151,6 +151,7 @@ func TestPreviewOfFailover(t *testing.T) {
 		"a promise to an absent node":  {change: promise("a1", 4), want: "a1 was chosen"},
 		"in an earlier epoch":          {change: promise("a1", 3), want: "b1"},
 		"a promise to a survivor":      {change: promise("b2", 4), want: "b1"},
+		"a promise to a removed node":  {change: promise("b9", 4), want: "b1"},
 		"a used ID":                    {change: promise("", 4), want: "b1"},
 	} {
 		nodes := startAfterLossOfZone(t)
@@ -261,7 +262,7 @@ func TestWhenACommandActs(t *testing.T) {
 				if plan != nil || chosen.restarts > 0 || !strings.Contains(abandoned, row.abandoned) {
 					t.Errorf("%s: the plan is %+v and the reason %q, want none and %q", name, plan, abandoned, row.abandoned)
 				}
-			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Backup == "" || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
+			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Backup == "" || plan.At.IsZero() || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
 				t.Errorf("%s: %d restarts, the first after %d s, with %+v; want one after 10 s that keeps b2 and b3", name, chosen.restarts, actedAt, plan)
 			case !chosen.expectsRestart || !nodes["b3"].expectsRestart:
 				t.Errorf("%s: a survivor does not hold its clients, want all to", name)
@@ -291,6 +292,34 @@ func TestCommandMustMatchItsPreview(t *testing.T) {
 			t.Errorf("%s: the command gives %v and leaves %+v, want a refusal and nothing", name, err, c)
 		}
 	}
+}
+
+// The silence of a survivor is no refusal while it restarts, but only a promise of this outage shows that.
+func TestSilenceDuringRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := startAfterLossOfZone(t)
+		asked := nodes["b2"]
+		preview, _ := asked.Describe(t.Context(), "b", nil)
+		delete(nodes, "b1")
+
+		for _, step := range []struct {
+			what      string
+			change    func()
+			isRunning bool
+		}{
+			{"after the restart of an earlier failover", asked.ExpectRestart, false},
+			{"after a promise", asked.expectRestart, true},
+			{"with a leader", func() { asked.status.Leader = "a1" }, false},
+			{"much later", func() { asked.status.Leader = ""; time.Sleep(planTTL) }, false},
+		} {
+			step.change()
+			_, describeErr := asked.Describe(t.Context(), "b", nil)
+			_, startErr := asked.Start(t.Context(), preview.ToRequest(nil))
+			if (describeErr == nil) != step.isRunning || (startErr == nil) != step.isRunning {
+				t.Errorf("%s: the progress gives %v and the command %v, want a running failover: %v", step.what, describeErr, startErr, step.isRunning)
+			}
+		}
+	})
 }
 
 func TestResultOfFailover(t *testing.T) {
@@ -336,6 +365,7 @@ func TestNodeIsWritableOnlyWithTheOtherSurvivors(t *testing.T) {
 		{"while b3 has no leader", func() { nodes["b3"].ignores, nodes["b3"].status.Leader = "", "" }, false},
 		{"while b3 has no log", func() { nodes["b3"].status.Leader, nodes["b3"].index = "b1", 0 }, false},
 		{"once b3 is back", func() { nodes["b3"].index = 9 }, true},
+		{"if it is silent later", func() { nodes["b3"].ignores = http.MethodGet }, true},
 	} {
 		step.change()
 		if err := nodes["b1"].CheckSurvivorsAreBack(t.Context()); (err == nil) != step.isWritable {

@@ -69,6 +69,9 @@ type Service struct {
 	isLeaderless atomic.Bool // as of the last CheckCommand
 	openedAt     time.Time
 
+	agreedAt         atomic.Pointer[time.Time] // when this node last gave a promise; nil if it has given none since its start
+	areSurvivorsBack atomic.Bool               // CheckSurvivorsAreBack has succeeded
+
 	// These fields belong to Check.
 	candidateAmong []string  // UUIDs of the nodes among which this one is the candidate
 	candidateSince time.Time // when candidateAmong last changed
@@ -185,6 +188,7 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 // scheduleRecovery collects the promises of nodes, stores plan, and restarts this node for it. absent is
 // promiseRequest.Absent.
 func (s *Service) scheduleRecovery(ctx context.Context, plan Plan, nodes []nodeState, absent []string) error {
+	plan.At = time.Now()
 	if err := s.collectPromises(ctx, promiseRequest{ID: plan.ID, Epoch: plan.Epoch, Absent: absent}, nodes); err != nil {
 		return err
 	}
@@ -192,9 +196,15 @@ func (s *Service) scheduleRecovery(ctx context.Context, plan Plan, nodes []nodeS
 		return err
 	}
 
-	s.cfg.Clients.ExpectRestart()
+	s.expectRestart()
 	s.cfg.Restart()
 	return nil
+}
+
+// expectRestart notes that this node has agreed to a recovery.
+func (s *Service) expectRestart() {
+	s.agreedAt.Store(new(time.Now()))
+	s.cfg.Clients.ExpectRestart()
 }
 
 // peersToAsk returns the other live nodes. Without an open request it returns only those of this zone, so

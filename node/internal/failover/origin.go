@@ -2,6 +2,7 @@ package failover
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -41,6 +42,15 @@ type Origin struct {
 	Kept    []Node `json:"kept"`
 	Removed []Node `json:"removed,omitempty"`
 	Backup  string `json:"backup,omitempty"` // as Plan.Backup
+}
+
+// IsFailoverOf reports whether o is a failover from epoch, at which the node id was a member. A node that an operator had
+// removed before must not return by itself. o may be nil.
+func (o *Origin) IsFailoverOf(epoch metadata.Epoch, id string) bool {
+	if o == nil || o.Zone == "" || o.From.Epoch != epoch {
+		return false
+	}
+	return slices.ContainsFunc(slices.Concat(o.Kept, o.Removed), func(n Node) bool { return n.ID == id })
 }
 
 // Node is a member at the time of a recovery.

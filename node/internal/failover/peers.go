@@ -67,7 +67,7 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 	}
 	answer.IsPromised, err = s.cfg.Records.recordPromise(req, caller)
 	if answer.IsPromised && err == nil {
-		s.cfg.Clients.ExpectRestart()
+		s.expectRestart()
 	}
 	return answer, err
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -23,11 +24,19 @@ type Plan struct {
 	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
 	Keep  []string       `json:"keep"`  // UUIDs of the other members that stay
 
+	// At is when the nodes agreed, by the wall clock, which also counts a suspend. Earlier versions omit it.
+	At time.Time `json:"at,omitzero"`
 	// Zone is the zone that flotilla failover has named. It is "" for --recover.
 	Zone string `json:"zone,omitempty"`
 	// Backup is the file to which the node has saved its metadata for flotilla failover.
 	Backup string `json:"backup,omitempty"`
 }
+
+// planTTL is how long the restart for a plan may take.
+const planTTL = 30 * time.Second
+
+// HasExpired reports whether the node has been suspended, or has hung, since it made p. The mesh may have a quorum again.
+func (p Plan) HasExpired() bool { return !p.At.IsZero() && time.Since(p.At.Round(0)) > planTTL }
 
 // record says who may act on a recovery ID.
 type record struct {

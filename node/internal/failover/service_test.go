@@ -145,7 +145,7 @@ func TestWhenANodeRecovers(t *testing.T) {
 				}
 				time.Sleep(time.Minute)
 			}
-			if plan := a.cfg.Records.Plan(); (fmt.Sprint(plan) == fmt.Sprint(&Plan{ID: "x", Epoch: 4, Keep: []string{"b"}})) != (row.minute > 0) {
+			if plan := a.cfg.Records.Plan(); (plan != nil && fmt.Sprint(plan) == fmt.Sprint(&Plan{ID: "x", Epoch: 4, Keep: []string{"b"}, At: plan.At})) != (row.minute > 0) {
 				t.Errorf("%s: the plan is %+v", name, plan)
 			}
 			if err := a.cfg.Records.DropPlan(); err != nil || a.cfg.Records.Plan() != nil || a.isOpen("x") == row.isIDUsed {

@@ -62,7 +62,7 @@ func (f Fenced) Compare(ctx context.Context) error {
 		return readErr
 	}
 
-	isFailover := theirs.Origin != nil && theirs.Origin.Zone != "" && theirs.Origin.From.Epoch == own.Epoch
+	isFailover := theirs.Origin.IsFailoverOf(own.Epoch, f.Dir.CurrentState().ID)
 	if isFailover {
 		if err := f.Dir.SaveOrigin(*theirs.Origin); err != nil {
 			return err

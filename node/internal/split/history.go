@@ -102,6 +102,7 @@ func (h history) findLoss(other history, isRemoved bool) *metadata.Loss {
 		// A member of a later epoch fences this node, unless it is only a recovered clone.
 		return nil
 	default:
+		loss.IsRival = true
 		loss.Cause = fmt.Sprintf("the registry is split in two: %s runs in epoch %s, and has %s that this mesh lacks; "+
 			"keep one side, as \"A split registry\" in docs/guides/operate/failover.md describes", other.Name, other.Epoch, changes)
 	}

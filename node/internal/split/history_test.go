@@ -74,7 +74,7 @@ func TestFindLoss(t *testing.T) {
 		case loss == nil && row.want == "":
 		case loss == nil || row.want == "" || !strings.Contains(loss.Cause, row.want):
 			t.Errorf("%s: the loss is %+v, want %q", name, loss, row.want)
-		case strings.Contains(loss.Cause, "secret") || len(loss.Changes) != row.other.Changes.Images || loss.NodeName != "n":
+		case strings.Contains(loss.Cause, "secret") || len(loss.Changes) != row.other.Changes.Images || loss.NodeName != "n" || loss.IsRival != (row.want == "split in two"):
 			t.Errorf("%s: the loss is %+v, want the node, and the changes only beside the cause", name, loss)
 		}
 	}

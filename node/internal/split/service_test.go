@@ -139,12 +139,14 @@ func writeOldSide(t *testing.T) (root string, before, after failover.LogPosition
 func TestFencedNodeCompares(t *testing.T) {
 	root, before, after := writeOldSide(t)
 	for name, row := range map[string]struct {
-		end    failover.LogPosition
-		zone   string
-		change func(*runningNode)
-		want   string
+		end        failover.LogPosition
+		zone       string
+		wasRemoved bool
+		change     func(*runningNode)
+		want       string
 	}{
 		"nothing newer":               {end: after, zone: "b", want: "no changes, failover"},
+		"removed before the failover": {end: after, zone: "b", wasRemoved: true, want: "no changes"},
 		"after flotilla recover":      {end: after, want: "no changes"},
 		"a newer change":              {end: before, zone: "b", want: "reported, 1 change of settings, accounts or blocks, failover"},
 		"the report is not stored":    {end: before, zone: "b", change: func(n *runningNode) { n.recordErr = io.EOF }, want: "reported, not compared"},
@@ -156,7 +158,12 @@ func TestFencedNodeCompares(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir := openDir(t, copied)
-		mesh := startRecovered(t, dir.CurrentState().Cluster, second, row.end, func(o *failover.Origin) { o.Zone = row.zone })
+		mesh := startRecovered(t, dir.CurrentState().Cluster, second, row.end, func(o *failover.Origin) {
+			o.Zone = row.zone
+			if !row.wasRemoved {
+				o.Removed[0].ID = dir.CurrentState().ID
+			}
+		})
 		if row.change != nil {
 			row.change(mesh)
 		}

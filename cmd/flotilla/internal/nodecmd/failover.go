@@ -122,10 +122,13 @@ func (f *failoverCommand) previewAndStart(c *cobra.Command, preview admin.Failov
 		result.Broken = listBrokenImages(c.Context(), mesh)
 	}
 
+	// The goal "survive zone" may not have been met, which shows only in the images.
+	result.MayLosePushes = result.MayLosePushes || len(f.without) > 0 || len(result.Broken) > 0
+
 	if f.asJSON && f.confirm.DryRun {
 		return errors.Join(cli.PrintJSON(c.OutOrStdout(), result), cli.ErrNotConfirmed)
 	}
-	printFailoverPreview(cli.MessageWriter(c, f.asJSON), result, f.without, f.confirm.Yes)
+	printFailoverPreview(cli.MessageWriter(c, f.asJSON), result, f.confirm.Yes)
 	if f.confirm.DryRun {
 		return cli.ErrNotConfirmed
 	}
@@ -203,16 +206,19 @@ func listHeldSites(ctx context.Context, mesh *client.Client) (names []string) {
 	return names
 }
 
-func printFailoverPreview(out io.Writer, f failoverResult, without []string, isConfirmed bool) {
+func printFailoverPreview(out io.Writer, f failoverResult, isConfirmed bool) {
 	lastContact := cli.FormatTimestamp(f.LastContact)
 	fmt.Fprintf(out, "kept          %s\n", joinNodes(f.Kept))
 	fmt.Fprintf(out, "removed       %s\n", joinNodes(f.Removed))
 	fmt.Fprintf(out, "newest log    %s\n", f.NewestLog)
 	fmt.Fprintf(out, "last contact  %s\n", lastContact)
 
-	if f.MayLosePushes || len(without) > 0 {
+	switch {
+	case f.MayLosePushes:
 		fmt.Fprintln(out, "may be lost   the last pushes, blocks and account changes before the last contact")
-	} else {
+	case f.Broken == nil:
+		fmt.Fprintln(out, "may be lost   blocks and account changes just before the last contact, and images that had no copy on the kept nodes yet")
+	default:
 		fmt.Fprintln(out, "may be lost   blocks and account changes just before the last contact; no push that was acknowledged by then")
 	}
 	if !isConfirmed {

@@ -30,20 +30,23 @@ func TestFailoverCommand(t *testing.T) {
 		flags       string
 		answers     []any // a status or an admin.Failover, for each GET
 		starts      int32
+		isBroken    bool
 		says, fails string
 	}{
-		"a preview":          {answers: []any{possible}, says: "1 image that no survivor has whole: app:v1", fails: cli.ErrNotConfirmed.Error()},
-		"a dry run":          {flags: "--dry-run --yes", answers: []any{possible}, says: "no push that was acknowledged"},
-		"as JSON":            {flags: "--dry-run --json", answers: []any{possible}, says: `"newestLog":"b1"`},
-		"with survive node":  {flags: "--dry-run", answers: []any{risky}, says: "the last pushes"},
-		"with --without":     {flags: "--dry-run --without b2", answers: []any{possible}, says: "the last pushes"},
-		"a failover":         {flags: "--yes", answers: []any{possible, 503, done}, starts: 1, says: "Keep a1 (zone a) out of the load balancer"},
-		"a second command":   {answers: []any{running, done}, says: "has already begun"},
-		"a repeat":           {flags: "--yes", answers: []any{done}, says: "no changes made"},
-		"a refusal":          {flags: "--yes", answers: []any{409}, fails: "the reason"},
-		"a later refusal":    {flags: "--yes", answers: []any{possible, 409}, starts: 1, fails: "the reason"},
-		"it is given up":     {flags: "--yes", answers: []any{possible, abandoned}, starts: 1, fails: "gives no promise"},
-		"an earlier version": {flags: "--yes", answers: []any{404}, fails: "0.9.0 or earlier"},
+		"a preview":              {answers: []any{possible}, isBroken: true, says: "1 image that no survivor has whole: app:v1", fails: cli.ErrNotConfirmed.Error()},
+		"a dry run":              {flags: "--dry-run --yes", answers: []any{possible}, says: "no push that was acknowledged"},
+		"the goal was not met":   {flags: "--dry-run", answers: []any{possible}, isBroken: true, says: "the last pushes"},
+		"images are not checked": {flags: "--yes", answers: []any{possible, done}, starts: 1, says: "had no copy on the kept nodes"},
+		"as JSON":                {flags: "--dry-run --json", answers: []any{possible}, says: `"newestLog":"b1"`},
+		"with survive node":      {flags: "--dry-run", answers: []any{risky}, says: "the last pushes"},
+		"with --without":         {flags: "--dry-run --without b2", answers: []any{possible}, says: "the last pushes"},
+		"a failover":             {flags: "--yes", answers: []any{possible, 503, done}, starts: 1, says: "Keep a1 (zone a) out of the load balancer"},
+		"a second command":       {answers: []any{running, done}, says: "has already begun"},
+		"a repeat":               {flags: "--yes", answers: []any{done}, says: "no changes made"},
+		"a refusal":              {flags: "--yes", answers: []any{409}, fails: "the reason"},
+		"a later refusal":        {flags: "--yes", answers: []any{possible, 409}, starts: 1, fails: "the reason"},
+		"it is given up":         {flags: "--yes", answers: []any{possible, abandoned}, starts: 1, fails: "gives no promise"},
+		"an earlier version":     {flags: "--yes", answers: []any{404}, fails: "0.9.0 or earlier"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -63,7 +66,11 @@ func TestFailoverCommand(t *testing.T) {
 				_ = json.NewEncoder(w).Encode(running)
 			})
 			mux.HandleFunc("GET /flotilla/v1/broken", func(w http.ResponseWriter, _ *http.Request) {
-				_ = json.NewEncoder(w).Encode(admin.BrokenList{Images: []admin.BrokenImage{{Repository: "app", Tag: "v1"}}})
+				broken := []admin.BrokenImage{}
+				if row.isBroken {
+					broken = append(broken, admin.BrokenImage{Repository: "app", Tag: "v1"})
+				}
+				_ = json.NewEncoder(w).Encode(admin.BrokenList{Images: broken})
 			})
 			server := httptest.NewServer(mux)
 			defer server.Close()
