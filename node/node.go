@@ -170,7 +170,8 @@ type Node struct {
 	strays      *stray.Judge
 	clones      *stray.Clones
 	originals   atomic.Pointer[map[string]string] // the last result of Clones.FindOriginals
-	laterEpochs chan trust.Identity               // queue of failOnLaterEpoch
+	oldSide     split.Contacts
+	laterEpochs chan trust.Identity // queue of failOnLaterEpoch
 
 	// Data for the status.
 	snapshots  cached.Value[meshSnapshot]
@@ -327,7 +328,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.clones = &stray.Clones{Prober: n.prober, Catalog: n.catalog, Gossip: n.members}
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
-	n.split = &split.Service{ID: n.id(), Name: n.cfg.Name, Dir: n.dataDir, Catalog: n.catalog, Caller: n.prober, Log: n.log}
+	n.split = &split.Service{ID: n.id(), Name: n.cfg.Name, Dir: n.dataDir, Catalog: n.catalog, Caller: n.prober, Contacts: &n.oldSide, Log: n.log}
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
 	n.webhooks = n.openWebhooks()
 	n.secrets = n.openSecrets()

@@ -61,7 +61,8 @@ func (n *Node) findRecoveryLoss(state datadir.State, hello helloResponse) (*meta
 	aside := cmp.Or(metadata.Aside(dir), "the metadata that was set aside")
 	switch {
 	case state.MustKeepChanges && n.cfg.Managed:
-		return nil, fmt.Errorf("%s: they are in %s; to keep them, undo the recovery (see docs/guides/operate/failover.md); to discard them, delete everything but mesh.secret and blobs/ in the data folder", cause, aside)
+		return nil, fmt.Errorf("%s: they are in %s, and this node's log names them; to keep them, repeat them in the recovered mesh, or undo the recovery (see docs/guides/operate/failover.md); "+
+			"to discard them, run flotilla recover --rejoin --accept-loss, or start the node with an empty data folder", cause, aside)
 	case state.MustKeepChanges && !isKnown:
 		return nil, fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
 	case state.MustKeepChanges:

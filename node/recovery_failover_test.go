@@ -253,11 +253,13 @@ func TestPullsContinueThroughFailover(t *testing.T) {
 	for name, row := range map[string]struct {
 		zones                   string
 		dropsPackets, isManaged bool
+		hasSlowRequest          bool
 	}{
-		"2+2, killed":          {zones: "aabb"},
-		"3+3, killed":          {zones: "aaabbb"},
-		"3+3, dropped packets": {zones: "aaabbb", dropsPackets: true},
-		"3+3, by --recover":    {zones: "aaabbb", dropsPackets: true, isManaged: true},
+		"2+2, killed":           {zones: "aabb"},
+		"2+2, with a slow stop": {zones: "aabb", hasSlowRequest: true},
+		"3+3, killed":           {zones: "aaabbb"},
+		"3+3, dropped packets":  {zones: "aaabbb", dropsPackets: true},
+		"3+3, by --recover":     {zones: "aaabbb", dropsPackets: true, isManaged: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -296,6 +298,9 @@ func TestPullsContinueThroughFailover(t *testing.T) {
 					clients.Go(func() { frozen.pullUntil(isDone, i, images) })
 					clients.Go(func() { frozen.pushWhenWritable(i) })
 					clients.Go(func() { frozen.downloadSlowly(isDone, i, large) })
+					if row.hasSlowRequest {
+						clients.Go(func() { frozen.sendSlowly(isDone, i) })
+					}
 				}
 
 				began := time.Now()
@@ -376,6 +381,30 @@ func (c *cluster) downloadSlowly(isDone <-chan struct{}, i int, img image) {
 	}
 	if err != io.EOF || !bytes.Equal(got.Bytes(), img.blobs[img.layer()]) {
 		c.t.Errorf("the download at node %d has ended after %d bytes with %v, want the whole layer", i, got.Len(), err)
+	}
+}
+
+// sendSlowly keeps a request running that delays the stop of node i, during which it meets the new epoch again.
+func (c *cluster) sendSlowly(isDone <-chan struct{}, i int) {
+	body, blanks := io.Pipe()
+	req, _ := http.NewRequest(http.MethodPost, c.url(i, "/flotilla/v1/secrets/accepted"), body)
+	req.Header.Set("Authorization", "Bearer "+c.token(time.Now()))
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	defer blanks.Close()
+	sending.Go(func() {
+		if resp, err := simnet.Of(c.t).Client().Do(req); err == nil {
+			_ = resp.Body.Close()
+		}
+	})
+
+	for {
+		select {
+		case <-isDone:
+			return
+		case <-time.After(time.Second):
+			_, _ = blanks.Write(bytes.Repeat([]byte(" "), 1024))
+		}
 	}
 }
 

@@ -138,6 +138,34 @@ func TestZoneGetsPowerBeforeItsLink(t *testing.T) {
 	})
 }
 
+// A node of version 0.9.0 exits at the fence without a word. One that is not restarted stands in for it.
+func TestOldSideExitsWithoutComparing(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const a, b = 0, 1
+		m := newZonedMesh(t, "ab")
+		m.kill(a)
+		m.awaitNoLeader(b)
+		m.failOver(b, "b")
+
+		// The survivor must not find the node by itself.
+		m.cfgs[a].PeerListen = m.host + ":0"
+		_ = m.ended("the fence", m.startAndWait(m.cfgs[a]))
+		time.Sleep(time.Minute)
+		m.awaitWarningCode(b, health.RecoveryLoss, "n0", "without comparing")
+		if s := m.nodes[b].Status(t.Context()); s.Health == "ok" {
+			t.Error("the health is ok beside a log that was not compared, want a problem")
+		}
+	})
+}
+
+// startAndWait starts a node without Run, and returns the channel of its end.
+func (c *cluster) startAndWait(cfg Config) <-chan error {
+	n, end := c.start(cfg), make(chan error, 1)
+	go func() { end <- n.Wait(c.t.Context()) }()
+	return end
+}
+
 // The witness is lost, and the link between the two other zones with it.
 func TestTwoZonesFailOver(t *testing.T) {
 	t.Parallel()

@@ -18,7 +18,7 @@ func (n *Node) stopUnlessStuck() error {
 		case <-stopped:
 			return nil
 		case err := <-n.fatal: // most likely a hung disk, which also blocks the shutdown
-			if errors.Is(err, errWritableAgain) || errors.Is(err, metadata.ErrReopen) {
+			if errors.Is(err, errWritableAgain) || errors.Is(err, metadata.ErrReopen) || n.isRepairedAtStart(err) {
 				continue
 			}
 			if n.stopWithTimeout() {

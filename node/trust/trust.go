@@ -68,6 +68,10 @@ type Trust struct {
 	// OutlivedBy is like Outlived, but also names the member.
 	OutlivedBy func(member Identity)
 
+	// OnEarlierEpoch, if set, is called when the node id is rejected because it is of an earlier epoch. It must return
+	// quickly, and not call Trust. Set it before the first connection.
+	OnEarlierEpoch func(id string)
+
 	id   string
 	key  ed25519.PrivateKey
 	keys []derivedKeys // one per secret; the first signs our certificate, and all are accepted from peers
@@ -281,6 +285,9 @@ func (t *Trust) verifyPeerCert(cert *x509.Certificate) (Identity, error) {
 		if peer.Epoch != t.cluster.Epoch {
 			if key := t.pinned[peer.ID]; key != nil && key.Equal(peer.Key) && peer.Epoch > t.cluster.Epoch {
 				return Identity{}, laterEpochError{peer}
+			}
+			if t.OnEarlierEpoch != nil && peer.Epoch.Recoveries() < t.cluster.Epoch.Recoveries() {
+				t.OnEarlierEpoch(peer.ID)
 			}
 			return Identity{}, errOtherEpoch
 		}

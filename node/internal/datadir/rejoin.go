@@ -23,6 +23,8 @@ type RejoinPlan struct {
 
 	// unreported is the node's last change, unless the recovered mesh knows what it lacks. The node compares it when it joins.
 	unreported LogPosition
+	// aside is the directory with the old metadata, if the node has set that aside already.
+	aside string
 }
 
 // PlanRejoin returns what a stopped node would give up to join another epoch of its mesh.
@@ -31,6 +33,11 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 	unknown := metadata.Changes{IsIncomplete: true}
 	plan := RejoinPlan{Cluster: metadata.Cluster{ID: state.MeshID(), Epoch: cmp.Or(state.Epoch, state.After)}}
 	if state.Returning != "" {
+		plan.aside = metadata.Aside(f.Path(CatalogDir))
+		if c := f.readComparison(); c != nil && c.Own.Epoch == state.After {
+			plan.Lost = c.Ahead
+			return plan, nil
+		}
 		plan.unreported = state.LastChange
 		plan.Lost.IsIncomplete = state.MustKeepChanges
 		return plan, nil
@@ -63,7 +70,7 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 // Rejoin carries out plan, and returns the directory that has the old metadata.
 func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
 	aside, err = f.prepareRejoin(plan.Cluster, State{MayRenewIdentity: true, LastChange: plan.unreported})
-	return cmp.Or(aside, metadata.Aside(f.Path(CatalogDir))), err
+	return cmp.Or(plan.aside, aside), err
 }
 
 // prepareRejoinIfFenced sets a fenced node's metadata aside so that the node can join the recovered mesh, as
@@ -104,6 +111,9 @@ func (f *Dir) prepareRejoinIfFenced(isManaged bool, log *slog.Logger) error {
 		return nil
 	}
 
+	if c != nil && !hasNothingNewer {
+		log.Error("the recovered mesh lacks changes of this node", "changes", c.Ahead.Names, "count", CountChanges(c.Ahead))
+	}
 	aside, err := f.prepareRejoin(found.Cluster, next)
 	if err == nil {
 		log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)

@@ -110,17 +110,18 @@ func TestPlanRejoin(t *testing.T) {
 		events []event
 		want   string
 	}{
-		"a healthy member":        {want: "refused"},
-		"the side that took over": {events: []event{recordLoss("gone", false)}, want: "refused"},
-		"the rival has rejoined":  {events: []event{recordLoss("other0", true)}, want: "refused"},
-		"nothing newer":           {events: []event{fence, compared(Comparison{})}, want: "no changes"},
-		"a newer push":            {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
-		"not compared":            {events: []event{fence}, want: "an unknown number of changes, to report"},
-		"compared before more":    {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
-		"unreadable metadata":     {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
-		"one side of a split":     {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
-		"a repeat":                {events: []event{waiting(false)}, want: "no changes, to report"},
-		"a node that waits":       {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
+		"a healthy member":           {want: "refused"},
+		"the side that took over":    {events: []event{recordLoss("gone", false)}, want: "refused"},
+		"the rival has rejoined":     {events: []event{recordLoss("other0", true)}, want: "refused"},
+		"nothing newer":              {events: []event{fence, compared(Comparison{})}, want: "no changes"},
+		"a newer push":               {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
+		"not compared":               {events: []event{fence}, want: "an unknown number of changes, to report"},
+		"compared before more":       {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
+		"unreadable metadata":        {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
+		"one side of a split":        {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
+		"a repeat":                   {events: []event{waiting(false)}, want: "no changes, to report"},
+		"it waits with a known push": {events: []event{compared(Comparison{Ahead: newerPush}), waiting(true)}, want: "1 change of images"},
+		"a node that waits":          {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
 	} {
 		f := copyAfter(t, member, row.events...)
 		plan, err := f.PlanRejoin(discard)

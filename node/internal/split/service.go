@@ -34,6 +34,7 @@ type Service struct {
 	Dir      *datadir.Dir
 	Catalog  Catalog
 	Caller   Caller
+	Contacts *Contacts
 	Log      *slog.Logger
 
 	attempts backoff.Schedule // by UUID
@@ -78,6 +79,9 @@ func (s *Service) compare(ctx context.Context, theirs history, id string) (own h
 		}
 	}
 
+	// A fenced node that gets this answer reports its changes, if it has any.
+	s.Contacts.settle(id)
+
 	changes := metadata.Changes{IsIncomplete: true}
 	if fork, isKnown := own.findFork(theirs); isKnown {
 		changes, err = s.Catalog.ListChanges(ctx, fork)
@@ -90,15 +94,22 @@ func (s *Service) compare(ctx context.Context, theirs history, id string) (own h
 // Nothing else would connect two sides that have removed each other. Call it periodically, from one goroutine.
 func (s *Service) SearchRemovedMembers(ctx context.Context) {
 	origin := s.Dir.LoadOrigin()
-	if origin == nil || origin.Kept[0].ID != s.ID || time.Since(origin.At) > searchTTL {
+	if origin == nil {
 		return
 	}
 
 	members := s.Catalog.Members()
-	due := slices.DeleteFunc(origin.Removed, func(n failover.Node) bool {
-		isBack := slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Name == n.Name })
-		return isBack || !s.attempts.Allow(n.ID, time.Now())
+	missing := slices.DeleteFunc(origin.Removed, func(n failover.Node) bool {
+		return slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Name == n.Name })
 	})
+	for _, n := range missing {
+		s.reportSilentReturn(n, origin.From)
+	}
+
+	if origin.Kept[0].ID != s.ID || time.Since(origin.At) > searchTTL {
+		return
+	}
+	due := slices.DeleteFunc(missing, func(n failover.Node) bool { return !s.attempts.Allow(n.ID, time.Now()) })
 	for _, failure := range peer.Broadcast(ctx, due, nil, 0, s.compareWith) {
 		s.Log.Debug("a member that the recovery has removed does not answer", "member", failure.Member.Name, "error", failure.Err)
 	}

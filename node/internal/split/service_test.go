@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -86,7 +87,7 @@ func startRecovered(t *testing.T, mesh string, epoch metadata.Epoch, end failove
 	}
 
 	n := new(runningNode)
-	n.Service = &Service{ID: "self", Name: "self", Dir: dir, Catalog: n, Log: discard}
+	n.Service = &Service{ID: "self", Name: "self", Dir: dir, Catalog: n, Contacts: new(Contacts), Log: discard}
 	return n
 }
 
@@ -113,6 +114,33 @@ func TestSearchForRemovedMembers(t *testing.T) {
 		if row.isWarned && own.losses[0].NodeID != "old" {
 			t.Errorf("%s: the loss names the node %q, want old", name, own.losses[0].NodeID)
 		}
+	}
+}
+
+func TestOldNodeExitsWithoutComparing(t *testing.T) {
+	for name, row := range map[string]struct {
+		change     func(*runningNode)
+		wait       time.Duration
+		wantLosses int
+	}{
+		"it stays away":           {change: func(*runningNode) {}, wait: 2 * comparisonTimeout, wantLosses: 1},
+		"it keeps connecting":     {change: func(n *runningNode) { time.Sleep(comparisonTimeout); n.Contacts.NoteConnection("old") }, wait: time.Second, wantLosses: 1},
+		"it is still restarting":  {change: func(*runningNode) {}, wait: comparisonTimeout / 2},
+		"it has rejoined":         {change: func(n *runningNode) { n.members = []metadata.Member{{Name: "old"}} }, wait: 2 * comparisonTimeout},
+		"it has compared its log": {change: func(n *runningNode) { _, _ = n.compare(t.Context(), newHistory(1), "old") }, wait: 2 * comparisonTimeout},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := startRecovered(t, "mesh", second, endAt(1, 10), func(o *failover.Origin) { o.Kept[0].ID = "other" })
+			n.Contacts.NoteConnection("old")
+			row.change(n)
+			time.Sleep(row.wait)
+
+			n.SearchRemovedMembers(t.Context())
+			n.SearchRemovedMembers(t.Context())
+			if len(n.losses) != row.wantLosses {
+				t.Errorf("%s: the losses are %+v, want %d", name, n.losses, row.wantLosses)
+			}
+		})
 	}
 }
 
