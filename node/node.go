@@ -328,7 +328,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.clones = &stray.Clones{Prober: n.prober, Catalog: n.catalog, Gossip: n.members}
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
-	n.split = &split.Service{ID: n.id(), Name: n.cfg.Name, Dir: n.dataDir, Catalog: n.catalog, Caller: n.prober, Contacts: &n.oldSide, Log: n.log}
+	n.split = n.openSplit()
 	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
 	n.webhooks = n.openWebhooks()
 	n.secrets = n.openSecrets()

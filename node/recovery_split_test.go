@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"os"
 	"slices"
@@ -164,6 +165,29 @@ func (c *cluster) startAndWait(cfg Config) <-chan error {
 	n, end := c.start(cfg), make(chan error, 1)
 	go func() { end <- n.Wait(c.t.Context()) }()
 	return end
+}
+
+// The founder has no --join, so it creates a new, empty registry.
+func TestFounderReturnsWithEmptyDisk(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		const a, b = 0, 1
+		m := newZonedMesh(t, "ab")
+		m.push(a, "app", "v1", newImage(1000))
+		m.kill(a)
+		m.awaitNoLeader(b)
+		m.failOver(b, "b")
+
+		m.cfgs[a].Data = t.TempDir()
+		m.run(a)
+		m.await("the empty registry to refuse clients", func() error {
+			if answer, err := m.try(a, http.MethodGet, "/v2/app/manifests/v1", nil); err != nil || !strings.Contains(string(answer.body), "member of another mesh") {
+				return fmt.Errorf("it answers %d %s, %v", answer.status, answer.body, err)
+			}
+			return nil
+		})
+		m.do(a, http.StatusServiceUnavailable, http.MethodGet, "/readyz", nil)
+	})
 }
 
 // The witness is lost, and the link between the two other zones with it.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -54,6 +55,21 @@ func (n *Node) openFailover(records *failover.Records) *failover.Service {
 		IncompleteDelay: n.cfg.timing().failoverIncompleteDelay,
 		Log:             n.log,
 	})
+}
+
+func (n *Node) openSplit() *split.Service {
+	return &split.Service{
+		ID:       n.id(),
+		Name:     n.cfg.Name,
+		Dir:      n.dataDir,
+		Catalog:  n.catalog,
+		Caller:   n.prober,
+		Contacts: &n.oldSide,
+		ProbeAddress: func(ctx context.Context, removed failover.Node) {
+			n.probeMemberAddress(ctx, metadata.Member{ID: removed.ID, Name: removed.Name, Address: removed.Address})
+		},
+		Log: n.log,
+	}
 }
 
 // saveFailoverBackup writes a backup of the metadata into the data directory, and returns its path.

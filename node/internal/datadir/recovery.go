@@ -41,9 +41,12 @@ func (f *Dir) LoadRecoveries() (ends []LogPosition, err error) {
 
 // saveRecovery records that the mesh is being recovered from this node's Raft log. end is the last position
 // of that log.
-func (f *Dir) saveRecovery(end LogPosition) error {
+func (f *Dir) saveRecovery(end LogPosition) error { return f.replaceRecovery(end.Epoch, end) }
+
+// replaceRecovery deletes the record of a recovery from epoch, and appends added.
+func (f *Dir) replaceRecovery(epoch metadata.Epoch, added ...LogPosition) error {
 	ends, _ := f.LoadRecoveries() // a damaged file must not prevent a recovery
-	ends = append(slices.DeleteFunc(ends, func(p LogPosition) bool { return p.Epoch == end.Epoch }), end)
+	ends = append(slices.DeleteFunc(ends, func(p LogPosition) bool { return p.Epoch == epoch }), added...)
 	b, err := json.Marshal(ends[max(0, len(ends)-maxRecoveries):])
 	if err == nil {
 		err = durable.WriteWithCopy(f.Path(recoveriesFile), b)

@@ -69,6 +69,13 @@ func (f *Dir) PlanRejoin(log *slog.Logger) (RejoinPlan, error) {
 
 // Rejoin carries out plan, and returns the directory that has the old metadata.
 func (f *Dir) Rejoin(plan RejoinPlan) (aside string, err error) {
+	// The node must not tell others where a recovery began that it gives up.
+	if origin := f.LoadOrigin(); origin != nil && !f.IsFenced() {
+		if err := f.replaceRecovery(origin.From.Epoch); err != nil {
+			return "", err
+		}
+	}
+
 	aside, err = f.prepareRejoin(plan.Cluster, State{MayRenewIdentity: true, LastChange: plan.unreported})
 	return cmp.Or(plan.aside, aside), err
 }

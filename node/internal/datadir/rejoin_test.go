@@ -256,6 +256,21 @@ func TestOriginBelongsToOneEpoch(t *testing.T) {
 	}
 }
 
+func TestRejoinForgetsOnlyARecoveryThatItGivesUp(t *testing.T) {
+	member := foundMesh(t)
+	recovered := func(f *Dir) error {
+		origin := failover.Origin{Epoch: 1, From: LogPosition{Epoch: 7}, Kept: []failover.Node{{ID: f.state.ID}}}
+		return errors.Join(f.saveRecovery(LogPosition{Epoch: 6}), f.saveRecovery(origin.From), f.SaveOrigin(origin))
+	}
+	for want, events := range map[int][]event{1: {recovered}, 2: {recovered, fence}} {
+		f := copyAfter(t, member, events...)
+		_, err := f.Rejoin(RejoinPlan{})
+		if ends, _ := f.LoadRecoveries(); err != nil || len(ends) != want || ends[0].Epoch != 6 {
+			t.Errorf("the recoveries after a rejoin are %+v (%v), want the first %d", ends, err, want)
+		}
+	}
+}
+
 func TestRejoinRemovesTheFenceLast(t *testing.T) {
 	f := copyAfter(t, foundMesh(t), fence)
 	plan, err := f.PlanRejoin(discard)

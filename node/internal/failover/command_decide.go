@@ -54,6 +54,10 @@ func (v survey) chooseForCommand(zone string, without []string) (nodeState, erro
 		return nodeState{}, err
 	}
 
+	if !slices.ContainsFunc(v.members, func(m metadata.Member) bool { return m.Weight > 0 && v.hasAnswered(m.ID) }) {
+		return nodeState{}, newRefusal("no survivor stores blobs, so none could accept a push: start the lost nodes, or %s", offlineAdvice)
+	}
+
 	// Every node that asks must choose the same one, so that two commands at once meet there.
 	best := slices.MaxFunc(v.nodes, func(a, b nodeState) int {
 		if order := compareLogs(a, b); order != 0 {

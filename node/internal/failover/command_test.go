@@ -66,7 +66,7 @@ func (nodes zonedNodes) start(t *testing.T, name string) *zonedNode {
 	status := metadata.Status{Voters: []string{"a1", "a2", "b1"}, LastContact: time.Hour}
 	n := &zonedNode{fakeNode: &fakeNode{mesh: "mesh", index: 9, status: status}}
 	for _, member := range []string{"a1", "a2", "b1", "b2", "b3"} {
-		n.members = append(n.members, metadata.Member{ID: member, Name: member, Zone: member[:1]})
+		n.members = append(n.members, metadata.Member{ID: member, Name: member, Zone: member[:1], Weight: 1})
 	}
 
 	n.Service = New(Config{
@@ -126,21 +126,24 @@ func TestPreviewOfFailover(t *testing.T) {
 		without []string
 		want    string // the chosen node, or a part of the refusal
 	}{
-		"equal logs":                   {want: "b1"},
-		"a newer log":                  {change: func(n zonedNodes) { n["b3"].index++ }, want: "b3"},
-		"an unknown zone":              {zone: "B", want: `no zone "B"`},
-		"the lost zone":                {zone: "a", want: "0 of the 2 members"},
-		"an unknown node":              {without: []string{"b4"}, want: "no such member"},
-		"one zone":                     {change: func(n zonedNodes) { n["b2"].members[0].Zone, n["b2"].members[1].Zone = "b", "b" }, want: "only one zone"},
-		"the asked node is empty":      {change: func(n zonedNodes) { n["b2"].mesh = "" }, want: "ask another survivor"},
-		"a survivor has a leader":      {change: func(n zonedNodes) { n["b3"].status.Leader = "a1" }, want: "b3 has a leader"},
-		"most voters answer":           {change: func(n zonedNodes) { n.start(t, "a1") }, without: []string{"a2"}, want: "most voters"},
-		"a lost node answers another":  {change: func(n zonedNodes) { n["b3"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b3"},
-		"a silent survivor":            {change: stop("b3"), want: "--without b3"},
-		"a lost survivor":              {change: stop("b3"), without: []string{"b3"}, want: "b1"},
-		"too many of them":             {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
-		"half of the zone":             {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
-		"--without a running node":     {without: []string{"b3"}, want: "b3 is in --without"},
+		"equal logs":                  {want: "b1"},
+		"a newer log":                 {change: func(n zonedNodes) { n["b3"].index++ }, want: "b3"},
+		"an unknown zone":             {zone: "B", want: `no zone "B"`},
+		"the lost zone":               {zone: "a", want: "0 of the 2 members"},
+		"an unknown node":             {without: []string{"b4"}, want: "no such member"},
+		"one zone":                    {change: func(n zonedNodes) { n["b2"].members[0].Zone, n["b2"].members[1].Zone = "b", "b" }, want: "only one zone"},
+		"the asked node is empty":     {change: func(n zonedNodes) { n["b2"].mesh = "" }, want: "ask another survivor"},
+		"a survivor has a leader":     {change: func(n zonedNodes) { n["b3"].status.Leader = "a1" }, want: "b3 has a leader"},
+		"most voters answer":          {change: func(n zonedNodes) { n.start(t, "a1") }, without: []string{"a2"}, want: "most voters"},
+		"a lost node answers another": {change: func(n zonedNodes) { n["b3"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b3"},
+		"a silent survivor":           {change: stop("b3"), want: "--without b3"},
+		"a lost survivor":             {change: stop("b3"), without: []string{"b3"}, want: "b1"},
+		"too many of them":            {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
+		"half of the zone":            {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
+		"--without a running node":    {without: []string{"b3"}, want: "b3 is in --without"},
+		"only witnesses survive": {change: func(n zonedNodes) {
+			n["b2"].members[2].Weight, n["b2"].members[3].Weight, n["b2"].members[4].Weight = 0, 0, 0
+		}, want: "no survivor stores blobs"},
 		"an office survives":           {change: withOffice(9), want: "b1"},
 		"with a newer log":             {change: withOffice(10), want: "0ffice has changes that zone b lacks"},
 		"half of an office survives":   {change: func(n zonedNodes) { n.addMember(t, "c1", false); n.addMember(t, "c2", true) }, want: "c1 of zone c answers"},

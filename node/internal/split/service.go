@@ -35,7 +35,9 @@ type Service struct {
 	Catalog  Catalog
 	Caller   Caller
 	Contacts *Contacts
-	Log      *slog.Logger
+	// ProbeAddress looks for a new mesh at the address of a removed member. A founder that is started on an empty disk creates one.
+	ProbeAddress func(context.Context, failover.Node)
+	Log          *slog.Logger
 
 	attempts backoff.Schedule // by UUID
 }
@@ -118,6 +120,7 @@ func (s *Service) SearchRemovedMembers(ctx context.Context) {
 func (s *Service) compareWith(ctx context.Context, n failover.Node) error {
 	theirs, err := exchange(ctx, s.Caller, n.ID, n.Address, readHistory(s.Dir, s.Name))
 	if err != nil {
+		s.ProbeAddress(ctx, n)
 		return err
 	}
 
