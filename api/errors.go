@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -64,6 +65,17 @@ func toClientError(err error) *oci.Error {
 		return oci.ErrUnavailable
 	}
 	return &oci.Error{Kind: "internal", Code: "UNKNOWN", Message: "internal error; see the node's log under this request's id"}
+}
+
+// explainRefusedChange names a lost quorum as the cause of a push, or a change of tags, that has failed as unavailable.
+// The step that fails first, such as the copying of a blob, knows only its own symptom.
+func (s *server) explainRefusedChange(r *http.Request, route string, err error) error {
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isAboutImages := slices.Contains([]string{"uploads", "upload", "blob", "manifest", "tags"}, route)
+	if isRead || !isAboutImages || !errors.Is(err, oci.ErrUnavailable) || isClientThrottled(err) {
+		return err
+	}
+	return s.Catalog.ExplainLostQuorum(err)
 }
 
 // writeError sends err in the JSON format of the distribution specification.

@@ -333,6 +333,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		case route == pageRoute:
 			s.writeErrorPage(w, r, err)
 		default:
+			err = s.explainRefusedChange(r, route, err)
 			writeError(w, err)
 		}
 		if err == nil {

@@ -327,7 +327,7 @@ func (c *confirmation) shortfallError(holders []ring.Node) error {
 		return oci.ErrDiskFull.Because("%s: too few other nodes have room for a copy", oci.ErrDiskFull.Message)
 	case c.needsTwoZones:
 		return oci.ErrUnavailable.Because("the blob must be durable in two zones, but no node in another zone has stored it. " +
-			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone")
+			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone, unless that zone has taken over")
 	}
 	return oci.ErrUnavailable.Because("only %d of %d required copies were written: "+
 		"start the nodes that flotilla status shows as down, free space on full ones, or remove those that are lost",

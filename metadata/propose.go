@@ -117,12 +117,12 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 			return proposalResult{}, err
 		}
 		if ctx.Err() != nil {
-			return proposalResult{}, oci.ErrUnavailable.Because("no leader accepted the write").Wrap(err)
+			return proposalResult{}, c.ExplainLostQuorum(oci.ErrUnavailable.Because("no leader accepted the write").Wrap(err))
 		}
 		maybeAppended = maybeAppended || !errors.Is(err, errNotLeader)
 		mayGiveUp := !maybeAppended || (c.cfg.IsStopping != nil && c.cfg.IsStopping())
 		if mayGiveUp && c.leader() == "" && c.isElectionOverdue() {
-			return proposalResult{}, oci.ErrUnavailable.Because("no leader is reachable").Wrap(err)
+			return proposalResult{}, c.ExplainLostQuorum(oci.ErrUnavailable.Because("no leader is reachable").Wrap(err))
 		}
 		if next := leaderHint(err); hint == "" && next != "" && next != leader {
 			hint = next // follow only one hint without pausing: two nodes may point at each other

@@ -448,7 +448,7 @@ func (c *Catalog) Writable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 	defer cancel()
 	if err := c.catchUpWithRetry(ctx); err != nil {
-		return oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err)
+		return c.ExplainLostQuorum(oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err))
 	}
 	return nil
 }

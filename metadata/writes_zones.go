@@ -26,11 +26,11 @@ const (
 	secondZoneDownPeriods = 5
 )
 
-const secondZoneAdvice = "If the other zones are lost, run flotilla settings set survive node to accept pushes in one zone"
+const secondZoneAdvice = "If the other zone is lost, run flotilla settings set survive node to accept pushes in one zone, unless that zone has taken over"
 
 var (
 	errSecondZoneDown = oci.ErrUnavailable.Because("changes must be stored in two zones, but no node of a second zone is up. %s", secondZoneAdvice)
-	errSecondZoneLags = oci.ErrUnavailable.Because("the change took effect, but is not confirmed, because no node of a second zone has stored it yet: try again. %s", secondZoneAdvice)
+	errSecondZoneLags = oci.ErrUnavailable.Because("the change took effect, but is not acknowledged, because no node of a second zone has stored it yet: try again. %s", secondZoneAdvice)
 )
 
 type singleZoneKey struct{}

@@ -92,7 +92,7 @@ func TestNextRankStandsInForFullOwners(t *testing.T) {
 			return nil
 		})
 		c.nodes[3].crash()
-		c.noted(0, "members down", true)
+		c.noted(0, "members is down", true)
 		c.awaitHealedAfterRemoval(3, images)
 		c.drainAndWait(2)
 		c.awaitHealed(images, 2, 0, 1, 4)
@@ -153,7 +153,7 @@ func TestSurvivalGoalInTwoZones(t *testing.T) {
 		c.add(func(cfg *Config) { cfg.Zone = "b" })
 		c.awaitVoters(3)
 		c.awaitUp()
-		c.noted(2, "the voters n0, n1 share the failure domain a/host1, so pushes stop", true)
+		c.noted(2, "the voters n0, n1 share the failure domain a/host1, so the mesh becomes read-only", true)
 		c.operate(0, http.StatusAccepted, http.MethodPut, "settings/survive?value=zone")
 		c.operate(0, http.StatusForbidden, http.MethodPut, "settings/main-zone?value=c")
 		c.operate(0, http.StatusAccepted, http.MethodPut, "settings/main-zone?value=a")

@@ -84,7 +84,7 @@ func TestPinsAreNoRepairs(t *testing.T) {
 			}
 			return nil
 		})
-		if notes := strings.Join(s.Notes, "\n"); !strings.Contains(notes, "too few copies") || strings.Contains(notes, "to copy") {
+		if notes := strings.Join(s.Notes, "\n"); !strings.Contains(notes, "under-replicated") || strings.Contains(notes, "to copy") {
 			t.Errorf("the status says:\n%s", notes)
 		}
 	})

@@ -62,7 +62,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	} else if err := n.checkDisk(); err != nil {
 		s.Health = err.Error()
 	} else if raft.Leader == "" {
-		s.Health = "no leader: pulls are served, pushes are refused"
+		s.Health = health.DescribeMissingLeader(s)
 	}
 	atRisk.Fill(&s)
 	if s.Copies.Unavailable > 0 && s.Bucket.IsFailing() {
@@ -90,7 +90,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		setMeshProblem(&s, linkWarnings[0].Problem)
 	}
 	if refusal != "" {
-		setMeshProblem(&s, refusal+": pulls are served, pushes are refused")
+		setMeshProblem(&s, refusal+", so the mesh is read-only")
 	}
 	setMeshProblem(&s, bucket.DescribeHealth(s.Bucket))
 	setMeshProblem(&s, describeFailingRequests(warnings, s.Node.Name))

@@ -50,7 +50,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		}
 	}
 	if down > 0 {
-		one := health.New(health.MembersDown, fmt.Sprintf("%d of %d members down", down, len(s.Members)))
+		one := health.New(health.MembersDown, admin.DescribeMembersDown(down, len(s.Members)))
 		one.PageText = describeDownMembers(s.Members, time.Now())
 		one.Problem, _, _ = strings.Cut(one.PageText, " since ")
 		if s.Votes.Down > 0 && s.Votes.Spare <= 0 {
@@ -77,7 +77,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		add(health.New(health.BlobsUncounted, "it is unknown which blobs are in one zone only: "+c.Unknown))
 	}
 	if c.Short > 0 && (!backlog.isNew || c.OnlyInBucket > 0) {
-		line := admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
+		line := admin.Pluralize(c.Short, "blob is under-replicated", "blobs are under-replicated")
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
 		}

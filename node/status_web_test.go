@@ -26,16 +26,16 @@ func TestNotesOfPages(t *testing.T) {
 		{name: "healthy", members: []MemberStatus{up("a"), up("b"), up("c")}},
 		{
 			name: "one voter more than needed", members: []MemberStatus{up("a"), up("b"), down("c", "voter")}, worst: "c is unreachable",
-			texts: []string{"c is unreachable since 4 March 09:12 UTC: pushes stop if one more is lost"},
+			texts: []string{"c is unreachable since 4 March 09:12 UTC: read-only if one more voter fails"},
 		},
 		{
 			name: "no voter is down", members: []MemberStatus{up("a"), up("b"), up("c"), down("d", "replica")}, copies: CopiesStatus{Blobs: 9, Short: 2, Recent: true, Lost: 1},
 			worst: "1 blob is lost",
-			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 blobs have too few copies"},
+			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 blobs are under-replicated"},
 		},
 		{
 			name: "two are down", members: []MemberStatus{up("a"), down("b", "voter"), down("c", "voter")}, worst: "2 nodes are unreachable",
-			texts: []string{"2 nodes are unreachable: pushes are refused until one of them is back"},
+			texts: []string{"2 nodes are unreachable: only 1 voter is up"},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

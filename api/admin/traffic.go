@@ -26,15 +26,15 @@ type ZoneTraffic struct {
 // wholeTransferReasons maps a key of ZoneTraffic.Deltas to an explanation of why the layer
 // was sent whole. Small layers have no entry, because they cost little. A fast link has one, because its bytes may cost money.
 var wholeTransferReasons = map[string]string{
-	WholeFastLink:     "because the link was fast",
-	"no_base":         "without an earlier version",
-	"unknown_encoder": "from an unknown encoder",
-	"unreadable_base": "with an earlier version whose zstd settings are not supported",
-	"not_worth_it":    "with hardly any saving",
-	"busy":            "while a node was busy",
-	"broken":          "after a difference failed",
-	"disk_full":       "while a disk was full",
-	"unsupported":     "from a node of an earlier version, or with --deltas=never",
+	WholeFastLink:     "fast link",
+	"no_base":         "no earlier version",
+	"unknown_encoder": "unknown compression tool",
+	"unreadable_base": "earlier version has unsupported zstd settings",
+	"not_worth_it":    "a delta would save too little",
+	"busy":            "a node was busy",
+	"broken":          "a delta failed",
+	"disk_full":       "a disk was full",
+	"unsupported":     "the sender runs an older flotilla or --deltas=never",
 }
 
 // Whole returns how many layers were sent whole, apart from small ones,
@@ -48,8 +48,12 @@ func (z ZoneTraffic) Whole() (layers int64, why string) {
 		}
 	}
 	slices.SortFunc(results, func(a, b string) int { return cmp.Or(cmp.Compare(z.Deltas[b], z.Deltas[a]), cmp.Compare(a, b)) })
+	if len(results) == 1 {
+		return layers, wholeTransferReasons[results[0]]
+	}
+
 	for _, result := range results {
-		phrases = append(phrases, fmt.Sprintf("%d %s", z.Deltas[result], wholeTransferReasons[result]))
+		phrases = append(phrases, fmt.Sprintf("%s (%d)", wholeTransferReasons[result], z.Deltas[result]))
 	}
 	return layers, strings.Join(phrases, ", ")
 }

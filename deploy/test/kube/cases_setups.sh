@@ -60,7 +60,7 @@ case_shared_machine() {
   kubectl cordon n3
   install_release
   find_mesh
-  eventually "$timeout" status_is '.votes.voters == 3 and any(.notes[]?; test("share the failure domain .*, so pushes stop"))'
+  eventually "$timeout" status_is '.votes.voters == 3 and any(.notes[]?; test("share the failure domain .*, so the mesh becomes read-only"))'
   summarize "status warns that pushes stop without the machine that has two voters"
 }
 

@@ -13,9 +13,7 @@ import (
 func SummarizeVoters(members []admin.MemberStatus) admin.VotesStatus {
 	var v admin.VotesStatus
 	up := map[string]int{} // zone -> number of voters that are up
-	zones := map[string]bool{}
 	for _, m := range members {
-		zones[m.Zone] = true
 		if !isVoter(m) {
 			continue
 		}
@@ -36,72 +34,98 @@ func SummarizeVoters(members []admin.MemberStatus) admin.VotesStatus {
 			v.NeededZones = append(v.NeededZones, zone)
 		}
 	}
-	v.Summary = fmt.Sprint(v.Voters)
-	if v.Down > 0 {
-		v.Summary += fmt.Sprintf(" (%d down)", v.Down)
-	}
-	if len(zones) > 1 {
-		v.Summary += ", " + describeVoterZones(slices.Sorted(maps.Keys(up)), v.Voters)
-	}
-	v.Summary += ": " + DescribeFaultTolerance(v, len(zones))
+	v.Summary = summarize(v, members, DescribeFaultTolerance(v, countZones(members)))
 	return v
 }
 
-// isQuorumLost also asks for the leader, because gossip may take voters for down that Raft still reaches.
-func isQuorumLost(s admin.Status) bool { return s.Leader == "" && SummarizeVoters(s.Members).Spare < 0 }
-
 // QuorumWarnings says what to do while most voters are down. No command that changes the mesh works then.
 func QuorumWarnings(s admin.Status) []string {
-	if !isQuorumLost(s) {
+	outage, _ := s.FindOutage()
+	if !outage.IsQuorumLost {
 		return nil
 	}
-	return []string{"without a quorum, pushes and all changes of settings and members are refused: " + failoverRemedy}
+	return []string{"quorum lost, so pushes and all changes of settings and members are refused: " + outage.NextStep}
+}
+
+// DescribeMissingLeader returns the value of Status.Health while the responding node knows no leader.
+func DescribeMissingLeader(s admin.Status) string {
+	outage, _ := s.FindOutage()
+	if !outage.IsQuorumLost {
+		return "no leader: the mesh is read-only until the voters elect one"
+	}
+
+	restart := strings.ToUpper(outage.Restart[:1]) + outage.Restart[1:]
+	return "no leader: quorum lost, so the mesh is read-only. " + restart + ", or fail over"
 }
 
 func isVoter(m admin.MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
 
-func describeVoterZones(zones []string, voters int) string {
-	switch {
-	case len(zones) > 1:
-		return "in zones " + joinWithConjunction(zones, "and")
-	case voters > 1:
-		return "all in zone " + zones[0]
+func countZones(members []admin.MemberStatus) int {
+	zones := map[string]bool{}
+	for _, m := range members {
+		zones[m.Zone] = true
 	}
-	return "in zone " + zones[0]
+	return len(zones)
 }
 
-// DescribeFaultTolerance returns a phrase that says which failures pushes survive. zones is the
+// describeVoters returns a text such as "3 voters (a: 2, b: 1), quorum 2". It omits the zone of a mesh that has only one.
+func describeVoters(members []admin.MemberStatus) string {
+	voters := 0
+	inZone := map[string]int{}
+	for _, m := range members {
+		if isVoter(m) {
+			voters++
+			inZone[m.Zone]++
+		}
+	}
+
+	text := admin.Pluralize(voters, "voter", "voters")
+	if countZones(members) > 1 {
+		var counts []string
+		for _, zone := range slices.Sorted(maps.Keys(inZone)) {
+			counts = append(counts, fmt.Sprintf("%s: %d", zone, inZone[zone]))
+		}
+		text += " (" + strings.Join(counts, ", ") + ")"
+	}
+	return fmt.Sprintf("%s, quorum %d", text, voters/2+1)
+}
+
+// DescribeFaultTolerance returns a phrase that says which failures leave the mesh writable. zones is the
 // number of zones in the mesh.
 func DescribeFaultTolerance(v admin.VotesStatus, zones int) string {
-	switch {
-	case v.Spare < 0 && v.Voters == 1:
-		return "pushes are refused until it is back"
-	case v.Spare < -1:
-		return fmt.Sprintf("pushes are refused until %d of them are back", -v.Spare)
+	switch up := v.Voters - v.Down; {
+	case up == 0:
+		return "no voter is up"
 	case v.Spare < 0:
-		return "pushes are refused until one of them is back"
+		return "only " + admin.Pluralize(up, "voter is up", "voters are up")
 	case v.Voters == 1:
-		return "pushes stop if it is lost"
+		return "read-only if the voter fails"
 	case v.Spare == 0 && v.Down > 0:
-		return "pushes stop if one more is lost"
+		return "read-only if one more voter fails"
 	case v.Spare == 0:
-		return "pushes stop if one of them is lost"
+		return "read-only if any voter fails"
 	}
-	more := ""
+
+	text := "tolerates " + admin.Pluralize(v.Spare, "node failure", "node failures")
 	if v.Down > 0 {
-		more = " more"
-	}
-	s := fmt.Sprintf("pushes go on if any one%s is lost", more)
-	if v.Spare > 1 {
-		s = fmt.Sprintf("pushes go on if any %d%s are lost", v.Spare, more)
+		text = "tolerates " + admin.Pluralize(v.Spare, "more node failure", "more node failures")
 	}
 	switch {
 	case zones == 1:
-		return s
+		return text
 	case len(v.NeededZones) > 0:
-		return s + ", but not without zone " + joinWithConjunction(v.NeededZones, "or")
+		return text + "; read-only if zone " + joinWithConjunction(v.NeededZones, "or") + " fails"
 	}
-	return s + ", or any one zone"
+	return text + ", or the failure of any one zone"
+}
+
+// summarize joins the parts of VotesStatus.Summary. Without a quorum, tolerance itself counts the voters that are up.
+func summarize(v admin.VotesStatus, members []admin.MemberStatus, tolerance string) string {
+	text := describeVoters(members)
+	if v.Down > 0 && v.Spare >= 0 {
+		text += fmt.Sprintf("; %d down", v.Down)
+	}
+	return text + "; " + tolerance
 }
 
 // joinWithConjunction lists names as in "a, b and c".
@@ -149,9 +173,9 @@ func VoterPlacementWarnings(s admin.Status) []string {
 		if s.Votes.Down > 0 {
 			which = "one more voter"
 		}
-		return []string{fmt.Sprintf("pushes stop if %s is lost, although %d more members could vote: %s", which, eligible+optedOut, adviceForMoreVoters(up, eligible, owners))}
+		return []string{fmt.Sprintf("the mesh becomes read-only if %s fails, although %d more members could vote: %s", which, eligible+optedOut, adviceForMoreVoters(up, eligible, owners))}
 	case len(s.Votes.NeededZones) > 0 && len(zones) > 2 && s.Cluster.Survive != admin.SurviveZone: // with the goal, package survival warns
-		return []string{fmt.Sprintf("the loss of zone %s stops pushes, although members in %d zones could vote: votes are spread over zones once three of them have about as many nodes, or after flotilla settings set survive zone",
+		return []string{fmt.Sprintf("the mesh becomes read-only if zone %s fails, although members in %d zones could vote: to spread the voters, give three zones about the same number of nodes, or run flotilla settings set survive zone",
 			joinWithConjunction(s.Votes.NeededZones, "or"), len(zones))}
 	}
 	return nil
@@ -162,7 +186,7 @@ func VoterPlacementWarnings(s admin.Status) []string {
 func adviceForMoreVoters(votersUp, eligible, owners int) string {
 	switch {
 	case eligible > 0 && owners == 1:
-		return "start a second one with a --weight above 0"
+		return "start a second node with a --weight above 0"
 	case votersUp+eligible < 3 || eligible == 0:
 		return fmt.Sprintf("start %d of them without --voter=false", max(1, 3-votersUp-eligible))
 	}

@@ -34,6 +34,32 @@ func voting(text string) (members []admin.MemberStatus) {
 	return members
 }
 
+// TestRemediesOfALostQuorumAgree also shows that package admin knows the codes of the effects.
+func TestRemediesOfALostQuorumAgree(t *testing.T) {
+	for members, want := range map[string]string{
+		"b:vote b a:vote,down a:vote,down": "switched off, then run flotilla failover --to b",
+		"b:vote a a:vote,down a:vote,down": "fail over as flotilla recover --help describes",
+	} {
+		s := admin.Status{Node: admin.NodeStatus{Zone: "b"}, Members: voting(members)}
+		outage, _ := s.FindOutage()
+		for _, code := range []Code{NoQuorum, MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal} {
+			got := New(code, "text").WithRemedy(s).Remedy
+			if !strings.HasPrefix(got, "start or reconnect ") || !strings.HasSuffix(got, want) {
+				t.Errorf("%s: the remedy of %s is %q, want a restart first, and then %q", members, code, got, want)
+			}
+		}
+
+		for _, code := range []Code{
+			NoQuorum, MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal, PushesFailing, Isolated,
+			BlobsUnavailable, BlobsUncounted, BlobsShort, BlobsInOneZone, BlobsInOneDomain, PinBlobsMissing,
+		} {
+			if !outage.Covers(New(code, "text").Warning) {
+				t.Errorf("%s: the outage does not cover %s, want it among the effects", members, code)
+			}
+		}
+	}
+}
+
 // TestVotesStatus holds what the status says of votes to the arithmetic of
 // majorities: losses that pushes survive, and better votes that could be had.
 func TestVotesStatus(t *testing.T) {
@@ -46,32 +72,32 @@ func TestVotesStatus(t *testing.T) {
 	}{
 		{"hq", "", 0, "", ""}, // it joins
 
-		{"a:lead", "1: pushes stop if it is lost", 0, "a", ""},
-		{"a:lead a", "1: pushes stop if it is lost", 0, "a", ""}, // a mesh of two has a note of its own
-		{"a:lead b b:barred", "1, in zone a: pushes stop if it is lost", 0, "a", "2 more members could vote: start 1 of them without --voter=false"},
-		{"a:lead b:barred b:barred", "1, in zone a: pushes stop if it is lost", 0, "a", "2 more members could vote: start 2 of them without --voter=false"},
-		{"a:lead a:light a:light", "1: pushes stop if it is lost", 0, "a", "start a second one with a --weight above 0"},
-		{"a:lead a a", "1: pushes stop if it is lost", 0, "a", "they become voters once they have caught up"},
-		{"a:vote,down b", "1 (1 down), in zone a: pushes are refused until it is back", -1, "", ""},
+		{"a:lead", "1 voter, quorum 1; read-only if the voter fails", 0, "a", ""},
+		{"a:lead a", "1 voter, quorum 1; read-only if the voter fails", 0, "a", ""}, // a mesh of two has a note of its own
+		{"a:lead b b:barred", "1 voter (a: 1), quorum 1; read-only if the voter fails", 0, "a", "2 more members could vote: start 1 of them without --voter=false"},
+		{"a:lead b:barred b:barred", "1 voter (a: 1), quorum 1; read-only if the voter fails", 0, "a", "2 more members could vote: start 2 of them without --voter=false"},
+		{"a:lead a:light a:light", "1 voter, quorum 1; read-only if the voter fails", 0, "a", "start a second node with a --weight above 0"},
+		{"a:lead a a", "1 voter, quorum 1; read-only if the voter fails", 0, "a", "they become voters once they have caught up"},
+		{"a:vote,down b", "1 voter (a: 1), quorum 1; no voter is up", -1, "", ""},
 
-		{"a:lead a:vote a:vote", "3: pushes go on if any one is lost", 1, "a", ""},
-		{"hq:lead hq:vote hq:vote shop", "3, all in zone hq: pushes go on if any one is lost, but not without zone hq", 1, "hq", ""}, // two zones have no better
-		{"hq:lead hq:vote hq:vote s1 s2", "3, all in zone hq: pushes go on if any one is lost, but not without zone hq", 1, "hq", "the loss of zone hq stops pushes, although members in 3 zones could vote"},
-		{"hq:lead hq:vote hq:vote s1:barred s2", "3, all in zone hq: pushes go on if any one is lost, but not without zone hq", 1, "hq", ""},
-		{"a:lead b:vote c:vote c", "3, in zones a, b and c: pushes go on if any one is lost, or any one zone", 1, "", ""},
-		{"a:lead a:vote b:vote", "3, in zones a and b: pushes go on if any one is lost, but not without zone a", 1, "a", ""},
-		{"a:lead b:vote c:vote,down", "3 (1 down), in zones a, b and c: pushes stop if one more is lost", 0, "a b", ""},
-		{"a:lead b:vote c:vote,down c:draining", "3 (1 down), in zones a, b and c: pushes stop if one more is lost", 0, "a b", ""},
-		{"a:lead a:vote a:vote,down a:barred", "3 (1 down): pushes stop if one more is lost", 0, "a", "start 1 of them without --voter=false"},
-		{"a:vote a:vote,down a:vote,down a", "3 (2 down): pushes are refused until one of them is back", -1, "", ""},
+		{"a:lead a:vote a:vote", "3 voters, quorum 2; tolerates 1 node failure", 1, "a", ""},
+		{"hq:lead hq:vote hq:vote shop", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", ""}, // two zones have no better
+		{"hq:lead hq:vote hq:vote s1 s2", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", "the mesh becomes read-only if zone hq fails, although members in 3 zones could vote"},
+		{"hq:lead hq:vote hq:vote s1:barred s2", "3 voters (hq: 3), quorum 2; tolerates 1 node failure; read-only if zone hq fails", 1, "hq", ""},
+		{"a:lead b:vote c:vote c", "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure, or the failure of any one zone", 1, "", ""},
+		{"a:lead a:vote b:vote", "3 voters (a: 2, b: 1), quorum 2; tolerates 1 node failure; read-only if zone a fails", 1, "a", ""},
+		{"a:lead b:vote c:vote,down", "3 voters (a: 1, b: 1, c: 1), quorum 2; 1 down; read-only if one more voter fails", 0, "a b", ""},
+		{"a:lead b:vote c:vote,down c:draining", "3 voters (a: 1, b: 1, c: 1), quorum 2; 1 down; read-only if one more voter fails", 0, "a b", ""},
+		{"a:lead a:vote a:vote,down a:barred", "3 voters, quorum 2; 1 down; read-only if one more voter fails", 0, "a", "start 1 of them without --voter=false"},
+		{"a:vote a:vote,down a:vote,down a", "3 voters, quorum 2; only 1 voter is up", -1, "", ""},
 
-		{"a:lead a:vote a:vote a:vote a:vote a a", "5: pushes go on if any 2 are lost", 2, "a", ""},
-		{"a:lead a:vote b:vote b:vote c:vote", "5, in zones a, b and c: pushes go on if any 2 are lost, or any one zone", 2, "", ""},
-		{"a:lead a:vote b:vote b:vote c:vote,down", "5 (1 down), in zones a, b and c: pushes go on if any one more is lost, but not without zone a or b", 1, "a b", ""},
-		{"a:lead a:vote a:vote a:vote,down a:vote,down", "5 (2 down): pushes stop if one more is lost", 0, "a", ""},
-		{"a:vote a:vote,down a:vote,down a:vote,down a:vote,down", "5 (4 down): pushes are refused until 2 of them are back", -2, "", ""},
+		{"a:lead a:vote a:vote a:vote a:vote a a", "5 voters, quorum 3; tolerates 2 node failures", 2, "a", ""},
+		{"a:lead a:vote b:vote b:vote c:vote", "5 voters (a: 2, b: 2, c: 1), quorum 3; tolerates 2 node failures, or the failure of any one zone", 2, "", ""},
+		{"a:lead a:vote b:vote b:vote c:vote,down", "5 voters (a: 2, b: 2, c: 1), quorum 3; 1 down; tolerates 1 more node failure; read-only if zone a or b fails", 1, "a b", ""},
+		{"a:lead a:vote a:vote a:vote,down a:vote,down", "5 voters, quorum 3; 2 down; read-only if one more voter fails", 0, "a", ""},
+		{"a:vote a:vote,down a:vote,down a:vote,down a:vote,down", "5 voters, quorum 3; only 1 voter is up", -2, "", ""},
 
-		{"a:lead a:vote", "2: pushes stop if one of them is lost", 0, "a", ""}, // while a pair gets its votes
+		{"a:lead a:vote", "2 voters, quorum 2; read-only if any voter fails", 0, "a", ""}, // while a pair gets its votes
 	} {
 		s := admin.Status{Members: voting(row.members)}
 		s.Votes = SummarizeVoters(s.Members)

@@ -6,9 +6,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-const failoverRemedy = "start or reconnect the voters that are down; " +
-	"if they are lost permanently, fail over as flotilla recover --help describes"
-
 const bucketRemedy = "remove the cause that flotilla bucket status gives; the nodes then use the bucket again by themselves"
 
 // Remedy says what an operator should do about warnings of this kind. Every row of Kinds has one.
@@ -49,7 +46,8 @@ func (k Kind) Remedy() string {
 	case CertificateDefect:
 		return "issue a new certificate for --tls-cert, unless only a proxy that does not verify it connects to the node"
 	case NoQuorum:
-		return failoverRemedy
+		return "start or reconnect the voters that are down; if a whole zone is lost, make sure that it is switched off, " +
+			"then run flotilla failover --to ZONE; if other voters are lost permanently, fail over as flotilla recover --help describes"
 	case TLSReload:
 		return "correct the file that the node's log names; the node needs no restart"
 	case SecretsStolen:
@@ -104,7 +102,8 @@ func (k Kind) Remedy() string {
 	case Pins:
 		return "push what flotilla pin status says is missing, or remove the pin with flotilla pin remove"
 	case SurvivalGoal:
-		return "start the nodes that are down, or add a zone or a witness; to give up the goal, run flotilla settings set survive node"
+		return "start the nodes that are down, or add a zone or a witness; to give up the goal for a zone that is down, " +
+			"run flotilla settings set survive node, unless that zone has taken over"
 	case Placement:
 		return "start or add nodes in the zone or failure domain that lacks them, or correct --failure-domain or the setting main-zone"
 	case VoterPlacement:
@@ -176,9 +175,9 @@ func (k Kind) Remedy() string {
 func (w Warning) WithRemedy(s admin.Status) Warning {
 	w.Remedy = Code(w.Code).kind().Remedy()
 	switch Code(w.Code) {
-	case MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal: // the loss of a quorum causes these, and their commands need one
-		if isQuorumLost(s) {
-			w.Remedy = failoverRemedy
+	case NoQuorum, MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal: // the usual commands for these need a quorum
+		if outage, _ := s.FindOutage(); outage.IsQuorumLost {
+			w.Remedy = outage.NextStep
 		}
 	case BlobsUnavailable, BlobsShort, BlobsInOneZone:
 		if IsBucketSoleCause(s) {

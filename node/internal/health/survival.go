@@ -32,18 +32,17 @@ func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus,
 	phrase := DescribeFaultTolerance(limited, len(zones))
 	switch {
 	case t.LacksOwners:
-		phrase = "pushes are refused until more of the nodes that store blobs are up"
+		phrase = "read-only until more of the nodes that store blobs are up"
 	case !hasLeader:
-		phrase = "pushes are refused until they elect a leader"
+		phrase = "read-only until a leader is elected"
 	case votes.Spare == 0 && len(neededNonVoters) > 0:
-		phrase += ", and may stop without " + listAlternatives(neededNonVoters)
+		phrase += ", and possibly if " + listAlternatives(neededNonVoters) + " fails"
 	case votes.Spare > 0 && limited.Spare == 0:
-		phrase = "pushes may stop without " + listAlternatives(t.NeededNodes)
+		phrase = "may become read-only if " + listAlternatives(t.NeededNodes) + " fails"
 	case votes.Spare > 0 && len(t.NeededDomains) > 0:
-		phrase += "; not without failure domain " + listAlternatives(t.NeededDomains)
+		phrase += "; read-only if failure domain " + listAlternatives(t.NeededDomains) + " fails"
 	}
-	voters := votes.Summary[:strings.LastIndex(votes.Summary, ": pushes ")]
-	limited.Summary = voters + ": " + phrase
+	limited.Summary = summarize(votes, members, phrase)
 	return limited
 }
 
@@ -61,9 +60,9 @@ func DescribeMeshOfTwo(s admin.Status, voter string) string {
 	ownsNothing := func(m admin.MemberStatus) bool { return m.Weight == 0 || m.Standing != "in" }
 	if s.Cluster.Replicas > 1 && !slices.ContainsFunc(s.Members, ownsNothing) {
 		return "a mesh of two needs both nodes for a push, because each blob is stored twice and only " + voter +
-			" votes: while either is down, pulls are served and pushes are refused; add a third node to avoid that"
+			" votes: while either is down, the mesh is read-only; add a third node to avoid that"
 	}
-	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
+	return "a mesh of two has one voter, " + voter + ": while it is down, the mesh is read-only; add a third node to avoid that"
 }
 
 // ExplainRefusedPushes returns why the members that are down stop pushes (no quorum, no leader or too few

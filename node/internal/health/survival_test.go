@@ -13,17 +13,17 @@ import (
 // TestSummaryCountsOwnersLinksAndDomains names the members n0, n1 and so on.
 func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 	for _, c := range []struct{ members, broken, rack, want string }{
-		{members: "a:lead", want: "1: pushes stop if it is lost"},
-		{members: "a:lead a", want: "1: pushes stop if it is lost, and may stop without n1"},
-		{members: "a:lead b", want: "1, in zone a: pushes stop if it is lost, and may stop without n1"},
-		{members: "a:lead a:light", want: "1: pushes stop if it is lost"},
-		{members: "a:lead a:down", want: "1: pushes are refused until more of the nodes that store blobs are up"},
-		{members: "a:lead a:vote a:vote,light", want: "3: pushes may stop without n0 or n1"},
-		{members: "a:vote a:vote a:vote", want: "3: pushes are refused until they elect a leader"},
-		{members: "a:lead a:vote a:vote", rack: "n0 n1", want: "3: pushes go on if any one is lost; not without failure domain a/rack"},
-		{members: "a:lead b:vote c:vote", want: "3, in zones a, b and c: pushes go on if any one is lost, or any one zone"},
-		{members: "a:lead b:vote c:vote", broken: "n1>n2", want: "3, in zones a, b and c: pushes may stop without n0"},
-		{members: "a:lead a b:vote,light c:vote,light a", want: "3, in zones a, b and c: pushes go on if any one is lost, but not without zone a"},
+		{members: "a:lead", want: "1 voter, quorum 1; read-only if the voter fails"},
+		{members: "a:lead a", want: "1 voter, quorum 1; read-only if the voter fails, and possibly if n1 fails"},
+		{members: "a:lead b", want: "1 voter (a: 1), quorum 1; read-only if the voter fails, and possibly if n1 fails"},
+		{members: "a:lead a:light", want: "1 voter, quorum 1; read-only if the voter fails"},
+		{members: "a:lead a:down", want: "1 voter, quorum 1; read-only until more of the nodes that store blobs are up"},
+		{members: "a:lead a:vote a:vote,light", want: "3 voters, quorum 2; may become read-only if n0 or n1 fails"},
+		{members: "a:vote a:vote a:vote", want: "3 voters, quorum 2; read-only until a leader is elected"},
+		{members: "a:lead a:vote a:vote", rack: "n0 n1", want: "3 voters, quorum 2; tolerates 1 node failure; read-only if failure domain a/rack fails"},
+		{members: "a:lead b:vote c:vote", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure, or the failure of any one zone"},
+		{members: "a:lead b:vote c:vote", broken: "n1>n2", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; may become read-only if n0 fails"},
+		{members: "a:lead a b:vote,light c:vote,light a", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure; read-only if zone a fails"},
 	} {
 		members := voting(c.members)
 		var nodes []ring.Node

@@ -21,19 +21,21 @@ func GoalWarnings(s admin.Status) []string {
 	liveStoring := zonesOf(s, func(m admin.MemberStatus) bool { return isUp(m) && (isOwner(m) || (m.Weight == 0 && !m.NoVote)) })
 	switch {
 	case s.Leader == "" && s.Votes.Spare < 0: // neither --out-after nor a setting takes effect without a leader
-		return []string{unmet + "most voters are down, so pushes are refused until they are back, or until a manual failover"}
+		return []string{unmet + "the quorum is lost, so the mesh is read-only until the voters are back, or until you fail over"}
 	case len(owning) < 2:
-		return []string{unmet + "only one zone owns blobs, so pushes are confirmed without a second one; start nodes in another zone, or run flotilla settings set survive node"}
+		return []string{unmet + "only one zone stores blobs, so pushes are acknowledged without a copy in a second zone; " +
+			"start nodes in another zone, or run flotilla settings set survive node, unless another zone has taken over"}
 	case len(liveStoring) < 2:
-		return []string{unmet + "only one zone is up, so pushes are refused until another is back, or has been down for --out-after; to accept them now, run flotilla settings set survive node"}
+		return []string{unmet + "only one zone is up, so the mesh is read-only until another zone is back, or has been down for --out-after; " +
+			"to accept pushes now, run flotilla settings set survive node, unless that zone has taken over"}
 	case len(liveOwning) < 2:
-		return []string{unmet + "only one zone that owns blobs is up; start the nodes that are down"}
+		return []string{unmet + "only one zone that stores blobs is up; start the nodes that are down"}
 	case len(s.Votes.NeededZones) > 0 && len(zonesOf(s, mayVote)) > 2: // with two zones, failover is manual by design
 		advice := "start the nodes that are down"
 		if s.VotesMoving {
 			advice = "the votes are being moved"
 		}
-		return []string{fmt.Sprintf("%spushes stop without zone %s; %s", unmet, strings.Join(s.Votes.NeededZones, " or "), advice)}
+		return []string{fmt.Sprintf("%sthe mesh becomes read-only if zone %s fails; %s", unmet, strings.Join(s.Votes.NeededZones, " or "), advice)}
 	}
 	return nil
 }
@@ -77,7 +79,7 @@ func sharedVoteWarnings(s admin.Status) (lines []string) {
 		}
 		effect := ""
 		if s.Votes.Spare >= 0 && live > s.Votes.Spare {
-			effect = ", so pushes stop if it is lost"
+			effect = ", so the mesh becomes read-only if it fails"
 		}
 		lines = append(lines, fmt.Sprintf("the voters %s share the failure domain %s%s; run a node in another failure domain", strings.Join(names, ", "), domain, effect))
 	}
@@ -93,7 +95,7 @@ func sharedOwnerWarnings(s admin.Status) []string {
 	}
 	for domain, owners := range groupByDomain(s, isOwner) {
 		if len(owners) == total && total > 1 {
-			return []string{fmt.Sprintf("all nodes that own blobs share the failure domain %s, so its loss takes every copy; run a node in another failure domain", domain)}
+			return []string{fmt.Sprintf("all nodes that store blobs share the failure domain %s, so every copy is lost if it fails; run a node in another failure domain", domain)}
 		}
 	}
 	return nil

@@ -53,7 +53,7 @@ func TestGoalWarnings(t *testing.T) {
 		{"the second zone is out", "a1L a2v a3v b1do", "a", "confirmed without a second one"},
 		{"the second zone was removed", "a1L a2v a3v", "a", "confirmed without a second one"},
 		{"one zone and the witness are left", "a1d b1L b2v c1vw", "b", "only one zone that owns blobs is up"},
-		{"the witness is down", "a1L a2v b1v c1dw", "a", "pushes stop without zone a"},
+		{"the witness is down", "a1L a2v b1v c1dw", "a", "read-only if zone a fails"},
 	} {
 		s := admin.Status{Members: parseMembers(row.members), Votes: admin.VotesStatus{NeededZones: strings.Fields(row.neededZones)}}
 		checkLines(t, row.name+", without the goal", GoalWarnings(s), "")
@@ -69,7 +69,7 @@ func TestGoalWarningNamesWhatTheVotesLack(t *testing.T) {
 		isMoving bool
 		want     string
 	}{
-		{"", -1, false, "most voters are down"},
+		{"", -1, false, "the quorum is lost"},
 		{"", 0, false, "start the nodes that are down"},
 		{"a1", -1, true, "the votes are being moved"},
 	} {
@@ -94,7 +94,7 @@ func TestPlacementWarnings(t *testing.T) {
 		{"the main zone was removed", "a1L", "b", 0, "no member that can lead"},
 		{"separate domains", "a1L@x a2v@y a3v@z a4@x", "", 1, ""},
 		{"the same name in two zones", "a1L@x b1v@x c1v@x", "", 1, ""},
-		{"two of three votes", "a1L@x a2v@x a3v@y", "", 1, "a1, a2 share the failure domain a/x, so pushes stop"},
+		{"two of three votes", "a1L@x a2v@x a3v@y", "", 1, "a1, a2 share the failure domain a/x, so the mesh becomes read-only"},
 		{"two of five votes", "a1L@x a2v@x a3v a4v a5v", "", 2, "a/x; run"},
 		{"all owners", "a1L@x a2@x a3w@y", "", 0, "takes every copy"},
 		{"a single node", "a1L@x", "", 0, ""},

@@ -71,9 +71,9 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 	}
 	if !isHealthExplained {
 		remedy := "see which members are down or cut off with flotilla status"
-		if status.Leader == "" {
+		if outage, _ := status.FindOutage(); outage.IsQuorumLost {
 			// The words are those of the warning no-quorum, so that they are printed once.
-			remedy = "start or reconnect the voters that are down; if they are lost permanently, fail over as flotilla recover --help describes"
+			remedy = outage.NextStep
 		}
 		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("%s", remedy)), found...)
 	}

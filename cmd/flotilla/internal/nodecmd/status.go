@@ -25,15 +25,23 @@ func StatusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show the members, zones, leader and health of the mesh",
 		Long: `Show the members, zones, leader and health of the mesh, as one node sees them.
-The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
-a leader and has free disk space, enough members are up to confirm a push, no blob is
-lost or without a live copy, no tagged image lacks a part that a client has deleted, and
-on no member do most pulls or pushes fail. A member that is up must also answer, and have
-no expired certificate and no clock that breaks logins. If the mesh has a bucket, it must
-fail at no member. With --fail-on, warnings make the command fail too.
+The command fails (exit code 1) unless the health is ok, which means:
+  - this node serves pulls, knows a leader and has free disk space;
+  - enough members are up to acknowledge a push;
+  - every blob has a copy on a member that is up, and no tagged image lacks a deleted part;
+  - on no member do most pulls or pushes fail;
+  - every member that is up responds, and has no expired certificate and no clock skew
+    that breaks logins;
+  - every member can use the bucket, if the mesh has one.
+With --fail-on, warnings make the command fail too.
 
-In a mesh with several zones, a table shows for each zone whether pushes go on without
-it, how many blobs exist only there, and how many log entries it is behind.`,
+PLACEMENT WEIGHT sets a node's share of the blobs (--weight). FEATURE LEVEL is the newest
+metadata format that a node supports; a new feature needs it on all nodes. PEER ADDRESS
+is for other nodes, not for clients.
+
+In a mesh with several zones, a table shows for each zone whether the mesh stays writable
+if the zone fails, how many blobs exist only in that zone, and how many Raft log entries
+the zone is behind.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("fail-on") && rateSeverity(failOn) == 0 {
 				return cli.NewUsageError(fmt.Errorf("--fail-on must be critical, warning or info, not %q", failOn))
@@ -64,7 +72,7 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
-	c.Flags().StringVar(&failOn, "fail-on", "", "also fail for warnings of this `severity` or a higher one: critical, warning or info; with --node-only, for that node's only")
+	c.Flags().StringVar(&failOn, "fail-on", "", "also fail for warnings of this `severity` or a higher one: critical, warning or info; with --node-only, only for warnings of this node")
 	return c
 }
 
@@ -127,17 +135,47 @@ func runsBlockedImage(s admin.Status) bool {
 	return slices.Contains(listWarningCodes(s.Warnings, admin.SeverityInfo), "blocked-running")
 }
 
+// printWarnings prints the lines under "health". An outage comes first, with its effects indented below its cause.
+func printWarnings(out io.Writer, s admin.Status) {
+	outage, isOutage := s.FindOutage()
+
+	// Nodes of earlier releases give their notes no codes, so that effects cannot be told from other warnings.
+	if isOutage && len(s.Warnings) > 0 {
+		printOutage(out, outage, s.Health)
+	}
+
+	for _, note := range s.Notes {
+		isCovered := slices.ContainsFunc(s.Warnings, func(w admin.Warning) bool {
+			return outage.Covers(w) && (note == w.Message || note == w.Node+": "+w.Message)
+		})
+		if !isCovered && !strings.HasSuffix(s.Health, note) {
+			fmt.Fprintf(out, "         %s\n", note)
+		}
+	}
+}
+
+// printOutage omits what the line "health" has said already.
+func printOutage(out io.Writer, outage admin.Outage, health string) {
+	nextStep := "next step: " + outage.NextStep
+	if outage.IsQuorumLost && strings.HasPrefix(health, "no leader: quorum lost") {
+		nextStep = outage.Failover
+	} else {
+		fmt.Fprintf(out, "         %s (%s)\n", outage.Cause, outage.Detail)
+	}
+
+	for _, effect := range outage.Effects {
+		fmt.Fprintf(out, "           %s\n", effect)
+	}
+	fmt.Fprintf(out, "         %s\n", nextStep)
+}
+
 func printStatus(out io.Writer, s admin.Status) error {
 	mesh := s.Cluster.ID
 	if mesh == "" {
 		mesh = "none yet"
 	}
 	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, formatHealth(s))
-	for _, note := range s.Notes {
-		if !strings.HasSuffix(s.Health, note) {
-			fmt.Fprintf(out, "         %s\n", note)
-		}
-	}
+	printWarnings(out, s)
 	for _, m := range s.Members {
 		if m.Failing != nil {
 			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, cli.Pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
@@ -157,7 +195,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	printBucket(out, s.Bucket)
 	fmt.Fprintf(out, "copies   %s\ndisk     %s\n\n", formatCopies(s), formatDiskSpace(s))
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tWEIGHT\tFREE\tVERSION\tLEVEL\tADDRESS\tID")
+	fmt.Fprintln(w, "NAME\tZONE\tROLE\tSTATE\tPLACEMENT WEIGHT\tFREE\tVERSION\tFEATURE LEVEL\tPEER ADDRESS\tID")
 	for _, m := range s.Members {
 		state := m.State
 		if m.Standing != "in" {
@@ -184,7 +222,8 @@ func printStatus(out io.Writer, s admin.Status) error {
 		return err
 	}
 	if len(s.Zones) > 0 {
-		fmt.Fprintln(w, "\nFROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED")
+		fmt.Fprintf(out, "\n%s:\n", describeTraffic(s.Zones))
+		fmt.Fprintln(w, "FROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED BY DELTAS")
 	}
 	for _, z := range s.Zones {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, cli.FormatSize(z.Pull), cli.FormatSize(z.Push), cli.FormatSize(z.Repair), cli.FormatSize(z.Rebalance), cli.FormatSize(z.Saved), formatDeltaMisses(z))
@@ -195,13 +234,22 @@ func printStatus(out io.Writer, s admin.Status) error {
 	return printTransfers(out, s)
 }
 
+// describeTraffic returns the caption of the table of traffic.
+func describeTraffic(rows []admin.ZoneTraffic) string {
+	const caption = "Traffic between zones since the nodes started"
+	if slices.ContainsFunc(rows, func(z admin.ZoneTraffic) bool { return z.From == "outside" }) {
+		return caption + ` ("outside" is the upstream registries and the centre)`
+	}
+	return caption
+}
+
 // formatDeltaMisses says how many layers crossed a link in full instead of as deltas, and why.
 func formatDeltaMisses(z admin.ZoneTraffic) string {
 	layers, why := z.Whole()
 	if layers == 0 {
 		return ""
 	}
-	return fmt.Sprintf("  %s whole: %s", cli.Pluralize(int(layers), "layer"), why)
+	return fmt.Sprintf("  %s downloaded in full: %s", cli.Pluralize(int(layers), "layer"), why)
 }
 
 // formatCopies returns the configured number of copies, and the actual number if too few members can
@@ -218,7 +266,7 @@ func formatCopies(s admin.Status) string {
 		text = fmt.Sprintf("%d of each unsaved blob", s.Cluster.Replicas)
 	}
 	if missing := s.Cluster.Replicas - owners; owners > 0 && missing > 0 {
-		text += fmt.Sprintf("; %d until %s can store blobs", owners, cli.Pluralize(missing, "more member"))
+		text += fmt.Sprintf(" desired; only %d stored until you add %s", owners, cli.Pluralize(missing, "more storage node"))
 	}
 	return text + describeSavedCopies(s)
 }
@@ -239,14 +287,14 @@ func formatDiskSpace(s admin.Status) string {
 		}
 	}
 	if known > 1 && least.ID != s.Node.ID && cli.FormatSize(int64(least.Disk.Free)) != cli.FormatSize(int64(s.Disk.Free)) {
-		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, cli.FormatSize(int64(least.Disk.Free)), cli.FormatSize(int64(least.Disk.Total)))
+		text += fmt.Sprintf("; lowest in the mesh: %s with %s free of %s", least.Name, cli.FormatSize(int64(least.Disk.Free)), cli.FormatSize(int64(least.Disk.Total)))
 	}
 	var idle int64
 	for _, m := range s.Members {
 		idle += m.Disk.IdleUploadBytes
 	}
 	if idle > 0 {
-		text += fmt.Sprintf("; idle uploads hold %s in the mesh", cli.FormatSize(idle))
+		text += fmt.Sprintf("; unfinished uploads use %s in the mesh", cli.FormatSize(idle))
 	}
 	return text
 }
@@ -256,9 +304,9 @@ func printTransfers(out io.Writer, s admin.Status) error {
 	if len(s.Transfers) == 0 {
 		return nil
 	}
-	fmt.Fprintln(out)
+	fmt.Fprintln(out, "\nTransfers in progress:")
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "BLOB\tFROM\tTO\tDONE\tSIZE\tTIME LEFT\tFOR")
+	fmt.Fprintln(w, "BLOB\tFROM\tTO\tRECEIVED\tSIZE\tTIME LEFT\tREQUESTED BY")
 	for _, t := range s.Transfers {
 		reason := "a client"
 		if t.Repair {

@@ -29,7 +29,7 @@ func printBucket(out io.Writer, b *admin.BucketStatus) {
 		fmt.Fprintf(out, "         %s: %s\n", cli.FormatShortList(fault.Members), cli.QuoteIfUnprintable(fault.Reason))
 	}
 	if b.Failure != "" {
-		fmt.Fprintf(out, "         the last attempt to save: %s\n", cli.QuoteIfUnprintable(b.Failure))
+		fmt.Fprintf(out, "         the last save failed: %s\n", cli.QuoteIfUnprintable(b.Failure))
 	}
 }
 
@@ -38,13 +38,13 @@ func describeSavedCopies(s admin.Status) string {
 	if s.Bucket == nil || len(s.Bucket.Zones) == 0 {
 		return ""
 	}
-	text := "; saved blobs are only cached"
+	text := "; blobs in the bucket are only cached on disks"
 	if len(s.ZoneStatus) > 0 {
 		text += " in " + strings.Join(s.Bucket.Zones, ", ")
 	}
 	switch {
 	case s.Bucket.OutlastsZones:
-		text += "; the bucket outlasts a zone, as stated"
+		text += "; the bucket is declared to survive a zone failure"
 	case len(s.ZoneStatus) > 0:
 		text += ", where the bucket counts as their copy"
 	}
@@ -57,9 +57,9 @@ func describeBucketInRemoval(b admin.BucketStatus) string {
 	case b.SavedBlobs == 0:
 		return ""
 	case b.IsFailing():
-		return " The bucket fails, so it counts as no copy now, but saved blobs return with it."
+		return " The bucket is failing, so its copies do not count now; saved blobs are available again when it recovers."
 	case len(b.Zones) == 0:
-		return " Saved blobs return from the bucket."
+		return " Saved blobs are restored from the bucket."
 	}
-	return " The bucket counts as another node."
+	return " A blob in the bucket counts as having another copy."
 }

@@ -25,8 +25,8 @@ func TestPrintStatus(t *testing.T) {
 		Cluster: admin.ClusterStatus{ID: "mesh", Replicas: 2},
 		Health:  "ok",
 		Disk:    admin.DiskStatus{Free: 150 << 10, Total: 9 << 30},
-		Notes:   []string{"1 of 4 members down", "2 of 9 blobs have too few copies"},
-		Votes:   admin.VotesStatus{Summary: "3 (1 down): pushes stop if one more is lost"},
+		Notes:   []string{"1 of 4 members is down", "2 blobs are under-replicated"},
+		Votes:   admin.VotesStatus{Summary: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
 		Members: []admin.MemberStatus{
 			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: admin.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
 			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: admin.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &admin.Failing{Blobs: 2, Why: "the disk is full"}},
@@ -51,30 +51,86 @@ func TestPrintStatus(t *testing.T) {
 	want := `mesh     mesh
 node     a (1), zone z, flotilla v1
 health   ok
-         1 of 4 members down
-         2 of 9 blobs have too few copies
+         1 of 4 members is down
+         2 blobs are under-replicated
          b could not copy 2 blobs: the disk is full
-votes    3 (1 down): pushes stop if one more is lost
-copies   2 of each blob; 1 until 1 more member can store blobs
-disk     150.0 KiB free of 9.0 GiB; least: b with 2.0 GiB free of 5.0 GiB
+votes    3 voters, quorum 2; 1 down; read-only if one more voter fails
+copies   2 of each blob desired; only 1 stored until you add 1 more storage node
+disk     150.0 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
 
-NAME  ZONE  ROLE       STATE         WEIGHT  FREE     VERSION  LEVEL  ADDRESS  ID
-a     z     leader     up            5 GiB   3.0 GiB  v1       5      a:1      1
-b     z     voter      up, draining  5 GiB   2.0 GiB  v2       6      b:1      2
-c     z     voter      down, out     5 GiB   ?        ?        ?      c:1      3
-d     z     non-voter  up, out       5 GiB   ?        ?        ?      d:1      4
+NAME  ZONE  ROLE       STATE         PLACEMENT WEIGHT  FREE     VERSION  FEATURE LEVEL  PEER ADDRESS  ID
+a     z     leader     up            5 GiB             3.0 GiB  v1       5              a:1           1
+b     z     voter      up, draining  5 GiB             2.0 GiB  v2       6              b:1           2
+c     z     voter      down, out     5 GiB             ?        ?        ?              c:1           3
+d     z     non-voter  up, out       5 GiB             ?        ?        ?              d:1           4
 
-FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED
-y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  10 layers whole: 5 without an earlier version, 3 because the link was fast, 2 from an unknown encoder
+Traffic between zones since the nodes started:
+FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED BY DELTAS
+y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  10 layers downloaded in full: no earlier version (5), fast link (3), unknown compression tool (2)
 z     y   0 B      100.0 MiB  0 B      0 B        0 B
 
-BLOB                 FROM   TO     DONE     SIZE      TIME LEFT  FOR
-sha256:2d711642b726  a (z)  b (y)  1.0 MiB  64.0 MiB  1m3s       a client
-sha256:a1fce4363854  5      b (y)  0 B      5 B       ?          repair
+Transfers in progress:
+BLOB                 FROM   TO     RECEIVED  SIZE      TIME LEFT  REQUESTED BY
+sha256:2d711642b726  a (z)  b (y)  1.0 MiB   64.0 MiB  1m3s       a client
+sha256:a1fce4363854  5      b (y)  0 B       5 B       ?          repair
 and 3 more
 `
 	if out.String() != want {
 		t.Errorf("status prints\n%swant\n%s", out.String(), want)
+	}
+}
+
+func TestStatusPrintsAnOutageAsOneCause(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ name, leader, health, want string }{
+		{"the quorum is lost", "", "no leader: quorum lost, so the mesh is read-only. Start or reconnect a1 or a2, or fail over", `
+           2 of 3 members are down
+           2 blobs are under-replicated
+         if zone a is lost, make sure that it is switched off, then run flotilla failover --to b
+         disk space is low
+`},
+		{"the node has another problem too", "", "the disk is full", `
+         quorum lost: the mesh is read-only (1 of 3 voters is up, and 2 are needed)
+           2 of 3 members are down
+           2 blobs are under-replicated
+         next step: start or reconnect a1 or a2; if zone a is lost, make sure that it is switched off, then run flotilla failover --to b
+         disk space is low
+`},
+		{"there is a leader", "b1", "ok", `
+         zone a is down (2 of 3 members are down)
+           2 blobs are under-replicated
+           the goal is not met
+         next step: start or reconnect a1 and a2; if a member will not return, remove it with flotilla remove
+         disk space is low
+`},
+	} {
+		s := admin.Status{
+			Node:   admin.NodeStatus{Name: "b1", Zone: "b"},
+			Leader: c.leader,
+			Health: c.health,
+			Members: []admin.MemberStatus{
+				{Name: "a1", Zone: "a", Role: "voter", State: "down"},
+				{Name: "a2", Zone: "a", Role: "voter", State: "down"},
+				{Name: "b1", Zone: "b", Role: "voter", State: "up"},
+			},
+			Warnings: []admin.Warning{
+				{Code: "disk-low", Message: "disk space is low"},
+				{Code: "members-down", Message: "2 of 3 members are down"},
+				{Code: "blobs-short", Message: "2 blobs are under-replicated"},
+				{Code: "survival-goal", Message: "the goal is not met"},
+			},
+		}
+		for _, w := range s.Warnings {
+			s.Notes = append(s.Notes, w.Message)
+		}
+
+		var out strings.Builder
+		if err := printStatus(&out, s); err != nil {
+			t.Fatal(err)
+		}
+		if want := "health   " + c.health + c.want + "copies"; !strings.Contains(out.String(), want) {
+			t.Errorf("%s: status prints\n%swant it to contain\n%s", c.name, out.String(), want)
+		}
 	}
 }
 

@@ -16,13 +16,13 @@ func printZones(out io.Writer, zones []admin.ZoneStatus) error {
 		return nil
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "\nZONE\tUP\tPUSHES WITHOUT IT\tBLOBS ONLY THERE\tLOG")
+	fmt.Fprintln(w, "\nZONE\tUP\tIF ZONE FAILS\tSINGLE-ZONE BLOBS\tRAFT LOG")
 	for _, z := range zones {
-		pushes := "stop"
+		pushes := "read-only"
 		blobs := "unknown"
 		log := "unknown"
 		if z.PushesSurvive {
-			pushes = "go on"
+			pushes = "writable"
 		}
 		if z.OnlyHere != nil {
 			blobs = fmt.Sprint(*z.OnlyHere)
