@@ -417,7 +417,7 @@ func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *htt
 	principal, err := identify(withoutDryRun(r))
 	state.principal, state.accountName = principal, auth.ActorName(principal.Name())
 	if _, isSite := principal.SiteName(); isSite && !state.isOpenToSites {
-		err = oci.ErrDenied.Because("%s may only pull images and follow its list", principal.Name())
+		err = oci.ErrDenied.Because("%s may only pull images and sync its desired tags", principal.Name())
 	}
 	if ping := strings.TrimSuffix(r.URL.Path, "/") == "/v2"; ping && !auth.ShowsCredentials(r) {
 		return err // every login starts with this cheap request, so it is not rate-limited

@@ -447,7 +447,7 @@ func TestNamesThatOlderNodesCannotRead(t *testing.T) {
 func TestUpstreamsWaitForAllMembers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		for level, why := range map[uint32]string{4: "once all members run version 0.2.0", metadata.FeatureLevel: "mirrors no other"} {
+		for level, why := range map[uint32]string{4: "once all members run version 0.2.0", metadata.FeatureLevel: "does not mirror other registries"} {
 			n := newNodeOfLevel(t, level, nil)
 			if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {
 				t.Fatal(err)

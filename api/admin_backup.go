@@ -65,7 +65,7 @@ func (s *server) requireRestorableRepository(h handler) handler {
 	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
 		if repo := mux.Vars(r)["name"]; s.isMirrored(repo) {
 			if err := s.mirror.Pushes(repo); err != nil {
-				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: get the images from there, or run flotilla upstream offline before a restore or an import", repo).Wrap(err)
+				return oci.ErrDenied.Because("%s is mirrored, so its content comes from its upstream: pull the images from there, or run flotilla upstream offline before a restore or an import", repo).Wrap(err)
 			}
 		}
 		progress.BeginWait(r.Context(), "storing the copies", maxRestoreStepTime)

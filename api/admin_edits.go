@@ -26,7 +26,7 @@ type WebhookEditor interface {
 // editUpstream handles PATCH /flotilla/v1/upstreams?host=, whose body is an admin.UpstreamEdit.
 func (s *server) editUpstream(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.MirrorEditor == nil {
-		return oci.ErrUnsupported.Because("this registry mirrors no other")
+		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
 	}
 	return serveEdit(w, r, "host", s.Admin.MirrorEditor.EditUpstream)
 }
@@ -34,7 +34,7 @@ func (s *server) editUpstream(w http.ResponseWriter, r *http.Request) error {
 // editSync handles PATCH /flotilla/v1/syncs?repo=, whose body is an admin.SyncEdit.
 func (s *server) editSync(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.MirrorEditor == nil {
-		return oci.ErrUnsupported.Because("this registry mirrors no other")
+		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
 	}
 	return serveEdit(w, r, "repo", s.Admin.MirrorEditor.EditSync)
 }

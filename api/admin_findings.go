@@ -80,7 +80,7 @@ func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
 	}
 	viewer := s.newFindingsViewer(r)
 	if robot := s.Admin.Findings.Scanning().Robot; robot != "" && !viewer.SeesPlaces && viewer.Account != auth.ActorName(robot) {
-		return oci.ErrDenied.Because("%s is not the robot that the setting scanning names", viewer.Account)
+		return oci.ErrDenied.Because("%s is not the robot configured in the section scanning", viewer.Account)
 	}
 	targets, err := s.Admin.Findings.ListTargets(r.Context(), viewer, r.URL.Query()["repo"])
 	if err != nil {
@@ -113,7 +113,7 @@ func predictResultRefusal(
 	case errors.Is(quotas.CheckManifests(ctx, repo, []oci.Manifest{smallest}, false), oci.ErrDenied):
 		return "a quota is full (see flotilla quota list)"
 	case len(needs) > 0:
-		return "a rule of require covers it, and results are not signed"
+		return "a rule in the section require demands a signature there, and scan results are not signed"
 	}
 	return ""
 }

@@ -51,7 +51,7 @@ func (s *server) checkMayReport(p auth.Principal) error {
 		return err
 	}
 	if !slices.Contains(current.ListMachineAccounts(), p.Name()) {
-		return oci.ErrDenied.Because("%s may not report what machines run; an administrator can add it to the setting machineAccounts", p.Name())
+		return oci.ErrDenied.Because("%s may not report the images that Kubernetes nodes run; an administrator can add it to the setting machineAccounts", p.Name())
 	}
 	return s.Auth.Enter(p)
 }

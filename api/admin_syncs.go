@@ -29,7 +29,7 @@ type noSyncs struct{}
 func (noSyncs) Syncs(context.Context) ([]admin.Sync, error) { return nil, nil }
 
 func (noSyncs) AddSync(context.Context, string, admin.Sync) (admin.SyncChange, error) {
-	return admin.SyncChange{}, oci.ErrUnsupported.Because("this registry mirrors no other")
+	return admin.SyncChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
 }
 
 func (noSyncs) RemoveSync(context.Context, string, string) (admin.SyncChange, error) {

@@ -47,7 +47,7 @@ func (s *server) serveUpstreamChange(w http.ResponseWriter, r *http.Request, cha
 	state := requestStateFrom(r)
 	switch {
 	case s.Admin.Switch == nil:
-		return oci.ErrUnsupported.Because("this registry mirrors no other")
+		return oci.ErrUnsupported.Because("this registry does not mirror other registries")
 	case host == "":
 		return oci.ErrUnsupported.Because("the parameter host is required")
 	}

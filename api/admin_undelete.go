@@ -111,7 +111,7 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 		return result, nil
 	}
 	first := result.Refused[0]
-	return result, oci.ErrDenied.Because("tags that stay deleted: %d, such as %s; their images are stored, and the other tags are back: %s",
+	return result, oci.ErrDenied.Because("tags that could not be restored: %d, such as %s; their images and the other tags were restored: %s",
 		len(result.Refused), first.Name, first.Reason)
 }
 
@@ -311,7 +311,7 @@ func (s *server) explainIfDeleted(err error, repo string, d digest.Digest) error
 	if !oci.IsManifestUnknown(err) || describeManifestFate(s.Catalog, repo, d) != admin.ImageDeleted {
 		return err
 	}
-	return oci.ErrManifestUnknown.Because("the image is deleted; bring it back with flotilla undelete %s@%s", repo, d)
+	return oci.ErrManifestUnknown.Because("the image is deleted; restore it with flotilla undelete %s@%s", repo, d)
 }
 
 // isAllowedOrOperator reports whether the sender may do act in repo, or has the mesh's secret.

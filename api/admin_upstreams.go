@@ -50,11 +50,11 @@ func (noUpstreams) Upstreams(context.Context) ([]admin.UpstreamStatus, error) { 
 func (noUpstreams) UpstreamSettings() ([]admin.Upstream, error) { return nil, nil }
 
 func (noUpstreams) CheckUpstream(admin.Upstream) (admin.Upstream, error) {
-	return admin.Upstream{}, oci.ErrUnsupported.Because("this registry mirrors no other")
+	return admin.Upstream{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
 }
 
 func (noUpstreams) AddUpstream(context.Context, string, admin.Upstream) (admin.UpstreamChange, error) {
-	return admin.UpstreamChange{}, oci.ErrUnsupported.Because("this registry mirrors no other")
+	return admin.UpstreamChange{}, oci.ErrUnsupported.Because("this registry does not mirror other registries")
 }
 
 func (noUpstreams) RemoveUpstream(context.Context, string, string) (admin.UpstreamChange, error) {

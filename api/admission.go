@@ -50,7 +50,7 @@ var errOverloaded = errors.New("over the admission limit")
 
 // newOverloadError returns a refusal with a random delay, so that a crowd does not return all at once.
 func newOverloadError() error {
-	return oci.ErrTooManyRequests.Because("this node is busy, and has no room for another request of this account or address").
+	return oci.ErrTooManyRequests.Because("this node is busy: this account or address has too many requests in progress; try again later").
 		After(time.Second + rand.N(4*time.Second)).Wrap(errOverloaded)
 }
 

@@ -74,7 +74,7 @@ func (basicMirror) HasCentre() (has, isOffline bool)                         { r
 // basicFleet gives sites only their lists.
 type basicFleet struct{ Fleet }
 
-var errNoSiteTrust = oci.ErrUnsupported.Because("this node gives sites no names, URL or authorities")
+var errNoSiteTrust = oci.ErrUnsupported.Because("this node cannot give sites their names, the centre's URL or its CAs")
 
 func (f basicFleet) AwaitListOrDirectives(ctx context.Context, site, have, _ string, wait time.Duration) ([]byte, error) {
 	return f.AwaitList(ctx, site, have, wait)

@@ -106,7 +106,7 @@ func recordOutcome(w *deadlineWriter, r *http.Request, err error, silence time.D
 	case w.status >= http.StatusInternalServerError && !isClientThrottled(err):
 		w.attempt.Fail(describeFailure(r, toClientError(err).Message, err), silence)
 	case w.status < http.StatusBadRequest:
-		message := "a response broke off"
+		message := "a response was interrupted"
 		if known, ok := errors.AsType[*oci.Error](err); ok {
 			message += ": " + known.Message
 		}

@@ -42,8 +42,8 @@ func (b failingBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekClo
 func TestResponsesThatBreakOffOrHangCount(t *testing.T) {
 	t.Parallel()
 	for want, read := range map[string]func(context.Context) io.Reader{
-		"a response broke off, ": func(context.Context) io.Reader { return strings.NewReader("a") },
-		"a response broke off: no copy of [name] in [name], ": func(context.Context) io.Reader {
+		"a response was interrupted, ": func(context.Context) io.Reader { return strings.NewReader("a") },
+		"a response was interrupted: no copy of [name] in [name], ": func(context.Context) io.Reader {
 			return iotest.ErrReader(oci.ErrUnavailable.Because("no copy of %s in plans", digest.FromString("a layer")))
 		},
 		"a client gave up after 10s without progress, ": func(ctx context.Context) io.Reader {

@@ -82,7 +82,7 @@ func (c imageConfirmer) confirm(ctx context.Context, images []publishedImage) (l
 	if lacksBlobs && !c.catalog.Cluster().AllowSparse {
 		return true, parts.errAbsent
 	}
-	progress.BeginWait(ctx, "confirming the copies", maxRestoreStepTime)
+	progress.BeginWait(ctx, "waiting for replication", maxRestoreStepTime)
 	if err := c.requireLiveCopies(ctx, parts.needed); err != nil {
 		return lacksBlobs, err
 	}

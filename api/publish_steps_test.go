@@ -173,7 +173,7 @@ func TestAPublicationReportsItsLongWaits(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		m := newFakeMesh(t, handlerCase{})
 		m.cacheOldLayer()
-		steps := map[string]string{"Open": "copying LAYER from the upstream", "Confirm": "confirming the copies"}
+		steps := map[string]string{"Open": "copying LAYER from the upstream", "Confirm": "waiting for replication"}
 		for call := range steps {
 			m.during(call, func() { time.Sleep(5 * time.Second) })
 		}

@@ -120,7 +120,7 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	}
 	defer leave()
 	if c.Cluster().AllowSparse {
-		return 0, oci.ErrUnsupported.Because("this mesh accepts manifests without their blobs, so a running push could lose layers unnoticed; deleted images go by themselves after two days")
+		return 0, oci.ErrUnsupported.Because("this mesh accepts manifests without their blobs, so a running push could lose layers unnoticed; deleted images are freed automatically after two days")
 	}
 	at, err := c.SyncTime(ctx)
 	if err != nil {

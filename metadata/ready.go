@@ -84,7 +84,7 @@ func (c *Catalog) Ready() error {
 	case len(voters) == 0:
 		return oci.ErrUnavailable.Because("this node is not a member yet: no leader has sent it the metadata")
 	case c.leader() == "":
-		return oci.ErrUnavailable.Because("no leader is known; %d voters must agree on one", len(voters)/2+1)
+		return oci.ErrUnavailable.Because("no leader is known; an election needs a quorum of %d voters", len(voters)/2+1)
 	}
 	if behind := c.raft.CommitIndex() - min(c.raft.AppliedIndex(), c.raft.CommitIndex()); behind > 0 {
 		return oci.ErrUnavailable.Because("the metadata is %d entries behind", behind)

@@ -69,7 +69,7 @@ func (c *Catalog) checkFeatureLevel(cmd *wire.Command) error {
 	if more := len(names) - maxNamedMembers; more > 0 {
 		names = append(names[:maxNamedMembers], fmt.Sprintf("and %d more", more))
 	}
-	return oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet: it needs %s; upgrade %s, or release a hold by --feature-level", oci.DescribeLevel(need), strings.Join(names, ", "))
+	return oci.ErrUnsupported.Because("not every member of the mesh runs a version that knows this operation yet: it needs %s; upgrade %s, or restart without --feature-level", oci.DescribeLevel(need), strings.Join(names, ", "))
 }
 
 // checkWithoutProposing takes the place of the commit in a dry run. Of the checks of the state machine it runs only

@@ -43,10 +43,10 @@ func (n *Node) Drain(ctx context.Context, name string, on bool) error {
 	if on && !slices.ContainsFunc(n.catalog.Members(), func(o metadata.Member) bool {
 		return o.ID != m.ID && o.Weight > 0 && !o.Draining && !o.Out
 	}) {
-		return oci.ErrDenied.Because("no other member owns blobs, so none could take over those of %s", m.Name)
+		return oci.ErrDenied.Because("no other member stores blobs, so none could take over those of %s", m.Name)
 	}
 	if on && !n.members.Ring().KeepsTwoZonesWithout(m.ID) {
-		return oci.ErrDenied.Because("without %s, only one zone would own blobs: add a node to zone %s first, or run flotilla settings set survive node", m.Name, m.Zone)
+		return oci.ErrDenied.Because("without %s, only one zone would store blobs: add a node to zone %s first, or run flotilla settings set survive node, unless that zone has taken over", m.Name, m.Zone)
 	}
 	return n.catalog.Drain(ctx, m.ID, on)
 }

@@ -119,7 +119,7 @@ func TestCopiesOfDeadLargeNodeAreReplaced(t *testing.T) {
 		c.awaitHealed(images, 2, 0, 1, 2)
 		c.noted(0, "flotilla remove", false)
 		c.nodes[2].crash() // half of the members
-		c.noted(0, "the copies on n2 are not replaced", true)
+		c.noted(0, "the blobs on n2 are not being re-replicated", true)
 		c.awaitHealedAfterRemoval(2, nil)
 	})
 }
@@ -148,7 +148,7 @@ func TestSurvivalGoalInTwoZones(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 2, func(cfg *Config) { cfg.Zone, cfg.FailureDomain = "a", "host1" })
-		c.noted(0, "all nodes that own blobs share the failure domain a/host1", true)
+		c.noted(0, "all nodes that store blobs share the failure domain a/host1", true)
 		c.operate(0, http.StatusForbidden, http.MethodPut, "settings/survive?value=zone")
 		c.add(func(cfg *Config) { cfg.Zone = "b" })
 		c.awaitVoters(3)

@@ -66,7 +66,7 @@ func TestApplyFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.Reload()
-		c.awaitWarning(0, "commands have changed")
+		c.awaitWarning(0, "the configuration has drifted")
 		mountVersion(t, dir, "# next\n"+document, secondSecret)
 		c.awaitLogin(1, secondSecret)
 

@@ -228,7 +228,7 @@ func TestPinLeavesPullsToClients(t *testing.T) {
 		other := s.Image("library/other", "amd64", []int{1000}, "v")
 		s.Pulls(11)
 		c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/library/app"})
-		c.awaitPinReason("the last tenth is for clients")
+		c.awaitPinReason("the last tenth is reserved for clients")
 		c.mustPull(s, "library/other", "v", other.Digest)
 	})
 }

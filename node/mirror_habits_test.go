@@ -161,7 +161,7 @@ func TestMirrorHabits(t *testing.T) {
 	})
 }
 
-// A shop keeps its head office's own images while an upstream of the head office asks to wait.
+// A shop keeps its head office's own images while an upstream of the head office is rate-limiting or overloaded.
 func TestMirrorFailureStaysWithItsName(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -172,7 +172,7 @@ func TestMirrorFailureStaysWithItsName(t *testing.T) {
 		office.push(0, "apps/till", "v", own)
 		hub.Break(registrytest.Fault{Status: http.StatusTooManyRequests, RetryAfter: time.Hour})
 		a := shop.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/"+hub.Host+"/app/manifests/v", nil)
-		if !strings.Contains(string(a.body), hub.Host+" asks to wait") {
+		if !strings.Contains(string(a.body), hub.Host+" is rate-limiting or overloaded") {
 			t.Errorf("the reason is missing: %s", a.body)
 		}
 		if err := shop.pullMirrored(0, func(rest string) string { return "/v2/apps/till" + rest }, "v", own.digest); err != nil {

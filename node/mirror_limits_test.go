@@ -243,7 +243,7 @@ func TestMirrorLoose(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if a.status == http.StatusForbidden && strings.Contains(string(a.body), "which is the most") {
+			if a.status == http.StatusForbidden && strings.Contains(string(a.body), "which is the limit") {
 				refused++
 			} else if a.status != http.StatusOK {
 				t.Errorf("%d %s", a.status, a.body)

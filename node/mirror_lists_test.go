@@ -62,7 +62,7 @@ func TestMirrorListsInSilence(t *testing.T) {
 		defer close(hold)
 		s.outer.Break(registrytest.Fault{Hold: hold})
 		for i, rest := range []string{"/tags/list", "/referrers/" + s.old.Digest.String()} {
-			if a := s.ask(i, http.StatusOK, http.MethodGet, rest); !strings.Contains(a.header.Get("Warning"), "the ones here") {
+			if a := s.ask(i, http.StatusOK, http.MethodGet, rest); !strings.Contains(a.header.Get("Warning"), "the cached ones") {
 				t.Errorf("%s: %v", rest, a.header)
 			}
 			if list := string(s.operate(0, http.StatusOK, http.MethodGet, "upstreams").body); strings.Contains(list, "cannot be reached") {

@@ -108,7 +108,7 @@ func TestSyncLeavesPulls(t *testing.T) {
 		c.sync(0, Sync{Repo: "docker.io/app", Tags: []string{"v*"}})
 		c.await("a sync that waits", func() error {
 			got, err := c.syncStatus(0, repo)
-			if err == nil && (got.State != SyncWaiting || !strings.Contains(got.Why, "the last tenth is for clients")) {
+			if err == nil && (got.State != SyncWaiting || !strings.Contains(got.Why, "the last tenth is reserved for clients")) {
 				err = fmt.Errorf("%+v", got)
 			}
 			return err

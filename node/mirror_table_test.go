@@ -73,7 +73,7 @@ func (s *scene) stale(why string) {
 		if d := digest.FromBytes(a.body); d != s.old.Digest {
 			s.t.Errorf("node %d serves %s", i, d)
 		}
-		if w := a.header.Get("Warning"); !strings.Contains(w, why) || !strings.Contains(w, "last confirmed") {
+		if w := a.header.Get("Warning"); !strings.Contains(w, why) || !strings.Contains(w, "last checked") {
 			s.t.Errorf("node %d warns %q, want %q", i, w, why)
 		}
 	}
@@ -123,7 +123,7 @@ func TestMirrorTable(t *testing.T) {
 			},
 			"tag: too many requests": func(s *scene) {
 				s.outer.Break(registrytest.Fault{Status: http.StatusTooManyRequests, RetryAfter: time.Minute})
-				s.stale("asks to wait")
+				s.stale("is rate-limiting or overloaded")
 				if n := s.asked("HEAD manifests"); n != 1 {
 					s.t.Errorf("asked %d times within Retry-After", n)
 				}
@@ -163,7 +163,7 @@ func TestMirrorTable(t *testing.T) {
 			},
 			"tag: no copy, too many requests": func(s *scene) {
 				s.outer.Break(registrytest.Fault{Status: http.StatusTooManyRequests, RetryAfter: time.Minute})
-				s.unavailable("/manifests/other", "asks to wait")
+				s.unavailable("/manifests/other", "is rate-limiting or overloaded")
 				for i := range s.nodes {
 					a := s.ask(i, http.StatusServiceUnavailable, http.MethodGet, "/manifests/other")
 					if wait, err := strconv.Atoi(a.header.Get("Retry-After")); err != nil || wait < 30 {

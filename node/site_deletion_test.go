@@ -39,7 +39,7 @@ func (r listedRelease) expectUndeletable(site *cluster, advice string, header ..
 	expectRefusal := func(method, path string, body []byte) {
 		site.t.Helper()
 		text := string(site.do(0, http.StatusForbidden, method, path, body, header...).body)
-		if !strings.Contains(text, "on the site list") || !strings.Contains(text, advice) {
+		if !strings.Contains(text, "pinned for this site by its centre") || !strings.Contains(text, advice) {
 			site.t.Errorf("%s %s %s: %s", method, path, body, text)
 		}
 	}

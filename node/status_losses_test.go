@@ -159,7 +159,7 @@ func TestHealthWhilePushesAreRefused(t *testing.T) {
 		c := newCluster(t, 2)
 		c.nodes[1].Stop()
 		c.await("the health to name the refusal", func() error {
-			if s := c.nodes[0].Status(t.Context()); !strings.HasSuffix(s.Health, "pushes are refused") || !s.IsMeshProblem {
+			if s := c.nodes[0].Status(t.Context()); !strings.HasSuffix(s.Health, "so the mesh is read-only") || !s.IsMeshProblem {
 				return fmt.Errorf("health %q, votes %q", s.Health, s.Votes.Summary)
 			}
 			return nil

@@ -74,7 +74,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		add(warnOfUnavailableBlobs(s))
 	}
 	if c.Unknown != "" && len(s.ZoneStatus) > 0 {
-		add(health.New(health.BlobsUncounted, "it is unknown which blobs are in one zone only: "+c.Unknown))
+		add(health.New(health.BlobsUncounted, "single-zone blobs cannot be counted: "+c.Unknown))
 	}
 	if c.Short > 0 && (!backlog.isNew || c.OnlyInBucket > 0) {
 		line := admin.Pluralize(c.Short, "blob is under-replicated", "blobs are under-replicated")
@@ -125,7 +125,7 @@ func blockedRepairWarnings(c CopiesStatus, awaitingRemoval []metadata.Member) []
 		names = append(names, m.Name)
 	}
 	slices.Sort(names)
-	return []string{"the copies on " + health.AbbreviateNames(names) + " are not replaced, because so large an outage may be a broken link: " +
+	return []string{"the blobs on " + health.AbbreviateNames(names) + " are not being re-replicated, because so large an outage may be a network partition: " +
 		"the mesh waits for their return, or for flotilla remove"}
 }
 

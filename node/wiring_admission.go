@@ -42,6 +42,6 @@ func (n *Node) overloadProblem() string {
 	if last := n.overload.lastRefusal.Load(); last == nil || time.Since(*last) > overloadWarningTTL {
 		return ""
 	}
-	return fmt.Sprintf("requests got 429 lately, because clients had their share of %s or of %d requests at once: find them in the log, or add memory, open files or nodes",
+	return fmt.Sprintf("requests got 429 recently, because clients reached their limit of %s or of %d requests at once: find them in the log, or add memory, open files or nodes",
 		FormatSize(n.clients.RequestMemory()), n.clients.RequestFiles()/port.FilesPerClient)
 }

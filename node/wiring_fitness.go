@@ -76,7 +76,7 @@ func (n *Node) findFault() fitness.Fault {
 	case n.catalog.CheckDisk() != nil:
 		return fitness.Fault{Grade: fitness.Stale, Reason: "this node cannot write its metadata"}
 	case raft.Leader == "" || raft.LastContact > staleContactTimeout:
-		return fitness.Fault{Grade: fitness.Stale, Reason: "this node hears from no leader"}
+		return fitness.Fault{Grade: fitness.Stale, Reason: "no leader is in contact with this node"}
 	case n.links.IsCutOff():
 		return fitness.Fault{Grade: fitness.Stale, Reason: "this node's links to the voters are broken"}
 	case n.checkBlobDisk() != nil || !n.disk.CanCreateFiles():

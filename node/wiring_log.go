@@ -15,7 +15,7 @@ func (n *Node) logFeature() feature {
 		},
 		warnings: []health.Source{health.FromLine(health.LogStalled, func() string {
 			if _, isStalled := readDrops(); isStalled {
-				return "standard error does not take this node's log, so lines wait or are dropped; clients are still served"
+				return "this node's log output (standard error) is blocked, so lines wait or are dropped; clients are still served"
 			}
 			return ""
 		})},

@@ -28,7 +28,7 @@ func (b Bucket) DescribeZones() string {
 	case len(b.Zones) == 0:
 		return "none; the disks keep all copies"
 	case b.OutlastsZones:
-		return text + "; the bucket outlasts each, as stated"
+		return text + "; the bucket is declared to survive the failure of any one of them"
 	}
 	return text
 }
@@ -88,7 +88,7 @@ func (r BucketRules) Describe() string {
 	case r.State == BucketRulesHarmful:
 		return "checked: a rule deletes or archives the blobs"
 	case r.State == "":
-		return "unknown: no save has checked the rules; that needs version 0.10.0 or later at the saver and the nodes"
+		return "unknown: no save has checked the rules; that needs version 0.10.0 or later for flotilla bucket save and on the nodes"
 	case r.Reason == "":
 		return "unknown: the rules could not be checked"
 	}
@@ -122,9 +122,9 @@ type BucketUsage struct {
 
 // DescribeUsage returns a phrase with the sizes. It does not say that the disks have the rest, because they may still be fetching it.
 func (u BucketUsage) DescribeUsage() string {
-	text := FormatSize(u.SavedBytes) + " saved, " + FormatSize(u.UnsavedBytes) + " not yet"
+	text := FormatSize(u.SavedBytes) + " saved, " + FormatSize(u.UnsavedBytes) + " not saved yet"
 	if u.OnlyBytes > 0 {
-		text += "; " + FormatSize(u.OnlyBytes) + " are kept only there, and would be lost with it"
+		text += "; " + FormatSize(u.OnlyBytes) + " exist only in the bucket, and would be lost with it"
 	}
 	return text
 }

@@ -37,14 +37,14 @@ func (p ImagePlaces) String() string {
 	add(p.ServedAt, "served at", "", "site")
 	add(p.MayBeServedAt, "may be served at", "", "site")
 	add(p.RunsAt, "runs at", "", "site")
-	add(p.UsedAt, "lately used at", "", "site")
+	add(p.UsedAt, "recently used at", "", "site")
 	add(p.RunsIn, "runs in", "cluster ", "cluster")
-	add(p.RunsOn, "runs on", "", "machine")
+	add(p.RunsOn, "runs on", "", "Kubernetes node")
 	add(p.PinnedIn, "pinned in", "zone ", "zone")
 	return strings.Join(parts, "; ")
 }
 
-// String returns a text such as "2 images are not scanned, 1 machine has not reported", or "" if nothing is unknown.
+// String returns a text such as "2 images are not scanned, 1 Kubernetes node has not reported", or "" if nothing is unknown.
 func (u ScanUnknowns) String() string {
 	var parts []string
 	add := func(n int, one, many, rest string) {
@@ -64,11 +64,11 @@ func (u ScanUnknowns) String() string {
 	add(u.OldFormat, "image was", "images were", "scanned by an earlier version of flotilla")
 	add(u.Outdated, "image was", "images were", "scanned with an older database")
 	add(u.Outside, "running image does", "running images do", "not come from the mesh")
-	add(u.SiteCount, "site has", "sites have", "no full and current report")
-	add(u.Machines, "machine has", "machines have", "not reported")
+	add(u.SiteCount, "site has", "sites have", "not sent a complete and current report")
+	add(u.Machines, "Kubernetes node has", "Kubernetes nodes have", "not reported")
 	add(u.Members.Count, "member has", "members have", "not answered")
 	if u.PlacesHidden {
-		parts = append(parts, "places that you may not see")
+		parts = append(parts, "locations hidden from your account")
 	}
 	return strings.Join(parts, ", ")
 }

@@ -48,11 +48,11 @@ func (r RetentionRule) Effect() string {
 	effect := "all tags"
 	switch {
 	case r.Newest > 0 && r.For != "":
-		effect = fmt.Sprintf("the newest %d, and all of the last %s", r.Newest, r.For)
+		effect = fmt.Sprintf("the newest %d, and all from the last %s", r.Newest, r.For)
 	case r.Newest > 0:
 		effect = fmt.Sprintf("the newest %d", r.Newest)
 	case r.For != "":
-		effect = "all of the last " + r.For
+		effect = "all from the last " + r.For
 	}
 	if r.Untagged != "" {
 		effect += "; untagged images " + r.Untagged

@@ -62,7 +62,7 @@ func (e EarlierReleases) Describe() string {
 	if e.KeepReleases <= 1 {
 		return text + ", so only a new release or the removal of their pin frees them"
 	}
-	return text + ", and flotilla settings set keep-releases NUMBER leaves the older ones to retention"
+	return text + "; lower it with flotilla settings set keep-releases NUMBER to let retention delete older ones"
 }
 
 // SpaceList is the response of GET /flotilla/v1/space.
@@ -118,7 +118,7 @@ func (i UntaggedImage) DescribeRetention() string {
 	case r == nil:
 		return ""
 	case !r.Goes.IsZero():
-		return "goes on " + r.Goes.UTC().Format(time.DateOnly) + ", unless it is used again"
+		return "will be deleted on " + r.Goes.UTC().Format(time.DateOnly) + ", unless it is used again"
 	case len(r.Reasons) == 0:
 		return "no rule deletes it"
 	}

@@ -228,7 +228,7 @@ func (m Manager) Unblock(ctx context.Context, name string) (admin.Done, error) {
 		isEnded := (acc == nil && removal.EndsCertificate) || ((acc == nil || acc.kind == admin.SSOAccount) && removal.EndsHtpasswd)
 		switch {
 		case s.isBlocked(name) && isEnded:
-			p.Warnf("the account %s was removed, so its client certificates and htpasswd lines stay refused; add the account again, or repeat this command to admit them", name)
+			p.Warnf("the account %s was removed, so its client certificates and htpasswd lines stay refused; add the account again, or repeat this command to allow them", name)
 			fallthrough
 		case s.isBlocked(name):
 			return blocksTable().Delete(p, encodeBlockID(name))

@@ -170,6 +170,6 @@ func (a *Authority) setGroups(ctx context.Context, actor, name string, groups []
 // warnOfLiftedRestriction warns if the named account of s would be allowed more with the groups of next.
 func (s *snapshot) warnOfLiftedRestriction(p *settings.Plan, name string, next accountRecord) {
 	if rule, ok := s.findLiftedRestriction(name, next.Groups); ok && !next.Admin {
-		p.Warnf("this widens access: %s leaves a group, so this rule no longer restricts it: %s; to shut it out, use flotilla user block NAME", name, rule)
+		p.Warnf("this widens access: %s leaves a group, so this rule no longer restricts it: %s; to deny it all access, use flotilla user block NAME", name, rule)
 	}
 }

@@ -35,7 +35,7 @@ func removalMarker() settings.Change {
 	return settings.Change{Key: removalsTable().prefix + "latest", Value: []byte("{}")}
 }
 
-var errAccountRemoved = oci.ErrUnauthorized.Because("the account of this name was removed; an administrator can add it again, or admit the name with flotilla user unblock NAME")
+var errAccountRemoved = oci.ErrUnauthorized.Because("the account of this name was removed; an administrator can add it again, or allow the name with flotilla user unblock NAME")
 
 // isEndedByRemoval reports whether name belonged to a removed account, and must therefore not log in as
 // acc. acc is nil for a client certificate that has no account.

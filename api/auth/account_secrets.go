@@ -156,7 +156,7 @@ func secretsAfterRotation(name string, acc *account, keepOld time.Duration, now 
 	}
 	old := acc.record.listOldSecrets(now)
 	if len(old) >= maxOldSecrets {
-		return nil, oci.ErrConflict.Because("%s already has %d old secrets that are valid; end them first, or wait until they expire", name, len(old))
+		return nil, oci.ErrConflict.Because("%s already has %d old secrets that are valid; revoke them first, or wait until they expire", name, len(old))
 	}
 	expires := now.Add(keepOld)
 	if !acc.expiresAt.IsZero() && acc.expiresAt.Before(expires) {

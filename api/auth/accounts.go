@@ -256,7 +256,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 	result, err := a.updatePlan(ctx, actor, func(p *settings.Plan, s *snapshot) error {
 		acc := s.accounts[name]
 		if acc != nil && acc.kind == admin.SSOAccount {
-			return oci.ErrUnsupported.Because("%s is an account of the identity provider, and creates its passwords on the web pages; flotilla user revoke ends them", name)
+			return oci.ErrUnsupported.Because("%s is an account of the identity provider, and creates its passwords on the web pages; flotilla user revoke revokes them", name)
 		}
 		if acc == nil || acc.isBroken || acc.kind != kind {
 			return oci.ErrNotFound.Because("there is no %s %.80q", kind, name)
@@ -286,7 +286,7 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 func expiryAfterRotation(in admin.NewSecret, acc *account, now time.Time) (time.Time, error) {
 	switch {
 	case in.Forever && !in.Expires.IsZero():
-		return time.Time{}, oci.ErrUnsupported.Because("an account that is to last forever cannot have an expiry date")
+		return time.Time{}, oci.ErrUnsupported.Because("an account cannot have both no expiry and an expiry date")
 	case !in.Expires.IsZero():
 		return in.Expires, validateExpiry(in.Expires, now)
 	case in.Forever || acc.expiresAt.IsZero():
@@ -361,7 +361,7 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 			}
 		}
 		if s.accounts[name].kind == admin.SSOAccount && s.login != nil && !s.isBlocked(name) {
-			p.Warnf("a login through the identity provider creates %s again; to shut the person out, run flotilla user block NAME", name)
+			p.Warnf("a login through the identity provider creates %s again; to deny the person all access, run flotilla user block NAME", name)
 		}
 		if len(s.accounts) > 1 && !s.hasAdminGroups() && a.hasAdministratorExcept(s, "") && !a.hasAdministratorExcept(s, name) {
 			p.Warnf(noAdministratorWarning)

@@ -221,7 +221,7 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 		p.Warnf("the robot %s expired at %s, and cannot log in", spec.name, spec.expires)
 	}
 	if old != nil && !old.expiresAt.IsZero() && rec.Expires.IsZero() {
-		p.Warnf("this lifts a protection: the robot %s no longer expires, because the document omits its expires", spec.name)
+		p.Warnf("this removes a protection: the robot %s no longer expires, because the document omits its expires", spec.name)
 	}
 	if err := l.authority.checkRecordLevel(spec.name, &rec); err != nil {
 		return err

@@ -91,7 +91,7 @@ func warnOfOmittedFields(p *settings.Plan, src *settings.Source, old Document) {
 func warnOfLiftedProtections(p *settings.Plan, old, next Document) {
 	for _, im := range old.Immutable {
 		if !im.isKeptBy(next.Immutable) {
-			p.Warnf("this lifts a protection: tags [%s] in [%s] are no longer all immutable, so clients and retention rules may move or delete them; "+
+			p.Warnf("this removes a protection: tags [%s] in [%s] are no longer all immutable, so clients and retention rules may move or delete them; "+
 				"to keep it, repeat it under immutable", strings.Join(im.Tags, ", "), strings.Join(im.Repositories, ", "))
 		}
 	}
@@ -103,7 +103,7 @@ func warnOfLiftedProtections(p *settings.Plan, old, next Document) {
 	}
 	warnOfLimit := func(name string, stored, given, fallback float64) {
 		if stored != 0 && given == 0 && stored < fallback {
-			p.Warnf("this lifts a protection: limits.%s rises from %v to its default of %v, because the document omits it", name, stored, fallback)
+			p.Warnf("this removes a protection: limits.%s rises from %v to its default of %v, because the document omits it", name, stored, fallback)
 		}
 	}
 	warnOfLimit("accountRequests", old.Limits.AccountRequests, next.Limits.AccountRequests, defaultAccountRequests)

@@ -400,7 +400,7 @@ func TestDocumentWarnsOfLiftedProtections(t *testing.T) {
 		wantErr(t, row.stored, err, nil)
 		_, result, err := document.Apply(t.Context(), []byte(row.next), settings.ApplyOptions{DryRun: true})
 		got := strings.Join(result.Warnings, "\n")
-		if isWarned := strings.Contains(got, "this lifts") || strings.Contains(got, "this widens"); err != nil || isWarned != (row.want != "") || !strings.Contains(got, row.want) {
+		if isWarned := strings.Contains(got, "this removes a protection") || strings.Contains(got, "this widens"); err != nil || isWarned != (row.want != "") || !strings.Contains(got, row.want) {
 			t.Errorf("%s after %s: %q, %v", row.next, row.stored, got, err)
 		}
 	}

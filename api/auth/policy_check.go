@@ -55,7 +55,7 @@ func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) ad
 	acc, exists := a.lookupAccount(s, name)
 	switch {
 	case a.hasNoAccounts(s):
-		return admin.ActionDecision{Allowed: true, Reason: "the mesh has no accounts, so every client may"}
+		return admin.ActionDecision{Allowed: true, Reason: "the mesh has no accounts, so every client may do everything"}
 	case name == anonymousName:
 		name = ""
 	case s.isShutOut(name, acc) && (exists || a.acceptsClientCerts || s.isBlocked(name)):
@@ -66,7 +66,7 @@ func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) ad
 	case acc.isBroken:
 		return admin.ActionDecision{Reason: "this node cannot read the account"}
 	case acc.refusal != nil:
-		return admin.ActionDecision{Reason: "the section login does not admit the account any more"}
+		return admin.ActionDecision{Reason: "the section login no longer allows the account"}
 	case acc.checkUsable(a.nowForAccountExpiry(acc)) != nil:
 		return admin.ActionDecision{Reason: "the account has expired"}
 	case acc.isAdmin:

@@ -88,9 +88,9 @@ func describeHiddenRules(d Document, team string, subjectOf func(name string) ru
 			continue
 		}
 		if len(warnings) == maxHiddenRuleWarnings {
-			return append(warnings, "further rules hide later ones")
+			return append(warnings, "further rules shadow later ones")
 		}
-		warnings = append(warnings, fmt.Sprintf("rules[%d]: hides rules[%d]: an account that matches both does not get %s from it; %s", h.earlier, h.later, h.lost, advice))
+		warnings = append(warnings, fmt.Sprintf("rules[%d]: shadows rules[%d]: an account that matches both does not get %s from it; %s", h.earlier, h.later, h.lost, advice))
 	}
 	return warnings
 }
@@ -113,7 +113,7 @@ func (a *Authority) listHiddenRuleWarnings() []string {
 		for h := range findHiddenRules(s.document.Rules, "", s.policy.subjectOf) {
 			for name := range findMembers(h.later) {
 				if findMembers(h.earlier)[name] && !s.isDecidedBefore(name, h) {
-					return []string{fmt.Sprintf("rules[%d] of the access policy hides rules[%d], so accounts that match both do not get %s; "+
+					return []string{fmt.Sprintf("rules[%d] of the access policy shadows rules[%d], so accounts that match both do not get %s; "+
 						"put the rule that allows more first, or set addUpRules: true", h.earlier, h.later, h.lost)}, nil
 				}
 			}

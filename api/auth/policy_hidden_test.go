@@ -42,14 +42,14 @@ func TestWarningsOfHiddenRules(t *testing.T) {
 		rules         []string
 		apply, status string // what the warnings contain; "" for none
 	}{
-		"two groups":         {[]string{guestsPull, developersPush}, "rules[0]: hides rules[1]: an account that matches both does not get push", "rules[0] of the access policy hides rules[1]"},
+		"two groups":         {[]string{guestsPull, developersPush}, "rules[0]: shadows rules[1]: an account that matches both does not get push", "rules[0] of the access policy shadows rules[1]"},
 		"auditors first":     {[]string{auditorsAudit, developersPush}, "does not get pull,push", "do not get pull,push"},
 		"auditors last":      {[]string{rule("group:developers", "**", "pull"), auditorsAudit}, "does not get audit", "do not get audit"},
 		"auditors and all":   {[]string{auditorsAudit, rule("*", "base/**", "pull")}, "does not get pull", "do not get pull"},
-		"a group and a name": {[]string{guestsPull, rule("ann", "lib/**", "pull, push")}, "hides rules[1]", "hides rules[1]"},
-		"all, in a folder":   {[]string{rule("*", "lib/base/**", "pull"), developersPush}, "hides rules[1]", "hides rules[1]"},
-		"no common member":   {[]string{rule("group:others", "lib/**", "pull"), developersPush}, "hides rules[1]", ""},
-		"dealt with before":  {[]string{rule("ann", "lib/**", "pull, push"), guestsPull, developersPush}, "rules[1]: hides rules[2]", ""},
+		"a group and a name": {[]string{guestsPull, rule("ann", "lib/**", "pull, push")}, "shadows rules[1]", "shadows rules[1]"},
+		"all, in a folder":   {[]string{rule("*", "lib/base/**", "pull"), developersPush}, "shadows rules[1]", "shadows rules[1]"},
+		"no common member":   {[]string{rule("group:others", "lib/**", "pull"), developersPush}, "shadows rules[1]", ""},
+		"dealt with before":  {[]string{rule("ann", "lib/**", "pull, push"), guestsPull, developersPush}, "rules[1]: shadows rules[2]", ""},
 
 		"the wider grant first":   {[]string{developersPush, guestsPull}, "", ""},
 		"auditors after a folder": {[]string{developersPush, auditorsAudit}, "", ""},
@@ -60,7 +60,7 @@ func TestWarningsOfHiddenRules(t *testing.T) {
 		"an exception from all":   {[]string{guestsPull, rule("*", "lib/**", "pull, push")}, "", ""},
 	} {
 		applied := n.applyRules(t, "", row.rules...)
-		if strings.Contains(applied, "lifts a protection") { // of the house's policy
+		if strings.Contains(applied, "removes a protection") { // of the house's policy
 			applied = n.applyRules(t, "", row.rules...)
 		}
 		for got, want := range map[string]string{"apply: " + applied: row.apply, "status: " + strings.Join(n.Notes(), "\n"): row.status} {

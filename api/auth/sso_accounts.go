@@ -241,4 +241,4 @@ func (a *Authority) stageSSOAccount(p *settings.Plan, s *snapshot, name string, 
 	return rec.Generation, nil
 }
 
-var errSSOAccountsFull = oci.ErrDenied.Because("this registry has no more room for accounts of the identity provider; an administrator can remove some")
+var errSSOAccountsFull = oci.ErrDenied.Because("this registry has reached its limit of single sign-on accounts; an administrator can remove some")

@@ -79,7 +79,7 @@ func (a *Authority) findOwnSSOAccount(s *snapshot, p Principal) (*account, error
 	}
 	acc, exists := a.lookupAccount(s, p.name)
 	if !exists || acc.kind != admin.SSOAccount || p.byCertificate || p.token != nil {
-		return nil, oci.ErrDenied.Because("only users of the identity provider have such passwords")
+		return nil, oci.ErrDenied.Because("only single sign-on users can have these passwords")
 	}
 	return acc, nil
 }

@@ -58,7 +58,7 @@ func (a *Authority) SSOWarnings() (lines []string) {
 		lines = append(lines, privateGoogleAccountsWarning)
 	}
 	if used := s.measureSSOAccounts(); used.count*10 >= maxSSOAccounts*9 || used.bytes*10 >= maxSSOAccountBytes*9 {
-		lines = append(lines, fmt.Sprintf("the identity provider has %d of at most %d accounts, with %d of %d KiB; flotilla user remove makes room",
+		lines = append(lines, fmt.Sprintf("the identity provider has %d of at most %d accounts, with %d of %d KiB; remove unused ones with flotilla user remove",
 			used.count, maxSSOAccounts, used.bytes>>10, maxSSOAccountBytes>>10))
 	}
 	return lines

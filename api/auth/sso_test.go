@@ -694,7 +694,7 @@ func TestSSOLimits(t *testing.T) {
 		m.store.put("auth/account/large", fmt.Sprintf(`{"kind":"sso","generation":"g","expires":%q,"sso":{"issuer":%q,"subject":"x"}}%s`,
 			m.clock.now().Add(ssoDay).Format(time.RFC3339), m.provider.URL, strings.Repeat(" ", 8<<20)))
 		bob := idptest.Claims{"sub": "2", "email": "bob@example.com"}
-		m.refuses(bob, "no more room")
+		m.refuses(bob, "has reached its limit")
 		if warnings := m.second.SSOWarnings(); len(warnings) != 1 {
 			t.Errorf("warnings %q", warnings)
 		}

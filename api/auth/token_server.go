@@ -116,7 +116,7 @@ func (a *Authority) identifyBearer(s *snapshot, r *http.Request, token string) (
 	case s.tokenServer == nil, isOwnToken(token):
 		return a.identifyToken(r.Context(), token)
 	case !s.usesTokenServer(r):
-		return Principal{}, oci.ErrUnauthorized.Because("this request needs an account of the mesh; tokens of the token server count only in the registry API")
+		return Principal{}, oci.ErrUnauthorized.Because("this request needs an account of the mesh; tokens of the token server are valid only for the registry API")
 	case s.tokenServer.verifier == nil:
 		return Principal{}, errUnreadableTokenServer
 	case len(token) > maxTokenLength:

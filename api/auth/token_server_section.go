@@ -322,6 +322,6 @@ func warnIfRootsIncludePublicCA(p *settings.Plan, roots idp.RootCerts, now time.
 		return
 	}
 	if ca := roots.FindAuthorityUnder(system, now); ca != nil {
-		p.Warnf("tokenServer.rootCertBundle has the authority %.80q, which this node also trusts for TLS: anyone with a certificate from it can grant themselves everything; give only the certificate that signs the tokens", ca.Subject.String())
+		p.Warnf("tokenServer.rootCertBundle has the CA %.80q, which this node also trusts for TLS: anyone with a certificate from it can grant themselves everything; give only the certificate that signs the tokens", ca.Subject.String())
 	}
 }

@@ -232,7 +232,7 @@ func (a *Authority) noteUnknownKey(issuer *trustedIssuer) {
 	}
 }
 
-// listUnknownKeyWarnings returns a status warning if this node has lately refused a token for a key that the
+// listUnknownKeyWarnings returns a status warning if this node has recently refused a token for a key that the
 // operator may have to apply. Applying other keys for the issuer ends the warning.
 func (a *Authority) listUnknownKeyWarnings() []string {
 	last := a.lastUnknownKey.Load()
@@ -244,6 +244,6 @@ func (a *Authority) listUnknownKeyWarnings() []string {
 	if current == nil || !slices.EqualFunc(current.entries, last.issuer.entries, func(a, b *trustEntry) bool { return a.id == b.id }) {
 		return nil
 	}
-	return []string{fmt.Sprintf("this node has lately refused tokens of %s that none of the keys in the section trust has signed; "+
+	return []string{fmt.Sprintf("this node has recently refused tokens of %s that none of the keys in the section trust has signed; "+
 		"if the issuer has a new key, apply the section again with it", current.name)}
 }

@@ -22,7 +22,7 @@ var (
 	errTooLarge       = errors.New("it is larger than 2 MiB")
 	errTooLargeRemote = errors.New("it is larger than 256 KiB and not stored on this node")
 	errTimeout        = errors.New("it did not arrive in time; try again later")
-	errUnavailable    = errors.New("no node that answers has it")
+	errUnavailable    = errors.New("no reachable node has it")
 	errInvalid        = errors.New("it is not valid")
 )
 

@@ -48,8 +48,8 @@ var (
 	ErrDenied              = &Error{Kind: "denied", Code: "DENIED", Message: "requested access to the resource is denied"}
 	ErrUnauthorized        = &Error{Kind: "unauthorized", Code: "UNAUTHORIZED", Message: "authentication required"}
 	ErrDiskFull            = &Error{Kind: "disk-full", Code: "DENIED", Message: "the registry's disk is full"}
-	ErrConflict            = &Error{Kind: "conflict", Code: "CONFLICT", Message: "another request has changed it meanwhile"}
-	ErrOutdated            = &Error{Kind: "outdated", Code: "CONFLICT", Message: "it has changed since you read it"}
+	ErrConflict            = &Error{Kind: "conflict", Code: "CONFLICT", Message: "conflict: another request has changed the resource meanwhile"}
+	ErrOutdated            = &Error{Kind: "outdated", Code: "CONFLICT", Message: "the resource has changed since you read it"}
 	ErrUnsupported         = &Error{Kind: "unsupported", Code: "UNSUPPORTED", Message: "invalid or unsupported request"}
 	ErrMethodNotAllowed    = &Error{Kind: "method-not-allowed", Code: "UNSUPPORTED", Message: "method not allowed"}
 	ErrNotFound            = &Error{Kind: "not-found", Code: "UNSUPPORTED", Message: "no such endpoint"}

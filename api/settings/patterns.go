@@ -55,9 +55,9 @@ func (resolve PatternResolver) resolveAndCheck(p *Plan, patterns []string, isSto
 		switch folder, _, _ := strings.Cut(resolved, "/"); {
 		case resolved == pattern:
 		case strings.Contains(folder, "*"): // the upstream for all names has no folder
-			p.Warnf("the pattern %s misses the repositories of that upstream, which are stored without its host: name their folders, or write %s to include all other repositories", pattern, resolved)
+			p.Warnf("the pattern %s does not match the repositories of that upstream, which are stored without its host: name their folders, or write %s to include all other repositories", pattern, resolved)
 		case isStored:
-			p.Warnf("the stored pattern %s misses the mirrored repositories, and is left as it is: write %s to make it apply", pattern, resolved)
+			p.Warnf("the stored pattern %s does not match the mirrored repositories, and is left as it is: write %s to make it apply", pattern, resolved)
 		default:
 			patterns[i] = resolved
 		}
@@ -76,6 +76,6 @@ func (resolve PatternResolver) DescribeUnresolved(patterns []string, rules, comm
 	if !slices.ContainsFunc(patterns, func(pattern string) bool { return resolve.respell(pattern) != pattern }) {
 		return nil
 	}
-	return []string{fmt.Sprintf("some patterns of %s miss mirrored repositories: write them with the names in flotilla images, "+
+	return []string{fmt.Sprintf("some patterns of %s do not match mirrored repositories: write them with the names in flotilla images, "+
 		"such as docker.io/library/alpine for docker.io/alpine; %s shows the patterns", rules, command)}
 }

@@ -412,7 +412,7 @@ func (r *Registry) tokenServerError(resp *http.Response) error {
 	}
 	switch {
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
-		return oci.ErrTooManyRequests.Because("the token server of %s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
+		return oci.ErrTooManyRequests.Because("the token server of %s is rate-limiting or overloaded", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
 	case a.status == http.StatusForbidden: // GitHub's answer for a repository that does not exist
 		return oci.ErrDenied.Because("%s does not have the repository, or not for this account", r.cfg.Host).Wrap(a)
 	case a.status == http.StatusUnauthorized:

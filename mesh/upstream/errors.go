@@ -127,7 +127,7 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	case a.isMeshVerdict:
 		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, a.reason()).After(time.Until(a.retryAt)).Wrap(a)
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
-		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
+		return nil, oci.ErrTooManyRequests.Because("%s is rate-limiting or overloaded", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
 	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden || isPolicyViolation):
 		return nil, r.deniedRepositoryError(q, a)
 	}
@@ -183,7 +183,7 @@ func connectionHint(err error) string {
 	case errors.Is(err, errCertificateRefused):
 		return ": " + errCertificateRefused.Error()
 	case errors.As(err, &name) && name.IsNotFound:
-		return ": its name is not known here"
+		return ": its host name does not resolve"
 	}
 	return ""
 }

@@ -92,7 +92,7 @@ func (b *budgetTracker) checkRetryAfter(host string) error {
 	if !time.Now().Before(b.Until) {
 		return nil
 	}
-	return oci.ErrTooManyRequests.Because("%s asks to wait", host).After(time.Until(b.Until)).Wrap(&statusError{status: http.StatusTooManyRequests, retryAt: b.Until})
+	return oci.ErrTooManyRequests.Because("%s is rate-limiting or overloaded", host).After(time.Until(b.Until)).Wrap(&statusError{status: http.StatusTooManyRequests, retryAt: b.Until})
 }
 
 // parseRateLimit parses a header value such as "76;w=21600": a count, and a window in seconds.

@@ -74,7 +74,7 @@ func (r *Registry) doUnlessPaused(ctx context.Context, q request, class string) 
 }
 
 func (r *Registry) pausedError(until time.Time) error {
-	return oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(until)).Wrap(&statusError{status: http.StatusTooManyRequests, retryAt: until})
+	return oci.ErrTooManyRequests.Because("%s is rate-limiting or overloaded", r.cfg.Host).After(time.Until(until)).Wrap(&statusError{status: http.StatusTooManyRequests, retryAt: until})
 }
 
 // pacer backs off after a 429 that names no time. Registries limit each class of request, a method

@@ -283,7 +283,7 @@ func (r *Registry) verifyManifest(resp *http.Response, ref oci.Reference, body [
 		if isSchema1(body) { // its digest leaves out its signature
 			return fetchedManifest{}, oci.ErrManifestInvalid.Because("%s has this image in Docker schema 1, which is not supported; push it there again with a current client", r.cfg.Host)
 		}
-		return fetchedManifest{}, oci.ErrUnavailable.Because("%s sent other bytes than those of %s", r.cfg.Host, d)
+		return fetchedManifest{}, oci.ErrUnavailable.Because("%s sent content that does not match the digest %s", r.cfg.Host, d)
 	}
 	if !json.Valid(body) { // for example, the login page of a proxy
 		return fetchedManifest{}, r.badResponseError(errors.New("the manifest is no JSON"))

@@ -239,7 +239,7 @@ const (
 	classMetadata                      // a cloud's metadata service, which hands out this machine's credentials
 )
 
-var errLocalAddress = errors.New("the registry leads to an address that is for this machine only")
+var errLocalAddress = errors.New("the registry leads to a loopback, link-local or cloud metadata address, which is not allowed")
 
 // checkDialAddress refuses a resolved address to which the registry may not refer.
 func (n *guardedTransport) checkDialAddress(ip string) error {

@@ -99,7 +99,7 @@ func (d decision) toResult() *Result {
 	case notMember:
 		r.Err = ErrNotMember
 	case lastOwner:
-		r.Err = oci.ErrDenied.Because("no other member would own blobs")
+		r.Err = oci.ErrDenied.Because("no other member would store blobs")
 	case notLaterEpoch:
 		r.Err = oci.ErrDenied.Because("another recovery came first")
 	case levelTooLow:
@@ -107,7 +107,7 @@ func (d decision) toResult() *Result {
 	case usedSince:
 		r.Err = oci.ErrDenied.Because("the blob has been used since")
 	case othersDraining:
-		r.Err = oci.ErrDenied.Because("no other member owns blobs, and some are draining: cancel the drain of one of them first")
+		r.Err = oci.ErrDenied.Because("no other member stores blobs, and some are draining: cancel the drain of one of them first")
 	case badSetting:
 		r.Err = errBadSettings
 	case revisionMismatch, tagsMismatch:
@@ -119,11 +119,11 @@ func (d decision) toResult() *Result {
 	case deadlineMissed:
 		r.Err = oci.ErrOverdue
 	case goalNeedsCopies:
-		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes at least 2 copies of each blob: run flotilla settings set survive node first")
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone needs at least 2 copies of each blob: run flotilla settings set survive node first")
 	case tooFewCopies:
-		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes at least 2 copies of each blob: run flotilla settings set copies 2 first")
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone needs at least 2 copies of each blob: run flotilla settings set copies 2 first")
 	case tooFewZones:
-		r.Err = oci.ErrDenied.Because("surviving the loss of a zone takes nodes that own blobs in at least 2 zones: join a node with another --zone first")
+		r.Err = oci.ErrDenied.Because("surviving the loss of a zone needs nodes that store blobs in at least 2 zones: join a node with another --zone first")
 	case zoneUnknown:
 		r.Err = oci.ErrDenied.Because("no member is in this zone: flotilla status lists the zones")
 	case zoneCannotLead:

@@ -563,10 +563,10 @@ func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 	case errors.Is(err, oci.ErrDenied):
 		why = u.Host + " does not let this registry read it"
 	case errors.Is(err, oci.ErrTooManyRequests):
-		why = u.Host + " asks to wait"
+		why = u.Host + " is rate-limiting or overloaded"
 	}
 	if confirmed.IsZero() {
-		return why + "; when this copy was last confirmed is not known"
+		return why + "; when this cached copy was last checked is not known"
 	}
-	return why + "; this copy was last confirmed " + time.Since(confirmed).Round(time.Second).String() + " ago"
+	return why + "; this cached copy was last checked " + time.Since(confirmed).Round(time.Second).String() + " ago"
 }

@@ -173,7 +173,7 @@ func (m *Mirror) Tags(ctx context.Context, repo string) ([]string, string, error
 	f, upstreamErr := m.askCoordinator(ctx, u, lookupRequest{Repo: repo, List: listTags, Listed: len(local) > 0})
 	switch {
 	case upstreamErr != nil && err == nil:
-		return local, u.Host + " does not list its tags now: these are the ones here", nil
+		return local, u.Host + " does not list its tags now: these are the cached ones", nil
 	case upstreamErr != nil:
 		return nil, "", upstreamErr
 	}
@@ -204,7 +204,7 @@ func (m *Mirror) Referrers(ctx context.Context, repo string, subject digest.Dige
 	case errors.Is(upstreamErr, oci.ErrNameUnknown), errors.Is(upstreamErr, oci.ErrManifestUnknown):
 		return local, "", err
 	case upstreamErr != nil:
-		return local, u.Host + " does not list what refers to this now: these are the ones here", err
+		return local, u.Host + " does not list the referrers now: these are the cached ones", err
 	}
 	all := slices.Concat(f.Referrers, local)
 	slices.SortStableFunc(all, func(a, b v1.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })

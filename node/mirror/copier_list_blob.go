@@ -145,7 +145,7 @@ func (j *fetchJob) isOnlyForList() bool { return j.list != nil && !j.interest.Is
 // checkListAllows returns an error if a download for a site list must end.
 func (j *fetchJob) checkListAllows() error {
 	if j.list.hasAbandoned(j) {
-		return oci.ErrUnavailable.Because("the site list no longer needs the blob")
+		return oci.ErrUnavailable.Because("no desired tag of the site needs the blob any more")
 	}
 	return j.list.checkAllowed()
 }

@@ -121,7 +121,7 @@ func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() e
 	policy.firstDelay = s.m.Pause
 	policy.wait = func(ctx context.Context, delay time.Duration, err error) error {
 		if isRateLimited(err) {
-			return s.waitWithReason(ctx, delay, s.u.Host+" asks to wait")
+			return s.waitWithReason(ctx, delay, s.u.Host+" is rate-limiting or overloaded")
 		}
 		return s.waitWithReason(ctx, delay, SummarizeError(err))
 	}
@@ -175,7 +175,7 @@ func (s *copySession) callMetadata(ctx context.Context, op func() error) error {
 func (s *copySession) waitForBackoff(ctx context.Context) error {
 	for {
 		left := time.Until(s.client.registry.Budget().Until)
-		why := s.u.Host + " asks to wait"
+		why := s.u.Host + " is rate-limiting or overloaded"
 		if err := s.client.backoffError(); left <= 0 && err != nil {
 			left, why = s.client.staleResultTTL(), SummarizeError(err)
 		}
@@ -222,7 +222,7 @@ func (s *copySession) CurrentWait() (why string, isWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting == 0 && time.Now().Before(s.client.registry.Budget().Until) { // the client waits between the pages of a list
-		return s.u.Host + " asks to wait", true
+		return s.u.Host + " is rate-limiting or overloaded", true
 	}
 	return s.waitReason, s.waiting > 0
 }
@@ -242,7 +242,7 @@ func (s *copySession) waitForPullBudget(ctx context.Context, upstreamRepo, refer
 			return nil
 		}
 		b := s.client.registry.Budget()
-		why := fmt.Sprintf("%s allows %d more pulls of %d: the last tenth is for clients", s.u.Host, b.Remaining, b.Limit)
+		why := fmt.Sprintf("%s allows %d more pulls of %d: the last tenth is reserved for clients", s.u.Host, b.Remaining, b.Limit)
 		if err := s.waitWithReason(ctx, pullLimitPollPauses*s.m.Pause, why); err != nil {
 			return err
 		}

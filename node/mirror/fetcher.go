@@ -291,7 +291,7 @@ func (w *jobGroup) leastTried(d digest.Digest, tried []*fetchJob) (least *fetchJ
 // of the blob, the blob exists, so a later 404 becomes ErrUnavailable.
 func (j *fetchJob) failureForClients(err error) error {
 	if (j.hasStarted.Load() || j.bodyStarted.Load()) && errors.Is(err, oci.ErrBlobUnknown) {
-		return oci.ErrUnavailable.Because("the download of the blob broke off: try again")
+		return oci.ErrUnavailable.Because("the download of the blob was interrupted: try again")
 	}
 	return err
 }
@@ -483,7 +483,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 		j.restarts.Store(0)
 	}
 	if j.restarts.Load() >= maxRestarts {
-		return nil, 0, nil, finalError{oci.ErrUnavailable.Because("%s breaks off the download of the blob, and cannot resume it", u.Host)}
+		return nil, 0, nil, finalError{oci.ErrUnavailable.Because("%s interrupts the download of the blob, and cannot resume it", u.Host)}
 	}
 	offer, hasForeignBases, err := m.restrictBases(u, j.Repo, deltaHeader)
 	if err != nil {

@@ -462,7 +462,7 @@ func clientError(u *upstreamConfig, err error) error {
 	case errors.As(err, &ociErr):
 		return oci.ErrUnavailable.Because("%s", ociErr.Message).After(ociErr.Wait).Wrap(err)
 	}
-	return oci.ErrUnavailable.Because("%s cannot be asked", u.Host).Wrap(err)
+	return oci.ErrUnavailable.Because("%s cannot be contacted", u.Host).Wrap(err)
 }
 
 // Mirrored implements mesh.Outside.

@@ -118,7 +118,7 @@ func (m *Mirror) openForRead(ctx context.Context, r *blobRead) (io.ReadSeekClose
 	case r.fetchErr != nil:
 		err = fmt.Errorf("fetch blob from %s: %w", u.Host, clientError(u, r.fetchErr))
 	case r.job != nil && errors.Is(err, oci.ErrBlobUnknown): // the partial copy was lost, and another fetcher starts over
-		err = oci.ErrUnavailable.Because("the download of the blob from %s broke off: try again", u.Host)
+		err = oci.ErrUnavailable.Because("the download of the blob from %s was interrupted: try again", u.Host)
 	}
 	return nil, 0, err
 }

@@ -181,5 +181,5 @@ func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) e
 			return err
 		}
 	}
-	return oci.ErrUnavailable.Because("%s allows few more pulls: the last tenth is for clients", o.u.Host)
+	return oci.ErrUnavailable.Because("%s allows few more pulls: the last tenth is reserved for clients", o.u.Host)
 }

@@ -60,7 +60,7 @@ func (m *Mirror) verifyBlob(ctx context.Context, j *fetchJob) error {
 		}
 	}
 	if !verifier.Verified() {
-		return oci.ErrUnavailable.Because("the upstream of %s sent other bytes than those of %s", j.Repo, j.Digest)
+		return oci.ErrUnavailable.Because("the upstream of %s sent content that does not match the digest %s", j.Repo, j.Digest)
 	}
 	m.provenance.Record(ctx, j.Digest, j.Repo)
 	return nil
@@ -78,7 +78,7 @@ func (m *Mirror) copyFromUpstream(ctx context.Context, w io.Writer, j *fetchJob,
 	defer body.Close()
 	watched := outbound.IdleReader{Body: body, Timeout: verifyIdleTimeout, Abort: cancel}
 	if n, err = io.Copy(w, io.LimitReader(watched, size-offset)); err != nil {
-		err = oci.ErrUnavailable.Because("the download of the blob broke off: try again").Wrap(err)
+		err = oci.ErrUnavailable.Because("the download of the blob was interrupted: try again").Wrap(err)
 	}
 	return n, size, err
 }

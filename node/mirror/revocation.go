@@ -247,7 +247,7 @@ func (m *Mirror) AccountProblem() string {
 		if s.GraceLeft > 0 {
 			when = "in " + s.GraceLeft.Round(time.Minute).String()
 		}
-		problems = append(problems, fmt.Sprintf("the upstream %s refuses the mesh's account %d of its private repositories, which the log names, and clients get 403 for copies %s: restore the account's access",
+		problems = append(problems, fmt.Sprintf("the upstream %s refuses the mesh's account access to %d of its private repositories, which the log names, and clients get 403 for their cached images %s: restore the account's access",
 			s.Host, s.RefusedRepositories, when))
 	}
 	return strings.Join(problems, "; ")

@@ -240,7 +240,7 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 			s.Answer = "no node that is up may contact it: check its zones, and --outside of the nodes"
 		case s.At.IsZero() && slices.ContainsFunc(silent, isCoordinator):
 			s.Reachable = false
-			s.Answer = "unknown, because the node that asks it does not respond"
+			s.Answer = "unknown, because the node that contacts it does not respond"
 		}
 		list = append(list, s)
 	}

@@ -26,7 +26,7 @@ func (m *Mirror) Attachment(ctx context.Context, repo, tag string) (d digest.Dig
 	}
 	f, err := m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: tag, IsAttachment: true})
 	if isUnavailable(err) && f.Digest == "" && ctx.Err() == nil && m.replicaLacksTag(ctx, repo, tag) {
-		return "", u.Host + " cannot be asked for this tag now, and the mesh has no copy; it may exist there", oci.ErrManifestUnknown
+		return "", u.Host + " cannot be contacted for this tag now, and the mesh has no copy; it may exist there", oci.ErrManifestUnknown
 	}
 	if err != nil {
 		return "", "", err

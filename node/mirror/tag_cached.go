@@ -185,7 +185,7 @@ func (o *upstreamClient) fetchMissingManifestsOrBlobs(ctx context.Context, q loo
 			continue
 		}
 		if o.isPullBudgetReserved() {
-			return false, oci.ErrTooManyRequests.Because("the remaining pulls at %s are for clients", o.u.Host)
+			return false, oci.ErrTooManyRequests.Because("the remaining pulls at %s are reserved for clients", o.u.Host)
 		}
 		q.Reference = d.String()
 		tried[d] = true

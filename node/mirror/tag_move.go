@@ -56,7 +56,7 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 	case current != from || o.m.chooseImage(tag, put.Manifest.Digest) != put.Manifest.Digest:
 		return errOvertaken
 	case current != "" && o.m.isListed(o.u, tag):
-		return oci.ErrDenied.Because("%s:%s moves only with the list of this site", tag.repo, tag.name)
+		return oci.ErrDenied.Because("%s:%s is pinned for this site, so only its centre can move it", tag.repo, tag.name)
 	}
 	if err := o.m.checkUnblocked(tag.repo, put.Manifest.Digest); err != nil {
 		return err

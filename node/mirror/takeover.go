@@ -53,7 +53,7 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 			p.Warnf("the repositories of %s that --allow or --deny exclude were not copied", u.Host)
 		}
 		if m.HasRetention != nil && m.HasRetention() {
-			p.Warnf("the retention rules now apply to the repositories of %s; their images count as pulled today, and flotilla tags shows when each tag goes", u.Host)
+			p.Warnf("the retention rules now apply to the repositories of %s; their images count as pulled today, and flotilla tags shows when each tag will be deleted", u.Host)
 		}
 		return m.upstreams.TakeOver(ctx, p, host)
 	})
@@ -78,7 +78,7 @@ func (m *Mirror) startAdoptionAndWait(ctx context.Context, host string) (notes [
 	case notes = <-done:
 		return notes
 	case <-ctx.Done():
-		return []string{"clients can pull and push now; cached layers still get their copies, and flotilla upstream list shows when that is done"}
+		return []string{"clients can pull and push now; cached layers are still being replicated, and flotilla upstream list shows when that is done"}
 	}
 }
 
@@ -102,7 +102,7 @@ func (m *Mirror) adoptAndReport(ctx context.Context, u *upstreamConfig) (notes [
 	incomplete, err := m.adoptRepositories(ctx, u)
 	if err != nil {
 		m.Log.Warn("a take-over is not finished, and is retried", "upstream", u.Host, "error", err)
-		return []string{"clients can pull and push now, but not all cached layers have their copies yet; the mesh retries: " + SummarizeError(err)}
+		return []string{"clients can pull and push now, but not all cached layers are replicated yet; the mesh retries: " + SummarizeError(err)}
 	}
 	m.Log.Info("a take-over is finished", "upstream", u.Host, "incomplete", incomplete)
 	if incomplete > 0 {

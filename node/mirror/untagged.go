@@ -52,7 +52,7 @@ func (o *upstreamClient) checkUntaggedLimit(ctx context.Context, repo string, d 
 		l.isCounting = o.m.background.Start(ctx, o.recountUntagged)
 	}
 	if l.n >= o.m.Loose {
-		return true, oci.ErrDenied.Because("the mesh has %d manifests of %s that no tag names, which is the most: pull by tag, or have those without a tag expire (flotilla gc --keep-untagged)", l.n, o.u.Host)
+		return true, oci.ErrDenied.Because("the mesh has %d manifests of %s that no tag names, which is the limit: pull by tag, or have those without a tag expire (flotilla gc --keep-untagged)", l.n, o.u.Host)
 	}
 	return true, nil
 }

@@ -121,7 +121,7 @@ func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSetting
 	case MeshLevel(s.catalog) < metadata.LevelLifecycle:
 		return wanted, src.Locate("settings", oci.ErrUnsupported.Because("keepDeleted, ignorePullsBy and machineAccounts need all members to run %s", oci.DescribeLevel(metadata.LevelLifecycle)))
 	case wanted.KeepDeleted < stored.KeepDeleted:
-		p.Warnf("images that were deleted more than %s ago can no longer be brought back", settings.FormatDuration(cmp.Or(wanted.KeepDeleted, s.catalog.LinkAge())))
+		p.Warnf("images that were deleted more than %s ago can no longer be restored", settings.FormatDuration(cmp.Or(wanted.KeepDeleted, s.catalog.LinkAge())))
 	}
 	return wanted, housekeepingTable().Put(p, housekeepingRowID, wanted)
 }

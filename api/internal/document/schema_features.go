@@ -10,7 +10,7 @@ import (
 
 func describeUpstreamSection(check func(admin.Upstream) error) sectionSchema {
 	return newListSchema("upstreams", check, map[string]settings.FieldDoc{
-		"upstreams":             {Text: "All registries that the mesh mirrors."},
+		"upstreams":             {Text: "All registries that the mesh mirrors as a proxy cache."},
 		"upstreams.host":        {Text: `The registry's name in image references, such as docker.io; "*" serves all other names.`, IsRequired: true},
 		"upstreams.url":         {Text: "The registry's address. The default is https://HOST."},
 		"upstreams.prefix":      {Text: "The path below which the registry has the repositories, such as a Harbor project."},
@@ -48,7 +48,7 @@ func describeSyncSection(check func(admin.Sync) error) sectionSchema {
 
 func describePinSection(check func(admin.Pin) error) sectionSchema {
 	return newListSchema("pins", check, map[string]settings.FieldDoc{
-		"pins":          {Text: "All rules that hold images in a zone."},
+		"pins":          {Text: "All pins that keep images stored in a zone."},
 		"pins.zone":     {Text: "The zone that holds the images.", IsRequired: true},
 		"pins.repo":     {Text: "A repository pattern. It is required without a list."},
 		"pins.list":     {Text: "The name of a list of images, in place of repo and tag."},
@@ -61,17 +61,17 @@ func describePinSection(check func(admin.Pin) error) sectionSchema {
 
 func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
 	return newListSchema("sitePins", check, map[string]settings.FieldDoc{
-		"sitePins":             {Text: "All rules that hold tags at the sites that follow this mesh."},
+		"sitePins":             {Text: "All pins that replicate tags to the edge sites of this mesh."},
 		"sitePins.site":        {Text: "A pattern of site names, such as shop-*.", IsRequired: true},
 		"sitePins.labels":      {Text: "Labels such as ring=1. A site must have all of them."},
 		"sitePins.repo":        {Text: "A repository pattern. It is required without a list."},
 		"sitePins.list":        {Text: "The name of a list of images, in place of repo and tag."},
 		"sitePins.names":       {Text: "The images of the list as one text, each on its own line: NAME:TAG, NAME@DIGEST or NAME:TAG@DIGEST."},
 		"sitePins.tag":         {Text: "A tag pattern, or a digest. The default is all tags."},
-		"sitePins.attachments": {Text: "The kinds that travel: signature, attestation, sbom, provenance and other, or none. The default is all."},
+		"sitePins.attachments": {Text: "The kinds of attachments to replicate: signature, attestation, sbom, provenance and other, or none. The default is all."},
 		"sitePins.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
 		"sitePins.newest":      {Text: "Hold only this many of the most recently pushed tags of each repository, and the highest version if lower ones have displaced it."},
-		"sitePins.together":    {Text: "Switch all tags of the pin at once, when the site has all their images."},
+		"sitePins.together":    {Text: "Switch all tags of the pin atomically, when the site has all their images."},
 	})
 }
 
@@ -84,7 +84,7 @@ func describeScanningSection(checkSetting func(admin.Scanning) error) sectionSch
 	}
 	return newValueSchema("scanning", check, map[string]settings.FieldDoc{
 		"scanning":            {Text: "Where the result of flotilla scan is, and whose result counts. {} turns it off."},
-		"scanning.robot":      {Text: "The account that runs flotilla scan. Its pulls keep no image. Required."},
+		"scanning.robot":      {Text: "The account that runs flotilla scan. Its pulls do not count as use for retention. Required."},
 		"scanning.repository": {Text: "The repository for the result, which no site gets. The default is scans."},
 		"scanning.warnAfter":  {Text: "The age of the result or its database at which status warns. The default is 3d."},
 	})
@@ -158,7 +158,7 @@ func describeRetentionSection(checkRules func([]admin.RetentionRule, *settings.S
 		"retention.newest":       {Text: "Keep the tags of this many most recently tagged images in each repository, from 1 to 1000."},
 		"retention.for":          {Text: "Keep each tag for this long after it was set, such as 14d. Without newest and for, all tags stay."},
 		"retention.untagged":     {Text: "How long an image without a tag is kept: forever, or a duration such as 7d. Only in a rule without tags."},
-		"retention.ignore":       {Text: "Reasons to stay that do not count for this rule: pulls, lastImage, repositoryPins."},
+		"retention.ignore":       {Text: "Protections that this rule ignores: pulls, lastImage, repositoryPins."},
 		"retention.mirrored":     {Text: "Also delete in mirrored repositories."},
 	})
 }
@@ -169,13 +169,13 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 	}
 	return newValueSchema("settings", check, map[string]settings.FieldDoc{
 		"settings":                 {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
-		"settings.copies":          {Text: "Number of copies of each blob, from 1 to 15."},
-		"settings.survive":         {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
-		"settings.mainZone":        {Text: `The zone that holds the leader; "" for none.`},
+		"settings.copies":          {Text: "Replication factor: the number of copies of each blob, from 1 to 15."},
+		"settings.survive":         {Text: "The failure that an acknowledged push must survive: of a node, or of a whole zone.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
+		"settings.mainZone":        {Text: `The preferred zone of the Raft leader; "" for none.`},
 		"settings.keepDeleted":     {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
-		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag stay for recalls: from 1 to 100."},
+		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag are kept for rollbacks: from 1 to 100."},
 		"settings.ignorePullsBy":   {Text: "Accounts, such as a scanner's, whose pulls do not keep images from expiring."},
-		"settings.machineAccounts": {Text: "Accounts that may report which images machines run, so that the mesh keeps them. The default is the account machines."},
+		"settings.machineAccounts": {Text: "Accounts that may report which images Kubernetes nodes run, so that the mesh keeps them. The default is the account machines."},
 		"settings.keepUntagged":    {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
 	})
 }
@@ -197,7 +197,7 @@ func describeBucketSection(check func(admin.Bucket) error) sectionSchema {
 		"bucket.region":        {Text: "The bucket's region. The default is AWS_REGION."},
 		"bucket.urlStyle":      {Text: "Where requests name the bucket. The default is auto.", Values: []string{"auto", "path", "virtual"}},
 		"bucket.instanceRole":  {Text: "Without a key in the environment, get one from the metadata service of the instance or container."},
-		"bucket.zones":         {Text: "The zones whose disks need not keep saved blobs; [] for none. The default is the mesh's only zone."},
+		"bucket.zones":         {Text: "The zones whose disks offload saved blobs to the bucket; [] for none. The default is the mesh's only zone."},
 		"bucket.outlastsZones": {Text: "States that the bucket survives the loss of any one of several zones."},
 	})
 }

@@ -19,7 +19,7 @@ const desertionDelay = time.Minute
 var (
 	errCancelled  = oci.ErrUploadInvalid.Because("the client has cancelled the request")
 	errReplaced   = oci.ErrUploadInvalid.Because("the connection broke, or another has taken its place")
-	errOutOfReach = oci.ErrConflict.Because("the transfer cannot go on at these offsets")
+	errOutOfReach = oci.ErrConflict.Because("the transfer cannot resume at these offsets")
 	errCutShort   = oci.ErrConflict.Because("the transfer has failed at the node, whose log has the cause")
 )
 

@@ -225,7 +225,7 @@ case_placement() {
   evict app:v1
   has_copies 1 pinned:v1
   await_health
-  expect 0 'saved blobs are only cached' run status
+  expect 0 'blobs in the bucket are only cached' run status
   expect 0 'in the bucket' run where app:v1
   reject_output missing
   has_copies 0 app:v1

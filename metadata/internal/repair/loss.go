@@ -63,7 +63,7 @@ func (l Loss) Summarize() string {
 	if !l.To.IsZero() {
 		period += " up to " + formatTime(l.To)
 	}
-	return fmt.Sprintf("confirmed changes%s may be lost: %s", period, l.Cause)
+	return fmt.Sprintf("acknowledged changes%s may be lost: %s", period, l.Cause)
 }
 
 // Describe returns the warning of a node whose metadata is in dir.

@@ -76,7 +76,7 @@ type Applier struct {
 // Status holds the warnings of an Applier. An empty field means that all is well.
 type Status struct {
 	Failure    string // the file cannot be read or applied
-	Difference string // the file needs no applying, but the mesh has other settings
+	Difference string // the file is already applied, but the mesh has other settings
 }
 
 // New returns an Applier, or nil if cfg has no Path. It fails for an invalid file only if cfg.CreatesMesh.
@@ -321,7 +321,7 @@ func (a *Applier) redactError(err error) string {
 	}
 	place := a.cfg.Path + ":"
 	if IsTemporary(err) {
-		place += " the mesh cannot take changes now;"
+		place += " the mesh is read-only now;"
 	} else if line := linePattern.FindString(err.Error()); line != "" {
 		place += " " + line + ":"
 	}
@@ -332,7 +332,7 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 
 var (
 	errPartial     = errors.New(`applied without its section "` + deferredField + `", which follows as soon as the mesh accepts it`)
-	errNotCompared = errors.New("the file needs no applying, but could not be compared with the mesh")
+	errNotCompared = errors.New("the file is already applied, but could not be compared with the mesh")
 )
 
 // reconcile applies a.document if the version history shows that it is due. Otherwise it reports how the
@@ -356,7 +356,7 @@ func (a *Applier) reconcile(ctx context.Context, isNewMesh bool) error {
 	}
 	switch {
 	case notSynced != nil && isDue:
-		return oci.ErrUnavailable.Because("the mesh cannot take changes now").Wrap(notSynced)
+		return oci.ErrUnavailable.Because("the mesh is read-only now").Wrap(notSynced)
 	case notSynced != nil:
 		return errors.Join(errNotCompared, oci.ErrUnavailable)
 	case !isDue:
@@ -452,9 +452,9 @@ func (a *Applier) reportConfigDrift(ctx context.Context, d settings.Document, is
 	switch {
 	case changes == "":
 	case isCurrent:
-		status.Difference = fmt.Sprintf("commands have changed what %s declares, and its next change undoes that: put the changes into the file, or undo them with flotilla apply -f FILE", a.cfg.Path)
+		status.Difference = fmt.Sprintf("the configuration has drifted from %s, and the file's next change will revert that: put the changes into the file, or undo them with flotilla apply -f FILE", a.cfg.Path)
 	default:
-		status.Difference = fmt.Sprintf("%s is ignored, because another node has applied a later version: update the file; to go back to it, add a comment as its first line", a.cfg.Path)
+		status.Difference = fmt.Sprintf("%s is ignored, because another node has applied a later version: update the file; to apply it anyway, add a comment as its first line", a.cfg.Path)
 	}
 	if a.status.Swap(&status).Difference != status.Difference && status.Difference != "" {
 		a.cfg.Log.Warn(status.Difference, "changes", strings.TrimSpace(changes))

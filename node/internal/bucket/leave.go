@@ -101,9 +101,9 @@ func (s *Service) warnOfRoom(ctx context.Context, p *settings.Plan, spec admin.B
 	}
 	switch {
 	case len(silent) > 0:
-		p.Warnf("blobs return from the bucket to the disks, and the room of %s is unknown", health.AbbreviateNames(silent))
+		p.Warnf("blobs will be downloaded from the bucket to the disks, and the free space of %s is unknown", health.AbbreviateNames(silent))
 	case fits:
-		p.Warnf("blobs return from the bucket to the disks, which have room for them")
+		p.Warnf("blobs will be downloaded from the bucket to the disks, which have room for them")
 	}
 	return nil
 }

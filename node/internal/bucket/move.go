@@ -109,7 +109,7 @@ func (m *move) compareObjects(ctx context.Context) error {
 	if !m.hasMarker {
 		remedy = "copy the folder there, or leave the old bucket first, beginning with zones: []"
 	}
-	return oci.ErrDenied.Because("%s: %s; to go on without them, use flotilla apply --accept-missing %d", m.describeMissing(ctx), remedy, len(m.missing))
+	return oci.ErrDenied.Because("%s: %s; to continue without them, use flotilla apply --accept-missing %d", m.describeMissing(ctx), remedy, len(m.missing))
 }
 
 // listSavedSince returns the sizes of the blobs that were marked after the entry at index, or -1 for an unknown size.

@@ -115,7 +115,7 @@ func describeSetting(spec admin.Bucket) []string {
 	}
 	text := fmt.Sprintf("%s, for the zones [%s]", describeServer(spec), strings.Join(spec.Zones, ", "))
 	if spec.OutlastsZones {
-		text += ", which it outlasts"
+		text += ", whose failure it survives"
 	}
 	return []string{text}
 }
@@ -270,7 +270,7 @@ func (s *Service) normalize(spec admin.Bucket, optionalZones []string) (admin.Bu
 	known = sortZones(known)
 	if spec.Zones == nil {
 		if len(known) > 1 {
-			return spec, oci.ErrUnsupported.Because("zones is required, because the mesh has several: list those of %s whose disks the bucket relieves, or none", strings.Join(known, ", "))
+			return spec, oci.ErrUnsupported.Because("zones is required, because the mesh has several: list those of %s that offload their blobs to the bucket, or none", strings.Join(known, ", "))
 		}
 		spec.Zones = known
 	}

@@ -81,7 +81,7 @@ func (d *Deleter) CheckUnlisted(ctx context.Context, repo string, ref oci.Refere
 		return protection.checkNotListed(view, repo, repo+"@"+ref.Digest.String(), append(users, ref.Digest)...)
 	})
 	if err == nil && len(users) >= maxNamedBy {
-		return oci.ErrDenied.Because("%s is part of too many images to check them all against the site list; delete those images first", ref.Digest)
+		return oci.ErrDenied.Because("%s is part of too many images to check them all against the site's desired tags; delete those images first", ref.Digest)
 	}
 	return err
 }

@@ -22,13 +22,13 @@ type Reason string
 // The reasons, strongest first.
 const (
 	Immutable      Reason = "immutable"
-	Listed         Reason = "on the site list"
+	Listed         Reason = "pinned for this site by its centre"
 	Synced         Reason = "copied from its upstream by a sync"
 	Pinned         Reason = "pinned"
 	Running        Reason = "in use"
 	AtSite         Reason = "served at a site"
 	Previous       Reason = "previous image of the pinned tag"
-	EarlierVersion Reason = "earlier version for a recall at"
+	EarlierVersion Reason = "earlier version for a rollback at"
 	// OlderRelease replaces Previous in explanations, for an image that is more than one rollback away.
 	OlderRelease Reason = "earlier release of the pinned tag"
 	Tagged       Reason = "tagged"

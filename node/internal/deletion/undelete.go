@@ -129,13 +129,13 @@ func (p *undeletePlan) selectDigest(prefix string) error {
 		return nil
 	}
 	if _, err := p.view.ResolveDigest(p.plan.Repo, prefix); err == nil {
-		return oci.ErrManifestUnknown.Because("%s@%.80s is not deleted; flotilla history shows how to put back its tags", p.plan.Repo, prefix)
+		return oci.ErrManifestUnknown.Because("%s@%.80s is not deleted; flotilla history shows how to restore its tags", p.plan.Repo, prefix)
 	}
 	return oci.ErrManifestUnknown.Because("%s has no deleted image %.80s; %s", p.plan.Repo, prefix, p.describeLimit())
 }
 
 func (p *undeletePlan) describeLimit() string {
-	return "a deleted image can be brought back for " + settings.FormatDuration(p.keep) + ", and not after flotilla gc --deleted"
+	return "a deleted image can be restored for " + settings.FormatDuration(p.keep) + ", and not after flotilla gc --deleted"
 }
 
 // selectTags selects the deleted tags that match a pattern, with their images.

@@ -137,8 +137,8 @@ func TestPlacesFollowPlatformsAndOutlastTheImage(t *testing.T) {
 		slow.Incomplete = []sitelist.IncompleteImage{{Repo: "till", Tag: "stable", Served: bad}}
 		f.must(f.centre.RecordReport("shop-slow", slow))
 		answer := f.search("musl")
-		f.want(formatImages(answer), "till linux/arm64 served at shop-cut, shop-slow; runs at shop-runs; lately used at office; "+machines)
-		f.want(answer.Unknown.String(), "1 image is not scanned, 1 site has no full and current report")
+		f.want(formatImages(answer), "till linux/arm64 served at shop-cut, shop-slow; runs at shop-runs; recently used at office; "+machines)
+		f.want(answer.Unknown.String(), "1 image is not scanned, 1 site has not sent a complete and current report")
 		f.wantPart(formatImages(f.search("")), "till:stable served at office, shop-runs;")
 		if list := f.listTargets(); !answer.Images[0].Deleted || !answer.Images[0].Blocked || len(list.Absent) != 2 || !list.Partial {
 			f.Errorf("%+v\n%+v", answer.Images[0], list)
@@ -167,8 +167,8 @@ func TestEveryAnswerSaysWhatIsUnknown(t *testing.T) {
 		f.runs = running.Runs{Outside: map[string]int{"k8s": 2}, Unreported: map[string]int{"k8s": 3}, Silent: []string{"n2"}}
 		answer := f.search("CVE-1999-1")
 		f.want(answer.Unknown.String(), "1 image is not scanned, 1 scan has failed, 1 image has no packages that the scanner knows, "+
-			"1 image was scanned with an older database, 2 running images do not come from the mesh, 1 site has no full and current report, "+
-			"3 machines have not reported, 1 member has not answered")
+			"1 image was scanned with an older database, 2 running images do not come from the mesh, 1 site has not sent a complete and current report, "+
+			"3 Kubernetes nodes have not reported, 1 member has not answered")
 		f.want(answer.Scan.DescribeAge(time.Now()), "the database is 9 hours old")
 		f.want(formatImages(f.search("musl")), "a:failed")
 	})
@@ -192,7 +192,7 @@ func TestClientsSeeOnlyWhatTheyMay(t *testing.T) {
 		ann := api.FindingsViewer{Account: "ann", MayPull: func(repo string) bool { return repo == "own" }, MaySeeSites: func(string) bool { return false }}
 		answer := f.searchAs(ann, "musl")
 		f.want(formatImages(answer), "own:1 runs on m1")
-		f.want(answer.Unknown.String(), "1 scan has failed, places that you may not see")
+		f.want(answer.Unknown.String(), "1 scan has failed, locations hidden from your account")
 		if text := fmt.Sprintf("%#v", answer); answer.Total != 1 || strings.Contains(text, "private") || strings.Contains(text, "mute") {
 			f.Errorf("ann sees %s", text)
 		}

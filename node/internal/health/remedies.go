@@ -19,11 +19,11 @@ func (k Kind) Remedy() string {
 		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions; " +
 			"if they are open and a VPN drops large packets, lower the MTU of the machines, or clamp the TCP MSS at its gateway"
 	case MetadataResync, BlobsUncounted, BlobsShort, BlobsInOneZone, BlobsInOneDomain:
-		return "wait, as this ends by itself; if it stays, look for members that are down or full with flotilla status"
+		return "wait, as this usually resolves automatically; if it persists, look for members that are down or full with flotilla status"
 	case RecoveryLoss:
 		return "repeat the pushes, deletions, blocks and changes of accounts of the period that the warning names"
 	case MetadataWaiting:
-		return "start the other voters, or mend the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
+		return "start the other voters, or repair the link to them; if most are damaged or gone, follow docs/guides/operate/failover.md"
 	case MetadataOutdated, LeaderRefused:
 		return "decide whether to keep the old or the newer metadata, as \"Choosing a history\" in docs/guides/operate/failover.md describes"
 	case MetadataRepaired:
@@ -31,9 +31,9 @@ func (k Kind) Remedy() string {
 	case AddressTaken:
 		return "stop the node at that address, and start it with the member's data directory"
 	case DiskFull:
-		return "add disk space or nodes, or delete images; flotilla space shows what takes the space; if the disk is read-only or completes no writes, repair it"
+		return "add disk space or nodes, or delete images; flotilla space shows what uses the space; if the disk is read-only or completes no writes, repair it"
 	case DiskLow:
-		return "add disk space or nodes, or delete images; flotilla space shows what takes the space"
+		return "add disk space or nodes, or delete images; flotilla space shows what uses the space"
 	case DiskFailing:
 		return "stop the node and check its file system, disk and memory; to replace the disk, first run flotilla drain, or back up a lone node"
 	case DrainWaiting:
@@ -85,20 +85,20 @@ func (k Kind) Remedy() string {
 	case BlobsUnavailable:
 		return "start the members that are down; flotilla broken lists the images that need them"
 	case BlobsLost:
-		return "push the images that flotilla broken lists again; to give them up, move their tags back with flotilla broken --rollback, " +
+		return "push the images that flotilla broken lists again; to accept the loss, roll their tags back with flotilla broken --rollback, " +
 			"delete them with flotilla rm REPO@DIGEST, and run flotilla gc --deleted"
 	case ImagesBroken:
-		return "push the images that flotilla broken lists again, or move their tags back with flotilla broken --rollback"
+		return "push the images that flotilla broken lists again, or roll their tags back with flotilla broken --rollback"
 	case RunningImages:
 		return "follow the cause that flotilla machines gives for each image; a new one needs some minutes to arrive"
 	case MachinesBypass, MachinesUnknown:
-		return "follow the causes in flotilla machines, and read the logs of those machines' agents"
+		return "follow the causes in flotilla machines, and read the logs of the agents on those Kubernetes nodes"
 	case ScanResult:
 		return "update the scanner's database, and run flotilla scan as the robot for scanning; its output says why scans fail"
 	case ScanAccess:
 		return "deny other accounts the repository of the scan result with a rule in flotilla apply, and narrow the rights of sites with flotilla edge set --allow"
 	case PinBlobsMissing:
-		return "see what each pin lacks with flotilla pin status"
+		return "see which blobs are missing with flotilla pin status"
 	case Pins:
 		return "push what flotilla pin status says is missing, or remove the pin with flotilla pin remove"
 	case SurvivalGoal:
@@ -107,7 +107,7 @@ func (k Kind) Remedy() string {
 	case Placement:
 		return "start or add nodes in the zone or failure domain that lacks them, or correct --failure-domain or the setting main-zone"
 	case VoterPlacement:
-		return "remove --voter=false from more members, or add nodes until three zones have about the same number; the votes then move by themselves"
+		return "remove --voter=false from more members, or add nodes until three zones have about the same number; the mesh then chooses better voters automatically"
 	case Quotas:
 		return "delete images or raise the quota with flotilla quota set, or correct its patterns; flotilla quota list shows the usage"
 	case MetadataMismatch:
@@ -136,7 +136,7 @@ func (k Kind) Remedy() string {
 	case Edge:
 		return "remove the cause that flotilla edge status gives; meanwhile the site serves the images that it has"
 	case SiteWithoutImage:
-		return "at the centre, set the tag to a good image with flotilla tag, lift its block with flotilla block remove, " +
+		return "at the centre, set the tag to a good image with flotilla tag, remove its block with flotilla block remove, " +
 			"or allow its repository with flotilla edge set --allow; at a site, flotilla edge status gives the cause"
 	case Sites:
 		return "find the sites with flotilla edge list, and remove the cause that flotilla edge show gives for each"
@@ -153,7 +153,7 @@ func (k Kind) Remedy() string {
 	case SiteRunningImages:
 		return "find the sites with flotilla edge list, and follow the cause that flotilla edge show gives for each image; usually it needs a pin for the site"
 	case BlockedTags:
-		return "move these tags to a fixed image, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
+		return "move these tags to a fixed image, or remove the block with flotilla block remove; a version that nobody needs can stay blocked"
 	case BundleKey:
 		return "put the old secret in the second line of the secret file and restart the node, or run flotilla bundle key --replace"
 	case LogStalled:

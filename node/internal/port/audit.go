@@ -118,7 +118,7 @@ func (w *AuditWriter) Warnings() (lines []string) {
 		return nil
 	}
 	if w.IsBlocked() { // the write holds w.mu
-		return []string{"a write to this node's audit log does not end, and audited requests wait for it: check its reader or its disk"}
+		return []string{"a write to this node's audit log hangs, and audited requests wait for it: check its reader or its disk"}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

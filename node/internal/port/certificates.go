@@ -212,7 +212,7 @@ func (k *CertReloader) admitClient(conn net.Conn, chains [][]*x509.Certificate) 
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !hasTrustedRoot(chains, k.clientCAs) {
-		return errors.New("the authority of the client certificate is no longer trusted")
+		return errors.New("the CA of the client certificate is no longer trusted")
 	}
 	k.certified[conn] = chains
 	return nil

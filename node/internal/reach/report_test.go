@@ -82,7 +82,7 @@ func TestStatusNamesLinksAndIsBounded(t *testing.T) {
 	members[2].Report = encodeReport(members[:2], members[2:], true, 100)
 	s, warnings := statusOf(members)
 	if len(warnings) != 2 || warnings[0].Problem != "z1-0 in zone z1 cannot connect to z0-0, z0-1 in zone z0" ||
-		warnings[1].Problem != "the leader's log does not reach z1-0" || !s.Members[2].Behind || len(s.BrokenLinks) != 2 {
+		warnings[1].Problem != "Raft replication from the leader does not reach z1-0" || !s.Members[2].Behind || len(s.BrokenLinks) != 2 {
 		t.Errorf("got %q and %v", warnings, s.BrokenLinks)
 	}
 

@@ -48,7 +48,7 @@ func (v View) AddToStatus(s *admin.Status, hasOwnFault func(id string) bool) (wa
 	s.BrokenLinksTotal = len(links)
 	warnings = describeLinks(links)
 	if len(behind) > 0 {
-		problem := "the leader's log does not reach " + listNames(behind)
+		problem := "Raft replication from the leader does not reach " + listNames(behind)
 		warnings = append(warnings, Warning{problem, problem + ": pushes are refused there, and tags may be stale; check the peer port between there and the leader, " + names[s.Leader].Name})
 	}
 	for _, o := range dropEffectsOfPauses(findOutliers(v, nil, time.Time{}, 0)) {

@@ -163,7 +163,7 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 	switch v.reason {
 	case hasNoRule:
 		if oci.AttachedTo(tag.Name) != "" {
-			return "goes with its image"
+			return "deleted with its image"
 		}
 		return "no rule matches"
 	case isProtected:

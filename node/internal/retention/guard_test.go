@@ -195,7 +195,7 @@ func TestDocumentThatLiftsAProtectionNamesTheTags(t *testing.T) {
 			return service.reviewLiftedProtections(t.Context(), p)
 		})
 		m.must(err)
-		m.wantText(result.Warnings, "tags that would go: app:fixed", "an hour after the change")
+		m.wantText(result.Warnings, "tags that would be deleted: app:fixed", "an hour after the change")
 	})
 }
 

@@ -102,8 +102,8 @@ func TestChangeOfRules(t *testing.T) {
 
 		_, result, err := m.applyWith(document, settings.ApplyOptions{DryRun: true})
 		m.must(err)
-		m.wantText(result.Warnings, "2 of 9 tags in 1 repository, whose images hold up to 102 B", "pinned tags would go: app:bulk", "pins keep 1 tag",
-			"would go: app:pr-1", "--confirm-deletions 2", "rule 1 decides about no tag")
+		m.wantText(result.Warnings, "2 of 9 tags in 1 repository, whose images hold up to 102 B", "pinned tags would be deleted: app:bulk", "pins keep 1 tag",
+			"would be deleted: app:pr-1", "--confirm-deletions 2", "rule 1 applies to no tag")
 		for _, number := range []int{0, 1, 1000} {
 			_, _, err = m.applyWith(document, settings.ApplyOptions{ConfirmedDeletions: number})
 			m.wantText(err, "--confirm-deletions 2")
@@ -117,7 +117,7 @@ func TestChangeOfRules(t *testing.T) {
 		m.must(err)
 		for tag, want := range map[string]string{
 			"pr-3": "newest of 2, rule 3", "pr-2b": "2nd newest of 2, rule 3", "pr-1": "will be removed, rule 3", "fixed": "immutable", "pinned": "pinned for zone berlin",
-			"v1": "kept until 2030-01-15 00:00 UTC, rule 2", signature: "goes with its image",
+			"v1": "kept until 2030-01-15 00:00 UTC, rule 2", signature: "deleted with its image",
 		} {
 			if got := reasons[tag].Reason; got != want {
 				t.Errorf("%s: got %q, want %q", tag, got, want)

@@ -190,7 +190,7 @@ func (s *Service) summarize(status admin.RetentionStatus) string {
 func (s *Service) warnOfPatterns(p *settings.Plan, planned policy, status admin.RetentionStatus) error {
 	for i, r := range status.Rules {
 		if r.Tags == 0 && r.Rule.Untagged == "" {
-			p.Warnf("retention rule %d decides about no tag now; check its patterns, and the rules before it", i+1)
+			p.Warnf("retention rule %d applies to no tag now; check its patterns, and the rules before it", i+1)
 		} else if err := s.warnOfUnmatchedPatterns(p, planned.rules[i]); err != nil {
 			return err
 		}
@@ -245,17 +245,17 @@ func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) 
 		p.Warnf("%s would be deleted, beginning an hour after the change; flotilla space --untagged lists them", admin.Pluralize(status.DueImages, "untagged image", "untagged images"))
 	}
 	if status.Large != nil && status.NumberToConfirm() > status.Due {
-		p.Warnf("%s would go within a week, more than a tenth of all; a day that takes so many waits for flotilla retention confirm %d", status.Large, status.NumberToConfirm())
+		p.Warnf("%s would be deleted within a week, more than a tenth of all; deleting so many in one day needs flotilla retention confirm %d", status.Large, status.NumberToConfirm())
 	}
 	if status.KeptByPins > 0 {
 		p.Warnf("pins keep %s that the rules would remove; a rule with ignore: [%s] disregards the pins that name no tag", admin.Pluralize(status.KeptByPins, "tag", "tags"), admin.IgnoreRepositoryPins)
 	}
 	listed := min(status.Pinned, len(status.DueTags))
 	if status.Pinned > 0 {
-		p.Warnf("pinned tags would go: %s", formatTagList(status.DueTags[:listed], status.Pinned))
+		p.Warnf("pinned tags would be deleted: %s", formatTagList(status.DueTags[:listed], status.Pinned))
 	}
 	if others := status.DueTags[listed:]; len(others) > 0 {
-		p.Warnf("tags that would go: %s", formatTagList(others, status.Due-status.Pinned))
+		p.Warnf("tags that would be deleted: %s", formatTagList(others, status.Due-status.Pinned))
 	}
 }
 

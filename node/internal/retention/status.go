@@ -132,7 +132,7 @@ func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admi
 		return given, err
 	case confirmsLarge:
 	case status.Large != nil && !confirms(given.Tags, status.Due):
-		return given, oci.ErrDenied.Because("%s would go within a week, so the number is %d, not %d; see flotilla retention status", status.Large, status.NumberToConfirm(), given.Tags)
+		return given, oci.ErrDenied.Because("%s would be deleted within a week, so the number is %d, not %d; see flotilla retention status", status.Large, status.NumberToConfirm(), given.Tags)
 	case status.Due == 0:
 		return given, oci.ErrDenied.Because("the retention rules would remove no tags, so there is nothing to confirm")
 	case !confirms(given.Tags, status.Due):
@@ -169,11 +169,11 @@ func (s *Service) Warnings() (lines []string) {
 	if p := current.progress; p.Held > 0 {
 		lines = append(lines, describeHold(p))
 	} else if !p.Announced.Day.IsZero() {
-		lines = append(lines, fmt.Sprintf("retention is about to remove %s, more than a tenth of all, most of them on %s; a day that takes so many waits for a confirmation: check it with flotilla retention status",
+		lines = append(lines, fmt.Sprintf("retention is about to remove %s, more than a tenth of all, most of them on %s; deleting so many in one day needs a confirmation: check it with flotilla retention status",
 			p.Announced, p.Announced.Day.Format(time.DateOnly)))
 	}
 	if names := strings.Fields(current.progress.Unreachable); len(names) > 0 {
-		lines = append(lines, fmt.Sprintf("retention waits for %s, where images may have been pulled: it goes on when they answer, or are removed with flotilla remove", health.AbbreviateNames(names)))
+		lines = append(lines, fmt.Sprintf("retention waits for %s, where images may have been pulled: it resumes when they respond, or are removed with flotilla remove", health.AbbreviateNames(names)))
 	}
 	var patterns []string
 	for _, r := range current.rules {

@@ -142,7 +142,7 @@ func (s *Service) assessMembers(members []Member, stolen stolenSet) (open []admi
 			open = append(open, s.newItem(meshSecretKind, m.Name, admin.SecretStolen, describeSecrets(m.SecretIDs)))
 		case len(m.SecretIDs) > 1:
 			item := s.newItem(meshSecretKind, m.Name, admin.SecretRotating, describeSecrets(m.SecretIDs))
-			item.Action = "finish the change of the secret"
+			item.Action = "finish the rotation of the secret"
 			open = append(open, item)
 		}
 		switch why := stolen.explainUncompared(joinID(tlsKeyKind, m.Name)); {

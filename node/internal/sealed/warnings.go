@@ -78,13 +78,13 @@ func (s *Service) MeshWarnings(members []Member) (theft, rotation string) {
 		return "it is unknown whether stolen secrets are in use" + seeStatus, ""
 	}
 	if items := selectItems(status.Open, concernsTheft); len(items) > 0 {
-		theft = fmt.Sprintf("open since the theft of %s: %s%s", status.Theft.Declared.Format(time.DateOnly), summarize(items), seeStatus)
+		theft = fmt.Sprintf("not replaced since the theft declared on %s: %s%s", status.Theft.Declared.Format(time.DateOnly), summarize(items), seeStatus)
 	}
 	isRotating := func(item admin.OpenSecret) bool {
 		return item.Kind == meshSecretKind && item.State == admin.SecretRotating
 	}
 	if items := selectItems(status.Open, isRotating); len(items) > 0 {
-		rotation = "two secrets are accepted: " + summarize(items) + seeStatus
+		rotation = "the rotation of the mesh's secret is unfinished, so two secrets are accepted: " + summarize(items) + seeStatus
 	}
 	return theft, rotation
 }

@@ -33,7 +33,7 @@ func GoalWarnings(s admin.Status) []string {
 	case len(s.Votes.NeededZones) > 0 && len(zonesOf(s, mayVote)) > 2: // with two zones, failover is manual by design
 		advice := "start the nodes that are down"
 		if s.VotesMoving {
-			advice = "the votes are being moved"
+			advice = "the voters are being rebalanced"
 		}
 		return []string{fmt.Sprintf("%sthe mesh becomes read-only if zone %s fails; %s", unmet, strings.Join(s.Votes.NeededZones, " or "), advice)}
 	}
@@ -53,12 +53,12 @@ func mainZoneWarnings(s admin.Status) []string {
 		return nil
 	}
 	canLead := func(m admin.MemberStatus) bool { return m.Zone == main && m.Weight > 0 && mayVote(m) }
-	why := "the votes move once its nodes have caught up, and all members reach them"
+	why := "the leader and voters move once its nodes have caught up, and all members reach them"
 	switch {
 	case !slices.ContainsFunc(s.Members, canLead):
 		why = "it has no member that can lead; change that with flotilla settings set main-zone"
 	case !slices.ContainsFunc(s.Members, func(m admin.MemberStatus) bool { return canLead(m) && isUp(m) }):
-		why = "its nodes are down, and the votes return when they do"
+		why = "its nodes are down, and the leader moves back when they return"
 	}
 	return []string{fmt.Sprintf("the leader is in zone %s, not in the main zone %s: %s", s.Members[at].Zone, main, why)}
 }

@@ -47,12 +47,13 @@ func TestGoalWarnings(t *testing.T) {
 		{"three zones", "a1L b1v c1v", "", ""},
 		{"two zones fail over by hand", "a1L a2v a3v b1", "a", ""},
 		{"a third zone that may not vote", "a1L a2v b1v c1n", "a", ""},
-		{"the second zone is down", "a1L a2v a3v b1d", "a", "pushes are refused"},
-		{"a site that may not vote is no witness", "a1L a2v a3v b1d c1wn", "a", "pushes are refused"},
-		{"a node that is out is no witness", "a1L a2v a3v b1d c1o", "a", "pushes are refused"},
-		{"the second zone is out", "a1L a2v a3v b1do", "a", "confirmed without a second one"},
-		{"the second zone was removed", "a1L a2v a3v", "a", "confirmed without a second one"},
-		{"one zone and the witness are left", "a1d b1L b2v c1vw", "b", "only one zone that owns blobs is up"},
+		{"the second zone is down", "a1L a2v a3v b1d", "a", "so the mesh is read-only until another zone is back, or has been down for --out-after; " +
+			"to accept pushes now, run flotilla settings set survive node, unless that zone has taken over"},
+		{"a site that may not vote is no witness", "a1L a2v a3v b1d c1wn", "a", "so the mesh is read-only"},
+		{"a node that is out is no witness", "a1L a2v a3v b1d c1o", "a", "so the mesh is read-only"},
+		{"the second zone is out", "a1L a2v a3v b1do", "a", "acknowledged without a copy in a second zone"},
+		{"the second zone was removed", "a1L a2v a3v", "a", "acknowledged without a copy in a second zone"},
+		{"one zone and the witness are left", "a1d b1L b2v c1vw", "b", "only one zone that stores blobs is up"},
 		{"the witness is down", "a1L a2v b1v c1dw", "a", "read-only if zone a fails"},
 	} {
 		s := admin.Status{Members: parseMembers(row.members), Votes: admin.VotesStatus{NeededZones: strings.Fields(row.neededZones)}}
@@ -71,7 +72,7 @@ func TestGoalWarningNamesWhatTheVotesLack(t *testing.T) {
 	}{
 		{"", -1, false, "the quorum is lost"},
 		{"", 0, false, "start the nodes that are down"},
-		{"a1", -1, true, "the votes are being moved"},
+		{"a1", -1, true, "the voters are being rebalanced"},
 	} {
 		s := admin.Status{Leader: row.leader, Members: parseMembers("a1v b1v c1v"), VotesMoving: row.isMoving}
 		s.Votes = admin.VotesStatus{Spare: row.spare, NeededZones: []string{"a"}}
@@ -96,7 +97,7 @@ func TestPlacementWarnings(t *testing.T) {
 		{"the same name in two zones", "a1L@x b1v@x c1v@x", "", 1, ""},
 		{"two of three votes", "a1L@x a2v@x a3v@y", "", 1, "a1, a2 share the failure domain a/x, so the mesh becomes read-only"},
 		{"two of five votes", "a1L@x a2v@x a3v a4v a5v", "", 2, "a/x; run"},
-		{"all owners", "a1L@x a2@x a3w@y", "", 0, "takes every copy"},
+		{"all owners", "a1L@x a2@x a3w@y", "", 0, "every copy is lost"},
 		{"a single node", "a1L@x", "", 0, ""},
 	} {
 		s := admin.Status{Members: parseMembers(row.members), Cluster: admin.ClusterStatus{MainZone: row.main}, Votes: admin.VotesStatus{Spare: row.spare}}

@@ -93,7 +93,7 @@ func warnOfWiderAccess(p *settings.Plan, old *Upstream, next admin.Upstream) {
 		p.Warnf("this widens access: deny %s no longer keeps clients from those repositories of %s", list(lifted), old.Host)
 	}
 	if oci.WidensFilter(old.Zones, next.Zones) {
-		p.Warnf("this lifts a restriction: nodes outside the zones %s may now contact %s", list(old.Zones), old.Host)
+		p.Warnf("this removes a restriction: nodes outside the zones %s may now contact %s", list(old.Zones), old.Host)
 	}
 }
 

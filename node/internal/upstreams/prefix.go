@@ -28,7 +28,7 @@ func normalizePrefix(u *admin.Upstream) error {
 	case oci.CheckName(u.Prefix) != nil:
 		return invalid("the prefix %.80q is not the start of a repository name, such as hub or project/cache", u.Prefix)
 	case u.Host == Wildcard: // a client that names the URL's host would get another repository than from that host
-		return invalid("an upstream for all names keeps the names, so it takes no prefix: add an upstream for each host, or select names with --allow")
+		return invalid("the upstream '*' keeps the names, so it takes no prefix: add an upstream for each host, or select names with --allow")
 	case u.URL == "":
 		return invalid("a prefix needs the URL of the registry that has the images of %s below it; to mirror only some repositories, use --allow", u.Host)
 	}

@@ -16,9 +16,9 @@ import (
 
 var (
 	// ErrNoNodeReachable means that no node that may contact the upstream could be reached.
-	ErrNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
+	ErrNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may contact the upstream can be reached")
 	// ErrNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
-	ErrNoEgress = errors.New("the node may not ask registries outside")
+	ErrNoEgress = errors.New("the node may not contact external registries (--outside=false)")
 	// ErrChanged ends work that began under other settings of its upstream.
 	ErrChanged = errors.New("the settings of the upstream have changed")
 )
@@ -226,7 +226,7 @@ func (s Set) CheckPush(repo string, allowsSparse func() bool) error {
 	case u.Offline && !u.Pending && !allowsSparse():
 		return nil
 	case u.Folder == Wildcard:
-		return oci.ErrDenied.Because("%s is mirrored from %s: push it there, or to a name that the upstream for all names leaves out; a site that is cut off accepts it after flotilla upstream offline '*'", repo, u.Host)
+		return oci.ErrDenied.Because("%s is mirrored from %s: push it there, or to a name that the upstream '*' leaves out; a site that is cut off accepts it after flotilla upstream offline '*'", repo, u.Host)
 	case u.Offline:
 		return oci.ErrDenied.Because("%s is mirrored, and this mesh allows sparse images: push to a name of your own", u.Host)
 	}

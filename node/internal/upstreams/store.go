@@ -198,7 +198,7 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		}
 	}
 	if old != nil && !old.IsOnline() && !spec.Offline { // a removed upstream may have been offline before
-		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, run flotilla upstream offline %s", spec.Host, QuoteHost(spec))
+		p.Warnf("%s is online again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, run flotilla upstream offline %s", spec.Host, QuoteHost(spec))
 	}
 	if old != nil {
 		warnOfWiderAccess(p, old, spec)
@@ -249,7 +249,7 @@ func (s *Store) Delete(ctx context.Context, p *settings.Plan, spec admin.Upstrea
 	if repo == "" {
 		return s.table.Delete(p, folder)
 	}
-	p.Warnf("images of %s that are here stay, and are served; delete them, and remove it again, to use the names under %s/ for others", u.Host, folder)
+	p.Warnf("images of %s that are cached stay, and are served; delete them, and remove it again, to use the names under %s/ for others", u.Host, folder)
 	return s.table.Put(p, folder, record{Upstream: admin.Upstream{Host: u.Host, Allow: u.Allow, Deny: u.Deny}, Removed: true})
 }
 

@@ -158,7 +158,7 @@ func (s *Store) SetOffline(p *settings.Plan, host string, isOffline bool) error 
 			return err
 		}
 		if u.Offline && !isOffline {
-			p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks", u.Host)
+			p.Warnf("%s is online again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks", u.Host)
 		}
 		r.Offline = isOffline
 		return nil

@@ -57,7 +57,7 @@ func validate(u admin.Upstream) error {
 	invalid := oci.ErrUnsupported.Because
 	if u.Host == Wildcard {
 		if u.URL == "" {
-			return invalid("an upstream for all names needs the URL of the registry")
+			return invalid("the upstream '*' needs the URL of the registry")
 		}
 	} else if strings.Contains(u.Host, "@") { // not quoted, because it may contain a password
 		return invalid("the host must not contain a user or password: give these separately")

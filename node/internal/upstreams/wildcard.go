@@ -162,7 +162,7 @@ func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, 
 func (s *Store) deleteWildcard(ctx context.Context, p *settings.Plan, current Set) (err error) {
 	u := current.byFolder[Wildcard]
 	if u == nil {
-		return oci.ErrNotFound.Because("there is no upstream for all names")
+		return oci.ErrNotFound.Because("there is no upstream '*'")
 	}
 	removed := record{Upstream: admin.Upstream{Host: Wildcard, URL: u.URL, Allow: u.Allow, Deny: u.Deny}, Removed: true}
 	if removed.exceptions, err = s.findExceptions(ctx, current, removed); err != nil {
@@ -171,6 +171,6 @@ func (s *Store) deleteWildcard(ctx context.Context, p *settings.Plan, current Se
 	if len(removed.Left) == 0 {
 		return s.table.Delete(p, Wildcard)
 	}
-	p.Warnf("images of %s that are here stay, and are served; delete them, and remove it again, to push to their names, such as %s", u.Host, removed.Left[0])
+	p.Warnf("images of %s that are cached stay, and are served; delete them, and remove it again, to push to their names, such as %s", u.Host, removed.Left[0])
 	return s.table.Put(p, Wildcard, removed)
 }

@@ -66,6 +66,6 @@ func warnOfWiderFilter(p *settings.Plan, old, next admin.Webhook) {
 		p.Warnf("this widens the webhook %s: its receiver now gets events outside %s", old.Name, strings.Join(former, " and "))
 	}
 	if old.Zone != "" && next.Zone == "" {
-		p.Warnf("this lifts a restriction: requests of the webhook %s may now come from outside zone %s", old.Name, old.Zone)
+		p.Warnf("this removes a restriction: requests of the webhook %s may now come from outside zone %s", old.Name, old.Zone)
 	}
 }

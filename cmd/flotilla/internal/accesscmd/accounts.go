@@ -327,7 +327,7 @@ func accountUpdateCommand(kind admin.AccountKind) *cobra.Command {
 		Use:   "update NAME (--admin[=false] | --groups GROUPS)",
 		Short: "Make a " + string(kind) + " an administrator or an ordinary account, or set its groups",
 		Long: "Make a " + string(kind) + ` an administrator, or with --admin=false an ordinary account.
-The account's tokens and web sessions end; its ` + credentialNoun(kind) + ` stays valid.
+The account's tokens and web sessions are revoked; its ` + credentialNoun(kind) + ` stays valid.
 The last administrator cannot be made an ordinary account.
 
 --groups replaces the account's groups, which rules name as group:NAME. To make auditors,

@@ -21,16 +21,16 @@ func userBlockCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "block NAME",
-		Short: "Shut a name out of every way to log in, and list the robots and secrets that it made",
-		Long: `Shut a name out of every way to log in: passwords and secrets, htpasswd files, client
+		Short: "Block all logins of an account name, and list the robots and secrets that it created",
+		Long: `Block all logins of an account name: passwords and secrets, htpasswd files, client
 certificates, single sign-on, workload identity and the token server. Its tokens and
 web sessions stop working immediately.
 
-The name can be that of a user or a robot, or have no account. Letter case does not
-count. The block stays until flotilla user unblock, even if the account is removed
+The name can be that of a user or a robot, or have no account. It is not
+case-sensitive. The block stays until flotilla user unblock, even if the account is removed
 or added again. Nothing is deleted.
 
-The robots, site tokens, sites and webhooks that the name made keep working. The
+The robots, site tokens, sites and webhooks that the account created keep working. The
 command lists them, so that you can rotate or remove them.`,
 		Example: `  flotilla user block ann@example.com --reason "left in March"`,
 		Args:    cli.OneArgument("name"),
@@ -91,9 +91,9 @@ func printGrants(out io.Writer, grants []admin.AuthoredGrant) {
 		kind admin.GrantKind
 		text string
 	}{
-		{admin.GrantSiteToken, "Site tokens that still enrol sites; end them with flotilla edge token remove"},
+		{admin.GrantSiteToken, "Site tokens that still enrol sites; revoke them with flotilla edge token remove"},
 		{admin.GrantPendingSite, "Sites whose tokens are unused; replace the tokens with flotilla edge add NAME --replace"},
-		{admin.GrantSite, "Sites that have enrolled with its tokens; end those that you do not know with flotilla edge remove"},
+		{admin.GrantSite, "Sites that have enrolled with its tokens; remove those that you do not know with flotilla edge remove"},
 		{admin.GrantWebhook, "Webhooks that keep sending; check their URLs with flotilla webhook list"},
 	} {
 		var names []string
@@ -144,8 +144,8 @@ func userUnblockCommand() *cobra.Command {
 		Long: `Let a blocked name log in again. Its passwords, tokens and sessions work as before,
 unless they have ended otherwise. If one has leaked, rotate or revoke it first.
 
-For a name that is not blocked, this admits the client certificates and htpasswd lines
-that the removal of its account has ended.`,
+For a name that is not blocked, this allows the client certificates and htpasswd lines
+that have been refused since its account was removed.`,
 		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := r.Client().UnblockName(c.Context(), args[0])
@@ -183,7 +183,7 @@ The account keeps its passwords. To give a name to another person, remove the ac
 			}
 			done, err := r.Client().ReleaseNames(c.Context(), in)
 			if err == nil {
-				err = cli.PrintChangeResult(c, asJSON, done, fmt.Sprintf("names released: %d; each goes to the next subject that logs in with it", len(done.Names)))
+				err = cli.PrintChangeResult(c, asJSON, done, fmt.Sprintf("accounts unlinked from their old user IDs: %d; each is linked to the next user who logs in with its name", len(done.Names)))
 			}
 			if err != nil {
 				return err

@@ -15,7 +15,7 @@ func userRevokeCommand() *cobra.Command {
 		Long: `Revoke all docker passwords, tokens and web sessions of a user of single sign-on.
 
 The account stays. Its user can log in again through the identity provider, and create
-new passwords. To shut someone out, use flotilla user block.`,
+new passwords. To deny someone all access, use flotilla user block.`,
 		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := r.Client().RevokePasswords(c.Context(), args[0])

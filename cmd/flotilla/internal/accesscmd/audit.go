@@ -28,7 +28,7 @@ func AuditCommand() *cobra.Command {
 		Use:   "audit [TEXT]",
 		Short: "Show who changed the configuration or an account, or took a backup",
 		Long: `Show the audit trail of the mesh, newest first: each change of the configuration and of
-accounts with its difference, and operations such as backups. TEXT selects the entries that
+accounts with its diff, and operations such as backups. TEXT selects the entries that
 mention it, such as the name of an account that was changed. Secrets appear as (hidden).
 The command needs an administrator or an auditor. For changes of tags, use flotilla history.`,
 		Example: `  flotilla audit --since 7d --account ann

@@ -25,7 +25,7 @@ func PolicyCommand() *cobra.Command {
 func TokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
-		Short: "Exchange a workload's token, or revoke the tokens issued to clients",
+		Short: "Exchange a CI job's or pod's OIDC token for a password, or revoke the tokens issued to clients",
 		Args:  cli.NoArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}

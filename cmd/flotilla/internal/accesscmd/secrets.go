@@ -16,7 +16,7 @@ import (
 
 // SecretCommand builds the command "secret".
 func SecretCommand() *cobra.Command {
-	c := &cobra.Command{Use: "secret", Short: "Check a change of the mesh's secret, or list what to replace after a theft", Args: cli.NoArguments}
+	c := &cobra.Command{Use: "secret", Short: "Check a rotation of the mesh's secret, or list what to replace after a theft", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(secretStatusCommand(), declareTheftCommand(), acceptSecretsCommand())
 	return c
@@ -33,7 +33,7 @@ anything that you must still do.`,
 	}
 	return frame.ReportCommand(c, (*client.Client).SecretStatus, printSecretStatus, func(status admin.SecretStatus) error {
 		if len(status.Open) > 0 {
-			return fmt.Errorf("still open: %d", len(status.Open))
+			return fmt.Errorf("items that still need action: %d", len(status.Open))
 		}
 		return nil
 	})
@@ -56,7 +56,7 @@ func printSecretStatus(out io.Writer, status admin.SecretStatus) error {
 		}
 	}
 	if len(status.Open) == 0 {
-		text.WriteString("nothing is open\n")
+		text.WriteString("no action is needed: nothing depends on an old or stolen secret\n")
 	}
 	_, err := io.WriteString(out, text.String())
 	return err
@@ -102,8 +102,8 @@ func acceptSecretsCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "accept ID...",
-		Short: "End the warning about a stolen value that you will not replace",
-		Long: `End the warning about a stolen value that you cannot replace, or have dealt with outside the
+		Short: "Dismiss the warning about a stolen secret that you will not replace",
+		Long: `Dismiss the warning about a stolen secret that you cannot replace, or have dealt with outside the
 mesh. The thief can still use whatever you accept. Name an ID from flotilla secret status, or
 its part before the slash for all of that kind. The mesh's secret cannot be accepted.`,
 		Example: "  flotilla secret accept webhook-url/chat tls-certificate",

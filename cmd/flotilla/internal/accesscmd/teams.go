@@ -21,9 +21,10 @@ import (
 func TeamCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "team",
-		Short: "Let teams manage the robots and rules of their folders",
-		Long: `A team has a folder of repositories. Its administrators may do everything in that folder,
-and manage the team's rules and robots. An administrator of the mesh adds teams.
+		Short: "Manage teams (projects), which control the robots and access rules of their repositories",
+		Long: `A team is like a project in Harbor. It has a folder: the repositories under one name
+prefix. Its administrators may do everything in that folder, and manage the team's rules
+and robots. An administrator of the mesh adds teams.
 
 A team's robots have names such as shop+ci. flotilla robot adds, rotates and removes them.`,
 		Args: cli.NoArguments,
@@ -63,7 +64,7 @@ func teamAddCommand() *cobra.Command {
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	confirm.AddFlags(c, cli.LossesYesUsage)
-	c.Flags().StringVar(&entry.Folder, "folder", "", "the team has this repository and all below it (default: the team's name)")
+	c.Flags().StringVar(&entry.Folder, "folder", "", "repository prefix that belongs to the team (default: the team's name)")
 	c.Flags().StringSliceVar(&entry.Admins, "admin", nil, "an account, or a group as group:NAME, that administers the team; can be repeated")
 	return c
 }

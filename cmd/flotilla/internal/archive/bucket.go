@@ -226,7 +226,7 @@ func (r *resumingReader) resume(began time.Time, cause error) error {
 		r.ReadCloser = rest
 		isSameObject := r.size >= 0 && parseObjectSize(header, info.Size) == r.size
 		if !isSameObject || (r.offset > 0 && !startsAt(header, r.offset)) {
-			return errors.New("the download broke off, and the server cannot resume it")
+			return errors.New("the download was interrupted, and the server cannot resume it")
 		}
 		return nil
 	})

@@ -111,7 +111,7 @@ func suggestRemedy(verb, name string, err error, terms messageTerms) string {
 	case code == "ExpiredToken":
 		return "get a new AWS_SESSION_TOKEN that lasts for the whole command"
 	case code == "InvalidObjectState":
-		return "bring the object back from its archive storage class"
+		return "restore the object from its archive storage class"
 	case code == minio.AuthorizationHeaderMalformed, response.StatusCode == http.StatusMovedPermanently:
 		return "set " + terms.region + " to the bucket's region"
 	case code == minio.InvalidAccessKeyID, code == minio.SignatureDoesNotMatch:

@@ -105,7 +105,7 @@ func (s *bucketStore) readLifecycleRules(ctx context.Context, harmless []string)
 	case answer.deniesRules(responseOf(err)):
 		return newFinding(admin.BucketRulesAbsent)
 	case answer.status == http.StatusForbidden:
-		return newUnknownFinding(describeFailure(err) + "; allow the saver's key s3:GetLifecycleConfiguration")
+		return newUnknownFinding(describeFailure(err) + "; allow the key of flotilla bucket save s3:GetLifecycleConfiguration")
 	case isTransient(err) || ctx.Err() != nil:
 		found := newUnknownFinding(describeFailure(cmp.Or(err, ctx.Err())) + "; the next save tries again")
 		found.harmlessRules = harmless

@@ -204,7 +204,7 @@ func (s *saver) reportEnd(ctx context.Context, end admin.BucketSaveEnd) error {
 // after a restore, or of a new mesh at the same address. The last two do not know this save.
 func (s *saver) confirmMetadata(ctx context.Context, received Summary) error {
 	if received.Stale {
-		return errors.New("no leader confirms the metadata, so no snapshot was made: check flotilla status")
+		return errors.New("the mesh has no leader to confirm that the metadata is current, so no snapshot was made: check flotilla status")
 	}
 	return s.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{ID: s.save.ID})
 }

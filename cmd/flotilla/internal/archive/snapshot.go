@@ -112,7 +112,7 @@ func OpenSnapshot(ctx context.Context, store Store, name string) (*Snapshot, err
 	// for a whole backup because of the way it was made.
 	if s.info.MetadataOnly && len(s.absent) > 0 && (s.Summary.Blobs > 0 || s.hasOtherWithBlobs(ctx)) {
 		for _, d := range slices.Sorted(maps.Keys(s.absent)) {
-			s.Summary.addMissing(d, "the snapshot was made without blobs, and no other has brought this one")
+			s.Summary.addMissing(d, "the snapshot was made without blobs, and no other snapshot has this blob")
 		}
 	}
 	return s, nil

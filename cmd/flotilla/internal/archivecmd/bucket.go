@@ -18,10 +18,10 @@ import (
 func BucketCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "bucket",
-		Short: "Keep the blobs and the metadata in an S3 bucket",
+		Short: "Offload blobs to an S3 bucket, and save the metadata there",
 		Long: `Keep the blobs and the metadata in an S3 bucket, which the section bucket of flotilla apply
-names. Pushes are confirmed on the disks. Once a blob is saved, the disks only cache it.
-If all disks are lost, flotilla restore --take-over brings the registry back as of the last save.`,
+names. Pushes are acknowledged from the disks. Once a blob is saved, the disks only cache it.
+If all disks are lost, flotilla restore --take-over restores the registry as of the last save.`,
 		Args: cli.NoArguments,
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
@@ -45,7 +45,7 @@ func printBucketStatus(out io.Writer, s admin.BucketStatus) error {
 	fmt.Fprintf(out, "zones       %s\n", s.DescribeZones())
 	fmt.Fprintf(out, "last save   %s\n", savedAt)
 	fmt.Fprintf(out, "saved       %s (%s)\n", cli.Pluralize(s.SavedBlobs, "blob"), cli.FormatSize(s.SavedBytes))
-	fmt.Fprintf(out, "only there  %s\n", cli.FormatSize(s.OnlyBytes))
+	fmt.Fprintf(out, "only there  %s (in the bucket, and on no disk)\n", cli.FormatSize(s.OnlyBytes))
 	_, err := fmt.Fprintf(out, "not saved   %s (%s)\n", cli.Pluralize(s.UnsavedBlobs, "blob"), cli.FormatSize(s.UnsavedBytes))
 	fmt.Fprintf(out, "lifecycle   %s\n", cli.QuoteIfUnprintable(s.Rules.Describe()))
 	if len(s.Silent) > 0 {

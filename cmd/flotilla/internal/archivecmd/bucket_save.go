@@ -55,7 +55,7 @@ Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to a key that may write and dele
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.watch, "watch", false, "keep running, and save at each interval, or sooner when the disks fill")
 	cli.AddDurationFlag(c.Flags(), &o.save.Interval, "every", time.Hour, "the interval between saves; status warns after three missed ones")
-	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots stay, with the blobs that only they need; at least three times --every")
+	cli.AddDurationFlag(c.Flags(), &o.save.KeepFor, "keep-for", 24*time.Hour, "how long snapshots are kept, with the blobs that only they need; at least three times --every")
 	c.Flags().BoolVar(&o.hasNoClones, "no-clones", false, "allow a shorter --keep-for, by stating that no other copy of this mesh uses the bucket")
 	c.Flags().BoolVar(&o.save.Verify, "verify", false, "first read all objects, and replace damaged ones; other saves go on meanwhile")
 	c.Flags().BoolVar(&o.save.AdoptSnapshots, "adopt-snapshots", false, "let pruning delete the snapshots that this mesh has not made")

@@ -184,7 +184,7 @@ func printTagActions(out io.Writer, tags []archive.TagRestore, isDone bool) erro
 		archive.TagKeep:      verb + "kept; --overwrite-tags moves it",
 		archive.TagImmutable: verb + "kept; it is immutable",
 		archive.TagSkip:      "skipped; its image is incomplete",
-		archive.TagRefused:   "refused; its image is restored without it",
+		archive.TagRefused:   "refused; the image is restored without this tag",
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	listed := 0
@@ -202,7 +202,7 @@ func printTagActions(out io.Writer, tags []archive.TagRestore, isDone bool) erro
 		fmt.Fprintf(w, "unchanged: %s\n", cli.Pluralize(len(tags)-listed, "tag"))
 	}
 	if len(tags) == 0 {
-		fmt.Fprintln(w, "The backup has no tag in this repository, so none comes back.")
+		fmt.Fprintln(w, "The backup has no tag in this repository, so none is restored.")
 	}
 	return w.Flush()
 }

@@ -25,7 +25,7 @@ type takeOverOptions struct {
 
 func (o *restoreOptions) addTakeOverFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&o.takesOver, "take-over", false, "load only the metadata, and make s3://BUCKET/FOLDER this mesh's bucket")
-	c.Flags().StringSliceVar(&o.zones, "zones", nil, "with --take-over: the zones whose disks the bucket relieves; '' for none (default: as in the snapshot, else the only zone)")
+	c.Flags().StringSliceVar(&o.zones, "zones", nil, "with --take-over: the zones that offload their blobs to the bucket; '' for none (default: as in the snapshot, else the only zone)")
 	c.Flags().BoolVar(&o.outlastsZones, "outlasts-zones", false, "with --take-over: state that the bucket survives the loss of any one of --zones")
 	o.addEncryptionFlags(c)
 }

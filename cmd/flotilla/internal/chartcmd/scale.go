@@ -108,7 +108,7 @@ func (s *scaleDown) run(ctx context.Context) error {
 		if err == nil {
 			s.updateSurplus(status)
 			if len(s.surplus) == 0 {
-				fmt.Fprintf(s.out, "no member is beyond the first %d\n", s.nodes)
+				fmt.Fprintf(s.out, "nothing to drain: no member is beyond the first %d\n", s.nodes)
 				return nil
 			}
 			err = s.drainOrRemoveNextMember(ctx, status)
@@ -146,7 +146,7 @@ func (s *scaleDown) drainOrRemoveNextMember(ctx context.Context, status admin.St
 		return fmt.Errorf("%s %w", s.surplus[i].Name, errGrownAgain)
 	}
 	if status.Leader == "" {
-		return errors.New("the mesh has no leader; if the nodes that were stopped held its votes, start them again")
+		return errors.New("the mesh has no leader; if the nodes that were stopped are voters, start them again")
 	}
 	if i := slices.IndexFunc(s.surplus, func(m admin.MemberStatus) bool { return m.State == "down" }); i >= 0 {
 		return s.removeDownMember(ctx, s.surplus[i])

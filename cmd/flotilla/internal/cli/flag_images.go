@@ -33,7 +33,7 @@ func (f *ImagesFlag) AddFlags(c *cobra.Command) {
 
 // AddAttachmentsFlag adds --attachments. condition begins its help text.
 func AddAttachmentsFlag(c *cobra.Command, kinds *[]string, condition string) {
-	c.Flags().StringSliceVar(kinds, "attachments", nil, condition+": kinds of attachment that travel: signature, attestation, sbom, provenance, other, or none (default: all)")
+	c.Flags().StringSliceVar(kinds, "attachments", nil, condition+": kinds of attachment to replicate: signature, attestation, sbom, provenance, other, or none (default: all)")
 }
 
 // ListName returns the name of the list, or "" if neither flag is given.
@@ -173,8 +173,8 @@ func (h *hubResolver) listWarnings() (warnings []string) {
 		}
 	}
 	const advice = "; write docker.io/ before those that mean Docker Hub's"
-	add(h.expanded, "were taken for Docker Hub's", "")
-	add(h.ambiguous, "were taken for the mesh's own, although it also has them from Docker Hub", advice)
-	add(h.withheld, "the mesh lacks, and that were taken for its own because it has their folder", advice)
+	add(h.expanded, "were read as Docker Hub images", "")
+	add(h.ambiguous, "were read as the mesh's own images, although it also has them from Docker Hub", advice)
+	add(h.withheld, "the mesh lacks, and that were read as its own images because it has their folder", advice)
 	return warnings
 }

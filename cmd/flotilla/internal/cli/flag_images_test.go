@@ -21,10 +21,10 @@ func TestPushesDoNotChangeWhatAListMeans(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, row := range []struct{ upstream, stored, line, want, warning string }{
-		{"docker.io", "", "grafana/grafana:1", "docker.io/grafana/grafana:1", "taken for Docker Hub's"},
-		{"docker.io", "grafana/own docker.io/grafana/grafana", "grafana/grafana:1", "docker.io/grafana/grafana:1", "taken for Docker Hub's"},
-		{"docker.io", "nginx/own docker.io/library/nginx", "nginx:1", "docker.io/library/nginx:1", "taken for Docker Hub's"},
-		{"quay.io", "docker.io/library/nginx", "nginx:1", "docker.io/library/nginx:1", "taken for Docker Hub's"},
+		{"docker.io", "", "grafana/grafana:1", "docker.io/grafana/grafana:1", "read as Docker Hub images"},
+		{"docker.io", "grafana/own docker.io/grafana/grafana", "grafana/grafana:1", "docker.io/grafana/grafana:1", "read as Docker Hub images"},
+		{"docker.io", "nginx/own docker.io/library/nginx", "nginx:1", "docker.io/library/nginx:1", "read as Docker Hub images"},
+		{"quay.io", "docker.io/library/nginx", "nginx:1", "docker.io/library/nginx:1", "read as Docker Hub images"},
 		{"docker.io", "grafana/own", "grafana/private:1", "grafana/private:1", "write docker.io/"},
 		{"docker.io", "nginx docker.io/library/nginx", "nginx:1", "nginx:1", "write docker.io/"},
 		{"docker.io", "pos/till", "pos/till:1", "pos/till:1", ""},

@@ -13,7 +13,7 @@ import (
 )
 
 // LossesYesUsage is the help of --yes for a command that asks only if it takes something away.
-const LossesYesUsage = "do not ask for confirmation if the change takes something away"
+const LossesYesUsage = "do not ask for confirmation if the change removes or replaces something"
 
 // Proposal is a change of a setting whose dry run is the real request, sent with client.DryRun.
 type Proposal[T ChangeResponse] struct {

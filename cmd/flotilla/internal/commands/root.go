@@ -38,6 +38,9 @@ const introduction = `A decentralised container registry. First steps:
   flotilla init registry.example {a,b,c}.example    # set up three machines, with TLS and a login
   flotilla login https://registry.example           # work with a mesh that runs
 
+A mesh is a cluster of flotilla nodes, and a zone is one of its datacenters. An edge site
+is a separate small registry that replicates images from a mesh, its centre.
+
 The manual begins at docs/README.md, which the Linux packages put into /usr/share/doc/flotilla.`
 
 // Root builds the tree of all commands.
@@ -59,10 +62,10 @@ func Root() *cobra.Command {
 		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), cli.LoginsCommand(), cli.WhoamiCommand(), accesscmd.UserCommand(), accesscmd.RobotCommand(), accesscmd.TeamCommand(), accesscmd.AccessCommand(), accesscmd.PolicyCommand(), accesscmd.TokenCommand(), accesscmd.AuditCommand(), mirrorcmd.CredentialProviderCommand()}},
 		{"Edge sites:", []*cobra.Command{fleetcmd.EdgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamcmd.UpstreamCommand(), mirrorcmd.MirrorCommand(), upstreamcmd.MachinesCommand(), upstreamcmd.SyncCommand()}},
-		{"Configuration as a document:", []*cobra.Command{accesscmd.ApplyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
+		{"Declarative configuration:", []*cobra.Command{accesscmd.ApplyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			accesscmd.GetCommand("Print the configuration as a document for flotilla apply"), accesscmd.SchemaCommand()}},
 		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.BucketCommand(), archivecmd.RestoreCommand(), nodecmd.FailoverCommand(), nodecmd.RecoverCommand()}},
-		{"Names of earlier versions:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
+		{"Aliases from earlier versions:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {

@@ -115,7 +115,7 @@ func describeNames(c *x509.Certificate) string {
 func (d *doctor) judgeChain(chain []*x509.Certificate) finding {
 	leaf := chain[0]
 	issuer := fmt.Sprintf("%.200s", chain[len(chain)-1].Issuer)
-	trustRemedy := fmt.Sprintf("save the authority's certificate as /etc/docker/certs.d/%s/ca.crt, or in /etc/containers/certs.d for podman, or add it to the system's", d.server.Host)
+	trustRemedy := fmt.Sprintf("save the CA certificate as /etc/docker/certs.d/%s/ca.crt, or in /etc/containers/certs.d for podman, or add it to the system's", d.server.Host)
 	err := verifyChain(chain, d.flagRoots, d.now())
 	ending, _ := node.FindChainEnd(chain, d.flagRoots)
 	if err == nil {
@@ -123,7 +123,7 @@ func (d *doctor) judgeChain(chain []*x509.Certificate) finding {
 			return expiring[0]
 		}
 		if verifyChain(chain, d.runtimeRoots, d.now()) != nil {
-			return warning("certificate-authority", "only --ca trusts the authority %s, so runtimes on this machine may not", issuer).withRemedy("%s", trustRemedy)
+			return warning("certificate-authority", "only --ca trusts the CA %s, so runtimes on this machine may not", issuer).withRemedy("%s", trustRemedy)
 		}
 		return passed("issued by %s, and valid until %s", issuer, formatTime(ending.NotAfter))
 	}
@@ -147,8 +147,8 @@ func (d *doctor) judgeChain(chain []*x509.Certificate) finding {
 		return fault("certificate-chain", "the server sends its certificate without that of its issuer %s, which this machine does not know", issuer).
 			withRemedy("serve the full chain, with the intermediate certificates after the server's; if the issuer is a root, %s", trustRemedy)
 	}
-	return fault("certificate-authority", "this machine does not trust the authority %s", issuer).
-		withRemedy("%s; if the authority is not yours, the server omits an intermediate certificate, or a proxy intercepts TLS", trustRemedy)
+	return fault("certificate-authority", "this machine does not trust the CA %s", issuer).
+		withRemedy("%s; if the CA is not yours, the server omits an intermediate certificate, or a proxy intercepts TLS", trustRemedy)
 }
 
 func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, at time.Time) error {

@@ -156,7 +156,7 @@ func (d *doctor) judgeParts(where admin.Whereabouts, isMirrored bool) finding {
 		case p.State == admin.PartUnknown:
 			isUnsure = true
 		case p.State == admin.PartPlaced && len(where.Silent) > 0:
-			return fault("layer-unavailable", "no node that answers has the %s of %s", part, d.imageName()).withRemedy("start the nodes that are down, or push the image again")
+			return fault("layer-unavailable", "no reachable node has the %s of %s", part, d.imageName()).withRemedy("start the nodes that are down, or push the image again")
 		default:
 			return fault("layer-missing", "the mesh lacks the %s of %s", part, d.imageName()).withRemedy("push the image again, or move its tag back with flotilla broken --rollback")
 		}

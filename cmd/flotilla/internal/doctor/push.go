@@ -67,7 +67,7 @@ func (d *doctor) listRefusedMethods(ctx context.Context) (refused []string) {
 
 func (d *doctor) judgePush(check admin.PushCheck, diskWarnings []finding) (found []finding) {
 	if check.Unavailable != "" {
-		found = append(found, fault("unavailable", "the node takes no pushes: %.300s", check.Unavailable).
+		found = append(found, fault("unavailable", "the node is read-only: %.300s", check.Unavailable).
 			withRemedy("follow the remedies for the mesh below, or ask an administrator to run flotilla doctor"))
 	} else {
 		found = append(found, diskWarnings...)

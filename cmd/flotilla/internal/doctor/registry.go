@@ -121,7 +121,7 @@ func (d *doctor) checkReadiness(ctx context.Context) []finding {
 	case checks.Read != "ok":
 		return one(fault("unhealthy", "the node serves no pulls: %.300s", checks.Read).withRemedy("use another node, and ask an administrator to run flotilla status"))
 	case checks.Write != "ok":
-		return one(fault("unhealthy", "the node serves pulls, but takes no pushes: %.300s", checks.Write).withRemedy("ask an administrator to run flotilla status"))
+		return one(fault("unhealthy", "the node is read-only: %.300s", checks.Write).withRemedy("ask an administrator to run flotilla status"))
 	}
-	return one(passed("the node serves pulls, and takes pushes"))
+	return one(passed("the node serves pulls and accepts pushes"))
 }

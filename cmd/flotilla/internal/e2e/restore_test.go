@@ -238,7 +238,7 @@ func TestRestoreFindsTheSnapshot(t *testing.T) {
 	r.pushImage("late", "v1", "late", "")
 	r.ok("backup --incremental --with-blobs=false --keep 1 "+dir, "cannot restore every image")
 
-	r.says([]string{"none comes back", "such as team/app:pr-1, team/app:v1", "--snapshot " + first}, "", "restore", "--yes", "--repo", "team/app", dir)
+	r.says([]string{"none is restored", "such as team/app:pr-1, team/app:v1", "--snapshot " + first}, "", "restore", "--yes", "--repo", "team/app", dir)
 	r.no("restore --yes --repo team/* --tag v* "+dir, "has no tag v* in team/*; the newest snapshot that has it is --snapshot "+first)
 	r.no("restore --yes --repo nothing/** "+dir, "no other snapshot has")
 	r.no("restore --yes --tag v1 "+dir, "--tag needs --repo")

@@ -21,11 +21,11 @@ retention: [{repositories: ["**"], newest: 2}]
 	}
 	secret := " --secret-file " + r.secret
 	r.ok("retention status", "no retention rules")
-	r.ok("apply -f mesh.yaml --dry-run"+secret, "+ retention: **: keep the newest 2", "1 of 4 tags in 1 repository", "would go: app:pr-1")
+	r.ok("apply -f mesh.yaml --dry-run"+secret, "+ retention: **: keep the newest 2", "1 of 4 tags in 1 repository", "would be deleted: app:pr-1")
 	r.no("apply -f mesh.yaml"+secret, "--confirm-deletions 1")
 	r.ok("apply -f mesh.yaml --confirm-deletions 1" + secret)
 	r.ok("get --all"+secret, "newest: 2")
-	r.ok("retention status", "app:pr-1", "Due: 1 of 4 tags")
+	r.ok("retention status", "app:pr-1", "Eligible for deletion: 1 of 4 tags")
 	r.ok("tags app", "RETENTION", "2nd newest of 2, rule 1", "immutable", "will be removed")
 	r.no("retention confirm 3"+secret, "not 3")
 	r.ok("retention confirm 1"+secret, "may remove 1 tag")

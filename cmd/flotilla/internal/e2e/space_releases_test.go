@@ -25,7 +25,7 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 	r.ok("quota set pos/** 5.5MiB")
 
 	// The newest untagged image is no release, and shares the layer of the first one.
-	const kept = "3.0 MiB are earlier releases (3 images), kept for rollbacks; keep-releases is 100, and flotilla settings set keep-releases"
+	const kept = "3.0 MiB are earlier releases (3 images), kept for rollbacks; keep-releases is 100; lower it with flotilla settings set keep-releases"
 	for _, line := range []string{
 		"space", "space --untagged pos/till", "quota list", "gc", "gc --dry-run", "gc --deleted --dry-run",
 		"gc --keep-untagged 30d --dry-run", "retention status", "rm --untagged pos/till --dry-run", "rm --all pos/till --dry-run",
@@ -55,14 +55,14 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 		}
 		for manifest, reason := range want {
 			image := images[digest.FromString(manifest)]
-			if !strings.HasPrefix(image.DescribeRetention(), reason) || image.Retention.IsEarlierRelease == (reason == "goes on") {
+			if !strings.HasPrefix(image.DescribeRetention(), reason) || image.Retention.IsEarlierRelease == (reason == "will be deleted on") {
 				t.Errorf("%s: got %+v, want %q", image.Digest, image.Retention, reason)
 			}
 		}
 	}
 	const previous = "previous image of the pinned tag stable"
 	const older = "earlier release of the pinned tag stable, while keep-releases is "
-	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "100", releases[0]: older + "100", unreleased: "goes on"})
+	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "100", releases[0]: older + "100", unreleased: "will be deleted on"})
 	r.ok("inspect pos/till@"+digest.FromString(releases[0]).String(), older+"100")
 
 	r.ok("settings", "keep-releases  100 for sites and 1 for zones, by default")
@@ -74,7 +74,7 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 	r.ok("settings set keep-releases 2 --yes", "each pin now keeps 2 earlier releases")
 	r.ok("get --all", "keepReleases: 2")
 	r.ok("space", "2.0 MiB are earlier releases (2 images), kept for rollbacks; keep-releases is 2")
-	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "2", releases[0]: "goes on"})
+	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "2", releases[0]: "will be deleted on"})
 	r.ok("settings set keep-releases 3")
 
 	r.ok("rm --untagged pos/till --yes", "deleted 5 untagged images; no rollback can return to 3 images of earlier releases")
@@ -115,5 +115,5 @@ func TestEarlierVersionsCountAsReleases(t *testing.T) {
 		list := "pos/pay@" + digest.FromString(r.pushImage("pos/pay", "", filler(version, 1024), "")).String()
 		r.ok("pin add --site shop-* --list pay --images " + r.saveFile("images", list))
 	}
-	r.ok("space --untagged pos/pay", "1.0 MiB are earlier releases (1 image)", "earlier version for a recall")
+	r.ok("space --untagged pos/pay", "1.0 MiB are earlier releases (1 image)", "earlier version for a rollback")
 }

@@ -24,7 +24,7 @@ func TestSyncCommands(t *testing.T) {
 		{"sync list", 0, "no syncs", ""},
 		{"sync add registry.example:5000/app", commands.ExitFailed, "", "flotilla upstream add"},
 		{"upstream add registry.example:5000 --offline --deny secret/**", 0, "", ""},
-		{"sync add registry.example:5000/app:3.* --tag 4 --platform linux/arm64 --every 12h --prune", 0, "", "not asked now"},
+		{"sync add registry.example:5000/app:3.* --tag 4 --platform linux/arm64 --every 12h --prune", 0, "", "is offline"},
 		{"sync list", 0, "registry.example_5000/app  4,3.*  linux/arm64  12h0m0s  yes", ""},
 		{"sync add registry.example:5000/app:5", 0, "", "tags [4, 3.*], platforms [linux/arm64], every 12h0m0s, prune; to keep the earlier tags too, run flotilla sync set 'registry.example_5000/app' --tag '3.*' --tag '4' --tag '5'"},
 		{"upstream add 127.0.0.1:1 --offline", 0, "", ""},

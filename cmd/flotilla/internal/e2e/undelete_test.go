@@ -24,7 +24,7 @@ func TestHistoryUndoesWholeImages(t *testing.T) {
 	}
 	untagged, tagged := r.push(indexOf("untagged", all...)), r.push(indexOf("tagged"), "v1")
 	all = append(all, untagged, tagged, r.push(indexOf("signature"), "sha256-"+digest.FromString(untagged).Encoded()+".sig"))
-	r.ok("rm --yes --all app", "flotilla undelete brings deleted images back")
+	r.ok("rm --yes --all app", "flotilla undelete can restore deleted images")
 	r.answers(http.StatusNotFound, all...)
 	r.no("inspect app@"+digest.FromString(tagged).String(), "flotilla undelete app@")
 	_, undo, _ := strings.Cut(r.ok("history app"), "To undo:\n")
@@ -33,7 +33,7 @@ func TestHistoryUndoesWholeImages(t *testing.T) {
 		t.Fatalf("to undo:\n%s", undo)
 	}
 	for _, line := range lines {
-		r.ok(strings.TrimPrefix(strings.TrimSpace(line), "flotilla "), "brought back")
+		r.ok(strings.TrimPrefix(strings.TrimSpace(line), "flotilla "), "restored")
 	}
 	r.answers(http.StatusOK, all...)
 	r.manifest(http.MethodGet, "v1", "", http.StatusOK)

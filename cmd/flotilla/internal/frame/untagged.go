@@ -80,7 +80,7 @@ func FetchUntaggedTotal(ctx context.Context, r *cli.Remote) UntaggedTotal {
 // Print prints the total as a part of the output of gc.
 func (t UntaggedTotal) Print(out io.Writer) {
 	if t.UntaggedImages > 0 {
-		fmt.Fprintf(out, "up to %s are in %s; flotilla space shows where, and with --untagged why each stays\n",
+		fmt.Fprintf(out, "up to %s are in %s; flotilla space shows where, and with --untagged why each is retained\n",
 			cli.FormatSize(t.UntaggedBytes), cli.Pluralize(t.UntaggedImages, "untagged image"))
 	}
 	if text := t.EarlierReleases.Describe(); text != "" {

@@ -32,7 +32,7 @@ and shows what is deleted now and later. With --dry-run it lists what a round wo
 delete, and why.
 
 With --deleted the space of deleted images is freed now, without these waiting
-periods, and flotilla undelete can no longer bring them back. Pushes that are running
+periods, and flotilla undelete can no longer restore them. Pushes that are running
 at that moment may fail, and must be repeated.
 
 Manifests without a tag are kept forever, unless --keep-untagged sets a retention
@@ -119,7 +119,7 @@ func purgeDeleted(c *cobra.Command, r *cli.Remote, confirm cli.Confirmation, asJ
 			return err
 		}
 		var preview strings.Builder
-		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated. No deleted image could be brought back afterwards.\n", cli.FormatSize(g.LaterBytes+g.IdleUploadBytes))
+		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated. No deleted image could be restored afterwards.\n", cli.FormatSize(g.LaterBytes+g.IdleUploadBytes))
 		frame.FetchUntaggedTotal(c.Context(), r).Print(&preview)
 		return confirm.StopWithPreview(c, asJSON, strings.TrimSpace(preview.String()))
 	}
@@ -128,7 +128,7 @@ func purgeDeleted(c *cobra.Command, r *cli.Remote, confirm cli.Confirmation, asJ
 		return err
 	}
 	return cli.PrintResult(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
-		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks in total\n", cli.Pluralize(done.Links, "blob"), cli.FormatSize(done.Bytes))
+		_, err := fmt.Fprintf(out, "unlinked %s from repositories; %s freed on all disks in total\n", cli.Pluralize(done.Links, "blob"), cli.FormatSize(done.Bytes))
 		if len(done.Unfinished) > 0 {
 			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", cli.FormatShortList(done.Unfinished))
 		}
@@ -147,7 +147,7 @@ func printPendingGarbage(out io.Writer, g admin.Garbage) {
 
 func printIdleUploads(out io.Writer, bytes int64) {
 	if bytes > 0 {
-		fmt.Fprintf(out, "%s are in idle uploads: flotilla gc deletes those that have been idle for an hour, and with --deleted all\n", cli.FormatSize(bytes))
+		fmt.Fprintf(out, "%s are in unfinished uploads: flotilla gc deletes those that have been idle for an hour, and with --deleted all\n", cli.FormatSize(bytes))
 	}
 }
 

@@ -46,7 +46,7 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 		{"", "deleting 2 stored blobs (4.0 MiB) and 1 name that nothing uses\nup to 7.0 MiB of deleted images", "", "POST /flotilla/v1/gc"},
 		{"", "flotilla gc --deleted --server " + srv.URL + " --secret-file ''\n", "", "POST /flotilla/v1/gc"},
 		{"--deleted", "Up to 7.0 MiB", "add --yes", "GET /flotilla/v1/gc?n=0"},
-		{"--deleted --yes", "repositories dropped 4 blobs; 2.0 MiB freed on all disks in total\nnot finished at ship", "", "POST /flotilla/v1/gc?deleted="},
+		{"--deleted --yes", "unlinked 4 blobs from repositories; 2.0 MiB freed on all disks in total\nnot finished at ship", "", "POST /flotilla/v1/gc?deleted="},
 		{"--deleted --dry-run --yes", "Up to 7.0 MiB", "", "GET /flotilla/v1/gc?n=0"},
 		{"--deleted --keep-untagged 30d", "", "cannot be used together", ""},
 	} {

@@ -270,8 +270,10 @@ func HistoryCommand() *cobra.Command {
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
 of changes, and at least the newest 5,000. For tags that were moved or removed, and for
 deleted images, the command prints the commands that restore them, unless they are mirrored.
-Tags that were moved together get one command. For the tags of a --together pin, a command is
-printed only for the last release; flotilla rollback goes further back.`,
+Tags that were moved atomically get one command. For the tags of a --together pin, a command is
+printed only for the last release; flotilla rollback goes further back.
+
+BY is the account; "operator" means a command that used the mesh's secret.`,
 		Args: cli.AtMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
@@ -380,7 +382,7 @@ NAME:TAG, as with docker tag. If that names another repository, the image is cop
 in one step, with its platforms, signatures, SBOMs and attestations.
 
 Several images, each of another repository, get the tag in one step: all or none.
-That records a release, which flotilla releases lists and flotilla rollback takes back.
+That records a release, which flotilla releases lists and flotilla rollback undoes.
 
 To undo a push that overwrote a tag, run the command that flotilla history prints.`,
 		Example: `  flotilla tag team/app:1.4 stable

@@ -58,7 +58,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			case client.StatusCode(err) == http.StatusNotFound && frame.IsUpstreamName(c.Context(), &r, i.Repo):
 				return fmt.Errorf("%w; inspect asks no upstream, so pull a mirrored image first", frame.ExplainMissingTag(c.Context(), &r, err, i))
 			case client.StatusCode(err) == http.StatusNotFound && canUndeleteTag(c.Context(), &r, i):
-				return fmt.Errorf("the tag is deleted; bring it back with %s", cli.FormatCommand(c, "undelete "+i.String()))
+				return fmt.Errorf("the tag is deleted; restore it with %s", cli.FormatCommand(c, "undelete "+i.String()))
 			case err != nil:
 				return frame.ExplainMissingTag(c.Context(), &r, err, i)
 			case download != "":

@@ -98,11 +98,11 @@ func addImageFields(t escapedTable, d admin.ImageDetails) {
 	t.addField("Attached to:", d.AttachedTo.String())
 	t.addField("Pull:", d.PullCommand)
 	if r := d.Retention; r != nil {
-		t.addField("Stays:", r.Reasons...)
+		t.addField("Retained because:", r.Reasons...)
 		if !r.Goes.IsZero() {
-			t.addField("Goes:", formatDay(r.Goes)+", unless it is used again")
+			t.addField("Will be deleted:", formatDay(r.Goes)+", unless it is used again")
 		} else if len(r.Reasons) == 0 {
-			t.addField("Stays:", "untagged, and kept until somebody deletes it")
+			t.addField("Retained because:", "no retention rule deletes this untagged image")
 		}
 		if !r.LastPull.IsZero() {
 			t.addField("Last pulled:", formatDay(r.LastPull))

@@ -117,7 +117,7 @@ func printQuotas(out io.Writer, list admin.QuotaList) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "QUOTA\tUSED\tLIMIT\tSHARE\tUNTAGGED SIZE")
+	fmt.Fprintln(w, "QUOTA\tUSED\tLIMIT\tPERCENT USED\tUNTAGGED SIZE")
 	for _, q := range list.Quotas {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes), q.Percent(), cli.FormatSize(q.UntaggedBytes))
 	}

@@ -21,7 +21,7 @@ func RetentionCommand() *cobra.Command {
 		Use:   "retention",
 		Short: "Show what the retention rules remove, and confirm a mass deletion",
 		Long: `Retention rules remove old tags. They are a section of the configuration document, which
-flotilla apply sets; flotilla tags shows why each tag stays.
+flotilla apply sets; flotilla tags shows why each tag is retained.
 
     retention:      # the first rule that matches a tag decides; other tags stay
       - {repositories: ["**"], tags: ["v*", latest]}                        # keep all
@@ -90,24 +90,24 @@ const maxPrintedDueTags = 50
 func printRetentionStatus(c *cobra.Command, out io.Writer, s admin.RetentionStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(s.Rules) == 0 {
-		fmt.Fprintln(w, "no retention rules: all tags stay")
+		fmt.Fprintln(w, "no retention rules: all tags are kept")
 	} else {
 		printRulesAndDueTags(w, s)
 	}
 	if s.DueImages > 0 {
-		fmt.Fprintf(w, "Due: %s; flotilla gc --dry-run lists them once deletions have begun.\n", cli.Pluralize(s.DueImages, "untagged image"))
+		fmt.Fprintf(w, "Eligible for deletion: %s; flotilla gc --dry-run lists them once deletions have begun.\n", cli.Pluralize(s.DueImages, "untagged image"))
 	}
 	if s.KeptByPins > 0 {
 		fmt.Fprintf(w, "Pins keep %s that the rules would remove.\n", cli.Pluralize(s.KeptByPins, "tag"))
 	}
 	if kept := s.EarlierReleases.Describe(); kept != "" {
-		fmt.Fprintf(w, "Not due: %s.\n", kept)
+		fmt.Fprintf(w, "Retained: %s.\n", kept)
 	}
 	if s.Large != nil {
-		fmt.Fprintf(w, "Within a week, unless they are pulled: %s, most of them on %s.\n", s.Large, formatDay(s.Large.Day))
+		fmt.Fprintf(w, "Will be deleted within a week, unless they are pulled: %s, most of them on %s.\n", s.Large, formatDay(s.Large.Day))
 	}
 	if len(s.Unreachable) > 0 {
-		fmt.Fprintf(w, "Deletions wait for %s, where images may have been pulled.\n", cli.FormatShortList(s.Unreachable))
+		fmt.Fprintf(w, "Deletions are paused until %s can be reached, because images may have been pulled there.\n", cli.FormatShortList(s.Unreachable))
 	}
 	confirm := cli.FormatCommand(c, fmt.Sprint("retention confirm ", s.NumberToConfirm()))
 	switch {
@@ -116,20 +116,21 @@ func printRetentionStatus(c *cobra.Command, out io.Writer, s admin.RetentionStat
 	case !s.Starts.IsZero():
 		fmt.Fprintf(w, "The rules or what they protect have changed. Deletions begin at %s.\n", cli.FormatLocalTime(s.Starts))
 	case s.State == admin.RetentionWaiting:
-		fmt.Fprintln(w, "Deletions have not begun: they wait for an hour after a change, and for the leader's next pass.")
+		fmt.Fprintln(w, "Deletions have not begun: they start with the first retention run that is at least an hour after the last change.")
 	case s.Large != nil && !s.Large.Confirmed:
-		fmt.Fprintln(w, "To allow that now:", confirm)
+		fmt.Fprintln(w, "To confirm this deletion in advance:", confirm)
 	}
 	return w.Flush()
 }
 
 func printRulesAndDueTags(w io.Writer, s admin.RetentionStatus) {
-	fmt.Fprintln(w, "RULE\tMATCHES\tKEEPS\tTAGS\tDUE")
+	fmt.Fprintln(w, "RULE\tMATCHES\tKEEPS\tMATCHING TAGS\tELIGIBLE FOR DELETION")
 	for i, r := range s.Rules {
 		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\n", i+1, r.Rule.Scope(), r.Rule.Effect(), r.Tags, r.Due)
 	}
 	if s.Due > 0 {
-		fmt.Fprintln(w, "\nDUE TAG\tRULE\tPINNED")
+		fmt.Fprintln(w, "\nTags that are eligible for deletion:")
+		fmt.Fprintln(w, "DUE TAG\tRULE\tPINNED")
 		shown := s.DueTags[:min(len(s.DueTags), maxPrintedDueTags)]
 		for _, t := range shown {
 			pinned := "-"
@@ -142,7 +143,7 @@ func printRulesAndDueTags(w io.Writer, s admin.RetentionStatus) {
 			fmt.Fprintf(w, "and %d more; --json lists up to %d\n", more, admin.MaxListedNames)
 		}
 	}
-	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
+	fmt.Fprintf(w, "\nEligible for deletion: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
 	if kept := s.DueEarlierReleases.Describe(); kept != "" {
 		fmt.Fprintf(w, "Of these, %s.\n", kept)
 	}

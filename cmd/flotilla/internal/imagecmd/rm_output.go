@@ -35,7 +35,7 @@ func printPreview(c *cobra.Command, all []removal, preview admin.Deletion, isCon
 	}
 	frame.PrintSiteLosses(c.ErrOrStderr(), preview.SiteLosses, isConfirmed)
 	if preview.UndoFor != "" && slices.ContainsFunc(all, func(one removal) bool { return one.result.Images > 0 && !one.result.Final }) {
-		fmt.Fprintf(c.ErrOrStderr(), "  flotilla undelete brings deleted images back, for %s.\n", preview.UndoFor)
+		fmt.Fprintf(c.ErrOrStderr(), "  flotilla undelete can restore deleted images for %s.\n", preview.UndoFor)
 	}
 }
 
@@ -53,7 +53,7 @@ func (one removal) describeTag(c *cobra.Command, would string) string {
 	text := fmt.Sprintf("The tag %s %s be removed. ", one.image, would)
 	switch {
 	case one.result.Final:
-		return text + "It is mirrored, and cannot be put back: it returns only if the upstream still has it."
+		return text + "It is mirrored, and cannot be restored: it returns only if the upstream still has it."
 	case one.result.KeptTags > 0:
 		return text + fmt.Sprintf("Its image keeps %s.", cli.Pluralize(one.result.KeptTags, "other tag"))
 	case len(one.outline.Indexes) > 0:
@@ -71,7 +71,7 @@ func (one removal) describePattern(c *cobra.Command, would string) string {
 	result := one.result
 	text := fmt.Sprintf("%s of %s %s be removed: %s", cli.Pluralize(result.TagCount, "tag"), result.Repository, would, cli.ListFirstNames(one.Tags, result.TagCount))
 	if result.Final {
-		text += "\n  They are mirrored, and cannot be put back: they return only if the upstream still has them."
+		text += "\n  They are mirrored, and cannot be restored: they return only if the upstream still has them."
 	}
 	if result.HasEarlierReleases {
 		return text + "\n  The images stay. Pins keep earlier releases in this repository; to see which: " + cli.FormatCommand(c, "space --untagged "+result.Repository)
@@ -133,7 +133,7 @@ func (one removal) describeSideEffects(would string) (text string) {
 		stays = " %s stay: pushed by digest in the last hour, so a push may be running. --older-than 0 includes such images."
 	}
 	if kept := result.EarlierReleases.Describe(); kept != "" {
-		text += fmt.Sprintf("\n  %s.\n  They %s be deleted all the same, and no rollback or recall can then return to them.", kept, would)
+		text += fmt.Sprintf("\n  %s.\n  They %s be deleted anyway, and no rollback or recall can then return to them.", kept, would)
 	}
 	if result.Platforms > 0 {
 		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", cli.Pluralize(result.Platforms, "manifest"), owner, would)
@@ -145,7 +145,7 @@ func (one removal) describeSideEffects(would string) (text string) {
 		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", cli.Pluralize(result.KeptManifests, "manifest"), would)
 	}
 	if result.Final {
-		text += "\n  The repository is mirrored: its images cannot be put back, and return only if the upstream still has them."
+		text += "\n  The repository is mirrored: its images cannot be restored, and return only if the upstream still has them."
 	}
 	if result.KeptRecent > 0 {
 		text += "\n  " + cli.Pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)

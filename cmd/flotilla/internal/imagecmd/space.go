@@ -22,11 +22,11 @@ func SpaceCommand() *cobra.Command {
 	var untagged, asJSON bool
 	c := &cobra.Command{
 		Use:   "space [PATTERN]",
-		Short: "Show the bytes and untagged images of each repository",
+		Short: "Show the storage usage and untagged images of each repository",
 		Long: `Show the repositories that you have permission to list, largest first, and the quotas
 of those that you may push to. SIZE counts each blob once per repository, whatever the
 number of copies. UNTAGGED SIZE is the part that no tagged image needs. Platforms of an
-index and attachments of an image are not untagged images. UNUSED is not part of SIZE:
+index and attachments of an image are not untagged images. RECLAIMABLE is not part of SIZE:
 it is what deleted images and unfinished pushes leave to garbage collection.
 EARLIER RELEASES is the part of SIZE that pins keep for rollbacks; the setting
 keep-releases limits it.
@@ -85,7 +85,7 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 		rows = append(rows, admin.RepositorySpace{Repository: "TOTAL", Space: list.Total(), EarlierReleases: kept})
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprint(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tUNUSED")
+	fmt.Fprint(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tRECLAIMABLE")
 	if kept.Images > 0 {
 		fmt.Fprint(w, "\tEARLIER RELEASES")
 	}
@@ -118,7 +118,7 @@ func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "DIGEST\tHOLDS\tUNTAGGED SINCE\tRETENTION")
+	fmt.Fprintln(w, "DIGEST\tSIZE\tUNTAGGED SINCE\tRETENTION")
 	for _, image := range list.Images {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", cli.ShortDigest(image.Digest), cli.FormatSize(image.Bytes), cli.FormatLocalTime(image.Since),
 			cmp.Or(image.DescribeRetention(), "-"))

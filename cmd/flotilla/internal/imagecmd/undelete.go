@@ -24,17 +24,17 @@ func UndeleteCommand() *cobra.Command {
 	var since time.Duration
 	c := &cobra.Command{
 		Use:   "undelete IMAGE",
-		Short: "Bring back deleted images and tags",
+		Short: "Restore deleted images and tags",
 		Long: `Undo a deletion, whether it was made by rm, a client or the retention rules.
 
   NAME@DIGEST   a deleted image, with its tags, platforms and signatures, or a deleted blob
   NAME:TAG      a deleted tag, and its image if that was deleted too
   NAME:PATTERN  the deleted tags that match
-  --all NAME    all that was deleted from the repository lately
+  --all NAME    all that was deleted from the repository recently
 
 Tags keep their age, and a tag that has been set again stays as it is. An image can be
-brought back for a day, or as long as flotilla settings set keep-deleted says, and not
-after flotilla gc --deleted. With --dry-run the command lists what would return.`,
+restored for a day, or as long as flotilla settings set keep-deleted says, and not
+after flotilla gc --deleted. With --dry-run the command lists what would be restored.`,
 		Example: `  flotilla undelete team/app:prod
   flotilla undelete --all --since 2h team/app --dry-run`,
 		Args: cli.OneArgument("image"),
@@ -65,8 +65,8 @@ after flotilla gc --deleted. With --dry-run the command lists what would return.
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&all, "all", false, "bring back all that was deleted from the named repository")
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list what would return")
+	c.Flags().BoolVar(&all, "all", false, "restore all that was deleted from the named repository")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list what would be restored")
 	cli.AddDurationFlag(c.Flags(), &since, "since", 0, "only what was deleted within this time; with --all the default is keep-deleted")
 	return c
 }
@@ -111,7 +111,7 @@ func undeleteAll(ctx context.Context, r *cli.Remote, q admin.UndeleteQuery) (all
 	for all.More {
 		next, err := r.Client().Undelete(ctx, q)
 		if err != nil {
-			return all, fmt.Errorf("%s have returned; repeat the command for the rest: %w", cli.Pluralize(len(all.Images), "image"), err)
+			return all, fmt.Errorf("%s were restored; repeat the command for the rest: %w", cli.Pluralize(len(all.Images), "image"), err)
 		}
 		all.Images = append(all.Images, next.Images...)
 		all.Gone = next.Gone
@@ -121,14 +121,14 @@ func undeleteAll(ctx context.Context, r *cli.Remote, q admin.UndeleteQuery) (all
 }
 
 func printUndeletion(isPreview bool) func(io.Writer, admin.Undeletion) error {
-	verb, lastHeading := "brought back", ""
+	verb, lastHeading := "restored", ""
 	if isPreview {
-		verb, lastHeading = "would bring back", "\tKEPT UNTIL"
+		verb, lastHeading = "would restore", "\tKEPT UNTIL"
 	}
 	return func(out io.Writer, u admin.Undeletion) error {
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		if len(u.Images) == 0 {
-			fmt.Fprintf(w, "%s has nothing to bring back; for tags that were deleted earlier, use a longer --since\n", u.Repository)
+			fmt.Fprintf(w, "%s has nothing to restore; for tags that were deleted earlier, use a longer --since\n", u.Repository)
 		} else {
 			fmt.Fprintf(w, "%s in %s:\nIMAGE\tTAGS\tPLATFORMS\tATTACHMENTS\tDELETED%s\n", verb, u.Repository, lastHeading)
 		}

@@ -60,7 +60,7 @@ func (w *webhookFlags) add(c *cobra.Command) {
 	f.BoolVar(&w.SkipCopies, "skip-copies", false, "leave out old tags that are restored, put back, or copied by the first run of a sync")
 	f.StringVar(&w.Format, "format", admin.FormatCloudEvents, "cloudevents or distribution")
 	f.StringVar(&w.ContentType, "content-type", "", "application/json, for a receiver that parses only that (default: the format's own)")
-	f.IntVar(&w.Batch, "batch", 1, "most events in one request, up to 256; the receiver must accept several")
+	f.IntVar(&w.Batch, "batch", 1, "maximum number of events in one request, up to 256; the receiver must accept several")
 	f.StringVar(&w.Registry, "registry", "", "host by which the receiver knows this registry (default: the nodes' --registry-name)")
 	f.StringVar(&w.Zone, "zone", "", "zone that sends the requests (default: the leader's)")
 }

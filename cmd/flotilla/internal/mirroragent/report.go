@@ -70,8 +70,8 @@ func (a *Agent) computeReportDelay() time.Duration {
 }
 
 func (a *Agent) refreshAndReport(ctx context.Context) {
-	a.logIfNew(ctx, "cannot list the pods of this machine", a.refreshPods(ctx))
-	a.logIfNew(ctx, "cannot tell the mesh what this machine runs", a.sendReportIfDue(ctx))
+	a.logIfNew(ctx, "cannot list the pods of this Kubernetes node", a.refreshPods(ctx))
+	a.logIfNew(ctx, "cannot report the images of this Kubernetes node to the mesh", a.sendReportIfDue(ctx))
 	if a.reporter.cluster != "" && !time.Now().Before(a.reporter.cronJobsDue) { // the cluster's size is known once it has a name
 		a.logIfNew(ctx, "cannot list the CronJobs, so the mesh keeps only the images of their pods", a.refreshCronJobs(ctx))
 	}
@@ -152,7 +152,7 @@ func (a *Agent) listImages(ctx context.Context) []admin.RunningImage {
 		images = images[:admin.MaxReportedImages]
 		err = fmt.Errorf("a report has at most %d", admin.MaxReportedImages)
 	}
-	a.logIfNew(ctx, "some images of this machine are not reported", err)
+	a.logIfNew(ctx, "some images of this Kubernetes node are not reported", err)
 	return images
 }
 

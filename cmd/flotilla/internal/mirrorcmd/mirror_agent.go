@@ -38,7 +38,7 @@ func mirrorAgentCommand() *cobra.Command {
 		Short: "Keep this machine's containerd configured for the mesh",
 		Long: `Keep this machine's containerd configured for the mesh's own name (see flotilla serve
 --registry-name) and for its upstreams, and follow their changes. The Helm chart runs
-this command on every machine.
+this command on every Kubernetes node.
 
 With --runtime-socket, the agent proves that pulls reach the mesh: it asks containerd
 to pull a probe, which the mesh answers and which leaves no image. It is not ready

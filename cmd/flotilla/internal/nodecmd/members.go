@@ -27,7 +27,7 @@ func DrainCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "drain NODE",
 		Short: "Take a node out of service after the others have copied its blobs",
-		Long: `Take a node out of service. The other nodes take over the blobs that it owns,
+		Long: `Take a node out of service. The other nodes take over the blobs that it stores,
 while it continues to serve clients. Then it leaves the mesh and its process
 exits, or idles with --managed. The command shows the progress. If you interrupt
 it, the drain continues; run the command again to see the progress.`,
@@ -210,8 +210,8 @@ func RemoveNodeCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NODE",
-		Short: "Permanently remove a dead node from the mesh; the others replace its copies",
-		Long: `Permanently remove a dead node from the mesh. The other nodes replace its copies.
+		Short: "Permanently remove a dead node from the mesh; the others re-replicate its blobs",
+		Long: `Permanently remove a dead node from the mesh. The other nodes re-replicate its blobs.
 The command first says how many blobs have no live copy on another node. These are lost
 with the node; flotilla broken then lists their images.`,
 		Args: cli.OneArgument("node"),
@@ -249,7 +249,7 @@ with the node; flotilla broken then lists their images.`,
 
 func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {
 	text := fmt.Sprintf("%s (%s) is %s. It would be removed from the mesh permanently and could not rejoin with its data directory.\n"+
-		"Blobs that only this node holds would be lost; the other nodes would replace all other copies. A new node may use its name.", m.Name, m.ID, m.State)
+		"Blobs that only this node holds would be lost; all other blobs would be re-replicated. A new node may use its name.", m.Name, m.ID, m.State)
 	if m.State == "up" {
 		text += fmt.Sprintf("\nThe node is up: use %s instead, so that it hands over its blobs first.", cli.FormatCommand(c, "drain "+m.Name))
 	}

@@ -57,14 +57,27 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	if s.UntaggedAfter > 0 {
 		keep = s.UntaggedAfter.Round(time.Second).String() // scripts read this form
 	}
-	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla settings set keep-untagged\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
-		s.Replicas, keep, s.AllowSparse, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"))
-	if err == nil && s.KeepDeleted > 0 {
-		_, err = fmt.Fprintf(out, "keep-deleted   %s\n", settings.FormatDuration(s.KeepDeleted))
+
+	survive := "node (pushes need no copy in a second zone)"
+	if s.Survive == admin.SurviveZone {
+		survive = "zone (a push is acknowledged once two zones have stored it)"
 	}
-	if err == nil && s.KeepReleases > 0 {
-		_, err = fmt.Fprintf(out, "keep-releases  %s\n", formatKeepReleases(s))
+
+	rows := []string{
+		fmt.Sprintf("copies         %d of each blob (replication factor)", s.Replicas),
+		fmt.Sprintf("keep-untagged  %s; how long images without a tag are kept", keep),
+		fmt.Sprintf("allow-sparse   %v; whether a manifest may be pushed before its blobs (fixed when the mesh was created)", s.AllowSparse),
+		"survive        " + survive,
+		fmt.Sprintf("main-zone      %s (preferred zone of the Raft leader)", cmp.Or(s.MainZone, "not set")),
 	}
+	if s.KeepDeleted > 0 {
+		rows = append(rows, fmt.Sprintf("keep-deleted   %s (how long flotilla undelete can restore a deleted image)", settings.FormatDuration(s.KeepDeleted)))
+	}
+	if s.KeepReleases > 0 {
+		rows = append(rows, fmt.Sprintf("keep-releases  %s (earlier releases that each pin keeps for rollbacks)", formatKeepReleases(s)))
+	}
+
+	_, err := fmt.Fprintln(out, strings.Join(rows, "\n"))
 	return err
 }
 
@@ -82,30 +95,31 @@ func setMeshSettingCommand() *cobra.Command {
 	var wait time.Duration
 	c := &cobra.Command{
 		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION | keep-releases NUMBER)",
-		Short: "Change the number of copies, the survival goal, the main zone, or how long old images stay",
+		Short: "Change the number of copies, the survival goal, the main zone, or how long old images are kept",
 		Long: `Change a setting of the whole mesh.
 
 copies NUMBER
-  How many copies the mesh keeps of each blob, from 1 to 15. Nodes start to create
-  missing copies immediately, limited by --repair-rate; flotilla status shows the
-  progress. If you lower the number, surplus copies become cached copies, and are
-  evicted when space is needed.
+  The replication factor: how many copies the mesh keeps of each blob, from 1 to 15.
+  Nodes start to create missing copies immediately, limited by --repair-rate;
+  flotilla status shows the progress. If you lower the number, surplus copies become
+  cached copies, and are evicted when space is needed.
 
 survive node|zone
-  The loss that a confirmed push must survive. With zone, votes spread over the zones,
-  and a push is confirmed only when two zones have stored it. The default is node.
+  The failure that an acknowledged push must survive. With zone, the voters are spread
+  over the zones, and a push is acknowledged only when two zones have stored it. The
+  default is node.
 
 main-zone ZONE
-  The zone that holds the leader, and the votes unless they are spread over zones.
-  The command returns when they have moved; pushes go on meanwhile. After an outage
-  of the zone, they return to it. An empty name ("") clears the setting.
+  The preferred zone of the Raft leader, and of the voters unless they are spread over
+  zones. The command returns when they have moved; the mesh stays writable meanwhile.
+  After an outage of the zone, they return to it. An empty name ("") clears the setting.
 
 keep-untagged DURATION|forever
   How long images without a tag are kept, such as 30d; at least 24h. A duration deletes
   older ones, so without --yes the command only shows what would change.
 
 keep-deleted DURATION
-  How long flotilla undelete can bring back a deleted image, and so how long its layers
+  How long flotilla undelete can restore a deleted image, and so how long its layers
   take space: from 1d, the default, to 365d. A shorter time needs --yes.
 
 keep-releases NUMBER
@@ -137,7 +151,7 @@ keep-releases NUMBER
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	confirm.AddFlags(c, "apply a duration for keep-untagged, a shorter one for keep-deleted, or a lower keep-releases")
-	cli.AddDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
+	cli.AddDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the leader and voters to move; 0 returns at once")
 	return c
 }
 
@@ -213,7 +227,7 @@ func setKeepDeleted(c *cobra.Command, r *cli.Remote, value string, confirm cli.C
 	case !isPreview:
 		return nil
 	case isShorter:
-		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("Images that were deleted more than %s ago could no longer be brought back. Currently they are kept %s.",
+		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("Images that were deleted more than %s ago could no longer be restored. Currently they are kept %s.",
 			settings.FormatDuration(keep), frame.FormatRetention(s.Cluster.KeepDeleted)))
 	}
 	return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("keep-deleted would be set to %q.", value))
@@ -251,9 +265,9 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 	needed := slices.DeleteFunc(slices.Clone(s.Votes.NeededZones), func(zone string) bool { return zone == main })
 	switch n := countOwningMembers(s); {
 	case name == "copies" && n < s.Cluster.Replicas:
-		fmt.Fprintf(out, "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", cli.Pluralize(n, "node"))
+		fmt.Fprintf(out, "warning: only %s can store blobs, with one copy each; the other copies are made when nodes join\n", cli.Pluralize(n, "node"))
 	case name == "main-zone" && main != "" && !s.VotesMoving && len(needed) > 0:
-		fmt.Fprintf(out, "warning: pushes still stop without zone %s, because the other zones cannot provide most votes or the required copies; see flotilla status\n", strings.Join(needed, " or "))
+		fmt.Fprintf(out, "warning: the mesh still becomes read-only if zone %s fails, because the other zones lack a quorum or cannot store the required copies; see flotilla status\n", strings.Join(needed, " or "))
 	}
 }
 
@@ -291,13 +305,13 @@ func describeChangedSetting(name string, s admin.ClusterStatus) string {
 	case name == "keep-untagged":
 		return "manifests without a tag are now kept " + frame.FormatRetention(s.UntaggedAfter)
 	case name == "keep-deleted":
-		return "deleted images can now be brought back " + frame.FormatRetention(s.KeepDeleted)
+		return "deleted images can now be restored " + frame.FormatRetention(s.KeepDeleted)
 	case name == "keep-releases" && s.KeepReleases == 0: // older nodes do not report the setting
 		return "keep-releases is set; flotilla get --all shows it"
 	case name == "keep-releases":
-		return fmt.Sprintf("each pin now keeps %s; flotilla space --untagged shows when the older ones go", cli.Pluralize(s.KeepReleases, "earlier release"))
+		return fmt.Sprintf("each pin now keeps %s; flotilla space --untagged shows when the older ones will be deleted", cli.Pluralize(s.KeepReleases, "earlier release"))
 	case s.MainZone == "":
-		return "main-zone is not set; the mesh chooses where the votes are"
+		return "main-zone is not set; the mesh chooses the zones of the leader and voters"
 	}
 	return fmt.Sprintf("main-zone is now %s", s.MainZone)
 }

@@ -29,12 +29,12 @@ func TestMeshSettings(t *testing.T) {
 		args, says, asks string
 		usage            bool
 	}{
-		{"", "copies         2 of each blob\nkeep-untagged  48h0m0s", "GET /flotilla/v1/status", false},
+		{"", "copies         2 of each blob (replication factor)\nkeep-untagged  48h0m0s", "GET /flotilla/v1/status", false},
 		{"--json", `"replicas":2`, "GET /flotilla/v1/status", false},
 		{"set copies 3", "", "PUT /flotilla/v1/settings/copies?value=3", false},
 		{"set copies many", "", "", true},
 		{"set copies", "", "", true},
-		{"", "survive        node\nmain-zone      not set", "GET /flotilla/v1/status", false},
+		{"", "survive        node (pushes need no copy in a second zone)\nmain-zone      not set", "GET /flotilla/v1/status", false},
 		{"set survive zone", "", "PUT /flotilla/v1/settings/survive?value=zone", false},
 		{"set survive region", "", "", true},
 		{"set main-zone b --wait 0", "", "PUT /flotilla/v1/settings/main-zone?value=b", false},

@@ -44,7 +44,7 @@ func awaitSwitchover(ctx context.Context, r *cli.Remote, zone string, timeout ti
 			if lastErr != nil {
 				return s, fmt.Errorf("main-zone was set, but the status could not be read: %w", lastErr)
 			}
-			return s, fmt.Errorf("main-zone was set, but the votes have not moved to zone %s yet; they move once they can, and flotilla status shows members that are behind or cut off", zone)
+			return s, fmt.Errorf("main-zone was set, but the leader and voters have not moved to zone %s yet; they move once they can, and flotilla status shows members that are behind or cut off", zone)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func checkSwitchover(s admin.Status, zone string) (isDone bool, _ error) {
 	case s.Cluster.MainZone != zone:
 		return false, fmt.Errorf("main-zone was changed to %q in the meantime", s.Cluster.MainZone)
 	case !slices.ContainsFunc(s.Members, func(m admin.MemberStatus) bool { return m.Zone == zone && m.State == "up" }):
-		return false, fmt.Errorf("main-zone was set, but all nodes of zone %s are down; the votes move when they are back", zone)
+		return false, fmt.Errorf("main-zone was set, but all nodes of zone %s are down; the leader and voters move when these nodes are back", zone)
 	}
 	return leaderZone(s) == zone && !s.VotesMoving, nil
 }
@@ -71,7 +71,7 @@ func leaderZone(s admin.Status) string {
 	return ""
 }
 
-// describeLeaderAndVotesByZone returns a line such as "leader in zone a; votes: 2 in a, 1 in b".
+// describeLeaderAndVotesByZone returns a line such as "leader in zone a; voters: 2 in a, 1 in b".
 func describeLeaderAndVotesByZone(s admin.Status) string {
 	votes := make(map[string]int)
 	for _, m := range s.Members {
@@ -87,5 +87,5 @@ func describeLeaderAndVotesByZone(s admin.Status) string {
 	if zone := leaderZone(s); zone != "" {
 		leader = "leader in zone " + zone
 	}
-	return leader + "; votes: " + strings.Join(counts, ", ")
+	return leader + "; voters: " + strings.Join(counts, ", ")
 }

@@ -29,7 +29,7 @@ func TestSwitchover(t *testing.T) {
 		says, fails string
 	}{
 		{"it moves", "1m", []admin.Status{before, before, status("b", "voter", "leader", "up", true), status("b", "replica", "leader", "up", false)},
-			"leader in zone a; votes: 1 in a\nleader in zone b; votes: 1 in a, 1 in b\nleader in zone b; votes: 1 in b\nwarning: pushes still stop without zone a", ""},
+			"leader in zone a; voters: 1 in a\nleader in zone b; voters: 1 in a, 1 in b\nleader in zone b; voters: 1 in b\nwarning: the mesh still becomes read-only if zone a fails", ""},
 		{"no wait", "0", []admin.Status{before}, "main-zone is now b", ""},
 		{"it does not move", "1s", []admin.Status{before}, "", "have not moved to zone b"},
 		{"the zone is down", "1m", []admin.Status{status("b", "leader", "replica", "down", false)}, "", "all nodes of zone b are down"},

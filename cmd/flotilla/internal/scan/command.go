@@ -34,7 +34,7 @@ func Command() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "scan",
 		Short: "Scan the images in use with Trivy or Grype",
-		Long: `Run an installed Trivy or Grype on each platform of the images that are running, pinned, listed for a site,
+		Long: `Run an installed Trivy or Grype on each platform of the images that are running, pinned, desired at a site,
 or were pushed or pulled in the last 30 days. Images that were scanned with the current database are skipped.
 flotilla vulnerabilities searches the result.
 

@@ -88,7 +88,7 @@ func (d *directory) importAuthority(path string) error {
 	}
 	for block, rest := pem.Decode(blocks); block != nil; block, rest = pem.Decode(rest) {
 		if !slices.ContainsFunc(known, func(c *x509.Certificate) bool { return bytes.Equal(c.Raw, block.Bytes) }) {
-			return fmt.Errorf("--tls-ca: %s has another authority, which clients may trust: append the new one to that file", d.locate(AuthorityFile))
+			return fmt.Errorf("--tls-ca: %s has another CA, which clients may trust: append the new one to that file", d.locate(AuthorityFile))
 		}
 	}
 	return nil
@@ -180,7 +180,7 @@ func (d *directory) issueCertificate(key crypto.PublicKey) error {
 	}
 	if end := authority.Leaf.NotAfter; end.Before(template.NotAfter) {
 		template.NotAfter = end
-		d.Warnings = append(d.Warnings, "the authority expires on "+end.Format(time.DateOnly)+": replace it, as docs/guides/operate/tls.md shows")
+		d.Warnings = append(d.Warnings, "the CA expires on "+end.Format(time.DateOnly)+": replace it, as docs/guides/operate/tls.md shows")
 	}
 	for _, host := range d.listHosts() {
 		if address := net.ParseIP(host); address != nil {
@@ -214,7 +214,7 @@ func (d *directory) loadAuthority() (tls.Certificate, error) {
 			return pair, nil
 		}
 	}
-	return tls.Certificate{}, fmt.Errorf("the authority has expired, or %s is not its plain key: see docs/guides/operate/tls.md", d.locate(authorityKeyFile))
+	return tls.Certificate{}, fmt.Errorf("the CA has expired, or %s is not its unencrypted key: see docs/guides/operate/tls.md", d.locate(authorityKeyFile))
 }
 
 func (d *directory) parseCertificates(name string) ([]*x509.Certificate, error) {

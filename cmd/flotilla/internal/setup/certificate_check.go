@@ -91,7 +91,7 @@ func (d *directory) verifyChain(chain []*x509.Certificate, roots *x509.CertPool)
 		return fmt.Errorf("clients with %s would refuse the certificate: %s, or if its root CA is missing, append that to %[1]s: %[3]w", AuthorityFile, advice, err)
 	}
 	if err != nil {
-		d.Warnings = append(d.Warnings, fmt.Sprintf("this machine does not trust the certificate (%v): %s, or name a private authority with --tls-ca", err, advice))
+		d.Warnings = append(d.Warnings, fmt.Sprintf("this machine does not trust the certificate (%v): %s, or name a private CA with --tls-ca", err, advice))
 		return nil
 	}
 

@@ -310,7 +310,7 @@ func TestUsersCertificate(t *testing.T) {
 	wantRefusal(t, Request{Dir: r.Dir, Renews: true}, "your own")
 
 	r.CAFile = filepath.Join(other, AuthorityFile)
-	wantRefusal(t, r, "has another authority")
+	wantRefusal(t, r, "has another CA")
 	r.CAFile = filepath.Join(t.TempDir(), "windows.crt")
 	must(t, os.WriteFile(r.CAFile, []byte(strings.ReplaceAll(encodePEM("CERTIFICATE", der), "\n", "\r\n")), 0o600))
 	if written := update(t, r).Written; len(written) > 0 {

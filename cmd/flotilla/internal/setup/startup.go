@@ -75,7 +75,7 @@ func probeStartup(ctx context.Context, isSite bool) Startup {
 	case checks.Read != "ok":
 		return Startup{Message: "the node is not ready yet: " + checks.Read + "; it keeps trying; to see its state, run systemctl status flotilla"}
 	case checks.Write != "ok":
-		return Startup{Message: "the node serves pulls, but no pushes yet: " + checks.Write + "; see flotilla status"}
+		return Startup{Message: "the node is still read-only: " + checks.Write + "; see flotilla status"}
 	case !isSite:
 		return Startup{Message: "The node is ready.", IsWorking: true}
 	}

@@ -21,7 +21,7 @@ func InitCommand() *cobra.Command {
 		Use:   "init [REGISTRY NODE...]",
 		Short: "Prepare a mesh with TLS and an administrator: write one file for each node",
 		Long: `Prepare a mesh on your workstation, without a network. The command makes the mesh's
-secret, an administrator, an authority and a certificate for all names. It writes one
+secret, an administrator, a CA and a certificate for all names. It writes one
 file for each node, which you copy to its machine for flotilla install.
 
 REGISTRY is the host in the names of images, with a port unless that is 443. A NODE is
@@ -57,14 +57,14 @@ the certificate. They replace no secret.`,
 	f := c.Flags()
 	f.StringVar(&r.Dir, "dir", ".", "directory for the mesh's secrets and the files of its nodes")
 	f.StringVar(&r.Admin, "admin", "", "name of the first administrator (default: admin)")
-	f.StringSliceVar(&r.Witnesses, "witness", nil, "node in a third place, which votes but owns no blobs")
+	f.StringSliceVar(&r.Witnesses, "witness", nil, "tie-breaker node in a third location, which votes but gets no share of the blobs")
 	f.StringSliceVar(&r.Add, "add", nil, "nodes to add to the directory")
 	f.StringSliceVar(&r.Remove, "remove", nil, "names of nodes to remove from the directory, after they have left the mesh")
 	f.BoolVar(&r.Renews, "renew", false, "issue the certificate again, for a year")
 	f.StringSliceVar(&r.TLSNames, "tls-name", nil, "further names or addresses for the certificate; replaces those of earlier runs")
 	f.StringVar(&r.CertFile, "tls-cert", "", "PEM file of your own certificate, with its intermediates")
 	f.StringVar(&r.KeyFile, "tls-key", "", "PEM file of that certificate's private key")
-	f.StringVar(&r.CAFile, "tls-ca", "", "PEM file of that certificate's authority, unless it is a public one")
+	f.StringVar(&r.CAFile, "tls-ca", "", "PEM file of that certificate's CA, unless it is a public one")
 	cli.AddJSONFlag(c, &asJSON)
 	return c
 }

@@ -24,12 +24,12 @@ import (
 func SyncCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "sync",
-		Short: "Copy images from upstreams on a schedule",
-		Long: `Copy images from upstreams on a schedule, before any client pulls them. One node
-compares the upstream's tags with the mesh's, and the mesh fetches what is new,
-including signatures, attestations and Helm charts. Synced images are replicated like
-pushed images, and are never evicted. Client pulls have priority: syncs leave a tenth
-of the upstream's rate limit for them.
+		Short: "Replicate images from upstream registries on a schedule",
+		Long: `A sync is a scheduled replication from an upstream registry, so that its images are in
+the mesh before any client pulls them. One node compares the upstream's tags with the
+mesh's, and the mesh fetches what is new, including signatures, attestations and Helm
+charts. Synced images are replicated like pushed images, and are never evicted. Client
+pulls have priority: syncs leave a tenth of the upstream's rate limit for them.
 
 Syncs are shared by all nodes. A sync is named after its repository or pattern.`,
 		Args: cli.NoArguments,
@@ -233,7 +233,7 @@ func checkSyncsCurrent(s admin.SyncsStatus) error {
 
 func printSyncsStatus(out io.Writer, s admin.SyncsStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tSTATE\tNODE\tREPOSITORIES\tTAGS\tMOVED\tCOPIED\tFAILED\tLAST SUCCESS\tNEXT")
+	fmt.Fprintln(w, "NAME\tSTATE\tNODE\tREPOSITORIES\tTAGS\tTAGS UPDATED\tDOWNLOADED\tFAILED\tLAST SUCCESS\tNEXT RUN")
 	for _, one := range s.Syncs {
 		next := "-"
 		if one.State == admin.SyncCurrent || one.State == admin.SyncBehind {
@@ -296,7 +296,7 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, cli.Pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))
 	}
 	if left := s.Removed - s.Pruned; left > 0 {
-		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, cli.Pluralize(left, "tag"))
+		fmt.Fprintf(out, "%s: %s only in the mesh: the upstream has removed them\n", s.Repo, cli.Pluralize(left, "tag"))
 	}
 	for _, kept := range s.Kept {
 		fmt.Fprintf(out, "%s:%s: not pruned, because it is %s\n", kept.Repo, kept.Tag, kept.Why)

@@ -25,8 +25,8 @@ import (
 func UpstreamCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "upstream",
-		Short: "Manage the external registries that the mesh mirrors",
-		Long: `Manage the external registries that the mesh mirrors. Their images appear in
+		Short: "Manage the external registries that the mesh mirrors (proxy cache)",
+		Long: `Manage the external registries that the mesh mirrors as a proxy cache. Their images are in
 repositories named HOST/NAME, such as docker.io/library/alpine. Every node serves the
 images that the mesh has; one node fetches a missing image for the whole mesh. Cached
 images are also served while the upstream is unreachable, or after it has deleted them.
@@ -283,7 +283,7 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "HOST\tACCOUNT\tASKED BY\tREACHABLE\tLAST ANSWER\tPULLS LEFT\tTODAY")
+	fmt.Fprintln(w, "HOST\tACCOUNT\tCOORDINATING NODE\tREACHABLE\tLAST RESPONSE\tRATE LIMIT LEFT\tDOWNLOADED TODAY")
 	for _, u := range list.Upstreams {
 		reachable := "yes"
 		answer := "-"
@@ -302,7 +302,7 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		case !u.Reachable:
 			reachable = "no"
 		case u.At.IsZero():
-			reachable = "not asked yet"
+			reachable = "not contacted yet"
 		}
 		if !u.At.IsZero() && !u.PasswordUnreadable { // Answer is then not the upstream's
 			answer = fmt.Sprintf("%s, %s ago", cmp.Or(u.Answer, "none"), time.Since(u.At).Round(time.Second))

@@ -13,7 +13,7 @@ func upstreamTakeOverCommand() *cobra.Command {
 	var force, undo, asJSON bool
 	c := &cobra.Command{
 		Use:   "take-over HOST",
-		Short: "Finish a migration: replace the registry, and keep its names",
+		Short: "Finish a migration: the mesh replaces the old registry, and keeps its image names",
 		Long: `Finish a migration. The mesh stops contacting the registry, forgets its credentials,
 removes its syncs, and makes its repositories its own. Clients pull and push under the
 old names once the registry's DNS name points to the mesh, or through the files of

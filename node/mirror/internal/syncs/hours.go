@@ -17,7 +17,7 @@ type dailyWindow sitelist.Window
 func parseDailyWindow(text string) (dailyWindow, error) {
 	w, err := sitelist.ParseWindowOfAtLeast(text, minSyncInterval)
 	if err != nil {
-		return dailyWindow{}, oci.ErrUnsupported.Because("%.80q is no part of a day in UTC, such as 22:00-06:00, of at least %s", text, minSyncInterval)
+		return dailyWindow{}, oci.ErrUnsupported.Because("%.80q is not a time window in UTC, such as 22:00-06:00, of at least %s", text, minSyncInterval)
 	}
 	return dailyWindow(w), nil
 }

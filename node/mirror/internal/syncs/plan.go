@@ -60,7 +60,7 @@ func compileSync(s admin.Sync) (*Plan, error) {
 	bad := func(format string, args ...any) error { return oci.ErrUnsupported.Because(format, args...) }
 	s.Every = cmp.Or(s.Every, defaultSyncInterval)
 	if s.Every < minSyncInterval || s.Every > maxSyncInterval {
-		return nil, bad("a sync runs every %s at most, and once a year at least; clients get new images at once all the same", minSyncInterval)
+		return nil, bad("the interval of a sync must be from %s to a year; clients can pull new images before the next run", minSyncInterval)
 	}
 	p := &Plan{Sync: s, key: syncKey(s.Repo)}
 	p.folder, _, _ = strings.Cut(s.Repo, "/")

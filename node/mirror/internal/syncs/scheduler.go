@@ -141,7 +141,7 @@ func (s *Scheduler) reasonToStopRun(ctx context.Context, r *Run, current *Plan) 
 	case u == nil || u.Revision != r.Upstream.Revision:
 		return upstreams.ErrChanged
 	case r.isScheduled && !current.hours.contains(time.Now()):
-		return errors.New("its hours have ended")
+		return errors.New("its time window (--hours) has ended")
 	}
 	if isCoordinator, isCertain := s.isCoordinatorOf(ctx, u); isCertain && !isCoordinator {
 		return errors.New("another node coordinates the upstream")
@@ -226,7 +226,7 @@ func (s *Scheduler) RunNow(ctx context.Context, repo string) error {
 	}
 	u := s.store.findUpstream(p)
 	if u == nil || !u.IsOnline() {
-		return oci.ErrUnavailable.Because("%s is not asked now: it is offline or removed", p.folder)
+		return oci.ErrUnavailable.Because("%s is not contacted now: it is offline or removed", p.folder)
 	}
 	for _, id := range s.cfg.Mesh.RankCoordinators(u) {
 		if id == s.cfg.ID && s.cfg.HasEgress {

@@ -175,7 +175,7 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	var resolved settings.PatternResolver // Normalize has given the pattern the mesh's names
 	resolved.ResolveFolderRule(p, "", []string{s.Repo}, false)
 	if !u.IsOnline() {
-		p.Warnf("%s is not asked now: the sync begins once it is", u.Host)
+		p.Warnf("%s is offline: the sync begins once it is online", u.Host)
 	}
 	record := syncRecord{Sync: s, Added: time.Now()}
 	if !plan.hours.contains(record.Added) {
