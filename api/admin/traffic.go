@@ -34,7 +34,7 @@ var wholeTransferReasons = map[string]string{
 	"busy":            "a node was busy",
 	"broken":          "a delta failed",
 	"disk_full":       "a disk was full",
-	"unsupported":     "the sender runs an older flotilla or --deltas=never",
+	"unsupported":     "the sender runs an older version, or --deltas=never",
 }
 
 // Whole returns how many layers were sent whole, apart from small ones,

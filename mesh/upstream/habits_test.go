@@ -294,7 +294,7 @@ func TestUnavailableNameAtMesh(t *testing.T) {
 	})
 	_, err := r.Head(t.Context(), "docker.io/library/app", "v1")
 	known, ok := errors.AsType[*oci.Error](err)
-	if !ok || !errors.Is(err, oci.ErrUnavailable) || upstream.IsSilent(err) || known.Wait < 59*time.Minute || !strings.HasSuffix(known.Message, "docker.io is rate-limiting or overloaded") {
+	if !ok || !errors.Is(err, oci.ErrUnavailable) || upstream.IsSilent(err) || known.Wait < 59*time.Minute || !strings.HasSuffix(known.Message, "docker.io asks to wait") {
 		t.Errorf("got %v", err)
 	}
 	if _, err := r.HeadBlob(t.Context(), "apps/till", digest.FromString("blob")); err != nil {

@@ -230,7 +230,7 @@ func TestWhyUnreachable(t *testing.T) {
 	_, untrusted := r.Head(t.Context(), "app", "v1")
 	for want, err := range map[string]error{
 		"its certificate is not trusted": untrusted,
-		"its host name does not resolve":          r.unreachableError(&net.DNSError{IsNotFound: true}),
+		"its host name does not resolve": r.unreachableError(&net.DNSError{IsNotFound: true}),
 	} {
 		var known *oci.Error
 		if !errors.As(err, &known) || !strings.Contains(known.Message, want) {

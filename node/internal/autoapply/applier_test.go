@@ -155,10 +155,10 @@ func TestOrderOfVersions(t *testing.T) {
 		{"an outdated node restarts", "0=A 1=A 0=B 0- 1- 1+", "AB", "1 ignored"},
 		{"a new node has an old file", "0=A 0=B 2=A", "AB", "2 ignored"},
 		{"an outdated node gets a new version", "0=A 1=A 0=B 1=C", "ABC", "0 ignored"},
-		{"a command survives restarts and new nodes", "0=A *=M 0- 0+ 1=A 1-", "AM", "0 commands"},
-		{"a command at a running node", "0=A *=M", "AM", "0 commands"},
+		{"a command survives restarts and new nodes", "0=A *=M 0- 0+ 1=A 1-", "AM", "0 drifted"},
+		{"a command at a running node", "0=A *=M", "AM", "0 drifted"},
 		{"a change undoes a command", "0=A *=M 0=B", "AMB", ""},
-		{"the mesh's secret changes", "0=A *=M 0- s=yx 0+ 0- s=y 0+", "AM", "0 commands"},
+		{"the mesh's secret changes", "0=A *=M 0- s=yx 0+ 0- s=y 0+", "AM", "0 drifted"},
 		{"a restore", "0=A *=M r", "AMA", ""},
 		{"a restore with an outdated file", "0=A b 0=B 1=B 0=C 1- r 1+", "ABC", "1 ignored"},
 		{"an outdated file is updated after a restore", "0=A 1=A 0=B 0- r 1=C", "ABC", ""},
@@ -200,7 +200,7 @@ func TestOrderOfVersions(t *testing.T) {
 		}
 		warnings := ""
 		for i, a := range nodes {
-			for _, kind := range []string{"ignored", "commands", "not applied"} {
+			for _, kind := range []string{"ignored", "drifted", "not applied"} {
 				if s := a.Status(); strings.Contains(s.Failure+s.Difference, kind+" ") || strings.Contains(s.Failure+s.Difference, kind+",") {
 					warnings += fmt.Sprint(i, " ", kind)
 				}

@@ -80,7 +80,7 @@ func (sum Summary) whyUnknown(members []admin.MemberStatus) string {
 	case len(sum.outdated) > 0:
 		return "an older version runs on " + listNames(members, sum.outdated)
 	case !sum.hasIndex:
-		return "there is no leader to confirm that the metadata is current"
+		return "no leader confirms that the metadata is current"
 	case len(sum.counting) > 0:
 		return "the count is not finished on " + listNames(members, sum.counting)
 	case sum.Unproven > 0:

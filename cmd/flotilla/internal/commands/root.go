@@ -38,7 +38,7 @@ const introduction = `A decentralised container registry. First steps:
   flotilla init registry.example {a,b,c}.example    # set up three machines, with TLS and a login
   flotilla login https://registry.example           # work with a mesh that runs
 
-A mesh is a cluster of flotilla nodes, and a zone is one of its datacenters. An edge site
+A mesh is a cluster of registry nodes, and a zone is one of its datacenters. An edge site
 is a separate small registry that replicates images from a mesh, its centre.
 
 The manual begins at docs/README.md, which the Linux packages put into /usr/share/doc/flotilla.`

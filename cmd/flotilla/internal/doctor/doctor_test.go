@@ -442,7 +442,7 @@ func TestRemedyWithoutQuorum(t *testing.T) {
 		return slices.ContainsFunc(status.Warnings, func(w admin.Warning) bool { return w.Code == "no-quorum" })
 	})
 	text, _, err := runCommand(t, newSetup(t, n).machine, "--server", n.url, "--timeout", "1m")
-	if err == nil || strings.Count(text, "start or reconnect the voters") != 1 {
+	if err == nil || strings.Count(text, "start or reconnect n2 or n3") != 1 {
 		t.Errorf("%v\n%s", err, text)
 	}
 }

@@ -95,10 +95,16 @@ func listMemberRemedies() []remedyRow {
 			b := a.addMember()
 			b.awaitSuccess("settings set survive zone")
 			a.Stop()
-			b.awaitAdvice(code, "recover")
+			b.awaitAdvice(code, "failover --to b")
+
+			upload := "app/blobs/uploads/?digest=" + digest.FromString("layer").String()
+			if got := b.client().request(http.MethodPost, upload, "", "layer", http.StatusServiceUnavailable); !strings.Contains(got, "quorum lost") {
+				a.t.Errorf("a push without a quorum got %s, want an error that names the lost quorum", got)
+			}
+
 			for _, other := range []string{"members-down", "survival-goal"} {
 				b.awaitWarnings(other, "to name no command that needs a leader", func(texts []string) bool {
-					return len(texts) == 1 && strings.Count(texts[0], "flotilla ") == 1 && strings.Contains(texts[0], "flotilla recover")
+					return len(texts) == 1 && strings.Count(texts[0], "flotilla ") == 1 && strings.Contains(texts[0], "flotilla failover --to b")
 				})
 			}
 			b.Stop()

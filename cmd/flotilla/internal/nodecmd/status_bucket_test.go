@@ -16,7 +16,7 @@ func TestStatusShowsWhatTheBucketReplaces(t *testing.T) {
 	}{
 		{admin.Bucket{}, 0, "3 of each blob\n"},
 		{admin.Bucket{Zones: []string{"a"}}, 0, "3 of each unsaved blob; blobs in the bucket are only cached on disks\n"},
-		{admin.Bucket{Zones: []string{"a"}}, 2, "only cached in a, where the bucket counts as their copy\n"},
+		{admin.Bucket{Zones: []string{"a"}}, 2, "only cached on disks in a, where the bucket counts as their copy\n"},
 		{admin.Bucket{Zones: []string{"a", "b"}, OutlastsZones: true}, 2, "only cached on disks in a, b; the bucket is declared to survive a zone failure\n"},
 		{admin.Bucket{URL: "s3://layers"}, 0, "n1: wrong key\n"},
 	} {
