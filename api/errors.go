@@ -72,7 +72,7 @@ func toClientError(err error) *oci.Error {
 func (s *server) explainRefusedChange(r *http.Request, route string, err error) error {
 	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	isAboutImages := slices.Contains([]string{"uploads", "upload", "blob", "manifest", "tags"}, route)
-	if isRead || !isAboutImages || !errors.Is(err, oci.ErrUnavailable) || isClientThrottled(err) {
+	if isRead || !isAboutImages || isClientThrottled(err) {
 		return err
 	}
 	return s.Catalog.ExplainLostQuorum(err)

@@ -1,15 +1,16 @@
 package metadata
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// ExplainLostQuorum returns an ErrUnavailable that names the lost quorum and wraps err, if this node knows no leader and
-// gossip shows too few voters to elect one. Otherwise it returns err.
+// ExplainLostQuorum returns an ErrUnavailable that names the lost quorum and wraps err, if err is an ErrUnavailable,
+// this node knows no leader, and gossip shows too few voters to elect one. Otherwise it returns err.
 func (c *Catalog) ExplainLostQuorum(err error) error {
-	if c.leader() != "" {
+	if !errors.Is(err, oci.ErrUnavailable) || c.leader() != "" {
 		return err
 	}
 

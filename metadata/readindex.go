@@ -65,7 +65,7 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 		c.readState.lastErr = err
 		c.readState.Unlock()
 	}
-	return unconfirmedReadError(err)
+	return c.ExplainLostQuorum(unconfirmedReadError(err))
 }
 
 // readIndexTimeout returns the timeout for obtaining one read index. It is longer if a voter is in another
@@ -123,7 +123,7 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, c.leaderWaitTimeout())
 	defer cancel()
 	if err := c.catchUpWithRetry(limited); err != nil {
-		return unconfirmedReadError(err)
+		return c.ExplainLostQuorum(unconfirmedReadError(err))
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (o Outage) Covers(w Warning) bool {
 // isRepeatedBy reports whether w only puts the cause of o in other words.
 func (o Outage) isRepeatedBy(w Warning) bool {
 	if o.IsQuorumLost {
-		return slices.Contains([]string{"no-quorum", "pushes-failing", "survival-goal"}, w.Code)
+		return slices.Contains([]string{"blobs-uncounted", "no-quorum", "pushes-failing", "survival-goal"}, w.Code)
 	}
 	return w.Code == "members-down"
 }

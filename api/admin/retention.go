@@ -162,5 +162,5 @@ type RetentionConfirmation struct {
 type TagRetention struct {
 	Rule   int    `json:"rule,omitempty"` // the deciding rule, counted from 1; 0 if there is none
 	Due    bool   `json:"due,omitempty"`  // the rules remove the tag
-	Reason string `json:"reason"`         // such as "3rd newest of 5, rule 3"
+	Reason string `json:"reason"`         // such as "3rd newest (keeps 5), rule 3"
 }

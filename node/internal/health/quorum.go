@@ -50,12 +50,29 @@ func QuorumWarnings(s admin.Status) []string {
 // DescribeMissingLeader returns the value of Status.Health while the responding node knows no leader.
 func DescribeMissingLeader(s admin.Status) string {
 	outage, _ := s.FindOutage()
-	if !outage.IsQuorumLost {
-		return "no leader: the mesh is read-only until the voters elect one"
+	if outage.IsQuorumLost {
+		restart := strings.ToUpper(outage.Restart[:1]) + outage.Restart[1:]
+		return "no leader: quorum lost, so the mesh is read-only. " + restart + ", or fail over"
 	}
 
-	restart := strings.ToUpper(outage.Restart[:1]) + outage.Restart[1:]
-	return "no leader: quorum lost, so the mesh is read-only. " + restart + ", or fail over"
+	// Gossip needs about half a minute to take a voter for down. Until then, the voter only fails to report its level.
+	voters := 0
+	var silent []string
+	for _, m := range s.Members {
+		if !isVoter(m) {
+			continue
+		}
+
+		voters++
+		if m.ID != s.Node.ID && (m.State != "up" || m.Level == 0) {
+			silent = append(silent, m.Name)
+		}
+	}
+	if len(silent) > 0 && voters-len(silent) <= voters/2 {
+		return "no leader: too few voters respond for a quorum, so the mesh is read-only. Check " + joinWithConjunction(silent, "and")
+	}
+
+	return "no leader: the mesh is read-only until the voters elect one"
 }
 
 func isVoter(m admin.MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }

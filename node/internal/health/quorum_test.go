@@ -60,6 +60,26 @@ func TestRemediesOfALostQuorumAgree(t *testing.T) {
 	}
 }
 
+func TestMissingLeaderNamesItsCause(t *testing.T) {
+	responding := admin.MemberStatus{Role: "voter", State: "up", Level: 1}
+	silent := admin.MemberStatus{Role: "voter", State: "up"}
+	down := admin.MemberStatus{Role: "voter", State: "down"}
+	for want, members := range map[string][]admin.MemberStatus{
+		"no leader: the mesh is read-only until the voters elect one":                               {responding, responding, down},
+		"no leader: too few voters respond for a quorum, so the mesh is read-only. Check b and c":   {responding, silent, down},
+		"no leader: quorum lost, so the mesh is read-only. Start or reconnect b or c, or fail over": {responding, down, down},
+	} {
+		for i, name := range []string{"a", "b", "c"} {
+			members[i].ID = name
+			members[i].Name = name
+		}
+
+		if got := DescribeMissingLeader(admin.Status{Node: admin.NodeStatus{ID: "a"}, Members: members}); got != want {
+			t.Errorf("with the members %+v the health is %q, want %q", members, got, want)
+		}
+	}
+}
+
 // TestVotesStatus holds what the status says of votes to the arithmetic of
 // majorities: losses that pushes survive, and better votes that could be had.
 func TestVotesStatus(t *testing.T) {

@@ -30,9 +30,9 @@ func TestEachKeptTagHasItsReason(t *testing.T) {
 		m.block(m.push("app", "3"))
 		m.wantReason("all", "v1", "always kept, rule 1")
 		m.wantReason("all", "other", "no rule matches")
-		m.wantReason("up.example/named", "1", "newest of 1, rule 2")
+		m.wantReason("up.example/named", "1", "newest (keeps 1), rule 2")
 		m.wantReason("up.example/other", "1", "mirrored, rule 3")
-		m.wantReason("app", "1", "will be removed, rule 3")
+		m.wantReason("app", "1", "eligible for deletion, rule 3")
 		m.wantReason("app", "3", "blocked, kept beside the newest 1, rule 3")
 	})
 }
@@ -50,16 +50,16 @@ func TestPeriodCountsFromThePushOrThePullWhicheverIsLater(t *testing.T) {
 			m.pull(repo, image.Digest)
 			m.push(repo, "fixed")
 		}
-		m.wantReason("short", "pulled", "kept until 2030-01-10 00:00 UTC for its use, rule 2")
-		m.wantReason("ageing", "pulled", "kept until 2030-01-05 00:00 UTC for its use, rule 3")
+		m.wantReason("short", "pulled", "kept until 2030-01-10 00:00 UTC because it was pulled, rule 2")
+		m.wantReason("ageing", "pulled", "kept until 2030-01-05 00:00 UTC because it was pulled, rule 3")
 		m.advance(4 * day)
 		m.put("app", image, "promoted")
 		m.push("app", "new")
-		m.wantReason("app", "pulled", "kept until 2030-01-13 00:00 UTC for its use, rule 1")
+		m.wantReason("app", "pulled", "kept until 2030-01-13 00:00 UTC because it was pulled, rule 1")
 		m.advance(10*day - 2*time.Second)
 		m.wantReason("app", "promoted", "kept until 2030-01-16 00:00 UTC, rule 1")
 		m.advance(2 * time.Second)
-		m.wantReason("app", "promoted", "will be removed, rule 1")
+		m.wantReason("app", "promoted", "eligible for deletion, rule 1")
 	})
 }
 
@@ -90,8 +90,8 @@ func TestLastImageIsTheOneThatWouldGoLast(t *testing.T) {
 				}
 				m.advance(5 * day)
 				m.wantReason(repo, row.last, "last image of the repository, rule 2")
-				m.wantReason(repo, row.gone, "will be removed, rule 2")
-				m.wantReason(repo, "scratch", "will be removed, rule 1")
+				m.wantReason(repo, row.gone, "eligible for deletion, rule 2")
+				m.wantReason(repo, "scratch", "eligible for deletion, rule 1")
 			}
 		}
 	})
@@ -124,15 +124,15 @@ func TestPlatformsDoNotDisplaceOrHideAnIndex(t *testing.T) {
 			platforms = append(platforms, m.push("early", fmt.Sprint("2-", i)))
 		}
 		m.pushIndex("early", platforms, "2")
-		m.wantReason("early", "1-arm", "2nd newest of 2, rule 1")
+		m.wantReason("early", "1-arm", "2nd newest (keeps 2), rule 1")
 
 		platform := m.newImage()
 		m.pushIndex("late", []digest.Digest{m.put("late", platform, "before")}, "1")
 		m.advance(time.Second)
 		m.put("late", platform, "after")
-		m.wantReason("late", "1", "newest of 1, rule 2")
+		m.wantReason("late", "1", "newest (keeps 1), rule 2")
 		m.push("late", "2")
 		m.put("late", platform, "after")
-		m.wantReason("late", "before", "newest of 1, rule 2")
+		m.wantReason("late", "before", "newest (keeps 1), rule 2")
 	})
 }

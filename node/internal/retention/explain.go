@@ -175,16 +175,16 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 	case isBlockedAndNew:
 		text = fmt.Sprintf("blocked, kept beside the newest %d", v.rule.Newest)
 	case isAmongNewest:
-		text = fmt.Sprintf("%snewest of %d", formatOrdinal(v.rank), v.rule.Newest)
+		text = fmt.Sprintf("%snewest (keeps %d)", formatOrdinal(v.rank), v.rule.Newest)
 	case isRecent:
 		text = "kept until " + v.until.UTC().Format("2006-01-02 15:04 UTC")
 		if v.isPulled {
-			text += " for its use"
+			text += " because it was pulled"
 		}
 	case isLastImage:
 		text = lastImageReason
 	case isDue:
-		text = "will be removed"
+		text = "eligible for deletion"
 	}
 	return fmt.Sprintf("%s, rule %d", text, v.rule.number)
 }

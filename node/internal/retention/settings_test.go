@@ -124,7 +124,7 @@ func TestWeekAfterAPullIsSevenTimesLinkAge(t *testing.T) {
 
 		reasons, err := s.ExplainTags("app", m.tags("app"))
 		m.must(err)
-		const want = "kept until 2030-01-01 08:00 UTC for its use, rule 1"
+		const want = "kept until 2030-01-01 08:00 UTC because it was pulled, rule 1"
 		if got := reasons["old"].Reason; got != want {
 			m.Errorf("got %q, want %q", got, want)
 		}
