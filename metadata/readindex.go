@@ -51,7 +51,7 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 	retryAfter, lastErr := c.readState.retryAfter, c.readState.lastErr
 	c.readState.Unlock()
 	if time.Now().Before(retryAfter) {
-		return unconfirmedReadError(lastErr)
+		return c.ExplainLostQuorum(unconfirmedReadError(lastErr))
 	}
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
