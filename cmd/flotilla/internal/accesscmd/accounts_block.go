@@ -183,7 +183,7 @@ The account keeps its passwords. To give a name to another person, remove the ac
 			}
 			done, err := r.Client().ReleaseNames(c.Context(), in)
 			if err == nil {
-				err = cli.PrintChangeResult(c, asJSON, done, fmt.Sprintf("accounts unlinked from their old user IDs: %d; each is linked to the next user who logs in with its name", len(done.Names)))
+				err = cli.PrintChangeResult(c, asJSON, done, fmt.Sprintf("accounts released from their old user IDs: %d; each is linked to the next user who logs in with its name", len(done.Names)))
 			}
 			if err != nil {
 				return err

@@ -65,8 +65,8 @@ func TestScale(t *testing.T) {
 		nodes = append(nodes, n)
 	}
 	server := nodes[0].Addr()
-	want("no member is beyond the first 5", server, "--nodes=5")
-	want("no member is beyond the first 2", nodes[1].Addr(), "--nodes=2") // the others are of another StatefulSet
+	want("nothing to drain: no member is beyond the first 5", server, "--nodes=5")
+	want("nothing to drain: no member is beyond the first 2", nodes[1].Addr(), "--nodes=2") // the others are of another StatefulSet
 
 	nodes[3].Stop()
 	await(t, "the removal of the member that is down", func() error {
@@ -78,7 +78,7 @@ func TestScale(t *testing.T) {
 
 	push(t, nodes[2].Addr(), []byte("pushed before"))
 	want("set-2 has left the mesh", server, "--nodes=1", "--headless")
-	if out, err := scale(server, "--nodes=1"); err != nil || out != "no member is beyond the first 1\n" {
+	if out, err := scale(server, "--nodes=1"); err != nil || out != "nothing to drain: no member is beyond the first 1\n" {
 		t.Errorf("a second run: %v:\n%s", err, out)
 	}
 	if status, err := (&cli.Remote{Server: server, SecretFile: secret}).Client().Status(t.Context()); err != nil || len(status.Members) != 2 {
