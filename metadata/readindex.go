@@ -51,7 +51,7 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 	retryAfter, lastErr := c.readState.retryAfter, c.readState.lastErr
 	c.readState.Unlock()
 	if time.Now().Before(retryAfter) {
-		return unconfirmedReadError(lastErr)
+		return c.ExplainLostQuorum(unconfirmedReadError(lastErr))
 	}
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -65,7 +65,7 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 		c.readState.lastErr = err
 		c.readState.Unlock()
 	}
-	return unconfirmedReadError(err)
+	return c.ExplainLostQuorum(unconfirmedReadError(err))
 }
 
 // readIndexTimeout returns the timeout for obtaining one read index. It is longer if a voter is in another
@@ -123,7 +123,7 @@ func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, c.leaderWaitTimeout())
 	defer cancel()
 	if err := c.catchUpWithRetry(limited); err != nil {
-		return unconfirmedReadError(err)
+		return c.ExplainLostQuorum(unconfirmedReadError(err))
 	}
 	return nil
 }
@@ -448,7 +448,7 @@ func (c *Catalog) Writable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 	defer cancel()
 	if err := c.catchUpWithRetry(ctx); err != nil {
-		return oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err)
+		return c.ExplainLostQuorum(oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err))
 	}
 	return nil
 }

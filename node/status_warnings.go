@@ -50,7 +50,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		}
 	}
 	if down > 0 {
-		one := health.New(health.MembersDown, fmt.Sprintf("%d of %d members down", down, len(s.Members)))
+		one := health.New(health.MembersDown, admin.DescribeMembersDown(down, len(s.Members)))
 		one.PageText = describeDownMembers(s.Members, time.Now())
 		one.Problem, _, _ = strings.Cut(one.PageText, " since ")
 		if s.Votes.Down > 0 && s.Votes.Spare <= 0 {
@@ -74,10 +74,10 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		add(warnOfUnavailableBlobs(s))
 	}
 	if c.Unknown != "" && len(s.ZoneStatus) > 0 {
-		add(health.New(health.BlobsUncounted, "it is unknown which blobs are in one zone only: "+c.Unknown))
+		add(health.New(health.BlobsUncounted, "single-zone blobs cannot be counted: "+c.Unknown))
 	}
 	if c.Short > 0 && (!backlog.isNew || c.OnlyInBucket > 0) {
-		line := admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
+		line := admin.Pluralize(c.Short, "blob is under-replicated", "blobs are under-replicated")
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
 		}
@@ -125,7 +125,7 @@ func blockedRepairWarnings(c CopiesStatus, awaitingRemoval []metadata.Member) []
 		names = append(names, m.Name)
 	}
 	slices.Sort(names)
-	return []string{"the copies on " + health.AbbreviateNames(names) + " are not replaced, because so large an outage may be a broken link: " +
+	return []string{"the blobs on " + health.AbbreviateNames(names) + " are not being re-replicated, because so large an outage may be a network partition: " +
 		"the mesh waits for their return, or for flotilla remove"}
 }
 

@@ -71,9 +71,9 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 	}
 	if !isHealthExplained {
 		remedy := "see which members are down or cut off with flotilla status"
-		if status.Leader == "" {
+		if outage, _ := status.FindOutage(); outage.IsQuorumLost {
 			// The words are those of the warning no-quorum, so that they are printed once.
-			remedy = "start or reconnect the voters that are down; if they are lost permanently, fail over as flotilla recover --help describes"
+			remedy = outage.NextStep
 		}
 		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("%s", remedy)), found...)
 	}
@@ -121,7 +121,7 @@ func (d *doctor) checkReadiness(ctx context.Context) []finding {
 	case checks.Read != "ok":
 		return one(fault("unhealthy", "the node serves no pulls: %.300s", checks.Read).withRemedy("use another node, and ask an administrator to run flotilla status"))
 	case checks.Write != "ok":
-		return one(fault("unhealthy", "the node serves pulls, but takes no pushes: %.300s", checks.Write).withRemedy("ask an administrator to run flotilla status"))
+		return one(fault("unhealthy", "the node is read-only: %.300s", checks.Write).withRemedy("ask an administrator to run flotilla status"))
 	}
-	return one(passed("the node serves pulls, and takes pushes"))
+	return one(passed("the node serves pulls and accepts pushes"))
 }
