@@ -27,7 +27,7 @@ type LinkCost struct {
 	Whole []WholeLayer `json:"whole,omitempty"`
 }
 
-// Summarize returns a text such as "1.2 MiB crossed for 64.0 MiB (1.9 %)".
+// Summarize returns a text such as "downloaded 1.2 MiB instead of 64.0 MiB (98.1 % saved)".
 func (c LinkCost) Summarize() string {
 	switch {
 	case c.Sites == 0 && c.Unreported > 0:
@@ -35,11 +35,27 @@ func (c LinkCost) Summarize() string {
 	case c.Sites == 0:
 		return "no download reported"
 	case c.isDistortedByStops():
-		return fmt.Sprintf("%s crossed, %s of it for stopped downloads", FormatSize(c.Bytes), FormatSize(c.StoppedBytes))
+		return fmt.Sprintf("downloaded %s, of which %s for cancelled downloads", FormatSize(c.Bytes), FormatSize(c.StoppedBytes))
 	case !c.HasShare():
-		return FormatSize(c.Bytes) + " crossed so far"
+		return "downloaded " + FormatSize(c.Bytes) + " so far"
 	}
-	return fmt.Sprintf("%s crossed for %s (%s)", FormatSize(c.Bytes), FormatSize(c.Size), FormatShare(c.Bytes, c.Size))
+	return "downloaded " + FormatSize(c.Bytes) + " " + DescribeSaving(c.Bytes, c.Size)
+}
+
+// DescribeSaving compares the bytes of a download with the size of its blobs. It returns the words that follow the
+// bytes: "in full", or a text such as "instead of 64.0 MiB (98.1 % saved)".
+func DescribeSaving(bytes, size int64) string {
+	saved := 100 * float64(size-bytes) / float64(max(size, 1))
+	switch {
+	case saved <= -1:
+		return "for " + FormatSize(size) + " of layers (nothing saved)"
+	case saved < 0.1:
+		return "in full"
+	case bytes > 0:
+		// Rounding must not suggest that nothing was downloaded.
+		saved = min(saved, 99.9)
+	}
+	return fmt.Sprintf("instead of %s (%.1f %% saved)", FormatSize(size), saved)
 }
 
 // HasShare reports whether Bytes can be compared with Size.
@@ -50,14 +66,14 @@ func (c LinkCost) HasShare() bool {
 // isDistortedByStops tolerates a tenth, so that one stopped site does not hide the share of a fleet.
 func (c LinkCost) isDistortedByStops() bool { return c.StoppedBytes > c.Bytes/10 }
 
-// SummarizeSites is Summarize with the numbers of sites.
+// SummarizeSites is Summarize with the numbers of sites, such as "3 sites downloaded 12.0 MiB in full".
 func (c LinkCost) SummarizeSites() string {
 	text := c.Summarize()
 	if c.Sites > 0 {
-		text += " at " + Pluralize(c.Sites, "site", "sites")
+		text = Pluralize(c.Sites, "site", "sites") + " " + text
 	}
 	if c.Unfinished > 0 && c.Unfinished < c.Sites {
-		text += fmt.Sprintf(", unfinished at %d", c.Unfinished)
+		text += "; unfinished at " + Pluralize(c.Unfinished, "site", "sites")
 	}
 	if c.Unreported > 0 && c.Sites > 0 {
 		text += "; not reported"
@@ -98,6 +114,8 @@ type WholeLayer struct {
 
 // These reasons for a whole layer are named in code. The others are results of delta transfers too.
 const (
+	WholeNoBase         = "no_base"
+	WholeSmall          = "small"
 	WholeFastLink       = "fast"
 	WholeNotFetched     = "not_fetched" // only in a forecast
 	wholeUnknownEncoder = "unknown_encoder"
@@ -109,17 +127,17 @@ type explanation struct{ why, remedy string }
 // listExplanations returns the words for each reason why a layer crosses whole.
 func listExplanations() map[string]explanation {
 	return map[string]explanation{
-		"no_base":           {"the site has no similar layer", "none for a first version; otherwise keep the old version at the centre and pinned until the new one has arrived"},
+		WholeNoBase:         {"the site has no similar layer", "this is normal for a first version; for an update, keep the old version pinned and at the centre until the new one has arrived"},
 		wholeUnknownEncoder: {"the site cannot reproduce its compression", "upgrade the centre and the site, or push the layer with gzip"},
 		"unreadable_base":   {"its earlier version needs a zstd dictionary or a very large window", "push with gzip, or with zstd at its default level"},
-		"not_worth_it":      {"it differs too much from what the site has", "put files that rarely change into layers of their own, and do not compress or encrypt files inside a layer"},
-		"small":             {"it is too small for a delta", "none needed; a site of version 0.5 gets deltas only from 256 KiB, and later ones from 16 KiB"},
-		WholeFastLink:       {"the link was faster than a delta", "if its bytes cost money, give the site a --budget with flotilla edge set"},
+		"not_worth_it":      {"it differs too much from the site's layers for a delta", "put files that rarely change into layers of their own, and do not compress or encrypt files inside a layer"},
+		WholeSmall:          {"it is too small for a delta", "no action is needed; a site with flotilla 0.5 gets deltas only from 256 KiB, and later ones from 16 KiB"},
+		WholeFastLink:       {"the link is so fast that a delta would have taken longer", "if the link is metered, give the site a --budget with flotilla edge set"},
 		"busy":              {"a node was busy, or still fetching the layer", "give the site a --budget with flotilla edge set, so that it waits for the delta, and pin the image before clients pull it"},
 		"disk_full":         {"a disk had no room for the unpacked layers", "free disk space at the site and at the centre"},
 		"broken":            {"the delta failed", "read the site's log, and check whether a proxy cuts or changes responses"},
-		"unsupported":       {"the site or the centre makes no deltas", "remove --deltas never from their nodes, and upgrade old ones"},
-		WholeNotFetched:     {"the centre does not have it yet, so this is the most that it can take", "pull the image through the centre, and ask again"},
+		"unsupported":       {"the site or the centre has deltas turned off, or is too old for them", "remove --deltas never from their nodes, and upgrade old ones"},
+		WholeNotFetched:     {"the centre does not have it yet, so its full size is assumed", "pull the image through the centre, and ask again"},
 		wholeOther:          {"the site gave no reason that this version knows", "upgrade the centre, or see flotilla status at the site"},
 	}
 }

@@ -66,7 +66,7 @@ func (g ReleaseGroup) DescribeWayBack() string {
 	const recall = "block the bad image with flotilla block add NAME@DIGEST --reason TEXT --rollback"
 	switch g.Kind {
 	case ReleasesOfList:
-		return "add the pin again with the earlier list, or " + recall
+		return "add the pin again with the earlier image list, or " + recall
 	case ReleasesOfNewest:
 		return "give the earlier images a new, higher version tag, or " + recall
 	}
@@ -109,14 +109,14 @@ func (r Release) ListNotes() (notes []string) {
 	}
 	add(r.Current, "current")
 	add(r.HasPods(), r.DescribeRuns())
-	add(r.Staged.Count > 0, fmt.Sprint("staged at ", r.Staged.Count))
-	add(r.Recall, "recall")
-	add(r.ReturnsTo != "", "back to "+r.ReturnsTo)
-	add(r.TakenBack, "taken back")
+	add(r.Staged.Count > 0, "staged at "+Pluralize(r.Staged.Count, "site", "sites"))
+	add(r.Recall, "recall of a blocked image")
+	add(r.ReturnsTo != "", "rollback to "+r.ReturnsTo)
+	add(r.TakenBack, "rolled back")
 	add(r.Blocked, "blocked")
 	add(r.Incomplete, "incomplete")
-	add(r.Guessed, "guessed")
-	add(r.Pushes > 0, fmt.Sprint(r.Pushes, " pushes"))
+	add(r.Guessed, "inferred from push times")
+	add(r.Pushes > 0, fmt.Sprintf("made of %d pushes", r.Pushes))
 	return notes
 }
 
@@ -200,7 +200,7 @@ func (c ReleaseChange) DescribeSites() string {
 	if c.Paused.Count == 0 {
 		return c.Sites.String()
 	}
-	return fmt.Sprintf("%s; %d paused", c.Sites, c.Paused.Count)
+	return fmt.Sprintf("%s; %d more after flotilla edge resume", c.Sites, c.Paused.Count)
 }
 
 // RollbackRequest is the body of POST /flotilla/v1/releases/rollback. A GET takes all but Plan as parameters.

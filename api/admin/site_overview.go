@@ -25,7 +25,7 @@ func (s IndirectSites) DescribeConfirmations() string {
 	if s.Sites.Count == 0 {
 		return ""
 	}
-	return "confirmations also cover " + s.describePlace() + ": a site confirms only after its own sites"
+	return "confirmations also cover " + s.describePlace() + ": a site confirms only after its downstream sites have"
 }
 
 func (s IndirectSites) describePlace() string {
@@ -34,7 +34,7 @@ func (s IndirectSites) describePlace() string {
 	if s.Below.Count <= min(len(s.Below.Names), maxNames) {
 		place = strings.Join(s.Below.Names, " and ")
 	}
-	return Pluralize(s.Sites.Count, "site", "sites") + " below " + place
+	return Pluralize(s.Sites.Count, "site", "sites") + " downstream of " + place
 }
 
 // FleetOverview is what the first page shows of a centre. A part is zero if it is not known, or the viewer may not see it.

@@ -45,9 +45,9 @@ func (c *RunCounts) CountSite(state RunState) {
 // are not worth showing.
 func (c RunCounts) HasPods() bool { return c.Running+c.Unready > 0 }
 
-// DescribeRuns returns a text such as "running at 3, not ready at 1".
+// DescribeRuns returns a text such as "running at 3 sites, not ready at 1".
 func (c RunCounts) DescribeRuns() string {
-	parts := []string{fmt.Sprint("running at ", c.Running)}
+	parts := []string{"running at " + Pluralize(c.Running, "site", "sites")}
 	if c.Unready > 0 {
 		parts = append(parts, fmt.Sprint("not ready at ", c.Unready))
 	}
@@ -77,7 +77,7 @@ type BlockRuns struct {
 	Machines []string `json:"machines,omitempty"`
 }
 
-// String returns a text such as "2 sites, 1 unknown", or "-".
+// String returns a text such as "2 sites, unknown at 1 site", or "-".
 func (r BlockRuns) String() string {
 	if !r.Checked {
 		return "unknown"
@@ -90,7 +90,7 @@ func (r BlockRuns) String() string {
 		parts = append(parts, Pluralize(r.Sites.Count, "site", "sites"))
 	}
 	if r.Unknown > 0 {
-		parts = append(parts, fmt.Sprint(r.Unknown, " unknown"))
+		parts = append(parts, "unknown at "+Pluralize(r.Unknown, "site", "sites"))
 	}
 	if len(parts) == 0 {
 		return "-"

@@ -2,6 +2,8 @@ package admin
 
 import (
 	"cmp"
+	"regexp"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -36,6 +38,26 @@ func (t TagAtSite) String() string {
 	return t.DescribeServed() + " → " + t.DescribeListed()
 }
 
+// desiredVersions matches an arrow of Site.Serves, with the versions after it.
+var desiredVersions = regexp.MustCompile(` → (\d+ versions|[^ ,]+(?: \+ [^ ,]+)*)`)
+
+// DescribeServes returns Serves with words in place of its arrows, such as "v1 (desired: v2, downloaded)".
+func (s Site) DescribeServes() string {
+	if s.State == SiteStaged {
+		return desiredVersions.ReplaceAllString(s.Serves, " (desired: $1, downloaded)")
+	}
+	return desiredVersions.ReplaceAllString(s.Serves, " (desired: $1)")
+}
+
+// SummarizeServes is DescribeServes for a table that also shows the state, such as "v1, desired v2".
+func (s Site) SummarizeServes() string {
+	// Commas separate the repositories, and a remark in brackets is about the served versions.
+	if strings.Contains(s.Serves, ",") || strings.HasSuffix(s.Serves, ")") {
+		return desiredVersions.ReplaceAllString(s.Serves, " (desired: $1)")
+	}
+	return desiredVersions.ReplaceAllString(s.Serves, ", desired $1")
+}
+
 // FollowTime says when a site will serve the images of a change, according to its last report.
 type FollowTime string
 
@@ -61,11 +83,11 @@ func FollowTimes() []FollowTime {
 // Describe returns the time in words. It returns a value of a later version as it is.
 func (t FollowTime) Describe() string {
 	words := map[FollowTime]string{
-		FollowsAlready:       "already there",
-		FollowsAtOnce:        "at once",
+		FollowsAlready:       "already on these images",
+		FollowsAtOnce:        "immediately",
 		FollowsAfterDownload: "after a download",
-		FollowsAtPoll:        "after the next poll",
-		FollowsAtWindow:      "when the window or budget allows",
+		FollowsAtPoll:        "at the next contact",
+		FollowsAtWindow:      "when the download window or budget allows",
 		FollowsAfterResume:   "after flotilla edge resume",
 		FollowsWithBundle:    "with the next bundle",
 		FollowsUnknown:       "at an unknown time",

@@ -106,11 +106,11 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its layers are not included", image.Name(), block.Reason))
 	}
 	if len(content.Missing) > 0 {
-		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s lacks %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.Missing, ", ")))
+		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is exported without %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.Missing, ", ")))
 	}
 	for _, blob := range content.Blobs {
 		if err := b.addBlob(ctx, image.Repo, blob.Digest); errors.Is(err, oci.ErrBlobUnknown) {
-			return oci.ErrBlobUnknown.Because("%s cannot be exported, because the mesh lacks its blob %s; see flotilla broken", image.Name(), blob.Digest)
+			return oci.ErrBlobUnknown.Because("%s cannot be exported, because the mesh is missing its blob %s; see flotilla broken", image.Name(), blob.Digest)
 		} else if err != nil {
 			return fmt.Errorf("%s: %w", image.Name(), err)
 		}

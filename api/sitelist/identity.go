@@ -54,7 +54,7 @@ func (i Identity) Check() error {
 	case len(i.Names) > MaxNames:
 		return fmt.Errorf("a centre has at most %d names", MaxNames)
 	case len(i.CA) > maxCABytes:
-		return fmt.Errorf("the certificate authorities take more than %d KiB: sites trust those of their system anyway", maxCABytes>>10)
+		return fmt.Errorf("the CA certificates are larger than %d KiB: omit the public ones, which sites already trust", maxCABytes>>10)
 	case len(i.BundleKeys) > MaxKeys, len(i.RetiredKeys) > MaxKeys, slices.ContainsFunc(slices.Concat(i.BundleKeys, i.RetiredKeys), isTooLong):
 		return errors.New("the centre's keys are too many or too long")
 	}

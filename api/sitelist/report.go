@@ -114,12 +114,12 @@ type OwnSites struct {
 
 // DescribeProgress returns the clause that follows the number of the sites.
 func (s OwnSites) DescribeProgress() string {
-	text := "of which none is behind"
+	text := "all in sync"
 	if s.Behind > 0 {
-		text = fmt.Sprintf("of which %d may be behind", s.Behind)
+		text = fmt.Sprintf("of which %d may be out of sync", s.Behind)
 	}
 	if s.Centres > 0 {
-		text += fmt.Sprintf(", and further sites below %d", s.Centres)
+		text += fmt.Sprintf(", and %d with further downstream sites", s.Centres)
 	}
 	return text
 }

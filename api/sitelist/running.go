@@ -24,9 +24,9 @@ func (s RunningSummary) CountUnstored() int { return max(0, s.Images-s.Held-s.Bl
 
 // String returns the summary as one line.
 func (s RunningSummary) String() string {
-	machines := fmt.Sprintf("%d of %d machines use the mesh", s.UsingMesh, s.Machines)
+	machines := fmt.Sprintf("%d of %d Kubernetes nodes pull through the mesh", s.UsingMesh, s.Machines)
 	if s.Machines == 0 {
-		machines = "no machine has reported lately"
+		machines = "no Kubernetes node has reported recently"
 	}
 	blocked := ""
 	if s.Blocked > 0 {

@@ -71,11 +71,11 @@ func (s Settings) WithNewTagsHeld() Settings {
 func (s Settings) Check() error {
 	switch {
 	case s.Rate != 0 && s.Rate < MinRate:
-		return fmt.Errorf("a rate is at least %d bytes per second, or 0 for no limit", MinRate)
+		return fmt.Errorf("a rate must be at least %d bytes per second, or 0 for no limit", MinRate)
 	case s.Budget < 0:
 		return errors.New("a budget cannot be negative")
 	case s.Every != 0 && (s.Every < MinEvery || s.Every > MaxEvery):
-		return errors.New("the interval between polls is between one minute and 7 days, or 0 for long polling")
+		return errors.New("the interval between polls must be between one minute and 7 days, or 0 to stay connected")
 	case !isID(s.TimeZone):
 		return fmt.Errorf("%.80q is not a time zone, such as Europe/Berlin", s.TimeZone)
 	case !isID(s.Resume.Centre) || !isID(s.Resume.Hash):
@@ -113,7 +113,7 @@ func ParseWindowOfAtLeast(text string, minLength time.Duration) (Window, error) 
 	to, toErr := time.Parse("15:04", strings.Replace(second, "24:00", "00:00", 1))
 	w := Window{Opens: sinceMidnight(from), Length: (to.Sub(from) + oneDay) % oneDay}
 	if fromErr != nil || toErr != nil || w.Length < minLength {
-		return Window{}, fmt.Errorf("%.80q is not a part of the day of at least %.0f minutes, such as 22:00-06:00", text, minLength.Minutes())
+		return Window{}, fmt.Errorf("%.80q is not a daily time window of at least %.0f minutes, such as 22:00-06:00", text, minLength.Minutes())
 	}
 	return w, nil
 }

@@ -20,7 +20,7 @@ type Fleet interface {
 	CountUnconfirmed(own []admin.Block) int
 	// ListLostBlocks uses only what this node knows. Like SurveyBlocks, it repeats what the sites last reported.
 	ListLostBlocks() []admin.LostBlock
-	// ListBlockedTags returns, sorted, the tags that are pinned for sites and name a blocked image.
+	// ListBlockedTags returns, sorted, the tags that are pinned for sites and point to a blocked image.
 	ListBlockedTags() []sitelist.Name
 	CountSites() int
 	// CountUnheardSinceRestore counts the sites whose last report is from before a restore or a recovery.
@@ -132,7 +132,7 @@ func describeUnconfirmedMembers(names []string) []string {
 // TagWarnings returns the line for flotilla status about pinned tags that are blocked. Like Warnings, it names none.
 func (s *Service) TagWarnings() []string {
 	if n := len(s.cfg.Fleet.ListBlockedTags()); n > 0 {
-		return []string{fmt.Sprintf("tags that are pinned for sites and name a blocked image: %d; flotilla block list names them", n)}
+		return []string{fmt.Sprintf("tags that are pinned for sites and point to a blocked image: %d; flotilla block list names them", n)}
 	}
 	return nil
 }
@@ -152,7 +152,7 @@ func (s *Service) Warnings() (lines []string) {
 		lines = append(lines, fmt.Sprintf("sites that have not confirmed a block, and may serve its image: %d; flotilla block list names them", n))
 	}
 	if n := len(s.ListLostBlocks()); n > 0 {
-		lines = append(lines, fmt.Sprintf("blocks that sites keep and this mesh has lost, so that it serves their images: %d; flotilla block list names them", n))
+		lines = append(lines, fmt.Sprintf("images that sites still block, but that this mesh serves because it has lost the block: %d; flotilla block list names them", n))
 	}
 	return append(lines, s.describeOnlyReceived()...)
 }
@@ -181,7 +181,7 @@ func (s *Service) countOnlyReceived() (n int) {
 func (s *Service) describeEffectOnSites() (lines []string) {
 	states, _ := s.cfg.Fleet.CountStates()
 	// A ship, and a site that has left this centre for another, stay held.
-	const passesHold = "that serve the image switch to what its tag names here, in spite of their hold; " +
+	const passesHold = "that serve the image switch to the tag's current image at the centre, although they are held; " +
 		"check with flotilla where IMAGE --site SITE, because flotilla edge resume would move their other tags too"
 	if n := states[admin.SiteHeld]; n > 0 {
 		lines = append(lines, fmt.Sprintf("held sites: %d; after a restore, connected ones %s", n, passesHold))

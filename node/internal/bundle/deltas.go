@@ -67,7 +67,7 @@ func (r *importRun) planDeltas(ctx context.Context) error {
 		}
 		for _, base := range delta.Bases {
 			if base != oci.EmptyDeltaBase && !r.cfg.Blobs.HasLiveCopy(ctx, base) {
-				return oci.ErrBlobUnknown.Because("the bundle has a layer of %s as a delta, and the site lacks its base %s: "+
+				return oci.ErrBlobUnknown.Because("the bundle has a layer of %s as a delta, and the site does not have its base layer %s: "+
 					"import the earlier bundle first, or export one with a new inventory", repos[0], base)
 			}
 		}

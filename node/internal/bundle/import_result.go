@@ -88,7 +88,7 @@ func (r *importRun) findBlockedTags(names []sitelist.Name) (map[sitelist.Name]st
 		case err != nil:
 			return nil, err
 		case len(r.plan.missing[name]) > 0:
-			obstacles[name] = "the mesh lacks a part of the image"
+			obstacles[name] = "a part of the image is missing"
 		case current.Digest != "" && r.cfg.IsImmutable(name.Repo, name.Tag):
 			obstacles[name] = "tag " + name.Tag + " is immutable"
 		default:
@@ -101,7 +101,7 @@ func (r *importRun) findBlockedTags(names []sitelist.Name) (map[sitelist.Name]st
 	for _, name := range names {
 		image, _ := r.bundle.List.Find(name)
 		if blocker, ok := blockedGroups[image.Group]; ok && obstacles[name] == "" {
-			obstacles[name] = "it switches together with " + blocker.String()
+			obstacles[name] = "it switches atomically with " + blocker.String()
 		}
 	}
 	return obstacles, nil

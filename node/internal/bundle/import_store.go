@@ -133,7 +133,7 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	}
 	lacking = r.lackingBytes(ctx)
 	if lacking > 0 && !hasCache {
-		return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
+		return oci.ErrDiskFull.Because("the bundle needs %s more disk space than the node has: free space, or export fewer tags", r.cfg.FormatSize(lacking))
 	}
 	return nil
 }

@@ -32,9 +32,9 @@ const (
 func (h hold) describe() string {
 	switch h {
 	case holdCentre:
-		return "the centre was restored, recovered or replaced, so tags are added, but not moved or removed"
+		return "safety check: the centre was restored, recovered or replaced, so tags are added, but not moved or removed"
 	case holdRemoval:
-		return "the list drops more than half of the tags, so none is removed"
+		return "safety check: the change would remove more than half of the tags, so none is removed"
 	}
 	return ""
 }

@@ -135,10 +135,10 @@ type IncompleteTag struct {
 }
 
 // errSuperseded ends a pass whose list is no longer the newest.
-var errSuperseded = oci.ErrConflict.Because("a newer site list has arrived meanwhile")
+var errSuperseded = oci.ErrConflict.Because("newer desired tags have arrived meanwhile")
 
 // errNotCopied is the failure of images that Apply leaves to the poller.
-var errNotCopied = errors.New("it has not been copied from the centre yet")
+var errNotCopied = errors.New("it has not been downloaded from the centre yet")
 
 // Apply stores a whole list unless a newer one is known, switches the tags whose images and groups are
 // complete, and prunes. Images that cannot be completed are in the result, and are no error.

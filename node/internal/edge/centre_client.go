@@ -61,7 +61,7 @@ type statusError struct {
 
 func (e *statusError) Error() string {
 	if e.message == "" {
-		return fmt.Sprintf("the centre, or a proxy before it, answers with status %d", e.status)
+		return fmt.Sprintf("the centre, or a proxy in front of it, answers with status %d", e.status)
 	}
 	return "the centre answers: " + e.message
 }
@@ -75,7 +75,7 @@ func isRefusal(err error) bool {
 // errCut marks a request that was sent, and ended without an answer from the centre.
 var errCut = errors.New("the request was cut off")
 
-var errUnknownAuthority = errors.New("the centre's certificate is from an unknown authority: name that with --edge-ca")
+var errUnknownAuthority = errors.New("the centre's certificate is from an unknown CA: give its certificate with --edge-ca")
 
 // connectError marks a request that was not sent.
 type connectError struct{ error }
@@ -228,7 +228,7 @@ func (c *centreClient) identify(ctx context.Context) (meshID string, err error) 
 	if failure, ok := errors.AsType[*statusError](err); ok && isRefusal(err) {
 		return failure.meshID, nil
 	}
-	return "", cmp.Or(err, errors.New("something else than a centre answers"))
+	return "", cmp.Or(err, errors.New("the server that answers is not a flotilla centre"))
 }
 
 func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest) (response sitelist.EnrolResponse, err error) {

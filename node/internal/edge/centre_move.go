@@ -138,7 +138,7 @@ func (f *follower) adoptAddress(ctx context.Context, as credentials, offered add
 	hasMoved = next != f.route.address
 	if hasMoved {
 		if err := f.checkSameCentre(ctx, as, next); err != nil {
-			return false, fmt.Errorf("the new URL or authority is not used: %w", err)
+			return false, fmt.Errorf("the new URL or CA is not used: %w", err)
 		}
 	}
 	err = updateCentreRecord(ctx, f.cfg.Settings, func(r *centreRecord) {
@@ -163,7 +163,7 @@ func (f *follower) checkSameCentre(ctx context.Context, as credentials, next add
 	list := f.storedScope().List
 	switch meshID, err := centre.identify(ctx); {
 	case errors.Is(err, errUnknownAuthority):
-		return fmt.Errorf("the certificate of %s is from another authority", next.URL)
+		return fmt.Errorf("the certificate of %s is from another CA", next.URL)
 	case err != nil:
 		return err
 	case !strings.HasPrefix(list.Centre, meshID+"/"):

@@ -24,9 +24,9 @@ const (
 
 var (
 	errNoContact = errors.New("the centre has not answered since this node started")
-	errOffline   = errors.New("the upstream * is offline, so clients may push and tags do not follow the list: run flotilla upstream online '*'")
+	errOffline   = errors.New("the upstream * is offline, so clients may push and tags are not syncing from the centre: run flotilla upstream online '*'")
 	errNotPoller = errors.New("only the node that polls the centre downloads within the site's limits")
-	errRevoked   = errors.New("the centre refuses this site")
+	errRevoked   = errors.New("the centre rejects this site's credential")
 )
 
 // copyState is the progress of the copies.

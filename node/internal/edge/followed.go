@@ -51,9 +51,9 @@ func (s *Site) CheckStocked() (isSite bool, err error) {
 	case s.cfg.URL == "" && !hasCentre && (stored.List.Hash == "" || stored.IsPolled):
 		return false, oci.ErrUnavailable.Because("this mesh follows no centre, and has imported no bundle for a site")
 	case stored.List.Hash == "":
-		return true, oci.ErrUnavailable.Because("this site has no list from its centre: see flotilla edge status")
+		return true, oci.ErrUnavailable.Because("this site has not received its desired tags from the centre: see flotilla edge status")
 	case stored.Complete == "":
-		return true, oci.ErrUnavailable.Because("this site lacks listed images: see flotilla edge status")
+		return true, oci.ErrUnavailable.Because("this site is out of sync, because pinned images are missing: see flotilla edge status")
 	}
 	return true, nil
 }

@@ -168,7 +168,7 @@ func stageOrTrimLedger(p *settings.Plan, l *ledger, text []byte, oldParts int) e
 	if err := stageLedger(p, text, oldParts); !errors.Is(err, errLedgerTooLarge) {
 		return err
 	}
-	return oci.ErrDenied.Because("the site lists of this mesh are too large to store: pin fewer tags")
+	return oci.ErrDenied.Because("this site has too many desired tags to store: pin fewer tags")
 }
 
 // stageLedger compresses text and adds it to p in parts, replacing the stored parts, of which there are

@@ -99,7 +99,7 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 		return nil, err
 	}
 	if view.Scopes[opts.Scope] == nil {
-		return nil, oci.ErrUnavailable.Because("this node does not have the site list yet")
+		return nil, oci.ErrUnavailable.Because("this node does not have the site's desired tags yet")
 	}
 	p := &pass{
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
@@ -435,7 +435,7 @@ func (e *entry) describeWhyIncomplete() IncompleteTag {
 	}
 	tag := describeIncomplete(e.Image, 0, nil)
 	if i := slices.IndexFunc(e.group.entries, func(other *entry) bool { return !other.isCopied }); i >= 0 {
-		tag.Message = "it switches together with " + e.group.entries[i].Name().String()
+		tag.Message = "it switches atomically with " + e.group.entries[i].Name().String()
 	}
 	return tag
 }

@@ -213,9 +213,9 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	isOlder, err := p.cfg.Applier.acceptList(ctx, list, ApplyOptions{}, p.clock.now())
 	switch {
 	case err != nil:
-		return false, unusableListError{fmt.Errorf("the site list cannot be stored: %w", err)}
+		return false, unusableListError{fmt.Errorf("the desired tags cannot be stored: %w", err)}
 	case isOlder:
-		return false, unusableListError{fmt.Errorf("the centre sends list number %d, but the site has had number %d", list.Index, have.Index)}
+		return false, unusableListError{fmt.Errorf("the centre sends revision %d of the desired tags, but the site already has revision %d", list.Index, have.Index)}
 	}
 	return list.Hash != have.Hash || list.Directed().Hash != have.Directed().Hash, p.recordAnswer(ctx, received.Directives)
 }

@@ -17,8 +17,8 @@ type waitError struct {
 func (e waitError) Error() string { return e.message }
 
 var (
-	errHeld        = waitError{sitelist.ReasonHeld, "the list is held"}
-	errNotImported = errors.New("the mesh lacks a part of the image")
+	errHeld        = waitError{sitelist.ReasonHeld, "a safety check has stopped the change"}
+	errNotImported = errors.New("a part of the image is missing")
 )
 
 // isAbsent reports whether err says that a source does not have a manifest or a blob.

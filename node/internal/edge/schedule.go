@@ -78,10 +78,10 @@ func (s schedule) checkOpen(now time.Time, usedToday int64) error {
 	now = now.In(s.location)
 	if !s.window.Contains(now) || !s.window.Contains(now.Add(-s.delay)) {
 		opens := time.Time{}.Add(s.window.Opens + s.delay + time.Minute - time.Second).Format("15:04")
-		return waitError{sitelist.ReasonWindow, fmt.Sprintf("the window %s (%s) is closed; this site starts by %s", s.Window, s.location, opens)}
+		return waitError{sitelist.ReasonWindow, fmt.Sprintf("the download window %s (%s) is closed; downloads start by %s", s.Window, s.location, opens)}
 	}
 	if s.Budget > 0 && usedToday >= s.Budget {
-		return waitError{sitelist.ReasonBudget, fmt.Sprintf("today's budget is used up; it is renewed at midnight (%s)", s.location)}
+		return waitError{sitelist.ReasonBudget, fmt.Sprintf("today's download budget is used up; it is renewed at midnight (%s)", s.location)}
 	}
 	return nil
 }

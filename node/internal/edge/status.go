@@ -79,7 +79,7 @@ func decideState(link linkState, report sitelist.Report, isKnown bool) (state, p
 	case link.as.name == "":
 		return admin.EdgeEnrolling, problem
 	case link.isRevoked:
-		return admin.EdgeRevoked, "the centre refuses this site, which keeps serving its images: run flotilla edge add " + link.as.name +
+		return admin.EdgeRevoked, "the centre rejects this site's credential; the site keeps serving its images: run flotilla edge add " + link.as.name +
 			" --allow PATTERN at the centre, with --replace if it still lists the site, and put the new token into the file of --edge-token-file"
 	case link.pollErr != nil && !isUnusable, link.lastContact.IsZero():
 		return admin.EdgeDisconnected, problem
@@ -142,9 +142,9 @@ func (s *Site) findStatus(ctx context.Context, isThorough bool) (admin.EdgeStatu
 	status.Centre = s.cfg.URL
 	status.Name = record.Name
 	status.State = admin.EdgeDisconnected
-	status.Problem = "no node follows the centre: that takes one with --edge-of, a quorum and a writable disk"
+	status.Problem = "not syncing with the centre: that requires a node with --edge-of, a quorum and a writable disk"
 	if s.cfg.URL != "" {
-		status.Problem = "no node follows the centre: this one is starting, or lacks a quorum or a writable disk"
+		status.Problem = "not syncing with the centre: this node is starting, or has no quorum or no writable disk"
 	}
 	return status, nil
 }
@@ -162,7 +162,7 @@ func (s *Site) Warnings(ctx context.Context) (lines []string) {
 		lines = append(lines, fmt.Sprintf("this site is %s: %s", status.State, status.Problem))
 	}
 	if problem := status.Report.IdentityProblem; problem != "" {
-		lines = append(lines, "this site cannot follow a change at its centre: "+problem)
+		lines = append(lines, "this site cannot apply its centre's new URL, CA or key: "+problem)
 	}
 	if ahead := status.ClockAhead; ahead.Abs() >= clockWarningOffset {
 		lines = append(lines, fmt.Sprintf("the clock of %s differs from the centre's by %s: set it; windows and budgets use the centre's time", status.Poller, ahead.Abs()))

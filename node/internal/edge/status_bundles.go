@@ -17,7 +17,7 @@ import (
 const adviceForImport = "import the bundle that is missing, or one that was exported with a new flotilla bundle inventory"
 
 var (
-	errNotSwitched = errors.New("the tag does not name the listed image")
+	errNotSwitched = errors.New("the tag does not point to the desired image")
 	errUnfinished  = errors.New("the last import has not finished, or a later bundle overrides it")
 	errNoSite      = oci.ErrNotFound.Because("this mesh follows no centre: start it with --edge-of, import a bundle, or run flotilla edge list at a centre")
 )

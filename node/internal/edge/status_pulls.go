@@ -50,9 +50,9 @@ func (s *Site) listTagsWithoutImage(ctx context.Context, status admin.EdgeStatus
 		case oci.IsBlocked(a.checkBlocks(ctx, image)):
 			tags.Add(name.String(), admin.WhyBlocked)
 		case reason == sitelist.ReasonMissingAtCentre:
-			tags.Add(name.String(), "the centre lacks a part of its image")
+			tags.Add(name.String(), "a part of its image is missing at the centre")
 		case status.ByBundles:
-			tags.Add(name.String(), "no bundle has brought its image")
+			tags.Add(name.String(), "no imported bundle contained its image")
 		case status.State == admin.EdgeDisconnected || status.State == admin.EdgeRevoked:
 			tags.Add(name.String(), "its image has not arrived, and the site is "+status.State)
 		}

@@ -76,13 +76,13 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	switch {
 	case v.hasOtherMachine():
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == "":
-		why = "its version cannot block images: upgrade it"
+		why = "its flotilla version cannot block images: upgrade it"
 	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
-		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a site that follows it, may lack one: "+
+		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a downstream site, may be missing one: "+
 			"run flotilla block list there", confirmed, all)
 	case !v.site.isEnrolled():
-		why = "it needs a new bundle, and its inventory must come back"
+		why = "it is air-gapped: import a new bundle there, then record its inventory with flotilla bundle report"
 	default:
 		why = fmt.Sprintf("blocks confirmed: %d of %d", confirmed, all)
 	}

@@ -44,7 +44,7 @@ func NewIdentitySource(listKeys func(settings.Reader) (current, retired []string
 // sites that have failed try again.
 func (c *Centre) EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error) {
 	if c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return admin.SitesChanged{}, oci.ErrUnsupported.Because("sites get names, a URL and authorities only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
+		return admin.SitesChanged{}, oci.ErrUnsupported.Because("sites get host names, a URL and CA certificates only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
 	}
 	result, err := settings.Update(ctx, c.cfg.Settings, actor, func(p *settings.Plan) error {
 		identity, err := loadStoredIdentity(p)
@@ -127,9 +127,9 @@ func (v siteView) trust() (state, why string) {
 	case !v.isInUse():
 		return admin.TrustRequested, "it has not enrolled, and has sent no inventory"
 	case v.hasOtherMachine():
-		return admin.TrustRequested, "another machine uses its name"
+		return admin.TrustRequested, "another machine uses the same site name"
 	case !v.known.Reported.IsZero() && !v.known.isFromInventory() && report.Directives == "":
-		return admin.TrustUnsupported, "its version takes no names, URL, authority or key from the centre: upgrade it"
+		return admin.TrustUnsupported, "its flotilla version cannot receive host names, a URL, a CA or a key from the centre: upgrade it"
 	case report.Identity == "" || report.Identity != v.identityHash:
 		return admin.TrustRequested, "it has not reported since the change"
 	case report.IdentityProblem != "":
@@ -207,5 +207,5 @@ func (c *Centre) TrustWarnings() []string {
 	if n == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("sites that have not confirmed the centre's URL, authority or bundle key: %d; flotilla edge trust show names them", n)}
+	return []string{fmt.Sprintf("sites that have not applied the centre's new URL, CA or bundle key: %d; flotilla edge trust show names them", n)}
 }

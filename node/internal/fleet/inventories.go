@@ -131,9 +131,9 @@ func (v siteView) isUnlinked() bool { return !v.site.isEnrolled() && v.known.isF
 // explainWaitForBundle says what an unlinked site with an outdated report waits for.
 func (v siteView) explainWaitForBundle() string {
 	if v.sent.Count == 0 || v.sent.endsWithOther(v.list.hash) {
-		return "its list has changed: export a bundle for it"
+		return "its desired tags have changed: export a bundle for it"
 	}
-	return "no inventory has confirmed its last bundle"
+	return "the import of its last bundle is not confirmed: record its inventory with flotilla bundle report"
 }
 
 // FindOldestInventory returns the time of the oldest last report among the sites without a link, or the zero time.

@@ -270,7 +270,7 @@ func mergeEntries(pins []*offer.Result, mayPull func(repo string) bool, mode fal
 		image.Group = groups.find(image.Group)
 		groupSizes[image.Group]++
 		if image.Group != "" && groupSizes[image.Group] > sitelist.MaxGroupSize {
-			return &content{err: fmt.Errorf("overlapping pins make more than %d tags switch together", sitelist.MaxGroupSize)}
+			return &content{err: fmt.Errorf("overlapping pins make more than %d tags switch atomically", sitelist.MaxGroupSize)}
 		}
 		images = append(images, image)
 	}
@@ -367,7 +367,7 @@ func (c *Centre) ListForSite(ctx context.Context, name string) (sitelist.List, e
 	}
 	list := e.listFor(s)
 	if list.content.err != nil {
-		return sitelist.List{}, oci.ErrDenied.Because("the site %s has no list: %v", name, list.content.err)
+		return sitelist.List{}, oci.ErrDenied.Because("the desired tags of the site %s cannot be determined: %v", name, list.content.err)
 	}
 	if err := c.recordSent(ctx, dispatch{site: name, hash: list.hash, index: e.index.Load()}); err != nil {
 		return sitelist.List{}, err

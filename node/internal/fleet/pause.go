@@ -38,7 +38,7 @@ func (c *Centre) PauseSites(ctx context.Context, actor string, sites admin.SiteS
 	// The pause is stored, so a failure to read the sites must not make it look failed.
 	warnings, err := c.describeTagsPastPause(sites, holdsNewTags)
 	if err != nil {
-		warnings = []string{fmt.Sprint("cannot tell whether new tags pass the pause: ", err)}
+		warnings = []string{fmt.Sprint("cannot tell whether new tags will appear at the paused sites: ", err)}
 	}
 	result.Warnings = append(result.Warnings, warnings...)
 	result.HoldsNewTags = holdsNewTags
@@ -64,7 +64,7 @@ func (c *Centre) describeTagsPastPause(sites admin.SiteSelector, holdsNewTags bo
 		}
 		if selectsNewTags(row.Value) && slices.ContainsFunc(views, isUnheld) {
 			warnings = append(warnings, fmt.Sprintf(
-				"new tags of the pin %s still appear at paused sites, where version ranges select them; to prevent that, pause with --hold-new-tags", row.Value))
+				"new tags of the pin %s still appear at paused sites, where semver ranges can select them; to prevent that, pause with --hold-new-tags", row.Value))
 			break
 		}
 	}
@@ -77,7 +77,7 @@ func (c *Centre) describeTagsPastPause(sites admin.SiteSelector, holdsNewTags bo
 	}
 	if len(older) > 0 {
 		slices.Sort(older)
-		warnings = append(warnings, fmt.Sprintf("sites before version 0.10.0 do not hold new tags; upgrade %s", admin.AbbreviateNames(older, maxNamedOlderSites)))
+		warnings = append(warnings, fmt.Sprintf("sites before version 0.10.0 ignore --hold-new-tags; upgrade %s", admin.AbbreviateNames(older, maxNamedOlderSites)))
 	}
 	return warnings, nil
 }
@@ -146,11 +146,11 @@ func (v siteView) describePause() string {
 	case pause == admin.PauseRequested:
 		return "it has not confirmed the pause yet"
 	case pause == admin.PauseUnsupported:
-		return "its version cannot pause, so its tags keep moving: upgrade it"
+		return "its flotilla version cannot pause, so its tags keep switching: upgrade it"
 	case v.ignoresHeldTags():
-		return "paused, but its version does not hold new tags: upgrade it"
+		return "paused, but its flotilla version ignores --hold-new-tags: upgrade it"
 	case v.site.Settings.HoldsNewTags():
-		return "paused, and holds new tags"
+		return "paused, and new tags are withheld"
 	}
 	return "paused"
 }

@@ -164,7 +164,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 	if _, isMirrored := resolve(p.Repo); isMirrored && isExact(p) {
 		plan.Warnf("%s is mirrored: while its upstream is online, this mesh fetches the tag from there and follows it", p.Repo)
 	} else if isMirrored && p.List == "" {
-		plan.Warnf("%s is mirrored: sites get only the tags that this mesh holds, so keep them current with flotilla sync add", p.Repo)
+		plan.Warnf("%s is mirrored: sites get only the tags that this mesh already stores, so keep them current with flotilla sync add", p.Repo)
 	}
 	if k.c.cfg.Catalog != nil {
 		if err := k.checkEffect(ctx, plan, p, resolve); err != nil {

@@ -89,7 +89,7 @@ func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, di
 		case err != nil:
 			return nil, nil, list, false, err
 		case isSynced && list.content.err != nil:
-			return nil, nil, list, false, oci.ErrUnavailable.Because("the centre has no list for this site: %v", list.content.err).After(time.Minute)
+			return nil, nil, list, false, oci.ErrUnavailable.Because("the centre cannot determine this site's desired tags: %v", list.content.err).After(time.Minute)
 		case isSynced, !isDue:
 			return s, e, list, isDue, nil
 		}

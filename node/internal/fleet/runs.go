@@ -78,19 +78,19 @@ func (v *siteView) explainUnknownRuns() string {
 	case v.known.Reported.IsZero():
 		return "it has not reported yet"
 	case !v.site.isEnrolled():
-		return "it has no link"
+		return "it is air-gapped"
 	case v.hasOtherMachine():
-		return "another machine uses its name"
+		return "another machine uses the same site name"
 	case !v.isOnline:
 		return "it is offline"
 	case report.RunsHash == "" && report.Running == sitelist.RunningSummary{}:
-		return "no agent reports to it"
+		return "no mirror agent reports its pods"
 	case report.RunsHash == "":
-		return "its version does not report readiness; upgrade it"
+		return "its flotilla version does not report pod readiness; upgrade it"
 	case report.Runs == nil:
-		return "the centre has yet to receive what it runs"
+		return "the centre has not received its running images yet"
 	case v.at.Sub(v.known.LastContact) > runsSilenceTimeout+2*v.site.Settings.Every:
-		return "it has missed its last polls"
+		return "it has not contacted the centre on schedule"
 	case age > sitelist.IdleReportInterval+v.site.silenceLimit():
 		return "its last report is too old"
 	case v.hasSilentMember && age > runsDoubtTimeout:
@@ -110,13 +110,13 @@ func (v *siteView) judgeRun(d digest.Digest) (state admin.RunState, why string) 
 	case slices.Contains(runs.Unready, id):
 		return admin.RunUnready, "a container is not ready, or a pod still has an earlier image"
 	case runs.IsPartial:
-		return admin.RunUnknown, "one of its machines does not report"
+		return admin.RunUnknown, "one of its Kubernetes nodes does not report"
 	case slices.Contains(runs.Unknown, id):
 		return admin.RunUnknown, "an agent has not reported whether the image is ready; it may need an upgrade"
 	case slices.Contains(runs.Ready, id):
 		return admin.RunReady, ""
 	case runs.Omitted > 0:
-		return admin.RunUnknown, "it runs more pinned images than a report holds"
+		return admin.RunUnknown, "it runs more pinned images than fit into its report"
 	}
 	return admin.RunAbsent, "no pod has the image; Jobs and init containers do not count"
 }

@@ -193,7 +193,7 @@ func (c *Centre) RunningBlockedWarnings() []string {
 // RunningUnstoredWarnings is RunningBlockedWarnings for the sites that run images which they do not store.
 func (c *Centre) RunningUnstoredWarnings() []string {
 	if n := c.CountRunningUnstored(); n > 0 {
-		return []string{fmt.Sprintf("sites that run images which they do not store, so that pods may not start without the link: %d; flotilla edge list names them", n)}
+		return []string{fmt.Sprintf("sites that run images which they do not store, so that pods may not start while they are offline: %d; flotilla edge list names them", n)}
 	}
 	return nil
 }

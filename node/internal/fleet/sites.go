@@ -177,7 +177,7 @@ func (c *Centre) ResumeSites(ctx context.Context, actor string, sites admin.Site
 		list := e.listFor(s)
 		profile := s.SiteProfile
 		if list.content.err != nil {
-			return profile, oci.ErrDenied.Because("the site %s has no list to resume: %v", s.name, list.content.err)
+			return profile, oci.ErrDenied.Because("the site %s cannot be resumed, because its desired tags cannot be determined: %v", s.name, list.content.err)
 		}
 		profile.Settings.Resume = sitelist.Resume{Centre: sent[s.name].addBranch(centre), Hash: list.content.hash}
 		return profile, nil

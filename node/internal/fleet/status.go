@@ -121,22 +121,22 @@ func (v siteView) state() (state, why string) {
 	case v.isUnlinked() && v.list.content.err != nil:
 		return admin.SiteFailing, v.list.content.err.Error()
 	case v.isUnlinked() && report.Instance == "":
-		return admin.SiteUnknown, "its version puts no report into inventories: upgrade it"
+		return admin.SiteUnknown, "its flotilla version does not include its state in inventories: upgrade it"
 	case v.isUnlinked() && !v.isReportCurrent():
-		return admin.SiteWaiting, strings.TrimSuffix(v.explainWaitForBundle()+"; before: "+report.Message, "; before: ")
+		return admin.SiteWaiting, strings.TrimSuffix(v.explainWaitForBundle()+"; last reported: "+report.Message, "; last reported: ")
 	case v.isUnlinked() && report.Reason == "" && report.Directives != v.directives:
-		return admin.SiteWaiting, "it has its images, but needs a bundle with the current blocks, names and keys"
+		return admin.SiteWaiting, "it has its images, but needs a bundle with the centre's current blocked images, host names and keys"
 	case v.isUnlinked():
 	case !v.site.isEnrolled() && v.sent.Count > 0:
 		return admin.SitePending, "it has not enrolled yet, and no inventory has confirmed its bundle"
 	case !v.site.isEnrolled() && !v.at.Before(v.site.TokenExpires):
-		return admin.SitePending, "its token has expired"
+		return admin.SitePending, "its enrolment token has expired"
 	case !v.site.isEnrolled():
 		return admin.SitePending, "it has not enrolled yet"
 	case v.isCloned():
-		return admin.SiteCloned, "several machines use its credential"
+		return admin.SiteCloned, "several machines use its credential, as after copying a disk; enrol each as a separate site"
 	case v.site.isClaimedSince(v.known.LastContact):
-		return admin.SiteFailing, "another machine asks for its name; if it was wiped or replaced, give it a token from flotilla edge add " + v.site.name + " --replace"
+		return admin.SiteFailing, "another machine tries to enrol under its name; if the site was wiped or replaced, give it a token from flotilla edge add " + v.site.name + " --replace"
 	case !v.isOnline:
 		return admin.SiteOffline, ""
 	}
@@ -152,7 +152,7 @@ func (v siteView) judgeReport() (state, why string) {
 	case v.known.Reported.IsZero():
 		return admin.SiteUnknown, "it has not reported yet"
 	case v.isUpToDate() && v.list.content.countRequired() == 0:
-		return admin.SiteEmpty, "no pin selects an image that it may pull"
+		return admin.SiteEmpty, "no images are assigned; check its pins and --allow"
 	case v.isUpToDate():
 		if lines := describeUnmatchedPins(v.awaited, v.site); len(lines) > 0 {
 			return admin.SiteWaiting, strings.Join(lines, "; ")
@@ -165,7 +165,7 @@ func (v siteView) judgeReport() (state, why string) {
 	if report.Message != "" {
 		why = strings.TrimPrefix(why+": "+report.Message, ": ")
 	}
-	const outdated = "it has not reported on the current list yet"
+	const outdated = "it has not reported since its desired tags or settings changed"
 	switch report.Reason {
 	case "":
 		if !v.isReportCurrent() {
@@ -179,7 +179,7 @@ func (v siteView) judgeReport() (state, why string) {
 	case sitelist.ReasonWindow, sitelist.ReasonBudget:
 		why = cmp.Or(report.Message, why)
 		if !v.isReportCurrent() { // the list may have new limits
-			why = outdated + "; before: " + why
+			why = outdated + "; last reported: " + why
 		}
 		return admin.SiteWaiting, why
 	}
@@ -231,7 +231,7 @@ func (v siteView) describe() admin.Site {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; pinned tags that are blocked: %d, such as %s", s.Why, len(blocked), blocked[0]), "; ")
 	}
 	if n := s.Report.LeavingCount; n > 0 {
-		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; tags that it still keeps beside its list: %d", s.Why, n), "; ")
+		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; unpinned tags that it still serves: %d", s.Why, n), "; ")
 	}
 	s.Why = strings.TrimPrefix(s.Why+describeRunningProblems(s.Report.Running), "; ")
 	if s.Report.Use.Omitted > 0 {
@@ -241,7 +241,7 @@ func (v siteView) describe() admin.Site {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; deleted images that it may still keep: %d", s.Why, n), "; ")
 	}
 	if own := v.judgeOwnSites(); own.Count > 0 {
-		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; sites of its own: %d, %s", s.Why, own.Count, own.DescribeProgress()), "; ")
+		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; downstream sites: %d, %s", s.Why, own.Count, own.DescribeProgress()), "; ")
 	}
 	s.Pause = v.pause()
 	if s.Pause != "" {
@@ -249,10 +249,10 @@ func (v siteView) describe() admin.Site {
 	}
 	s.ByInventory = v.known.isFromInventory()
 	if s.ByInventory {
-		s.Why = strings.TrimPrefix(s.Why+"; by its inventory of "+s.Reported.Format(time.DateOnly), "; ")
+		s.Why = strings.TrimPrefix(s.Why+"; according to its inventory of "+s.Reported.Format(time.DateOnly), "; ")
 	}
 	if v.ignoresAttachmentKinds() {
-		s.Why = strings.TrimPrefix(s.Why+"; its version copies referrers of all kinds: upgrade it", "; ")
+		s.Why = strings.TrimPrefix(s.Why+"; its flotilla version ignores --attachments, and downloads all kinds: upgrade it", "; ")
 	}
 	s.Trust, s.TrustWhy = v.trust()
 	s.Outdated = !s.Reported.IsZero() && !v.isReportCurrent()
@@ -400,8 +400,8 @@ func (c *Centre) Warnings() (lines []string) {
 	counts, pauses := c.CountStates()
 	for _, one := range []struct{ state, what string }{
 		{admin.SiteCloned, "whose credential is used by several machines"},
-		{admin.SiteFailing, "that cannot get their images"},
-		{admin.SiteHeld, "that wait for flotilla edge resume"},
+		{admin.SiteFailing, "that fail to download their images"},
+		{admin.SiteHeld, "that a safety check has stopped until flotilla edge resume"},
 		{admin.SiteOffline, "that are offline"},
 	} {
 		if n := counts[one.state]; n > 0 {
@@ -412,7 +412,7 @@ func (c *Centre) Warnings() (lines []string) {
 		lines = append(lines, fmt.Sprintf("sites that ignore their pause: %d; flotilla edge list shows them; upgrade them", n))
 	}
 	if n := len(c.published.Load().evaluation.listUnmatchedPins()); n > 0 && len(counts) > 0 {
-		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; this includes lists that lack an image; push their images, or correct them; flotilla edge list names them at complete and waiting sites", n))
+		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; this includes image lists with a missing image; push the images, or correct the pins; flotilla edge list names them at complete and waiting sites", n))
 	}
 	return slices.Concat(lines, c.listUseWarnings(), c.listPatternWarnings())
 }

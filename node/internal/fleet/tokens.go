@@ -24,7 +24,7 @@ const (
 // newToken returns a random token that is valid for ttl, or for defaultTokenTTL if that is zero.
 func (c *Centre) newToken(ttl time.Duration) (admin.EnrolmentToken, error) {
 	if ttl < 0 || ttl > maxTokenTTL {
-		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("a token expires in the future, and within ten years")
+		return admin.EnrolmentToken{}, oci.ErrUnsupported.Because("a token must expire in the future, and within ten years")
 	}
 	expires := c.cfg.Now().Add(cmp.Or(ttl, defaultTokenTTL)).UTC().Truncate(time.Second)
 	return admin.EnrolmentToken{Token: sitelist.NewToken(), Expires: expires}, nil

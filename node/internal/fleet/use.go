@@ -209,6 +209,6 @@ func (c *Centre) listUseWarnings() []string {
 	if count == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("sites that use more unlisted images than a report holds: %d; "+
-		"retention does not see the rest, so pin what they run; flotilla edge list shows them", count)}
+	return []string{fmt.Sprintf("sites that use more unpinned images than fit into a report: %d; "+
+		"retention cannot protect the rest, so pin what they run; flotilla edge list shows them", count)}
 }

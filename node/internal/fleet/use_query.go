@@ -275,13 +275,13 @@ func (v siteView) explainUnknownUse() string {
 	case v.known.Reported.IsZero():
 		return "it has not reported yet"
 	case v.hasOtherMachine():
-		return "another machine uses its name"
+		return "another machine uses the same site name"
 	case !v.isOnline && !v.isUnlinked():
 		return "it is offline"
 	case use.Hash == "":
 		return "its report does not say what it runs; it may need an upgrade"
 	case !v.isUseKnown:
-		return "the centre has yet to receive what it runs"
+		return "the centre has not received its running images yet"
 	case use.Omitted > 0:
 		return describeOmittedUse(use)
 	}
@@ -296,7 +296,7 @@ func describeOmittedUse(use sitelist.Use) string {
 func (v siteView) explainUnknownTags() string {
 	switch report := v.known.Report; {
 	case !v.isReportCurrent():
-		return "it has not reported on the current list yet"
+		return "it has not reported since its desired tags or settings changed"
 	case len(report.Leaving) < report.LeavingCount, !v.known.IsItemized && !v.isUpToDate():
 		return "the centre does not know all its tags"
 	}

@@ -87,13 +87,13 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			lack.Why = "the image is blocked"
 		case len(underAnyTag) > 0:
 			result.Unlisted++
-			lack.Why = "its list has the image as " + underAnyTag[0].Tag + ", but no pin selects the tag " + ref.Tag
+			lack.Why = "the image is pinned for it as " + underAnyTag[0].Tag + ", but no pin selects the tag " + ref.Tag
 		case result.TakenBack:
 			result.Unlisted++
-			lack.Why = "no longer on its list: the image was taken back"
+			lack.Why = "no longer pinned for it: the image was rolled back"
 		default:
 			result.Unlisted++
-			lack.Why = "its list lacks the image: no pin selects it, or the site may not pull it"
+			lack.Why = "the image is not assigned to it: no pin selects it, or the site's --allow excludes it"
 		}
 		if len(result.Lacking) < maxLackingSites {
 			lack.LastServed = v.findLastServed(sitelist.Name{Repo: repo, Tag: ref.Tag})
@@ -140,21 +140,21 @@ func (v siteView) describeWait(image imageSearch) string {
 	var wait string
 	switch reason := v.known.Report.Reason; {
 	case v.isUpToDate():
-		return "the end of the tag's grace period, or of its use there"
+		return "the tag's grace period to end, or the site to stop using it"
 	case !v.site.isEnrolled():
-		wait = "a new bundle and the return of its inventory"
+		wait = "a new bundle, and then flotilla bundle report"
 	case state == admin.SiteStaged, state == admin.SiteHeld:
 		return resume
 	case state == admin.SiteOffline:
-		wait = "its link"
+		wait = "the site to reconnect"
 	case state == admin.SiteFailing, state == admin.SiteCloned:
 		wait = "an operator (" + why + ")"
 	case !v.isReportCurrent():
 		wait = "its next contact"
 	case reason == sitelist.ReasonWindow, reason == sitelist.ReasonBudget:
-		wait = "its " + string(reason)
+		wait = "its download " + string(reason)
 	default:
-		wait = "its download"
+		wait = "its download to finish"
 	}
 	if v.site.Settings.IsPaused() && !image.isBlocked { // a block does not wait for the end of a pause
 		wait += ", and " + resume

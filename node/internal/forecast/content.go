@@ -69,11 +69,11 @@ func (r *run) collectWanted(ctx context.Context, name string, entry sitelist.Ima
 	isSingle := len(root.Children) == 0 && len(root.Blobs) > 0
 	isForOthers := isSingle && len(entry.Platforms) > 0 && r.CheckPlatform(ctx, root.Blobs[0], entry.ParsePlatforms()) != nil
 	if content.LacksPlatforms || isForOthers {
-		r.addNote("%s has no image for %s, so the sites that take only that will not get it", name, strings.Join(entry.Platforms, " or "))
+		r.addNote("%s has no image for %s, so sites that are pinned to only that platform will not get it", name, strings.Join(entry.Platforms, " or "))
 		return bundle.Content{}, nil
 	}
 	if len(content.Missing) > 0 {
-		r.addNote("the centre lacks the images of %s for %.400s, so they are not counted", name, strings.Join(content.Missing, ", "))
+		r.addNote("the centre does not have the images of %s for %.400s, so they are not counted", name, strings.Join(content.Missing, ", "))
 	}
 	return content, nil
 }

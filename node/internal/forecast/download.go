@@ -120,7 +120,7 @@ func (r *run) predictBlob(ctx context.Context, blob missingBlob, receiver mesh.D
 	case site.TakesWhole(blob.Size):
 		// A site that knows its link to be fast reports 1.
 		if site.MinWholeSize > 1 {
-			r.addNote("whole layers count for sites on a local network of unknown speed; below 200 Mbit/s, they take deltas instead")
+			r.addNote("full downloads are assumed for sites on a local network of unknown speed; below 200 Mbit/s, they download deltas instead")
 		}
 		return blob.Size, admin.WholeFastLink, nil
 	case !r.isAtCentre(ctx, blob.Digest):

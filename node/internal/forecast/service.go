@@ -158,7 +158,7 @@ func (r *run) addImage(ctx context.Context, name string) error {
 // noteAssumptions says which sites the forecast leaves out, and what it assumes of the others.
 func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	for _, repo := range receivers.Unpinned {
-		r.addNote("no pin of these sites covers %s yet, so every site that may pull it counts", repo)
+		r.addNote("no pin of these sites covers %s yet, so every site that may pull it is included", repo)
 	}
 	var older, unknown, undecided int
 	for _, class := range receivers.Classes {
@@ -178,9 +178,9 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	}{
 		{receivers.Uninvolved, "sites that are left out, because their pins or rights cover none of the repositories"},
 		{receivers.Unlinked, "sites that are left out, because they have not enrolled; flotilla bundle export --dry-run measures a bundle"},
-		{older, "sites that do not report their formats, and count as version 0.5.0"},
+		{older, "sites that do not report their delta formats, and are assumed to run flotilla 0.5.0"},
 		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast; upgrade them, or give them a --budget"},
-		{unknown, "sites whose last report does not tell all that they have, so that they may take less"},
+		{unknown, "sites whose last report is incomplete, so that they may download less"},
 	} {
 		if count.sites > 0 {
 			r.addNote("%s: %d", count.text, count.sites)

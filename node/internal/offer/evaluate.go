@@ -168,7 +168,7 @@ func (r *repoReader) addTags(p *Result) error {
 		p.Err = fmt.Errorf("the pin %s selects more than %d tags; narrow its patterns, or use --newest", p.SitePin, sitelist.MaxImages)
 		return nil
 	case p.Together && p.tags > sitelist.MaxGroupSize:
-		p.Err = fmt.Errorf("the pin %s selects more than %d tags, which cannot switch together", p.SitePin, sitelist.MaxGroupSize)
+		p.Err = fmt.Errorf("the pin %s selects more than %d tags, which is too many for --together", p.SitePin, sitelist.MaxGroupSize)
 		return nil
 	}
 	entry := Repository{Name: r.repo}

@@ -55,5 +55,5 @@ func (p *Result) listAbsentImages() (absent []string) {
 // DescribeAbsentImages returns a line that names the first of p.Absent.
 func (p *Result) DescribeAbsentImages() string {
 	const maxNamed = 5
-	return fmt.Sprintf("the pin %s names images that the centre lacks: %s", p.SitePin, admin.AbbreviateNames(p.Absent, maxNamed))
+	return fmt.Sprintf("the pin %s names images that the centre does not have: %s", p.SitePin, admin.AbbreviateNames(p.Absent, maxNamed))
 }

@@ -117,7 +117,7 @@ func StageVersions(plan *settings.Plan, p admin.SitePin, level uint32, now time.
 		}
 		fits := versions.trimToSize(room)
 		if versions.Count <= 0 && replaced != "" {
-			plan.Warnf("the settings have no room for the earlier list of the pin %s, so a recall cannot bring it back", p)
+			plan.Warnf("the settings have no room for the earlier image list of the pin %s, so a block cannot roll back to it", p)
 		}
 		if !fits {
 			return nil

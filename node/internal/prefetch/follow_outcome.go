@@ -183,9 +183,9 @@ func (s *Service) assessOutcome(p pin, o followOutcome, stored taggedImages) fol
 	case o.NeedsSync:
 		return s.syncBackedPinStatus(p)
 	case o == followOutcome{}:
-		return followStatus{why: "the upstream has yet to be asked for the images and their signatures"}
+		return followStatus{why: "the upstream has not been checked yet for the images and their signatures"}
 	case o.IsIncomplete || o.Fingerprint != stored.fingerprint():
-		return followStatus{why: cmp.Or(o.Failure, "the tags have changed, and the upstream has yet to be asked for their platforms and signatures")}
+		return followStatus{why: cmp.Or(o.Failure, "the tags have changed, and the upstream has not been checked yet for their platforms and signatures")}
 	}
 	return followStatus{warning: cmp.Or(o.Failure, o.Caveat)}
 }

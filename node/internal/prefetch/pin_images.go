@@ -75,10 +75,10 @@ func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredI
 	case len(found.Parts) == 0 && p.isExact():
 		return fmt.Sprintf("%s has no image for %s", name, p.Platform)
 	case len(absent) > 0 && needsPlatforms:
-		return fmt.Sprintf("the mesh lacks the image for %s of %s: push it, or select other platforms with --platform",
+		return fmt.Sprintf("the mesh does not have the image for %s of %s: push it, or select other platforms with --platform",
 			cmp.Or(oci.PlatformName(absent[0].Platform), absent[0].Digest.String()), name)
 	case len(missing) > 0 && !isMirrored:
-		return fmt.Sprintf("the mesh lacks the blob %s of %s: push it again; see flotilla broken", missing[0].Digest, name)
+		return fmt.Sprintf("the mesh is missing the blob %s of %s: push it again; see flotilla broken", missing[0].Digest, name)
 	}
 	return ""
 }

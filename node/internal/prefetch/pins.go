@@ -248,7 +248,7 @@ func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings
 		return err
 	}
 	if p.Platform != "" {
-		plan.Warnf("platforms select only what is fetched from an upstream, and %s names none: the zone holds all platforms", unmatched[0].Repo)
+		plan.Warnf("platforms select only what is fetched from an upstream, and %s names none: the zone stores all platforms", unmatched[0].Repo)
 	}
 	err = k.s.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return len(pinsOfRepo(unmatched, repo)) > 0
@@ -259,7 +259,7 @@ func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings
 		return len(unmatched) > 0
 	})
 	if len(unmatched) > 0 && p.List != "" {
-		plan.Warnf("the mesh lacks %d of the listed images, and has no upstream for them; flotilla pin status names them", len(unmatched))
+		plan.Warnf("the mesh is missing %d of the listed images, and has no upstream for them; flotilla pin status names them", len(unmatched))
 	} else if len(unmatched) > 0 && !resolve.WarnIfUnmatched(plan, p.Repo) {
 		plan.Warnf("no image matches the pin now; check its tag or digest, unless the images are pushed later")
 	}

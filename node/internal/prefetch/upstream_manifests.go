@@ -20,8 +20,8 @@ const maxAttachments = 2000
 // errOtherPlatforms means that an index has no image for the selected platforms.
 var errOtherPlatforms = errors.New("it has no image for the selected platforms")
 
-// errSparseIndex means that the upstream lacks an image that an index lists.
-var errSparseIndex = errors.New("the upstream lacks an image of the index")
+// errSparseIndex means that the upstream is missing an image that an index lists.
+var errSparseIndex = errors.New("the upstream is missing an image of the index")
 
 // missingError is a failure after which the mesh is known to lack something. Other failures only
 // leave it unknown whether the upstream has anything new.

@@ -30,7 +30,7 @@ func (g Guess) Describe() string {
 	}
 	text := GuessWarning
 	if len(g.MayBeBad) > 0 {
-		text += fmt.Sprintf("; %s may belong to the bad release, and to go back further, run %s", nameTags(g.MayBeBad), formatCommands(g.MayBeBad))
+		text += fmt.Sprintf("; %s may belong to the bad release, and to roll back further, run %s", nameTags(g.MayBeBad), formatCommands(g.MayBeBad))
 	}
 	if len(g.MayBeGood) > 0 {
 		text += fmt.Sprintf("; %s may have had a good release in between, and to keep that, run %s", nameTags(g.MayBeGood), formatCommands(g.MayBeGood))

@@ -236,7 +236,7 @@ func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves 
 			since := stack[i].Time.UTC().Format(time.DateOnly)
 			return nil, fmt.Sprintf("releases since %s, for which the image of %s is not recorded", since, tag), nil
 		case isTakenBack(stack[i], p.GetCurrent(tag)):
-			obstacle = "the tag was taken back from it"
+			obstacle = "the tag was rolled back from it before"
 		default:
 			obstacle, err = checks.FindObstacle(tag, stack[i].Digest)
 		}

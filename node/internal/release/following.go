@@ -45,9 +45,9 @@ func listTargets(class *fleet.SiteClass, changes []admin.ReleaseChange) map[site
 	return targets
 }
 
-// What an operator can do about sites that wait for their window or budget.
+// What an operator can do about sites that wait for their download window or budget.
 const (
-	adviseRecall   = "a recall does not wait where the bad image is served: flotilla block add NAME@DIGEST --reason TEXT --rollback"
+	adviseRecall   = "to bypass these limits at sites that serve the bad image, block it: flotilla block add NAME@DIGEST --reason TEXT --rollback"
 	adviseNoLimits = "flotilla edge set with --window '' or --budget 0 lifts these limits"
 )
 
@@ -56,11 +56,11 @@ func warnOfWaits(following []admin.FollowingSites, windowAdvice string) (warning
 	for _, f := range following {
 		switch f.When {
 		case admin.FollowsAtWindow:
-			warnings = append(warnings, fmt.Sprintf("sites that must download first, and wait for their window or budget: %s; %s", f.Sites, windowAdvice))
+			warnings = append(warnings, fmt.Sprintf("sites that must download first, and wait for their download window or budget: %s; %s", f.Sites, windowAdvice))
 		case admin.FollowsWithBundle:
-			warnings = append(warnings, fmt.Sprintf("sites without a link, which need a new bundle from flotilla bundle export: %s", f.Sites))
+			warnings = append(warnings, fmt.Sprintf("air-gapped sites, which need a new bundle from flotilla bundle export: %s", f.Sites))
 		case admin.FollowsUnknown:
-			const text = "sites that may not follow soon, because they have yet to report what they store, or are offline or failing: %s; see flotilla edge list"
+			const text = "sites that may not switch soon, because they have not reported what they store, or are offline or failing: %s; see flotilla edge list"
 			warnings = append(warnings, fmt.Sprintf(text, f.Sites))
 		}
 	}

@@ -215,10 +215,10 @@ func (g group) findCurrentEntries(class *fleet.SiteClass) (entries []sitelist.Im
 // warnOfUncounted names the sites that count for no release of a group.
 func warnOfUncounted(g admin.ReleaseGroup) (warnings []string) {
 	if g.Unknown.Count > 0 {
-		warnings = append(warnings, fmt.Sprintf("sites that may serve any release of %s, because their reports do not tell: %s", g.Name(), g.Unknown))
+		warnings = append(warnings, fmt.Sprintf("sites that may serve any release of %s, because their reports are incomplete: %s", g.Name(), g.Unknown))
 	}
 	if g.Unmatched.Count > 0 {
-		warnings = append(warnings, fmt.Sprintf("sites that serve no whole release of %s: %s", g.Name(), g.Unmatched))
+		warnings = append(warnings, fmt.Sprintf("sites whose images match no single release of %s: %s", g.Name(), g.Unmatched))
 	}
 	return warnings
 }

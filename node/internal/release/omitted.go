@@ -27,9 +27,9 @@ func (r *reader) describePassed(series *recall.Series, passed []recall.Release) 
 		if err != nil {
 			return nil, err
 		}
-		warnings = append(warnings, fmt.Sprintf("skipped the release %s, because %s", release.ID, cmp.Or(why, "an earlier rollback has left it")))
+		warnings = append(warnings, fmt.Sprintf("skipped the release %s, because %s", release.ID, cmp.Or(why, "it was rolled back before")))
 	}
-	advice := "to return to a skipped release, use flotilla rollback with --to ID"
+	advice := "to roll back to a skipped release, use flotilla rollback with --to ID"
 	if more := len(passed) - maxNamedSkips; more > 0 {
 		advice = fmt.Sprintf("skipped %s, which flotilla releases lists; %s", admin.Pluralize(more, "more release", "more releases"), advice)
 	}
@@ -44,7 +44,7 @@ func (r *reader) explainTakenBack(series *recall.Series, release recall.Release)
 	}
 	image := api.ImageID{Repository: moves[0].Repo, Digest: moves[0].To}
 	versions, err := offer.ReadVersionTags(r.view, []api.ImageID{image})
-	text := fmt.Sprintf("%s was taken back from %s", moves[0].Tag, cmp.Or(versions[image], admin.ShortDigest(image.Digest)))
+	text := fmt.Sprintf("%s was rolled back from %s", moves[0].Tag, cmp.Or(versions[image], admin.ShortDigest(image.Digest)))
 	if len(moves) > 1 {
 		text += ", with " + admin.Pluralize(len(moves)-1, "more tag", "more tags")
 	}
@@ -56,7 +56,7 @@ func warnOfNewerTags(newer []recall.Tag) []string {
 	if len(newer) == 0 {
 		return nil
 	}
-	return []string{"not moved, because that release lacks them: " + health.AbbreviateNames(listNames(newer))}
+	return []string{"not rolled back, because that release does not include them: " + health.AbbreviateNames(listNames(newer))}
 }
 
 // groupPattern selects the tags of a group.
@@ -140,7 +140,7 @@ func (r *reader) warnOfDeletedTags(series *recall.Series, target recall.Release,
 	if len(names) == 0 {
 		return nil, err
 	}
-	const text = "not brought back, because they were deleted since that release: %s; run flotilla undelete %s, and then flotilla rollback with --to %s"
+	const text = "not restored, because they were deleted since that release: %s; run flotilla undelete %s, and then flotilla rollback with --to %s"
 	return []string{fmt.Sprintf(text, health.AbbreviateNames(names), names[0], target.ID)}, nil
 }
 
@@ -155,7 +155,7 @@ func (r *reader) warnOfUnlistedTags(groups []group) (warnings []string, _ error)
 			return nil, err
 		}
 		if len(names) > 0 {
-			const text = "the releases of %s are shown without these deleted tags, which flotilla undelete brings back: %s"
+			const text = "the releases of %s are shown without these deleted tags, which flotilla undelete restores: %s"
 			warnings = append(warnings, fmt.Sprintf(text, g.Name(), health.AbbreviateNames(names)))
 		}
 	}

@@ -28,11 +28,11 @@ func (s *Service) PrepareRecall(ctx context.Context) func(*admin.BlockChange) {
 	found, surveyErr := s.ClassifySites(surveyCtx, admin.SiteSelector{Site: "*"})
 	return func(change *admin.BlockChange) {
 		if surveyErr != nil {
-			const text = "the sites could not be counted; paused ones that serve the image switch to what its tag names here, even to a newer release"
+			const text = "the sites could not be counted; paused ones that serve the image switch to the tag's current image at the centre, even to a newer release"
 			change.Warnings = append(change.Warnings, text)
 		}
 		if err := s.describeRecall(ctx, change, found.Classes); err != nil {
-			change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell how far back the recall goes: ", err))
+			change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell how many releases would be rolled back: ", err))
 		}
 	}
 }
@@ -123,10 +123,10 @@ func describePausedSites(classes []*fleet.SiteClass, isBlocked map[digest.Digest
 	slices.Sort(unknown)
 	line := fmt.Sprint("paused sites: ", paused)
 	if len(serving) > 0 {
-		line += fmt.Sprintf("; the image is served at %d, where a replacement takes effect despite the pause: %s", len(serving), health.AbbreviateNames(serving))
+		line += fmt.Sprintf("; %d of them serve the image, and there a replacement takes effect despite the pause: %s", len(serving), health.AbbreviateNames(serving))
 	}
 	if len(unknown) > 0 {
-		line += fmt.Sprintf("; it may be served at %d, whose reports do not tell: %s", len(unknown), health.AbbreviateNames(unknown))
+		line += fmt.Sprintf("; %d of them may serve it, but their reports are incomplete: %s", len(unknown), health.AbbreviateNames(unknown))
 	}
 	if len(serving)+len(unknown) == 0 {
 		line += "; none of them serves the image"

@@ -69,7 +69,7 @@ func (s *Service) warnOfTagsInRanges(ctx context.Context, change *admin.BlockCha
 	}
 	if len(names) > 0 {
 		slices.Sort(names)
-		change.Warnings = append(change.Warnings, fmt.Sprintf("version ranges at sites still select %s of the same release; if you deploy by a range, block its chart or artifact too",
+		change.Warnings = append(change.Warnings, fmt.Sprintf("semver ranges at sites still select %s of the same release; if you deploy by a range, block its chart or artifact too",
 			health.AbbreviateNames(slices.Compact(names))))
 	}
 	return nil
@@ -98,6 +98,6 @@ func describeSitesWithBlockedTags(classes []*fleet.SiteClass, change *admin.Bloc
 	}
 
 	slices.Sort(names)
-	return []string{fmt.Sprintf("sites before version 0.10.0 keep the blocked tag in their tag lists, so version ranges still select it at %s; "+
+	return []string{fmt.Sprintf("sites before version 0.10.0 keep the blocked tag in their tag lists, so semver ranges still select it at %s; "+
 		"upgrade them, or remove the tag with flotilla rm", health.AbbreviateNames(names))}
 }

@@ -41,10 +41,10 @@ func (s *Service) PreviewResume(ctx context.Context, sites admin.SiteSelector) (
 		all = append(all, siteMoves{class, listPendingMoves(class)})
 	}
 	if unknown.Count > 0 {
-		preview.Warnings = append(preview.Warnings, fmt.Sprintf("sites that may switch further tags, because their reports do not tell: %s", unknown))
+		preview.Warnings = append(preview.Warnings, fmt.Sprintf("sites that may switch further tags, because their reports are incomplete: %s", unknown))
 	}
 	if holding > 0 {
-		preview.Warnings = append(preview.Warnings, fmt.Sprintf("tags that arrived during the pause appear at %s, where version ranges then select them",
+		preview.Warnings = append(preview.Warnings, fmt.Sprintf("tags that arrived during the pause appear at %s, where semver ranges then select them",
 			admin.Pluralize(holding, "site", "sites")))
 	}
 	preview.Following = predictFollowing(found.Classes, newAuditor(), planResume)

@@ -83,7 +83,7 @@ func (r *reader) readMovingTags(request admin.RollbackRequest) (group, error) {
 	}
 	switch {
 	case len(moving) == 0:
-		return group{}, oci.ErrNameUnknown.Because("no moving tag that you may list matches %.255s:%.128s", request.Repository, cmp.Or(request.Tag, "*"))
+		return group{}, oci.ErrNameUnknown.Because("no tag that has moved between images, and that you may list, matches %.255s:%.128s", request.Repository, cmp.Or(request.Tag, "*"))
 	case len(moving) > 1:
 		return group{}, oci.ErrUnsupported.Because("name one group of tags, such as '%s' or '%s'", moving[0].Name(), moving[1].Name())
 	}
@@ -110,7 +110,7 @@ func (r *reader) refuseVersionedPins(request admin.RollbackRequest) error {
 			if g.Kind == admin.ReleasesOfNewest {
 				how = "by a pin with --newest"
 			}
-			return oci.ErrUnsupported.Because("sites get %s %s, so no tag can be moved back; %s", repo, how, g.DescribeWayBack())
+			return oci.ErrUnsupported.Because("sites get %s %s, so no tag can be rolled back; %s", repo, how, g.DescribeWayBack())
 		}
 		return nil
 	})
@@ -124,7 +124,7 @@ func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series
 		moves, newer := series.ListMovesTo(release)
 		if len(moves) == 0 {
 			if len(newer) > 0 {
-				const text = "skipped the release %s, because it only lacks %s, and a rollback removes no tag; flotilla rm does"
+				const text = "skipped the release %s, because it differs only by not having %s, and a rollback removes no tag; flotilla rm does"
 				skipped = append(skipped, fmt.Sprintf(text, release.ID, health.AbbreviateNames(listNames(newer))))
 			}
 			continue
@@ -140,9 +140,9 @@ func (s *Service) findPreviousRelease(ctx context.Context, series *recall.Series
 		skipped = append(skipped, fmt.Sprintf("skipped the release %s, because %s", release.ID, obstacle))
 	}
 	if len(skipped) > 0 {
-		return recall.Release{}, nil, oci.ErrConflict.Because("no earlier release can be brought back: %s", strings.Join(abbreviateSkipped(skipped), "; "))
+		return recall.Release{}, nil, oci.ErrConflict.Because("no earlier release can be restored: %s", strings.Join(abbreviateSkipped(skipped), "; "))
 	}
-	const text = "these tags have no earlier release; flotilla releases also lists those that were taken back, which --to can name"
+	const text = "these tags have no earlier release; flotilla releases also lists those that were rolled back, which --to can name"
 	return recall.Release{}, nil, oci.ErrConflict.Because(text)
 }
 
@@ -181,7 +181,7 @@ func (s *Service) planNamedRelease(ctx context.Context, viewer api.ReleaseViewer
 		return plan, err
 	}
 	if obstacle := describeObstacle(plan.Changes, admin.ImageIncomplete); obstacle != "" {
-		return plan, oci.ErrConflict.Because("the tags cannot return to the release %s, because %s", id, obstacle)
+		return plan, oci.ErrConflict.Because("the tags cannot be rolled back to the release %s, because %s", id, obstacle)
 	}
 	if obstacle := describeObstacle(plan.Changes); obstacle != "" {
 		plan.Warnings = append(plan.Warnings, obstacle)

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
-var errNotUndoable = oci.ErrConflict.Because("that change is no move of a tag, or a later one has moved a tag of its transaction or its group")
+var errNotUndoable = oci.ErrConflict.Because("that change cannot be undone: it did not move a tag, or one of the tags that moved with it has moved again since")
 
 // planUndo returns the plan that takes the tags of a change to the release before. Its targets may be deleted, so that the
 // client can offer to bring them back.

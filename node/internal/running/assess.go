@@ -27,7 +27,7 @@ const (
 // Every new image has these causes for some seconds.
 const (
 	causeUnstoredReport = "its report is not stored yet"
-	causeUnmeasured     = "the leader has yet to look at it"
+	causeUnmeasured     = "it has not been checked yet"
 )
 
 // errWasBlocked explains an image whose block is lifted during an assessment.
@@ -262,9 +262,9 @@ func (s *Service) listLinkedBlobs(ctx context.Context, i image, failure string) 
 
 func explainLack(what, failure string) string {
 	if failure == "" {
-		return "the mesh lacks " + what
+		return "the mesh does not have " + what
 	}
-	return "the mesh lacks " + what + ": " + failure
+	return "the mesh does not have " + what + ": " + failure
 }
 
 // explainFewCopies returns "" if each blob has wantedCopies live copies, one of them in zone, as far as the members allow.

@@ -141,7 +141,7 @@ func (s *Service) recordFetch(i image, result fetchResult) {
 	s.fetches.states[i] = state
 }
 
-var errNotAsked = errors.New("its upstream is offline, or its patterns leave the image out")
+var errNotAsked = errors.New("its upstream is offline, or its patterns exclude the image")
 
 // fetchReference stores the manifest that ref names, and those below it for the platform of i.
 func (s *Service) fetchReference(ctx context.Context, i image, ref oci.Reference) error {

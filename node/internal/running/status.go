@@ -119,7 +119,7 @@ func DescribeProblems(list admin.MachineList, n int) (lines []string) {
 	}
 	for _, m := range list.Machines {
 		if m.Verdict != admin.MachineUsesMesh && len(lines) < n {
-			lines = append(lines, "machine "+m.Machine+": "+m.Cause)
+			lines = append(lines, "Kubernetes node "+m.Machine+": "+m.Cause)
 		}
 	}
 	return lines
@@ -157,7 +157,7 @@ func (s *Service) ListBlocked(ctx context.Context) []admin.RunningImageStatus {
 // BypassWarnings returns the line of a status about machines that do not pull through the mesh.
 func BypassWarnings(status admin.Status) []string {
 	if r := status.Running; r != nil && r.Bypassing > 0 {
-		return []string{admin.Pluralize(r.Bypassing, "machine does", "machines do") + " not pull through the mesh" + seeMachines}
+		return []string{admin.Pluralize(r.Bypassing, "Kubernetes node does", "Kubernetes nodes do") + " not pull through the mesh" + seeMachines}
 	}
 	return nil
 }
@@ -167,9 +167,9 @@ func UnknownWarnings(status admin.Status) []string {
 	switch r := status.Running; {
 	case r == nil:
 	case r.Machines == 0:
-		return []string{"no machine has reported lately what it runs; check the agents"}
+		return []string{"no Kubernetes node has recently reported its running images; check the mirror agents"}
 	case r.Machines > r.UsingMesh+r.Bypassing:
-		return []string{"it is not known whether " + admin.Pluralize(r.Machines-r.UsingMesh-r.Bypassing, "machine pulls", "machines pull") + " through the mesh" + seeMachines}
+		return []string{"it is not known whether " + admin.Pluralize(r.Machines-r.UsingMesh-r.Bypassing, "Kubernetes node pulls", "Kubernetes nodes pull") + " through the mesh" + seeMachines}
 	}
 	return nil
 }

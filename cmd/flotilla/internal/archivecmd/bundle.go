@@ -25,9 +25,9 @@ import (
 func BundleCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "bundle",
-		Short: "Carry images in files to a site that has no link",
-		Long: `Carry images in files to a site that has no link. A bundle is a signed OCI image layout
-with the list of tags that the site must store, and the blobs that it lacks.`,
+		Short: "Export images to files for an air-gapped site, and import them there",
+		Long: `Export images to files for an air-gapped site, and import them there. A bundle is a signed
+OCI image layout with the site's desired tags, and the blobs that the site does not have yet.`,
 		Example: `  flotilla bundle key                                  # at the centre
   flotilla bundle export /media/usb/b1 --repo 'pos/**'
   flotilla bundle trust KEY --allow 'pos/**'           # at the site, once
@@ -79,7 +79,7 @@ is encrypted with the mesh's secret, and is in backups.`,
 				return cli.NewUsageError(errors.New("--dry-run needs --replace"))
 			}
 			if replace && !confirm.Yes {
-				return confirm.StopWithPreview(c, asJSON, "The signing key would be discarded. Connected sites take the new key by themselves; the others must trust it before they can import another bundle.")
+				return confirm.StopWithPreview(c, asJSON, "The signing key would be discarded. Connected sites get the new key automatically; air-gapped sites must trust it before they can import another bundle.")
 			}
 			key, err := getOrReplacePublicKey(c.Context(), &r, keyFile, replace)
 			if err != nil {
@@ -144,7 +144,7 @@ func bundleTrustCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "trust [KEY --allow PATTERN | KEY --remove]",
 		Short: "Accept bundles that a key has signed, or list the trusted keys",
-		Long: `Accept bundles that a key has signed, for the repositories that match --allow. Take the key
+		Long: `Accept bundles that a key has signed, for the repositories that match --allow. Get the key
 from "flotilla bundle key" at the centre, and not from the drive that holds the bundle.
 Trusting a key again replaces its patterns. Without a key, list the trusted keys.`,
 		Args: cli.AtMostOneArgument("key"),

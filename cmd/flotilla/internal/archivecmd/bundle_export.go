@@ -80,12 +80,12 @@ With --deltas too, changed layers are written as deltas from those blobs.`,
 	cli.AddAttachmentsFlag(c, &o.attachments, "with --repo or --images")
 	f.StringSliceVar(&o.scope.Tags, "tag", nil, "with --repo: export only tags that match this pattern; repeatable (default: all)")
 	f.StringSliceVar(&o.scope.Platforms, "platform", nil, "with --repo or --images: export only this platform, such as linux/arm64; repeatable (default: all)")
-	f.StringArrayVar(&o.have, "have", nil, "inventory or earlier bundle, whose blobs the site has; repeatable")
+	f.StringArrayVar(&o.have, "have", nil, "omit the blobs of this inventory or earlier bundle, because the site has them; repeatable")
 	f.BoolVar(&o.hasDeltas, "deltas", false, "with --have: write changed layers as deltas")
 	f.StringVar(&o.keyFile, "key-file", "", "sign with this Ed25519 private key in PEM, and not with the mesh's key")
 	f.StringVar(&o.maxFile, "max-file", "", "in a folder: split larger blobs into parts of this size; 0 never splits (default: the limit of FAT32, just below 4GiB)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "list the tags and the size, and write nothing")
-	f.BoolVar(&o.isStrict, "strict", false, "fail, and write nothing, if a pattern or pin selects no tag or the mesh lacks a named image or a platform")
+	f.BoolVar(&o.isStrict, "strict", false, "fail, and write nothing, if a pattern or pin selects no tag or a named image or platform is missing")
 	return c
 }
 
@@ -193,7 +193,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	if o.dryRun {
 		summary.KeyID = ""
 		return cli.PrintResult(c, o.asJSON, summary, func(out io.Writer, s bundleSummary) error {
-			fmt.Fprintf(out, "The bundle would hold %s.\n\n", s.describe())
+			fmt.Fprintf(out, "The bundle would contain %s.\n\n", s.describe())
 			return s.printImages(out)
 		})
 	}
@@ -205,7 +205,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 		target = "the bundle"
 	}
 	return cli.PrintResult(c, o.asJSON, summary, func(out io.Writer, s bundleSummary) error {
-		_, err := fmt.Fprintf(out, "%s holds %s\n", target, s.describe())
+		_, err := fmt.Fprintf(out, "%s contains %s\n", target, s.describe())
 		return err
 	})
 }

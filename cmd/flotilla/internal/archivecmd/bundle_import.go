@@ -31,7 +31,7 @@ func bundleImportCommand() *cobra.Command {
 		Use:   "import FOLDER | FILE | -",
 		Short: "Import a bundle, a docker save file or an OCI layout",
 		Long: `Import a bundle that a trusted key has signed. Tags switch once their images are complete,
-and tags that the bundle's list has dropped are removed. Blobs that the mesh has are not
+and tags that the bundle no longer includes are removed. Blobs that the mesh has are not
 read, so repeating an interrupted import resumes it.
 
 With --unsigned, push the images of a docker save file or of an OCI layout, which may be
@@ -61,7 +61,7 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 	cli.AddJSONFlag(c, &o.asJSON)
 	f := c.Flags()
 	f.BoolVar(&o.DryRun, "dry-run", false, "show what would change, and change nothing")
-	f.BoolVar(&o.AllowOlder, "allow-older", false, "apply a bundle that is older than the last, is from another centre or for another site, or drops most tags")
+	f.BoolVar(&o.AllowOlder, "allow-older", false, "apply a bundle that is older than the last, is from another centre or for another site, or removes most tags")
 	f.BoolVar(&o.isUnsigned, "unsigned", false, "read a docker save file or a plain OCI layout")
 	f.StringVar(&o.naming.Repo, "repo", "", "with --unsigned: the repository for all images (default: their names in the archive)")
 	cli.MarkRepositoryFlag(c, "repo")
@@ -159,10 +159,10 @@ func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
 		fmt.Fprintf(out, "missing: %d more; see --json\n", more)
 	}
 	if r.LacksBytes > 0 {
-		fmt.Fprintf(out, "The node's disk lacks %s; the import would delete old images, and fail if that is not enough.\n", cli.FormatSize(r.LacksBytes))
+		fmt.Fprintf(out, "The node needs %s more disk space; the import would delete old images, and fail if that is not enough.\n", cli.FormatSize(r.LacksBytes))
 	}
 	if r.Older && len(r.Blobs) > 0 {
-		fmt.Fprintln(out, "The bundle is older than the site's list, so it only supplies blobs that this list lacks.")
+		fmt.Fprintln(out, "The bundle is older than the site's desired tags, so it changes no tag, and only supplies missing blobs.")
 	}
 	_, err := fmt.Fprintf(out, "%s %s (%s); %s set, %d removed\n", verb, cli.Pluralize(len(r.Blobs), "blob"), cli.FormatSize(r.Bytes), cli.Pluralize(len(r.Switched), "tag"), len(r.Removed))
 	return err
@@ -173,11 +173,11 @@ func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
 func checkImportComplete(r admin.BundleImport) error {
 	switch {
 	case r.Older && len(r.Blobs)+len(r.Switched) == 0:
-		return errors.New("the bundle is outdated: the site has a newer list; to move its tags back, add --allow-older")
+		return errors.New("the bundle is outdated: the site already has newer desired tags; to roll them back, add --allow-older")
 	case r.Held != "":
 		return fmt.Errorf("the bundle is held: %s; if that is intended, add --allow-older", cli.QuoteIfUnprintable(r.Held))
 	case len(r.Missing) > 0:
-		return fmt.Errorf("the site lacks %s that the bundle assumes, so %s did not switch: import the earlier bundle, or export one with --have and a new inventory",
+		return fmt.Errorf("the site is missing %s that the bundle omits, so %s did not switch: import the earlier bundle, or export one with --have and a new inventory",
 			cli.Pluralize(len(r.Missing), "blob"), cli.Pluralize(len(r.Incomplete), "tag"))
 	case len(r.Incomplete) > 0:
 		return fmt.Errorf("%s did not switch", cli.Pluralize(len(r.Incomplete), "tag"))

@@ -52,7 +52,7 @@ func (s bundleSummary) describe() string {
 		for _, delta := range s.Deltas {
 			targetBytes += delta.Target.Size
 		}
-		text += fmt.Sprintf(", including %s for %s of layers", cli.Pluralize(len(s.Deltas), "delta"), cli.FormatSize(targetBytes))
+		text += fmt.Sprintf(", including %s in place of %s of layers", cli.Pluralize(len(s.Deltas), "delta"), cli.FormatSize(targetBytes))
 	}
 	if s.AssumedBlobs > 0 {
 		text += fmt.Sprintf("; the site must have %s (%s) already", cli.Pluralize(s.AssumedBlobs, "other blob"), cli.FormatSize(s.AssumedBytes))
@@ -149,17 +149,17 @@ func verifyBlobs(b *bundle.Bundle, archive bundle.Archive, skips func(digest.Dig
 
 func printInspection(out io.Writer, s bundleSummary, isKeyChecked bool) error {
 	target := "the site " + s.Scope.Site
-	signer := "; add --key to check whose it is"
+	signer := "; add --key to verify the signer"
 	if repos := s.Scope.Repos; s.Scope.List != "" && len(repos) > 0 {
-		target = strings.Join(append(slices.Clip(repos[:len(repos)-1]), "the list "+cli.QuoteIfUnprintable(s.Scope.List)), ", ")
+		target = strings.Join(append(slices.Clip(repos[:len(repos)-1]), "the image list "+cli.QuoteIfUnprintable(s.Scope.List)), ", ")
 	} else if s.Scope.Site == "" {
 		target = strings.Join(s.Scope.Repos, ", ")
 	}
 	if isKeyChecked {
 		signer = ", which matches --key"
 	}
-	fmt.Fprintf(out, "The bundle is intact, and holds %s.\n", s.describe())
-	fmt.Fprintf(out, "It was exported for %s at %s UTC, from the list %d of %s.\n", target, s.Created.UTC().Format(time.DateTime), s.Index, s.Centre)
+	fmt.Fprintf(out, "The bundle is intact, and contains %s.\n", s.describe())
+	fmt.Fprintf(out, "It was exported for %s at %s UTC, from revision %d of the centre %s.\n", target, s.Created.UTC().Format(time.DateTime), s.Index, s.Centre)
 	fmt.Fprintf(out, "It is signed with the key %s%s.\n\n", s.KeyID, signer)
 	return s.printImages(out)
 }

@@ -19,7 +19,7 @@ func bundleReportCommand() *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "report INVENTORY",
-		Short: "At the centre: record the inventory of a site as its report",
+		Short: "At the centre: update the state of an air-gapped site from its inventory file",
 		Long: `Record the inventory that has come back from a site as its report, so that flotilla edge list
 and flotilla where show its state. bundle export --site NAME --have INVENTORY does that too.
 Make the inventory after the site has imported the bundle that you want to confirm.`,
@@ -33,7 +33,7 @@ Make the inventory after the site has imported the bundle that you want to confi
 				site = inventory.Receipt.Site
 			}
 			if site == "" {
-				return cli.NewUsageError(errors.New("the inventory names no site, because that runs an earlier version or has imported no bundle made with --site: add --site NAME"))
+				return cli.NewUsageError(errors.New("the inventory names no site, because the site runs an earlier version or has imported no bundle made with --site: add --site NAME"))
 			}
 			if _, err := r.Client().RecordInventory(c.Context(), site, inventory); err != nil {
 				return err

@@ -28,7 +28,7 @@ func (d *doctor) checkSite(ctx context.Context) []finding {
 		found = append(found, warning("site-paused", "the site is paused, so its tags keep their images when the centre moves them%s", d.describeLag()).
 			withRemedy("run flotilla edge resume %.100s at the centre", status.Name))
 	} else if lag := d.describeLag(); lag != "" {
-		found = append(found, warning("site-behind", "the site has not switched to its newest list%s", lag).
+		found = append(found, warning("site-behind", "the site is out of sync with its desired tags%s", lag).
 			withRemedy("see what it waits for with flotilla edge status"))
 	}
 	if text := status.WithoutImage.Describe(); text != "" {
@@ -93,11 +93,11 @@ func (d *doctor) explainUnfetchable(what string) (_ finding, isUnfetchable bool)
 	isUnanswered := access.Result == admin.AccessUnanswered
 	switch {
 	case s.State == admin.EdgeEnrolling, isUnanswered && s.State == admin.EdgeRevoked, isUnanswered && s.State == admin.EdgeDisconnected:
-		return fault("site-"+s.State, "the site lacks %s, and cannot fetch it, because it is %s", what, describeSiteProblem(*s)).withRemedy(siteRemedy), true
+		return fault("site-"+s.State, "the site does not have %s, and cannot fetch it, because it is %s", what, describeSiteProblem(*s)).withRemedy(siteRemedy), true
 	case isUnanswered:
-		return fault("site-"+admin.EdgeDisconnected, "the site lacks %s, and cannot fetch it: %.500s", what, access.Problem).withRemedy(siteRemedy), true
+		return fault("site-"+admin.EdgeDisconnected, "the site does not have %s, and cannot fetch it: %.500s", what, access.Problem).withRemedy(siteRemedy), true
 	case access.Result == admin.AccessDenied:
-		return fault("site-not-allowed", "the site lacks %s, and its centre does not let it pull from %s", what, d.repo).
+		return fault("site-not-allowed", "the site does not have %s, and its centre does not let it pull from %s", what, d.repo).
 			withRemedy("check the spelling, or add the repository to the site's patterns with flotilla edge set %.100s --allow PATTERNS at the centre", s.Name), true
 	}
 	return finding{}, false

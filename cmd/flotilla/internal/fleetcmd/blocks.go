@@ -24,8 +24,8 @@ import (
 func BlockCommand() *cobra.Command {
 	list := frame.ReportCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the blocks, where they still run, and who has not confirmed them",
-		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.\nRUNNING AT counts the sites whose machines still run the image. That does not change the\nexit code, but makes flotilla status --fail-on warning fail.",
+		Short: "List the blocked images, where they still run, and which nodes and sites may still serve them",
+		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.\nRUNNING AT counts the sites whose pods still run the image. That does not change the\nexit code, but makes flotilla status --fail-on warning fail.",
 	}, (*client.Client).Blocks, printBlocks, func(list admin.BlockList) error {
 		if len(list.Unconfirmed) > 0 {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(len(list.Unconfirmed), "site"))
@@ -34,7 +34,7 @@ func BlockCommand() *cobra.Command {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(n, "member"))
 		}
 		if len(list.Lost) > 0 {
-			return fmt.Errorf("this mesh has lost %s that sites keep: repeat flotilla block add, or run flotilla block remove", cli.Pluralize(len(list.Lost), "block"))
+			return fmt.Errorf("this mesh has lost %s that sites still enforce: repeat flotilla block add, or run flotilla block remove", cli.Pluralize(len(list.Lost), "block"))
 		}
 		return nil
 	})
@@ -54,12 +54,13 @@ func blockAddCommand() *cobra.Command {
 		Long: `Block an image with all its platforms, in all repositories and at all sites. Pulls get 403
 with the reason, and no tag can be set on it. Nothing is deleted.
 
-With --rollback, each tag of the image returns to its last image that can be pulled, also
-at paused sites. The other tags of a --together pin return with it, to the same release. A
-mirrored tag stays back until its upstream moves it. Immutable tags do not move. On a
-terminal, the command asks before it goes back more than one release.
+With --rollback, each tag of the image is rolled back to its last image that can be pulled,
+also at paused sites. This is called a recall. The other tags of a --together pin are rolled
+back to the same release. A mirrored tag stays rolled back until its upstream moves it.
+Immutable tags do not move. On a terminal, the command asks before it rolls back more than
+one release.
 
-Sites whose pin has a list or --newest also get the last release that can be pulled, while the block lasts.`,
+Sites whose pin has --images or --newest also get the last release that can be pulled, while the block lasts.`,
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -87,8 +88,8 @@ Sites whose pin has a list or --newest also get the last release that can be pul
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&request.Reason, "reason", "", "the `text` that refused clients see")
-	c.Flags().BoolVar(&rollback, "rollback", false, "move the image's tags back to their last complete images")
+	c.Flags().StringVar(&request.Reason, "reason", "", "the `text` that clients see when their pull is refused")
+	c.Flags().BoolVar(&rollback, "rollback", false, "also roll back the image's tags to their last images that can be pulled")
 	c.Flags().BoolVar(&request.OnlyIndex, "only-index", false, "block only the index of a multi-platform image, and not its platforms, which good images may share")
 	c.Flags().BoolVar(&isConfirmed, "yes", false, "do not ask for confirmation if --rollback goes back more than one release, or --only-index unblocks platforms")
 	c.Flags().BoolVar(&request.DryRun, "dry-run", false, "show the affected tags, and change nothing")
@@ -113,7 +114,7 @@ func confirmBlock(c *cobra.Command, r *cli.Remote, request admin.NewBlock, rollb
 	if !isLongRecall {
 		return cli.ConfirmOnTerminal(c)
 	}
-	fmt.Fprintln(c.ErrOrStderr(), "The recall would go back more than one release. Without --rollback, the command only blocks the image.")
+	fmt.Fprintln(c.ErrOrStderr(), "This would roll back more than one release. Without --rollback, the command only blocks the image.")
 	if err := frame.PrintReleaseChanges(c.ErrOrStderr(), preview.Changes); err != nil {
 		return err
 	}
@@ -218,7 +219,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 		verb = "would be"
 	}
 	if len(b.Parts) > 0 {
-		parts = ", with the " + cli.Pluralize(len(b.Parts), "image") + " that it lists"
+		parts = ", with the " + cli.Pluralize(len(b.Parts), "image") + " in its index"
 	}
 	fmt.Fprintf(out, "%s %s blocked in all repositories%s\n", cli.ShortDigest(b.Digest), verb, parts)
 	for _, t := range result.Tags {
@@ -232,7 +233,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 			continue
 		}
 		if result.hasMoved(move.Repository, move.Tag) {
-			fmt.Fprintf(out, "%s:%s was moved back to %s, with its --together pin\n", move.Repository, move.Tag, cli.ShortDigest(move.To))
+			fmt.Fprintf(out, "%s:%s was rolled back to %s, because it is in the same --together pin\n", move.Repository, move.Tag, cli.ShortDigest(move.To))
 		} else {
 			printPlannedTogether(out, move)
 		}
@@ -243,7 +244,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	if err := result.printChanges(out); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(out, "Machines keep what they have pulled, and containerd may get a mirrored image from its origin.\nflotilla block list names the sites that have not confirmed.")
+	_, err := fmt.Fprintln(out, "Kubernetes nodes keep images that they have already pulled, and containerd may pull a mirrored image directly from its upstream.\nflotilla block list shows the sites that have not confirmed the block.")
 	return err
 }
 
@@ -251,17 +252,17 @@ func printBlockResult(out io.Writer, result blockResult) error {
 func (r blockResult) describeTag(t admin.BrokenImage, verb string) string {
 	name := t.Repository + ":" + t.Tag
 	if t.Digest != r.Block.Digest {
-		name += ", which shares a platform,"
+		name += ", which shares a platform's image with it,"
 	}
 	switch {
 	case r.hasMoved(t.Repository, t.Tag):
-		return fmt.Sprintf("%s was moved back to %s", name, cli.ShortDigest(t.LastComplete))
+		return fmt.Sprintf("%s was rolled back to %s", name, cli.ShortDigest(t.LastComplete))
 	case t.CanRollBack():
-		return fmt.Sprintf("%s %s refused; --rollback moves it back to %s", name, verb, cli.ShortDigest(t.LastComplete))
+		return fmt.Sprintf("%s %s blocked; --rollback rolls it back to %s", name, verb, cli.ShortDigest(t.LastComplete))
 	case len(r.listSitesWithOtherVersion(t)) > 0, isUnpinnedVersion(t):
-		return fmt.Sprintf("%s %s refused", name, verb)
+		return fmt.Sprintf("%s %s blocked", name, verb)
 	default:
-		return fmt.Sprintf("%s %s refused, and cannot be moved back (%s)", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
+		return fmt.Sprintf("%s %s blocked, and cannot be rolled back (%s)", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
 	}
 }
 
@@ -296,7 +297,7 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 		fmt.Fprintln(w, "\nNOT CONFIRMED\tSTATE\tDETAILS")
 	}
 	for _, name := range list.UnconfirmedMembers {
-		fmt.Fprintf(w, "%s\tmember\tit is down, cut off or behind\n", name)
+		fmt.Fprintf(w, "%s\tmember\tthis node of the mesh is down, unreachable or lagging, and may still serve the image\n", name)
 	}
 	printLackingSites(w, list.Unconfirmed)
 	if len(list.AwaitingReplacement) > 0 {
@@ -354,8 +355,8 @@ func blockRemoveCommand() *cobra.Command {
 		},
 	}.BuildCommand(&cobra.Command{
 		Use:   "remove [NAME@]DIGEST",
-		Short: "Lift a block",
-		Long: `Lift a block, so that the image can be pulled again. Tags that --rollback has moved back keep
+		Short: "Unblock an image",
+		Long: `Unblock an image, so that it can be pulled again. Tags that --rollback has rolled back keep
 their earlier image; move them forward with flotilla tag. The command names such tags if they
 are pinned for sites. Mirrored tags follow their upstream again.`,
 		Args: cli.OneArgument("image"),

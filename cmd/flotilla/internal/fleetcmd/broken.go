@@ -25,7 +25,7 @@ func BrokenCommand() *cobra.Command {
 	var rollback, asJSON bool
 	c := &cobra.Command{
 		Use:   "broken [PATTERN]",
-		Short: "List the images that cannot be pulled, and move their tags back",
+		Short: "List the images that cannot be pulled, and roll back their tags",
 		Long: `List the images that cannot be pulled, each tag with the last complete image from its
 history. A blob is lost if no member has it. It is unavailable if only a member that
 is down may have it; the image works again when that member returns. A layer or platform
@@ -33,10 +33,10 @@ that a client has deleted counts as lost. So do the platforms of a tagged index 
 was pushed without any of them. An image that only waits for the mesh's bucket is
 listed, but its tags are not moved.
 
-With --rollback, the command moves these tags back to their last complete images, after
+With --rollback, the command rolls back these tags to their last complete images, after
 it has shown them and asked for confirmation. It does not move a tag that was pushed in
 the meantime, an immutable or mirrored tag, or the tag of a signature. flotilla history
-shows each move, and flotilla tag undoes it. The tags of a --together pin return to the
+shows each move, and flotilla tag undoes it. The tags of a --together pin are rolled back to the
 same release.
 
 PATTERN is a name or a pattern, as for flotilla images. Append :TAG or @DIGEST to select
@@ -71,7 +71,7 @@ one tag or image.`,
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
+	c.Flags().BoolVar(&rollback, "rollback", false, "roll back the broken tags to their last complete images")
 	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
 }
@@ -117,7 +117,7 @@ func printBroken(out io.Writer, list admin.BrokenList) error {
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "REPOSITORY\tTAG\tDIGEST\tLOST\tUNAVAILABLE\tLAST COMPLETE\tREMEDY")
+	fmt.Fprintln(w, "REPOSITORY\tTAG\tDIGEST\tLOST BLOBS\tUNAVAILABLE BLOBS\tLAST COMPLETE IMAGE\tREMEDY")
 	for _, b := range list.Images {
 		last := cli.ShortDigest(b.LastComplete)
 		if b.LastComplete != "" {
@@ -140,7 +140,7 @@ func printBroken(out io.Writer, list admin.BrokenList) error {
 }
 
 func printPlannedTogether(out io.Writer, move admin.Rollback) {
-	fmt.Fprintf(out, "%s:%s is in the same --together pin; --rollback moves it back to %s\n",
+	fmt.Fprintf(out, "%s:%s is in the same --together pin; --rollback rolls it back to %s\n",
 		move.Repository, move.Tag, cli.ShortDigest(move.To))
 }
 
@@ -174,13 +174,13 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 		fmt.Fprintln(out, "The mesh's bucket does not supply some blobs now. flotilla status names the cause. If an object stays damaged, push or restore its image.")
 	}
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 && !awaitsBucket(b) }) {
-		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
+		fmt.Fprintln(out, "Unavailable blobs are on members that are down, and can be pulled again once those are up.")
 	}
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.LacksAllPlatforms }) {
 		fmt.Fprintln(out, "An index was pushed without its platforms. Copy them with skopeo copy --all; crane and oras skip an index that exists.")
 	}
 	if moves := slices.Concat(list.GroupRollbacks()...); len(moves) > 0 {
-		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
+		fmt.Fprintf(out, "Add --rollback to roll back %s.\n", cli.Pluralize(len(moves), "tag"))
 	}
 	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
 		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
@@ -225,7 +225,7 @@ func rollBackTags(c *cobra.Command, r *cli.Remote, list admin.BrokenList, confir
 		return err
 	}
 	if len(moves) > 0 && !confirm.Yes {
-		preview := fmt.Sprintf("%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.", cli.Pluralize(len(moves), "tag"))
+		preview := fmt.Sprintf("%s would be rolled back. Clients that pull them would get older images, also after members that are down have returned.", cli.Pluralize(len(moves), "tag"))
 		if confirm.DryRun {
 			return confirm.StopWithPreview(c, asJSON, preview)
 		}
@@ -253,7 +253,7 @@ func rollBackTags(c *cobra.Command, r *cli.Remote, list admin.BrokenList, confir
 
 func printRollbacks(out io.Writer, result rollbackResult) error {
 	for _, move := range result.Moved {
-		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, cli.ShortDigest(move.From), cli.ShortDigest(move.To))
+		fmt.Fprintf(out, "%s:%s was rolled back from %s to %s\n", move.Repository, move.Tag, cli.ShortDigest(move.From), cli.ShortDigest(move.To))
 	}
 	left := 0
 	for _, b := range result.Images {
@@ -262,7 +262,7 @@ func printRollbacks(out io.Writer, result rollbackResult) error {
 		}
 	}
 	if left > 0 {
-		fmt.Fprintf(out, "not moved: %s\n", cli.Pluralize(left, "broken tag"))
+		fmt.Fprintf(out, "not rolled back: %s\n", cli.Pluralize(left, "broken tag"))
 	}
 	return nil
 }

@@ -25,10 +25,10 @@ func EdgeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "edge",
 		Short: "Manage edge sites: small registries, as in shops, that copy images from this mesh",
-		Long: `Manage sites: shops, ships and other places with a mesh of their own that follows this
-mesh, their centre. A site has one revocable credential, with which it can pull the
-repositories that you allow and nothing else. flotilla pin add --site chooses the tags
-that the site stores. For trusted datacenters, use zones instead.`,
+		Long: `Manage sites: shops, ships and other places with their own registry, which replicates images
+from this mesh, the centre. A site has one revocable credential, with which it can pull
+the repositories that you allow and nothing else. flotilla pin add --site chooses the site's
+desired tags. For trusted datacenters, use zones instead.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -49,20 +49,20 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
 	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
 	cli.MarkRepositoryFlag(c, "allow")
-	c.Flags().StringVar(&f.window, "window", "", `part of the day in which a site copies, such as 22:00-06:00; "" is the whole day`)
+	c.Flags().StringVar(&f.window, "window", "", `daily time window in which a site may download, such as 22:00-06:00; "" is the whole day`)
 	cli.AddFlagAlias(c.Flags(), "hours", "window")
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
-	c.Flags().StringVar(&f.rate, "rate", "", "bytes per second that a site copies at most, such as 256KiB; 0 is no limit")
-	c.Flags().StringVar(&f.budget, "budget", "", "bytes per day that a site copies at most, such as 2GiB; 0 is no limit")
-	c.Flags().Var(&f.every, "every", "contact the centre only at this interval, such as 1h; with 0, the site stays connected and learns of changes at once")
-	c.Flags().Var(&f.grace, "grace", "how long a site still serves a tag that is no longer pinned for it; 0 removes it at once (a new site has 7d)")
+	c.Flags().StringVar(&f.rate, "rate", "", "bandwidth limit of a site's downloads, in bytes per second, such as 256KiB; 0 is no limit")
+	c.Flags().StringVar(&f.budget, "budget", "", "daily download limit of a site, in bytes, such as 2GiB; 0 is no limit")
+	c.Flags().Var(&f.every, "every", "contact the centre only at this interval, such as 1h; with 0, the site stays connected and gets changes immediately")
+	c.Flags().Var(&f.grace, "grace", "how long a site still serves a tag that is no longer pinned for it; 0 removes it immediately (a new site has 7d)")
 }
 
 // toSiteEdit converts the flags that were set on c to the changes for a site.
 func (f *siteProfileFlags) toSiteEdit(c *cobra.Command) (edit admin.SiteEdit, err error) {
 	edit = admin.SiteEdit{SetLabels: f.labels, Allow: f.allow}
 	if c.Flags().Changed("allow") && len(f.allow) == 0 {
-		return edit, cli.NewUsageError(errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site"))
+		return edit, cli.NewUsageError(errors.New("--allow needs a pattern; to revoke all access of a site, use flotilla edge remove"))
 	}
 	if c.Flags().Changed("window") {
 		window := strings.NewReplacer(" ", "", "\u2013", "-").Replace(f.window) // as copied from a document
@@ -98,7 +98,7 @@ func parseSizeFlag(c *cobra.Command, flag, text string) (*int64, error) {
 // printToken writes only the token to standard output, so that it can be redirected into a file.
 func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error {
 	err := cli.PrintResult(c, asJSON, token, func(out io.Writer, token admin.EnrolmentToken) error {
-		fmt.Fprintf(c.ErrOrStderr(), "This token is shown only once, and enrols until %s. Store it in a file at the site, and start there:\n"+
+		fmt.Fprintf(c.ErrOrStderr(), "This enrolment token is shown only once, and expires at %s. Store it in a file at the site, and run there:\n"+
 			"  flotilla serve --edge-of URL --edge-token-file FILE\n", cli.FormatTimestamp(token.Expires))
 		_, err := fmt.Fprintln(out, token.Token)
 		return err
@@ -151,8 +151,8 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	profile.addFlags(c, "label")
-	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
-	c.Flags().StringVar(&file.path, "file", "", "write the token, with the centre's address and authority, into this file for flotilla install")
+	c.Flags().Var(&validFor, "expires", "how long the token is valid for enrolment, such as 30d")
+	c.Flags().StringVar(&file.path, "file", "", "write the token, with the centre's URL and CA certificate, into this file for flotilla install")
 	return c
 }
 
@@ -164,7 +164,7 @@ func edgeAddCommand() *cobra.Command {
 		Long: `Add a site, and print the token with which one machine enrols as that site.
 
 With --replace, an existing site gets a new token and keeps its labels, rights and
-settings. The credential of its previous machine ends at once.`,
+settings. The credential of its previous machine is revoked immediately.`,
 		Example: `  flotilla edge add shop-114 --label ring=1 --allow 'pos/**' > token`,
 		Args:    cli.OneArgument("name of the site"),
 	}
@@ -191,7 +191,7 @@ func edgeTokenCommand() *cobra.Command {
 			done, err := mesh.RemoveSiteToken(ctx, name)
 			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
-	}.BuildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a token; the sites that it has enrolled stay", Args: oneNameArgument("name of the token")})
+	}.BuildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a token; sites that have enrolled with it keep working", Args: oneNameArgument("name of the token")})
 	c.AddCommand(edgeTokenAddCommand(), frame.ListCommand("List the tokens", (*client.Client).SiteTokens, printSiteTokens), remove)
 	return c
 }
@@ -207,7 +207,7 @@ func edgeTokenAddCommand() *cobra.Command {
 		Example: `  flotilla edge token add shops --names 'shop-*' --uses 2000 --expires 90d --allow 'pos/**'`,
 		Args:    cli.OneArgument("name of the token"),
 	}
-	c.Flags().StringVar(&names, "names", "", "pattern of the names that may enrol, such as 'shop-*'")
+	c.Flags().StringVar(&names, "names", "", "pattern of the site names that may enrol, such as 'shop-*'")
 	c.Flags().IntVar(&uses, "uses", 0, "how many sites may enrol")
 	return enrolmentCommand(c, func(ctx context.Context, mesh *client.Client, r enrolmentRequest) (admin.EnrolmentToken, error) {
 		if names == "" || uses == 0 {
@@ -230,7 +230,7 @@ func oneNameArgument(what string) cobra.PositionalArgs {
 
 func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TOKEN\tNAMES\tUSED\tEXPIRES\tLABELS\tALLOW")
+	fmt.Fprintln(w, "TOKEN\tSITE NAMES\tENROLMENTS USED\tEXPIRES\tLABELS\tALLOWED REPOSITORIES")
 	for _, t := range list.Tokens {
 		fmt.Fprintf(w, "%s\t%s\t%d of %d\t%s\t%s\t%s\n", t.Name, t.Names, t.Used, t.Uses, cli.FormatTimestamp(t.Expires), cli.FormatShortList(t.Labels), cli.FormatShortList(t.Allow))
 	}
@@ -297,7 +297,7 @@ func edgeSetCommand() *cobra.Command {
 		})
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Long = `Change the labels, rights or limits of the sites that exist now. Omitted flags change
-nothing, and --allow replaces all patterns. Sites that enrol later get what their token says.
+nothing, and --allow replaces all patterns. Sites that enrol later get the settings of their token.
 
 If sites lose tags, the command names them, and on a terminal asks for confirmation.`
 	c.Example = `  flotilla edge set 'shop-*' --window 22:00-06:00 --time-zone Europe/Berlin --rate 256KiB --budget 2GiB
@@ -327,7 +327,7 @@ func edgeRemoveCommand() *cobra.Command {
 		Use:   "remove NAME",
 		Short: "Remove a site, and revoke its credential",
 		Long: `Remove a site, and revoke its credential. Its connection to the centre and its downloads
-end at once. The site keeps serving the images that it has.`,
+end immediately. The site keeps serving the images that it has.`,
 		Args: oneNameArgument("name of the site"),
 	})
 }

@@ -30,7 +30,7 @@ type siteFile struct {
 // prepare makes all checks before the token exists, because the centre shows it only once.
 func (f *siteFile) prepare(c *cobra.Command, r *cli.Remote) error {
 	if r.NeedsTLSProbe || r.Insecure {
-		return cli.NewUsageError(errors.New("name the centre as sites reach it, with --server, with --ca for a private authority, and without --insecure-tls"))
+		return cli.NewUsageError(errors.New("set --server to the URL at which sites reach the centre, add --ca for a private CA, and omit --insecure-tls"))
 	}
 	server, err := url.Parse(cli.WithScheme(r.Server))
 	if err != nil {
@@ -70,10 +70,10 @@ func (f *siteFile) save(c *cobra.Command, asJSON bool, token admin.EnrolmentToke
 		return errors.Join(fmt.Errorf("--file: %w", err), printToken(c, asJSON, token))
 	}
 
-	text := fmt.Sprintf("Wrote %s, which enrols until %s. Copy it to the site, and run there as root:\n  flotilla install --start %s",
+	text := fmt.Sprintf("Wrote %s, whose enrolment token expires at %s. Copy it to the site, and run there as root:\n  flotilla install --start %s",
 		f.path, cli.FormatTimestamp(token.Expires), cli.QuoteForShell(filepath.Base(f.path)))
 	if f.authority == "" && strings.HasPrefix(f.centre, "https:") {
-		text += "\nThe file has no authority, because --ca was not given: the site's system must trust the centre's certificate."
+		text += "\nThe file has no CA certificate, because --ca was not given: the site's system must trust the centre's certificate."
 	}
 	if err := cli.PrintChangeResult(c, asJSON, token, text); err != nil {
 		return err

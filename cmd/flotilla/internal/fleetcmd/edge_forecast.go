@@ -20,15 +20,17 @@ func edgeForecastCommand() *cobra.Command {
 	var query admin.ForecastQuery
 	c := &cobra.Command{
 		Use:   "forecast IMAGE...",
-		Short: "Tell what new images will take on the links of the sites, before you release them",
-		Long: `Tell what new images will take on the links of the sites: for each group of sites that have
-the same, in total, and against their budgets and rates. Name all images of a release, because
-a layer that they share crosses once. Layers that would cross whole come with the reason.
+		Short: "Estimate how much the sites will download for new images, before you release them",
+		Long: `Estimate how much the sites will download for new images: per site, in total, and compared with
+their --budget and --rate. Sites with the same current images share a row. FULL SIZE is the size
+of the layers that a site does not have yet, and DOWNLOAD what it transfers with deltas. Name all
+images of a release, because a shared layer is downloaded once. Layers that would be downloaded
+in full are listed with the reason.
 
 The centre computes the deltas from what the sites last reported, which takes about as long as
-for a bundle. It changes nothing, and asks no upstream. A site counts if one of its pins covers
-the repository, with the platforms and attachments of that pin. If no site has such a pin, all
-that may pull the repository count.`,
+a bundle export. It changes nothing, and contacts no upstream. A site is included if one of its
+pins covers the repository, with the platforms and attachments of that pin. If no site has such
+a pin, all sites that may pull the repository are included.`,
 		Example: `  flotilla edge forecast pos/till:v2 pos/pay:v2 --label ring=1`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 || len(args) > admin.MaxForecastImages {
@@ -61,14 +63,14 @@ that may pull the repository count.`,
 	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&query.Site, "site", "*", "count only the sites with this name or pattern")
 	addLabelSelectorFlag(c, &query.Labels)
-	c.Flags().StringSliceVar(&query.Platforms, "platform", nil, "count this platform in place of those of the pins, such as linux/arm64; may be repeated")
+	c.Flags().StringSliceVar(&query.Platforms, "platform", nil, "estimate for this platform instead of the pins' platforms, such as linux/arm64; may be repeated")
 	return c
 }
 
 func printForecast(out io.Writer, forecast admin.Forecast) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(forecast.Groups) > 0 {
-		fmt.Fprintln(w, "SITES\tHAVE\tEACH LACKS\tEACH TAKES\tLIMITS")
+		fmt.Fprintln(w, "SITES\tCURRENT\tFULL SIZE\tDOWNLOAD\tBUDGET AND TIME")
 	}
 	for _, g := range forecast.Groups {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", describeGroupSites(g), describeHave(g), cli.FormatSize(g.Size), cli.FormatSize(g.Bytes), describeLimits(g.ForecastLimits, "-"))
@@ -77,19 +79,32 @@ func printForecast(out io.Writer, forecast admin.Forecast) error {
 		return err
 	}
 	if forecast.OmittedGroups > 0 {
-		fmt.Fprintf(out, "and %s that take less\n", cli.Pluralize(forecast.OmittedGroups, "group"))
+		fmt.Fprintf(out, "and %s with smaller downloads\n", cli.Pluralize(forecast.OmittedGroups, "group"))
 	}
-	total := fmt.Sprintf("%s will cross for %s (%s)", cli.FormatSize(forecast.Bytes), cli.FormatSize(forecast.Size), admin.FormatShare(forecast.Bytes, forecast.Size))
-	if forecast.Size == 0 {
-		total = "nothing will cross"
-	}
-	fmt.Fprintln(out, strings.TrimSuffix("total: "+total+" at "+cli.Pluralize(forecast.Sites, "site")+"; "+describeLimits(forecast.ForecastLimits, ""), "; "))
-	printWholeLayers(out, forecast.Whole)
+	fmt.Fprintln(out, "total:", describeForecastTotal(forecast))
+	printWholeLayers(out, "to download in full at", forecast.Whole)
 	for _, note := range forecast.Notes {
 		fmt.Fprintln(out, "note:", cli.QuoteIfUnprintable(note))
 	}
 	printSilentMembers(out, forecast.Silent)
 	return nil
+}
+
+// describeForecastTotal returns a text such as "3.0 MiB to download in full for 3 sites; the table is per site".
+func describeForecastTotal(forecast admin.Forecast) string {
+	text := "nothing to download"
+	if forecast.Size > 0 {
+		text = cli.FormatSize(forecast.Bytes) + " to download " + admin.DescribeSaving(forecast.Bytes, forecast.Size)
+	}
+	text += " for " + cli.Pluralize(forecast.Sites, "site")
+
+	if limits := describeLimits(forecast.ForecastLimits, ""); limits != "" {
+		text += "; " + limits
+	}
+	if forecast.Sites > 1 && forecast.Size > 0 {
+		text += "; the table is per site"
+	}
+	return text
 }
 
 // describeHave returns a text such as "pos/pay:v1, pos/till:v1 for linux/arm64".
@@ -116,14 +131,14 @@ func describeHave(g admin.ForecastGroup) string {
 	return text
 }
 
-// describeLimits returns a text such as "up to 240 % of a day's budget, over it at 2 sites, 3 days", or none.
+// describeLimits returns a text such as "up to 240 % of the daily budget, 3 days; over today's budget at 2 sites", or none.
 func describeLimits(l admin.ForecastLimits, none string) string {
 	var parts []string
 	if l.BudgetPercent > 0 {
-		parts = append(parts, admin.FormatPercent(l.BudgetPercent)+" of a day's budget")
+		parts = append(parts, admin.FormatPercent(l.BudgetPercent)+" of the daily budget")
 	}
 	if l.Duration > 0 {
-		parts = append(parts, l.Duration.String()+" at the rate")
+		parts = append(parts, l.Duration.String()+" at the rate limit")
 	}
 	if l.Days > 0 {
 		parts = append(parts, cli.Pluralize(l.Days, "day"))

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
@@ -29,7 +30,8 @@ func edgeListCommand() *cobra.Command {
 		Short: "List the sites with their state",
 		Long: `List the sites with their state, followed by the number of sites in each state. A site
 is complete only if it has reported that it stores all images that are now pinned for it.
-DETAILS begins with the version that the site serves and the one that comes next: v1 → v2.`,
+DESIRED TAGS counts the tags that are pinned for a site, and MISSING what it has yet to download.
+DETAILS begins with the image version that the site serves, and the desired one if that differs.`,
 		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
 		Args:    cli.AtMostOneArgument("pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -61,7 +63,7 @@ DETAILS begins with the version that the site serves and the one that comes next
 			err := cli.PrintResult(c, asJSON, all, printSites)
 			if showsCost && !asJSON {
 				fmt.Fprintln(c.OutOrStdout(), "last updates:", all.LastUpdates.SummarizeSites())
-				printWholeLayers(c.OutOrStdout(), all.LastUpdates.Whole)
+				printWholeLayers(c.OutOrStdout(), "downloaded in full by", all.LastUpdates.Whole)
 			}
 			return err
 		},
@@ -70,7 +72,7 @@ DETAILS begins with the version that the site serves and the one that comes next
 	cli.AddJSONFlag(c, &asJSON)
 	addLabelSelectorFlag(c, &query.Labels)
 	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
-	c.Flags().BoolVar(&showsCost, "cost", false, "also print what the last updates have taken on the sites' links")
+	c.Flags().BoolVar(&showsCost, "cost", false, "also print how much the sites downloaded for their last updates")
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
 	c.Flags().StringVar(&query.After, "after", "", "list only the sites whose names sort after this one, for the next page")
 	return c
@@ -78,11 +80,11 @@ DETAILS begins with the version that the site serves and the one that comes next
 
 func printSites(out io.Writer, list admin.SiteList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SITE\tSTATE\tTAGS\tMISSING\tLAST CONTACT\tVERSION\tLABELS\tDETAILS")
+	fmt.Fprintln(w, "SITE\tSTATE\tDESIRED TAGS\tMISSING\tLAST CONTACT\tNODE VERSION\tLABELS\tDETAILS")
 	for _, s := range list.Sites {
 		details := s.Why
 		if s.Serves != "" {
-			details = strings.TrimSuffix("serves "+s.Serves+"; "+s.Why, "; ")
+			details = strings.TrimSuffix("serves "+s.SummarizeServes()+"; "+s.Why, "; ")
 		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\n",
 			s.Name, s.State, s.Images, formatSiteMissing(s), formatLastContact(s.LastContact), cmp.Or(s.Report.Version, "-"), cli.FormatShortList(s.Labels), details)
@@ -120,7 +122,7 @@ func printIndirectSites(out io.Writer, sites admin.IndirectSites) {
 
 func printSilentMembers(out io.Writer, names []string) {
 	for _, name := range names {
-		fmt.Fprintf(out, "%s did not answer: the sites that it serves may seem offline or behind\n", name)
+		fmt.Fprintf(out, "the centre's node %s did not answer: sites that are connected to it may appear offline or out of sync\n", name)
 	}
 }
 
@@ -138,12 +140,17 @@ func formatSiteMissing(s admin.Site) string {
 	return cli.Pluralize(s.Report.IncompleteCount, "tag") + ", " + cli.FormatSize(s.Report.MissingBytes)
 }
 
-// formatLastServed returns a clause to append, or "" for an unknown image.
-func formatLastServed(d digest.Digest) string {
-	if d == "" {
+// formatLastServed returns a clause to append, or "" for an unknown image. state is that of the site.
+func formatLastServed(d digest.Digest, state string) string {
+	switch {
+	case d == "":
 		return ""
+	case state == admin.SiteStaged:
+		return "; still serves " + cli.ShortDigest(d)
 	}
-	return "; last reported " + cli.ShortDigest(d)
+
+	// Any other site may have switched since its report.
+	return "; served " + cli.ShortDigest(d) + " at its last report"
 }
 
 func formatLastContact(t time.Time) string {
@@ -178,6 +185,18 @@ func edgeShowCommand() *cobra.Command {
 	return c
 }
 
+// hasPendingTrust reports whether the site uses an earlier URL, CA or key. One that has never reported has none to replace.
+func hasPendingTrust(s admin.Site) bool {
+	return s.Trust != "" && s.Trust != admin.TrustConfirmed && !s.Reported.IsZero()
+}
+
+func describeSitePin(p admin.SitePin) string {
+	if p.Together {
+		return p.String() + " (atomic)"
+	}
+	return p.String()
+}
+
 func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	row := func(isKnown bool, name, value string) {
@@ -188,52 +207,54 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	limits, report := s.Settings, s.Report
 	row(true, "site", s.Name)
 	row(true, "state", strings.TrimSuffix(s.State+"; "+s.Why, "; "))
-	row(s.Serves != "", "serves", s.Serves)
+	row(s.Serves != "", "serves", s.DescribeServes())
 	row(true, "missing", formatSiteMissing(s.Site))
 	row(true, "last contact", formatLastContact(s.LastContact))
 	row(!s.Reported.IsZero(), "last report", cli.FormatTimestamp(s.Reported))
 	row(report.Version != "", "version", report.Version)
 	row(report.Disk.Total > 0, "disk", cli.FormatSize(report.Disk.Free)+" free of "+cli.FormatSize(report.Disk.Total))
 	row(!s.Enrolled.IsZero(), "enrolled", cli.FormatTimestamp(s.Enrolled))
-	row(s.Token != "", "token", s.Token)
-	row(s.Trust != "", "trust", strings.TrimSuffix(s.Trust+"; "+s.TrustWhy, "; "))
+	row(s.Token != "", "enrolment token", s.Token)
+	row(hasPendingTrust(s.Site), "trust", "the site has not applied the centre's new URL, CA or key: "+cmp.Or(s.TrustWhy, s.Trust))
 	row(len(s.Labels) > 0, "labels", strings.Join(s.Labels, " "))
 	row(true, "may pull", strings.Join(s.Allow, " "))
-	row(limits.Window != "", "window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
-	row(limits.Rate > 0, "rate", cli.FormatSize(limits.Rate)+"/s")
-	row(limits.Budget > 0, "budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
+	row(limits.Window != "", "download window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
+	row(limits.Rate > 0, "rate limit", cli.FormatSize(limits.Rate)+"/s")
+	row(limits.Budget > 0, "download budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
 	row(limits.Every > 0, "polls every", limits.Every.String())
 	if s.LastUpdate != nil {
 		row(true, "last update", describeLastUpdate(*s.LastUpdate))
+	}
+	if s.LastUpdate != nil && !isFirstDownload(*s.LastUpdate) {
 		for i, layer := range s.LastUpdate.Whole {
-			row(true, "whole", describeWholeLayer(layer))
-			row(isLastWithRemedy(s.LastUpdate.Whole, i), "remedy", layer.Remedy)
+			row(true, "full download", describeWholeLayer(layer))
+			row(showsRemedy(s.LastUpdate.Whole, i), "remedy", layer.Remedy)
 		}
 	}
 	if s.Grace != nil {
-		row(true, "grace", s.Grace.String())
+		row(true, "grace period", settings.FormatDuration(*s.Grace)+" before an unpinned tag is removed")
 	}
 	row(report.Running != sitelist.RunningSummary{}, "running", report.Running.String())
 	for _, line := range report.RunningProblems {
 		row(true, "problem", line)
 	}
 	if s.RunningBlocked != nil {
-		row(true, "runs blocked", s.RunningBlocked.DescribeImages())
+		row(true, "blocked but running", s.RunningBlocked.DescribeImages())
 	}
 	row(s.RunsUnknown != "" && report.Running.Machines > 0, "pods", "unknown: "+s.RunsUnknown)
 	for _, line := range frame.DescribeLeavingTags(report) {
-		row(true, "leaving", line)
+		row(true, "unpinned tag", line)
 	}
 	for _, image := range report.Use.Images {
 		use := describeUse(image.Running)
 		if s.IsBlocked(image) {
 			use += ", BLOCKED"
 		}
-		row(true, "also uses", image.Repo+"@"+image.Digest.String()+", "+use)
+		row(true, "not pinned", image.Repo+"@"+image.Digest.String()+", "+use)
 	}
-	row(s.UseUnknown != "", "also uses", "unknown: "+s.UseUnknown)
+	row(s.UseUnknown != "", "not pinned", "unknown whether other images are in use: "+s.UseUnknown)
 	for _, p := range s.Pins {
-		row(true, "pin", p.String())
+		row(true, "pin", describeSitePin(p))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -249,7 +270,7 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	isCurrent := !s.Outdated && report.Current == s.List
 	hasCheckedAll := len(incomplete) > 0 || report.Reason == sitelist.ReasonStaged
 	isItemized := s.State != admin.SiteCloned && isCurrent && hasCheckedAll && len(incomplete) == report.IncompleteCount
-	fmt.Fprintln(w, "\nTAG\tDIGEST\tPLATFORMS\tAT THE SITE")
+	fmt.Fprintln(w, "\nTAG\tDESIRED DIGEST\tPLATFORMS\tAT THE SITE")
 	for _, image := range s.Listed {
 		state := "unknown"
 		if lacking, ok := incomplete[image.Name()]; ok && isCurrent {
@@ -267,9 +288,9 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		case hasVersions && isCurrent && incomplete[image.Name()].Reason == sitelist.ReasonStaged:
 			state = fmt.Sprintf("serves %s; %s is staged", versions.DescribeServed(), versions.DescribeListed())
 		case versions.ServedVersion != "":
-			state += formatLastServed(versions.Served) + " (" + versions.String() + ")"
+			state += formatLastServed(versions.Served, s.State) + fmt.Sprintf(" (%s, desired %s)", versions.DescribeServed(), versions.DescribeListed())
 		default:
-			state += formatLastServed(s.LastServed[image.Name().String()])
+			state += formatLastServed(s.LastServed[image.Name().String()], s.State)
 		}
 		if run := s.Runs[image.Name().String()]; run != "" {
 			state += "; pods: " + string(run)
@@ -281,7 +302,7 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), platforms), state)
 	}
 	if len(s.Sparse) > 0 {
-		fmt.Fprintf(w, "\nThe centre lacks platforms of %s, so the site does too: push them, or pin the others with --platform.\n", cli.Pluralize(len(s.Sparse), "tag"))
+		fmt.Fprintf(w, "\nSome platforms of %s are missing at the centre, and so at the site: push them, or pin only the available ones with --platform.\n", cli.Pluralize(len(s.Sparse), "tag"))
 	}
 	return w.Flush()
 }

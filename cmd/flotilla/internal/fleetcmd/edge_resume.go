@@ -22,9 +22,9 @@ func edgeResumeCommand() *cobra.Command {
 		Use:   "resume PATTERN",
 		Short: "Let paused or held sites switch to the images that are now pinned for them",
 		Long: `Let paused or held sites switch to the images that are now pinned for them. The command
-prints each tag that switches, with the image that the sites last reported and the new one.
+prints each tag that switches, with the sites' current image and the new one.
 
-A site is paused by flotilla edge pause. It is held when it suspects a mistake at the centre:
+A site is paused by flotilla edge pause. It is held when a safety check stops a change:
 the site would lose more than half of its tags, or the centre was restored or recovered and
 may be out of date. This command ends both, so check with --dry-run first.`,
 		Example: `  flotilla edge resume 'shop-*' --label ring=1 --dry-run`,
@@ -58,7 +58,7 @@ func resumeSites(c *cobra.Command, r *cli.Remote, sites admin.SiteSelector, isDr
 	if err != nil && isDryRun {
 		return err
 	} else if err != nil {
-		preview.Warnings = []string{fmt.Sprint("it is not known which tags switch: ", err)}
+		preview.Warnings = []string{fmt.Sprint("cannot determine which tags will switch: ", err)}
 	}
 	result := resumeResult{
 		SitesChanged: admin.SitesChanged{Sites: preview.Sites, Everywhere: true},
@@ -81,7 +81,7 @@ func printResumeResult(out io.Writer, result resumeResult) error {
 		return err
 	}
 	if result.More > 0 {
-		fmt.Fprintf(out, "and %d more; flotilla edge show has all tags of a site\n", result.More)
+		fmt.Fprintf(out, "and %d more; flotilla edge show lists all tags of a site\n", result.More)
 	}
 	if result.DryRun {
 		printFollowing(out, result.Following)

@@ -21,10 +21,10 @@ func edgeStatusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "At a site: show whether it has its images, and today's traffic with the centre",
-		Long: `Show whether a site has the images that are pinned for it, which it lacks and why, and its
-limits. The line "today" counts the bytes exchanged with the centre since midnight.
+		Long: `Show whether a site has the images that are pinned for it, which are missing and why, and
+its limits. The line "today" counts the bytes exchanged with the centre since midnight.
 Run the command at the site; it works while the centre cannot be reached.
-At a site without a link, it checks the images of the imported bundles.
+At an air-gapped site, it checks the images of the imported bundles.
 
 The exit code is 0 if the site is complete, staged, copying, or waiting for its window
 or budget, and 1 in any other state. A pinned tag that cannot be pulled, such as one whose
@@ -55,25 +55,25 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		row("no image", fmt.Sprintf("and %d more", more))
 	}
 	if own := s.Report.OwnSites; own.Count > 0 {
-		row("own sites", fmt.Sprintf("%d, %s", own.Count, own.DescribeProgress()))
+		row("own sites", cli.Pluralize(own.Count, "downstream site")+", "+own.DescribeProgress())
 	}
 	if s.Settings.HoldsNewTags() {
-		row("paused", "no tag moves, and no new tag is listed, until flotilla edge resume at the centre")
+		row("paused", "images are downloaded, but no tag switches and no new tag appears until you run flotilla edge resume at the centre")
 	} else if s.Settings.IsPaused() {
-		row("paused", "no tag moves until flotilla edge resume at the centre")
+		row("paused", "images are downloaded, but no tag switches until you run flotilla edge resume at the centre")
 	}
 	if s.Poller != "" || s.ByBundles {
 		row("contact", describeEdgeContact(s))
-		row("tags", fmt.Sprintf("%d of %d complete", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
+		row("tags", fmt.Sprintf("%d of %d desired tags are in sync", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
 		row("today", describeEdgeUsage(s))
 		row("disk", fmt.Sprintf("%s free of %s", cli.FormatSize(s.Report.Disk.Free), cli.FormatSize(s.Report.Disk.Total)))
 	}
 	for _, line := range frame.DescribeLeavingTags(s.Report) {
 		row("leaving", line)
 	}
-	row("old images", fmt.Sprintf("%d previous, %d older", s.PreviousImages, s.DroppedImages))
+	row("old images", fmt.Sprintf("%d kept for a rollback, %d awaiting deletion", s.PreviousImages, s.DroppedImages))
 	if s.Settings.Window != "" {
-		row("window", s.Settings.Window+" "+cmp.Or(s.Settings.TimeZone, "UTC"))
+		row("window", s.Settings.Window+" "+cmp.Or(s.Settings.TimeZone, "UTC")+" for downloads")
 	}
 	if s.ClockAhead > 0 {
 		row("clock", s.ClockAhead.String()+" ahead of the centre's")
@@ -81,7 +81,11 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		row("clock", s.ClockAhead.Abs().String()+" behind the centre's")
 	}
 	if len(s.Report.Incomplete) > 0 {
-		fmt.Fprintln(w, "\nINCOMPLETE\tDIGEST\tMISSING\tREASON")
+		fmt.Fprintln(w)
+		if s.State == admin.EdgeStaged {
+			fmt.Fprintln(w, "These images are downloaded. Only the switch of their tags is outstanding:")
+		}
+		fmt.Fprintln(w, "INCOMPLETE\tDESIRED DIGEST\tLEFT TO DOWNLOAD\tREASON")
 	}
 	for _, image := range s.Report.Incomplete {
 		missing := "-"
@@ -98,21 +102,30 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 
 // describeWait returns what keeps an image from being complete, or "" if its bytes are simply arriving.
 func describeWait(image sitelist.IncompleteImage) string {
+	meanings := map[sitelist.Reason]string{
+		sitelist.ReasonWindow: "the download window is closed",
+		sitelist.ReasonBudget: "today's download budget is used up",
+		sitelist.ReasonHeld:   "a safety check has stopped the change",
+		sitelist.ReasonStaged: "downloaded; switches after flotilla edge resume",
+	}
+	if meaning, needsWords := meanings[image.Reason]; needsWords {
+		return fmt.Sprintf("%s (%s)", image.Reason, meaning)
+	}
 	return cmp.Or(string(image.Reason), image.Delta.String())
 }
 
 func describeEdgeContact(s admin.EdgeStatus) string {
 	if s.ByBundles {
-		return "only through bundles; flotilla bundle inventory prints the report for the centre"
+		return "only through bundles (air-gapped); flotilla bundle inventory prints the report for the centre"
 	}
 	if s.LastContact.IsZero() {
-		return "none since " + s.Poller + " began to poll"
+		return "none since node " + s.Poller + " began trying to reach the centre"
 	}
-	how := "with a wait of " + s.Wait.String()
+	how := "stays connected, so changes arrive immediately"
 	if s.Settings.Every > 0 {
-		how = "every " + s.Settings.Every.String()
+		how = "checks for changes every " + s.Settings.Every.String()
 	}
-	return fmt.Sprintf("%s UTC; %s polls %s", s.LastContact.UTC().Format(time.DateTime), s.Poller, how)
+	return fmt.Sprintf("%s UTC; node %s %s", s.LastContact.UTC().Format(time.DateTime), s.Poller, how)
 }
 
 func describeEdgeUsage(s admin.EdgeStatus) string {

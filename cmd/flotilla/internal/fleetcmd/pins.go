@@ -23,7 +23,7 @@ import (
 func PinCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pin",
-		Short: "Keep images in a zone or at edge sites",
+		Short: "Replicate images to a zone or to edge sites ahead of pulls, and keep them there",
 		Long: `Keep images in a zone or at edge sites, even if no client there
 pulls them. For each blob, one node of the zone fetches it as soon as the image is
 pushed, limited by --repair-rate, and never evicts it. If that node is drained, removed
@@ -54,8 +54,8 @@ type pinFlags struct {
 const pinUsage = " (--zone ZONE | --site PATTERN) (--repo PATTERN [--tag PATTERN] | --images FILE)"
 
 func (f *pinFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.pin.Zone, "zone", "", "zone that keeps the images")
-	c.Flags().StringVar(&f.sites.Site, "site", "", "name or pattern of the edge sites that keep the images")
+	c.Flags().StringVar(&f.pin.Zone, "zone", "", "zone that must store the images")
+	c.Flags().StringVar(&f.sites.Site, "site", "", "name or pattern of the edge sites that must store the images")
 	addLabelSelectorFlag(c, &f.sites.Labels)
 	f.images.AddFlags(c)
 	c.Flags().StringVar(&f.pin.Repo, "repo", "", "NAME@DIGEST, or pattern of repositories; * matches within a path component, ** any number of components")
@@ -152,12 +152,12 @@ func pinAddCommand() *cobra.Command {
 	f.addFlags(c)
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
-patterns or name of a list is replaced, and omitted flags return to their defaults.
-The command names what that drops, and on a terminal asks first.`
-	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that hold each blob; with 2, the zone still serves the images while one of its nodes is down")
+patterns or image list name is replaced, and omitted flags return to their defaults.
+The command shows what that would remove, and on a terminal asks for confirmation.`
+	c.Flags().IntVar(&copies, "copies", 1, "number of nodes of the zone that store each blob; with 2, the zone still serves the images while one of its nodes is down")
 	c.Flags().StringSliceVar(&platforms, "platform", nil, "platform to fetch from an upstream or to copy to sites, such as linux/arm64; may be repeated (default: all)")
 	c.Flags().IntVar(&newest, "newest", 0, "with --site: only this many of the most recently pushed tags of each repository, and always the highest version number (default: all)")
-	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin at once, when the site has all their images")
+	c.Flags().BoolVar(&together, "together", false, "with --site: switch all tags of the pin atomically, once the site has downloaded all their images")
 	c.Flags().BoolVar(&isStrict, "strict", false, "with --images: fetch the mirrored images first, and save nothing if an image is absent or blocked")
 	cli.AddAttachmentsFlag(c, &attachments, "with --site")
 	c.Example = `  flotilla pin add --zone lisbon --repo 'base/**' --copies 2
@@ -241,7 +241,7 @@ func pinStatusCommand() *cobra.Command {
 		Long: `Show whether each zone stores its pinned images: their number, blobs and size,
 how much is missing in the zone, and how long it will take to arrive. The command
 fails (exit code 1) if any pin is incomplete. A pin is complete if it matches an image,
-and the zone can serve all its images and their signatures with the link cut.
+and the zone can serve all its images and their signatures while it is disconnected.
 
 Pins for sites are listed with the states of their sites, which do not affect the exit code.`,
 	}
@@ -307,7 +307,7 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 		named = f.Pin
 	}
 	for _, name := range s.Silent {
-		fmt.Fprintf(out, "%s did not answer: its copies are not counted\n", name)
+		fmt.Fprintf(out, "node %s did not answer: its copies are not counted\n", name)
 	}
 	return nil
 }

@@ -30,13 +30,13 @@ func checkPinTarget(c *cobra.Command, p admin.Pin, sites admin.SiteSelector) err
 	case sites.Site != "" && p.Repo+p.List == "":
 		return cli.NewUsageError(errors.New("--repo is required, or --images"))
 	case sites.Site != "" && isGiven("copies"):
-		return cli.NewUsageError(errors.New("--copies is for zones: a site is a mesh of its own, with its own number of copies"))
+		return cli.NewUsageError(errors.New("--copies is for zones: a site is a separate mesh, with its own setting for copies"))
 	case sites.Site != "":
 		return nil
 	case isGiven("label") || isGiven("newest") || isGiven("together"):
 		return cli.NewUsageError(errors.New("--label, --newest and --together need --site; --site '*' selects all names"))
 	case isGiven("attachments"):
-		return cli.NewUsageError(errors.New("--attachments needs --site: the nodes of a zone list every attachment of the mesh, and so must hold them all"))
+		return cli.NewUsageError(errors.New("--attachments needs --site: a pin for a zone always includes all attachments"))
 	case p.Zone == "" || p.Repo+p.List == "":
 		return cli.NewUsageError(errors.New("--zone and --repo are required; for edge sites, use --site instead of --zone"))
 	}
@@ -79,7 +79,7 @@ func printAllPins(out io.Writer, all allPins) error {
 		fmt.Fprintln(out)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SITES\tLABELS\tREPOSITORIES\tTAGS\tNEWEST\tTOGETHER\tPLATFORMS\tATTACHMENTS")
+	fmt.Fprintln(w, "SITES\tLABELS\tREPOSITORIES\tTAGS\tNEWEST ONLY\tATOMIC\tPLATFORMS\tATTACHMENTS")
 	for _, p := range all.SitePins {
 		newest, together := "-", "no"
 		if p.Newest > 0 {
@@ -163,7 +163,7 @@ func printPinTables(out io.Writer, all allPinsStatus) error {
 		fmt.Fprintln(out)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "PIN FOR SITES\tSTATES")
+	fmt.Fprintln(w, "PIN FOR SITES\tSITES BY STATE")
 	for _, p := range all.SitePins {
 		states := strings.TrimSuffix(formatSiteCounts(p.Counts)+"; "+p.Indirect.Describe(), "; ")
 		fmt.Fprintf(w, "%s\t%s\n", p.SitePin, states)
@@ -191,7 +191,7 @@ func requireListedImages(c *cobra.Command, mesh *client.Client, names admin.Name
 
 	checked, err := mesh.CheckImages(c.Context(), names)
 	if client.StatusCode(err) == http.StatusNotFound {
-		return errors.New("the pin was not saved: the node runs an earlier version, which lacks --strict")
+		return errors.New("the pin was not saved: the node runs an earlier version, which does not support --strict")
 	}
 	if err != nil || len(checked.Unavailable) == 0 {
 		return err

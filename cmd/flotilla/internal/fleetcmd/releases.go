@@ -29,15 +29,15 @@ func ReleasesCommand() *cobra.Command {
 		Use:   "releases [PATTERN:TAG]",
 		Short: "List the releases of a group of tags, and the sites that serve each",
 		Long: `List the releases of a group of tags, newest first. A release is the set of images
-that these tags named at one time. Without an argument, list the releases of each pin for
-sites, including pins with --newest and lists.
+that these tags pointed to at one time. Without an argument, list the releases of each pin for
+sites, including pins with --newest or --images.
 
 One flotilla tag command with several images is one release. If the tags were pushed one
-by one, flotilla guesses which images belong together, and marks the release as a guess.
-An image is shown by its version tag, or else by its digest. SITES counts the sites that
+by one, flotilla infers from the push times which images belong together, and notes that.
+An image is shown by its version tag, or else by its digest. SITES SERVING counts those that
 served the release at their last report, and "running at" those of them whose pods are
-ready. "taken back" marks a release with an image that its tag has left for an earlier
-one, and "back to ID" a return to a whole release.`,
+ready. "rolled back" marks a release in which a tag was later moved back to an earlier
+image, and "rollback to ID" a release that restored all images of the release ID.`,
 		Example: `  flotilla releases 'pos/**:stable'
   flotilla releases --list images.txt`,
 		Args: cli.AtMostOneArgument("pattern"),
@@ -59,9 +59,9 @@ one, and "back to ID" a return to a whole release.`,
 			}
 			var noMatch error
 			if len(list.Groups) == 0 && query.List != "" {
-				noMatch = fmt.Errorf("no pin for sites has the list %s, or you may list none of its images", query.List)
+				noMatch = fmt.Errorf("no pin for sites has the image list %s, or you may see none of its images", query.List)
 			} else if len(list.Groups) == 0 && len(args) > 0 {
-				noMatch = fmt.Errorf("no release matches %s; name a moving tag or the patterns of a pin, or a list with --list", args[0])
+				noMatch = fmt.Errorf("no release matches %s; name a tag that moves between images, such as stable, or the patterns of a pin, or an image list with --list", args[0])
 			}
 			cli.PrintWarnings(c, list.Warnings)
 			printText := func(out io.Writer, list admin.ReleaseList) error { return printReleases(c, out, list) }
@@ -70,7 +70,7 @@ one, and "back to ID" a return to a whole release.`,
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&query.List, "list", "", "show the versions of the list with this `name`")
+	c.Flags().StringVar(&query.List, "list", "", "show the versions of the image list with this `name`")
 	c.Flags().StringVar(&query.Before, "before", "", "show the releases before the one with this `ID`")
 	c.Flags().IntVar(&query.Limit, "limit", 20, "number of releases to show for each group")
 	return c
@@ -127,10 +127,10 @@ func printReleases(c *cobra.Command, out io.Writer, list admin.ReleaseList) erro
 			fmt.Fprintf(out, "there are older releases; --before %s shows them\n", g.Next)
 		}
 		if g.Older.Count > 0 {
-			fmt.Fprintln(out, "sites that serve one of those:", g.Older)
+			fmt.Fprintln(out, "sites that serve an older release:", g.Older)
 		}
 		if len(g.Releases) > 1 && g.Releases[0].Current {
-			fmt.Fprintln(out, "To go back:", cmp.Or(g.DescribeWayBack(), cli.FormatCommand(c, "rollback '"+g.Name()+"'")+" [--to ID]"))
+			fmt.Fprintln(out, "To roll back:", cmp.Or(g.DescribeWayBack(), cli.FormatCommand(c, "rollback '"+g.Name()+"'")+" [--to ID]"))
 		}
 	}
 	return nil
@@ -141,12 +141,12 @@ const maxImageColumns = 6
 
 func printReleaseTable(out io.Writer, g admin.ReleaseGroup) error {
 	columns := listImageColumns(g)
-	headings := "CHANGED"
+	headings := "CHANGED IMAGES"
 	if len(columns) <= maxImageColumns {
 		headings = strings.Join(formatImageHeadings(columns), "\t")
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "ID\tRELEASED\tBY\t%s\tSITES\tNOTE\n", headings)
+	fmt.Fprintf(w, "ID\tRELEASED\tBY\t%s\tSITES SERVING\tNOTE\n", headings)
 	for _, release := range g.Releases {
 		var cells []string
 		if len(columns) > maxImageColumns {
@@ -234,6 +234,6 @@ func printFollowing(out io.Writer, following []admin.FollowingSites) {
 		parts = append(parts, f.Sites.String()+" "+f.When.Describe())
 	}
 	if len(parts) > 0 {
-		fmt.Fprintln(out, "sites follow:", strings.Join(parts, "; "))
+		fmt.Fprintln(out, "when sites switch:", strings.Join(parts, "; "))
 	}
 }

@@ -20,12 +20,12 @@ func RollbackCommand() *cobra.Command {
 	var request admin.RollbackRequest
 	c := &cobra.Command{
 		Use:   "rollback PATTERN:TAG",
-		Short: "Return a group of tags to an earlier release",
-		Long: `Return the matching tags to the previous release whose images can be pulled, or to the one
+		Short: "Roll back a group of tags to an earlier release",
+		Long: `Roll back the matching tags to the previous release whose images can be pulled, or to the one
 that --to names. The command shows what would change, and asks for confirmation. The tags
-then move in one step, with the checks of flotilla tag, and only if none has moved since.
+then move atomically, with the checks of flotilla tag, and only if none has moved since.
 
-Without --to, no tag returns to an image from which it was taken back.
+Without --to, releases that were rolled back before are skipped.
 A second rollback goes one release further back. To undo a rollback, run the command that
 it prints after "To undo". No image is blocked, and paused sites wait for flotilla edge resume;
 to keep an image from every site, use flotilla block add NAME@DIGEST --reason TEXT --rollback.`,
@@ -44,7 +44,7 @@ to keep an image from every site, use flotilla block add NAME@DIGEST --reason TE
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	c.Flags().StringVar(&request.To, "to", "", "the `ID` of the release to return to (default: the previous one)")
+	c.Flags().StringVar(&request.To, "to", "", "the `ID` of the release to roll back to (default: the previous one)")
 	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
 }
@@ -64,7 +64,7 @@ func rollBackRelease(c *cobra.Command, r *cli.Remote, request admin.RollbackRequ
 	}
 	result := releaseRollbackResult{plan, confirm.DryRun}
 	if len(plan.Changes) == 0 {
-		return cli.PrintChangeResult(c, asJSON, result, "the tags already name the images of the release "+plan.To)
+		return cli.PrintChangeResult(c, asJSON, result, "the tags already point to the images of the release "+plan.To)
 	}
 	if err := frame.PrintReleaseChanges(cli.MessageWriter(c, asJSON), plan.Changes); err != nil {
 		return err
@@ -73,7 +73,7 @@ func rollBackRelease(c *cobra.Command, r *cli.Remote, request admin.RollbackRequ
 	cli.PrintWarnings(c, plan.Warnings)
 	tags := cli.Pluralize(len(plan.Changes), "tag")
 	if confirm.DryRun {
-		return cmp.Or(cli.PrintChangeResult(c, asJSON, result, tags+" would return to the release "+plan.To), cli.ErrNotConfirmed)
+		return cmp.Or(cli.PrintChangeResult(c, asJSON, result, tags+" would be rolled back to the release "+plan.To), cli.ErrNotConfirmed)
 	}
 	if !confirm.Yes {
 		if err := cli.ConfirmOnTerminal(c); err != nil {
@@ -84,9 +84,9 @@ func rollBackRelease(c *cobra.Command, r *cli.Remote, request admin.RollbackRequ
 	if _, err := r.Client().RollBackRelease(c.Context(), request); err != nil {
 		return err
 	}
-	text := tags + " returned to the release " + plan.To
+	text := tags + " rolled back to the release " + plan.To
 	if plan.Next != "" {
-		text += "; another rollback goes further back"
+		text += "; running the command again would roll back to an even older release"
 	}
 	name := admin.ReleaseGroup{Repository: request.Repository, Tag: request.Tag}.Name()
 	undo := cli.FormatCommand(c, fmt.Sprintf("rollback '%s' --to %s", name, plan.From))

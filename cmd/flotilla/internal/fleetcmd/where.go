@@ -32,13 +32,13 @@ IMAGE is NAME, NAME:TAG or NAME@DIGEST, with or without the registry's host. The
 default tag is latest. For a multi-platform image, all platforms are included unless
 --platform selects one. Signatures and attestations count as parts of the image.
 
-With --zone, the command succeeds only if that zone holds the whole image, and
+With --zone, the command succeeds only if that zone stores the whole image, and
 otherwise fails with the reason. --wait waits for the image, for example in a pipeline
 between push and rollout. --fetch copies the image to the zone now. To copy every new
-push and keep it there, use flotilla pin. A bucket that relieves the zone counts as part
-of it while it can be read; --fetch copies from there to the disks.
+push and keep it there, use flotilla pin. Blobs that the zone has offloaded to the bucket
+count as stored while the bucket can be read; --fetch copies them to the disks.
 
-With --wait and without --fetch, NAME:TAG@DIGEST first waits until the tag names that
+With --wait and without --fetch, NAME:TAG@DIGEST first waits until the tag points to that
 digest. Use it for a mirrored tag, which moves here later than in its upstream.
 
 Anyone who may pull the image may use this command, with an account (see flotilla
@@ -51,8 +51,8 @@ auditors see the names of the sites.
 
 With --running, a site counts only if its pods run the image too: each container has
 been ready for 30 seconds, and no pod has the tag's previous image. A site that is
-offline, is older or has no agent is unknown, and never counts. A release that changes
-only configuration keeps its image, so the command cannot wait for it.`,
+offline, runs an older flotilla or has no mirror agent is unknown, and never counts. A release
+that changes only configuration keeps its image, so the command cannot wait for it.`,
 		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95
   flotilla where pos/till:canary --site 'shop-*' --label ring=1 --running --percent 95 --wait 1h`,
@@ -146,15 +146,15 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		fmt.Fprintln(out, "the list is truncated")
 	}
 	for _, n := range found.Silent {
-		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", cli.FormatNodeWithZone(n))
+		fmt.Fprintf(out, "node %s did not answer: its copies are not listed\n", cli.FormatNodeWithZone(n))
 	}
 	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
 	var sums []string
 	for _, z := range found.Zones {
 		if found.Blocked != "" && z.Blobs == z.Of {
-			sums = append(sums, z.Zone+": stored, but blocked")
+			sums = append(sums, "zone "+z.Zone+": stored, but blocked")
 		} else {
-			sums = append(sums, formatZoneSummary(z, hasMissingBlob))
+			sums = append(sums, "zone "+z.Zone+": "+formatZoneSummary(z, hasMissingBlob, found.Silent))
 		}
 	}
 	if found.Blocked != "" {
@@ -165,7 +165,7 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	}
 	absent := found.Absent()
 	if len(absent) > 0 {
-		fmt.Fprintf(out, "the mesh lacks the image for %s\n", cli.FormatShortList(absent))
+		fmt.Fprintf(out, "the mesh does not have the image for %s\n", cli.FormatShortList(absent))
 	}
 	afterHeading, between := ", ", "; "
 	if len(sums) > maxZoneColumns {
@@ -214,22 +214,41 @@ func formatHolders(p admin.ImagePart, zones []admin.ZoneParts) string {
 
 // formatZoneSummary describes how much of the image a zone holds. If hasMissingBlob is set, no zone is called
 // complete. The flag is needed because nodes of earlier releases leave missing blobs out of the counts in z.
-func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
+func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool, silent []admin.NodeName) string {
 	switch {
 	case z.Blobs == z.Of && hasMissingBlob:
-		return z.Zone + ": incomplete"
+		return "incomplete"
 	case z.Blobs == z.Of:
-		return z.Zone + ": complete" + formatBucketShare(z)
+		return "complete" + formatBucketShare(z)
 	}
-	format := "%s: %d of %d blobs, %s missing"
+
+	sum := fmt.Sprintf("%d of %d blobs, %s missing", z.Blobs, z.Of, cli.FormatSize(z.Left()))
 	if z.Unsure {
-		format = "%s: at least %d of %d blobs, up to %s missing"
+		sum = describeUnsureZone(z, silent)
 	}
-	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, cli.FormatSize(z.Left()))
 	if why := cmp.Or(z.Why, z.Delta.String()); why != "" {
 		sum += " (" + why + ")"
 	}
 	return sum
+}
+
+// describeUnsureZone returns a text such as "unknown, 2 nodes did not answer, and the others have 1 of 3 blobs".
+func describeUnsureZone(z admin.ZoneParts, silent []admin.NodeName) string {
+	count := 0
+	for _, n := range silent {
+		if n.Zone == z.Zone {
+			count++
+		}
+	}
+
+	text := "unknown, some nodes did not answer"
+	if count > 0 {
+		text = "unknown, " + cli.Pluralize(count, "node") + " did not answer"
+	}
+	if z.Blobs > 0 {
+		text += fmt.Sprintf(", and the others have %d of %d blobs", z.Blobs, z.Of)
+	}
+	return text
 }
 
 func formatBucketShare(z admin.ZoneParts) string {

@@ -31,7 +31,7 @@ func (a *siteWait) addFlags(c *cobra.Command) {
 	addLabelSelectorFlag(c, &a.sites.Labels)
 	c.Flags().BoolVar(&a.countsStaged, "staged", false, "with --site: also count paused sites that are ready to switch to the image")
 	c.Flags().BoolVar(&a.needsRunning, "running", false, "with --site: count only the sites whose pods run the image and are ready")
-	c.Flags().BoolVar(&a.showsCost, "cost", false, "with --site: also print what the image has taken on the sites' links")
+	c.Flags().BoolVar(&a.showsCost, "cost", false, "with --site: also print how much the sites downloaded for the image")
 	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image, or run it")
 }
 
@@ -46,13 +46,13 @@ func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
 	case a.sites.Site == "" && a.needsRunning:
 		return cli.NewUsageError(errors.New("--running needs --site; flotilla machines shows this mesh's own clusters"))
 	case a.needsRunning && a.countsStaged:
-		return cli.NewUsageError(errors.New("--running does not go with --staged: a staged image does not run yet"))
+		return cli.NewUsageError(errors.New("--running cannot be used with --staged: a staged image does not run yet"))
 	case a.sites.Site == "" && a.showsCost:
 		return cli.NewUsageError(errors.New("--cost needs --site"))
 	case a.sites.Site == "":
 		return zone.validate()
 	case zone.zone != "" || zone.fetch || zone.platform != "":
-		return cli.NewUsageError(errors.New("--zone, --fetch and --platform do not go with --site: a site holds what its pins select"))
+		return cli.NewUsageError(errors.New("--zone, --fetch and --platform cannot be used with --site: a site stores what its pins select"))
 	case !(a.percent > 0 && a.percent <= 100):
 		return cli.NewUsageError(fmt.Errorf("--percent %v: must be above 0 and at most 100", a.percent))
 	case zone.wait < 0:
@@ -117,7 +117,7 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 			if ready >= required {
 				return found, nil
 			}
-			err = fmt.Errorf("%s is %s at %d of %s, and must be at %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
+			err = fmt.Errorf("%s is %s at %d of %s; required: %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
 			if a.isOutOfReach(found) {
 				return found, fmt.Errorf("%w; %s", err, explainUnlisted(found))
 			}
@@ -171,7 +171,7 @@ func (a *siteWait) locateImage(ctx context.Context, r *cli.Remote, image frame.I
 		case err != nil:
 			return found, err
 		case found.Digest != image.Ref.Digest:
-			return found, fmt.Errorf("%w: %s:%s names %s", errTagMoved, image.Repo, image.TagWithDigest, found.Digest)
+			return found, fmt.Errorf("%w: %s:%s points to %s", errTagMoved, image.Repo, image.TagWithDigest, found.Digest)
 		case !a.isOutOfReach(found):
 			return found, nil
 		}
@@ -186,14 +186,14 @@ func (a *siteWait) isOutOfReach(found admin.ImageAtSites) bool {
 
 // explainUnlisted advises a pin only for an image that is not on its way out.
 func explainUnlisted(found admin.ImageAtSites) string {
-	unlisted := "it is not on the list of " + cli.Pluralize(found.Unlisted, "site")
+	unlisted := "it is not pinned for " + cli.Pluralize(found.Unlisted, "site")
 	switch {
 	case found.Blocked:
 		return "it is blocked: see flotilla block list"
 	case found.TakenBack && found.Lingering > 0:
-		return "it was taken back, but " + cli.Pluralize(found.Lingering, "site") + " may still serve it"
+		return "it was rolled back, but " + cli.Pluralize(found.Lingering, "site") + " may still serve it"
 	case found.TakenBack:
-		return "it was taken back"
+		return "it was rolled back"
 	case found.Lingering > 0:
 		return unlisted
 	}
@@ -207,7 +207,7 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 	}
 	printIndirectSites(out, found.Indirect)
 	for _, s := range found.Lacking {
-		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; ")+formatLastServed(s.LastServed))
+		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; ")+formatLastServed(s.LastServed, s.State))
 	}
 	if more := found.Sites - found.Complete - len(found.Lacking); more > 0 && len(found.Lacking) > 0 {
 		fmt.Fprintf(out, "and %d more\n", more)
@@ -215,14 +215,14 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 	printLingeringSites(out, found)
 	printUnlistedUse(out, found)
 	if found.Sparse {
-		fmt.Fprintln(out, "The centre lacks platforms of this index, so the sites do too: push them, or pin the others with --platform.")
+		fmt.Fprintln(out, "Some platforms of this image are missing at the centre, and so at the sites: push them, or pin only the available ones with --platform.")
 	}
 	printSilentMembers(out, found.Silent)
 	return nil
 }
 
 func printLingeringSites(out io.Writer, found admin.ImageAtSites) {
-	printSiteCount(out, "no longer listed, but not confirmed gone, at", found.Lingering, len(found.LingeringAt))
+	printSiteCount(out, "no longer pinned, but possibly still served at", found.Lingering, len(found.LingeringAt))
 	for _, s := range found.LingeringAt {
 		fmt.Fprintf(out, "  %s: %s; %s\n", s.Name, s.State, describeLingering(s))
 	}
@@ -245,9 +245,9 @@ func describeLingering(s admin.LingeringSite) string {
 }
 
 func printUnlistedUse(out io.Writer, found admin.ImageAtSites) {
-	printSiteCount(out, "in use beside the list at", found.InUse, len(found.InUseAt))
+	printSiteCount(out, "in use but not pinned at", found.InUse, len(found.InUseAt))
 	for _, s := range found.InUseAt {
-		fmt.Fprintf(out, "  %s: %s, by its report of %s\n", s.Name, describeUse(s.Running), cli.FormatTimestamp(s.Reported))
+		fmt.Fprintf(out, "  %s: %s, as reported at %s\n", s.Name, describeUse(s.Running), cli.FormatTimestamp(s.Reported))
 	}
 	printUnnamedSites(out, found.InUse, len(found.InUseAt))
 	printSiteCount(out, "unknown whether it is in use at", found.UseUnknown, len(found.UseUnknownAt))
@@ -261,7 +261,7 @@ func describeUse(isRunning bool) string {
 	if isRunning {
 		return "running"
 	}
-	return "lately pulled or run"
+	return "recently pulled or run"
 }
 
 // printSiteCount begins a list of sites, or stands alone if none is named.

@@ -25,7 +25,7 @@ func waitForTag(ctx context.Context, image frame.ImageName, wait time.Duration, 
 		case err == nil && image.MatchesDigest(current):
 			return current, nil
 		case err == nil:
-			err = fmt.Errorf("it names %s", current)
+			err = fmt.Errorf("it points to %s", current)
 		case frame.IsUnknownImage(err):
 			err = errors.New("the tag does not exist")
 		case !isRetryable(err, hasAnswered):
@@ -34,7 +34,7 @@ func waitForTag(ctx context.Context, image frame.ImageName, wait time.Duration, 
 		hasAnswered = true
 		left := time.Until(deadline)
 		if left <= 0 {
-			return "", fmt.Errorf("%s:%s does not name %s after %s: %w", image.Repo, image.TagWithDigest, image.Ref.Digest, wait, err)
+			return "", fmt.Errorf("%s:%s does not point to %s after %s: %w", image.Repo, image.TagWithDigest, image.Ref.Digest, wait, err)
 		}
 		if !backoff.Sleep(ctx, min(pause, left)) {
 			return "", context.Cause(ctx)

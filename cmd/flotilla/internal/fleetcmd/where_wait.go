@@ -43,8 +43,8 @@ type zoneWait struct {
 }
 
 func (a *zoneWait) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&a.zone, "zone", "", "succeed only if this zone holds the whole image")
-	cli.AddDurationFlag(c.Flags(), &a.wait, "wait", 0, "wait this long for the zone or the sites to hold the image, such as 2h")
+	c.Flags().StringVar(&a.zone, "zone", "", "succeed only if this zone stores the whole image")
+	cli.AddDurationFlag(c.Flags(), &a.wait, "wait", 0, "wait this long for the zone or the sites to have the image, such as 2h")
 	c.Flags().BoolVar(&a.fetch, "fetch", false, "copy the missing blobs to the zone now")
 	c.Flags().StringVar(&a.platform, "platform", "", "check only this platform of a multi-platform image, such as linux/arm64")
 }
@@ -149,12 +149,12 @@ func (n incompleteError) Error() string { return string(n) }
 func (a *zoneWait) checkComplete(found admin.Whereabouts) error {
 	err := checkZoneComplete(found, a.zone)
 	if evicted := findZone(found, a.zone).InBucket; err == nil && a.fetch && evicted > 0 {
-		return incompleteError(cli.Pluralize(evicted, "blob") + " still to come from the bucket")
+		return incompleteError(cli.Pluralize(evicted, "blob") + " still to be downloaded from the bucket")
 	}
 	return err
 }
 
-// checkZoneComplete returns nil if the zone holds the whole image, an incompleteError if it may do
+// checkZoneComplete returns nil if the zone stores the whole image, an incompleteError if it may do
 // so later, and another error if it never will.
 func checkZoneComplete(found admin.Whereabouts, zone string) error {
 	at := slices.IndexFunc(found.Zones, func(z admin.ZoneParts) bool { return z.Zone == zone })
@@ -170,11 +170,11 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 		case p.State == admin.PartUnknown || found.Degraded:
 			return incompleteError("the node that was asked is disconnected from the mesh")
 		case p.State == admin.PartAbsent && (p.Kind == "config" || p.Kind == "layer"):
-			return fmt.Errorf("the repository lacks %s %s: push the image again", p.Kind, cli.ShortDigest(p.Digest))
+			return fmt.Errorf("the repository is missing %s %s: push the image again", p.Kind, cli.ShortDigest(p.Digest))
 		}
 	}
 	if absent := found.Absent(); len(absent) > 0 {
-		return fmt.Errorf("the mesh lacks the image for %s: choose another with --platform, push it, or get a mirrored one with --fetch", cli.FormatShortList(absent))
+		return fmt.Errorf("the mesh does not have the image for %s: choose another with --platform, push it, or get a mirrored one with --fetch", cli.FormatShortList(absent))
 	}
 	z := found.Zones[at]
 	switch {

@@ -19,7 +19,7 @@ import (
 func ReportSiteLosses(c *cobra.Command, mesh *client.Client, proposal admin.SiteProposal, isPreview bool) (bool, error) {
 	losses, err := mesh.PreviewSiteLosses(c.Context(), proposal)
 	if cli.IsUnknownRoute(err) {
-		cli.Warnf(c, "the node runs an earlier version, which cannot tell what sites lose")
+		cli.Warnf(c, "the node runs an earlier version, which cannot tell which tags sites would lose")
 		return false, nil
 	}
 	if err != nil {
@@ -46,7 +46,7 @@ func ReportSiteLossesOfDocument(c *cobra.Command, mesh *client.Client, document 
 		if client.StatusCode(err) == 0 {
 			return hasLosses, err
 		}
-		fmt.Fprintln(c.ErrOrStderr(), "warning: it is not known what sites lose:", err)
+		fmt.Fprintln(c.ErrOrStderr(), "warning: cannot determine which tags sites would lose:", err)
 	}
 	return false, nil
 }
@@ -58,7 +58,7 @@ func PrintSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 		would = "will"
 	}
 	for _, group := range losses.Groups {
-		when := "at once"
+		when := "immediately"
 		if group.Grace > 0 {
 			when = "after a grace period of " + settings.FormatDuration(group.Grace)
 		}
@@ -72,30 +72,30 @@ func PrintSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 		fmt.Fprintf(out, "%s %s lose tags too\n", cli.Pluralize(rest, "other site"), would)
 	}
 	if losses.KeeperCount > 0 {
-		fmt.Fprintf(out, "%s may keep a copy for rollbacks, and %s delete it with the next list or bundle; see flotilla edge list\n",
+		fmt.Fprintf(out, "%s may keep a copy for rollbacks, and %s delete it at the next contact or bundle import; see flotilla edge list\n",
 			cli.Pluralize(losses.KeeperCount, "site"), would)
 	}
 	if len(losses.Keepers) > 0 {
 		fmt.Fprintln(out, "  at", cli.ListFirstNames(losses.Keepers, losses.KeeperCount))
 	}
 	if losses.Delayed > 0 {
-		fmt.Fprintf(out, "Paused, held or offline, and keeping the tags until that ends: %s\n", cli.Pluralize(losses.Delayed, "site"))
+		fmt.Fprintf(out, "The removal is delayed at %s, until the pause, hold or disconnection ends\n", cli.Pluralize(losses.Delayed, "site"))
 	}
 }
 
 // DescribeLeavingTags returns a line for each tag that a site serves beside its list.
 func DescribeLeavingTags(report sitelist.Report) (lines []string) {
 	for _, tag := range report.Leaving {
-		until := "; it waits for a resume, or for the listed tags of its repository"
+		until := "; its removal waits for flotilla edge resume, or for the desired tags of its repository to arrive"
 		if tag.Kept {
-			until = "; it stays while the site pins, syncs or runs it"
+			until = "; retained because the site itself pins, syncs or runs it"
 		} else if !tag.Until.IsZero() {
-			until = " until " + cli.FormatTimestamp(tag.Until)
+			until = "; no longer pinned, and served until " + cli.FormatTimestamp(tag.Until)
 		}
 		lines = append(lines, tag.String()+" is "+cli.ShortDigest(tag.Digest)+until)
 	}
 	if unnamed := report.LeavingCount - len(lines); unnamed > 0 {
-		lines = append(lines, cli.Pluralize(unnamed, "unnamed tag"))
+		lines = append(lines, cli.Pluralize(unnamed, "more unpinned tag"))
 	}
 	return lines
 }

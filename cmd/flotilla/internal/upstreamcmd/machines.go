@@ -21,10 +21,10 @@ func MachinesCommand() *cobra.Command {
 	return frame.ReportCommand(&cobra.Command{
 		Use:   "machines",
 		Short: "Show whether the mesh stores the images that Kubernetes runs",
-		Long: `Show whether the mesh stores the images that the machines of Kubernetes clusters run, and
-whether the machines pull through the mesh. The command names each image that is blocked or
-not stored, and each machine that bypasses the mesh, with the cause, and then exits with 1.
---json lists all images and machines.`,
+		Long: `Show whether the mesh stores the images that Kubernetes nodes (machines) run, and whether
+those nodes pull through the mesh. The command lists each image that is blocked or not stored,
+and each Kubernetes node that bypasses the mesh, with the cause, and then exits with 1.
+--json lists all images and Kubernetes nodes.`,
 	}, (*client.Client).Machines, printMachines, func(list admin.MachineList) error {
 		var errs []error
 		if n := list.Summary.Blocked; n > 0 {
@@ -34,7 +34,7 @@ not stored, and each machine that bypasses the mesh, with the cause, and then ex
 			errs = append(errs, errors.New(admin.Pluralize(n, "running image is not stored", "running images are not stored")))
 		}
 		if n := list.Summary.Bypassing; n > 0 {
-			errs = append(errs, errors.New(admin.Pluralize(n, "machine bypasses the mesh", "machines bypass the mesh")))
+			errs = append(errs, errors.New(admin.Pluralize(n, "Kubernetes node bypasses the mesh", "Kubernetes nodes bypass the mesh")))
 		}
 		return errors.Join(errs...)
 	})
@@ -43,7 +43,7 @@ not stored, and each machine that bypasses the mesh, with the cause, and then ex
 func printMachines(out io.Writer, list admin.MachineList) error {
 	s := list.Summary
 	if s.Images+s.Machines == 0 {
-		_, err := fmt.Fprintln(out, "no machine reports to this mesh; see flotilla mirror agent --help")
+		_, err := fmt.Fprintln(out, "no Kubernetes node reports to this mesh; see flotilla mirror agent --help")
 		return err
 	}
 	fmt.Fprintln(out, s)
@@ -67,10 +67,10 @@ func printMachines(out io.Writer, list admin.MachineList) error {
 		printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines),
 	)
 	if list.Unreported > 0 {
-		fmt.Fprintf(out, "\n%s not reported lately; check the agents\n", admin.Pluralize(list.Unreported, "machine has", "machines have"))
+		fmt.Fprintf(out, "\n%s not reported recently; check the mirror agents\n", admin.Pluralize(list.Unreported, "Kubernetes node has", "Kubernetes nodes have"))
 	}
 	if unnamed := s.Images - s.Held - len(blocked) - len(images) + s.Machines - s.UsingMesh - list.Unreported - len(machines); unnamed > 0 {
-		fmt.Fprintf(out, "\nnot named here: %d; only administrators and auditors see all images and machines\n", unnamed)
+		fmt.Fprintf(out, "\nfurther problems that are hidden: %d; only administrators and auditors see all images and Kubernetes nodes\n", unnamed)
 	}
 	if len(list.Silent) > 0 {
 		fmt.Fprintf(out, "\nno answer from %s, whose reports may be missing\n", strings.Join(list.Silent, ", "))
