@@ -32,7 +32,7 @@ func TestOneBlockedVersionHoldsUpNoOther(t *testing.T) {
 		h.expectLocalPull(shop, "pos/till", "v1.0", v["v1.0"])
 		h.expectLocalPull(shop, "pos/till", "v1.2", v["v1.2"])
 		shop.expectBlocked("v1.1")
-		h.awaitWarning(0, "name a blocked image: 1")
+		h.awaitWarning(0, "point to a blocked image: 1")
 		if list, err := h.webhookClient(0).Blocks(t.Context()); fmt.Sprint(list.PinnedTags) != "[pos/till:v1.1]" {
 			t.Errorf("%+v, %v", list, err)
 		}
@@ -59,7 +59,7 @@ func TestOneBlockedVersionHoldsUpNoOther(t *testing.T) {
 		h.expectLocalPull(shop, "pos/till", "v1.1", v["v1.1"])
 		h.carryBundleTo(ship)
 		ship.pull(0, "pos/till", "v1.1", v["v1.1"])
-		h.noted(0, "name a blocked image", false)
+		h.noted(0, "point to a blocked image", false)
 	})
 }
 

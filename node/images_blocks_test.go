@@ -57,7 +57,7 @@ func TestABlockReachesPausedAndClosedSitesAndShips(t *testing.T) {
 		}
 		h.awaitUnconfirmed("ship")
 		shop.expectBlocked("stable", bad.digest, platform.digest)
-		h.awaitWarning(0, "name a blocked image: 2")
+		h.awaitWarning(0, "point to a blocked image: 2")
 		h.awaitWarning(0, "may serve its image: 1")
 		if metrics := h.do(0, http.StatusOK, http.MethodGet, "/metrics", nil, "Authorization", "Bearer "+h.token(time.Now())).body; !strings.Contains(string(metrics), "flotilla_block_unconfirmed_sites 1") {
 			t.Error("the metrics do not count the ship")
@@ -150,7 +150,7 @@ func TestSitesKeepBlocksThatTheirCentreHasLost(t *testing.T) {
 		h.administer(http.MethodPost, "site-resume?site=*", "")
 		h.awaitShop(admin.SiteFailing, sitelist.ReasonBlocked, img)
 		shop.expectBlocked("stable", other.digest)
-		h.awaitWarning(0, "serves their images: 2")
+		h.awaitWarning(0, "it has lost the block: 2")
 		list, err := h.webhookClient(0).Blocks(t.Context())
 		if err != nil || len(list.Lost) != 2 || list.Lost[0].Digest != img.digest || list.Lost[0].Reason != blockReason || list.Lost[0].Sites != 1 {
 			t.Fatalf("%+v, %v", list, err)

@@ -87,7 +87,7 @@ func TestPinOfAnUncachedPlatformIsIncomplete(t *testing.T) {
 		s.Tag("app", "v1", index.Digest)
 		c.mustPull(s, "app", "v1", index.Digest)
 		c.operate(0, http.StatusOK, http.MethodPut, "upstreams/offline?host="+s.Host)
-		for platform, why := range map[string]string{"linux/arm64": "lacks the image for linux/arm64", "": "lacks the image for linux/arm64", "linux/s390x": "has no image for linux/s390x"} {
+		for platform, why := range map[string]string{"linux/arm64": "does not have the image for linux/arm64", "": "does not have the image for linux/arm64", "linux/s390x": "has no image for linux/s390x"} {
 			pin := Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v1", Platform: platform}
 			c.pin(0, pin)
 			c.awaitPinReason(why)
@@ -112,7 +112,7 @@ func TestDeletedLayerShowsEverywhere(t *testing.T) {
 		c.pin(0, Pin{Zone: defaultZone, Repo: "app", Tag: "v1"})
 		for broken, img := range map[digest.Digest]image{index.digest: arm, signature.digest: signature} {
 			c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/blobs/"+img.largestBlob().String(), nil)
-			c.awaitPinReason("lacks the blob " + img.largestBlob().String())
+			c.awaitPinReason("is missing the blob " + img.largestBlob().String())
 			c.await("the warning", c.incompletePinIsReported(true))
 			if list := c.operate(0, http.StatusOK, http.MethodGet, "broken").body; !bytes.Contains(list, []byte(broken)) {
 				t.Errorf("the broken images are %s", list)
@@ -151,7 +151,7 @@ func TestDeletedPartOfATaggedIndexIsNeverOK(t *testing.T) {
 
 		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+arm.digest.String(), nil)
 		wantDamage(true)
-		c.awaitPinReason("lacks the image for linux/arm64")
+		c.awaitPinReason("does not have the image for linux/arm64")
 		if tags := c.operate(0, http.StatusOK, http.MethodGet, "tags?repo=app").body; !bytes.Contains(tags, []byte(`"missingPlatforms":["linux/arm64"]`)) {
 			t.Errorf("the tags are %s", tags)
 		}

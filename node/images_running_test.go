@@ -64,7 +64,7 @@ func TestRunningImagesSurviveUpstreamAndNode(t *testing.T) {
 		db := s.Image("db", "amd64", []int{10, 20, 30, 40, 50}, "1")
 		c.reportRunning(1, "m1", admin.RunningImage{Name: s.Host + "/app", Digest: old.Digest, Platform: "linux/s390x"})
 		c.reportRunning(2, "m2", admin.RunningImage{Name: s.Host + "/db:1"})
-		const summary = "2 of 2 running images are stored; 2 of 2 machines use the mesh"
+		const summary = "2 of 2 running images are stored; 2 of 2 Kubernetes nodes pull through the mesh"
 		c.awaitMachines(0, summary)
 		wantText(t, c.do(0, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body, summary)
 		if _, err := c.nodes[0].catalog.ManifestHere(s.Host+"/app", unused.Digest); err == nil {
@@ -125,7 +125,7 @@ func TestRunningImagesAreNotCache(t *testing.T) {
 				})
 				s.Break(registrytest.Fault{Down: true})
 				c.expectMirrored(0, s, "db", "1", db)
-				c.awaitMachines(0, "1 of 1 running images are stored; no machine has reported lately")
+				c.awaitMachines(0, "1 of 1 running images are stored; no Kubernetes node has reported recently")
 			})
 		})
 	}
@@ -217,7 +217,7 @@ func TestReportsGrantNoAccess(t *testing.T) {
 		c.applyDocument("settings: {machineAccounts: [ci]}")
 		c.do(0, http.StatusForbidden, http.MethodPost, path, report, "Authorization", machineLogin)
 		c.do(0, http.StatusAccepted, http.MethodPost, path, []byte(`{"machine":"m1","verdict":"no","expected":3}`), "Authorization", ciLogin)
-		c.awaitMachines(0, "1 of 6 running images are stored; 1 of 4 machines use the mesh", `"bypassing":1`, `"unreported":2`)
+		c.awaitMachines(0, "1 of 6 running images are stored; 1 of 4 Kubernetes nodes pull through the mesh", `"bypassing":1`, `"unreported":2`)
 		c.applyDocument("settings: {machineAccounts: []}")
 		c.do(0, http.StatusForbidden, http.MethodPost, path, report, "Authorization", machineLogin)
 	})

@@ -429,14 +429,14 @@ func TestCostAndForecastAfterAStoppedRollout(t *testing.T) {
 		h.awaitShop(admin.SiteWaiting, sitelist.ReasonBudget, stopped)
 		h.publish("pos/till", "stable", good)
 		h.awaitRollout("stable", 1)
-		if got := h.readLastUpdate("shop-1").Summarize(); !strings.HasSuffix(got, "of it for stopped downloads") {
+		if got := h.readLastUpdate("shop-1").Summarize(); !strings.HasSuffix(got, "for cancelled downloads") {
 			t.Errorf("after the rollback: %s", got)
 		}
 
 		h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":100000000,"rate":0}`)
 		h.publish("pos/till", "stable", stopped)
 		h.awaitShop(admin.SiteStaged, sitelist.ReasonStaged, stopped)
-		if got := h.readLastUpdate("shop-1").Summarize(); !strings.Contains(got, "crossed for 1.0 MiB") {
+		if got := h.readLastUpdate("shop-1").Summarize(); !strings.Contains(got, "instead of 1.0 MiB") {
 			t.Errorf("after the download was resumed: %s", got)
 		}
 	})

@@ -207,7 +207,7 @@ func TestWipedBoxSaysThatItHasNoImages(t *testing.T) {
 		shop.cfgs[0].Data = filepath.Join(shop.dir, "wiped")
 		shop.restart(0)
 		shop.noted(0, "this site is enrolling: the centre answers", true)
-		shop.expectText(http.StatusOK, "/readyz", "no list from its centre")
-		shop.expectText(http.StatusServiceUnavailable, "/readyz?site", "no list from its centre")
+		shop.expectText(http.StatusOK, "/readyz", "not received its desired tags")
+		shop.expectText(http.StatusServiceUnavailable, "/readyz?site", "not received its desired tags")
 	})
 }

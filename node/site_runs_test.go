@@ -147,7 +147,7 @@ func TestCrashingReleaseIsCompleteButNotRunning(t *testing.T) {
 		a.expectRuns("before the pods change", 0, admin.RunCounts{Unready: 1})
 		a.setPods(a.newPod(first, admin.ContainerReady), a.newPod(second, admin.ContainerUnready))
 		a.expectThroughout("the new pod crashes", time.Minute, func() error { return a.checkRuns(admin.RunCounts{Unready: 1}) })
-		a.expectText("/", "1 serving", "running at 0, not ready at 1")
+		a.expectText("/", "1 serving", "running at 0 sites, not ready at 1")
 		a.expectText("/flotilla/v1/releases", `"running":0,"unready":1`)
 		a.expectText("/flotilla/v1/sites/shop-1", `"pos/till:stable":"unready"`)
 		a.expectText("/sites/shop-1", "unready")

@@ -138,7 +138,7 @@ func TestSiteTakesANewURLOnlyOnceItsCentreAnswersThere(t *testing.T) {
 		if n := stranger.logins.Load() + dead.logins.Load(); n > 0 {
 			t.Errorf("the site sent its secret %d times to a wrong URL", n)
 		}
-		h.noted(0, "have not confirmed the centre's URL", true)
+		h.noted(0, "have not applied the centre's new URL", true)
 		h.expectText(http.StatusOK, "/metrics", `flotilla_sites_trust{state="failing"} 1`)
 		shop.restartAsSiteOf(old.URL)
 		h.deliver()
@@ -177,7 +177,7 @@ func TestSiteTakesNewAuthorities(t *testing.T) {
 		}
 		second, secondCA := newSelfSigned(t)
 		h.offer("ca", secondCA)
-		h.awaitTrust(admin.TrustFailing, "another authority")
+		h.awaitTrust(admin.TrustFailing, "another CA")
 		h.deliver()
 		present(second)
 		h.awaitTrust(admin.TrustConfirmed, "")
@@ -186,7 +186,7 @@ func TestSiteTakesNewAuthorities(t *testing.T) {
 
 		t.Log("the replaced authority is refused")
 		present(nil)
-		shop.noted(0, "unknown authority", true)
+		shop.noted(0, "unknown CA", true)
 
 		t.Log("a new file needs no restart, and may hold several authorities")
 		third, thirdCA := newSelfSigned(t)

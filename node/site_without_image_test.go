@@ -57,7 +57,7 @@ func TestShopWithoutItsImageIsAWarning(t *testing.T) {
 		t.Log("one blocked version among good ones is only information")
 		block("pos/pay", versions["v2"])
 		shop.awaitBlockCount(1)
-		h.awaitWarning(0, "name a blocked image: 1")
+		h.awaitWarning(0, "point to a blocked image: 1")
 		h.awaitShop(admin.SiteComplete, "", stable)
 		awaitBoth(false)
 

@@ -3,7 +3,7 @@
 
 # holds_all IMAGES MACHINES: status counts so many running images and machines, and all is well with them.
 holds_all() {
-  { manage status || true; } | grep -F "$1 of $1 running images are stored; $2 of $2 machines use the mesh" || { manage machines && return 1; }
+  { manage status || true; } | grep -F "$1 of $1 running images are stored; $2 of $2 Kubernetes nodes pull through the mesh" || { manage machines && return 1; }
 }
 
 # remove_image N REPOSITORY: removes a repository's images from machine N, and waits until their layers are gone too.

@@ -139,7 +139,7 @@ func TestUnusableDeltaMovesNoTag(t *testing.T) {
 		site.expectRefusal(wrong, "does not match its digest")
 
 		site.removeFile(randomLayer(1))
-		site.expectRefusal(archive, "lacks its base "+digestOf(randomLayer(1)).String())
+		site.expectRefusal(archive, "does not have its base layer "+digestOf(randomLayer(1)).String())
 
 		site.must(site.store.Put(t.Context(), digestOf(randomLayer(1)), deltaLayerSize, strings.NewReader(randomLayer(1))))
 		site.expectTag("app:stable", first)

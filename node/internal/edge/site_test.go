@@ -310,7 +310,7 @@ func TestRevocationAndRestoreOfTheCentre(t *testing.T) {
 		s.expectTag("app:v", v1)
 
 		s.publish(v2, func(l *sitelist.List) { l.Index = 1 })
-		s.awaitState(admin.EdgeFailing, "list number 1")
+		s.awaitState(admin.EdgeFailing, "sends revision 1")
 		s.expectTag("app:v", v1)
 		s.publish(newImage("v3"), func(l *sitelist.List) { l.Images[0].Digest = digest.FromString("absent") })
 		s.awaitReport(sitelist.ReasonMissingAtCentre)

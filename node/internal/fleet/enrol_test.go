@@ -76,7 +76,7 @@ func TestEnrolment(t *testing.T) {
 
 		badZone, slow := "Mars/Olympus", int64(1)
 		for what, edit := range map[string]admin.SiteEdit{
-			"time zone": {TimeZone: &badZone}, "part of the day": {Window: &badZone}, "rate": {Rate: &slow},
+			"time zone": {TimeZone: &badZone}, "daily time window": {Window: &badZone}, "rate": {Rate: &slow},
 			"label": {SetLabels: []string{"ring"}}, "pattern": {Allow: []string{"POS"}},
 		} {
 			if _, err := m.admin.EditSites(ctx, admin.SiteSelector{Site: "*"}, edit); client.StatusCode(err) != 400 || !strings.Contains(err.Error(), what) {

@@ -100,7 +100,7 @@ func TestScanReportsLeaveAListOfSignaturesUnchanged(t *testing.T) {
 		}
 		sbom := m.attachStatement("app", image, "https://spdx.dev/Document", "packages")
 		m.push("app", oci.ReferrersTag(image)+".att", "report", "")
-		if why := s.wantState(admin.SiteComplete).Why; !strings.Contains(why, "referrers of all kinds") {
+		if why := s.wantState(admin.SiteComplete).Why; !strings.Contains(why, "ignores --attachments") {
 			t.Errorf("an older site is not named: %q", why)
 		}
 		expect := func(entries int, hasSBOM, hasReport bool) {

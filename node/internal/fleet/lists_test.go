@@ -175,7 +175,7 @@ func TestPinsSelectAndMerge(t *testing.T) {
 			m.want(m.send(0, "PUT", path, basic("root", rootPassword), body, "Content-Type", oci.TypeImage), 201, "")
 		}
 		shop.list = sitelist.List{}
-		m.want(shop.poll(0, "0"), 503, "cannot switch together")
+		m.want(shop.poll(0, "0"), 503, "too many for --together")
 		shop.wantState(admin.SiteFailing)
 		if _, err := m.admin.AddSitePin(t.Context(), admin.SitePin{Site: "*", Repo: "**", Together: true}); err == nil {
 			t.Error("a pin that is too large was accepted")

@@ -50,11 +50,11 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 		wantDetails(shop, admin.SiteCopying, "has not confirmed the pause")
 		confirm(shop, "v0.10.0-dev")
 		pause("shop", false, "")
-		wantDetails(shop, admin.SiteComplete, "paused, and holds new tags")
+		wantDetails(shop, admin.SiteComplete, "paused, and new tags are withheld")
 
-		pause("*", true, "do not hold new tags; upgrade old")
+		pause("*", true, "ignore --hold-new-tags; upgrade old")
 		confirm(old, "v0.9.0")
-		wantDetails(old, admin.SiteComplete, "its version does not hold new tags")
+		wantDetails(old, admin.SiteComplete, "its flotilla version ignores --hold-new-tags")
 		if !old.list.Settings.IsPaused() {
 			t.Errorf("an older site gets the settings %+v, want a pause", old.list.Settings)
 		}

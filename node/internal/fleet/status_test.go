@@ -51,7 +51,7 @@ func TestUnknownIsNotComplete(t *testing.T) {
 		wantAt("pos/till", 0, 0)
 		wantAt("pos/menu", 1, 0)
 		shop.report(1, sitelist.Report{Current: strings.Repeat("0", len(shop.list.Hash)), Reason: sitelist.ReasonBudget, Message: "cause"})
-		if why := shop.wantState(admin.SiteWaiting).Why; why != "it has not reported on the current list yet; before: cause" {
+		if why := shop.wantState(admin.SiteWaiting).Why; why != "it has not reported since its desired tags or settings changed; last reported: cause" {
 			t.Errorf("a site that waited with an earlier list has the details %q", why)
 		}
 		shop.report(1, sitelist.Report{Current: shop.list.Hash, IncompleteCount: 2, Incomplete: []sitelist.IncompleteImage{{Repo: "pos/till", Tag: "stable"}}})

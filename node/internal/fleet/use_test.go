@@ -143,7 +143,7 @@ func TestFindUses(t *testing.T) {
 				t.Errorf("%v is at %v, want %s", image, names, want)
 			}
 		}
-		wantUnknown := regexp.MustCompile(`^.{asked .*yet to receive.*} {crowded .*: 51} {older .*upgrade} {silent it is offline}.$`)
+		wantUnknown := regexp.MustCompile(`^.{asked .*has not received.*} {crowded .*: 51} {older .*upgrade} {silent it is offline}.$`)
 		if !wantUnknown.MatchString(fmt.Sprint(uses.Unknown)) {
 			t.Errorf("unknown: %v", uses.Unknown)
 		}
@@ -151,7 +151,7 @@ func TestFindUses(t *testing.T) {
 			t.Errorf("where: %+v, %v", found, err)
 		}
 		m.nodes[1].storeSummaries(t.Context(), 0)
-		if lines := m.nodes[0].Warnings(); !strings.Contains(fmt.Sprint(lines), "than a report holds: 1;") {
+		if lines := m.nodes[0].Warnings(); !strings.Contains(fmt.Sprint(lines), "than fit into a report: 1;") {
 			t.Errorf("warnings: %q", lines)
 		}
 	})

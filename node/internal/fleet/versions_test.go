@@ -330,7 +330,7 @@ func TestEarlierVersionsAreBoundedAndGoWithTheirPin(t *testing.T) {
 		}
 		_, err = store.Change(t.Context(), "root", filler...)
 		m.must(err)
-		if warnings := replace(1, 1, 0); !strings.Contains(fmt.Sprint(warnings), "no room for the earlier list") {
+		if warnings := replace(1, 1, 0); !strings.Contains(fmt.Sprint(warnings), "no room for the earlier image list") {
 			t.Errorf("warnings: %q", warnings)
 		}
 	})

@@ -139,17 +139,17 @@ func TestARollbackChoosesTheNewestReleaseThatCanBePulled(t *testing.T) {
 			"incomplete":          {three + "a2=incomplete", "*:stable", "a3>a1 b3>b1; is incomplete"},
 			"deleted":             {"a1 a2 a3 a2=deleted", "*:stable", "a3>a1; flotilla undelete"},
 			"unreadable":          {"a1 a2 a3 a2=unreadable", "*:stable", "unreadable"},
-			"none is good":        {"a1 a2 a1=blocked", "*:stable", "no earlier release can be brought back"},
+			"none is good":        {"a1 a2 a1=blocked", "*:stable", "no earlier release can be restored"},
 			"a second rollback":   {three + "a2+b2", "*:stable", "a2>a1 b2>b1"},
 			"only taken back":     {"a1 a2 a1", "*:stable", "have no earlier release"},
-			"past one taken back": {"a1 a2 a1 a3", "*:stable", "a3>a1; was taken back"},
+			"past one taken back": {"a1 a2 a1 a3", "*:stable", "a3>a1; was rolled back"},
 			"only a new tag":      {"a1 a2+c1 b1", "*:stable", "a2>a1; only lacks"},
 			"pushes":              {"a1+b1 a2 b2", "*:stable", "a2>a1 b2>b1; is a guess"},
 			"a part of a group":   {"a1+b1 a2", "a:stable", "a2>a1; b:stable, which would not move"},
 			"a hidden repository": {"a1+h1 a2+h2", "*:stable", "a2>a1; tags that you may not list"},
 			"a deleted tag":       {"a1+b1 1ms a2+b2 -b", "*:stable", "a2>a1; deleted since"},
 			"a pattern of tags":   {"a1:dev a2:dev a3:d3 a4 a5", "a:d*", "a2>a1"},
-			"no such tag":         {"a1 a2", "a:dev", "no moving tag"},
+			"no such tag":         {"a1 a2", "a:dev", "no tag that has moved"},
 		} {
 			l := f.play(row.script)
 			repo, tag, _ := strings.Cut(row.tags, ":")
@@ -172,7 +172,7 @@ func TestARollbackNeedsOneGroupOfMovingTags(t *testing.T) {
 		expect("b", "", "by a pin with --newest")
 		expect("b", "v1", "by a pin with --newest")
 		expect("c", "v1", "have no earlier release")
-		expect("h", "", "no moving tag")
+		expect("h", "", "no tag that has moved")
 		l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "dev"})
 		expect("*", "", "name one group")
 		expect("*", "dev", "a4>a3")
@@ -203,7 +203,7 @@ func TestANamedReleaseMayBeIncompleteButNotBlockedOrDeleted(t *testing.T) {
 
 func TestOnlyTheLastReleaseCanBeUndone(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
-		const refused = "no move of a tag, or a later one"
+		const refused = "it did not move a tag, or one of the tags"
 		for name, row := range map[string]struct{ script, change, want string }{
 			"a move":                  {"a1 a2 a3", "a3", "a3>a2"},
 			"a creation":              {"a1 a2+b1", "b1", refused},

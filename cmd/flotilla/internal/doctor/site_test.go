@@ -94,7 +94,7 @@ func TestSetupsAtSites(t *testing.T) {
 	t.Log("the link is down")
 	_ = link.Listener.Close()
 	link.CloseClientConnections()
-	wantAtSite(t, shop, "team/app:v2", "fault image site-disconnected", "the site lacks team/app:v2, and cannot fetch it")
+	wantAtSite(t, shop, "team/app:v2", "fault image site-disconnected", "the site does not have team/app:v2, and cannot fetch it")
 	wantAtSite(t, shop, "team/app:v1", "ok image ", "may be pulled")
 }
 

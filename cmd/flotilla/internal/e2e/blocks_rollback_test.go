@@ -31,13 +31,13 @@ func TestBlockRollbackFollowsThePlan(t *testing.T) {
 		flags, says string
 		requests    int32
 	}{
-		{planned, "--rollback", "pay:stable was moved back", 1},
+		{planned, "--rollback", "pay:stable was rolled back", 1},
 		{planned, "--rollback", "skipped v2", 1},
 		{planned, "--rollback --json", `["the sites lab are left without an image for till:next"]`, 1},
 		{planned, "--rollback --dry-run", "pay:stable is in the same --together pin", 0},
 		{planned, "--rollback --dry-run --json", `["the sites lab would be left without an image for till:next"]`, 0},
 		{planned, "--json", "the sites shop-* are left without an image for till:stable", 0},
-		{ofOlderNode, "--rollback", "till:next was moved back", 2},
+		{ofOlderNode, "--rollback", "till:next was rolled back", 2},
 	} {
 		row.answer.Block.Digest = bad
 		row.answer.Everywhere = true

@@ -64,12 +64,12 @@ func TestBrokenCommand(t *testing.T) {
 		fails      bool
 		moves      int32
 	}{
-		{"broken", "Add --rollback to move 2 tags back", false, 0},
+		{"broken", "Add --rollback to roll back 2 tags", false, 0},
 		{"broken --yes", "", true, 0},
-		{"broken --rollback", "2 tags would be moved back", true, 0},
+		{"broken --rollback", "2 tags would be rolled back", true, 0},
 		{"broken app:v1 --rollback --yes", "push again (immutable)", false, 0},
 		{"broken app:latest --rollback --yes --json", `"moved":[{"repository":"app","tag":"latest"`, false, 1},
-		{"broken --rollback --yes", "not moved: 2 broken tags", true, 1},
+		{"broken --rollback --yes", "not rolled back: 2 broken tags", true, 1},
 	} {
 		out, err := runAgainst(t, handler, row.args)
 		if moved := moves.Swap(0); !strings.Contains(out, row.says) || (err != nil) != row.fails || moved != row.moves {

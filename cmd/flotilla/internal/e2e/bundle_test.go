@@ -27,7 +27,7 @@ func TestBundleCommands(t *testing.T) {
 	centre.no("bundle export b1 --repo pos/** --repo web/** --strict", "nothing was written")
 	centre.ok("bundle export b1 --repo pos/** --repo web/** --dry-run --json", "warning: ", `"omissions":[`)
 	centre.ok("bundle export b1 --repo pos/** --dry-run --strict")
-	centre.says([]string{"would hold 1 tag", "pos/till:stable"}, "", "bundle", "export", folder, "--repo", "pos/**", "--dry-run")
+	centre.says([]string{"would contain 1 tag", "pos/till:stable"}, "", "bundle", "export", folder, "--repo", "pos/**", "--dry-run")
 	centre.says([]string{"holds 1 tag and 1 blob"}, "", "bundle", "export", folder, "--repo", "pos/**")
 	centre.fails("already exists", "", "bundle", "export", folder, "--repo", "pos/**")
 	site.says([]string{"intact", "matches --key"}, "", "bundle", "inspect", folder, "--key", key)
@@ -66,7 +66,7 @@ func TestBundleCommands(t *testing.T) {
 	site.wantImage("open", "stable", first, "first config")
 }
 
-// TestBundleWithDeltas carries a delta that is split into parts, to a site that lacks its base at first.
+// TestBundleWithDeltas carries a delta that is split into parts, to a site that does not have its base at first.
 func TestBundleWithDeltas(t *testing.T) {
 	t.Parallel()
 	centre, site := asOperator(t), asOperator(t)
@@ -93,7 +93,7 @@ func TestBundleWithDeltas(t *testing.T) {
 	}
 	centre.says([]string{"0 blobs"}, "", "bundle", "export", "b3", "--repo", "app", "--have", deltas, "--dry-run")
 	site.says([]string{"intact", "including 1 delta", "matches --key"}, "", "bundle", "inspect", deltas, "--key", key)
-	site.fails("lacks its base", "", "bundle", "import", deltas)
+	site.fails("does not have its base", "", "bundle", "import", deltas)
 	site.says(nil, "", "bundle", "import", full)
 	site.wantImage("app", "stable", first, oldLayer)
 	site.says([]string{"1 tag set"}, "", "bundle", "import", deltas)

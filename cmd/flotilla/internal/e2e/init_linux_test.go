@@ -215,7 +215,7 @@ func TestSiteFromOneFile(t *testing.T) {
 	const add = "edge add shop --allow app --file "
 	password := strings.TrimSpace(w.read("admin.password"))
 	connection := " --ca ca.crt --server https://admin:" + password + "@" + a.public
-	a.fails("as sites reach it", "", strings.Fields(add+"shop.flotilla")...)
+	a.fails("at which sites reach the centre", "", strings.Fields(add+"shop.flotilla")...)
 	w.fails("is not the file of a site", "", strings.Fields(add+"a.flotilla"+connection)...)
 	w.fails("no such file", "", strings.Fields(add+"absent/shop.flotilla"+connection)...)
 	w.do(add+"shop.flotilla"+connection, "flotilla install") // would fail if a refusal had added the site

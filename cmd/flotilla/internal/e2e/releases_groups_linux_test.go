@@ -18,7 +18,7 @@ func TestARollbackNamesTheReleaseThatOnlyLacksANewTag(t *testing.T) {
 	skipped := c.listReleases()[0].ID
 	c.push("pos/gift", "v1")
 	c.ok("tag pos/till:v2 pos/pay:v2 pos/menu:v2 pos/gift:v1 stable")
-	c.ok("rollback pos/**:stable --dry-run", "2 releases back", "skipped the release "+skipped+", because it only lacks pos/gift:stable")
+	c.ok("rollback pos/**:stable --dry-run", "2 releases back", "skipped the release "+skipped+", because it differs only by not having pos/gift:stable")
 }
 
 func TestAPinOfAllTagsRollsBackBesideAPinOfOne(t *testing.T) {

@@ -32,7 +32,7 @@ func TestARollbackOfAllDoesNotUndoThatOfOneService(t *testing.T) {
 	bad := c.listReleases()[0].ID
 	c.ok("rollback pos/till:stable --yes")
 	c.awaitShop(1, "231")
-	c.ok(rollbackAll+" --yes", "skipped the release "+bad+", because pos/till:stable was taken back from v3", "--to ID")
+	c.ok(rollbackAll+" --yes", "skipped the release "+bad+", because pos/till:stable was rolled back from v3", "--to ID")
 	c.awaitShop(1, "221")
 	if out := c.ok(rollbackAll + " --yes"); strings.Contains(out, "skipped") || strings.Contains(out, "further back") {
 		t.Errorf("the step to the first release: %s", out)
@@ -47,9 +47,9 @@ func TestTheListingARollbackAndARecallAgreeOnARevertedService(t *testing.T) {
 	t.Parallel()
 	c := newReleaseCentre(t, 0)
 	c.release("111", "221", "321", "421", "511")
-	c.ok(rollbackAll+" --dry-run", "pos/till:stable v5 v1 ", "pos/pay:stable was taken back from v2")
+	c.ok(rollbackAll+" --dry-run", "pos/till:stable v5 v1 ", "pos/pay:stable was rolled back from v2")
 	c.ok("block add "+nameVersion("pos/till", "v5")+" --reason bad --rollback --dry-run", "pos/till:stable v5 v1 ")
-	c.ok("releases", `current\n(.* taken back\n){3}.* v1 v1 v1 - -`)
+	c.ok("releases", `current\n(.* rolled back\n){3}.* v1 v1 v1 - -`)
 }
 
 func TestPlansAfterAnUndoNameTheReleasesBetween(t *testing.T) {
@@ -79,7 +79,7 @@ func TestAPreviewSaysWhenEachSiteFollows(t *testing.T) {
 	c.awaitSites(0, 1)
 	c.release("555")
 	c.awaitSites(0, 1)
-	c.ok(rollbackAll+" --dry-run", `sites follow: 1 \(shop-3\) after flotilla edge resume; 2 \(shop-1, shop-2\) at an unknown time`)
+	c.ok(rollbackAll+" --dry-run", `when sites switch: 1 \(shop-3\) after flotilla edge resume; 2 \(shop-1, shop-2\) at an unknown time`)
 	c.release("666")
 	opens := time.Now().UTC().Add(6 * time.Hour)
 	c.awaitSites(0, 1)
@@ -88,13 +88,13 @@ func TestAPreviewSaysWhenEachSiteFollows(t *testing.T) {
 	}
 	c.awaitSites(2, 1)
 	c.ok("edge set shop-1 --window " + opens.Format("15:04-") + opens.Add(time.Hour).Format("15:04"))
-	c.awaitOutput(rollbackAll+" --dry-run", `1 \(shop-2\) after a download; 1 \(shop-1\) when the window or budget allows`)
-	c.ok(rollbackAll+" --dry-run", `warning: .* wait for their window or budget: 1 \(shop-1\); a recall does not wait`)
+	c.awaitOutput(rollbackAll+" --dry-run", `1 \(shop-2\) after a download; 1 \(shop-1\) when the download window or budget allows`)
+	c.ok(rollbackAll+" --dry-run", `warning: .* wait for their download window or budget: 1 \(shop-1\); to bypass these limits`)
 	c.ok("block add "+nameVersion("pos/till", "v6")+" --reason bad --rollback --dry-run", `2 \(shop-1, shop-2\) after a download`)
 	if _, page := c.send(http.MethodGet, "/releases/rollback?repo=pos/**&tag=stable", ""); !strings.Contains(page, "After a download: 1 site") || strings.Contains(page, "shop-") {
 		t.Errorf("the pipeline's preview: %s", page)
 	}
-	c.ok(rollbackAll+" --yes --to "+c.listReleases()[3].ID, `1 \(shop-3\) already there; 2 \(shop-1, shop-2\) at once`)
+	c.ok(rollbackAll+" --yes --to "+c.listReleases()[3].ID, `1 \(shop-3\) already on these images; 2 \(shop-1, shop-2\) immediately`)
 	c.awaitShop(1, "333")
 }
 
@@ -110,8 +110,8 @@ func TestSitesStayCountedAfterARestartOfTheCentre(t *testing.T) {
 	c.must(c.centre.wait())
 	c.addr = serve(t, c.bin, "--data", filepath.Dir(c.secretFile)).addr
 	c.ok("releases", `warning: sites that may serve any release .*: 1 \(shop-1\)`)
-	c.ok("edge list", "serves unknown → v1")
-	if !strings.Contains(before, "sites that serve one of those: 1 (shop-1)") {
+	c.ok("edge list", "serves unknown, desired v1")
+	if !strings.Contains(before, "sites that serve an older release: 1 (shop-1)") {
 		t.Errorf("a short page loses the site: %s", before)
 	}
 }
@@ -143,11 +143,11 @@ func TestSitesShowWhatTheyServeAndWhatComesNext(t *testing.T) {
 	c.ok("edge pause shop-2")
 	c.release("222")
 	c.awaitSites(1, 1)
-	c.ok("edge show shop-2", `pos/till:stable \S+ all serves v1; v2 is staged`, "serves: v1 → v2\n")
-	c.ok("edge list", "VERSION LABELS DETAILS\n", "ring=1 serves v2\n", "ring=2 serves v1 → v2; paused\n")
+	c.ok("edge show shop-2", `pos/till:stable \S+ all serves v1; v2 is staged`, `serves: v1 \(desired: v2, downloaded\)\n`)
+	c.ok("edge list", "VERSION LABELS DETAILS\n", "ring=1 serves v2\n", "ring=2 serves v1, desired v2; paused\n")
 	c.release("311")
 	c.awaitSites(1, 1)
-	c.ok("edge list", "ring=2 serves till v1 → v3, menu v1, pay v1; paused")
+	c.ok("edge list", `ring=2 serves till v1 \(desired: v3\), menu v1, pay v1; paused`)
 	for path, want := range map[string]string{
 		"/": "1 staged", "/releases": "1 staged", "/activity": "moved from v2 to <strong>v3", "/images/pos/till": "= stable",
 	} {
@@ -168,7 +168,7 @@ func TestPlansKnowThatAKeptImageServesOnlyItsRepository(t *testing.T) {
 	opens := time.Now().UTC().Add(6 * time.Hour)
 	c.ok("edge set shop-1 --window " + opens.Format("15:04-") + opens.Add(time.Hour).Format("15:04"))
 	c.ok("tag pos/till:v1 pos/gift:stable")
-	c.awaitOutput("edge list", "shop-1 waiting .* gift none → sha256:")
-	c.ok(rollbackAll+" --dry-run", `1 \(shop-1\) when the window`)
-	c.ok("block add "+nameVersion("pos/till", "v3")+" --reason bad --rollback --dry-run", "not moved.*pos/gift:stable")
+	c.awaitOutput("edge list", `shop-1 waiting .* gift none \(desired: sha256:`)
+	c.ok(rollbackAll+" --dry-run", `1 \(shop-1\) when the download window`)
+	c.ok("block add "+nameVersion("pos/till", "v3")+" --reason bad --rollback --dry-run", "not rolled back.*pos/gift:stable")
 }

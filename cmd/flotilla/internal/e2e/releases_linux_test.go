@@ -210,7 +210,7 @@ func TestALongRecallSaysHowFarItGoesAndAsks(t *testing.T) {
 	c.ok("block list", "no image is blocked")
 	c.ok(recall, rows)
 	c.awaitVersions(c.pipeline, "111")
-	c.ok("releases", `v1 v1 v1 - current; recall; back to `, `ci v2\(blocked\) v3 v3 - taken back; blocked`)
+	c.ok("releases", `v1 v1 v1 - current; recall of a blocked image; rollback to `, `ci v2\(blocked\) v3 v3 - rolled back; blocked`)
 }
 
 func TestTheUndoOfHistoryAndActivityMixesNoReleases(t *testing.T) {
@@ -285,7 +285,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	c.awaitSites(0, 2)
 	c.ok("edge resume shop-* --label ring=1", `pos/till:stable v1 v2 .* 1 release ahead 1 \(shop-1\)\nresumed 1 site`)
 	c.awaitSites(1, 1)
-	c.ok("releases pos/**:stable", `ci v1 v2 v2 1 current; staged at 1\n.* ci v1 v1 v1 1 -`)
+	c.ok("releases pos/**:stable", `ci v1 v2 v2 1 current; staged at 1 site\n.* ci v1 v1 v1 1 -`)
 	if r := c.listReleases()[0]; len(r.Serving.Names)+len(r.Staged.Names) > 0 {
 		t.Errorf("a pipeline learns the names of sites: %+v", r)
 	}
@@ -295,7 +295,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	c.awaitSites(1, 1)
 	c.ok("block add "+nameVersion("pos/pay", "v3")+" --reason bad --rollback", "paused sites: 1; none of them serves the image")
 	c.awaitSites(1, 1)
-	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nsites follow: 1 \(shop-2\) at once\nwould resume 2 sites`)
+	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nwhen sites switch: 1 \(shop-2\) immediately\nwould resume 2 sites`)
 	c.ok("edge list", "shop-2 staged")
 
 	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `served at 1, .*: shop-2`, `Paused sites .*\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)
@@ -312,11 +312,11 @@ func TestRollbacksGoBackOneReleaseAfterAnother(t *testing.T) {
 	c.release("222", "232", "443")
 	before := c.listReleases()
 	c.expect(commands.ExitFailed, rollback, "add --yes")
-	c.ok(rollback+" --dry-run --yes", "3 tags would return to the release "+before[1].ID)
+	c.ok(rollback+" --dry-run --yes", "3 tags would be rolled back to the release "+before[1].ID)
 	c.awaitVersions(c.pipeline, "443")
 	c.awaitSites(1, 0)
 
-	c.ok(rollback+" --yes", `pos/till:stable v4 v2 .* 1 release back 1 `, "another rollback goes further back", "--to "+before[0].ID+" --server "+c.addr)
+	c.ok(rollback+" --yes", `pos/till:stable v4 v2 .* 1 release back 1 `, "again would roll back to an even older release", "--to "+before[0].ID+" --server "+c.addr)
 	c.awaitShop(1, "232")
 	c.ok(rollback+" --yes", `pos/pay:stable v3 v2 `) // (kubernetes/website#6921)
 	c.awaitShop(1, "222")
@@ -328,7 +328,7 @@ func TestRollbacksGoBackOneReleaseAfterAnother(t *testing.T) {
 	c.ok("releases")
 	c.ok(rollback+" --yes --to "+before[0].ID, "2 releases ahead") // (helm/helm#6133)
 	c.awaitShop(1, "443")
-	c.ok(rollback+" --yes --to "+before[0].ID, "already name")            // (lensapp/lens#2954)
+	c.ok(rollback+" --yes --to "+before[0].ID, "already point to")            // (lensapp/lens#2954)
 	c.expect(commands.ExitFailed, rollback+" --yes --to 1", "no release") // (helm/helm#5982)
 	c.expect(commands.ExitUsage, rollback+" --yes --to=", "needs the ID")
 	c.ok("rollback pos/till:stable --dry-run", "also has pos/menu:stable, pos/pay:stable")
@@ -365,7 +365,7 @@ func TestReleasesOfListsAndOfNewestPins(t *testing.T) {
 	}
 	c.ok("releases", `lab/\*\*:\* for lab\n.*\n.* ci v2 v2 - current; 2 pushes\n.* v1 v1 - guessed`, `list images.txt for ship\n.*\n.* v2 v2 - current\n.* v1 v1 - -`)
 	c.expect(commands.ExitFailed, "rollback lab/** --yes", "--newest.*new, higher version tag")
-	c.expect(commands.ExitFailed, "rollback ship/** --yes", "list images.txt.*earlier list")
+	c.expect(commands.ExitFailed, "rollback ship/** --yes", "list images.txt.*earlier image list")
 	c.ok("block add "+nameVersion("ship/a", "v2")+" --reason bad --rollback", `ship/a v2 v1 .* 1 release back 0\nship/b v2 v1 `)
 	c.ok("block add "+nameVersion("lab/a", "v2")+" --reason bad --rollback", `lab/a v2 v1 .* 1 release back 0\nlab/b v2 v1 `, "is a guess")
 }

@@ -45,7 +45,7 @@ func TestCommandsThatTakeTagsFromSitesSaySoAndAsk(t *testing.T) {
 		"rm app:v2.0":                               "1 tag at once: app:v2.0",
 	} {
 		run(line+" --dry-run --yes", "", 0, "1 site would lose "+loss+"\n  at ship\n")
-		run(line, "n", commands.ExitFailed, loss+"\n  at ship\nPaused, held or offline, and keeping the tags until that ends: 1 site\nserver http://"+r.addr+" (from --server), the mesh's secret "+r.secret+" (from --secret-file)\nProceed?")
+		run(line, "n", commands.ExitFailed, loss+"\n  at ship\nThe removal is delayed at 1 site, until the pause, hold or disconnection ends\nserver http://"+r.addr+" (from --server), the mesh's secret "+r.secret+" (from --secret-file)\nProceed?")
 	}
 	run("pin add --site ship --repo app --newest 1", "y", 0, "Proceed?")
 	run("edge set ship --allow menu --yes", "n", 0, "1 site will lose 1 tag")

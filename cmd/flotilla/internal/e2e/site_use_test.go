@@ -31,9 +31,9 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 		t.Errorf("the inventory names a repository of the ship: %s", inventory)
 	}
 	centre.ok("bundle report " + centre.saveFile("inventory.json", inventory))
-	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", lately pulled or run")
+	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", recently pulled or run")
 	centre.ok("block add pos/till@" + digest.FromString(old).String() + " --reason test")
-	centre.ok("edge show ship", "lately pulled or run, BLOCKED")
+	centre.ok("edge show ship", "recently pulled or run, BLOCKED")
 }
 
 func TestFailedExportNamesTheImage(t *testing.T) {

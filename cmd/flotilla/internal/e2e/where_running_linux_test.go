@@ -29,18 +29,18 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	const gate = "where pos/till:stable --site shop-* --running"
 	c.reportPod(site, admin.ContainerUnready)
 	c.awaitOutput("edge show shop-2", "yes; pods: unready")
-	c.expect(commands.ExitFailed, gate+" --percent 50", "complete at 2 of 2", "running at 0, not ready at 1, unknown at 1",
-		"shop-1: unknown; no agent", "is running at 0 of 2 sites, and must be at 1")
+	c.expect(commands.ExitFailed, gate+" --percent 50", "complete at 2 of 2", "running at 0 sites, not ready at 1, unknown at 1",
+		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; required: 1")
 
 	c.reportPod(site, admin.ContainerReady)
 	line := gate + " --percent 50 --wait 1m --server http://ci:" + pipelineSecret + "@" + c.addr
 	asRobot := runArguments(t, nil, strings.Fields(line))
-	if asRobot.code != 0 || !strings.Contains(asRobot.stdout, "running at 1, unknown at 1") || strings.Contains(asRobot.stdout, "shop-") {
+	if asRobot.code != 0 || !strings.Contains(asRobot.stdout, "running at 1 site, unknown at 1") || strings.Contains(asRobot.stdout, "shop-") {
 		t.Errorf("the gate as a robot: %+v, want success with counts and without names", asRobot)
 	}
 	c.expect(commands.ExitFailed, gate, "must be at 2")
-	c.ok("releases", "current; running at 1, unknown at 1")
-	c.expect(commands.ExitUsage, gate+" --staged", "does not go with")
+	c.ok("releases", "current; running at 1 site, unknown at 1")
+	c.expect(commands.ExitUsage, gate+" --staged", "cannot be used with")
 	c.expect(commands.ExitUsage, "where pos/till:stable --running", "needs --site")
 
 	const artifact = `{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","artifactType":"application/x-deploy","manifests":[]}`
@@ -53,7 +53,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, 1 unknown.*STILL RUNNING AT.*shop-2`)
 	c.expect(commands.ExitFailed, "status --fail-on warning", "health needs attention", "blocked-running", "A blocked image still runs at shop-2")
 	c.ok("edge list", "running images that are blocked: 1")
-	c.ok("edge show shop-2", "runs blocked: sha256:")
+	c.ok("edge show shop-2", "blocked but running: sha256:")
 	site.expect(commands.ExitFailed, "machines", `BLOCKED DIGEST`, "1 running image is blocked")
 	site.ok("block list", "this mesh", "till machine")
 }

@@ -56,7 +56,7 @@ func TestSitesThatServeATakenBackImageAreNamed(t *testing.T) {
 	c.release("111", "222")
 	c.push("pos/pay", "v2", "build-7")
 	c.awaitSites(3, 0)
-	if out := c.expect(commands.ExitFailed, "where pos/pay:v2 --site shop-*"); strings.Contains(out, "no longer listed") {
+	if out := c.expect(commands.ExitFailed, "where pos/pay:v2 --site shop-*"); strings.Contains(out, "no longer pinned") {
 		t.Error("the current release is called lingering")
 	}
 	c.ok("edge pause shop-1")
@@ -67,7 +67,7 @@ func TestSitesThatServeATakenBackImageAreNamed(t *testing.T) {
 
 	const named = `at 2 sites:\n shop-1: staged; served it .*waits for flotilla edge resume shop-1\n shop-2: .*served it`
 	for _, image := range []string{"pos/pay:v2", "pos/pay:build-7", nameVersion("pos/pay", "v2")} {
-		if out := c.expect(commands.ExitFailed, "where --site shop-* "+image, named, "it was taken back"); strings.Contains(out, "pin") {
+		if out := c.expect(commands.ExitFailed, "where --site shop-* "+image, named, "it was rolled back"); strings.Contains(out, "pin") {
 			t.Errorf("%s: the advice is to pin it", image)
 		}
 	}
@@ -118,7 +118,7 @@ func TestSitesOfASiteAreMentioned(t *testing.T) {
 	region.ok("edge pause till-1")
 	c.release("222")
 
-	const behind = `not counted: 1 site below shop-north, of which 1 may be behind`
+	const behind = `not counted: 1 site downstream of shop-north, of which 1 may be out of sync`
 	c.ok("where pos/pay:stable --site shop-* --wait 1m", "complete at 1 of 1 site\n"+behind)
 	for _, line := range []string{"edge list", "releases", "pin status", "rollback pos/**:stable --dry-run"} {
 		c.ok(line, behind)
@@ -126,8 +126,8 @@ func TestSitesOfASiteAreMentioned(t *testing.T) {
 	for _, path := range []string{"/", "/sites", "/releases", "/images/pos/pay:stable"} {
 		c.wantOnPage(path, behind)
 	}
-	c.ok("edge show shop-north", "complete; sites of its own: 1, of which 1 may be behind")
-	region.ok("edge status", "own sites 1, of which 1 may be behind")
+	c.ok("edge show shop-north", "complete; downstream sites: 1, of which 1 may be out of sync")
+	region.ok("edge status", "own sites 1 downstream site, of which 1 may be out of sync")
 	for _, path := range []string{"/", "/releases", "/flotilla/v1/site-where?repo=pos/pay&ref=stable&site=*"} {
 		if _, body := c.send(http.MethodGet, path, ""); strings.Contains(body, "shop-north") {
 			t.Errorf("%s names a site to the pipeline", path)
@@ -135,7 +135,7 @@ func TestSitesOfASiteAreMentioned(t *testing.T) {
 	}
 
 	region.ok("edge resume till-1")
-	c.awaitOutput("edge list", "sites of its own: 1, of which none is behind")
+	c.awaitOutput("edge list", "downstream sites: 1, all in sync")
 	c.ok("block add " + nameVersion("pos/pay", "v1") + " --reason bad --yes")
 	c.awaitOutput("block list", `(?s)1 of 1.*confirmations also cover 1 site below shop-north`)
 }
@@ -203,7 +203,7 @@ func TestWhereWaitsForATagToNameADigest(t *testing.T) {
 		go func() {
 			results <- runInProcess(t, c.addr, c.secretFile, nil, "where --wait 1m "+repo+":stable@"+sum[:19]+place)
 		}()
-		c.expect(commands.ExitFailed, "where --wait 1s "+repo+":stable@"+sum+place, "after 1s: it names sha256:")
+		c.expect(commands.ExitFailed, "where --wait 1s "+repo+":stable@"+sum+place, "after 1s: it points to sha256:")
 	}
 	c.ok("sync run " + upstream.addr + "/pos/till")
 	for range cap(results) {
@@ -240,7 +240,7 @@ func TestTheWayBackOfAMirroredTagWorks(t *testing.T) {
 	}
 	release("v2")
 	const wayBack = "move the mirrored tags back in their upstream, or .*flotilla block add"
-	c.ok("releases", "To go back: "+wayBack)
+	c.ok("releases", "To roll back: "+wayBack)
 	c.expect(commands.ExitFailed, "rollback "+folder+"/**:stable --yes", wayBack)
 	release("v1")
 	release("v3")
@@ -259,6 +259,6 @@ func TestSitesThatServeATakenBackListAreNamed(t *testing.T) {
 		c.ok("pin add --site shop-* --yes --images " + file)
 		c.ok("where --site shop-* --wait 1m pos/till:" + version)
 	}
-	c.expect(commands.ExitFailed, "where --site shop-* pos/till:v2", "shop-1: complete; served it .*grace period", "it was taken back")
+	c.expect(commands.ExitFailed, "where --site shop-* pos/till:v2", "shop-1: complete; served it .*grace period", "it was rolled back")
 	c.wantOnPage("/", "1 site may still serve")
 }

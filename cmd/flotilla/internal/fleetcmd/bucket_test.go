@@ -14,7 +14,7 @@ func TestWhereNamesTheBucket(t *testing.T) {
 		Zones: []admin.ZoneParts{{Zone: "a", Blobs: 1, Of: 1, InBucket: 1}},
 	}
 	var out strings.Builder
-	if err := printWhere(&out, found); err != nil || !strings.HasSuffix(out.String(), "in the bucket\na: complete, with 1 blob in the bucket\n") {
+	if err := printWhere(&out, found); err != nil || !strings.HasSuffix(out.String(), "in the bucket\nzone a: complete, with 1 blob in the bucket\n") {
 		t.Errorf("%s%v", &out, err)
 	}
 	for _, fetch := range []bool{false, true} {

@@ -31,12 +31,12 @@ func TestCostAndForecastAsText(t *testing.T) {
 	text := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{
 		"last update: not reported site:",
-		"last update: 2.0 MiB crossed for 4.0 MiB (50 %) whole: 2.0 MiB of pos/till:v2, layer",
+		"last update: downloaded 2.0 MiB instead of 4.0 MiB (50.0 % saved) full download: 2.0 MiB of pos/till:v2, layer",
 		"remedy: push it with --compression-level 3",
-		"last update: 1.0 MiB crossed so far",
+		"last update: downloaded 1.0 MiB so far",
 		"4 (a, b, c, ...) unknown 100.0 MiB 1.0 MiB -",
-		"total: 4.0 MiB will cross for 400.0 MiB (1.0 %) at 4 sites; up to 250 % of a day's budget, 1m0s at the rate, 3 days; over today's budget at 2 sites",
-		"whole at 2 sites: 2.0 MiB of pos/till:v2",
+		"total: 4.0 MiB to download instead of 400.0 MiB (99.0 % saved) for 4 sites; up to 250 % of the daily budget, 1m0s at the rate limit, 3 days; over today's budget at 2 sites; the table is per site",
+		"to download in full at 2 sites: 2.0 MiB of pos/till:v2",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the output lacks %q:\n%s", want, &out)
@@ -66,8 +66,8 @@ func TestEdgeListPrintsTheCostOnRequest(t *testing.T) {
 	if !strings.HasSuffix(plain, "3 sites: 3 complete\n") {
 		t.Errorf("without --cost, the counts are not the last line:\n%s", plain)
 	}
-	want := plain + `last updates: 2.0 MiB crossed for 8.0 MiB (25 %) at 2 sites; not reported by 1 site
-  whole at 2 sites: 2.0 MiB of pos/till:v2, layer sha256:0123456789ab: it is zstd:chunked at a level that the site cannot reproduce
+	want := plain + `last updates: 2 sites downloaded 2.0 MiB instead of 8.0 MiB (75.0 % saved); not reported by 1 site
+  downloaded in full by 2 sites: 2.0 MiB of pos/till:v2, layer sha256:0123456789ab: it is zstd:chunked at a level that the site cannot reproduce
     remedy: push it with --compression-level 3
 `
 	if got := run("--cost"); got != want {

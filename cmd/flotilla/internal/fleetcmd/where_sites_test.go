@@ -27,7 +27,7 @@ func TestCountsOfSitesReadWellWithoutNames(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	err := printImageAtSites(&out, admin.ImageAtSites{Lingering: 1, InUse: 2, UseUnknown: 3})
-	if got := out.String(); err != nil || strings.Contains(got, ":\n") || !strings.Contains(got, "in use beside the list at 2 sites\n") {
+	if got := out.String(); err != nil || strings.Contains(got, ":\n") || !strings.Contains(got, "in use but not pinned at 2 sites\n") {
 		t.Errorf("%q, %v", got, err)
 	}
 }

@@ -47,9 +47,9 @@ layer                 sha256:444444444444  8.0 MiB   a: n1 n2                   
 manifest linux/arm64  sha256:555555555555  7 B       none: the repository does not have it
 manifest              sha256:666666666666  7 B       unknown: the node is disconnected from the mesh
 the list is truncated
-n5 (c) did not answer: its copies are not listed
-the mesh lacks the image for linux/arm64
-of the listed blobs, a: complete; b: 1 of 2 blobs, 8.0 MiB missing; c: at least 0 of 2 blobs, up to 8.0 MiB missing
+node n5 (c) did not answer: its copies are not listed
+the mesh does not have the image for linux/arm64
+of the listed blobs, zone a: complete; zone b: 1 of 2 blobs, 8.0 MiB missing; zone c: unknown, 1 node did not answer
 `
 	if out.String() != want {
 		t.Errorf("where prints\n%swant\n%s", out.String(), want)

@@ -23,7 +23,7 @@ func TestWhereIsComplete(t *testing.T) {
 		later bool
 	}{
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2})}, "", false},
-		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("manifest", admin.PartAbsent)}}, "the mesh lacks the image for", false},
+		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("manifest", admin.PartAbsent)}}, "the mesh does not have the image for", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{{Kind: "manifest", Platform: "unknown/unknown", State: admin.PartAbsent}}}, "", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartAbsent)}}, "push the image again", false},
 		{admin.Whereabouts{Zones: ship(admin.ZoneParts{Blobs: 2, Of: 2}), Parts: []admin.ImagePart{part("layer", admin.PartUnknown)}}, "disconnected", true},
