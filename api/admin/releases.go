@@ -200,7 +200,7 @@ func (c ReleaseChange) DescribeSites() string {
 	if c.Paused.Count == 0 {
 		return c.Sites.String()
 	}
-	return fmt.Sprintf("%s; %d more after flotilla edge resume", c.Sites, c.Paused.Count)
+	return fmt.Sprintf("%s, not counting %s", c.Sites, Pluralize(c.Paused.Count, "paused site", "paused sites"))
 }
 
 // RollbackRequest is the body of POST /flotilla/v1/releases/rollback. A GET takes all but Plan as parameters.

@@ -266,7 +266,7 @@ func listSiteOperations() []operation {
 		{"GET /site-resume", "previewResume", forAuditors, "Tell which tags a resume would switch", params{site, labels}, nil, 200, admin.ResumePreview{}},
 		{"POST /site-resume", "resumeSites", forAdmins, "Release the current lists of sites from a hold or a pause", params{site.asRequired(), labels}, nil, 200, admin.SitesChanged{}},
 		{"GET /site-where", "locateImageAtSites", forAuditorsOrPushers, "Count the sites that serve an image", params{repoParam(), refParam(), site, labels}, nil, 200, admin.ImageAtSites{}},
-		{"GET /site-forecast", "forecastCost", forAuditorsOrPushers, "Tell what images will take on the links of sites",
+		{"GET /site-forecast", "forecastCost", forAuditorsOrPushers, "Estimate how much sites will download for images",
 			params{
 				listParam("image", "REPO:TAG or REPO@DIGEST. Name all images of a release.").asRequired(), site, labels,
 				listParam("platform", "Platforms such as linux/arm64, in place of those of the sites' pins."),

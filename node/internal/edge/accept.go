@@ -32,9 +32,9 @@ const (
 func (h hold) describe() string {
 	switch h {
 	case holdCentre:
-		return "safety check: the centre was restored, recovered or replaced, so tags are added, but not moved or removed"
+		return "a safety check found that the centre was restored, recovered or replaced, so tags are added, but not moved or removed"
 	case holdRemoval:
-		return "safety check: the change would remove more than half of the tags, so none is removed"
+		return "a safety check stopped a change that would remove more than half of the tags"
 	}
 	return ""
 }

@@ -29,7 +29,7 @@ func TestAFailingImageHoldsBackOnlyItsGroup(t *testing.T) {
 
 		next := append(inGroup(a2.as("a:v"), b2.as("b:v")), c2.as("c:v"))
 		result := m.apply(next...)
-		if len(result.Incomplete) != 2 || !strings.Contains(result.Incomplete[0].Message, "together with b:v") ||
+		if len(result.Incomplete) != 2 || !strings.Contains(result.Incomplete[0].Message, "atomically with b:v") ||
 			len(result.MissingBlobs) != 1 || result.MissingBlobs[0].Digest != digest.FromString("lost") {
 			t.Fatalf("result: %+v", result)
 		}

@@ -162,7 +162,7 @@ func (s *Site) Warnings(ctx context.Context) (lines []string) {
 		lines = append(lines, fmt.Sprintf("this site is %s: %s", status.State, status.Problem))
 	}
 	if problem := status.Report.IdentityProblem; problem != "" {
-		lines = append(lines, "this site cannot apply its centre's new URL, CA or key: "+problem)
+		lines = append(lines, "this site cannot apply its centre's new URL, CA, host names or key: "+problem)
 	}
 	if ahead := status.ClockAhead; ahead.Abs() >= clockWarningOffset {
 		lines = append(lines, fmt.Sprintf("the clock of %s differs from the centre's by %s: set it; windows and budgets use the centre's time", status.Poller, ahead.Abs()))

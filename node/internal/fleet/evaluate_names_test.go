@@ -26,7 +26,7 @@ func TestSitesHoldImagesByDigestAndFromAList(t *testing.T) {
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/pay"})
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/pay", Tag: pay.String()})
 		list := admin.SitePin{Site: "*", List: "pods.txt", Names: admin.NameList("pos/till:v1@" + old.String() + "\npos/tlil:v1")}
-		if warnings := m.pin(list); !strings.Contains(fmt.Sprint(warnings), "lacks: pos/tlil:v1") {
+		if warnings := m.pin(list); !strings.Contains(fmt.Sprint(warnings), "does not have: pos/tlil:v1") {
 			t.Errorf("warnings: %q", warnings)
 		}
 		pinned := "pos/pay:" + sitelist.DigestTag(pay) + " pos/till:" + sitelist.DigestTag(old)

@@ -207,5 +207,5 @@ func (c *Centre) TrustWarnings() []string {
 	if n == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("sites that have not applied the centre's new URL, CA or bundle key: %d; flotilla edge trust show names them", n)}
+	return []string{fmt.Sprintf("sites that have not applied the centre's new URL, CA, host names or bundle key: %d; flotilla edge trust show names them", n)}
 }

@@ -177,9 +177,9 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 		text  string
 	}{
 		{receivers.Uninvolved, "sites that are left out, because their pins or rights cover none of the repositories"},
-		{receivers.Unlinked, "sites that are left out, because they have not enrolled; flotilla bundle export --dry-run measures a bundle"},
+		{receivers.Unlinked, "sites that are left out, because they have not enrolled (flotilla bundle export --dry-run shows the size of a bundle)"},
 		{older, "sites that do not report their delta formats, and are assumed to run flotilla 0.5.0"},
-		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast; upgrade them, or give them a --budget"},
+		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast (upgrade them, or give them a --budget)"},
 		{unknown, "sites whose last report is incomplete, so that they may download less"},
 	} {
 		if count.sites > 0 {

@@ -143,7 +143,7 @@ func TestARollbackChoosesTheNewestReleaseThatCanBePulled(t *testing.T) {
 			"a second rollback":   {three + "a2+b2", "*:stable", "a2>a1 b2>b1"},
 			"only taken back":     {"a1 a2 a1", "*:stable", "have no earlier release"},
 			"past one taken back": {"a1 a2 a1 a3", "*:stable", "a3>a1; was rolled back"},
-			"only a new tag":      {"a1 a2+c1 b1", "*:stable", "a2>a1; only lacks"},
+			"only a new tag":      {"a1 a2+c1 b1", "*:stable", "a2>a1; differs only by not having"},
 			"pushes":              {"a1+b1 a2 b2", "*:stable", "a2>a1 b2>b1; is a guess"},
 			"a part of a group":   {"a1+b1 a2", "a:stable", "a2>a1; b:stable, which would not move"},
 			"a hidden repository": {"a1+h1 a2+h2", "*:stable", "a2>a1; tags that you may not list"},

@@ -289,7 +289,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	if r := c.listReleases()[0]; len(r.Serving.Names)+len(r.Staged.Names) > 0 {
 		t.Errorf("a pipeline learns the names of sites: %+v", r)
 	}
-	c.ok("rollback pos/**:stable --dry-run", `1 release back 1 \(shop-1\); 1 paused`)
+	c.ok("rollback pos/**:stable --dry-run", `1 release back 1 \(shop-1\), not counting 1 paused site`)
 
 	c.release("231")
 	c.awaitSites(1, 1)
@@ -328,7 +328,7 @@ func TestRollbacksGoBackOneReleaseAfterAnother(t *testing.T) {
 	c.ok("releases")
 	c.ok(rollback+" --yes --to "+before[0].ID, "2 releases ahead") // (helm/helm#6133)
 	c.awaitShop(1, "443")
-	c.ok(rollback+" --yes --to "+before[0].ID, "already point to")            // (lensapp/lens#2954)
+	c.ok(rollback+" --yes --to "+before[0].ID, "already point to")        // (lensapp/lens#2954)
 	c.expect(commands.ExitFailed, rollback+" --yes --to 1", "no release") // (helm/helm#5982)
 	c.expect(commands.ExitUsage, rollback+" --yes --to=", "needs the ID")
 	c.ok("rollback pos/till:stable --dry-run", "also has pos/menu:stable, pos/pay:stable")

@@ -25,7 +25,7 @@ func BlockCommand() *cobra.Command {
 	list := frame.ReportCommand(&cobra.Command{
 		Use:   "list",
 		Short: "List the blocked images, where they still run, and which nodes and sites may still serve them",
-		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.\nRUNNING AT counts the sites whose pods still run the image. That does not change the\nexit code, but makes flotilla status --fail-on warning fail.",
+		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site has a block that this mesh has lost, as after a restore.\nRUNNING AT counts the sites whose pods still run the image. That does not change the\nexit code, but makes flotilla status --fail-on warning fail.\nIn the column BY, \"operator\" is someone who used the mesh's secret instead of an account.",
 	}, (*client.Client).Blocks, printBlocks, func(list admin.BlockList) error {
 		if len(list.Unconfirmed) > 0 {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(len(list.Unconfirmed), "site"))

@@ -183,7 +183,7 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 		fmt.Fprintf(out, "Add --rollback to roll back %s.\n", cli.Pluralize(len(moves), "tag"))
 	}
 	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 && !b.LacksAllPlatforms }) {
-		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
+		fmt.Fprintln(out, "If flotilla status reports lost blobs, it counts each until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
 	}
 	return nil
 }

@@ -31,7 +31,19 @@ func edgeListCommand() *cobra.Command {
 		Long: `List the sites with their state, followed by the number of sites in each state. A site
 is complete only if it has reported that it stores all images that are now pinned for it.
 DESIRED TAGS counts the tags that are pinned for a site, and MISSING what it has yet to download.
-DETAILS begins with the image version that the site serves, and the desired one if that differs.`,
+DETAILS begins with the image version that the site serves, and the desired one if that differs.
+
+  complete  serves all its desired tags
+  copying   is downloading, or has not reported since a change
+  staged    is paused, and has downloaded all its desired images
+  waiting   waits for its download window or budget, a bundle, or an image at the centre
+  held      a safety check has stopped a change until flotilla edge resume
+  failing   cannot get its images; DETAILS has the cause
+  offline   has not contacted the centre on schedule
+  cloned    several machines use its credential
+  empty     has no desired tags
+  pending   has not enrolled yet
+  unknown   has not reported yet`,
 		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
 		Args:    cli.AtMostOneArgument("pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -215,13 +227,13 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	row(report.Disk.Total > 0, "disk", cli.FormatSize(report.Disk.Free)+" free of "+cli.FormatSize(report.Disk.Total))
 	row(!s.Enrolled.IsZero(), "enrolled", cli.FormatTimestamp(s.Enrolled))
 	row(s.Token != "", "enrolment token", s.Token)
-	row(hasPendingTrust(s.Site), "trust", "the site has not applied the centre's new URL, CA or key: "+cmp.Or(s.TrustWhy, s.Trust))
+	row(hasPendingTrust(s.Site), "trust", "the site has not applied the centre's new URL, CA, host names or key: "+cmp.Or(s.TrustWhy, s.Trust))
 	row(len(s.Labels) > 0, "labels", strings.Join(s.Labels, " "))
 	row(true, "may pull", strings.Join(s.Allow, " "))
 	row(limits.Window != "", "download window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
 	row(limits.Rate > 0, "rate limit", cli.FormatSize(limits.Rate)+"/s")
 	row(limits.Budget > 0, "download budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
-	row(limits.Every > 0, "polls every", limits.Every.String())
+	row(limits.Every > 0, "contacts centre", "every "+limits.Every.String())
 	if s.LastUpdate != nil {
 		row(true, "last update", describeLastUpdate(*s.LastUpdate))
 	}

@@ -37,7 +37,8 @@ by one, flotilla infers from the push times which images belong together, and no
 An image is shown by its version tag, or else by its digest. SITES SERVING counts those that
 served the release at their last report, and "running at" those of them whose pods are
 ready. "rolled back" marks a release in which a tag was later moved back to an earlier
-image, and "rollback to ID" a release that restored all images of the release ID.`,
+image, and "rollback to ID" a release that restored all images of the release ID.
+In the column BY, "operator" is someone who used the mesh's secret instead of an account.`,
 		Example: `  flotilla releases 'pos/**:stable'
   flotilla releases --list images.txt`,
 		Args: cli.AtMostOneArgument("pattern"),

@@ -207,7 +207,12 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 	}
 	printIndirectSites(out, found.Indirect)
 	for _, s := range found.Lacking {
-		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; ")+formatLastServed(s.LastServed, s.State))
+		// The state is that of the whole site, and must not seem to contradict the count above.
+		state := s.State
+		if state == admin.SiteComplete {
+			state += " without this image"
+		}
+		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+state+"; "+s.Why, "; ")+formatLastServed(s.LastServed, s.State))
 	}
 	if more := found.Sites - found.Complete - len(found.Lacking); more > 0 && len(found.Lacking) > 0 {
 		fmt.Fprintf(out, "and %d more\n", more)

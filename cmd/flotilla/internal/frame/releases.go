@@ -24,7 +24,7 @@ func PrintReleaseChanges(out io.Writer, changes []admin.ReleaseChange) error {
 		return nil
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TAG\tFROM\tTO\tTARGET RELEASED\tDISTANCE\tSITES SWITCHING")
+	fmt.Fprintln(w, "TAG\tFROM\tTO\tTARGET RELEASED AT\tDISTANCE\tSITES SWITCHING")
 	for _, c := range changes {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n",
 			c.Name(), c.DescribeFrom(), c.DescribeTo(), cli.FormatLocalTime(c.Released), c.DescribeDistance(), c.DescribeSites())

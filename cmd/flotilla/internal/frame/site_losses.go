@@ -86,9 +86,9 @@ func PrintSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 // DescribeLeavingTags returns a line for each tag that a site serves beside its list.
 func DescribeLeavingTags(report sitelist.Report) (lines []string) {
 	for _, tag := range report.Leaving {
-		until := "; its removal waits for flotilla edge resume, or for the desired tags of its repository to arrive"
+		until := "; no longer pinned, but retained while the site is paused, held, disconnected or out of sync"
 		if tag.Kept {
-			until = "; retained because the site itself pins, syncs or runs it"
+			until = "; no longer pinned, but retained because the site itself pins, syncs or runs it"
 		} else if !tag.Until.IsZero() {
 			until = "; no longer pinned, and served until " + cli.FormatTimestamp(tag.Until)
 		}
