@@ -115,7 +115,7 @@ func (r Release) ListNotes() (notes []string) {
 	add(r.TakenBack, "rolled back")
 	add(r.Blocked, "blocked")
 	add(r.Incomplete, "incomplete")
-	add(r.Guessed, "inferred from push times")
+	add(r.Guessed, "guessed from push times")
 	add(r.Pushes > 0, fmt.Sprintf("made of %d pushes", r.Pushes))
 	return notes
 }

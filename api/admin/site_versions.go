@@ -51,8 +51,8 @@ func (s Site) DescribeServes() string {
 
 // SummarizeServes is DescribeServes for a table that also shows the state, such as "v1, desired v2".
 func (s Site) SummarizeServes() string {
-	// Commas separate the repositories, and a remark in brackets is about the served versions.
-	if strings.Contains(s.Serves, ",") || strings.HasSuffix(s.Serves, ")") {
+	// Where commas separate several repositories, the desired versions need their brackets.
+	if strings.Contains(s.Serves, ",") {
 		return desiredVersions.ReplaceAllString(s.Serves, " (desired: $1)")
 	}
 	return desiredVersions.ReplaceAllString(s.Serves, ", desired $1")

@@ -151,7 +151,7 @@ func (c *SiteClass) listServedTags() (tags []servedTag) {
 // describeAt returns admin.Site.Serves.
 func (s *servedVersions) describeAt(v siteView) string {
 	if s.summary != "" && v.known.IsItemized && v.sent.outdates(&v.known) {
-		return s.summary + " (as last reported)"
+		return s.summary + " (report may be stale)"
 	}
 	return s.summary
 }

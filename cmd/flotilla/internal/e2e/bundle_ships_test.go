@@ -44,7 +44,7 @@ func TestShipHasAStateOnBoardAndAtTheCentre(t *testing.T) {
 	centre.ok("edge show ship-3", "failing", "no, 4 B missing")
 
 	ship.ok("bundle import " + third)
-	ship.ok("edge status", "ship-3", "1 of 1 complete")
+	ship.ok("edge status", "ship-3", "1 of 1 desired tags are in sync")
 	if status := ship.ok("status"); strings.Contains(status, "this site") {
 		t.Error(status)
 	}
@@ -75,8 +75,8 @@ func TestPinsAndBundlesFromAFileOfImageNames(t *testing.T) {
 
 	centre.ok("user add root --password-stdin")
 	centre.ok("upstream add docker.io --offline --url http://" + ship.addr)
-	centre.ok("pin add --site * --images "+centre.saveFile("short.txt", "nginx\npos/new"), "lacks: docker.io/library/nginx:latest, pos/new:latest")
-	centre.ok("pin add --zone default --images "+file, "lacks 400 of")
+	centre.ok("pin add --site * --images "+centre.saveFile("short.txt", "nginx\npos/new"), "does not have: docker.io/library/nginx:latest, pos/new:latest")
+	centre.ok("pin add --zone default --images "+file, "is missing 400 of")
 	centre.ok("pin list", "list images.txt", "402 images")
 	centre.ok("apply --dry-run -f "+centre.saveFile("mesh.yaml", centre.ok("get --all")), "nothing changes")
 	centre.no("pin status", "400 of 402 pins are incomplete")
@@ -90,7 +90,7 @@ func TestPinsAndBundlesFromAFileOfImageNames(t *testing.T) {
 	centre.ok("bundle export --attachments signature --images "+file+" "+folder, "no image pos/later-0:v1")
 	ship.ok("bundle trust --allow pos/** " + centre.ok("bundle key"))
 	ship.ok("bundle import " + folder)
-	ship.ok("edge status", "3 of 3 complete")
+	ship.ok("edge status", "3 of 3 desired tags are in sync")
 	ship.wantImage("pos/till", "v1", till, "till")
 	ship.wantImage("pos/pay", sum(pay), pay, "pay")
 	ship.wantImage("pos/pay", sum(signature), signature, "signature")

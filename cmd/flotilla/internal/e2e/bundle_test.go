@@ -28,7 +28,7 @@ func TestBundleCommands(t *testing.T) {
 	centre.ok("bundle export b1 --repo pos/** --repo web/** --dry-run --json", "warning: ", `"omissions":[`)
 	centre.ok("bundle export b1 --repo pos/** --dry-run --strict")
 	centre.says([]string{"would contain 1 tag", "pos/till:stable"}, "", "bundle", "export", folder, "--repo", "pos/**", "--dry-run")
-	centre.says([]string{"holds 1 tag and 1 blob"}, "", "bundle", "export", folder, "--repo", "pos/**")
+	centre.says([]string{"contains 1 tag and 1 blob"}, "", "bundle", "export", folder, "--repo", "pos/**")
 	centre.fails("already exists", "", "bundle", "export", folder, "--repo", "pos/**")
 	site.says([]string{"intact", "matches --key"}, "", "bundle", "inspect", folder, "--key", key)
 

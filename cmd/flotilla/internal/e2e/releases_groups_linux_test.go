@@ -27,7 +27,7 @@ func TestAPinOfAllTagsRollsBackBesideAPinOfOne(t *testing.T) {
 	c.release("111", "222")
 	c.ok("pin add --site lab --repo pos/**")
 	c.expect(commands.ExitFailed, "rollback pos/** --dry-run", "name one group")
-	c.ok("rollback pos/**:* --dry-run", "3 tags would return")
+	c.ok("rollback pos/**:* --dry-run", "3 tags would be rolled back")
 	_, page := c.send(http.MethodGet, "/releases", "")
 	links := regexp.MustCompile(`href="(/releases/rollback[^"]*)"`).FindAllStringSubmatch(page, -1)
 	if len(links) != 4 {
@@ -57,7 +57,7 @@ func TestThePausedSiteOfANewestPinIsKnown(t *testing.T) {
 	c.push("pos/kiosk", "v1")
 	awaitLine(`pos/kiosk:v1 \S+ all yes`)
 	c.push("pos/kiosk", "v2")
-	awaitLine(`pos/kiosk:v1 is \S+ until`)
+	awaitLine(`pos/kiosk:v1 is \S+ no longer pinned, and served until`)
 	c.ok("edge pause shop-1")
 	c.push("pos/kiosk", "v3")
 	awaitLine(`(?s)state: staged.*pos/kiosk:v3 \S+ all yes`)

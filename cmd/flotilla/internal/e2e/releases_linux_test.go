@@ -197,7 +197,7 @@ func TestALongRecallSaysHowFarItGoesAndAsks(t *testing.T) {
 	c.release("111", "112", "222", "332")
 	recall := "block add " + nameVersion("pos/menu", "v2") + " --reason bad --rollback"
 	const rows = `pos/menu:stable v2 v1 \S+ \S+ 3 releases back 0\npos/pay:stable v3 v1 .*\npos/till:stable v3 v1 `
-	out := c.ok(recall+" --dry-run", "With --rollback:\n.*\n"+rows, "pos/menu:v2 would be refused\n")
+	out := c.ok(recall+" --dry-run", "With --rollback:\n.*\n"+rows, "pos/menu:v2 would be blocked\n")
 	if strings.Contains(out, "guess") {
 		t.Error("a recorded release is called a guess")
 	}
@@ -265,7 +265,7 @@ func TestARecallSaysWhenItGuessesAndHowToCorrectThat(t *testing.T) {
 		name, version, _ := strings.Cut(image, ":")
 		c.push("pos/"+name, version, "stable")
 	}
-	c.ok("releases pos/**:stable", `v2 v3 v3 - guessed; 3 pushes`)
+	c.ok("releases pos/**:stable", `v2 v3 v3 - guessed from push times; made of 3 pushes`)
 	c.ok("rollback pos/**:stable --dry-run", "warning: the earlier release is a guess")
 	recall := "block add " + nameVersion("pos/menu", "v3") + " --reason bad --rollback"
 	c.ok(recall+" --dry-run --json", `"guessed":true`)
@@ -298,7 +298,7 @@ func TestResumeAndRecallSayWhatPausedSitesSwitch(t *testing.T) {
 	c.ok("edge resume shop-* --dry-run", `pos/pay:stable v1 v2 .* 1 \(shop-2\)\n.*\nwhen sites switch: 1 \(shop-2\) immediately\nwould resume 2 sites`)
 	c.ok("edge list", "shop-2 staged")
 
-	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `served at 1, .*: shop-2`, `Paused sites .*\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)
+	c.ok("block add "+nameVersion("pos/pay", "v1")+" --reason bad", `1 of them serve the image, .*: shop-2`, `Paused sites .*\n.*\npos/pay:stable v1 v2 .*\npos/till:stable v1 v2 `)
 	c.awaitShop(2, "221")
 }
 
@@ -363,7 +363,7 @@ func TestReleasesOfListsAndOfNewestPins(t *testing.T) {
 		c.must(os.WriteFile(file, []byte("ship/a:"+version+"\nship/b:"+version), 0o600))
 		c.ok("pin add --site ship --together --images " + file)
 	}
-	c.ok("releases", `lab/\*\*:\* for lab\n.*\n.* ci v2 v2 - current; 2 pushes\n.* v1 v1 - guessed`, `list images.txt for ship\n.*\n.* v2 v2 - current\n.* v1 v1 - -`)
+	c.ok("releases", `lab/\*\*:\* for lab\n.*\n.* ci v2 v2 - current; made of 2 pushes\n.* v1 v1 - guessed`, `list images.txt for ship\n.*\n.* v2 v2 - current\n.* v1 v1 - -`)
 	c.expect(commands.ExitFailed, "rollback lab/** --yes", "--newest.*new, higher version tag")
 	c.expect(commands.ExitFailed, "rollback ship/** --yes", "list images.txt.*earlier image list")
 	c.ok("block add "+nameVersion("ship/a", "v2")+" --reason bad --rollback", `ship/a v2 v1 .* 1 release back 0\nship/b v2 v1 `)

@@ -40,9 +40,9 @@ func TestCommandsThatTakeTagsFromSitesSaySoAndAsk(t *testing.T) {
 	for line, loss := range map[string]string{
 		"pin remove --site ship --repo app":         "2 tags after a grace period of 7d: app:v1.0, app:v2.0",
 		"pin add --site ship --repo app --newest 1": "1 tag after a grace period of 7d: app:v1.0",
-		"edge set ship --allow menu --grace 0":      "2 tags at once: app:v1.0, app:v2.0",
+		"edge set ship --allow menu --grace 0":      "2 tags immediately: app:v1.0, app:v2.0",
 		"apply -f " + document:                      "1 tag after a grace period of 7d: app:v1.0",
-		"rm app:v2.0":                               "1 tag at once: app:v2.0",
+		"rm app:v2.0":                               "1 tag immediately: app:v2.0",
 	} {
 		run(line+" --dry-run --yes", "", 0, "1 site would lose "+loss+"\n  at ship\n")
 		run(line, "n", commands.ExitFailed, loss+"\n  at ship\nThe removal is delayed at 1 site, until the pause, hold or disconnection ends\nserver http://"+r.addr+" (from --server), the mesh's secret "+r.secret+" (from --secret-file)\nProceed?")

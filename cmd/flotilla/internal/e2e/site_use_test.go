@@ -24,7 +24,7 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 	}
 	ship.wantImage("pos/till", "v1", old, "old")
 	ship.wantImage("crew/wiki", "v1", ship.pushImage("crew/wiki", "v1", "wiki", ""), "wiki")
-	centre.ok("edge show ship", "unknown: it has not reported yet")
+	centre.ok("edge show ship", "unknown whether other images are in use: it has not reported yet")
 
 	inventory := ship.ok("bundle inventory")
 	if strings.Contains(inventory, "crew/wiki") {

@@ -38,7 +38,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	if asRobot.code != 0 || !strings.Contains(asRobot.stdout, "running at 1 site, unknown at 1") || strings.Contains(asRobot.stdout, "shop-") {
 		t.Errorf("the gate as a robot: %+v, want success with counts and without names", asRobot)
 	}
-	c.expect(commands.ExitFailed, gate, "must be at 2")
+	c.expect(commands.ExitFailed, gate, "required: 2")
 	c.ok("releases", "current; running at 1 site, unknown at 1")
 	c.expect(commands.ExitUsage, gate+" --staged", "cannot be used with")
 	c.expect(commands.ExitUsage, "where pos/till:stable --running", "needs --site")
@@ -50,7 +50,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.expect(commands.ExitFailed, fmt.Sprintf("where pos/deploy@%s --site * --running --wait 1h", digest.FromString(artifact)), "never runs")
 
 	c.ok("block add " + nameVersion("pos/till", "v1") + " --reason bad")
-	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, 1 unknown.*STILL RUNNING AT.*shop-2`)
+	c.awaitOutput("block list", `(?s)RUNNING AT.* bad 1 site, unknown at 1 site.*STILL RUNNING AT.*shop-2`)
 	c.expect(commands.ExitFailed, "status --fail-on warning", "health needs attention", "blocked-running", "A blocked image still runs at shop-2")
 	c.ok("edge list", "running images that are blocked: 1")
 	c.ok("edge show shop-2", "blocked but running: sha256:")

@@ -65,9 +65,10 @@ func TestSitesThatServeATakenBackImageAreNamed(t *testing.T) {
 	c.ok("rollback pos/**:stable --yes")
 	c.awaitSites(1, 1)
 
+	advisesPin := regexp.MustCompile(`\bpin\b|is not pinned`)
 	const named = `at 2 sites:\n shop-1: staged; served it .*waits for flotilla edge resume shop-1\n shop-2: .*served it`
 	for _, image := range []string{"pos/pay:v2", "pos/pay:build-7", nameVersion("pos/pay", "v2")} {
-		if out := c.expect(commands.ExitFailed, "where --site shop-* "+image, named, "it was rolled back"); strings.Contains(out, "pin") {
+		if out := c.expect(commands.ExitFailed, "where --site shop-* "+image, named, "it was rolled back"); advisesPin.MatchString(out) {
 			t.Errorf("%s: the advice is to pin it", image)
 		}
 	}
@@ -137,7 +138,7 @@ func TestSitesOfASiteAreMentioned(t *testing.T) {
 	region.ok("edge resume till-1")
 	c.awaitOutput("edge list", "downstream sites: 1, all in sync")
 	c.ok("block add " + nameVersion("pos/pay", "v1") + " --reason bad --yes")
-	c.awaitOutput("block list", `(?s)1 of 1.*confirmations also cover 1 site below shop-north`)
+	c.awaitOutput("block list", `(?s)1 of 1.*confirmations also cover 1 site downstream of shop-north`)
 }
 
 // newMirroringCentre returns a centre, and its upstream, whose pos/till:stable it has synced as v1.

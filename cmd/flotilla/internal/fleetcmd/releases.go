@@ -33,7 +33,7 @@ that these tags pointed to at one time. Without an argument, list the releases o
 sites, including pins with --newest or --images.
 
 One flotilla tag command with several images is one release. If the tags were pushed one
-by one, flotilla infers from the push times which images belong together, and notes that.
+by one, flotilla guesses from the push times which images belong together, and notes that.
 An image is shown by its version tag, or else by its digest. SITES SERVING counts those that
 served the release at their last report, and "running at" those of them whose pods are
 ready. "rolled back" marks a release in which a tag was later moved back to an earlier
