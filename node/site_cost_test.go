@@ -436,7 +436,7 @@ func TestCostAndForecastAfterAStoppedRollout(t *testing.T) {
 		h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":100000000,"rate":0}`)
 		h.publish("pos/till", "stable", stopped)
 		h.awaitShop(admin.SiteStaged, sitelist.ReasonStaged, stopped)
-		if got := h.readLastUpdate("shop-1").Summarize(); !strings.Contains(got, "instead of 1.0 MiB") {
+		if got := h.readLastUpdate("shop-1").Summarize(); !strings.Contains(got, "downloaded 1.0 MiB in full") {
 			t.Errorf("after the download was resumed: %s", got)
 		}
 	})

@@ -122,7 +122,7 @@ func TestExportNamesWhatItOmits(t *testing.T) {
 			{admin.BundleRequest{Repos: []string{"pos/**", "mneu/**"}}, "pattern mneu/** selects no tag"},
 			{admin.BundleRequest{Repos: []string{"pos/**"}, Tags: []string{"stable", "stabel"}}, "pattern stabel selects no tag"},
 			{admin.BundleRequest{Site: "ship"}, "mneu/** selects no tag"},
-			{admin.BundleRequest{Repos: []string{repo}}, `app:v1 lacks "linux/arm64"`},
+			{admin.BundleRequest{Repos: []string{repo}}, `app:v1 is exported without "linux/arm64"`},
 			{admin.BundleRequest{Repos: []string{"pos/**", repo}, Tags: []string{"stable", "v1"}, Platforms: []string{"linux/amd64"}}, ""},
 		} {
 			got := c.exportOmissions(tc.request)
