@@ -228,7 +228,7 @@ func (c *centreClient) identify(ctx context.Context) (meshID string, err error) 
 	if failure, ok := errors.AsType[*statusError](err); ok && isRefusal(err) {
 		return failure.meshID, nil
 	}
-	return "", cmp.Or(err, errors.New("the server that answers is not a flotilla centre"))
+	return "", cmp.Or(err, errors.New("the server that answers is not a centre"))
 }
 
 func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest) (response sitelist.EnrolResponse, err error) {

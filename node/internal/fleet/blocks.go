@@ -76,7 +76,7 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	switch {
 	case v.hasOtherMachine():
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == "":
-		why = "its flotilla version cannot block images: upgrade it"
+		why = "its node version cannot block images: upgrade it"
 	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
 		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a downstream site, may be missing one: "+

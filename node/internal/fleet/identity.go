@@ -129,7 +129,7 @@ func (v siteView) trust() (state, why string) {
 	case v.hasOtherMachine():
 		return admin.TrustRequested, "another machine uses the same site name"
 	case !v.known.Reported.IsZero() && !v.known.isFromInventory() && report.Directives == "":
-		return admin.TrustUnsupported, "its flotilla version cannot receive host names, a URL, a CA or a key from the centre: upgrade it"
+		return admin.TrustUnsupported, "its node version cannot receive host names, a URL, a CA or a key from the centre: upgrade it"
 	case report.Identity == "" || report.Identity != v.identityHash:
 		return admin.TrustRequested, "it has not reported since the change"
 	case report.IdentityProblem != "":

@@ -146,9 +146,9 @@ func (v siteView) describePause() string {
 	case pause == admin.PauseRequested:
 		return "it has not confirmed the pause yet"
 	case pause == admin.PauseUnsupported:
-		return "its flotilla version cannot pause, so its tags keep switching: upgrade it"
+		return "its node version cannot pause, so its tags keep switching: upgrade it"
 	case v.ignoresHeldTags():
-		return "paused, but its flotilla version ignores --hold-new-tags: upgrade it"
+		return "paused, but its node version ignores --hold-new-tags: upgrade it"
 	case v.site.Settings.HoldsNewTags():
 		return "paused, and new tags are withheld"
 	}

@@ -54,7 +54,7 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 
 		pause("*", true, "ignore --hold-new-tags; upgrade old")
 		confirm(old, "v0.9.0")
-		wantDetails(old, admin.SiteComplete, "its flotilla version ignores --hold-new-tags")
+		wantDetails(old, admin.SiteComplete, "its node version ignores --hold-new-tags")
 		if !old.list.Settings.IsPaused() {
 			t.Errorf("an older site gets the settings %+v, want a pause", old.list.Settings)
 		}

@@ -86,7 +86,7 @@ func (v *siteView) explainUnknownRuns() string {
 	case report.RunsHash == "" && report.Running == sitelist.RunningSummary{}:
 		return "no mirror agent reports its pods"
 	case report.RunsHash == "":
-		return "its flotilla version does not report pod readiness; upgrade it"
+		return "its node version does not report pod readiness; upgrade it"
 	case report.Runs == nil:
 		return "the centre has not received its running images yet"
 	case v.at.Sub(v.known.LastContact) > runsSilenceTimeout+2*v.site.Settings.Every:

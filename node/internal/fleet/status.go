@@ -121,7 +121,7 @@ func (v siteView) state() (state, why string) {
 	case v.isUnlinked() && v.list.content.err != nil:
 		return admin.SiteFailing, v.list.content.err.Error()
 	case v.isUnlinked() && report.Instance == "":
-		return admin.SiteUnknown, "its flotilla version does not include its state in inventories: upgrade it"
+		return admin.SiteUnknown, "its node version does not include its state in inventories: upgrade it"
 	case v.isUnlinked() && !v.isReportCurrent():
 		return admin.SiteWaiting, strings.TrimSuffix(v.explainWaitForBundle()+"; last reported: "+report.Message, "; last reported: ")
 	case v.isUnlinked() && report.Reason == "" && report.Directives != v.directives:
@@ -252,7 +252,7 @@ func (v siteView) describe() admin.Site {
 		s.Why = strings.TrimPrefix(s.Why+"; according to its inventory of "+s.Reported.Format(time.DateOnly), "; ")
 	}
 	if v.ignoresAttachmentKinds() {
-		s.Why = strings.TrimPrefix(s.Why+"; its flotilla version ignores --attachments, and downloads all kinds: upgrade it", "; ")
+		s.Why = strings.TrimPrefix(s.Why+"; its node version ignores --attachments, and downloads all kinds: upgrade it", "; ")
 	}
 	s.Trust, s.TrustWhy = v.trust()
 	s.Outdated = !s.Reported.IsZero() && !v.isReportCurrent()

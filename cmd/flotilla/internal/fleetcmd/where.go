@@ -51,7 +51,7 @@ auditors see the names of the sites.
 
 With --running, a site counts only if its pods run the image too: each container has
 been ready for 30 seconds, and no pod has the tag's previous image. A site that is
-offline, runs an older flotilla or has no mirror agent is unknown, and never counts. A release
+offline, runs an older version or has no mirror agent is unknown, and never counts. A release
 that changes only configuration keeps its image, so the command cannot wait for it.`,
 		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95
