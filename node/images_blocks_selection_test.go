@@ -174,7 +174,7 @@ func TestOnlyABlockedTagStaysDeleted(t *testing.T) {
 		if len(preview.Refused) != 1 || preview.Refused[0].Name != "app:v2" || strings.Contains(fmt.Sprint(preview.Images), "v2") {
 			t.Fatalf("%+v, %v", preview, err)
 		}
-		c.refusesUndelete(c.webhookClient(0), "", "stay deleted: 1, such as app:v2")
+		c.refusesUndelete(c.webhookClient(0), "", "could not be restored: 1, such as app:v2")
 		c.pull(0, "app", "v1", good)
 		c.do(0, http.StatusNotFound, http.MethodGet, "/v2/app/manifests/v2", nil)
 		c.operate(0, http.StatusOK, http.MethodDelete, "blocks?digest="+bad.digest.String())

@@ -99,7 +99,7 @@ func TestBlobsAtRiskInCommands(t *testing.T) {
 		args, says string
 		fails      bool
 	}{
-		{"status", "a 2 of 2 go on 3 current b 0 of 1 stop unknown unknown", true},
+		{"status", "a 2 of 2 writable 3 current b 0 of 1 read-only unknown unknown", true},
 		{"status --node-only", "health some images", false},
 		{"remove new", "3 blobs are without a live copy", true},
 		{"remove new --yes", "3 blobs are without a live copy", false},

@@ -72,7 +72,7 @@ func TestSitesThatServeATakenBackImageAreNamed(t *testing.T) {
 			t.Errorf("%s: the advice is to pin it", image)
 		}
 	}
-	c.wantOnPage("/", "2 sites may still serve", `(?s)/sites/shop-1.*pos/till v2.*taken back.*edge resume shop-1.*/sites/shop-2`)
+	c.wantOnPage("/", "2 sites may still serve", `(?s)/sites/shop-1.*pos/till v2.*rolled back.*edge resume shop-1.*/sites/shop-2`)
 	c.wantOnPage("/releases", `href="/sites/shop-1"`, `href="/sites/shop-2"`)
 	for _, path := range []string{"/", "/releases"} {
 		if _, page := c.send(http.MethodGet, path, ""); strings.Contains(page, "shop-1") {
