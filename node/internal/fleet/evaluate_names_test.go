@@ -26,7 +26,7 @@ func TestSitesHoldImagesByDigestAndFromAList(t *testing.T) {
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/pay"})
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/pay", Tag: pay.String()})
 		list := admin.SitePin{Site: "*", List: "pods.txt", Names: admin.NameList("pos/till:v1@" + old.String() + "\npos/tlil:v1")}
-		if warnings := m.pin(list); !strings.Contains(fmt.Sprint(warnings), "lacks: pos/tlil:v1") {
+		if warnings := m.pin(list); !strings.Contains(fmt.Sprint(warnings), "does not have: pos/tlil:v1") {
 			t.Errorf("warnings: %q", warnings)
 		}
 		pinned := "pos/pay:" + sitelist.DigestTag(pay) + " pos/till:" + sitelist.DigestTag(old)
@@ -100,7 +100,7 @@ func TestScanReportsLeaveAListOfSignaturesUnchanged(t *testing.T) {
 		}
 		sbom := m.attachStatement("app", image, "https://spdx.dev/Document", "packages")
 		m.push("app", oci.ReferrersTag(image)+".att", "report", "")
-		if why := s.wantState(admin.SiteComplete).Why; !strings.Contains(why, "referrers of all kinds") {
+		if why := s.wantState(admin.SiteComplete).Why; !strings.Contains(why, "ignores --attachments") {
 			t.Errorf("an older site is not named: %q", why)
 		}
 		expect := func(entries int, hasSBOM, hasReport bool) {

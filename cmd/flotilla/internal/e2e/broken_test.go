@@ -64,12 +64,12 @@ func TestBrokenCommand(t *testing.T) {
 		fails      bool
 		moves      int32
 	}{
-		{"broken", "Add --rollback to move 2 tags back", false, 0},
+		{"broken", "Add --rollback to roll back 2 tags", false, 0},
 		{"broken --yes", "", true, 0},
-		{"broken --rollback", "2 tags would be moved back", true, 0},
+		{"broken --rollback", "2 tags would be rolled back", true, 0},
 		{"broken app:v1 --rollback --yes", "push again (immutable)", false, 0},
 		{"broken app:latest --rollback --yes --json", `"moved":[{"repository":"app","tag":"latest"`, false, 1},
-		{"broken --rollback --yes", "not moved: 2 broken tags", true, 1},
+		{"broken --rollback --yes", "not rolled back: 2 broken tags", true, 1},
 	} {
 		out, err := runAgainst(t, handler, row.args)
 		if moved := moves.Swap(0); !strings.Contains(out, row.says) || (err != nil) != row.fails || moved != row.moves {
@@ -99,7 +99,7 @@ func TestBlobsAtRiskInCommands(t *testing.T) {
 		args, says string
 		fails      bool
 	}{
-		{"status", "a 2 of 2 go on 3 current b 0 of 1 stop unknown unknown", true},
+		{"status", "a 2 of 2 writable 3 current b 0 of 1 read-only unknown unknown", true},
 		{"status --node-only", "health some images", false},
 		{"remove new", "3 blobs are without a live copy", true},
 		{"remove new --yes", "3 blobs are without a live copy", false},

@@ -24,16 +24,16 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 	}
 	ship.wantImage("pos/till", "v1", old, "old")
 	ship.wantImage("crew/wiki", "v1", ship.pushImage("crew/wiki", "v1", "wiki", ""), "wiki")
-	centre.ok("edge show ship", "unknown: it has not reported yet")
+	centre.ok("edge show ship", "unknown whether other images are in use: it has not reported yet")
 
 	inventory := ship.ok("bundle inventory")
 	if strings.Contains(inventory, "crew/wiki") {
 		t.Errorf("the inventory names a repository of the ship: %s", inventory)
 	}
 	centre.ok("bundle report " + centre.saveFile("inventory.json", inventory))
-	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", lately pulled or run")
+	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", recently pulled or run")
 	centre.ok("block add pos/till@" + digest.FromString(old).String() + " --reason test")
-	centre.ok("edge show ship", "lately pulled or run, BLOCKED")
+	centre.ok("edge show ship", "recently pulled or run, BLOCKED")
 }
 
 func TestFailedExportNamesTheImage(t *testing.T) {
