@@ -147,6 +147,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"audit --limit 1 keepDeleted", 0, "shows them", `"more":true`},
 		{"audit --until 2020-01-01", 0, "no entries", `"entries":[]`},
 		{"audit --since soon", commands.ExitUsage, "such as 7d", ""},
+		{"failover --to default --dry-run", commands.ExitFailed, "has a leader", ""},
+		{"failover", commands.ExitUsage, "--to is required", ""},
 		{"tags nope", commands.ExitFailed, "nope", ""},
 		{"inspect nope", commands.ExitFailed, "nope", ""},
 		{"verify", 0, "No tag needs a signature", `"failures":[]`},

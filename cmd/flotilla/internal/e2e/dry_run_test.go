@@ -116,6 +116,7 @@ func listDryRunRows(n *operatedNode, dir, receiver, key string) []dryRunRow {
 		{"settings set copies 1", false, ""},
 		{"settings set survive zone", true, ""},
 		{"settings set main-zone nowhere --wait 0", true, "zone"},
+		{"failover --to default", true, "has a leader"},
 		{"remove a", true, "the only member"},
 
 		{"upstream add a.example --offline --deny secret/**", false, "flotilla get"},
