@@ -272,15 +272,21 @@ func (m *zonedMesh) expectRecoveries(want uint32, nodes ...int) {
 	}
 }
 
+// awaitHealthy waits longer than await does. A node that has missed the gossip about a mended link learns of it only with
+// a full exchange, and each node starts one a minute.
 func (m *zonedMesh) awaitHealthy(nodes ...int) {
 	m.t.Helper()
+	deadline := time.Now().Add(4 * time.Minute)
 	for _, i := range nodes {
-		m.await("health ok at "+m.cfgs[i].Name, func() error {
+		for ; ; time.Sleep(200 * time.Millisecond) {
 			m.refresh()
-			if s := m.nodes[i].Status(m.t.Context()); s.Health != "ok" || len(s.Members) != len(nodes) {
-				return fmt.Errorf("it is %q with %d members: %q", s.Health, len(s.Members), s.Notes)
+			s := m.nodes[i].Status(m.t.Context())
+			if s.Health == "ok" && len(s.Members) == len(nodes) {
+				break
 			}
-			return nil
-		})
+			if time.Now().After(deadline) {
+				m.t.Fatalf("the health of node %d is %q with %d members, want ok with %d: %q", i, s.Health, len(s.Members), len(nodes), s.Notes)
+			}
+		}
 	}
 }
