@@ -129,7 +129,7 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 		case admin.PartAbsent:
 			part.Lost = "missing: push the image again"
 			if s.checkMirrorAllowsPush(found.Repository, auth.Push) != nil {
-				part.Lost = "not fetched from the upstream"
+				part.Lost = "not downloaded from the upstream"
 			}
 		case admin.PartUnknown:
 			part.Lost = "unknown"

@@ -63,17 +63,17 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 		row := web.Upstream{Host: u.Host, URL: u.URL, Coordinator: u.Coordinator, State: "reachable", At: u.At, Today: u.BytesToday}
 		switch {
 		case u.Removed:
-			row.State = "removed; what is here is still served"
+			row.State = "removed; cached images are still served"
 		case u.Adopting:
-			row.State = "being taken over: cached layers get their copies"
+			row.State = "migrating: cached layers are being replicated"
 		case u.TakenOver:
-			row.State = "taken over: this registry answers for it"
+			row.State = "migrated: this registry has taken over its repositories"
 		case u.Offline:
-			row.State = "offline: not asked"
+			row.State = "offline mode: never contacted"
 		case !u.Reachable:
 			row.State, row.Trouble, row.Answer = "unreachable", true, truncateForDisplay(u.Answer)
 		case u.At.IsZero():
-			row.State = "not asked yet"
+			row.State = "not contacted yet"
 		}
 		if u.NeedsLogin && !u.TakenOver && !row.Trouble {
 			row.State += "; only for clients that log in"

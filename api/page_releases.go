@@ -49,7 +49,7 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 		return err
 	}
 	if len(plan.Changes) == 0 {
-		return oci.ErrConflict.Because("the tags already name the images of that release")
+		return oci.ErrConflict.Because("the tags already point to the images of that release")
 	}
 	var repos []string
 	for _, c := range plan.Changes {
@@ -62,8 +62,8 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 	query.Set("plan", plan.Plan)
 	tags := admin.Pluralize(len(plan.Changes), "tag", "tags")
 	view := web.Preview{
-		Frame: s.newPageFrame(r, "Return to the release "+plan.To+"?"), Changes: plan.Changes,
-		Effects: []string{tags + " would move in one step. No image would be blocked or deleted."},
+		Frame: s.newPageFrame(r, "Roll back to the release "+plan.To+"?"), Changes: plan.Changes,
+		Effects: []string{tags + " would move atomically. No image would be blocked or deleted."},
 		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
 	}
 	view.Effects = append(view.Effects, describeFollowing(plan.Following)...)

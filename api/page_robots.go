@@ -117,7 +117,7 @@ func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) erro
 		outcome.Message += " It may do only what the rules allow."
 	}
 	if made.Account.Blocked {
-		outcome.Warnings = append(outcome.Warnings, "Its name is blocked, so it cannot log in until an administrator of the mesh lifts that.")
+		outcome.Warnings = append(outcome.Warnings, "Its name is blocked, so it cannot log in until an administrator of the mesh unblocks it.")
 	}
 	for _, rule := range made.Rules {
 		outcome.Warnings = append(outcome.Warnings, "An existing rule applies to it: "+rule)

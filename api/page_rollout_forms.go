@@ -78,7 +78,7 @@ func (s *server) buildPausePreview(r *http.Request) (web.View, error) {
 	view.Fields = map[string]string{"form": "pause-sites"}
 	view.Warnings = formatSentences(planned.Warnings)
 	view.Effects = []string{
-		"The sites would keep downloading, but move and remove no tag until you resume them. That applies to all their pins.",
+		"The sites would keep downloading, but serve their current images until you resume them. That applies to all their pins.",
 		"A site that has already switched to this release stays on it. To undo the release there, recall it.",
 	}
 	return view, nil
@@ -110,9 +110,6 @@ func (s *server) buildResumePreview(r *http.Request) (web.View, error) {
 
 	choice := parseSiteChoice(r)
 	planned, failure := s.Admin.Releases.PreviewResume(r.Context(), choice)
-	if failure == nil && planned.Sites == 0 {
-		failure = oci.ErrNotFound.Because("no site matches %s", choice)
-	}
 	view, err := s.newSitesPreview(r, "Resume", choice, failure)
 	if failure != nil {
 		return view, err
@@ -231,7 +228,7 @@ func (s *server) handleRecallForm(w http.ResponseWriter, r *http.Request) error 
 	}
 	return s.writeOutcome(w, r, web.Outcome{
 		Heading:  "The image is blocked",
-		Message:  admin.Pluralize(moved, "tag was", "tags were") + " rolled back. The page of blocks shows which sites have confirmed the block.",
+		Message:  admin.Pluralize(moved, "tag was", "tags were") + " rolled back. The Blocks page shows which sites have confirmed the block.",
 		Warnings: append(formatSentences(warnings), warningsIfNotAllApplied(done.Everywhere)...),
 		Back:     "/blocks",
 	})

@@ -52,7 +52,7 @@ func (s *server) serveDeleteTagPreview(w http.ResponseWriter, r *http.Request) e
 	if risk := s.explainFinalDeletion(r, repo, digest.Digest(was)); risk != "" {
 		view.Warnings = append(view.Warnings, risk)
 	} else {
-		view.Effects = append(view.Effects, "The image stays in this registry, so you can put the tag back.")
+		view.Effects = append(view.Effects, "The image stays in this registry, so you can restore the tag.")
 	}
 	return s.pages.Write(w, http.StatusOK, view)
 }
@@ -61,9 +61,9 @@ func (s *server) serveDeleteTagPreview(w http.ResponseWriter, r *http.Request) e
 func (s *server) explainFinalDeletion(r *http.Request, repo string, d digest.Digest) string {
 	switch {
 	case !s.acceptsTagOn(r.Context(), repo, d):
-		return "This tag is mirrored, and cannot be put back. It returns only if the upstream still has it."
+		return "This tag is mirrored, and cannot be restored. It returns only if the upstream still has it."
 	case s.Auth.Allow(requestStateFrom(r).principal, repo, auth.Push) != nil:
-		return "Your account may not push here, so it cannot put the tag back."
+		return "Your account may not push here, so it cannot restore the tag."
 	}
 	return ""
 }
@@ -132,9 +132,9 @@ func describeTagChange(change admin.Promotion, was digest.Digest) web.Preview {
 	view := web.Preview{Button: "Set the tag", Action: "/tags/set?" + query.Encode(), Back: "/images/" + change.From + "@" + change.Image}
 	switch was.String() {
 	case "":
-		view.Effects = []string{"The tag is new, and would name " + image + "."}
+		view.Effects = []string{"The tag is new, and would point to " + image + "."}
 	case change.Image:
-		view.Effects = []string{"The tag already names " + image + "."}
+		view.Effects = []string{"The tag already points to " + image + "."}
 	default:
 		view.Button = "Move the tag"
 		view.Warnings = []string{"The tag exists, and would move from " + admin.ShortDigest(was) + " to " + image + "."}
@@ -157,10 +157,10 @@ func warnOfFollowingSites(ctx context.Context, fleet Fleet, repo, tag string) []
 	}
 	found, err := fleet.LocateImage(ctx, repo, oci.Reference{Tag: tag}, admin.SiteSelector{Site: "*"})
 	if err != nil {
-		return []string{"It is not known whether sites follow this tag."}
+		return []string{"It is not known whether this tag is pinned for sites."}
 	}
 	if n := found.Sites - found.Unlisted; n > 0 {
-		return []string{admin.Pluralize(n, "site follows", "sites follow") + " this tag, and would switch unless paused."}
+		return []string{"This tag is pinned for " + admin.Pluralize(n, "site", "sites") + ", which would switch to the image unless paused."}
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func (f Frame) buildNavigation() (n navigation) {
 			{"Blocks", "/blocks", f.Admin && f.HasBlocks}, {"Space", "/space", true}, {"Retention", "/retention", f.Admin},
 		}},
 		{"Access", []page{{"Access", "/access", f.Admin}, {"Teams", "/teams", f.HasTeams}, {"Audit", "/audit", f.Admin && f.Accounts}}},
-		{"Connections", []page{{"Upstreams", "/upstreams", f.Admin}, {"Webhooks", "/webhooks", f.Admin}}},
+		{"Integrations", []page{{"Upstreams", "/upstreams", f.Admin}, {"Webhooks", "/webhooks", f.Admin}}},
 	} {
 		var links []navigationLink
 		for _, p := range section.pages {

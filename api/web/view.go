@@ -1,7 +1,6 @@
 package web
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -119,7 +118,7 @@ func (z ZoneRisk) DescribeLag() string {
 	case *z.LogLag == 0:
 		return "current"
 	}
-	return fmt.Sprintf("%d behind", *z.LogLag)
+	return admin.Pluralize(int64(*z.LogLag), "entry", "entries") + " behind"
 }
 
 // Note is a warning or hint for the operator.

@@ -68,10 +68,10 @@ func groupPlaces(p admin.ImagePlaces) (groups []placeGroup) {
 	}
 	add(p.RunsAt, "runs at", "site")
 	add(p.RunsIn, "runs in", "cluster")
-	add(p.RunsOn, "runs on", "machine")
+	add(p.RunsOn, "runs on", "Kubernetes node")
 	add(p.ServedAt, "served at", "site")
 	add(p.MayBeServedAt, "may be served at", "site")
-	add(p.UsedAt, "lately used at", "site")
+	add(p.UsedAt, "recently used at", "site")
 	add(p.PinnedIn, "pinned in", "zone")
 	return groups
 }

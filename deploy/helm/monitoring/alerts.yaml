@@ -9,9 +9,9 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The mesh has no leader, so it refuses pushes. Pulls still work.
-          description: '"flotilla status" shows which voters are down or unreachable. Most of them must be up.'
-          remedy: Start the voters that "flotilla status" shows as down, or repair their network. If most of them are lost permanently, fail over.
+          summary: The mesh has no leader, so it is read-only. Pushes are refused, and stored images can still be pulled.
+          description: '"flotilla status" shows which voters are down or unreachable. A quorum, which is a majority of the voters, must be up.'
+          remedy: Start or reconnect the voters that "flotilla status" shows as down. If a whole zone is lost and switched off, run "flotilla failover --to ZONE" with the surviving zone.
           manual: docs/guides/operate/failover.md
       - alert: FlotillaNodeCutOff
         expr: flotilla_raft_has_leader == 0 and on (job) max by (job) (flotilla_raft_has_leader) == 1
@@ -35,9 +35,9 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} blobs are on no member of the mesh. Pulls of their images fail.'
-          description: '"flotilla broken" lists these images. Push them again, or move their tags back.'
-          remedy: Push the broken images again, or move their tags back and delete them.
+          summary: '{{ $value }} blobs are lost, because no node has a copy. Pulls of their images fail.'
+          description: '"flotilla broken" lists these images. Push them again, or roll their tags back.'
+          remedy: Push the broken images again, or roll their tags back and delete them.
           manual: docs/guides/operate/failover.md#broken-images
       - alert: FlotillaBlobsUnavailable
         # A node without a leader is cut off, and cannot tell which members are down.
@@ -50,16 +50,16 @@ groups:
         annotations:
           summary: '{{ $value }} blobs are only on members that are down. Pulls of their images fail.'
           description: '"flotilla status" shows which members are down, and "flotilla broken" lists the images.'
-          remedy: Start the nodes that are down. If that takes long, push the broken images again or move their tags back.
+          remedy: Start the nodes that are down. If that takes long, push the broken images again or roll their tags back.
           manual: docs/guides/operate/failover.md#broken-images
       - alert: FlotillaBucketFailing
         expr: count by (job) (flotilla_bucket_up == 0)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The bucket fails at {{ $value }} nodes. Pulls of evicted images may fail, and the disks may fill up.
+          summary: The S3 bucket is failing on {{ $value }} nodes. Pulls of offloaded images may fail, and the disks may fill up.
           description: '"flotilla bucket status" names the nodes and the cause.'
-          remedy: Remove the cause that "flotilla bucket status" gives. Delete no images, because they return with the bucket.
+          remedy: Remove the cause that "flotilla bucket status" gives. Do not delete the affected images, which work again when the bucket does.
           manual: docs/guides/operate/bucket.md
       - alert: FlotillaErrors
         expr: |
@@ -70,7 +70,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the requests of clients fail.'
           description: '"flotilla status" shows what is wrong with the mesh. The log of the nodes has a line with "error" for each request.'
-          remedy: Follow the notes of "flotilla status". The log line of a failed request has the "X-Request-Id" that the client got.
+          remedy: Follow the warnings of "flotilla status". The log line of a failed request has the "X-Request-Id" that the client got.
       - alert: FlotillaDiskFull
         expr: flotilla_disk_full == 1
         for: 1m
@@ -138,7 +138,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The mesh should survive the loss of a zone, but new pushes would not.
+          summary: The mesh is set to survive a zone failure, but images pushed now could be lost with one zone.
           description: '"flotilla status" says why, and what to do.'
           remedy: Start the zone or the witness that "flotilla status" shows as down. If it will not return, add another, or run "flotilla settings set survive node".
           manual: docs/guides/operate/high-availability.md
@@ -147,7 +147,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} hold blobs that the node must keep.'
+          summary: '{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is used by blobs that cannot be evicted.'
           description: '"flotilla status" shows the disks of all nodes, and "flotilla gc --dry-run" what can be deleted.'
           remedy: Add disk space or nodes, or remove images.
       - alert: FlotillaCopiesMissing
@@ -156,7 +156,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} blobs have had too few copies for two hours.'
+          summary: '{{ $value }} blobs have been under-replicated for two hours.'
           description: '"flotilla status" shows which nodes cannot copy blobs, and why.'
           remedy: 'Follow the reasons in "flotilla status": nodes that are down or full. If there are none, raise "--repair-rate".'
       - alert: FlotillaBlobsInOneZone
@@ -174,7 +174,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot count the blobs at risk, so lost blobs may go unnoticed.'
           description: '"flotilla status" shows why.'
-          remedy: 'Follow the notes of "flotilla status": the node is not ready, or does not reach other members.'
+          remedy: 'Follow the warnings of "flotilla status": the node is not ready, or does not reach other members.'
       - alert: FlotillaPinsIncomplete
         expr: sum by (job) (flotilla_blobs_unkept) > 0
         for: 2h
@@ -182,13 +182,13 @@ groups:
         annotations:
           summary: '{{ $value }} pinned blobs have been missing at their zone for two hours.'
           description: '"flotilla pin status" shows which pins are incomplete, why, and how long the rest takes.'
-          remedy: Follow the reasons in "flotilla pin status". If the link is too slow, pin less, or raise "--zone-rate".
+          remedy: Follow the reasons in "flotilla pin status". If the link is too slow, pin fewer images, or raise "--zone-rate".
       - alert: FlotillaPinsUnfulfilled
         expr: max by (job) (flotilla_pins_incomplete) > 0
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} pins have matched no image, or lacked images of their upstream, for two hours.'
+          summary: '{{ $value }} pins have matched no image, or have been missing images of their upstream, for two hours.'
           description: '"flotilla pin status" shows which pins are incomplete, and why.'
           remedy: 'Follow the reasons in "flotilla pin status": correct the pin''s patterns, push its images, or repair its upstream.'
       - alert: FlotillaRunningImagesNotHeld
@@ -196,7 +196,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} images that Kubernetes runs may not start again during an outage.'
+          summary: '{{ $value }} images that run in Kubernetes are not fully stored in the mesh, so their pods may fail to restart during an outage.'
           description: '"flotilla machines" names them with the cause.'
           remedy: Follow the causes in "flotilla machines".
           manual: docs/guides/operate/running-images.md
@@ -206,7 +206,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A blocked image still runs.
-          description: '"flotilla block list" names the sites and the machines.'
+          description: '"flotilla block list" names the sites and the Kubernetes nodes.'
           remedy: Deploy a good image at the places that "flotilla block list" names, and delete the pods, Jobs and CronJobs that still have the blocked one.
           manual: docs/reference/edge-sites.md#what-runs
       - alert: FlotillaMachinesBypassMesh
@@ -214,9 +214,9 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} machines do not pull through the mesh.'
+          summary: '{{ $value }} Kubernetes nodes do not pull through the mesh.'
           description: '"flotilla machines" names them with the cause.'
-          remedy: Follow the causes in "flotilla machines", and read the log of those machines' agents.
+          remedy: Follow the causes in "flotilla machines", and read the log of flotilla's agent on those Kubernetes nodes.
       - alert: FlotillaQuotaNearlyFull
         expr: max by (job, quota) (flotilla_quota_used_bytes / flotilla_quota_limit_bytes) >= 0.9
         for: 15m
@@ -254,7 +254,7 @@ groups:
         expr: max by (job, webhook) (delta(flotilla_webhook_skipped_events_total[1h]) + delta(flotilla_webhook_missed_events_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: The webhook {{ $labels.webhook }} has given up events, so its receiver may not know the current tags.
+          summary: The webhook {{ $labels.webhook }} has dropped events, so its receiver may not know the current tags.
           description: '"flotilla webhook status" shows how many. The log of the sending node names the events that the receiver refused.'
           remedy: Let the receiver read the current tags again. If it refused the events, check the secret and the format; the sending node's log names each skipped event.
       - alert: FlotillaUpstreamUnreachable
@@ -262,7 +262,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.upstream }} does not answer a node. Cached images are served, but others may fail.'
+          summary: '{{ $labels.upstream }} is unreachable from at least one node. Cached images are served, but others may fail.'
           description: '"flotilla status" shows the error.'
           remedy: Check the route, the proxy and DNS from the node to the upstream; "flotilla status" has the error. Cached images are served meanwhile.
           manual: docs/guides/mirror/mirror.md#outages
@@ -271,7 +271,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.upstream }} refuses the password of the mesh. New private images fail, and cached ones will.'
+          summary: '{{ $labels.upstream }} rejects the credentials of the mesh. Pulls of uncached private images fail now, and pulls of cached ones will fail later.'
           description: '"flotilla upstream list" shows the answer of the registry.'
           remedy: Enter a new password with "flotilla upstream set HOST --password-stdin".
       - alert: FlotillaUpstreamAccessEnding
@@ -279,7 +279,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.upstream }} refuses {{ $value }} private repositories. After a day of that, the mesh refuses its copies too.'
+          summary: '{{ $labels.upstream }} denies the mesh access to {{ $value }} private repositories. After one day, the mesh stops serving its cached copies too.'
           description: '"flotilla status" shows since when.'
           remedy: Give the mesh's account access to these repositories again, within a day.
           manual: docs/guides/mirror/mirror.md#outages
@@ -288,7 +288,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The mesh cannot decrypt its password or client key for {{ $labels.upstream }}, so it fetches nothing from there.
+          summary: The mesh cannot decrypt its password or client key for {{ $labels.upstream }}, so it cannot download from that upstream.
           description: '"flotilla upstream list" says what to enter again.'
           remedy: Run "flotilla upstream set HOST" with "--password-stdin" or "--client-key". This is needed after a restore into a new mesh.
           manual: docs/guides/operate/backup.md
@@ -323,21 +323,21 @@ groups:
         annotations:
           summary: The mesh refuses pushes because too few nodes can store a copy.
           description: '"flotilla status" shows which nodes are down or full.'
-          remedy: Start nodes that are down, or make room on those that are full.
+          remedy: Start nodes that are down, or free disk space on those that are full.
       - alert: FlotillaElections
         expr: sum by (job) (increase(flotilla_raft_elections_total[15m])) > 3
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The leader of the mesh changes often. Each election interrupts pushes for some seconds.
-          description: The panels "Log writes" and "Commits" of the dashboard show whether a disk or a link is slow.
-          remedy: Compare log writes and commits in the dashboard. Move the voters away from slow disks and links ("--voter=false").
+          description: The panels "Raft log write latency" and "Raft commit latency" of the dashboard show whether a disk or a link is slow.
+          remedy: Compare the Raft latencies in the dashboard. Move the voters away from slow disks and links ("--voter=false").
       - alert: FlotillaDiskSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(flotilla_raft_log_write_seconds_bucket[10m]))) > 0.5
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync a write. Slower, and the mesh loses its leader.
+          summary: The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync a write. If it gets slower, the mesh may lose its leader.
           description: '"iostat -x 1" on the machine shows how busy the disk is.'
           remedy: Move other programs off the disk, or the node to a faster one.
       - alert: FlotillaNoRepairs
@@ -353,7 +353,7 @@ groups:
         for: 20m
         labels: {severity: warning}
         annotations:
-          summary: The clock of {{ $labels.instance }} is wrong by {{ $value | humanizeDuration }}. From 5 minutes on, logins fail.
+          summary: The clock of {{ $labels.instance }} is wrong by {{ $value | humanizeDuration }}. Logins fail if it is wrong by 5 minutes or more.
           description: '"chronyc tracking" or "timedatectl" on the machine shows whether the clock is synchronised.'
           remedy: Synchronise the clock with NTP.
       - alert: FlotillaCertificateExpires
@@ -369,7 +369,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} members, values or sites still use a stolen secret, or have not confirmed its replacement.'
+          summary: '{{ $value }} members, encrypted values or sites still use a stolen secret, or have not confirmed its replacement.'
           description: '"flotilla secret status" says what to replace.'
           remedy: Replace what "flotilla secret status" lists. The alert starts after you have declared a theft.
           manual: SECURITY.md#if-a-node-was-stolen
@@ -379,9 +379,9 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: For a day, members or stored values have depended on an old secret of the mesh.
+          summary: The rotation of the mesh's secret has been unfinished for a day. Members or encrypted values still use the old secret.
           description: '"flotilla secret status" names them.'
-          remedy: Finish the change of the secret on every member, and follow the actions in "flotilla secret status".
+          remedy: Finish the rotation on every member, and follow the actions in "flotilla secret status".
           manual: SECURITY.md#changing-the-secret
       - alert: FlotillaBackupOld
         expr: time() - max by (job) (flotilla_backup_last_timestamp_seconds) > 8 * 86400
@@ -396,7 +396,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Saves into the bucket fail, have been missed three times, or may not prune it.
+          summary: Saving to the S3 bucket fails, has missed three runs, or is not allowed to delete old data.
           description: '"flotilla bucket status" says which. The log of "flotilla bucket save --watch" has the errors.'
           remedy: Remove the cause that "flotilla bucket status" gives, and keep "flotilla bucket save --watch" running.
           manual: docs/guides/operate/bucket.md
@@ -432,9 +432,9 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Retention waits for the confirmation of a mass deletion, and frees no space.
+          summary: Retention deletes nothing until you confirm a mass deletion.
           description: flotilla retention status lists the tags.
-          remedy: Check the due tags and images in "flotilla retention status", then confirm their number or change the rules.
+          remedy: Check what is eligible for deletion in "flotilla retention status", then confirm the number or change the rules.
           manual: docs/guides/images/retention.md#the-guard-against-mass-deletion
       - alert: FlotillaRetentionFailing
         # The leader runs a pass every ten minutes, so one that succeeds again ends the alert within half an hour.
@@ -442,7 +442,7 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: The passes of the retention rules have been failing for two hours, so old tags stay.
+          summary: Retention runs have been failing for two hours, so old tags are not deleted.
           description: The leader's log has the cause, such as clocks that differ.
           remedy: Read the cause in the leader's log. If the voters' clocks differ, synchronise them with NTP.
       - alert: FlotillaAuditLogFails
@@ -452,7 +452,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot write its audit log. The lines are lost.'
           description: The log of the node shows the error.
-          remedy: Make room for the file, or restart the program that reads it.
+          remedy: Free disk space for the file, or restart the program that reads it.
 
       # At a centre. In a large fleet some site is always offline or behind, so these two wait for more than 1 % of the sites.
       - alert: FlotillaSitesOffline
@@ -462,7 +462,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'Sites that the centre does not hear from: {{ $value }}. They get no new images.'
+          summary: '{{ $value }} sites are offline, and get no new images.'
           description: '"flotilla edge list --state offline" shows them.'
           remedy: Check the power and the links of these sites. Remove those that will not return with "flotilla edge remove".
       - alert: FlotillaSitesBehind
@@ -472,23 +472,23 @@ groups:
         for: 26h # longer than the wait for a window or a budget
         labels: {severity: warning}
         annotations:
-          summary: 'For more than a day, sites have lacked listed images; now {{ $value }}.'
-          description: '"flotilla edge list --state copying,waiting,unknown" shows what they lack.'
-          remedy: Widen the window, raise the rate or the budget, or pin less.
+          summary: 'Sites have been out of sync for more than a day. {{ $value }} are missing desired images now.'
+          description: '"flotilla edge list --state copying,waiting,unknown" shows what is missing.'
+          remedy: Widen the download window, raise the bandwidth limit or the daily budget, or pin fewer images.
       - alert: FlotillaSitesFailing
         expr: max by (job) (flotilla_sites{state="failing"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'Sites that cannot get their images: {{ $value }}.'
+          summary: '{{ $value }} sites fail to download their desired images.'
           description: '"flotilla edge list --state failing" shows the causes.'
-          remedy: 'Follow the reason in "flotilla edge show NAME": enlarge the site''s disk, pin less, or push the image again.'
+          remedy: 'Follow the reason in "flotilla edge show NAME": enlarge the site''s disk, pin fewer images, or push the image again.'
       - alert: FlotillaSitesRunUnstoredImages
         expr: max by (job) (flotilla_sites_running_unstored) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'Sites whose pods may not start again without the link: {{ $value }}.'
+          summary: '{{ $value }} sites run images that they do not store, so their pods may fail to restart while offline.'
           description: '"flotilla edge list" names the sites that run images which they do not store.'
           remedy: Follow the cause that "flotilla edge show NAME" gives for each image; usually it needs a pin for the site.
           manual: docs/reference/edge-sites.md#what-runs
@@ -497,8 +497,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Sites that hold back a change of their list: {{ $value }}.'
-          description: '"flotilla edge list --state held" shows why. "flotilla edge resume" releases them.'
+          summary: '{{ $value }} sites do not apply a suspicious change of their desired tags until you approve it.'
+          description: '"flotilla edge list --state held" shows why. "flotilla edge resume" approves the change.'
           remedy: Check the tags and pins, then run "flotilla edge resume".
           manual: docs/guides/edge/edge.md#after-a-restore
       # A first version has no base, and a fast link needs no delta, so these reasons do not count.
@@ -509,16 +509,16 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'Deltas have failed for most of the last updates of the sites; {{ $value | humanize1024 }}B crossed whole.'
+          summary: 'Deltas have failed for most of the latest site updates, so {{ $value | humanize1024 }}B of layers were downloaded in full.'
           description: '"flotilla edge list --cost" names the layers, with their reasons and remedies.'
-          remedy: Follow the remedy that "flotilla edge list --cost" gives for each whole layer.
+          remedy: Follow the remedy that "flotilla edge list --cost" gives for each layer.
           manual: docs/guides/edge/rollouts.md#know-the-cost-first
       - alert: FlotillaSitesCloned
         expr: max by (job) (flotilla_sites{state="cloned"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Sites whose credential is used by several machines: {{ $value }}.'
+          summary: '{{ $value }} sites appear to be cloned, because several machines use the same site credential.'
           description: '"flotilla edge list --state cloned" shows them.'
           remedy: Run "flotilla edge add NAME --replace", and enrol each machine with its own token. If you made no copy, treat the site as stolen.
           manual: SECURITY.md#if-a-site-was-stolen
@@ -529,7 +529,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The site does not follow its centre. It serves the images that it has.
+          summary: The site is not syncing with its centre. It still serves the images that it has.
           description: '"flotilla edge status" at the site shows why.'
           remedy: Follow the reason in "flotilla edge status". For an hour, the site has been held, failing, disconnected, revoked or enrolling.
           manual: docs/guides/edge/edge-site.md#status-and-metrics
@@ -538,6 +538,6 @@ groups:
         for: 26h
         labels: {severity: warning}
         annotations:
-          summary: 'For more than a day, the site has lacked listed tags; now {{ $value }}.'
+          summary: 'The site has been out of sync for more than a day. {{ $value }} desired tags are incomplete now.'
           description: '"flotilla edge status" at the site shows them, with the reasons.'
-          remedy: Follow the reasons in "flotilla edge status". Listed tags have been incomplete for 26 hours.
+          remedy: Follow the reasons in "flotilla edge status". Desired tags have been incomplete for 26 hours.
