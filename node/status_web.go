@@ -48,10 +48,51 @@ func webWarnings(s statusReport) (notes []web.Note) {
 	return notes
 }
 
+// toWebOutage converts the outage of s, whose warnings are sorted by urgency.
+func toWebOutage(outage admin.Outage, s statusReport) *web.Outage {
+	capitalize := func(line string) string { return capitalizeUnlessName(line, s.Members) }
+	view := &web.Outage{IsQuorumLost: outage.IsQuorumLost, Cause: capitalize(outage.Cause), Detail: capitalize(outage.Detail)}
+
+	for i, w := range s.warnings {
+		if !outage.Covers(w.Warning) {
+			continue
+		}
+		if i == 0 {
+			view.Wrong = w.Problem
+		}
+
+		switch {
+		case slices.Contains(outage.Effects, w.Message):
+			effect := web.Note{Text: capitalize(w.Note)}
+			if w.More.Command != "flotilla status" && !strings.Contains(w.Note, w.More.Command) {
+				effect.More = w.More
+			}
+			view.Effects = append(view.Effects, effect)
+		case health.Code(w.Code) == health.MembersDown:
+			// The page's text also says since when, and whether the mesh would survive another failure.
+			view.Detail = capitalize(w.PageText)
+		}
+	}
+
+	for step := range strings.SplitSeq(outage.NextStep, "; ") {
+		view.NextSteps = append(view.NextSteps, toWebStep(capitalize(step)))
+	}
+	return view
+}
+
+// toWebStep separates the command that a sentence tells the operator to run, so that no full stop is copied with it.
+func toWebStep(sentence string) web.Step {
+	text, arguments, hasCommand := strings.Cut(sentence, " run flotilla ")
+	if !hasCommand {
+		return web.Step{Text: sentence}
+	}
+	return web.Step{Text: text + " run", Command: "flotilla " + arguments}
+}
+
 // capitalizeUnlessName capitalizes line unless it begins with a member's name.
 func capitalizeUnlessName(line string, members []MemberStatus) string {
 	first, _, _ := strings.Cut(line, " ")
-	named := func(m MemberStatus) bool { return m.Name == strings.TrimSuffix(first, ":") }
+	named := func(m MemberStatus) bool { return m.Name == strings.TrimRight(first, ":,") }
 	if line == "" || slices.ContainsFunc(members, named) {
 		return line
 	}
@@ -61,7 +102,15 @@ func capitalizeUnlessName(line string, members []MemberStatus) string {
 // toWebMesh converts a status for the web pages, which use the glossary's terms instead of the
 // API's.
 func toWebMesh(s statusReport) web.Mesh {
-	m := web.Mesh{Notes: webWarnings(s), MoreTransfers: s.TransfersTotal - len(s.Transfers), Bucket: bucket.Redact(s.Bucket)}
+	m := web.Mesh{MoreTransfers: s.TransfersTotal - len(s.Transfers), Bucket: bucket.Redact(s.Bucket)}
+
+	if outage, isFound := s.FindOutage(); isFound {
+		s.warnings = slices.SortedStableFunc(slices.Values(s.warnings), health.CompareUrgency)
+		m.Outage = toWebOutage(outage, s)
+		s.warnings = slices.DeleteFunc(s.warnings, func(w health.Warning) bool { return outage.Covers(w.Warning) })
+	}
+	m.Notes = webWarnings(s)
+
 	if s.Running != nil {
 		m.Running = s.Running.String()
 	}

@@ -24,7 +24,7 @@ func TestAttachedAndHappened(t *testing.T) {
 		r := newRegistry(t, nil)
 		b := r.browser()
 		old := r.pushImage("", "app", "v1", "")
-		b.get("/images/app:v1").want(200, "Nothing is attached", "What happened to this tag", "pushed").lacks("moved from")
+		b.get("/images/app:v1").want(200, "Nothing is attached", "Tag history", "pushed").lacks("moved from")
 		d := r.pushImage("", "app", "v1", `,"annotations":{"a":"b"}`)
 		for i, more := range []string{
 			`"artifactType":"application/vnd.dev.cosign.artifact.sig.v1+json"`,
@@ -35,7 +35,7 @@ func TestAttachedAndHappened(t *testing.T) {
 		}
 		b.get("/images/app:v1").want(200, ">Signature</a>", ">SBOM</a>", ">Provenance</a>", "https://slsa.dev/provenance/v1",
 			"moved from", "/images/app@"+old.String(), `href="/activity?part=app:v1"`).lacks("Nothing is attached")
-		b.get("/images/app@"+d.String()).want(200, ">SBOM</a>").lacks("What happened")
+		b.get("/images/app@"+d.String()).want(200, ">SBOM</a>").lacks("Tag history")
 		if got := (web.Attachment{Type: "text/plain"}).Kind(); got != "" {
 			t.Errorf("text is a %s", got)
 		}

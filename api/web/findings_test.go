@@ -161,7 +161,7 @@ func TestPagesShowFindings(t *testing.T) {
 		}
 
 		for _, search := range []string{"GHSA-2", "+cve-2+", "musl"} {
-			ann.get("/vulnerabilities?search="+search).want(200, "fixed in 1.2.5-r1", "These findings were made").lacks("team-b", "CVE-1")
+			ann.get("/vulnerabilities?search="+search).want(200, "fixed in 1.2.5-r1", "These findings are from an earlier scan").lacks("team-b", "CVE-1")
 		}
 		ann.get("/vulnerabilities?search=%22%3E%3Cscript%3Ex").want(200, "No scanned image", "1 image is not scanned").lacks("<script>")
 		root.get("/vulnerabilities?search=musl").want(200, "/images/team-b/secret@")

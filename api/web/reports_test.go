@@ -27,7 +27,7 @@ func TestAnyName(t *testing.T) {
 				b.get("/images").want(200, `href="`+page+`"`, `href="`+page+":"+tag+`"`)
 				b.get(page).want(200, `href="`+page+":"+tag+`"`)
 				b.post(b.follow(b.get(page+":"+tag).want(200, "complete"), "Delete the tag…").form("Delete the tag"), nil).leads(page + "?deleted=" + tag)
-				b.post(b.get(page).want(200).form("Put back"), nil).leads(page + ":" + tag)
+				b.post(b.get(page).want(200).form("Restore"), nil).leads(page + ":" + tag)
 			}
 		}
 		b.get("/images/test%2Fabc%2Ftest%2Falpine:_1").want(200, "complete")

@@ -38,9 +38,9 @@ func TestPagesFollowARelease(t *testing.T) {
 
 		const page = "/images/team-a/api:v1"
 		root.await(page, "complete at 1 of 2 sites").want(200, "1 serving", "1 waiting", ">ring=1<", "/sites/shop-2").lacks("/sites/shop-1")
-		root.get(page).want(200, "On the links", "(100 %) at 1 site")
-		root.get("/sites").want(200, "Last updates", "(100 %) at 1 site")
-		root.get("/sites/shop-1").want(200, "Last update", "crossed for")
+		root.get(page).want(200, "Site traffic for this image", "1 site downloaded ", " in full")
+		root.get("/sites").want(200, "Site traffic", "1 site downloaded ", " in full")
+		root.get("/sites/shop-1").want(200, "Last update", "downloaded ", " in full")
 		root.get("/images/team-b/secret:v1").want(200).lacks("Rollout")
 		root.get("/").want(200, ">1</strong> complete", ">1</strong> pending")
 		root.follow(root.get("/pins").want(200, "team-a/**").lacks("Nothing is pinned"), "shop-*").want(200, "/sites/shop-1")
@@ -56,9 +56,9 @@ func TestPagesFollowARelease(t *testing.T) {
 		old := root.get(page).field("ref")
 		r.pushImage("root", "team-a/api", "v2", "")
 		r.operate(http.MethodPost, "site-pause?site=shop-1", nil)
-		ann.post(ann.previewTag("team-a/api:v2", "v1").want(200, "2 sites follow this tag").form("Move the tag"), nil).leads(page)
+		ann.post(ann.previewTag("team-a/api:v2", "v1").want(200, "This tag is pinned for 2 sites").form("Move the tag"), nil).leads(page)
 		root.await(page, "1 staged").want(200, "complete at 0 of 2 sites")
-		root.get("/images/team-a/api@"+old).want(200, "not confirmed gone, at 1 site", "/sites/shop-1")
+		root.get("/images/team-a/api@"+old).want(200, "possibly still served, at 1 site", "/sites/shop-1")
 	})
 }
 

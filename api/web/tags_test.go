@@ -30,12 +30,12 @@ func TestSetMoveAndDeleteOneOfSeveralTags(t *testing.T) {
 		b.get(page).want(404)
 		b.post(set, nil).leads(page)
 		for _, to := range []string{" stable ", "a/b/app:stable", strings.TrimPrefix(r.url, "http://") + "/a/b/app:stable"} {
-			b.post(b.previewTag("a/b/app:v1", to).want(200, "already names").form("Set the tag"), nil).leads(page)
+			b.post(b.previewTag("a/b/app:v1", to).want(200, "already points to").form("Set the tag"), nil).leads(page)
 		}
 		b.post(b.previewTag("a/b/app:v2", "stable").want(200, "would move from "+admin.ShortDigest(first)).form("Move the tag"), nil).leads(page)
 		b.post(set, nil).want(409, "has changed since")
 
-		preview := b.follow(b.get(page), "Delete the tag…").want(200, "keeps 1 other tag.", "put the tag back")
+		preview := b.follow(b.get(page), "Delete the tag…").want(200, "keeps 1 other tag.", "you can restore the tag")
 		b.get(page).want(200, "app@"+second.String())
 		b.post(preview.form("Delete the tag"), nil).want(303)
 		b.get("/images/a/b/app:v1").want(200, "app@"+first.String())
@@ -102,7 +102,7 @@ func TestMirroredTagsAreCopies(t *testing.T) {
 		b.get("/images/up.example/synced:v1").want(200, "<td>copied")
 		b.previewTag("up.example/synced:v1", "mine").want(403, "up.example")
 		b.post(b.previewTag("up.example/pulled:v1", "own:v1").form("Promote the image"), nil).leads("/images/own:v1")
-		b.follow(b.get("/images/up.example/synced:v1"), "Delete the tag…").want(200, "cannot be put back").lacks("you can put")
+		b.follow(b.get("/images/up.example/synced:v1"), "Delete the tag…").want(200, "cannot be restored").lacks("you can restore")
 	})
 }
 
@@ -115,13 +115,13 @@ func TestPageSaysThatImageWasTakenBack(t *testing.T) {
 		release := func(image, button string) { b.post(b.previewTag(image, "stable").form(button), nil).want(303) }
 		release("app:v1", "Set the tag")
 		release("app:v2", "Move the tag")
-		b.get("/images/app:v1").want(200).lacks("taken back")
+		b.get("/images/app:v1").want(200).lacks("was rolled back")
 
 		release("app:v1", "Move the tag")
-		b.get("/images/app:v2").want(200, "This image was taken back", "Tag or promote anyway")
-		b.get("/images/app:v1").want(200).lacks("taken back")
+		b.get("/images/app:v2").want(200, "This image was rolled back", "Tag or promote anyway")
+		b.get("/images/app:v1").want(200).lacks("was rolled back")
 
 		release("app:v2", "Move the tag")
-		b.get("/images/app:v2").want(200).lacks("taken back")
+		b.get("/images/app:v2").want(200).lacks("was rolled back")
 	})
 }

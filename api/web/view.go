@@ -60,6 +60,11 @@ type Home struct {
 	RefusesExample bool
 }
 
+// IsQuorumLost reports whether the page shows the loss of the quorum, which is then the reason for NoPush.
+func (h Home) IsQuorumLost() bool {
+	return h.Mesh != nil && h.Mesh.Outage != nil && h.Mesh.Outage.IsQuorumLost
+}
+
 // Latest is a recently set tag, with the zones that hold its image.
 type Latest struct {
 	Repository, Tag string
@@ -86,7 +91,8 @@ func (l Latest) Zones() (some []Place) {
 
 // Mesh is the status of the mesh as one node sees it.
 type Mesh struct {
-	Notes     []Note   // problems first, then informational notes
+	Outage    *Outage  // nil if all members are up
+	Notes     []Note   // problems first, then informational notes; without those that Outage tells
 	Members   []Member // sorted by name
 	Traffic   []Traffic
 	ZoneRisks []ZoneRisk // sorted by name; empty in a mesh with one zone
@@ -99,6 +105,19 @@ type Mesh struct {
 	Transfers     []Transfer // running blob transfers, most remaining bytes first
 	MoreTransfers int        // number of transfers omitted from Transfers
 }
+
+// Outage is an admin.Outage in the sentences of a page.
+type Outage struct {
+	IsQuorumLost bool
+	Cause        string
+	Detail       string
+	Effects      []Note
+	NextSteps    []Step
+	Wrong        string // as Note.Wrong; empty if one of Mesh.Notes is more serious
+}
+
+// Step is a sentence of advice. If it has a command, that completes Text.
+type Step struct{ Text, Command string }
 
 // ZoneRisk tells what the loss of one zone would cost. A nil number is unknown.
 type ZoneRisk struct {
@@ -144,6 +163,9 @@ func (n Note) Rest() string { return n.Text[len(n.Head()):] }
 
 // Worst returns the most serious problem, or "" if there is none.
 func (m Mesh) Worst() string {
+	if m.Outage != nil && m.Outage.Wrong != "" {
+		return m.Outage.Wrong
+	}
 	if len(m.Notes) == 0 {
 		return ""
 	}

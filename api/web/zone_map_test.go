@@ -31,27 +31,28 @@ func TestZones(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		r := newRegistry(t, nil)
 		b := r.browser()
-		b.get("/").want(200).lacks("Transfers", "<h2>Zones</h2>", "What needs attention")
+		b.get("/").want(200).lacks("Replication in progress", "<h2>Zones and traffic</h2>", "What needs attention")
 		ship, stop := r.addShip()
 		defer func() { stop() }()
 		r.pushImage("", "app", "v1", "")
-		b.await("/", "<h2>Zones</h2>", "Transfers", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
-		ship.browser().await("/images/app:v1", "the first pull there fetches it")
+		b.await("/", "<h2>Zones and traffic</h2>", "Replication in progress", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
+		ship.browser().await("/images/app:v1", "the first pull in this zone downloads it")
 		layer := bytes.Repeat([]byte("a layer that has no earlier version"), 10_000)
 		path := "/v2/app/blobs/"
 		r.push("", http.MethodPost, path+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
 		ship.browser().get(path + digest.FromBytes(layer).String()).want(200)
-		b.await("/", "1 layer from oslo to ship crossed whole: 1 without an earlier version.")
-		fetch := b.get("/images/app:v1").want(200).form("Fetch now")
+		b.await("/", "Zone ship downloaded 1 layer from zone oslo in full, without a delta: no earlier version.")
+		fetch := b.get("/images/app:v1").want(200).form("Prefetch now")
 		b.post(fetch, map[string]string{"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}).want(403)
 		b.post(strings.Replace(fetch, "zone=ship", "zone=none", 1), nil).want(404, "no member is in zone")
 		b.post(fetch, nil).leads("/images/app:v1?fetching=ship")
 		whole := func(body string) bool { return strings.Count(body, `<li class="whole">`) == 2 }
-		b.awaitThat("/images/app:v1", whole).want(200, "complete").lacks("Fetch now")
+		b.awaitThat("/images/app:v1", whole).want(200, "complete").lacks("Prefetch now")
 		stop()
 		stop = func() {}
 		b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).
-			want(200, "Images can be pulled and pushed, but aurora is unreachable.</h1>")
+			want(200, "Images can be pulled and pushed, but aurora is unreachable.</h1>", "<strong>Zone ship is down.</strong>", "Start or reconnect aurora.").
+			lacks("flotilla failover")
 	})
 }
 
@@ -65,9 +66,9 @@ func TestFromUpstreams(t *testing.T) {
 		outside.push("", http.MethodPost, fmt.Sprintf(path, "app")+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
 		r.operate(http.MethodPost, "upstreams", map[string]any{"host": "up.example", "url": outside.url})
 		b := r.browser()
-		b.get("/").want(200).lacks("came from upstreams")
+		b.get("/").want(200).lacks("from outside the mesh")
 		b.get(fmt.Sprintf(path, "up.example/app") + digest.FromBytes(layer).String()).want(200)
-		b.await("/", "KiB came from upstreams since the nodes started.")
+		b.await("/", "KiB from outside the mesh (upstreams or a centre).")
 	})
 }
 

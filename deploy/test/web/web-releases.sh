@@ -47,10 +47,10 @@ see 1 site
 look releases
 press Roll back…
 see 1 release back
-see At once: 1 site
+see Immediately: 1 site
 look preview
 press Move 2 tags
-see taken back
+see rolled back
 look rolled-back
 END
 expect_at_shop pos/till:v2 pos/pay:v2 pos/menu:v2
@@ -62,13 +62,13 @@ open /releases
 press Roll back…
 see v2 → v1
 press Move 3 tags
-see taken back
+see rolled back
 END
 expect_at_shop pos/till:v1 pos/pay:v1 pos/menu:v1
 browse <<END
 width 390
 open /activity
-press Move back… pos/till:stable
+press Roll back… pos/till:stable
 see 1 release ahead
 press Move 3 tags
 see Activity
@@ -100,7 +100,7 @@ expect_at_shop pos/till:v3 pos/pay:v3
 browse <<END
 open /
 press Recall pos/till v3…
-type Reason, which refused clients see=wrong prices
+type Reason (shown when a pull is refused)=wrong prices
 look recall
 press Block and roll back
 see 2 tags were rolled back

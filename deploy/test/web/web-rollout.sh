@@ -59,7 +59,7 @@ see complete at 40 of 40 sites
 open /images/staging/till:2.8
 type New tag=pos/till:stable
 enter
-see 40 sites follow this tag
+see This tag is pinned for 40 sites
 look promote
 press Promote the image
 see complete at 0 of 40 sites

@@ -65,7 +65,7 @@ press Find
 see Repositories with
 press team-b/till
 press 2.8
-see missing; the first pull there fetches it
+see not stored yet; the first pull in this zone downloads it
 run bash $work/pull-layer team-b/till 2.8
 see MiB missing
 see complete
@@ -81,11 +81,11 @@ press Delete the tag…
 press Delete the tag
 see The tag 2.8 was deleted.
 picture deleted
-press Put back 2.8
+press Restore 2.8
 see Contents
 open /
-see Zones that have it
-see what their links carry
+see Stored in zones
+see Zones and traffic
 open /activity
 see team-b/till:2.8 pushed
 END
@@ -134,22 +134,22 @@ type Find an image, or paste a reference=${public[1]}/team-b/till:2.9
 press Find
 see MiB missing
 see <script>alert(2)</script>
-press Fetch now at ship
-see The zone was asked to fetch it.
+press Prefetch now to ship
+see The download to this zone was requested.
 press Delete the tag…
 press Delete the tag
 see The tag 2.9 was deleted.
-press Put back 2.9
+press Restore 2.9
 see Contents
-see What happened to this tag
+see Tag history
 picture image
 open /
-see Zones that have it
+see Stored in zones
 press Activity
 see team-b/till:2.8 pushed
 press Pins
 see team-a/**
-press Connections
+press Integrations
 see flotilla upstream add
 press Access
 see flotilla user add
@@ -158,8 +158,9 @@ END
 say "web: an open page shows that the zone has fetched it"
 check open -- <<END
 open /images/team-b/till:2.9
-see Attached to it
+see Attachments
 miss missing
+miss not stored
 END
 
 check open -- / /images /images/team-b/till /images/team-a/api:v1 /images/team-b/till:2.9 /activity /pins /upstreams /access
