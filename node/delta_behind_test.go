@@ -130,7 +130,7 @@ func TestBehindUpgrade(t *testing.T) {
 			t.Errorf("results: %s", results)
 		}
 		for path, want := range map[string]string{
-			"/":        "1 layer from upstreams to default crossed whole: 1 without an earlier version",
+			"/":        "Zone default downloaded 1 layer from outside the mesh in full, without a delta: no earlier version",
 			"/metrics": `flotilla_deltas_total{from="outside",result="no_base",to="default"} 1`,
 		} {
 			shop.await("the reason at "+path, func() error {

@@ -275,7 +275,7 @@ func TestTheWaitForADeltaIsShown(t *testing.T) {
 			for i := range shop.nodes {
 				shop.awaitAnswerWith(i, "/flotilla/v1/edge/status", `"state":"copying"`, field)
 				shop.awaitAnswerWith(i, "/flotilla/v1/status", `"background":true`, field)
-				shop.awaitAnswerWith(i, "/", "copying: "+text, "a prefetch; "+text)
+				shop.awaitAnswerWith(i, "/", "copying: "+text, "prefetching; "+text)
 			}
 			poller := slices.IndexFunc(shop.nodes, func(n *Node) bool {
 				_, isPoller := n.site.LocalStatus()
@@ -329,7 +329,7 @@ func TestBlocksNameTheSitesThatAwaitAReplacement(t *testing.T) {
 		expectAwaiting("before the site has heard of the rollback", 1)
 
 		shop.restart(0)
-		c.awaitAnswerWith(0, "/blocks", "cannot serve the replacement yet", "1 tag missing; delta queued")
+		c.awaitAnswerWith(0, "/blocks", "cannot serve the replacement image yet", "1 tag missing; delta queued")
 		older := shop.awaitEdgeState(0, admin.EdgeCopying).Report
 		if older.RecallCount != 1 {
 			t.Errorf("the site reports %+v", older)

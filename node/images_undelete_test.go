@@ -279,7 +279,7 @@ func TestPurgeMakesAllDeletionsFinal(t *testing.T) {
 			c.refusesUndelete(c.webhookClient(i), "v1", "is gone")
 			c.refusesUndelete(c.webhookClient(i), second.index.digest.String(), "not after flotilla gc --deleted")
 		}
-		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "Bring back") {
+		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "/undelete?") {
 			t.Errorf("the page offers to undo: %s", page)
 		}
 	})
@@ -451,7 +451,7 @@ func TestUndeleteBelowItsFeatureLevel(t *testing.T) {
 		c.deleteAsClient(img.digest.String())
 		c.deleteBlobAsClient(img.largestBlob())
 		c.refusesUndelete(c.webhookClient(0), "v1", "all members run version 0.4.0")
-		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "Bring back") {
+		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "/undelete?") {
 			t.Errorf("the page offers to undo: %s", page)
 		}
 	})

@@ -180,8 +180,8 @@ func TestWildcardFromSyncToTakeOver(t *testing.T) {
 		pull("gone", cached.Digest)
 
 		page := c.do(0, http.StatusOK, http.MethodGet, "/images/app:gone", nil, "Accept", "text/html").body
-		wantText(t, page, "cannot be put back")
-		if bytes.Contains(page, []byte("You can put it back")) {
+		wantText(t, page, "cannot be restored")
+		if bytes.Contains(page, []byte("you can restore")) {
 			t.Error("the page promises an undo")
 		}
 		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/gone", nil)

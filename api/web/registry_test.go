@@ -29,14 +29,18 @@ type registry struct {
 	gossip string // address
 }
 
+// newConfig returns the configuration of the founder of a mesh.
+func newConfig(t testing.TB) node.Config {
+	return node.Config{
+		Name: "n1", Data: t.TempDir(), Zone: "oslo", Weight: 1, Replicas: 1, Quick: true, Drain: time.Second,
+		Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
+	}
+}
+
 // newRegistry starts a node; change, where not nil, alters its configuration.
 func newRegistry(t testing.TB, change func(*node.Config)) *registry {
 	t.Helper()
-	dir := t.TempDir()
-	cfg := node.Config{
-		Name: "n1", Data: dir, Zone: "oslo", Weight: 1, Replicas: 1, Quick: true, Drain: time.Second,
-		Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
-	}
+	cfg := newConfig(t)
 	if change != nil {
 		change(&cfg)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -53,6 +54,31 @@ func TestZones(t *testing.T) {
 		b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).
 			want(200, "Images can be pulled and pushed, but aurora is unreachable.</h1>", "<strong>Zone ship is down.</strong>", "Start or reconnect aurora.").
 			lacks("flotilla failover")
+	})
+}
+
+func TestHomeShowsALostQuorumAsOneCause(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		voter, stopVoter := start(t, newConfig(t))
+		stopVoter = sync.OnceFunc(stopVoter)
+		defer stopVoter()
+
+		ship, stopShip := voter.addShip()
+		defer stopShip()
+		ship.browser().await("/", `aria-label="n1, leader, up"`, `aria-label="aurora, non-voter, up"`)
+
+		stopVoter()
+		page := ship.browser().await("/", "<strong>Quorum lost: the mesh is read-only.</strong>")
+
+		page.want(200,
+			"<h1>Images can be pulled, but not pushed.</h1>",
+			"Start or reconnect n1.",
+			"If zone oslo is lost, make sure that it is switched off, then run <code>flotilla failover --to ship</code>",
+		)
+		page.lacks("Pushes are refused", "still writable")
+		if count := strings.Count(page.body, `<li class="todo`); count != 1 {
+			t.Errorf("after the only voter was stopped, the first page has %d warnings, want 1:\n%s", count, page.body)
+		}
 	})
 }
 

@@ -160,7 +160,7 @@ report_page() {
   local seconds shown
   seconds=$(browse "$2" -w '%{time_total}')
   shown=$(grep -c '<a href="/sites/shop-' "$work/page.html") || true
-  grep -qF "<strong>$3</strong> in all" "$work/page.html" || die "$2 is not a list of $3 sites"
+  grep -qF "<strong>$3</strong> total" "$work/page.html" || die "$2 is not a list of $3 sites"
   ((shown == ($3 < 100 ? $3 : 100))) || die "$2 shows $shown of $3 sites"
   row "$1, s" "$(calculate "$seconds")" 1
   row "$1, KiB" "$(calculate "$(wc -c <"$work/page.html") / 1024")" 64

@@ -619,7 +619,7 @@ pages() {
   await 30 recorded || { say "the pages do not show a new change: $(<"$sent")" && return 1; }
   for node in "${nodes[@]}"; do await 10 shows "$node" /activity 'team/index:after</a> pushed' 'by root'; done
   send 202 "${asking[@]}" -X DELETE "http://${public[1]}/v2/team/index/manifests/after"
-  shows 1 /activity ':after deleted' 'Put back'
+  shows 1 /activity ':after deleted' '>Restore<'
   say "the pages of every node show the tags of the release, and who set a new one" >"$work/summary"
 }
 

@@ -86,7 +86,7 @@ see 20 staged
 see shop-23
 look overview
 press Fleet
-see 2.7 → 2.8
+see 2.7 (desired: 2.8
 look sites
 press Releases
 see 15 serving
