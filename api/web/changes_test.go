@@ -49,7 +49,7 @@ func TestDeleteAndPutBack(t *testing.T) {
 			b.post(b.follow(b.get("/images/team-a/api:v1").want(200), "Delete the tag…").form("Delete the tag"), nil).leads("/images/team-a/api?deleted=v1")
 			b.get("/images/team-a/api:v1").want(404)
 			b.post(b.get(from).want(200, "v1").form("Restore"), nil).leads("/images/team-a/api:v1")
-			b.get("/images/team-a/api:v1").want(200, d.String(), "just now", "put back")
+			b.get("/images/team-a/api:v1").want(200, d.String(), "just now", "restored")
 			b.get("/images/team-a/api").lacks("Restore", "Deleted tags")
 			b.get("/activity").lacks("Restore")
 		}

@@ -56,15 +56,15 @@ func TestSitePages(t *testing.T) {
 
 		const escaped = "&lt;script&gt;alert(1)"
 		root.get("/images").want(200, `href="/sites"`)
-		root.get("/sites").want(200, ">102</strong> in all", ">1</strong> held", ">1</strong> pending", escaped, `href="/sites?after=shop-098"`).lacks("shop-099", "<script>")
+		root.get("/sites").want(200, ">102</strong> total", ">1</strong> held", ">1</strong> pending", escaped, `href="/sites?after=shop-098"`).lacks("shop-099", "<script>")
 		root.get("/sites?label=ring%3D1").want(200, `href="/sites?after=shop-099&amp;label=ring%3D1"`).lacks("/sites/ship")
 		root.get("/sites?after=shop-098").want(200, "/sites/shop-099", "/sites/shop-100", "First page").lacks("More sites")
-		root.get("/sites?site=P-00&state=held").want(200, ">10</strong> in all", "/sites/shop-007").lacks("/sites/shop-008")
+		root.get("/sites?site=P-00&state=held").want(200, ">10</strong> total", "/sites/shop-007").lacks("/sites/shop-008")
 		root.get("/sites?site=hop-*").want(200, "No site matches")
 		for _, parameter := range []string{"site", "label", "state"} {
 			root.get("/sites?"+parameter+"=%22%3E%3Cscript%3Ealert(1)").want(400, escaped, `role="alert"`).lacks("<script>")
 		}
-		root.get("/sites/shop-007").want(200, escaped, "edge resume shop-007", "3.0 KiB", "22:00-06:00 UTC", "2.0 GiB a day", "together", `href="/images/team-a/api:v1"`).lacks("<script>")
+		root.get("/sites/shop-007").want(200, escaped, "edge resume shop-007", "3.0 KiB", "22:00-06:00 UTC", "2.0 GiB per day", "(atomic)", `href="/images/team-a/api:v1"`).lacks("<script>")
 		root.get("/sites/shop-007").want(200, "team-a/old:v0", "until 2030-01-15 12:00 UTC")
 		root.get("/sites/ship").want(200, "pending", "pin add --site ship")
 		r.operate(http.MethodPost, "site-pause?site=ship", nil)

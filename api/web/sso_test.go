@@ -69,7 +69,7 @@ func TestSingleSignOn(t *testing.T) {
 		issue := url.Values{"form": {"issue-password"}, "label": {"laptop"}, "version": regexp.MustCompile(`name="version" value="(\d+)"`).FindStringSubmatch(page.body)[1:]}
 		password := regexp.MustCompile(`flp_\w+`).FindString(submit(issue).want(200, "docker login -u ann@example.com").body)
 		submit(issue).want(409).lacks("flp_")
-		page = b.get("/account").want(200, "Revoke laptop", "<td>repositories</td>", "for 30d").lacks(password)
+		page = b.get("/account").want(200, "Revoke laptop", "<td>repositories only</td>", "for 30d").lacks(password)
 		issue = url.Values{"form": {"issue-password"}, "label": {"cli"}, "rights": {"all"}, "version": regexp.MustCompile(`name="version" value="(\d+)"`).FindStringSubmatch(page.body)[1:]}
 		submit(issue).want(200, "all your rights")
 		b.get("/account").want(200, "<td>all</td>")
