@@ -70,7 +70,7 @@ func TestSitePages(t *testing.T) {
 		r.operate(http.MethodPost, "site-pause?site=ship", nil)
 		root.get("/sites/ship").want(200, "has not confirmed the pause", "edge resume ship")
 		root.get("/images/team-a/api:v1").want(200, "0 of 101 sites", "1 stuck", escaped, "and 81 more sites").lacks("data-every", "<script>")
-		root.get("/").want(200, "Sites that need attention", "/sites/shop-007", escaped).lacks("/sites/shop-008", "<script>", "Transfers")
+		root.get("/").want(200, "Sites that need attention", "/sites/shop-007", escaped).lacks("/sites/shop-008", "<script>", "Replication in progress")
 		ann.get("/").want(200).lacks("shop-", "ring=1")
 		r.browser().get("/").want(200).lacks("shop-", "ring=1", "team-a")
 		root.get("/sites/none").want(404, "there is no site")
