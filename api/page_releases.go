@@ -74,7 +74,11 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 // describeFollowing returns a sentence for each time at which sites follow a change.
 func describeFollowing(following []admin.FollowingSites) (sentences []string) {
 	for _, f := range following {
-		sentences = append(sentences, formatSentence(f.When.Describe()+": "+admin.Pluralize(f.Sites.Count, "site", "sites")))
+		subject := admin.Pluralize(f.Sites.Count, "site would switch", "sites would switch")
+		if f.When == admin.FollowsAlready {
+			subject = admin.Pluralize(f.Sites.Count, "site is", "sites are")
+		}
+		sentences = append(sentences, formatSentence(subject+" "+f.When.Describe()))
 	}
 	return sentences
 }

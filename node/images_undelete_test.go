@@ -206,7 +206,7 @@ func TestUndeleteABlob(t *testing.T) {
 		c.applyDocument("settings: {keepDeleted: " + unused.String() + "}")
 		c.collectUntilGone(loose)
 		expectInHistory(loose, admin.ImageGone)
-		c.refusesUndelete(c.webhookClient(0), loose.String(), "can be brought back for")
+		c.refusesUndelete(c.webhookClient(0), loose.String(), "can be restored for")
 		c.pull(0, "app", "v1", img)
 	})
 }
@@ -240,7 +240,7 @@ func TestDeletionBecomesFinal(t *testing.T) {
 		c.push(0, "app", "v2", pushedAgain)
 		c.collectUntilGone(img.largestBlob(), c.pushBlob(0, "app", 100))
 		c.refusesUndelete(c.webhookClient(0), "v1", "is gone")
-		c.refusesUndelete(c.webhookClient(0), img.digest.String(), "can be brought back for")
+		c.refusesUndelete(c.webhookClient(0), img.digest.String(), "can be restored for")
 		c.pull(0, "app", "v2", pushedAgain)
 	})
 }

@@ -62,8 +62,8 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 		release("v1")
 		root.await(page, "complete at 1 of 1 site")
 
-		pause := root.follow(root.get("/"), "Pause…").want(200, "Pause 1 site?", `value="shop-*"`, `value="ring=1"`)
-		root.follow(root.get(page), "Pause…").want(200, "Pause 2 sites?")
+		pause := root.follow(root.get("/"), "Pause sites…").want(200, "Pause 1 site?", `value="shop-*"`, `value="ring=1"`)
+		root.follow(root.get(page), "Pause sites…").want(200, "Pause 2 sites?")
 		root.get("/rollout/pause?site=none").want(200, "No site matches none").lacks(`method="post" action="/rollout`)
 		root.get("/sites/shop-1").want(200).lacks("pause")
 		ann.get(page).want(200, "Rollout").lacks("/rollout/")
@@ -77,7 +77,7 @@ func TestAnAdministratorPausesResumesAndRecalls(t *testing.T) {
 
 		release("v2")
 		root.await(page, "1 staged")
-		outdated := root.follow(root.get("/"), "Resume…").want(200, "Resume 1 site?", "v2")
+		outdated := root.follow(root.get("/"), "Resume sites…").want(200, "Resume 1 site?", "v2")
 		release("v3")
 		root.await(page, "1 staged")
 		ann.confirm(outdated, "").want(403)

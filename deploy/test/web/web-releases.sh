@@ -47,7 +47,7 @@ see 1 site
 look releases
 press Roll back…
 see 1 release back
-see Immediately: 1 site
+see 1 site would switch immediately
 look preview
 press Move 2 tags
 see rolled back
@@ -80,7 +80,7 @@ say "web: the first page pauses, resumes and recalls a release"
 browse <<END
 open /
 look first-page
-press Pause…
+press Pause sites…
 look pause
 press Pause 1 site
 see Requested a pause
@@ -90,7 +90,7 @@ manage where pos/till:stable --site shop-1 --staged --wait 1m >/dev/null
 browse <<END
 width 390
 open /
-press Resume…
+press Resume sites…
 see v2 → v3
 look resume
 press Resume 1 site
