@@ -105,6 +105,9 @@ look recall
 press Block and roll back
 see 2 tags were rolled back
 look recalled
+press Continue
+see wrong prices
+look blocks
 END
 expect_at_shop pos/till:v2 pos/pay:v2
 say "web: the pictures are in $pictures"
