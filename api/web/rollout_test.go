@@ -49,7 +49,7 @@ func TestPagesFollowARelease(t *testing.T) {
 		r.send(r.plainClient(), http.MethodGet, "/flotilla/v1/site-where?repo=team-a/api&ref=v1&site=*", basicAuth("ann", "annannann"), "").
 			want(200, "serving").lacks("shop-", "ring=1")
 
-		const loss = "1 site would lose 1 tag at once"
+		const loss = "1 site would lose 1 tag immediately"
 		root.follow(root.get(page), "Delete the tag…").want(200, loss, "/sites/shop-1", "In use: ")
 		ann.follow(ann.get(page), "Delete the tag…").want(200, loss).lacks("shop-1")
 

@@ -86,7 +86,7 @@ see 20 staged
 see shop-23
 look overview
 press Fleet
-see 2.7 (desired: 2.8
+see 2.7, desired 2.8
 look sites
 press Releases
 see 15 serving
@@ -106,7 +106,7 @@ await_centre '.complete == 38' "${where[@]}"
 browse <<END
 open /images/pos/till:stable
 press Delete the tag…
-see 40 sites would lose 1 tag at once
+see 40 sites would lose 1 tag immediately
 look delete
 press Cancel
 see complete at 38 of 40 sites
