@@ -49,7 +49,7 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 		return err
 	}
 	if len(plan.Changes) == 0 {
-		return oci.ErrConflict.Because("the tags already name the images of that release")
+		return oci.ErrConflict.Because("the tags already point to the images of that release")
 	}
 	var repos []string
 	for _, c := range plan.Changes {
@@ -62,8 +62,8 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 	query.Set("plan", plan.Plan)
 	tags := admin.Pluralize(len(plan.Changes), "tag", "tags")
 	view := web.Preview{
-		Frame: s.newPageFrame(r, "Return to the release "+plan.To+"?"), Changes: plan.Changes,
-		Effects: []string{tags + " would move in one step. No image would be blocked or deleted."},
+		Frame: s.newPageFrame(r, "Roll back to the release "+plan.To+"?"), Changes: plan.Changes,
+		Effects: []string{tags + " would move atomically. No image would be blocked or deleted."},
 		Button:  "Move " + tags, Action: rollbackFormPath + "?" + query.Encode(), Back: findPageOfRollback(request),
 	}
 	view.Effects = append(view.Effects, describeFollowing(plan.Following)...)
@@ -74,7 +74,11 @@ func (s *server) serveRollbackPreview(w http.ResponseWriter, r *http.Request) er
 // describeFollowing returns a sentence for each time at which sites follow a change.
 func describeFollowing(following []admin.FollowingSites) (sentences []string) {
 	for _, f := range following {
-		sentences = append(sentences, formatSentence(f.When.Describe()+": "+admin.Pluralize(f.Sites.Count, "site", "sites")))
+		subject := admin.Pluralize(f.Sites.Count, "site would switch", "sites would switch")
+		if f.When == admin.FollowsAlready {
+			subject = admin.Pluralize(f.Sites.Count, "site is", "sites are")
+		}
+		sentences = append(sentences, formatSentence(subject+" "+f.When.Describe()))
 	}
 	return sentences
 }

@@ -59,7 +59,7 @@ see complete at 40 of 40 sites
 open /images/staging/till:2.8
 type New tag=pos/till:stable
 enter
-see 40 sites follow this tag
+see This tag is pinned for 40 sites
 look promote
 press Promote the image
 see complete at 0 of 40 sites
@@ -86,7 +86,7 @@ see 20 staged
 see shop-23
 look overview
 press Fleet
-see 2.7 → 2.8
+see 2.7, desired 2.8
 look sites
 press Releases
 see 15 serving
@@ -106,7 +106,7 @@ await_centre '.complete == 38' "${where[@]}"
 browse <<END
 open /images/pos/till:stable
 press Delete the tag…
-see 40 sites would lose 1 tag at once
+see 40 sites would lose 1 tag immediately
 look delete
 press Cancel
 see complete at 38 of 40 sites
