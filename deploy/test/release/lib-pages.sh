@@ -91,7 +91,6 @@ start_terminal() {
   await 60 on "$1" curl -sf 'http://127.0.0.1:5000/readyz?write' || { cat "$work/$1-terminal.log" && return 1; }
   if grep -q '^make run' "$2"; then
     await 60 grep -q 'export FLOTILLA' "$work/$1-terminal.log"
-    grep -o 'export FLOTILLA.*' "$work/$1-terminal.log" >"$work/export-line"
   fi
 }
 
@@ -141,7 +140,6 @@ run_page() {
     ((10#${block##*/} > first_line)) || continue
     ((10#${block##*/} < last_line)) || break
     sed -i '/^flotilla dev /d' "$block" # tour.sh runs it, with the console blocks that use it
-    if grep -q '^bin/flotilla upstream add' "$block"; then cat "$work/export-line" >>"$lab/workstation/session"; fi
     run_where_printed "$block"
   done
   ((blocks_run > blocks_before))
