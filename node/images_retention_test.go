@@ -49,7 +49,7 @@ retention: [{repositories: [%q], for: 3s, mirrored: true, ignore: [pulls]}, {rep
 		awaitText("/metrics", "flotilla_retention_held_tags 2")
 		awaitText("/", "deletes nothing until")
 		awaitText("/retention", "flotilla retention confirm 2")
-		awaitText("/images/app", "newest (keeps 1), rule 2")
+		awaitText("/images/app", "newest (the rule keeps 1), rule 2")
 
 		if _, err := n.retention.ConfirmRetention(t.Context(), "ann", admin.RetentionConfirmation{Tags: 2}); err != nil {
 			t.Fatal(err)

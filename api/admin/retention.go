@@ -48,14 +48,14 @@ func (r RetentionRule) Effect() string {
 	effect := "all tags"
 	switch {
 	case r.Newest > 0 && r.For != "":
-		effect = fmt.Sprintf("the newest %d, and all from the last %s", r.Newest, r.For)
+		effect = fmt.Sprintf("the newest %d, and all pushed or pulled in the last %s", r.Newest, r.For)
 	case r.Newest > 0:
 		effect = fmt.Sprintf("the newest %d", r.Newest)
 	case r.For != "":
-		effect = "all from the last " + r.For
+		effect = "all pushed or pulled in the last " + r.For
 	}
 	if r.Untagged != "" {
-		effect += "; untagged images " + r.Untagged
+		effect += "; untagged images for " + r.Untagged
 	}
 	if len(r.Ignore) > 0 {
 		effect += "; ignoring " + strings.Join(r.Ignore, ", ")
@@ -162,5 +162,5 @@ type RetentionConfirmation struct {
 type TagRetention struct {
 	Rule   int    `json:"rule,omitempty"` // the deciding rule, counted from 1; 0 if there is none
 	Due    bool   `json:"due,omitempty"`  // the rules remove the tag
-	Reason string `json:"reason"`         // such as "3rd newest (keeps 5), rule 3"
+	Reason string `json:"reason"`         // such as "3rd newest (the rule keeps 5), rule 3"
 }

@@ -69,7 +69,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value | humanizePercentage }} of the requests of clients fail.'
-          description: '"flotilla status" shows what is wrong with the mesh. The log of the nodes has a line with "error" for each request.'
+          description: '"flotilla status" shows what is wrong with the mesh. The nodes log each failed request with "error".'
           remedy: Follow the warnings of "flotilla status". The log line of a failed request has the "X-Request-Id" that the client got.
       - alert: FlotillaDiskFull
         expr: flotilla_disk_full == 1
@@ -490,7 +490,7 @@ groups:
         annotations:
           summary: '{{ $value }} sites run images that they do not store, so their pods may fail to restart while offline.'
           description: '"flotilla edge list" names the sites that run images which they do not store.'
-          remedy: Follow the cause that "flotilla edge show NAME" gives for each image; usually it needs a pin for the site.
+          remedy: Pin these images for the site. "flotilla edge show NAME" says why each is missing.
           manual: docs/reference/edge-sites.md#what-runs
       - alert: FlotillaSitesHeld
         expr: max by (job) (flotilla_sites{state="held"}) > 0

@@ -84,7 +84,7 @@ func (v *siteView) explainUnknownRuns() string {
 	case !v.isOnline:
 		return "it is offline"
 	case report.RunsHash == "" && report.Running == sitelist.RunningSummary{}:
-		return "no mirror agent reports its pods"
+		return "no mirror agent reports its pods: check that the agent runs in its Kubernetes cluster"
 	case report.RunsHash == "":
 		return "its node version does not report pod readiness; upgrade it"
 	case report.Runs == nil:

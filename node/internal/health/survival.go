@@ -38,7 +38,7 @@ func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus,
 	case votes.Spare == 0 && len(neededNonVoters) > 0:
 		phrase += ", and possibly if " + listAlternatives(neededNonVoters) + " fails"
 	case votes.Spare > 0 && limited.Spare == 0:
-		phrase = "may become read-only if " + listAlternatives(t.NeededNodes) + " fails"
+		phrase = "may become read-only if " + listAlternatives(t.NeededNodes) + " fails, for lack of storage nodes or working links"
 	case votes.Spare > 0 && len(t.NeededDomains) > 0:
 		phrase += "; read-only if failure domain " + listAlternatives(t.NeededDomains) + " fails"
 	}

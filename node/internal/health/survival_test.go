@@ -18,11 +18,11 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 		{members: "a:lead b", want: "1 voter (a: 1), quorum 1; read-only if the voter fails, and possibly if n1 fails"},
 		{members: "a:lead a:light", want: "1 voter, quorum 1; read-only if the voter fails"},
 		{members: "a:lead a:down", want: "1 voter, quorum 1; read-only until more of the nodes that store blobs are up"},
-		{members: "a:lead a:vote a:vote,light", want: "3 voters, quorum 2; may become read-only if n0 or n1 fails"},
+		{members: "a:lead a:vote a:vote,light", want: "3 voters, quorum 2; may become read-only if n0 or n1 fails, for lack of storage nodes or working links"},
 		{members: "a:vote a:vote a:vote", want: "3 voters, quorum 2; read-only until a leader is elected"},
 		{members: "a:lead a:vote a:vote", rack: "n0 n1", want: "3 voters, quorum 2; tolerates 1 node failure; read-only if failure domain a/rack fails"},
 		{members: "a:lead b:vote c:vote", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure, or the failure of any one zone"},
-		{members: "a:lead b:vote c:vote", broken: "n1>n2", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; may become read-only if n0 fails"},
+		{members: "a:lead b:vote c:vote", broken: "n1>n2", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; may become read-only if n0 fails, for lack of storage nodes or working links"},
 		{members: "a:lead a b:vote,light c:vote,light a", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure; read-only if zone a fails"},
 	} {
 		members := voting(c.members)

@@ -42,7 +42,7 @@ func TestABlockedImageTakesNoRank(t *testing.T) {
 		m.wantNames("app", "2 3 4 5")
 		reasons, err := m.leader().service.ExplainTags("app", m.tags("app"))
 		m.must(err)
-		if !strings.HasPrefix(reasons["4"].Reason, "blocked") || !strings.HasPrefix(reasons["3"].Reason, "newest (keeps 2)") {
+		if !strings.HasPrefix(reasons["4"].Reason, "blocked") || !strings.HasPrefix(reasons["3"].Reason, "newest (the rule keeps 2)") {
 			t.Errorf("4 stays as %q, and 3 as %q", reasons["4"].Reason, reasons["3"].Reason)
 		}
 	})

@@ -30,7 +30,7 @@ func TestEachKeptTagHasItsReason(t *testing.T) {
 		m.block(m.push("app", "3"))
 		m.wantReason("all", "v1", "always kept, rule 1")
 		m.wantReason("all", "other", "no rule matches")
-		m.wantReason("up.example/named", "1", "newest (keeps 1), rule 2")
+		m.wantReason("up.example/named", "1", "newest (the rule keeps 1), rule 2")
 		m.wantReason("up.example/other", "1", "mirrored, rule 3")
 		m.wantReason("app", "1", "eligible for deletion, rule 3")
 		m.wantReason("app", "3", "blocked, kept beside the newest 1, rule 3")
@@ -124,15 +124,15 @@ func TestPlatformsDoNotDisplaceOrHideAnIndex(t *testing.T) {
 			platforms = append(platforms, m.push("early", fmt.Sprint("2-", i)))
 		}
 		m.pushIndex("early", platforms, "2")
-		m.wantReason("early", "1-arm", "2nd newest (keeps 2), rule 1")
+		m.wantReason("early", "1-arm", "2nd newest (the rule keeps 2), rule 1")
 
 		platform := m.newImage()
 		m.pushIndex("late", []digest.Digest{m.put("late", platform, "before")}, "1")
 		m.advance(time.Second)
 		m.put("late", platform, "after")
-		m.wantReason("late", "1", "newest (keeps 1), rule 2")
+		m.wantReason("late", "1", "newest (the rule keeps 1), rule 2")
 		m.push("late", "2")
 		m.put("late", platform, "after")
-		m.wantReason("late", "before", "newest (keeps 1), rule 2")
+		m.wantReason("late", "before", "newest (the rule keeps 1), rule 2")
 	})
 }

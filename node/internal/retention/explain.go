@@ -175,7 +175,7 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 	case isBlockedAndNew:
 		text = fmt.Sprintf("blocked, kept beside the newest %d", v.rule.Newest)
 	case isAmongNewest:
-		text = fmt.Sprintf("%snewest (keeps %d)", formatOrdinal(v.rank), v.rule.Newest)
+		text = fmt.Sprintf("%snewest (the rule keeps %d)", formatOrdinal(v.rank), v.rule.Newest)
 	case isRecent:
 		text = "kept until " + v.until.UTC().Format("2006-01-02 15:04 UTC")
 		if v.isPulled {

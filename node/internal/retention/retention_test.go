@@ -116,7 +116,7 @@ func TestChangeOfRules(t *testing.T) {
 		reasons, err := service.ExplainTags("app", m.tags("app"))
 		m.must(err)
 		for tag, want := range map[string]string{
-			"pr-3": "newest (keeps 2), rule 3", "pr-2b": "2nd newest (keeps 2), rule 3", "pr-1": "eligible for deletion, rule 3", "fixed": "immutable", "pinned": "pinned for zone berlin",
+			"pr-3": "newest (the rule keeps 2), rule 3", "pr-2b": "2nd newest (the rule keeps 2), rule 3", "pr-1": "eligible for deletion, rule 3", "fixed": "immutable", "pinned": "pinned for zone berlin",
 			"v1": "kept until 2030-01-15 00:00 UTC, rule 2", signature: "deleted with its image",
 		} {
 			if got := reasons[tag].Reason; got != want {

@@ -26,7 +26,7 @@ retention: [{repositories: ["**"], newest: 2}]
 	r.ok("apply -f mesh.yaml --confirm-deletions 1" + secret)
 	r.ok("get --all"+secret, "newest: 2")
 	r.ok("retention status", "app:pr-1", "Eligible for deletion: 1 of 4 tags")
-	r.ok("tags app", "RETENTION", "2nd newest (keeps 2), rule 1", "immutable", "eligible for deletion")
+	r.ok("tags app", "RETENTION", "2nd newest (the rule keeps 2), rule 1", "immutable", "eligible for deletion")
 	r.no("retention confirm 3"+secret, "not 3")
 	r.ok("retention confirm 1"+secret, "may remove 1 tag")
 }

@@ -65,7 +65,7 @@ func TestEarlierReleasesAreShownWhereverSpaceIsExplained(t *testing.T) {
 	wantReasons(map[string]string{releases[2]: previous, releases[1]: older + "100", releases[0]: older + "100", unreleased: "will be deleted on"})
 	r.ok("inspect pos/till@"+digest.FromString(releases[0]).String(), older+"100")
 
-	r.ok("settings", "keep-releases  100 for sites and 1 for zones, by default")
+	r.ok("settings", "keep-releases  100 for each pin of sites and 1 for each pin of a zone, by default")
 	for _, bad := range []string{"0", "101", "few"} {
 		r.no("settings set keep-releases "+bad, "must be a number from 1 to 100")
 	}

@@ -30,7 +30,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	c.reportPod(site, admin.ContainerUnready)
 	c.awaitOutput("edge show shop-2", "yes; pods: unready")
 	c.expect(commands.ExitFailed, gate+" --percent 50", "complete at 2 of 2", "running at 0 sites, not ready at 1, unknown at 1",
-		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; required: 1")
+		"shop-1: unknown; no mirror agent", "is running at 0 of 2 sites; sites required by --percent: 1")
 
 	c.reportPod(site, admin.ContainerReady)
 	line := gate + " --percent 50 --wait 1m --server http://ci:" + pipelineSecret + "@" + c.addr
@@ -38,7 +38,7 @@ func TestPipelineWaitsForPodsAndOperatorFindsBlockedOnes(t *testing.T) {
 	if asRobot.code != 0 || !strings.Contains(asRobot.stdout, "running at 1 site, unknown at 1") || strings.Contains(asRobot.stdout, "shop-") {
 		t.Errorf("the gate as a robot: %+v, want success with counts and without names", asRobot)
 	}
-	c.expect(commands.ExitFailed, gate, "required: 2")
+	c.expect(commands.ExitFailed, gate, "required by --percent: 2")
 	c.ok("releases", "current; running at 1 site, unknown at 1")
 	c.expect(commands.ExitUsage, gate+" --staged", "cannot be used with")
 	c.expect(commands.ExitUsage, "where pos/till:stable --running", "needs --site")

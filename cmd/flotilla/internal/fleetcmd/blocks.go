@@ -244,7 +244,7 @@ func printBlockResult(out io.Writer, result blockResult) error {
 	if err := result.printChanges(out); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(out, "Kubernetes nodes keep images that they have already pulled, and containerd may pull a mirrored image directly from its upstream.\nflotilla block list shows the sites that have not confirmed the block.")
+	_, err := fmt.Fprintln(out, "The block does not remove the image from Kubernetes nodes, or keep containerd from pulling a mirrored image from its upstream.\nflotilla block list shows the sites that have not confirmed the block.")
 	return err
 }
 

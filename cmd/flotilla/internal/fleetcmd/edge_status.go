@@ -83,7 +83,7 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	if len(s.Report.Incomplete) > 0 {
 		fmt.Fprintln(w)
 		if s.State == admin.EdgeStaged {
-			fmt.Fprintln(w, "These images are downloaded. Only the switch of their tags is outstanding:")
+			fmt.Fprintln(w, "These images are downloaded, but are not served until the site is resumed:")
 		}
 		fmt.Fprintln(w, "INCOMPLETE\tDESIRED DIGEST\tLEFT TO DOWNLOAD\tREASON")
 	}
@@ -119,7 +119,7 @@ func describeEdgeContact(s admin.EdgeStatus) string {
 		return "only through bundles (air-gapped); flotilla bundle inventory prints the report for the centre"
 	}
 	if s.LastContact.IsZero() {
-		return "none since node " + s.Poller + " began trying to reach the centre"
+		return "none yet: node " + s.Poller + " has not reached the centre since it started to try"
 	}
 	how := "stays connected, so changes arrive immediately"
 	if s.Settings.Every > 0 {

@@ -195,7 +195,7 @@ func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin
 
 func pinRemoveCommand() *cobra.Command {
 	var f pinFlags
-	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; use the same --zone or --site and --label, and --repo and --tag or --list, as when it was added", Args: cli.NoArguments}
+	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; select it with the same zone or sites, and the same images, as in pin add", Args: cli.NoArguments}
 	f.addFlags(c)
 	return frame.Remover[admin.PinChange]{
 		Noun: "pin",

@@ -117,7 +117,7 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 			if ready >= required {
 				return found, nil
 			}
-			err = fmt.Errorf("%s is %s at %d of %s; required: %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
+			err = fmt.Errorf("%s is %s at %d of %s; sites required by --percent: %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
 			if a.isOutOfReach(found) {
 				return found, fmt.Errorf("%w; %s", err, explainUnlisted(found))
 			}

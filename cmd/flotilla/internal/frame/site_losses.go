@@ -86,7 +86,7 @@ func PrintSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 // DescribeLeavingTags returns a line for each tag that a site serves beside its list.
 func DescribeLeavingTags(report sitelist.Report) (lines []string) {
 	for _, tag := range report.Leaving {
-		until := "; no longer pinned, but retained while the site is paused, held, disconnected or out of sync"
+		until := "; no longer pinned, but still served until the site is resumed, connected and in sync"
 		if tag.Kept {
 			until = "; no longer pinned, but retained because the site itself pins, syncs or runs it"
 		} else if !tag.Until.IsZero() {

@@ -74,7 +74,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 		rows = append(rows, fmt.Sprintf("keep-deleted   %s (how long flotilla undelete can restore a deleted image)", settings.FormatDuration(s.KeepDeleted)))
 	}
 	if s.KeepReleases > 0 {
-		rows = append(rows, fmt.Sprintf("keep-releases  %s (earlier releases that each pin keeps for rollbacks)", formatKeepReleases(s)))
+		rows = append(rows, fmt.Sprintf("keep-releases  %s (earlier releases that are kept for rollbacks)", formatKeepReleases(s)))
 	}
 
 	_, err := fmt.Fprintln(out, strings.Join(rows, "\n"))
@@ -83,7 +83,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 
 func formatKeepReleases(s admin.ClusterStatus) string {
 	if s.IsKeepReleasesDefault && s.KeepReleases > 1 {
-		return fmt.Sprintf("%d for sites and 1 for zones, by default", s.KeepReleases)
+		return fmt.Sprintf("%d for each pin of sites and 1 for each pin of a zone, by default", s.KeepReleases)
 	}
 	return strconv.Itoa(s.KeepReleases)
 }
