@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -122,6 +123,11 @@ func (s *Service) CheckSurvivorsAreBack(ctx context.Context) error {
 
 	others := slices.DeleteFunc(listIDs(s.cfg.Catalog.Members()), func(id string) bool { return id == s.cfg.ID })
 	silent := peer.Broadcast(ctx, others, nil, answerTimeout, func(ctx context.Context, id string) error {
+		// Copies are placed and counted by gossip, which sees a restart a little later than Raft does.
+		if !slices.ContainsFunc(s.cfg.Peers(), func(p gossip.Peer) bool { return p.ID == id }) {
+			return errors.New("it seems down")
+		}
+
 		var state nodeState
 		if err := s.callMember(ctx, http.MethodGet, id, nil, &state); err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -357,6 +358,8 @@ func TestNodeIsWritableOnlyWithTheOtherSurvivors(t *testing.T) {
 		n.members = n.members[2:]
 		n.status.Leader = "b1"
 	}
+	up := []gossip.Peer{{ID: "b2"}, {ID: "b3"}}
+	nodes["b1"].cfg.Peers = func() []gossip.Peer { return up }
 
 	for _, step := range []struct {
 		what       string
@@ -367,7 +370,8 @@ func TestNodeIsWritableOnlyWithTheOtherSurvivors(t *testing.T) {
 		{"while b3 is silent", nodes["b1"].ExpectRestart, false},
 		{"while b3 has no leader", func() { nodes["b3"].ignores, nodes["b3"].status.Leader = "", "" }, false},
 		{"while b3 has no log", func() { nodes["b3"].status.Leader, nodes["b3"].index = "b1", 0 }, false},
-		{"once b3 is back", func() { nodes["b3"].index = 9 }, true},
+		{"while gossip has not seen b3", func() { nodes["b3"].index, up = 9, up[:1] }, false},
+		{"once b3 is back", func() { up = up[:2] }, true},
 		{"if it is silent later", func() { nodes["b3"].ignores = http.MethodGet }, true},
 	} {
 		step.change()
