@@ -108,6 +108,8 @@
 //  6. query.go: add the reads.
 //  7. Tests: add a row to the table of rules, the operation to model_test.go, and for
 //     a new kind of key a record to backup_rewrite_test.go.
+//  8. levels_stories_test.go: use each new field and rule in a story, and run
+//     testdata/levels/record.sh, which records what the released builds make of it.
 //
 // # Durability
 //
@@ -161,4 +163,5 @@
 //	9  the earlier images of a tag
 //	10 signers that are identities
 //	11 the marks of blobs that are saved in a bucket
+//	12 the faults of saved objects; marks for blobs that only a manifest references
 package state
