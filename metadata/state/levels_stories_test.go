@@ -91,7 +91,9 @@ func listLinkStories() []levelStory {
 			refusedStep{&wire.Link{Repo: "a", Digest: "x"}},
 			refusedStep{&wire.Link{Repo: "a", Digest: sha("x"), Size: -1}},
 			refusedStep{&wire.Unlink{Repo: "a", Digest: "x"}},
-			refusedStep{unlinked("", "x")},
+			pushed(strings.Repeat("r", 255), "x"),
+			unlinked(strings.Repeat("r", 255), "x"),
+			refusedStep{unlinked(strings.Repeat("r", 256), "x")},
 		}},
 		{name: "kinds of links", steps: []any{
 			pushed("a", "permanent"),
@@ -141,6 +143,8 @@ func listLinkStories() []levelStory {
 			placed(imageOf("a", "m", nil)),
 			lost("m", 100),
 			placed(imageOf("a", "m", nil)),
+			lost("m", 100),
+			droppedForGood("a", "m"),
 		}},
 		{name: "optional blobs", steps: []any{
 			imageOf("a", "m", nil),
@@ -252,8 +256,14 @@ func listDeletionStories() []levelStory {
 
 	return []levelStory{
 		{name: "a manifest with many tags", steps: []any{
-			imageOf("a", "m", numberedTags(17)),
-			dropped("a", "m"),
+			imageOf("a", "m", numberedTags(1025)),
+			droppedForGood("a", "m"),
+		}},
+		{name: "expiry of an index", steps: []any{
+			imageOf("a", "older", nil),
+			parent("a", "index", nil, "older", "newer"),
+			imageOf("a", "newer", nil),
+			&wire.Expire{UntaggedBefore: minute(3), Manifests: namesOf("a", "index")},
 		}},
 		{name: "expiry", steps: []any{
 			pushed("a", "x"),
@@ -305,6 +315,11 @@ func listDeletionStories() []levelStory {
 
 func listMeshStories() []levelStory {
 	site := func(c *wire.SiteChange) *wire.Sites { return &wire.Sites{Changes: []*wire.SiteChange{c}} }
+	member := func(change func(*wire.Member)) *wire.Member {
+		op := joined("2", "n2", "k2")
+		op.Level = 100
+		return edited(op, change)
+	}
 	policies := []*wire.Policy{{Replicas: new(int64(2))}}
 	auditOnly := &wire.Command_AuditOnly{AuditOnly: &wire.AuditOnly{}}
 
@@ -323,6 +338,23 @@ func listMeshStories() []levelStory {
 			refusedStep{&wire.Member{Id: "1", Removed: true}},
 			refusedStep{&wire.Recover{Epoch: 3, Keep: []string{"1"}}},
 			&wire.Recover{Epoch: 4, Keep: []string{"1"}},
+		}},
+		{name: "malformed members", steps: []any{
+			member(func(op *wire.Member) { op.Id = strings.Repeat("i", 128) }),
+			refusedStep{member(func(op *wire.Member) { op.Id = strings.Repeat("i", 129) })},
+			refusedStep{member(func(op *wire.Member) { op.Name = "" })},
+			refusedStep{member(func(op *wire.Member) { op.Level = 0 })},
+			refusedStep{member(func(op *wire.Member) { op.Key = op.Key[1:] })},
+			refusedStep{member(func(op *wire.Member) { op.Name = "n1" })},
+			refusedStep{founded(member(func(op *wire.Member) { op.Name = "second founder" }), false)},
+			refusedStep{founded(&wire.Member{Id: "2", Removed: true}, false)},
+			member(func(op *wire.Member) { op.Removed = true }),
+		}},
+		{name: "failure domains", steps: []any{
+			&wire.Standing{Id: "1", Domain: new("rack")},
+			memberStep{id: "2"},
+			&wire.Standing{Id: "2", Draining: new(true)},
+			memberStep{id: "1"},
 		}},
 		{name: "policies", steps: []any{
 			&wire.Policy{UntaggedAfter: 5},
@@ -383,6 +415,8 @@ func listBucketStories() []levelStory {
 			&wire.BucketSave{Id: "2", BeginsIn: testBucket, DropSnapshots: []string{"s1"}, Result: make([]byte, 4096)},
 			refusedStep{&wire.BucketSave{Id: "2", Result: make([]byte, 4097)}},
 			refusedStep{saveStep("1", "x")},
+			&wire.BucketSave{Id: "2", DropSnapshots: []string{strings.Repeat("s", 128)}},
+			refusedStep{&wire.BucketSave{Id: "2", DropSnapshots: []string{strings.Repeat("s", 129)}}},
 			refusedStep{lost("x", 100)},
 			changes(unset(testBucket), setTo(otherBucket, "url")),
 		)},
@@ -427,6 +461,8 @@ func listUpgradeStories() (stories []levelStory) {
 			imageOf("a", "n", []string{"v"}),
 			droppedForGood("a", "small"),
 			imageOf("a", "small", nil),
+			imageOf("b", "m", []string{"deleted"}),
+			droppedForGood("b", "m"),
 			memberStep{id: "2"},
 			refusedStep{memberStep{"3", from}},
 			memberStep{id: "3"},

@@ -1,0 +1,183 @@
+package metadata
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// newClosedCatalog returns the node 0 of members with these levels. A write that passes its checks fails with errClosed.
+func newClosedCatalog(t *testing.T, levels ...uint32) *Catalog {
+	t.Helper()
+	s, err := state.Open(state.Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+
+	founding := &Cluster{ID: "mesh", Epoch: 1, Replicas: 1}
+	var entries []state.Entry
+	for i, level := range levels {
+		cmd := newMemberCommand(Member{ID: fmt.Sprint(i), Name: fmt.Sprintf("node-%02d", len(levels)-i), Key: make([]byte, 32), Level: level}, founding)
+		cmd.Version = 1
+		data, err := proto.Marshal(cmd)
+		must(t, err)
+		entries = append(entries, state.Entry{Index: uint64(i + 1), Term: 1, Data: data})
+		founding = nil
+	}
+	for _, result := range s.ApplyBatch(entries) {
+		if result.Err != nil {
+			t.Fatal(result.Err)
+		}
+	}
+
+	c := &Catalog{cfg: Config{ID: "0"}, state: s, tasks: new(taskGroup)}
+	c.tasks.Close()
+	return c
+}
+
+// A leader of an older version cannot check an operation that it does not know, so the node that sends it must.
+func TestWhatACatalogDoesAtEachLevel(t *testing.T) {
+	t.Parallel()
+	audited := WithAuditor(t.Context(), func(actor string, edits []Edit) (AuditEntry, func()) {
+		return AuditEntry{Account: actor, Operation: edits[0].Key}, func() {}
+	})
+	for level := uint32(1); level <= FeatureLevel; level++ {
+		c := newClosedCatalog(t, level, FeatureLevel)
+		c.cfg.NoVote = true
+		c.cfg.Domain = "rack"
+		c.cfg.Untagged = struct{ UntaggedRules }{}
+
+		update := c.pendingMemberConfigUpdate()
+		cmd := &wire.Command{Actor: "ann", Op: &wire.Command_Settings{Settings: &wire.Settings{Changes: []*wire.Setting{{Key: "key"}}}}}
+		onCommit, err := c.attachAuditEntry(audited, cmd)
+		if onCommit == nil || err != nil {
+			t.Errorf("at level %d a change is audited: %t, %v; want it audited at every level", level, onCommit != nil, err)
+		}
+
+		for what, row := range map[string]struct {
+			got  bool
+			from uint32
+		}{
+			"updates its member":      {update != nil && update.Id == "0", state.LevelOptional},
+			"gives up its vote":       {update.GetNoVote(), state.LevelOptional},
+			"names its domain":        {update.GetDomain() == "rack", state.LevelZones},
+			"records kinds of links":  {c.RecordsLinkKinds(), state.LevelZones},
+			"follows retention rules": {c.hasUntaggedRules(), state.LevelZones},
+			"attaches an audit entry": {cmd.Audit.GetAccount() == "ann" && cmd.Audit.GetOperation() == "key", state.LevelLifecycle},
+			"appends an audit entry":  {c.AppendAuditEntry(t.Context(), AuditEntry{}) != nil, state.LevelLifecycle},
+			"counts its failure":      {c.auditFailures.Load() == 1, state.LevelLifecycle},
+			"sends pulls to a leader": {errors.Is(c.RecordPulls(t.Context(), nil, true), errClosed), state.LevelLifecycle},
+		} {
+			if want := level >= row.from; row.got != want {
+				t.Errorf("at level %d the node %s: %t, want %t", level, what, row.got, want)
+			}
+		}
+	}
+}
+
+func TestAMemberUpdatesOnlyWhatDiffersFromItsRecord(t *testing.T) {
+	t.Parallel()
+	c := newClosedCatalog(t, FeatureLevel)
+	for name, row := range map[string]struct {
+		cfg  Config
+		want *wire.Standing
+	}{
+		"nothing":    {Config{ID: "0"}, nil},
+		"its vote":   {Config{ID: "0", NoVote: true}, &wire.Standing{Id: "0", NoVote: new(true)}},
+		"its domain": {Config{ID: "0", Domain: "rack"}, &wire.Standing{Id: "0", Domain: new("rack")}},
+		"no member":  {Config{ID: "stranger", NoVote: true}, nil},
+	} {
+		c.cfg = row.cfg
+		if got := c.pendingMemberConfigUpdate(); !proto.Equal(got, row.want) {
+			t.Errorf("%s: the update is %v, want %v", name, got, row.want)
+		}
+	}
+	if c.hasUntaggedRules() {
+		t.Error("a catalog without retention rules follows some, want none")
+	}
+}
+
+func TestOnlyAnEditThatItsAuditorTakesIsAudited(t *testing.T) {
+	t.Parallel()
+	c := newClosedCatalog(t, FeatureLevel)
+	with := func(onCommit func()) context.Context {
+		return WithAuditor(t.Context(), func(string, []Edit) (AuditEntry, func()) { return AuditEntry{Operation: "edit"}, onCommit })
+	}
+	edit := &wire.Command_Settings{Settings: &wire.Settings{Changes: []*wire.Setting{{Key: "key"}}}}
+	for name, row := range map[string]struct {
+		ctx context.Context
+		cmd *wire.Command
+	}{
+		"no auditor":  {t.Context(), &wire.Command{Op: edit}},
+		"it declines": {with(nil), &wire.Command{Op: edit}},
+		"no edit":     {with(func() {}), &wire.Command{Op: &wire.Command_Link{}}},
+	} {
+		if onCommit, err := c.attachAuditEntry(row.ctx, row.cmd); onCommit != nil || row.cmd.Audit != nil || err != nil {
+			t.Errorf("%s: the command has the entry %v, %v; want none", name, row.cmd.Audit, err)
+		}
+	}
+}
+
+func TestARefusalNamesTheFirstMembersToUpgrade(t *testing.T) {
+	t.Parallel()
+	pulls := &wire.Command{Op: &wire.Command_Pulls{}}
+	if err := newClosedCatalog(t).checkFeatureLevel(pulls); err != nil {
+		t.Errorf("a node without members refuses a command with %v, want it left to the leader", err)
+	}
+
+	for _, older := range []int{maxNamedMembers, maxNamedMembers + 1} {
+		var levels []uint32
+		for range older {
+			levels = append(levels, state.LevelLifecycle-1)
+		}
+
+		// The last member, node-01, has the level.
+		err := newClosedCatalog(t, append(levels, state.LevelLifecycle)...).checkFeatureLevel(pulls)
+
+		text := fmt.Sprint(err)
+		isNamed := strings.Count(text, "node-") == maxNamedMembers && strings.Contains(text, "node-02") && !strings.Contains(text, "node-01")
+		if !errors.Is(err, oci.ErrUnsupported) || !isNamed {
+			t.Errorf("with %d older members the check gives %v, want ErrUnsupported with the first %d of them", older, err, maxNamedMembers)
+		}
+	}
+}
+
+func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		backup, mesh uint32
+		want         error
+	}{
+		{1, 1, nil},
+		{1, state.LevelHealing, oci.ErrDenied},
+		{state.LevelHealing, FeatureLevel, nil},
+		{FeatureLevel, FeatureLevel, nil},
+		{FeatureLevel, FeatureLevel - 1, oci.ErrDenied},
+	} {
+		s := newClosedCatalog(t, row.backup).state
+		dir := filepath.Join(t.TempDir(), "checkpoint")
+		must(t, s.MakeCheckpoint(dir, 0))
+		checkpoint, err := s.OpenCheckpoint(dir)
+		must(t, err)
+		stream, err := checkpoint.Stream()
+		must(t, err)
+		backup, err := io.ReadAll(stream)
+		must(t, errors.Join(err, stream.Close(), checkpoint.Close()))
+
+		file := backupFile{path: filepath.Join(t.TempDir(), "backup")}
+		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, row.want) {
+			t.Errorf("a backup of level %d in a mesh of level %d gives %v, want %v", row.backup, row.mesh, err, row.want)
+		}
+	}
+}
