@@ -1,0 +1,274 @@
+package offer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+)
+
+// evaluate returns the result of the script's pin, compiled by compile.
+func (c *centre) evaluate(ctx context.Context, compile func(admin.SitePin) (Pin, error)) (result *Result, _ error) {
+	err := c.catalog.ViewTags(func(view *metadata.TagView) error {
+		pin, pinErr := compile(c.pin)
+		blocked, blockErr := c.blocks.FindImages(view)
+		c.must(cmp.Or(pinErr, blockErr))
+
+		results, err := Evaluate(ctx, view, blocked, "", []Pin{pin})
+		result = results[0]
+		return err
+	})
+	return result, err
+}
+
+func TestAListOfOneBundleHasNoEarlierVersions(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods"})
+		c.play("a:1 [a:1] a:2 [a:2,a:absent] !a2")
+
+		got, err := c.evaluate(c.Context(), CompileAdHoc)
+
+		c.must(err)
+		if len(got.Repos[0].Fallback) > 0 || c.abbreviate(got.Absent...) != "a:absent" {
+			c.Errorf("the fallback is %v, and absent are %v; want none and a:absent", got.Repos[0].Fallback, got.Absent)
+		}
+	})
+}
+
+func TestACancelledEvaluationIsNoResult(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{})
+		c.play("a:1")
+		ctx, cancel := context.WithCancel(c.Context())
+		cancel()
+
+		if _, err := c.evaluate(ctx, Compile); !errors.Is(err, context.Canceled) {
+			c.Errorf("the evaluation gives %v, want it cancelled", err)
+		}
+	})
+}
+
+func TestTagsNamedAfterDigestsDisplaceNoRelease(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		for _, together := range []bool{false, true} {
+			c.begin(admin.SitePin{Newest: 1, Together: together})
+			c.play("a:1 a:2 a@3 a@4 a@5 a@6 a@7")
+			signatureOf := func(d digest.Digest) string { return oci.ReferrersTag(d) + ".sig" }
+			tags := []struct {
+				tag, image string
+				isOffered  bool
+			}{
+				{oci.ReferrersTag(c.images["a3"]), "a3", false},
+				{oci.ReferrersTag(c.images["a4"]), "a4", true},
+				{signatureOf(digest.FromString("elsewhere")), "a5", true},
+				{signatureOf(digest.FromString("also elsewhere")), "a6", true},
+				{signatureOf(c.images["a1"]), "a7", false},
+			}
+			want := []string{"a:2"}
+			for _, t := range tags {
+				c.elapsed.Add(int64(time.Second))
+				c.must(c.catalog.SetTags(c.Context(), []metadata.TagTarget{{Repo: c.getRepo("a"), Tag: t.tag, Digest: c.images[t.image]}}))
+				if t.isOffered {
+					want = append(want, "a:"+t.tag)
+				}
+			}
+
+			if got := c.readOffer(); got != c.abbreviate(want...) {
+				c.Errorf("with --together=%t the offer is %q, want %q", together, got, want)
+			}
+		}
+	})
+}
+
+func TestOnlyTheNumberOfAVersionRanksIt(t *testing.T) {
+	checkOffers(t, admin.SitePin{Newest: 1}, map[string]offerCase{
+		"a prefix":         {"a:v1.0 a:2.0", "a:2.0", "a2.0 ~av1.0"},
+		"a higher suffix":  {"a:1.0-y a:1.0-x", "a:1.0-x", "a1.0-x ~a1.0-y"},
+		"a higher version": {"a:v2.0-x a:1.0", "a:1.0 a:v2.0-x", "a1.0 av2.0-x"},
+	})
+}
+
+func TestOnlyAGroupRetiresATag(t *testing.T) {
+	checkOffers(t, admin.SitePin{Tag: "s"}, map[string]offerCase{
+		"a recall beside it": {"a:s@1 9h a:s@2 n:s@1 !n1 a:s@1<n1", "a:s n:s/blocked", "a1 n1"},
+	})
+}
+
+func TestWhichVersionOfAListReturns(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		for name, row := range map[string]struct{ script, want string }{
+			"one that was taken back, beside its moving tag": {
+				"a:s@1 b:1 [a:s,b:1] 9h a:s@2 b:2 [a:s,b:2] 9h a:s@3 [a:s,b:1] !a3 a:s@2<a3", "+b:2 a:s b:1",
+			},
+			"none, if the earlier ones are bad": {"a:1 [a:1] a:2 [a:2] !a1 !a2", "a:2/blocked"},
+		} {
+			c.begin(admin.SitePin{List: "pods", Together: true})
+			c.play(row.script)
+
+			if got := c.readOffer(); got != row.want {
+				c.Errorf("%s: the offer is %q, want %q", name, got, row.want)
+			}
+		}
+	})
+}
+
+func TestAVersionThatHasLostItsPlatformIsTheLastResort(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Platforms: []string{"linux/arm64"}})
+		for _, version := range []string{"0", "1", "2", "3"} {
+			c.pushIndex("a:"+version, "ax"+version, "arm64")
+			c.play("[a:" + version + "]")
+		}
+
+		for _, step := range []struct{ script, want string }{{"-a@x1 !a2 !a3", "+a:0"}, {"!a0", "+a:1"}} {
+			c.play(step.script)
+			if got, want := c.readOffer(), step.want+" a:3/replaced"; got != want {
+				c.Errorf("after %q the offer is %q, want %q", step.script, got, want)
+			}
+		}
+	})
+}
+
+func TestHowAPinProtectsItsTags(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		bases := map[string]bool{}
+		for _, row := range []struct {
+			pin                       admin.SitePin
+			namesTags, matches, lists bool
+		}{
+			{pin: admin.SitePin{}, matches: true},
+			{pin: admin.SitePin{Tag: "*"}, matches: true},
+			{pin: admin.SitePin{Tag: "1", Together: true}, namesTags: true, matches: true},
+			{pin: admin.SitePin{Tag: "2"}, namesTags: true},
+			{pin: admin.SitePin{Newest: 1}, namesTags: true, matches: true},
+			{pin: admin.SitePin{List: "pods"}, namesTags: true, matches: true},
+			{pin: admin.SitePin{List: "group", Together: true, Platforms: []string{"linux/arm64"}}, namesTags: true, matches: true, lists: true},
+		} {
+			c.begin(row.pin)
+			c.play("a:1")
+			if row.pin.List != "" {
+				c.play("[a:1]")
+			}
+
+			protection := c.loadProtection()
+			forRecalls, err := LoadForRecalls(api.Settings(c.catalog), c.blocks)
+
+			c.must(err)
+			if len(protection.Pins) != 1 || len(protection.SitePins) != 1 || len(protection.Basis) == 0 {
+				c.Fatalf("%+v gives %+v, want one pin of each kind and a basis", row.pin, protection)
+			}
+			if pin := protection.Pins[0]; !pin.IsForSites || pin.NamesTags != row.namesTags || !strings.Contains(pin.Holder, "*") {
+				c.Errorf("%+v gives %+v, want a pin for the sites * that names tags: %t", row.pin, pin, row.namesTags)
+			}
+			pin := protection.SitePins[0]
+			matches := pin.MatchesTag(recall.Tag{Repo: c.getRepo("a"), Name: "1"})
+			if pin.Sites != "*" || pin.IsTogether != row.pin.Together || len(pin.Platforms) != len(row.pin.Platforms) || matches != row.matches {
+				c.Errorf("%+v gives recalls %+v, which matches a:1: %t; want its fields, and %t", row.pin, pin, matches, row.matches)
+			}
+			if lists := forRecalls[0].FindListReturn != nil; lists != row.lists {
+				c.Errorf("%+v takes moving tags back with its list: %t, want %t", row.pin, lists, row.lists)
+			}
+
+			// Retention waits anew when a line of the basis goes, so no two pins may share one.
+			basis := strings.Join(protection.Basis, "\n")
+			if bases[basis] {
+				c.Errorf("%+v has the basis %q of an earlier pin, want its own", row.pin, basis)
+			}
+			bases[basis] = true
+		}
+	})
+}
+
+func TestEarlierTagsAreThoseThatOnlyARecallNeeds(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		for name, row := range map[string]struct {
+			pin                       admin.SitePin
+			script, selected, earlier string
+		}{
+			"newest":           {admin.SitePin{Newest: 1}, "a:1 a:2 a:3", "3", "2"},
+			"newest, a block":  {admin.SitePin{Newest: 1}, "a:1 a:2 a:3 !a3", "2 3", "1"},
+			"a pattern":        {admin.SitePin{Newest: 1, Tag: "v*"}, "a:v1 a:2 a:v3", "", "v1"},
+			"a moving tag":     {admin.SitePin{Tag: "2"}, "a:1 a:2", "2", ""},
+			"a group's list":   {admin.SitePin{List: "pods", Together: true}, "a:1 a:3 b:5 [a:1,a:3,b:5] a:2 b:6 [a:2,a:3,b:6]", "2 3", "1"},
+			"a tag and digest": {admin.SitePin{List: "pods"}, "a:s@1 [a:s@1] a:2 [a:2]", "2", "a1 s"},
+			"only a digest":    {admin.SitePin{List: "pods"}, "a@1 [a@1] a:2 [a:2]", "2", "a1"},
+		} {
+			c.begin(row.pin)
+			c.play(row.script)
+			pin := c.loadProtection().Pins[0]
+			compiled, err := Compile(c.pin)
+			c.must(err)
+
+			c.must(c.catalog.ViewTags(func(view *metadata.TagView) error {
+				filters := make([]func(string) bool, 1, 2)
+				filters[0], err = pin.SelectTags(view, c.getRepo("a"))
+				c.must(err)
+				if !compiled.NamesImages() {
+					exported, err := compiled.SelectTags(view, c.getRepo("a"), c.blocks)
+					c.must(err)
+					filters = append(filters, exported)
+				}
+				for _, selects := range filters {
+					selected := slices.DeleteFunc([]string{"1", "2", "3"}, func(tag string) bool { return !selects(tag) })
+					if got := strings.Join(selected, " "); got != row.selected {
+						c.Errorf("%s: selected are %q, want %q", name, got, row.selected)
+					}
+				}
+
+				earlier, err := pin.ListEarlierTags(view, c.getRepo("a"), 1)
+				names := sortedSet(slices.Collect(maps.Keys(earlier)))
+				if i := slices.Index(names, c.images["a1"].String()); i >= 0 {
+					names[i] = "a1"
+				}
+				if got := sortedSet(names); !slices.Equal(got, strings.Fields(row.earlier)) {
+					c.Errorf("%s: the earlier tags are %q, want %q", name, got, row.earlier)
+				}
+				return err
+			}))
+		}
+	})
+}
+
+func TestVersionsAreStoredOnlyForAListAndFromTheirLevel(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		for name, row := range map[string]struct {
+			pin       admin.SitePin
+			isReplace bool
+			level     uint32
+			want      int // stored times
+		}{
+			"a replaced list":           {admin.SitePin{List: "pods"}, true, metadata.LevelRecall, 2},
+			"beside an older member":    {admin.SitePin{List: "pods"}, true, metadata.LevelRecall - 1, 0},
+			"the first list":            {admin.SitePin{List: "pods"}, false, metadata.LevelRecall, 0},
+			"the first list of a group": {admin.SitePin{List: "pods", Together: true}, false, metadata.LevelRecall, 1},
+		} {
+			c.begin(row.pin)
+			if row.isReplace {
+				c.play("[a:1]")
+			}
+			c.pin.Names = admin.NameList(c.parseName("a:2").String() + "\n")
+
+			c.updateSettings(func(p *settings.Plan) error {
+				return cmp.Or(StageVersions(p, c.pin, row.level, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+			})
+
+			versions, err := readRow(versionTable(), api.Settings(c.catalog), RowID(c.pin))
+			if len(versions.Applied) != row.want || err != nil {
+				c.Errorf("%s: the stored versions are %+v, %v; want %d times", name, versions, err, row.want)
+			}
+		}
+	})
+}
