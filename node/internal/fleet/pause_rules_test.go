@@ -3,11 +3,13 @@ package fleet
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -91,4 +93,43 @@ func TestOnlyAReportOnAPausedListConfirmsAPause(t *testing.T) {
 			t.Errorf("%s: the pause is %q, staged: %t; want %q and %t", name, got, v.isStaged(), row.want, row.isStaged)
 		}
 	}
+}
+
+func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
+		m.pin(admin.SitePin{Site: "*", Repo: "pos/till"})
+		m.addSite("shop", "**").report(0, sitelist.Report{Version: "v0.10.0"})
+		m.addSite("outdated", "**").report(0, sitelist.Report{Version: "v0.9.0"})
+
+		for _, step := range []struct {
+			site            string
+			holds, isDryRun bool
+			warnsOf         string
+		}{
+			{"shop", true, true, ""},
+			{"shop", false, false, "pos/"},
+			{"outdated", false, false, "pos/"},
+			{"outdated", true, true, "outdated"},
+			{"outdated", true, false, "outdated"},
+			{"outdated", false, false, "outdated"},
+		} {
+			ctx := oci.WithDryRun(t.Context(), step.isDryRun)
+
+			done, err := m.nodes[0].PauseSites(ctx, "root", admin.SiteSelector{Site: step.site}, step.holds)
+
+			m.must(err)
+			text := strings.Join(done.Warnings, "")
+			if len(done.Warnings) != min(len(step.warnsOf), 1) || !strings.Contains(text, step.warnsOf) {
+				t.Errorf("the pause %+v gives the warnings %q, want only one that names %q, if any", step, done.Warnings, step.warnsOf)
+			}
+			s, err := m.nodes[0].findSite(step.site)
+			m.must(err)
+			if !step.isDryRun && !s.Settings.IsPaused() {
+				t.Errorf("after the pause %+v the settings are %+v, want them paused", step, s.Settings)
+			}
+		}
+	})
 }

@@ -411,3 +411,53 @@ func TestEachRunningProblemHasItsOwnWarning(t *testing.T) {
 		}
 	})
 }
+
+func TestAPlatformOfTwoBlockedIndexesCountsForBoth(t *testing.T) {
+	t.Parallel()
+	shared := []digest.Digest{digest.FromString("platform")}
+	finder := newBlockFinder([]sitelist.Block{{Digest: digest.FromString("a"), Parts: shared}, {Digest: digest.FromString("b"), Parts: shared}})
+	v := newRunningView("shop", sitelist.Runs{Blocked: runIDsOf("platform")})
+
+	// The site lacks the newest block, and this node has only its summary.
+	v.directives = "new"
+	v.known.Report.Runs = nil
+
+	if got := finder.findRunning(&v); !slices.Equal(got, []int{0, 1}) {
+		t.Errorf("the running blocks are %v, want both", got)
+	}
+}
+
+func TestAnOlderSiteRunsABlockedImageByItsListOfUse(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		use := sitelist.Use{Images: []sitelist.UsedImage{{Repo: "app", Digest: digest.FromString("test-block/a"), Running: true}}}
+		m.addSite("shop", "**").report(0, sitelist.Report{Use: use.Limit(sitelist.MaxUseBytes)})
+		m.setTestBlock("a", []byte("bad"))
+		_, err := m.nodes[0].syncEvaluation(t.Context())
+		m.must(err)
+
+		if got := m.nodes[0].CountRunningBlocked(); got != 1 {
+			t.Errorf("%d sites run a blocked image, want 1", got)
+		}
+	})
+}
+
+func TestAnUnstoredImageInAnOlderSummaryAgesFromItsReport(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		n := m.nodes[0]
+		m.addSite("shop", "**").report(0, sitelist.Report{Running: sitelist.RunningSummary{Images: 1}})
+		n.contactsMu.Lock()
+		n.contacts["shop"].UnstoredSince = time.Time{}
+		n.contactsMu.Unlock()
+
+		before := n.CountRunningUnstored()
+		m.skew.Add(int64(unstoredDelayIntervals * n.cfg.SummaryInterval))
+
+		if after := n.CountRunningUnstored(); before != 0 || after != 1 {
+			t.Errorf("%d sites count before the delay and %d after it, want 0 and 1", before, after)
+		}
+	})
+}

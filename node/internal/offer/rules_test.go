@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
@@ -174,7 +176,8 @@ func TestHowAPinProtectsItsTags(t *testing.T) {
 				c.Errorf("%+v gives %+v, want a pin for the sites * that names tags: %t", row.pin, pin, row.namesTags)
 			}
 			pin := protection.SitePins[0]
-			matches := pin.MatchesTag(recall.Tag{Repo: c.getRepo("a"), Name: "1"})
+			tag := recall.Tag{Repo: c.getRepo("a"), Name: "1"}
+			matches := pin.MatchesTag(tag) && pin.OffersImage(tag, c.images["a1"])
 			if pin.Sites != "*" || pin.IsTogether != row.pin.Together || len(pin.Platforms) != len(row.pin.Platforms) || matches != row.matches {
 				c.Errorf("%+v gives recalls %+v, which matches a:1: %t; want its fields, and %t", row.pin, pin, matches, row.matches)
 			}
@@ -269,6 +272,193 @@ func TestVersionsAreStoredOnlyForAListAndFromTheirLevel(t *testing.T) {
 			if len(versions.Applied) != row.want || err != nil {
 				c.Errorf("%s: the stored versions are %+v, %v; want %d times", name, versions, err, row.want)
 			}
+		}
+	})
+}
+
+func TestTheHighestVersionStaysBesideTheNewestTags(t *testing.T) {
+	t.Parallel()
+	for newestFirst, want := range map[string]string{
+		"2.0 1.0 1.5":    "2.0 1.0",
+		"v1.1 v1.0 v2.0": "v1.1 v1.0 v2.0",
+	} {
+		var tags []metadata.TagDetails
+		for i, name := range strings.Fields(newestFirst) {
+			tags = append(tags, metadata.TagDetails{Name: name, Set: time.Unix(int64(100-i), 0)})
+		}
+
+		var names []string
+		for _, tag := range keepNewest(tags, 2) {
+			names = append(names, tag.Name)
+		}
+
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("--newest 2 keeps %q of %q, want %q", got, newestFirst, want)
+		}
+	}
+}
+
+func TestAPinBeyondItsLimitOffersNothing(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{Together: true})
+		c.play("a:1 b@1 c:1")
+		var targets []metadata.TagTarget
+		for i := range sitelist.MaxGroupSize {
+			targets = append(targets, metadata.TagTarget{Repo: c.getRepo("b"), Tag: fmt.Sprint(i), Digest: c.images["b1"]})
+		}
+		c.must(c.catalog.SetTags(c.Context(), targets))
+
+		got, err := c.evaluate(c.Context(), Compile)
+
+		if got.Err == nil || got.Repos != nil || err != nil {
+			c.Errorf("the result has %d repositories and the error %v (%v), want none and an error", len(got.Repos), got.Err, err)
+		}
+	})
+}
+
+func TestOnlyWhatAPinSelectsBelongsToItsReleases(t *testing.T) {
+	const three, returned = "a:1v b:5v 9h a:2v b:6v b:x 9h a:3v b:7v !a3v ", "+a:2v +b:6v a:3v/replaced b:7v"
+	runAtCentre(t, func(c *centre) {
+		for name, row := range map[string]struct{ script, want string }{
+			"another tag":               {three, returned},
+			"another tag is deleted":    {three + "-b@x", returned},
+			"a repository has left":     {"c:1v c@2 " + three + "-c@1v", returned},
+			"a block outside the pin":   {"a:0v w:0v 9h a:1v w:1v 9h a:2v w:2v !w2v !a0v", "a:2v"},
+			"an orphan without any tag": {"b:x b@2 !b2 a:1v", "a:1v"},
+		} {
+			c.begin(admin.SitePin{Tag: "*v", Newest: 1, Together: true})
+			c.play(row.script)
+
+			if got := c.readOffer(); got != row.want {
+				c.Errorf("%s: the offer is %q, want %q", name, got, row.want)
+			}
+		}
+	})
+}
+
+// A bundle for patterns brings such a block. It does not say for which repository it was added.
+func TestABlockThatHoldsInOneRepositoryRecallsThere(t *testing.T) {
+	const three = "a:0 b:4 9h a:1 b:5 9h a:2 b:6 9h a:3 b:7"
+	list, newest := admin.SitePin{List: "pods", Together: true}, admin.SitePin{Newest: 1, Together: true}
+	runAtCentre(t, func(c *centre) {
+		for name, row := range map[string]struct {
+			pin                         admin.SitePin
+			before, blocked, then, want string
+		}{
+			"a deleted digest":  {list, "a@1 [a@1] a@2 [a@2]", "a2", "-a@2", "+a@1"},
+			"a moving tag":      {list, "a:s@1 b:1 [a:s,b:1] 9h a:s@2 b:2 [a:s,b:2] 9h", "a2", "a:s@1<a2", "+b:1 a:s b:2"},
+			"a version":         {newest, three, "a3", "", "+a:2 +b:6 a:3/replaced b:7"},
+			"a deleted version": {newest, three + " !a0", "a3", "-a@3", "+b:6 a:2 b:7"},
+		} {
+			c.begin(row.pin)
+			c.play(row.before)
+			b := c.newBlock(row.blocked)
+			b.OnlyIn = []string{b.Repository}
+			b.Repository = ""
+			c.blocks = c.blocks.With(b)
+			c.play(row.then)
+
+			if got := c.readOffer(); got != row.want {
+				c.Errorf("%s: the offer is %q, want %q", name, got, row.want)
+			}
+		}
+	})
+}
+
+func TestAVersionThatWasTakenBackCostsNoRecall(t *testing.T) {
+	checkOffers(t, admin.SitePin{List: "pods"}, map[string]offerCase{
+		"the one before it stays": {"a:1 [a:1] a:2 [a:2] a:3 [a:3] [a:2]", "a:2", "a2 ~a1 ~a3"},
+	})
+}
+
+func TestOnlyTheImagesThatReturnNeedThePinsPlatform(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Together: true, Platforms: []string{"linux/arm64"}})
+		c.pushIndex("b:1", "bx1", "amd64")
+		c.pushIndex("a:0", "ax0", "arm64")
+		c.pushIndex("a:2", "ax2", "amd64")
+		c.pushIndex("a:3", "ax3", "arm64")
+		const child = `{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":%q}}`
+		c.push("a:1", fmt.Sprintf(child, oci.TypeImage, c.images["ax0"], "arm64"), fmt.Sprintf(child, oci.TypeImage, c.images["ax2"], "amd64"))
+
+		c.play("[a:0,b:1] [a:1,b:1] [a:2,b:1] [a:3,b:1] !a3")
+
+		if got, want := c.readOffer(), "+a:1 a:3/replaced b:1"; got != want {
+			c.Errorf("the offer is %q, want %q", got, want)
+		}
+	})
+}
+
+// Members compare their results, so the order of a map must not show.
+func TestEachListReturnsToItsOwnVersionInAFixedOrder(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "first"})
+		c.play("a:1 a:2 a:3 a:4 a:5 a:6 a:9 !a9 [a:1,a:2,a:3] [a:9]")
+		first := c.pin
+		c.pin.List = "second"
+		c.play("[a:4,a:5,a:6] [a:9]")
+
+		for want, pin := range map[string]admin.SitePin{"123": first, "456": c.pin} {
+			c.pin = pin
+			for range 20 {
+				result, err := c.evaluate(c.Context(), Compile)
+				c.must(err)
+
+				got := ""
+				for _, image := range result.Repos[0].Fallback {
+					got += image.Tag
+				}
+				if got != want {
+					c.Fatalf("the list %s returns to the tags %q, want %q", pin.List, got, want)
+				}
+			}
+		}
+		if basis := c.loadProtection().Basis; len(sortedSet(basis)) != len(basis) {
+			c.Errorf("two lists with the same image have the basis %q, want lines of their own", basis)
+		}
+	})
+}
+
+func TestANarrowedPinHasAnotherBasis(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{Newest: 2})
+		before := c.loadProtection().Basis
+
+		c.pin.Newest = 1
+		c.storePin()
+
+		if after := c.loadProtection().Basis; slices.Equal(after, before) {
+			c.Errorf("the basis is still %q, want another, so that retention waits anew", after)
+		}
+	})
+}
+
+func TestAListKeepsItsTimeUntilItIsReplacedOrLacksRoom(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Together: true})
+		c.play("[a:1]")
+		applied := c.now()
+		c.play("9h [a:1] [a:2]")
+		versions, _, err := readVersions(api.Settings(c.catalog), c.pin)
+		if versions.Count != 1 || versions.Applied[1].After(applied) || versions.Applied[1].IsZero() || err != nil {
+			c.Errorf("the versions are %+v, %v; want one earlier one from %v", versions, err, applied)
+		}
+
+		// The rest of the transaction leaves no room, and the stored versions would belong to another list.
+		c.pin.Names = admin.NameList(c.parseName("a:3").String() + "\n")
+		result, err := settings.Update(c.Context(), api.Settings(c.catalog), "", func(p *settings.Plan) error {
+			err := cmp.Or(StageVersions(p, c.pin, metadata.LevelRecall, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+			filler := settings.Table[string]{Prefix: "filler/", Max: 16}
+			for i := range filler.Max {
+				err = cmp.Or(err, filler.Put(p, fmt.Sprint(i), strings.Repeat("x", maxChangeBytes/filler.Max)))
+			}
+			return err
+		})
+		c.must(err)
+
+		rows, err := versionTable().Rows(api.Settings(c.catalog))
+		if len(rows) > 0 || len(result.Warnings) != 1 || err != nil {
+			c.Errorf("without room the versions are %+v, %v, with the warnings %q; want none and one warning", rows, err, result.Warnings)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package release
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
@@ -76,6 +78,7 @@ func TestARecallNamesTheCompanionsThatRangesStillSelect(t *testing.T) {
 			"one is blocked already": {releases + "b2=blocked", "*", "a2", 5, "c:2"},
 			"all are":                {releases + "b2=blocked c2=blocked", "*", "a2", 5, ""},
 			"a release of its own":   {releases, "*", "a3", 5, ""},
+			"its only companion":     {"a1:1+b1:1 1ms a2:2+b2:2", "*", "a2", 1, "b:2"},
 			"no --newest":            {releases, "*", "a2", 0, ""},
 			"a pin without releases": {"a2:x", "a", "a2", 5, ""},
 		} {
@@ -97,7 +100,18 @@ func TestARecallNamesTheCompanionsThatRangesStillSelect(t *testing.T) {
 				return err
 			}))
 			slices.Reverse(companions)
-			l.must(l.warnOfTagsInRanges(l.Context(), change, slices.Concat(companions, companions)))
+			if len(companions) > 1 {
+				companions = append(companions, companions[0]) // as from a second pin
+			}
+			l.InspectImages = func(ctx context.Context, images []api.ImageID) (map[api.ImageID]string, error) {
+				for _, image := range images {
+					if want := l.folder + l.images[image.Digest][:1]; image.Repository != want {
+						l.Errorf("%s: %+v is inspected, want it in %s", name, image, want)
+					}
+				}
+				return l.inspectImages(ctx, images)
+			}
+			l.must(l.warnOfTagsInRanges(l.Context(), change, companions))
 
 			got := strings.Join(regexp.MustCompile(`\b[a-c]:\d`).FindAllString(fmt.Sprint(change.Warnings), -1), " ")
 			if got != row.want || (len(change.Warnings) == 0) != (row.want == "") {

@@ -1,0 +1,359 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+func TestWhatASwitchKeepsAndDrops(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(100, 0).UTC()
+	for name, row := range map[string]struct {
+		tag, wanted, previous, dropped string
+		wasServed                      bool
+	}{
+		"the first image":               {tag: "a:v=,previous=0", wanted: "2", previous: "0"},
+		"the same image":                {tag: "a:v=2,previous=1", wanted: "3", previous: "1"},
+		"the next image":                {tag: "a:v=1,previous=0", wanted: "2", previous: "1", dropped: "0", wasServed: true},
+		"a rollback":                    {tag: "a:v=3,previous=2", wanted: "2", previous: "3"},
+		"a signature":                   {tag: "a:sig=3", wanted: "2", dropped: "3"},
+		"a tag of its own digest":       {tag: "a:sig=1", wanted: "2", previous: "1"},
+		"a release after a blocked one": {tag: "a:v=bad,previous=1", wanted: "2", previous: "1", dropped: "bad", wasServed: true},
+		"a recall":                      {tag: "a:v=bad,previous=2", wanted: "2", dropped: "bad", wasServed: true},
+	} {
+		l := newSiteState(row.tag, "").ledger
+		image, _ := parseEntry(row.tag)
+		tag := l.Tags[image.Name().String()]
+		tag.Wanted = digestOf(row.wanted)
+		tag.Ready.Digest = tag.Wanted
+		want := ownedTag{Scope: stateScope, Current: version{Digest: digestOf("2")}, Previous: version{Digest: digestOf(row.previous)}}
+		if row.wanted != "2" {
+			want.Wanted = tag.Wanted
+			want.Ready = tag.Ready
+		}
+		var wantDropped []droppedImage
+		if row.dropped != "" {
+			wantDropped = []droppedImage{{imageRef: imageRef{"a", digestOf(row.dropped)}, Since: now, WasServed: row.wasServed}}
+		}
+
+		l.setCurrent(image.Name(), want.Current, now)
+		l.setCurrent(parseName("forgotten:v"), want.Current, now)
+
+		if *tag != want || !slices.Equal(l.Dropped, wantDropped) {
+			t.Errorf("%s: the tag is %+v, and dropped are %+v; want %+v and %+v", name, *tag, l.Dropped, want, wantDropped)
+		}
+	}
+}
+
+func TestTheLedgerKeepsOneRecordOfEachImageThatItStillHas(t *testing.T) {
+	t.Parallel()
+	ref := func(content string) imageRef { return imageRef{"a", digestOf(content)} }
+	droppedAt := func(content string, second int64) droppedImage {
+		return droppedImage{imageRef: ref(content), Since: time.Unix(second, 0)}
+	}
+	l := newSiteState("a:v=2,previous=1", "").ledger
+	l.Dropped = []droppedImage{droppedAt("x", 1), droppedAt("1", 2), droppedAt("y", 3), droppedAt("x", 4)}
+	l.Deleted = []imageRef{ref("gone"), ref("1"), ref("x")}
+	l.Broken = slices.Clone(l.Deleted)
+
+	l.compactDropped()
+
+	wantDropped, want := []droppedImage{droppedAt("y", 3), droppedAt("x", 4)}, []imageRef{ref("1"), ref("x")}
+	if !slices.Equal(l.Dropped, wantDropped) || !slices.Equal(l.Deleted, want) || !slices.Equal(l.Broken, want) {
+		t.Errorf("dropped are %v, deleted %v, broken %v; want %v, and twice %v", l.Dropped, l.Deleted, l.Broken, wantDropped, want)
+	}
+}
+
+func TestWhichOfTwoScopesDecidesATag(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		script, scope, want string
+		hold                hold
+		isOverridden        bool
+	}{
+		"a newer list of another scope": {"#5 a:v=2; scope=s #4 a:v=1", "s", "2", "", true},
+		"the older one is allowed":      {"#5 a:v=2; scope=s #4 a:v=1 older", "s", "1", "", true},
+		"a list of the same age":        {"#5 a:v=2; scope=s #5 a:v=1", "s", "1", "", false},
+		"the same image":                {"#5 a:v=2; scope=s #4 a:v=2", "s", "2", "", false},
+		"the site's own list is older":  {"scope=s #5 a:v=2; #4 a:v=1", "", "2", "", true},
+		"a bundle of another centre":    {"a:v=1; scope=s c/2 a:v=2", "s", "1", holdCentre, false},
+		"that adds a tag":               {"scope=s c/2 a:v=1", "s", "1", "", false},
+	} {
+		l, last, _ := acceptInTurn(t, row.script)
+
+		got := l.Tags["a:v"].Current.Digest
+		if got != digestOf(row.want) || last.Hold != row.hold || l.isOverridden(row.scope) != row.isOverridden || l.isOverridden("absent") {
+			t.Errorf("%s: the tag names %s, the hold is %q, overridden: %t; want the image %s, %q and %t",
+				name, got, last.Hold, l.isOverridden(row.scope), row.want, row.hold, row.isOverridden)
+		}
+	}
+}
+
+func TestASiteConfirmsDeletionsOnlyToTheCentreThatItFollows(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		hold  hold
+		grace *sitelist.Grace
+		want  uint64
+	}{
+		"its centre":      {"", &sitelist.Grace{DeletedThrough: 7}, 7},
+		"another centre":  {holdCentre, &sitelist.Grace{DeletedThrough: 7}, 0},
+		"an older centre": {"", nil, 0},
+	} {
+		s := &scope{Hold: row.hold, DeletedThrough: 3, List: sitelist.List{Grace: row.grace}}
+
+		new(ledger).noteDeletedImages(s)
+
+		if s.DeletedThrough != row.want {
+			t.Errorf("%s: the site confirms deletions through %d, want %d", name, s.DeletedThrough, row.want)
+		}
+	}
+}
+
+func TestWhichTagsYieldTheirRoom(t *testing.T) {
+	runStateRows(t, map[string]stateRow{
+		"in its grace period":            {"a:v=1,grace a:w=2", "a:w=2", "a:v"},
+		"before its grace period":        {"a:v=1 a:w=2", "a:w=2", ""},
+		"another tag has its image":      {"a:v=1,grace a:w=1", "a:w=1", ""},
+		"another tag had its image last": {"a:v=1,grace a:w=2,previous=1", "a:w=2", "a:v"},
+		"two with one image":             {"a:u=1,grace a:v=1,grace", "", "a:u a:v"},
+		"a spared image":                 {"a:v=spared,grace", "", ""},
+		"a blocked tag":                  {"a:v=bad", "a:v=1", "a:v"},
+		"a blocked tag of a bundle":      {"o:v=bad", "", ""},
+	}, func(s *siteState) (names []string) {
+		s.ledger.Scopes[""] = s.scope
+		for key, tag := range s.ledger.Tags {
+			if parseName(key).Repo != "o" {
+				tag.Scope = ""
+			}
+		}
+
+		for _, name := range s.ledger.listYieldingTags(roomOptions{mayDeletePrevious: true, spared: map[imageRef]bool{{"a", digestOf("spared")}: true}}) {
+			names = append(names, name.String())
+		}
+		return names
+	})
+}
+
+func TestWhatAPauseLetsPass(t *testing.T) {
+	runStateRows(t, map[string]stateRow{
+		"a move":                   {"a:v=1", "a:v=2", "staged"},
+		"a new tag":                {"", "a:v=2", ""},
+		"no change":                {"a:v=2", "a:v=2", ""},
+		"a signature":              {"a:sig=2", "a:sig=3", ""},
+		"a tag of its own digest":  {"a:sig=2", "a:sig=1", "staged"},
+		"a move beside a new tag":  {"a:v=1", "a:v=2 a:w=2", "staged"},
+		"an immutable tag":         {"a:v=1 b:fixed=1", "a:v=2 b:fixed=2", "denied"},
+		"its namesake is not that": {"a:fixed=1", "a:fixed=2", "staged"},
+	}, func(s *siteState) []string {
+		s.applier.cfg.Immutable = func(repo, tag string) bool { return repo == "b" && tag == "fixed" }
+		list := s.scope.List
+		list.Settings = list.Settings.WithPause()
+
+		switch err := s.applier.checkPause(list, list.Images...); {
+		case err == nil:
+			return nil
+		case errors.Is(err, errStaged):
+			return []string{"staged"}
+		case errors.Is(err, oci.ErrDenied):
+			return []string{"denied"}
+		default:
+			return []string{err.Error()}
+		}
+	})
+}
+
+func TestAPreviewBlocksAGroupForAnyOfItsImages(t *testing.T) {
+	runStateRows(t, map[string]stateRow{
+		"the first": {"", "a:v=bad,g b:v=1,g c:v=1,h", "group g"},
+		"the last":  {"", "a:v=1,g b:v=bad,g", "group g"},
+	}, func(s *siteState) (keys []string) {
+		for key, err := range previewBlocks(t.Context(), s.scope.List.Images, s.check) {
+			if oci.IsBlocked(err) {
+				keys = append(keys, key)
+			}
+		}
+		return keys
+	})
+}
+
+func TestATagOfItsOwnDigestIsAnImageAndNoAttachment(t *testing.T) {
+	t.Parallel()
+	for content, isImage := range map[string]bool{"1": true, "2": false} {
+		s := newSiteState("a:sig="+content, "a:w=bad,blocked")
+		s.scope.List.Grace.Period = time.Hour
+		s.scope.List.Settings = s.scope.List.Settings.WithPause()
+		name := parseName(expandSignatureTag("a:sig"))
+
+		for rule, got := range map[string]bool{
+			"lacks a replacement": s.ledger.lacksReplacement(name),
+			"has a grace period":  s.ledger.isKeptByGrace(name, time.Time{}),
+			"waits for a resume":  s.ledger.isKeptByPause(stateScope, name),
+			"is leaving":          len(s.ledger.listLeaving(stateScope)) > 0,
+			"is required":         s.ledger.listRequired(false)[imageRef{"a", digestOf(content)}],
+			"holds a new centre":  s.ledger.wouldChangeTags(stateScope, s.scope.List),
+			"counts as a tag":     countTags(sitelist.List{Images: parseEntries("a:sig=" + content)})["a"] == 1,
+		} {
+			if got != isImage {
+				t.Errorf("the tag %s with the image %s %s: %t, want %t", name, content, rule, got, isImage)
+			}
+		}
+	}
+}
+
+func TestASwitchAsksAboutItsOwnImageAndChecksItLast(t *testing.T) {
+	index := newIndex("app")
+	arm := index.children[1]
+	type row struct {
+		damage     func(m *testMesh) (bool, error)
+		isSwitched bool
+	}
+	runRows(t, map[string]row{
+		"whole": {func(*testMesh) (bool, error) { return true, nil }, true},
+		"a blob has gone": {func(m *testMesh) (bool, error) {
+			return m.catalog.UnlinkBlob(m.t.Context(), "a", arm.Blobs[0].Digest)
+		}, false},
+		"one of its platforms has gone": {func(m *testMesh) (bool, error) {
+			return m.catalog.DeleteManifest(m.t.Context(), "a", arm.Digest)
+		}, false},
+	}, func(m *testMesh, r row) {
+		m.place("a", index)
+		image := index.as("a:v")
+		image.Platforms = []string{"linux/amd64", "linux/arm64"}
+		var asked []string
+		m.cfg.Confirm = func(_ context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error {
+			asked = append(asked, fmt.Sprint("confirm ", repo, " ", d == index.Digest, " ", len(filter.Platforms)))
+			return nil
+		}
+		authorize := func(_ context.Context, repo string) error {
+			asked = append(asked, "authorize "+repo)
+			_, err := r.damage(m)
+			return err
+		}
+
+		result := m.applyList(m.newList(image), ApplyOptions{Authorize: authorize})
+
+		if want := []string{"confirm a true 2", "authorize a"}; !slices.Equal(asked, want) || (len(result.Switched) > 0) != r.isSwitched {
+			m.t.Errorf("the switch asked %q, with the result %+v; want %q, and switched: %t", asked, result, want, r.isSwitched)
+		}
+	})
+}
+
+func TestOnlyAListThatWasAppliedInFullIsComplete(t *testing.T) {
+	type row struct {
+		script, scope string
+		isComplete    bool
+	}
+	runRows(t, map[string]row{
+		"all tags":              {"a:v=1; a:v=2", "", true},
+		"an image is missing":   {"a:v=1; a:v=absent", "", false},
+		"its removals are held": {"a:v=1 b:v=1 c:v=1; a:v=1", "", false},
+		"a removal is staged":   {"a:v=1 a:w=1; a:v=1 paused", "", false},
+		"a tag is overridden":   {"#5 a:v=2; scope=s #4 a:v=1 a:w=1", "s", false},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+
+		s := m.cfg.Ledger.loadOrLast().Scopes[r.scope]
+		if got := s.Complete == s.List.Hash; got != r.isComplete {
+			m.t.Errorf("after %q the list is complete: %t, want %t", r.script, got, r.isComplete)
+		}
+	})
+}
+
+func TestAnExpiredIndexLeavesThePlatformThatARollbackNeeds(t *testing.T) {
+	runRows(t, map[string]testImage{"an index": newIndex("app")}, func(m *testMesh, index testImage) {
+		kept, next := index.children[0], newImage("next")
+		m.place("a", index, next)
+		for _, image := range []testImage{index, kept, next} {
+			m.apply(image.as("a:v"))
+		}
+
+		m.advance(droppedTTL)
+		m.apply(next.as("a:v"))
+
+		m.expectStored("a", false, index.children[1])
+		m.expectStored("a", true, kept)
+	})
+}
+
+func TestMakingRoomPurgesAgainOnlyForBytesThatWereSpared(t *testing.T) {
+	type row struct {
+		freed   []int64 // by each purge
+		isFreed bool
+		script  string
+	}
+	const withDropped = "a:v=1; a:v=2; a:v=3"
+	runRows(t, map[string]row{
+		"garbage suffices":   {[]int64{layerSize}, true, withDropped},
+		"an image goes":      {[]int64{0, layerSize}, true, withDropped},
+		"its blob is spared": {[]int64{0, layerSize - 1, 1}, true, withDropped},
+		"only some garbage":  {[]int64{1}, true, "a:v=1"},
+		"nothing can go":     {[]int64{0}, false, "a:v=1"},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+		purges := 0
+		m.cfg.Purge = func(context.Context) int64 {
+			purges++
+			return r.freed[min(purges, len(r.freed))-1]
+		}
+
+		isFreed, err := m.MakeRoom(m.t.Context(), layerSize)
+
+		if isFreed != r.isFreed || purges != len(r.freed) || err != nil {
+			m.t.Errorf("room was made: %t, %v, with %d purges; want %t with %d", isFreed, err, purges, r.isFreed, len(r.freed))
+		}
+	})
+}
+
+func TestARefusedDeletionAdvisesByWhoBroughtTheTag(t *testing.T) {
+	type row struct {
+		script    string
+		hasCentre bool
+		want      [2]bool // the advice for a site, and that for bundles
+	}
+	runRows(t, map[string]row{
+		"the centre":               {"a:v=1", true, [2]bool{true, false}},
+		"a bundle":                 {"a:v=1 bundle", false, [2]bool{false, true}},
+		"a bundle before any poll": {"scope=s a:v=1 bundle", true, [2]bool{false, true}},
+		"both":                     {"a:v=1; scope=s b:v=1 bundle", true, [2]bool{true, true}},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn(r.script)
+
+		p, err := m.cfg.Ledger.ProtectFromClient(deletion.Protection{}, r.hasCentre, false)
+
+		m.must(err)
+		if got := [2]bool{strings.Contains(p.ListedAdvice, adviceAtSite), strings.Contains(p.ListedAdvice, adviceForBundle)}; got != r.want {
+			m.t.Errorf("the advice is %q, want that for a site and that for bundles: %v", p.ListedAdvice, r.want)
+		}
+	})
+}
+
+func TestASupersededPassStartsNoGracePeriod(t *testing.T) {
+	runRows(t, map[string]string{"its own list": "", "a later list": "a:v=1 a:w=2 grace"}, func(m *testMesh, later string) {
+		m.applyInTurn("a:v=1 grace")
+		p := m.preparePass("a:w=2 grace")
+		if later != "" {
+			m.preparePass(later)
+		}
+		before := *m.cfg.Ledger.loadOrLast().Tags["a:v"]
+
+		m.must(p.removeAndRecord(m.t.Context(), []sitelist.Name{parseName("a:v")}))
+
+		after := *m.cfg.Ledger.loadOrLast().Tags["a:v"]
+		if isUnchanged := reflect.DeepEqual(after, before); isUnchanged != (later != "") {
+			m.t.Errorf("the tag was %+v and is %+v, want it changed only by the pass of the newest list", before, after)
+		}
+	})
+}

@@ -1,0 +1,154 @@
+package release
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+)
+
+func TestAGroupHasWhatItsTogetherPinsSelect(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		signature := "sha256-" + strings.Repeat("0", 64) + ".sig"
+		l := f.play("a1:x+a1:y+b1:x+c1:x+d1:x+d1:v1 a2:x+a2:y+b2:x+c2:x+d2:x a1:" + signature + " a2:" + signature)
+		l.addPin(admin.SitePin{Repo: l.folder + "a", Together: true})
+		l.addPin(admin.SitePin{Repo: l.folder + "d", Together: true})
+		l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "x"})
+
+		// One reader answers for all, so that a wrong key of its cache shows.
+		l.must(l.read(l.viewer, func(r *reader) error {
+			for _, row := range [][2]string{{"a", "a:x a:y"}, {"b", "b:x"}, {"c", "c:x"}, {"d", "d:x"}} {
+				g, err := r.readGroupOf(recall.Tag{Repo: l.folder + row[0], Name: "x"})
+				l.must(err)
+
+				names := slices.Sorted(slices.Values(listNames(slices.Collect(maps.Keys(g.moves)))))
+				if got := strings.ReplaceAll(strings.Join(names, " "), l.folder, ""); got != row[1] {
+					l.Errorf("the group of %s:x is %q, want %q", row[0], got, row[1])
+				}
+			}
+			return nil
+		}))
+	})
+}
+
+func TestAPlanConcernsOnlyTheReleasesSinceItsTarget(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		for name, row := range map[string]struct {
+			script, change string
+			releasesBack   int
+			skips          int
+		}{
+			"pushes before it":        {"a1+b1 a2 b2 a3+b3 a4+b4", "", 1, 0},
+			"the same, as an undo":    {"a1+b1 a2 b2 a3+b3 a4+b4", "a4", 1, 0},
+			"a rollback before it":    {"a1 a2 a1 a3 a4", "", 1, 0},
+			"a blocked release since": {"a1 a2 a3 a2=blocked", "", 2, 1},
+		} {
+			l := f.play(row.script)
+			request := admin.RollbackRequest{Repository: l.folder + "*", Tag: "stable"}
+			if row.change != "" {
+				request = admin.RollbackRequest{Change: l.changes[row.change]}
+			}
+
+			plan, err := l.PlanRollback(l.Context(), l.viewer, request)
+
+			l.must(err)
+			if plan.Guessed || len(plan.Warnings) != row.skips || plan.Changes[0].ReleasesBack != row.releasesBack {
+				l.Errorf("%s: the plan is %+v; want no guess, %d warnings, and %d releases back", name, plan, row.skips, row.releasesBack)
+			}
+		}
+	})
+}
+
+func TestASkippedReleaseIsNamedWithItsCause(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1+c1 a2+c2 a3+c3 b1 a2=blocked")
+		list, err := l.ListReleases(l.Context(), l.viewer, admin.ReleaseQuery{Repository: l.folder + "*", Tag: "stable"})
+		l.must(err)
+		releases := list.Groups[0].Releases
+
+		plan, err := l.PlanRollback(l.Context(), l.viewer, admin.RollbackRequest{Repository: l.folder + "*", Tag: "stable"})
+
+		l.must(err)
+		for i, names := range [][]string{{releases[1].ID, l.folder + "b:stable"}, {releases[2].ID, admin.ShortDigest(l.findDigest("a2"))}} {
+			if !strings.Contains(plan.Warnings[i], names[0]) || !strings.Contains(plan.Warnings[i], names[1]) {
+				l.Errorf("warning %d is %q, want it to name %q", i, plan.Warnings[i], names)
+			}
+		}
+	})
+}
+
+func TestTheTagStarNamesThePinWithThatPattern(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1+b1:dev a2+b2:dev")
+		l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "*"})
+
+		l.expectPlan("beside the pin of stable", admin.RollbackRequest{Repository: l.folder + "*", Tag: "*"}, "a2>a1 b2>b1")
+	})
+}
+
+// laggingCatalog cannot catch up with the leader.
+type laggingCatalog struct{ Catalog }
+
+func (laggingCatalog) Sync(context.Context) error { return oci.ErrUnavailable }
+
+func TestWhyThereIsNoPlan(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1 a2")
+		for name, row := range map[string]struct {
+			catalog Catalog
+			request admin.RollbackRequest
+			want    error
+		}{
+			"a lagging replica":   {laggingCatalog{l.catalog}, admin.RollbackRequest{Repository: l.folder + "a", Tag: "stable"}, oci.ErrUnavailable},
+			"the first change":    {l.catalog, admin.RollbackRequest{Change: 1}, oci.ErrConflict},
+			"a malformed pattern": {l.catalog, admin.RollbackRequest{Repository: "A B"}, oci.ErrNameInvalid},
+		} {
+			l.Catalog = row.catalog
+			if plan, err := l.PlanRollback(l.Context(), l.viewer, row.request); !errors.Is(err, row.want) {
+				l.Errorf("%s gives %+v, %v; want %v", name, plan, err, row.want)
+			}
+		}
+	})
+}
+
+func TestAnImageThatIsNotRecordedIsAnObstacle(t *testing.T) {
+	t.Parallel()
+	if describeObstacle([]admin.ReleaseChange{{Repository: "a", Tag: "stable", From: "a2"}}) == "" {
+		t.Error("a change without a target has no obstacle, want one")
+	}
+}
+
+func TestTheLargestBatchIsUndoneWholeFromEitherEndAndOfferedOnce(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1:x a2:y a3:z")
+		for _, image := range []string{"a1", "a2", "a3"} {
+			var targets []metadata.TagTarget
+			for i := range metadata.MaxTagsAtOnce {
+				targets = append(targets, metadata.TagTarget{Repo: l.folder + "a", Tag: fmt.Sprint("t", i), Digest: l.findDigest(image)})
+			}
+			l.must(l.catalog.SetTags(l.Context(), targets))
+		}
+		_, newest, err := l.catalog.HistoryAfter(0, 1)
+		l.must(err)
+		batch, _, err := l.catalog.HistoryAfter(newest-metadata.MaxTagsAtOnce, metadata.MaxTagsAtOnce)
+		l.must(err)
+
+		for _, number := range []uint64{batch[0].Number, newest} {
+			plan, err := l.PlanRollback(l.Context(), l.viewer, admin.RollbackRequest{Change: number})
+			if len(plan.Changes) != len(batch) || err != nil {
+				l.Errorf("undoing change %d moves %d tags, %v; want %d", number, len(plan.Changes), err, len(batch))
+			}
+		}
+		if offered, err := l.FindUndoable(l.viewer, batch); len(offered) != 1 || err != nil {
+			l.Errorf("the history offers %d changes to undo, %v; want one", len(offered), err)
+		}
+	})
+}
