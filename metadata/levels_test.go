@@ -8,12 +8,14 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -146,7 +148,8 @@ func TestARefusalNamesTheFirstMembersToUpgrade(t *testing.T) {
 		err := newClosedCatalog(t, append(levels, state.LevelLifecycle)...).checkFeatureLevel(pulls)
 
 		text := fmt.Sprint(err)
-		isNamed := strings.Count(text, "node-") == maxNamedMembers && strings.Contains(text, "node-02") && !strings.Contains(text, "node-01")
+		isNamed := strings.Count(text, "node-") == maxNamedMembers && strings.Contains(text, "node-02") &&
+			!strings.Contains(text, "node-01") && !strings.Contains(text, "node-12")
 		if !errors.Is(err, oci.ErrUnsupported) || !isNamed {
 			t.Errorf("with %d older members the check gives %v, want ErrUnsupported with the first %d of them", older, err, maxNamedMembers)
 		}
@@ -179,5 +182,37 @@ func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
 		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, row.want) {
 			t.Errorf("a backup of level %d in a mesh of level %d gives %v, want %v", row.backup, row.mesh, err, row.want)
 		}
+		file.path += ".cut"
+		if err := file.writeAndVerify(bytes.NewReader(backup[:len(backup)-1]), 1); err == nil {
+			t.Errorf("a backup of level %d that is cut short is accepted, want an error", row.backup)
+		}
 	}
+}
+
+// A leader of an older version would take the number of copies for a change of the retention. The auditor is called just
+// before a command is sent, so it shows which ones leave the node.
+func TestAPolicyThatIsTooNewNeverLeavesItsNode(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).addLevel("z", state.LevelHistory-1)
+		var senders []string
+		ctx := WithAuditor(t.Context(), func(actor string, _ []Edit) (AuditEntry, func()) {
+			senders = append(senders, actor)
+			return AuditEntry{}, nil
+		})
+
+		refusal := n.SetReplicas(ctx, "early", 2)
+		n.level = FeatureLevel
+		must(t, n.Join(ctx, n.member()))
+		must(t, n.SetReplicas(ctx, "late", 2))
+
+		if !errors.Is(refusal, oci.ErrUnsupported) || !slices.Equal(senders, []string{"late"}) {
+			t.Errorf("before the upgrade the change gave %v, and %q have sent one; want ErrUnsupported, and only late", refusal, senders)
+		}
+
+		must(t, n.AppendAuditEntry(ctx, AuditEntry{Account: "ann", Operation: "login"}))
+		if stats, err := n.AuditStats(); stats.Entries != 1 || stats.Failures != 0 || err != nil {
+			t.Errorf("after the upgrade an entry gives the audit trail %+v, %v; want it stored", stats, err)
+		}
+	})
 }
