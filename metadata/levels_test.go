@@ -30,7 +30,8 @@ func newClosedCatalog(t *testing.T, levels ...uint32) *Catalog {
 	founding := &Cluster{ID: "mesh", Epoch: 1, Replicas: 1}
 	var entries []state.Entry
 	for i, level := range levels {
-		cmd := newMemberCommand(Member{ID: fmt.Sprint(i), Name: fmt.Sprintf("node-%02d", len(levels)-i), Key: make([]byte, 32), Level: level}, founding)
+		member := Member{ID: fmt.Sprint(i), Name: fmt.Sprintf("node-%02d", len(levels)-i), Key: make([]byte, 32), Level: level}
+		cmd := newMemberCommand(member, founding)
 		cmd.Version = 1
 		data, err := proto.Marshal(cmd)
 		must(t, err)

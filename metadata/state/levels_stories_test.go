@@ -441,7 +441,10 @@ func listBucketStories() []levelStory {
 			fault("x", 0, 7),
 			fault("x", 0, 8),
 			fault("absent", 1, 100),
-			&wire.BucketFaults{Faults: []*wire.BucketFault{{Blob: sha("x"), Finding: []byte("cut")}, {Blob: sha("y"), Finding: []byte("gone")}}, AsOf: 100},
+			&wire.BucketFaults{Faults: []*wire.BucketFault{
+				{Blob: sha("x"), Finding: []byte("cut")},
+				{Blob: sha("y"), Finding: []byte("gone")},
+			}, AsOf: 100},
 			saveStep("1", "x"),
 			unlinked("a", "y"),
 		)},

@@ -73,7 +73,8 @@ func TestABackupNamesItsSnapshotsAndWhatMustStayInItsBucket(t *testing.T) {
 func TestALossFromBeforeATakeOverRemovesNoMark(t *testing.T) {
 	r := newReplica(t)
 	r.applyInTurn(afterSave()...)
-	stream, err := r.RewriteForTakeOver(bytes.NewReader(r.stream()), Position{Term: 9, Index: 99}, BucketTakeOver{testBucket, []byte("url"), []byte("new")})
+	takeOver := BucketTakeOver{testBucket, []byte("url"), []byte("new")}
+	stream, err := r.RewriteForTakeOver(bytes.NewReader(r.stream()), Position{Term: 9, Index: 99}, takeOver)
 	must(t, err)
 	rewritten, err := io.ReadAll(stream)
 	must(t, err)

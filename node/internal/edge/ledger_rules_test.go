@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -140,7 +141,8 @@ func TestWhichTagsYieldTheirRoom(t *testing.T) {
 			}
 		}
 
-		for _, name := range s.ledger.listYieldingTags(roomOptions{mayDeletePrevious: true, spared: map[imageRef]bool{{"a", digestOf("spared")}: true}}) {
+		opts := roomOptions{mayDeletePrevious: true, spared: map[imageRef]bool{{"a", digestOf("spared")}: true}}
+		for _, name := range s.ledger.listYieldingTags(opts) {
 			names = append(names, name.String())
 		}
 		return names
@@ -355,5 +357,136 @@ func TestASupersededPassStartsNoGracePeriod(t *testing.T) {
 		if isUnchanged := reflect.DeepEqual(after, before); isUnchanged != (later != "") {
 			m.t.Errorf("the tag was %+v and is %+v, want it changed only by the pass of the newest list", before, after)
 		}
+	})
+}
+
+func TestAHoldDependsOnItsOwnScopeAndOnAResume(t *testing.T) {
+	t.Parallel()
+	for name, script := range map[string]string{
+		"another centre drops a tag of a bundle": "scope=s a:v=1 a:w=2; scope=s c/2 a:v=1",
+		"a replaced centre has ended its resume": "#5 a:v=1 resumed; c/2 a:v=2 resumed; #6 a:v=2; #7 a:v=3",
+	} {
+		if _, last, _ := acceptInTurn(t, script); last.Hold != holdCentre {
+			t.Errorf("%s: the hold is %q, want %q", name, last.Hold, holdCentre)
+		}
+	}
+}
+
+func TestAScopeRemembersItsLatestReplacedCentres(t *testing.T) {
+	t.Parallel()
+	var s scope
+	for n := range maxReplacedCentres + 2 {
+		s.followCentre(sitelist.List{Centre: fmt.Sprint(n)})
+	}
+
+	if len(s.Replaced) != maxReplacedCentres || s.Replaced[0].Centre != "1" {
+		t.Errorf("the replaced centres are %v, want the last %d, from 1 on", s.Replaced, maxReplacedCentres)
+	}
+}
+
+// An image that is dropped at the zero time would expire at once.
+func TestAnImageIsDroppedAtTheTimeOfItsRule(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(100, 0).UTC()
+	reading := func(content string) tagReader {
+		return func(sitelist.Name) (digest.Digest, error) { return digestOf(content), nil }
+	}
+	for name, row := range map[string]struct {
+		rule    func(*ledger) error
+		dropped string
+	}{
+		"a switch that was not recorded": {func(l *ledger) error { return l.recordSwitchedTags(reading("2"), now) }, "0"},
+		"a client's push is no switch":   {func(l *ledger) error { return l.recordSwitchedTags(reading("pushed"), now) }, ""},
+		"a grace period begins": {func(l *ledger) error {
+			l.recordRemoval(removal{kept: []keptTag{{Name: parseName("a:v")}}}, now)
+			return nil
+		}, "2"},
+		"a list wants another image": {func(l *ledger) error {
+			list, _ := parseList("a:v=3")
+			_, err := l.acceptList(list, ApplyOptions{Scope: stateScope}, reading("1"), now)
+			return err
+		}, "2"},
+	} {
+		l := newSiteState("a:v=1,previous=0", "").ledger
+		l.Tags["a:v"].Wanted = digestOf("2")
+
+		err := row.rule(l)
+
+		var want []droppedImage
+		if row.dropped != "" {
+			want = []droppedImage{{imageRef: imageRef{"a", digestOf(row.dropped)}, Since: now, WasServed: row.dropped == "0"}}
+		}
+		if !slices.Equal(l.Dropped, want) || err != nil {
+			t.Errorf("%s: dropped are %+v, %v; want %+v", name, l.Dropped, err, want)
+		}
+	}
+}
+
+func TestEachScopeRemovesItsOwnTagsByTheRulesOfTheirRepository(t *testing.T) {
+	runRows(t, map[string]string{"the site's own": "", "a bundle's": "scope=s "}, func(m *testMesh, scope string) {
+		verify := func(repo string) {
+			if repo != "a" {
+				m.t.Errorf("a rule is asked about the repository %q, want a", repo)
+			}
+		}
+		m.cfg.Immutable = func(repo, _ string) bool {
+			verify(repo)
+			return false
+		}
+		m.cfg.CheckFromCentre = func(repo string) error {
+			verify(repo)
+			return nil
+		}
+
+		m.applyInTurn("scope=other a:x=1; " + scope + "a:v=1 a:w=1; " + scope + "a:v=2")
+
+		m.expectTags("a:v=2 a:w= a:x=1")
+	})
+}
+
+func TestATagStaysWhileItsRecallIsOpenButNotForAPauseWithoutAnImage(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=bad,g b:v=2,g c:v=", "b:v=1,g")
+	p, _ := s.newPass()
+	p.markRecalledGroups(t.Context(), nil)
+
+	done, err := p.removeOrKeep(t.Context(), []sitelist.Name{parseName("a:v")})
+	if len(done.kept)+len(done.forgotten) > 0 || err != nil {
+		t.Errorf("the removal of a tag with an open recall gives %+v, %v; want it left alone", done, err)
+	}
+
+	s.scope.List.Settings = s.scope.List.Settings.WithPause()
+	if s.ledger.isKeptByPause(stateScope, parseName("c:v")) {
+		t.Error("a pause keeps a tag that was never set, want it forgotten")
+	}
+}
+
+func TestAnExpiredIndexLeavesAPlatformThatWasDroppedLater(t *testing.T) {
+	runRows(t, map[string]testImage{"an index": newIndex("app")}, func(m *testMesh, index testImage) {
+		kept, first, second := index.children[0], newImage("first"), newImage("second")
+		m.place("a", index, first, second)
+
+		for _, dropped := range []testImage{index, kept} {
+			for _, image := range []testImage{dropped, first, second} {
+				m.apply(image.as("a:v"))
+			}
+			m.advance(droppedTTL / 2)
+		}
+		m.apply(second.as("a:v"))
+
+		m.expectStored("a", false, index.children[1])
+		m.expectStored("a", true, kept)
+	})
+}
+
+func TestAGracePeriodThatEndsEarlyLeavesAClientsPushAlone(t *testing.T) {
+	runRows(t, map[string]string{"a pushed image": "pushed"}, func(m *testMesh, content string) {
+		m.applyInTurn("a:v=1 grace; a:w=2 grace")
+		m.place("a", newImage(content))
+		m.must(m.catalog.SetTags(m.t.Context(), []metadata.TagTarget{{Repo: "a", Tag: "v", Digest: digestOf(content)}}))
+
+		m.must(m.endGrace(m.t.Context(), m.cfg.Ledger.loadOrLast().ledger, parseName("a:v")))
+
+		m.expectTags("a:v=" + content)
 	})
 }

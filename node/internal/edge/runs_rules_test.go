@@ -141,12 +141,16 @@ func TestTheWorstTagOfAnImageGivesItsState(t *testing.T) {
 		containers running.Containers
 		want       sitelist.Runs
 	}{
-		"the first tag fails":              {running.Containers{All: pods{good, pod("x", unready)}}, sitelist.Runs{Unready: two}},
-		"the last tag fails":               {running.Containers{All: pods{pod("y", unready), good}}, sitelist.Runs{Unready: two}},
-		"unready before unknown":           {running.Containers{All: pods{pod("x", unready), pod("x", "")}}, sitelist.Runs{Unready: two}},
-		"no digest and no listed tag":      {running.Containers{All: pods{pod("other", ready)}}, sitelist.Runs{}},
-		"the previous image by a lost tag": {running.Containers{All: pods{good, pod("z", ready, "3"), pod("old", ready, "1")}}, sitelist.Runs{Unready: two, Ready: three}},
-		"its platform by a lost tag":       {running.Containers{All: pods{good, pod("z", ready, "3"), pod("old", ready, "1 arm64")}}, sitelist.Runs{Unready: two, Ready: three}},
+		"the first tag fails":         {running.Containers{All: pods{good, pod("x", unready)}}, sitelist.Runs{Unready: two}},
+		"the last tag fails":          {running.Containers{All: pods{pod("y", unready), good}}, sitelist.Runs{Unready: two}},
+		"unready before unknown":      {running.Containers{All: pods{pod("x", unready), pod("x", "")}}, sitelist.Runs{Unready: two}},
+		"no digest and no listed tag": {running.Containers{All: pods{pod("other", ready)}}, sitelist.Runs{}},
+		"the previous image by a lost tag": {
+			running.Containers{All: pods{good, pod("z", ready, "3"), pod("old", ready, "1")}}, sitelist.Runs{Unready: two, Ready: three},
+		},
+		"its platform by a lost tag": {
+			running.Containers{All: pods{good, pod("z", ready, "3"), pod("old", ready, "1 arm64")}}, sitelist.Runs{Unready: two, Ready: three},
+		},
 		"the previous image by a moved tag": {
 			running.Containers{All: pods{good, pod("z", ready, "1")}}, sitelist.Runs{Unready: runIDsOf("2", "3")},
 		},
@@ -204,7 +208,8 @@ func TestContainersAreReadAgainAtEachChangeAndOftenAfterIt(t *testing.T) {
 		s.reporter.refresh(t.Context(), &report)
 		s.reporter.addTo(&report)
 		if report.RunsHash != "" || report.Running.Blocked != 2 {
-			t.Errorf("without agents, the report has the runs %q and %d blocked images; want none and the summary's 2", report.RunsHash, report.Running.Blocked)
+			t.Errorf("without agents, the report has the runs %q and %d blocked images; want none and the summary's 2",
+				report.RunsHash, report.Running.Blocked)
 		}
 	})
 }
@@ -292,15 +297,16 @@ func TestWhatTheAllowanceOfRunsPaysFor(t *testing.T) {
 		debt           time.Duration
 		isDue, charges bool
 	}{
-		"bad news with the last of it": {sent: ready, current: unready, debt: fullDebt, isDue: true, charges: true},
-		"bad news beyond it":           {sent: ready, current: unready, debt: fullDebt + 1},
-		"bad news after a long calm":   {sent: ready, current: unready, debt: -time.Hour, isDue: true, charges: true},
-		"the agents are gone":          {sent: unready, isDue: true, charges: true},
-		"the agents are back":          {current: unready, isDue: true, charges: true},
-		"a blocked image has ended":    {sent: blocked, current: &sitelist.Runs{}, isDue: true, charges: true},
-		"good news":                    {sent: unready, current: ready},
-		"first news is free":           {sent: ready, current: &sitelist.Runs{Unready: []string{"new"}}, debt: 2 * fullDebt, isDue: true},
-		"an answer is free":            {sent: ready, current: ready, isWanted: true, debt: 2 * fullDebt, isDue: true},
+		"bad news with the last of it":   {sent: ready, current: unready, debt: fullDebt, isDue: true, charges: true},
+		"bad news beyond it":             {sent: ready, current: unready, debt: fullDebt + 1},
+		"bad news after a long calm":     {sent: ready, current: unready, debt: -time.Hour, isDue: true, charges: true},
+		"the agents are gone":            {sent: unready, isDue: true, charges: true},
+		"the agents are back":            {current: unready, isDue: true, charges: true},
+		"a blocked image has ended":      {sent: blocked, current: &sitelist.Runs{}, isDue: true, charges: true},
+		"good news":                      {sent: unready, current: ready},
+		"good news beside a ready image": {sent: &sitelist.Runs{Ready: ready.Ready, Unknown: []string{"b"}}, current: ready},
+		"first news is free":             {sent: ready, current: &sitelist.Runs{Unready: []string{"new"}}, debt: 2 * fullDebt, isDue: true},
+		"an answer is free":              {sent: ready, current: ready, isWanted: true, debt: 2 * fullDebt, isDue: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {

@@ -355,3 +355,20 @@ func TestAReleaseIsFoundByItsIDAndByItsImages(t *testing.T) {
 		t.Errorf("the moves to the first release are %+v, want two that begin with %+v", got, want[0])
 	}
 }
+
+// These moves have no marks, as after an upgrade, so only the order of the releases tells what a return has left.
+func TestAPlanNamesTheReleasesThatItsTargetHasLeft(t *testing.T) {
+	t.Parallel()
+	for script, want := range map[string][]int{
+		"a1 a2 a1 a3":       {1},
+		"a1 a2 a3 a2 a1 a4": {2, 1},
+		"a1 a2 a1 a3 a4":    {1},
+	} {
+		s := loadGroupsOf(t, parseMoves(script), "").ListReleases()
+		target, _ := s.FindImages(map[Tag]digest.Digest{parseTag("a"): "a1"})
+
+		if got := listIndexes(s.ListPassed(target)); !slices.Equal(got, want) {
+			t.Errorf("after %s, a return to a1 passes %v, want %v", script, got, want)
+		}
+	}
+}

@@ -59,7 +59,8 @@ func (l *rollbackLab) serve(images string) func(*sitelist.Report) {
 	return func(r *sitelist.Report) {
 		for image := range strings.FieldsSeq(images) {
 			image, tag, _ := strings.Cut(image, ":")
-			r.Incomplete = append(r.Incomplete, sitelist.IncompleteImage{Repo: l.folder + image[:1], Tag: cmp.Or(tag, "stable"), Served: l.findDigest(image)})
+			behind := sitelist.IncompleteImage{Repo: l.folder + image[:1], Tag: cmp.Or(tag, "stable"), Served: l.findDigest(image)}
+			r.Incomplete = append(r.Incomplete, behind)
 			r.IncompleteCount++
 			r.Complete = ""
 		}
@@ -141,7 +142,9 @@ func TestARecallNamesTheOlderSitesThatKeepTheBlockedTag(t *testing.T) {
 				tag.LastComplete = l.findDigest("a1")
 			}
 
-			got := describeSitesWithBlockedTags([]*fleet.SiteClass{class}, &admin.BlockChange{Tags: []admin.BrokenImage{tag}}, l.markBlocked(row.blocked))
+			change := &admin.BlockChange{Tags: []admin.BrokenImage{tag}}
+
+			got := describeSitesWithBlockedTags([]*fleet.SiteClass{class}, change, l.markBlocked(row.blocked))
 
 			if isNamed := strings.Contains(fmt.Sprint(got), class.Names[0]); isNamed != row.isNamed || (len(got) > 0) != isNamed {
 				l.Errorf("%s: the warnings are %q; want the site named: %t", name, got, row.isNamed)
