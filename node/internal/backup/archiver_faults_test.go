@@ -1,0 +1,292 @@
+package backup
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
+)
+
+// oneSource is the Blobs and the Disk of a mesh that answers each read with content.
+type oneSource struct {
+	Blobs
+	Disk
+	content func(context.Context) io.Reader
+	openErr error
+	open    int
+	checked []digest.Digest
+}
+
+type countedBody struct {
+	io.Reader
+	io.Seeker
+	source *oneSource
+}
+
+func (b countedBody) Close() error {
+	b.source.open--
+	return nil
+}
+
+func (s *oneSource) OpenUncached(ctx context.Context, _ digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if s.openErr != nil {
+		return nil, 0, s.openErr
+	}
+	s.open++
+	return countedBody{Reader: s.content(ctx), source: s}, int64(len("blob")), nil
+}
+
+func (s *oneSource) Check(_ context.Context, d digest.Digest) error {
+	s.checked = append(s.checked, d)
+	return nil
+}
+
+// limitedClient is a client that goes after so many bytes.
+type limitedClient struct {
+	bytes.Buffer
+	limit int
+}
+
+func (c *limitedClient) Write(p []byte) (int, error) {
+	if c.Len()+len(p) > c.limit {
+		return 0, io.ErrClosedPipe
+	}
+	return c.Buffer.Write(p)
+}
+
+func TestOnlyAFaultOfItsSourceMakesABlobMissing(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		const headerSize = 3 * 512
+		m := newTestMesh(t)
+		d := digest.FromString("blob")
+		cut := io.MultiReader(strings.NewReader("bl"), iotest.ErrReader(io.ErrUnexpectedEOF))
+		for _, row := range []struct {
+			name                     string
+			content                  io.Reader
+			openErr                  error
+			clientLimit              int
+			want                     error
+			wantEntry                string
+			wantMissing, wantChecked bool
+		}{
+			{name: "a sound blob", content: strings.NewReader("blob"), wantEntry: "blob"},
+			{name: "a damaged one", content: strings.NewReader("BLOB"), wantEntry: "BLOB", wantMissing: true, wantChecked: true},
+			{name: "one that is cut", content: cut, wantEntry: "bl\x00\x00", wantMissing: true},
+			{name: "a deleted one", openErr: oci.ErrBlobUnknown},
+			{name: "a deleted one that may exist", openErr: oci.ErrUnavailable, wantMissing: true},
+			{name: "a client that goes", content: strings.NewReader("blob"), clientLimit: headerSize, want: io.ErrClosedPipe},
+		} {
+			source := &oneSource{openErr: row.openErr, content: func(context.Context) io.Reader { return row.content }}
+			client := &limitedClient{limit: cmp.Or(row.clientLimit, 1<<20)}
+			w := archiveWriter{cfg: m.archiver.cfg, tar: tar.NewWriter(client), isBestEffort: true}
+			w.cfg.Blobs = source
+			w.cfg.Disk = source
+
+			err := w.writeBlob(t.Context(), d)
+
+			if entry := client.String()[min(headerSize, client.Len()):]; !errors.Is(err, row.want) || entry != row.wantEntry || source.open != 0 {
+				t.Errorf("%s: %v and the entry %q, with %d open sources; want %v and %q", row.name, err, entry, source.open, row.want, row.wantEntry)
+			}
+			isMissing := len(w.report.Missing) == 1 && w.report.Missing[0].Digest == d
+			if isMissing != row.wantMissing || slices.Contains(source.checked, d) != row.wantChecked {
+				t.Errorf("%s: missing %+v, checked %v; want it missing: %t, and checked: %t", row.name, w.report.Missing, source.checked, row.wantMissing, row.wantChecked)
+			}
+		}
+	})
+}
+
+// slowReader takes delay for each byte, unless its context ends.
+type slowReader struct {
+	ctx   context.Context
+	delay time.Duration
+}
+
+func (r slowReader) Read([]byte) (int, error) {
+	select {
+	case <-time.After(r.delay):
+		return 1, nil
+	case <-r.ctx.Done():
+		return 0, r.ctx.Err()
+	}
+}
+
+func TestSourceMayTakeItsTimeoutForEachByte(t *testing.T) {
+	for _, row := range []struct {
+		timeout, delay time.Duration
+		want           error
+	}{{0, 29 * time.Second, nil}, {0, 31 * time.Second, oci.ErrUnavailable}, {time.Minute, 59 * time.Second, nil}} {
+		synctest.Test(t, func(t *testing.T) {
+			blobs := &oneSource{content: func(ctx context.Context) io.Reader { return slowReader{ctx, row.delay} }}
+			source, _, err := openWithStallTimeout(t.Context(), New(Config{Blobs: blobs, StallTimeout: row.timeout}).cfg, "")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer source.Close()
+
+			if _, err := io.ReadFull(source, make([]byte, 3)); !errors.Is(err, row.want) {
+				t.Errorf("with the timeout %v, a byte each %v gives %v, want %v", row.timeout, row.delay, err, row.want)
+			}
+		})
+	}
+}
+
+func TestKnownBlobsNeedAWholeListWithDecimalSizes(t *testing.T) {
+	blobs := blobList{{Digest: "a", Size: 12}}
+	if got, err := matchKnownBlobs(blobs, strings.NewReader("a 12\n")); !slices.Equal(got, []bool{true}) || err != nil {
+		t.Errorf("a listed blob is known: %v, %v; want true", got, err)
+	}
+	cut := io.MultiReader(strings.NewReader("a 12\n"), iotest.ErrReader(io.ErrUnexpectedEOF))
+	if _, err := matchKnownBlobs(blobs, cut); !errors.Is(err, oci.ErrUnsupported) {
+		t.Errorf("a list that is cut gives %v, want ErrUnsupported", err)
+	}
+}
+
+// pessimisticCensus calls each blob lost that it is asked about.
+type pessimisticCensus struct{ testCensus }
+
+func (pessimisticCensus) Check(_ context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error) {
+	found := map[digest.Digest]census.Availability{}
+	for _, d := range ds {
+		found[d] = census.Lost
+	}
+	return found, nil
+}
+
+func TestCensusExcusesBlobsOnlyWithCurrentMembers(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, "a")
+		m.archiver.cfg.Census = pessimisticCensus{}
+		write := func(w io.Writer) error {
+			return m.archiver.BackupUnconfirmed(t.Context(), w, true, true, strings.NewReader(""))
+		}
+		for leaderErr, want := range map[error]string{nil: "lost", oci.ErrUnavailable: "a stale"} {
+			m.leaderErr = leaderErr
+			if got := m.describeBackup(write); got != want {
+				t.Errorf("if the leader gives %v, the backup has %q, want %q", leaderErr, got, want)
+			}
+		}
+
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		m.leaderErr = ended.Err()
+		m.archiver.cfg.Mirror = nil
+		var archive bytes.Buffer
+		if err := m.archiver.BackupBestEffort(ended, &archive, false, true, strings.NewReader("")); err == nil || archive.Len() > 0 {
+			t.Errorf("without a client the backup has %d bytes, %v; want no stale one", archive.Len(), err)
+		}
+	})
+}
+
+func TestOnlyABackupWithBlobsRenewsTheTime(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, "a")
+		for _, withBlobs := range []bool{false, true} {
+			m.archiver.last.Store(1)
+			var archive bytes.Buffer
+			m.must(m.archiver.Backup(t.Context(), &archive, withBlobs))
+
+			if isRenewed := m.archiver.LastTime() != 1; isRenewed != withBlobs {
+				t.Errorf("a backup with blobs: %t renews the time: %t, want the same", withBlobs, isRenewed)
+			}
+			if !bytes.HasSuffix(archive.Bytes(), make([]byte, 1024)) || strings.Contains(archive.String(), admin.BackupLastCopiesEntry) {
+				t.Error("the archive lacks its end mark or lists last copies, want the mark and no empty list")
+			}
+		}
+	})
+}
+
+// namingMirror is a Mirror in which only the blob "gone" has lost its upstream.
+type namingMirror struct{ Mirror }
+
+func (namingMirror) Origins(ds []digest.Digest) ([]Origin, error) {
+	origins := make([]Origin, len(ds))
+	if i := slices.Index(ds, "gone"); i >= 0 {
+		origins[i] = OriginGone
+	}
+	return origins, nil
+}
+
+func TestArchiveNamesItsLastCopies(t *testing.T) {
+	visitAll := func(visit func(metadata.Want) error) error {
+		return errors.Join(visit(metadata.Want{Digest: "cached"}), visit(metadata.Want{Digest: "gone"}))
+	}
+	lastCopies, listErr := listLastCopies(t.Context(), visitAll, namingMirror{}, false)
+
+	var archive bytes.Buffer
+	w := archiveWriter{tar: tar.NewWriter(&archive), lastCopies: lastCopies}
+	if err := errors.Join(listErr, w.writeLastCopyList()); err != nil || !strings.HasSuffix(archive.String(), "\x00gone\n") {
+		t.Errorf("the list of %v ends with %q, %v; want only the blob without an upstream", lastCopies, archive.Bytes()[max(0, archive.Len()-20):], err)
+	}
+}
+
+func TestLastEntryIsWholeOnlyAtTheEndOfItsArchive(t *testing.T) {
+	for _, row := range []struct {
+		name    string
+		entries []string
+		want    string
+	}{
+		{"the last entry", []string{"abc"}, "abc"},
+		{"one before another", []string{"abc", "d"}, "ab"},
+	} {
+		var archive bytes.Buffer
+		w := archiveWriter{tar: tar.NewWriter(&archive)}
+		for _, entry := range row.entries {
+			if err := w.writeEntry("name", int64(len(entry)), strings.NewReader(entry)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		closeErr := w.tar.Close()
+		archive.WriteString("padding")
+		entries := tar.NewReader(&archive)
+		if _, err := entries.Next(); err != nil || closeErr != nil {
+			t.Fatal(err, closeErr)
+		}
+
+		entry := &lastEntryReader{archive: entries, source: &archive, remaining: 3}
+		got, err := io.ReadAll(iotest.OneByteReader(entry))
+
+		isWhole := row.want == "abc"
+		if string(got) != row.want || (err == nil) != isWhole || entry.hasFailed.Load() == isWhole || (archive.Len() == 0) != isWhole {
+			t.Errorf("%s yields %q, %v, and leaves %d bytes; want %q, and the padding read only after a whole one", row.name, got, err, archive.Len(), row.want)
+		}
+	}
+}
+
+func TestRestoreStoresNoBlobInVainAndNamesOtherSettings(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		original := newTestMesh(t, "first")
+		original.must(original.SetReplicas(t.Context(), "", 2))
+		archive := original.makeArchive()
+
+		used := newTestMesh(t, "own")
+		if _, err := used.archiver.Restore(t.Context(), strings.NewReader(archive)); err == nil || len(used.blobs) != 1 {
+			t.Errorf("a mesh with a repository has %v after %v, want a refusal before any blob", used.blobs, err)
+		}
+
+		m := newTestMesh(t)
+		m.archiver.cfg.DefaultReplicas = 3
+		m.archiver.cfg.UnusedTTL = time.Hour
+		m.archiver.cfg.IsOpen = func() bool { return false }
+		got, err := m.archiver.Restore(t.Context(), strings.NewReader(archive))
+		m.must(err)
+		if restored := got.(admin.Restored); !strings.Contains(restored.Warning, "copies") || restored.Opened || m.renewed != 0 {
+			t.Errorf("restored %+v after %d renewals, want a warning of the copies, a closed mesh and no renewal", restored, m.renewed)
+		}
+	})
+}
