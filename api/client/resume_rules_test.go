@@ -179,21 +179,25 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 		wantRequests string // the last ones
 		wantCount    int
 	}{
-		{name: "an upload", answers: []scriptedAnswer{broken, has(2), done}, want: "done", wantRequests: "PUT abcd, GET, POST received=0&sent=2 cd", wantCount: 3},
+		{name: "an upload", answers: []scriptedAnswer{broken, has(12), done}, want: "done", wantRequests: "PUT 0123456789abcd, GET, POST received=0&sent=12 cd", wantCount: 3},
 		{
-			name: "a response", answers: []scriptedAnswer{{body: "d", isCut: true}, has(4), {body: "one"}},
-			want: "done", wantRequests: "POST received=1&sent=4", wantCount: 3,
+			name: "a response", answers: []scriptedAnswer{{body: "all of it is d", isCut: true}, has(14), {body: "one"}},
+			want: "all of it is done", wantRequests: "POST received=14&sent=14", wantCount: 3,
 		},
 		{name: "the response of an older node", answers: []scriptedAnswer{{body: "d", isCut: true, isOther: true}}, want: "d", wantErr: io.ErrUnexpectedEOF, wantCount: 1},
 		{
-			name: "a second break", answers: []scriptedAnswer{broken, has(2), broken, has(1), done},
-			want: "done", wantRequests: "GET, POST received=0&sent=2 cd", wantCount: 5,
+			name: "a second break", answers: []scriptedAnswer{broken, has(12), broken, has(1), done},
+			want: "done", wantRequests: "GET, POST received=0&sent=12 cd", wantCount: 5,
 		},
 		{
-			name: "a balancer of two nodes", answers: []scriptedAnswer{broken, unknown, has(2), unknown, done},
-			want: "done", wantRequests: "POST received=0&sent=2 cd, POST received=0&sent=2 cd", wantCount: 5,
+			name: "a balancer of two nodes", answers: []scriptedAnswer{broken, unknown, has(12), unknown, done},
+			want: "done", wantRequests: "POST received=0&sent=12 cd, POST received=0&sent=12 cd", wantCount: 5,
 		},
-		{name: "the handler's verdict", answers: []scriptedAnswer{broken, has(2), {status: http.StatusNotFound}}, wantStatus: http.StatusNotFound, wantCount: 3},
+		{
+			name: "responses without a byte", answers: slices.Repeat([]scriptedAnswer{{isCut: true}, has(0)}, maxFutileResumes+1),
+			wantErr: io.ErrUnexpectedEOF, wantRequests: "DELETE", wantCount: 2*maxFutileResumes + 2,
+		},
+		{name: "the handler's verdict", answers: []scriptedAnswer{broken, has(12), {status: http.StatusNotFound}}, wantStatus: http.StatusNotFound, wantCount: 3},
 		{name: "a lost transfer", answers: []scriptedAnswer{broken, unknown}, wantErr: io.ErrUnexpectedEOF, wantRequests: "GET, DELETE", wantCount: maxFutileResumes + 2},
 		{
 			name: "progress after many attempts", answers: slices.Concat([]scriptedAnswer{broken}, almostTooMany, []scriptedAnswer{has(1), unknown, done}),
@@ -224,10 +228,10 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 	}
 }
 
-// callScripted sends "abcd" to node, and returns the response.
+// callScripted sends "0123456789abcd" to node, and returns the response.
 func callScripted(t *testing.T, node *scriptedNode) (string, error) {
 	c := New(Config{Server: "http://localhost", HTTPClient: node})
-	r := request{method: http.MethodPut, path: "/upload", body: strings.NewReader("abcd"), waitsForCopies: true}
+	r := request{method: http.MethodPut, path: "/upload", body: strings.NewReader("0123456789abcd"), waitsForCopies: true}
 	response, err := c.openResumable(t.Context(), r, time.Minute)
 	if err != nil {
 		return "", err
@@ -250,6 +254,19 @@ func TestCallWaitsForALinkAsLongAsTheNodeDoes(t *testing.T) {
 		}
 		if most := 2 * int(transfer.Timeout/maxResumePause); len(node.requests) > most {
 			t.Errorf("it has sent %d requests, want at most %d", len(node.requests), most)
+		}
+	})
+}
+
+func TestEachContactWithTheNodeRestartsTheWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		broken := scriptedAnswer{err: io.ErrUnexpectedEOF}
+		outage := slices.Repeat([]scriptedAnswer{{err: syscall.ENETUNREACH}}, int(transfer.Timeout/maxResumePause*2/3))
+		contact := scriptedAnswer{body: `{"sent":1}`}
+		node := &scriptedNode{answers: slices.Concat([]scriptedAnswer{broken}, outage, []scriptedAnswer{contact, broken}, outage, []scriptedAnswer{contact, {body: "done"}})}
+
+		if got, err := callScripted(t, node); got != "done" || err != nil {
+			t.Errorf("after two outages that exceed the timeout together: %q, %v; want the response", got, err)
 		}
 	})
 }

@@ -1,6 +1,12 @@
 package ring
 
-import "testing"
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+)
 
 func TestEachReasonAloneKeepsACopyBesideTheHomes(t *testing.T) {
 	home := Node{ID: "home", Zone: "a", Domain: "rack", Weight: 1}
@@ -33,6 +39,35 @@ func TestEachReasonAloneKeepsACopyBesideTheHomes(t *testing.T) {
 		row.placement.Homes = []Node{home}
 		if got := row.placement.NeedsCopyOn(row.node); got != row.want {
 			t.Errorf("%s keeps the copy: %t, want %t", row.name, got, row.want)
+		}
+	}
+}
+
+func TestOneHomeThatHoldsTheBlobIsComplete(t *testing.T) {
+	isHeld := func(Node) CopyState { return CopyHeld }
+	if !(Placement{Homes: []Node{{ID: "home"}}}).IsComplete(isHeld) || (Placement{}).IsComplete(isHeld) {
+		t.Error("want a placement with one home complete, and one without any incomplete")
+	}
+}
+
+func TestStandInBesideABucketFollowsTheRankOfItsBlob(t *testing.T) {
+	nodes := []Node{{ID: "relieved", Zone: "a", Weight: 1}}
+	for i := range 4 {
+		nodes = append(nodes, Node{ID: fmt.Sprint(i), Zone: "b", Weight: 1})
+	}
+	r := New(nodes, 2)
+
+	for i := range 40 {
+		d := digest.FromString(fmt.Sprint(i))
+		others := slices.DeleteFunc(r.Rank(d), func(n Node) bool { return n.Zone == "a" })
+		p := r.PlaceWithBucket(d, []string{"a"}, func(n Node) CopyState {
+			if n.ID == others[0].ID {
+				return CopyRefused
+			}
+			return CopyMissing
+		})
+		if !slices.Contains(p.Homes, others[1]) {
+			t.Errorf("if its best home refuses blob %d, the homes are %v, want %v among them", i, p.Homes, others[1])
 		}
 	}
 }

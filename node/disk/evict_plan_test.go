@@ -136,7 +136,7 @@ func (d *fakeDisk) addUpload(name string, size int, pause time.Duration) *upload
 
 // addFill makes it look as if the blob with the given name were being downloaded.
 func (d *fakeDisk) addFill(name string, size int64) *fill {
-	f := &fill{digest: digest.FromString(name), size: size}
+	f := &fill{digest: digest.FromString(name), size: size, cancel: func() {}}
 	d.fills.byDigest[f.digest] = f
 	d.t.Cleanup(func() { delete(d.fills.byDigest, f.digest) })
 	return f

@@ -70,7 +70,7 @@ func TestPartIsGivenUpOnlyIfNoSourceCanContinueIt(t *testing.T) {
 			if row.free > 0 {
 				d.setFree(row.free)
 			}
-			src := &scriptedLink{link{blob: blob, left: cmp.Or(row.left, size)}, row.errs}
+			src := &scriptedLink{link{blob: blob, left: cmp.Or(row.left, 2*size)}, row.errs}
 			if row.sent != nil {
 				src.blob = row.sent
 			}

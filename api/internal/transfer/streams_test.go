@@ -303,6 +303,48 @@ func TestNodeKeepsBytesThatAWorkingConnectionHasTaken(t *testing.T) {
 	}
 }
 
+// blockedWriter is a response whose writes wait until released is closed.
+type blockedWriter struct {
+	http.ResponseWriter
+	released chan struct{}
+}
+
+func (w blockedWriter) Write([]byte) (int, error) {
+	<-w.released
+	return 0, errBroken
+}
+
+func TestClientThatReadsNothingCountsAsAbsent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, _ := newConnection(t.Context(), http.NoBody, 0, 0)
+		released := make(chan struct{})
+		first.Writer = blockedWriter{first.Writer, released}
+		transfer := startTransfer(t, first, func(w http.ResponseWriter, _ *http.Request) error {
+			_, err := io.WriteString(w, "a")
+			return err
+		})
+		defer close(released)
+
+		time.Sleep(desertionDelay)
+		if !transfer.isDeserted() {
+			t.Error("after a minute in one write the transfer is in use, want it deserted")
+		}
+	})
+}
+
+func TestConnectionThatHasFallenOutOfTheWindowGetsNoBytes(t *testing.T) {
+	transfer := &Transfer{status: http.StatusOK}
+	for range 3 {
+		transfer.sent.Append(make([]byte, chunkSize), 1)
+	}
+	for offset, want := range map[int64]error{chunkSize - 1: errOutOfReach, chunkSize: nil} {
+		c, w := newConnection(t.Context(), http.NoBody, 0, offset)
+		if err := transfer.catchUp(c); !errors.Is(err, want) || (w.Body.Len() > 0) != (want == nil) {
+			t.Errorf("from %d, a connection gets %d bytes, %v; want %v", offset, w.Body.Len(), err, want)
+		}
+	}
+}
+
 func TestTransferInUseNeverGivesWay(t *testing.T) {
 	newOther := func(isDeserted, isFinished bool) *Transfer {
 		other := &Transfer{Account: "ann", target: "/a", finished: make(chan struct{})}

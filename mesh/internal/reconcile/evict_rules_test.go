@@ -161,22 +161,23 @@ func TestEachDutyAloneKeepsAConfirmedCopy(t *testing.T) {
 }
 
 func TestOnlyKeepersConfirmForAPin(t *testing.T) {
-	runScene(t, "in a zone without homes", func(t *testing.T, s scene) {
-		s.pinned = map[digest.Digest]int{}
+	runScene(t, "that are no homes", func(t *testing.T, s scene) {
+		s.replicas = 1
 		var ds []digest.Digest
-		for i := range 20 {
+		for i := range 60 {
 			ds = append(ds, nthDigest(i))
 			s.pinned[nthDigest(i)] = i % 2
 		}
 		for _, n := range []*fakeNode{s.second, s.cache} {
-			n.update(func(n *ring.Node) { *n = ring.Node{ID: n.ID, Zone: "b"} })
+			n.update(func(n *ring.Node) { *n = ring.Node{ID: n.ID, Zone: "b", Weight: 1} })
 			n.self.Zone = "b"
 		}
 
 		for _, n := range s.nodes {
 			want := map[digest.Digest]bool{}
 			for _, d := range ds {
-				if n != s.first && s.pinned[d] > 0 && s.Ring().Keepers(d, "b", 1)[0].ID == n.id {
+				isKeeper := s.pinned[d] > 0 && s.Ring().Keepers(d, n.self.Zone, 1)[0].ID == n.id
+				if isKeeper && s.Ring().Owners(d)[0].ID != n.id {
 					want[d] = true
 				}
 			}
@@ -413,6 +414,37 @@ func TestRepeatedPushOfASavedBlobCountsForAWhile(t *testing.T) {
 			if got := s.cache.HasRepeatedPushes(); got != step.want {
 				t.Errorf("after %s, a saved blob is protected: %t, want %t", step.name, got, step.want)
 			}
+		}
+	})
+}
+
+func TestOversizedCopyIsEvictedInABatchOfItsOwn(t *testing.T) {
+	runScene(t, "so that another in use is made up for", func(t *testing.T, s scene) {
+		s.fillCache(4)
+		s.cache.cacheSize = 2 * blobSize
+		p := s.cache.mustBeginPass()
+		var batch []blobState
+		for i, size := range []int64{3 * blobSize, blobSize, blobSize, blobSize} {
+			d := nthDigest(i + 1)
+			batch = append(batch, blobState{digest: d, size: size, held: true, refState: refCached, lastUsed: s.cache.lastUse(d)})
+			p.health.CacheBytes += size
+		}
+		s.cache.Touch(nthDigest(2))
+
+		err := errors.Join(p.queueSurplus(batch), p.evictSurplus(t.Context()))
+		if got := s.listEvicted(); !slices.Equal(got, []int{1, 3}) || !p.health.Synced || err != nil {
+			t.Errorf("evicted %v, %v, synced: %t; want the oversized copy and the oldest idle one", got, err, p.health.Synced)
+		}
+	})
+}
+
+func TestSavedOrphanNeedsNoOtherOwner(t *testing.T) {
+	runSavedScene(t, "to count as evictable", func(t *testing.T, s scene) {
+		p := s.first.mustBeginPass()
+		v := blobState{digest: s.blob, held: true, refState: refOrphaned}
+		p.placeBlob(&v)
+		if !p.hasLiveConfirmers(t.Context(), &v) {
+			t.Error("nobody can confirm the blob, want the bucket to")
 		}
 	})
 }

@@ -290,3 +290,27 @@ func TestRestoreStoresNoBlobInVainAndNamesOtherSettings(t *testing.T) {
 		}
 	})
 }
+
+// failingCensus cannot ask the members.
+type failingCensus struct{ testCensus }
+
+func (failingCensus) Check(context.Context, []digest.Digest) (map[digest.Digest]census.Availability, error) {
+	return nil, io.ErrUnexpectedEOF
+}
+
+func TestBackupFailsIfItsListOfBlobsDoes(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, "a")
+		m.archiver.cfg.Census = failingCensus{}
+		err := m.archiver.BackupBestEffort(t.Context(), io.Discard, true, false, strings.NewReader(""))
+		if !errors.Is(err, io.ErrUnexpectedEOF) || m.archiver.LastTime() != 0 {
+			t.Errorf("the backup ends with %v, and counts at %d; want the list's error, and no time", err, m.archiver.LastTime())
+		}
+	})
+}
+
+func TestEntriesArePrivateFiles(t *testing.T) {
+	if mode := newHeader("name", 1).FileInfo().Mode(); mode != 0o600 || newHeader("name", 1).Typeflag != tar.TypeReg {
+		t.Errorf("an entry has the mode %v, want a regular file that only its owner can read", mode)
+	}
+}
