@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -204,6 +205,117 @@ func TestOnlyTheLargestJournalIsRevokedAndOnlyForADownloadThatThenFits(t *testin
 		must(t, d.Close())
 		if err := d.retryRevoking(func() error { return nil }); err == nil {
 			t.Error("a closed Store tries the write, want a refusal")
+		}
+	})
+}
+
+// pausingLink is a link that pauses before each of its bodies, which have at most step bytes.
+type pausingLink struct {
+	link
+	step      int
+	isOneShot bool // it cannot resume
+}
+
+func (l *pausingLink) Resumes() bool { return !l.isOneShot }
+
+func (l *pausingLink) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+	time.Sleep(maxCheckpointInterval)
+	l.left = l.step
+	return l.link.Next(ctx, off)
+}
+
+func TestOnlyADownloadThatCanResumeIsSyncedWhileItRuns(t *testing.T) {
+	for _, row := range []struct {
+		name           string
+		size           int
+		isOneShot      bool
+		syncErr        error
+		wantCheckpoint bool
+	}{
+		{name: "the smallest such blob", size: minResumableSize, wantCheckpoint: true},
+		{name: "a smaller one", size: minResumableSize - 1},
+		{name: "a source that cannot resume", size: minResumableSize, isOneShot: true},
+		{name: "a checkpoint that fails", size: minResumableSize, syncErr: errDied, wantCheckpoint: true},
+	} {
+		runFakeDisk(t, row.name, Config{}, func(t *testing.T, d *fakeDisk) {
+			var syncs atomic.Int64
+			d.sys.syncFile = func(*os.File) error {
+				if syncs.Add(1) == 1 {
+					return row.syncErr
+				}
+				return nil
+			}
+			b, blob := content(row.size)
+
+			err := d.ObtainFrom(t.Context(), blob, &pausingLink{link{blob: b}, minResumableSize / 2, row.isOneShot})
+
+			wantSyncs := int64(1)
+			if row.wantCheckpoint && row.syncErr == nil {
+				wantSyncs = 2
+			}
+			if !errors.Is(err, row.syncErr) || d.Has(blob) != (row.syncErr == nil) || syncs.Load() != wantSyncs {
+				t.Errorf("got %v after %d syncs, stored: %t; want %v after %d", err, syncs.Load(), d.Has(blob), row.syncErr, wantSyncs)
+			}
+		})
+	}
+}
+
+func TestAdoptedPartCountsAsPresentAndKeepsItsCheckpoints(t *testing.T) {
+	for _, isSparse := range []bool{false, true} {
+		runFakeDisk(t, fmt.Sprint("sparse: ", isSparse), Config{}, func(t *testing.T, d *fakeDisk) {
+			file, err := os.Open(d.addPartialFile("blob", "100-a", 30, 0))
+			must(t, err)
+			defer file.Close()
+			schedule := newCheckpointSchedule(time.Now(), 20, 100)
+			w := &hashingWriter{file: file, size: 10, checkpoints: schedule}
+			f := newFill("", func() {}, &d.stats)
+			f.resumed = &resumedPartial{blobSize: 100, present: oci.RangeSet{{End: 10}, {Start: 20, End: 30}}, isSparse: isSparse}
+
+			f.adoptPartial(w)
+
+			if f.presentBytes.Load() != 20 || (f.checkpoints == schedule) != isSparse || (w.checkpoints == schedule) == isSparse || schedule.size != 20 {
+				t.Errorf("%d bytes are present, with the schedules %+v and %+v; want 20, and range tables only for a sparse file", f.presentBytes.Load(), f.checkpoints, w.checkpoints)
+			}
+		})
+	}
+}
+
+func TestRevokedJournalsTakeBytesAgainOnlyAfterClear(t *testing.T) {
+	runFakeDisk(t, "of two downloads", Config{}, func(t *testing.T, d *fakeDisk) {
+		var journal SideFile
+		for _, name := range []string{"first", "second"} {
+			f := d.addFill(name, 0)
+			defer d.closeSideFiles(f, nil)
+			var err error
+			journal, err = d.Journal(f.digest)
+			must(t, err)
+			must(t, journal.Append(t.Context(), []byte("old")))
+		}
+
+		wantErr(t, d.retryRevoking(func() error { return oci.ErrDiskFull }), oci.ErrDiskFull)
+		d.wantLeft("first second", "")
+		wantErr(t, journal.Append(t.Context(), []byte("new")), oci.ErrDiskFull)
+
+		journal.Clear()
+		must(t, journal.Append(t.Context(), []byte("new")))
+		if _, err := journal.ReadAt(make([]byte, 4), 0); string(contentOf(journal)) != "new" || err != io.EOF {
+			t.Errorf("after Clear the journal has %q, and ends with %v; want only the new bytes", contentOf(journal), err)
+		}
+	})
+}
+
+func TestQuarantinedBlobLeavesTheBytesOfTheBlobs(t *testing.T) {
+	runFakeDisk(t, "under a capacity", Config{Capacity: mib}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(block)
+		must(t, d.Put(t.Context(), blob, block, bytes.NewReader(b)))
+		path, err := d.blobPath(blob)
+		must(t, err)
+		must(t, os.WriteFile(path, make([]byte, block), 0o600))
+
+		checkErr := d.Check(t.Context(), blob)
+
+		if d.Has(blob) || d.budget.usage.blobs != 0 {
+			t.Errorf("after the check (%v), %d bytes count as blobs, want none", checkErr, d.budget.usage.blobs)
 		}
 	})
 }
