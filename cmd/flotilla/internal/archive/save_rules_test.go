@@ -319,3 +319,45 @@ func TestListingOfAFolderStopsWithItsReader(t *testing.T) {
 		}
 	}
 }
+
+func TestRemovedRuleCountsWhileAnObjectCannotBeWrittenAgain(t *testing.T) {
+	s, mesh, _ := newScriptedSaver(t, "a")
+	s.writer.unreadable = map[digest.Digest]string{digest.FromString("b"): "cut"}
+	if err := s.rewriteObjects(t.Context()); err != nil || len(s.rewritten) > 0 || len(mesh.steps) > 0 {
+		t.Errorf("got %v after rewriting %v, with the steps %+v; want nothing rewritten or reported", err, s.rewritten, mesh.steps)
+	}
+}
+
+// quotaStore refuses its first locks, as a server does that has not counted its deletions yet.
+type quotaStore struct {
+	Store
+	refusals, locks int
+}
+
+func (s *quotaStore) lock(ctx context.Context) (storeLock, error) {
+	s.locks++
+	if s.locks <= s.refusals {
+		return nil, requestError{text: "over the quota", mayBeFull: true}
+	}
+	return s.Store.lock(ctx)
+}
+
+func TestSaveAfterFreeingWaitsOnlyForTheQuota(t *testing.T) {
+	for _, row := range []struct {
+		refusals, wantLocks int
+		wantErr             bool
+	}{{0, 1, false}, {2, 3, false}, {9, 4, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _, first := newScriptedSaver(t, "a")
+			store := &quotaStore{Store: s.store, refusals: row.refusals}
+			s.store = store
+			s.Mesh = first
+			s.Status.FeatureLevel = 0
+			s.QuotaTimeout = 3 * leasePollInterval
+
+			if _, err := s.saveAfterFreeing(t.Context()); (err != nil) != row.wantErr || store.locks != row.wantLocks {
+				t.Errorf("with %d refusals: %v after %d attempts, want an error: %t, after %d", row.refusals, err, store.locks, row.wantErr, row.wantLocks)
+			}
+		})
+	}
+}
