@@ -233,3 +233,82 @@ func TestAttachmentTagSharesTheBatchOfItsImage(t *testing.T) {
 		}
 	})
 }
+
+func TestDeleterCarriesOutOnlyACurrentPlan(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image", "v1")
+		deleter := New(f, protectNothing)
+		request, preview, err := f.preview(image("image"))
+		f.must(err)
+		_, err = deleter.DeleteAsAdmin(f.Context(), request)
+		f.must(err)
+		f.push("other", "v2")
+		f.want("other", "v2")
+
+		for plan, wantOutdated := range map[string]bool{preview.Plan: true, "": false} {
+			request.Plan = plan
+			if _, err := deleter.Delete(f.Context(), request); err == nil || errors.Is(err, oci.ErrOutdated) != wantOutdated {
+				t.Errorf("deleting it again with the plan %q gives %v, want an error, and ErrOutdated: %t", plan, err, wantOutdated)
+			}
+		}
+		if n := len(deleter.planSlots); n > 0 {
+			t.Errorf("%d plans hold their slots, want none", n)
+		}
+
+		twice := f.remove(admin.DeletionTarget{Tag: "v2"}, admin.DeletionTarget{Tag: "v2"})
+		if twice.TagCount != 1 {
+			t.Errorf("a tag that is named twice counts %d times, want once", twice.TagCount)
+		}
+	})
+}
+
+func TestPartOfTooManyImagesStays(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("amd")
+		for i := range maxImagesPerSearch {
+			index := oci.Manifest{MediaType: oci.TypeIndex, Digest: digest.FromString(fmt.Sprint(i)), Size: 2}
+			index.Children = []oci.Descriptor{{Digest: digest.FromString("amd")}}
+			f.must(f.PutManifest(f.Context(), metadata.Put{Repo: "app", Manifest: index, Body: []byte("{}")}))
+		}
+		f.wantText("kept", f.listKept(Protection{}, Criteria{}, TooManyOwners), "amd")
+	})
+}
+
+func TestPinFollowsOnlyItsOwnTags(t *testing.T) {
+	pin := repositoryPin{selectsTag: func(tag string) bool { return tag == "prod" }}
+	if !pin.followsTag("app", "prod") || pin.followsTag("app", "test") {
+		t.Error("want a pin of prod to follow prod, and not test")
+	}
+}
+
+func TestUndeleteSinceFindsALonePartAndOnlyLaterBlobs(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f, advance := newFixtureWithClock(t)
+		deleteLayer := func(name string) digest.Digest {
+			d := digest.FromString(name)
+			f.must(f.LinkBlob(f.Context(), "app", d, 1, f.LogTime()))
+			_, err := f.DeleteBlob(f.Context(), "app", d)
+			f.must(err)
+			return d
+		}
+		f.push("other", "v2")
+		f.push("amd", "v1")
+		f.push("index", "child=amd")
+		f.remove(image("index"))
+		early := deleteLayer("early")
+		since := advance(time.Hour)
+		advance(time.Hour)
+		f.remove(image("amd"))
+		late := deleteLayer("late")
+
+		got := f.undelete(admin.UndeleteQuery{Since: since})
+
+		f.want("other amd", "v1", "v2")
+		_, earlyErr := f.BlobHere("app", early)
+		_, lateErr := f.BlobHere("app", late)
+		if earlyErr == nil || lateErr != nil || got.Repository != "app" {
+			t.Errorf("after %+v, the early blob gives %v and the late one %v; want only the late one back", got, earlyErr, lateErr)
+		}
+	})
+}
