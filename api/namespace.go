@@ -111,12 +111,9 @@ func (s *server) checkHostIsSelf(r *http.Request, host string) error {
 
 // areLoopbackNames reports whether a and b name the same port of this machine, as localhost:5000 and 127.0.0.1:5000 do.
 func areLoopbackNames(a, b string) bool {
-	isLoopback := func(u url.URL) bool {
-		return strings.EqualFold(u.Hostname(), "localhost") || net.ParseIP(u.Hostname()).IsLoopback()
-	}
-	first := url.URL{Host: a}
-	second := url.URL{Host: b}
-	return isLoopback(first) && isLoopback(second) && first.Port() == second.Port()
+	first := url.URL{Host: strings.ToLower(a)}
+	second := url.URL{Host: strings.ToLower(b)}
+	return oci.IsLoopbackHost(first.Hostname()) && oci.IsLoopbackHost(second.Hostname()) && first.Port() == second.Port()
 }
 
 func (s *server) isRegistryName(host string) bool {

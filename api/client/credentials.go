@@ -3,10 +3,11 @@ package client
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // addCredentials authenticates req with the operator token if one is configured, and otherwise with the
@@ -56,8 +57,7 @@ func (c *Client) maySendCredentials(u *url.URL) bool { return c.config.AllowPlai
 // IsSecure reports whether requests to u cannot be read on the network: they use TLS, or
 // stay on this machine.
 func IsSecure(u *url.URL) bool {
-	host := u.Hostname()
-	return u.Scheme == "https" || host == "localhost" || net.ParseIP(host).IsLoopback()
+	return u.Scheme == "https" || oci.IsLoopbackHost(u.Hostname())
 }
 
 // Redact returns the URL of a server with its password masked. It returns "" if the URL is

@@ -1,6 +1,9 @@
 package oci
 
-import "strings"
+import (
+	"net"
+	"strings"
+)
 
 // EscapeHost returns a registry's host as the first component of a repository name, which has neither capitals nor colons.
 func EscapeHost(host string) string { return strings.ReplaceAll(strings.ToLower(host), ":", "_") }
@@ -13,3 +16,6 @@ func EscapeHostIn(name string) string {
 	}
 	return EscapeHost(host) + "/" + rest
 }
+
+// IsLoopbackHost reports whether a host, without a port or brackets, is "localhost" or a loopback address. It looks up no name.
+func IsLoopbackHost(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }

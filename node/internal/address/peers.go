@@ -44,5 +44,3 @@ func listPeerHosts(peers []gossip.Peer) (hosts []string) {
 	slices.Sort(hosts)
 	return slices.Compact(hosts)
 }
-
-func isLoopbackHost(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -152,8 +153,8 @@ func (t *Tracker) completeFacts(ctx context.Context, f facts, members []string, 
 	f.name = t.cfg.Host
 	f.areMembersOnLoopback = len(members) > 0
 	for _, host := range members {
-		f.areMembersOnLoopback = f.areMembersOnLoopback && isLoopbackHost(host)
-		f.hasRemoteMembers = f.hasRemoteMembers || !(isLoopbackHost(host) || host == f.last.IP.String())
+		f.areMembersOnLoopback = f.areMembersOnLoopback && oci.IsLoopbackHost(host)
+		f.hasRemoteMembers = f.hasRemoteMembers || !(oci.IsLoopbackHost(host) || host == f.last.IP.String())
 	}
 	if f.name != "" {
 		found := t.lookUp(ctx, timeout, f.name, t.cfg.BoundHost)

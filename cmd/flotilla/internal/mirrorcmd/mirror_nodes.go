@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -209,11 +210,10 @@ func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []
 	})
 	for _, m := range members {
 		u, ok := memberURL(m)
-		ip := net.ParseIP(server.Hostname())
 		switch {
 		case !ok:
 		case m.ID == s.Node.ID:
-			if forOtherMachine && (server.Hostname() == "localhost" || (ip != nil && ip.IsLoopback())) {
+			if forOtherMachine && oci.IsLoopbackHost(server.Hostname()) {
 				near[0] = u
 			}
 		case m.State == "up" && m.Standing == "in" && len(near) < maxMirrorNodes &&
