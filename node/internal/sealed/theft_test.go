@@ -1,0 +1,150 @@
+package sealed_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/sealed"
+)
+
+// actorLog notes the actor of each change.
+type actorLog struct {
+	settings.Store
+	actors *[]string
+}
+
+func (s actorLog) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
+	*s.actors = append(*s.actors, actor)
+	return s.Store.Change(ctx, actor, changes...)
+}
+
+func TestTheftAndAcceptancesNameTheirAccount(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "u", "t")
+		var actors []string
+		m.store = actorLog{m.store, &actors}
+		m.load("a")
+
+		m.declare()
+		m.must(m.accept("url"))
+		m.must(m.accept("token/ci"))
+		m.expect("mesh-secret/n1=stolen")
+
+		status, err := m.Status(t.Context())
+		m.must(err)
+		if status.Theft.By != "ann" || !slices.Equal(actors, []string{"ann", "ann", "ann"}) {
+			t.Errorf("the theft was declared by %q, and the changes were made by %q; want ann", status.Theft.By, actors)
+		}
+	})
+}
+
+func TestValueIsStolenFromTheDeclarationOn(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.declare()
+		m.put("hash/ann", "set before any restart")
+		m.expect("mesh-secret/n1=stolen password/ann=stolen")
+	})
+}
+
+// A value counts as stolen for good only when the exposure ends, because it may be replaced again until then.
+func TestMemberThatReturnsWithTheStolenSecret(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.declare()
+		m.restart("b")
+		m.put("hash/ann", "new")
+		m.expect("")
+
+		m.restart("ba")
+		m.expect("mesh-secret/n1=stolen password/ann=stolen")
+		m.restart("b")
+		m.expect("password/ann=stolen")
+	})
+}
+
+func TestDeclarationWarnsOfTwoSecrets(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		for _, secrets := range []string{"a", "ab"} {
+			m.restart(secrets)
+			done, err := m.DeclareTheft(t.Context(), "ann")
+			if err != nil || len(done.Warnings) != len(secrets)-1 {
+				t.Errorf("a theft with %d secrets: got %q and %v, want a warning only for two", len(secrets), done.Warnings, err)
+			}
+		}
+	})
+}
+
+func TestLimitOfAcceptances(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const limit = 500
+		m := newTestMesh(t)
+		var changes []settings.Change
+		var ids []string
+		for i := range limit + 1 {
+			changes = append(changes, settings.Change{Key: fmt.Sprint("hash/", i), Value: fmt.Append(nil, i)})
+			ids = append(ids, fmt.Sprint("password/", i))
+		}
+		for batch := range slices.Chunk(changes, 50) {
+			_, err := m.store.Change(t.Context(), "", batch...)
+			m.must(err)
+		}
+		m.declare()
+
+		if err := m.accept(ids...); !errors.Is(err, oci.ErrUnsupported) {
+			t.Errorf("%d IDs at once: got %v, want %v", len(ids), err, oci.ErrUnsupported)
+		}
+		m.must(m.accept(ids[:limit]...))
+		if err := m.accept(ids[limit]); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("one more ID: got %v, want %v", err, oci.ErrDenied)
+		}
+	})
+}
+
+func TestSitesAreAskedOnlyWhenTheTheftCouldClose(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		wantSurvey := func(when string, known []sealed.Member, want bool) {
+			t.Helper()
+			isAsked := false
+			m.onSurvey = func() { isAsked = true }
+			m.must(m.CloseTheftIfDone(t.Context(), known))
+			if isAsked != want {
+				t.Errorf("%s, the sites were asked: %t, want %t", when, isAsked, want)
+			}
+		}
+
+		wantSurvey("without a theft", m.members(), false)
+		m.declare()
+		wantSurvey("while a member has the stolen secret", m.members(), false)
+		m.restart("b")
+		wantSurvey("when nothing is known to be open", m.members(), true)
+		wantSurvey("after the theft was closed", m.members(), false)
+	})
+}
+
+func TestUnreadableRecordIsNoAbsentTheft(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.put("theft/latest", "damaged")
+		_, ofStatus := m.Status(t.Context())
+		if ofClose := m.CloseTheftIfDone(t.Context(), nil); ofStatus == nil || ofClose == nil {
+			t.Errorf("with a damaged record, the status gave %v and the closing %v; want two errors", ofStatus, ofClose)
+		}
+	})
+}
