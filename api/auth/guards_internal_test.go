@@ -343,3 +343,62 @@ func TestOnlyTheClaimOfTheCatalogCoversIt(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryCheckSeesThatATokenServerIsGone(t *testing.T) {
+	p := Principal{name: "token:ann", external: &externalToken{content: &idp.RegistryToken{}}}
+	if _, err := new(Authority).revalidatePrincipal(&snapshot{}, p); !errors.Is(err, oci.ErrUnauthorized) {
+		t.Errorf("a token of a removed token server: got %v, want %v", err, oci.ErrUnauthorized)
+	}
+}
+
+func TestTokenServerGrantsOnlyValidNames(t *testing.T) {
+	server := &tokenServer{prefix: "gitlab/"}
+	if g := server.grantFor([]idp.RegistryAccess{{Type: repositoryType, Name: "../app", Actions: []string{"pull"}}}); len(g.repositories) > 0 {
+		t.Errorf("an invalid name grants %s, want nothing", g)
+	}
+}
+
+// A value that follows the policy could be a restriction of a later version.
+func TestStoredPolicyIsOneValue(t *testing.T) {
+	if _, policy, err := parsePolicy([]byte("{} {}")); err == nil || !policy.isBroken {
+		t.Errorf("two values: got %v, want a policy that allows nothing", err)
+	}
+}
+
+func TestRulesThatAddUp(t *testing.T) {
+	rule := func(who, allow string) Rule {
+		return Rule{Who: []string{who}, Repositories: []string{"**"}, Allow: []string{allow}}
+	}
+	rules := []Rule{rule("ann", "pull"), rule("bob", "push"), rule("*", "admin")}
+	for _, row := range []struct {
+		name   string
+		addsUp bool
+		rule   int
+		want   Action
+	}{
+		{"ann", false, 0, Pull},
+		{"ann", true, 0, Pull | Admin | Audit},
+		{"bob", true, 1, Push | Admin | Audit},
+	} {
+		p := compilePolicy(Document{Rules: rules, AddUpRules: row.addsUp})
+		p.attachAccountsAndTeams(func(string) (*account, bool) { return nil, false }, nil)
+		if e := p.evaluate(row.name, "app"); e.actions() != row.want || e.meshRule != row.rule {
+			t.Errorf("%+v: got %s by the rule %d", row, e.actions(), e.meshRule)
+		}
+	}
+}
+
+func TestLogoutsOfOneAccountEndNoSessionOfAnother(t *testing.T) {
+	entries := []revocation{{"bob", "1", 1}, {"bob", "2", 2}, {"ann", "3", 3}, {"ann", "4", 4}}
+	if got := mergeOldestRevocations(slices.Clone(entries), "ann", 2); !slices.Equal(got, entries) {
+		t.Errorf("ann's two logouts at a limit of two became %v, want them unchanged", got)
+	}
+}
+
+func TestFolderNeedsItsWholeName(t *testing.T) {
+	for _, name := range []string{"", "/shop"} {
+		if isInFolder("shop", name) {
+			t.Errorf("%q is in the folder shop", name)
+		}
+	}
+}

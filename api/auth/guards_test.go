@@ -436,3 +436,134 @@ func TestOwnChangesNameTheirAccount(t *testing.T) {
 		t.Errorf("a change of ann's password was made by %q: %v", actor, err)
 	}
 }
+
+func TestRepositoryListOfAnAnonymousClient(t *testing.T) {
+	n := newNode(t, newAgreed(), morning(), nil)
+	if sees, err := n.Catalog(auth.Principal{}); err != nil || !sees("app") {
+		t.Errorf("a mesh without accounts hides a repository: %v", err)
+	}
+
+	furnish(t, n)
+	n.apply(t, "{}")
+	_, err := n.Catalog(auth.Principal{})
+	wantErr(t, "an anonymous list without a public repository", err, oci.ErrUnauthorized)
+	_, err = n.Catalog(n.mustIdentify(t, basic("ann", annPassword)))
+	wantErr(t, "the list of an account", err, nil)
+}
+
+func TestKindsOfSenders(t *testing.T) {
+	n := newNodeWithAllLogins(t, "filed")
+	furnish(t, n)
+	withHeader := func(value string) *http.Request {
+		r := httptest.NewRequest(http.MethodGet, "/v2/", nil)
+		r.Header.Set("Authorization", value)
+		return r
+	}
+	credentials := strings.TrimPrefix(basic("ann", annPassword).Header.Get("Authorization"), "Basic ")
+
+	for what, row := range map[string]struct {
+		r             *http.Request
+		name          string
+		byCertificate bool
+		ofChange      *oci.Error // of the own password
+	}{
+		"an empty header":           {withHeader(""), "anonymous", false, oci.ErrUnauthorized},
+		"blanks around a password":  {withHeader("Basic  " + credentials + " "), "ann", false, oci.ErrUnsupported},
+		"a line of htpasswd":        {basic("filed", bobPassword), "filed", false, oci.ErrDenied},
+		"a certificate, no account": {n.withCertificateOf("machine"), "machine", true, oci.ErrDenied},
+	} {
+		p := n.mustIdentify(t, row.r)
+		if p.Name() != row.name || p.ByCertificate() != row.byCertificate || auth.HasSessionCookie(row.r) {
+			t.Errorf("%s is %s, by a certificate: %t; want %s, %t, and no session", what, p.Name(), p.ByCertificate(), row.name, row.byCertificate)
+		}
+		_, err := n.ChangePassword(row.r, p, admin.PasswordChange{})
+		wantErr(t, "an empty new password for "+what, err, row.ofChange)
+	}
+}
+
+func TestSessionOfAMeshThatHasOpened(t *testing.T) {
+	session := house(t).beginSession(t, "ann", annPassword)
+	if p, err := newNode(t, newAgreed(), morning(), nil).SessionOf(session); err != nil || !p.Anonymous() || !auth.HasSessionCookie(session) {
+		t.Errorf("an old cookie in a mesh without accounts: got %s and %v, want an anonymous client", p.Name(), err)
+	}
+	if !auth.EndSession(true).Secure {
+		t.Error("the cookie that ends a secure session is not secure, so a browser may ignore it")
+	}
+}
+
+// A session and a refresh token begin with a login that no later check may have to refuse.
+func TestLoginItselfRefusesAnEndedSecret(t *testing.T) {
+	const secret = "0123456789abcdefgh"
+	for name, end := range map[string]func(*node){
+		"an expired robot": func(n *node) { n.clock.pass(2 * time.Hour) },
+		"an old secret": func(n *node) {
+			_, err := n.Rotate(t.Context(), "test", "ci", admin.NewSecret{KeepOld: time.Minute})
+			wantErr(t, "the rotation", err, nil)
+			n.mustIdentify(t, basic("ci", secret))
+			n.clock.pass(time.Minute)
+		},
+	} {
+		n := house(t)
+		_, err := n.Add(t.Context(), "test", admin.NewAccount{Name: "ci", Kind: admin.RobotAccount, Password: secret, Expires: n.clock.now().Add(time.Hour)})
+		wantErr(t, "adding the robot", err, nil)
+		end(n)
+
+		_, err = n.Identify(basic("ci", secret))
+		wantErr(t, "a login with "+name, err, oci.ErrUnauthorized)
+	}
+}
+
+func TestOnlyAPersonsOwnLoginManagesPasswords(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		session := m.logIn(nil)
+		password := m.issue(session, "laptop")
+		n := m.first
+		_, _, err := n.AddUser(t.Context(), "test", "root", rootPassword, true)
+		wantErr(t, "adding a user", err, nil)
+		withCertificates := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.Certificates = true })
+
+		for what, p := range map[string]auth.Principal{
+			"a token":             n.mustIdentify(t, bearer(n.token(t, ssoAnn, password))),
+			"a user of the mesh":  n.mustIdentify(t, basic("root", rootPassword)),
+			"a certificate":       withCertificates.mustIdentify(t, n.withCertificateOf("machine")),
+			"an anonymous client": {},
+		} {
+			_, err := n.RevokePassword(t.Context(), p, "laptop")
+			wantErr(t, "a revocation by "+what, err, oci.ErrDenied)
+		}
+
+		ann := m.principalOf(session)
+		_, err = n.RevokeAllPasswords(t.Context(), "test", ssoAnn)
+		wantErr(t, "ending all logins", err, nil)
+		_, err = n.RevokePassword(t.Context(), ann, "laptop")
+		wantErr(t, "a revocation by an ended session", err, oci.ErrUnauthorized)
+	})
+}
+
+func TestRefusalOfATeamsAdministratorNamesItsCause(t *testing.T) {
+	n := house(t)
+	n.mustApplyWithTeams(t, `
+teams: [{name: shop, admins: [ann]}, {name: bank, admins: [ann]}, {name: farm, admins: [ann]}]
+rules: [{who: [ann], repositories: ["farm/**"], allow: []}]`)
+	ann := n.managerOf(t, "ann", annPassword)
+	for team, namesFarm := range map[string]bool{"farm": true, "other": false} {
+		err := ann.AllowTeam(auth.Admin, team)
+		if !errors.Is(err, oci.ErrDenied) || strings.Contains(err.Error(), "farm") != namesFarm || strings.Contains(err.Error(), "teams bank") == namesFarm {
+			t.Errorf("ann changes the team %s: got %v; want a refusal that names the denied folder: %t, and otherwise her teams", team, err, namesFarm)
+		}
+	}
+}
+
+func TestLateTokenOfAnAdministratorsWorkload(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		_, _, err := m.leader.SetAdmin(t.Context(), "test", "ci", true)
+		wantErr(t, "making the robot an administrator", err, nil)
+		password := m.job(nil)
+		m.clock.pass(time.Hour)
+
+		_, err = m.leader.get(t, "ci", password, url.Values{"scope": {"repository:other/app:pull,push"}})
+		wantErr(t, "a late token where no rule applies", err, nil)
+	})
+}

@@ -1,0 +1,205 @@
+package api
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/gorilla/mux"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/openapi"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestLoginLeadsOnlyToThisHost(t *testing.T) {
+	t.Parallel()
+	for text, isKept := range map[string]bool{
+		"/images/app?q=a#b": true,
+		"images":            false, "//other.example": false, "///other.example": false, `/\other.example`: false,
+		"https://other.example": false, "javascript:a": false, "/\t/other.example": false, "": false,
+	} {
+		if got := sanitizeRedirectPath(text); (got == text) != isKept || (!isKept && got != "/") {
+			t.Errorf("a login for %q leads to %q, want the path kept: %t", text, got, isKept)
+		}
+	}
+}
+
+func TestEscapesInAPath(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		path                      string
+		hasName, hasAccount, want bool
+	}{
+		{"/a%3ab%3A", false, false, true},
+		{"/a%3A%2E", true, false, false},
+		{"/a%2Fb", true, false, true},
+		{"/a%2Fb", false, false, false},
+		{"/a%23b", false, true, true},
+		{"/a%23b", true, false, false},
+		{"/a%2Eb", false, true, false},
+	} {
+		u, err := url.Parse(row.path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := hasOnlyAllowedEscapes(u, row.hasName, row.hasAccount); got != row.want {
+			t.Errorf("%+v: allowed is %t", row, got)
+		}
+	}
+}
+
+func TestNamesOfAMember(t *testing.T) {
+	t.Parallel()
+	member := metadata.Member{Name: "n1.inner", Address: "10.0.0.1:7000"}
+	for host, want := range map[string]bool{
+		"N1.inner:5000": true, "10.0.0.1:5000": true, "n1.lan:5000": true,
+		"n1.inner:5001": false, "10.0.0.2:5000": false, "n3.lan:5000": false, "n1.example:5000": false, "n1:5000": false,
+	} {
+		if got := isHostOfMember(member, host, "n2.lan:5000"); got != want {
+			t.Errorf("%s names the member: %t, want %t", host, got, want)
+		}
+	}
+}
+
+// namingMirror has the upstream up.example, or with isWildcard all hosts, and has taken over old.example.
+type namingMirror struct {
+	basicMirror
+	isWildcard bool
+}
+
+func (m namingMirror) Resolve(host, name string) (string, bool) {
+	if host != "" {
+		name = host + "/" + name
+	}
+	if name == "up.example/short" {
+		return "up.example/library/short", true
+	}
+	return name, strings.HasPrefix(name, "up.example/") || (m.isWildcard && strings.Contains(name, "/"))
+}
+
+func (namingMirror) TakenOverName(host, name string) (string, bool) {
+	return "old.example/" + strings.TrimPrefix(name, "old.example/"), host == "old.example" || (host == "" && strings.HasPrefix(name, "old.example/"))
+}
+
+func (namingMirror) CentreNames() []string { return []string{"centre.example"} }
+
+func TestWhichServiceIsAPrefixOfThePath(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		host             string
+		isWildcard, want bool
+	}{
+		{"up.example", false, true},
+		{"old.example", false, true},
+		{"other.example", false, false},
+		{"other.example", true, true},
+		{"localhost", true, true},
+		{"host_5000", true, true},
+		{"flotilla", true, false},
+		{"other.example:5000", true, false},
+		{"other.example/a", true, false},
+	} {
+		s := &server{dependencies: dependencies{mirror: namingMirror{isWildcard: row.isWildcard}}}
+		if got := s.isHostPrefix(row.host); got != row.want {
+			t.Errorf("%+v: it is a prefix: %t", row, got)
+		}
+	}
+}
+
+// TestNamesOfThisRegistry needs neither the members nor the client's origin, so the server has no other parts.
+func TestNamesOfThisRegistry(t *testing.T) {
+	t.Parallel()
+	s := &server{Config: Config{RegistryName: "own.example"}, dependencies: dependencies{mirror: namingMirror{isWildcard: true}}}
+	longest := strings.Repeat("a", 255)
+	for _, row := range []struct {
+		ns, name, want string
+		err            error
+	}{
+		{"", "app", "app", nil},
+		{"", "up.example/short", "up.example/library/short", nil},
+		{"", "App", "", oci.ErrNameInvalid},
+		{"own.example", "app", "app", nil},
+		{"own.example", "up.example/short", "up.example/library/short", nil},
+		{"centre.example", "app", "app", nil},
+		{"old.example", "app", "old.example/app", nil},
+		{"old.example", longest, "", oci.ErrNameInvalid},
+	} {
+		w := httptest.NewRecorder()
+		got, err := s.resolveRepository(w, httptest.NewRequest("GET", "/v2/?ns="+row.ns, nil), row.name)
+		if !errors.Is(err, row.err) || (err == nil && (got != row.want || w.Header().Get("OCI-Namespace") != row.ns)) {
+			t.Errorf("%.20s in %q: got %.20q, %v and %v; want %q and %v", row.name, row.ns, got, err, w.Header(), row.want, row.err)
+		}
+	}
+}
+
+func TestOperationsWithADryRun(t *testing.T) {
+	t.Parallel()
+	s := &server{operations: openapi.Operations()}
+	var supported []string
+	for route, op := range s.operations {
+		method, path, _ := strings.Cut(route, " ")
+		router := mux.NewRouter()
+		router.Path(path).HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if err := s.checkDryRunSupported(r); err != nil {
+				t.Errorf("%s without a dry run: %v", route, err)
+			}
+
+			err := s.checkDryRunSupported(r.WithContext(oci.WithDryRun(r.Context(), true)))
+			if err == nil {
+				supported = append(supported, op.ID)
+			} else if slices.Contains(op.Switches, "dry-run") {
+				t.Errorf("%s declares a dry run, but refuses it: %v", route, err)
+			}
+		})
+		router.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(method, strings.NewReplacer("{", "", "}", "").Replace(path), nil))
+	}
+
+	for id, want := range map[string]bool{
+		"addPin": true, "removeAccount": true, "setTeamRules": true,
+		"addAccount": false, "addBlock": false, "replayWebhook": false, "deleteMany": false, "deleteReference": false,
+	} {
+		if slices.Contains(supported, id) != want {
+			t.Errorf("%s has a dry run in its URL: %t, want %t", id, !want, want)
+		}
+	}
+}
+
+func TestDryRunPrefixBecomesTheRealRoute(t *testing.T) {
+	t.Parallel()
+	for target, want := range map[string]string{
+		"/flotilla/v1/dry-run/accounts/a%3Ab": "/flotilla/v1/accounts/a%3Ab",
+		"/flotilla/v1/dry-run/pins":           "/flotilla/v1/pins",
+		"/flotilla/v1/dry-runs":               "/flotilla/v1/dry-runs",
+	} {
+		withDryRunRewrite(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.EscapedPath() != want || oci.IsDryRun(r.Context()) != (target != want) || oci.IsDryRun(withoutDryRun(r).Context()) {
+				t.Errorf("%s became %s, with a dry run: %t; want %s, and no dry run for its login", target, r.URL.EscapedPath(), oci.IsDryRun(r.Context()), want)
+			}
+		})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("DELETE", target, nil))
+	}
+}
+
+func TestFieldsThatAskForADryRun(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name, value string
+		want        bool
+	}{
+		{"dryRun", `"All"`, true},
+		{"dryRun", `"off"`, false},
+		{"options", `[{"dryRun": true}]`, true},
+		{"options", `{"dryRun": 1}`, true},
+		{"options", `{"force": true}`, false},
+		{"reason", `"dry-run"`, false},
+	} {
+		if got := isDryRunField(row.name, json.RawMessage(row.value)); got != row.want {
+			t.Errorf("%s: %s asks for a dry run: %t, want %t", row.name, row.value, got, row.want)
+		}
+	}
+}
