@@ -1,8 +1,10 @@
 package api
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -12,6 +14,8 @@ import (
 
 	"github.com/gorilla/mux"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/internal/transfer"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -134,6 +138,57 @@ func TestNamesOfThisRegistry(t *testing.T) {
 		got, err := s.resolveRepository(w, httptest.NewRequest("GET", "/v2/?ns="+row.ns, nil), row.name)
 		if !errors.Is(err, row.err) || (err == nil && (got != row.want || w.Header().Get("OCI-Namespace") != row.ns)) {
 			t.Errorf("%.20s in %q: got %.20q, %v and %v; want %q and %v", row.name, row.ns, got, err, w.Header(), row.want, row.err)
+		}
+	}
+}
+
+// oneAccount is the settings of a mesh with one account, or with isOpen none.
+type oneAccount struct {
+	auth.Settings
+	isOpen bool
+}
+
+func (oneAccount) Version() uint64            { return 1 }
+func (oneAccount) Sync(context.Context) error { return nil }
+
+func (s oneAccount) List(prefix string) ([]auth.Setting, error) {
+	if s.isOpen || prefix != "auth/" {
+		return nil, nil
+	}
+	return []auth.Setting{{Key: "auth/account/ann", Value: []byte("{}")}}, nil
+}
+
+func TestTransferBelongsToItsAccount(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		owner           string
+		isOpen, isFound bool
+	}{
+		{auth.OperatorName, false, true},
+		{"ann", false, false},
+		{"ann", true, true},
+	} {
+		authority, err := auth.New(auth.Config{
+			Settings: oneAccount{isOpen: row.isOpen}, Mesh: func() string { return "mesh" }, Cost: 4, Log: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &server{Config: Config{Auth: authority, Admin: Admin{Check: func(string) error { return nil }}}}
+
+		ctx, _ := withRequestState(t.Context())
+		r := httptest.NewRequestWithContext(ctx, "GET", "/flotilla/v1/transfer", nil)
+		r.Header.Set("Authorization", "Bearer 1.good")
+		r.Header.Set(transfer.Header, strings.Repeat("A", 26))
+		begun := s.transfers.Begin(r, backupTransfers, row.owner)
+
+		var found *transfer.Transfer
+		err = s.requireOwnTransfer(func(_ http.ResponseWriter, _ *http.Request, own *transfer.Transfer) error {
+			found = own
+			return nil
+		})(httptest.NewRecorder(), r)
+		if (found == begun) != row.isFound || (err == nil) != row.isFound {
+			t.Errorf("the operator asks for a transfer of %s, in a mesh that is open: %t; got %v, want it found: %t", row.owner, row.isOpen, err, row.isFound)
 		}
 	}
 }

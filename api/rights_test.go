@@ -122,6 +122,7 @@ func listImageAccess() []accessRows {
 		{needs: anyOf{isAccepted}, requests: inAdminAPI("GET /registries")},
 		{needs: anyOf{isAccepted, isOperator}, requests: inAdminAPI("GET /images", "GET /history", "GET /space", "GET /releases", "GET /releases/rollback"), needsFakes: true},
 		{needs: anyOf{mayList, isOperator}, requests: inAdminAPI("GET /images", "GET /history", "GET /space"), shows: []string{`"app"`}},
+		{needs: anyOf{}, requests: inAdminAPI("GET /images?repo=other"), shows: []string{`"app"`}},
 		{needs: anyOf{mayList, isOperator}, requests: inAdminAPI("GET /releases"), shows: []string{"lists app"}, needsFakes: true},
 		{needs: anyOf{mayList | isAccount, isOperator}, requests: inAdminAPI("GET /history"), shows: []string{`"` + root + `"`}},
 		{needs: anyOf{isAccount, isOperator}, requests: inAdminAPI("GET /releases"), shows: []string{"sees accounts"}, needsFakes: true},
@@ -159,13 +160,14 @@ func listImageAccess() []accessRows {
 
 func listSiteAccess() []accessRows {
 	const where, forecast = "GET /site-where?repo=app&ref=v1", "GET /site-forecast?image=app:v1"
+	largestForecast := forecast + strings.Repeat("&image=app:v1", admin.MaxForecastImages-1)
 	siteNames := []string{"lacking-site", "idle-site", "lingering-site", "indirect-site", "using-site", "unknown-site", "late-site"}
 	return []accessRows{
 		// The token is in the body, which this request lacks.
 		{needs: anyOf{0}, requests: inAdminAPI("POST /edge/enrol"), needsFakes: true},
 		{needs: anyOf{isSite}, requests: inAdminAPI("GET /edge/list?wait=invalid", "PUT /edge/report"), needsFakes: true, statusInOpenMesh: 503},
-		{needs: anyOf{mayAudit, mayPush | isAccount}, requests: inAdminAPI(where, forecast, "GET /site-forecast?image=app@"+anyDigest)},
-		{needs: anyOf{mayAudit}, requests: inAdminAPI(forecast+"&image=public:v1", "GET /site-forecast?site=*")},
+		{needs: anyOf{mayAudit, mayPush | isAccount}, requests: inAdminAPI(where, forecast, "GET /site-forecast?image=app@"+anyDigest, largestForecast)},
+		{needs: anyOf{mayAudit}, requests: inAdminAPI(forecast+"&image=public:v1", largestForecast+"&image=app:v1", "GET /site-forecast?site=*")},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(where), shows: siteNames, needsFakes: true},
 		{needs: anyOf{mayAudit}, requests: inAdminAPI(forecast), shows: []string{"named-site"}, needsFakes: true},
 		{needs: anyOf{mayAudit, mayPush | mayList | isAccount}, requests: inAdminAPI(forecast), shows: []string{"app:earlier"}, needsFakes: true},
@@ -328,7 +330,7 @@ func (m *rightsMesh) checkAccess(t *testing.T, senders []*sender) {
 				isChanged := m.catalog.SettingsVersion() != settingsBefore
 
 				if problem := rows.judge(has, got, isChanged); problem != "" {
-					t.Errorf("%s by %s: got %d %.200s, but %s", text, s.name, got.status, got.body, problem)
+					t.Errorf("%.200s by %s: got %d %.200q, but %s", text, s.name, got.status, got.body, problem)
 					failures++
 				}
 				if failures == maxFailures {
