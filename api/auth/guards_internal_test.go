@@ -402,3 +402,8 @@ func TestFolderNeedsItsWholeName(t *testing.T) {
 		}
 	}
 }
+
+// UploadQueryWithoutKey is UploadQuery with the zero key, which a failed search for a key returns.
+func (a *Authority) UploadQueryWithoutKey(p Principal, repo, id string) string {
+	return uploadTicketParam + "=" + a.signUploadTicket(tokenKey{}, p, repo, id)
+}

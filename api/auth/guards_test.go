@@ -567,3 +567,40 @@ func TestLateTokenOfAnAdministratorsWorkload(t *testing.T) {
 		wantErr(t, "a late token where no rule applies", err, nil)
 	})
 }
+
+func TestTicketNeedsAKeyOfTheMesh(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		password := m.job(nil)
+		job := m.leader.mustIdentify(t, basic("ci", password))
+		m.follower.fallBehind()
+		query := m.leader.UploadQuery(t.Context(), job, "team/app", "1")
+		m.clock.pass(time.Hour)
+
+		for _, row := range []struct {
+			what, query string
+			want        *oci.Error
+			syncs       int64
+		}{
+			{"a ticket without a key", m.leader.UploadQueryWithoutKey(job, "team/app", "1"), oci.ErrUnauthorized, 0},
+			{"a key that this node lacks", query, nil, 1},
+			{"a key that it has", query, nil, 0},
+		} {
+			// In cmd.exe, "echo %TOKEN% | docker login" sends a blank after the token.
+			before := m.follower.syncs.Load()
+			wantErr(t, row.what, continueUpload(m.follower, basic("ci", password+" "), "team/app", "1", row.query), row.want)
+			if got := m.follower.syncs.Load() - before; got != row.syncs {
+				t.Errorf("%s caused %d syncs, want %d", row.what, got, row.syncs)
+			}
+		}
+	})
+}
+
+func TestWorkloadOfAnExpiredRobotCannotLogIn(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		m.apply("robots: [{name: ci, expires: 2020-01-01}]")
+		_, err := m.follower.Identify(basic("ci", m.job(nil)))
+		wantErr(t, "the login", err, oci.ErrUnauthorized)
+	})
+}

@@ -229,3 +229,12 @@ func TestEachReferenceIsListedOnce(t *testing.T) {
 		t.Errorf("the document refers to %q, want %q", got, want)
 	}
 }
+
+func TestImportNeedsEachAuthorityInTheDirectory(t *testing.T) {
+	known := newAuthority(t, "Known", nil, year)
+	files := map[string]string{AuthorityFile: known.encode()}
+	d := &directory{stored: files, files: files}
+	if err := d.importAuthority(putCertificates(t, known, newAuthority(t, "Other", nil, year))); err == nil {
+		t.Errorf("--tls-ca with a second authority that %s lacks was accepted", AuthorityFile)
+	}
+}

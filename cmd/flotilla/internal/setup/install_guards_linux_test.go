@@ -430,3 +430,13 @@ func TestOnlyInstalledCertificatesAreCompared(t *testing.T) {
 		}
 	}
 }
+
+// A rename from another file system would fail, and others could see the secret's copy there.
+func TestFileIsWrittenBesideItsPlace(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("TMPDIR", filepath.Join(dir, "absent"))
+	w := fileWrite{path: filepath.Join(dir, secretFile), mode: 0o600, owner: owner{os.Geteuid(), os.Getegid()}}
+	if err := w.save(); err != nil {
+		t.Errorf("saving a file without a folder for temporary files: %v", err)
+	}
+}
