@@ -135,5 +135,6 @@
 //
 // A route for sites needs requireSite, and its name in isOpenToSites, because all others refuse a site's
 // credential. A route that sets tags calls publish, and gets a row in publish_test.go. A page needs a
-// route in page_routes.go and a template in package web.
+// route in page_routes.go and a template in package web. Every route, page and form gets a row in
+// rights_test.go, which says who may use it.
 package api
