@@ -212,6 +212,7 @@ func listManagementAccess() []accessRows {
 			"POST /webhooks", "PATCH /webhooks", "DELETE /webhooks", "POST /webhooks/replay", "POST /webhooks/test",
 		)},
 		{needs: anyOf{mayAdminister}, requests: inAdminAPI("DELETE /tokens"), endsAllLogins: true},
+		{needs: anyOf{isOperator}, requests: inAdminAPI("GET /failover", "POST /failover")},
 
 		{needs: anyOf{mayAudit, managesShop, managesBank}, requests: inAdminAPI("GET /accounts", "GET /teams")},
 		{needs: anyOf{mayAudit, managesShop}, requests: inAdminAPI("GET /accounts", "GET /teams"), shows: []string{`"shop+ci"`}},
