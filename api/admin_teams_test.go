@@ -202,8 +202,8 @@ func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
 		answered := callEveryRoute(t, n, bob)
 		for _, route := range listAdminRoutes(t) {
 			got, isAnswered := answered[route]
-			isContent := slices.Contains([]string{"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify"}, route)
-			if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isContent) || (!isRead && got.status/100 == 2) {
+			isClosed := slices.Contains([]string{"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify", "GET /failover"}, route)
+			if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isClosed) || (!isRead && got.status/100 == 2) {
 				t.Errorf("%s: %d %s", route, got.status, got.body)
 			}
 			if regexp.MustCompile(`\$2a\$|deploybank|robotmesh|rootroot|flr_`).MatchString(got.body) {
