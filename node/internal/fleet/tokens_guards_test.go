@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -52,6 +53,26 @@ func TestEachFieldOfANewTokenIsChecked(t *testing.T) {
 			if _, err := m.nodes[0].AddToken(t.Context(), "ann", request); !errors.Is(err, row.want) {
 				t.Errorf("a token with %s: got %v, want %v", row.name, err, row.want)
 			}
+		}
+	})
+}
+
+func TestTokenStoresItsRightsUnderTheMeshsNames(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 64)
+		centre := New()
+		cfg := m.nodes[0].cfg
+		cfg.PatternResolver = func(settings.Reader) (func(string) (string, bool), error) {
+			return func(pattern string) (string, bool) { return "up.example/library/" + pattern, true }, nil
+		}
+		centre.Connect(cfg)
+		_, err := centre.AddToken(t.Context(), "ann", newTokenRequest("shops"))
+		m.must(err)
+
+		list, err := m.nodes[1].ListTokens(t.Context())
+		if err != nil || len(list.Tokens) != 1 || list.Tokens[0].Name != "shops" || !slices.Equal(list.Tokens[0].Allow, []string{"up.example/library/app"}) {
+			t.Errorf("the tokens are %+v (%v), want shops with the resolved pattern", list.Tokens, err)
 		}
 	})
 }
@@ -101,6 +122,8 @@ func TestGrantsAreWhatStillOpensTheCentre(t *testing.T) {
 		enrolled := admin.AuthoredGrant{Kind: admin.GrantSite, Name: "shop-1", By: "ann"}
 		want("after the token's only use", pending, enrolled)
 
+		_, err = centre.AddToken(t.Context(), "ann", newTokenRequest("unused"))
+		m.must(err)
 		m.skew.Store(int64(defaultTokenTTL))
 		want("after a week", enrolled)
 	})

@@ -54,9 +54,9 @@ func TestSandboxFollowsLinks(t *testing.T) {
 		want                       bool
 	}{
 		{"strict", target, link + "/a", false},
-		{"strict", link, target + "/a", false},
-		{"strict", target, dir + "/a", true},
-		{"full", target, dir + "/a", false},
+		{"strict", toRoot + "/srv", "/srv/a", false},
+		{"strict", target, "/srv/a", true},
+		{"full", target, "/srv/a", false},
 	} {
 		unit := Unit{"ProtectSystem": {row.protection}, "ReadWritePaths": {row.writable}}
 		if got := unit.IsReadOnly(row.path); got != row.want {
