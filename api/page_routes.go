@@ -195,8 +195,7 @@ func (s *server) isRemotePlainHTTP(r *http.Request) bool {
 	if err != nil {
 		name = host
 	}
-	ip := net.ParseIP(strings.Trim(name, "[]"))
-	return scheme == "http" && name != "localhost" && !(ip != nil && ip.IsLoopback())
+	return scheme == "http" && !oci.IsLoopbackHost(strings.Trim(name, "[]"))
 }
 
 // servePinsPage handles GET /pins.

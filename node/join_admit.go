@@ -226,8 +226,7 @@ func rejectUnreachableLoopback(m metadata.Member, members []metadata.Member) err
 // isLoopbackAddr reports whether the host of addr (host:port) is localhost or a loopback IP.
 func isLoopbackAddr(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
-	ip := net.ParseIP(host)
-	return host == "localhost" || (ip != nil && ip.IsLoopback())
+	return oci.IsLoopbackHost(host)
 }
 
 // selfMember returns the member record that this node announces to the mesh.

@@ -50,7 +50,7 @@ type BucketStatus struct {
 	HasUncheckedLoss bool `json:"uncheckedLoss,omitempty"`
 	// HasUncheckedExpiry means that a node has seen an announced expiry which no save has confirmed.
 	HasUncheckedExpiry bool `json:"uncheckedExpiry,omitempty"`
-	// Rules is what the mesh knows of the lifecycle rules. Nodes before 0.10.0 omit it.
+	// Rules has the result of the last check of the lifecycle rules. Nodes before 0.10.0 omit it.
 	Rules BucketRules `json:"lifecycleRules,omitzero"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".
 	PruningHeld string `json:"pruningHeld,omitempty"`

@@ -16,7 +16,7 @@ import (
 var errNoOtherEpoch = errors.New("this node has not met a mesh that was recovered without it: start it once it can reach that mesh, " +
 	"and it says whether it needs this command")
 
-// RejoinPlan is what flotilla recover --rejoin would do.
+// RejoinPlan has the epoch and the changes that flotilla recover --rejoin gives up.
 type RejoinPlan struct {
 	Cluster metadata.Cluster // has the epoch that the node gives up
 	Lost    metadata.Changes

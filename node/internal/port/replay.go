@@ -48,7 +48,7 @@ func (f *Front) serveRepeatably(w http.ResponseWriter, r *http.Request) {
 	WriteUnavailable(w, errRestarting)
 }
 
-// replayedResponse is what the client has got from all attempts.
+// replayedResponse tracks the header and the bytes that all attempts together have sent to the client.
 type replayedResponse struct {
 	client   http.ResponseWriter
 	hasBegun bool

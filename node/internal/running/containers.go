@@ -23,7 +23,7 @@ type Container struct {
 	Reported time.Time
 }
 
-// Containers is what the machines run at one time.
+// Containers is a snapshot of the containers on all machines.
 type Containers struct {
 	// All omits silent machines, and the containers that are known not to be meant to stay ready.
 	All       []Container

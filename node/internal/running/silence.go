@@ -24,7 +24,7 @@ type machineMemory struct {
 	memberLost time.Time
 }
 
-// knownMachines is what a node knows of all machines at one time.
+// knownMachines is a node's snapshot of the reports of all machines.
 type knownMachines struct {
 	fresh, stale []*report
 	isPartial    bool // a machine that should report has no fresh report

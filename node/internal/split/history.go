@@ -20,7 +20,7 @@ type Caller interface {
 	Call(ctx context.Context, addr string, req peer.Request, out any) error
 }
 
-// history is what a node tells one of another epoch.
+// history describes a node's epoch, and the recoveries before it, to a node of another epoch.
 type history struct {
 	Name  string         `json:"name"`
 	Mesh  string         `json:"mesh"`

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// ruleEffect is what a lifecycle rule, or one of its actions, does to the blobs' objects. The worst one is the greatest.
+// ruleEffect is the harm that a lifecycle rule, or one of its actions, does to the blobs' objects. The worst one is the greatest.
 type ruleEffect int
 
 const (

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/setup"
@@ -37,7 +37,7 @@ func (f *siteFile) prepare(c *cobra.Command, r *cli.Remote) error {
 		return cli.NewUsageError(errors.New("--server is not a URL"))
 	}
 	f.centre = server.Scheme + "://" + strings.ToLower(server.Host) + strings.TrimSuffix(server.EscapedPath(), "/")
-	if server.Hostname() == "localhost" || net.ParseIP(server.Hostname()).IsLoopback() {
+	if oci.IsLoopbackHost(server.Hostname()) {
 		cli.Warnf(c, "only a site on this machine reaches the centre at %s", f.centre)
 	}
 
