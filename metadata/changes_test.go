@@ -29,6 +29,10 @@ func TestWhichEntriesAreNewer(t *testing.T) {
 		isIncomplete bool
 	}{
 		"the same log":                  {entries: []*raft.Log{newPushEntry(2, 4), newPushEntry(2, 5)}},
+		"a state at the end of the log": {entries: []*raft.Log{newPushEntry(2, 5), newPushEntry(2, 6)}, applied: Position{Term: 2, Index: 6}, images: 1},
+		"compacted after one entry":     {entries: []*raft.Log{newPushEntry(3, 2)}, images: 1, isIncomplete: true},
+		"a later snapshot":              {entries: []*raft.Log{newPushEntry(3, 6)}, snapshot: Position{Term: 3, Index: 5}, images: 1, isIncomplete: true},
+		"a snapshot beyond it":          {entries: []*raft.Log{newPushEntry(2, 7)}, snapshot: Position{Term: 2, Index: 6}, images: 1, isIncomplete: true},
 		"one more":                      {entries: []*raft.Log{newPushEntry(2, 5), newPushEntry(2, 6)}, images: 1},
 		"more of an earlier term":       {entries: []*raft.Log{newPushEntry(1, 5), newPushEntry(1, 6)}},
 		"fewer of a later term":         {entries: []*raft.Log{newPushEntry(2, 3), newPushEntry(3, 4)}, images: 1},
@@ -70,6 +74,23 @@ func TestBlocksAreNamedBeforeManyPushes(t *testing.T) {
 	first := []string{"addBlock by ann", "push of app:1", "push of app:2"}
 	if got.Images != pushes || got.Settings != 1 || len(got.Names) != maxChangeNames || !slices.Equal(got.Names[:3], first) || got.Last.UnixNano() != 999 {
 		t.Errorf("the changes are %+v, want all counted, %d names that begin with %q, and the time of the block", got, maxChangeNames, first)
+	}
+}
+
+func TestBookkeepingAndRepeatsAreNotNamed(t *testing.T) {
+	audited := func(operation string) *wire.Command {
+		return &wire.Command{Op: &wire.Command_Settings{}, Audit: &wire.AuditEntry{Operation: operation, Account: "ann"}}
+	}
+	log := changeLog{entries: raft.NewInmemStore(), level: FeatureLevel}
+	for i, cmd := range []*wire.Command{audited("addBlock"), {Op: &wire.Command_Settings{}}, audited("removeAccount"), audited("removeAccount")} {
+		data, _ := proto.Marshal(cmd)
+		must(t, log.entries.StoreLog(&raft.Log{Term: 1, Index: uint64(i + 1), Type: raft.LogCommand, Data: data}))
+	}
+
+	got := log.readChanges(Position{})
+	want := []string{"addBlock by ann", "removeAccount by ann"}
+	if got.Settings != 3 || got.Images != 0 || got.IsIncomplete || got.IsEmpty() || !slices.Equal(got.Names, want) {
+		t.Errorf("the changes are %+v, want 3 of settings, named %q", got, want)
 	}
 }
 

@@ -110,18 +110,19 @@ func TestPlanRejoin(t *testing.T) {
 		events []event
 		want   string
 	}{
-		"a healthy member":           {want: "refused"},
-		"the side that took over":    {events: []event{recordLoss("gone", false)}, want: "refused"},
-		"the rival has rejoined":     {events: []event{recordLoss("other0", true)}, want: "refused"},
-		"nothing newer":              {events: []event{fence, compared(Comparison{})}, want: "no changes"},
-		"a newer push":               {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
-		"not compared":               {events: []event{fence}, want: "an unknown number of changes, to report"},
-		"compared before more":       {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
-		"unreadable metadata":        {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
-		"one side of a split":        {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
-		"a repeat":                   {events: []event{waiting(false)}, want: "no changes, to report"},
-		"it waits with a known push": {events: []event{compared(Comparison{Ahead: newerPush}), waiting(true)}, want: "1 change of images"},
-		"a node that waits":          {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
+		"a healthy member":              {want: "refused"},
+		"the side that took over":       {events: []event{recordLoss("gone", false)}, want: "refused"},
+		"the rival has rejoined":        {events: []event{recordLoss("other0", true)}, want: "refused"},
+		"nothing newer":                 {events: []event{fence, compared(Comparison{})}, want: "no changes"},
+		"a newer push":                  {events: []event{fence, compared(Comparison{Ahead: newerPush})}, want: "1 change of images"},
+		"not compared":                  {events: []event{fence}, want: "an unknown number of changes, to report"},
+		"compared before more":          {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
+		"unreadable metadata":           {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
+		"one side of a split":           {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
+		"a repeat":                      {events: []event{waiting(false)}, want: "no changes, to report"},
+		"it waits with a known push":    {events: []event{compared(Comparison{Ahead: newerPush}), waiting(true)}, want: "1 change of images"},
+		"a comparison of another epoch": {events: []event{compared(Comparison{}, func(c *Comparison) { c.Own.Epoch++ }), waiting(true)}, want: "an unknown number of changes, to report"},
+		"a node that waits":             {events: []event{waiting(true)}, want: "an unknown number of changes, to report"},
 	} {
 		f := copyAfter(t, member, row.events...)
 		plan, err := f.PlanRejoin(discard)
@@ -206,8 +207,8 @@ func TestFailoverIsFinishedOrDroppedAfterAKill(t *testing.T) {
 			}
 			continue
 		}
-		if origin == nil || origin.Zone != "a" || origin.From.Epoch != 1 || origin.Backup != "saved.tar" ||
-			len(origin.Kept) != 2 || origin.Kept[0].ID != member.state.ID || len(origin.Removed) != 1 || origin.Removed[0].ID != removedID {
+		if origin == nil || origin.Zone != "a" || origin.From.Epoch != 1 || origin.Backup != "saved.tar" || origin.At.IsZero() ||
+			len(origin.Kept) != 2 || origin.Kept[0].ID != member.state.ID || origin.Kept[1].ID != keptID || len(origin.Removed) != 1 || origin.Removed[0].ID != removedID {
 			t.Errorf("after %s, epoch %s has the origin %+v, want the failover from epoch 1 without one member", step, f.CurrentState().Epoch, origin)
 		}
 	}

@@ -27,6 +27,7 @@ type zonedNode struct {
 	*fakeNode
 	reaches     []string // the stopped nodes that answer only this one
 	oldStatus   int      // unless 0, the status with which an earlier version or a broken node answers
+	lastPromise string   // the body of the last request for one
 	backupErr   error
 	writeErr    error
 	origin      *Origin
@@ -47,6 +48,12 @@ func (l zonedLink) RoundTrip(r *http.Request) (*http.Response, error) {
 	to := l.nodes[r.URL.Hostname()]
 	if to == nil || r.Method == to.ignores {
 		return nil, io.EOF
+	}
+
+	if r.Method == http.MethodPost {
+		body, _ := io.ReadAll(r.Body)
+		to.lastPromise = string(body)
+		r.Body = io.NopCloser(strings.NewReader(to.lastPromise))
 	}
 
 	w := httptest.NewRecorder()
@@ -137,11 +144,17 @@ func TestPreviewOfFailover(t *testing.T) {
 		"a survivor has a leader":     {change: func(n zonedNodes) { n["b3"].status.Leader = "a1" }, want: "b3 has a leader"},
 		"most voters answer":          {change: func(n zonedNodes) { n.start(t, "a1") }, without: []string{"a2"}, want: "most voters"},
 		"a lost node answers another": {change: func(n zonedNodes) { n["b3"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b3"},
-		"a silent survivor":           {change: stop("b3"), want: "--without b3"},
-		"a lost survivor":             {change: stop("b3"), without: []string{"b3"}, want: "b1"},
-		"too many of them":            {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
-		"half of the zone":            {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
-		"--without a running node":    {without: []string{"b3"}, want: "b3 is in --without"},
+		"or the asked one":            {change: func(n zonedNodes) { n["b2"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b2"},
+		"an office with a later name": {change: func(n zonedNodes) {
+			n.addMember(t, "c1", false)
+			n["b2"].members = append(n["b2"].members[5:], n["b2"].members[:5]...)
+		}, want: "b1"},
+		"an office that is asked first": {change: func(n zonedNodes) { n.addMember(t, "0ffice", false); slices.Reverse(n["b2"].members) }, want: "b1"},
+		"a silent survivor":             {change: stop("b3"), want: "--without b3"},
+		"a lost survivor":               {change: stop("b3"), without: []string{"b3"}, want: "b1"},
+		"too many of them":              {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
+		"half of the zone":              {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
+		"--without a running node":      {without: []string{"b3"}, want: "b3 is in --without"},
 		"only witnesses survive": {change: func(n zonedNodes) {
 			n["b2"].members[2].Weight, n["b2"].members[3].Weight, n["b2"].members[4].Weight = 0, 0, 0
 		}, want: "no survivor stores blobs"},
@@ -266,8 +279,10 @@ func TestWhenACommandActs(t *testing.T) {
 				if plan != nil || chosen.restarts > 0 || !strings.Contains(abandoned, row.abandoned) {
 					t.Errorf("%s: the plan is %+v and the reason %q, want none and %q", name, plan, abandoned, row.abandoned)
 				}
-			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Backup == "" || plan.At.IsZero() || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
+			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Epoch != 4 || plan.Backup == "" || plan.At.IsZero() || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
 				t.Errorf("%s: %d restarts, the first after %d s, with %+v; want one after 10 s that keeps b2 and b3", name, chosen.restarts, actedAt, plan)
+			case !strings.Contains(nodes["b3"].lastPromise, `"absent":["a1","a2"]`):
+				t.Errorf("%s: b3 was asked for the promise %s, want it to know the lost nodes", name, nodes["b3"].lastPromise)
 			case !chosen.expectsRestart || !nodes["b3"].expectsRestart:
 				t.Errorf("%s: a survivor does not hold its clients, want all to", name)
 			}
@@ -275,14 +290,40 @@ func TestWhenACommandActs(t *testing.T) {
 	}
 }
 
+func TestChosenNodeTakesItsOwnCommand(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		chosen := startAfterLossOfZone(t)["b1"]
+		chosen.backupErr = io.ErrShortWrite
+		preview, _ := chosen.Describe(t.Context(), "b", nil)
+		if _, err := chosen.Start(t.Context(), preview.ToRequest(nil)); err != nil || chosen.command.get() == nil {
+			t.Fatalf("the command at the chosen node: %v, want it stored", err)
+		}
+
+		chosen.CheckCommand(t.Context())
+		if !chosen.IsLeaderless() {
+			t.Error("the node claims a leader, want it to prepare its clients for a restart")
+		}
+		if preview, _ = chosen.Describe(t.Context(), "b", nil); !strings.HasPrefix(preview.Abandoned, "no failover: b1 cannot save") {
+			t.Errorf("the reason is %q, want the refusal alone", preview.Abandoned)
+		}
+		time.Sleep(commandTTL)
+		if preview, _ = chosen.Describe(t.Context(), "b", nil); preview.Abandoned != "" {
+			t.Errorf("a minute later the reason is %q, want none", preview.Abandoned)
+		}
+	})
+}
+
 func TestCommandMustMatchItsPreview(t *testing.T) {
 	for name, change := range map[string]func(zonedNodes, *admin.FailoverRequest){
-		"another epoch":    func(_ zonedNodes, r *admin.FailoverRequest) { r.Epoch = "3" },
-		"an unknown node":  func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = append(r.Keep, "b4") },
-		"no nodes":         func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = nil },
-		"an unknown zone":  func(_ zonedNodes, r *admin.FailoverRequest) { r.Zone = "d" },
-		"a silent office":  func(n zonedNodes, _ *admin.FailoverRequest) { delete(n, "c1") },
-		"a silent chosen":  func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].ignores = http.MethodPut },
+		"another epoch":   func(_ zonedNodes, r *admin.FailoverRequest) { r.Epoch = "3" },
+		"an unknown node": func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = append(r.Keep, "b4") },
+		"no nodes":        func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = nil },
+		"an unknown zone": func(_ zonedNodes, r *admin.FailoverRequest) { r.Zone = "d" },
+		"a silent office": func(n zonedNodes, _ *admin.FailoverRequest) { delete(n, "c1") },
+		"a silent chosen": func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].ignores = http.MethodPut },
+		"to another zone": func(n zonedNodes, r *admin.FailoverRequest) {
+			n["b1"].command.add(admin.FailoverRequest{Zone: "c", Keep: r.Keep})
+		},
 		"another is begun": func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].command.add(admin.FailoverRequest{Zone: "b"}) },
 	} {
 		nodes := startAfterLossOfZone(t)
@@ -342,12 +383,17 @@ func TestResultOfFailover(t *testing.T) {
 		for _, n := range nodes {
 			n.members = n.members[2:]
 			n.status.Leader = "b1"
-			n.origin = &Origin{Zone: "b", Kept: []Node{{ID: "b1"}, {ID: "b2"}, {ID: "b3"}}}
+			n.origin = &Origin{Zone: "b", Kept: []Node{{ID: "b1", Name: "b1"}, {ID: "b2"}, {ID: "b3"}}, Removed: make([]Node, 1), Backup: "saved.tar"}
 		}
 		row.change(nodes)
 
-		if result, err := nodes["b2"].Describe(t.Context(), "b", nil); result.State != row.want {
-			t.Errorf("%s: the result is %+v, %v; want the state %q", name, result, err, row.want)
+		result, err := nodes["b2"].Describe(t.Context(), "b", nil)
+		repeated, _ := nodes["b2"].Start(t.Context(), admin.FailoverRequest{Zone: "b"})
+		if result.State != row.want || repeated.State != row.want || (err == nil) != (row.want != "") {
+			t.Errorf("%s: the result is %+v, %v, and that of a repeat %+v; want the state %q", name, result, err, repeated, row.want)
+		}
+		if row.want != "" && (result.Zone != "b" || result.NewestLog != "b1" || result.Backup != "saved.tar" || len(result.Removed) != 1) {
+			t.Errorf("%s: the result is %+v, want the details of the origin", name, result)
 		}
 	}
 }

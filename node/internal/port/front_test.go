@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"sync"
@@ -85,20 +86,48 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		serveFrontContent(w, r)
 	}
 
+	sendFromStart := func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Set("Range", "bytes=0-5")
+		serveFrontContent(w, r)
+	}
+	// stallWith sends four bytes with the header of resumable content, but for one field.
+	stallWith := func(field, value string, abort bool) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			maps.Copy(w.Header(), http.Header{"Etag": {`"a"`}, "Accept-Ranges": {"bytes"}, "Content-Length": {"10"}})
+			w.Header()[field] = strings.Fields(value)
+			_, _ = io.WriteString(w, frontContent[:4])
+			<-r.Context().Done()
+			if abort {
+				panic(http.ErrAbortHandler)
+			}
+		}
+	}
+	hintFirst := func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusProcessing)
+		serveFrontContent(w, r)
+	}
+
 	for name, row := range map[string]struct {
 		before, after http.HandlerFunc
 		byteRange     string
 		want          string
 	}{
-		"an error of the old node":  {before: failWhenInterrupted(http.StatusNotFound), want: frontContent},
-		"no answer of the old node": {before: failWhenInterrupted(0), want: frontContent},
-		"an error of the new node":  {before: failWhenInterrupted(0), after: refuse, want: "401"},
-		"half a body":               {before: stallAfter(4, `"a"`), want: frontContent},
-		"half a range":              {before: stallAfter(2, `"a"`), byteRange: "3-7", want: "34567"},
-		"content without a tag":     {before: stallAfter(4, ""), want: "broken"},
-		"content that has changed":  {before: stallAfter(4, `"b"`), want: "broken"},
-		"the rest is refused":       {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
-		"the new node sends it all": {before: stallAfter(4, `"a"`), after: ignoreRange, want: "broken"},
+		"an error of the old node":         {before: failWhenInterrupted(http.StatusNotFound), want: frontContent},
+		"no answer of the old node":        {before: failWhenInterrupted(0), want: frontContent},
+		"an error of the new node":         {before: failWhenInterrupted(0), after: refuse, want: "401"},
+		"half a body":                      {before: stallAfter(4, `"a"`), want: frontContent},
+		"a body that just ends":            {before: stallWith("Vary", "", false), want: frontContent},
+		"a stream without a length":        {before: stallWith("Content-Length", "", true), want: "broken"},
+		"content without ranges":           {before: stallWith("Accept-Ranges", "none", true), want: "broken"},
+		"encoded content":                  {before: stallWith("Content-Encoding", "identity", true), want: "broken"},
+		"the new node sends another range": {before: stallAfter(4, `"a"`), after: sendFromStart, want: "broken"},
+		"an interim response":              {before: failWhenInterrupted(0), after: hintFirst, want: frontContent},
+		"one amid the body":                {before: stallAfter(4, `"a"`), after: hintFirst, want: frontContent},
+		"half a range":                     {before: stallAfter(2, `"a"`), byteRange: "3-7", want: "34567"},
+		"content without a tag":            {before: stallAfter(4, ""), want: "broken"},
+		"content that has changed":         {before: stallAfter(4, `"b"`), want: "broken"},
+		"the rest is refused":              {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
+		"the new node sends it all":        {before: stallAfter(4, `"a"`), after: ignoreRange, want: "broken"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {

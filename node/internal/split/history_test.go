@@ -3,6 +3,7 @@ package split
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -37,7 +38,7 @@ func TestFindFork(t *testing.T) {
 		"a later one, without records":  {newHistory(second, endAt(1, 10)), newHistory(third, endAt(1, 10)), 0},
 		"a later one":                   {newHistory(second, endAt(1, 10)), newHistory(third, endAt(1, 10), endAt(second, 20)), 20},
 	} {
-		if fork, isKnown := row.own.findFork(row.other); fork.Index != row.want || isKnown != (row.want > 0) {
+		if fork, isKnown := row.own.findFork(row.other); fork.Index != row.want || isKnown != (row.want > 0) || isKnown != (fork.Term == 1) {
 			t.Errorf("%s: the fork is at %+v (known: %v), want %d", name, fork, isKnown, row.want)
 		}
 	}
@@ -49,7 +50,7 @@ func TestFindLoss(t *testing.T) {
 		h.Changes = &changes
 		return h
 	}
-	push := metadata.Changes{Images: 1, Names: []string{"push of secret:v1"}}
+	push := metadata.Changes{Images: 1, Last: time.Unix(2000, 0), Names: []string{"push of secret:v1"}}
 	foreign := with(newHistory(1), push)
 	foreign.Mesh = "another"
 
@@ -74,6 +75,8 @@ func TestFindLoss(t *testing.T) {
 		case loss == nil && row.want == "":
 		case loss == nil || row.want == "" || !strings.Contains(loss.Cause, row.want):
 			t.Errorf("%s: the loss is %+v, want %q", name, loss, row.want)
+		case loss.ID != NameLoss(row.other.Epoch) || !loss.To.Equal(row.other.Changes.Last) || loss.From.IsZero() != loss.IsRival:
+			t.Errorf("%s: the loss is %+v, want the other epoch's ID, and the period of the changes", name, loss)
 		case strings.Contains(loss.Cause, "secret") || len(loss.Changes) != row.other.Changes.Images || loss.NodeName != "n" || loss.IsRival != (row.want == "split in two"):
 			t.Errorf("%s: the loss is %+v, want the node, and the changes only beside the cause", name, loss)
 		}

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,18 +30,18 @@ var discard = slog.New(slog.DiscardHandler)
 type runningNode struct {
 	*Service
 	members   []metadata.Member
-	changes   metadata.Changes
 	losses    []metadata.Loss
 	recordErr error
 	requests  int
 	isSilent  bool
 }
 
-func (n *runningNode) Members() []metadata.Member      { return n.members }
-func (n *runningNode) WasRemoved(string) (bool, error) { return true, nil }
+func (n *runningNode) Members() []metadata.Member         { return n.members }
+func (n *runningNode) WasRemoved(id string) (bool, error) { return id == "old", nil }
 
-func (n *runningNode) ListChanges(context.Context, metadata.Position) (metadata.Changes, error) {
-	return n.changes, nil
+// ListChanges has one change after each of the first 20 entries.
+func (n *runningNode) ListChanges(_ context.Context, since metadata.Position) (metadata.Changes, error) {
+	return metadata.Changes{Images: max(0, 20-int(since.Index))}, nil
 }
 
 func (n *runningNode) RecordLoss(loss metadata.Loss) error {
@@ -117,6 +118,33 @@ func TestSearchForRemovedMembers(t *testing.T) {
 	}
 }
 
+func TestWhatARunningNodeAnswers(t *testing.T) {
+	later := newHistory(third, endAt(second, 15))
+	later.Changes = new(metadata.Changes)
+	for name, row := range map[string]struct {
+		theirs   history
+		id       string
+		want     string // "" for no changes in the answer
+		isWarned bool
+	}{
+		"the old side":              {theirs: newHistory(1), want: "9 changes of images"},
+		"its own epoch":             {theirs: newHistory(second)},
+		"an unknown later epoch":    {theirs: newHistory(third), want: "an unknown number of changes"},
+		"a recovered clone":         {theirs: later, id: "member", want: "5 changes of images"},
+		"a recovered former member": {theirs: later, id: "old", want: "5 changes of images", isWarned: true},
+	} {
+		n := startRecovered(t, "mesh", second, endAt(1, 10))
+		own, err := n.compare(t.Context(), row.theirs, row.id)
+		got := ""
+		if own.Changes != nil {
+			got = datadir.CountChanges(*own.Changes)
+		}
+		if err != nil || got != row.want || own.Name != "self" || (len(n.losses) > 0) != row.isWarned {
+			t.Errorf("%s: the answer of %q has %q (%v), with the losses %+v; want %q, and a loss: %v", name, own.Name, got, err, n.losses, row.want, row.isWarned)
+		}
+	}
+}
+
 func TestOldNodeExitsWithoutComparing(t *testing.T) {
 	for name, row := range map[string]struct {
 		change     func(*runningNode)
@@ -139,6 +167,11 @@ func TestOldNodeExitsWithoutComparing(t *testing.T) {
 			n.SearchRemovedMembers(t.Context())
 			if len(n.losses) != row.wantLosses {
 				t.Errorf("%s: the losses are %+v, want %d", name, n.losses, row.wantLosses)
+			}
+			for _, loss := range n.losses {
+				if loss.ID != NameLoss(1) || loss.NodeID != "old" || loss.NodeName != "old" || loss.From.IsZero() || loss.Cause == "" {
+					t.Errorf("%s: the loss is %+v, want it to name the epoch, the node and the time", name, loss)
+				}
 			}
 		})
 	}
@@ -166,15 +199,25 @@ func writeOldSide(t *testing.T) (root string, before, after failover.LogPosition
 
 func TestFencedNodeCompares(t *testing.T) {
 	root, before, after := writeOldSide(t)
+	recoverAt := func(end failover.LogPosition) func(*datadir.Dir) error {
+		return func(dir *datadir.Dir) error {
+			cfg := metadata.RecoverConfig{Dir: dir.Path(datadir.CatalogDir), ID: dir.CurrentState().ID}
+			found, err := dir.InspectMetadata(nil, discard)
+			_, recoverErr := dir.StartNewEpoch(cfg, found, end.Epoch)
+			return errors.Join(err, recoverErr)
+		}
+	}
 	for name, row := range map[string]struct {
 		end        failover.LogPosition
 		zone       string
 		wasRemoved bool
+		prepare    func(*datadir.Dir) error
 		change     func(*runningNode)
 		want       string
 	}{
 		"nothing newer":               {end: after, zone: "b", want: "no changes, failover"},
 		"removed before the failover": {end: after, zone: "b", wasRemoved: true, want: "no changes"},
+		"both sides were recovered":   {end: endAt(7, 1), prepare: recoverAt(after), want: "reported, an unknown number of changes"},
 		"after flotilla recover":      {end: after, want: "no changes"},
 		"a newer change":              {end: before, zone: "b", want: "reported, 1 change of settings, accounts or blocks, failover"},
 		"the report is not stored":    {end: before, zone: "b", change: func(n *runningNode) { n.recordErr = io.EOF }, want: "reported, not compared"},
@@ -186,7 +229,15 @@ func TestFencedNodeCompares(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir := openDir(t, copied)
-		mesh := startRecovered(t, dir.CurrentState().Cluster, second, row.end, func(o *failover.Origin) {
+		if row.prepare != nil {
+			if err := row.prepare(dir); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		// No other epoch of one recovery is later than this one.
+		const recovered = 2<<32 - 1
+		mesh := startRecovered(t, dir.CurrentState().Cluster, recovered, row.end, func(o *failover.Origin) {
 			o.Zone = row.zone
 			if !row.wasRemoved {
 				o.Removed[0].ID = dir.CurrentState().ID
@@ -211,6 +262,20 @@ func TestFencedNodeCompares(t *testing.T) {
 		}
 		if got != row.want || (err == nil) != (c != nil) {
 			t.Errorf("%s: %s (%v), want %s", name, got, err, row.want)
+		}
+		if len(mesh.losses) > 0 && mesh.losses[0].NodeName != "old" {
+			t.Errorf("%s: the loss is %+v, want it to name the node", name, mesh.losses[0])
+		}
+		if c != nil && c.Behind.Images == 0 {
+			t.Errorf("%s: the comparison is %+v, want the changes of the recovered mesh too", name, c)
+		}
+
+		// Once it has rejoined, the node can answer for the failover too.
+		if err := dir.SaveMembership(metadata.Cluster{ID: "mesh", Epoch: recovered}, false); err != nil {
+			t.Fatal(err)
+		}
+		if origin := dir.LoadOrigin(); (origin != nil) != strings.HasSuffix(row.want, "failover") {
+			t.Errorf("%s: the node has learnt the origin %+v, want one only after a failover", name, origin)
 		}
 	}
 }

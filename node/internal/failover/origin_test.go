@@ -1,0 +1,38 @@
+package failover
+
+import (
+	"testing"
+	"time"
+)
+
+func TestWhoMayReturnAfterARecovery(t *testing.T) {
+	failover := Origin{Zone: "b", From: LogPosition{Epoch: 1}, Kept: []Node{{ID: "kept"}}, Removed: []Node{{ID: "lost"}}}
+	offline, later := failover, failover
+	offline.Zone = ""
+	later.From.Epoch = 2
+
+	for name, row := range map[string]struct {
+		origin *Origin
+		id     string
+		want   bool
+	}{
+		"a survivor":          {&failover, "kept", true},
+		"a lost node":         {&failover, "lost", true},
+		"no member then":      {&failover, "other", false},
+		"an offline recovery": {&offline, "lost", false},
+		"a later failover":    {&later, "lost", false},
+		"an unknown recovery": {nil, "lost", false},
+	} {
+		if got := row.origin.IsFailoverOf(1, row.id); got != row.want {
+			t.Errorf("%s: it may return: %v, want %v", name, got, row.want)
+		}
+	}
+}
+
+func TestPlanExpires(t *testing.T) {
+	for at, want := range map[time.Time]bool{{}: false, time.Now(): false, time.Now().Add(-planTTL - time.Second): true} {
+		if got := (Plan{At: at}).HasExpired(); got != want {
+			t.Errorf("a plan of %s has expired: %v, want %v", at, got, want)
+		}
+	}
+}
