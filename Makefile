@@ -167,8 +167,9 @@ overload: ## send 5,000 slow readers and 64 large manifests to nodes with 256 Mi
 faults: ## break networks, disks, clocks and processes under clients, and check every answer (FAULT_SEED, FAULT_MINUTES)
 	@deploy/test/faults/faults.sh
 
-faults-zones: ## lose a zone 104 times, in four topologies with "survive zone" (FAULT_SEED, FAULT_LOSSES, FAULT_TOPOLOGIES)
-	@FAULT_SCENARIOS=zone-loss FAULT_LOSSES=$${FAULT_LOSSES:-26} deploy/test/faults/faults.sh
+faults-zones: ## with "survive zone", lose a zone 104 times, and fail over 18 times (FAULT_SCENARIOS=zone-loss or failover, FAULT_SEED, FAULT_LOSSES, FAULT_FAILOVERS, FAULT_TOPOLOGIES)
+	@FAULT_SCENARIOS=$${FAULT_SCENARIOS:-zone-loss,failover} FAULT_LOSSES=$${FAULT_LOSSES:-26} FAULT_FAILOVERS=$${FAULT_FAILOVERS:-9} \
+		deploy/test/faults/faults.sh
 
 faults-outage: ## serve mirrored images through 30 simulated days without the upstream, at one node and at three (FAULT_SEED)
 	@FAULT_SCENARIOS=outage,outage-mesh FAULT_FULL=1 deploy/test/faults/faults.sh

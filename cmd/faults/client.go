@@ -33,6 +33,14 @@ func newClient() *client {
 	}}}
 }
 
+// newClientWithoutRetries returns a client that opens a connection for each request, because Go's
+// transport silently repeats a request that fails on a reused one.
+func newClientWithoutRetries() *client {
+	c := newClient()
+	c.http.Transport.(*http.Transport).DisableKeepAlives = true
+	return c
+}
+
 // answer is a whole answer: its body was read to the end.
 type answer struct {
 	status int

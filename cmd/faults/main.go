@@ -34,6 +34,7 @@ type options struct {
 
 	topologies []string // of the scenarios with zones; empty selects all
 	losses     int      // zone losses in each topology
+	failovers  int      // losses in each topology that "flotilla failover" follows
 	isFull     bool     // every case of the claims and of the broken links, not a seeded few
 }
 
@@ -92,6 +93,7 @@ func parse(args []string) (o options, err error) {
 	faults := f.String("nemeses", "", "only these faults in the schedule, separated by commas")
 	topologies := f.String("topologies", "", "only these topologies in the scenarios with zones, separated by commas")
 	f.IntVar(&o.losses, "losses", 1, "zone losses in each topology")
+	f.IntVar(&o.failovers, "failovers", 1, "failovers in each topology")
 	f.BoolVar(&o.isFull, "full", false, "apply every loss that status calls survivable, and break every link; the default is a seeded few")
 	if err := f.Parse(args); err != nil {
 		return o, err

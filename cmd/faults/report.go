@@ -99,6 +99,7 @@ func (r *report) close() {
 	}
 	fmt.Fprintln(r.out, table("faults", r.faults))
 	printZoneLosses(r.out, r.zoneLosses)
+	printFailovers(r.out, r.failovers)
 	printLinkResults(r.out, r.linkCases)
 	printPrices(r.out, r.prices)
 	fmt.Fprintln(r.out, "invariants:")

@@ -73,6 +73,8 @@ func zoneScenarios() (all []scenario) {
 	witnessed := newTopology(3, 3).withWitness()
 	add(scenario{name: "zone-loss", about: "with survive zone, zones are lost while clients push", batch: "losses", run: loseZones},
 		newTopology(2, 2, 2), witnessed, newTopology(4, 2, 2), newTopology(3, 3))
+	add(scenario{name: "failover", about: "one command fails over from the zone with the quorum, while clients push and pull", batch: "failovers", run: failOverZones},
+		newTopology(2, 2), newTopology(3, 3))
 
 	claims := scenario{name: "claims", about: "what status calls survivable is lost", batch: "status", run: checkClaims}
 	add(claims, newTopology(3, 3), newTopology(1, 1), newTopology(5).withDomains(3))

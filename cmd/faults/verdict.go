@@ -30,6 +30,7 @@ type figures struct {
 	heals       []healing
 
 	zoneLosses []zoneLoss
+	failovers  []failoverResult
 	claims     int // losses that were applied because status called them survivable
 	linkCases  []linkResult
 	prices     []price
@@ -87,6 +88,7 @@ func invariants() []invariant {
 		return func(f figures) (int, string) { return n(f), of }
 	}
 	requests := count("of %d requests on tags", func(f figures) int { return f.reads })
+	failovers := count("in %d failovers", func(f figures) int { return len(f.failovers) })
 	return []invariant{
 		{"acknowledged pushes lost", []string{"lost", "served", "copies"}, count("of %d", func(f figures) int { return f.images }), nil},
 		{"deleted images served", []string{"deleted"}, count("with %d images pulled", func(f figures) int { return f.pulls }), nil},
@@ -109,8 +111,10 @@ func invariants() []invariant {
 		{"mirrored images denied or lost", []string{"mirrored"}, count("of %d pulls", func(f figures) int { return f.mirrored }), nil},
 		{"no upstream: promised pulls failed", []string{"outage"}, count("of %d", func(f figures) int { return f.outagePulls }), nil},
 		{"shops off: no push at the office", []string{"night"}, count("of %d", func(f figures) int { return f.night }), nil},
-		{"zone lost: confirmed pushes lost", []string{"zone lost"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
+		{"zone lost: confirmed pushes lost", []string{"zone lost"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) + len(f.failovers) }), nil},
 		{"zone lost: pushes or pulls late", []string{"push RTO", "pull delay", "failback"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
+		{"failover: pulls failed", []string{"failover pull"}, failovers, nil},
+		{"failover: no pushes, or no way back", []string{"failover", "way back"}, failovers, nil},
 		{"status claims more than is true", []string{"claim"}, count("in %d losses", func(f figures) int { return f.claims }), nil},
 		{"link broken: no pushes, no word", []string{"link"}, count("of %d cases", func(f figures) int { return len(f.linkCases) }), nil},
 		{"survive zone: pushes too slow", []string{"price"}, count("of %d kinds", func(f figures) int { return len(f.prices) }), nil},

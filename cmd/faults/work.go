@@ -284,13 +284,18 @@ func (w *world) pull(ctx context.Context, n *rig.Node, i *image) error {
 
 // fetch reads an image by a reference that names it, and hashes all of it.
 func (w *world) fetch(ctx context.Context, n *rig.Node, i *image, reference string) error {
-	d, _, err := w.client.manifest(ctx, n, i.repo, reference)
+	return w.fetchWith(ctx, w.client, n, i, reference)
+}
+
+// fetchWith is like fetch, with another client.
+func (w *world) fetchWith(ctx context.Context, c *client, n *rig.Node, i *image, reference string) error {
+	d, _, err := c.manifest(ctx, n, i.repo, reference)
 	if err == nil && d != i.digest {
 		err = fmt.Errorf("%w: %s:%s is %s, not %s", errWrong, i.repo, reference, d, i.digest)
 	}
 	for _, p := range i.parts {
 		if err == nil {
-			err = w.client.blob(ctx, n, i.repo, p.digest, p.size)
+			err = c.blob(ctx, n, i.repo, p.digest, p.size)
 			if errors.Is(err, errWrong) && w.damaged(n, p.digest) {
 				err = fmt.Errorf("the copy that was damaged is served: %w", errDamaged)
 			}

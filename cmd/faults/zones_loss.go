@@ -72,25 +72,33 @@ type lossRun struct {
 	rand       *rand.Rand
 	reuser     *pusher            // in the zone that is lost: mounts blobs, and uses those already present
 	uploader   *pusher            // in the zone that is lost: uploads large layers
-	bystanders map[string]*pusher // by zone: push while another zone is lost
+	bystanders map[string]*pusher // by zone or by node: push while another zone is lost
 	oldBlobs   []part             // uploaded with "survive node", and in no image yet; see uploadOldBlobs
 	lostImages int                // reported after earlier losses
 	reused     chan struct{}      // closed when the pushes of the current loss that reuse old blobs are confirmed
 }
 
-// loseZones loses each zone in turn, beginning with the leader's, with pushes in flight.
-func loseZones(ctx context.Context, w *world, o options) error {
+// newLossRun prepares the mesh for so many losses, and sets "survive zone". The caller adds the bystanders.
+func (w *world) newLossRun(ctx context.Context, losses int) (*lossRun, error) {
 	r := w.newRand()
 	run := &lossRun{world: w, rand: r, reuser: w.newPusher("reuser", r), uploader: w.newPusher("uploader", r), bystanders: map[string]*pusher{}}
+	if err := run.uploadOldBlobs(ctx, losses); err != nil {
+		return nil, err
+	}
+	return run, w.changeSetting(ctx, w.mesh[0], "survive", "zone")
+}
+
+// loseZones loses each zone in turn, beginning with the leader's, with pushes in flight.
+func loseZones(ctx context.Context, w *world, o options) error {
+	run, err := w.newLossRun(ctx, o.losses)
+	if err != nil {
+		return err
+	}
+	r := run.rand
 	for _, zone := range zoneNames(withoutWitnesses(w.mesh)) {
 		run.bystanders[zone] = w.newPusher("zone-"+zone, r)
 	}
-	if err := run.uploadOldBlobs(ctx, o.losses); err != nil {
-		return err
-	}
-	if err := w.changeSetting(ctx, w.mesh[0], "survive", "zone"); err != nil {
-		return err
-	}
+
 	var turns []string
 	for number := range o.losses {
 		err := w.awaitProtection(ctx)
@@ -152,7 +160,7 @@ func (run *lossRun) loseZone(ctx context.Context, number int, plan lossPlan) err
 	doomed := inZone(run.mesh, plan.zone)
 	survivors := run.except(doomed...)
 	before := run.images.acknowledged()
-	older, err := run.pushOlderImages(ctx, number)
+	older, err := run.pushOlderImages(ctx, number, 1+pullWaves) // one for the baseline, and one for each wave
 	if err != nil {
 		return err
 	}
@@ -218,13 +226,20 @@ func (run *lossRun) loseZone(ctx context.Context, number int, plan lossPlan) err
 	run.say("%s (%d of %d votes, leader: %v), cut at %s, killed %.1f s later: %d pushes confirmed, %d lost; push RTO %.1f s, pull delay %.1f s",
 		what, len(inZone(voters, plan.zone)), len(voters), len(voters) > 0 && voters[0].Zone == plan.zone, formatClock(cutAt),
 		plan.killDelay.Seconds(), result.confirmed, result.lost, result.pushRTO.Seconds(), result.pullDelay.Seconds())
-	if err := run.failBack(ctx, result.manualStep, doomed); err != nil || isClosed(run.reused) {
+	if err := run.failBack(ctx, result.manualStep, doomed); err != nil {
 		return err
 	}
-	// The loss interrupted a push that would have replaced the files that confineToZone deleted. Nothing
-	// tells a node of such a deletion before its next periodic pass, so the run asks for that pass.
+	return run.repairConfinedBlobs(ctx, survivors[0])
+}
+
+// repairConfinedBlobs starts a pass if the loss interrupted a push that would have replaced the files
+// that confineToZone deleted. Nothing tells a node of such a deletion before its next periodic pass.
+func (run *lossRun) repairConfinedBlobs(ctx context.Context, n *rig.Node) error {
+	if isClosed(run.reused) {
+		return nil
+	}
 	return poll(ctx, time.Minute, "a pass starts", func(ctx context.Context) error {
-		_, err := run.operate(ctx, survivors[0], http.MethodPost, "/flotilla/v1/gc", http.StatusAccepted)
+		_, err := run.operate(ctx, n, http.MethodPost, "/flotilla/v1/gc", http.StatusAccepted)
 		return err
 	})
 }
@@ -317,17 +332,20 @@ func (run *lossRun) startBystanders(ctx context.Context, survivors []*rig.Node) 
 	return watchPushes(ctx, clients, time.Time{})
 }
 
-// pushOlderImages pushes the images that are pulled around a loss: one before it, and one for each
-// wave after it. They have enough blobs that hardly any node owns them all.
-func (run *lossRun) pushOlderImages(ctx context.Context, number int) ([]*image, error) {
-	images := make([]*image, 1+pullWaves)
+// pushOlderImages pushes the images that are pulled around a loss, eight at a time. They have enough
+// blobs that hardly any node owns them all.
+func (run *lossRun) pushOlderImages(ctx context.Context, number, count int) ([]*image, error) {
+	images := make([]*image, count)
 	errs := make([]error, len(images))
+	slots := make(chan struct{}, 8)
 	var pushing sync.WaitGroup
 	for k := range images {
 		p := run.newPusher(fmt.Sprintf("older-%d-%d", number, k), run.rand)
 		n := pickOne(run.rand, withoutWitnesses(run.mesh))
 		images[k] = p.newImage([]int64{16 << 10, 16 << 10, 16 << 10})
+		slots <- struct{}{}
 		pushing.Go(func() {
+			defer func() { <-slots }()
 			ctx, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()
 			errs[k] = p.push(ctx, n, images[k], blobSource{})

@@ -16,6 +16,7 @@ import (
 // product's types, so that a renamed field fails the run.
 type meshStatus struct {
 	Health string `json:"health"`
+	Leader string `json:"leader"`
 	Votes  struct {
 		Spare       int      `json:"spare"`
 		NeededZones []string `json:"neededZones"`
@@ -38,6 +39,43 @@ type meshStatus struct {
 		From struct{ Zone string } `json:"from"`
 		To   struct{ Zone string } `json:"to"`
 	} `json:"brokenLinks"`
+	Warnings []struct {
+		Code     string `json:"code"`
+		Severity string `json:"severity"`
+		Message  string `json:"message"`
+	} `json:"warnings"`
+}
+
+// recoveryLoss is the code of the warning that a mesh lacks changes.
+const recoveryLoss = "recovery-loss"
+
+// listLossWarnings returns the messages of the warnings with the code recoveryLoss.
+func (s meshStatus) listLossWarnings() (messages []string) {
+	for _, warning := range s.Warnings {
+		if warning.Code == recoveryLoss {
+			messages = append(messages, warning.Message)
+		}
+	}
+	return messages
+}
+
+// warnsOnlyOfLosses reports whether recoveryLoss is the mesh's only problem.
+func (s meshStatus) warnsOnlyOfLosses() bool {
+	for _, warning := range s.Warnings {
+		if warning.Code != recoveryLoss && warning.Severity != "info" {
+			return false
+		}
+	}
+	return len(s.listLossWarnings()) > 0
+}
+
+func (s meshStatus) hasMemberUp(name string) bool {
+	for _, m := range s.Members {
+		if m.Name == name && m.State == "up" && m.Role != "joining" {
+			return true
+		}
+	}
+	return false
 }
 
 // zoneStatus is the status of one zone. A nil number is unknown.
@@ -120,6 +158,9 @@ func (w *world) awaitStatus(ctx context.Context, what string, check func(meshSta
 		s, err := w.readStatus(ctx, w.mesh[0])
 		if err != nil {
 			return err
+		}
+		if w.hasAcceptedLoss && s.warnsOnlyOfLosses() {
+			s.Health = "ok"
 		}
 		if now := fmt.Sprint(s.Members); now != roles {
 			roles = now

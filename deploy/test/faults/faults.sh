@@ -5,8 +5,9 @@
 # FAULT_NEMESES choose some; FAULT_DIR holds disks and logs. What this machine cannot break is named, and the last line
 # then says INCOMPLETE.
 #
-# For the scenarios with zones, FAULT_LOSSES is the number of zone losses in each topology (1), FAULT_TOPOLOGIES chooses
-# some topologies, and FAULT_FULL=1 applies every survivable loss and every broken link instead of a seeded few.
+# For the scenarios with zones, FAULT_LOSSES is the number of zone losses in each topology (1), and FAULT_FAILOVERS that of
+# the failovers (1). FAULT_TOPOLOGIES chooses some topologies, and FAULT_FULL=1 applies every survivable loss and every broken link
+# instead of a seeded few.
 set -euo pipefail
 # shellcheck source=deploy/test/lib/lib.sh
 source "$(dirname "$0")/../lib/lib.sh"
@@ -24,5 +25,6 @@ fi
 [[ -z ${FAULT_NEMESES:-} ]] || flags+=(-nemeses "$FAULT_NEMESES")
 [[ -z ${FAULT_TOPOLOGIES:-} ]] || flags+=(-topologies "$FAULT_TOPOLOGIES")
 [[ -z ${FAULT_LOSSES:-} ]] || flags+=(-losses "$FAULT_LOSSES")
+[[ -z ${FAULT_FAILOVERS:-} ]] || flags+=(-failovers "$FAULT_FAILOVERS")
 [[ -z ${FAULT_FULL:-} ]] || flags+=(-full)
 "$root/bin/faults" "${flags[@]}"

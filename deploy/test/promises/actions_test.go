@@ -126,6 +126,11 @@ var actions = map[string]action{
 	"replace-node":      {run: (*world).replaceNode},
 	"fail-pushes":       {run: (*world).failPushes},
 
+	"lose-quorum": {run: (*world).loseQuorum},
+	"failover":    {run: (*world).failOver},
+	"return":      {run: (*world).returnZone},
+	"main-zone":   {run: (*world).setMainZone},
+
 	"renew-robot":  {run: (*world).renewExpiringRobot},
 	"tag-form":     {run: (*world).submitTagForm},
 	"mount":        {run: (*world).pushWithMounts},

@@ -64,6 +64,9 @@ const (
 	claimRunning       claim = "where --running"
 	claimNoBlockedRuns claim = "no blocked image runs"
 	claimRange         claim = "version range"
+
+	claimFailover claim = "failed over"
+	claimReturned claim = "zone returned"
 )
 
 // allClaims must each be checked by the directed scripts.
@@ -71,7 +74,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage, claimOutcomes, claimNoFinding,
 	claimCost, claimForecast, claimSaved, claimNotLost, claimEvicted, claimUnreadable, claimMoved, claimSameImages,
-	claimRunning, claimNoBlockedRuns, claimRange,
+	claimRunning, claimNoBlockedRuns, claimRange, claimFailover, claimReturned,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
@@ -83,6 +86,7 @@ var statements = []claim{
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
 	claimSaved, claimEvicted,
 	claimRunning, claimNoBlockedRuns,
+	claimFailover, claimReturned,
 }
 
 // drawnClaims must each be checked in a long run of random scripts.

@@ -163,6 +163,7 @@
 //	steps_recall_test.go      recalls, staged releases and old bundles
 //	steps_credentials_test.go withdrawn passwords, tokens and sites; the accounts of an initial document
 //	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
+//	steps_failover_test.go    a lost quorum, "flotilla failover", and the way back
 //	steps_placement_test.go   nodes that join and go, failure domains, full disks and unreadable files
 //	steps_keeping_test.go     eviction, running images, and what must stay
 //	steps_site_use_test.go    what the centre holds for sites, and what they use

@@ -16,14 +16,16 @@ import (
 // guestName is the node of zone a that joins the centre for a while. It has as much weight as all others together.
 const guestName = "a3"
 
-// joinGuest adds the node guestName. With how=full, no blob fits on its disk.
+// joinGuest adds the node guestName, or the one that the step names. A name begins with its zone. With how=full, no blob
+// fits on the node's disk.
 func (w *world) joinGuest(ctx context.Context, s step) error {
-	if len(w.machinesAt(guestName)) > 0 {
+	name := cmp.Or(s.at, guestName)
+	if len(w.machinesAt(name)) > 0 {
 		return errors.New("the node is a member already")
 	}
 	first := w.centre[0]
-	m := w.newMachine(guestName, "centre", 8)
-	m.Zone = first.Zone
+	m := w.newMachine(name, "centre", 8)
+	m.Zone = name[:1]
 	m.Weight = 3
 	m.Htpasswd = first.Htpasswd
 	m.Apply = first.Apply

@@ -230,7 +230,75 @@ guide_upgrading() {
   for name in "${registry[@]}"; do check_pull workstation "$name.example/pos/till:stable" alpine --src-creds "$login"; done
 }
 
-read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading}"
+# start_two_zones: starts a mesh of "flotilla init" with "survive zone", whose zone a has the quorum.
+start_two_zones() {
+  local name
+  registry=({a,b}{1,2})
+  boot_machines workstation "${registry[@]}"
+  for name in workstation "${registry[@]}"; do on "$name" dpkg -i "$deb"; done
+  type_on workstation 'flotilla init registry.example a{1,2}.example@a b{1,2}.example@b'
+  for name in "${registry[@]}"; do on "$name" flotilla install --start "$lab/workstation/home/$name.flotilla"; done
+
+  await 60 type_on workstation 'flotilla login https://registry.example --ca ca.crt --username admin --password-stdin <admin.password'
+  await 60 type_on workstation 'flotilla settings set survive zone'
+  await_two_zones 'all(.warnings[]?; .severity == "info")'
+}
+
+# await_two_zones FILTER: all four nodes are up, zone a has the quorum, no blob is in one zone only, and the filter holds.
+await_two_zones() {
+  local whole='[.members[].state] == ["up", "up", "up", "up"] and .votes.neededZones == ["a"] and (.votesMoving | not)'
+  await 180 holds "$whole and [.zoneStatus[].onlyHere] == [0, 0] and $1" status || { run_block workstation "$lab/query" && return 1; }
+}
+
+# status_at MACHINE FILTER: the filter of jq is true of the status that root gets on that machine.
+status_at() { on "$1" flotilla status --json | jq -e "$2"; }
+
+# has_exited MACHINE: the service has ended, and systemd does not restart it.
+has_exited() { [[ $(on "$1" systemctl is-active flotilla) == failed ]]; }
+
+# The page, there and back, twice: zone a first loses its power, and then only its link, while it blocks an image.
+guide_failover() {
+  local page=docs/guides/operate/failover.md login name began
+  start_two_zones
+  login=admin:$(<"$lab/workstation/home/admin.password")
+  local push=(on workstation skopeo copy --quiet --dest-tls-verify=false --dest-creds "$login" --preserve-digests)
+  "${push[@]}" "oci:$work/alpine:v1" docker://a1.example/team/app:v1
+
+  cut_power a1 a2
+  for name in b1 b2; do await 60 status_at "$name" '.leader == null'; done
+  on b1 flotilla status || true # for the log; it exits with 1
+  began=$SECONDS
+  confirm_where_printed "$(find_block "$page" 'flotilla failover --to b')"
+  "${push[@]}" "oci:$work/busybox:v1" docker://b2.example/team/app:v2
+  findings+="; a push $((SECONDS - began)) s after the command"
+  for name in b1 b2; do check_pull workstation "$name.example/team/app:v1" alpine --src-creds "$login"; done
+
+  # Only the leader's way back needs a command. A push that zone a lacks must reach it.
+  power_on a1 a2
+  await 120 status_at b1 '[.members[].state] == ["up", "up", "up", "up"]'
+  run_where_printed "$(find_block "$page" 'main-zone a')"
+  await_two_zones 'all(.warnings[]?; .severity == "info")'
+  for name in a1 a2; do check_pull workstation "$name.example/team/app:v2" busybox --src-creds "$login"; done
+
+  for name in a1 a2; do on "$name" iptables -I INPUT -s b1.example,b2.example -j DROP; done
+  for name in a1 a2; do on "$name" iptables -I OUTPUT -d b1.example,b2.example -j DROP; done
+  for name in b1 b2; do await 60 status_at "$name" '.leader == null'; done
+  on a1 flotilla block add "team/app@$(jq -r '.manifests[0].digest' "$work/alpine/index.json")" --reason 'made while cut off'
+  confirm_where_printed "$(find_block "$page" 'flotilla failover --to b')"
+
+  for name in a1 a2; do on "$name" iptables -F; done
+  for name in a1 a2; do
+    await 120 has_exited "$name"
+    on "$name" journalctl --unit flotilla --output cat --lines 12 | grep -B 12 -A 12 -e --rejoin
+  done
+  for name in b1 b2; do await 60 status_at "$name" 'any(.warnings[]?; .code == "recovery-loss")'; done
+  on b1 flotilla status || true # for the log; it exits with 1
+  confirm_where_printed "$(find_block "$page" 'flotilla recover --rejoin')"
+  await_two_zones 'all(.warnings[]?; .severity == "info" or .code == "recovery-loss")'
+  for name in "${registry[@]}"; do check_pull workstation "$name.example/team/app:v2" busybox --src-creds "$login"; done
+}
+
+read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading failover}"
 for name in "${guides[@]}"; do declare -F "guide_$name" >/dev/null || die "there is no guide $name"; done
 ((EUID == 0)) || { say "guides: SKIPPED: needs root" && exit 0; }
 prepare_pages

@@ -85,6 +85,24 @@ type_on() {
   run_block "$1" "$lab/typed"
 }
 
+# confirm_where_printed FILE: runs a block in a terminal of each machine that it names, and answers its question with yes.
+confirm_where_printed() {
+  local name screen=$lab/screen
+  for name in $(list_machines "$1"); do
+    say "== ${1#"$lab"/blocks-} on $name, after $((SECONDS - started)) s"
+    : >"$screen"
+    answer_yes "$screen" | on "$name" timeout 900 script --quiet --flush --return --command "cd && bash -euvo pipefail $1" "$screen"
+  done
+  blocks_run=$((blocks_run + 1))
+}
+
+# answer_yes FILE: prints "y" once the terminal that script records in the file shows a question, and ends with that recording.
+answer_yes() {
+  await 900 grep -qE '\[y/N\]|^Script done' "$1"
+  grep -q '^Script done' "$1" || say y
+  await 900 grep -q '^Script done' "$1"
+}
+
 # start_terminal MACHINE FILE: runs a block that ends with a node in the foreground, and waits as a reader does.
 start_terminal() {
   spawn "$1-terminal" run_block "$@"
