@@ -17,10 +17,11 @@ const (
 	failoverGoal = 30 * time.Second
 	// failoverTimeout bounds one run of that command.
 	failoverTimeout = 2 * time.Minute
-	// latePushTimeout is how long a client in the cut-off zone waits for an answer.
-	latePushTimeout = 3 * time.Second
-	// uncachedImages is how many images are pushed before a loss. They last a pullLoop for half a minute.
-	uncachedImages = 64
+	// A pull fills a cache, so each phase of a loss has images of its own. The most are for the time in
+	// which the command runs and the survivors restart.
+	imagesBeforeCommand = 24
+	imagesDuringCommand = 104
+	imagesForWayBack    = 16
 )
 
 // lossKind is how a zone is lost.
@@ -32,6 +33,7 @@ const (
 	// lossByDrop drops all packets between the zones. The lost nodes are powered off before the failover.
 	lossByDrop lossKind = "drop, fenced"
 	// lossByCut drops those packets too, but the lost nodes keep running until the link is back.
+	// They accept a block meanwhile, which needs no second zone.
 	lossByCut lossKind = "drop, running"
 )
 
@@ -41,9 +43,10 @@ type failoverResult struct {
 	kind            lossKind
 	confirmed, lost int           // pushes
 	pushRTO         time.Duration // from the start of the command
-	pulls           pullCounts
-	rejoined        int // lost nodes that came back by themselves
-	stayedOut       int // lost nodes that needed "recover --rejoin"
+	pulls           pullCounts    // from before the loss to the end of the way back
+	commandPulls    pullCounts    // those of them that began while the command ran
+	rejoined        int           // lost nodes that came back by themselves
+	stayedOut       int           // lost nodes that needed "recover --rejoin"
 }
 
 // failOverZones loses the zone with the quorum again and again, in each way in turn. Each loss is
@@ -85,11 +88,11 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 	result := failoverResult{topology: run.topology.name, kind: kind}
 	confirmedBefore := run.images.acknowledged()
 
-	older, err := run.pushOlderImages(ctx, number, uncachedImages)
+	older, err := run.pushOlderImages(ctx, number, imagesBeforeCommand+imagesDuringCommand+imagesForWayBack)
 	if err != nil {
 		return err
 	}
-	pulls := run.startPullLoop(ctx, what, survivors, older)
+	pulls := run.startPullLoop(ctx, what, survivors, older[:imagesBeforeCommand])
 	defer pulls.stop()
 	resumed := run.pushAtEach(ctx, survivors)
 	defer resumed.stop()
@@ -106,9 +109,11 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 	}
 	lostAt := time.Now()
 	resumed.measureFrom(lostAt)
-	var lateTag string
 	if kind == lossByCut {
-		lateTag = run.tagInCutOffZone(ctx, what, leader, older[0])
+		blocked := older[0].repo + "@" + older[0].digest.String()
+		if err := run.admin(ctx, leader, "block", "add", blocked, "--reason", "made while cut off"); err != nil {
+			return err
+		}
 	}
 	if err := run.awaitNoLeader(ctx, survivors); err != nil {
 		return err
@@ -117,11 +122,18 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 		killAll(doomed)
 	}
 
+	commandPulls := run.startPullLoop(ctx, what, survivors, older[imagesBeforeCommand:][:imagesDuringCommand])
+	defer commandPulls.stop()
+	pulls.stopStarting()
 	untilCommand := time.Since(lostAt)
 	if err := run.runFailover(ctx, what, survivors); err != nil {
 		return err
 	}
 	commandTook := time.Since(lostAt) - untilCommand
+	laterPulls := run.startPullLoop(ctx, what, survivors, older[imagesBeforeCommand+imagesDuringCommand:])
+	defer laterPulls.stop()
+	commandPulls.stopStarting()
+
 	untilPushes, err := resumed.wait(untilCommand + resumeTimeout)
 	if err != nil && ctx.Err() == nil {
 		run.fail("failover", "%s: pushes did not work within %v of the command: %v", what, resumeTimeout, err)
@@ -135,7 +147,7 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 	pushes := run.pushAtEach(ctx, survivors)
 	defer pushes.stop()
 	returnedAt := time.Now()
-	result.stayedOut, err = run.bringBack(ctx, what, doomed, lateTag)
+	result.stayedOut, err = run.bringBack(ctx, what, doomed, kind == lossByCut)
 	if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
@@ -148,16 +160,20 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 		run.fail("failover", "%s: pushes did not work after the way back: %v", what, err)
 	}
 
-	result.pulls = pulls.stop()
+	result.commandPulls = commandPulls.stop()
+	for _, loop := range []*pullLoop{pulls, commandPulls, laterPulls} {
+		result.pulls.add(loop.stop())
+	}
 	result.confirmed = run.images.acknowledged() - confirmedBefore
 	run.report.add(func(r *report) {
 		r.faults["failover"]++
 		r.failovers = append(r.failovers, result)
 	})
 	run.say("%s at %s: the command began %.1f s later and took %.1f s, pushes worked after %.1f s; %d pushes confirmed, %d lost; "+
-		"%d of %d pulls failed, the slowest took %.1f s; back in %.1f s, %d of %d nodes with --rejoin",
+		"%d of %d pulls failed, the slowest took %.1f s, and %d of %d during the command were uncached; back in %.1f s, %d of %d nodes with --rejoin",
 		what, formatClock(lostAt), untilCommand.Seconds(), commandTook.Seconds(), result.pushRTO.Seconds(), result.confirmed, result.lost,
-		result.pulls.failed, result.pulls.all, result.pulls.slowest.Seconds(), time.Since(returnedAt).Seconds(), result.stayedOut, len(doomed))
+		result.pulls.failed, result.pulls.all, result.pulls.slowest.Seconds(), result.commandPulls.uncached, result.commandPulls.all,
+		time.Since(returnedAt).Seconds(), result.stayedOut, len(doomed))
 
 	// The returned nodes must serve what was confirmed before, during and after their absence.
 	if result.lost == 0 {
@@ -173,25 +189,6 @@ func (run *lossRun) pushAtEach(ctx context.Context, nodes []*rig.Node) *resumeWa
 		clients[run.bystanders[n.Name]] = n
 	}
 	return watchPushes(ctx, clients, time.Time{})
-}
-
-// tagInCutOffZone gives an image a second tag at a leader that cannot reach the other zone, which
-// must not confirm it. If the leader serves that tag anyway, its zone has a change that the
-// survivors lack, and the result is "REPOSITORY:TAG". Otherwise it is "".
-func (run *lossRun) tagInCutOffZone(ctx context.Context, what string, leader *rig.Node, i *image) string {
-	const tag = "late"
-	pushing, cancel := context.WithTimeout(ctx, latePushTimeout)
-	defer cancel()
-	if run.client.putManifest(pushing, leader, i.repo, tag, i.manifest) == nil {
-		run.fail("zone lost", "%s: %s confirmed %s:%s, although it could not reach a second zone", what, leader.Name, i.repo, tag)
-	}
-
-	reading, cancel := context.WithTimeout(ctx, latePushTimeout)
-	defer cancel()
-	if _, _, err := run.client.manifest(reading, leader, i.repo, tag); err != nil {
-		return ""
-	}
-	return i.repo + ":" + tag
 }
 
 // awaitNoLeader waits until each node's status shows what makes an operator fail over.

@@ -33,7 +33,7 @@ type pullLoop struct {
 	what   string // begins the report of a failure
 	client *client
 
-	stopStarting context.CancelFunc
+	stopStarting context.CancelFunc // the pulls under way go on
 	pulling      sync.WaitGroup
 
 	mu     sync.Mutex

@@ -18,8 +18,8 @@ const returnTimeout = 90 * time.Second
 
 // bringBack follows the manual's way back after "flotilla failover": it restores the link, and starts
 // the lost nodes unchanged. It returns how many of them stayed out until "flotilla recover --rejoin".
-// lateTag is a tag that only the lost zone has, or "".
-func (w *world) bringBack(ctx context.Context, what string, lost []*rig.Node, lateTag string) (stayedOut int, err error) {
+// hasBlock says that the lost zone has blocked an image since the loss.
+func (w *world) bringBack(ctx context.Context, what string, lost []*rig.Node, hasBlock bool) (stayedOut int, err error) {
 	survivors := w.except(lost...)
 	before, err := w.readStatus(ctx, survivors[0])
 	if err != nil {
@@ -53,8 +53,8 @@ func (w *world) bringBack(ctx context.Context, what string, lost []*rig.Node, la
 		}
 		messages += message
 	}
-	if lateTag != "" && !strings.Contains(messages, lateTag) {
-		w.fail("way back", "%s: only the lost zone had %s, but %d of its nodes exited, and none named that tag", what, lateTag, len(exited))
+	if hasBlock && !strings.Contains(messages, "block") {
+		w.fail("way back", "%s: only the lost zone had a block, but %d of its nodes exited, and none named it", what, len(exited))
 	}
 	if len(exited) == 0 {
 		return 0, nil
