@@ -71,8 +71,9 @@ func (w *world) loseQuorum(ctx context.Context, s step) error {
 	})
 }
 
-// failOver runs "flotilla failover" to the step's zone, while clients pull at every survivor. If it succeeds, each
-// survivor must accept a push at once and serve all confirmed tags, and a repeat must change nothing.
+// failOver runs "flotilla failover" to the step's zone, while clients pull at every survivor. Unless the step
+// wants a denial, the first attempt must succeed. Each survivor must then accept a push at once and serve all confirmed tags,
+// and a repeat must change nothing.
 func (w *world) failOver(ctx context.Context, s step) error {
 	asked := w.nodeAt(s.at)
 	line := "failover --yes --to " + s.at
@@ -83,11 +84,11 @@ func (w *world) failOver(ctx context.Context, s step) error {
 	if err := stopPulls(); err != nil {
 		return &violation{claimFailover, err}
 	}
-	if denied, isDenial := errors.AsType[*denial](answer); isDenial {
+	if denied, isDenial := errors.AsType[*denial](answer); isDenial && w.expectsDenial {
 		return &denial{claimFailover, denied.why}
 	}
 	if answer != nil {
-		return answer
+		return &violation{claimFailover, fmt.Errorf("the command has failed, although the quorum is lost: %v", answer)}
 	}
 
 	for k, m := range survivors {
