@@ -246,8 +246,9 @@ start_two_zones() {
 
 # await_two_zones FILTER: all four nodes are up, zone a has the quorum, no blob is in one zone only, and the filter holds.
 await_two_zones() {
-  local whole='[.members[].state] == ["up", "up", "up", "up"] and .votes.neededZones == ["a"] and (.votesMoving | not)'
-  await 180 holds "$whole and [.zoneStatus[].onlyHere] == [0, 0] and $1" status || { run_block workstation "$lab/query" && return 1; }
+  local whole='[.members[].state] == ["up", "up", "up", "up"] and [.zoneStatus[].onlyHere] == [0, 0]'
+  local leads='([.members[] | select(.zone == "a").role] | sort) == ["leader", "voter"] and (.votesMoving | not)'
+  await 120 holds "$whole and $leads and $1" status || { run_block workstation "$lab/query" && return 1; }
 }
 
 # status_at MACHINE FILTER: the filter of jq is true of the status that root gets on that machine.
