@@ -248,11 +248,14 @@ start_two_zones() {
 await_two_zones() {
   local whole='[.members[].state] == ["up", "up", "up", "up"] and [.zoneStatus[].onlyHere] == [0, 0]'
   local leads='([.members[] | select(.zone == "a").role] | sort) == ["leader", "voter"] and (.votesMoving | not)'
-  await 120 holds "$whole and $leads and $1" status || { run_block workstation "$lab/query" && return 1; }
+  await 120 status_at b1 "$whole and $leads and $1" || { read_status b1 && return 1; }
 }
 
-# status_at MACHINE FILTER: the filter of jq is true of the status that root gets on that machine.
-status_at() { on "$1" flotilla status --json | jq -e "$2"; }
+# read_status MACHINE FLAGS...: prints the status that root gets on that machine. The command exits with 1 if the mesh has a problem.
+read_status() { on "$1" flotilla status "${@:2}" || (($? == 1)); }
+
+# status_at MACHINE FILTER: the filter of jq is true of that status.
+status_at() { equal "$(read_status "$1" --json | jq "$2")" true; }
 
 # has_exited MACHINE: the service has ended, and systemd does not restart it.
 has_exited() { [[ $(on "$1" systemctl is-active flotilla) == failed ]]; }
@@ -267,7 +270,7 @@ guide_failover() {
 
   cut_power a1 a2
   for name in b1 b2; do await 60 status_at "$name" '.leader == null'; done
-  on b1 flotilla status || true # for the log; it exits with 1
+  read_status b1
   began=$SECONDS
   confirm_where_printed "$(find_block "$page" 'flotilla failover --to b')"
   "${push[@]}" "oci:$work/busybox:v1" docker://b2.example/team/app:v2
@@ -293,7 +296,7 @@ guide_failover() {
     on "$name" journalctl --unit flotilla --output cat --lines 12 | grep -B 12 -A 12 -e --rejoin
   done
   for name in b1 b2; do await 60 status_at "$name" 'any(.warnings[]?; .code == "recovery-loss")'; done
-  on b1 flotilla status || true # for the log; it exits with 1
+  read_status b1
   confirm_where_printed "$(find_block "$page" 'flotilla recover --rejoin')"
   await_two_zones 'all(.warnings[]?; .severity == "info" or .code == "recovery-loss")'
   for name in "${registry[@]}"; do check_pull workstation "$name.example/team/app:v2" busybox --src-creds "$login"; done
