@@ -115,6 +115,7 @@ func invariants() []invariant {
 		{"zone lost: pushes or pulls late", []string{"push RTO", "pull delay", "failback"}, count("in %d losses", func(f figures) int { return len(f.zoneLosses) }), nil},
 		{"failover: pulls failed", []string{"failover pull"}, failovers, nil},
 		{"failover: no pushes, or no way back", []string{"failover", "way back"}, failovers, nil},
+		{"failover: images called broken", []string{"failover report"}, failovers, nil},
 		{"status claims more than is true", []string{"claim"}, count("in %d losses", func(f figures) int { return f.claims }), nil},
 		{"link broken: no pushes, no word", []string{"link"}, count("of %d cases", func(f figures) int { return len(f.linkCases) }), nil},
 		{"survive zone: pushes too slow", []string{"price"}, count("of %d kinds", func(f figures) int { return len(f.prices) }), nil},

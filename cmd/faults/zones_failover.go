@@ -2,10 +2,14 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"os/exec"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/faults/rig"
@@ -110,8 +114,7 @@ func (run *lossRun) failOverOnce(ctx context.Context, number int, kind lossKind)
 	lostAt := time.Now()
 	resumed.measureFrom(lostAt)
 	if kind == lossByCut {
-		blocked := older[0].repo + "@" + older[0].digest.String()
-		if err := run.admin(ctx, leader, "block", "add", blocked, "--reason", "made while cut off"); err != nil {
+		if err := run.blockWhileCutOff(ctx, leader, older[0]); err != nil {
 			return err
 		}
 	}
@@ -191,6 +194,16 @@ func (run *lossRun) pushAtEach(ctx context.Context, nodes []*rig.Node) *resumeWa
 	return watchPushes(ctx, clients, time.Time{})
 }
 
+// blockWhileCutOff blocks an image at a node that cannot reach the other zone. The command exits
+// with 1 then, so a pull shows whether it has taken effect.
+func (w *world) blockWhileCutOff(ctx context.Context, n *rig.Node, i *image) error {
+	answer := w.admin(ctx, n, "block", "add", i.repo+"@"+i.digest.String(), "--reason", "made while cut off")
+	if _, _, err := w.client.manifest(ctx, n, i.repo, latestTag); !errors.Is(err, errRefused) {
+		return fmt.Errorf("a pull of %s at %s ended with %v, want a refusal after the block: %v", i.repo, n.Name, err, answer)
+	}
+	return nil
+}
+
 // awaitNoLeader waits until each node's status shows what makes an operator fail over.
 func (w *world) awaitNoLeader(ctx context.Context, nodes []*rig.Node) error {
 	return poll(ctx, time.Minute, "the survivors report that they have no leader", func(ctx context.Context) error {
@@ -211,10 +224,13 @@ func (w *world) awaitNoLeader(ctx context.Context, nodes []*rig.Node) error {
 // and leave all of them writable. After a failed attempt it repeats the command, so that the run can go on.
 func (run *lossRun) runFailover(ctx context.Context, what string, survivors []*rig.Node) error {
 	asked := pickOne(run.rand, survivors)
+	var result struct {
+		Broken []json.RawMessage `json:"broken"`
+	}
 	attempt := func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 		defer cancel()
-		return run.admin(ctx, asked, "failover", "--to", asked.Zone, "--yes")
+		return run.adminJSON(ctx, asked, &result, "failover", "--to", asked.Zone, "--yes")
 	}
 	if err := attempt(ctx); err != nil {
 		run.fail("failover", "%s: %v", what, err)
@@ -223,6 +239,9 @@ func (run *lossRun) runFailover(ctx context.Context, what string, survivors []*r
 		}
 	}
 
+	if len(result.Broken) > 0 {
+		run.fail("failover report", "%s: the command calls %d images broken, want none with survive zone; the first is %s", what, len(result.Broken), result.Broken[0])
+	}
 	for _, n := range survivors {
 		run.noteEnds(n)
 		if !run.client.writable(ctx, n) {
@@ -230,6 +249,19 @@ func (run *lossRun) runFailover(ctx context.Context, what string, survivors []*r
 		}
 	}
 	return nil
+}
+
+// adminJSON is like admin with --json, and decodes the command's output into result.
+func (w *world) adminJSON(ctx context.Context, n *rig.Node, result any, args ...string) error {
+	args = append(args, "--json", "--server", n.URL(), "--secret-file", w.rig.Secret(), "--plaintext")
+	cmd := exec.CommandContext(ctx, w.rig.Binary(), args...)
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return fmt.Errorf("flotilla %s: %w: %s", strings.Join(args, " "), err, stderr.String())
+	}
+	return json.Unmarshal(out, result)
 }
 
 // printFailovers prints a row for each topology and kind of loss.

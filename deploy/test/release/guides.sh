@@ -260,9 +260,15 @@ status_at() { equal "$(read_status "$1" --json | jq "$2")" true; }
 # has_exited MACHINE: the service has ended, and systemd does not restart it.
 has_exited() { [[ $(on "$1" systemctl is-active flotilla) == failed ]]; }
 
+# fail_over_as_printed PAGE: runs the page's command, whose preview and result must both find no broken image.
+fail_over_as_printed() {
+  confirm_where_printed "$(find_block "$1" 'flotilla failover --to b')"
+  equal "$(grep -cE '^broken +none' "$lab/screen")" 2
+}
+
 # The page, there and back, twice: zone a first loses its power, and then only its link, while it blocks an image.
 guide_failover() {
-  local page=docs/guides/operate/failover.md login name began
+  local page=docs/guides/operate/failover.md login name began digest
   start_two_zones
   login=admin:$(<"$lab/workstation/home/admin.password")
   local push=(on workstation skopeo copy --quiet --dest-tls-verify=false --dest-creds "$login" --preserve-digests)
@@ -272,7 +278,7 @@ guide_failover() {
   for name in b1 b2; do await 60 status_at "$name" '.leader == null'; done
   read_status b1
   began=$SECONDS
-  confirm_where_printed "$(find_block "$page" 'flotilla failover --to b')"
+  fail_over_as_printed "$page"
   "${push[@]}" "oci:$work/busybox:v1" docker://b2.example/team/app:v2
   findings+="; a push $((SECONDS - began)) s after the command"
   for name in b1 b2; do check_pull workstation "$name.example/team/app:v1" alpine --src-creds "$login"; done
@@ -287,8 +293,9 @@ guide_failover() {
   for name in a1 a2; do on "$name" iptables -I INPUT -s b1.example,b2.example -j DROP; done
   for name in a1 a2; do on "$name" iptables -I OUTPUT -d b1.example,b2.example -j DROP; done
   for name in b1 b2; do await 60 status_at "$name" '.leader == null'; done
-  on a1 flotilla block add "team/app@$(jq -r '.manifests[0].digest' "$work/alpine/index.json")" --reason 'made while cut off'
-  confirm_where_printed "$(find_block "$page" 'flotilla failover --to b')"
+  digest=$(jq -r '.manifests[0].digest' "$work/alpine/index.json")
+  on a1 flotilla block add "team/app@$digest" --reason 'made while cut off' || (($? == 1)) # zone b cannot confirm it
+  fail_over_as_printed "$page"
 
   for name in a1 a2; do on "$name" iptables -F; done
   for name in a1 a2; do

@@ -86,6 +86,7 @@ type_on() {
 }
 
 # confirm_where_printed FILE: runs a block in a terminal of each machine that it names, and answers its question with yes.
+# The last terminal is recorded in $lab/screen.
 confirm_where_printed() {
   local name screen=$lab/screen
   for name in $(list_machines "$1"); do
