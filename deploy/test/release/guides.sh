@@ -260,10 +260,10 @@ status_at() { equal "$(read_status "$1" --json | jq "$2")" true; }
 # has_exited MACHINE: the service has ended, and systemd does not restart it.
 has_exited() { [[ $(on "$1" systemctl is-active flotilla) == failed ]]; }
 
-# fail_over_as_printed PAGE: runs the page's command, whose preview and result must both find no broken image.
+# fail_over_as_printed PAGE: runs the page's command, and adds its lines about broken images to $lab/broken.
 fail_over_as_printed() {
   confirm_where_printed "$(find_block "$1" 'flotilla failover --to b')"
-  equal "$(grep -cE '^broken +none' "$lab/screen")" 2
+  grep '^broken ' "$lab/screen" >>"$lab/broken"
 }
 
 # The page, there and back, twice: zone a first loses its power, and then only its link, while it blocks an image.
@@ -307,6 +307,9 @@ guide_failover() {
   confirm_where_printed "$(find_block "$page" 'flotilla recover --rejoin')"
   await_two_zones 'all(.warnings[]?; .severity == "info" or .code == "recovery-loss")'
   for name in "${registry[@]}"; do check_pull workstation "$name.example/team/app:v2" busybox --src-creds "$login"; done
+
+  # Both previews and both results.
+  equal "$(grep -cE '^broken +none' "$lab/broken")" 4
 }
 
 read -ra guides <<<"${GUIDES:-readme getting-started datacenters thin-links keep-your-registry init init-addresses by-hand upgrading failover}"
