@@ -257,8 +257,8 @@ read_status() { on "$1" flotilla status "${@:2}" || (($? == 1)); }
 # status_at MACHINE FILTER: the filter of jq is true of that status.
 status_at() { equal "$(read_status "$1" --json | jq "$2")" true; }
 
-# has_exited MACHINE: the service has ended, and systemd does not restart it.
-has_exited() { [[ $(on "$1" systemctl is-active flotilla) == failed ]]; }
+# print_lost_block MACHINE: prints the last error with which the node has exited, if that names a block and the way back.
+print_lost_block() { on "$1" journalctl --unit flotilla --output cat | grep '^flotilla: .*block.*--rejoin' | tail -n 1; }
 
 # fail_over_as_printed PAGE: runs the page's command, and adds its lines about broken images to $lab/broken.
 fail_over_as_printed() {
@@ -299,8 +299,8 @@ guide_failover() {
 
   for name in a1 a2; do on "$name" iptables -F; done
   for name in a1 a2; do
-    await 120 has_exited "$name"
-    on "$name" journalctl --unit flotilla --output cat --lines 12 | grep -B 12 -A 12 -e --rejoin
+    await 120 print_lost_block "$name"
+    print_lost_block "$name"
   done
   for name in b1 b2; do await 60 status_at "$name" 'any(.warnings[]?; .code == "recovery-loss")'; done
   read_status b1
