@@ -249,6 +249,7 @@ web: ## open the web pages in Chromium and check their layout, contrast and name
 	@deploy/test/web/web-teams.sh
 	@deploy/test/web/web-scans.sh
 	@deploy/test/web/web-releases.sh
+	@deploy/test/web/web-outage.sh
 	@deploy/test/web/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)

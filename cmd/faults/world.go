@@ -45,8 +45,6 @@ type world struct {
 	ahead time.Duration // of the nodes' wall clocks
 	hurt  *rig.Node     // by a second fault, which the first one leaves alone
 
-	hasAcceptedLoss bool // a node has rejoined with --accept-loss, of which the mesh warns for a week
-
 	mu    sync.Mutex
 	rot   map[damage]bool // blobs that were damaged on purpose
 	wiped bool            // a disk was lost: until the mesh repairs itself, copies are fewer

@@ -60,7 +60,6 @@ func (w *world) bringBack(ctx context.Context, what string, lost []*rig.Node, ha
 		return 0, nil
 	}
 
-	w.hasAcceptedLoss = true
 	if err := w.awaitLossWarning(ctx, survivors, before.listLossWarnings()); err != nil {
 		w.fail("way back", "%s: %s exited with newer changes: %v", what, joinNames(exited), err)
 	}

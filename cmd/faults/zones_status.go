@@ -40,9 +40,8 @@ type meshStatus struct {
 		To   struct{ Zone string } `json:"to"`
 	} `json:"brokenLinks"`
 	Warnings []struct {
-		Code     string `json:"code"`
-		Severity string `json:"severity"`
-		Message  string `json:"message"`
+		Code    string `json:"code"`
+		Message string `json:"message"`
 	} `json:"warnings"`
 }
 
@@ -57,16 +56,6 @@ func (s meshStatus) listLossWarnings() (messages []string) {
 		}
 	}
 	return messages
-}
-
-// warnsOnlyOfLosses reports whether recoveryLoss is the mesh's only problem.
-func (s meshStatus) warnsOnlyOfLosses() bool {
-	for _, warning := range s.Warnings {
-		if warning.Code != recoveryLoss && warning.Severity != "info" {
-			return false
-		}
-	}
-	return len(s.listLossWarnings()) > 0
 }
 
 func (s meshStatus) hasMemberUp(name string) bool {
@@ -158,9 +147,6 @@ func (w *world) awaitStatus(ctx context.Context, what string, check func(meshSta
 		s, err := w.readStatus(ctx, w.mesh[0])
 		if err != nil {
 			return err
-		}
-		if w.hasAcceptedLoss && s.warnsOnlyOfLosses() {
-			s.Health = "ok"
 		}
 		if now := fmt.Sprint(s.Members); now != roles {
 			roles = now
