@@ -36,7 +36,8 @@ func openDir(t *testing.T, root string) *Dir {
 }
 
 // foundMesh returns the directory of a stopped member in epoch 1, with real metadata, two other members and a blob.
-func foundMesh(t *testing.T) *Dir {
+// Each of writes runs before the member stops.
+func foundMesh(t *testing.T, writes ...func(*testing.T, *metadata.Catalog)) *Dir {
 	f := openDir(t, t.TempDir())
 	simnet.Run(t, func(t *testing.T) {
 		catalog := catalogtest.Found(t, func(m *catalogtest.Mesh) {
@@ -47,6 +48,9 @@ func foundMesh(t *testing.T) *Dir {
 		for i, id := range []string{keptID, removedID} {
 			member := metadata.Member{ID: id, Name: fmt.Sprint("other", i), Key: []byte(id[4:]), Zone: "a", Level: metadata.FeatureLevel}
 			requireSuccess(t, catalog.Join(t.Context(), member))
+		}
+		for _, write := range writes {
+			write(t, catalog)
 		}
 		requireSuccess(t, f.SaveMembership(catalog.Cluster(), false))
 	})

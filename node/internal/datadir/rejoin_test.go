@@ -147,6 +147,30 @@ func TestPlanRejoin(t *testing.T) {
 	}
 }
 
+func TestSideOfASplitLosesOnlyTheChangesOfItsEpoch(t *testing.T) {
+	var positions []LogPosition
+	member := foundMesh(t, func(t *testing.T, catalog *metadata.Catalog) {
+		for _, replicas := range []int{1, 2, 1, 2} {
+			requireSuccess(t, catalog.SetReplicas(t.Context(), "admin", replicas))
+			term, index, err := catalog.LastLogEntry(t.Context())
+			requireSuccess(t, err)
+			positions = append(positions, LogPosition{Term: term, Index: index})
+		}
+	})
+	split := writeFile("raft/loss.json", `{"Losses": [{"At": "2999-01-01T00:00:00Z", "NodeName": "gone", "IsRival": true}]}`)
+
+	// The entry that follows the origin stands for that of the recovery itself, which is no loss.
+	for from, want := range []int{2, 1, 0} {
+		f := copyAfter(t, member, split)
+		requireSuccess(t, f.SaveOrigin(failover.Origin{Epoch: 1, From: positions[from], Kept: []failover.Node{{ID: f.state.ID}}}))
+
+		plan, err := f.PlanRejoin(discard)
+		if err != nil || plan.Lost.Settings != want {
+			t.Errorf("after a recovery from change %d of 4, a rejoin loses %d changes (%v), want %d", from+1, plan.Lost.Settings, err, want)
+		}
+	}
+}
+
 func TestFenceNamesChangesBeforeAdvice(t *testing.T) {
 	f := copyAfter(t, foundMesh(t), compared(Comparison{}))
 	if err := f.Fence(2); strings.Contains(err.Error(), "no changes") || !strings.Contains(err.Error(), "--accept-loss") {
