@@ -138,6 +138,7 @@ func TestOnlyRulesForNoncurrentVersionsExcuseAnExpiry(t *testing.T) {
 			noncurrentRule + next + "<Shred/>":                           nil,
 			noncurrentRule + next + expiringRule + "<Prefix>b/</Prefix>": nil,
 			"<ID>old</ID>" + expiringRule + "<Prefix>b/</Prefix>":        nil,
+			"<Action><SetStorageClass>COLD</SetStorageClass></Action>":   nil,
 		} {
 			if got := inspectWith(t, s3, answerWithRule(rule)).harmlessRules; !slices.Equal(got, want) {
 				t.Errorf("%s excuses the expiry by %q, want %q", rule, got, want)
