@@ -80,6 +80,13 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		m.unsigned = m.digests["OLD"]
 	}
 	signature := func(m *fakeMesh) { m.deleteTag(m.signOld(), "SIGNATURE") }
+	// A tag that is named after its own image is no attachment, so its refusal does not spread to the image's other tags.
+	selfNamed := func(m *fakeMesh) {
+		tag := oci.ReferrersTag(m.digests["NEW"])
+		m.push("a", "NEW", tag)
+		m.deleteTag(tag, "NEW")
+		m.refusedTag = tag
+	}
 	more := func(m *fakeMesh) { m.hasMoreToDo = true }
 	outage := func(m *fakeMesh) { m.fail("CheckTags", oci.ErrUnavailable) }
 	refused := []string{`"tags":["prod"]`, `"refused":[{"name":"a:v1","reason":"no signature"}]`}
@@ -89,6 +96,7 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		"an earlier request":    {arrange: inOrder(prod, unsigned, more), request: undeleteAll, status: 200, tags: "NEW NEW", shows: refused},
 		"no progress":           {arrange: inOrder(unsigned, more), request: undeleteAll, status: 403},
 		"its signature returns": {arrange: inOrder(unsigned, signature), request: undeleteAll, status: 200, omits: []string{"refused"}},
+		"a self-named tag":      {arrange: inOrder(prod, selfNamed), request: undeleteAll, status: 403, tags: "NEW NEW", shows: []string{"restored: 1,"}},
 		"an outage":             {arrange: inOrder(prod, outage), request: "GET /flotilla/v1/undelete?repo=a", status: 200, omits: []string{"refused"}},
 	})
 }

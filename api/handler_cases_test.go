@@ -101,7 +101,8 @@ type fakeMesh struct {
 	expired     []metadata.Undeletion
 	deletion    admin.Deletion
 	undeletion  metadata.Undeletion
-	hasMoreToDo bool // after undeletion
+	hasMoreToDo bool   // after undeletion
+	refusedTag  string // CheckTags refuses it, whatever its image is
 }
 
 func newFakeMesh(t *testing.T, c handlerCase) *fakeMesh {
@@ -270,7 +271,8 @@ func (m *fakeMesh) CheckTags(ctx context.Context, tags []metadata.TagTarget, add
 		}
 		names = append(names, name)
 		isSignature := func(other metadata.TagTarget) bool { return oci.AttachedTo(other.Tag) == tag.Digest }
-		if tag.Digest == m.unsigned && !slices.ContainsFunc(tags, isSignature) {
+		lacksSignature := tag.Digest == m.unsigned && !slices.ContainsFunc(tags, isSignature)
+		if lacksSignature || tag.Tag == m.refusedTag {
 			err = oci.ErrDenied.Because("no signature")
 		}
 	}
