@@ -1,0 +1,91 @@
+package archive
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// metadataOfMesh returns a snapshot stream in the released format, whose only record is that of the cluster.
+func metadataOfMesh(id string) []byte {
+	const keyCluster = 0x02
+	cluster := append([]byte{byte(len(id))}, id...)
+	cluster = append(cluster, 1, 1, 0) // the epoch, the replicas, and no sparse images
+
+	stream := []byte("flotilla\x01\x04\x00\x00\x00\x00")
+	stream = append(stream, 1, keyCluster, byte(len(cluster)))
+	stream = append(stream, cluster...)
+	stream = binary.BigEndian.AppendUint64(append(stream, 0), 1)
+	sum := sha256.Sum256(stream)
+	return append(stream, sum[:]...)
+}
+
+func TestOnlyItsOwnerRegainsADirectoryWithoutAMarker(t *testing.T) {
+	t.Parallel()
+	own, other, damaged := metadataOfMesh("mesh"), metadataOfMesh("other"), []byte("damaged")
+	for name, row := range map[string]struct {
+		snapshots        [][]byte // the metadata of each, or nil if that is gone
+		isLastUnreadable bool
+		want             bool
+	}{
+		"its own snapshot":          {snapshots: [][]byte{own}, want: true},
+		"between useless ones":      {snapshots: [][]byte{nil, own, damaged}, want: true},
+		"only useless ones":         {snapshots: [][]byte{nil, damaged}},
+		"that of another mesh":      {snapshots: [][]byte{other}},
+		"another mesh's is older":   {snapshots: [][]byte{other, own}},
+		"another mesh's is newer":   {snapshots: [][]byte{own, other}},
+		"one that may be another's": {snapshots: [][]byte{own, own}, isLastUnreadable: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newTestDirectory(t)
+			store := &faultyStore{Store: NewDiskStore(d.path)}
+			var files []string
+			for range row.snapshots {
+				files = append(files, snapshotFileName(d.add("a", "a", admin.BackupReport{}).Snapshot, metadataFile))
+			}
+			must(0, d.Unlock(t.Context()))
+			for i, metadata := range row.snapshots {
+				path := filepath.Join(d.path, files[i])
+				must(0, os.Remove(path))
+				if metadata != nil {
+					must(0, os.WriteFile(path, metadata, 0o600))
+				}
+			}
+			if row.isLastUnreadable {
+				store.unreadable = files[len(files)-1]
+			}
+
+			marker := filepath.Join(d.path, markerFile)
+			for _, mustExist := range []bool{false, true} {
+				must(0, os.RemoveAll(marker))
+
+				claim := directoryClaim{marker: directoryMarker{Format: directoryFormat, Mesh: "mesh"}, mustExist: mustExist}
+				locked, err := lockDirectory(t.Context(), store, claim)
+
+				_, statErr := os.Stat(marker)
+				if (err == nil) != row.want || errors.Is(statErr, fs.ErrNotExist) == row.want {
+					t.Fatalf("locking with %+v gives %v, and the marker %v; want a lock and a new marker: %t", claim, err, statErr, row.want)
+				}
+				if err == nil {
+					if !locked.HadLostMarker {
+						t.Errorf("locking with %+v reports no lost marker, want it reported", claim)
+					}
+					must(0, locked.Unlock(t.Context()))
+				}
+			}
+		})
+	}
+}
+
+func TestEmptyDirectoryHasLostNoMarker(t *testing.T) {
+	t.Parallel()
+	if newTestDirectory(t).HadLostMarker {
+		t.Error("locking an empty directory reports a lost marker, want no loss")
+	}
+}

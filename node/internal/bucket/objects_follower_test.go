@@ -1,0 +1,118 @@
+package bucket
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+)
+
+// replicaNetwork connects replicas. While isCut is set, it carries Raft's heartbeats and entries, but no requests.
+type replicaNetwork struct {
+	t        *testing.T
+	replicas sync.Map // of connectedReplica, by ID
+	isCut    atomic.Bool
+}
+
+type connectedReplica struct {
+	raftAddr string
+	handler  http.Handler
+}
+
+func (n *replicaNetwork) open(id string) *metadata.Catalog {
+	catalog, raftAddr := catalogtest.Open(n.t, metadata.Config{
+		Dir: n.t.TempDir(), ID: id, Dial: n.dial, Client: &http.Client{Transport: replicaTransport{n, id}},
+		Alive: func() []string { return []string{catalogtest.NodeID, otherNodeID} },
+	})
+	n.t.Cleanup(func() { _ = catalog.Close() })
+	n.replicas.Store(id, connectedReplica{raftAddr, catalog.PeerHandler()})
+	return catalog
+}
+
+func (n *replicaNetwork) dial(ctx context.Context, id string) (net.Conn, error) {
+	to, isOpen := n.replicas.Load(id)
+	if !isOpen {
+		return nil, errRefused
+	}
+	return simnet.Of(n.t).DialContext(ctx, "tcp", to.(connectedReplica).raftAddr)
+}
+
+// replicaTransport sends the requests of one replica.
+type replicaTransport struct {
+	network *replicaNetwork
+	caller  string
+}
+
+func (rt replicaTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	to, isOpen := rt.network.replicas.Load(r.URL.Host)
+	if !isOpen || rt.network.isCut.Load() {
+		return nil, errRefused
+	}
+
+	r = r.Clone(peer.WithCaller(r.Context(), rt.caller))
+	if r.Body == nil {
+		r.Body = http.NoBody
+	}
+	w := httptest.NewRecorder()
+	to.(connectedReplica).handler.ServeHTTP(w, r)
+	return w.Result(), nil
+}
+
+// serveFrom replaces the Service by one of the member id, whose replica is catalog.
+func (f *fixture) serveFrom(id string, catalog *metadata.Catalog) {
+	cfg := f.cfg
+	cfg.ID = id
+	cfg.Catalog = catalog
+	cfg.Settings = api.Settings(catalog)
+	f.catalog = catalog
+	f.Service = New(cfg)
+}
+
+// A follower that may have missed the removal of the bucket or of a mark must not let its disk give up a copy.
+func TestFollowerConfirmsObjectsOnlyAfterCatchingUp(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		f := newFixture(t)
+		network := &replicaNetwork{t: t}
+		leader := network.open(catalogtest.NodeID)
+		f.must(leader.Found(t.Context(), f.catalog.Cluster(), f.catalog.Members()[0]))
+		f.must(leader.LinkBlob(t.Context(), "app", f.layer, int64(len(layerContent)), time.Now()))
+		f.serveFrom(catalogtest.NodeID, leader)
+		f.must(f.apply("{url: s3://one}"))
+		f.saveLayer()
+
+		follower := network.open(otherNodeID)
+		member := metadata.Member{ID: otherNodeID, Name: "n2", Key: bytes.Repeat([]byte{2}, 32), Zone: "a", Weight: 1, Level: metadata.FeatureLevel}
+		f.must(leader.Join(t.Context(), member))
+		for began := time.Now(); follower.Status().Leader == "" || follower.Sync(t.Context()) != nil; time.Sleep(100 * time.Millisecond) {
+			if time.Since(began) > time.Minute {
+				t.Fatalf("the follower's status is %+v, want it to catch up", follower.Status())
+			}
+		}
+		f.serveFrom(otherNodeID, follower)
+
+		for _, isCut := range []bool{false, true, false} {
+			network.isCut.Store(isCut)
+
+			isConfirmed := f.confirmLayer()
+
+			if got := follower.Status().Leader; got != catalogtest.NodeID {
+				t.Fatalf("the follower's leader is %q, want the founder throughout", got)
+			}
+			if isConfirmed == isCut {
+				t.Errorf("with requests to the leader cut: %t, the object is confirmed: %t, want %t", isCut, isConfirmed, !isCut)
+			}
+		}
+	})
+}

@@ -1,0 +1,45 @@
+package deletion
+
+import (
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+)
+
+func TestOnlyPinsForSitesOfANewMeshKeepAllReleasesByDefault(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		foundedAt     uint32
+		isForSites    bool
+		setting, want int
+	}{
+		"a new mesh":                   {state.LevelRecall, true, 0, admin.MaxKeepReleases},
+		"an upgraded mesh":             {state.LevelRecall - 1, true, 0, 1},
+		"an upgraded mesh with a rule": {state.LevelRecall - 1, true, 3, 3},
+		"a new mesh with a rule":       {state.LevelRecall, true, 1, 1},
+		"a pin for a zone":             {state.LevelRecall, false, 0, 1},
+		"a pin for a zone with a rule": {state.LevelRecall, false, 3, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				f, _ := newFixtureWithClock(t, func(m *catalogtest.Mesh) { m.Self.Level = row.foundedAt })
+				upgraded := f.Members()[0]
+				upgraded.Level = metadata.FeatureLevel
+				f.must(f.Join(t.Context(), upgraded))
+				f.push("image", "v1")
+
+				f.must(f.newSource(Protection{}.WithKeptReleases(row.setting)).askKeeper(f.repo, "", func(k *Keeper) error {
+					got, err := k.countKeptReleases(Pin{IsForSites: row.isForSites})
+					if got != row.want {
+						t.Errorf("the pin keeps %d earlier releases, want %d", got, row.want)
+					}
+					return err
+				}))
+			})
+		})
+	}
+}

@@ -1,0 +1,94 @@
+package deletion
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestUndeletionFillsItsTransactionExactly(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("tagged", "v1")
+		f.push("untagged")
+		for _, name := range []string{"tagged", "untagged"} {
+			_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(name))
+			f.must(err)
+		}
+		const blob = "blob"
+
+		for name, row := range map[string]struct {
+			room                 int // names that still fit
+			added                []string
+			wantRoom, wantImages int
+			wantMore             bool
+		}{
+			"a blob in the last place":        {1, []string{blob}, 0, 1, false},
+			"a blob without a place":          {0, []string{blob}, 0, 0, true},
+			"an image in the last places":     {2, []string{"tagged"}, 0, 1, false},
+			"no place for its tag":            {1, []string{"tagged"}, 1, 0, true},
+			"no image overtakes one left out": {1, []string{"tagged", "untagged"}, 1, 0, true},
+			"no blob overtakes one left out":  {1, []string{"tagged", blob}, 1, 0, true},
+		} {
+			f.must(f.ViewTags(func(view *metadata.TagView) error {
+				p, err := newUndeletePlan(view, f.repo, day)
+				f.must(err)
+				p.blobs = map[digest.Digest]time.Time{digest.FromString(blob): f.LogTime()}
+				p.plan.Manifests = make([]digest.Digest, metadata.MaxDeletedAtOnce-row.room)
+				p.result.Images = make([]admin.UndeletedImage, 1)
+
+				for _, added := range row.added {
+					if added == blob {
+						p.addBlob(digest.FromString(blob))
+					} else {
+						f.must(p.addImage(digest.FromString(added), nil))
+					}
+				}
+
+				room := metadata.MaxDeletedAtOnce - p.countNames()
+				images := len(p.result.Images) - 1
+				if room != row.wantRoom || images != row.wantImages || p.result.More != row.wantMore {
+					t.Errorf("%s: room for %d names, %d new results, more: %t; want %d, %d, %t",
+						name, room, images, p.result.More, row.wantRoom, row.wantImages, row.wantMore)
+				}
+				return nil
+			}))
+		}
+	})
+}
+
+func TestUndeleteSinceLeavesBlobsThatWereDeletedEarlier(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		deleteBlob := func(d digest.Digest) {
+			f.must(f.LinkBlob(f.Context(), f.repo, d, 1, f.LogTime()))
+			_, err := f.DeleteBlob(f.Context(), f.repo, d)
+			f.must(err)
+		}
+		early, late := digest.FromString("early"), digest.FromString("late")
+		deleteBlob(early)
+		since := advance(time.Hour)
+		advance(time.Hour)
+		deleteBlob(late)
+
+		result, plan, err := New(f, nil).PlanUndelete(f.Context(), admin.UndeleteQuery{Repository: f.repo, Since: since})
+
+		if !slices.Equal(plan.Blobs, []digest.Digest{late}) || result.Repository != f.repo || err != nil {
+			f.Errorf("the plan has the blobs %v of %q, %v; want only %s of %q", plan.Blobs, result.Repository, err, late, f.repo)
+		}
+	})
+}
+
+func TestUndeleteRefusesAMalformedPattern(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		_, _, err := New(f, nil).PlanUndelete(f.Context(), admin.UndeleteQuery{Repository: f.repo, Reference: "v 1["})
+		if !errors.Is(err, oci.ErrTagInvalid) {
+			t.Errorf("planning gives %v, want %v", err, oci.ErrTagInvalid)
+		}
+	})
+}
