@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
@@ -35,10 +37,12 @@ type fixture struct {
 	catalog *metadata.Catalog
 	centre  *fleet.Centre
 	repos   int
+	blocks  atomic.Pointer[block.Set] // those that the centre knows
 }
 
 func newFixture(t testing.TB, repos int) *fixture {
 	f := &fixture{TB: t, centre: fleet.New(), repos: repos}
+	f.blocks.Store(&block.Set{})
 	f.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) {
 		m.Config.OnTags = f.centre.OnTags
 		m.Config.OnSites = f.centre.OnSites
@@ -46,6 +50,7 @@ func newFixture(t testing.TB, repos int) *fixture {
 	f.centre.Connect(fleet.Config{
 		ID: catalogtest.NodeID, Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
 		Alive: func() []string { return nil }, FeatureLevel: func() uint32 { return api.MeshLevel(f.catalog) }, SummaryInterval: time.Hour,
+		LoadBlocks: func() (block.Set, error) { return *f.blocks.Load(), nil },
 		PatternResolver: func(settings.Reader) (func(string) (string, bool), error) {
 			return func(pattern string) (string, bool) { return pattern, false }, nil
 		},
