@@ -1,0 +1,130 @@
+package signing
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+func TestOnlySourcesThatOlderVersionsMisreadAreHidden(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		source, ref, want string
+	}{
+		"no source":     {"", "", ""},
+		"a URL":         {ciSource, "", ciSource},
+		"no scheme":     {"git.example/acme/till", "", placeholderSource},
+		"a limited ref": {ciSource, "refs/heads/main", placeholderSource},
+	} {
+		stored := encodeSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Source: row.source, SourceRef: row.ref})
+
+		if stored.Source != row.want || stored.decode().Source != row.source {
+			t.Errorf("%s is stored as %q and read as %q, want %q and %q", name, stored.Source, stored.decode().Source, row.want, row.source)
+		}
+	}
+}
+
+// Both decoders return what they have read before an error.
+func TestPartlyReadableFilesClaimNothing(t *testing.T) {
+	inBothFormats(t, signatureRule, func(b *bench) {
+		sound := b.sign("release", b.image)
+		damaged := sound
+		if b.isBundle {
+			damaged.content = strings.Replace(sound.content, `"signatures":[`, `"signatures":[1,`, 1)
+		} else {
+			damaged.signature += "!"
+		}
+
+		b.attach(damaged)
+		if err := b.setTag("stable"); !errors.Is(err, oci.ErrDenied) {
+			b.t.Errorf("tagging with a damaged signature gives %v, want %v", err, oci.ErrDenied)
+		}
+
+		b.attach(sound)
+		b.must(b.setTag("stable"))
+	})
+}
+
+func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
+	t.Parallel()
+	image := digest.FromString("image")
+	west := time.FixedZone("", -2*60*60)
+	for name, row := range map[string]struct {
+		made   time.Time
+		isKept bool
+	}{
+		"the first year": {time.Date(1, 6, 1, 0, 0, 0, 0, time.UTC), true},
+		"the one before": {time.Date(0, 6, 1, 0, 0, 0, 0, time.UTC), false},
+		"the last year":  {time.Date(9999, 12, 31, 21, 0, 0, 0, west), true},
+		"the one after":  {time.Date(9999, 12, 31, 22, 0, 0, 0, west), false},
+	} {
+		_, got := parseStatement([]byte(buildStatement(image, scanPassed, row.made)), image)
+
+		if got.Equal(row.made) != row.isKept || got.IsZero() == row.isKept {
+			t.Errorf("a statement from %s has the time %v; want its own: %t, or else none", name, got, row.isKept)
+		}
+	}
+}
+
+func TestHistoryOfADeletedTagExcusesAnOldScan(t *testing.T) {
+	inBothFormats(t, scanRule, func(b *bench) {
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
+		b.must(b.setTag("prod"))
+		b.push("prod", "", layer{mediaType: "text/plain", content: "second"})
+		_, err := b.cfg.Catalog.DeleteTag(b.t.Context(), "app", "prod")
+		b.must(err)
+		b.push("prod", "", layer{mediaType: "text/plain", content: "third"})
+		b.now = b.now.Add(8 * 24 * time.Hour)
+
+		if err := b.setTag("prod"); err != nil {
+			b.t.Errorf("returning the tag to its first image gives %v, want no error", err)
+		}
+	})
+}
+
+// cancellingBlob ends a context once the blob has been read.
+type cancellingBlob struct {
+	io.ReadSeekCloser
+	cancel context.CancelFunc
+}
+
+func (r cancellingBlob) Close() error {
+	r.cancel()
+	return r.ReadSeekCloser.Close()
+}
+
+func TestInterruptedVerificationIsNotCached(t *testing.T) {
+	inBothFormats(t, "", func(b *bench) {
+		p := newPipeline(b.image, scanPassed)
+		p.padding = smallFileSize
+		b.must(b.trust(p.signer))
+		l := p.sign(b.format)
+		b.attachKeyless(l)
+		ctx, cancel := context.WithCancel(b.t.Context())
+		defer cancel()
+		b.cfg.OpenBlob = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+			blob, size, err := b.openBlob(ctx, d)
+			if d == digest.FromBytes(l.Content) {
+				blob = cancellingBlob{blob, cancel}
+			}
+			return blob, size, err
+		}
+		if verified, _ := b.VerifyImage(ctx, "app", b.image); verified != nil {
+			b.t.Fatalf("the interrupted verification gives %+v, want nothing", verified)
+		}
+
+		verified, err := b.VerifyImage(b.t.Context(), "app", b.image)
+
+		if verified == nil {
+			b.t.Errorf("the next verification gives nothing and %v, want the attestation", err)
+		}
+	})
+}
