@@ -63,6 +63,38 @@ func TestUndeletionFillsItsTransactionExactly(t *testing.T) {
 	})
 }
 
+func TestImageThatFitsNoTransactionIsRefused(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image")
+		f.remove(image("image"))
+
+		err := f.ViewTags(func(view *metadata.TagView) error {
+			p, err := newUndeletePlan(view, f.repo, day)
+			f.must(err)
+			p.plan.Manifests = make([]digest.Digest, metadata.MaxDeletedAtOnce)
+			return p.addImage(digest.FromString("image"), nil)
+		})
+
+		if !errors.Is(err, oci.ErrTooManyTags) {
+			t.Errorf("a first image beyond the limit gives %v, want %v", err, oci.ErrTooManyTags)
+		}
+	})
+}
+
+func TestUndeleteOfAllBringsAPartThatItsImageLeaves(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		f.push("image", "v1")
+		f.push("withdrawn", "subject=image")
+		f.remove(image("withdrawn"))
+		advance(2 * togetherWithin)
+		f.remove(image("image"))
+
+		f.undelete(admin.UndeleteQuery{})
+
+		f.want("image withdrawn", "v1")
+	})
+}
+
 func TestUndeleteSinceLeavesBlobsThatWereDeletedEarlier(t *testing.T) {
 	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
 		deleteBlob := func(d digest.Digest) {
@@ -80,6 +112,12 @@ func TestUndeleteSinceLeavesBlobsThatWereDeletedEarlier(t *testing.T) {
 
 		if !slices.Equal(plan.Blobs, []digest.Digest{late}) || result.Repository != f.repo || err != nil {
 			f.Errorf("the plan has the blobs %v of %q, %v; want only %s of %q", plan.Blobs, result.Repository, err, late, f.repo)
+		}
+		isLate := func(got admin.UndeletedImage) bool {
+			return got.Digest == late && got.Blob && got.Deleted.After(since) && got.Until.After(got.Deleted)
+		}
+		if len(result.Images) != 1 || !isLate(result.Images[0]) {
+			f.Errorf("the result is %+v, want the blob %s, deleted after %v and kept longer", result.Images, late, since)
 		}
 	})
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestOnlySourcesThatOlderVersionsMisreadAreHidden(t *testing.T) {
@@ -74,18 +76,22 @@ func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
 	}
 }
 
-func TestHistoryOfADeletedTagExcusesAnOldScan(t *testing.T) {
+// An older mesh stores no stacks of tags.
+func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 	inBothFormats(t, scanRule, func(b *bench) {
+		cfg := b.cfg
+		cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		b.Verifier = New(cfg) // the rules stay in the settings of the first catalog
+		b.useNewImage()
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
 		b.must(b.setTag("prod"))
-		b.push("prod", "", layer{mediaType: "text/plain", content: "second"})
-		_, err := b.cfg.Catalog.DeleteTag(b.t.Context(), "app", "prod")
-		b.must(err)
-		b.push("prod", "", layer{mediaType: "text/plain", content: "third"})
+		b.push("prod test", "", layer{mediaType: "text/plain", content: "second"})
 		b.now = b.now.Add(8 * 24 * time.Hour)
 
-		if err := b.setTag("prod"); err != nil {
-			b.t.Errorf("returning the tag to its first image gives %v, want no error", err)
+		for tag, want := range map[string]error{"prod": nil, "test": oci.ErrDenied} {
+			if err := b.setTag(tag); !errors.Is(err, want) {
+				b.t.Errorf("moving %s to the first image of prod gives %v, want %v", tag, err, want)
+			}
 		}
 	})
 }

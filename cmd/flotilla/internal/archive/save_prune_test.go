@@ -94,6 +94,28 @@ func TestSaveIsReportedBeforeItPrunes(t *testing.T) {
 	}
 }
 
+// deafMesh refuses the reports of a save's end.
+type deafMesh struct{ *savingMesh }
+
+func (m deafMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSaveStep) error {
+	if step.End != nil {
+		return errInjected
+	}
+	return m.savingMesh.ContinueBucketSave(ctx, step)
+}
+
+func TestSaveThatCannotBeReportedPrunesNothing(t *testing.T) {
+	t.Parallel()
+	m := newSavingMesh(t)
+	must(m.save("old"))
+	m.options.Mesh = deafMesh{m}
+
+	if _, err := m.save("new"); !errors.Is(err, errInjected) {
+		t.Errorf("the save gives %v, want %v", err, errInjected)
+	}
+	m.want("new old", 1)
+}
+
 func TestTrimmedSnapshotExcusesOnlyTheBlobsThatItNames(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
@@ -121,6 +143,9 @@ func TestTrimmedSnapshotExcusesOnlyTheBlobsThatItNames(t *testing.T) {
 		if int64(s.Summary.Lost) != row.wantLost || int64(s.Summary.MissingTotal) != row.wantMissing || s.isWhole() != row.wantWhole {
 			t.Errorf("%s: the summary is %+v, and whole: %t; want %d lost, %d missing, and whole: %t",
 				name, s.Summary, s.isWhole(), row.wantLost, row.wantMissing, row.wantWhole)
+		}
+		if isAbsent := s.absent[digest.FromString(row.gone)]; isAbsent == row.wantWhole {
+			t.Errorf("%s: the snapshot counts the blob as absent: %t, want %t", name, isAbsent, !row.wantWhole)
 		}
 	}
 }
