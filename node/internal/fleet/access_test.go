@@ -122,9 +122,14 @@ func TestSiteCredential(t *testing.T) {
 			if path == admin.ProbePath { // public, and only describes the request
 				continue
 			}
+
+			refusal := "site:shop-1 may only"
+			if path == "/flotilla/v1/failover" {
+				refusal = "a failover needs the mesh's secret"
+			}
 			for _, method := range []string{"GET", "POST", "PUT", "PATCH", "DELETE"} {
 				if got := get(method, path); got.status != 405 {
-					m.want(got, 403, "site:shop-1 may only")
+					m.want(got, 403, refusal)
 				}
 			}
 		}
