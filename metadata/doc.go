@@ -8,6 +8,7 @@
 //	open_repair.go         repairs them first, with internal/repair, and reports what was done
 //	ready.go               when a starting node may serve reads
 //	readonly.go            serves reads without Raft when the disk is read-only or full
+//	quorum.go              names a lost quorum in errors
 //	stall.go               suspends the part in Raft while the disk does not complete a write
 //	tasks.go               refusal of calls after Close, and batching of calls
 //	compat.go              deprecated names that a release exported

@@ -4,6 +4,7 @@
 //
 //	status.go     the status of the mesh, its members, voters and transfers
 //	links.go      broken links, and the losses that pushes survive
+//	outage.go     members that are down, explained as one cause
 //	traffic.go    traffic between zones
 //	storage.go    garbage collection, restore and the state hash
 //	diagnostics.go  the probe of proxies, and the archive for a bug report

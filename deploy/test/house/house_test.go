@@ -62,7 +62,7 @@ var (
 		"cmd/flotilla/internal/accesscmd":   {"api", "api/admin", "api/auth", "api/client", "api/openapi", "api/settings", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame"},
 		"cmd/flotilla/internal/buildinfo":   {},
 		"cmd/flotilla/internal/e2e":         {},
-		"cmd/flotilla/internal/fleetcmd":    {"api/admin", "api/client", "api/sitelist", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/setup", "node"},
+		"cmd/flotilla/internal/fleetcmd":    {"api/admin", "api/client", "api/settings", "api/sitelist", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/setup", "node"},
 		"cmd/flotilla/internal/frame":       {"api/admin", "api/auth", "api/client", "api/settings", "api/sitelist", "cmd/flotilla/internal/cli"},
 		"cmd/flotilla/internal/imagecmd":    {"api/admin", "api/client", "api/inspect", "api/settings", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "node"},
 		"cmd/flotilla/internal/nodecmd":     {"cmd/flotilla/internal/archive", "api/admin", "api/client", "api/settings", "cmd/flotilla/internal/buildinfo", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/samples", "cmd/flotilla/progress", "node"},
