@@ -401,7 +401,7 @@ func TestEvictionWaitsForSpaceThatIsNotReleased(t *testing.T) {
 				return EvictionGoal{}, row.isNeeded || r.free != free
 			})
 			if waited := time.Since(began); got != row.want || (waited > roomCheckInterval) == row.want || waited > 2*roomCheckInterval {
-				t.Errorf("released: %t after %v, want %t, and a second's wait only in vain", got, waited, row.want)
+				t.Errorf("released: %t after %v, want %t, and a second's wait only if nothing is released", got, waited, row.want)
 			}
 		})
 	}

@@ -40,7 +40,7 @@ func TestMergedFaultNeedsTheCheckOfBoth(t *testing.T) {
 }
 
 func TestEveryKnownRuleKeepsTheBlobsOnTheDisks(t *testing.T) {
-	runWithServers(t, "whoever has seen it", func(t *testing.T, f *serverFixture) {
+	runWithServers(t, "any node that has seen it", func(t *testing.T, f *serverFixture) {
 		d, other := f.addSaved("one"), f.addSaved("other")
 		f.recordFault(other, fault{Cause: "refused"})
 		harmless := admin.BucketRules{State: admin.BucketRulesHarmless}

@@ -60,7 +60,7 @@ func (c *commandSlot) abandon(reason string) {
 	c.abandonedAt = time.Now()
 }
 
-func (c *commandSlot) describe() (hasCommand bool, abandoned string) {
+func (c *commandSlot) describeState() (hasCommand bool, abandoned string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.abandonedAt) < commandTTL {

@@ -56,7 +56,7 @@ func (s *Service) reportForCommand(ctx context.Context, lost []string) (nodeStat
 	state.Command = report
 	report.Promised = s.cfg.Records.listPromises(s.cfg.Catalog.Cluster().Epoch)
 	report.LastContact = s.findLastContact()
-	report.HasCommand, report.Abandoned = s.command.describe()
+	report.HasCommand, report.Abandoned = s.command.describeState()
 	if state.HasLeader {
 		limited, cancel := context.WithTimeout(ctx, answerTimeout/2)
 		defer cancel()

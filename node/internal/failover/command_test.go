@@ -273,7 +273,7 @@ func TestWhenACommandActs(t *testing.T) {
 			}
 
 			plan := chosen.cfg.Records.Plan()
-			_, abandoned := chosen.command.describe()
+			_, abandoned := chosen.command.describeState()
 			switch {
 			case row.abandoned != "":
 				if plan != nil || chosen.restarts > 0 || !strings.Contains(abandoned, row.abandoned) {

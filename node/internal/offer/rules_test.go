@@ -185,7 +185,7 @@ func TestHowAPinProtectsItsTags(t *testing.T) {
 				c.Errorf("%+v takes moving tags back with its list: %t, want %t", row.pin, lists, row.lists)
 			}
 
-			// Retention waits anew when a line of the basis goes, so no two pins may share one.
+			// Retention restarts its wait when a line of the basis goes, so no two pins may share one.
 			basis := strings.Join(protection.Basis, "\n")
 			if bases[basis] {
 				c.Errorf("%+v has the basis %q of an earlier pin, want its own", row.pin, basis)
@@ -428,7 +428,7 @@ func TestANarrowedPinHasAnotherBasis(t *testing.T) {
 		c.storePin()
 
 		if after := c.loadProtection().Basis; slices.Equal(after, before) {
-			c.Errorf("the basis is still %q, want another, so that retention waits anew", after)
+			c.Errorf("the basis is still %q, want another, so that retention restarts its wait", after)
 		}
 	})
 }

@@ -56,7 +56,7 @@ func TestValueIsStolenFromTheDeclarationOn(t *testing.T) {
 	})
 }
 
-// A value counts as stolen for good only when the exposure ends, because it may be replaced again until then.
+// A value counts as permanently stolen only when the exposure ends, because it may be replaced again until then.
 func TestMemberThatReturnsWithTheStolenSecret(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

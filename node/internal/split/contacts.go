@@ -23,12 +23,12 @@ type Contacts struct {
 }
 
 // NoteConnection records that the node id has connected.
-func (c *Contacts) NoteConnection(id string) { c.store(id, time.Now()) }
+func (c *Contacts) NoteConnection(id string) { c.storeContact(id, time.Now()) }
 
-// settle records that the changes of the node id need no further report.
-func (c *Contacts) settle(id string) { c.store(id, time.Time{}) }
+// markAccountedFor records that the changes of the node id need no further report.
+func (c *Contacts) markAccountedFor(id string) { c.storeContact(id, time.Time{}) }
 
-func (c *Contacts) store(id string, at time.Time) {
+func (c *Contacts) storeContact(id string, at time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.connectedAt == nil {
@@ -59,6 +59,6 @@ func (s *Service) reportSilentReturn(n failover.Node, from failover.LogPosition)
 		Cause: n.Name + ", which the recovery left out, has run again without comparing its changes: upgrade it if it is older than 0.10.0, and start it",
 	})
 	if err == nil {
-		s.Contacts.settle(n.ID)
+		s.Contacts.markAccountedFor(n.ID)
 	}
 }

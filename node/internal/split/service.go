@@ -82,7 +82,7 @@ func (s *Service) compare(ctx context.Context, theirs history, id string) (own h
 	}
 
 	// A fenced node that gets this answer reports its changes, if it has any.
-	s.Contacts.settle(id)
+	s.Contacts.markAccountedFor(id)
 
 	changes := metadata.Changes{IsIncomplete: true}
 	if fork, isKnown := own.findFork(theirs); isKnown {
