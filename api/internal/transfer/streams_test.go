@@ -192,6 +192,7 @@ func TestNewConnectionReplacesOneThatHasBrokenSilently(t *testing.T) {
 		secondErr := make(chan error)
 		go func() { secondErr <- transfer.Resume(second) }()
 		time.Sleep(desertionDelay)
+		synctest.Wait()
 		wantDeserted("while the handler works", false)
 		if secondResponse.Body.String() != "abcdef" || !secondResponse.Flushed {
 			t.Errorf("the second connection gets %q, flushed: %t; want the whole body at once", secondResponse.Body, secondResponse.Flushed)
@@ -199,6 +200,7 @@ func TestNewConnectionReplacesOneThatHasBrokenSilently(t *testing.T) {
 
 		third, thirdResponse := newConnection(t.Context(), http.NoBody, 6, 4)
 		time.AfterFunc(time.Second, func() {
+			synctest.Wait()
 			if got := thirdResponse.Body.String(); got != "ef" {
 				t.Errorf("before the handler goes on, the third connection has %q, want what it missed", got)
 			}

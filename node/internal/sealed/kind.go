@@ -78,7 +78,7 @@ func OwnKinds() []Kind {
 		{Name: meshSecretKind, What: "the mesh's secret, at each member", Where: InFile, Replace: "change the secret"},
 		{Name: tlsKeyKind, What: "the key of `--tls-key`, at each member", Where: InFile, Replace: "install a certificate with a new key"},
 		{Name: certificateKind, What: "the stolen certificate, which clients and sites trust until it expires", Where: Elsewhere,
-			Replace: "revoke it or replace its authority, and run `flotilla secret accept " + certificateKind + "`"},
+			Replace: "revoke it or replace its CA, and run `flotilla secret accept " + certificateKind + "`"},
 		{Name: siteKind, What: "each site's trust in the key that signs bundles", Where: Elsewhere,
 			Replace: "replace `" + SigningKeyKind + "`; a connected site then confirms by itself, and another with its inventory"},
 		{Name: "theft-record", What: "the key of the fingerprints of stolen values", Where: Encrypted,

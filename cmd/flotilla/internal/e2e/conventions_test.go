@@ -348,6 +348,10 @@ func TestConventionRowsAreComplete(t *testing.T) {
 	t.Parallel()
 	// These change files of the machine, or need files from elsewhere, and have tests of their own.
 	others := []string{"login", "mirror config", "mirror agent", "chart check-push", "bundle import", "bundle report"}
+
+	// Its dry run succeeds only after the loss of a zone, as in TestRemediesEndTheirWarnings.
+	others = append(others, "failover")
+
 	root, hasRow, hasDryRun := commands.Root(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
 	for _, row := range conventionRows("", "") {
 		c, _, _ := root.Find(strings.Fields(row.line))

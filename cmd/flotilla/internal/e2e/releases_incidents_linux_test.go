@@ -91,7 +91,7 @@ func TestAPreviewSaysWhenEachSiteFollows(t *testing.T) {
 	c.awaitOutput(rollbackAll+" --dry-run", `1 \(shop-2\) after a download; 1 \(shop-1\) when the download window or budget allows`)
 	c.ok(rollbackAll+" --dry-run", `warning: .* wait for their download window or budget: 1 \(shop-1\); to bypass these limits`)
 	c.ok("block add "+nameVersion("pos/till", "v6")+" --reason bad --rollback --dry-run", `2 \(shop-1, shop-2\) after a download`)
-	if _, page := c.send(http.MethodGet, "/releases/rollback?repo=pos/**&tag=stable", ""); !strings.Contains(page, "After a download: 1 site") || strings.Contains(page, "shop-") {
+	if _, page := c.send(http.MethodGet, "/releases/rollback?repo=pos/**&tag=stable", ""); !strings.Contains(page, "1 site would switch after a download") || strings.Contains(page, "shop-") {
 		t.Errorf("the pipeline's preview: %s", page)
 	}
 	c.ok(rollbackAll+" --yes --to "+c.listReleases()[3].ID, `1 \(shop-3\) already on these images; 2 \(shop-1, shop-2\) immediately`)
@@ -149,7 +149,7 @@ func TestSitesShowWhatTheyServeAndWhatComesNext(t *testing.T) {
 	c.awaitSites(1, 1)
 	c.ok("edge list", `ring=2 serves till v1 \(desired: v3\), menu v1, pay v1; paused`)
 	for path, want := range map[string]string{
-		"/": "1 staged", "/releases": "1 staged", "/activity": "moved from v2 to <strong>v3", "/images/pos/till": "= stable",
+		"/": "1 staged", "/releases": "1 staged", "/activity": "moved from v2 to <strong>v3", "/images/pos/till": "same image as stable",
 	} {
 		_, page := c.send(http.MethodGet, path, "")
 		if !strings.Contains(page, want) || strings.Contains(page, "shop-") || strings.Contains(page, "ring=") {

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -107,6 +108,14 @@ func listMemberRemedies() []remedyRow {
 					return len(texts) == 1 && strings.Count(texts[0], "flotilla ") == 1 && strings.Contains(texts[0], "flotilla failover --to b")
 				})
 			}
+
+			for flag, want := range map[string]string{"": "removed       a (zone a)", " --json": `"state":"possible"`} {
+				got := b.run("failover --to b --dry-run --yes" + flag)
+				if !strings.Contains(got.stdout, want) || !strings.Contains(got.stderr, cli.DryRunNote) {
+					a.t.Errorf("the dry run of a failover%s: %+v, want %q and the note of a dry run", flag, got, want)
+				}
+			}
+
 			b.Stop()
 			if got := runArguments(a.t, http.NoBody, []string{"recover", "--voters", "b", "--yes", "--data", b.cfg.Data}); got.code != 0 {
 				a.t.Fatalf("%+v", got)
