@@ -421,8 +421,13 @@ func TestNodeIsWritableOnlyWithTheOtherSurvivors(t *testing.T) {
 		{"if it is silent later", func() { nodes["b3"].ignores = http.MethodGet }, true},
 	} {
 		step.change()
-		if err := nodes["b1"].CheckSurvivorsAreBack(t.Context()); (err == nil) != step.isWritable {
+
+		err := nodes["b1"].CheckSurvivorsAreBack(t.Context())
+		if (err == nil) != step.isWritable {
 			t.Errorf("%s: %v, want writable: %v", step.what, err, step.isWritable)
+		}
+		if err != nil && !strings.Contains(err.Error(), "b3 has not rejoined") {
+			t.Errorf("%s: %v, want it to name b3", step.what, err)
 		}
 	}
 }

@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -197,6 +199,15 @@ func writeOldSide(t *testing.T) (root string, before, after failover.LogPosition
 	return dir.Root, before, after
 }
 
+func overwriteMetadata(dir *datadir.Dir) error {
+	return filepath.WalkDir(dir.Path(datadir.CatalogDir), func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		return os.WriteFile(path, bytes.Repeat([]byte("x"), 1<<16), 0o600)
+	})
+}
+
 func TestFencedNodeCompares(t *testing.T) {
 	root, before, after := writeOldSide(t)
 	recoverAt := func(end failover.LogPosition) func(*datadir.Dir) error {
@@ -221,6 +232,7 @@ func TestFencedNodeCompares(t *testing.T) {
 		"after flotilla recover":      {end: after, want: "no changes"},
 		"a newer change":              {end: before, zone: "b", want: "reported, 1 change of settings, accounts or blocks, failover"},
 		"the report is not stored":    {end: before, zone: "b", change: func(n *runningNode) { n.recordErr = io.EOF }, want: "reported, not compared"},
+		"its log cannot be read":      {end: after, zone: "b", prepare: overwriteMetadata, want: "reported, not compared"},
 		"the mesh is silent":          {end: after, zone: "b", change: func(n *runningNode) { n.isSilent = true }, want: "not compared"},
 		"the mesh has missed its end": {end: endAt(7, 1), zone: "b", want: "reported, not compared"},
 	} {
