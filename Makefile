@@ -130,9 +130,9 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 repeat-changed: ## run the tests that differ from main twenty times, beside busy processes (REPEAT_BASE, REPEAT_COUNT)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/repeat.sh changed
 
-mutate: ## plant small bugs in the lines that differ from main, or in the guards of PACKAGE, and list those that no test catches (MUTATE_FLAGS)
+mutate: ## plant small bugs in the lines that differ from main, or in the guards of LIST or PACKAGE, and list those that no test catches (MUTATE_FLAGS)
 	@go -C .tools build -o '$(CURDIR)/.cache/mutate' ./mutate
-	@.cache/mutate $(MUTATE_FLAGS) $(or $(PACKAGE),-diff main)
+	@.cache/mutate $(MUTATE_FLAGS) $(if $(LIST),-guards $(LIST) $(PACKAGE),$(or $(PACKAGE),-diff main))
 
 ##@ Promises under faults
 .PHONY: promises upgrade kill outages webhooks small-machines interruptions overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge

@@ -1,6 +1,7 @@
 // Command mutate plants small bugs in a package, one at a time, and lists those that its tests miss.
 //
 //	mutate [FLAG...] PACKAGE [FILE-OR-FUNCTION...]
+//	mutate [FLAG...] -guards LIST [PACKAGE]
 //	mutate [FLAG...] -diff COMMIT [PACKAGE]
 //
 // It runs at the root of the repository. A file is a name or a pattern that ends in ".go", and a function is
@@ -20,25 +21,32 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
+	"time"
+
+	"golang.org/x/tools/go/packages"
 )
 
 type options struct {
 	diffBase      string
+	guardList     string
 	operators     string
 	seed          int
 	sampleSize    int
 	testPackage   string
 	runPattern    string
 	skipPattern   string
+	maxTestCPU    time.Duration
 	survivorsPath string
 	reportPath    string
 	jobs          int
@@ -48,12 +56,14 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.diffBase, "diff", "", "mutate only the lines that changed since the branch left this `commit`")
+	flag.StringVar(&o.guardList, "guards", "", "mutate the code that guards/`LIST`.txt names; \"all\" stands for every list")
 	flag.StringVar(&o.operators, "operators", defaultOperators, "the kinds of change; \"error\" adds ignored errors")
 	flag.IntVar(&o.seed, "seed", 1, "seed of the sample")
-	flag.IntVar(&o.sampleSize, "sample", 0, "mutants for each package (default all)")
+	flag.IntVar(&o.sampleSize, "sample", 0, "number of mutants, from all packages together (default all)")
 	flag.StringVar(&o.testPackage, "tests", "", "run the tests of this `package` instead")
 	flag.StringVar(&o.runPattern, "run", "", "run only the top-level tests that match this `regexp`")
 	flag.StringVar(&o.skipPattern, "skip", "", "skip the tests that match this `regexp`")
+	flag.DurationVar(&o.maxTestCPU, "max-test-cpu", 0, "leave out the tests that need more CPU `time` than this without a mutant (default no limit)")
 	flag.StringVar(&o.survivorsPath, "survivors", "", "try only the mutants that this `report` lists as survived, unreached or pending")
 	flag.StringVar(&o.reportPath, "report", "", "write every verdict to this `file`, also after an interrupt")
 	flag.IntVar(&o.jobs, "jobs", 3, "tests that run at once")
@@ -75,69 +85,104 @@ func run(ctx context.Context, o options, args []string) error {
 			return fmt.Errorf("operator %q is none of %s", name, allOperators)
 		}
 	}
-	scopes, err := findScopes(ctx, o.diffBase, args)
+
+	scopes, err := findScopes(ctx, o, args)
 	if err != nil {
 		return err
 	}
 	if len(scopes) == 0 {
 		fmt.Println("mutate: no product code differs from", o.diffBase)
 	}
-	var all []*mutant
+
+	targets, all, err := findTargets(ctx, o, scopes)
+	if err != nil {
+		return err
+	}
+
 	var failures error
-	for _, s := range scopes {
-		mutants, err := mutatePackage(ctx, o, s)
-		all = append(all, mutants...)
-		if err != nil {
-			failures = errors.Join(failures, fmt.Errorf("%s: %w", s.dir, err))
+	for _, t := range targets {
+		if err := mutatePackage(ctx, o, t); err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", t.dir, err))
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
+	if len(scopes) > 1 {
+		fmt.Println("mutate: total:", countVerdicts(all))
+	}
+
 	if o.reportPath == "" || len(all) == 0 {
 		return failures
 	}
 	return errors.Join(failures, writeReport(o.reportPath, all))
 }
 
-// mutatePackage prints and returns the verdicts. After an interrupt, some are still pending.
-func mutatePackage(ctx context.Context, o options, s scope) ([]*mutant, error) {
-	pkg, err := loadPackage(ctx, s.dir)
-	if err != nil {
-		return nil, err
+// target is a package with the mutants that were selected in it.
+type target struct {
+	dir     string
+	pkg     *packages.Package
+	mutants []*mutant
+}
+
+// findTargets selects mutants from all scopes together, so that a sample gives each mutant the same chance.
+// It returns them by package, and as one list.
+func findTargets(ctx context.Context, o options, scopes []scope) ([]target, []*mutant, error) {
+	var targets []target
+	var all []*mutant
+	for _, s := range scopes {
+		pkg, err := loadPackage(ctx, s.dir)
+		if err != nil {
+			return nil, nil, fmt.Errorf("%s: %w", s.dir, err)
+		}
+		mutants, err := findMutants(pkg, s)
+		if err != nil {
+			return nil, nil, fmt.Errorf("%s: %w", s.dir, err)
+		}
+		targets = append(targets, target{dir: s.dir, pkg: pkg})
+		all = append(all, mutants...)
 	}
-	mutants, err := findMutants(pkg, s)
+
+	all, err := selectMutants(all, o)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	mutants, err = selectMutants(mutants, o)
-	if err != nil {
-		return nil, err
+
+	for _, m := range all {
+		i := slices.IndexFunc(targets, func(t target) bool { return t.dir == filepath.Dir(m.path) })
+		targets[i].mutants = append(targets[i].mutants, m)
 	}
-	if o.isListOnly || len(mutants) == 0 {
-		for _, m := range mutants {
+	if len(targets) > 1 {
+		targets = slices.DeleteFunc(targets, func(t target) bool { return len(t.mutants) == 0 })
+	}
+	return targets, all, nil
+}
+
+// mutatePackage sets and prints the verdicts. After an interrupt, some are still pending.
+func mutatePackage(ctx context.Context, o options, t target) error {
+	if o.isListOnly || len(t.mutants) == 0 {
+		for _, m := range t.mutants {
 			fmt.Println(m)
 		}
-		fmt.Printf("mutate: %s: %d mutants\n", s.dir, len(mutants))
-		return mutants, nil
+		fmt.Printf("mutate: %s: %d mutants\n", t.dir, len(t.mutants))
+		return nil
 	}
-	testDir := s.dir
-	if o.testPackage != "" {
-		testDir = o.testPackage
-	}
+
+	testDir := cmp.Or(o.testPackage, t.dir)
 	box, err := newSandbox(ctx, testDir)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer box.remove()
-	if err := buildProgram(ctx, pkg, mutants, testDir, box.program); err != nil {
-		return nil, err
+	if err := buildProgram(ctx, t.pkg, t.mutants, testDir, box.program); err != nil {
+		return err
 	}
-	t := newTrial(box, mutants, o)
-	if err := t.recordBaselines(ctx); err != nil {
-		return nil, err
+
+	trial := newTrial(box, t.mutants, o)
+	if err := trial.recordBaselines(ctx); err != nil {
+		return err
 	}
-	err = t.judgeMutants(ctx)
-	printVerdicts(s.dir, mutants)
-	return mutants, err
+	err = trial.judgeMutants(ctx)
+	printVerdicts(t.dir, t.mutants)
+	return err
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +16,10 @@ import (
 	"strings"
 )
 
-const guardFiles = ".tools/mutate/guards/*.txt"
+const (
+	guardDir  = ".tools/mutate/guards"
+	allGuards = "all"
+)
 
 // scope is the part of one package that gets mutants.
 type scope struct {
@@ -48,25 +52,46 @@ func (s scope) hasLine(path string, line int) bool {
 	})
 }
 
-func findScopes(ctx context.Context, diffBase string, args []string) ([]scope, error) {
-	var changes map[string][]lineRange
-	var err error
-	if diffBase != "" {
-		changes, err = readChanges(ctx, diffBase)
-		if err != nil {
-			return nil, err
+func findScopes(ctx context.Context, o options, args []string) ([]scope, error) {
+	if o.diffBase != "" {
+		return findChangedScopes(ctx, o.diffBase, args)
+	}
+	if len(args) > 1 {
+		return []scope{{dir: filepath.Clean(args[0]), names: args[1:]}}, nil
+	}
+	if len(args) == 0 && o.guardList == "" {
+		return nil, errors.New("name a package, a list with -guards, or a commit with -diff")
+	}
+
+	guards, err := readGuards(cmp.Or(o.guardList, allGuards))
+	if err != nil {
+		return nil, err
+	}
+	if len(args) == 1 {
+		dir := filepath.Clean(args[0])
+		if o.guardList != "" && guards[dir] == nil {
+			return nil, fmt.Errorf("the list %s names nothing in %s", o.guardList, dir)
 		}
+		return []scope{{dir: dir, names: guards[dir]}}, nil
+	}
+
+	var scopes []scope
+	for _, dir := range slices.Sorted(maps.Keys(guards)) {
+		scopes = append(scopes, scope{dir: dir, names: guards[dir]})
+	}
+	return scopes, nil
+}
+
+// findChangedScopes returns the changed lines of the package in args, or else of all packages.
+func findChangedScopes(ctx context.Context, base string, args []string) ([]scope, error) {
+	changes, err := readChanges(ctx, base)
+	if err != nil {
+		return nil, err
 	}
 	if len(args) > 0 {
-		s := scope{dir: filepath.Clean(args[0]), names: args[1:], changes: changes}
-		if len(s.names) == 0 && diffBase == "" {
-			s.names, err = readGuards(s.dir)
-		}
-		return []scope{s}, err
+		return []scope{{dir: filepath.Clean(args[0]), names: args[1:], changes: changes}}, nil
 	}
-	if diffBase == "" {
-		return nil, errors.New("name a package, or a commit with -diff")
-	}
+
 	dirs := map[string]bool{}
 	for path := range changes {
 		dirs[filepath.Dir(path)] = true
@@ -78,13 +103,21 @@ func findScopes(ctx context.Context, diffBase string, args []string) ([]scope, e
 	return scopes, nil
 }
 
-// readGuards returns the names from all lines of the form "dir NAME...". A # starts a comment.
-func readGuards(dir string) ([]string, error) {
-	paths, err := filepath.Glob(guardFiles)
+// readGuards returns the names that a list has for each directory. A line has the form "dir NAME...", and a # starts a comment.
+func readGuards(list string) (map[string][]string, error) {
+	pattern := list
+	if list == allGuards {
+		pattern = "*"
+	}
+	paths, err := filepath.Glob(filepath.Join(guardDir, pattern+".txt"))
 	if err != nil {
 		return nil, err
 	}
-	var names []string
+	if len(paths) == 0 && list != allGuards {
+		return nil, fmt.Errorf("%s has no list %s.txt", guardDir, list)
+	}
+
+	guards := map[string][]string{}
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -93,12 +126,13 @@ func readGuards(dir string) ([]string, error) {
 		for line := range strings.Lines(string(text)) {
 			line, _, _ = strings.Cut(line, "#")
 			fields := strings.Fields(line)
-			if len(fields) > 0 && filepath.Clean(fields[0]) == dir {
-				names = append(names, fields[1:]...)
+			if len(fields) > 0 {
+				dir := filepath.Clean(fields[0])
+				guards[dir] = append(guards[dir], fields[1:]...)
 			}
 		}
 	}
-	return names, nil
+	return guards, nil
 }
 
 // readChanges returns the lines of product code that are new since the branch left base, committed or not.

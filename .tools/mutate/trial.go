@@ -70,6 +70,10 @@ func (t *trial) recordBaselines(ctx context.Context) error {
 	}
 	slices.SortStableFunc(t.baselines, func(a, b baseline) int { return cmp.Compare(a.cpu, b.cpu) })
 	printBaselines(t.baselines)
+
+	if t.options.maxTestCPU > 0 {
+		t.baselines = slices.DeleteFunc(t.baselines, func(b baseline) bool { return b.cpu > t.options.maxTestCPU })
+	}
 	return nil
 }
 
