@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 const exampleSource = `package example
@@ -69,6 +70,35 @@ func TestVerdicts(t *testing.T) {
 	files["example_test.go"] = strings.Replace(exampleTest, "!mayDelete", "mayDelete", 1)
 	if err := mutate(); err == nil || !strings.Contains(err.Error(), "fails without a mutant") {
 		t.Errorf("a failing test: %v", err)
+	}
+}
+
+func TestBatchesHaveEveryTestOnceAndInOrder(t *testing.T) {
+	var tests []baseline
+	for _, name := range strings.Fields("A B C D E F") {
+		tests = append(tests, baseline{name, outcome{cpu: time.Second}})
+	}
+
+	var got []string
+	for _, batch := range joinIntoBatches(tests) {
+		got = append(got, fmt.Sprint(batch.name, " ", batch.cpu))
+	}
+	if want := []string{"A 1s", "B|C 2s", "D|E|F 3s"}; !slices.Equal(got, want) {
+		t.Errorf("the batches are %q, want %q", got, want)
+	}
+}
+
+// A renamed function would otherwise stop a whole list, and only when someone runs it.
+func TestEveryListNamesExistingCode(t *testing.T) {
+	t.Chdir("../..")
+	o := options{guardList: allGuards, operators: defaultOperators}
+	scopes, err := findScopes(t.Context(), o, nil)
+	if err != nil || len(scopes) == 0 {
+		t.Fatalf("the lists name %d packages, %v; want some", len(scopes), err)
+	}
+
+	if _, _, err := findTargets(t.Context(), o, scopes); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -22,7 +22,7 @@ type mutant struct {
 	change   string
 	wrapper  wrapper
 	verdict  verdict
-	caughtBy string // the test that failed or timed out
+	caughtBy string // the test that failed, or the batch that timed out
 }
 
 // wrapper is the text around a piece of source that lets a mutant be switched on. It adds no line.

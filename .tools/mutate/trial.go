@@ -20,7 +20,7 @@ const (
 	stallDelay = time.Second
 )
 
-// baseline is the run of one top-level test without a mutant.
+// baseline is the run of one top-level test without a mutant, or the sum of several.
 type baseline struct {
 	name string
 	outcome
@@ -85,20 +85,22 @@ func (t *trial) judgeMutant(ctx context.Context, m *mutant, number int) error {
 	if m.verdict == invalid {
 		return nil
 	}
-	result := unreached
-	for _, test := range t.selectTests(m, number) {
+
+	result := outcome{verdict: unreached}
+	for _, batch := range joinIntoBatches(t.selectTests(m, number)) {
 		var err error
-		result, err = t.runConfirmed(ctx, test, number)
+		result, err = t.runConfirmed(ctx, batch, number)
 		if err != nil {
 			return err
 		}
-		if result != survived {
-			m.caughtBy = test.name
+		if result.verdict != survived {
+			m.caughtBy = cmp.Or(findFailedTest(result.output), batch.name)
 			break
 		}
 	}
-	m.verdict = result
-	if result == caught {
+
+	m.verdict = result.verdict
+	if m.verdict == caught {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.catches[catchKey{m.function, m.caughtBy}]++
@@ -123,24 +125,53 @@ func (t *trial) selectTests(m *mutant, number int) []baseline {
 	return tests
 }
 
+// joinIntoBatches joins tests, because starting the program costs more than most tests do. The batches double in size,
+// so that the likeliest test still runs alone. The name of a batch is a regular expression.
+func joinIntoBatches(tests []baseline) []baseline {
+	var batches []baseline
+	for size := 1; len(tests) > 0; size *= 2 {
+		size = min(size, len(tests))
+		batch := tests[0]
+		for _, test := range tests[1:size] {
+			batch.name += "|" + test.name
+			batch.cpu += test.cpu
+			batch.elapsed += test.elapsed
+		}
+
+		batches = append(batches, batch)
+		tests = tests[size:]
+	}
+	return batches
+}
+
+var failedTest = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
+
+// findFailedTest returns "" if the program has crashed or was stopped before it named a test.
+func findFailedTest(output string) string {
+	match := failedTest.FindStringSubmatch(output)
+	if match == nil {
+		return ""
+	}
+	return match[1]
+}
+
 // runConfirmed repeats a failure that a stall could explain. No stall explains a run that used up its CPU time.
-func (t *trial) runConfirmed(ctx context.Context, test baseline, number int) (verdict, error) {
+func (t *trial) runConfirmed(ctx context.Context, test baseline, number int) (outcome, error) {
 	limit := limits{cpu: time.Second + 4*test.cpu, elapsed: 2*time.Second + 2*test.elapsed + 10*test.cpu}
 	result, err := t.runTest(ctx, test.name, number, limit)
 	if err != nil || result.verdict == survived {
-		return result.verdict, err
+		return result, err
 	}
 	isOutOfCPU := result.verdict == timedOut && result.elapsed <= limit.elapsed
 	if isOutOfCPU || result.wall < test.elapsed+stallDelay {
-		return result.verdict, nil
+		return result, nil
 	}
 	limit.elapsed *= 2
-	result, err = t.runTest(ctx, test.name, number, limit)
-	return result.verdict, err
+	return t.runTest(ctx, test.name, number, limit)
 }
 
 func (t *trial) runTest(ctx context.Context, name string, number int, limit limits) (outcome, error) {
-	return t.box.runProgram(ctx, number, limit, "-test.run=^"+name+"$", "-test.skip="+t.options.skipPattern, "-test.failfast", "-test.parallel=8")
+	return t.box.runProgram(ctx, number, limit, "-test.run=^("+name+")$", "-test.skip="+t.options.skipPattern, "-test.failfast", "-test.parallel=8")
 }
 
 // runJobs calls job for each index below count, several at once, until one fails.
