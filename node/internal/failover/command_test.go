@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // zonedNodes is a mesh of a1 and a2, which were its voters with b1, and of b1, b2 and b3. The map has those that run.
@@ -28,6 +29,7 @@ type zonedNode struct {
 	reaches     []string // the stopped nodes that answer only this one
 	oldStatus   int      // unless 0, the status with which an earlier version or a broken node answers
 	lastPromise string   // the body of the last request for one
+	delay       time.Duration
 	backupErr   error
 	writeErr    error
 	origin      *Origin
@@ -48,6 +50,11 @@ func (l zonedLink) RoundTrip(r *http.Request) (*http.Response, error) {
 	to := l.nodes[r.URL.Hostname()]
 	if to == nil || r.Method == to.ignores {
 		return nil, io.EOF
+	}
+
+	backoff.Sleep(r.Context(), to.delay)
+	if r.Context().Err() != nil {
+		return nil, r.Context().Err()
 	}
 
 	if r.Method == http.MethodPost {
@@ -150,11 +157,16 @@ func TestPreviewOfFailover(t *testing.T) {
 			n["b2"].members = append(n["b2"].members[5:], n["b2"].members[:5]...)
 		}, want: "b1"},
 		"an office that is asked first": {change: func(n zonedNodes) { n.addMember(t, "0ffice", false); slices.Reverse(n["b2"].members) }, want: "b1"},
-		"a silent survivor":             {change: stop("b3"), want: "--without b3"},
-		"a lost survivor":               {change: stop("b3"), without: []string{"b3"}, want: "b1"},
-		"too many of them":              {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
-		"half of the zone":              {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
-		"--without a running node":      {without: []string{"b3"}, want: "b3 is in --without"},
+		"an office between the survivors": {change: func(n zonedNodes) {
+			n.addMember(t, "0ffice", false)
+			n["b2"].members[3], n["b2"].members[5] = n["b2"].members[5], n["b2"].members[3]
+		}, want: "b1"},
+		"the survivors in another order": {change: func(n zonedNodes) { slices.Reverse(n["b2"].members) }, want: "b1"},
+		"a silent survivor":              {change: stop("b3"), want: "--without b3"},
+		"a lost survivor":                {change: stop("b3"), without: []string{"b3"}, want: "b1"},
+		"too many of them":               {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
+		"half of the zone":               {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
+		"--without a running node":       {without: []string{"b3"}, want: "b3 is in --without"},
 		"only witnesses survive": {change: func(n zonedNodes) {
 			n["b2"].members[2].Weight, n["b2"].members[3].Weight, n["b2"].members[4].Weight = 0, 0, 0
 		}, want: "no survivor stores blobs"},
@@ -163,13 +175,17 @@ func TestPreviewOfFailover(t *testing.T) {
 		"half of an office survives":   {change: func(n zonedNodes) { n.addMember(t, "c1", false); n.addMember(t, "c2", true) }, want: "c1 of zone c answers"},
 		"a survivor of version 0.9.0":  {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusOK }, want: "b3 runs version 0.9.0 or earlier"},
 		"a survivor without the route": {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusNotFound }, want: "b3 runs version 0.9.0 or earlier"},
-		"an unreadable log":            {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusServiceUnavailable }, want: "metadata of b3"},
-		"a damaged log":                {change: func(n zonedNodes) { n["b3"].status.IsAbstaining = true }, want: "metadata of b3"},
-		"a promise to an absent node":  {change: promise("a1", 4), want: "a1 was chosen"},
-		"in an earlier epoch":          {change: promise("a1", 3), want: "b1"},
-		"a promise to a survivor":      {change: promise("b2", 4), want: "b1"},
-		"a promise to a removed node":  {change: promise("b9", 4), want: "b1"},
-		"a used ID":                    {change: promise("", 4), want: "b1"},
+		"the first member is broken": {change: func(n zonedNodes) {
+			slices.Reverse(n["b2"].members)
+			n["b3"].oldStatus = http.StatusServiceUnavailable
+		}, want: "metadata of b3"},
+		"an unreadable log":           {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusServiceUnavailable }, want: "metadata of b3"},
+		"a damaged log":               {change: func(n zonedNodes) { n["b3"].status.IsAbstaining = true }, want: "metadata of b3"},
+		"a promise to an absent node": {change: promise("a1", 4), want: "a1 was chosen"},
+		"in an earlier epoch":         {change: promise("a1", 3), want: "b1"},
+		"a promise to a survivor":     {change: promise("b2", 4), want: "b1"},
+		"a promise to a removed node": {change: promise("b9", 4), want: "b1"},
+		"a used ID":                   {change: promise("", 4), want: "b1"},
 	} {
 		nodes := startAfterLossOfZone(t)
 		if row.change != nil {
@@ -188,6 +204,37 @@ func TestPreviewOfFailover(t *testing.T) {
 	}
 }
 
+// A lost node that drops packets takes all of the probe's time, which the survivor must get on top of its own.
+func TestSlowSurvivorIsKept(t *testing.T) {
+	for delay, isKept := range map[time.Duration]bool{answerTimeout - time.Second/2: true, answerTimeout + time.Second/2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := startAfterLossOfZone(t)
+			nodes["b2"].members = nodes["b2"].members[1:]
+			nodes["b3"].delay = delay
+			nodes["b3"].cfg.IsRunning = func(ctx context.Context, _ string) bool {
+				<-ctx.Done()
+				return false
+			}
+
+			preview, err := nodes["b2"].Describe(t.Context(), "b", nil)
+			if (err == nil) != isKept || (isKept && len(preview.Kept) != 3) {
+				t.Errorf("with an answer after %s, the preview is %+v, %v; want b3 kept: %v", delay, preview, err, isKept)
+			}
+		})
+	}
+}
+
+func TestOnlySurvivorTakesOver(t *testing.T) {
+	nodes := zonedNodes{}
+	alone := nodes.start(t, "b1")
+	alone.members = alone.members[:3]
+
+	preview, err := alone.Describe(t.Context(), "b", nil)
+	if err != nil || len(preview.Kept) != 1 || len(preview.Removed) != 2 {
+		t.Errorf("the preview is %+v, %v; want one node kept and two removed", preview, err)
+	}
+}
+
 func TestPreviewNamesTheRisk(t *testing.T) {
 	for name, row := range map[string]struct {
 		change func(zonedNodes)
@@ -197,6 +244,7 @@ func TestPreviewNamesTheRisk(t *testing.T) {
 		"survive node":        {change: func(n zonedNodes) { n["b2"].keepsInZone = true }, want: true},
 		"a survivor was out":  {change: func(n zonedNodes) { n["b2"].members[4].Out = true }, want: true},
 		"a lost node was out": {change: func(n zonedNodes) { n["b2"].members[0].Out = true }},
+		"one node was lost":   {change: func(n zonedNodes) { n["b2"].members = n["b2"].members[1:] }},
 		"two zones were lost": {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, want: true},
 	} {
 		nodes := startAfterLossOfZone(t)
@@ -234,6 +282,9 @@ func TestWhenACommandActs(t *testing.T) {
 		}
 	}
 	seeLeaderOnce := func(nodes zonedNodes, second int) { nodes["b3"].status.Leader = map[int]string{5: "a1"}[second] }
+	isRunningWithZoneB := func(f admin.Failover) bool {
+		return f.State == admin.FailoverRunning && f.Zone == "b" && len(f.Kept) == 3 && len(f.Removed) == 2
+	}
 
 	for name, row := range map[string]struct {
 		change    change
@@ -254,11 +305,11 @@ func TestWhenACommandActs(t *testing.T) {
 			chosen := nodes["b1"]
 			preview, _ := nodes["b2"].Describe(t.Context(), "b", nil)
 			for _, via := range []string{"b2", "b1"} {
-				if state, err := nodes[via].Start(t.Context(), preview.ToRequest(nil)); err != nil || state.State != admin.FailoverRunning {
+				if state, err := nodes[via].Start(t.Context(), preview.ToRequest(nil)); err != nil || !isRunningWithZoneB(state) {
 					t.Fatalf("%s: the command through %s: %+v, %v; want it to run", name, via, state, err)
 				}
 			}
-			if state, err := nodes["b3"].Describe(t.Context(), "b", nil); err != nil || state.State != admin.FailoverRunning {
+			if state, err := nodes["b3"].Describe(t.Context(), "b", nil); err != nil || !isRunningWithZoneB(state) {
 				t.Errorf("%s: the progress is %+v, %v; want it running", name, state, err)
 			}
 
@@ -281,6 +332,8 @@ func TestWhenACommandActs(t *testing.T) {
 				}
 			case actedAt != 10 || chosen.restarts != 1 || plan.Zone != "b" || plan.Epoch != 4 || plan.Backup == "" || plan.At.IsZero() || !slices.Equal(plan.Keep, []string{"b2", "b3"}):
 				t.Errorf("%s: %d restarts, the first after %d s, with %+v; want one after 10 s that keeps b2 and b3", name, chosen.restarts, actedAt, plan)
+			case abandoned != "":
+				t.Errorf("%s: while the node restarts, it says that it gave up: %s", name, abandoned)
 			case !strings.Contains(nodes["b3"].lastPromise, `"absent":["a1","a2"]`):
 				t.Errorf("%s: b3 was asked for the promise %s, want it to know the lost nodes", name, nodes["b3"].lastPromise)
 			case !chosen.expectsRestart || !nodes["b3"].expectsRestart:
@@ -306,6 +359,16 @@ func TestChosenNodeTakesItsOwnCommand(t *testing.T) {
 		if preview, _ = chosen.Describe(t.Context(), "b", nil); !strings.HasPrefix(preview.Abandoned, "no failover: b1 cannot save") {
 			t.Errorf("the reason is %q, want the refusal alone", preview.Abandoned)
 		}
+
+		// The reason must not be taken for that of the next command.
+		if _, err := chosen.Start(t.Context(), preview.ToRequest(nil)); err != nil {
+			t.Fatal(err)
+		}
+		if _, abandoned := chosen.command.describeState(); abandoned != "" {
+			t.Errorf("the next command begins with the reason %q, want none", abandoned)
+		}
+
+		chosen.CheckCommand(t.Context())
 		time.Sleep(commandTTL)
 		if preview, _ = chosen.Describe(t.Context(), "b", nil); preview.Abandoned != "" {
 			t.Errorf("a minute later the reason is %q, want none", preview.Abandoned)
@@ -315,12 +378,13 @@ func TestChosenNodeTakesItsOwnCommand(t *testing.T) {
 
 func TestCommandMustMatchItsPreview(t *testing.T) {
 	for name, change := range map[string]func(zonedNodes, *admin.FailoverRequest){
-		"another epoch":   func(_ zonedNodes, r *admin.FailoverRequest) { r.Epoch = "3" },
-		"an unknown node": func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = append(r.Keep, "b4") },
-		"no nodes":        func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = nil },
-		"an unknown zone": func(_ zonedNodes, r *admin.FailoverRequest) { r.Zone = "d" },
-		"a silent office": func(n zonedNodes, _ *admin.FailoverRequest) { delete(n, "c1") },
-		"a silent chosen": func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].ignores = http.MethodPut },
+		"another epoch":        func(_ zonedNodes, r *admin.FailoverRequest) { r.Epoch = "3" },
+		"an unknown node":      func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = append(r.Keep, "b4") },
+		"no nodes":             func(_ zonedNodes, r *admin.FailoverRequest) { r.Keep = nil },
+		"an unknown zone":      func(_ zonedNodes, r *admin.FailoverRequest) { r.Zone = "d" },
+		"a misspelt --without": func(_ zonedNodes, r *admin.FailoverRequest) { r.Without = []string{"b4"} },
+		"a silent office":      func(n zonedNodes, _ *admin.FailoverRequest) { delete(n, "c1") },
+		"a silent chosen":      func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].ignores = http.MethodPut },
 		"to another zone": func(n zonedNodes, r *admin.FailoverRequest) {
 			n["b1"].command.add(admin.FailoverRequest{Zone: "c", Keep: r.Keep})
 		},
@@ -335,6 +399,23 @@ func TestCommandMustMatchItsPreview(t *testing.T) {
 		_, err := nodes["b2"].Start(t.Context(), request)
 		if c := nodes["b1"].command.get(); !errors.Is(err, oci.ErrConflict) || (c != nil && c.Epoch != "") {
 			t.Errorf("%s: the command gives %v and leaves %+v, want a refusal and nothing", name, err, c)
+		}
+	}
+}
+
+func TestInvalidPeerRequestIsRefused(t *testing.T) {
+	for _, row := range []struct{ method, body string }{
+		{http.MethodPut, `{"zone":"b","keep":7}`},
+		{http.MethodPost, `{"id":"x","epoch":{}}`},
+		{http.MethodPost, `{"epoch":4}`},
+	} {
+		n := startAfterLossOfZone(t)["b1"]
+		var refusal error
+		handler := n.Handler(func(*http.Request) string { return "b2" }, func(_ http.ResponseWriter, err error) { refusal = err })
+
+		handler(httptest.NewRecorder(), httptest.NewRequest(row.method, Path, strings.NewReader(row.body)))
+		if !errors.Is(refusal, oci.ErrDenied) || n.command.get() != nil || len(n.cfg.Records.file.IDs) > 0 {
+			t.Errorf("%s %s gives %v, want a refusal, no command and no promise", row.method, row.body, refusal)
 		}
 	}
 }
@@ -372,18 +453,20 @@ func TestResultOfFailover(t *testing.T) {
 		change func(zonedNodes)
 		want   string // the state, or "" for a refusal
 	}{
-		"all are writable":       {func(zonedNodes) {}, admin.FailoverDone},
-		"one is not":             {func(n zonedNodes) { n["b3"].writeErr = io.EOF }, admin.FailoverRunning},
-		"one is silent":          {func(n zonedNodes) { delete(n, "b3") }, admin.FailoverRunning},
-		"it was to another zone": {func(n zonedNodes) { n["b2"].origin.Zone = "c" }, ""},
-		"the old zone is back":   {func(n zonedNodes) { n.addMember(t, "a9", true) }, ""},
-		"the leader is lost now": {func(n zonedNodes) { n["b2"].status.Leader = "" }, ""},
+		"all are writable":        {func(zonedNodes) {}, admin.FailoverDone},
+		"one is not":              {func(n zonedNodes) { n["b3"].writeErr = io.EOF }, admin.FailoverRunning},
+		"one is an older version": {func(n zonedNodes) { n["b3"].oldStatus = http.StatusNotFound }, admin.FailoverRunning},
+		"one has no leader":       {func(n zonedNodes) { n["b3"].status.Leader = "" }, admin.FailoverRunning},
+		"one is silent":           {func(n zonedNodes) { delete(n, "b3") }, admin.FailoverRunning},
+		"it was to another zone":  {func(n zonedNodes) { n["b2"].origin.Zone = "c" }, ""},
+		"the old zone is back":    {func(n zonedNodes) { n.addMember(t, "a9", true) }, ""},
+		"the leader is lost now":  {func(n zonedNodes) { n["b2"].status.Leader = "" }, ""},
 	} {
 		nodes := startAfterLossOfZone(t)
 		for _, n := range nodes {
 			n.members = n.members[2:]
 			n.status.Leader = "b1"
-			n.origin = &Origin{Zone: "b", Kept: []Node{{ID: "b1", Name: "b1"}, {ID: "b2"}, {ID: "b3"}}, Removed: make([]Node, 1), Backup: "saved.tar"}
+			n.origin = &Origin{Epoch: 4, Zone: "b", Kept: []Node{{ID: "b1", Name: "b1"}, {ID: "b2"}, {ID: "b3"}}, Removed: make([]Node, 1), Backup: "saved.tar"}
 		}
 		row.change(nodes)
 
@@ -392,7 +475,7 @@ func TestResultOfFailover(t *testing.T) {
 		if result.State != row.want || repeated.State != row.want || (err == nil) != (row.want != "") {
 			t.Errorf("%s: the result is %+v, %v, and that of a repeat %+v; want the state %q", name, result, err, repeated, row.want)
 		}
-		if row.want != "" && (result.Zone != "b" || result.NewestLog != "b1" || result.Backup != "saved.tar" || len(result.Removed) != 1) {
+		if row.want != "" && (result.Zone != "b" || result.Epoch != metadata.Epoch(4).String() || result.NewestLog != "b1" || result.Backup != "saved.tar" || len(result.Removed) != 1) {
 			t.Errorf("%s: the result is %+v, want the details of the origin", name, result)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -132,6 +133,26 @@ func TestAnotherID(t *testing.T) {
 	}
 	if r.storePlan(Plan{ID: "1", Epoch: 1}, "a") == nil {
 		t.Error("a candidate goes ahead after its promise to another")
+	}
+}
+
+// A promise that is not on the disk would be given again after a restart, to another node.
+func TestPromiseThatIsNotStoredIsNotGiven(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "failover.json")
+	r, err := OpenRecords(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r.storePlan(Plan{ID: "1", Epoch: 1}, "a") == nil {
+		t.Error("a node stored a plan without its own promise, want an error")
+	}
+
+	if err := os.MkdirAll(filepath.Join(path, "obstacle"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	_, err = r.recordPromise(promiseRequest{ID: "1", Epoch: 1}, "a")
+	if err == nil || !r.isOpenTo("1", "b") {
+		t.Errorf("a promise that cannot be written gives %v and leaves %+v, want an error and no record", err, r.file)
 	}
 }
 

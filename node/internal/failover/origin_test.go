@@ -36,3 +36,18 @@ func TestPlanExpires(t *testing.T) {
 		}
 	}
 }
+
+func TestLaterTermOutranksALongerLog(t *testing.T) {
+	older := LogPosition{Term: 2, Index: 9}
+	for position, want := range map[LogPosition]bool{
+		{Term: 2, Index: 10}: true,
+		{Term: 3, Index: 5}:  true,
+		{Term: 2, Index: 9}:  false,
+		{Term: 2, Index: 8}:  false,
+		{Term: 1, Index: 20}: false,
+	} {
+		if got := position.IsAfter(older); got != want {
+			t.Errorf("%+v is after %+v: %v, want %v", position, older, got, want)
+		}
+	}
+}

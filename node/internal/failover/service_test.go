@@ -100,10 +100,21 @@ func TestWhenANodeRecovers(t *testing.T) {
 			n["b"].cfg.Records.file.IDs = []record{{ID: id, PromisedTo: to, Epoch: 4}}
 		}
 	}
+	promiseToItself := func(n runningNodes, minute int) {
+		if minute == 0 {
+			n["a"].cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: "a", Epoch: 4}}
+		}
+	}
 	seeLeaderOnce := func(id string, syncErr error) change {
 		return func(n runningNodes, minute int) {
 			n[id].status.Leader = map[int]string{1: "c"}[minute]
 			n[id].syncErr = syncErr
+		}
+	}
+	loseOtherZone := func(n runningNodes, minute int) {
+		if minute == 0 {
+			n["a"].members = append(n["a"].members, metadata.Member{ID: "d", Name: "d", Zone: "y"})
+			n["a"].request.Store(new("x@z"))
 		}
 	}
 	for name, row := range map[string]struct {
@@ -111,26 +122,28 @@ func TestWhenANodeRecovers(t *testing.T) {
 		minute   int      // of the recovery; 0 for never
 		isIDUsed bool
 	}{
-		"all members take part":            {minute: 1},
-		"a member may be slow to start":    {changes: []change{stopEmptyNode}, minute: 3},
-		"an empty node is silent":          {changes: []change{func(n runningNodes, _ int) { n["c2"].ignores = http.MethodGet }}, minute: 3},
-		"a member is silent":               {changes: []change{func(n runningNodes, _ int) { n["b"].ignores = http.MethodGet }}},
-		"a promise does not arrive":        {changes: []change{func(n runningNodes, _ int) { n["c2"].ignores = http.MethodPost }}},
-		"another log is newer":             {changes: []change{setLogOfB(10)}},
-		"in another zone":                  {changes: []change{setLogOfB(10), func(n runningNodes, _ int) { n["b"].cfg.Zone = "y" }}, isIDUsed: true},
-		"but its metadata is of no mesh":   {changes: []change{setLogOfB(10), func(n runningNodes, _ int) { n["b"].mesh = "" }}, minute: 1},
-		"this node is no member":           {changes: []change{setLogOfB(0), func(n runningNodes, _ int) { n["a"].members[0].ID = "old" }}},
-		"the leader has just left":         {changes: []change{func(n runningNodes, _ int) { n["a"].status.LastContact = time.Second }}},
-		"the voters are running":           {changes: []change{giveVoteToA}},
-		"but one abstains":                 {changes: []change{giveVoteToA, func(n runningNodes, _ int) { n["b"].status.IsAbstaining = true }}, minute: 1},
-		"only others have the request":     {changes: []change{startWithoutRequest}, minute: 2},
-		"another node sees a leader":       {changes: []change{seeLeaderOnce("b", nil)}, minute: 3},
-		"a leader without a quorum":        {changes: []change{seeLeaderOnce("a", io.EOF)}, minute: 3},
-		"a leader with a quorum":           {changes: []change{seeLeaderOnce("a", nil)}, isIDUsed: true},
-		"a leader after the plan":          {changes: []change{func(n runningNodes, minute int) { n["a"].status.Leader = map[int]string{2: "c"}[minute] }}, minute: 1},
-		"the ID is promised to another":    {changes: []change{promise("x", "c")}, isIDUsed: true},
-		"an earlier candidate is replaced": {changes: []change{promise("w", "c")}, minute: 1},
-		"an earlier candidate is absent":   {changes: []change{promise("w", "c"), stopEmptyNode}},
+		"all members take part":              {minute: 1},
+		"a member may be slow to start":      {changes: []change{stopEmptyNode}, minute: 3},
+		"an empty node is silent":            {changes: []change{func(n runningNodes, _ int) { n["c2"].ignores = http.MethodGet }}, minute: 3},
+		"a member is silent":                 {changes: []change{func(n runningNodes, _ int) { n["b"].ignores = http.MethodGet }}},
+		"a promise does not arrive":          {changes: []change{func(n runningNodes, _ int) { n["c2"].ignores = http.MethodPost }}},
+		"another log is newer":               {changes: []change{setLogOfB(10)}},
+		"in another zone":                    {changes: []change{setLogOfB(10), func(n runningNodes, _ int) { n["b"].cfg.Zone = "y" }}, isIDUsed: true},
+		"but its metadata is of no mesh":     {changes: []change{setLogOfB(10), func(n runningNodes, _ int) { n["b"].mesh = "" }}, minute: 1},
+		"this node is no member":             {changes: []change{setLogOfB(0), func(n runningNodes, _ int) { n["a"].members[0].ID = "old" }}},
+		"the leader has just left":           {changes: []change{func(n runningNodes, _ int) { n["a"].status.LastContact = time.Second }}},
+		"the voters are running":             {changes: []change{giveVoteToA}},
+		"but one abstains":                   {changes: []change{giveVoteToA, func(n runningNodes, _ int) { n["b"].status.IsAbstaining = true }}, minute: 1},
+		"only others have the request":       {changes: []change{startWithoutRequest}, minute: 2},
+		"another node sees a leader":         {changes: []change{seeLeaderOnce("b", nil)}, minute: 3},
+		"a leader without a quorum":          {changes: []change{seeLeaderOnce("a", io.EOF)}, minute: 3},
+		"a leader with a quorum":             {changes: []change{seeLeaderOnce("a", nil)}, isIDUsed: true},
+		"a leader after the plan":            {changes: []change{func(n runningNodes, minute int) { n["a"].status.Leader = map[int]string{2: "c"}[minute] }}, minute: 1},
+		"the ID is promised to another":      {changes: []change{promise("x", "c")}, isIDUsed: true},
+		"an earlier candidate is replaced":   {changes: []change{promise("w", "c")}, minute: 1},
+		"or of a zone that is fenced":        {changes: []change{promise("w", "d"), loseOtherZone}, minute: 3},
+		"a leader after a promise to itself": {changes: []change{promiseToItself, seeLeaderOnce("a", nil)}, isIDUsed: true},
+		"an earlier candidate is absent":     {changes: []change{promise("w", "c"), stopEmptyNode}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			nodes := startAfterOutage(t)

@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -25,17 +26,20 @@ type fakeNode struct {
 	members []metadata.Member
 	removed []string
 	syncErr error
-	isOld   bool // it does not serve RosterPath
+	readErr error // of WasRemoved
+	isOld   bool  // it does not serve RosterPath
 
 	network  map[string]*fakeNode
 	requests atomic.Int32
 	trusted  []metadata.Member
 }
 
-func (n *fakeNode) Status() metadata.Status            { return n.status }
-func (n *fakeNode) Members() []metadata.Member         { return n.members }
-func (n *fakeNode) WasRemoved(id string) (bool, error) { return slices.Contains(n.removed, id), nil }
-func (n *fakeNode) Sync(context.Context) error         { return n.syncErr }
+func (n *fakeNode) Status() metadata.Status    { return n.status }
+func (n *fakeNode) Members() []metadata.Member { return n.members }
+func (n *fakeNode) WasRemoved(id string) (bool, error) {
+	return slices.Contains(n.removed, id), n.readErr
+}
+func (n *fakeNode) Sync(context.Context) error { return n.syncErr }
 
 func (n *fakeNode) Addr(string) (string, bool)                  { return "", true }
 func (n *fakeNode) Join(context.Context, []string) (int, error) { return 0, nil }
@@ -132,6 +136,7 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 			leader.members, leader.status.Leader = membersNamed("a5", "site"), "a5"
 		}, 0},
 		{"not a node that the site knows as removed", func(site, _ *fakeNode) { site.removed = []string{"a4"} }, 0},
+		{"nobody, if the removals cannot be read", func(site, _ *fakeNode) { site.readErr = io.EOF }, 0},
 		{"not a list with a removed member", func(_, leader *fakeNode) { leader.members = membersNamed("a0", "a4", "site") }, 0},
 		{"not a list without the site", func(_, leader *fakeNode) { leader.members = membersNamed("a4") }, 0},
 		{"not a list that changes a key", func(_, leader *fakeNode) { leader.members[0].Key = []byte("other") }, 0},
@@ -204,5 +209,54 @@ func TestEveryUnknownNodeIsAskedEventually(t *testing.T) {
 	}
 	if len(asked) != len(site.network) {
 		t.Errorf("only %v are ever asked", asked)
+	}
+}
+
+// listedGossip shows exactly its peers.
+type listedGossip struct {
+	*fakeNode
+	peers []gossip.Peer
+}
+
+func (g listedGossip) Peers() []gossip.Peer { return slices.Clone(g.peers) }
+
+func TestWhoIsAskedForTheMembers(t *testing.T) {
+	const five = "1 2 3 4 5"
+	for name, row := range map[string]struct {
+		peers, mesh, known string
+		readErr            error
+		want               int
+	}{
+		"an unknown node":             {peers: "a4", mesh: "mesh", want: 1},
+		"a node of another mesh":      {peers: "a4", mesh: "other"},
+		"a removed node":              {peers: "a0", mesh: "mesh"},
+		"a node that may be removed":  {peers: "a4", mesh: "mesh", readErr: io.EOF},
+		"a few of many unknown nodes": {peers: five, mesh: "mesh", want: maxSources},
+		"a few of many non-voters":    {peers: five, mesh: "mesh", known: five, want: maxSources},
+	} {
+		site, _ := newSite()
+		site.readErr = row.readErr
+		shown := listedGossip{fakeNode: site}
+		for id := range strings.FieldsSeq(row.peers) {
+			shown.peers = append(shown.peers, gossip.Peer{ID: id, Cluster: row.mesh})
+		}
+		s := site.service("site")
+		s.cfg.Gossip = shown
+
+		from := s.listSources(membersNamed(strings.Fields(row.known)...), nil)
+		if got := len(from.nonVoters) + len(from.unknown); got != row.want {
+			t.Errorf("%s: the site would ask %+v, want %d nodes", name, from, row.want)
+		}
+	}
+}
+
+func TestRemovedNodeServesNoRoster(t *testing.T) {
+	_, removed := newSite()
+	var refusal error
+	w := httptest.NewRecorder()
+
+	removed.service("a0").RosterHandler(func(_ http.ResponseWriter, err error) { refusal = err })(w, httptest.NewRequest(http.MethodGet, RosterPath, nil))
+	if refusal == nil || w.Body.Len() > 0 {
+		t.Errorf("a removed node answers %q, %v; want only a refusal", w.Body, refusal)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -36,6 +38,7 @@ type runningNode struct {
 	recordErr error
 	requests  int
 	isSilent  bool
+	callees   []string // the UUID and the address of each request
 }
 
 func (n *runningNode) Members() []metadata.Member         { return n.members }
@@ -51,8 +54,9 @@ func (n *runningNode) RecordLoss(loss metadata.Loss) error {
 	return n.recordErr
 }
 
-func (n *runningNode) Call(ctx context.Context, _ string, req peer.Request, out any) (err error) {
+func (n *runningNode) Call(ctx context.Context, addr string, req peer.Request, out any) (err error) {
 	n.requests++
+	n.callees = append(n.callees, req.Node+" at "+addr)
 	if n.isSilent {
 		return io.EOF
 	}
@@ -80,7 +84,7 @@ func openDir(t *testing.T, root string) *datadir.Dir {
 func startRecovered(t *testing.T, mesh string, epoch metadata.Epoch, end failover.LogPosition, change ...func(*failover.Origin)) *runningNode {
 	dir := openDir(t, t.TempDir())
 	origin := failover.Origin{
-		Epoch: epoch, From: end, At: time.Now(), Zone: "b", Kept: []failover.Node{{ID: "self"}}, Removed: []failover.Node{{ID: "old", Name: "old"}},
+		Epoch: epoch, From: end, At: time.Now(), Zone: "b", Kept: []failover.Node{{ID: "self"}}, Removed: []failover.Node{{ID: "old", Name: "old", Address: "10.0.0.1:7"}},
 	}
 	for _, edit := range change {
 		edit(&origin)
@@ -103,6 +107,7 @@ func TestSearchForRemovedMembers(t *testing.T) {
 		"the other side has recovered too": {change: func(*failover.Origin) {}, isWarned: true},
 		"its node has joined again":        {change: func(*failover.Origin) {}, members: []metadata.Member{{Name: "old"}}},
 		"another node has recovered":       {change: func(o *failover.Origin) { o.Kept[0].ID = "other" }},
+		"no recovery began this epoch":     {change: func(o *failover.Origin) { o.Epoch = third }},
 		"the recovery is long ago":         {change: func(o *failover.Origin) { o.At = o.At.Add(-searchTTL - time.Hour) }},
 	} {
 		own := startRecovered(t, "mesh", second, endAt(1, 10), row.change)
@@ -114,9 +119,44 @@ func TestSearchForRemovedMembers(t *testing.T) {
 		if (len(own.losses) > 0) != row.isWarned || (len(other.losses) > 0) != row.isWarned || (other.requests > 0) != row.isWarned {
 			t.Errorf("%s: %d requests leave %+v and %+v, want losses on both sides: %v", name, other.requests, own.losses, other.losses, row.isWarned)
 		}
+		if slices.ContainsFunc(other.callees, func(callee string) bool { return callee != "old at 10.0.0.1:7" }) {
+			t.Errorf("%s: the requests went to %q, want the removed member", name, other.callees)
+		}
 		if row.isWarned && own.losses[0].NodeID != "old" {
 			t.Errorf("%s: the loss names the node %q, want old", name, own.losses[0].NodeID)
 		}
+	}
+}
+
+func TestSilentMemberIsAskedEverMoreRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		own := startRecovered(t, "mesh", second, endAt(1, 10))
+		other := &runningNode{isSilent: true}
+		own.Caller = other
+		probes := 0
+		own.ProbeAddress = func(context.Context, failover.Node) { probes++ }
+
+		own.SearchRemovedMembers(t.Context())
+		time.Sleep(time.Hour)
+		for range 10 {
+			own.SearchRemovedMembers(t.Context())
+			time.Sleep(time.Second)
+		}
+		if other.requests != 2 || probes != 2 {
+			t.Errorf("the member got %d requests and %d probes, want one of each at first and after an hour", other.requests, probes)
+		}
+	})
+}
+
+func TestContactsAreBounded(t *testing.T) {
+	var contacts Contacts
+	for i := range maxContacts + 1 {
+		contacts.NoteConnection(strconv.Itoa(i))
+	}
+	contacts.markAccountedFor("another")
+
+	if got := len(contacts.connectedAt); got != maxContacts {
+		t.Errorf("%d contacts are kept, want %d", got, maxContacts)
 	}
 }
 
@@ -155,6 +195,7 @@ func TestOldNodeExitsWithoutComparing(t *testing.T) {
 	}{
 		"it stays away":           {change: func(*runningNode) {}, wait: 2 * comparisonTimeout, wantLosses: 1},
 		"it keeps connecting":     {change: func(n *runningNode) { time.Sleep(comparisonTimeout); n.Contacts.NoteConnection("old") }, wait: time.Second, wantLosses: 1},
+		"the loss is not stored":  {change: func(n *runningNode) { n.recordErr = io.EOF }, wait: 2 * comparisonTimeout, wantLosses: 2},
 		"it is still restarting":  {change: func(*runningNode) {}, wait: comparisonTimeout / 2},
 		"it has rejoined":         {change: func(n *runningNode) { n.members = []metadata.Member{{Name: "old"}} }, wait: 2 * comparisonTimeout},
 		"it has compared its log": {change: func(n *runningNode) { _, _ = n.compare(t.Context(), newHistory(1), "old") }, wait: 2 * comparisonTimeout},
@@ -259,7 +300,7 @@ func TestFencedNodeCompares(t *testing.T) {
 			row.change(mesh)
 		}
 
-		err := Fenced{Name: "old", Dir: dir, Peers: []gossip.Peer{{ID: "self"}}, Caller: mesh, Log: discard}.Compare(t.Context())
+		err := Fenced{Name: "old", Dir: dir, Peers: []gossip.Peer{{ID: "self", Addr: "10.0.0.2:7"}}, Caller: mesh, Log: discard}.Compare(t.Context())
 		found, _ := dir.InspectMetadata(nil, discard)
 		c := dir.LoadComparison(found)
 		got := "not compared"
@@ -274,6 +315,9 @@ func TestFencedNodeCompares(t *testing.T) {
 		}
 		if got != row.want || (err == nil) != (c != nil) {
 			t.Errorf("%s: %s (%v), want %s", name, got, err, row.want)
+		}
+		if slices.ContainsFunc(mesh.callees, func(callee string) bool { return callee != "self at 10.0.0.2:7" }) {
+			t.Errorf("%s: the requests went to %q, want the recovered member", name, mesh.callees)
 		}
 		if len(mesh.losses) > 0 && mesh.losses[0].NodeName != "old" {
 			t.Errorf("%s: the loss is %+v, want it to name the node", name, mesh.losses[0])
