@@ -3,10 +3,13 @@ package datadir
 import (
 	"cmp"
 	"encoding/base64"
+	"errors"
 	"log/slog"
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // Damage is undone, but not what an operator or an earlier release has written.
@@ -60,5 +63,57 @@ func TestResetIgnoresCopies(t *testing.T) {
 	}
 	if len(ids) != 2 {
 		t.Error("the old identity came back")
+	}
+}
+
+func TestWhichFilesKeepTheirCopy(t *testing.T) {
+	const content = `{"ids": []}`
+	replaceByLink := func(f *Dir) error {
+		return errors.Join(os.Rename(f.Path(failoverFile), f.Path("elsewhere")), os.Symlink("elsewhere", f.Path(failoverFile)))
+	}
+	for name, row := range map[string]struct {
+		events []event
+		want   string // the content of the copy, or "" if it is gone
+	}{
+		"only the secret is elsewhere": {events: []event{func(f *Dir) error { f.IsSecretElsewhere = true; return nil }}, want: content},
+		"the file is a link now":       {events: []event{replaceByLink}},
+		"the node was reset":           {events: []event{removeFile(failoverFile), loseMetadata}},
+		"both are damaged":             {events: []event{writeFile(failoverFile, "{"), writeFile(failoverFile+".copy", "damaged")}, want: "damaged"},
+		"it is damaged, without one":   {events: []event{writeFile(failoverFile, "{"), removeFile(failoverFile + ".copy")}},
+	} {
+		f := newMemberDir(t)
+		requireSuccess(t, durable.WriteWithCopy(f.Path(failoverFile), []byte(content)))
+		for _, apply := range row.events {
+			requireSuccess(t, apply(f))
+		}
+
+		f.SyncCopies(discard)
+		saved, _ := os.ReadFile(f.Path(failoverFile + ".copy"))
+		if !strings.Contains(string(saved), row.want) || (len(saved) > 0) != (row.want != "") {
+			t.Errorf("%s: the copy has %q, want %q", name, saved, row.want)
+		}
+	}
+}
+
+// An empty file is valid for this marker, so a missing one must not be taken for empty.
+func TestStartCreatesNoMarker(t *testing.T) {
+	f := newMemberDir(t)
+	f.SyncCopies(discard)
+	if _, err := os.Stat(f.Path(limitedFile)); err == nil {
+		t.Errorf("the start has created %s, want no such file", limitedFile)
+	}
+}
+
+func TestSecretIsNotRestorableAfterAReset(t *testing.T) {
+	f := newMemberDir(t)
+	secret := base64.StdEncoding.EncodeToString(make([]byte, 32)) + "\n"
+	requireSuccess(t, errors.Join(durable.WriteWithCopy(f.Path(SecretFile), []byte(secret)), removeFile(SecretFile)(f)))
+	if !CanRestoreSecret(f.Root, f.Path(SecretFile)) {
+		t.Error("a member cannot restore its secret, want that it can")
+	}
+
+	requireSuccess(t, loseMetadata(f))
+	if CanRestoreSecret(f.Root, f.Path(SecretFile)) {
+		t.Error("a node that was reset can restore its secret, want that it cannot")
 	}
 }

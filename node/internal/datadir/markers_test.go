@@ -2,8 +2,10 @@ package datadir
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -75,6 +77,9 @@ func TestOnlyDeletedFenceIsReported(t *testing.T) {
 		f := newMemberDir(t)
 		if err := f.Fence(epoch); !errors.Is(err, ErrFenced) {
 			t.Fatal(err)
+		}
+		if err := f.Fence(2 * epoch); !strings.Contains(fmt.Sprint(err), epoch.String()) {
+			t.Errorf("%s: a second fence gives %v, want the first to stay", name, err)
 		}
 		requireSuccess(t, row.lift(f))
 		f.state = row.state

@@ -6,6 +6,10 @@ func TestMissingMount(t *testing.T) {
 	const fstab = `# /etc/fstab: static file system information.
 UUID=1 /            ext4 errors=remount-ro 0 1
 UUID=2 none         swap sw 0 0
+#UUID=5 /var ext4 defaults 0 2
+UUID=6 /mnt/short ext4
+UUID=7 /mnt/incomplete
+
 UUID=3 /srv/images/ ext4 nofail 0 2
 UUID=4 /mnt/two\040words xfs defaults 0 2
 tmpfs  /tmp         tmpfs defaults 0 0
@@ -19,6 +23,8 @@ tmpfs  /tmp         tmpfs defaults 0 0
 		"/mnt/two words/data":  "/mnt/two words",
 		"/tmp/data":            "",
 		"/var/lib/flotilla":    "",
+		"/mnt/short":           "/mnt/short",
+		"/mnt/incomplete":      "",
 		"/none":                "",
 	} {
 		if got := findMissingMount(dir, fstab, mounts); got != want {
@@ -27,6 +33,9 @@ tmpfs  /tmp         tmpfs defaults 0 0
 	}
 	if got := findMissingMount("/srv/images", fstab, mounts+"22 20 0:31 / /srv/images rw - autofs systemd-1 rw\n"); got != "" {
 		t.Errorf("%s is mounted", got)
+	}
+	if got := findMissingMount("/srv", "UUID=1 / ext4\nUUID=2 /srv ext4\n", "a line that is cut\n"); got != "/srv" {
+		t.Errorf("without a usable table of mounts, /srv waits for %q, want /srv", got)
 	}
 	if got := findMissingMount("/srv/images", "", mounts); got != "" {
 		t.Errorf("%s is in no table", got)
@@ -68,13 +77,29 @@ func TestDirectoryBoundOntoItselfIsNoDisk(t *testing.T) {
 }
 
 func TestUnmountedMetadataIsNotRepaired(t *testing.T) {
-	f := &Dir{Root: t.TempDir(), state: State{Cluster: "a mesh"}}
-	entry := "UUID=1 " + f.Path(CatalogDir) + " ext4 nofail 0 2\n"
-	mounted := "21 20 8:2 / " + f.Path(CatalogDir) + " rw - ext4 /dev/sda2 rw\n"
-	for mounts, isRefused := range map[string]bool{"": true, mounted: false} {
+	for name, row := range map[string]struct {
+		mesh                              string
+		isMounted, hasMetadata, isRefused bool
+	}{
+		"the disk is missing":           {mesh: "a mesh", isRefused: true},
+		"it is mounted, and empty":      {mesh: "a mesh", isMounted: true},
+		"the metadata lies below it":    {mesh: "a mesh", hasMetadata: true},
+		"the node has no mesh to leave": {},
+	} {
+		f := &Dir{Root: t.TempDir()}
+		if row.hasMetadata {
+			f = newMemberDir(t)
+		}
+		f.state.Cluster = row.mesh
+		entry := "UUID=1 " + f.Path(CatalogDir) + " ext4 nofail 0 2\n"
+		mounts := ""
+		if row.isMounted {
+			mounts = "21 20 8:2 / " + f.Path(CatalogDir) + " rw - ext4 /dev/sda2 rw\n"
+		}
+
 		err := f.checkMetadataMounted(func(dir string) string { return findMissingMount(dir, entry, mounts) })
-		if (err != nil) != isRefused {
-			t.Errorf("with the mounts %q: %v", mounts, err)
+		if (err != nil) != row.isRefused {
+			t.Errorf("%s: the check gives %v, want a refusal: %v", name, err, row.isRefused)
 		}
 	}
 }

@@ -95,6 +95,11 @@ func TestWhatAStartKeeps(t *testing.T) {
 	damagePeers := func(f *Dir) error { return os.Mkdir(f.Path(KnownPeersFile), 0o700) }
 	founding := func(f *Dir) error { return f.SaveMembership(metadata.Cluster{ID: f.state.Cluster}, true) }
 	rejoining := func(f *Dir) error { return f.save(State{ID: f.state.ID, Returning: f.state.Cluster, After: 1}) }
+	mayRenew := func(f *Dir) error {
+		state := f.CurrentState()
+		state.MayRenewIdentity = true
+		return f.save(state)
+	}
 	for name, row := range map[string]struct {
 		events      []event
 		isUnmanaged bool
@@ -107,6 +112,7 @@ func TestWhatAStartKeeps(t *testing.T) {
 		"removed, not managed":         {events: []event{retire}, isUnmanaged: true, want: "id key member metadata", err: ErrRemoved},
 		"fenced":                       {events: []event{fence}, want: "after aside change id key"},
 		"fenced, not managed":          {events: []event{fence}, isUnmanaged: true, want: "id key member metadata", err: ErrFenced},
+		"fenced while it may renew":    {events: []event{fence, mayRenew}, isUnmanaged: true, want: "id key member metadata", err: ErrFenced},
 		"fenced, with a plan":          {events: []event{fence, planRecovery(1)}, want: "after aside change id key"},
 		"fenced, without metadata":     {events: []event{fence, loseMetadata}, want: "after aside id key"},
 		"fenced, interrupted":          {events: []event{fence, rejoining, loseMetadata, addSeed, addSoleVoter}, want: "after id key"},
@@ -167,9 +173,12 @@ func TestPlannedRecoveryStartsOneEpoch(t *testing.T) {
 		records, err := f.PrepareToStart(true, row.isFresh, discard)
 		requireSuccess(t, err)
 		ids, _ := os.ReadFile(f.Path(failoverFile))
-		_, lossErr := os.Stat(f.Path("raft/loss.json"))
+		loss, lossErr := os.ReadFile(f.Path("raft/loss.json"))
 		if (f.state.Epoch != 1) != row.isRecovered || records.Plan() != nil || bytes.Contains(ids, []byte("self")) != row.isIDOpen || (lossErr == nil) != row.isLossDue {
 			t.Errorf("%s: epoch %v, records %s, loss %v", name, f.state.Epoch, ids, lossErr)
+		}
+		if row.isLossDue && (!bytes.Contains(loss, []byte("n2 had a later history")) || !bytes.Contains(loss, []byte(`"To"`)) || !bytes.Contains(loss, []byte(`"ID"`))) {
+			t.Errorf("%s: the loss is %s, want its cause, its end and an ID", name, loss)
 		}
 		if !row.isRecovered {
 			continue
@@ -250,7 +259,7 @@ func TestRejoinMustKeepChangesThatSurviveAZone(t *testing.T) {
 			Term:    8, Index: 9, LastCommand: state.Position{Term: 2, Index: 3}, LogTime: time.Unix(4, 0),
 		}
 		requireSuccess(t, f.SavePendingRejoin(found, row.isLossAccepted))
-		if f.state.MustKeepChanges != row.want || f.state.LastChange != (LogPosition{Epoch: 1, Term: 2, Index: 3, Written: 4}) {
+		if f.state.MustKeepChanges != row.want || f.state.After != 1 || f.state.LastChange != (LogPosition{Epoch: 1, Term: 2, Index: 3, Written: 4}) {
 			t.Errorf("%+v: %+v", row, f.state)
 		}
 	}

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 )
 
@@ -81,6 +83,20 @@ func TestWhenAFencedNodeRejoins(t *testing.T) {
 	}
 }
 
+func TestManagedNodeKeepsChangesThatSurviveAZone(t *testing.T) {
+	member := foundMesh(t, func(t *testing.T, catalog *metadata.Catalog) {
+		const id = "00000000-0000-4000-8000-000000000004"
+		requireSuccess(t, catalog.Join(t.Context(), metadata.Member{ID: id, Name: "b1", Key: []byte(id[4:]), Zone: "b", Weight: 1, Level: metadata.FeatureLevel}))
+		requireSuccess(t, catalog.SetReplicas(t.Context(), "admin", 2))
+		requireSuccess(t, catalog.SetSurviveZone(t.Context(), "admin", true))
+	})
+	f := copyAfter(t, member, fence)
+
+	if _, err := f.PrepareToStart(true, false, discard); err != nil || !f.CurrentState().MustKeepChanges {
+		t.Errorf("the start gives %v and %+v, want the node to wait for a mesh that has its changes", err, f.CurrentState())
+	}
+}
+
 func TestRemovedNodeRenewsItsIdentityOnlyIfAllowed(t *testing.T) {
 	member := foundMesh(t)
 	f := copyAfter(t, member, fence, compared(Comparison{IsFailover: true}))
@@ -145,6 +161,12 @@ func TestPlanRejoin(t *testing.T) {
 		if err != nil || aside != f.Path("raft.aside-1") || f.CurrentState() != want || f.IsFenced() {
 			t.Errorf("%s: the rejoin: %v, with %+v and %q; want %+v, the metadata aside, and no fence", name, err, f.CurrentState(), aside, want)
 		}
+
+		plan, planErr := f.PlanRejoin(discard)
+		repeated, err := f.Rejoin(plan)
+		if planErr != nil || err != nil || repeated != aside {
+			t.Errorf("%s: a repeat names %q (%v, %v), want %q again", name, repeated, planErr, err, aside)
+		}
 	}
 }
 
@@ -168,6 +190,13 @@ func TestSideOfASplitLosesOnlyTheChangesOfItsEpoch(t *testing.T) {
 		plan, err := f.PlanRejoin(discard)
 		if err != nil || plan.Lost.Settings != want {
 			t.Errorf("after a recovery from change %d of 4, a rejoin loses %d changes (%v), want %d", from+1, plan.Lost.Settings, err, want)
+		}
+
+		// The mesh that fences this side may have continued its epoch.
+		requireSuccess(t, fence(f))
+		plan, err = f.PlanRejoin(discard)
+		if err != nil || plan.Lost.Settings != 0 || !plan.Lost.IsIncomplete {
+			t.Errorf("once it is fenced, a rejoin loses %+v (%v), want an unknown number", plan.Lost, err)
 		}
 	}
 }
@@ -236,6 +265,22 @@ func TestFailoverIsFinishedOrDroppedAfterAKill(t *testing.T) {
 			t.Errorf("after %s, epoch %s has the origin %+v, want the failover from epoch 1 without one member", step, f.CurrentState().Epoch, origin)
 		}
 	}
+}
+
+func TestFailoverIsInTheAuditTrail(t *testing.T) {
+	f := copyAfter(t, foundMesh(t), planFailover)
+	_, err := f.PrepareToStart(false, true, discard)
+	requireSuccess(t, err)
+
+	simnet.Run(t, func(t *testing.T) {
+		catalog, _ := catalogtest.Open(t, metadata.Config{Dir: f.Path(CatalogDir), ID: f.state.ID})
+		defer catalog.Close()
+
+		stats, err := catalog.AuditStats()
+		if err != nil || stats.Entries != 1 {
+			t.Errorf("the trail has %+v, %v; want one entry", stats, err)
+		}
+	})
 }
 
 func TestPlanExpiresInASuspendedProcess(t *testing.T) {

@@ -3,8 +3,10 @@ package failover
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -74,6 +76,9 @@ func (l zonedLink) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	refuse := func(w http.ResponseWriter, _ error) { w.WriteHeader(http.StatusServiceUnavailable) }
 	to.Handler(func(*http.Request) string { return l.from }, refuse)(w, r)
+	if r.Context().Err() != nil {
+		return nil, r.Context().Err()
+	}
 	return w.Result(), nil
 }
 
@@ -152,21 +157,11 @@ func TestPreviewOfFailover(t *testing.T) {
 		"most voters answer":          {change: func(n zonedNodes) { n.start(t, "a1") }, without: []string{"a2"}, want: "most voters"},
 		"a lost node answers another": {change: func(n zonedNodes) { n["b3"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b3"},
 		"or the asked one":            {change: func(n zonedNodes) { n["b2"].reaches = []string{"a2"} }, want: "a2 is not lost, because it answers b2"},
-		"an office with a later name": {change: func(n zonedNodes) {
-			n.addMember(t, "c1", false)
-			n["b2"].members = append(n["b2"].members[5:], n["b2"].members[:5]...)
-		}, want: "b1"},
-		"an office that is asked first": {change: func(n zonedNodes) { n.addMember(t, "0ffice", false); slices.Reverse(n["b2"].members) }, want: "b1"},
-		"an office between the survivors": {change: func(n zonedNodes) {
-			n.addMember(t, "0ffice", false)
-			n["b2"].members[3], n["b2"].members[5] = n["b2"].members[5], n["b2"].members[3]
-		}, want: "b1"},
-		"the survivors in another order": {change: func(n zonedNodes) { slices.Reverse(n["b2"].members) }, want: "b1"},
-		"a silent survivor":              {change: stop("b3"), want: "--without b3"},
-		"a lost survivor":                {change: stop("b3"), without: []string{"b3"}, want: "b1"},
-		"too many of them":               {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
-		"half of the zone":               {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
-		"--without a running node":       {without: []string{"b3"}, want: "b3 is in --without"},
+		"a silent survivor":           {change: stop("b3"), want: "--without b3"},
+		"a lost survivor":             {change: stop("b3"), without: []string{"b3"}, want: "b1"},
+		"too many of them":            {change: stop("b1", "b3"), without: []string{"b1", "b3"}, want: "1 of the 3 members"},
+		"half of the zone":            {change: func(n zonedNodes) { n.addMember(t, "b4", true); delete(n, "b3") }, without: []string{"b3", "b4"}, want: "2 of the 4"},
+		"--without a running node":    {without: []string{"b3"}, want: "b3 is in --without"},
 		"only witnesses survive": {change: func(n zonedNodes) {
 			n["b2"].members[2].Weight, n["b2"].members[3].Weight, n["b2"].members[4].Weight = 0, 0, 0
 		}, want: "no survivor stores blobs"},
@@ -229,9 +224,43 @@ func TestOnlySurvivorTakesOver(t *testing.T) {
 	alone := nodes.start(t, "b1")
 	alone.members = alone.members[:3]
 
+	slices.Reverse(alone.members)
+
 	preview, err := alone.Describe(t.Context(), "b", nil)
-	if err != nil || len(preview.Kept) != 1 || len(preview.Removed) != 2 {
-		t.Errorf("the preview is %+v, %v; want one node kept and two removed", preview, err)
+	got := fmt.Sprint(preview.Kept, preview.Removed)
+	want := fmt.Sprint(
+		[]admin.FailoverNode{{ID: "b1", Name: "b1", Zone: "b"}},
+		[]admin.FailoverNode{{ID: "a1", Name: "a1", Zone: "a"}, {ID: "a2", Name: "a2", Zone: "a"}},
+	)
+	if err != nil || got != want {
+		t.Errorf("the preview keeps and removes %s, %v; want %s", got, err, want)
+	}
+}
+
+// Among equal logs, every survivor must choose the same node, in whatever order the answers come.
+func TestChoiceDoesNotDependOnTheOrder(t *testing.T) {
+	v := survey{voters: []string{"a1"}, members: []metadata.Member{{ID: "a1", Zone: "a"}}}
+	for _, name := range []string{"0ffice", "b1", "b2", "b3", "c1"} {
+		v.members = append(v.members, metadata.Member{ID: name, Name: name, Zone: name[:1], Weight: 1})
+		v.nodes = append(v.nodes, nodeState{ID: name, Name: name, Zone: name[:1], Index: 9, Command: new(commandState)})
+	}
+
+	random := rand.New(rand.NewPCG(1, 1))
+	for range 100 {
+		random.Shuffle(len(v.nodes), func(i, j int) { v.nodes[i], v.nodes[j] = v.nodes[j], v.nodes[i] })
+		if chosen, err := v.chooseForCommand("b", nil); err != nil || chosen.Name != "b1" {
+			t.Fatalf("among %+v the choice is %q, %v; want b1", v.nodes, chosen.Name, err)
+		}
+	}
+}
+
+func TestRefusedPromiseHoldsNoClients(t *testing.T) {
+	n := startAfterLossOfZone(t)["b1"]
+	n.cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: "b3", Epoch: 4}}
+
+	answer, err := n.servePromise(httptest.NewRequest(http.MethodPost, Path, strings.NewReader(`{"id":"x","epoch":4}`)), "b2")
+	if err != nil || answer.IsPromised || n.expectsRestart {
+		t.Errorf("the answer is %+v, %v, and a restart is expected: %v; want neither a promise nor a restart", answer, err, n.expectsRestart)
 	}
 }
 
@@ -336,6 +365,8 @@ func TestWhenACommandActs(t *testing.T) {
 				t.Errorf("%s: while the node restarts, it says that it gave up: %s", name, abandoned)
 			case !strings.Contains(nodes["b3"].lastPromise, `"absent":["a1","a2"]`):
 				t.Errorf("%s: b3 was asked for the promise %s, want it to know the lost nodes", name, nodes["b3"].lastPromise)
+			case !slices.Equal(nodes["b3"].cfg.Records.listPromises(4), []string{"b1"}):
+				t.Errorf("%s: b3 has the records %+v, want a promise to b1", name, nodes["b3"].cfg.Records.file)
 			case !chosen.expectsRestart || !nodes["b3"].expectsRestart:
 				t.Errorf("%s: a survivor does not hold its clients, want all to", name)
 			}

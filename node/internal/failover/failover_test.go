@@ -192,6 +192,19 @@ func TestNextRequest(t *testing.T) {
 	}
 }
 
+func TestOrdinaryOutageCostsNoTrafficBetweenZones(t *testing.T) {
+	peers := func() []gossip.Peer {
+		return []gossip.Peer{{ID: "a0", Zone: "a"}, {ID: "a1", Zone: "a"}, {ID: "b0", Zone: "b"}}
+	}
+	s := New(Config{ID: "a0", Zone: "a", Peers: peers})
+
+	for hasRequest, want := range map[bool]int{false: 1, true: 2} {
+		if asked := s.peersToAsk(hasRequest); len(asked) != want || asked[0].ID != "a1" {
+			t.Errorf("with a request: %v, the node asks %+v, want %d nodes, beginning with a1", hasRequest, asked, want)
+		}
+	}
+}
+
 func TestSearchForARequestIsPaced(t *testing.T) {
 	t.Parallel()
 	records, err := OpenRecords(filepath.Join(t.TempDir(), "failover.json"))

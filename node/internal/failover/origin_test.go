@@ -3,6 +3,8 @@ package failover
 import (
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestWhoMayReturnAfterARecovery(t *testing.T) {
@@ -49,5 +51,21 @@ func TestLaterTermOutranksALongerLog(t *testing.T) {
 		if got := position.IsAfter(older); got != want {
 			t.Errorf("%+v is after %+v: %v, want %v", position, older, got, want)
 		}
+	}
+}
+
+func TestTimeOfAPosition(t *testing.T) {
+	for written, want := range map[int64]time.Time{0: {}, 1: time.Unix(1, 0)} {
+		if got := (LogPosition{Written: written}).Time(); !got.Equal(want) {
+			t.Errorf("a position written at %d has the time %s, want %s", written, got, want)
+		}
+	}
+}
+
+// The search for the other side of a split has only this address.
+func TestNodeKeepsTheAddressOfItsMember(t *testing.T) {
+	got := NewNode(metadata.Member{ID: "id", Name: "a1", Zone: "a", Address: "192.0.2.1:7000"})
+	if want := (Node{ID: "id", Name: "a1", Zone: "a", Address: "192.0.2.1:7000"}); got != want {
+		t.Errorf("the node is %+v, want %+v", got, want)
 	}
 }

@@ -41,6 +41,7 @@ func TestEndOfAChain(t *testing.T) {
 	root := sign("root", "root", 300)
 	expiredIssuer := sign("issuer", "root", -1)
 	expiredRoot := sign("root", "root", -1)
+	endingRoot := sign("root", "root", 50)
 	crossSigned := sign("root", "old", -1)
 	selfSignedIssuer := sign("issuer", "issuer", -1)
 	forged := signAuthority(t, "leaf", "issuer", "another key", 100)
@@ -57,6 +58,8 @@ func TestEndOfAChain(t *testing.T) {
 		"the issuer, without roots":      {list{leaf, expiredIssuer}, nil, expiredIssuer, true},
 		"the root":                       {list{leaf, issuer}, list{expiredRoot}, expiredRoot, true},
 		"a renewed root":                 {list{leaf, issuer, expiredRoot}, list{expiredRoot, root}, leaf, true},
+		"a root that is renewed early":   {list{leaf, issuer}, list{endingRoot, root}, leaf, true},
+		"and listed first":               {list{leaf, issuer}, list{root, endingRoot}, leaf, true},
 		"a renewed issuer":               {list{leaf, expiredIssuer, issuer}, nil, leaf, true},
 		"a cross-signed root":            {list{leaf, issuer, crossSigned}, list{root, sign("old", "old", 300)}, leaf, true},
 		"only the old root is trusted":   {list{leaf, issuer, crossSigned}, list{sign("old", "old", 300)}, crossSigned, true},

@@ -7,10 +7,13 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"net/http/httptest"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -49,11 +52,9 @@ func (w *stallingWriter) Write(p []byte) (int, error) {
 }
 
 // fetch returns the body of a successful response, or else its status, or "broken".
-func fetch(t *testing.T, method, url, byteRange string) string {
+func fetch(t *testing.T, method, url string, header http.Header) string {
 	req, _ := http.NewRequest(method, url, nil)
-	if byteRange != "" {
-		req.Header.Set("Range", "bytes="+byteRange)
-	}
+	maps.Copy(req.Header, header)
 	resp, err := simnet.Of(t).Client().Do(req)
 	if err != nil {
 		return "broken"
@@ -79,6 +80,10 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 				http.Error(w, "stopping", status)
 			}
 		}
+	}
+	finishWhenInterrupted := func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, "old")
+		<-r.Context().Done()
 	}
 	refuse := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) }
 	ignoreRange := func(w http.ResponseWriter, r *http.Request) {
@@ -109,7 +114,8 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 
 	for name, row := range map[string]struct {
 		before, after http.HandlerFunc
-		byteRange     string
+		method        string // "" for GET
+		header        http.Header
 		want          string
 	}{
 		"an error of the old node":         {before: failWhenInterrupted(http.StatusNotFound), want: frontContent},
@@ -123,7 +129,10 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		"the new node sends another range": {before: stallAfter(4, `"a"`), after: sendFromStart, want: "broken"},
 		"an interim response":              {before: failWhenInterrupted(0), after: hintFirst, want: frontContent},
 		"one amid the body":                {before: stallAfter(4, `"a"`), after: hintFirst, want: frontContent},
-		"half a range":                     {before: stallAfter(2, `"a"`), byteRange: "3-7", want: "34567"},
+		"half a range":                     {before: stallAfter(2, `"a"`), header: http.Header{"Range": {"bytes=3-7"}}, want: "34567"},
+		"a range of older content":         {before: stallAfter(4, `"a"`), header: http.Header{"Range": {"bytes=3-7"}, "If-Range": {`"old"`}}, want: frontContent},
+		"a HEAD request":                   {before: failWhenInterrupted(http.StatusNotFound), method: http.MethodHead},
+		"a body that ends in time":         {before: finishWhenInterrupted, after: refuse, want: "old"},
 		"content without a tag":            {before: stallAfter(4, ""), want: "broken"},
 		"content that has changed":         {before: stallAfter(4, `"b"`), want: "broken"},
 		"the rest is refused":              {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
@@ -147,7 +156,7 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 					front.Attach(newBackend(row.after))
 				})
 				began := time.Now()
-				if got := fetch(t, http.MethodGet, url, row.byteRange); got != row.want || time.Since(began) > 3*time.Second {
+				if got := fetch(t, row.method, url, row.header); got != row.want || time.Since(began) > 3*time.Second {
 					t.Errorf("the client gets %q after %s, want %q once the new node runs", got, time.Since(began), row.want)
 				}
 			})
@@ -168,24 +177,28 @@ func TestFailingPullIsRepeatedOnlyDuringARestart(t *testing.T) {
 		"it does not return":   {true, "/v2/a", http.StatusServiceUnavailable, time.Hour, "503", restartWindow},
 		"an ordinary outage":   {false, "/v2/a", http.StatusServiceUnavailable, time.Second, "503", 0},
 		"an unknown tag":       {true, "/v2/a", http.StatusNotFound, time.Second, "404", 0},
+		"an internal error":    {true, "/v2/a", http.StatusInternalServerError, time.Second, frontContent, time.Second},
+		"a probe of liveness":  {true, "/healthz", http.StatusServiceUnavailable, time.Second, "503", 0},
 		"a probe":              {true, "/readyz", http.StatusServiceUnavailable, time.Second, "503", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
 				began := time.Now()
 				front := new(Front)
-				front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
+				backend := newBackend(func(w http.ResponseWriter, r *http.Request) {
 					if time.Since(began) < row.failsFor {
 						w.WriteHeader(row.status)
 						return
 					}
 					serveFrontContent(w, r)
-				}))
+				})
+				backend.MayRestart = func() bool { return false }
+				front.Attach(backend)
 				if row.isExpected {
 					front.ExpectRestart()
 				}
 
-				got := fetch(t, http.MethodGet, simnet.Of(t).StartServer(front).URL+row.path, "")
+				got := fetch(t, http.MethodGet, simnet.Of(t).StartServer(front).URL+row.path, nil)
 				if took := time.Since(began); got != row.want || (took-row.wantAfter).Abs() > 3*replayDelay {
 					t.Errorf("the client gets %q after %s, want %q after %s", got, took, row.want, row.wantAfter)
 				}
@@ -199,7 +212,7 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		front := new(Front)
 		url := simnet.Of(t).StartServer(front).URL
 		expect := func(when, method, path, want string) {
-			if got := fetch(t, method, url+path, ""); !strings.Contains(got, want) {
+			if got := fetch(t, method, url+path, nil); !strings.Contains(got, want) {
 				t.Errorf("%s, %s %s gives %q, want %q", when, method, path, got, want)
 			}
 		}
@@ -208,6 +221,7 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPut {
 				time.Sleep(5 * time.Second)
+				_, _ = io.WriteString(w, "pushed")
 				return
 			}
 			isOldRunning.Store(true)
@@ -217,7 +231,7 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		}))
 		var clients sync.WaitGroup
 		clients.Go(func() { expect("before the restart", http.MethodPost, "/token", "old") })
-		clients.Go(func() { expect("before the restart", http.MethodPut, "/v2/app/manifests/v1", "") })
+		clients.Go(func() { expect("before the restart", http.MethodPut, "/v2/app/manifests/v1", "pushed") })
 		time.Sleep(time.Second)
 		began := time.Now()
 		front.Detach(t.Context())
@@ -240,7 +254,7 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		}
 		for _, step := range []func(){func() {}, func() { front.Attach(next) }, func() { front.Detach(t.Context()) }, func() { front.Attach(next) }} {
 			step()
-			expect("during the restart", http.MethodGet, "/healthz", "ok")
+			expect("during the restart", http.MethodGet, "/healthz", `"status":"ok"`)
 			expect("during the restart", http.MethodGet, "/readyz", `"ready":true`)
 			expect("during the restart", http.MethodGet, "/readyz?write", "503")
 			clients.Go(func() { expect("across the restart", http.MethodPost, "/token", "new") })
@@ -260,4 +274,142 @@ func TestRequestsWaitForTheNextNode(t *testing.T) {
 		front.Attach(next)
 		expect("if the node stays unready", http.MethodGet, "/v2/", "404")
 	})
+}
+
+// transcript records what a client gets, in order.
+type transcript struct {
+	header http.Header
+	events []string
+}
+
+func (c *transcript) Header() http.Header    { return c.header }
+func (c *transcript) WriteHeader(status int) { c.events = append(c.events, strconv.Itoa(status)) }
+func (c *transcript) Flush()                 { c.events = append(c.events, "flush") }
+
+func (c *transcript) Write(p []byte) (int, error) {
+	c.events = append(c.events, string(p))
+	return len(p), nil
+}
+
+func record(front *Front, method, path string) *transcript {
+	client := &transcript{header: http.Header{}}
+	front.ServeHTTP(client, httptest.NewRequest(method, path, nil))
+	return client
+}
+
+func TestWhatAClientGetsOfTheAttempts(t *testing.T) {
+	flush := func(w http.ResponseWriter, _ *http.Request) { w.(http.Flusher).Flush() }
+	copyBody := func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.(io.ReaderFrom).ReadFrom(strings.NewReader("body"))
+	}
+	failAndFlush := func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		flush(w, r)
+	}
+	hintFirst := func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusProcessing)
+		serveFrontContent(w, r)
+	}
+	breakOff := func(w http.ResponseWriter, _ *http.Request) {
+		maps.Copy(w.Header(), http.Header{"Etag": {`"a"`}, "Accept-Ranges": {"bytes"}, "Content-Length": {"10"}})
+		_, _ = io.WriteString(w, frontContent[:4])
+		panic(http.ErrAbortHandler)
+	}
+
+	type attempts = []http.HandlerFunc
+	for name, row := range map[string]struct {
+		attempts attempts
+		want     string
+	}{
+		"a stream":                          {attempts{flush}, "200 flush"},
+		"a file":                            {attempts{copyBody}, "200 body"},
+		"a flushed failure":                 {attempts{failAndFlush, copyBody}, "200 body"},
+		"an interim response":               {attempts{hintFirst}, "102 200 0123456789"},
+		"the holder restarts amid the body": {attempts{breakOff, hintFirst}, "200 0123 456789"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			front := new(Front)
+			front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
+				serve := row.attempts[0]
+				row.attempts = row.attempts[1:]
+				serve(w, r)
+			}))
+			front.ExpectRestart()
+
+			if got := strings.Join(record(front, http.MethodGet, "/v2/a").events, " "); got != row.want {
+				t.Errorf("%s: the client gets %q, want %q", name, got, row.want)
+			}
+		})
+	}
+}
+
+func TestRefusalHasNoHeaderOfAnInterruptedAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		front := new(Front)
+		front.Attach(newBackend(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Etag", `"a"`)
+			front.Detach(r.Context())
+			w.WriteHeader(http.StatusNotFound)
+		}))
+
+		if client := record(front, http.MethodGet, "/v2/a"); client.events[0] != "503" || client.header.Get("Etag") != "" {
+			t.Errorf("the client gets %q with %v, want 503 without an Etag", client.events, client.header)
+		}
+	})
+}
+
+// Only a node that has not been ready since a restart holds requests. Any other gives its own reasons at once.
+func TestNodeThatHasServedIsNotAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		unready := newBackend(serveFrontContent)
+		unready.Ready = func() error { return errors.New("it has no leader") }
+		front := new(Front)
+		front.Attach(unready)
+		front.ExpectRestart()
+
+		began := time.Now()
+		if client := record(front, http.MethodGet, "/v2/a"); client.events[0] != "200" || time.Since(began) > 0 {
+			t.Errorf("the client gets %q after %s, want the node's answer at once", client.events, time.Since(began))
+		}
+	})
+}
+
+func TestDetachWaitsForATokenUntilItsDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		front := new(Front)
+		front.Attach(newBackend(func(http.ResponseWriter, *http.Request) { time.Sleep(time.Minute) }))
+		old := front.backend.Load()
+		record(front, http.MethodPost, "/token")
+
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		clients.Go(func() { record(front, http.MethodPost, "/token") })
+		synctest.Wait()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		front.Detach(ctx)
+		front.Detach(t.Context())
+		if took := time.Since(began); took != time.Second {
+			t.Errorf("the node was detached after %s, want the second that it may wait", took)
+		}
+		if front.serveUnlessDetached(old, nil, nil) {
+			t.Error("a request that had chosen the old node reached it, want it to wait for the next")
+		}
+	})
+}
+
+func TestFailureOfThePortReachesTheCurrentNode(t *testing.T) {
+	var got error
+	backend := newBackend(serveFrontContent)
+	backend.Fail = func(err error) { got = err }
+
+	front := new(Front)
+	front.Fail(io.ErrClosedPipe)
+	front.Attach(backend)
+	front.Fail(io.EOF)
+	if got != io.EOF {
+		t.Errorf("the node learns of %v, want %v", got, io.EOF)
+	}
 }

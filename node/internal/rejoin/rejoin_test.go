@@ -11,11 +11,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // fakeNode is the metadata and the gossip of one node.
@@ -28,6 +30,7 @@ type fakeNode struct {
 	syncErr error
 	readErr error // of WasRemoved
 	isOld   bool  // it does not serve RosterPath
+	delay   time.Duration
 
 	network  map[string]*fakeNode
 	requests atomic.Int32
@@ -46,7 +49,7 @@ func (n *fakeNode) Join(context.Context, []string) (int, error) { return 0, nil 
 
 func (n *fakeNode) Peers() (peers []gossip.Peer) {
 	for id := range n.network {
-		peers = append(peers, gossip.Peer{ID: id, Cluster: "mesh"})
+		peers = append(peers, gossip.Peer{ID: id, Cluster: n.mesh})
 	}
 	return peers
 }
@@ -54,6 +57,9 @@ func (n *fakeNode) Peers() (peers []gossip.Peer) {
 func (n *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	n.requests.Add(1)
 	w, to := httptest.NewRecorder(), n.network[r.URL.Host]
+	if !backoff.Sleep(r.Context(), to.delay) {
+		return nil, r.Context().Err()
+	}
 	if to.isOld {
 		http.NotFound(w, r)
 		return w.Result(), nil
@@ -129,6 +135,7 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 		}, 4},
 		{"not a list without its leader", func(_, leader *fakeNode) { leader.status.Leader = "a5" }, 0},
 		{"nobody, if the leader is known", func(_, leader *fakeNode) { leader.status.Leader = "a2" }, 0},
+		{"nobody, before the site has joined a mesh", func(site, leader *fakeNode) { site.mesh, leader.mesh = "", "" }, 0},
 		{"not another mesh", func(_, leader *fakeNode) { leader.mesh = "other" }, 0},
 		{"not another epoch", func(_, leader *fakeNode) { leader.epoch = 2 }, 0},
 		{"not a node without a quorum", func(_, leader *fakeNode) { leader.syncErr = oci.ErrUnavailable }, 0},
@@ -157,7 +164,7 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 }
 
 func TestUnreadyUntilCaughtUpOrDisconnected(t *testing.T) {
-	site, _ := newSite()
+	site, leader := newSite()
 	s := site.service("site")
 	expect := func(when string, isReady bool) {
 		t.Helper()
@@ -178,12 +185,56 @@ func TestUnreadyUntilCaughtUpOrDisconnected(t *testing.T) {
 
 	site.status.LastContact = 2 * time.Hour
 	expect("another unknown leader", false)
+	leader.syncErr = oci.ErrUnavailable
+	s.nextAttempt = time.Time{}
+	expect("that leader has lost its quorum", true)
+	leader.syncErr = nil
+	s.nextAttempt = time.Time{}
+	expect("it has regained it", false)
+
 	site.network = map[string]*fakeNode{"a1": {}}
 	before := site.requests.Load()
 	s.nextAttempt = time.Time{}
 	expect("disconnected", true)
 	if site.requests.Load() != before {
 		t.Error("a request was sent although gossip shows no unknown node")
+	}
+}
+
+func TestFirstValidRosterEndsTheWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, leader := newSite()
+		leader.delay = time.Second
+		site.network["a5"] = &fakeNode{isOld: true}
+		site.network["a6"] = &fakeNode{delay: time.Hour}
+
+		began := time.Now()
+		site.service("site").Check(t.Context())
+		if took := time.Since(began); len(site.trusted) != 3 || took != leader.delay {
+			t.Errorf("the site trusts %d members after %s, want 3 after %s", len(site.trusted), took, leader.delay)
+		}
+	})
+}
+
+// emptyGossip has seen no node.
+type emptyGossip struct{ *fakeNode }
+
+func (emptyGossip) Addr(string) (string, bool) { return "", false }
+
+func TestOnlyTheLeaderInvitesUnseenMembers(t *testing.T) {
+	for id, want := range map[string]int32{"a4": 3, "a2": 0} {
+		_, n := newSite()
+		s := n.service(id)
+		s.cfg.Gossip = emptyGossip{n}
+		s.cfg.FetchGossipAddr = func(context.Context, string) (string, error) {
+			n.requests.Add(1)
+			return "", nil
+		}
+
+		s.Check(t.Context())
+		if got := n.requests.Load(); got != want {
+			t.Errorf("%s invites %d members, want %d", id, got, want)
+		}
 	}
 }
 

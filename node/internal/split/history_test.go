@@ -1,6 +1,9 @@
 package split
 
 import (
+	"encoding/json"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +44,20 @@ func TestFindFork(t *testing.T) {
 		if fork, isKnown := row.own.findFork(row.other); fork.Index != row.want || isKnown != (row.want > 0) || isKnown != (fork.Term == 1) {
 			t.Errorf("%s: the fork is at %+v (known: %v), want %d", name, fork, isKnown, row.want)
 		}
+	}
+}
+
+// Records of the node's own epoch and of later ones are from recoveries that it has given up.
+func TestHistoryHasOnlyTheEndsOfEarlierEpochs(t *testing.T) {
+	n := startRecovered(t, "mesh", second, endAt(1, 10))
+	stored, _ := json.Marshal([]failover.LogPosition{endAt(1, 7), endAt(sibling, 8), endAt(third, 9)})
+	if err := os.WriteFile(n.Dir.Path("recoveries.json"), stored, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	want := []failover.LogPosition{endAt(1, 7), endAt(1, 10)}
+	if got := readHistory(n.Dir, "n").Ends; !slices.Equal(got, want) {
+		t.Errorf("the history has the ends %+v, want %+v", got, want)
 	}
 }
 

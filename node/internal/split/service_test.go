@@ -122,9 +122,62 @@ func TestSearchForRemovedMembers(t *testing.T) {
 		if slices.ContainsFunc(other.callees, func(callee string) bool { return callee != "old at 10.0.0.1:7" }) {
 			t.Errorf("%s: the requests went to %q, want the removed member", name, other.callees)
 		}
-		if row.isWarned && own.losses[0].NodeID != "old" {
-			t.Errorf("%s: the loss names the node %q, want old", name, own.losses[0].NodeID)
+		if row.isWarned && (own.losses[0].NodeID != "old" || other.losses[0].NodeID != "caller") {
+			t.Errorf("%s: the losses are %+v and %+v, want each to name the other side", name, own.losses, other.losses)
 		}
+	}
+}
+
+func TestSearchEndsWithoutAComparison(t *testing.T) {
+	for name, row := range map[string]struct {
+		mesh      string
+		recordErr error
+	}{
+		"the address belongs to another mesh": {mesh: "another"},
+		"the loss is not stored":              {mesh: "mesh", recordErr: io.EOF},
+	} {
+		own := startRecovered(t, "mesh", second, endAt(1, 10))
+		other := startRecovered(t, row.mesh, sibling, endAt(1, 10))
+		own.Caller = other
+		own.recordErr = row.recordErr
+
+		err := own.compareWith(t.Context(), failover.Node{ID: "old"})
+		if !errors.Is(err, row.recordErr) || other.requests != 1 {
+			t.Errorf("%s: %v after %d requests, want %v after one", name, err, other.requests, row.recordErr)
+		}
+	}
+}
+
+// A fenced node takes a successful answer as proof that its changes are recorded.
+func TestHistoryThatIsNotRecordedIsRefused(t *testing.T) {
+	for name, body := range map[string]string{
+		"invalid":    `{"epoch":{}}`,
+		"not stored": `{"mesh":"mesh","epoch":1,"changes":{"images":1}}`,
+	} {
+		n := startRecovered(t, "mesh", second, endAt(1, 10))
+		n.recordErr = io.EOF
+		handler := n.Handler(func(*http.Request) string { return "old" }, func(w http.ResponseWriter, _ error) { w.WriteHeader(http.StatusServiceUnavailable) })
+
+		w := httptest.NewRecorder()
+		handler(w, httptest.NewRequest(http.MethodPost, Path, strings.NewReader(body)))
+		if w.Code != http.StatusServiceUnavailable || w.Body.Len() > 0 {
+			t.Errorf("%s: the answer is %d %q, want only the error", name, w.Code, w.Body)
+		}
+	}
+}
+
+func TestNodeThatHasSetItsChangesAsideStillReportsThem(t *testing.T) {
+	mesh := startRecovered(t, "mesh", second, endAt(1, 10))
+	old := startRecovered(t, "mesh", 1, endAt(0, 0))
+	old.Name = "old"
+	old.Caller = mesh
+
+	err := old.ReportUnnamedChanges(t.Context(), "self", "10.0.0.2:7", 1)
+	if err != nil || len(mesh.losses) != 1 || !slices.Equal(mesh.callees, []string{"self at 10.0.0.2:7"}) {
+		t.Fatalf("the report to %q leaves the losses %+v, %v; want one", mesh.callees, mesh.losses, err)
+	}
+	if loss := mesh.losses[0]; loss.ID != NameLoss(1) || loss.NodeName != "old" {
+		t.Errorf("the loss is %+v, want that of old in epoch 1", loss)
 	}
 }
 
@@ -134,7 +187,11 @@ func TestSilentMemberIsAskedEverMoreRarely(t *testing.T) {
 		other := &runningNode{isSilent: true}
 		own.Caller = other
 		probes := 0
-		own.ProbeAddress = func(context.Context, failover.Node) { probes++ }
+		own.ProbeAddress = func(_ context.Context, n failover.Node) {
+			if n.ID == "old" {
+				probes++
+			}
+		}
 
 		own.SearchRemovedMembers(t.Context())
 		time.Sleep(time.Hour)

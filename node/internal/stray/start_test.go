@@ -36,6 +36,11 @@ func TestStartIsRefusedIfTheOriginalRunsAtTheLastAddress(t *testing.T) {
 				n.start()
 			}
 			wantError(t, checkStart(t, newStartOfA("c")), row.want)
+
+			isRunning := newNode(t, "c", view{}).newProber().IsRunning(t.Context(), idOf("a"), addrOf("a"))
+			if isRunning != (row.want != "") {
+				t.Errorf("another node takes a for running: %v, want %v", isRunning, !isRunning)
+			}
 		})
 	}
 }
