@@ -290,3 +290,30 @@ func TestLevelIsThatOfTheOldestMember(t *testing.T) {
 		}
 	}
 }
+
+// Each number is the level of the first release that understood the operation, or that field of it.
+func TestWhatEachOperationNeeds(t *testing.T) {
+	target := func(t *wire.TagTarget) *wire.Tags { return &wire.Tags{Targets: []*wire.TagTarget{{}, t}} }
+	for want, ops := range map[uint32][]any{
+		1: {&wire.Link{}, &wire.Unlink{}, &wire.Manifest{}, &wire.Untag{}, &wire.Unmanifest{}, &wire.Member{}},
+		2: {&wire.Standing{}, &wire.Policy{}, &wire.Expire{}, &wire.Lost{}, &wire.Recover{}},
+		3: {&wire.Settings{}, &wire.Manifest{ImmutableTags: []string{"v1"}}, &wire.Unmanifest{Tags: SumTags(nil)}},
+		5: {&wire.Standing{NoVote: new(false)}, &wire.Amend{}},
+		6: {&wire.Policy{Replicas: new(int64(2))}, &wire.Expire{Fence: 1}},
+		7: {
+			&wire.Standing{Domain: new("")}, &wire.Policy{SurviveZone: new(false)}, &wire.Policy{MainZone: new("")},
+			&wire.Expire{Settings: &wire.SettingsMark{}}, &wire.Settings{Policies: []*wire.Policy{{}}}, &wire.Manifest{MovesFrom: sha("m")},
+			target(&wire.TagTarget{}), &wire.Deletion{}, &wire.Sites{}, &wire.Promote{}, &wire.Cursor{},
+		},
+		8:  {target(&wire.TagTarget{Set: 1}), &wire.Pulls{}, &wire.Undelete{}, &wire.Forget{}},
+		9:  {target(&wire.TagTarget{MovesFrom: sha("m")}), target(&wire.TagTarget{Stack: []byte{0}})},
+		11: {&wire.BucketSave{}, &wire.BucketLoss{}},
+		12: {&wire.BucketFaults{}},
+	} {
+		for _, op := range ops {
+			if got := Needs(command(0, op)); got != want {
+				t.Errorf("%T %v needs level %d, want %d", op, op, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package state
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// checkInputs applies operations that name the given repository, tag and digest, and wants each to be refused as invalid
+// with want. With a nil want, the state may refuse them only for what it holds.
+func checkInputs(t *testing.T, r *replica, field string, repo, tag, d string, want *oci.Error) {
+	t.Helper()
+	valid := sha("m")
+	state := func(tag, d string) []*wire.TagState { return []*wire.TagState{{Tag: tag, Digest: d}} }
+	deletion := func(one *wire.RepoDeletion) *wire.Deletion {
+		one.Repo = repo
+		return &wire.Deletion{Repos: []*wire.RepoDeletion{one}}
+	}
+
+	for _, row := range []struct {
+		fields string
+		op     any
+	}{
+		{"repo digest", &wire.Unlink{Repo: repo, Digest: d}},
+		{"repo tag digest", &wire.Manifest{Repo: repo, Digest: d, Tags: []string{tag}}},
+		{"tag", &wire.Manifest{Repo: repo, Digest: valid, ImmutableTags: []string{tag}}},
+		{"digest", &wire.Manifest{Repo: repo, Digest: d, Subject: valid, Blobs: []string{valid}}},
+		{"digest", &wire.Manifest{Repo: repo, Digest: valid, Subject: d, Children: []string{valid}}},
+		{"digest", &wire.Manifest{Repo: repo, Digest: valid, Blobs: []string{d, valid}}},
+		{"repo tag", &wire.Untag{Repo: repo, Tag: tag}},
+		{"repo digest", &wire.Unmanifest{Repo: repo, Digest: d}},
+		{"repo tag digest", deletion(&wire.RepoDeletion{Tags: state(tag, d)})},
+		{"tag digest", deletion(&wire.RepoDeletion{Kept: state(tag, d), Manifests: []string{valid}})},
+		{"digest", deletion(&wire.RepoDeletion{Manifests: []string{d}})},
+		{"repo digest", &wire.Expire{Links: []*wire.Name{{Repo: repo, Digest: d}}}},
+		{"repo digest", &wire.Expire{Manifests: []*wire.Name{{Repo: repo, Digest: d}}}},
+		{"repo tag digest", &wire.Tags{Targets: []*wire.TagTarget{{Repo: repo, Tag: tag, Digest: d}}}},
+		{"digest", &wire.Lost{Digest: d}},
+	} {
+		if !strings.Contains(row.fields, field) {
+			continue
+		}
+
+		got := r.do(command(0, row.op))[0].Err
+		isInvalid := got != nil && (got.Is(oci.ErrNameInvalid) || got.Is(oci.ErrTagInvalid) || got.Is(oci.ErrDigestInvalid))
+		if isInvalid != (want != nil) || (isInvalid && !got.Is(want)) {
+			t.Errorf("%T %.200v gives %v, want %v", row.op, row.op, got, want)
+		}
+	}
+}
+
+// Names are parts of keys, so one that is too long or has a zero byte could stand for another record.
+func TestEveryOperationChecksItsNames(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(FeatureLevel))
+	d := sha("m")
+
+	checkInputs(t, r, "repo", strings.Repeat("r", 255), "v1", d, nil)
+	checkInputs(t, r, "repo", strings.Repeat("r", 256), "v1", d, oci.ErrNameInvalid)
+	checkInputs(t, r, "repo", "a\x00b", "v1", d, oci.ErrNameInvalid)
+	checkInputs(t, r, "tag", "a", strings.Repeat("t", 128), d, nil)
+	checkInputs(t, r, "tag", "a", strings.Repeat("t", 129), d, oci.ErrTagInvalid)
+	checkInputs(t, r, "digest", "a", "v1", d[:len(d)-1], oci.ErrDigestInvalid)
+
+	negative := &wire.Manifest{Repo: "a", Digest: d, Size: -1}
+	sameError(t, "a manifest of a negative size", r.do(command(0, negative))[0].Err, oci.ErrSizeInvalid)
+}
+
+func TestDeletionIsLimitedInWhatItDeletesAndWhatItKeeps(t *testing.T) {
+	listTags := func(prefix string, n int) (tags []*wire.TagState) {
+		d := sha("m")
+		for i := range n {
+			tags = append(tags, &wire.TagState{Tag: fmt.Sprint(prefix, i), Digest: d})
+		}
+		return tags
+	}
+	deleted := listTags("d", MaxDeletedAtOnce+1)
+	kept := listTags("k", MaxDeletedAtOnce+1)
+
+	for _, row := range []struct {
+		deleted, kept int
+		want          verdict
+	}{
+		{MaxDeletedAtOnce, MaxDeletedAtOnce, accepted},
+		{MaxDeletedAtOnce + 1, 0, badRequest},
+		{1, MaxDeletedAtOnce + 1, badRequest},
+	} {
+		op := &wire.Deletion{Repos: []*wire.RepoDeletion{{Repo: "a", Tags: deleted[:row.deleted], Kept: kept[:row.kept]}}}
+		if _, got := parseDeletion(op); got != row.want {
+			t.Errorf("deleting %d tags and keeping %d has the verdict %d, want %d", row.deleted, row.kept, got, row.want)
+		}
+	}
+}
