@@ -174,3 +174,43 @@ func TestQueryNeverAnswersFromAFailedRead(t *testing.T) {
 }
 
 func describe[T any](result T, err error) (string, error) { return fmt.Sprintf("%+v", result), err }
+
+// Checksums protect the disk, so only a bug could store such a record. It must then stop the rule that reads it.
+func TestRuleNeverDecidesOnAMalformedRecord(t *testing.T) {
+	m := string(rawDigestOf("m"))
+	x := string(rawDigestOf("x"))
+	deletedTag := deletedKey("a", kindTag, "deleted")
+	deletedBlob := deletedKey("a", kindLink, string(rawDigestOf("y")))
+	deletedManifest := deletedKey("a", kindManifest, string(rawDigestOf("deleted")))
+	expiry := &wire.Expire{LinksBefore: minute(100), Links: namesOf("a", "x"), UntaggedBefore: minute(100), Manifests: namesOf("a", "m")}
+	pull := &wire.Pulls{Pulls: []*wire.Pull{{Repo: "a", Digest: sha("m"), At: minute(1)}}}
+
+	r := newReplica(t)
+	for _, row := range []struct {
+		key []byte
+		op  any
+	}{
+		{repoKey("a", kindLink, x), expiry},
+		{untaggedKey("a", rawDigest(m)), expiry},
+		{repoKey("a", kindManifest, m), expiry},
+		{useKey("a", rawDigest(m)), pull},
+		{deletedTag, forgetting(&wire.DeletedName{Repo: "a", Tag: "deleted"})},
+		{deletedBlob, forgetting(&wire.DeletedName{Repo: "a", Blob: sha("y")})},
+		{deletedManifest, forgetting(&wire.DeletedName{Repo: "a", Digest: sha("deleted")})},
+		{deletedBlob, &wire.Undelete{Repo: "a", Blobs: digestsOf("y")}},
+		{deletedManifest, &wire.Undelete{Repo: "a", Manifests: digestsOf("deleted")}},
+	} {
+		r.wipe()
+		r.applyInTurn(
+			founderOfLevel(FeatureLevel), pushed("a", "x"), pushed("a", "y"), imageOf("a", "m", nil),
+			imageOf("a", "deleted", []string{"deleted"}), dropped("a", "deleted"), undoableUnlink("a", "y"),
+		)
+		must(t, r.db.Set(row.key, []byte{0xff}, nil))
+
+		trial := r.beginTx(r.db)
+		if _, err := trial.execute(command(0, row.op)); err == nil {
+			t.Errorf("%T succeeds although the record %q is malformed, want an error", row.op, row.key)
+		}
+		must(t, trial.batch.Close())
+	}
+}

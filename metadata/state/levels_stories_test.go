@@ -15,6 +15,8 @@ func listLevelStories() []levelStory {
 		listLinkStories(),
 		listTagStories(),
 		listDeletionStories(),
+		listProtectionStories(),
+		listPromotionStories(),
 		listMeshStories(),
 		listBucketStories(),
 		listUpgradeStories(),
@@ -221,6 +223,16 @@ func listTagStories() []levelStory {
 			target(func(op *wire.TagTarget) { op.Recalled = sha("o") }),
 			target(func(op *wire.TagTarget) { op.Stack = olderMoves }),
 			droppedForGood("a", "m"),
+		}},
+		{name: "conditions of a tag", steps: []any{
+			imageOf("a", "m", nil),
+			target(func(op *wire.TagTarget) { op.Immutable = true }),
+			edited(retagged("a", "absent", "v"), func(op *wire.Tags) { op.Targets[0].Set = minute(1) }),
+			refusedStep{target(func(op *wire.TagTarget) { op.Stack = []byte{0xff} })},
+		}},
+		{name: "pulls of odd names", steps: []any{
+			imageOf(strings.Repeat("r", 255), "m", nil),
+			&wire.Pulls{Pulls: []*wire.Pull{{Repo: strings.Repeat("r", 255), Digest: sha("m"), At: minute(1)}}},
 		}},
 		{name: "promotion", steps: []any{
 			pushed("a", "x"),

@@ -288,6 +288,25 @@ func TestOnNamed(t *testing.T) {
 	}
 }
 
+// Pins and lists for sites follow these calls, and would otherwise miss the tag.
+func TestOnNamedHearsOfEveryWayToSetATag(t *testing.T) {
+	for name, op := range map[string]any{
+		"tagging":    retagged("a", "m", "new"),
+		"backdating": edited(retagged("a", "m", "kept"), func(op *wire.Tags) { op.Targets[0].Set = 1 }),
+		"undeleting": &wire.Undelete{Repo: "a", Tags: []*wire.TagState{{Tag: "deleted", Digest: sha("m")}}},
+	} {
+		r := newReplica(t)
+		r.applyInTurn(founderOfLevel(FeatureLevel), imageOf("a", "m", []string{"kept", "deleted"}), untagged("a", "deleted"))
+		var heard []string
+		r.onNamed = func(repo string, d digest.Digest) { heard = append(heard, repo+"@"+string(d)) }
+
+		r.applyInTurn(op)
+		if want := []string{"a@" + sha("m")}; !slices.Equal(heard, want) {
+			t.Errorf("%s reports %q, want %q", name, heard, want)
+		}
+	}
+}
+
 // TestAttachmentTagsBelongToTheirImage: what cosign stores under sha256-HEX.sig is part of the image
 // in both searches, also if it is attached to a child or to another attachment, and while it has the tag.
 func TestAttachmentTagsBelongToTheirImage(t *testing.T) {

@@ -97,3 +97,14 @@ func TestLevelThree(t *testing.T) {
 		t.Error("members of level 3 and of level 4 made different states of one log")
 	}
 }
+
+func TestOverdueGoesByTheTimeOfTheLog(t *testing.T) {
+	r := newReplica(t)
+	r.must(command(5, founderOfLevel(FeatureLevel)))
+
+	for deadline, want := range map[int64]bool{minute(4): true, minute(6): false} {
+		if got, err := r.Overdue(deadline); got != want || err != nil {
+			t.Errorf("at minute 5, the deadline %d is overdue: %t, %v; want %t", deadline, got, err, want)
+		}
+	}
+}

@@ -232,3 +232,18 @@ func fillHistory(t testing.TB, r *replica, minutes, n int) {
 	}
 	must(t, b.Commit(nil))
 }
+
+// Replicas of different versions must trim at the same entry.
+func TestHistoryIsTrimmedAtEvery64thChange(t *testing.T) {
+	const lastBeforeTrim = 79*64 - 1
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(LevelHistory), imageOf("a", "m", numberedTags(lastBeforeTrim-1)))
+	afterTTL := int(historyTTL/int64(time.Minute)) + 10
+
+	for i, wantFirst := range []bool{true, false} {
+		r.must(command(afterTTL, untagged("a", fmt.Sprint("t", i))))
+		if hasFirst, err := get(r.db, changeKey(1), nil); hasFirst != wantFirst || err != nil {
+			t.Errorf("after change %d, the first is kept: %t, %v; want %t", r.lastChange, hasFirst, err, wantFirst)
+		}
+	}
+}

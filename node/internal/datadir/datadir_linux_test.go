@@ -42,3 +42,14 @@ func TestCurrentStateDoesNotWaitForAStalledSave(t *testing.T) {
 		t.Error("CurrentState lacks the saved change")
 	}
 }
+
+// Reading the start of a process's memory fails as a bad sector does.
+func TestUnreadableListOfPeersIsDropped(t *testing.T) {
+	f := openDir(t, t.TempDir())
+	requireSuccess(t, os.Symlink("/proc/self/mem", f.Path(KnownPeersFile)))
+
+	_, err := f.PrepareToStart(false, false, discard)
+	if _, statErr := os.Lstat(f.Path(KnownPeersFile)); err != nil || statErr == nil {
+		t.Errorf("the start gives %v, and the list %v; want it to succeed without the list", err, statErr)
+	}
+}

@@ -34,7 +34,7 @@ tmpfs  /tmp         tmpfs defaults 0 0
 	if got := findMissingMount("/srv/images", fstab, mounts+"22 20 0:31 / /srv/images rw - autofs systemd-1 rw\n"); got != "" {
 		t.Errorf("%s is mounted", got)
 	}
-	if got := findMissingMount("/srv", "UUID=1 / ext4\nUUID=2 /srv ext4\n", "a line that is cut\n"); got != "/srv" {
+	if got := findMissingMount("/srv", "UUID=1 / ext4\nUUID=2 /srv ext4\n", "20 1 8:1\n"); got != "/srv" {
 		t.Errorf("without a usable table of mounts, /srv waits for %q, want /srv", got)
 	}
 	if got := findMissingMount("/srv/images", "", mounts); got != "" {

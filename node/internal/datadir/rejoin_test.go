@@ -164,8 +164,8 @@ func TestPlanRejoin(t *testing.T) {
 
 		plan, planErr := f.PlanRejoin(discard)
 		repeated, err := f.Rejoin(plan)
-		if planErr != nil || err != nil || repeated != aside {
-			t.Errorf("%s: a repeat names %q (%v, %v), want %q again", name, repeated, planErr, err, aside)
+		if planErr != nil || err != nil || repeated != aside || metadata.Aside(f.Path(CatalogDir)) != aside {
+			t.Errorf("%s: a repeat names %q (%v, %v), want %q again, and no other", name, repeated, planErr, err, aside)
 		}
 	}
 }

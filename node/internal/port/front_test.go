@@ -86,6 +86,11 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		<-r.Context().Done()
 	}
 	refuse := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) }
+	refuseWithText := func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Etag", `"a"`)
+		w.WriteHeader(http.StatusForbidden)
+		_, _ = io.WriteString(w, "no content")
+	}
 	ignoreRange := func(w http.ResponseWriter, r *http.Request) {
 		r.Header.Del("Range")
 		serveFrontContent(w, r)
@@ -135,6 +140,8 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		"a body that ends in time":         {before: finishWhenInterrupted, after: refuse, want: "old"},
 		"content without a tag":            {before: stallAfter(4, ""), want: "broken"},
 		"content that has changed":         {before: stallAfter(4, `"b"`), want: "broken"},
+		"several ranges":                   {before: stallAfter(4, `"a"`), header: http.Header{"Range": {"bytes=0-1,4-5"}}, want: "broken"},
+		"all of it is refused":             {before: stallAfter(0, `"a"`), after: refuseWithText, want: "broken"},
 		"the rest is refused":              {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
 		"the new node sends it all":        {before: stallAfter(4, `"a"`), after: ignoreRange, want: "broken"},
 	} {
@@ -322,6 +329,7 @@ func TestWhatAClientGetsOfTheAttempts(t *testing.T) {
 		want     string
 	}{
 		"a stream":                          {attempts{flush}, "200 flush"},
+		"an empty response":                 {attempts{func(http.ResponseWriter, *http.Request) {}}, ""},
 		"a file":                            {attempts{copyBody}, "200 body"},
 		"a flushed failure":                 {attempts{failAndFlush, copyBody}, "200 body"},
 		"an interim response":               {attempts{hintFirst}, "102 200 0123456789"},
