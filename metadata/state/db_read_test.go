@@ -129,9 +129,9 @@ func TestQueryNeverAnswersFromAFailedRead(t *testing.T) {
 	signature := imageOf("a", "signature", nil)
 	signature.Subject = sha("child")
 	r.applyInTurn(
-		founderOfLevel(FeatureLevel), pushed("a", "x"), pushed("a", "y"), pushed("b", "lost"), placed(imageOf("a", "child", nil, "x")),
-		index, signature, imageOf("a", "tagged", []string{"v1"}, "y"), &wire.Lost{Digest: sha("lost"), Since: minute(100)},
-		&wire.Member{Id: "gone", Removed: true},
+		founderOfLevel(FeatureLevel), pushed("a", "x"), pushed("a", "y"), pushed("b", "lost"), lost("lost", 100),
+		&wire.Member{Id: "gone", Removed: true}, imageOf("a", "tagged", []string{"v1"}, "y"),
+		signature, placed(imageOf("a", "child", nil, "x")), index, pushed("b", "a minute later"),
 	)
 
 	var digests []digest.Digest
@@ -152,8 +152,8 @@ func TestQueryNeverAnswersFromAFailedRead(t *testing.T) {
 		"NamedBy":       func() (string, error) { return describe(r.NamedBy("a", digest.FromString("child"))) },
 		"WasRemoved":    func() (string, error) { return describe(r.WasRemoved("gone")) },
 
-		"a stale signature":    isStale("signature", time.Second),
-		"a retained signature": isStale("signature", 4*time.Minute+time.Second),
+		"a stale signature":                       isStale("signature", time.Second),
+		"a signature of the child of a new index": isStale("signature", time.Minute+time.Second),
 	}
 
 	flaky := openFlakyDB(t)

@@ -109,6 +109,13 @@ func listProtectionStories() []levelStory {
 			refusedStep{&wire.Undelete{Repo: strings.Repeat("r", 256), Blobs: digestsOf("y")}},
 			forgetting(&wire.DeletedName{Repo: "a", Tag: "never"}),
 		}},
+		{name: "the last tag can still be put back", steps: []any{
+			imageOf("a", "m", []string{"v", "w"}),
+			untagged("a", "v"),
+			forgetting(&wire.DeletedName{Repo: "a", Tag: "v"}),
+			dropped("a", "m"),
+			forgetting(&wire.DeletedName{Repo: "a", Digest: sha("absent")}),
+		}},
 		{name: "limits of undeletion", steps: []any{
 			refusedStep{&wire.Undelete{Repo: "a", Blobs: make([]string, 10_000)}},
 			refusedStep{&wire.Undelete{Repo: "a", Blobs: make([]string, 10_001)}},

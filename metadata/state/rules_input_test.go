@@ -1,6 +1,8 @@
 package state
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"testing"
@@ -92,5 +94,25 @@ func TestDeletionIsLimitedInWhatItDeletesAndWhatItKeeps(t *testing.T) {
 		if _, got := parseDeletion(op); got != row.want {
 			t.Errorf("deleting %d tags and keeping %d has the verdict %d, want %d", row.deleted, row.kept, got, row.want)
 		}
+	}
+}
+
+// One member computes the sum, and members of other versions compare it.
+func TestSumOfTagsIsTheReleasedOne(t *testing.T) {
+	want := sha256.Sum256([]byte("v\x00w\x00"))
+	if got := SumTags([]string{"v", "w"}); !bytes.Equal(got, want[:]) {
+		t.Errorf("the sum is %x, want %x", got, want)
+	}
+}
+
+func TestSettingPastTheLimitIsRefusedAsSuch(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(FeatureLevel))
+	trial := r.beginTx(r.db)
+	defer trial.batch.Close()
+	trial.settingsUsage.count = maxSettings
+
+	if got, err := trial.execute(command(0, changes(setTo("s", "v")))); got.verdict != settingsFull || err != nil {
+		t.Errorf("one setting too many has the verdict %d, %v; want %d", got.verdict, err, settingsFull)
 	}
 }

@@ -85,16 +85,23 @@ func TestLifecycleNeedsItsLevel(t *testing.T) {
 // The limit decides which records an entry writes, so it must be the same in every version.
 func TestPullReachesAHundredIndexes(t *testing.T) {
 	r := newReplica(t)
-	r.applyInTurn(founderOfLevel(LevelLifecycle), imageOf("a", "m", nil))
-	for _, name := range numberedTags(98) {
-		r.applyInTurn(parent("a", name, nil, "m"))
-	}
-	r.applyInTurn(parent("a", "99th", nil, "t0", "t1"), parent("a", "100th", nil, "99th"), parent("a", "101st", nil, "100th"))
+	for name, last := range map[string][]any{
+		"one is reached twice": {parent("a", "99th", nil, "t0", "t1"), parent("a", "100th", nil, "99th")},
+		"two list the same":    {parent("a", "99th", nil, "t0"), parent("a", "100th", nil, "t0")},
+	} {
+		r.wipe()
+		r.applyInTurn(founderOfLevel(LevelLifecycle), imageOf("a", "m", nil))
+		for _, index := range numberedTags(98) {
+			r.applyInTurn(parent("a", index, nil, "m"))
+		}
+		r.applyInTurn(last...)
+		r.applyInTurn(parent("a", "101st", nil, "100th"))
 
-	r.applyInTurn(&wire.Pulls{Pulls: []*wire.Pull{{Repo: "a", Digest: sha("m"), At: minute(1)}}})
-	for name, want := range map[string]int64{"t97": minute(1), "100th": minute(1), "101st": 0} {
-		if use, err := getUse(r.db, "a", rawDigestOf(name)); use.pulled != want || err != nil {
-			t.Errorf("the index %s was pulled at %d, %v; want %d", name, use.pulled, err, want)
+		r.applyInTurn(&wire.Pulls{Pulls: []*wire.Pull{{Repo: "a", Digest: sha("m"), At: minute(1)}}})
+		for index, want := range map[string]int64{"99th": minute(1), "100th": minute(1), "101st": 0} {
+			if use, err := getUse(r.db, "a", rawDigestOf(index)); use.pulled != want || err != nil {
+				t.Errorf("%s: the %s index was pulled at %d, %v; want %d", name, index, use.pulled, err, want)
+			}
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
 
@@ -67,5 +68,22 @@ func TestForgottenTagsAreBoundedAndWaitForTheirLevel(t *testing.T) {
 		if len(tags) != want || (want > 0 && tags[0].Name == "oldest") {
 			t.Errorf("level %d keeps %d tags", level, len(tags))
 		}
+	}
+}
+
+func TestForgottenTagNamesNoAccount(t *testing.T) {
+	r := newReplica(t)
+	push := command(1, imageOf("a", "m", []string{"kept", "v"}))
+	push.Actor = "ann"
+	r.must(command(0, founderOfLevel(FeatureLevel)), push)
+	r.applyInTurn(untagged("a", "v"), forgetting(&wire.DeletedName{Repo: "a", Tag: "v"}))
+
+	var record []byte
+	exists, err := get(r.db, forgottenTagKey("a", "v"), func(v []byte) error {
+		record = bytes.Clone(v)
+		return nil
+	})
+	if !exists || err != nil || bytes.Contains(record, []byte("ann")) {
+		t.Errorf("the record is %q, %v; want one without the account", record, err)
 	}
 }
