@@ -2,6 +2,7 @@ package offer
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -53,17 +54,22 @@ func TestAListReturnsForEachRepositoryAlone(t *testing.T) {
 func TestAListReturnsAsAWholeWithItsMovingTags(t *testing.T) {
 	const moving = "a:s@1 b:1 [a:s,b:1] 9h a:s@2 b:2 [a:s,b:2] 9h "
 	checkOffers(t, admin.SitePin{List: "pods", Together: true}, map[string]offerCase{
-		"one block":              {threeLists + "!a3", "+a:2 +b:2 a:3/replaced b:3", "a2 a3 b2 b3 ~a1 ~b1"},
-		"a version is not whole": {threeLists + "-b@2 !a3", "+a:1 +b:1 a:3/replaced b:3", "a1 a3 b1 b3"},
-		"a misspelt line":        {"a:1 [a:1,b:x] a:2 [a:2,b:x] !a2", "+a:1 a:2/replaced", "a1 a2"},
-		"a replaced repository":  {"a:1 [a:1] b:1 [b:1] !b1", "+a:1 b:1/replaced", "a1 b1"},
-		"the tag is recalled":    {moving + "!a2 a:s@1<a2", "+b:1 a:s b:2", "a1 b1 b2"},
-		"over two versions":      {moving + "b:3 [a:s,b:3] !a2 a:s@1<a2", "+b:1 a:s b:3", "a1 b1 b3 ~b2"},
-		"its block was lifted":   {moving + "a:s@1<a2 c:1 !c1", "a:s b:2", "a1 b2 ~b1"},
-		"a list after a recall":  {moving + "!a2 a:s@1<a2 b:3 [a:s,b:3]", "a:s b:3", "a1 b3 ~b2"},
-		"the tag moved alone":    {moving + "a:s@3 !a3 a:s@2<a3", "a:s b:2", "a2 b2 ~a1 ~b1"},
-		"the tag moves often":    {moving + "a:s@3 a:s@4", "a:s b:2", "a4 b2 ~a1 ~a3 ~b1"},
-		"its old image is bad":   {moving + "!a1", "a:s b:2", "a2 b2 ~b1"},
+		"one block":               {threeLists + "!a3", "+a:2 +b:2 a:3/replaced b:3", "a2 a3 b2 b3 ~a1 ~b1"},
+		"a version is not whole":  {threeLists + "-b@2 !a3", "+a:1 +b:1 a:3/replaced b:3", "a1 a3 b1 b3"},
+		"a misspelt line":         {"a:1 [a:1,b:x] a:2 [a:2,b:x] !a2", "+a:1 a:2/replaced", "a1 a2"},
+		"a replaced repository":   {"a:1 [a:1] b:1 [b:1] !b1", "+a:1 b:1/replaced", "a1 b1"},
+		"the tag is recalled":     {moving + "!a2 a:s@1<a2", "+b:1 a:s b:2", "a1 b1 b2"},
+		"over two versions":       {moving + "b:3 [a:s,b:3] !a2 a:s@1<a2", "+b:1 a:s b:3", "a1 b1 b3 ~b2"},
+		"its block was lifted":    {moving + "a:s@1<a2 c:1 !c1", "a:s b:2", "a1 b2 ~b1"},
+		"a list after a recall":   {moving + "!a2 a:s@1<a2 b:3 [a:s,b:3]", "a:s b:3", "a1 b3 ~b2"},
+		"the tag moved alone":     {moving + "a:s@3 !a3 a:s@2<a3", "a:s b:2", "a2 b2 ~a1 ~b1"},
+		"the tag moves often":     {moving + "a:s@3 a:s@4", "a:s b:2", "a4 b2 ~a1 ~a3 ~b1"},
+		"its old image is bad":    {moving + "!a1", "a:s b:2", "a2 b2 ~b1"},
+		"a repository has left":   {"a:1 b:1 [a:1,b:1] [a:1]", "a:1", "a1 ~b1"},
+		"the tag is pushed late":  {"b:1 [a:s,b:1] 9h a:s@1 a:s@2 b:2 [a:s,b:2]", "a:s b:2", "a2 b2 ~a1 ~b1"},
+		"a new line is recalled":  {"a:s@1 b:1 [b:1] 9h a:s@2 b:2 [a:s,b:2] !a2 a:s@1<a2", "a:s b:2", "a1 b2 ~b1"},
+		"a new line moves often":  {"a:s@1 b:1 [b:1] 9h a:s@2 b:2 [a:s,b:2] a:s@3", "a:s b:2", "a3 b2 ~a2 ~b1"},
+		"an old line is recalled": {"a:s@1 [a:s] 9h a:s@2 n:1 [n:1] !n1 a:s@1<n1", "+a:s n:1/retired", "a1 n1"},
 	})
 }
 
@@ -84,15 +90,19 @@ func TestNewestCountsOnlyGoodTags(t *testing.T) {
 func TestNewestReturnsToAWholeRelease(t *testing.T) {
 	const three = "a:1 b:5 9h a:2 b:6 9h a:3 b:7 "
 	checkOffers(t, admin.SitePin{Newest: 1, Together: true}, map[string]offerCase{
-		"a block":                 {three + "!a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
-		"the bad tag is deleted":  {three + "!a3 -a@3", "+b:5 +b:6 a:2 b:7", "a2 b5 b6 b7 ~a1"},
-		"a good tag is deleted":   {three + "-a@3", "a:2 b:7", "a2 b7 ~a1 ~b5 ~b6"},
-		"a release is not whole":  {three + "-a@2 !a3", "+a:1 +b:5 a:3/replaced b:7", "a1 a3 b5 b7 ~b6"},
-		"a second tag is deleted": {"a:1 b:5 9h a:2 a:x@2 b:6 9h a:3 b:7 -a:x !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
-		"the same version":        {"a:1 b:1 9h b:2 9h a:2 !a2", "+a:1 +b:1 a:2/replaced b:2", "a1 a2 b1 b2"},
-		"a removed repository":    {"c:1 " + three + "-c@1 !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
-		"a block without a tag":   {"b:4 a:1 b:5 b:6 a@2 !a2", "+b:4 +b:5 a:1 b:6", "a1 b4 b5 b6"},
-		"a release after that":    {"a@2 !a2 b:4 a:1 b:5 b:6", "a:1 b:6", "a1 b6 ~b4 ~b5"},
+		"a block":                   {three + "!a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"the bad tag is deleted":    {three + "!a3 -a@3", "+b:5 +b:6 a:2 b:7", "a2 b5 b6 b7 ~a1"},
+		"a good tag is deleted":     {three + "-a@3", "a:2 b:7", "a2 b7 ~a1 ~b5 ~b6"},
+		"a release is not whole":    {three + "-a@2 !a3", "+a:1 +b:5 a:3/replaced b:7", "a1 a3 b5 b7 ~b6"},
+		"a second tag is deleted":   {"a:1 b:5 9h a:2 a:x@2 b:6 9h a:3 b:7 -a:x !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"the same version":          {"a:1 b:1 9h b:2 9h a:2 !a2", "+a:1 +b:1 a:2/replaced b:2", "a1 a2 b1 b2"},
+		"a removed repository":      {"c:1 " + three + "-c@1 !a3", "+a:2 +b:6 a:3/replaced b:7", "a2 a3 b6 b7 ~a1 ~b5"},
+		"a block without a tag":     {"b:4 a:1 b:5 b:6 a@2 !a2", "+b:4 +b:5 a:1 b:6", "a1 b4 b5 b6"},
+		"a release after that":      {"a@2 !a2 b:4 a:1 b:5 b:6", "a:1 b:6", "a1 b6 ~b4 ~b5"},
+		"its neighbour is bad":      {"b:4 9h b:5 9h a:1 9h b:6 b:7 a@2 !a2 !b5", "+b:4 +b:6 a:1 b:7", "a1 b4 b6 b7"},
+		"it follows a deleted tag":  {"b:4 a:1 b:5 b:6 a:3 b:7 -a@3 a@2 !a2", "+b:4 +b:5 a:1 b:7", "a1 b4 b5 b7 ~b6"},
+		"it follows a blocked tag":  {"b:4 a:1 b:5 b:6 a:3 b:7 !a3 a@2 !a2", "+a:1 +b:4 +b:5 +b:6 a:3/replaced b:7", "a1 a3 b4 b5 b6 b7"},
+		"a bad only tag is deleted": {"c@0 a:1 9h a:2 c:1 !c1 -c@1", "+a:1 a:2", "a1 a2"},
 	})
 }
 
@@ -131,6 +141,37 @@ func TestABlockTakesTheMovingTagsOfItsVersionBack(t *testing.T) {
 				}
 				if got := c.abbreviate(words...); got != row.want {
 					c.Errorf("%+v: got %q", row, got)
+				}
+				return err
+			}))
+		}
+	})
+}
+
+func TestMovingTagsFollowOnlyAListThatTheBlockTakesBack(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		const lists = "b:s@1 [a@0,b:s] 9h [a@1,b:s] 9h [a@2,b:s] "
+		for name, row := range map[string]struct {
+			platforms, script, cause string
+			follows                  bool
+		}{
+			"a good version":                 {script: lists, cause: "a2", follows: true},
+			"only one without the platform":  {platforms: "linux/arm64", script: lists + "!a0", cause: "a2", follows: true},
+			"no good version":                {script: lists + "!a0 !a1", cause: "a2"},
+			"a version that is already gone": {script: lists + "!a2 -a@1", cause: "a1"},
+		} {
+			c.begin(admin.SitePin{List: "pods", Together: true, Platforms: strings.Fields(row.platforms)})
+			c.pushIndex("a@0", "ax0", "arm64")
+			c.pushIndex("a@1", "ax1", "amd64")
+			c.pushIndex("a@2", "ax2", "arm64")
+			c.play(row.script)
+			pins, err := LoadForRecalls(api.Settings(c.catalog), c.blocks)
+			c.must(err)
+
+			c.must(c.catalog.ViewTags(func(view *metadata.TagView) error {
+				to, err := pins[0].FindListReturn(view, c.images[row.cause])
+				if follows := len(to.Tags) > 0; follows != row.follows {
+					c.Errorf("%s: the block of %s takes %v back; want the moving tag to follow: %t", name, row.cause, to.Tags, row.follows)
 				}
 				return err
 			}))

@@ -1,8 +1,14 @@
 package offer
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
 	"fmt"
+	"io"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -18,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -214,4 +221,51 @@ func (c *centre) loadProtection() deletion.Protection {
 	protection, err := Protect(deletion.Protection{Blocks: c.blocks}, api.Settings(c.catalog))
 	c.must(err)
 	return protection
+}
+
+// getRawDigest returns the image of a word as it stands in a key. The layout of the keys is in package state.
+func (c *centre) getRawDigest(word string) string {
+	hash, err := hex.DecodeString(c.images[nameImage(word)].Encoded())
+	c.must(err)
+	return "\x01" + string(hash)
+}
+
+func (c *centre) getTagKey(word string) string {
+	return "\x10" + c.getRepo(word) + "\x00g" + c.getRawDigest(word) + c.parseName(word).Tag
+}
+
+func (c *centre) getManifestKey(word string) string {
+	return "\x10" + c.getRepo(word) + "\x00m" + c.getRawDigest(word)
+}
+
+func (c *centre) getMovesKey(word string) string {
+	return "\x0c\x00s" + c.getRepo(word) + "\x00" + c.parseName(word).Tag
+}
+
+func (c *centre) getDeletedTagKey(word string) string {
+	return "\x0d" + c.getRepo(word) + "\x00t" + c.parseName(word).Tag
+}
+
+// copyWithDamage returns a copy of the metadata in which the record with this key cannot be decoded.
+func (c *centre) copyWithDamage(key string) *state.State {
+	backup, err := c.catalog.Backup(c.Context())
+	c.must(err)
+	stream, err := io.ReadAll(backup)
+	c.must(cmp.Or(err, backup.Close()))
+
+	_, rest, isFound := bytes.Cut(stream, append(binary.AppendUvarint(nil, uint64(len(key))), key...))
+	if !isFound {
+		c.Fatalf("the metadata has no record %q", key)
+	}
+	size, start := binary.Uvarint(rest)
+	copy(rest[start:], bytes.Repeat([]byte{0xff}, int(size)))
+	end := len(stream) - sha256.Size
+	sum := sha256.Sum256(stream[:end])
+	copy(stream[end:], sum[:])
+
+	damaged, err := state.Open(state.Config{Dir: c.TempDir(), Log: slog.New(slog.DiscardHandler), Fatal: func(err error) { c.Error(err) }})
+	c.must(err)
+	c.Cleanup(func() { c.must(damaged.Close()) })
+	c.must(damaged.Restore(bytes.NewReader(stream)))
+	return damaged
 }

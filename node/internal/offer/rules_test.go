@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -201,13 +203,16 @@ func TestEarlierTagsAreThoseThatOnlyARecallNeeds(t *testing.T) {
 			pin                       admin.SitePin
 			script, selected, earlier string
 		}{
-			"newest":           {admin.SitePin{Newest: 1}, "a:1 a:2 a:3", "3", "2"},
-			"newest, a block":  {admin.SitePin{Newest: 1}, "a:1 a:2 a:3 !a3", "2 3", "1"},
-			"a pattern":        {admin.SitePin{Newest: 1, Tag: "v*"}, "a:v1 a:2 a:v3", "", "v1"},
-			"a moving tag":     {admin.SitePin{Tag: "2"}, "a:1 a:2", "2", ""},
-			"a group's list":   {admin.SitePin{List: "pods", Together: true}, "a:1 a:3 b:5 [a:1,a:3,b:5] a:2 b:6 [a:2,a:3,b:6]", "2 3", "1"},
-			"a tag and digest": {admin.SitePin{List: "pods"}, "a:s@1 [a:s@1] a:2 [a:2]", "2", "a1 s"},
-			"only a digest":    {admin.SitePin{List: "pods"}, "a@1 [a@1] a:2 [a:2]", "2", "a1"},
+			"newest":                {admin.SitePin{Newest: 1}, "a:1 a:2 a:3", "3", "2"},
+			"newest, a block":       {admin.SitePin{Newest: 1}, "a:1 a:2 a:3 !a3", "2 3", "1"},
+			"a pattern":             {admin.SitePin{Newest: 1, Tag: "v*"}, "a:v1 a:2 a:v3", "", "v1"},
+			"a moving tag":          {admin.SitePin{Tag: "2"}, "a:1 a:2", "2", ""},
+			"a later tag":           {admin.SitePin{Tag: "2"}, "a:1", "2", ""},
+			"a newer other tag":     {admin.SitePin{Newest: 1, Tag: "v*"}, "a:v1 a:v3 a:2", "", "v1"},
+			"a group's list":        {admin.SitePin{List: "pods", Together: true}, "a:1 a:3 b:5 [a:1,a:3,b:5] a:2 b:6 [a:2,a:3,b:6]", "2 3", "1"},
+			"a tag and digest":      {admin.SitePin{List: "pods"}, "a:s@1 [a:s@1] a:2 [a:2]", "2", "a1 s"},
+			"a repository has left": {admin.SitePin{List: "pods", Together: true}, "a:1 b:5 [a:1,b:5] [b:5]", "", "1"},
+			"only a digest":         {admin.SitePin{List: "pods"}, "a@1 [a@1] a:2 [a:2]", "2", "a1"},
 		} {
 			c.begin(row.pin)
 			c.play(row.script)
@@ -322,6 +327,7 @@ func TestOnlyWhatAPinSelectsBelongsToItsReleases(t *testing.T) {
 		for name, row := range map[string]struct{ script, want string }{
 			"another tag":               {three, returned},
 			"another tag is deleted":    {three + "-b@x", returned},
+			"an older one is deleted":   {"a:1v b:5v 9h b:6v b:x 9h a:2v 9h a:3v b:7v !a3v -b@x", returned},
 			"a repository has left":     {"c:1v c@2 " + three + "-c@1v", returned},
 			"a block outside the pin":   {"a:0v w:0v 9h a:1v w:1v 9h a:2v w:2v !w2v !a0v", "a:2v"},
 			"an orphan without any tag": {"b:x b@2 !b2 a:1v", "a:1v"},
@@ -433,6 +439,20 @@ func TestANarrowedPinHasAnotherBasis(t *testing.T) {
 	})
 }
 
+// storePinWithFiller stores the pin in a transaction with size bytes of other settings, and returns the warnings.
+func (c *centre) storePinWithFiller(size int) []string {
+	result, err := settings.Update(c.Context(), api.Settings(c.catalog), "", func(p *settings.Plan) error {
+		err := cmp.Or(StageVersions(p, c.pin, metadata.LevelRecall, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+		filler := settings.Table[string]{Prefix: "filler/", Max: 16}
+		for i := range filler.Max {
+			err = cmp.Or(err, filler.Put(p, fmt.Sprint(i), strings.Repeat("x", size/filler.Max)))
+		}
+		return err
+	})
+	c.must(err)
+	return result.Warnings
+}
+
 func TestAListKeepsItsTimeUntilItIsReplacedOrLacksRoom(t *testing.T) {
 	runAtCentre(t, func(c *centre) {
 		c.begin(admin.SitePin{List: "pods", Together: true})
@@ -446,19 +466,211 @@ func TestAListKeepsItsTimeUntilItIsReplacedOrLacksRoom(t *testing.T) {
 
 		// The rest of the transaction leaves no room, and the stored versions would belong to another list.
 		c.pin.Names = admin.NameList(c.parseName("a:3").String() + "\n")
-		result, err := settings.Update(c.Context(), api.Settings(c.catalog), "", func(p *settings.Plan) error {
-			err := cmp.Or(StageVersions(p, c.pin, metadata.LevelRecall, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
-			filler := settings.Table[string]{Prefix: "filler/", Max: 16}
-			for i := range filler.Max {
-				err = cmp.Or(err, filler.Put(p, fmt.Sprint(i), strings.Repeat("x", maxChangeBytes/filler.Max)))
-			}
-			return err
-		})
-		c.must(err)
+		warnings := c.storePinWithFiller(maxChangeBytes)
 
 		rows, err := versionTable().Rows(api.Settings(c.catalog))
-		if len(rows) > 0 || len(result.Warnings) != 1 || err != nil {
-			c.Errorf("without room the versions are %+v, %v, with the warnings %q; want none and one warning", rows, err, result.Warnings)
+		if len(rows) > 0 || len(warnings) != 1 || err != nil {
+			c.Errorf("without room the versions are %+v, %v, with the warnings %q; want none and one warning", rows, err, warnings)
 		}
+	})
+}
+
+func TestASignatureIsNoVersionOfItsRepository(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		signature := "b:" + oci.ReferrersTag(digest.FromString("elsewhere")) + ".sig"
+		c.begin(admin.SitePin{Newest: 1, Together: true})
+
+		c.play("a:1 b:5 9h " + signature + "@9 9h a:2 b:6 !a2")
+
+		if got, want := c.readOffer(), "+a:1 +b:5 a:2/replaced b:6 "+signature; got != want {
+			c.Errorf("the offer is %q, want %q", got, want)
+		}
+	})
+}
+
+func TestABlockOfAnotherPlatformTakesNoGroupBack(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{Newest: 1, Together: true, Platforms: []string{"linux/arm64"}})
+		c.play("a:1")
+		c.pushIndex("a:2", "ax2", "amd64")
+
+		c.play("!ax2")
+
+		if got, want := c.readOffer(), "a:2"; got != want {
+			c.Errorf("the offer is %q, want %q", got, want)
+		}
+	})
+}
+
+func TestASparseVersionReturnsToAPinWithoutPlatforms(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods"})
+		c.pushIndex("a:1", "ax1", "arm64")
+
+		c.play("a:0 [a:0] [a:1] a:2 [a:2] -a@x1 !a2")
+
+		if got, want := c.readOffer(), "+a:1 a:2/replaced"; got != want {
+			c.Errorf("the offer is %q, want %q", got, want)
+		}
+	})
+}
+
+func TestAListDoesNotReturnToVersionsThatAreNotItsOwn(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		expectNoFallback := func(list string) {
+			got, err := c.evaluate(c.Context(), Compile)
+			c.must(err)
+			if fallback := got.Repos[0].Fallback; len(fallback) > 0 {
+				c.Errorf("%s returns to %v, want no fallback", list, fallback)
+			}
+		}
+		c.begin(admin.SitePin{List: "pods"})
+		c.play("a:1 [a:1] a:2 [a:2] a:3 !a2")
+		c.pin.Names += admin.NameList(c.parseName("a:3").String() + "\n")
+
+		c.updateSettings(func(p *settings.Plan) error { return NewPinTable(nil).Put(p, RowID(c.pin), c.pin) })
+		expectNoFallback("a list that an older member has replaced")
+
+		c.pin.List = "new"
+		expectNoFallback("a list that is not stored")
+	})
+}
+
+func TestALongListKeepsItsEarlierVersionOrWarns(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		// The earlier version takes more than the least share of a list, and the current one alone much less.
+		var long []string
+		for i := range 200 {
+			long = append(long, fmt.Sprint("a:", i))
+		}
+		for room, wantCount := range map[int]int{maxChangeBytes: 1, 4 << 10: 0} {
+			c.begin(admin.SitePin{List: "pods"})
+			c.applyList(long)
+			c.pin.Names = admin.NameList(c.parseName("a:new").String() + "\n")
+
+			warnings := c.storePinWithFiller(maxChangeBytes - room)
+
+			versions, _, err := readVersions(api.Settings(c.catalog), c.pin)
+			if versions.Count != wantCount || len(warnings) != 1-wantCount || err != nil {
+				c.Errorf("with %d bytes of room, %d earlier versions stay, %v, and the warnings are %q; want %d, or else a warning",
+					room, versions.Count, err, warnings, wantCount)
+			}
+		}
+	})
+}
+
+// unreadableSettings fails to list the settings under one prefix.
+type unreadableSettings struct {
+	settings.Store
+	prefix string
+}
+
+func (s unreadableSettings) List(prefix string) ([]settings.Record, error) {
+	if prefix == s.prefix {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return s.Store.List(prefix)
+}
+
+func TestUnreadableVersionsAreNeitherUnprotectedNorReplaced(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods"})
+		c.play("[a:1] [a:2]")
+		c.pin.Names = admin.NameList(c.parseName("a:3").String() + "\n")
+		for _, prefix := range []string{NewPinTable(nil).Prefix, versionTable().Prefix} {
+			store := unreadableSettings{Store: api.Settings(c.catalog), prefix: prefix + RowID(c.pin)}
+
+			_, protectErr := Protect(deletion.Protection{}, store)
+			_, stageErr := settings.Update(c.Context(), store, "", func(p *settings.Plan) error {
+				return StageVersions(p, c.pin, metadata.LevelRecall, c.now())
+			})
+
+			if !errors.Is(protectErr, io.ErrUnexpectedEOF) || !errors.Is(stageErr, io.ErrUnexpectedEOF) {
+				c.Errorf("without %s, protecting gives %v, and staging %v; want the read's error from both", prefix, protectErr, stageErr)
+			}
+		}
+	})
+}
+
+// Sites delete what a list lacks, and retention what no pin selects, so a failed read must not pass for a shorter answer.
+func TestADamagedRecordFailsEachAnswerThatNeedsIt(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		list := admin.SitePin{List: "pods"}
+		group := admin.SitePin{List: "pods", Together: true}
+		newest := admin.SitePin{Newest: 1, Together: true}
+		const three = "a:0 [a:0] a:1 [a:1] a:2 [a:2] !a2"
+		for name, row := range map[string]struct {
+			pin             admin.SitePin
+			script, damaged string
+			key             func(word string) string
+			cause, failing  string
+		}{
+			"a current tag":              {pin: list, script: "a:1 [a:1]", damaged: "a:1", key: c.getTagKey, failing: "offer"},
+			"a tag with a digest":        {pin: list, script: "a:0 [a:0] a:s@1 [a:s@1]", damaged: "a:s@1", key: c.getTagKey, failing: "offer retention"},
+			"a tag beside an absent one": {pin: list, script: "a:1 [a:1] [a:2]", damaged: "a:1", key: c.getTagKey, failing: "offer retention"},
+			"the version that returns":   {pin: group, script: three, damaged: "a:1", key: c.getTagKey, cause: "a2", failing: "offer retention recall"},
+			"a version before it":        {pin: group, script: three, damaged: "a:0", key: c.getTagKey, cause: "x1", failing: "recall"},
+			"the cause of the recall":    {pin: group, script: three + " y@1", damaged: "y@1", key: c.getManifestKey, cause: "y1", failing: "recall"},
+			"the moves of a tag": {
+				pin: group, script: "a:s@1 [a:s] a:s@2 a:1 [a:s,a:1]", damaged: "a:s", key: c.getMovesKey, cause: "x1", failing: "offer retention recall",
+			},
+			"a deleted version": {pin: newest, script: "a:1 a:2 a:3 -a:2 !a3", damaged: "a:2", key: c.getDeletedTagKey, failing: "offer retention"},
+		} {
+			c.begin(row.pin)
+			c.play("x:1 !x1 " + row.script)
+
+			c.must(c.copyWithDamage(row.key(row.damaged)).ViewTags(func(view *metadata.TagView) error {
+				if got := c.listFailingAnswers(view, c.images[row.cause]); got != row.failing {
+					c.Errorf("%s is damaged: the answers %q fail, want %q", name, got, row.failing)
+				}
+				return nil
+			}))
+		}
+	})
+}
+
+// listFailingAnswers names those that fail of the pin's offer, the tags of a that retention must leave, and the recall of cause.
+func (c *centre) listFailingAnswers(view *metadata.TagView, cause digest.Digest) string {
+	var failing []string
+	pins, pinErr := Load(ViewSettings{view}, nil)
+	blocked, blockErr := c.blocks.FindImages(view)
+	forRecalls, recallErr := LoadForRecalls(ViewSettings{view}, c.blocks)
+	protection, err := Protect(deletion.Protection{Blocks: c.blocks}, ViewSettings{view})
+	c.must(cmp.Or(pinErr, blockErr, recallErr, err))
+
+	if _, err := Evaluate(c.Context(), view, blocked, "", pins); err != nil {
+		failing = append(failing, "offer")
+	}
+
+	// The second call must not find the first one's result in a cache.
+	_, firstErr := protection.Pins[0].SelectTags(view, c.getRepo("a"))
+	if _, err := protection.Pins[0].SelectTags(view, c.getRepo("a")); firstErr != nil && err != nil {
+		failing = append(failing, "retention")
+	}
+
+	if find := forRecalls[0].FindListReturn; find != nil {
+		if _, err := find(view, cause); err != nil {
+			failing = append(failing, "recall")
+		}
+	}
+	return strings.Join(failing, " ")
+}
+
+func TestAVersionWhosePlatformCannotBeReadIsTheLastResort(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Platforms: []string{"linux/arm64"}})
+		for _, version := range []string{"0", "1", "2"} {
+			c.pushIndex("a:"+version, "ax"+version, "arm64")
+			c.play("[a:" + version + "]")
+		}
+		c.play("!a2")
+
+		c.must(c.copyWithDamage(c.getManifestKey("a@x1")).ViewTags(func(view *metadata.TagView) error {
+			selects, err := c.loadProtection().Pins[0].SelectTags(view, c.getRepo("a"))
+			if !selects("0") || selects("1") {
+				c.Errorf("the pin selects a:0: %t, and the damaged a:1: %t; want only a:0", selects("0"), selects("1"))
+			}
+			return err
+		}))
 	})
 }

@@ -2,7 +2,9 @@ package recall
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"reflect"
 	"slices"
@@ -79,6 +81,28 @@ func TestAGroupHasTheMovedTagsThatItsPinSelects(t *testing.T) {
 	}
 	if pair := loadGroupsOf(t, parseMoves("a1+b1"), "ab"); !pair.IsGrouped(parseTag("a")) {
 		t.Error("a tag with one companion is not grouped, want it to be")
+	}
+}
+
+// damagedView cannot read the repository b.
+type damagedView struct{ View }
+
+func (v damagedView) MovedTags(repo string) (map[string][]metadata.TagMove, error) {
+	if repo == "b" {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return v.View.MovedTags(repo)
+}
+
+func TestADamagedRepositoryHoldsUpOnlyThePlansOfGroups(t *testing.T) {
+	t.Parallel()
+	moves := parseMoves("a1 a2")["a"]
+	tags := tagsView{{"a", "x"}: moves, {"b", "x"}: moves}
+	view := WithNewTag{View: damagedView{tags}, Tag: Tag{"b", "new"}, Moves: moves}
+	for grouped, want := range map[string]error{"ab": io.ErrUnexpectedEOF, "b": nil} {
+		if _, err := Load(view, []SitePin{newPin("", grouped, "x")}, "a"); !errors.Is(err, want) {
+			t.Errorf("loading a with a group of %q gives %v, want %v", grouped, err, want)
+		}
 	}
 }
 
@@ -205,10 +229,25 @@ func TestLimitsOfTheGuessBetweenPushes(t *testing.T) {
 		"the first state as interim": {"a1~+b1~ b2 a2", "ab", "a2 b1", "a2>a1 skipped:1 interim guess"},
 		"the later of equal ones":    {"a1+b1+c1+d1 b2 c2 d2 a2", "abcd", "a2 b1", "a2>a1 skipped:1 interim guess"},
 	} {
-		plan, err := loadGroupsOf(t, parseMoves(row.script), row.groups).PlanRollback(parseTag("a"), refuseImages(row.blocked))
-		if got := describePlan(plan); got != row.want || err != nil {
-			t.Errorf("%s: the plan is %q, %v; want %q", name, got, err, row.want)
+		for range 20 { // the order of a map must not matter
+			plan, err := loadGroupsOf(t, parseMoves(row.script), row.groups).PlanRollback(parseTag("a"), refuseImages(row.blocked))
+			if got := describePlan(plan); got != row.want || err != nil {
+				t.Fatalf("%s: the plan is %q, %v; want %q", name, got, err, row.want)
+			}
 		}
+	}
+}
+
+func TestNoStateBeforeAPushThatCreatesOneOfItsTagsIsARelease(t *testing.T) {
+	t.Parallel()
+	moves := parseMoves("a1+b1+d1 b2 a2 c1 d2")
+	moves["d"][1].Step = moves["c"][0].Step
+	view := tagsView{parseTag("a"): moves["a"], parseTag("b"): moves["b"], {"c", "new"}: moves["c"], {"c", "old"}: moves["d"]}
+
+	plan, err := loadGroupsOf(t, view, "abc").PlanRollback(parseTag("a"), refuseImages("a2 b1"))
+
+	if got, want := describePlan(plan), "alone:a1 skipped:1"; got != want || err != nil {
+		t.Errorf("the plan is %q, %v; want %q", got, err, want)
 	}
 }
 
@@ -219,6 +258,9 @@ func TestOnlyARecallBetweenTwoImagesOfANewTagEndsTheFirst(t *testing.T) {
 		"a recall after both":          {"a1+ a2+n1 a3!+n2 a2<n1 a4+", "n2 n1", "a4>a1"},
 		"its creation is not recorded": {"a1+ a2!+n1~ a1<n1 a3+ a4+n2", "n2 n1", "a4>a3"},
 		"no release to return to":      {"a1+ a2 n1", "n1 a1", "skipped:1"},
+		"a recall before both":         {"a1+ a2!+ a1<n1 a3+n1 a4+n2", "n2 n1", "a4>a1"},
+		"a recall that moved the tag":  {"a0+ a1+n0 a2!+n1! a1<n1+n0<n1", "n0 n1", "a1>a0"},
+		"the first is not recorded":    {"a1+ a2+n? a3+ a4+n2", "n2", "a4>a1"},
 	} {
 		p := loadGroupsOf(t, parseMoves(row.script), "an")
 		plan, err := p.PlanAroundNewTag(parseTag("n"), digest.Digest(row.blocked[:2]), refuseImages(row.blocked))
@@ -243,6 +285,9 @@ func TestTheLastStayOfAnImageTellsItsVersion(t *testing.T) {
 		if got := applied.FindVersionBeside(moves); got != 1 {
 			t.Errorf("%s: the image belongs to version %d, want 1", name, got)
 		}
+	}
+	if got := applied.FindVersionBeside([]metadata.TagMove{{Digest: "good", Time: at(3000)}}); got != 0 {
+		t.Errorf("an image without an earlier stay belongs to version %d, want 0", got)
 	}
 }
 
@@ -370,5 +415,21 @@ func TestAPlanNamesTheReleasesThatItsTargetHasLeft(t *testing.T) {
 		if got := listIndexes(s.ListPassed(target)); !slices.Equal(got, want) {
 			t.Errorf("after %s, a return to a1 passes %v, want %v", script, got, want)
 		}
+	}
+}
+
+func TestAPlanDoesNotPassTheImagesOfItsTarget(t *testing.T) {
+	t.Parallel()
+	s := loadGroupsOf(t, parseMoves("a1 a2 a1 a2! a3! a4"), "").ListReleases()
+
+	if got, want := listIndexes(s.ListPassed(s.Releases[1])), []int{4}; !slices.Equal(got, want) {
+		t.Errorf("a return to the first a2 passes %v, want %v", got, want)
+	}
+}
+
+func TestAHistoryWithoutSlotsHasNoReleases(t *testing.T) {
+	t.Parallel()
+	if got := NewHistory(nil).ListReleases().Releases; len(got) > 0 {
+		t.Errorf("the releases are %+v, want none", got)
 	}
 }

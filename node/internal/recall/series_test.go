@@ -52,6 +52,9 @@ func TestARollbackNeverUndoesAnEarlierOne(t *testing.T) {
 		"a0+ a1+ a2!+b1 a1+":      "0 1 2! 1=1 [0] []",
 		"a1+ a2+b1 b2+ a1+b1":     "0 1 2 3 [2 1 0] []",
 		"a1 b1 9h a2 b2 a3+b3":    "0? 1 2 [1 0] []",
+		"a0+ a1+ a2!+b1 a1+ a3+":  "0 1 2! 1=1 2 [3 0] [2]",
+		"a1+b1 a2!+ b2+ a1+ a2+":  "0 1 2 3 2=2 [3 1 0] []",
+		"b1+ a1+b2 a?+b1 a2+":     "0 1 2 3 [2 1 0] []",
 	} {
 		s := loadGroupsOf(t, parseMoves(script), "ab").ListReleases()
 		previous := s.ListPrevious(s.GetCurrent())
@@ -97,6 +100,7 @@ func TestOnlyALineThatAReturnReplacesIsTakenBack(t *testing.T) {
 		"a bx ax":   "b",
 		"a b c ac":  "",
 		"a b a c a": "bc",
+		"ax bx x a": "",
 	} {
 		var lines []ListLine
 		words := strings.Fields(versions)
@@ -110,7 +114,15 @@ func TestOnlyALineThatAReturnReplacesIsTakenBack(t *testing.T) {
 				}
 			}
 		}
+		oldestFirst := slices.Clone(lines)
+		slices.Reverse(oldestFirst)
 		MarkTakenBack(lines)
+		MarkTakenBack(oldestFirst)
+
+		slices.Reverse(oldestFirst)
+		if !slices.Equal(oldestFirst, lines) {
+			t.Errorf("%s: in the other order, the lines are marked as %+v, want %+v", versions, oldestFirst, lines)
+		}
 		got := ""
 		for _, line := range slices.Backward(lines) {
 			if line.IsTakenBack {
@@ -217,5 +229,17 @@ func TestAVersionBringsBackItsNeighboursUnlessNamesOrTimesDecide(t *testing.T) {
 		if got := line.listWithin(0); got != want {
 			t.Errorf("%s: got %q, want %q", script, got, want)
 		}
+	}
+}
+
+func TestABlockedNeighbourBringsBackTheTagBeforeIt(t *testing.T) {
+	t.Parallel()
+	line := parseTimeline("b3 9h b4 9h b5! 9h a1 9h b6", "")
+
+	line.ReturnToReleaseOf(line["a"][0])
+	line.CountRecalls()
+
+	if got, want := line.listWithin(0), "a1 b4 b5 b6"; got != want {
+		t.Errorf("without a further recall, the timeline reaches %q, want %q", got, want)
 	}
 }

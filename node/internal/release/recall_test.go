@@ -81,6 +81,7 @@ func TestARecallNamesTheCompanionsThatRangesStillSelect(t *testing.T) {
 			"a release of its own":   {releases, "*", "a3", 5, ""},
 			"its only companion":     {"a1:1+b1:1 1ms a2:2+b2:2", "*", "a2", 1, "b:2"},
 			"no --newest":            {releases, "*", "a2", 0, ""},
+			"moving tags":            {"a1+b1 a2+b2", "*", "a2", 0, ""},
 			"a pin without releases": {"a2:x", "a", "a2", 5, ""},
 		} {
 			l := f.play(row.script)
@@ -216,4 +217,22 @@ func TestARecallMovesTheTagsWithAWayBackAndTheirCompanions(t *testing.T) {
 	if got := listRecallMoves(change); !slices.Equal(got, want) {
 		t.Errorf("the moves are %+v, want %+v", got, want)
 	}
+}
+
+func TestARecallWarnsOnceOfWhatItsGroupPasses(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1+b1 a2+b2+c1")
+		var moves []recall.Move
+		for _, repo := range []string{"a", "b"} {
+			moves = append(moves, recall.Move{Tag: recall.Tag{Repo: l.folder + repo, Name: "stable"}, To: l.findDigest(repo + "1")})
+		}
+
+		l.must(l.read(newAuditor(), func(r *reader) error {
+			warnings, err := r.warnOfRecallOmissions(moves)
+			if len(warnings) != 1 || !strings.Contains(warnings[0], "c:stable") {
+				l.Errorf("the warnings are %q, want one that names c:stable", warnings)
+			}
+			return err
+		}))
+	})
 }

@@ -1,31 +1,40 @@
 package release
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 func TestAGroupHasWhatItsTogetherPinsSelect(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		signature := "sha256-" + strings.Repeat("0", 64) + ".sig"
-		l := f.play("a1:x+a1:y+b1:x+c1:x+d1:x+d1:v1 a2:x+a2:y+b2:x+c2:x+d2:x a1:" + signature + " a2:" + signature)
+		l := f.play("a1:x+a1:y+b1:x+c1:x+d1:x+d1:v1+e1:x+f1:x a2:x+a2:y+b2:x+c2:x+d2:x a1:" + signature + " a2:" + signature)
 		l.addPin(admin.SitePin{Repo: l.folder + "a", Together: true})
 		l.addPin(admin.SitePin{Repo: l.folder + "d", Together: true})
 		l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "x"})
+		l.addPin(admin.SitePin{List: "pods", Names: admin.NameList(l.folder + "e:x\n" + l.folder + "f:y\n"), Together: true})
 
 		// One reader answers for all, so that a wrong key of its cache shows.
 		l.must(l.read(l.viewer, func(r *reader) error {
-			for _, row := range [][2]string{{"a", "a:x a:y"}, {"b", "b:x"}, {"c", "c:x"}, {"d", "d:x"}} {
+			for _, row := range [][2]string{{"a", "a:x a:y"}, {"b", "b:x"}, {"c", "c:x"}, {"d", "d:x"}, {"e", "e:x"}} {
 				g, err := r.readGroupOf(recall.Tag{Repo: l.folder + row[0], Name: "x"})
 				l.must(err)
 
@@ -110,6 +119,7 @@ func TestWhyThereIsNoPlan(t *testing.T) {
 			"a lagging replica":   {laggingCatalog{l.catalog}, admin.RollbackRequest{Repository: l.folder + "a", Tag: "stable"}, oci.ErrUnavailable},
 			"the first change":    {l.catalog, admin.RollbackRequest{Change: 1}, oci.ErrConflict},
 			"a malformed pattern": {l.catalog, admin.RollbackRequest{Repository: "A B"}, oci.ErrNameInvalid},
+			"a malformed tag":     {l.catalog, admin.RollbackRequest{Repository: l.folder + "a", Tag: "a b"}, oci.ErrNameInvalid},
 		} {
 			l.Catalog = row.catalog
 			if plan, err := l.PlanRollback(l.Context(), l.viewer, row.request); !errors.Is(err, row.want) {
@@ -149,6 +159,111 @@ func TestTheLargestBatchIsUndoneWholeFromEitherEndAndOfferedOnce(t *testing.T) {
 		}
 		if offered, err := l.FindUndoable(l.viewer, batch); len(offered) != 1 || err != nil {
 			l.Errorf("the history offers %d changes to undo, %v; want one", len(offered), err)
+		}
+	})
+}
+
+// A repository that was restored from another mesh has the steps of that mesh, so a step alone names no transaction.
+func TestAnUndoKnowsItsTransactionByImageTimeAndStep(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(9000, 0)
+	before := now.Add(-time.Second)
+	change := metadata.NameChange{Number: 7, Kind: metadata.TagSet, Time: now, Repository: "a", Tags: []string{"x"}, Before: "old", Digest: "new"}
+	sibling := change
+	sibling.Repository = "b"
+	same := metadata.TagMove{Digest: "new", Step: 7, Time: now}
+	for name, row := range map[string]struct {
+		own, other metadata.TagMove
+		want       string
+	}{
+		"one transaction":    {own: same, other: same, want: "a:x b:x"},
+		"the sibling's time": {own: same, other: metadata.TagMove{Digest: "new", Step: 7, Time: before}, want: "a:x"},
+		"another time":       {own: metadata.TagMove{Digest: "new", Step: 7, Time: before}, other: same},
+		"another image":      {own: metadata.TagMove{Digest: "other", Step: 7, Time: now}, other: same},
+	} {
+		r := &reader{viewer: newAuditor(), byPins: map[string]tagGroup{}}
+		for tag, last := range map[recall.Tag]metadata.TagMove{tagOf(change): row.own, tagOf(sibling): row.other} {
+			moves := tagMoves{tag: {{Digest: "old"}, last}}
+			r.byPins[tag.String()] = tagGroup{moves: moves, getSeries: moves.listReleases}
+		}
+
+		series, err := r.readUndoneTags(change, []metadata.NameChange{change, sibling})
+
+		got := ""
+		if series != nil {
+			got = strings.Join(listNames(series.Slots), " ")
+		}
+		if got != row.want || err != nil {
+			t.Errorf("%s: the undo has the tags %q, %v; want %q", name, got, err, row.want)
+		}
+	}
+}
+
+func TestAnUndoOnlyWarnsOfTheFurtherGroupsOfItsGroup(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1+b1+b7:y a2+b2 b8:y")
+		l.addPin(admin.SitePin{Repo: l.folder + "b", Together: true})
+
+		l.expectPlan("b:y has moved on", admin.RollbackRequest{Change: l.changes["a2"]}, "a2>a1 b2>b1; b:y, which would not move")
+	})
+}
+
+func TestTheHistoryOffersNoUndoForADeletedImage(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1 a2")
+		_, err := l.catalog.DeleteManifest(l.Context(), l.folder+"a", l.findDigest("a1"))
+		l.must(err)
+		deletion, _, err := l.catalog.HistoryAfter(l.changes["a2"], 1)
+		l.must(err)
+
+		offered, err := l.FindUndoable(l.viewer, deletion)
+
+		if len(deletion) != 1 || len(offered) > 0 || err != nil {
+			l.Errorf("for the changes %+v, the history offers to undo %v, %v; want nothing", deletion, offered, err)
+		}
+	})
+}
+
+// damagedCatalog reads a copy of the metadata.
+type damagedCatalog struct{ *state.State }
+
+func (damagedCatalog) Sync(context.Context) error { return nil }
+
+// damageMoves makes the moves of a tag unreadable. The layouts of the keys and of the stream are in package state.
+func (l *rollbackLab) damageMoves(repo, tag string) {
+	backup, err := l.catalog.Backup(l.Context())
+	l.must(err)
+	stream, err := io.ReadAll(backup)
+	l.must(cmp.Or(err, backup.Close()))
+
+	_, rest, _ := bytes.Cut(stream, []byte("\x0c\x00s"+l.folder+repo+"\x00"+tag))
+	size, start := binary.Uvarint(rest)
+	copy(rest[start:], bytes.Repeat([]byte{0xff}, int(size)))
+	end := len(stream) - sha256.Size
+	sum := sha256.Sum256(stream[:end])
+	copy(stream[end:], sum[:])
+
+	damaged, err := state.Open(state.Config{Dir: l.TempDir(), Log: slog.New(slog.DiscardHandler), Fatal: func(err error) { l.Error(err) }})
+	l.must(err)
+	l.Cleanup(func() { l.must(damaged.Close()) })
+	l.must(damaged.Restore(bytes.NewReader(stream)))
+	l.Catalog = damagedCatalog{damaged}
+}
+
+func TestNoUndoIsOfferedForAGroupThatCannotBeReadWhole(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1+a1:y a2+a2:y")
+		l.addPin(admin.SitePin{Repo: l.folder + "a", Together: true})
+		change, _ := l.findChange(l.changes["a2"])
+		l.damageMoves("a", "stable")
+
+		err := l.read(l.viewer, func(r *reader) error {
+			_, err := r.readUndoneTags(change, nil)
+			return err
+		})
+
+		if !errors.Is(err, state.ErrRecord) {
+			l.Errorf("reading the tags of %+v gives %v, want %v", change, err, state.ErrRecord)
 		}
 	})
 }

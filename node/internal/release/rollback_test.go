@@ -37,7 +37,7 @@ func (f *fixture) play(script string) *rollbackLab {
 	f.repos++
 	l := &rollbackLab{
 		fixture: f, folder: fmt.Sprint("case", f.repos, "/"), images: map[digest.Digest]string{}, states: map[string]string{}, changes: map[string]uint64{},
-		viewer: api.ReleaseViewer{MayList: func(repo string) bool { return path.Base(repo) != "h" }},
+		viewer: api.ReleaseViewer{MayList: func(repo string) bool { return repo != "" && path.Base(repo) != "h" }},
 	}
 	f.InspectImages = l.inspectImages
 	l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "stable", Together: true})
@@ -173,6 +173,8 @@ func TestARollbackNeedsOneGroupOfMovingTags(t *testing.T) {
 		expect("b", "v1", "by a pin with --newest")
 		expect("c", "v1", "have no earlier release")
 		expect("h", "", "no tag that has moved")
+		l.addPin(admin.SitePin{List: "pods", Names: admin.NameList(l.folder + "c:v1\n")})
+		expect("c", "v1", "from the list pods")
 		l.addPin(admin.SitePin{Repo: l.folder + "*", Tag: "dev"})
 		expect("*", "", "name one group")
 		expect("*", "dev", "a4>a3")
@@ -205,22 +207,24 @@ func TestOnlyTheLastReleaseCanBeUndone(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		const refused = "it did not move a tag, or one of the tags"
 		for name, row := range map[string]struct{ script, change, want string }{
-			"a move":                  {"a1 a2 a3", "a3", "a3>a2"},
-			"a creation":              {"a1 a2+b1", "b1", refused},
-			"a deletion":              {"a1 a2 -a", "", refused},
-			"a deleted tag":           {"a1 a2 -a", "a2", refused},
-			"the tag has moved on":    {"a1 a2 a3", "a2", refused},
-			"its group has moved on":  {"a1+b1 a2+b2 b3", "a2", refused},
-			"pushes of a group":       {"a1+b1 a2 b2", "a2", "a2>a1 b2>b1; is a guess"},
-			"a batch without a group": {"a1:x+b1:x+c1:x a2:x+b2:x+c2:x", "b2", "a2>a1 b2>b1 c2>c1"},
-			"its batch has a new tag": {"a1:x a2:x+b1:x", "a2", "a2>a1"},
-			"its batch has moved on":  {"a1:x+b1:x a2:x+b2:x b3:x", "a2", refused},
-			"unrelated moves":         {"a1:x+b1:x+c1 b2:x a2:x c2", "a2", "a2>a1"},
-			"beside the group":        {"a1+b1:x a2 b2:x", "a2", "a2>a1"},
-			"a hidden repository":     {"h1 h2", "h2", refused},
-			"a hidden companion":      {"a1+h1 a2+h2", "a2", "a2>a1; tags that you may not list"},
-			"a blocked target":        {"a1 a2 a1=blocked", "a2", "is blocked"},
-			"targets that may return": {"a1+b1 a2+b2 a1=deleted b1=incomplete", "a2", "a2>a1 b2>b1"},
+			"a move":                    {"a1 a2 a3", "a3", "a3>a2"},
+			"a creation":                {"a1 a2+b1", "b1", refused},
+			"a deletion":                {"a1 a2 -a", "", refused},
+			"a deleted tag":             {"a1 a2 -a", "a2", refused},
+			"a tag that is set anew":    {"a1 -a a2", "a2", refused},
+			"the tag has moved on":      {"a1 a2 a3", "a2", refused},
+			"its group has moved on":    {"a1+b1 a2+b2 b3", "a2", refused},
+			"pushes of a group":         {"a1+b1 a2 b2", "a2", "a2>a1 b2>b1; is a guess"},
+			"a batch without a group":   {"a1:x+b1:x+c1:x a2:x+b2:x+c2:x", "b2", "a2>a1 b2>b1 c2>c1"},
+			"its batch has a new tag":   {"a1:x a2:x+b1:x", "a2", "a2>a1"},
+			"its batch has moved on":    {"a1:x+b1:x a2:x+b2:x b3:x", "a2", refused},
+			"unrelated moves":           {"a1:x+b1:x+c1 b2:x a2:x c2", "a2", "a2>a1"},
+			"beside the group":          {"a1+b1:x a2 b2:x", "a2", "a2>a1"},
+			"a hidden repository":       {"h1 h2", "h2", refused},
+			"a hidden companion":        {"a1+h1 a2+h2", "a2", "a2>a1; tags that you may not list"},
+			"a blocked target":          {"a1 a2 a1=blocked", "a2", "is blocked"},
+			"a target in a lost bucket": {"a1 a2 a1=" + admin.ImageUnavailable, "a2", "flotilla status names the cause"},
+			"targets that may return":   {"a1+b1 a2+b2 a1=deleted b1=incomplete", "a2", "a2>a1 b2>b1"},
 		} {
 			l := f.play(row.script)
 			number := l.changes[row.change]
