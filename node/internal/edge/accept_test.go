@@ -2,7 +2,9 @@ package edge
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -149,6 +151,8 @@ func TestOnlyANewerListOfItsCentreLiftsABlock(t *testing.T) {
 		"#5 !x; c/2 #1 !y bundle; c/2 #2": "x",
 		"runs=x5 !x; runs=x1,y6 older":    "x",
 		"a:v=1; c/2 a:v=2 !x; c/2 a:v=2":  "x",
+		"#5 !x; c/2 #1 !y bundle":         "xy",
+		"!x; c/2 !y; c/3":                 "xy",
 
 		"scope=t #2; scope=s #1 !x":                          "",
 		"scope=t #1; scope=s #1 !x":                          "x",
@@ -198,5 +202,30 @@ func TestTheOldestScopeOfBundlesMakesRoom(t *testing.T) {
 	l, _, _ := acceptInTurn(t, script)
 	if len(l.Scopes) != maxScopes || len(l.Tags) != maxScopes || l.Scopes["old"] != nil || l.Tags["old:v"] != nil || len(l.Dropped) > 0 {
 		t.Errorf("scopes %v, tags %v, dropped %v", slices.Sorted(maps.Keys(l.Scopes)), slices.Sorted(maps.Keys(l.Tags)), l.Dropped)
+	}
+}
+
+func TestAListIsNotAcceptedWhileATagCannotBeRead(t *testing.T) {
+	t.Parallel()
+	l := newSiteState("a:v=1", "").ledger
+	l.Tags["a:v"].Wanted = digestOf("2")
+	list, opts := parseList("scope=s a:v=3")
+	failing := func(sitelist.Name) (digest.Digest, error) { return "", io.ErrUnexpectedEOF }
+
+	if _, err := l.acceptWithDirectives(list, opts, failing, time.Time{}); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("accepting the list gives %v, want the error of the read", err)
+	}
+}
+
+func TestARecallPassesOnlyTheHoldOfItsOwnList(t *testing.T) {
+	t.Parallel()
+	l, last, _ := acceptInTurn(t, "a:v=1; c/2 a:v=2")
+	last.RecalledGroups = []string{"a:v"}
+	list, opts := parseList("c/2 a:v=3")
+
+	_, err := l.acceptList(list, opts, nil, time.Time{})
+
+	if wanted := l.Tags["a:v"].Wanted; wanted != "" || err != nil {
+		t.Errorf("after the next held list, the tag awaits %q, %v; want nothing", wanted, err)
 	}
 }

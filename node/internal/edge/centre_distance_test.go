@@ -35,6 +35,10 @@ func TestCheckFindsTheShortestRequest(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
 				var requests atomic.Int64
 				server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if _, _, hasCredentials := r.BasicAuth(); !hasCredentials {
+						w.WriteHeader(http.StatusUnauthorized)
+						return
+					}
 					n := min(int(requests.Add(1)), len(row.delays))
 					sleep(r.Context(), row.delays[n-1], nil)
 					if !row.isFromProxy {
@@ -47,7 +51,7 @@ func TestCheckFindsTheShortestRequest(t *testing.T) {
 				defer c.connections.close()
 				c.distance.recordAnswer("/before/a/failover", &http.Response{}, 0)
 
-				c.checkDistance(t.Context(), credentials{})
+				c.checkDistance(t.Context(), credentials{name: "shop", secret: "secret"})
 
 				if c.distance.isLocal() != row.isLocal || c.distance.mayBeLocal() != row.mayBeLocal || requests.Load() != row.wantRequests {
 					t.Errorf("after %d requests, local: %t, perhaps local: %t; want %d requests, %t and %t",

@@ -11,11 +11,13 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 func TestWhatASwitchKeepsAndDrops(t *testing.T) {
@@ -84,13 +86,16 @@ func TestWhichOfTwoScopesDecidesATag(t *testing.T) {
 		hold                hold
 		isOverridden        bool
 	}{
-		"a newer list of another scope": {"#5 a:v=2; scope=s #4 a:v=1", "s", "2", "", true},
-		"the older one is allowed":      {"#5 a:v=2; scope=s #4 a:v=1 older", "s", "1", "", true},
-		"a list of the same age":        {"#5 a:v=2; scope=s #5 a:v=1", "s", "1", "", false},
-		"the same image":                {"#5 a:v=2; scope=s #4 a:v=2", "s", "2", "", false},
-		"the site's own list is older":  {"scope=s #5 a:v=2; #4 a:v=1", "", "2", "", true},
-		"a bundle of another centre":    {"a:v=1; scope=s c/2 a:v=2", "s", "1", holdCentre, false},
-		"that adds a tag":               {"scope=s c/2 a:v=1", "s", "1", "", false},
+		"a newer list of another scope":    {"#5 a:v=2; scope=s #4 a:v=1", "s", "2", "", true},
+		"the older one is allowed":         {"#5 a:v=2; scope=s #4 a:v=1 older", "s", "1", "", true},
+		"a list of the same age":           {"#5 a:v=2; scope=s #5 a:v=1", "s", "1", "", false},
+		"the same image":                   {"#5 a:v=2; scope=s #4 a:v=2", "s", "2", "", false},
+		"the site's own list is older":     {"scope=s #5 a:v=2; #4 a:v=1", "", "2", "", true},
+		"a bundle of another centre":       {"a:v=1; scope=s c/2 a:v=2", "s", "1", holdCentre, false},
+		"that adds a tag":                  {"scope=s c/2 a:v=1", "s", "1", "", false},
+		"a newer list without the tag":     {"#5 b:v=2; scope=s #4 a:v=1", "s", "1", "", false},
+		"a higher index of another centre": {"c/2 #5 a:v=2; scope=s #4 a:v=1 resumed", "s", "1", "", false},
+		"a higher index before a snapshot": {"#5 runs=x5 a:v=2; scope=s #4 runs=x1,y4 a:v=1 resumed", "s", "1", "", false},
 	} {
 		l, last, _ := acceptInTurn(t, row.script)
 
@@ -200,19 +205,27 @@ func TestATagOfItsOwnDigestIsAnImageAndNoAttachment(t *testing.T) {
 		name := parseName(expandSignatureTag("a:sig"))
 
 		for rule, got := range map[string]bool{
-			"lacks a replacement": s.ledger.lacksReplacement(name),
-			"has a grace period":  s.ledger.isKeptByGrace(name, time.Time{}),
-			"waits for a resume":  s.ledger.isKeptByPause(stateScope, name),
-			"is leaving":          len(s.ledger.listLeaving(stateScope)) > 0,
-			"is required":         s.ledger.listRequired(false)[imageRef{"a", digestOf(content)}],
-			"holds a new centre":  s.ledger.wouldChangeTags(stateScope, s.scope.List),
-			"counts as a tag":     countTags(sitelist.List{Images: parseEntries("a:sig=" + content)})["a"] == 1,
+			"lacks a replacement":  s.ledger.lacksReplacement(name),
+			"has a grace period":   s.ledger.isKeptByGrace(name, time.Time{}),
+			"waits for a resume":   s.ledger.isKeptByPause(stateScope, name),
+			"is leaving":           len(s.ledger.listLeaving(stateScope)) > 0,
+			"is required":          s.ledger.listRequired(false)[imageRef{"a", digestOf(content)}],
+			"holds a new centre":   s.ledger.wouldChangeTags(stateScope, s.scope.List),
+			"can replace an image": isGoodImageOf(parseEntries("a:sig=" + content)[0], "a"),
+			"counts as a tag":      countTags(sitelist.List{Images: parseEntries("a:sig=" + content)})["a"] == 1,
 		} {
 			if got != isImage {
 				t.Errorf("the tag %s with the image %s %s: %t, want %t", name, content, rule, got, isImage)
 			}
 		}
 	}
+}
+
+// unreadableMesh fails to compare images.
+type unreadableMesh struct{ Copier }
+
+func (unreadableMesh) Diff(context.Context, string, digest.Digest, []v1.Platform) (mirror.ListedDiff, error) {
+	return mirror.ListedDiff{}, oci.ErrUnavailable
 }
 
 func TestASwitchAsksAboutItsOwnImageAndChecksItLast(t *testing.T) {
@@ -226,6 +239,10 @@ func TestASwitchAsksAboutItsOwnImageAndChecksItLast(t *testing.T) {
 		"whole": {func(*testMesh) (bool, error) { return true, nil }, true},
 		"a blob has gone": {func(m *testMesh) (bool, error) {
 			return m.catalog.UnlinkBlob(m.t.Context(), "a", arm.Blobs[0].Digest)
+		}, false},
+		"its parts cannot be read": {func(m *testMesh) (bool, error) {
+			m.cfg.Mesh = unreadableMesh{m.cfg.Mesh}
+			return false, nil
 		}, false},
 		"one of its platforms has gone": {func(m *testMesh) (bool, error) {
 			return m.catalog.DeleteManifest(m.t.Context(), "a", arm.Digest)
@@ -249,6 +266,9 @@ func TestASwitchAsksAboutItsOwnImageAndChecksItLast(t *testing.T) {
 
 		if want := []string{"confirm a true 2", "authorize a"}; !slices.Equal(asked, want) || (len(result.Switched) > 0) != r.isSwitched {
 			m.t.Errorf("the switch asked %q, with the result %+v; want %q, and switched: %t", asked, result, want, r.isSwitched)
+		}
+		if isComplete := len(result.Incomplete) == 0; isComplete != r.isSwitched {
+			m.t.Errorf("the tag is called complete: %t, want %t", isComplete, r.isSwitched)
 		}
 	})
 }
@@ -391,6 +411,13 @@ func TestAnImageIsDroppedAtTheTimeOfItsRule(t *testing.T) {
 	reading := func(content string) tagReader {
 		return func(sitelist.Name) (digest.Digest, error) { return digestOf(content), nil }
 	}
+	accepting := func(text, served string) func(*ledger) error {
+		return func(l *ledger) error {
+			list, _ := parseList(text)
+			_, err := l.acceptWithDirectives(list, ApplyOptions{Scope: stateScope}, reading(served), now)
+			return err
+		}
+	}
 	for name, row := range map[string]struct {
 		rule    func(*ledger) error
 		dropped string
@@ -401,11 +428,9 @@ func TestAnImageIsDroppedAtTheTimeOfItsRule(t *testing.T) {
 			l.recordRemoval(removal{kept: []keptTag{{Name: parseName("a:v")}}}, now)
 			return nil
 		}, "2"},
-		"a list wants another image": {func(l *ledger) error {
-			list, _ := parseList("a:v=3")
-			_, err := l.acceptList(list, ApplyOptions{Scope: stateScope}, reading("1"), now)
-			return err
-		}, "2"},
+		"a list wants another image":          {accepting("a:v=3", "1"), "2"},
+		"a list follows an unrecorded switch": {accepting("a:v=2", "2"), "0"},
+		"a list blocks the previous image":    {accepting("a:v=2 !0", "1"), "0"},
 	} {
 		l := newSiteState("a:v=1,previous=0", "").ledger
 		l.Tags["a:v"].Wanted = digestOf("2")

@@ -20,6 +20,7 @@ func TestBlocksNameTheirOrigin(t *testing.T) {
 	runRows(t, map[string]row{
 		"a centre":                     {"!1 !2", "1 centre [c] [], 2 centre [c] []"},
 		"a bundle":                     {"scope=s a:v=1 !2", "2 bundle [] [a]"},
+		"a centre after a snapshot":    {"runs=x5; runs=x1,y6 !1", "1 centre [c] []"},
 		"a bundle without images":      {"scope=s !2", ""},
 		"a bundle after a poll":        {"#1 !1; scope=s #2 a:v=1", "1 centre [c] []"},
 		"a newer bundle":               {bundle + "scope=t #3 !3", "3 bundle [] [a]"},
@@ -42,6 +43,21 @@ func TestBlocksNameTheirOrigin(t *testing.T) {
 		}
 		if got := strings.Join(texts, ", "); got != r.want {
 			m.t.Errorf("got %q, want %q", got, r.want)
+		}
+	})
+}
+
+func TestABlockNamesEachMeshThatHasPassedItOn(t *testing.T) {
+	runRows(t, map[string]string{"from a centre's centre": "first"}, func(m *testMesh, origin string) {
+		list, opts := parseList("!1")
+		list.Directives.Blocks[0].Via = []string{origin}
+		m.applyList(list, opts)
+
+		blocks, err := m.cfg.Ledger.ListBlocks()
+
+		m.must(err)
+		if got, want := blocks[0].Via, []string{origin, "c"}; !slices.Equal(got, want) {
+			m.t.Errorf("the block came via %q, want %q", got, want)
 		}
 	})
 }

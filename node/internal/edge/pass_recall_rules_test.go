@@ -28,6 +28,16 @@ func TestAGroupIsRecalledOnlyIfItReplacesABlockedImage(t *testing.T) {
 	})
 }
 
+func TestNothingIsRecalledOnceAllBlocksAreLifted(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=,skipped=bad", "a:v=1")
+	s.scope.List.Directives.Blocks = nil
+
+	if got := s.applier.findRecalledGroups(t.Context(), s.ledger, stateScope, s.applier.newScopeCheck(s.scope)); len(got) > 0 {
+		t.Errorf("the recalled groups are %v, want none", got)
+	}
+}
+
 func TestOpenRecallsAndTheirReplacements(t *testing.T) {
 	runStateRows(t, map[string]stateRow{
 		"no mark":                         {"a:v=bad", "a:v=bad a:w=1", ""},

@@ -310,6 +310,19 @@ func TestAnAbortedImportLeavesItsImagesForAWeek(t *testing.T) {
 	})
 }
 
+func TestAnImportDropsNoCurrentSignature(t *testing.T) {
+	runRows(t, map[string]string{"the same list again": "a:v=1 a:sig=2"}, func(m *testMesh, text string) {
+		m.applyInTurn(text)
+		list, _ := parseList(text)
+
+		m.must(m.RecordImport(m.t.Context(), list.Images))
+
+		if dropped := m.cfg.Ledger.loadOrLast().Dropped; len(dropped) > 0 {
+			m.t.Errorf("the dropped images are %v, want none", dropped)
+		}
+	})
+}
+
 type undeletableTags struct{ Catalog }
 
 func (undeletableTags) DeleteTag(context.Context, string, string) (bool, error) {
@@ -410,9 +423,10 @@ func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
 		losses               int
 	}
 	runRows(t, map[string]row{
-		"leaving":      {script: "a:v=1; a:w=2 grace", isDropped: true},
-		"blocked":      {script: "a:v=1; a:v=absent !1", isDropped: true, isSkipped: true},
-		"listed again": {script: "a:v=1; a:w=2 grace", meanwhile: "a:v=1 a:w=2", losses: 1},
+		"leaving":       {script: "a:v=1; a:w=2 grace", isDropped: true},
+		"blocked":       {script: "a:v=1; a:v=absent !1", isDropped: true, isSkipped: true},
+		"listed again":  {script: "a:v=1; a:w=2 grace", meanwhile: "a:v=1 a:w=2", losses: 1},
+		"removed since": {script: "a:v=1; a:w=2 grace", meanwhile: "a:w=2", isDropped: true},
 	}, func(m *testMesh, r row) {
 		m.applyInTurn(r.script)
 		before, err := m.cfg.Ledger.loadCopy(m.t.Context())

@@ -3,7 +3,12 @@ package edge
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 func TestOnlyTheCentresRejectionIsARefusal(t *testing.T) {
@@ -27,6 +32,41 @@ func TestOnlyTheCentresRejectionIsARefusal(t *testing.T) {
 	} {
 		if got := row.link.isRefused(); got != row.want {
 			t.Errorf("%s counts as a refusal: %v, want %v", name, got, row.want)
+		}
+	}
+}
+
+func TestASiteIsCompleteOnlyIfNothingElseDescribesIt(t *testing.T) {
+	t.Parallel()
+	as, contact, cut := credentials{name: "shop"}, time.Unix(1, 0), errors.New("cut")
+	connected := linkState{as: as, lastContact: contact}
+	stopped := func(reason sitelist.Reason) sitelist.Report { return sitelist.Report{Reason: reason, Message: "why"} }
+	for name, row := range map[string]struct {
+		link           linkState
+		report         sitelist.Report
+		isUnknown      bool
+		state, problem string
+	}{
+		"complete":            {link: connected, state: admin.EdgeComplete},
+		"not enrolled":        {link: linkState{lastContact: contact, pollErr: cut}, state: admin.EdgeEnrolling, problem: "cut"},
+		"revoked":             {link: linkState{as: as, lastContact: contact, isRevoked: true}, state: admin.EdgeRevoked, problem: "edge add shop"},
+		"a failed poll":       {link: linkState{as: as, lastContact: contact, pollErr: cut}, state: admin.EdgeDisconnected, problem: "cut"},
+		"no contact yet":      {link: linkState{as: as}, state: admin.EdgeDisconnected},
+		"held":                {link: connected, report: stopped(sitelist.ReasonHeld), state: admin.EdgeHeld, problem: "why"},
+		"outside its window":  {link: connected, report: stopped(sitelist.ReasonWindow), state: admin.EdgeWaiting, problem: "why"},
+		"beyond its budget":   {link: connected, report: stopped(sitelist.ReasonBudget), state: admin.EdgeWaiting, problem: "why"},
+		"staged":              {link: connected, report: stopped(sitelist.ReasonStaged), state: admin.EdgeStaged},
+		"staged, not checked": {link: connected, report: stopped(sitelist.ReasonStaged), isUnknown: true, state: admin.EdgeCopying},
+		"not checked":         {link: connected, isUnknown: true, state: admin.EdgeCopying},
+		"an earlier list":     {link: connected, report: sitelist.Report{Current: "new", Complete: "old"}, state: admin.EdgeCopying},
+		"an unusable list": {
+			link:   linkState{as: as, lastContact: contact, pollErr: unusableListError{cut}},
+			report: stopped("other"), state: admin.EdgeFailing, problem: "why",
+		},
+	} {
+		state, problem := decideState(row.link, row.report, !row.isUnknown)
+		if state != row.state || !strings.Contains(problem, row.problem) || (problem == "") != (row.problem == "") {
+			t.Errorf("%s: the state is %q, because %q; want %q, because %q", name, state, problem, row.state, row.problem)
 		}
 	}
 }
