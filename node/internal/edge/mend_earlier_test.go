@@ -8,6 +8,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -35,12 +37,16 @@ func TestALossDeletesOnlyTheBrokenImagesThatNothingNeeds(t *testing.T) {
 	})
 }
 
+// leaderlessStore cannot catch up with the leader.
+type leaderlessStore struct{ settings.Store }
+
+func (leaderlessStore) Sync(context.Context) error { return oci.ErrUnavailable }
+
 func TestALossAtAMeshWithoutListsNeedsNoQuorum(t *testing.T) {
 	runRows(t, map[string][]string{"in all repositories": nil}, func(m *testMesh, repos []string) {
-		ctx, cancel := context.WithCancel(m.t.Context())
-		cancel()
+		m.cfg.Ledger = NewLedgerStore(leaderlessStore{m.cfg.Ledger.store})
 
-		if err := m.OnLoss(ctx, repos); err != nil {
+		if err := m.OnLoss(m.t.Context(), repos); err != nil {
 			m.t.Errorf("a loss gives %v, want nothing to do", err)
 		}
 	})

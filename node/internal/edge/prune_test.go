@@ -115,9 +115,10 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 		moved   = "a:v=1; a:v=2; a:v=3; a:v=4"
 		leaving = "a:x=1; a:w=2 grace; a:v=3 grace"
 	)
+	manifest := int64(len(newImage("1").body)) // the estimate for a tag in its grace period includes it
 	type row struct {
 		script, running, spared    string
-		images, garbage            int64
+		images, bytes, garbage     int64
 		keepsPrevious, mustSuffice bool
 		want                       string
 	}
@@ -133,6 +134,10 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 		"shared with a repository":   {script: "a:v=1 b:v=1; a:v=2 b:v=1", images: 1, want: "1 v=2"},
 		"the oldest grace period":    {script: leaving, images: 1, want: "w=2 v=3"},
 		"both grace periods":         {script: leaving, images: 2, want: "v=3"},
+		"one byte needs the second":  {script: leaving, images: 1, bytes: manifest + 1, want: "v=3"},
+		"the first just suffices":    {script: leaving, images: 1, bytes: manifest, want: "w=2 v=3"},
+		"both just suffice":          {script: leaving, images: 2, bytes: 2 * manifest, want: "v=3"},
+		"one byte more than both":    {script: leaving, images: 2, bytes: 2*manifest + 1, want: "x=1 w=2 v=3"},
 		"a running tag":              {script: leaving, images: 1, running: "1", want: "x=1 v=3"},
 		"a spared tag":               {script: leaving, images: 1, spared: "1", want: "x=1 v=3"},
 		"a listed tag has its image": {script: leaving + " a:y=1", images: 1, want: "y=x=1 v=3"},
@@ -149,10 +154,10 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 			m.blobs.Store(digest.FromString(fmt.Sprint("garbage", i)), nil)
 		}
 		if r.keepsPrevious {
-			_, err := m.makeRoom(m.t.Context(), r.images*layerSize, roomOptions{})
+			_, err := m.makeRoom(m.t.Context(), r.images*layerSize+r.bytes, roomOptions{})
 			m.must(err)
 		} else {
-			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
+			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize+r.bytes, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
 		}
 		m.expectContent(r.want)
 		for image := range m.cfg.Ledger.loadOrLast().listCopied() {
@@ -256,6 +261,27 @@ func TestATagGoesDuringACopyOnlyIfNothingKeepsIt(t *testing.T) {
 			m.t.Errorf("the pass returned %v", err)
 		}
 		m.expectContent(r.want)
+	})
+}
+
+func TestARemovalDuringACopyWaitsForGoodImagesAndNotForSignatures(t *testing.T) {
+	type row struct{ entries, want string }
+	runRows(t, map[string]row{
+		"all successors are blocked": {entries: "a:w=bad,blocked", want: "v=1 2"},
+		"a signature is not checked": {entries: "a:w=2 a:sig=3", want: "1 w=2"},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("a:v=1")
+		m.place("b", newImage("absent"))
+		m.copyList("a:w=2")
+		list, opts := parseList("")
+		list.Images = parseEntries(r.entries + " b:x=absent")
+		list.Hash = list.ComputeHash()
+		_, err := m.acceptList(m.t.Context(), list, opts, m.now())
+		m.must(err)
+		p, err := m.newPass(m.t.Context(), opts, source{copier: slowCopier{m.cfg.Mesh, func() { m.expectContent(r.want) }}, now: m.now})
+		m.must(err)
+
+		m.must(p.run(m.t.Context()))
 	})
 }
 

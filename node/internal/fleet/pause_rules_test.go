@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestNoSiteIsPausedBesideAnOlderMember(t *testing.T) {
@@ -19,6 +20,18 @@ func TestNoSiteIsPausedBesideAnOlderMember(t *testing.T) {
 	if _, err := c.PauseSites(t.Context(), "root", admin.SiteSelector{Site: "*"}, false); !errors.Is(err, oci.ErrUnsupported) {
 		t.Errorf("a pause gives %v, want ErrUnsupported", err)
 	}
+}
+
+func TestAPauseNeedsOnlyItsOwnLevel(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0, func(c *catalogtest.Mesh) { c.Self.Level = metadata.LevelLifecycle })
+		m.addSite("shop", "**")
+
+		if _, err := m.nodes[0].PauseSites(t.Context(), "root", admin.SiteSelector{Site: "shop"}, false); err != nil {
+			t.Errorf("a pause at its feature level gives %v, want it stored", err)
+		}
+	})
 }
 
 func TestWhichPinsSelectNewTags(t *testing.T) {
