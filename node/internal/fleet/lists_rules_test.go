@@ -47,6 +47,50 @@ func TestSitesShareAListOnlyIfItHasTheSameImages(t *testing.T) {
 	}
 }
 
+func TestSitesWithTheSameImagesShareNoListIfOnlyOneNamesABlockedImage(t *testing.T) {
+	t.Parallel()
+	e := newEvaluation()
+	images := []sitelist.Image{
+		{Repo: "app", Tag: "v1", Digest: digest.FromString("good")},
+		sitelist.Image{Repo: "app", Tag: "v2", Digest: digest.FromString("bad")}.MarkBlocked(),
+	}
+	for _, pin := range []admin.SitePin{{Site: "shop", Repo: "app"}, {Site: "ship", List: "pods", Names: "app:v1\napp:v2\n"}} {
+		compiled, err := offer.Compile(pin)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e.pins = append(e.pins, &offer.Result{Pin: compiled, Repos: []offer.Repository{{Name: "app", Images: images}}})
+	}
+
+	for name, want := range map[string]int{"shop": 0, "ship": 1} {
+		s := newSiteWithRight("**")
+		s.name = name
+		if got := e.contentFor(s).unreplaced; len(got) != want {
+			t.Errorf("%s lacks a replacement for %v, want %d such images", name, got, want)
+		}
+	}
+}
+
+// Members send the same list to a site, so the order of a map must not show.
+func TestEachSiteGetsTheWithdrawalsOfItsOwnRightsInAFixedOrder(t *testing.T) {
+	t.Parallel()
+	for range 20 {
+		w := followHistory(deleteImage("app", "1", "ann", "a", "b"))
+		for _, row := range []struct {
+			site *site
+			want string
+		}{
+			{site: newSiteWithRight("app"), want: "[app:a app:b app@1]"},
+			{site: &site{}, want: "[]"},
+			{site: newSiteWithRight("**"), want: "[app:a app:b app@1]"},
+		} {
+			if got := fmt.Sprint(w.listInRights(row.site)); got != row.want {
+				t.Fatalf("a site with the rights %q gets %s, want %s", row.site.Allow, got, row.want)
+			}
+		}
+	}
+}
+
 func TestAListHasOnlyTheLatestWithdrawals(t *testing.T) {
 	t.Parallel()
 	var changes []metadata.NameChange
