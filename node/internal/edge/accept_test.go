@@ -2,9 +2,7 @@ package edge
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -185,6 +183,7 @@ func TestOnlyAFollowedListWithdrawsTagsAndImages(t *testing.T) {
 		"a:v=1; a:v=2; b:v=1 resumed -a@1":         "false 1 1",
 		"a:v=1; a:v=2; scope=s b:v=1 bundle -a@1":  "false 0 0",
 		"scope=s a:v=1; scope=s a:v=2 bundle -a@1": "false 1 1",
+		"scope=s a:v=1; scope=s a:w=2 bundle -a:v": "true 0 1",
 	} {
 		l, last, _ := acceptInTurn(t, script)
 		if got := fmt.Sprint(l.Tags["a:v"].IsWithdrawn, len(l.listDeletedUntagged()), last.Withdrawals); got != want {
@@ -207,13 +206,12 @@ func TestTheOldestScopeOfBundlesMakesRoom(t *testing.T) {
 
 func TestAListIsNotAcceptedWhileATagCannotBeRead(t *testing.T) {
 	t.Parallel()
-	l := newSiteState("a:v=1", "").ledger
-	l.Tags["a:v"].Wanted = digestOf("2")
+	s := newSiteState("a:v=1,wanted=2", "")
+	s.applier.cfg.Catalog = unreadableTags{s}
 	list, opts := parseList("scope=s a:v=3")
-	failing := func(sitelist.Name) (digest.Digest, error) { return "", io.ErrUnexpectedEOF }
 
-	if _, err := l.acceptWithDirectives(list, opts, failing, time.Time{}); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("accepting the list gives %v, want the error of the read", err)
+	if _, err := s.applier.acceptWithRecalls(t.Context(), s.ledger, list, opts, time.Time{}); err == nil {
+		t.Error("the list is accepted, want the error of the read")
 	}
 }
 

@@ -1,7 +1,9 @@
 package edge
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -423,10 +425,51 @@ func TestTheLargestLedgerFitsIntoOneTransaction(t *testing.T) {
 		l.Scopes[""].Base = append(l.Scopes[""].Base, imageRef{image.Repo, random("dropped", i)})
 	}
 	text, err := json.Marshal(l)
-	if err == nil {
-		err = stageOrTrimLedger(settings.NewPlan(settings.EmptyStore{}), l, text, 0)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	checkLedgerReplacesAllParts(t, l, text)
+}
+
+func TestASmallLedgerLeavesNoPartOfALargerOne(t *testing.T) {
+	t.Parallel()
+	l := newSiteState("a:v=1", "a:v=1").ledger
+	text, err := json.Marshal(l)
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkLedgerReplacesAllParts(t, l, text)
+
+	// This stands for an encoding that fits only once it is trimmed.
+	incompressible := make([]byte, maxLedgerParts*ledgerPartBytes)
+	rand.Read(incompressible)
+	checkLedgerReplacesAllParts(t, l, incompressible)
+}
+
+// checkLedgerReplacesAllParts stages l, whose encoding is text, over a ledger of the greatest size, and reads it back.
+func checkLedgerReplacesAllParts(t *testing.T, l *ledger, text []byte) {
+	p := settings.NewPlan(settings.EmptyStore{})
+	var err error
+	for i := range maxLedgerParts {
+		err = cmp.Or(err, ledgerTable().Put(p, fmt.Sprintf("%02d", i), []byte("a part of the earlier ledger")))
+	}
+	if err := cmp.Or(err, stageOrTrimLedger(p, l, text, maxLedgerParts)); err != nil {
+		t.Fatal(err)
+	}
+
+	rows, rowsErr := ledgerTable().Rows(p)
+	stored, _, err := decodeLedger(rows)
+	if err := cmp.Or(rowsErr, err); err != nil || len(stored.Tags) != len(l.Tags) {
+		t.Errorf("reading the staged ledger gives %v, want its %d tags", err, len(l.Tags))
+	}
+}
+
+func TestABundleMayChangeTheSitesOwnRepositories(t *testing.T) {
+	runRows(t, map[string]string{"a bundle": "a:v=1 bundle"}, func(m *testMesh, script string) {
+		m.cfg.CheckFromCentre = func(string) error { return oci.ErrDenied }
+
+		m.applyInTurn(script)
+
+		m.expectTags("a:v=1")
+	})
 }

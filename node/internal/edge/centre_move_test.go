@@ -17,10 +17,10 @@ import (
 
 func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 	type row struct {
-		meshID, failingPath string
-		lacksCA, isPlain    bool
-		getsCredentials     bool
-		want                string // a part of the error
+		meshID, failingPath          string
+		lacksCA, isPlain, servesPage bool
+		getsCredentials              bool
+		want                         string // a part of the error
 	}
 	runRows(t, map[string]row{
 		"its centre":          {meshID: "centre", getsCredentials: true, want: "<nil>"},
@@ -31,6 +31,7 @@ func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 		"a broken proxy":      {meshID: "centre", failingPath: "/", want: "502"},
 		"it passes no polls":  {meshID: "centre", failingPath: sitelist.ListPath, getsCredentials: true, want: "502"},
 		"it passes no images": {meshID: "centre", failingPath: "/v2/", getsCredentials: true, want: "502"},
+		"a page at /v2/":      {meshID: "centre", servesPage: true, getsCredentials: true, want: "/v2/"},
 	}, func(m *testMesh, r row) {
 		m.apply()
 		stored, _ := m.Listed("")
@@ -46,6 +47,8 @@ func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 				http.Error(w, `{"errors":[{"message":"refused"}]}`, http.StatusUnauthorized)
 			case request.FormValue(sitelist.HaveParameter) == stored.Hash:
 				w.WriteHeader(http.StatusNoContent)
+			case r.servesPage:
+				fmt.Fprint(w, "<html>")
 			default:
 				fmt.Fprint(w, "{}")
 			}

@@ -86,7 +86,7 @@ func newSiteState(tags, list string) *siteState {
 		tag := &ownedTag{
 			Scope: stateScope, Group: image.Group, IsFallback: image.FallbackTime != 0,
 			Current: version{Digest: image.Digest}, Previous: version{Digest: digestOf(options["previous"])},
-			Skipped:  digestOf(options["skipped"]),
+			Wanted: digestOf(options["wanted"]), Skipped: digestOf(options["skipped"]),
 			Followed: recallID{digestOf(options["followed"]), image.GetMark() == sitelist.MarkRetired},
 		}
 		_, tag.IsWithdrawn = options["withdrawn"]

@@ -138,6 +138,7 @@ func TestWhichTagsYieldTheirRoom(t *testing.T) {
 		"a spared image":                 {"a:v=spared,grace", "", ""},
 		"a blocked tag":                  {"a:v=bad", "a:v=1", "a:v"},
 		"a blocked tag of a bundle":      {"o:v=bad", "", ""},
+		"a blocked tag awaits its image": {"a:v=bad,wanted=1 a:x=1,grace", "a:v=1", "a:v"},
 	}, func(s *siteState) (names []string) {
 		s.ledger.Scopes[""] = s.scope
 		for key, tag := range s.ledger.Tags {
@@ -318,16 +319,22 @@ func TestMakingRoomPurgesAgainOnlyForBytesThatWereSpared(t *testing.T) {
 	}
 	const withDropped = "a:v=1; a:v=2; a:v=3"
 	runRows(t, map[string]row{
-		"garbage suffices":   {[]int64{layerSize}, true, withDropped},
-		"an image goes":      {[]int64{0, layerSize}, true, withDropped},
-		"its blob is spared": {[]int64{0, layerSize - 1, 1}, true, withDropped},
-		"only some garbage":  {[]int64{1}, true, "a:v=1"},
-		"nothing can go":     {[]int64{0}, false, "a:v=1"},
+		"garbage suffices":                {[]int64{layerSize}, true, withDropped},
+		"an image goes":                   {[]int64{0, layerSize}, true, withDropped},
+		"its blob is spared":              {[]int64{0, layerSize - 1, 1}, true, withDropped},
+		"only some garbage":               {[]int64{1}, true, "a:v=1"},
+		"nothing can go":                  {[]int64{0}, false, "a:v=1"},
+		"a tag has no previous image":     {[]int64{0}, false, "a:v=1; a:v=absent"},
+		"another repository has its blob": {[]int64{0, 0}, false, "a:v=1 b:v=1; a:w=2 b:v=1"},
 	}, func(m *testMesh, r row) {
 		m.applyInTurn(r.script)
 		purges := 0
+		start := time.Now()
 		m.cfg.Purge = func(context.Context) int64 {
 			purges++
+			if waited := time.Since(start); purges == 3 && waited < purgeRetryDelay {
+				m.t.Errorf("the purge is repeated after %v, while it still spares the blob; want %v", waited, purgeRetryDelay)
+			}
 			return r.freed[min(purges, len(r.freed))-1]
 		}
 
@@ -484,6 +491,11 @@ func TestATagStaysWhileItsRecallIsOpenButNotForAPauseWithoutAnImage(t *testing.T
 	if s.ledger.isKeptByPause(stateScope, parseName("c:v")) {
 		t.Error("a pause keeps a tag that was never set, want it forgotten")
 	}
+
+	s.scope.List.Grace.Period = time.Hour
+	if s.ledger.isKeptByGrace(parseName("c:v"), time.Time{}) {
+		t.Error("a tag that was never set has a grace period, want it forgotten")
+	}
 }
 
 func TestAnExpiredIndexLeavesAPlatformThatWasDroppedLater(t *testing.T) {
@@ -514,4 +526,59 @@ func TestAGracePeriodThatEndsEarlyLeavesAClientsPushAlone(t *testing.T) {
 
 		m.expectTags("a:v=" + content)
 	})
+}
+
+func TestAForgottenTagLeavesAllItsImagesToPruning(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(100, 0).UTC()
+	l := newSiteState("a:v=2,previous=1,wanted=3", "").ledger
+
+	l.forgetTag(parseName("a:v"), now)
+
+	want := []droppedImage{
+		{imageRef: imageRef{"a", digestOf("3")}, Since: now},
+		{imageRef: imageRef{"a", digestOf("1")}, Since: now, WasServed: true},
+		{imageRef: imageRef{"a", digestOf("2")}, Since: now, WasServed: true},
+	}
+	if !slices.Equal(l.Dropped, want) {
+		t.Errorf("dropped are %+v, want %+v", l.Dropped, want)
+	}
+}
+
+func TestATagInItsGracePeriodAwaitsNoImage(t *testing.T) {
+	t.Parallel()
+	l := newSiteState("a:v=1,wanted=2", "").ledger
+	tag := l.Tags["a:v"]
+	tag.Ready.Digest = tag.Wanted
+
+	l.recordKept([]keptTag{{Name: parseName("forgotten:v")}, {Name: parseName("a:v")}}, time.Unix(100, 0))
+
+	if tag.Wanted != "" || tag.hasHad(digestOf("2")) {
+		t.Errorf("the tag is %+v, want no trace of the image that it has awaited", *tag)
+	}
+}
+
+func TestARecallPastAHoldDropsTheAwaitedImageAtItsTime(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(100, 0).UTC()
+	s := newSiteState("a:v=bad,wanted=2", "")
+	list, opts := parseList("scope=s c/2 a:v=1 !bad")
+
+	_, err := s.applier.acceptWithRecalls(t.Context(), s.ledger, list, opts, now)
+
+	if want := []droppedImage{{imageRef: imageRef{"a", digestOf("2")}, Since: now}}; !slices.Equal(s.ledger.Dropped, want) || err != nil {
+		t.Errorf("dropped are %+v, %v; want %+v", s.ledger.Dropped, err, want)
+	}
+}
+
+func TestADeletionWithoutADigestNamesNoImage(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=1", "a:v=1")
+	s.scope.List.Grace.Deleted = []string{"a"}
+
+	s.ledger.noteDeletedImages(s.scope)
+
+	if len(s.ledger.Deleted) > 0 {
+		t.Errorf("the deleted images are %v, want none", s.ledger.Deleted)
+	}
 }

@@ -37,6 +37,16 @@ func TestALossDeletesOnlyTheBrokenImagesThatNothingNeeds(t *testing.T) {
 	})
 }
 
+func TestABrokenImageStaysIfAListHasNamedItSince(t *testing.T) {
+	runRows(t, map[string]string{"a staged rollback": "a:v=1; a:v=2; a:v=1 paused"}, func(m *testMesh, script string) {
+		m.applyInTurn(script)
+
+		m.must(m.deleteBrokenImage(m.t.Context(), imageRef{"a", digestOf("1")}))
+
+		m.expectContent("1 v=2")
+	})
+}
+
 // leaderlessStore cannot catch up with the leader.
 type leaderlessStore struct{ settings.Store }
 

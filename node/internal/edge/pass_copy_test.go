@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"strings"
 	"testing"
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -30,4 +31,37 @@ func TestWhichChildrenAnIndexMayLack(t *testing.T) {
 			t.Errorf("%s: the check gives %v; want the index accepted: %t", name, err, row.mayLack)
 		}
 	}
+}
+
+func TestAnImageIsNotIntactWithoutItsOnlySignature(t *testing.T) {
+	runRows(t, map[string]testImage{"a single image": newImage("1")}, func(m *testMesh, image testImage) {
+		signature := newReferrer("signature", image)
+		m.place("a", image, signature)
+		signed := image.as("a:v")
+		signed.Referrers = "1"
+		m.apply(signed)
+		p := m.preparePass("a:v=1")
+		_, err := m.catalog.DeleteTagged(m.t.Context(), "a", signature.Digest, nil)
+		m.must(err)
+
+		if isIntact, err := p.isCopyIntact(m.t.Context(), signed); isIntact || err != nil {
+			m.t.Errorf("the copy is intact: %t, %v; want the loss noticed", isIntact, err)
+		}
+	})
+}
+
+func TestAnIndexIsStoredIfThePlatformsOfItsEntryAre(t *testing.T) {
+	runRows(t, map[string]testImage{"without its arm64": newIndex("app")}, func(m *testMesh, index testImage) {
+		m.place("a", index.children[0])
+		m.must(m.storeManifest(m.t.Context(), "a", index))
+		image := index.as("a:v")
+		m.apply(image)
+
+		for platforms, want := range map[string]bool{"linux/amd64": true, "linux/amd64 linux/arm64": false} {
+			image.Platforms = strings.Fields(platforms)
+			if got := m.isStored(m.t.Context(), image); got != want {
+				m.t.Errorf("the index is stored for %s: %t, want %t", platforms, got, want)
+			}
+		}
+	})
 }

@@ -86,12 +86,19 @@ func TestAnUnreadableLedgerPermitsNothing(t *testing.T) {
 			return m.deleteBrokenImage(m.t.Context(), imageRef{"a", digestOf("1")})
 		},
 		"room": func(m *testMesh, _ *pass) error { return m.MakeRoomForImport(m.t.Context(), layerSize, nil, false) },
+		"the runs": func(m *testMesh, _ *pass) error {
+			_, err := NewSite(SiteConfig{Applier: m.Applier}).readServedTags(nil)
+			return err
+		},
 	}, func(m *testMesh, step func(*testMesh, *pass) error) {
 		p := m.preparePass("a:v=1")
 		m.cfg.Ledger = NewLedgerStore(unreadableStore{m.cfg.Ledger.store})
 
 		if err := step(m, p); !errors.Is(err, oci.ErrUnavailable) {
 			m.t.Errorf("the step gives %v, want the error of the read", err)
+		}
+		if m.IsTagOmitted(m.t.Context(), "a", "v") {
+			m.t.Error("the tag list omits a tag, want all listed")
 		}
 	})
 }

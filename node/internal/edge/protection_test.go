@@ -24,6 +24,10 @@ func TestWhoMayDeleteWhatAListHasBrought(t *testing.T) {
 		m.apply(current.as("app:v"))
 		m.apply(inGroup(awaited.as("app:v"), newImage("absent").as("app:other"))...)
 		m.expectTag("app:v", current)
+		p, err := m.cfg.Ledger.ProtectFromClient(deletion.Protection{}, true, true)
+		if err != nil || !p.IsListedImage("app", current.Digest) {
+			t.Errorf("the served image is not protected by its digest (%v), want it to be", err)
+		}
 		images := map[string]testImage{"previous": previous, "current": current, "awaited": awaited.children[0], "tool": tool}
 		for _, tc := range []struct {
 			hasCentre, isAdmin bool
@@ -59,10 +63,11 @@ func TestAListProtectsItsTagsUntilTheSiteHasRemovedThem(t *testing.T) {
 		clients, expiry string // the tags that each may not delete
 	}
 	runRows(t, map[string]row{
-		"listed":          {"a:v=1 a:sig=2", true, "v sig", "v sig"},
-		"leaving":         {"a:v=1 a:sig=2; a:w=3 grace", true, "v w", "v w sig"},
-		"removed":         {"a:v=1; a:w=3", true, "w", "w"},
-		"a former centre": {"a:v=1; scope=s a:w=3 bundle", false, "w", "v w"},
+		"listed":                  {"a:v=1 a:sig=2", true, "v sig", "v sig"},
+		"leaving":                 {"a:v=1 a:sig=2; a:w=3 grace", true, "v w", "v w sig"},
+		"removed":                 {"a:v=1; a:w=3", true, "w", "w"},
+		"a tag of its own digest": {"a:sig=1; a:w=3 grace", true, "w sig", "w sig"},
+		"a former centre":         {"a:v=1; scope=s a:w=3 bundle", false, "w", "v w"},
 	}, func(m *testMesh, r row) {
 		m.applyInTurn(r.script)
 		listProtected := func(p deletion.Protection, err error) string {

@@ -143,6 +143,9 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 		"a listed tag has its image": {script: leaving + " a:y=1", images: 1, want: "y=x=1 v=3"},
 		"dropped images go first":    {script: "a:y=4; " + leaving, images: 1, want: "x=1 w=2 v=3"},
 		"and count":                  {script: "a:y=4; " + leaving, images: 2, want: "w=2 v=3"},
+		"a spared one does not":      {script: "a:y=4; " + leaving, images: 1, spared: "4", want: "w=2 v=3 4"},
+		"it completes the tags":      {script: "a:y=4; " + leaving, images: 3, want: "v=3"},
+		"a withdrawn running tag":    {script: "a:x=1; a:w=2 grace; a:w=2 grace paused -a:x", images: 1, running: "1", want: "1 w=2"},
 		"previous images go last":    {script: leaving + "; a:v=4 grace", images: 2, want: "3 v=4"},
 		"and count too":              {script: leaving + "; a:v=4 grace", images: 3, want: "v=4"},
 		"a blocked tag must stay":    {script: "a:v=1; a:v=absent !1", images: 1, keepsPrevious: true, want: "v=1"},
@@ -270,10 +273,10 @@ func TestARemovalDuringACopyWaitsForGoodImagesAndNotForSignatures(t *testing.T) 
 		"all successors are blocked": {entries: "a:w=bad,blocked", want: "v=1 2"},
 		"a signature is not checked": {entries: "a:w=2 a:sig=3", want: "1 w=2"},
 	}, func(m *testMesh, r row) {
-		m.applyInTurn("a:v=1")
+		m.applyInTurn("scope=s a:v=1")
 		m.place("b", newImage("absent"))
 		m.copyList("a:w=2")
-		list, opts := parseList("")
+		list, opts := parseList("scope=s")
 		list.Images = parseEntries(r.entries + " b:x=absent")
 		list.Hash = list.ComputeHash()
 		_, err := m.acceptList(m.t.Context(), list, opts, m.now())
@@ -464,7 +467,7 @@ func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
 		m.expectTag("a:v", testImage{})
 		after := m.cfg.Ledger.loadOrLast()
 		image := imageRef{"a", newImage("1").Digest}
-		isDropped := slices.ContainsFunc(after.Dropped, func(d droppedImage) bool { return d.imageRef == image })
+		isDropped := slices.ContainsFunc(after.Dropped, func(d droppedImage) bool { return d.imageRef == image && !d.Since.IsZero() })
 		isSkipped := after.Tags["a:v"] != nil && after.Tags["a:v"].Skipped == image.Digest
 		if isDropped != r.isDropped || isSkipped != r.isSkipped {
 			m.t.Errorf("dropped: %t, skipped: %t", isDropped, isSkipped)
@@ -493,5 +496,55 @@ func TestATagThatAClientDeletesFirstStillFreesItsImage(t *testing.T) {
 		_, err := m.MakeRoom(m.t.Context(), layerSize)
 		m.must(err)
 		m.expectContent("w=2")
+	})
+}
+
+func TestAnUnlistedTagWaitsForEachIncompleteImageOfItsRepository(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("", "a:sig=1 b:sig=2")
+	p, g := s.newPass()
+	p.entries = g.entries
+
+	ready, waiting := p.splitByCompleteRepo([]sitelist.Name{parseName("a:v"), parseName("b:v")})
+
+	if got, want := fmt.Sprint(ready, waiting), "[b:v] [a:v]"; got != want {
+		t.Errorf("the ready and the waiting tags are %s, want %s, because only a lacks an image", got, want)
+	}
+}
+
+func TestUnlistedTagsGoInTheOrderOfTheirNames(t *testing.T) {
+	t.Parallel()
+	for range 20 { // the order of a map must not matter
+		if got, want := fmt.Sprint(newSiteState("c:v=1 a:v=1 b:v=1", "").ledger.listDroppedTags(stateScope)), "[a:v b:v c:v]"; got != want {
+			t.Fatalf("the unlisted tags are %s, want %s", got, want)
+		}
+	}
+}
+
+func TestATagWhoseSwitchWasNotRecordedIsStillTheLists(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=1,wanted=2", "")
+	s.applier.cfg.Immutable = func(string, string) bool { return false }
+	s.served[parseName("a:v")] = digestOf("2")
+
+	if isOurs, err := s.applier.isRemovable(s.ledger, parseName("a:v")); !isOurs || err != nil {
+		t.Errorf("the tag is removable: %t, %v; want true", isOurs, err)
+	}
+}
+
+func TestASyncedOrImmutableTagStaysAndNoLongerFollowsTheList(t *testing.T) {
+	runRows(t, map[string]string{"synced": "v", "immutable": "fixed"}, func(m *testMesh, tag string) {
+		m.cfg.Protection = deletion.NewSource(m.catalog, api.Settings(m.catalog), func(settings.Reader) (deletion.Protection, error) {
+			return deletion.Protection{IsImmutable: m.cfg.Immutable, IsSynced: func(_, tag string) bool { return tag == "v" }}, nil
+		})
+
+		m.applyInTurn("a:" + tag + "=1; a:w=2")
+		_, err := m.MakeRoom(m.t.Context(), layerSize)
+
+		m.must(err)
+		m.expectContent(tag + "=1 w=2")
+		if m.cfg.Ledger.HasTag("a", tag) {
+			m.t.Error("the list still manages the tag, want it left to its own rule")
+		}
 	})
 }

@@ -365,3 +365,28 @@ func TestAChangeOfPodsThatEndsBeforeItsReportNeedsNone(t *testing.T) {
 		t.Errorf("the next report has the runs %+v, want only their hash", report.Runs)
 	}
 }
+
+func TestATagThatNoListHasSetIsServedWithoutAPreviousImage(t *testing.T) {
+	runRows(t, map[string]string{"a tag of its own digest": "a:sig=1"}, func(m *testMesh, script string) {
+		m.applyInTurn(script)
+		m.must(m.cfg.Ledger.update(m.t.Context(), func(l *ledger) error {
+			clear(l.Tags)
+			return nil
+		}))
+
+		byRepo, err := NewSite(SiteConfig{Applier: m.Applier}).readServedTags(func(string) bool { return true })
+
+		if tags := byRepo["a"]; len(tags) != 1 || tags[0].previous != "" || err != nil {
+			m.t.Errorf("the served tags are %+v, %v; want one without a previous image", tags, err)
+		}
+	})
+}
+
+func TestAnImageThatHasJustBeenDeletedHasNoPlatforms(t *testing.T) {
+	runRows(t, map[string]servedTag{"a served one": {digest: digestOf("gone")}}, func(m *testMesh, tag servedTag) {
+		err := m.catalog.ViewTags(func(view *metadata.TagView) error { return addPlatforms(view, map[string][]servedTag{"a": {tag}}) })
+		if err != nil {
+			m.t.Errorf("reading its platforms gives %v, want no error", err)
+		}
+	})
+}

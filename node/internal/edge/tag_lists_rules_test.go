@@ -19,6 +19,7 @@ func TestWhichTagsAHoldMarks(t *testing.T) {
 		"a signature is no tag to stay at":  {tags: "a:sig=2 a:w="},
 		"nor a tag of its own digest":       {tags: "a:sig=1 a:w="},
 		"such a tag is not held either":     {tags: "a:v=1 a:sig="},
+		"but is released like an image":     {tags: "a:sig=1,wanted=1,grace"},
 		"a blocked tag is none either":      {tags: "a:v=bad a:w="},
 		"a fallback without a blocked tag":  {tags: "a:v=1 a:w=,fallback", want: "a:w"},
 		"a fallback for a blocked tag":      {tags: "a:v=bad a:w=,fallback a:x=", want: "a:x"},
