@@ -6,6 +6,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
 // gatedCatalog lets a test decide when and how each call of Sync ends.
@@ -135,4 +140,42 @@ func TestShareSync(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAPollCatchesUpWithTheLeaderOnlyBeforeItAnswers(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		m.addSite("shop", "**")
+		centre := m.newHookedCentre(func(string) {})
+		shop, err := centre.findSite("shop")
+		m.must(err)
+		replaced := *shop
+		replaced.SecretHash = "of an earlier machine"
+		current := newEvaluation().listFor(shop).hash
+
+		for name, row := range map[string]struct {
+			polling         *site
+			have            string
+			pinErr, want    error
+			isDue, isSynced bool
+		}{
+			"the current list":   {polling: shop, have: current},
+			"another list":       {polling: shop, have: "other", isDue: true, isSynced: true},
+			"a pin without list": {polling: shop, pinErr: errors.New("too many tags"), want: oci.ErrUnavailable, isSynced: true},
+			"a replaced machine": {polling: &replaced, have: current, want: errRevoked},
+		} {
+			e := newEvaluation()
+			e.pins = []*offer.Result{{Pin: offer.Pin{SitePin: admin.SitePin{Site: "*"}}, Err: row.pinErr}}
+			centre.published.Store(&publication{evaluation: e, tagChanges: centre.tagChanges.Load(), settingsChanges: centre.settingsChanges.Load()})
+
+			// The next sync counts as one that began before the poll.
+			start := centre.countSyncs() + 1
+			_, _, _, isDue, err := centre.currentListForPoll(t.Context(), row.polling, row.have, "", start)
+
+			if isSynced := centre.countSyncs() > start; isDue != row.isDue || isSynced != row.isSynced || !errors.Is(err, row.want) {
+				t.Errorf("%s: a list is due: %t, %v, after a sync: %t; want %t, %v and %t", name, isDue, err, isSynced, row.isDue, row.want, row.isSynced)
+			}
+		}
+	})
 }
