@@ -149,6 +149,8 @@ func TestOnlyANewerListOfItsCentreLiftsABlock(t *testing.T) {
 		"#5 !x; c/2 #1 !y bundle; c/2 #2": "x",
 		"runs=x5 !x; runs=x1,y6 older":    "x",
 		"a:v=1; c/2 a:v=2 !x; c/2 a:v=2":  "x",
+		"#5 !x; c/2 #1 !y bundle":         "xy",
+		"!x; c/2 !y; c/3":                 "xy",
 
 		"scope=t #2; scope=s #1 !x":                          "",
 		"scope=t #1; scope=s #1 !x":                          "x",
@@ -181,6 +183,7 @@ func TestOnlyAFollowedListWithdrawsTagsAndImages(t *testing.T) {
 		"a:v=1; a:v=2; b:v=1 resumed -a@1":         "false 1 1",
 		"a:v=1; a:v=2; scope=s b:v=1 bundle -a@1":  "false 0 0",
 		"scope=s a:v=1; scope=s a:v=2 bundle -a@1": "false 1 1",
+		"scope=s a:v=1; scope=s a:w=2 bundle -a:v": "true 0 1",
 	} {
 		l, last, _ := acceptInTurn(t, script)
 		if got := fmt.Sprint(l.Tags["a:v"].IsWithdrawn, len(l.listDeletedUntagged()), last.Withdrawals); got != want {
@@ -198,5 +201,29 @@ func TestTheOldestScopeOfBundlesMakesRoom(t *testing.T) {
 	l, _, _ := acceptInTurn(t, script)
 	if len(l.Scopes) != maxScopes || len(l.Tags) != maxScopes || l.Scopes["old"] != nil || l.Tags["old:v"] != nil || len(l.Dropped) > 0 {
 		t.Errorf("scopes %v, tags %v, dropped %v", slices.Sorted(maps.Keys(l.Scopes)), slices.Sorted(maps.Keys(l.Tags)), l.Dropped)
+	}
+}
+
+func TestAListIsNotAcceptedWhileATagCannotBeRead(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=1,wanted=2", "")
+	s.applier.cfg.Catalog = unreadableTags{s}
+	list, opts := parseList("scope=s a:v=3")
+
+	if _, err := s.applier.acceptWithRecalls(t.Context(), s.ledger, list, opts, time.Time{}); err == nil {
+		t.Error("the list is accepted, want the error of the read")
+	}
+}
+
+func TestARecallPassesOnlyTheHoldOfItsOwnList(t *testing.T) {
+	t.Parallel()
+	l, last, _ := acceptInTurn(t, "a:v=1; c/2 a:v=2")
+	last.RecalledGroups = []string{"a:v"}
+	list, opts := parseList("c/2 a:v=3")
+
+	_, err := l.acceptList(list, opts, nil, time.Time{})
+
+	if wanted := l.Tags["a:v"].Wanted; wanted != "" || err != nil {
+		t.Errorf("after the next held list, the tag awaits %q, %v; want nothing", wanted, err)
 	}
 }

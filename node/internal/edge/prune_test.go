@@ -115,9 +115,10 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 		moved   = "a:v=1; a:v=2; a:v=3; a:v=4"
 		leaving = "a:x=1; a:w=2 grace; a:v=3 grace"
 	)
+	manifest := int64(len(newImage("1").body)) // the estimate for a tag in its grace period includes it
 	type row struct {
 		script, running, spared    string
-		images, garbage            int64
+		images, bytes, garbage     int64
 		keepsPrevious, mustSuffice bool
 		want                       string
 	}
@@ -133,11 +134,18 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 		"shared with a repository":   {script: "a:v=1 b:v=1; a:v=2 b:v=1", images: 1, want: "1 v=2"},
 		"the oldest grace period":    {script: leaving, images: 1, want: "w=2 v=3"},
 		"both grace periods":         {script: leaving, images: 2, want: "v=3"},
+		"one byte needs the second":  {script: leaving, images: 1, bytes: manifest + 1, want: "v=3"},
+		"the first just suffices":    {script: leaving, images: 1, bytes: manifest, want: "w=2 v=3"},
+		"both just suffice":          {script: leaving, images: 2, bytes: 2 * manifest, want: "v=3"},
+		"one byte more than both":    {script: leaving, images: 2, bytes: 2*manifest + 1, want: "x=1 w=2 v=3"},
 		"a running tag":              {script: leaving, images: 1, running: "1", want: "x=1 v=3"},
 		"a spared tag":               {script: leaving, images: 1, spared: "1", want: "x=1 v=3"},
 		"a listed tag has its image": {script: leaving + " a:y=1", images: 1, want: "y=x=1 v=3"},
 		"dropped images go first":    {script: "a:y=4; " + leaving, images: 1, want: "x=1 w=2 v=3"},
 		"and count":                  {script: "a:y=4; " + leaving, images: 2, want: "w=2 v=3"},
+		"a spared one does not":      {script: "a:y=4; " + leaving, images: 1, spared: "4", want: "w=2 v=3 4"},
+		"it completes the tags":      {script: "a:y=4; " + leaving, images: 3, want: "v=3"},
+		"a withdrawn running tag":    {script: "a:x=1; a:w=2 grace; a:w=2 grace paused -a:x", images: 1, running: "1", want: "1 w=2"},
 		"previous images go last":    {script: leaving + "; a:v=4 grace", images: 2, want: "3 v=4"},
 		"and count too":              {script: leaving + "; a:v=4 grace", images: 3, want: "v=4"},
 		"a blocked tag must stay":    {script: "a:v=1; a:v=absent !1", images: 1, keepsPrevious: true, want: "v=1"},
@@ -149,10 +157,10 @@ func TestRoomIsMadeFromTheLeastNeededImages(t *testing.T) {
 			m.blobs.Store(digest.FromString(fmt.Sprint("garbage", i)), nil)
 		}
 		if r.keepsPrevious {
-			_, err := m.makeRoom(m.t.Context(), r.images*layerSize, roomOptions{})
+			_, err := m.makeRoom(m.t.Context(), r.images*layerSize+r.bytes, roomOptions{})
 			m.must(err)
 		} else {
-			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
+			m.must(m.MakeRoomForImport(m.t.Context(), r.images*layerSize+r.bytes, []sitelist.Image{newImage(r.spared).as("a:v")}, r.mustSuffice))
 		}
 		m.expectContent(r.want)
 		for image := range m.cfg.Ledger.loadOrLast().listCopied() {
@@ -259,6 +267,27 @@ func TestATagGoesDuringACopyOnlyIfNothingKeepsIt(t *testing.T) {
 	})
 }
 
+func TestARemovalDuringACopyWaitsForGoodImagesAndNotForSignatures(t *testing.T) {
+	type row struct{ entries, want string }
+	runRows(t, map[string]row{
+		"all successors are blocked": {entries: "a:w=bad,blocked", want: "v=1 2"},
+		"a signature is not checked": {entries: "a:w=2 a:sig=3", want: "1 w=2"},
+	}, func(m *testMesh, r row) {
+		m.applyInTurn("scope=s a:v=1")
+		m.place("b", newImage("absent"))
+		m.copyList("a:w=2")
+		list, opts := parseList("scope=s")
+		list.Images = parseEntries(r.entries + " b:x=absent")
+		list.Hash = list.ComputeHash()
+		_, err := m.acceptList(m.t.Context(), list, opts, m.now())
+		m.must(err)
+		p, err := m.newPass(m.t.Context(), opts, source{copier: slowCopier{m.cfg.Mesh, func() { m.expectContent(r.want) }}, now: m.now})
+		m.must(err)
+
+		m.must(p.run(m.t.Context()))
+	})
+}
+
 func TestNothingExpiresByAnUnknownClock(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -306,6 +335,19 @@ func TestAnAbortedImportLeavesItsImagesForAWeek(t *testing.T) {
 		for _, want := range []string{"v=1 2 3", "v=1"} {
 			m.applyInTurn("a:v=1 week")
 			m.expectContent(want)
+		}
+	})
+}
+
+func TestAnImportDropsNoCurrentSignature(t *testing.T) {
+	runRows(t, map[string]string{"the same list again": "a:v=1 a:sig=2"}, func(m *testMesh, text string) {
+		m.applyInTurn(text)
+		list, _ := parseList(text)
+
+		m.must(m.RecordImport(m.t.Context(), list.Images))
+
+		if dropped := m.cfg.Ledger.loadOrLast().Dropped; len(dropped) > 0 {
+			m.t.Errorf("the dropped images are %v, want none", dropped)
 		}
 	})
 }
@@ -410,9 +452,10 @@ func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
 		losses               int
 	}
 	runRows(t, map[string]row{
-		"leaving":      {script: "a:v=1; a:w=2 grace", isDropped: true},
-		"blocked":      {script: "a:v=1; a:v=absent !1", isDropped: true, isSkipped: true},
-		"listed again": {script: "a:v=1; a:w=2 grace", meanwhile: "a:v=1 a:w=2", losses: 1},
+		"leaving":       {script: "a:v=1; a:w=2 grace", isDropped: true},
+		"blocked":       {script: "a:v=1; a:v=absent !1", isDropped: true, isSkipped: true},
+		"listed again":  {script: "a:v=1; a:w=2 grace", meanwhile: "a:v=1 a:w=2", losses: 1},
+		"removed since": {script: "a:v=1; a:w=2 grace", meanwhile: "a:w=2", isDropped: true},
 	}, func(m *testMesh, r row) {
 		m.applyInTurn(r.script)
 		before, err := m.cfg.Ledger.loadCopy(m.t.Context())
@@ -424,7 +467,7 @@ func TestATagThatYieldsItsRoomLeavesATraceInTheLedger(t *testing.T) {
 		m.expectTag("a:v", testImage{})
 		after := m.cfg.Ledger.loadOrLast()
 		image := imageRef{"a", newImage("1").Digest}
-		isDropped := slices.ContainsFunc(after.Dropped, func(d droppedImage) bool { return d.imageRef == image })
+		isDropped := slices.ContainsFunc(after.Dropped, func(d droppedImage) bool { return d.imageRef == image && !d.Since.IsZero() })
 		isSkipped := after.Tags["a:v"] != nil && after.Tags["a:v"].Skipped == image.Digest
 		if isDropped != r.isDropped || isSkipped != r.isSkipped {
 			m.t.Errorf("dropped: %t, skipped: %t", isDropped, isSkipped)
@@ -453,5 +496,55 @@ func TestATagThatAClientDeletesFirstStillFreesItsImage(t *testing.T) {
 		_, err := m.MakeRoom(m.t.Context(), layerSize)
 		m.must(err)
 		m.expectContent("w=2")
+	})
+}
+
+func TestAnUnlistedTagWaitsForEachIncompleteImageOfItsRepository(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("", "a:sig=1 b:sig=2")
+	p, g := s.newPass()
+	p.entries = g.entries
+
+	ready, waiting := p.splitByCompleteRepo([]sitelist.Name{parseName("a:v"), parseName("b:v")})
+
+	if got, want := fmt.Sprint(ready, waiting), "[b:v] [a:v]"; got != want {
+		t.Errorf("the ready and the waiting tags are %s, want %s, because only a lacks an image", got, want)
+	}
+}
+
+func TestUnlistedTagsGoInTheOrderOfTheirNames(t *testing.T) {
+	t.Parallel()
+	for range 20 { // the order of a map must not matter
+		if got, want := fmt.Sprint(newSiteState("c:v=1 a:v=1 b:v=1", "").ledger.listDroppedTags(stateScope)), "[a:v b:v c:v]"; got != want {
+			t.Fatalf("the unlisted tags are %s, want %s", got, want)
+		}
+	}
+}
+
+func TestATagWhoseSwitchWasNotRecordedIsStillTheLists(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=1,wanted=2", "")
+	s.applier.cfg.Immutable = func(string, string) bool { return false }
+	s.served[parseName("a:v")] = digestOf("2")
+
+	if isOurs, err := s.applier.isRemovable(s.ledger, parseName("a:v")); !isOurs || err != nil {
+		t.Errorf("the tag is removable: %t, %v; want true", isOurs, err)
+	}
+}
+
+func TestASyncedOrImmutableTagStaysAndNoLongerFollowsTheList(t *testing.T) {
+	runRows(t, map[string]string{"synced": "v", "immutable": "fixed"}, func(m *testMesh, tag string) {
+		m.cfg.Protection = deletion.NewSource(m.catalog, api.Settings(m.catalog), func(settings.Reader) (deletion.Protection, error) {
+			return deletion.Protection{IsImmutable: m.cfg.Immutable, IsSynced: func(_, tag string) bool { return tag == "v" }}, nil
+		})
+
+		m.applyInTurn("a:" + tag + "=1; a:w=2")
+		_, err := m.MakeRoom(m.t.Context(), layerSize)
+
+		m.must(err)
+		m.expectContent(tag + "=1 w=2")
+		if m.cfg.Ledger.HasTag("a", tag) {
+			m.t.Error("the list still manages the tag, want it left to its own rule")
+		}
 	})
 }

@@ -8,9 +8,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestNoSiteIsPausedBesideAnOlderMember(t *testing.T) {
@@ -19,6 +21,18 @@ func TestNoSiteIsPausedBesideAnOlderMember(t *testing.T) {
 	if _, err := c.PauseSites(t.Context(), "root", admin.SiteSelector{Site: "*"}, false); !errors.Is(err, oci.ErrUnsupported) {
 		t.Errorf("a pause gives %v, want ErrUnsupported", err)
 	}
+}
+
+func TestAPauseNeedsOnlyItsOwnLevel(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0, func(c *catalogtest.Mesh) { c.Self.Level = metadata.LevelLifecycle })
+		m.addSite("shop", "**")
+
+		if _, err := m.nodes[0].PauseSites(t.Context(), "root", admin.SiteSelector{Site: "shop"}, false); err != nil {
+			t.Errorf("a pause at its feature level gives %v, want it stored", err)
+		}
+	})
 }
 
 func TestWhichPinsSelectNewTags(t *testing.T) {
@@ -130,6 +144,27 @@ func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
 			if !step.isDryRun && !s.Settings.IsPaused() {
 				t.Errorf("after the pause %+v the settings are %+v, want them paused", step, s.Settings)
 			}
+		}
+	})
+}
+
+// unreadableSettings fails to list any setting.
+type unreadableSettings struct{ settings.Store }
+
+func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
+
+func TestAStoredPauseSucceedsAndSaysWhatItCouldNotCheck(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		m.addSite("shop", "**")
+		centre := m.newHookedCentre(func(string) {})
+		centre.cfg.Settings = unreadableSettings{centre.cfg.Settings}
+
+		done, err := centre.PauseSites(t.Context(), "root", admin.SiteSelector{Site: "shop"}, false)
+
+		if done.Sites != 1 || len(done.Warnings) != 1 || err != nil {
+			t.Errorf("without the pins, a pause gives %+v, %v; want one site and a warning", done, err)
 		}
 	})
 }
