@@ -167,6 +167,7 @@ func TestPlannedRecoveryStartsOneEpoch(t *testing.T) {
 		"which lacks only node.json":   {events: []event{recoverMetadata}, isRecovered: true},
 		"which lacks two steps":        {events: []event{recoverMetadata, writeFile("raft/recovering", "99")}, isRecovered: true},
 		"a plan for another epoch":     {events: []event{planRecovery(7)}, isFresh: true},
+		"the database is damaged":      {events: []event{removeFile("raft/state/CURRENT")}, isFresh: true},
 		"the database is lost":         {events: []event{removeFile("raft/state")}, isFresh: true},
 	} {
 		f := copyAfter(t, member, append([]event{planRecovery(1)}, row.events...)...)

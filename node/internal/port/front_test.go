@@ -112,6 +112,13 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 			}
 		}
 	}
+	stallAmidRanges := func(w http.ResponseWriter, r *http.Request) {
+		maps.Copy(w.Header(), http.Header{"Etag": {`"a"`}, "Accept-Ranges": {"bytes"}, "Content-Length": {"10"}})
+		w.WriteHeader(http.StatusPartialContent)
+		_, _ = io.WriteString(w, "--ab")
+		<-r.Context().Done()
+		panic(http.ErrAbortHandler)
+	}
 	hintFirst := func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusProcessing)
 		serveFrontContent(w, r)
@@ -140,7 +147,7 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		"a body that ends in time":         {before: finishWhenInterrupted, after: refuse, want: "old"},
 		"content without a tag":            {before: stallAfter(4, ""), want: "broken"},
 		"content that has changed":         {before: stallAfter(4, `"b"`), want: "broken"},
-		"several ranges":                   {before: stallAfter(4, `"a"`), header: http.Header{"Range": {"bytes=0-1,4-5"}}, want: "broken"},
+		"several ranges":                   {before: stallAmidRanges, want: "broken"},
 		"all of it is refused":             {before: stallAfter(0, `"a"`), after: refuseWithText, want: "broken"},
 		"the rest is refused":              {before: stallAfter(4, `"a"`), after: refuse, want: "broken"},
 		"the new node sends it all":        {before: stallAfter(4, `"a"`), after: ignoreRange, want: "broken"},
