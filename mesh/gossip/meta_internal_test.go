@@ -33,3 +33,27 @@ func FuzzParseMeta(f *testing.F) {
 		}
 	})
 }
+
+func TestWhichAnnouncementsAreAccepted(t *testing.T) {
+	const valid = `{"n":"a","p":"h:1"}`
+	longest := valid + strings.Repeat(" ", memberlist.MetaMaxSize-len(valid))
+	for announcement, want := range map[string]bool{
+		valid:                           true,
+		longest:                         true,
+		longest + " ":                   false,
+		`{"n":"a","p":"h:65535","x":1}`: true,
+		`{"n":"a","p":"h:65536"}`:       false,
+		`{"n":"a","p":"h:0"}`:           false,
+		`{"n":"a","p":"h:a"}`:           false,
+		`{"n":"a","p":":1"}`:            false,
+		`{"p":"h:1"}`:                   false,
+		`{"n":"a\n","p":"h:1"}`:         false,
+		`{"n":"a","p":"h:1","z":"\n"}`:  false,
+		`{"n":"a","p":"h:1","c":"\n"}`:  false,
+		`{"n":"a","p":"h:1","m":"\n"}`:  false,
+	} {
+		if _, err := parseMeta([]byte(announcement)); (err == nil) != want {
+			t.Errorf("%q gives %v, want it accepted: %t", announcement, err, want)
+		}
+	}
+}

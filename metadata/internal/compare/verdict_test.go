@@ -54,9 +54,20 @@ func TestDecide(t *testing.T) {
 }
 
 func TestRemovalEndsFindings(t *testing.T) {
-	v := verdict{Unconfirmed: []string{"c"}, Groups: [][]string{{"a", "b"}, {"d"}}}
-	if got := v.withoutRemoved(map[string]string{"a": "n1", "b": "n2"}); !got.isClean() {
-		t.Errorf("%+v", got)
+	v := verdict{Index: 7, Outvoted: []string{"a"}, Unconfirmed: []string{"c"}, Groups: [][]string{{"a", "b"}, {"d"}}}
+	for members, want := range map[string]string{
+		"abcd": "{7 [a] [c] [[a b] [d]]}",
+		"bd":   "{7 [] [] [[b] [d]]}",
+		"ab":   "{7 [a] [] []}",
+		"a":    "{7 [] [] []}",
+	} {
+		names := map[string]string{}
+		for id := range strings.SplitSeq(members, "") {
+			names[id] = "node-" + id
+		}
+		if got := fmt.Sprint(v.withoutRemoved(names)); got != want {
+			t.Errorf("with the members %s the findings are %s, want %s", members, got, want)
+		}
 	}
 }
 

@@ -51,3 +51,19 @@ func TestHeartbeatsBetweenZones(t *testing.T) {
 		})
 	}
 }
+
+func TestSkippedHeartbeatCountsAsAnswered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, port := newThinLink(t)
+		tr.SetZones(map[string]string{"here": "ship", "there": "shore"})
+		must(t, tr.send())
+		close(port.readOnly)
+
+		var response raft.AppendEntriesResponse
+		err := tr.AppendEntries("there", "there", &raft.AppendEntriesRequest{Term: 1}, &response)
+
+		if err != nil || !response.Success || response.Term != 1 {
+			t.Errorf("the second heartbeat gives %+v, %v; want success in term 1 without asking the member", response, err)
+		}
+	})
+}

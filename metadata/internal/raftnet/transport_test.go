@@ -1,6 +1,8 @@
 package raftnet
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"sync/atomic"
@@ -85,16 +87,29 @@ func must(t *testing.T, err error) {
 type fakeServer struct {
 	Server
 	term uint64
+
+	isAbstaining, isSuspended bool
+	refusedSender             string
+	floor                     uint64            // index that its log needs for a campaign
+	logEnds                   map[string]uint64 // receives the calls of ObserveLogEnd; may be nil
 }
 
-func (s fakeServer) IsLeaderInTerm(term uint64) bool        { return term == s.term }
-func (fakeServer) PrepareAppend(*raft.AppendEntriesRequest) {}
-func (fakeServer) IsNonVoter(raft.ServerID) bool            { return false }
-func (fakeServer) IsAbstaining() bool                       { return false }
-func (fakeServer) IsSuspended() bool                        { return false }
-func (fakeServer) RefusesSender(string) bool                { return false }
-func (fakeServer) ObserveLogEnd(raft.ServerID, uint64)      {}
-func (fakeServer) HasPreferredVoter() bool                  { return true }
+func (s fakeServer) IsLeaderInTerm(term uint64) bool  { return term == s.term }
+func (fakeServer) IsNonVoter(raft.ServerID) bool      { return false }
+func (s fakeServer) IsAbstaining() bool               { return s.isAbstaining }
+func (s fakeServer) IsSuspended() bool                { return s.isSuspended }
+func (s fakeServer) RefusesSender(id string) bool     { return id != "" && id == s.refusedSender }
+func (s fakeServer) MayCampaign(_, index uint64) bool { return index >= s.floor }
+func (fakeServer) ObserveVoteReply(time.Duration)     {}
+func (fakeServer) HasPreferredVoter() bool            { return true }
+
+func (fakeServer) PrepareAppend(a *raft.AppendEntriesRequest) { a.Addr = []byte("prepared") }
+
+func (s fakeServer) ObserveLogEnd(id raft.ServerID, index uint64) {
+	if s.logEnds != nil {
+		s.logEnds[string(id)] = index
+	}
+}
 
 func (fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {
 	return &raft.Log{Index: index, Data: make([]byte, testEntrySize)}, true
@@ -163,25 +178,32 @@ func (c *thinConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// newThinLink returns the transport of a leader, and the port of the member "there", which accepts all entries.
-func newThinLink(t *testing.T) (*Transport, *thinPort) {
+// open returns a transport that listens on own, and dials p.
+func (p *thinPort) open(t *testing.T, id string, own *thinPort, server fakeServer) *Transport {
+	tr := New(Config{
+		ID: id, Listener: own, Dial: p.dial, ElectionTimeout: time.Second, Log: slog.New(slog.DiscardHandler),
+		Server: server, Leaders: new(LeaderWatchers), ReadOnly: own.readOnly,
+	})
+	t.Cleanup(func() {
+		must(t, tr.Close())
+		tr.Wait()
+	})
+	return tr
+}
+
+// newLink returns the transport of a leader, and the port of the member "there", which answers every RPC with response.
+func newLink(t *testing.T, response any) (*Transport, *thinPort) {
 	port := newThinPort()
-	open := func(id string, own *thinPort) *Transport {
-		tr := New(Config{
-			ID: id, Listener: own, Dial: port.dial, ElectionTimeout: time.Second, Log: slog.New(slog.DiscardHandler),
-			Server: fakeServer{term: 1}, Leaders: new(LeaderWatchers), ReadOnly: own.readOnly,
-		})
-		t.Cleanup(func() {
-			must(t, tr.Close())
-			tr.Wait()
-		})
-		return tr
-	}
-	open("there", port).Start(func(rpc raft.RPC) bool {
-		rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+	port.open(t, "there", port, fakeServer{}).Start(func(rpc raft.RPC) bool {
+		rpc.Respond(response, nil)
 		return true
 	})
-	return open("here", newThinPort()), port
+	return port.open(t, "here", newThinPort(), fakeServer{term: 1}), port
+}
+
+// newThinLink is newLink to a member that accepts all entries.
+func newThinLink(t *testing.T) (*Transport, *thinPort) {
+	return newLink(t, &raft.AppendEntriesResponse{Success: true})
 }
 
 func (t *Transport) send(entries ...*raft.Log) error {
@@ -225,6 +247,66 @@ func TestCutLink(t *testing.T) {
 				return
 			case <-time.After(time.Second):
 			}
+		}
+	})
+}
+
+// A write that must survive a zone is confirmed by these acknowledgements.
+func TestOnlyAcceptedEntriesCountAsStored(t *testing.T) {
+	entries := []*raft.Log{{Index: 1}}
+	for name, row := range map[string]struct {
+		request                 raft.AppendEntriesRequest
+		isRejected              bool
+		isHeartbeat, wantStored bool
+	}{
+		"the first entry":       {request: raft.AppendEntriesRequest{Entries: entries}, wantStored: true},
+		"a matching log":        {request: raft.AppendEntriesRequest{PrevLogEntry: 1}, wantStored: true},
+		"a rejected entry":      {request: raft.AppendEntriesRequest{Entries: entries}, isRejected: true},
+		"only the commit index": {request: raft.AppendEntriesRequest{LeaderCommitIndex: 1}},
+		"a heartbeat":           {isHeartbeat: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tr, _ := newLink(t, &raft.AppendEntriesResponse{Success: !row.isRejected, LastLog: 9})
+			logEnds := map[string]uint64{}
+			tr.cfg.Server = fakeServer{term: 1, logEnds: logEnds}
+			row.request.Term = 1
+
+			must(t, tr.AppendEntries("there", "there", &row.request, new(raft.AppendEntriesResponse)))
+
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if got := tr.AwaitStored(ctx, []string{"other", "there"}, 1, 1); got != row.wantStored {
+				t.Errorf("%s: entry 1 counts as stored: %t, want %t", name, got, row.wantStored)
+			}
+			if isPrepared := row.request.Addr != nil; isPrepared == row.isHeartbeat || logEnds["there"] != 9 {
+				t.Errorf("%s: prepared: %t, log ends %v; want all but heartbeats prepared, and the end 9", name, isPrepared, logEnds)
+			}
+		})
+	}
+}
+
+func TestSuspendedNodeSendsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, _ := newThinLink(t)
+		tr.cfg.Server = fakeServer{term: 1, isSuspended: true}
+		if err := tr.send(); !errors.Is(err, errSuspended) {
+			t.Errorf("a heartbeat gives %v, want %v", err, errSuspended)
+		}
+	})
+}
+
+func TestFailedAppendEndsWithTheLead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, port := newThinLink(t)
+		logEnds := map[string]uint64{}
+		tr.cfg.Server = fakeServer{term: 2, logEnds: logEnds}
+		port.cut.Store(true)
+
+		// Raft may pass the response of an earlier call.
+		err := tr.AppendEntries("there", "there", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, &raft.AppendEntriesResponse{Success: true})
+
+		if err == nil || len(logEnds) > 0 || len(tr.acks.last) > 0 {
+			t.Errorf("an append on a cut link gives %v, log ends %v and acknowledgements %v; want only an error", err, logEnds, tr.acks.last)
 		}
 	})
 }
