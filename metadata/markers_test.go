@@ -1,12 +1,16 @@
 package metadata
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // A marker's copy stands in for a lost file, but not for one that an earlier release has deleted after its work.
@@ -51,4 +55,74 @@ func TestMarkerCopyWithoutFile(t *testing.T) {
 		must(t, os.WriteFile(copyPath, saved, 0o600))
 		must(t, checkNoPendingRecovery(n.dir))
 	})
+}
+
+func TestWhenARecoveryIsPending(t *testing.T) {
+	for name, row := range map[string]struct {
+		marker   string // "" for none
+		hasFile  bool   // and not only its copy
+		snapshot uint64 // index; 0 for none
+		want     bool
+	}{
+		"never begun":                    {},
+		"begun":                          {marker: "7", hasFile: true, snapshot: 7, want: true},
+		"finished by an earlier release": {marker: "7", snapshot: 7},
+		"its file is lost":               {marker: "7", snapshot: 6, want: true},
+		"and there is no snapshot":       {marker: "7", want: true},
+		"and the copy is damaged":        {marker: "x", snapshot: 7, want: true},
+	} {
+		c := newIdleCatalog(t, nil)
+		if row.marker != "" {
+			must(t, durable.WriteWithCopy(filepath.Join(c.cfg.Dir, recoveringFile), []byte(row.marker)))
+		}
+		if !row.hasFile {
+			must(t, removeAll(c.cfg.Dir, recoveringFile))
+		}
+		if row.snapshot > 0 {
+			addSnapshotMeta(t, c.snapshotDir(), Position{Term: 1, Index: row.snapshot}, 0)
+		}
+
+		if err := checkNoPendingRecovery(c.cfg.Dir); (err != nil) != row.want {
+			t.Errorf("%s: the check gives %v, want the start refused: %t", name, err, row.want)
+		}
+	}
+
+	loop := filepath.Join(t.TempDir(), "loop")
+	must(t, os.Symlink(loop, loop))
+	if checkNoPendingRecovery(loop) == nil {
+		t.Error("a node may start although its marker cannot be read, want an error")
+	}
+}
+
+// The state has applied entry 3 of term 2.
+func TestWhenTheCopyOfAResyncMarkerIsObsolete(t *testing.T) {
+	dir := t.TempDir()
+	s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
+	must(t, err)
+	data, err := proto.Marshal(newPushCommand())
+	s.ApplyBatch([]state.Entry{{Index: 3, Term: 2, Data: data}})
+	must(t, errors.Join(err, s.Close()))
+
+	for name, row := range map[string]struct {
+		marker     resyncMarker
+		isObsolete bool
+	}{
+		"beyond the floor":          {marker: resyncMarker{Floor: Position{Term: 2, Index: 1}}, isObsolete: true},
+		"at the floor":              {marker: resyncMarker{Floor: Position{Term: 2, Index: 3}}},
+		"diverged, in that term":    {marker: resyncMarker{Floor: Position{Term: 2}}},
+		"diverged, in a later term": {marker: resyncMarker{Floor: Position{Term: 1}}, isObsolete: true},
+		"fetched, in that term":     {marker: resyncMarker{Floor: Position{Term: 2}, Emptied: true}, isObsolete: true},
+		"a lost tail, in that term": {marker: resyncMarker{Floor: Position{Term: 2}, IsTailLost: true}, isObsolete: true},
+	} {
+		must(t, row.marker.write(dir))
+		if got, err := readResyncMarker(dir); got == nil || got.IsTailLost != row.marker.IsTailLost {
+			t.Errorf("%s: with its file the marker is %+v, %v; want it as it was written", name, got, err)
+		}
+
+		must(t, removeAll(dir, resyncFile))
+		got, err := readResyncMarker(dir)
+		if _, statErr := durable.StatWithCopy(filepath.Join(dir, resyncFile)); err != nil || (got == nil) != row.isObsolete || (statErr != nil) != row.isObsolete {
+			t.Errorf("%s: without its file the marker is %+v, %v, and its copy gives %v; want both gone: %t", name, got, err, statErr, row.isObsolete)
+		}
+	}
 }

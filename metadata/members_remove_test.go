@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"runtime"
 	"slices"
 	"testing"
@@ -306,4 +307,72 @@ func TestStandingNeedsLevel(t *testing.T) {
 			return nil
 		})
 	})
+}
+
+func TestRemovalOfAMemberThatThisNodeDoesNotKnowYet(t *testing.T) {
+	for name, row := range map[string]struct {
+		hasJoined bool
+		leaderErr error
+		want      error
+	}{
+		"it has just joined":     {hasJoined: true},
+		"it never has":           {want: state.ErrNotMember},
+		"the leader cannot tell": {leaderErr: errSilent, want: oci.ErrUnavailable},
+	} {
+		asFollower.run(t, name, func(t *testing.T, n *scriptedNode) {
+			n.answer = func(string, *http.Request) (any, error) {
+				if row.hasJoined {
+					applyMembers(t, n.state, newTestMember("e"))
+				}
+				return indexMessage{n.Applied()}, row.leaderErr
+			}
+			if err := n.Remove(t.Context(), "e"); !errors.Is(err, row.want) {
+				t.Errorf("the removal gives %v, want %v", err, row.want)
+			}
+		})
+	}
+}
+
+func TestVoterIsDemotedBeforeItIsRemoved(t *testing.T) {
+	asLeader.run(t, "three voters", func(t *testing.T, n *scriptedNode) {
+		<-n.reconcileDue
+		must(t, n.Remove(t.Context(), "d"))
+
+		err := n.prepareRemoval("c")
+
+		staying := n.demotions.excludeFrom(n.Members(), time.Now().Add(time.Second))
+		if !errors.Is(err, oci.ErrUnavailable) || len(staying) != 2 || isMember(staying, "c") || len(n.reconcileDue) == 0 {
+			t.Errorf("the removal of c gives %v, and leaves %v to vote; want a retry after the demotion, and only a and b", err, staying)
+		}
+	})
+	asSoleVoter.run(t, "the last member", func(t *testing.T, n *scriptedNode) {
+		if err := n.prepareRemoval("a"); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("the removal of one of two members gives %v, want a retry after the demotion", err)
+		}
+
+		must(t, n.Remove(t.Context(), "b"))
+		for id, want := range map[string]error{"a": oci.ErrDenied, "b": nil} {
+			if err := n.prepareRemoval(id); !errors.Is(err, want) {
+				t.Errorf("with a as the only member, the removal of %s gives %v, want %v", id, err, want)
+			}
+		}
+	})
+}
+
+// Raft still replicates to a removed member for a while, so that it learns of its removal.
+func TestOnlyAFormerMemberLeavesRaftAfterTheDelay(t *testing.T) {
+	reconciler := &reconcileState{removedSince: map[string]time.Time{}}
+	began := time.Now()
+	for second, step := range []struct{ members, want string }{
+		{members: "a1"},
+		{members: "a1 a2"},
+		{members: "a1"},
+		{members: "a1"},
+		{members: "a1", want: "a2"},
+	} {
+		now := began.Add(time.Duration(second) * time.Second)
+		if got := reconciler.nextServerToRemove(parseMembers(step.members), []string{"a1", "a2"}, now, 2*time.Second); got != step.want {
+			t.Errorf("after %d s, with the members %s, %q leaves; want %q", second, step.members, got, step.want)
+		}
+	}
 }

@@ -108,6 +108,11 @@ func newMesh(t testing.TB) *testMesh {
 	if testing.Short() {
 		t.Skip("starts a mesh")
 	}
+	return newSmallMesh(t)
+}
+
+// newSmallMesh is newMesh for a test that is quick enough for -short.
+func newSmallMesh(t testing.TB) *testMesh {
 	m := &testMesh{
 		t: t, network: simnet.Of(t), timing: quick, id: "11111111-0000-4000-8000-000000000000",
 		bounds: limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 1 << 20, expireKeysPerPass: 1000},

@@ -284,3 +284,50 @@ func (t *notifyingReader) Read(p []byte) (int, error) {
 	t.once.Do(func() { close(t.begun) })
 	return t.r.Read(p)
 }
+
+// An operation that a node does not know would stop it, and a new epoch would split the mesh.
+func TestLeaderTakesOnlyCommandsThatItKnows(t *testing.T) {
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		for name, row := range map[string]struct {
+			change func(*wire.Command)
+			want   error
+		}{
+			"a push":           {change: func(*wire.Command) {}},
+			"a later version":  {change: func(cmd *wire.Command) { cmd.Version = 2 }, want: oci.ErrUnsupported},
+			"no operation":     {change: func(cmd *wire.Command) { cmd.Op = nil }, want: oci.ErrUnsupported},
+			"a new epoch":      {change: func(cmd *wire.Command) { cmd.Op = &wire.Command_Recover{Recover: &wire.Recover{Epoch: 2}} }, want: oci.ErrUnsupported},
+			"an unknown field": {change: func(cmd *wire.Command) { cmd.ProtoReflect().SetUnknown([]byte{0x82, 0x7d, 0}) }, want: oci.ErrUnsupported},
+			"a cut-off field":  {change: func(cmd *wire.Command) { cmd.ProtoReflect().SetUnknown([]byte{0x82}) }, want: oci.ErrUnsupported},
+		} {
+			cmd := newPushCommand()
+			row.change(cmd)
+			body, err := proto.Marshal(cmd)
+			must(t, err)
+
+			if _, err := n.servePropose(t.Context(), body); !errors.Is(err, row.want) {
+				t.Errorf("%s gives %v, want %v", name, err, row.want)
+			}
+		}
+	})
+}
+
+func TestMemberHasAppliedOnlyWhatItConfirms(t *testing.T) {
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		n.answer = func(member string, r *http.Request) (any, error) {
+			var awaited indexMessage
+			if err := json.NewDecoder(r.Body).Decode(&awaited); err != nil || member != "b" {
+				return nil, errSilent
+			}
+			return indexMessage{min(awaited.Index, 5)}, nil
+		}
+		for _, row := range []struct {
+			member string
+			index  uint64
+			want   bool
+		}{{"b", 5, true}, {"b", 6, false}, {"silent", 0, false}} {
+			if got := n.HasApplied(t.Context(), row.member, row.index); got != row.want {
+				t.Errorf("%s has applied entry %d: %t, want %t", row.member, row.index, got, row.want)
+			}
+		}
+	})
+}

@@ -3,6 +3,7 @@ package metadata
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"maps"
 	"os"
 	"path/filepath"
@@ -78,6 +79,34 @@ func TestBlobsOfUnappliedEntries(t *testing.T) {
 		blobs, err := blobsReferencedAfter(s, applied)
 		if got := slices.Sorted(maps.Keys(blobs)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("after entry %d: %v, %v", applied, got, err)
+		}
+	}
+}
+
+func TestOnlyTheMarkOfThisLogIsReplayed(t *testing.T) {
+	data, err := proto.Marshal(newPushCommand())
+	must(t, err)
+	entries := newEntries(1, 4, 5)
+	for _, entry := range entries {
+		entry.Type = raft.LogCommand
+		entry.Data = data
+	}
+	for name, row := range map[string]struct {
+		mark        [3]uint64 // index, term and append time
+		wantApplied uint64
+	}{
+		"an entry of the log": {mark: [3]uint64{4, 1, 4}, wantApplied: 4},
+		"another term":        {mark: [3]uint64{4, 2, 4}, wantApplied: 3},
+		"another time":        {mark: [3]uint64{4, 1, 5}, wantApplied: 3},
+		"a torn mark":         {mark: [3]uint64{6, 0, 0}, wantApplied: 3},
+	} {
+		c := newCatalogAfterEntry3(t)
+		replaceLog(t, c, entries)
+		mark, err := binary.Append(nil, binary.BigEndian, row.mark)
+		must(t, errors.Join(err, os.WriteFile(filepath.Join(c.cfg.Dir, commitMarkFile), mark, 0o600)))
+
+		if err := replayToCommitMark(c.cfg.Dir, c.state, c.logs); err != nil || c.Applied() != row.wantApplied {
+			t.Errorf("%s: the replay ends at entry %d, %v; want %d", name, c.Applied(), err, row.wantApplied)
 		}
 	}
 }

@@ -82,3 +82,29 @@ func TestSnapshotReplacesLongerLog(t *testing.T) {
 		eventually(t, "the follower to catch up", func() error { return follower.pull("r", "later", 101) })
 	})
 }
+
+// The node has a snapshot up to entry 4 of term 1. Raft checks no predecessor of index 0.
+func TestOnlyEntriesRightAfterASnapshotSkipRaftsCheck(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		n.follow("b", 2, newEntries(2, 5, 6)...)
+		addSnapshotMeta(t, n.snapshotDir(), Position{Term: 1, Index: 4}, 4)
+		addSnapshotMeta(t, n.snapshotDir(), Position{Term: 2, Index: 5}, 4)
+		for name, row := range map[string]struct {
+			prev, want Position
+			entries    []*raft.Log
+		}{
+			"after the snapshot":        {prev: Position{Term: 1, Index: 4}, entries: newEntries(2, 5, 5)},
+			"without entries":           {prev: Position{Term: 1, Index: 4}, want: Position{Term: 1, Index: 4}},
+			"after another term":        {prev: Position{Term: 2, Index: 4}, want: Position{Term: 2, Index: 4}, entries: newEntries(2, 5, 5)},
+			"after an entry of the log": {prev: Position{Term: 2, Index: 5}, want: Position{Term: 2, Index: 5}, entries: newEntries(2, 6, 6)},
+		} {
+			request := &raft.AppendEntriesRequest{Term: 2, PrevLogTerm: row.prev.Term, PrevLogEntry: row.prev.Index, Entries: row.entries}
+
+			response := offer(request, n.interceptRPC)
+
+			if got := (Position{Term: request.PrevLogTerm, Index: request.PrevLogEntry}); response != "raft" || got != row.want {
+				t.Errorf("%s: the response is %q, with the predecessor %v; want Raft to get %v", name, response, got, row.want)
+			}
+		}
+	})
+}

@@ -3,9 +3,13 @@ package metadata
 import (
 	"errors"
 	"fmt"
+	"net/http/httptest"
 	"testing"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -111,5 +115,71 @@ func TestTermStreamCarriesNoReadIndex(t *testing.T) {
 	}
 	if q.get("a", queryTerm) != forTerms || q.get("b", queryTerm) != forReads {
 		t.Error("a term is not asked over the open stream")
+	}
+}
+
+func TestWhichAppliedEntriesALogContradicts(t *testing.T) {
+	c := newCatalogAfterEntry3(t)
+	addSnapshotMeta(t, c.snapshotDir(), Position{Term: 1, Index: 9}, 0) // it does not tell its last command
+	for name, row := range map[string]struct {
+		log   []*raft.Log
+		entry appliedEntry
+		want  bool
+	}{
+		"the same entry":                  {log: newEntries(1, 3, 4), entry: appliedEntry{index: 4, term: 1, appendedAt: 4}},
+		"the same entry, from a snapshot": {log: newEntries(1, 3, 4), entry: appliedEntry{index: 4, term: 1}},
+		"another term":                    {log: newEntries(1, 3, 4), entry: appliedEntry{index: 4, term: 2, appendedAt: 4}, want: true},
+		"another leader of the same term": {log: newEntries(1, 3, 4), entry: appliedEntry{index: 4, term: 1, appendedAt: 1}, want: true},
+		"the state's last entry":          {entry: appliedEntry{index: 3, term: 1}},
+		"another in its place":            {entry: appliedEntry{index: 3, term: 2}, want: true},
+		"a later entry":                   {entry: appliedEntry{index: 4, term: 1}, want: true},
+		"an earlier entry":                {entry: appliedEntry{index: 2, term: 7}},
+	} {
+		replaceLog(t, c, row.log)
+		if got := c.contradictsEntry(row.entry); got != row.want {
+			t.Errorf("%s is contradicted: %t, want %t", name, got, row.want)
+		}
+	}
+
+	// A rebuilt log has had no command at the entries 2 and 3.
+	applyNext(t, c.state, newPushCommand())
+	applyNext(t, c.state, newPushCommand())
+	replaceLog(t, c, nil)
+	addSnapshotMeta(t, c.snapshotDir(), Position{Term: 1, Index: 3}, 1)
+	for index, want := range map[uint64]bool{1: false, 2: true, 3: true, 4: false} {
+		if got := c.contradictsEntry(appliedEntry{index: index, term: 1}); got != want {
+			t.Errorf("after a rebuilt log, entry %d is contradicted: %t, want %t", index, got, want)
+		}
+	}
+}
+
+func TestOnlyALeaderRefusesAMemberThatIsAhead(t *testing.T) {
+	for name, row := range map[string]struct {
+		script    script
+		param     string
+		want      error
+		isRefused bool
+	}{
+		"an earlier release":  {script: asLeader},
+		"the same entry":      {script: asLeader, param: "4.1.0"},
+		"an unreadable entry": {script: asLeader, param: "4", want: oci.ErrUnsupported},
+		"a later entry":       {script: asLeader, param: "9.2.7", want: oci.ErrUnavailable, isRefused: true},
+		"at a follower":       {script: asFollower, param: "9.2.7", want: errNotLeader},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			r := httptest.NewRequestWithContext(peer.WithCaller(t.Context(), "c"), "POST", "/?"+appliedEntryParam+"="+row.param, nil)
+
+			err := n.checkAppliedEntry(r)
+
+			if !errors.Is(err, row.want) || isEntryRefused(err) != row.isRefused || (len(n.history.newer) > 0) != row.isRefused {
+				t.Fatalf("the check gives %v, and notes %d members; want %v, and a refusal: %t", err, len(n.history.newer), row.want, row.isRefused)
+			}
+			if row.isRefused {
+				want := newerMember{id: "c", entry: appliedEntry{index: 9, term: 2, appendedAt: 7}}
+				if got := <-n.history.newer; got != want {
+					t.Errorf("the leader notes %+v, want %+v", got, want)
+				}
+			}
+		})
 	}
 }

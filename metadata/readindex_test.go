@@ -3,6 +3,8 @@ package metadata
 import (
 	"context"
 	"errors"
+	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -192,4 +194,167 @@ func TestLeaseOverSatellite(t *testing.T) {
 	if pause := conf.HeartbeatTimeout / 5; conf.LeaderLeaseTimeout < roundTrip+pause {
 		t.Errorf("a lease of %v, and up to %v between two answers", conf.LeaderLeaseTimeout, roundTrip+pause)
 	}
+}
+
+// answerTerms makes the members answer in the order of their IDs. Those without a term are silent, and
+// meanwhile precedes each other answer.
+func (n *scriptedNode) answerTerms(terms map[string]uint64, meanwhile condition) {
+	n.answer = func(member string, _ *http.Request) (any, error) {
+		time.Sleep(time.Duration(member[0]) * time.Millisecond)
+		if terms[member] == 0 {
+			return nil, errSilent
+		}
+		meanwhile.applyTo(n)
+		return termMessage{terms[member]}, nil
+	}
+}
+
+func TestWhenALeaderCallsItsStateCurrent(t *testing.T) {
+	type terms = map[string]uint64
+	all := terms{"b": 2, "c": 2, "d": 2}
+	ofFive := script{voters: "abcde", leader: "a"}
+	demoteC := func(n *scriptedNode) { must(n.t, n.raft.DemoteVoter("c", 0, 0).Error()) }
+	loseLead := func(n *scriptedNode) { n.follow("c", 3) }
+	leadAgain := func(n *scriptedNode) {
+		loseLead(n)
+		must(n.t, n.electSelf())
+		time.Sleep(100 * time.Millisecond)
+	}
+	for name, row := range map[string]struct {
+		script            script
+		before, meanwhile condition
+		terms             terms
+		isCurrent         bool
+	}{
+		"the only voter":                {script: asSoleVoter, isCurrent: true},
+		"before its election":           {script: script{voters: "a"}},
+		"while its state lags":          {script: asSoleVoter, before: lagBehind},
+		"on a read-only disk":           {script: asSoleVoter, before: turnReadOnly},
+		"all voters confirm":            {script: asLeader, terms: all, isCurrent: true},
+		"the last voter confirms":       {script: asLeader, terms: terms{"c": 2}, isCurrent: true},
+		"the other one is behind":       {script: asLeader, terms: terms{"b": 1, "c": 2}, isCurrent: true},
+		"the other one is ahead":        {script: asLeader, terms: terms{"b": 3, "c": 2}},
+		"both are behind":               {script: asLeader, terms: terms{"b": 1, "c": 1}},
+		"only a non-voter confirms":     {script: asLeader, terms: terms{"d": 2}},
+		"one of two voters":             {script: script{voters: "ab", leader: "a"}},
+		"three of five voters":          {script: ofFive, terms: terms{"d": 2, "e": 2}, isCurrent: true},
+		"two of five voters":            {script: ofFive, terms: terms{"b": 2}},
+		"nothing of its term committed": {script: script{voters: "abc", leader: "a", isUncommitted: true}, terms: all},
+		"a lagging leader of three":     {script: asLeader, terms: all, before: lagBehind},
+		"an old copy":                   {script: asSoleVoter, before: markOutdated},
+		"the voters change meanwhile":   {script: asLeader, terms: terms{"b": 2}, meanwhile: demoteC},
+		"it loses the lead meanwhile":   {script: asLeader, terms: terms{"b": 2}, meanwhile: loseLead},
+		"and leads a later term":        {script: asLeader, terms: terms{"b": 2}, meanwhile: leadAgain},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			row.before.applyTo(n)
+			n.answerTerms(row.terms, row.meanwhile)
+
+			err := n.catchUpOnce(t.Context())
+
+			if (err == nil) != row.isCurrent || n.Proven() != row.isCurrent {
+				t.Errorf("catching up gives %v, and proven is %t; want current: %t", err, n.Proven(), row.isCurrent)
+			}
+		})
+	}
+}
+
+func TestOnlyACaughtUpSoleVoterReadsWithoutARound(t *testing.T) {
+	for name, row := range map[string]struct {
+		script                      script
+		change                      condition
+		isCurrent, isCaughtUpLeader bool
+	}{
+		"the only voter":       {script: asSoleVoter, isCurrent: true, isCaughtUpLeader: true},
+		"before its election":  {script: script{voters: "a"}},
+		"while its state lags": {script: asSoleVoter, change: lagBehind},
+		"on a read-only disk":  {script: asSoleVoter, change: turnReadOnly, isCaughtUpLeader: true},
+		"a leader of three":    {script: asLeader, isCaughtUpLeader: true},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			row.change.applyTo(n)
+
+			if got := n.isCurrentAsSoleVoter(); got != row.isCurrent || n.Proven() != row.isCurrent {
+				t.Errorf("current is %t, and proven is %t; want %t", got, n.Proven(), row.isCurrent)
+			}
+			if got := n.isCaughtUpLeader(); got != row.isCaughtUpLeader {
+				t.Errorf("it may change the voters: %t, want %t", got, row.isCaughtUpLeader)
+			}
+		})
+	}
+}
+
+func TestFollowerIsCurrentOnceItHasTheLeadersIndex(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		for _, lag := range []uint64{1, 0} {
+			n.answer = func(string, *http.Request) (any, error) { return indexMessage{n.Applied() + lag}, nil }
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+
+			if err := n.catchUpOnce(ctx); (err == nil) != (lag == 0) || n.Proven() != (lag == 0) {
+				t.Errorf("%d entries behind, catching up gives %v, and proven is %t; want success only without a lag", lag, err, n.Proven())
+			}
+		}
+	})
+}
+
+// A replica waits for the read index, and learns of the commit of a barrier only later.
+func TestReadIndexIsTheLastCommittedCommand(t *testing.T) {
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		n.answerTerms(map[string]uint64{"b": 2}, nil)
+		expect := func(when string, want uint64) {
+			must(t, n.barrier().Error())
+			checked, err := n.leaderReadIndex(t.Context())
+			if confirmed, _ := n.readIndexConfirmedBy("b", 2); checked != want || confirmed != want {
+				t.Errorf("%s, the read index is %d, %v, and for a voter %d; want %d", when, checked, err, confirmed, want)
+			}
+		}
+
+		expect("with all commands in the snapshot", n.Applied())
+		lagBehind(n)
+		expect("with a command that is not applied yet", n.raft.LastIndex())
+	})
+}
+
+func TestAskerAndLeaderMustBeAMajority(t *testing.T) {
+	for name, row := range map[string]struct {
+		script script
+		change condition
+		asker  string
+		term   uint64
+		want   bool
+	}{
+		"a voter":               {script: asLeader, asker: "b", term: 2, want: true},
+		"of an earlier term":    {script: asLeader, asker: "b", term: 1},
+		"of a later term":       {script: asLeader, asker: "b", term: 3},
+		"a non-voter":           {script: asLeader, asker: "d", term: 2},
+		"the leader itself":     {script: asLeader, asker: "a", term: 2},
+		"one of four voters":    {script: script{voters: "abcd", leader: "a"}, asker: "b", term: 2},
+		"at a read-only leader": {script: asLeader, change: turnReadOnly, asker: "b", term: 2},
+		"at a follower":         {script: asFollower, asker: "c", term: 2},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			row.change.applyTo(n)
+			if _, got := n.readIndexConfirmedBy(row.asker, row.term); got != row.want {
+				t.Errorf("confirmed is %t, want %t", got, row.want)
+			}
+		})
+	}
+}
+
+// A demotion is checked against the voters that would remain.
+func TestQuorumCheckNeedsARunningVoter(t *testing.T) {
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		n.answerTerms(map[string]uint64{"b": 2, "c": 2}, nil)
+		for voters, want := range map[string]error{"a": nil, "ab": nil, "bc": errNotLeader} {
+			if err := n.confirmTermWithQuorum(t.Context(), 2, strings.Split(voters, "")); !errors.Is(err, want) {
+				t.Errorf("the voters %s give %v, want %v", voters, err, want)
+			}
+		}
+
+		n.tasks.Close()
+		if err := n.confirmTermWithQuorum(t.Context(), 2, []string{"a", "b"}); !errors.Is(err, errClosed) {
+			t.Errorf("a stopping node gives %v, want %v", err, errClosed)
+		}
+	})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -314,4 +315,84 @@ func TestSetAside(t *testing.T) {
 	if to, err := SetAside(dir); to != "" || err != nil {
 		t.Errorf("nothing to set aside: %q %v", to, err)
 	}
+}
+
+func TestWhichStoresARecoveryAccepts(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallMesh(t).add("z")
+		n.stop()
+		const (
+			log      = "raft/wal-meta.db"
+			database = "state/CURRENT*"
+		)
+		for name, row := range map[string]struct {
+			lost                    string // a pattern of files
+			hasBadSnapshot          bool
+			unreadableFor           time.Duration
+			isDryRun, verifies      bool
+			wantUnfit, wantRetry    bool
+			wantLogDamage, wantMend bool
+		}{
+			"whole stores":             {},
+			"a bad snapshot":           {hasBadSnapshot: true, wantMend: true},
+			"in a dry run":             {hasBadSnapshot: true, isDryRun: true},
+			"a bad log":                {lost: log, wantLogDamage: true},
+			"a bad database":           {lost: database, wantUnfit: true},
+			"in a dry run, unverified": {lost: database, isDryRun: true},
+			"in a dry run, verified":   {lost: database, isDryRun: true, verifies: true, wantUnfit: true},
+			"a failed read":            {lost: log, unreadableFor: time.Second, wantRetry: true},
+			"a bad sector":             {lost: log, unreadableFor: time.Hour, wantLogDamage: true},
+		} {
+			dir := t.TempDir()
+			copyDir(t, dir, n.dir)
+			lost, _ := fs.Glob(os.DirFS(dir), row.lost)
+			for _, file := range lost {
+				must(t, removeAll(dir, file))
+			}
+			if row.hasBadSnapshot {
+				must(t, os.Mkdir(filepath.Join(dir, "snapshots", "1-1-1"), 0o700))
+			}
+			if row.unreadableFor > 0 {
+				must(t, os.Symlink("loop", filepath.Join(dir, "raft", "loop")))
+				must(t, os.WriteFile(filepath.Join(dir, "unreadable"), []byte(time.Now().Add(-row.unreadableFor).Format(time.RFC3339)), 0o600))
+			}
+			r := &recovery{cfg: RecoverConfig{Dir: dir, ID: n.id, DryRun: row.isDryRun, Verify: row.verifies}, log: testLog()}
+
+			err := r.examineStores()
+
+			isUnfit := errors.As(err, new(*state.Unfit))
+			if isUnfit != row.wantUnfit || (err != nil && !isUnfit) != row.wantRetry {
+				t.Errorf("%s: the examination gives %v; want the node unfit: %t, or a later retry: %t", name, err, row.wantUnfit, row.wantRetry)
+			}
+			isMended := len(repair.ListReports(dir, time.Now())) > 0
+			if (r.damagedLog != nil) != row.wantLogDamage || isMended != row.wantMend {
+				t.Errorf("%s: the log is given up: %t, and mended is %t; want %t and %t", name, r.damagedLog != nil, isMended, row.wantLogDamage, row.wantMend)
+			}
+		}
+	})
+}
+
+func TestNewEpochFollowsEveryKnownOneAndKeepsTheNamedMembers(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallMesh(t).add("z")
+		must(t, errors.Join(n.Join(t.Context(), newTestMember("kept")), n.Join(t.Context(), newTestMember("buried"))))
+		n.stop()
+
+		for i, after := range []Epoch{Epoch(1).Next(), 0} {
+			cfg := RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{"kept"}, After: after, Audit: &AuditEntry{Account: "ann", Operation: "failover"}}
+			got, err := Recover(cfg)
+			must(t, err)
+			if recoveries := int(got.Cluster.Epoch.Recoveries()); recoveries != i+2 {
+				t.Errorf("after the epoch %s the new one follows %d recoveries, want %d", after, recoveries, i+2)
+			}
+		}
+
+		n.restartAt(0)
+		stats, err := n.AuditStats()
+		if members := n.Members(); len(members) != 2 || !isMember(members, "kept") || stats.Entries != 2 {
+			t.Errorf("the members are %v, and the audit trail is %+v, %v; want this node and kept, and both recoveries", members, stats, err)
+		}
+	})
 }

@@ -25,6 +25,7 @@ func newIdleCatalog(t *testing.T, marker *resyncMarker) *Catalog {
 	logs, err := raftstore.NewMemoryLog([]*raft.Log{{Term: 2, Index: 5}}, 2, raftstore.Limits{}, func(err error) { t.Error(err) })
 	must(t, errors.Join(err, os.Mkdir(c.snapshotDir(), 0o700)))
 	c.logs = logs
+	c.snaps = raftstore.ViewSnapshots(c.snapshotDir(), nil, c.log)
 	c.reclaimer = new(reclaimer)
 	c.resync.Store(marker)
 	return c

@@ -2,8 +2,11 @@ package metadata
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -12,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // addZones adds a member for each letter of zones, and waits for that many voters.
@@ -192,4 +196,111 @@ func TestZoneSettingsNameOldMembers(t *testing.T) {
 		must(t, old.Join(t.Context(), old.member()))
 		must(t, n.SetSurviveZone(t.Context(), "", true))
 	})
+}
+
+// The member c is the second zone, unless a row says otherwise.
+func TestWhenAPushCountsAsStoredInTwoZones(t *testing.T) {
+	goal := func(leader, remote, cut string) script {
+		return script{voters: leader, nonVoters: strings.Replace("abc", leader, "", 1), leader: leader, remote: remote, cut: cut, survivesZone: true}
+	}
+	for name, row := range map[string]struct {
+		script               script
+		isDown, isSingleZone bool
+		leaderSays           bool
+		want                 error
+	}{
+		"the second zone has it":      {script: goal("a", "c", "b")},
+		"only the leader's zone has":  {script: goal("a", "c", "c"), want: errSecondZoneLags},
+		"the second zone is down":     {script: goal("a", "c", "c"), isDown: true, want: errSecondZoneDown},
+		"it can be fetched again":     {script: goal("a", "c", "c"), isDown: true, isSingleZone: true},
+		"the goal is to survive less": {script: script{voters: "a", nonVoters: "c", leader: "a", remote: "c", cut: "c"}},
+		"the leader confirms it":      {script: goal("b", "c", ""), leaderSays: true},
+		"the leader does not":         {script: goal("b", "c", ""), want: errSecondZoneLags},
+		"this is the second zone":     {script: goal("b", "a", "")},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			before := n.Applied()
+			n.answer = func(member string, r *http.Request) (any, error) {
+				if r.URL.Path != secondZonePath {
+					return proposalResult{Index: before}, nil
+				}
+				time.Sleep(time.Second)
+				var asked indexMessage
+				err := json.NewDecoder(r.Body).Decode(&asked)
+				return storedMessage{row.leaderSays && member == "b" && asked.Index == before}, err
+			}
+			if row.isDown {
+				n.cfg.Alive = func() []string { return []string{"a", "b"} }
+			}
+			ctx := t.Context()
+			if row.isSingleZone {
+				ctx = WithSingleZone(ctx)
+			}
+
+			_, err := n.write(ctx, newPushCommand())
+
+			if err != row.want || (err == errSecondZoneDown && n.Applied() != before) {
+				t.Errorf("the push gives %v, and the state moves from %d to %d; want %v, and no effect if the zone is down", err, before, n.Applied(), row.want)
+			}
+		})
+	}
+
+	goal("a", "c", "").run(t, "what is not applied here", func(t *testing.T, n *scriptedNode) {
+		lagBehind(n)
+		if n.awaitSecondZoneAck(t.Context(), n.raft.LastIndex()) || n.leaderConfirmsSecondZone(t.Context(), "", 1) {
+			t.Error("an entry is confirmed that the leader has not applied, or without a leader; want neither")
+		}
+	})
+	goal("a", "c", "c").run(t, "a rejected change", func(t *testing.T, n *scriptedNode) {
+		untag := &wire.Command{Op: &wire.Command_Untag{Untag: &wire.Untag{Repo: "r", Tag: "unknown"}}}
+		if _, err := n.write(t.Context(), untag); err == nil || errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("the deletion of an unknown tag gives %v, want its rejection", err)
+		}
+	})
+}
+
+func TestWhoseLogIsACopyInASecondZone(t *testing.T) {
+	c := &Catalog{state: newMemoryState(t)}
+	for _, m := range []struct {
+		id, zone string
+		weight   uint32
+		noVote   bool
+	}{
+		{id: "a", zone: "z", weight: 1},
+		{id: "b", zone: "z", weight: 1},
+		{id: "owner", zone: "far", weight: 1, noVote: true},
+		{id: "reader", zone: "far", noVote: true},
+		{id: "witness", zone: "far"},
+	} {
+		member := newTestMember(m.id)
+		member.Zone = m.zone
+		member.Weight = m.weight
+		applyMembers(t, c.state, member)
+		applyNext(t, c.state, newStandingCommand(&wire.Standing{Id: m.id, NoVote: &m.noVote}))
+	}
+	applyNext(t, c.state, &wire.Command{Op: &wire.Command_Policy{Policy: &wire.Policy{SurviveZone: new(true)}}})
+
+	for leader, want := range map[string][]string{"a": {"owner", "witness"}, "witness": {"a", "b"}, "": nil} {
+		if got, isRequired := c.secondZoneMembers(leader); !slices.Equal(got, want) || !isRequired {
+			t.Errorf("with the leader %q the copies are %q, and required is %t; want %q and true", leader, got, isRequired, want)
+		}
+	}
+
+	applyNext(t, c.state, newStandingCommand(&wire.Standing{Id: "owner", Out: new(true)}))
+	if _, isRequired := c.secondZoneMembers("a"); isRequired {
+		t.Error("a second zone is required after its only owner is out, want one zone to be enough")
+	}
+}
+
+func TestOnlyChangesOfManifestsAndTagsWaitForASecondZone(t *testing.T) {
+	waiting := []string{"manifest", "promote", "tags", "untag", "unmanifest", "deletion", "undelete"}
+	operations := new(wire.Command).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+	for i := range operations.Len() {
+		cmd := new(wire.Command)
+		cmd.ProtoReflect().Mutable(operations.Get(i))
+		operation := string(operations.Get(i).Name())
+		if got, want := mustSurviveZone(t.Context(), cmd), slices.Contains(waiting, operation); got != want {
+			t.Errorf("the operation %s waits: %t, want %t", operation, got, want)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -22,6 +23,8 @@ func TestDecide(t *testing.T) {
 		{"one abstains", 3, "11-", "[] [] []"},
 		{"one differs", 3, "211", "[a] [] []"},
 		{"two of five differ", 5, "12131", "[b d] [] []"},
+		{"the findings are sorted", 7, "1111232", "[e f g] [] []"},
+		{"also those of earlier rounds", 5, "21111 -1112 -111-", "[] [a e] []"},
 		{"all differ", 3, "123", "[] [] [[a] [b] [c]]"},
 		{"the largest group is no quorum", 5, "112--", "[] [] [[a b] [c]]"},
 		{"a mesh of two", 1, "12", "[] [] [[a] [b]]"},
@@ -36,7 +39,7 @@ func TestDecide(t *testing.T) {
 		{"silence ends no tie", 3, "12- 1-1", "[] [] [[a] [b]]"},
 		{"a third member ends a tie", 3, "12- 121", "[b] [] []"},
 	} {
-		ids := strings.Split("abcde", "")
+		ids := strings.Split("abcdefg", "")
 		var v verdict
 		for round := range strings.FieldsSeq(row.rounds) {
 			sums := map[string]string{}
@@ -100,7 +103,7 @@ func TestOnlyACurrentVerdictReplacesMetadata(t *testing.T) {
 		"an outdated verdict": {"x", verdict{Index: 4, Outvoted: []string{"a"}}, false},
 	} {
 		isReplaced := false
-		c := New(Config{ID: "a", Replace: func(error) { isReplaced = true }})
+		c := New(Config{ID: "a", Replace: func(cause error) { isReplaced = cause != nil }})
 		c.acceptVerdict("w", verdict{Index: 5})
 		if c.isDue() {
 			t.Error("a round follows a clean one at once")
@@ -123,5 +126,16 @@ func TestMemberAbstainsWithoutAHashOfTheRound(t *testing.T) {
 		if _, err := c.awaitHash(t.Context(), "x"); (err != nil) != abstains {
 			t.Errorf("with %+v: %v", pending, err)
 		}
+	}
+}
+
+func TestMemberAbstainsIfItsHashIsLate(t *testing.T) {
+	c := New(Config{})
+	c.pending = &pendingHash{requestID: "x"}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	if hash, err := c.awaitHash(ctx, "x"); err == nil {
+		t.Errorf("an unfinished hash is returned as %+v, want an error", hash)
 	}
 }
