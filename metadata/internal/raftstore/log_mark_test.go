@@ -123,3 +123,40 @@ func TestUnreadableMarkIsReplaced(t *testing.T) {
 		t.Errorf("the mark is %+v", got)
 	}
 }
+
+func TestMarkIsSyncedWhenAnyNumberFalls(t *testing.T) {
+	dir := t.TempDir()
+	f, err := openMarkFile(filepath.Join(dir, "raft"))
+	must(t, err)
+	set := func(to Mark) func() error {
+		return func() error { return f.update(func(m *Mark) { *m = to }) }
+	}
+	must(t, set(Mark{LastIndex: 5, LastCommand: 4})())
+
+	if calls := disktrace.Record(t, dir, set(Mark{LastIndex: 5, LastCommand: 5})); len(calls) > 0 {
+		t.Errorf("a later command makes the calls %q, want none", calls)
+	}
+
+	// A change whose sync has failed does not count as made.
+	lower := set(Mark{LastIndex: 5, LastCommand: 4})
+	disktrace.ExpectFailure(t, dir, "sync raft.mark", lower)
+	disktrace.ExpectOrder(t, dir, lower, "sync raft.mark")
+
+	must(t, f.close())
+	if set(Mark{})() == nil {
+		t.Error("a closed mark is changed, want an error")
+	}
+}
+
+func TestMarkOfAnEmptiedLogHasNoEntry(t *testing.T) {
+	for _, from := range []uint64{0, 1} {
+		s, _ := openLogIn(t, t.TempDir())
+		appendCommands(t, s, 1, 2)
+
+		must(t, s.DeleteRange(from, 2))
+
+		if got := s.mark.mark; got != (Mark{}) {
+			t.Errorf("after a deletion from entry %d the mark is %+v, want it empty", from, got)
+		}
+	}
+}

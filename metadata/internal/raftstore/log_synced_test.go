@@ -2,11 +2,16 @@ package raftstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+	"github.com/hashicorp/raft-wal/segment"
 )
 
 func TestFindSyncedIndex(t *testing.T) {
@@ -50,6 +55,42 @@ func TestFindSyncedIndex(t *testing.T) {
 		}
 		if got := FindSyncedIndex(dir); got != row.want {
 			t.Errorf("%s: got %d, want %d", row.name, got, row.want)
+		}
+	}
+}
+
+// tornHeader is the start of an entry's frame, at which a segment ends.
+var tornHeader = []byte{segment.FrameEntry, 0, 0, 0, 0, 0, 0}
+
+// encodeFrames returns a segment in which a digit is the entry of that index, c is a commit, and _ is a hole.
+func encodeFrames(t *testing.T, frames string) (b []byte) {
+	for _, frame := range frames {
+		header := make([]byte, frameHeaderSize)
+		var entry bytes.Buffer
+		switch frame {
+		case '_':
+		case 'c':
+			header[0] = segment.FrameCommit
+		default:
+			must(t, new(wal.BinaryCodec).Encode(withChecksums([]*raft.Log{{Index: uint64(frame - '0'), Term: 1}})[0], &entry))
+			header[0] = segment.FrameEntry
+			binary.LittleEndian.PutUint32(header[4:], uint32(entry.Len()))
+		}
+		b = slices.Concat(b, header, entry.Bytes())
+		for len(b)%frameHeaderSize != 0 {
+			b = append(b, 0)
+		}
+	}
+	return b
+}
+
+// A false proof would take an unfinished append for lost entries.
+func TestOnlyAnEntryRightAfterTheCommitOfItsPredecessorIsProof(t *testing.T) {
+	dir := t.TempDir()
+	for frames, want := range map[string]uint64{"1c2": 1, "1c3": 0, "1c_2": 0, "1_2": 0, "1_c2": 0, "_2": 0, "_c2": 0} {
+		must(t, os.WriteFile(filepath.Join(dir, "1-1.wal"), append(encodeFrames(t, frames), tornHeader...), 0o600))
+		if got := FindSyncedIndex(dir); got != want {
+			t.Errorf("the frames %s prove entry %d, want %d", frames, got, want)
 		}
 	}
 }

@@ -23,11 +23,13 @@ import (
 // badDisk is a log store on a disk that does as it is told.
 type badDisk struct {
 	WAL
-	err  error
-	hang chan struct{}
+	err   error
+	hang  chan struct{}
+	delay time.Duration // of each write
 }
 
 func (b *badDisk) StoreLogs(logs []*raft.Log) error {
+	time.Sleep(b.delay)
 	if b.hang != nil {
 		<-b.hang
 	}
@@ -38,6 +40,7 @@ func (b *badDisk) StoreLogs(logs []*raft.Log) error {
 }
 
 func (b *badDisk) SetUint64(key []byte, val uint64) error {
+	time.Sleep(b.delay)
 	if b.err != nil {
 		return b.err
 	}
@@ -255,7 +258,7 @@ func TestTruncationFails(t *testing.T) {
 	defer s.Close()
 	must(t, s.StoreLog(logEntry(1, raft.LogCommand, 1)))
 	s.WAL = noRoom{s.WAL}
-	if err := s.DeleteRange(1, 1); !errors.Is(err, syscall.ENOSPC) || len(died) != 1 {
+	if err := s.DeleteRange(1, 1); !errors.Is(err, syscall.ENOSPC) || len(died) != 1 || !errors.Is(died[0], syscall.ENOSPC) {
 		t.Errorf("%v, and the node was told %v", err, died)
 	}
 }
@@ -338,6 +341,8 @@ func TestSalvageEndsAtAGapOrAnEarlierTerm(t *testing.T) {
 	must(t, errors.Join(err, os.WriteFile(segment+".saved", b, 0o600)))
 	must(t, os.WriteFile(segment, bytes.Replace(b, []byte("entry6"), []byte("damage"), 1), 0o600))
 	must(t, os.Symlink("loop.wal", filepath.Join(dir, "raft", "loop.wal")))
+	must(t, os.Symlink("missing", filepath.Join(dir, "raft", "deleted.wal")))
+	must(t, os.WriteFile(filepath.Join(dir, "raft", "torn.wal"), tornHeader, 0o600))
 	for after, want := range map[state.Position]int{{}: 3, {Term: 3, Index: 3}: 0, {Term: 2, Index: 3}: 2, {Term: 4, Index: 6}: 1} {
 		if entries, err := Salvage(filepath.Dir(segment), after); len(entries) != want || err != nil || (want > 0 && entries[0].Index != after.Index+1) {
 			t.Errorf("after %v: %d entries, %v", after, len(entries), err)
@@ -348,5 +353,55 @@ func TestSalvageEndsAtAGapOrAnEarlierTerm(t *testing.T) {
 	}
 	if _, err := Salvage(filepath.Join(dir, "raft", "loop.wal"), state.Position{}); err == nil {
 		t.Error("an unreadable log counts as empty")
+	}
+}
+
+// The election timeout follows these durations.
+func TestOnlySuccessfulWritesAreTimed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, err := NewMemoryLog(nil, 1, Limits{}, func(err error) { t.Error(err) })
+		must(t, err)
+		disk := &badDisk{WAL: s.WAL, delay: time.Second}
+		s.WAL = disk
+		var timed []string
+		s.OnAppend = func(took time.Duration) { timed = append(timed, "append "+took.String()) }
+		s.OnStableWrite = func(took time.Duration) { timed = append(timed, "term "+took.String()) }
+
+		must(t, s.SetUint64([]byte(TermKey), 2))
+		appendCommands(t, s, 1, 1)
+		disk.err = syscall.ENOSPC
+		_ = s.StoreLog(logEntry(2, raft.LogCommand, 1))
+
+		if want := []string{"term 1s", "append 1s"}; !slices.Equal(timed, want) {
+			t.Errorf("timed are %q, want %q", timed, want)
+		}
+		must(t, s.Close())
+	})
+}
+
+// endlessWAL cannot read where its entries end.
+type endlessWAL struct{ WAL }
+
+func (endlessWAL) LastIndex() (uint64, error) { return 0, syscall.EIO }
+
+func TestNothingChangesWhileTheEndOfTheLogIsUnknown(t *testing.T) {
+	s, _ := openLogIn(t, t.TempDir())
+	appendCommands(t, s, 1, 3)
+	s.Applied = func() uint64 { return 2 }
+	s.WAL = endlessWAL{s.WAL}
+	before := s.mark.mark
+
+	for name, err := range map[string]error{
+		"a compaction": s.DeleteRange(1, 1),
+		"a truncation": s.DeleteRange(3, 3),
+		"a new mark":   s.RenewMark(2, "a"),
+	} {
+		if !errors.Is(err, syscall.EIO) {
+			t.Errorf("%s gives %v, want the failure of the read", name, err)
+		}
+	}
+
+	if emptied, _ := s.AppliedWhenEmptied(); emptied != 0 || s.mark.mark != before {
+		t.Errorf("the log counts as emptied at %d, with the mark %+v; want 0 and %+v", emptied, s.mark.mark, before)
 	}
 }

@@ -50,12 +50,21 @@ func TestResumeFinishesAReceivedSnapshot(t *testing.T) {
 		r := newReplica(t)
 		store := openStore(t, t.TempDir(), r)
 		logs, _ := openLogIn(t, t.TempDir())
+		logs.Applied = r.Applied
 		appendCommands(t, logs, 1, end)
 		must(t, Resume(r.State, logs, store))
 		must(t, receive(t, store, 4, stream).Close())
 		must(t, Resume(r.State, logs, store))
 		if last, err := logs.LastIndex(); last != want || r.Applied() != 3 {
 			t.Errorf("a log of %d entries ends at %d, and the state at %d, %v", end, last, r.Applied(), err)
+		}
+		if emptied, _ := logs.AppliedWhenEmptied(); (emptied > 0) != (end != want) {
+			t.Errorf("a log of %d entries counts as emptied at entry %d, want that only if it has lost them", end, emptied)
+		}
+
+		must(t, os.Remove(filepath.Join(store.dir, "7-4-1", streamFile)))
+		if err := Resume(r.State, logs, store); err != nil {
+			t.Errorf("the next start gives %v, want it not to read a snapshot that the state has", err)
 		}
 	}
 }
@@ -78,6 +87,9 @@ func TestSnapshotOfASoleVoterHasItsOwnFiles(t *testing.T) {
 		return path, os.SameFile(a, b)
 	}
 	must(t, takeWith(1, 9, raft.Server{ID: "a"}))
+	if metas, err := store.ListMeta(); err != nil || metas[0].ConfigurationIndex != 1 {
+		t.Errorf("the snapshot is %+v, %v; want the index of its configuration", metas, err)
+	}
 	must(t, takeWith(2, 8, raft.Server{ID: "a"}, raft.Server{ID: "b"}))
 	must(t, disktrace.Fail(t, store.dir, "sync */db/*.tmp", syscall.ENOSPC, detach))
 	laterTable := filepath.Join(store.dir, "2-8-2", checkpointDir, "999999.sst") // its copy must not hide the failure
@@ -118,9 +130,10 @@ func TestDamagedSnapshotIsNotUsed(t *testing.T) {
 	for name, row := range map[string]struct {
 		damage                       func(dir string) error
 		isFatal, isOmitted, isUnsure bool
+		isReadFailure                bool
 	}{
 		"a truncated stream":        {damage: func(dir string) error { return os.Truncate(filepath.Join(dir, streamFile), 50) }, isFatal: true},
-		"an unreadable stream":      {damage: makeUnreadable(streamFile), isFatal: true},
+		"an unreadable stream":      {damage: makeUnreadable(streamFile), isFatal: true, isReadFailure: true},
 		"it lacks a command":        {damage: editMeta(`"Applied":3`, `"Applied":4`), isFatal: true},
 		"another index":             {damage: editMeta(`"Index":10`, `"Index":11`), isOmitted: true},
 		"another ID":                {damage: editMeta(`7-10-1`, `7-10-2`), isOmitted: true},
@@ -133,12 +146,15 @@ func TestDamagedSnapshotIsNotUsed(t *testing.T) {
 		sinkAt(t, store, 20) // neither an unfinished snapshot nor a stray file is damage
 		must(t, os.WriteFile(filepath.Join(store.dir, "stray"), nil, 0o600))
 		must(t, row.damage(filepath.Join(store.dir, "7-10-1")))
-		if _, _, err := store.Open("7-10-1"); err == nil || (r.Failure() != nil) != row.isFatal {
+		if _, _, err := store.Open("7-10-1"); err == nil || (r.Failure() != nil) != row.isFatal || errors.Is(r.Failure(), state.ErrReadFailed) != row.isReadFailure {
 			t.Errorf("%s: %v; failure %v", name, err, r.Failure())
 		}
 		omitted, _ := store.ListUnreadable()
 		if listed, err := store.ListMeta(); (err != nil) != row.isUnsure || (len(listed) > 0) != row.isFatal || (len(omitted) > 0) != row.isOmitted {
 			t.Errorf("%s: %v; omitted: %v", name, err, omitted)
+		}
+		if row.isUnsure && (Resume(r.State, nil, store) == nil || store.DetachNewest(r.dir) == nil) {
+			t.Errorf("%s: a start goes on as if there were no snapshot, want an error", name)
 		}
 	}
 }
@@ -147,16 +163,28 @@ func TestOnlyTheMostAdvancedSnapshotsStay(t *testing.T) {
 	r := populated(t)
 	stream := r.stream()
 	store := openStore(t, t.TempDir(), r)
+	store.lastNumber = 7 // the names of the later ones sort first
 	for _, step := range []struct {
 		index uint64
 		want  string
-	}{{10, "7-10-1"}, {9, "7-10-1 7-9-2"}, {8, "7-10-1 7-9-2"}, {9, "7-10-1 7-9-4"}} {
+	}{{10, "7-10-8"}, {9, "7-10-8 7-9-9"}, {8, "7-10-8 7-9-9"}, {9, "7-10-8 7-9-11"}, {9, "7-10-8 7-9-12"}} {
 		must(t, receive(t, store, step.index, stream).Close())
 		if got := ids(t, store); got != step.want {
 			t.Errorf("got %s, want %s", got, step.want)
 		}
 	}
-	if err := store.verifyBeforeUse(SnapshotMeta{SnapshotMeta: raft.SnapshotMeta{ID: "7-9-2"}}); err == nil || r.Failure() != nil {
+	if err := store.verifyBeforeUse(SnapshotMeta{SnapshotMeta: raft.SnapshotMeta{ID: "7-9-9"}}); err == nil || r.Failure() != nil {
 		t.Errorf("a snapshot that was just deleted: %v; failure %v", err, r.Failure())
 	}
+}
+
+// Raft would drop the entries that the state no longer has.
+func TestNoSnapshotOfAStateThatWentBack(t *testing.T) {
+	r := populated(t)
+	sink := sinkAt(t, openStore(t, t.TempDir(), r), 10).(*snapshotSink)
+
+	if err := sink.writeCheckpoint(r.State, r.Applied()+1); err == nil {
+		t.Error("a checkpoint lacks a command that it promises, want an error")
+	}
+	must(t, sink.Cancel())
 }

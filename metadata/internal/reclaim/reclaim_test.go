@@ -3,6 +3,7 @@ package reclaim
 import (
 	"bytes"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -45,6 +46,8 @@ type member struct {
 	standing Standing
 	losses   []repair.Loss
 	refuses  step
+	garbles  bool // the start of a page of entries
+	lastBody []byte
 }
 
 // network delivers the requests of the voter a, by member ID.
@@ -54,8 +57,12 @@ func (n network) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	to := n[r.URL.Host]
 	body, err := io.ReadAll(r.Body)
+	to.lastBody = body
 	if bytes.Contains(body, fmt.Appendf(nil, `"step":%q`, to.refuses)) || to.Serve(peer.WithCaller(r.Context(), "a"), w, body) != nil {
 		w.WriteHeader(http.StatusInternalServerError)
+	}
+	if to.garbles {
+		w.Body = bytes.NewBuffer(bytes.Replace(w.Body.Bytes(), []byte("["), []byte("[7,"), 1))
 	}
 	return w.Result(), err
 }
@@ -91,7 +98,7 @@ func (n network) addMember(t *testing.T, id string, applied, end uint64) *member
 	log := slog.New(slog.DiscardHandler)
 	fatal := func(err error) { t.Error(err) }
 	var errs [3]error
-	m.State, errs[0] = state.Open(state.Config{Dir: t.TempDir(), Log: log, Fatal: fatal})
+	m.State, errs[0] = state.Open(state.Config{Dir: t.TempDir(), Log: log, Fatal: func(error) {}})
 	m.Log, errs[1] = raftstore.OpenLog(t.TempDir(), hclog.NewNullLogger(), raftstore.Limits{SegmentSize: 16 << 10}, fatal)
 	m.Snapshots, errs[2] = raftstore.OpenSnapshots(t.TempDir(), m.State, log)
 	must(t, errors.Join(errs[:]...))
@@ -169,6 +176,57 @@ func TestEntriesContinueWithoutAGap(t *testing.T) {
 	}
 }
 
+// A page that exceeded the limit of a response would stop the copy for good.
+func TestPagesAreBounded(t *testing.T) {
+	for size, want := range map[int]int{1: pageEntries, pageBytes / 2: 2} {
+		var entries []*raft.Log
+		for index := range uint64(want + 1) {
+			entries = append(entries, &raft.Log{Index: index + 1, Term: 2, Data: make([]byte, size)})
+		}
+		logs, err := raftstore.NewMemoryLog(entries, 2, raftstore.Limits{}, func(err error) { t.Error(err) })
+		must(t, err)
+		r := Replica{Log: logs, Snapshots: raftstore.ViewSnapshots(t.TempDir(), nil, nil)}
+
+		var page strings.Builder
+		err = r.sendEntries(&page, 0)
+
+		if got := strings.Count(page.String(), "{"); got != want {
+			t.Errorf("a page has %d entries of %d bytes, %v; want %d", got, size, err, want)
+		}
+
+		r.Snapshots = raftstore.ViewSnapshots(filepath.Join(t.TempDir(), "missing"), nil, nil)
+		if r.sendEntries(io.Discard, 0) == nil {
+			t.Error("entries are sent although a snapshot may have earlier ones, want an error")
+		}
+	}
+}
+
+func TestCopyTakesOnlyWhatIsMissingAndWhole(t *testing.T) {
+	n := network{}
+	a := n.addMember(t, "a", 3, 3)
+	b := n.addMember(t, "b", 3, 4)
+	b.refuses = stepState
+	copyFromB := func() error {
+		return a.copyFrom(t.Context(), answer{Member: state.Member{ID: "b"}, Value: b.standing})
+	}
+
+	b.garbles = true
+	if err := copyFromB(); err == nil || a.State.Applied() != 3 {
+		t.Errorf("a garbled page gives %v, and the state ends at %d; want an error, and 3", err, a.State.Applied())
+	}
+
+	b.garbles = false
+	if err := copyFromB(); err != nil || a.State.Applied() != 4 {
+		t.Errorf("the copy gives %v, and the state ends at %d; want entry 4, without a request for the state", err, a.State.Applied())
+	}
+
+	must(t, b.Log.StoreLog(&raft.Log{Index: 5, Term: 2, Data: []byte("of a later version")}))
+	b.standing.End.Index++
+	if copyFromB() == nil {
+		t.Error("the copy succeeds although the state has refused an entry, want an error")
+	}
+}
+
 func TestAnyMemberMayAskAndReportALoss(t *testing.T) {
 	n := network{}
 	b := n.addMember(t, "b", 0, 0)
@@ -176,6 +234,10 @@ func TestAnyMemberMayAskAndReportALoss(t *testing.T) {
 	slow := Replica{Client: b.Client, Now: func() time.Time { return time.Unix(60, 0) }}
 	_, err := slow.FetchStanding(t.Context(), "b")
 	must(t, errors.Join(err, slow.SendLoss(t.Context(), "b", repair.Loss{At: time.Unix(0, 0)})))
+	var released struct{ Loss string }
+	if err := json.Unmarshal(b.lastBody, &released); err != nil || released.Loss == "" {
+		t.Errorf("release 0.5.0 reads the loss %q, %v; want its summary", released.Loss, err)
+	}
 	must(t, b.Serve(t.Context(), httptest.NewRecorder(), []byte(`{"step": "loss", "loss": "of release 0.5.0"}`)))
 	if len(b.losses) != 2 || !b.losses[0].At.Equal(noon.Add(-time.Minute)) || b.losses[1].Cause != "of release 0.5.0" {
 		t.Errorf("recorded: %+v", b.losses)

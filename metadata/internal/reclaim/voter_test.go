@@ -1,15 +1,22 @@
 package reclaim
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -58,7 +65,7 @@ func TestVoterWaitsForOlderVersion(t *testing.T) {
 
 func TestServeRefuses(t *testing.T) {
 	r := Replica{ReadStanding: func() (Standing, error) { return Standing{Voters: []string{"a"}}, nil }}
-	for body, caller := range map[string]string{`{"step":"entries"}`: "b", `{"step":"state"}`: "b", `{"step":"other"}`: "a", `{`: "a"} {
+	for body, caller := range map[string]string{`{"step":"entries"}`: "b", `{"step":"state"}`: "b", `{"step":"other"}`: "a", `{"step":"survey","after":"x"}`: "a"} {
 		if r.Serve(peer.WithCaller(t.Context(), caller), httptest.NewRecorder(), []byte(body)) == nil {
 			t.Errorf("%s from %s is served", body, caller)
 		}
@@ -75,5 +82,70 @@ func TestOnlyOwnWholeRecordCounts(t *testing.T) {
 	b, _ := os.ReadFile(f.Path)
 	if err := os.WriteFile(f.Path, []byte(strings.Replace(string(b), `"b"`, `"a"`, 1)), 0o600); err != nil || f.Read(1) != nil {
 		t.Errorf("a record that has lost a member counts (%v)", err)
+	}
+}
+
+// The voter would take an empty standing for that of a member which has seen nothing.
+func TestMemberThatCannotReadItsStandingRefuses(t *testing.T) {
+	r := Replica{ReadStanding: func() (Standing, error) { return Standing{}, io.ErrUnexpectedEOF }}
+	if err := r.Serve(t.Context(), httptest.NewRecorder(), []byte(`{"step":"survey"}`)); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("the survey gives %v, want the failure of the read", err)
+	}
+}
+
+// stalledCaller takes no response until the deadline of the write has passed.
+type stalledCaller struct {
+	http.ResponseWriter
+	deadlines chan time.Time
+}
+
+func (c stalledCaller) SetWriteDeadline(deadline time.Time) error {
+	c.deadlines <- deadline
+	return nil
+}
+
+func (c stalledCaller) Write([]byte) (int, error) {
+	for deadline := range c.deadlines {
+		if !deadline.IsZero() {
+			break
+		}
+	}
+	return 0, os.ErrDeadlineExceeded
+}
+
+func TestStalledCallerDoesNotDelayTheShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := Replica{ReadStanding: func() (Standing, error) { return Standing{}, nil }}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+
+		err := r.Serve(ctx, stalledCaller{deadlines: make(chan time.Time)}, []byte(`{"step":"survey"}`))
+
+		if took := time.Since(began); took != time.Second {
+			t.Errorf("the request ends after %v with %v, want it to end with its context", took, err)
+		}
+	})
+}
+
+func TestRecordOfAnotherFormatDoesNotCount(t *testing.T) {
+	f := RecordFile{Path: filepath.Join(t.TempDir(), "record"), Voter: "a"}
+	record := []byte(`{"Voter":"a","Members":["a","b"]}`)
+	must(t, os.WriteFile(f.Path, fmt.Appendf(nil, `{"Record":%s,"Checksum":%d}`, record, crc32.ChecksumIEEE(record)), 0o600))
+
+	if got := f.Read(0); got != nil {
+		t.Errorf("the record is %+v, want none, because its members are unknown", got)
+	}
+}
+
+func TestWithoutAPathTheRecordTouchesNoFile(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	var f RecordFile
+
+	calls := disktrace.Record(t, dir, func() error { return errors.Join(f.Write(new(state.Roster), 1), f.Remove()) })
+
+	if len(calls) > 0 {
+		t.Errorf("the disk gets %q, want nothing", calls)
 	}
 }

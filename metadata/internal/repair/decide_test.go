@@ -5,7 +5,7 @@ import (
 )
 
 func TestDecide(t *testing.T) {
-	if got := decide(facts{hasSeed: true}); got != Keep {
+	if got := decide(facts{hasSeed: true, isUnreadable: true}); got != Keep {
 		t.Errorf("without damage: %v", got)
 	}
 	for _, row := range []struct {
@@ -28,6 +28,7 @@ func TestDecide(t *testing.T) {
 		{"a non-voter has a copy", facts{hasGapAfterBase: true, hasReplicas: true}, Refetch, Refetch, Refetch},
 		{"it has just joined", facts{isTailLost: true, hasReplicas: true, isOnlyMember: true, hasSeed: true}, Refetch, Refetch, Refetch},
 		{"it is not needed", facts{isTailLost: true, hasReplicas: true, isSalvageWhole: true}, RebuildLog, Refetch, Stop},
+		{"diverged stores need it", facts{isDiverged: true, hasReplicas: true, isSalvageWhole: true}, Refetch, Refetch, Refetch},
 		{"the stores have diverged", facts{isDiverged: true, isSalvageWhole: true, isOnlyMember: true}, Stop, Refetch, Stop},
 	} {
 		for role, want := range map[role]Action{roleSoleVoter: row.soleVoter, roleFollower: row.follower, roleUnknown: row.unknown} {
@@ -57,7 +58,7 @@ func TestDecideKeepsWhatMayBeTheBestCopy(t *testing.T) {
 		{"and the source is confirmed", facts{isUnreadable: true, isDiverged: true, isRefetchBegun: true}, Stop, Refetch, Stop},
 		{"a read has failed during a resync", facts{isUnreadable: true, isRefetchBegun: true}, Stop, Stop, Stop},
 		{"a bad sector in the database", facts{isUnreadable: true, isLongUnreadable: true}, Mend, Mend, Mend},
-		{"one in applied entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isSalvageWhole: true}, RebuildLog, Wait, Stop},
+		{"one in applied entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isSalvageWhole: true, hasSeed: true}, RebuildLog, Wait, Stop},
 		{"one in the last entries", facts{isUnreadable: true, isLongUnreadable: true, isTailLost: true, isOnlyMember: true, hasSeed: true}, Stop, Wait, Stop},
 	} {
 		for role, want := range map[role]Action{roleSoleVoter: row.soleVoter, roleFollower: row.follower, roleUnknown: row.unknown} {

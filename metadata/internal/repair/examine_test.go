@@ -5,9 +5,13 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
@@ -17,6 +21,7 @@ import (
 func TestActionForDamagedStores(t *testing.T) {
 	sole := layout{voters: "a", applied: 4, snapshot: 3}.create(t)
 	follower := layout{voters: "abc", applied: 4}.create(t)
+	lagging := layout{voters: "abc", applied: 2}.create(t)
 	emptied := examineWith(t, follower, withDistrust, whileResyncing)
 	must(t, emptied.Repair())
 	s, err := state.Open(state.Config{Dir: emptied.cfg.path(stateDir), Log: sole.Log, Fatal: sole.Fatal})
@@ -44,7 +49,8 @@ func TestActionForDamagedStores(t *testing.T) {
 		"only the database is left":        {sole, []fault{lose("snapshots"), lose("raft*")}, RebuildLog},
 		"only a whole log is left":         {follower, []fault{lose("s*"), loseMark}, Mend},
 		"a follower has lost an entry":     {follower, []fault{cutLogAt(6)}, Wait},
-		"a hole that no mark shows":        {follower, []fault{zeroLog(3, 140), loseMark}, Wait},
+		"a hole that no mark shows":        {lagging, []fault{zeroLog(3, 140), loseMark}, Wait},
+		"a bad sector in the only copy":    {sole, []fault{lose("s*"), cutLogAt(6), addUnreadableFile, failReadsSinceLong}, Stop},
 		"replicas may have a lost entry":   {sole, []fault{cutLogAt(6), withReplicas}, Wait},
 		"the mark shows that none is lost": {sole, []fault{lose("raft/*.db"), damageState, withReplicas}, RebuildLog},
 		"no mark shows that":               {sole, []fault{lose("raft/*.db"), loseMark, withReplicas}, Wait},
@@ -112,6 +118,9 @@ func TestWhatTheStoresProve(t *testing.T) {
 		"the log ends before the state":    {[]change{logOf(11, at(2, 14))}, "[snapshot tail] {2 15}"},
 		"and in a later term":              {[]change{logOf(11, at(3, 14))}, "[diverged snapshot tail] {3 0}"},
 		"but the mark explains that":       {[]change{logOf(11, at(3, 14)), func(f *Findings) { f.mark.LastIndex = 15 }}, "[snapshot tail] {3 14}"},
+		"or a log that cannot be read":     {[]change{logOf(11, at(3, 14)), func(f *Findings) { f.log.err = fs.ErrInvalid }}, "[snapshot tail] {3 14}"},
+		"a founder's first entry":          {[]change{logOf(1, at(1, 1)), noState, whole(0, 0)}, "[] {1 1}"},
+		"a bad entry within the snapshot":  {[]change{logOf(1, at(2, 20)), badEntry(1)}, "[] {2 20}"},
 		"the log begins late":              {[]change{logOf(12, at(2, 20))}, "[snapshot] {2 20}"},
 		"the last applied entry is bad":    {[]change{badEntry(15)}, "[snapshot] {2 20}"},
 		"the next entry is bad":            {[]change{badEntry(16)}, "[gap snapshot] {2 20}"},
@@ -120,6 +129,7 @@ func TestWhatTheStoresProve(t *testing.T) {
 		"a snapshot with later commands":   {[]change{noLog, whole(10, 15)}, "[] {2 15}"},
 		"only a snapshot":                  {[]change{noLog, noState}, "[] {2 10}"},
 		"and a damaged newer one":          {[]change{noLog, noState, damaged(30, 30)}, "[tail] {2 10}"},
+		"beside a damaged database":        {[]change{noLog, noState, damaged(30, 0), func(f *Findings) { f.stateErr = fs.ErrInvalid }}, "[tail] {2 10}"},
 		"which the log covers":             {[]change{noState, damaged(18, 18)}, "[] {2 20}"},
 		"which the state covers":           {[]change{noLog, damaged(17, 15)}, "[snapshot] {2 17}"},
 		"which has one more command":       {[]change{noLog, damaged(17, 16)}, "[snapshot tail] {2 15}"},
@@ -145,7 +155,8 @@ func TestWhatTheStoresProve(t *testing.T) {
 		found := map[string]bool{"diverged": f.isDiverged, "gap": f.hasGapAfterBase, "snapshot": f.needsSnapshot, "tail": f.IsTailLost()}
 		maps.DeleteFunc(found, func(_ string, isFound bool) bool { return !isFound })
 		got := fmt.Sprint(slices.Sorted(maps.Keys(found)), f.Floor)
-		if got != row.want || (f.Problem() != nil) != (len(found)+len(f.damagedSnapshots) > 0) {
+		hasDamage := len(found) > 0 || len(f.damagedSnapshots) > 0 || f.log.lastDamaged > 0
+		if got != row.want || (f.Problem() != nil) != hasDamage || slices.Contains(f.problems, nil) {
 			t.Errorf("%s: %s, want %s; problem: %v", name, got, row.want, f.Problem())
 		}
 	}
@@ -221,6 +232,7 @@ func TestSalvageWithoutMarkNeedsAWholeState(t *testing.T) {
 		"a read has failed":       {func(f *Findings) { f.isUnreadable = true }, true, false},
 		"an empty state":          {func(f *Findings) { *f = Findings{cfg: cfg} }, false, false},
 		"a newer snapshot":        {func(f *Findings) { f.wholeSnapshot.Applied++ }, false, true},
+		"a damaged state":         {func(f *Findings) { f.stateErr = fs.ErrInvalid }, false, true},
 		"a distrusted state":      {func(f *Findings) { f.cfg.Distrust = fs.ErrInvalid }, false, true},
 	} {
 		f := &Findings{cfg: cfg, applied: at(2, 4), base: at(2, 4), wholeSnapshot: snapshotAt(4, 4), log: logFindings{last: at(2, lastEntry)}}
@@ -242,4 +254,90 @@ func TestSyncedEntriesOnlyRaiseTheMark(t *testing.T) {
 			t.Errorf("%+v: %+v", row, f.mark)
 		}
 	}
+}
+
+// Unused stores are kept as they are, so a node that has lost its entries would vote as if it never had any.
+func TestOnlyAnInterruptedCreationLeavesUnusedStores(t *testing.T) {
+	for name, row := range map[string]struct {
+		found    Findings
+		file     string // in the state's directory
+		isUnused bool
+	}{
+		"a database that was never finished": {file: "LOCK", isUnused: true},
+		"one that was":                       {file: "CURRENT"},
+		"a log that cannot be opened":        {file: "LOCK", found: Findings{log: logFindings{err: fs.ErrInvalid}}},
+		"a term":                             {file: "LOCK", found: Findings{Term: 1}},
+		"an entry":                           {file: "LOCK", found: Findings{log: logFindings{last: at(0, 1)}}},
+		"the mark of an entry":               {file: "LOCK", found: Findings{mark: raftstore.Mark{LastIndex: 1}}},
+	} {
+		f := row.found
+		f.cfg.Dir = t.TempDir()
+		f.stateErr = fs.ErrInvalid
+		must(t, os.Mkdir(f.cfg.path(stateDir), 0o700))
+		must(t, os.WriteFile(filepath.Join(f.cfg.path(stateDir), row.file), nil, 0o600))
+
+		if got := f.isUnused(); got != row.isUnused {
+			t.Errorf("with %s the stores are unused: %t, want %t", name, got, row.isUnused)
+		}
+	}
+}
+
+// A snapshot with outdated voters, or with none, could give the node a quorum of its own.
+func TestSnapshotNeedsCertainVoters(t *testing.T) {
+	for name, row := range map[string]struct {
+		atBase configuration
+		want   bool
+	}{
+		"certain voters":   {atBase: configuration{Configuration: newConfiguration("a"), isCertain: true}, want: true},
+		"uncertain voters": {atBase: configuration{Configuration: newConfiguration("a")}},
+		"no voters":        {atBase: configuration{isCertain: true}},
+	} {
+		f := &Findings{log: logFindings{atBase: row.atBase}}
+		f.compareStores()
+		if f.hasConfiguration != row.want {
+			t.Errorf("%s count as a configuration: %t, want %t", name, f.hasConfiguration, row.want)
+		}
+	}
+}
+
+func TestEntriesAreSalvagedOnlyToContinueABaseThatNeedsThem(t *testing.T) {
+	sole := layout{voters: "a", applied: 4, snapshot: 3}.create(t)
+	asOldCopy := configure(func(cfg *Config) { cfg.SoleVoterTerm = 3 })
+	asFollower := configure(func(cfg *Config) { cfg.ID = "b" })
+	for name, row := range map[string]struct {
+		faults []fault
+		want   int
+	}{
+		"a follower with its database": {faults: []fault{asFollower, cutLogAt(6)}, want: 1},
+		"one without":                  {faults: []fault{asFollower, cutLogAt(6), damageState}},
+		"a log that can be used":       {faults: []fault{damageSnapshot}},
+		"diverged stores":              {faults: []fault{asOldCopy}},
+	} {
+		if got := len(examineWith(t, sole, row.faults...).salvaged); got != row.want {
+			t.Errorf("%s: %d entries are salvaged, want %d", name, got, row.want)
+		}
+	}
+}
+
+func TestStoresThatMayBeWholeAreNotCalledDamaged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := layout{voters: "a", applied: 4}.create(t)
+		for _, name := range []string{"state/CURRENT", "raft/wal-meta.db"} {
+			if f := examineWith(t, cfg, makeUnreadable(name)); f.Action != Stop || !f.IsUnreadable() {
+				t.Errorf("an unreadable %s gives the action %d, for %v; want a stop after a failed read", name, f.Action, f.Problem())
+			}
+		}
+
+		logs, err := raftstore.OpenLog(cfg.path(logDir), hclog.NewNullLogger(), cfg.Limits, cfg.Fatal)
+		must(t, err)
+		if f, err := Examine(cfg); err == nil {
+			t.Errorf("a log that is in use gives the action %d, want an error", f.Action)
+		}
+		must(t, logs.Close())
+
+		must(t, os.WriteFile(cfg.path("state/db-000001/marker.format-version.000999.999"), nil, 0o600))
+		if f, err := Examine(cfg); err == nil {
+			t.Errorf("a database of a newer format gives the action %d, want an error", f.Action)
+		}
+	})
 }

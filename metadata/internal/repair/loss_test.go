@@ -19,6 +19,7 @@ func TestLossesOfEarlierRelease(t *testing.T) {
 		LossFile:                     `{"At":"2026-05-04T12:00:00Z","Problem":"a reclaim","Repair":"","HasLostChanges":true}`,
 		"damaged/000001/report.json": `{"At":"2026-05-04T12:00:00Z","Repair":"rebuilt the log","HasLostChanges":true}`,
 		reseededFile:                 "",
+		reseededFile + ".copy":       "",
 	} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, name)
@@ -27,8 +28,19 @@ func TestLossesOfEarlierRelease(t *testing.T) {
 		}
 		now, _ := ListLosses(dir, noon.Add(time.Hour))
 		later, _ := ListLosses(dir, noon.Add(reportTTL))
-		if len(now) != 1 || (len(later) == 1) != (name == reseededFile) {
-			t.Errorf("%s: %+v, and after a week %+v", name, now, later)
+		endsWithList := strings.HasPrefix(name, reseededFile)
+		if len(now) != 1 || (len(later) == 1) != endsWithList {
+			t.Fatalf("%s: %+v, and after a week %+v", name, now, later)
+		}
+
+		// The warning tells the operator when it ends, and which file to delete.
+		loss := now[0]
+		hasFile := loss.OldFile != "" && strings.HasPrefix(path, strings.TrimSuffix(loss.OldFile, "*"))
+		if !hasFile || loss.Cause == "" || loss.EndsWithList != endsWithList || loss.At.Equal(noon) == endsWithList {
+			t.Errorf("%s: the loss is %+v, want its file, its cause, and its time unless it ends with the list", name, loss)
+		}
+		if strings.HasSuffix(name, reportFile) && !loss.To.Equal(noon) {
+			t.Errorf("%s: the lost changes end at %v, want the time of the repair", name, loss.To)
 		}
 	}
 }
@@ -89,10 +101,16 @@ func TestUnreadableDirectoryIsNoLoss(t *testing.T) {
 	if losses, err := ListLosses(dir, noon); len(losses) != 1 || err != nil {
 		t.Errorf("an unreadable record: %+v, %v", losses, err)
 	}
+
+	must(t, os.Symlink(reseededFile, filepath.Join(dir, reseededFile)))
+	if losses, err := ListLosses(dir, noon); len(losses) != 2 || err != nil {
+		t.Errorf("with an unreadable file of an earlier release the losses are %+v, %v; want one more", losses, err)
+	}
 }
 
 func TestEachEventIsRecordedOnce(t *testing.T) {
 	hour := func(h time.Duration) time.Time { return noon.Add((h - 12) * time.Hour) }
+	named := func(to time.Duration) Loss { return Loss{ID: "x", To: hour(to), Changes: []string{"a push"}} }
 	for name, row := range map[string]struct {
 		first, second Loss
 		want          string // the hours of From, To and At of each loss
@@ -104,6 +122,9 @@ func TestEachEventIsRecordedOnce(t *testing.T) {
 		"a better period":       {Loss{ID: "x", To: hour(9)}, Loss{ID: "x", From: hour(1), To: hour(2)}, "1-2@12 "},
 		"no better period":      {Loss{ID: "x", To: hour(9)}, Loss{ID: "x", To: hour(2)}, "0-9@12 "},
 		"a second period":       {Loss{ID: "x", From: hour(1)}, Loss{ID: "x", From: hour(2)}, "1-0@12 "},
+		"the first names":       {Loss{ID: "x", To: hour(9)}, named(2), "0-2@12 "},
+		"later changes":         {named(2), named(3), "0-3@12 "},
+		"earlier changes":       {named(2), named(1), "0-2@12 "},
 		"again after it ended":  {Loss{ID: "x", At: noon.Add(-reportTTL)}, Loss{ID: "x"}, "0-0@12 "},
 		"it waits for its list": {Loss{EndsWithList: true, At: hour(1).Add(-reportTTL)}, Loss{ID: "x"}, "0-0@1 0-0@12 "},
 	} {

@@ -4,8 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata/state"
@@ -49,6 +53,10 @@ func TestRepairKeepsAllThatCanBeRead(t *testing.T) {
 		"all stores of a site": {
 			[]fault{damageState, damageSnapshot, damageEntry(3), withSeed},
 			"state 2, snapshot 3/7 of [{Voter a a}]@7, log 0-0, mark 3a, aside [raft snapshots state]", &Loss{EndsWithList: true},
+		},
+		"a resync after a failed read, without snapshots": {
+			[]fault{withDistrust, whileResyncing, addUnreadableFile, lose(snapshotsDir)},
+			"state 0, snapshot 0/0 of []@0, log 0-0, mark 2, aside [raft state]", nil,
 		},
 		"a confirmed resync": {[]fault{withDistrust, whileResyncing}, "state 0, snapshot 0/0 of []@0, log 0-0, mark 2, aside [raft snapshots state]", nil},
 	} {
@@ -153,9 +161,95 @@ func TestRemainsHaveWhatASoleVoterCanRead(t *testing.T) {
 			if err := RestoreRemains(f.cfg.Dir, s); err != nil || s.Applied() != row.want {
 				t.Errorf("the remains end at entry %d, %v", s.Applied(), err)
 			}
-			if _, _, err := state.Examine(f.cfg.path(stateDir)); (err != nil) != f.IsStateDamaged() {
+			files, _ := filepath.Glob(f.cfg.path("remains/*"))
+			if row.want > 0 && (len(s.Members()) != 1 || len(files) != 1) {
+				t.Errorf("the remains have the members %v, in %q; want the founder, in one file", s.Members(), files)
+			}
+			if _, _, err := state.Examine(f.cfg.path(stateDir)); (err != nil) != f.IsStateDamaged() || isMissingOrEmpty(f.cfg.path(stateDir)) {
 				t.Errorf("the database was replaced or deleted: %v", err)
 			}
 		})
 	}
+}
+
+func TestRepairWithoutASnapshot(t *testing.T) {
+	sole := layout{voters: "a", applied: 4}.create(t)
+	for name, row := range map[string]struct {
+		faults []fault
+		want   string
+	}{
+		"the log rebuilds the database": {
+			faults: []fault{damageState},
+			want:   "state 0, snapshot 0/0 of []@0, log 1-6, mark 2a, aside [state]",
+		},
+		"a seed gets no entry of the old log": {
+			faults: []fault{damageState, damageEntry(4), withSeed},
+			want:   "state 2, snapshot 3/7 of [{Voter a a}]@7, log 0-0, mark 3a, aside [raft snapshots state]",
+		},
+	} {
+		f := examineWith(t, sole, row.faults...)
+
+		must(t, f.Repair())
+
+		if got := describeStores(t, f.cfg); got != row.want {
+			t.Errorf("%s:\ngot  %s\nwant %s", name, got, row.want)
+		}
+	}
+}
+
+func TestLogIsChangedOnlyIfAnEntryIsDamaged(t *testing.T) {
+	for lastDamaged, want := range map[uint64]int{0: 1, 1: 2} {
+		f := &Findings{Action: Mend, log: logFindings{lastDamaged: lastDamaged}}
+		if steps := f.listSteps(asideDir{}); len(steps) != want {
+			t.Errorf("with damage up to entry %d a repair has %d steps, want %d", lastDamaged, len(steps), want)
+		}
+	}
+}
+
+func TestRepairEndsAtTheStepThatFails(t *testing.T) {
+	sole := layout{voters: "a", applied: 4, snapshot: 3}.create(t)
+	f := examineWith(t, sole, damageState, cutLogAt(6), withReplicas)
+	must(t, os.RemoveAll(f.cfg.path(snapshotsDir)))
+	must(t, os.WriteFile(f.cfg.path(snapshotsDir), nil, 0o600))
+	if f.SaveRemains() == nil {
+		t.Error("the remains count as saved although the snapshots cannot be opened, want an error")
+	}
+
+	var done []string
+	f.cfg.OnStep = func(step string) error {
+		done = append(done, step)
+		return nil
+	}
+	if err := f.ContinueFromState(); err == nil || !slices.Equal(done, []string{"set aside state"}) {
+		t.Errorf("the repair gives %v after the steps %q, want an error after the first", err, done)
+	}
+}
+
+func TestRemainsOfALogWithoutABase(t *testing.T) {
+	sole := layout{voters: "a", applied: 4}.create(t)
+	f := examineWith(t, sole, damageState, cutLogAt(6), withReplicas)
+	f.cfg.Fatal = func(error) {}
+	whole := f.salvaged
+	for name, row := range map[string]struct {
+		salvaged           []*raft.Log
+		isSaved, isRefused bool
+	}{
+		"commands":           {salvaged: whole, isSaved: true},
+		"only Raft's entry":  {salvaged: whole[:1]},
+		"an unknown command": {salvaged: []*raft.Log{whole[0], whole[1], {Index: 3, Term: 2, Data: []byte("newer")}}, isRefused: true},
+	} {
+		f.salvaged = row.salvaged
+
+		err := f.SaveRemains()
+
+		if _, statErr := os.Stat(f.cfg.path("remains/stream")); (err != nil) != row.isRefused || (statErr == nil) != row.isSaved {
+			t.Errorf("%s: saving gives %v, and the file %v; want an error: %t, and a file: %t", name, err, statErr, row.isRefused, row.isSaved)
+		}
+	}
+
+	// Outdated remains would be restored later.
+	f.salvaged = whole
+	must(t, f.SaveRemains())
+	f.role = roleFollower
+	disktrace.ExpectFailure(t, f.cfg.Dir, "remove remains/stream", f.SaveRemains)
 }

@@ -158,3 +158,14 @@ var (
 
 // addUnreadableFile uses a link to itself, which not even root can read.
 func addUnreadableFile(cfg *Config) error { return os.Symlink("loop", cfg.path("raft/loop")) }
+
+// failReadsSinceLong records a read failure of a start an hour ago.
+func failReadsSinceLong(cfg *Config) error {
+	return os.WriteFile(cfg.path(unreadableFile), []byte(noon.Add(-time.Hour).Format(time.RFC3339)), 0o600)
+}
+
+func makeUnreadable(name string) fault {
+	return func(cfg *Config) error {
+		return errors.Join(lose(name+"*")(cfg), os.Symlink(filepath.Base(name), cfg.path(name)))
+	}
+}
