@@ -119,3 +119,31 @@ func TestBatch(t *testing.T) {
 		}
 	}
 }
+
+func TestWhereAnExtendedBatchEnds(t *testing.T) {
+	const entrySize = testEntrySize + entryOverhead
+	for name, row := range map[string]struct {
+		entries, budget int // the budget is in entries
+		lastIndex       uint64
+		isRemoved       bool
+		want            int
+	}{
+		"at the budget":                  {entries: RaftBatchEntries, budget: 100, want: 100},
+		"at the end of the log":          {entries: RaftBatchEntries, budget: 100, lastIndex: 70, want: 70},
+		"at the most entries":            {entries: RaftBatchEntries, budget: 2 * maxBatchEntries, want: maxBatchEntries},
+		"where Raft has ended its batch": {entries: RaftBatchEntries - 1, budget: 100, want: RaftBatchEntries - 1},
+		"for a removed member":           {entries: RaftBatchEntries, budget: 100, isRemoved: true, want: RaftBatchEntries},
+	} {
+		server := fakeServer{term: 1, lastIndex: row.lastIndex}
+		tr := &Transport{cfg: Config{Server: server}, removed: map[raft.ServerID]bool{"there": row.isRemoved}}
+		tr.budgets.bytes = map[raft.ServerID]int{"there": row.budget*entrySize + entrySize/2}
+		batch := make([]*raft.Log, row.entries)
+		for i := range batch {
+			batch[i], _ = server.ReadEntry(uint64(i + 1))
+		}
+
+		if got := len(tr.extendBatch("there", 1, batch)); got != row.want {
+			t.Errorf("%s: %d entries, want %d", name, got, row.want)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"errors"
+	"reflect"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -51,26 +52,53 @@ func TestElectionDelayWithLongRounds(t *testing.T) {
 }
 
 func TestOnlyAnEligibleNodeAsksForVotes(t *testing.T) {
-	for lastIndex, want := range map[uint64]error{4: errNotCampaigning, 5: nil} {
-		synctest.Test(t, func(t *testing.T) {
-			tr, _ := newLink(t, &raft.RequestVoteResponse{Term: 2, Granted: true})
-			tr.cfg.Server = fakeServer{floor: 5}
+	synctest.Test(t, func(t *testing.T) {
+		tr, port := newLink(t, &raft.RequestVoteResponse{Granted: true})
+		port.rate = 1 << 30
+		port.roundTrip = time.Second
+		replies := make(chan time.Duration, 3)
+		tr.cfg.Server = fakeServer{floor: 5, voteReplies: replies}
+		ask := func(target raft.ServerAddress, lastIndex uint64) (vote raft.RequestVoteResponse, err error) {
+			err = tr.RequestVote("there", target, &raft.RequestVoteRequest{LastLogTerm: 1, LastLogIndex: lastIndex}, &vote)
+			return vote, err
+		}
 
-			var vote raft.RequestVoteResponse
-			err := tr.RequestVote("there", "there", &raft.RequestVoteRequest{Term: 2, LastLogIndex: lastIndex}, &vote)
-			if !errors.Is(err, want) || vote.Granted != (want == nil) {
-				t.Errorf("with a log up to %d, the vote is %+v, %v; want the error %v", lastIndex, vote, err, want)
-			}
+		if vote, err := ask("there", 4); !errors.Is(err, errNotCampaigning) {
+			t.Errorf("with a short log the vote is %+v, %v; want no campaign", vote, err)
+		}
+		if vote, err := ask("", 5); err == nil {
+			t.Errorf("an unreachable voter gives %+v, want an error", vote)
+		}
+		if vote, err := ask("there", 5); err != nil || !vote.Granted {
+			t.Errorf("with a whole log the vote is %+v, %v; want it granted", vote, err)
+		}
+		if len(replies) != 1 || (<-replies).Round(time.Second) != port.roundTrip {
+			t.Error("the server has not got exactly the round trip of the one reply")
+		}
+	})
+}
 
-			// The first round is left to a preferred voter.
-			for round := range 2 {
-				var preVote raft.RequestPreVoteResponse
-				err := tr.RequestPreVote("there", "there", &raft.RequestPreVoteRequest{Term: 2, LastLogIndex: lastIndex}, &preVote)
-				if !errors.Is(err, want) || preVote.Granted != (want == nil && round == 1) || (err == nil && preVote.Term != 2) {
-					t.Errorf("with a log up to %d, pre-vote %d is %+v, %v; want the error %v", lastIndex, round, preVote, err, want)
-				}
-				time.Sleep(time.Second)
+// The first round of each term is left to a preferred voter.
+func TestOnlyAnEligibleNodeAsksForPreVotes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, _ := newLink(t, &raft.RequestPreVoteResponse{Term: 2, Granted: true})
+		tr.cfg.Server = fakeServer{floor: 5}
+		for i, step := range []struct {
+			term, lastIndex uint64
+			want            raft.RequestPreVoteResponse
+			wantErr         error
+		}{
+			{term: 2, lastIndex: 5, want: raft.RequestPreVoteResponse{Term: 2}},
+			{term: 2, lastIndex: 5, want: raft.RequestPreVoteResponse{Term: 2, Granted: true}},
+			{term: 2, lastIndex: 4, wantErr: errNotCampaigning},
+			{term: 3, lastIndex: 5, want: raft.RequestPreVoteResponse{Term: 3}},
+		} {
+			var got raft.RequestPreVoteResponse
+			err := tr.RequestPreVote("there", "there", &raft.RequestPreVoteRequest{Term: step.term, LastLogTerm: 1, LastLogIndex: step.lastIndex}, &got)
+			if !errors.Is(err, step.wantErr) || !reflect.DeepEqual(got, step.want) {
+				t.Errorf("round %d gives %+v, %v; want %+v, %v", i, got, err, step.want, step.wantErr)
 			}
-		})
-	}
+			time.Sleep(time.Second)
+		}
+	})
 }

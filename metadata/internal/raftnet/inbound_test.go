@@ -37,7 +37,7 @@ func TestWhatAMemberPassesToRaft(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var isHandled atomic.Bool
 			handle := func(rpc raft.RPC) {
-				isHandled.Store(true)
+				isHandled.Store(rpc.Command != nil)
 				rpc.Respond(&raft.AppendEntriesResponse{Term: 2, Success: !row.isStale}, nil)
 			}
 			port := newThinPort()
@@ -90,4 +90,15 @@ func TestWaitingRPCIsRefusedWhenRaftStops(t *testing.T) {
 			t.Errorf("an entry that Raft never takes gives %v, want %v", err, ErrReadOnly)
 		}
 	})
+}
+
+func TestAbstainingMemberAcknowledgesNoHeartbeatThatRaftFails(t *testing.T) {
+	for name, handle := range map[string]func(raft.RPC){
+		"an error":    func(rpc raft.RPC) { rpc.Respond(nil, raft.ErrUnsupportedProtocol) },
+		"no response": func(raft.RPC) {},
+	} {
+		if response, err := handleWithoutAck(handle, raft.RPC{}); err != ErrReadOnly {
+			t.Errorf("%s becomes %+v, %v; want %v", name, response, err, ErrReadOnly)
+		}
+	}
 }

@@ -83,7 +83,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// fakeServer leads one term, and has an endless log.
+// fakeServer leads one term.
 type fakeServer struct {
 	Server
 	term uint64
@@ -92,18 +92,21 @@ type fakeServer struct {
 	refusedSender             string
 	floor                     uint64            // index that its log needs for a campaign
 	logEnds                   map[string]uint64 // receives the calls of ObserveLogEnd; may be nil
+	voteReplies               chan time.Duration
+	lastIndex                 uint64 // 0 for an endless log
 }
 
-func (s fakeServer) IsLeaderInTerm(term uint64) bool  { return term == s.term }
-func (fakeServer) IsNonVoter(raft.ServerID) bool      { return false }
-func (s fakeServer) IsAbstaining() bool               { return s.isAbstaining }
-func (s fakeServer) IsSuspended() bool                { return s.isSuspended }
-func (s fakeServer) RefusesSender(id string) bool     { return id != "" && id == s.refusedSender }
-func (s fakeServer) MayCampaign(_, index uint64) bool { return index >= s.floor }
-func (fakeServer) ObserveVoteReply(time.Duration)     {}
-func (fakeServer) HasPreferredVoter() bool            { return true }
+func (s fakeServer) IsLeaderInTerm(term uint64) bool     { return term == s.term }
+func (fakeServer) IsNonVoter(raft.ServerID) bool         { return false }
+func (s fakeServer) IsAbstaining() bool                  { return s.isAbstaining }
+func (s fakeServer) IsSuspended() bool                   { return s.isSuspended }
+func (s fakeServer) RefusesSender(id string) bool        { return id != "" && id == s.refusedSender }
+func (s fakeServer) MayCampaign(term, index uint64) bool { return term > 0 && index >= s.floor }
+func (fakeServer) HasPreferredVoter() bool               { return true }
 
 func (fakeServer) PrepareAppend(a *raft.AppendEntriesRequest) { a.Addr = []byte("prepared") }
+
+func (s fakeServer) ObserveVoteReply(took time.Duration) { s.voteReplies <- took }
 
 func (s fakeServer) ObserveLogEnd(id raft.ServerID, index uint64) {
 	if s.logEnds != nil {
@@ -111,8 +114,8 @@ func (s fakeServer) ObserveLogEnd(id raft.ServerID, index uint64) {
 	}
 }
 
-func (fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {
-	return &raft.Log{Index: index, Data: make([]byte, testEntrySize)}, true
+func (s fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {
+	return &raft.Log{Index: index, Data: make([]byte, testEntrySize)}, s.lastIndex == 0 || index <= s.lastIndex
 }
 
 // thinPort is a listener whose connections carry rate bytes a second each.
@@ -139,8 +142,8 @@ func (p *thinPort) Close() error {
 	return nil
 }
 
-func (p *thinPort) dial(string, time.Duration) (net.Conn, error) {
-	if p.cut.Load() {
+func (p *thinPort) dial(id string, _ time.Duration) (net.Conn, error) {
+	if p.cut.Load() || id == "" {
 		return nil, net.ErrClosed
 	}
 	near, far := net.Pipe()
@@ -295,18 +298,25 @@ func TestSuspendedNodeSendsNothing(t *testing.T) {
 	})
 }
 
-func TestFailedAppendEndsWithTheLead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		tr, port := newThinLink(t)
-		logEnds := map[string]uint64{}
-		tr.cfg.Server = fakeServer{term: 2, logEnds: logEnds}
-		port.cut.Store(true)
+func TestFailedAppendIsNotRetriedForAnotherTermOrARemovedMember(t *testing.T) {
+	for term, isRemoved := range map[uint64]bool{1: true, 2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			tr, port := newThinLink(t)
+			logEnds := map[string]uint64{}
+			tr.cfg.Server = fakeServer{term: term, logEnds: logEnds}
+			tr.OnPeerChange("there", isRemoved)
+			tr.budgets.recordSuccess("there", maxBatchBytes, time.Second)
+			port.cut.Store(true)
 
-		// Raft may pass the response of an earlier call.
-		err := tr.AppendEntries("there", "there", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, &raft.AppendEntriesResponse{Success: true})
+			// Raft may pass the response of an earlier call.
+			err := tr.AppendEntries("there", "there", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, &raft.AppendEntriesResponse{Success: true})
 
-		if err == nil || len(logEnds) > 0 || len(tr.acks.last) > 0 {
-			t.Errorf("an append on a cut link gives %v, log ends %v and acknowledgements %v; want only an error", err, logEnds, tr.acks.last)
-		}
-	})
+			if err == nil || len(logEnds) > 0 || len(tr.acks.last) > 0 {
+				t.Errorf("an append on a cut link gives %v, log ends %v and acknowledgements %v; want only an error", err, logEnds, tr.acks.last)
+			}
+			if budget := tr.budgets.get("there"); budget != 0 {
+				t.Errorf("after the failure the budget is %d bytes, want Raft's own batches", budget)
+			}
+		})
+	}
 }
