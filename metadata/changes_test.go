@@ -3,6 +3,7 @@ package metadata
 import (
 	"fmt"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -45,6 +46,7 @@ func TestWhichEntriesAreNewer(t *testing.T) {
 		"compacted, in an unknown term": {entries: []*raft.Log{newPushEntry(3, 6)}, snapshot: Position{Term: 2, Index: 4}, images: 1, isIncomplete: true},
 		"compacted, in the same term":   {entries: []*raft.Log{newPushEntry(3, 6)}, snapshot: since, images: 1},
 		"no log, and the same state":    {applied: since},
+		"no log, and no state":          {},
 		"no log, and a newer state":     {applied: Position{Term: 2, Index: 6}, isIncomplete: true},
 		"a state beyond the log":        {entries: []*raft.Log{newPushEntry(2, 5)}, applied: Position{Term: 2, Index: 6}, isIncomplete: true},
 	} {
@@ -123,5 +125,14 @@ func TestEachOperationIsAChangeOrBookkeeping(t *testing.T) {
 	}
 	if got := name(&wire.Command{Op: &wire.Command_Unlink{Unlink: &wire.Unlink{UnlessPermanent: true}}}, FeatureLevel); got != "" {
 		t.Errorf("the release of a cached blob is named %q, want it to be bookkeeping", got)
+	}
+}
+
+func TestLogThatCannotBeReadMayHaveChanges(t *testing.T) {
+	logs := newIdleCatalog(t, nil).logs
+	for _, entries := range []*faultyWAL{{WAL: logs, firstErr: syscall.EIO}, {WAL: logs, lastErr: syscall.EIO}} {
+		if got := (changeLog{entries: entries}).readChanges(Position{Term: 2, Index: 5}); got.IsEmpty() {
+			t.Errorf("with %+v the changes are %+v, want them incomplete", entries, got)
+		}
 	}
 }

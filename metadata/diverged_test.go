@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
@@ -46,4 +47,65 @@ func TestWhichVotersCountAsFollowersOfASuspectLeader(t *testing.T) {
 			}
 		}
 	})
+
+	script{voters: "abcde", leader: "b"}.run(t, "five voters", func(t *testing.T, n *scriptedNode) {
+		for silent, want := range map[string]bool{"e": true, "de": false, "b": false} {
+			n.answer = func(member string, _ *http.Request) (any, error) {
+				if strings.Contains(silent, member) {
+					return nil, errSilent
+				}
+				return reclaim.Standing{}, nil
+			}
+			if got := n.isFollowedByKnownVoters(t.Context(), "b"); got != want {
+				t.Errorf("without %s, most voters follow b: %t, want %t", silent, got, want)
+			}
+		}
+	})
+}
+
+func TestWhatALeaderDoesAboutANewerMember(t *testing.T) {
+	lacking := appliedEntry{index: 9, term: 2}
+	longerLog := appliedEntry{index: 9}
+	current := &reclaim.Standing{Voters: []string{"a"}, Leader: new("")}
+	knowsOthers := &reclaim.Standing{Voters: []string{"b"}, Leader: new("")}
+	for name, row := range map[string]struct {
+		script             script
+		entry              appliedEntry
+		standing           *reclaim.Standing // of the member b; nil if it is silent
+		isOutdated, isLoss bool
+	}{
+		"a silent member":              {script: asSoleVoter, entry: lacking, isLoss: true},
+		"one with a longer log":        {script: asSoleVoter, entry: longerLog, isLoss: true},
+		"an old release":               {script: asSoleVoter, entry: lacking, standing: &reclaim.Standing{}, isLoss: true},
+		"it records the loss itself":   {script: asSoleVoter, entry: lacking, standing: current},
+		"it knows other voters":        {script: asSoleVoter, entry: lacking, standing: knowsOthers, isOutdated: true},
+		"as this leader does":          {script: asLeader, entry: lacking, standing: knowsOthers},
+		"it has applied no more":       {script: asSoleVoter, entry: longerLog, standing: &reclaim.Standing{Applied: 2}},
+		"it has applied more":          {script: asSoleVoter, entry: longerLog, standing: &reclaim.Standing{Applied: 3}, isLoss: true},
+		"an entry of a later leader":   {script: asSoleVoter, entry: appliedEntry{index: 9, term: 3}},
+		"an entry that the leader has": {script: asSoleVoter, entry: appliedEntry{index: 2, term: 1}},
+		"at a follower":                {script: asFollower, entry: lacking},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			isOutdated := false
+			n.cfg.OnOutdated = func(member string) { isOutdated = member == "node-b" }
+			n.answer = func(member string, r *http.Request) (any, error) {
+				switch {
+				case r.URL.Path != reclaim.Path:
+					return termMessage{2}, nil
+				case row.standing == nil || member != "b":
+					return nil, errSilent
+				}
+				return row.standing, nil
+			}
+			must(t, n.RecordLoss(Loss{Cause: "an earlier one"}))
+
+			n.judgeNewerMember(t.Context(), newerMember{id: "b", entry: row.entry})
+
+			losses := n.listLosses()[1:]
+			if isOutdated != row.isOutdated || (len(losses) > 0) != row.isLoss || (row.isLoss && !losses[0].To.Equal(n.openedAt)) {
+				t.Errorf("outdated is %t, with the losses %+v; want %t, and one up to the start: %t", isOutdated, losses, row.isOutdated, row.isLoss)
+			}
+		})
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -183,6 +184,9 @@ func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
 		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, row.want) {
 			t.Errorf("a backup of level %d in a mesh of level %d gives %v, want %v", row.backup, row.mesh, err, row.want)
 		}
+		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("a backup whose file cannot be created gives %v, want ErrUnavailable", err)
+		}
 		file.path += ".cut"
 		if err := file.writeAndVerify(bytes.NewReader(backup[:len(backup)-1]), 1); err == nil {
 			t.Errorf("a backup of level %d that is cut short is accepted, want an error", row.backup)
@@ -214,6 +218,18 @@ func TestAPolicyThatIsTooNewNeverLeavesItsNode(t *testing.T) {
 		must(t, n.AppendAuditEntry(ctx, AuditEntry{Account: "ann", Operation: "login"}))
 		if stats, err := n.AuditStats(); stats.Entries != 1 || stats.Failures != 0 || err != nil {
 			t.Errorf("after the upgrade an entry gives the audit trail %+v, %v; want it stored", stats, err)
+		}
+	})
+}
+
+func TestPolicyIsAcceptedRightAfterTheLastUpgrade(t *testing.T) {
+	script{voters: "b", nonVoters: "a", leader: "b", level: 1}.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		n.answer = func(string, *http.Request) (any, error) {
+			applyMembers(t, n.state, newTestMember("a"), newTestMember("b"))
+			return indexMessage{n.Applied()}, nil
+		}
+		if err := n.SetReplicas(t.Context(), "ann", 2); err != nil {
+			t.Errorf("a node that has yet to hear of the upgrade gives %v, want the change accepted", err)
 		}
 	})
 }

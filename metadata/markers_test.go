@@ -65,11 +65,11 @@ func TestWhenARecoveryIsPending(t *testing.T) {
 		want     bool
 	}{
 		"never begun":                    {},
-		"begun":                          {marker: "7", hasFile: true, snapshot: 7, want: true},
-		"finished by an earlier release": {marker: "7", snapshot: 7},
-		"its file is lost":               {marker: "7", snapshot: 6, want: true},
-		"and there is no snapshot":       {marker: "7", want: true},
-		"and the copy is damaged":        {marker: "x", snapshot: 7, want: true},
+		"begun":                          {marker: "17", hasFile: true, snapshot: 17, want: true},
+		"finished by an earlier release": {marker: "17", snapshot: 17},
+		"its file is lost":               {marker: "17", snapshot: 16, want: true},
+		"and there is no snapshot":       {marker: "17", want: true},
+		"and the copy is damaged":        {marker: "x", snapshot: 17, want: true},
 	} {
 		c := newIdleCatalog(t, nil)
 		if row.marker != "" {

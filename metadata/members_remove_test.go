@@ -351,10 +351,11 @@ func TestVoterIsDemotedBeforeItIsRemoved(t *testing.T) {
 		}
 
 		must(t, n.Remove(t.Context(), "b"))
-		for id, want := range map[string]error{"a": oci.ErrDenied, "b": nil} {
-			if err := n.prepareRemoval(id); !errors.Is(err, want) {
-				t.Errorf("with a as the only member, the removal of %s gives %v, want %v", id, err, want)
-			}
+		if err := n.Remove(t.Context(), "a"); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("the removal of the only member gives %v, want ErrDenied", err)
+		}
+		if err := n.prepareRemoval("b"); err != nil {
+			t.Errorf("a retry of the removal of b gives %v, want it left to the state", err)
 		}
 	})
 }

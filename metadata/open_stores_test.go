@@ -239,3 +239,16 @@ func TestFounderInterrupted(t *testing.T) {
 		must(t, n.push("r", "x", 1))
 	})
 }
+
+func TestOnlyMetadataOfThePresentedEpochOpens(t *testing.T) {
+	c := &Catalog{cfg: Config{Epoch: 2}, state: newMemoryState(t)}
+	must(t, c.checkEpoch())
+
+	applyMembers(t, c.state, newTestMember("a"))
+	for epoch, want := range map[Epoch]bool{0: true, 1: true, 2: false} {
+		c.cfg.Epoch = epoch
+		if err := c.checkEpoch(); (err == nil) != want {
+			t.Errorf("metadata of epoch 1 at a node of epoch %s gives %v, want it accepted: %t", epoch, err, want)
+		}
+	}
+}

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/opencontainers/go-digest"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -49,7 +52,9 @@ func TestWhichFailuresOfAWriteAreRetried(t *testing.T) {
 		asFollower.run(t, name, func(t *testing.T, n *scriptedNode) {
 			n.follow("b", 2)
 			row.change.applyTo(n)
-			n.cfg.IsStopping = func() bool { return row.isStopping }
+			if row.isStopping {
+				n.cfg.IsStopping = func() bool { return true }
+			}
 			asked := ""
 			requestIDs := map[string]bool{}
 			n.answer = func(member string, r *http.Request) (any, error) {
@@ -129,7 +134,7 @@ func TestWhatALeaderAppends(t *testing.T) {
 		"during a restore":             {change: restore, want: oci.ErrUnavailable},
 		"on a read-only disk":          {change: turnReadOnly, want: errNotLeader},
 		"on a stalled disk":            {change: stallDisk, want: errNotLeader},
-		"a removal after a lost lead":  {change: func(n *scriptedNode) { n.follow("b", 3) }, cmd: removal("c"), want: errNotLeader},
+		"a removal after a lost lead":  {change: loseLead, cmd: removal("c"), want: errNotLeader},
 	} {
 		leader := asLeader
 		leader.level = row.level
@@ -204,4 +209,40 @@ func TestWhenANodeNamesItsLeaderAndTakesPart(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A restore waits for the pending proposals, or it would replace the state before they are applied.
+func TestProposalIsPendingUntilRaftHasFinishedIt(t *testing.T) {
+	script{voters: "abc", leader: "a", isUncommitted: true}.run(t, "uncommitted", func(t *testing.T, n *scriptedNode) {
+		var pending atomic.Int64
+		time.AfterFunc(time.Second, func() {
+			pending.Store(n.pendingProposals.Load())
+			loseLead(n)
+		})
+
+		_, err := n.proposeAsLeader(t.Context(), newPushCommand())
+
+		if !errors.Is(err, oci.ErrUnavailable) || pending.Load() != 1 {
+			t.Errorf("the proposal gives %v, and %d were pending meanwhile; want an unknown outcome, and one", err, pending.Load())
+		}
+
+		synctest.Wait()
+		if _, err := n.proposeAsLeader(t.Context(), newPushCommand()); leaderHint(err) != "c" {
+			t.Errorf("the next proposal gives %v, want a hint at the new leader c", err)
+		}
+	})
+}
+
+func TestLeaderPassesOnWhatItsStateHasAnswered(t *testing.T) {
+	asSoleVoter.run(t, "sole voter", func(t *testing.T, n *scriptedNode) {
+		link := &wire.Command{Op: &wire.Command_Link{Link: &wire.Link{Repo: "r", Digest: digest.FromString("").String(), Size: 7}}}
+		if got, err := n.write(t.Context(), link); got.Size != 7 || err != nil {
+			t.Errorf("a link gives %+v, %v; want the size of its blob", got, err)
+		}
+
+		n.state.StopApplying(errClosed)
+		if got, err := n.proposeAsLeader(t.Context(), newPushCommand()); err == nil && got.err() == nil {
+			t.Errorf("a push at a failed state gives %+v, want an error", got)
+		}
+	})
 }

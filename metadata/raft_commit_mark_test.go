@@ -77,6 +77,7 @@ func TestBlobsOfUnappliedEntries(t *testing.T) {
 	}
 	for applied, want := range map[uint64][]digest.Digest{1: {"linked", "manifest", "named"}, 4: nil} {
 		blobs, err := blobsReferencedAfter(s, applied)
+		maps.DeleteFunc(blobs, func(_ digest.Digest, isNamed bool) bool { return !isNamed })
 		if got := slices.Sorted(maps.Keys(blobs)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("after entry %d: %v, %v", applied, got, err)
 		}
@@ -93,19 +94,21 @@ func TestOnlyTheMarkOfThisLogIsReplayed(t *testing.T) {
 	}
 	for name, row := range map[string]struct {
 		mark        [3]uint64 // index, term and append time
+		isSoleVoter bool
 		wantApplied uint64
 	}{
-		"an entry of the log": {mark: [3]uint64{4, 1, 4}, wantApplied: 4},
-		"another term":        {mark: [3]uint64{4, 2, 4}, wantApplied: 3},
-		"another time":        {mark: [3]uint64{4, 1, 5}, wantApplied: 3},
-		"a torn mark":         {mark: [3]uint64{6, 0, 0}, wantApplied: 3},
+		"an entry of the log":       {mark: [3]uint64{4, 1, 4}, wantApplied: 4},
+		"another term":              {mark: [3]uint64{4, 2, 4}, wantApplied: 3},
+		"another time":              {mark: [3]uint64{4, 1, 5}, wantApplied: 3},
+		"the only voter needs none": {isSoleVoter: true, wantApplied: 5},
+		"a torn mark":               {mark: [3]uint64{6, 0, 0}, wantApplied: 3},
 	} {
 		c := newCatalogAfterEntry3(t)
 		replaceLog(t, c, entries)
 		mark, err := binary.Append(nil, binary.BigEndian, row.mark)
 		must(t, errors.Join(err, os.WriteFile(filepath.Join(c.cfg.Dir, commitMarkFile), mark, 0o600)))
 
-		if err := replayToCommitMark(c.cfg.Dir, c.state, c.logs); err != nil || c.Applied() != row.wantApplied {
+		if err := c.replayCommitted(row.isSoleVoter); err != nil || c.Applied() != row.wantApplied {
 			t.Errorf("%s: the replay ends at entry %d, %v; want %d", name, c.Applied(), err, row.wantApplied)
 		}
 	}

@@ -1,9 +1,13 @@
 package metadata
 
+//lint:file-ignore SA1019 the deprecated Leader field carries the append time of the previous entry
+
 import (
 	"errors"
 	"fmt"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -57,6 +61,10 @@ func TestWhichRPCsReachRaft(t *testing.T) {
 		loseTail(n)
 		n.reclaimer.record = new(reclaim.Record)
 	}
+	failReads := func(first, last error) condition {
+		return func(n *scriptedNode) { n.logs.WAL = &faultyWAL{WAL: n.logs.WAL, firstErr: first, lastErr: last} }
+	}
+	fromEntry1 := &raft.AppendEntriesRequest{Term: 2, Entries: newEntries(1, 1, 1)}
 	emptyLog := func(n *scriptedNode) { must(n.t, n.logs.DeleteRange(5, 5)) }
 	for name, row := range map[string]struct {
 		change  condition
@@ -74,6 +82,8 @@ func TestWhichRPCsReachRaft(t *testing.T) {
 		"those of a rival":               {request: entries(2, rival), want: "append false in term 3"},
 		"those of a stale rival":         {request: &raft.AppendEntriesRequest{Term: 1, Entries: rival}, want: "raft"},
 		"entries after a lost tail":      {change: emptyLog, request: entries(2, nil), want: ErrReopen.Error()},
+		"an unreadable start of the log": {change: failReads(syscall.EIO, nil), request: fromEntry1, want: "raft"},
+		"an unreadable end":              {change: failReads(nil, syscall.EIO), request: entries(2, rival), want: "raft"},
 		"entries while it abstains":      {change: loseTail, request: entries(2, nil), want: errAbstaining.Error()},
 		"stale ones while it abstains":   {change: loseTail, request: entries(1, nil), want: "raft"},
 		"a snapshot while it abstains":   {change: reclaimState, request: snapshotOf("b"), want: errAbstaining.Error()},
@@ -81,6 +91,7 @@ func TestWhichRPCsReachRaft(t *testing.T) {
 	} {
 		asFollower.run(t, name, func(t *testing.T, n *scriptedNode) {
 			n.follow("b", 2, newEntries(2, 5, 5)...)
+			synctest.Wait()
 			row.change.applyTo(n)
 
 			got := offer(row.request, n.interceptRPC)
@@ -151,10 +162,11 @@ func TestOnlyTheTimeOfAKnownPredecessorIsSent(t *testing.T) {
 		request raft.AppendEntriesRequest
 		want    int64 // 0 for none
 	}{
-		"an entry of the log":   {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 4, PrevLogTerm: 1}, want: 4},
-		"one of another term":   {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 4, PrevLogTerm: 2}},
-		"one that it lacks":     {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 3}},
-		"Raft needs that field": {request: raft.AppendEntriesRequest{PrevLogEntry: 4, PrevLogTerm: 1}},
+		"an entry of the log":     {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 4, PrevLogTerm: 1}, want: 4},
+		"one of another term":     {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 4, PrevLogTerm: 2}},
+		"one that it lacks":       {request: raft.AppendEntriesRequest{RPCHeader: header, PrevLogEntry: 3}},
+		"an address in its place": {request: raft.AppendEntriesRequest{Leader: []byte("12345678")}},
+		"Raft needs that field":   {request: raft.AppendEntriesRequest{PrevLogEntry: 4, PrevLogTerm: 1}},
 	} {
 		attachPrevEntryTime(c.logs, &row.request)
 		if got, ok := prevEntryTime(&row.request); got != row.want || ok != (row.want != 0) {

@@ -2,7 +2,10 @@ package metadata
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -214,7 +217,6 @@ func TestWhenALeaderCallsItsStateCurrent(t *testing.T) {
 	all := terms{"b": 2, "c": 2, "d": 2}
 	ofFive := script{voters: "abcde", leader: "a"}
 	demoteC := func(n *scriptedNode) { must(n.t, n.raft.DemoteVoter("c", 0, 0).Error()) }
-	loseLead := func(n *scriptedNode) { n.follow("c", 3) }
 	leadAgain := func(n *scriptedNode) {
 		loseLead(n)
 		must(n.t, n.electSelf())
@@ -352,9 +354,93 @@ func TestQuorumCheckNeedsARunningVoter(t *testing.T) {
 			}
 		}
 
+		// On a query stream, a voter that abstains sends its term beside the error.
+		n.termBatcherFor("b").run = func(context.Context) (uint64, error) { return 2, errAbstaining }
+		if err := n.confirmTermWithQuorum(t.Context(), 2, []string{"a", "b"}); !errors.Is(err, errAbstaining) {
+			t.Errorf("an abstaining voter gives %v, want its refusal", err)
+		}
+
 		n.tasks.Close()
 		if err := n.confirmTermWithQuorum(t.Context(), 2, []string{"a", "b"}); !errors.Is(err, errClosed) {
 			t.Errorf("a stopping node gives %v, want %v", err, errClosed)
 		}
+	})
+}
+
+// The change comes while the leader searches its log for the last command.
+func TestReadWithoutARoundNoticesAChangeMeanwhile(t *testing.T) {
+	promoteB := func(n *scriptedNode) { must(n.t, n.raft.AddVoter("b", "b", 0, 0).Error()) }
+	beginOwnDemotion := func(n *scriptedNode) {
+		n.raft.DemoteVoter("a", 0, 0)
+		synctest.Wait()
+	}
+	for name, row := range map[string]struct {
+		script    script
+		meanwhile condition
+	}{
+		"the only voter loses the lead": {script: asSoleVoter, meanwhile: loseLead},
+		"another member gets a vote":    {script: asSoleVoter, meanwhile: promoteB},
+		"a leader loses the lead":       {script: asLeader, meanwhile: loseLead},
+		"a leader loses its vote":       {script: asLeader, meanwhile: beginOwnDemotion},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			n.logs.WAL = &faultyWAL{WAL: n.logs.WAL, meanwhile: func() { row.meanwhile(n) }}
+
+			var isConfirmed bool
+			if row.script == asSoleVoter {
+				isConfirmed = n.isCurrentAsSoleVoter()
+			} else {
+				_, isConfirmed = n.readIndexConfirmedBy("b", 2)
+			}
+
+			if isConfirmed {
+				t.Error("the read is confirmed, want it to need a round")
+			}
+		})
+	}
+}
+
+func TestLeadCanEndWithinItsTerm(t *testing.T) {
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		must(t, n.raft.DemoteVoter("a", 0, 0).Error())
+		synctest.Wait()
+
+		if n.isLeaderInTerm(2) || n.isCaughtUpLeader() {
+			t.Errorf("a demoted node in term %d still acts as the leader of term 2, want it not to", n.raft.CurrentTerm())
+		}
+	})
+}
+
+// The leader counts that term as a vote of confidence, which a node that has lost entries must not give.
+func TestWhoAddsItsTermToAReadIndexQuery(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		near, far := net.Pipe()
+		defer near.Close()
+		stream := &queryStream{conn: near, waiting: map[uint64]chan queryAnswer{}}
+		n.queryStreams.set(streamKey{"b", queryReadIndex}, stream)
+		go stream.deliverAnswers()
+
+		// The leader answers with the term that it has got, after a second.
+		go func() {
+			var query [querySize]byte
+			for _, err := io.ReadFull(far, query[:]); err == nil; _, err = io.ReadFull(far, query[:]) {
+				answer := encodeAnswer(binary.BigEndian.Uint64(query[:]), binary.BigEndian.Uint64(query[9:]), nil)
+				time.AfterFunc(time.Second, func() { _, _ = far.Write(answer) })
+			}
+		}()
+
+		for marker, want := range map[*resyncMarker]uint64{nil: 2, {}: 0} {
+			n.resync.Store(marker)
+			began := time.Now()
+			if got, err := n.requestReadIndex(t.Context()); got.index != want || !got.began.Equal(began) || err != nil {
+				t.Errorf("with the resync %v the query gives %+v, %v; want the term %d, and the time of its start", marker, got, err, want)
+			}
+		}
+
+		time.AfterFunc(time.Millisecond, func() { n.follow("c", 3) })
+		if _, err := n.requestReadIndex(t.Context()); !errors.Is(err, context.Canceled) {
+			t.Errorf("a query of a replaced leader gives %v, want it cancelled", err)
+		}
+		time.Sleep(time.Second)
 	})
 }

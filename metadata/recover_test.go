@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -361,8 +362,8 @@ func TestWhichStoresARecoveryAccepts(t *testing.T) {
 
 			err := r.examineStores()
 
-			isUnfit := errors.As(err, new(*state.Unfit))
-			if isUnfit != row.wantUnfit || (err != nil && !isUnfit) != row.wantRetry {
+			unfit, isUnfit := errors.AsType[*state.Unfit](err)
+			if (isUnfit && unfit.Err != nil) != row.wantUnfit || (err != nil && !isUnfit) != row.wantRetry {
 				t.Errorf("%s: the examination gives %v; want the node unfit: %t, or a later retry: %t", name, err, row.wantUnfit, row.wantRetry)
 			}
 			isMended := len(repair.ListReports(dir, time.Now())) > 0
@@ -380,19 +381,29 @@ func TestNewEpochFollowsEveryKnownOneAndKeepsTheNamedMembers(t *testing.T) {
 		must(t, errors.Join(n.Join(t.Context(), newTestMember("kept")), n.Join(t.Context(), newTestMember("buried"))))
 		n.stop()
 
-		for i, after := range []Epoch{Epoch(1).Next(), 0} {
-			cfg := RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{"kept"}, After: after, Audit: &AuditEntry{Account: "ann", Operation: "failover"}}
+		for i, cfg := range []RecoverConfig{
+			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}, After: Epoch(1).Next(), Audit: &AuditEntry{Account: "ann", Operation: "failover"}},
+			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}},
+		} {
 			got, err := Recover(cfg)
 			must(t, err)
+			if last, _, err := state.Examine(filepath.Join(n.dir, "state")); last != (Position{Term: got.Term, Index: got.Index + 1}) {
+				t.Errorf("the state ends at %v, %v; want the entry after %d of term %d", last, err, got.Index, got.Term)
+			}
 			if recoveries := int(got.Cluster.Epoch.Recoveries()); recoveries != i+2 {
-				t.Errorf("after the epoch %s the new one follows %d recoveries, want %d", after, recoveries, i+2)
+				t.Errorf("after the epoch %s the new one follows %d recoveries, want %d", cfg.After, recoveries, i+2)
 			}
 		}
 
 		n.restartAt(0)
 		stats, err := n.AuditStats()
-		if members := n.Members(); len(members) != 2 || !isMember(members, "kept") || stats.Entries != 2 {
-			t.Errorf("the members are %v, and the audit trail is %+v, %v; want this node and kept, and both recoveries", members, stats, err)
+		if members := n.Members(); len(members) != 2 || !isMember(members, "kept") || stats.Entries != 1 {
+			t.Errorf("the members are %v, and the audit trail is %+v, %v; want this node and kept, and one entry", members, stats, err)
+		}
+
+		n.stop()
+		if got, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, After: math.MaxUint64}); err == nil {
+			t.Errorf("a recovery after the last possible epoch gives %s, want an error", got.Cluster.Epoch)
 		}
 	})
 }

@@ -6,13 +6,16 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
@@ -36,6 +39,7 @@ func TestSecondResyncKeepsTheLimitsOfTheFirst(t *testing.T) {
 	end := state.Position{Term: 2, Index: 5}
 	late := state.Position{Term: 3}
 	known := &state.Roster{Cluster: Cluster{ID: "mesh"}, Members: []Member{{ID: "b"}}}
+	outdated := newMemoryState(t)
 	for name, row := range map[string]struct {
 		old         *resyncMarker
 		floor, want state.Position
@@ -47,6 +51,7 @@ func TestSecondResyncKeepsTheLimitsOfTheFirst(t *testing.T) {
 		"a lost tail before":     {old: &resyncMarker{IsTailLost: true}, want: end},
 	} {
 		c := newIdleCatalog(t, row.old)
+		c.state = outdated
 		cause := &state.Unfit{Err: errors.New("damage"), Floor: row.floor, Known: known}
 		if err := c.scheduleResync(cause, []string{"a", "b"}); !errors.Is(err, cause) || c.MayLackReferences() {
 			t.Errorf("%s: %v; losses: %v", name, err, c.listLosses())
@@ -75,14 +80,15 @@ func TestSecondResyncKeepsTheLimitsOfTheFirst(t *testing.T) {
 
 func TestOverwrittenNodeKeepsItsFilesAndTakesNoEntry(t *testing.T) {
 	c := newIdleCatalog(t, nil)
-	var err error
-	c.state, err = state.Open(state.Config{Dir: t.TempDir(), Log: c.log, Fatal: func(err error) { t.Error(err) }})
-	must(t, err)
-	defer c.state.Close()
+	c.state = newMemoryState(t)
+	applyMembers(t, c.state, newTestMember("a"))
 	must(t, c.logs.StoreLog(&raft.Log{Term: 2, Index: 6}))
 	cause := c.scheduleResync(&state.Unfit{Err: errors.New("diverged"), IsOverwritten: true}, []string{"a", "b"})
-	if got, _ := readResyncMarker(c.cfg.Dir); got == nil || !got.KeepsOldFiles || !c.MayLackReferences() {
-		t.Errorf("%v: marker %+v, losses %v", cause, got, c.listLosses())
+	if got, _ := readResyncMarker(c.cfg.Dir); got == nil || !got.KeepsOldFiles || len(got.Members) != 1 || !c.MayLackReferences() {
+		t.Fatalf("%v: marker %+v, losses %v", cause, got, c.listLosses())
+	}
+	if loss := c.listLosses()[0]; loss.ID != "dropped.1.1" {
+		t.Errorf("the loss is %+v, want the ID under which the leader records the same entry", loss)
 	}
 	if c.logs.StoreLog(&raft.Log{Term: 2, Index: 7}) == nil {
 		t.Error("an entry beyond the floor is acknowledged")
@@ -98,6 +104,11 @@ func TestNodeAbstainsAfterDamageToItsMarker(t *testing.T) {
 			t.Errorf("with a damaged %s: %+v, %v", name, got, err)
 		}
 	}
+
+	must(t, errors.Join(removeResyncMarker(dir), os.Symlink(resyncFile, filepath.Join(dir, resyncFile))))
+	if got, err := readResyncMarker(dir); err == nil {
+		t.Errorf("a marker that cannot be read, and may be whole, gives %+v; want an error", got)
+	}
 }
 
 func TestOwnVoteWaitsForTheFloor(t *testing.T) {
@@ -109,9 +120,15 @@ func TestOwnVoteWaitsForTheFloor(t *testing.T) {
 	} {
 		guard := selfVoteGuard{raft.NewInmemStore(), newIdleCatalog(t, marker)}
 		must(t, guard.Set([]byte(raftstore.VoteKey), []byte("b")))
+		must(t, guard.Set([]byte("another key"), []byte("a")))
 		err := guard.Set([]byte(raftstore.VoteKey), []byte("a"))
 		if vote, _ := guard.Get([]byte(raftstore.VoteKey)); (err == nil) != mayVote || (string(vote) == "a") != mayVote {
 			t.Errorf("with %+v, the vote is for %q, %v", marker, vote, err)
+		}
+
+		makeDirUnusable(t, guard.c)
+		if err := guard.Set([]byte(raftstore.VoteKey), []byte("a")); (err == nil) != (marker == nil) {
+			t.Errorf("with %+v and unreadable snapshots the vote gives %v, want it refused only during a resync", marker, err)
 		}
 	}
 }
@@ -123,7 +140,15 @@ func TestOldFilesStayUntilTheyAreReplaced(t *testing.T) {
 			synctest.Wait()
 		})
 	}
-	freeSpace := func(c *Catalog) { c.freeRepairSpace() }
+	expireReadOnly := func(c *Catalog) {
+		c.readOnly.reason.Store(oci.ErrDiskFull)
+		expire(c)
+	}
+	freeSpace := func(c *Catalog) {
+		if c.freeRepairSpace() != isFileMissing(filepath.Join(c.cfg.Dir, "damaged", "000001", "state")) {
+			t.Error("the result does not say whether files were deleted")
+		}
+	}
 	for name, row := range map[string]struct {
 		remove func(*Catalog)
 		marker *resyncMarker
@@ -132,6 +157,7 @@ func TestOldFilesStayUntilTheyAreReplaced(t *testing.T) {
 	}{
 		"expired":                         {expire, nil, nil, false},
 		"expired during a resync":         {expire, &resyncMarker{}, nil, true},
+		"expired on a read-only replica":  {expireReadOnly, nil, nil, true},
 		"a follower needs room to resync": {freeSpace, &resyncMarker{}, nil, false},
 		"the only voter does":             {freeSpace, &resyncMarker{}, &reclaim.Record{}, true},
 		"it needs room afterwards":        {freeSpace, nil, &reclaim.Record{}, false},
@@ -160,12 +186,82 @@ func TestLossOutlastsTheMetadata(t *testing.T) {
 	if !c.MayLackReferences() {
 		t.Error("blobs are collected after the metadata was discarded")
 	}
-	disktrace.ExpectOrder(t, filepath.Dir(dir), func() error {
+	c.cfg.Now = func() time.Time { return time.Now().AddDate(0, 0, 8) }
+	if c.MayLackReferences() {
+		t.Error("no blobs are collected after a week")
+	}
+	setAside := func() error {
 		_, err := SetAside(dir)
 		return err
-	}, "rename * *.aside-1", "sync .")
+	}
+	disktrace.ExpectFailure(t, filepath.Dir(dir), "rename * *.aside-1", setAside)
+	disktrace.ExpectOrder(t, filepath.Dir(dir), setAside, "rename * *.aside-1", "sync .")
 	must(t, errors.Join(discard(), os.Symlink(dir, dir)))
 	if !c.MayLackReferences() {
 		t.Error("blobs are collected while the record cannot be read")
 	}
+}
+
+func TestResyncNeedsAnotherVoterAndAKnownFloor(t *testing.T) {
+	for name, row := range map[string]struct {
+		voters              []string
+		lastErr             error
+		isOverwritten, want bool
+	}{
+		"another voter":                   {voters: []string{"a", "b"}, want: true},
+		"no other voter":                  {voters: []string{"a"}},
+		"an unknown end of the log":       {voters: []string{"a", "b"}, lastErr: syscall.EIO},
+		"and entries that the mesh lacks": {voters: []string{"a", "b"}, lastErr: syscall.EIO, isOverwritten: true},
+	} {
+		c := newCatalogAfterEntry3(t)
+		c.logs.WAL = &faultyWAL{WAL: c.logs.WAL, lastErr: row.lastErr}
+		cause := &state.Unfit{Err: errors.New("damage"), IsOverwritten: row.isOverwritten}
+
+		err := c.scheduleResync(cause, row.voters)
+
+		if marker, _ := readResyncMarker(c.cfg.Dir); !errors.Is(err, cause) || (marker != nil) != row.want {
+			t.Errorf("with %s the node ends with %v, and the marker %+v; want the cause, and a marker: %t", name, err, marker, row.want)
+		}
+	}
+}
+
+func TestOnlyASoleVoterAbstainsAfterGivingUpAWholeLog(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallMesh(t).add("z")
+		n.stop()
+		found, err := repair.Examine(repair.Config{Dir: n.dir, ID: n.id, Distrust: errOldCopy, Log: testLog()})
+		must(t, err)
+		found.Known = nil
+		record := &reclaim.Record{Cluster: Cluster{ID: "mesh"}, Members: []Member{{ID: "b"}}}
+
+		for soleVoter, want := range map[*reclaim.Record]*resyncMarker{
+			nil:    {Why: errOldCopy.Error(), Floor: found.Floor},
+			record: {Why: errOldCopy.Error(), Floor: Position{Term: found.Term + 1}, IsTailLost: true, Cluster: record.Cluster, Members: record.Members},
+		} {
+			if got := extendResyncMarker(nil, found, soleVoter); !reflect.DeepEqual(got, want) {
+				t.Errorf("with the record %+v the marker is %+v, want %+v", soleVoter, got, want)
+			}
+		}
+	})
+}
+
+func TestAbstentionEndsOnlyOnceItsLimitsAreDurable(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		want := &resyncMarker{Floor: Position{Term: 3}}
+		loseTail(n)
+
+		must(t, n.endAbstention(want.Floor))
+
+		stored, err := readResyncMarker(n.cfg.Dir)
+		if !reflect.DeepEqual(stored, want) || !reflect.DeepEqual(n.resync.Load(), want) || n.spentTerm.Load() != 2 {
+			t.Errorf("stored is %+v, %v, in memory %+v, with no vote up to term %d; want %+v, and term 2", stored, err, n.resync.Load(), n.spentTerm.Load(), want)
+		}
+
+		loseTail(n)
+		makeDirUnusable(t, n.Catalog)
+		if err := n.endAbstention(want.Floor); err == nil || !n.isAbstaining() {
+			t.Errorf("without its marker the end gives %v, and abstaining is %t; want an error, and true", err, n.isAbstaining())
+		}
+	})
 }

@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 )
 
 // loseMetadata stops n, and deletes its whole directory.
@@ -189,4 +191,68 @@ func TestSoleVoterDistrustsReturnedDisk(t *testing.T) {
 		m.restartUntilEqual(t)
 		must(t, voter.pull("r", "meanwhile", 1))
 	})
+}
+
+func TestSoleVoterIsRecordedExactlyWhileItIsOne(t *testing.T) {
+	for name, row := range map[string]struct {
+		script                script
+		change                condition
+		asLeader, asNonLeader bool // whether the record stays
+	}{
+		"the only voter of two": {script: asSoleVoter, asLeader: true, asNonLeader: true},
+		"the only member":       {script: script{voters: "a"}, asNonLeader: true},
+		"one of three":          {script: asFollower},
+		"during a resync":       {script: asFollower, change: loseTail, asNonLeader: true},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			row.change.applyTo(n)
+			r := n.reclaimer
+			must(t, r.file.Write(n.state.Agreed(), 1))
+			r.record = r.file.Read(1)
+
+			r.removeOutdatedRecord()
+			if got := r.file.Read(1); (got != nil) != row.asNonLeader {
+				t.Errorf("a node that does not lead leaves the record %+v, want one: %t", got, row.asNonLeader)
+			}
+
+			must(t, r.updateRecord(n.state.Agreed(), 2))
+			if got := r.file.Read(1); (got != nil) != row.asLeader || (got != nil && got.Term != 2) {
+				t.Errorf("a leader leaves the record %+v, want one of its term: %t", got, row.asLeader)
+			}
+		})
+	}
+}
+
+func TestStandingOfAMember(t *testing.T) {
+	restartWhole := func(n *scriptedNode) { n.writeCaughtUpMarker() }
+	catchUp := func(n *scriptedNode) { n.recordCaughtUp(readIndex{began: time.Now()}) }
+	for name, row := range map[string]struct {
+		changes []condition
+		leader  string
+		isWhole bool
+	}{
+		"it has never caught up": {leader: "b"},
+		"it has in this run":     {changes: []condition{catchUp}, leader: "b", isWhole: true},
+		"in an earlier run":      {changes: []condition{restartWhole}, leader: "b", isWhole: true},
+		"and lost entries since": {changes: []condition{restartWhole, loseTail}},
+	} {
+		asFollower.run(t, name, func(t *testing.T, n *scriptedNode) {
+			n.follow("b", 2, newEntries(2, 5, 5)...)
+			for _, apply := range row.changes {
+				apply(n)
+			}
+
+			want := reclaim.Standing{
+				Term: 2, End: Position{Term: 2, Index: 5}, Applied: 4, Voters: []string{"a", "b", "c"}, IsWhole: row.isWhole, Leader: &row.leader,
+			}
+			if got, err := n.reclaimer.readStanding(); !reflect.DeepEqual(got, want) || err != nil {
+				t.Errorf("the standing is %+v, %v; want %+v with the leader %q", got, err, want, row.leader)
+			}
+
+			turnReadOnly(n)
+			if _, err := n.reclaimer.readStanding(); err == nil {
+				t.Error("a read-only member gives its standing, want an error")
+			}
+		})
+	}
 }

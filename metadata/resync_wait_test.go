@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 )
 
 // breakReads makes the files that match pattern fail with an error of the operating system, until mend is called.
@@ -231,4 +233,46 @@ func TestSoleVoterRecordsLongerLog(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestWhichLeaderMayReplaceAWaitingNodesMetadata(t *testing.T) {
+	lacksEntry := oci.ErrUnavailable.Because("%s 4", lacksEntryText)
+	for name, row := range map[string]struct {
+		hasNoLeader, isFollowed, isDirUnusable bool
+		probe                                  error // the leader's answer
+		want, wantLoss                         bool
+	}{
+		"a confirmed leader":         {want: true},
+		"no leader":                  {hasNoLeader: true},
+		"one without a quorum":       {probe: errSilent, isFollowed: true},
+		"one that lacks an entry":    {probe: lacksEntry},
+		"which most voters follow":   {probe: lacksEntry, isFollowed: true, want: true, wantLoss: true},
+		"unless the loss is unsaved": {probe: lacksEntry, isFollowed: true, isDirUnusable: true},
+	} {
+		asFollower.run(t, name, func(t *testing.T, n *scriptedNode) {
+			loseTail(n)
+			if row.hasNoLeader {
+				n.refuseLeader("b", errOldCopy, false)
+			}
+			if row.isDirUnusable {
+				makeDirUnusable(t, n.Catalog)
+			}
+			n.answer = func(member string, r *http.Request) (any, error) {
+				switch {
+				case r.URL.Path == reclaim.Path && row.isFollowed:
+					return reclaim.Standing{Leader: new("b")}, nil
+				case r.URL.Query().Get(appliedEntryParam) == "4.1.0" && member != "c":
+					return indexMessage{}, row.probe
+				}
+				return nil, errSilent
+			}
+
+			got := n.confirmLeaderForResync(t.Context())
+
+			marker := n.resync.Load()
+			if got != row.want || marker.KeepsOldFiles != row.wantLoss || (len(n.listLosses()) > 0) != row.wantLoss || !marker.IsTailLost {
+				t.Errorf("confirmed is %t, with %+v and the losses %v; want %t, and the files kept with a loss: %t", got, marker, n.listLosses(), row.want, row.wantLoss)
+			}
+		})
+	}
 }

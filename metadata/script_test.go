@@ -90,6 +90,7 @@ func (s script) open(t *testing.T) *scriptedNode {
 	c.cfg.Client = &http.Client{Transport: n}
 	c.cfg.Alive = func() []string { return strings.Split(s.voters+s.nonVoters, "") }
 	c.cfg.Fatal = func(err error) { n.fatal <- err }
+	c.cfg.SoleVoterFile = filepath.Join(c.cfg.Dir, "sole-voter")
 	c.limits = defaultLimits()
 	c.openedAt = time.Now()
 	c.reclaimer = newReclaimer(c)
@@ -147,7 +148,7 @@ func (s script) addMembers(t *testing.T, to *state.State) (conf raft.Configurati
 	return conf
 }
 
-// connect gives n its transport, and starts that of the other members.
+// connect gives n its transport, and starts that of the other members. If n hands over the lead, b takes it.
 func (s script) connect(n *scriptedNode) {
 	own := listen(n.t, "z")
 	others := listen(n.t, "z")
@@ -173,6 +174,9 @@ func (s script) connect(n *scriptedNode) {
 		switch request := rpc.Command.(type) {
 		case *raft.RequestVoteRequest:
 			rpc.Respond(&raft.RequestVoteResponse{Term: request.Term, Granted: true}, nil)
+		case *raft.TimeoutNowRequest:
+			rpc.Respond(new(raft.TimeoutNowResponse), nil)
+			time.AfterFunc(time.Millisecond, func() { n.follow("b", 3) })
 		case *raft.AppendEntriesRequest:
 			if s.isUncommitted && len(request.Entries) > 0 {
 				rpc.Respond(nil, errSilent)
@@ -231,6 +235,8 @@ func turnReadOnly(n *scriptedNode) { n.readOnly.begin(syscall.EROFS) }
 
 func loseTail(n *scriptedNode) { n.resync.Store(&resyncMarker{IsTailLost: true}) }
 
+func loseLead(n *scriptedNode) { n.follow("c", 3) }
+
 var errOldCopy = errors.New("an old copy")
 
 // markOutdated leaves Raft running, as it is for a moment in Withdraw.
@@ -264,6 +270,37 @@ type stalledWAL struct {
 func (w stalledWAL) Set(_, _ []byte) error {
 	<-w.until.Done()
 	return nil
+}
+
+// faultyWAL fails to tell where its entries begin or end, or calls meanwhile before it next tells where they begin.
+type faultyWAL struct {
+	raftstore.WAL
+	firstErr, lastErr error
+	meanwhile         func()
+}
+
+func (w *faultyWAL) FirstIndex() (uint64, error) {
+	if call := w.meanwhile; call != nil {
+		w.meanwhile = nil
+		call()
+	}
+	if w.firstErr != nil {
+		return 0, w.firstErr
+	}
+	return w.WAL.FirstIndex()
+}
+
+func (w *faultyWAL) LastIndex() (uint64, error) {
+	if w.lastErr != nil {
+		return 0, w.lastErr
+	}
+	return w.WAL.LastIndex()
+}
+
+// makeDirUnusable points the catalog at a directory that cannot be read or written.
+func makeDirUnusable(t *testing.T, c *Catalog) {
+	c.cfg.Dir = filepath.Join(t.TempDir(), "loop")
+	must(t, os.Symlink(c.cfg.Dir, c.cfg.Dir))
 }
 
 func newMemoryState(t *testing.T) *state.State {

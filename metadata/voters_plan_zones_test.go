@@ -103,6 +103,8 @@ func TestVotesFollowSettings(t *testing.T) {
 		{"4+2+2", goal, "a1 a2 a3 a4 b1 b2 c1 c2", "", "a1 a2 a3", "a1 a2 b1 b2 c1"},
 		{"too few nodes for five votes", goal, "a1 a2 a3 b1 c1", "", "a1 a2 a3", "a1 b1 c1"},
 		{"three votes while a node is down", goal, "a1 a2 b1 b2 w1=0", "a2", "a1 a2 b1 b2 w1", "a1 b1 w1"},
+		{"they stay with the leader and go to nodes that are up", goal, "a1 a2 b1 b2 w1=0", "b1", "a2 a1 b1 b2 w1", "a2 b2 w1"},
+		{"five votes if three would not help", goal, "a1 a2 b1 b2 w1=0", "w1", "a1 a2 b1 b2 w1", "a1 a2 b1 b2 w1"},
 		{"two zones keep the votes in one", goal, twoZones, "", "a1 a2 a3", "a1 a2 a3"},
 
 		{"switchover", Cluster{MainZone: "b"}, twoZones, "", "a1 a2 a3", "b1 b2 b3"},

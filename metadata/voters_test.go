@@ -1,7 +1,11 @@
 package metadata
 
 import (
+	"errors"
 	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -46,6 +50,7 @@ func TestPickVoters(t *testing.T) {
 		{"of six: three", "a1 a2 a3 a4 a5 a6", "", "a1 a2 a3", "a1 a2 a3"},
 		{"of seven: five", "a1 a2 a3 a4 a5 a6 a7", "", "a1 a2 a3", "a1 a2 a3 a4 a5"},
 		{"of seven, four there: not four", "a1 a2 a3 a4 a5 a6 a7", "a5 a6 a7", "a1 a2 a3", "a1 a2 a3"},
+		{"of seven, two voters gone: they stay", "a1 a2 a3 a4 a5 a6 a7", "a4 a5 a6 a7", "a1 a2 a3 a4 a5", "a1 a2 a3 a4 a5"},
 		{"of twenty: five", "a1 a2 a3 a4 a5 b1 b2 b3 b4 b5 c1 c2 c3 c4 c5 d1 d2 d3 d4 d5", "", "a1", "a1 a2 b1 c1 d1"},
 		{"spread over zones", "a1 a2 b1 b2 c1 c2", "", "a1", "a1 b1 c1"},
 		{"spread although all vote in one zone", "a1 a2 b1 b2 c1 c2", "", "a1 a2 b1", "a1 b1 c1"},
@@ -244,10 +249,10 @@ func TestTending(t *testing.T) {
 		}{
 			{0, "a b", ""}, {9, "a b", ""}, {10, "a b", "b"},
 			{11, "a", ""}, {12, "a c", ""}, {21, "a c", ""}, {22, "a c", "c"},
-			{23, "a c d e", "e"}, {24, "a b c d", "b"},
+			{23, "a c d e", "e"}, {24, "a b c d", "b"}, {25, "b a", "a"},
 		} {
-			step, _ := d.demotionForEvenCount(strings.Fields(s.voters), at(s.second), 10*time.Second)
-			if step.id != s.want || step.promote {
+			step, ok := d.demotionForEvenCount(strings.Fields(s.voters), at(s.second), 10*time.Second)
+			if step.id != s.want || step.promote || ok != (s.want != "") {
 				t.Errorf("at %d s, %s: %+v, want %q", s.second, s.voters, step, s.want)
 			}
 		}
@@ -388,4 +393,103 @@ func TestDistantMembersBecomeVoters(t *testing.T) {
 		}
 		m.settle(3)
 	})
+}
+
+// describeConfiguration returns the voters, the non-voters and the members that are out, or else the other leader.
+func (n *scriptedNode) describeConfiguration() string {
+	if n.leader() != "a" {
+		return n.leader() + " leads"
+	}
+	voters, nonVoters := n.votersAndNonVoters()
+	description := strings.Join(voters, "") + "/" + strings.Join(nonVoters, "")
+	for _, m := range n.Members() {
+		if m.Out {
+			description += " without " + m.ID
+		}
+	}
+	return description
+}
+
+// The leader makes one pass every second. A member counts as up or down after 2 seconds, and is out after 12.
+func TestNextChangeOfTheConfiguration(t *testing.T) {
+	growing := script{voters: "a", nonVoters: "bc", leader: "a"}
+	joinC := func(n *scriptedNode) { must(n.t, n.Join(n.t.Context(), newTestMember("c"))) }
+	removeD := func(n *scriptedNode) { must(n.t, n.Remove(n.t.Context(), "d")) }
+	resign := func(n *scriptedNode) { n.demotions.add("a", time.Now().Add(time.Hour)) }
+	blockRecord := func(n *scriptedNode) {
+		must(n.t, n.reclaimer.file.Write(n.state.Shown(), 2))
+		must(n.t, errors.Join(os.RemoveAll(n.cfg.SoleVoterFile), os.MkdirAll(filepath.Join(n.cfg.SoleVoterFile, "file"), 0o700)))
+	}
+	joinUnrecorded := func(n *scriptedNode) {
+		blockRecord(n)
+		joinC(n)
+	}
+	for name, row := range map[string]struct {
+		script                script
+		change                condition
+		down, silent, lagging string
+		want                  []string // each change, after its second
+	}{
+		"all is well":                    {script: asLeader},
+		"a new member":                   {script: asSoleVoter, change: joinC, lagging: "c", want: []string{"0 a/bc"}},
+		"that is down":                   {script: asSoleVoter, change: joinC, down: "c", want: []string{"12 a/b without c"}},
+		"that cannot be recorded":        {script: asSoleVoter, change: joinUnrecorded},
+		"two members have caught up":     {script: growing, want: []string{"0 ab/c", "1 abc/"}},
+		"the record cannot be deleted":   {script: growing, change: blockRecord},
+		"the leader lags":                {script: growing, change: lagBehind},
+		"the leader resyncs":             {script: growing, change: loseTail},
+		"the second of a pair lags":      {script: script{voters: "ab", nonVoters: "c", leader: "a"}, lagging: "c", want: []string{"10 a/bc"}},
+		"a voter is down":                {script: asLeader, down: "c", want: []string{"2 ab/cd", "3 abd/c", "12 abd/c without c"}},
+		"and another is silent":          {script: asLeader, down: "c", silent: "bc"},
+		"a silent voter goes first":      {script: script{voters: "abcde", leader: "a"}, silent: "cd", want: []string{"0 abce/d", "1 abc/de"}},
+		"a removed member":               {script: asLeader, change: removeD, want: []string{"2 abc/"}},
+		"the leader resigns":             {script: asLeader, change: resign, want: []string{"0 b leads"}},
+		"the leader is in a small zone":  {script: script{voters: "abc", leader: "a", remote: "a"}, want: []string{"6 b leads"}},
+		"gossip does not show this node": {script: asLeader, down: "a", want: []string{"12 abc/d without a"}},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			n.cfg.OutAfter = 12 * time.Second
+			n.cfg.Alive = func() []string { return without(strings.Split("abcde", ""), strings.Split(row.down, "")) }
+			n.answer = func(member string, r *http.Request) (any, error) {
+				switch {
+				case strings.Contains(row.silent, member):
+					return nil, errSilent
+				case r.URL.Path == "/metadata/term":
+					return termMessage{2}, nil
+				case strings.Contains(row.lagging, member):
+					return indexMessage{1}, nil
+				}
+				return indexMessage{n.raft.LastIndex()}, nil
+			}
+			reconciler := &reconcileState{
+				term: 2, liveness: map[string]memberLiveness{}, removedSince: map[string]time.Time{},
+				keepLeadUntil: time.Now().Add(5500 * time.Millisecond), ranking: &reachRanking{self: "a"},
+			}
+			everyone := strings.Split(row.script.voters+row.script.nonVoters, "")
+			reconciler.updateLiveness(n.Members(), everyone, everyone, time.Now().Add(-time.Hour), 0)
+			row.change.applyTo(n)
+
+			var got []string
+			for second := range 14 {
+				before := n.describeConfiguration()
+				changed, err := n.reconcileMembership(t.Context(), reconciler)
+				time.Sleep(time.Second)
+
+				after := n.describeConfiguration()
+				if after != before {
+					got = append(got, fmt.Sprint(second, " ", after))
+				}
+				if changed != (after != before) {
+					t.Errorf("pass %d from %s to %s reports a change: %t, %v", second, before, after, changed, err)
+				}
+				if record := n.reclaimer.file.Read(1); record != nil && (record.Term != 2 || !n.isSoleVoter()) {
+					t.Errorf("with %s the node has the record %+v, want one only as the sole voter of term 2", after, record)
+				}
+			}
+
+			if !slices.Equal(got, row.want) {
+				t.Errorf("the changes are %q, want %q", got, row.want)
+			}
+		})
+	}
 }

@@ -206,7 +206,7 @@ func TestWhenAPushCountsAsStoredInTwoZones(t *testing.T) {
 	for name, row := range map[string]struct {
 		script               script
 		isDown, isSingleZone bool
-		leaderSays           bool
+		confirmsAt           int // the leader confirms the request of this number, and fails the first
 		want                 error
 	}{
 		"the second zone has it":      {script: goal("a", "c", "b")},
@@ -214,20 +214,25 @@ func TestWhenAPushCountsAsStoredInTwoZones(t *testing.T) {
 		"the second zone is down":     {script: goal("a", "c", "c"), isDown: true, want: errSecondZoneDown},
 		"it can be fetched again":     {script: goal("a", "c", "c"), isDown: true, isSingleZone: true},
 		"the goal is to survive less": {script: script{voters: "a", nonVoters: "c", leader: "a", remote: "c", cut: "c"}},
-		"the leader confirms it":      {script: goal("b", "c", ""), leaderSays: true},
+		"the leader confirms it":      {script: goal("b", "c", ""), confirmsAt: 2},
 		"the leader does not":         {script: goal("b", "c", ""), want: errSecondZoneLags},
 		"this is the second zone":     {script: goal("b", "a", "")},
 	} {
 		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
 			before := n.Applied()
+			requests := 0
 			n.answer = func(member string, r *http.Request) (any, error) {
 				if r.URL.Path != secondZonePath {
 					return proposalResult{Index: before}, nil
 				}
 				time.Sleep(time.Second)
+				requests++
+				if requests == 1 {
+					return nil, errSilent
+				}
 				var asked indexMessage
 				err := json.NewDecoder(r.Body).Decode(&asked)
-				return storedMessage{row.leaderSays && member == "b" && asked.Index == before}, err
+				return storedMessage{requests == row.confirmsAt && member == "b" && asked.Index == before}, err
 			}
 			if row.isDown {
 				n.cfg.Alive = func() []string { return []string{"a", "b"} }

@@ -87,6 +87,9 @@ func (m *testMesh) corrupt(id string) {
 }
 
 func (m *testMesh) commit(_ context.Context, requestID string) error {
+	if requestID == "" {
+		return errors.New("other commands have no request ID either")
+	}
 	m.index += 2
 	for _, id := range testMembers {
 		index := m.index - 1
@@ -101,6 +104,9 @@ func (m *testMesh) commit(_ context.Context, requestID string) error {
 func (m *testMesh) RoundTrip(r *http.Request) (*http.Response, error) {
 	if strings.Contains(m.replaced, r.URL.Host) {
 		return nil, errors.New("the member has ended")
+	}
+	if _, hasDeadline := r.Context().Deadline(); !hasDeadline {
+		m.t.Error("a request has no timeout, so a member that hangs would stop all rounds")
 	}
 	body, _ := io.ReadAll(r.Body)
 	answer, err := m.checkers[r.URL.Host].Serve(r.Context(), body)
@@ -161,7 +167,7 @@ func TestFindingOutlastsARestartOfTheLeaderButNotARemoval(t *testing.T) {
 }
 
 func TestServeRefusesWhatItCannotAnswer(t *testing.T) {
-	for _, m := range []string{`{`, `{"step": "other", "level": LEVEL}`, `{"step": "collect", "requestId": "missed", "level": LEVEL}`} {
+	for _, m := range []string{`{"step": "conclude", "level": LEVEL, "verdict": 1}`, `{"step": "other", "level": LEVEL}`, `{"step": "collect", "requestId": "missed", "level": LEVEL}`} {
 		body := strings.ReplaceAll(m, "LEVEL", strconv.Itoa(int(state.FeatureLevel)))
 		if answer, err := New(Config{}).Serve(t.Context(), []byte(body)); err == nil {
 			t.Errorf("%s is answered with %s, want an error", body, answer)
