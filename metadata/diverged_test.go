@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 )
@@ -106,6 +107,29 @@ func TestWhatALeaderDoesAboutANewerMember(t *testing.T) {
 			if isOutdated != row.isOutdated || (len(losses) > 0) != row.isLoss || (row.isLoss && !losses[0].To.Equal(n.openedAt)) {
 				t.Errorf("outdated is %t, with the losses %+v; want %t, and one up to the start: %t", isOutdated, losses, row.isOutdated, row.isLoss)
 			}
+
+			// The hook is optional.
+			n.cfg.OnOutdated = nil
+			n.judgeNewerMember(t.Context(), newerMember{id: "b", entry: row.entry})
 		})
 	}
+}
+
+// A member repeats what it has shown, and may show other entries meanwhile.
+func TestLeaderRecordsAMembersLossOnceAMinute(t *testing.T) {
+	asSoleVoter.run(t, "sole voter", func(t *testing.T, n *scriptedNode) {
+		written := time.Unix(1000, 0)
+		for i, step := range []struct {
+			after time.Duration
+			want  int
+		}{{0, 1}, {time.Second, 1}, {2 * time.Minute, 2}} {
+			time.Sleep(step.after)
+
+			n.judgeNewerMember(t.Context(), newerMember{id: "b", entry: appliedEntry{index: uint64(9 + i), term: 2, appendedAt: written.UnixNano()}})
+
+			if losses := n.listLosses(); len(losses) != step.want || !losses[0].To.Equal(written) {
+				t.Errorf("after %v more the losses are %+v, want %d, up to the time of the entry", step.after, losses, step.want)
+			}
+		}
+	})
 }

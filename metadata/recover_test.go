@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -366,6 +367,11 @@ func TestWhichStoresARecoveryAccepts(t *testing.T) {
 			if (isUnfit && unfit.Err != nil) != row.wantUnfit || (err != nil && !isUnfit) != row.wantRetry {
 				t.Errorf("%s: the examination gives %v; want the node unfit: %t, or a later retry: %t", name, err, row.wantUnfit, row.wantRetry)
 			}
+			if r.damagedLog != nil {
+				if err := r.findLastEntry(nil); err != nil || r.index < n.Applied() {
+					t.Errorf("%s: the recovery continues from entry %d, %v; want at least %d", name, r.index, err, n.Applied())
+				}
+			}
 			isMended := len(repair.ListReports(dir, time.Now())) > 0
 			if (r.damagedLog != nil) != row.wantLogDamage || isMended != row.wantMend {
 				t.Errorf("%s: the log is given up: %t, and mended is %t; want %t and %t", name, r.damagedLog != nil, isMended, row.wantLogDamage, row.wantMend)
@@ -385,8 +391,19 @@ func TestNewEpochFollowsEveryKnownOneAndKeepsTheNamedMembers(t *testing.T) {
 			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}, After: Epoch(1).Next(), Audit: &AuditEntry{Account: "ann", Operation: "failover"}},
 			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}},
 		} {
+			var logged raftstore.Mark
+			cfg.onStep = func(step string) {
+				if step == "appended" {
+					logged, _ = raftstore.ReadMark(filepath.Join(n.dir, "raft"))
+				}
+			}
+
 			got, err := Recover(cfg)
+
 			must(t, err)
+			if logged.LastCommand != got.Index+1 {
+				t.Errorf("the log ends at command %d before the epoch is applied, want %d, so that a crash leaves no state beyond it", logged.LastCommand, got.Index+1)
+			}
 			if last, _, err := state.Examine(filepath.Join(n.dir, "state")); last != (Position{Term: got.Term, Index: got.Index + 1}) {
 				t.Errorf("the state ends at %v, %v; want the entry after %d of term %d", last, err, got.Index, got.Term)
 			}

@@ -119,7 +119,7 @@ func (s script) open(t *testing.T) *scriptedNode {
 	c.commitMark, err = openCommitMark(c.cfg.Dir)
 	must(t, err)
 	snaps := raft.NewInmemSnapshotStore()
-	_, err = snaps.Create(raft.SnapshotVersionMax, c.Applied(), 1, conf, 1, c.trans)
+	_, err = snaps.Create(raft.SnapshotVersionMax, c.Applied(), 1, conf, c.Applied(), c.trans)
 	must(t, err)
 
 	must(t, c.startRaft(raftStores{logs: c.logs, stable: c.logs, snaps: snaps}))
@@ -191,7 +191,7 @@ func (s script) connect(n *scriptedNode) {
 // RoundTrip passes the node's requests to n.answer. The other members serve no query streams.
 func (n *scriptedNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
-	if n.answer == nil || r.URL.Path == queryStreamPath {
+	if n.answer == nil || r.URL.Path == queryStreamPath || r.URL.Host == "" || r.Context().Err() != nil {
 		return nil, errSilent
 	}
 	value, err := n.answer(r.URL.Host, r)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // parseMembers makes members of "a1 a2 b1": the letter is the zone.
@@ -414,8 +415,19 @@ func (n *scriptedNode) describeConfiguration() string {
 func TestNextChangeOfTheConfiguration(t *testing.T) {
 	growing := script{voters: "a", nonVoters: "bc", leader: "a"}
 	joinC := func(n *scriptedNode) { must(n.t, n.Join(n.t.Context(), newTestMember("c"))) }
-	removeD := func(n *scriptedNode) { must(n.t, n.Remove(n.t.Context(), "d")) }
-	resign := func(n *scriptedNode) { n.demotions.add("a", time.Now().Add(time.Hour)) }
+	removeB := func(n *scriptedNode) { must(n.t, n.Remove(n.t.Context(), "b")) }
+	resignFor := func(d time.Duration, ids ...string) condition {
+		return func(n *scriptedNode) {
+			for _, id := range ids {
+				n.demotions.add(id, time.Now().Add(d))
+			}
+		}
+	}
+	moveAway := func(n *scriptedNode) { n.trans.SetZones(map[string]string{"a": "z", "b": "far", "c": "far"}) }
+	preferFarZone := func(n *scriptedNode) {
+		_, err := n.write(n.t.Context(), &wire.Command{Op: &wire.Command_Policy{Policy: &wire.Policy{MainZone: new("far")}}})
+		must(n.t, err)
+	}
 	blockRecord := func(n *scriptedNode) {
 		must(n.t, n.reclaimer.file.Write(n.state.Shown(), 2))
 		must(n.t, errors.Join(os.RemoveAll(n.cfg.SoleVoterFile), os.MkdirAll(filepath.Join(n.cfg.SoleVoterFile, "file"), 0o700)))
@@ -427,36 +439,56 @@ func TestNextChangeOfTheConfiguration(t *testing.T) {
 	for name, row := range map[string]struct {
 		script                script
 		change                condition
+		isNewLeader           bool // it has not watched the members before
+		lagsWhileEven         bool // every member does, while the number of voters is even
+		roundTrip             time.Duration
 		down, silent, lagging string
-		want                  []string // each change, after its second
+		want                  []string // each change, after the number of its pass
 	}{
-		"all is well":                    {script: asLeader},
-		"a new member":                   {script: asSoleVoter, change: joinC, lagging: "c", want: []string{"0 a/bc"}},
-		"that is down":                   {script: asSoleVoter, change: joinC, down: "c", want: []string{"12 a/b without c"}},
-		"that cannot be recorded":        {script: asSoleVoter, change: joinUnrecorded},
-		"two members have caught up":     {script: growing, want: []string{"0 ab/c", "1 abc/"}},
-		"the record cannot be deleted":   {script: growing, change: blockRecord},
-		"the leader lags":                {script: growing, change: lagBehind},
-		"the leader resyncs":             {script: growing, change: loseTail},
-		"the second of a pair lags":      {script: script{voters: "ab", nonVoters: "c", leader: "a"}, lagging: "c", want: []string{"10 a/bc"}},
+		"all is well":               {script: script{voters: "acd", nonVoters: "b", leader: "a"}},
+		"a new leader of three":     {script: script{voters: "acd", nonVoters: "b", leader: "a"}, isNewLeader: true},
+		"the last IDs go first":     {script: script{voters: "eBadc", leader: "a"}, isNewLeader: true, want: []string{"0 Badc/e", "1 Bac/ed"}},
+		"all members resign":        {script: script{voters: "abc", leader: "a"}, change: resignFor(time.Hour, "a", "b", "c")},
+		"a resignation has expired": {script: asLeader, change: resignFor(-time.Second, "a")},
+		"a new leader resigns":      {script: script{voters: "ab", leader: "a"}, change: resignFor(time.Hour, "a"), isNewLeader: true, want: []string{"2 b leads"}},
+		"another zone is to lead": {
+			script: script{voters: "abc", nonVoters: "d", leader: "a", remote: "d"}, change: preferFarZone,
+			want: []string{"0 abcd/", "1 abd/c", "6 b leads"},
+		},
+		"a new member":                 {script: asSoleVoter, change: joinC, lagging: "c", want: []string{"0 a/bc"}},
+		"that is down":                 {script: asSoleVoter, change: joinC, down: "c", want: []string{"12 a/b without c"}},
+		"that cannot be recorded":      {script: asSoleVoter, change: joinUnrecorded},
+		"two members have caught up":   {script: growing, want: []string{"0 ab/c", "1 abc/"}},
+		"they are far away":            {script: growing, change: moveAway, roundTrip: 2 * time.Second, want: []string{"0 ab/c", "1 abc/"}},
+		"the record cannot be deleted": {script: growing, change: blockRecord},
+		"the leader lags":              {script: growing, change: lagBehind},
+		"the leader resyncs":           {script: growing, change: loseTail},
+		"the second of a pair lags":    {script: script{voters: "ab", nonVoters: "c", leader: "a"}, lagging: "c", want: []string{"10 a/bc"}},
+		"it lags once the first has its vote": {
+			script: script{voters: "ace", nonVoters: "bdfg", leader: "a"}, lagsWhileEven: true,
+			want: []string{"0 aceb/dfg", "11 ace/bdfg", "12 aceb/dfg"},
+		},
 		"a voter is down":                {script: asLeader, down: "c", want: []string{"2 ab/cd", "3 abd/c", "12 abd/c without c"}},
 		"and another is silent":          {script: asLeader, down: "c", silent: "bc"},
 		"a silent voter goes first":      {script: script{voters: "abcde", leader: "a"}, silent: "cd", want: []string{"0 abce/d", "1 abc/de"}},
-		"a removed member":               {script: asLeader, change: removeD, want: []string{"2 abc/"}},
-		"the leader resigns":             {script: asLeader, change: resign, want: []string{"0 b leads"}},
+		"a removed member":               {script: asSoleVoter, change: removeB, want: []string{"2 a/"}},
+		"the leader resigns":             {script: asLeader, change: resignFor(time.Hour, "a"), want: []string{"0 b leads"}},
 		"the leader is in a small zone":  {script: script{voters: "abc", leader: "a", remote: "a"}, want: []string{"6 b leads"}},
 		"gossip does not show this node": {script: asLeader, down: "a", want: []string{"12 abc/d without a"}},
 	} {
 		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
 			n.cfg.OutAfter = 12 * time.Second
-			n.cfg.Alive = func() []string { return without(strings.Split("abcde", ""), strings.Split(row.down, "")) }
+			everyone := strings.Split(row.script.voters+row.script.nonVoters, "")
+			n.cfg.Alive = func() []string { return without(slices.Concat(everyone, []string{"c"}), strings.Split(row.down, "")) }
 			n.answer = func(member string, r *http.Request) (any, error) {
+				time.Sleep(row.roundTrip)
+				voters, _ := n.votersAndNonVoters()
 				switch {
-				case strings.Contains(row.silent, member):
+				case strings.Contains(row.silent, member), r.Context().Err() != nil:
 					return nil, errSilent
 				case r.URL.Path == "/metadata/term":
 					return termMessage{2}, nil
-				case strings.Contains(row.lagging, member):
+				case strings.Contains(row.lagging, member), row.lagsWhileEven && len(voters)%2 == 0:
 					return indexMessage{1}, nil
 				}
 				return indexMessage{n.raft.LastIndex()}, nil
@@ -465,22 +497,23 @@ func TestNextChangeOfTheConfiguration(t *testing.T) {
 				term: 2, liveness: map[string]memberLiveness{}, removedSince: map[string]time.Time{},
 				keepLeadUntil: time.Now().Add(5500 * time.Millisecond), ranking: &reachRanking{self: "a"},
 			}
-			everyone := strings.Split(row.script.voters+row.script.nonVoters, "")
-			reconciler.updateLiveness(n.Members(), everyone, everyone, time.Now().Add(-time.Hour), 0)
+			if !row.isNewLeader {
+				reconciler.updateLiveness(n.Members(), everyone, everyone, time.Now().Add(-time.Hour), 0)
+			}
 			row.change.applyTo(n)
 
 			var got []string
-			for second := range 14 {
+			for pass := range 14 {
 				before := n.describeConfiguration()
 				changed, err := n.reconcileMembership(t.Context(), reconciler)
 				time.Sleep(time.Second)
 
 				after := n.describeConfiguration()
 				if after != before {
-					got = append(got, fmt.Sprint(second, " ", after))
+					got = append(got, fmt.Sprint(pass, " ", after))
 				}
 				if changed != (after != before) {
-					t.Errorf("pass %d from %s to %s reports a change: %t, %v", second, before, after, changed, err)
+					t.Errorf("pass %d from %s to %s reports a change: %t, %v", pass, before, after, changed, err)
 				}
 				if record := n.reclaimer.file.Read(1); record != nil && (record.Term != 2 || !n.isSoleVoter()) {
 					t.Errorf("with %s the node has the record %+v, want one only as the sole voter of term 2", after, record)
@@ -492,4 +525,13 @@ func TestNextChangeOfTheConfiguration(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOnlyALeaderCallsAMemberCaughtUp(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		n.answer = func(string, *http.Request) (any, error) { return indexMessage{n.Applied()}, nil }
+		if n.isMemberCaughtUp(t.Context(), "c", time.Second) {
+			t.Error("a node that does not know the commit index calls a member caught up, want it not to")
+		}
+	})
 }

@@ -2,16 +2,25 @@ package metadata
 
 import (
 	"errors"
+	"io"
 	"net/http"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // A change of the key must reach the state, which refuses it.
 func TestJoinIsSkippedOnlyIfNothingHasChanged(t *testing.T) {
 	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
-		n.answer = func(string, *http.Request) (any, error) { return nil, oci.ErrDenied }
+		sent := new(wire.Command)
+		n.answer = func(_ string, r *http.Request) (any, error) {
+			body, err := io.ReadAll(r.Body)
+			must(t, errors.Join(err, proto.Unmarshal(body, sent)))
+			return nil, oci.ErrDenied
+		}
 		must(t, n.Join(t.Context(), newTestMember("c")))
 
 		for name, change := range map[string]func(*Member){
@@ -25,8 +34,8 @@ func TestJoinIsSkippedOnlyIfNothingHasChanged(t *testing.T) {
 		} {
 			member := newTestMember("c")
 			change(&member)
-			if err := n.Join(t.Context(), member); !errors.Is(err, oci.ErrDenied) {
-				t.Errorf("a join with another %s gives %v, want the leader's answer", name, err)
+			if err := n.Join(t.Context(), member); !errors.Is(err, oci.ErrDenied) || sent.GetMember().GetId() != member.ID {
+				t.Errorf("a join with another %s sends %v, and gives %v; want the member sent, and the leader's answer", name, sent, err)
 			}
 		}
 	})

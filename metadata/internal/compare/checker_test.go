@@ -167,10 +167,11 @@ func TestFindingOutlastsARestartOfTheLeaderButNotARemoval(t *testing.T) {
 }
 
 func TestServeRefusesWhatItCannotAnswer(t *testing.T) {
-	for _, m := range []string{`{"step": "conclude", "level": LEVEL, "verdict": 1}`, `{"step": "other", "level": LEVEL}`, `{"step": "collect", "requestId": "missed", "level": LEVEL}`} {
+	for _, m := range []string{`{"step": "conclude", "level": LEVEL, "verdict": {"index": 5, "groups": 1}}`, `{"step": "other", "level": LEVEL}`, `{"step": "collect", "requestId": "missed", "level": LEVEL}`} {
 		body := strings.ReplaceAll(m, "LEVEL", strconv.Itoa(int(state.FeatureLevel)))
-		if answer, err := New(Config{}).Serve(t.Context(), []byte(body)); err == nil {
-			t.Errorf("%s is answered with %s, want an error", body, answer)
+		c := New(Config{})
+		if answer, err := c.Serve(t.Context(), []byte(body)); err == nil || c.lastVerdict().Index != 0 {
+			t.Errorf("%s is answered with %s, and leaves %+v; want an error, and no verdict", body, answer, c.lastVerdict())
 		}
 	}
 }
