@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -314,4 +317,110 @@ func TestSetAside(t *testing.T) {
 	if to, err := SetAside(dir); to != "" || err != nil {
 		t.Errorf("nothing to set aside: %q %v", to, err)
 	}
+}
+
+func TestWhichStoresARecoveryAccepts(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallMesh(t).add("z")
+		n.stop()
+		const (
+			log      = "raft/wal-meta.db"
+			database = "state/CURRENT*"
+		)
+		for name, row := range map[string]struct {
+			lost                    string // a pattern of files
+			hasBadSnapshot          bool
+			unreadableFor           time.Duration
+			isDryRun, verifies      bool
+			wantUnfit, wantRetry    bool
+			wantLogDamage, wantMend bool
+		}{
+			"whole stores":             {},
+			"a bad snapshot":           {hasBadSnapshot: true, wantMend: true},
+			"in a dry run":             {hasBadSnapshot: true, isDryRun: true},
+			"a bad log":                {lost: log, wantLogDamage: true},
+			"a bad database":           {lost: database, wantUnfit: true},
+			"in a dry run, unverified": {lost: database, isDryRun: true},
+			"in a dry run, verified":   {lost: database, isDryRun: true, verifies: true, wantUnfit: true},
+			"a failed read":            {lost: log, unreadableFor: time.Second, wantRetry: true},
+			"a bad sector":             {lost: log, unreadableFor: time.Hour, wantLogDamage: true},
+		} {
+			dir := t.TempDir()
+			copyDir(t, dir, n.dir)
+			lost, _ := fs.Glob(os.DirFS(dir), row.lost)
+			for _, file := range lost {
+				must(t, removeAll(dir, file))
+			}
+			if row.hasBadSnapshot {
+				must(t, os.Mkdir(filepath.Join(dir, "snapshots", "1-1-1"), 0o700))
+			}
+			if row.unreadableFor > 0 {
+				must(t, os.Symlink("loop", filepath.Join(dir, "raft", "loop")))
+				must(t, os.WriteFile(filepath.Join(dir, "unreadable"), []byte(time.Now().Add(-row.unreadableFor).Format(time.RFC3339)), 0o600))
+			}
+			r := &recovery{cfg: RecoverConfig{Dir: dir, ID: n.id, DryRun: row.isDryRun, Verify: row.verifies}, log: testLog()}
+
+			err := r.examineStores()
+
+			unfit, isUnfit := errors.AsType[*state.Unfit](err)
+			if (isUnfit && unfit.Err != nil) != row.wantUnfit || (err != nil && !isUnfit) != row.wantRetry {
+				t.Errorf("%s: the examination gives %v; want the node unfit: %t, or a later retry: %t", name, err, row.wantUnfit, row.wantRetry)
+			}
+			if r.damagedLog != nil {
+				if err := r.findLastEntry(nil); err != nil || r.index < n.Applied() {
+					t.Errorf("%s: the recovery continues from entry %d, %v; want at least %d", name, r.index, err, n.Applied())
+				}
+			}
+			isMended := len(repair.ListReports(dir, time.Now())) > 0
+			if (r.damagedLog != nil) != row.wantLogDamage || isMended != row.wantMend {
+				t.Errorf("%s: the log is given up: %t, and mended is %t; want %t and %t", name, r.damagedLog != nil, isMended, row.wantLogDamage, row.wantMend)
+			}
+		}
+	})
+}
+
+func TestNewEpochFollowsEveryKnownOneAndKeepsTheNamedMembers(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallMesh(t).add("z")
+		must(t, errors.Join(n.Join(t.Context(), newTestMember("kept")), n.Join(t.Context(), newTestMember("buried"))))
+		n.stop()
+
+		for i, cfg := range []RecoverConfig{
+			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}, After: Epoch(1).Next(), Audit: &AuditEntry{Account: "ann", Operation: "failover"}},
+			{Dir: n.dir, ID: n.id, Keep: []string{"kept"}},
+		} {
+			var logged raftstore.Mark
+			cfg.onStep = func(step string) {
+				if step == "appended" {
+					logged, _ = raftstore.ReadMark(filepath.Join(n.dir, "raft"))
+				}
+			}
+
+			got, err := Recover(cfg)
+
+			must(t, err)
+			if logged.LastCommand != got.Index+1 {
+				t.Errorf("the log ends at command %d before the epoch is applied, want %d, so that a crash leaves no state beyond it", logged.LastCommand, got.Index+1)
+			}
+			if last, _, err := state.Examine(filepath.Join(n.dir, "state")); last != (Position{Term: got.Term, Index: got.Index + 1}) {
+				t.Errorf("the state ends at %v, %v; want the entry after %d of term %d", last, err, got.Index, got.Term)
+			}
+			if recoveries := int(got.Cluster.Epoch.Recoveries()); recoveries != i+2 {
+				t.Errorf("after the epoch %s the new one follows %d recoveries, want %d", cfg.After, recoveries, i+2)
+			}
+		}
+
+		n.restartAt(0)
+		stats, err := n.AuditStats()
+		if members := n.Members(); len(members) != 2 || !isMember(members, "kept") || stats.Entries != 1 {
+			t.Errorf("the members are %v, and the audit trail is %+v, %v; want this node and kept, and one entry", members, stats, err)
+		}
+
+		n.stop()
+		if got, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, After: math.MaxUint64}); err == nil {
+			t.Errorf("a recovery after the last possible epoch gives %s, want an error", got.Cluster.Epoch)
+		}
+	})
 }
