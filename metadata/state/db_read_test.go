@@ -91,8 +91,10 @@ func TestRuleNeverDecidesOnAFailedRead(t *testing.T) {
 	failures := 0
 	for _, story := range listLevelStories() {
 		log, _ := story.logAt(t, FeatureLevel)
-		if slices.ContainsFunc(log.Entries, isLarge) {
-			continue
+
+		// A large entry has thousands of reads, and leaves a large state.
+		if i := slices.IndexFunc(log.Entries, isLarge); i >= 0 {
+			log.Entries = log.Entries[:i]
 		}
 
 		r.wipe()

@@ -116,6 +116,13 @@ func listProtectionStories() []levelStory {
 			dropped("a", "m"),
 			forgetting(&wire.DeletedName{Repo: "a", Digest: sha("absent")}),
 		}},
+		{name: "forgotten tags go with the last image", steps: []any{
+			imageOf("a", "m", []string{"u", "v", "w"}),
+			untagged("a", "u"),
+			untagged("a", "v"),
+			forgetting(&wire.DeletedName{Repo: "a", Tag: "u"}, &wire.DeletedName{Repo: "a", Tag: "v"}),
+			droppedForGood("a", "m"),
+		}},
 		{name: "limits of undeletion", steps: []any{
 			refusedStep{&wire.Undelete{Repo: "a", Blobs: make([]string, 10_000)}},
 			refusedStep{&wire.Undelete{Repo: "a", Blobs: make([]string, 10_001)}},

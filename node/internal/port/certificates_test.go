@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -21,11 +23,14 @@ import (
 )
 
 // issueCertificate returns a certificate from authority, or a new authority if that is nil.
-func issueCertificate(t *testing.T, authority *tls.Certificate) *tls.Certificate {
+func issueCertificate(t *testing.T, authority *tls.Certificate, changes ...func(*x509.Certificate)) *tls.Certificate {
 	public, private, _ := ed25519.GenerateKey(nil)
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: rand.Text()}, NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		IsCA: authority == nil, BasicConstraintsValid: true,
+	}
+	for _, change := range changes {
+		change(template)
 	}
 	if authority == nil {
 		authority = &tls.Certificate{Leaf: template, PrivateKey: private}
@@ -128,6 +133,57 @@ func TestClientAuthoritiesAreReloaded(t *testing.T) {
 		must(err)
 		if isAccepted(old1) || isAccepted(old2) || !isAccepted(next) || len(certs.Problems()) > 0 {
 			t.Errorf("the new file is not in force; problems: %q", certs.Problems())
+		}
+	})
+}
+
+func writeAuthority(t *testing.T, file string, authority *tls.Certificate) {
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Leaf.Raw})
+	if err := errors.Join(os.WriteFile(file, text, 0o600), os.Chtimes(file, time.Time{}, time.Now())); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestWhichClientsPassTheHandshake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		certs := &CertReloader{log: slog.New(slog.DiscardHandler), certified: map[net.Conn][][]*x509.Certificate{}}
+
+		// With no authorities, crypto/tls would accept a client certificate of any public CA.
+		if config, _ := certs.configForClient(new(tls.ClientHelloInfo)); config != nil {
+			t.Errorf("without authorities, clients are asked for certificates with %v, want them not to be", config.ClientAuth)
+		}
+
+		file := filepath.Join(t.TempDir(), "ca.crt")
+		onlyForClients := func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }
+		former := issueCertificate(t, nil)
+		current := issueCertificate(t, nil, onlyForClients)
+		writeAuthority(t, file, former)
+		if err := certs.AcceptClients(file); err != nil {
+			t.Fatal(err)
+		}
+
+		// The next handshake notices the new file by itself. An authority that has expired is left to package auth.
+		time.Sleep(2 * time.Hour)
+		writeAuthority(t, file, current)
+		config, _ := certs.configForClient(new(tls.ClientHelloInfo))
+		if config.ClientAuth != tls.VerifyClientCertIfGiven {
+			t.Errorf("clients are asked for certificates with %v, want that they may use a password instead", config.ClientAuth)
+		}
+
+		chainOf := func(authority *tls.Certificate) [][]*x509.Certificate {
+			return [][]*x509.Certificate{{issueCertificate(t, authority).Leaf, authority.Leaf}}
+		}
+		for name, row := range map[string]struct {
+			chains [][]*x509.Certificate
+			want   bool
+		}{
+			"no certificate":                      {want: true},
+			"one of the current authority":        {chains: chainOf(current), want: true},
+			"a session from the former authority": {chains: chainOf(former)},
+		} {
+			if err := config.VerifyConnection(tls.ConnectionState{VerifiedChains: row.chains}); (err == nil) != row.want {
+				t.Errorf("%s gives %v, want it admitted: %t", name, err, row.want)
+			}
 		}
 	})
 }
