@@ -74,19 +74,10 @@ func toWebOutage(outage admin.Outage, s statusReport) *web.Outage {
 		}
 	}
 
-	for step := range strings.SplitSeq(outage.NextStep, "; ") {
-		view.NextSteps = append(view.NextSteps, toWebStep(capitalize(step)))
+	for _, step := range []admin.OutageStep{outage.Restart, outage.GiveUp} {
+		view.NextSteps = append(view.NextSteps, web.Step{Text: capitalize(step.Text), Command: step.Command})
 	}
 	return view
-}
-
-// toWebStep separates the command that a sentence tells the operator to run, so that no full stop is copied with it.
-func toWebStep(sentence string) web.Step {
-	text, arguments, hasCommand := strings.Cut(sentence, " run flotilla ")
-	if !hasCommand {
-		return web.Step{Text: sentence}
-	}
-	return web.Step{Text: text + " run", Command: "flotilla " + arguments}
 }
 
 // capitalizeUnlessName capitalizes line unless it begins with a member's name.

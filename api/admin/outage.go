@@ -14,11 +14,22 @@ type Outage struct {
 	Cause        string   // such as "zone b is down"
 	Detail       string   // the figures behind Cause, such as "2 of 4 members are down"
 	Effects      []string // the warnings that follow from Cause, without those that only repeat it
-	NextStep     string
 
-	// Restart and Failover are the two alternatives in NextStep. They are empty unless the quorum is lost.
-	Restart, Failover string
+	Restart OutageStep // how to end the outage if the members can return
+	GiveUp  OutageStep // how to go on without them: a failover if the quorum is lost, and otherwise their removal
 }
+
+// OutageStep is one way to end an Outage.
+type OutageStep struct {
+	Text    string
+	Command string // completes Text, if the step is a command that can be copied as it is
+}
+
+// String returns the step as one clause.
+func (s OutageStep) String() string { return strings.TrimSpace(s.Text + " " + s.Command) }
+
+// DescribeNextStep returns both ways to end the outage in one line.
+func (o Outage) DescribeNextStep() string { return o.Restart.String() + "; " + o.GiveUp.String() }
 
 // maxOutageNames limits the members or zones that one text of an Outage names.
 const maxOutageNames = 4
@@ -70,18 +81,18 @@ func (s Status) FindOutage() (outage Outage, isFound bool) {
 			IsQuorumLost: true,
 			Cause:        "quorum lost: the mesh is read-only",
 			Detail:       describeQuorum(votersUp, voters),
-			Restart:      "start or reconnect " + describeChoice(quorum-votersUp, downVoters),
-			Failover:     "if the voters that are down are lost permanently, fail over as flotilla recover --help describes",
+			Restart:      OutageStep{Text: "start or reconnect " + describeChoice(quorum-votersUp, downVoters)},
+			GiveUp:       OutageStep{Text: "if the voters that are down are lost permanently, fail over as flotilla recover --help describes"},
 		}
 		if len(lostZones) > 0 && areOthersUp && s.isZoneUp(s.Node.Zone) {
-			outage.Failover = describeZoneFailover(lostZones, s.Node.Zone)
+			outage.GiveUp = describeZoneFailover(lostZones, s.Node.Zone)
 		}
-		outage.NextStep = outage.Restart + "; " + outage.Failover
 	} else {
 		outage = Outage{
-			Cause:    listAll(down) + chooseForm(len(down), " is down", " are down"),
-			Detail:   DescribeMembersDown(len(down), len(s.Members)),
-			NextStep: "start or reconnect " + listAll(down) + "; if a member will not return, remove it with flotilla remove",
+			Cause:   listAll(down) + chooseForm(len(down), " is down", " are down"),
+			Detail:  DescribeMembersDown(len(down), len(s.Members)),
+			Restart: OutageStep{Text: "start or reconnect " + listAll(down)},
+			GiveUp:  OutageStep{Text: "if a member will not return, remove it with flotilla remove"},
 		}
 		if len(lostZones) > 0 && areOthersUp {
 			outage.Cause = nameZones(lostZones) + chooseForm(len(lostZones), " is down", " are down")
@@ -142,9 +153,9 @@ func (s Status) isZoneUp(zone string) bool {
 
 // describeZoneFailover advises a failover to the zone survivor. A zone that is only cut off looks the same from here,
 // and would go on with its own copy of the registry, so the advice comes with its condition.
-func describeZoneFailover(lost []string, survivor string) string {
+func describeZoneFailover(lost []string, survivor string) OutageStep {
 	condition := chooseForm(len(lost), " is lost, make sure that it is switched off", " are lost, make sure that they are switched off")
-	return "if " + nameZones(lost) + condition + ", then run flotilla failover --to " + survivor
+	return OutageStep{Text: "if " + nameZones(lost) + condition + ", then run", Command: "flotilla failover --to " + survivor}
 }
 
 // describeChoice asks for any count of the names, as in "a1 or a2", or "2 of a1, a2 and a3".

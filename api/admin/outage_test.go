@@ -52,7 +52,7 @@ func TestLostQuorumAdvisesFailoverOnlyAfterTheLossOfWholeZones(t *testing.T) {
 		{"the responding node counts as down", "a1:voter,down a2:voter,down b1:voter", "1 of 3 voters is up, and 2 are needed", "start or reconnect a1 or a2" + offline},
 	} {
 		got, _ := newOutageStatus(c.members).FindOutage()
-		if !got.IsQuorumLost || got.Detail != c.detail || got.NextStep != c.nextStep {
+		if !got.IsQuorumLost || got.Detail != c.detail || got.DescribeNextStep() != c.nextStep {
 			t.Errorf("%s: FindOutage gave %+v, want a lost quorum with %q and %q", c.name, got, c.detail, c.nextStep)
 		}
 	}
@@ -68,7 +68,7 @@ func TestOutageWithQuorumAdvisesNoFailover(t *testing.T) {
 		"b1:leader a1:voter,down a2:voter,down b2 b3": "zone a is down", // Raft still has a leader
 	} {
 		got, isFound := newOutageStatus(members).FindOutage()
-		if isFound != (cause != "") || got.Cause != cause || got.IsQuorumLost || strings.Contains(got.NextStep, "fail") {
+		if isFound != (cause != "") || got.Cause != cause || got.IsQuorumLost || strings.Contains(got.DescribeNextStep(), "fail") {
 			t.Errorf("%s: FindOutage gave %+v and %v, want the cause %q and no failover", members, got, isFound, cause)
 		}
 	}

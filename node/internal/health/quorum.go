@@ -44,14 +44,14 @@ func QuorumWarnings(s admin.Status) []string {
 	if !outage.IsQuorumLost {
 		return nil
 	}
-	return []string{"quorum lost, so pushes and all changes of settings and members are refused: " + outage.NextStep}
+	return []string{"quorum lost, so pushes and all changes of settings and members are refused: " + outage.DescribeNextStep()}
 }
 
 // DescribeMissingLeader returns the value of Status.Health while the responding node knows no leader.
 func DescribeMissingLeader(s admin.Status) string {
 	outage, _ := s.FindOutage()
 	if outage.IsQuorumLost {
-		restart := strings.ToUpper(outage.Restart[:1]) + outage.Restart[1:]
+		restart := strings.ToUpper(outage.Restart.Text[:1]) + outage.Restart.Text[1:]
 		return "no leader: quorum lost, so the mesh is read-only. " + restart + ", or fail over"
 	}
 

@@ -177,7 +177,7 @@ func (w Warning) WithRemedy(s admin.Status) Warning {
 	switch Code(w.Code) {
 	case NoQuorum, MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal: // the usual commands for these need a quorum
 		if outage, _ := s.FindOutage(); outage.IsQuorumLost {
-			w.Remedy = outage.NextStep
+			w.Remedy = outage.DescribeNextStep()
 		}
 	case BlobsUnavailable, BlobsShort, BlobsInOneZone:
 		if IsBucketSoleCause(s) {

@@ -73,7 +73,7 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 		remedy := "see which members are down or cut off with flotilla status"
 		if outage, _ := status.FindOutage(); outage.IsQuorumLost {
 			// The words are those of the warning no-quorum, so that they are printed once.
-			remedy = outage.NextStep
+			remedy = outage.DescribeNextStep()
 		}
 		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("%s", remedy)), found...)
 	}

@@ -156,9 +156,9 @@ func printWarnings(out io.Writer, s admin.Status) {
 
 // printOutage omits what the line "health" has said already.
 func printOutage(out io.Writer, outage admin.Outage, health string) {
-	nextStep := "next step: " + outage.NextStep
+	nextStep := "next step: " + outage.DescribeNextStep()
 	if outage.IsQuorumLost && strings.HasPrefix(health, "no leader: quorum lost") {
-		nextStep = outage.Failover
+		nextStep = outage.GiveUp.String()
 	} else {
 		fmt.Fprintf(out, "         %s (%s)\n", outage.Cause, outage.Detail)
 	}
