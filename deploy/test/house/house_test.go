@@ -230,7 +230,7 @@ var (
 		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/reclaim", "metadata/internal/repair"},
 		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore", "deploy/test/trivydb"},
-		"github.com/cockroachdb/pebble":       {"metadata/state"},
+		"github.com/cockroachdb/pebble":       {"metadata/state", "node/internal/catalogtest"},
 		"google.golang.org/protobuf":          {"metadata", "metadata/state", "metadata/wire", "cmd/flotilla/internal/mirroragent"},
 		"github.com/minio/minio-go":           {"cmd/flotilla/internal/archive"},
 		"github.com/gorilla/mux":              {"api"},

@@ -59,9 +59,7 @@ func Found(t testing.TB, changes ...func(*Mesh)) *metadata.Catalog {
 	defer time.Sleep(time.Millisecond)
 	catalog, _ := Open(t, m.Config)
 	t.Cleanup(func() { _ = catalog.Close() })
-	if err := catalog.Found(t.Context(), m.Cluster, m.Self); err != nil {
-		t.Fatal(err)
-	}
+	requireSuccess(t, catalog.Found(t.Context(), m.Cluster, m.Self))
 	return catalog
 }
 
@@ -70,9 +68,7 @@ func Found(t testing.TB, changes ...func(*Mesh)) *metadata.Catalog {
 func Open(t testing.TB, cfg metadata.Config) (catalog *metadata.Catalog, raftAddr string) {
 	t.Helper()
 	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	requireSuccess(t, err)
 	cfg.Listener = ln
 	cfg.Log = slog.New(slog.DiscardHandler)
 	cfg.OnMembers = func([]metadata.Member, metadata.Cluster) {}
@@ -81,8 +77,7 @@ func Open(t testing.TB, cfg metadata.Config) (catalog *metadata.Catalog, raftAdd
 		cfg.Dial = func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other member exists") }
 		cfg.Client, cfg.Alive = http.DefaultClient, func() []string { return []string{cfg.ID} }
 	}
-	if catalog, err = metadata.Open(cfg); err != nil {
-		t.Fatal(err)
-	}
+	catalog, err = metadata.Open(cfg)
+	requireSuccess(t, err)
 	return catalog, ln.Addr().String()
 }

@@ -1,14 +1,9 @@
 package offer
 
 import (
-	"bytes"
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"io"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -24,7 +19,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -244,28 +238,4 @@ func (c *centre) getMovesKey(word string) string {
 
 func (c *centre) getDeletedTagKey(word string) string {
 	return "\x0d" + c.getRepo(word) + "\x00t" + c.parseName(word).Tag
-}
-
-// copyWithDamage returns a copy of the metadata in which the record with this key cannot be decoded.
-func (c *centre) copyWithDamage(key string) *state.State {
-	backup, err := c.catalog.Backup(c.Context())
-	c.must(err)
-	stream, err := io.ReadAll(backup)
-	c.must(cmp.Or(err, backup.Close()))
-
-	_, rest, isFound := bytes.Cut(stream, append(binary.AppendUvarint(nil, uint64(len(key))), key...))
-	if !isFound {
-		c.Fatalf("the metadata has no record %q", key)
-	}
-	size, start := binary.Uvarint(rest)
-	copy(rest[start:], bytes.Repeat([]byte{0xff}, int(size)))
-	end := len(stream) - sha256.Size
-	sum := sha256.Sum256(stream[:end])
-	copy(stream[end:], sum[:])
-
-	damaged, err := state.Open(state.Config{Dir: c.TempDir(), Log: slog.New(slog.DiscardHandler), Fatal: func(err error) { c.Error(err) }})
-	c.must(err)
-	c.Cleanup(func() { c.must(damaged.Close()) })
-	c.must(damaged.Restore(bytes.NewReader(stream)))
-	return damaged
 }

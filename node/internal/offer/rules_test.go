@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
@@ -619,7 +620,7 @@ func TestADamagedRecordFailsEachAnswerThatNeedsIt(t *testing.T) {
 			c.begin(row.pin)
 			c.play("x:1 !x1 " + row.script)
 
-			c.must(c.copyWithDamage(row.key(row.damaged)).ViewTags(func(view *metadata.TagView) error {
+			c.must(catalogtest.CopyWithDamage(c.T, c.catalog, row.key(row.damaged)).ViewTags(func(view *metadata.TagView) error {
 				if got := c.listFailingAnswers(view, c.images[row.cause]); got != row.failing {
 					c.Errorf("%s is damaged: the answers %q fail, want %q", name, got, row.failing)
 				}
@@ -665,7 +666,7 @@ func TestAVersionWhosePlatformCannotBeReadIsTheLastResort(t *testing.T) {
 		}
 		c.play("!a2")
 
-		c.must(c.copyWithDamage(c.getManifestKey("a@x1")).ViewTags(func(view *metadata.TagView) error {
+		c.must(catalogtest.CopyWithDamage(c.T, c.catalog, c.getManifestKey("a@x1")).ViewTags(func(view *metadata.TagView) error {
 			selects, err := c.loadProtection().Pins[0].SelectTags(view, c.getRepo("a"))
 			if !selects("0") || selects("1") {
 				c.Errorf("the pin selects a:0: %t, and the damaged a:1: %t; want only a:0", selects("0"), selects("1"))

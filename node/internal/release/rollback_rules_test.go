@@ -1,15 +1,9 @@
 package release
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -20,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -229,33 +224,13 @@ type damagedCatalog struct{ *state.State }
 
 func (damagedCatalog) Sync(context.Context) error { return nil }
 
-// damageMoves makes the moves of a tag unreadable. The layouts of the keys and of the stream are in package state.
-func (l *rollbackLab) damageMoves(repo, tag string) {
-	backup, err := l.catalog.Backup(l.Context())
-	l.must(err)
-	stream, err := io.ReadAll(backup)
-	l.must(cmp.Or(err, backup.Close()))
-
-	_, rest, _ := bytes.Cut(stream, []byte("\x0c\x00s"+l.folder+repo+"\x00"+tag))
-	size, start := binary.Uvarint(rest)
-	copy(rest[start:], bytes.Repeat([]byte{0xff}, int(size)))
-	end := len(stream) - sha256.Size
-	sum := sha256.Sum256(stream[:end])
-	copy(stream[end:], sum[:])
-
-	damaged, err := state.Open(state.Config{Dir: l.TempDir(), Log: slog.New(slog.DiscardHandler), Fatal: func(err error) { l.Error(err) }})
-	l.must(err)
-	l.Cleanup(func() { l.must(damaged.Close()) })
-	l.must(damaged.Restore(bytes.NewReader(stream)))
-	l.Catalog = damagedCatalog{damaged}
-}
-
 func TestNoUndoIsOfferedForAGroupThatCannotBeReadWhole(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		l := f.play("a1+a1:y a2+a2:y")
 		l.addPin(admin.SitePin{Repo: l.folder + "a", Together: true})
 		change, _ := l.findChange(l.changes["a2"])
-		l.damageMoves("a", "stable")
+		movesKey := "\x0c\x00s" + l.folder + "a\x00stable"
+		l.Catalog = damagedCatalog{catalogtest.CopyWithDamage(l.TB, l.catalog, movesKey)}
 
 		err := l.read(l.viewer, func(r *reader) error {
 			_, err := r.readUndoneTags(change, nil)
