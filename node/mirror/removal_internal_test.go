@@ -1,13 +1,9 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
-	"log/slog"
 	"net/http"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -19,141 +15,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
-
-const mirroredRepo = "up.example/app"
-
-// loneMirror is a mesh of one node, and its upstream. An image is named after its blobs: ab has the config a and the layer b.
-type loneMirror struct {
-	*Mirror
-	t       *testing.T
-	catalog *metadata.Catalog
-	url     string
-
-	listed   []string       // the upstream's list of tags
-	statuses map[string]int // its answers by tag, digest or "list"; by default, it has all blobs and no manifest
-	onHead   func()         // runs before the upstream answers about a blob or a manifest
-	kept     sync.Map       // set of the tags that are pinned and running
-}
-
-func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
-	t.Run(name, func(t *testing.T) {
-		simnet.RunSimulated(t, func(t *testing.T) { // retries take minutes
-			m := &loneMirror{t: t, catalog: catalogtest.Found(t), statuses: map[string]int{}, onHead: func() {}}
-			server := simnet.Of(t).StartServer(http.HandlerFunc(m.serveUpstream))
-			defer server.Close()
-			m.url = server.URL
-			m.Mirror = New(Config{
-				ID: catalogtest.NodeID, Outside: true, Catalog: m.catalog, Network: network.New(simnet.Of(t)), Log: slog.New(slog.DiscardHandler),
-				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
-				Immutable: func(_, tag string) bool { return tag == "fixed" },
-				IsRunning: m.isTagKept,
-				Pinned:    func(repo string, tags []string) (bool, error) { return m.isTagKept(repo, tags[0]), nil },
-			})
-			defer m.Close()
-			m.Protection = deletion.NewSource(m.catalog, m.settings, func(from settings.Reader) (deletion.Protection, error) {
-				_, isSynced, err := m.TagFilters(from)
-				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.IsRunning, IsSynced: isSynced}, err
-			})
-			m.setUpstream(admin.Upstream{})
-			test(m)
-		})
-	})
-}
-
-// check may be called from the upstream's handler.
-func (m *loneMirror) check(err error) {
-	m.t.Helper()
-	if err != nil {
-		m.t.Error(err)
-	}
-}
-
-func (m *loneMirror) isTagKept(_, tag string) bool {
-	_, isKept := m.kept.Load(tag)
-	return isKept
-}
-
-func (m *loneMirror) serveUpstream(w http.ResponseWriter, r *http.Request) {
-	switch path.Base(path.Dir(r.URL.Path)) {
-	case "tags":
-		w.WriteHeader(cmp.Or(m.statuses["list"], http.StatusOK))
-		m.check(json.NewEncoder(w).Encode(map[string][]string{"tags": m.listed}))
-	case "blobs":
-		m.onHead()
-		w.Header().Set("Content-Length", "1")
-		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusOK))
-	case "manifests":
-		m.onHead()
-		w.Header().Set("Content-Type", oci.TypeImage)
-		w.Header().Set("Docker-Content-Digest", digest.FromString("").String())
-		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusNotFound))
-	}
-}
-
-func (m *loneMirror) setUpstream(u admin.Upstream) {
-	u.Host = "up.example"
-	u.URL = m.url
-	value, encodeErr := json.Marshal(u)
-	_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example", Value: value})
-	m.check(cmp.Or(encodeErr, err))
-}
-
-func (m *loneMirror) goOffline() { m.setUpstream(admin.Upstream{Offline: true}) }
-
-// pinForSites protects the earlier images of a tag.
-func (m *loneMirror) pinForSites(tag string) {
-	p := deletion.Protection{}.WithPinnedImages("pin", "sites", []admin.ImageName{{Repo: mirroredRepo, Tag: tag}})
-	p.Pins[0].IsForSites = true
-	m.Protection = deletion.NewSource(m.catalog, m.settings, func(settings.Reader) (deletion.Protection, error) { return p, nil })
-}
-
-// store adds an image whose blobs have provisional links.
-func (m *loneMirror) store(repo, name string, tags ...string) digest.Digest {
-	var blobs []string
-	for _, blob := range strings.Split(name, "") {
-		blobs = append(blobs, fmt.Sprintf(`{"mediaType":"application/x-test","digest":%q,"size":1}`, digest.FromString(blob)))
-	}
-	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, blobs[0], strings.Join(blobs[1:], ","))
-	parsed, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
-	m.check(err)
-	parsed.Optional = parsed.Blobs
-	parsed.Blobs = nil
-	m.check(m.catalog.PutManifest(m.t.Context(), metadata.Put{Repo: repo, Tags: tags, Manifest: parsed, Body: body}))
-	for _, b := range parsed.Optional {
-		m.check(m.catalog.LinkProvisionally(m.t.Context(), repo, b.Digest, 1, m.catalog.LogTime()))
-	}
-	return parsed.Digest
-}
-
-// runSync adds a sync, and returns the outcome of its first run.
-func (m *loneMirror) runSync(s admin.Sync) admin.SyncStatus {
-	s.Repo = mirroredRepo
-	_, err := m.AddSync(m.t.Context(), "", s)
-	m.check(err)
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if running, _ := m.scheduler.AnswerPeer(m.t.Context(), ""); len(running) == 0 {
-			return append(m.LastSyncs(), admin.SyncStatus{})[0]
-		}
-	}
-	m.t.Fatal("the sync does not end")
-	return admin.SyncStatus{}
-}
-
-// hookedCatalog calls onSync in place of catching up with the leader.
-type hookedCatalog struct {
-	Catalog
-	onSync func() error
-}
-
-func (c hookedCatalog) Sync(context.Context) error { return c.onSync() }
 
 // hookedLinks changes a link only if beforeChange succeeds.
 type hookedLinks struct {
@@ -179,9 +44,7 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 	t.Parallel()
 	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
 	move := func(m *loneMirror) {
-		client, err := m.clientFor(m.upstreams.Current().Lookup(mirroredRepo))
-		m.check(err)
-		client.moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
+		m.clientOf(mirroredRepo).moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
 	}
 	removeUpstream := func(m *loneMirror) {
 		_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example"})

@@ -245,7 +245,6 @@ func TestStatusAfterCheck(t *testing.T) {
 			t.Fatalf("before the first check %+v, after it %+v", before, after)
 		}
 		tc.change(f, image)
-		says := func(got, want string) bool { return strings.Contains(got, want) && (got == "") == (want == "") }
 		if got := f.check(); !says(got.why, tc.why) || !says(got.warning, tc.warning) {
 			t.Errorf("%s: %+v", name, got)
 		}

@@ -4,11 +4,13 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // offlineRepo is the repository app of an offline upstream. It has the tags through which Homes
@@ -82,5 +84,45 @@ func TestGuessedTagRequiresNoImage(t *testing.T) {
 	required, err := s.requiredImages(t.Context(), []pin{p})
 	if err != nil || len(required) != 1 || required[0].digest != "pinned" {
 		t.Errorf("required: %+v, %v", required, err)
+	}
+}
+
+func TestAPinThatReliesOnASyncIsCompleteOnlyAfterItsSuccess(t *testing.T) {
+	earlier := time.Unix(1e9, 0)
+	for name, row := range map[string]struct {
+		last         admin.SyncStatus
+		why, warning string
+	}{
+		"current":              {last: admin.SyncStatus{State: admin.SyncCurrent}},
+		"changed since":        {last: admin.SyncStatus{Succeeded: earlier}, why: "has not copied"},
+		"never successful":     {last: admin.SyncStatus{State: admin.SyncBehind}, why: "has not copied"},
+		"a tag has failed":     {last: admin.SyncStatus{State: admin.SyncBehind, Succeeded: earlier, Failures: []admin.SyncFailure{{Tag: "v2"}}}, why: "has not copied"},
+		"the upstream is down": {last: admin.SyncStatus{State: admin.SyncBehind, Succeeded: earlier, Failures: []admin.SyncFailure{{}}}, warning: "is behind"},
+	} {
+		f := newFollowedPin(t, admin.Pin{Repo: "app"})
+		f.outcome = followOutcome{NeedsSync: true}
+		f.sync = &row.last
+		if got := f.status(); !says(got.why, row.why) || !says(got.warning, row.warning) {
+			t.Errorf("%s: the status is %+v; want the reason %q and the warning %q", name, got, row.why, row.warning)
+		}
+	}
+}
+
+func TestACheckThatMayHaveMissedImagesSaysSo(t *testing.T) {
+	tags := taggedImages{{"app", "v1"}: "one"}
+	for name, row := range map[string]struct {
+		check        upstreamCheck
+		why, warning string
+	}{
+		"no tag":                   {},
+		"only another platform":    {check: upstreamCheck{current: tags}, why: "has no image"},
+		"only a blocked image":     {check: upstreamCheck{current: tags, blockedTag: "app:v1"}, warning: "app:v1 is blocked"},
+		"a doubtful list":          {check: upstreamCheck{repos: mirror.RepositoryList{Caveat: "no catalog"}}, warning: "no catalog"},
+		"a list known to be short": {check: upstreamCheck{repos: mirror.RepositoryList{Caveat: "cut off", IsPartial: true}}, why: "cut off"},
+	} {
+		outcome := followOutcome{}.withCheckResult(&row.check, nil)
+		if got := new(Service).assessOutcome(pin{}, outcome, row.check.current); !says(got.why, row.why) || !says(got.warning, row.warning) {
+			t.Errorf("%s: the status is %+v; want the reason %q and the warning %q", name, got, row.why, row.warning)
+		}
 	}
 }

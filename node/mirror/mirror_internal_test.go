@@ -1,0 +1,99 @@
+package mirror
+
+import (
+	"errors"
+	"net/http"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+func TestOnlyAManifestOrTheUpstreamGivesARepositoryABlob(t *testing.T) {
+	t.Parallel()
+	blob := digest.FromString("b")
+	name := func(m *loneMirror) { m.cache(mirroredRepo, "b") }
+	loseLeader := func(m *loneMirror) { m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }} }
+	nameAtLeader := func(m *loneMirror) {
+		m.Catalog = hookedCatalog{m.Catalog, func() error {
+			name(m)
+			return nil
+		}}
+	}
+	confirmEarlier := func(m *loneMirror) {
+		_, err := m.Blob(m.t.Context(), mirroredRepo, blob)
+		m.check(err)
+	}
+	deny := func(m *loneMirror) { m.setUpstream(admin.Upstream{Deny: []string{"app"}}) }
+	offline := (*loneMirror).goOffline
+	type steps = []func(*loneMirror)
+
+	for title, row := range map[string]struct {
+		steps          steps
+		isAtUpstream   bool
+		want           error
+		isKnownLocally bool
+	}{
+		"the upstream has it":            {isAtUpstream: true},
+		"the upstream lacks it":          {want: oci.ErrBlobUnknown},
+		"the upstream had it":            {steps: steps{confirmEarlier}},
+		"it had, and the leader is lost": {steps: steps{confirmEarlier, loseLeader}},
+		"a manifest names it":            {steps: steps{name, loseLeader}, isKnownLocally: true},
+		"the leader has the manifest":    {steps: steps{nameAtLeader}, isKnownLocally: true},
+		"the repository is denied":       {steps: steps{name, deny}, isAtUpstream: true, want: oci.ErrDenied},
+		"offline":                        {steps: steps{offline}, isAtUpstream: true, want: oci.ErrBlobUnknown},
+		"offline, with a manifest":       {steps: steps{name, offline}, isKnownLocally: true},
+		"offline, without a leader":      {steps: steps{offline, loseLeader}, want: oci.ErrUnavailable},
+	} {
+		runWithMirror(t, title, func(m *loneMirror) {
+			m.Held = func(digest.Digest) bool { return false }
+			for _, step := range row.steps {
+				step(m)
+			}
+			if !row.isAtUpstream {
+				m.statuses[blob.String()] = http.StatusNotFound
+			}
+
+			if size, err := m.Blob(m.t.Context(), mirroredRepo, blob); !errors.Is(err, row.want) || (err == nil && size != 1) {
+				m.t.Errorf("the blob has %d bytes, %v; want 1, or the error %v", size, err, row.want)
+			}
+			if has := m.HasHere(m.t.Context(), mirroredRepo, blob); has != row.isKnownLocally {
+				m.t.Errorf("the repository has the blob without a request: %t; want %t", has, row.isKnownLocally)
+			}
+		})
+	}
+}
+
+func TestABlobIsReplaceableOnlyIfNoImageOfTheMeshItselfNamesIt(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "blobs", func(m *loneMirror) {
+		m.setUpstream(admin.Upstream{Deny: []string{"denied"}})
+		m.putSetting("upstream/v.example", admin.Upstream{Host: "v.example", URL: m.url, Offline: true})
+		m.cache(mirroredRepo, "aseb")
+		m.cache("up.example/denied", "d")
+		m.cache("v.example/app", "vb")
+		m.cache("early", "oe")
+		m.cache("work", "s")
+
+		for name, row := range map[string]struct {
+			blob                        string
+			isOnlyMirrored, isFetchable bool
+		}{
+			"mirrored":                     {blob: "a", isOnlyMirrored: true, isFetchable: true},
+			"of a denied repository":       {blob: "d", isOnlyMirrored: true},
+			"of an offline upstream":       {blob: "v", isOnlyMirrored: true},
+			"of an online upstream too":    {blob: "b", isOnlyMirrored: true, isFetchable: true},
+			"pushed":                       {blob: "o"},
+			"pushed under an earlier name": {blob: "e"},
+			"pushed under a later name":    {blob: "s"},
+			"named by no manifest":         {blob: "z"},
+		} {
+			only, again, err := m.Mirrored([]digest.Digest{digest.FromString(row.blob)})
+			if err != nil || only[0] != row.isOnlyMirrored || (only[0] && again[0] != row.isFetchable) {
+				m.t.Errorf("%s: only mirrored: %v, fetchable: %v, %v; want %+v", name, only, again, err, row)
+			}
+		}
+	})
+}
