@@ -42,13 +42,14 @@ type fixture struct {
 type fakeFleet struct {
 	Fleet
 	sites, unconfirmed int
+	unheard            int
 	lost               []admin.LostBlock
 }
 
 func (f *fakeFleet) CountSites() int                    { return f.sites }
 func (f *fakeFleet) CountUnconfirmed([]admin.Block) int { return f.unconfirmed }
 func (f *fakeFleet) ListLostBlocks() []admin.LostBlock  { return slices.Clone(f.lost) }
-func (f *fakeFleet) CountUnheardSinceRestore() int      { return 0 }
+func (f *fakeFleet) CountUnheardSinceRestore() int      { return f.unheard }
 func (f *fakeFleet) CountStates() (_, _ map[string]int) { return nil, nil }
 
 func (f *fakeFleet) SurveyBlocks(context.Context, []admin.Block) (admin.BlockList, error) {
@@ -140,6 +141,16 @@ func (f *fixture) newBlock(name, from string, via ...string) admin.Block {
 	return admin.Block{Block: sitelist.Block{Digest: f.images[name], Reason: "bad", Via: via}, From: from}
 }
 
+// newLargestBlock returns a block of the index that leaves no room in a list.
+func (f *fixture) newLargestBlock(from string) admin.Block {
+	b := f.newBlock("index", from)
+	parts := slices.Repeat([]digest.Digest{f.images["arm"]}, 2000)
+	b.Parts = parts[:sort.Search(len(parts), func(n int) bool {
+		return sitelist.CheckBlocks([]sitelist.Block{{Digest: b.Digest, Reason: "bad", Parts: parts[:n+1]}}) != nil
+	})]
+	return b
+}
+
 // receive stores a site list with these blocks.
 func (f *fixture) receive(blocks ...admin.Block) {
 	f.received = blocks
@@ -221,6 +232,8 @@ func TestUnreadableBlocksRefuseEverything(t *testing.T) {
 		f.wantError(f.CheckPull("app", f.images["good"]), f.receiveErr)
 		f.wantError(f.CheckImage(f.Context(), "app", f.images["good"], nil), f.receiveErr)
 		want(f, "confirmed", f.AreBlocksConfirmed(f.Context()), false)
+		f.wantError(f.RecordUpstreamAnswer(f.Context(), "app", f.images["good"], "bad"), f.receiveErr)
+		f.wantError(f.remove("good"), f.receiveErr)
 	})
 }
 
@@ -268,6 +281,7 @@ func TestUpstreamDecidesOnlyInItsRepository(t *testing.T) {
 		answer("app", "index", "bad")
 		f.wantRefused("app", "amd arm index")
 		f.wantRefused("copy", "")
+		f.wantError(f.CheckImage(f.Context(), "app", f.images["arm"], nil), oci.ErrDenied)
 		f.wantSent("")
 		want(f, "members that lack it", len(f.ListUnconfirmedMembers(f.Context())), 1)
 		answer("copy", "index", "bad")
@@ -322,13 +336,18 @@ func TestBlockThatReturnsThroughARingCanEnd(t *testing.T) {
 		want(f, "confirmed while two sites lack it", f.AreBlocksConfirmed(f.Context()), false)
 		f.fleet.unconfirmed = 1
 		want(f, "confirmed while the next site waits", f.AreBlocksConfirmed(f.Context()), true)
-		f.must(f.remove("amd"))
+		done, err := f.RemoveBlock(f.Context(), "ann", f.images["amd"])
+		f.must(err)
+		want(f, "warnings about the echo", len(done.Warnings), 0)
 		f.wantSent("arm")
+		want(f, "blocks until the removal has gone round", f.CountBlocks(), 2)
 	})
 }
 
 func TestMemberMustConfirmEachNewBlock(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
+		f.receive()
+		want(f, "confirmed with a list without blocks", f.AreBlocksConfirmed(f.Context()), true)
 		for _, name := range []string{"amd", "arm"} {
 			want(f, "unconfirmed", fmt.Sprint(f.add(name, admin.NewBlock{}).Unconfirmed), "[n2]")
 			f.applied = f.Revision()
@@ -364,12 +383,41 @@ func TestReceivedBlocksKeepTheLimitsOfAList(t *testing.T) {
 		want(f, "a malformed reason is refused", f.RecordUpstreamAnswer(f.Context(), "app", f.images["arm"], "two\nlines") != nil, true)
 		f.fleet.sites = 1
 		f.add("good", admin.NewBlock{})
-		largest := f.newBlock("index", fromCentre)
-		parts := slices.Repeat([]digest.Digest{f.images["arm"]}, 2000)
-		largest.Parts = parts[:sort.Search(len(parts), func(n int) bool {
-			return sitelist.CheckBlocks([]sitelist.Block{{Digest: largest.Digest, Reason: "bad", Parts: parts[:n+1]}}) != nil
-		})]
+		largest := f.newLargestBlock(fromCentre)
 		f.receive(largest, f.newBlock("amd", fromCentre))
 		f.wantSent("good amd")
+
+		f.must(f.remove("good"))
+		later := f.newBlock("arm", fromCentre)
+		later.Added = time.Unix(1, 0)
+		f.receive(later, largest)
+		f.wantSent("index")
+		_, err := f.AddBlock(f.Context(), "ann", admin.NewBlock{Repository: "app", Digest: f.images["good"], Reason: "bad"})
+		f.wantError(err, oci.ErrUnsupported)
+		f.must(f.RecordUpstreamAnswer(f.Context(), "app", f.images["good"], "bad")) // upstreams have a limit of their own
+	})
+}
+
+func TestRefusedPullIsCountedAndNamesTheBlock(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.add("arm", admin.NewBlock{Reason: "it crashes"})
+		f.must(f.CheckPull("app", f.images["good"]))
+
+		refusal, _ := errors.AsType[*oci.Error](f.CheckPull("app", f.images["arm"]))
+
+		d, reason := oci.ParseBlockedMessage(refusal.Message) // as a mesh that mirrors this one does
+		want(f, "blocked image", d, f.images["arm"])
+		want(f, "reason", reason, "it crashes")
+		want(f, "refused pulls", f.refusedPulls.Load(), 1)
+	})
+}
+
+func TestInterruptedCheckPassesNoImage(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.add("arm", admin.NewBlock{})
+		ctx, cancel := context.WithCancel(f.Context())
+		cancel()
+
+		f.wantError(f.CheckImage(ctx, "app", f.images["index"], nil), context.Canceled)
 	})
 }

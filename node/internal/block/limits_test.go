@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sort"
 	"strings"
 	"testing"
 
@@ -65,12 +64,8 @@ func TestOnlyTheOldestLiftIsForgotten(t *testing.T) {
 
 func TestBlocksOfUpstreamsShareTheLimitOfAList(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
-		largest := f.newBlock("index", fromUpstream)
+		largest := f.newLargestBlock(fromUpstream)
 		largest.OnlyIn = []string{"copy"}
-		parts := slices.Repeat([]digest.Digest{f.images["arm"]}, 2000)
-		largest.Parts = parts[:sort.Search(len(parts), func(n int) bool {
-			return sitelist.CheckBlocks([]sitelist.Block{{Digest: largest.Digest, Reason: "bad", Parts: parts[:n+1]}}) != nil
-		})]
 		_, err := settings.Update(f.Context(), f.cfg.Settings, "", func(p *settings.Plan) error {
 			return f.upstreamTable().Put(p, "largest", largest)
 		})
@@ -92,6 +87,9 @@ func TestBlockHoldsAlthoughItsRollbacksCannotBeFound(t *testing.T) {
 
 		f.wantError(err, oci.ErrUnavailable)
 		f.wantRefused("app", "good")
+
+		_, err = f.AddBlock(f.Context(), "ann", admin.NewBlock{Repository: "app", Digest: f.images["arm"], Reason: "bad", DryRun: true})
+		want(f, "the error of a dry run, which has blocked nothing", err, errUnreadable)
 	})
 }
 

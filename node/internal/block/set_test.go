@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -32,5 +33,43 @@ func TestIndexOfAnAbsentBlockedPlatformIsBlocked(t *testing.T) {
 
 		want(f, "affected tags", len(f.add("absent", admin.NewBlock{}).Tags), 2)
 		f.wantError(f.CheckImage(f.Context(), "app", f.images["sparse"], nil), oci.ErrDenied)
+	})
+}
+
+func TestIndexThatCannotBeReadIsBlockedForAllPlatforms(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		stored, err := f.cfg.Catalog.ManifestHere("app", f.images["index"])
+		f.must(err)
+		body := append(stored.Body, ' ')
+		large, err := oci.ParseManifest(f.types.Index, digest.FromBytes(body), body)
+		f.must(err)
+		f.must(f.cfg.Catalog.PutManifest(f.Context(), metadata.Put{Repo: "app", Manifest: large, Placed: f.cfg.Catalog.LogTime()})) // its body is a blob
+		f.images["large"] = large.Digest
+		limited := f.newBlock("arm", fromUpstream)
+		limited.OnlyIn = []string{"app"}
+
+		f.must(f.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+			found, err := NewSet(limited).FindImages(view)
+			for architecture, names := range map[string]string{"arm64": "arm index large", "amd64": "arm large"} {
+				filter := oci.WalkFilter{Platforms: []v1.Platform{{OS: "linux", Architecture: architecture}}}
+				want(f, "blocked for "+architecture, f.listNames(func(d digest.Digest) bool { return found.HasSelected(view, "app", d, filter) }), names)
+			}
+			return err
+		}))
+	})
+}
+
+func TestBlockOfAnIndexIsListedOnceAndMarksItsTags(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		want(f, "no blocks at first", Images{}.IsZero(), true)
+		set := NewSet(f.add("index", admin.NewBlock{}).Block)
+		all := func(string) bool { return true }
+
+		f.must(f.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+			found, err := set.FindImages(view)
+			want(f, "blocks", len(found.ListBlocks(all)), 1)
+			want(f, "the tag arm is blocked", found.ListTagNames(all)["arm"], true)
+			return err
+		}))
 	})
 }

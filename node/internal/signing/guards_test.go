@@ -53,6 +53,15 @@ func TestPartlyReadableFilesClaimNothing(t *testing.T) {
 		b.attach(sound)
 		b.must(b.setTag("stable"))
 	})
+
+	image := digest.FromString("image")
+	withWrongField := func(text, field string) []byte { return []byte(strings.TrimSuffix(text, "}") + `,"` + field + `":1}`) }
+	if d := parseSimpleSigning(withWrongField(format{}.sign("release", image).content, "critical")); d != "" {
+		t.Errorf("a payload with a malformed field signs %s, want nothing", d)
+	}
+	if claimed, _ := parseStatement(withWrongField(buildStatement(image, scanPassed, time.Time{}), "predicateType"), image); claimed != "" {
+		t.Errorf("a statement with a malformed field claims %s, want nothing", claimed)
+	}
 }
 
 func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
@@ -85,10 +94,11 @@ func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 		b.useNewImage()
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
 		b.must(b.setTag("prod"))
+		b.must(b.setTag("unmoved"))
 		b.push("prod test", "", layer{mediaType: "text/plain", content: "second"})
 		b.now = b.now.Add(8 * 24 * time.Hour)
 
-		for tag, want := range map[string]error{"prod": nil, "test": oci.ErrDenied} {
+		for tag, want := range map[string]error{"prod": nil, "unmoved": nil, "test": oci.ErrDenied} {
 			if err := b.setTag(tag); !errors.Is(err, want) {
 				b.t.Errorf("moving %s to the first image of prod gives %v, want %v", tag, err, want)
 			}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -142,6 +143,37 @@ func TestKeylessVerdicts(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRefusalExplainsTheFileThatCameClosest(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(digest.FromString("image"), scanPassed)
+	p.signer.SourceRef = "refs/tags/*"
+	ci, err := compileSigner(p.signer, rootCache{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	reject := func(change func(*pipeline)) []rejection {
+		job := *p
+		job.id.SourceRef = "refs/tags/v1"
+		change(&job)
+		l := job.sign(format{isBundle: true})
+		_, rejections := signedFile{mediaType: l.MediaType}.verifyKeyless(t.Context(), l.Content, p.image, []*signer{ci})
+		return rejections
+	}
+	invalid := reject(func(p *pipeline) { p.id.IsExpired = true })
+
+	for want, change := range map[string]func(*pipeline){
+		"another identity":  func(p *pipeline) { p.id.Issuer += "2" },
+		"names no ref":      func(p *pipeline) { p.id.SourceRef = "" },
+		`"refs/heads/main"`: func(p *pipeline) { p.id.SourceRef = "refs/heads/main" },
+		"had expired":       func(p *pipeline) { p.id.Issuer, p.predicateType = "other", "other" },
+	} {
+		got := selectReason(slices.Concat(invalid, reject(change)), need{signer: "ci", predicateType: scanPassed})
+		if got == nil || !strings.Contains(got.text, want) {
+			t.Errorf("beside an expired signature, the reason is %v; want %q", got, want)
+		}
+	}
 }
 
 func TestKeylessSignatureOutlivesItsCertificateButNotItsRoot(t *testing.T) {
@@ -307,4 +339,29 @@ func FuzzTrustedRoot(f *testing.F) {
 			t.Errorf("the stored form differs: %v", err)
 		}
 	})
+}
+
+func TestAFileThatAKeyHasSignedIsNoMalformedKeylessFile(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, "")
+		b.must(b.trust(newPipeline(b.image, scanPassed).signer))
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
+
+		b.refuses("attested", oci.ErrDenied, "was signed with a key")
+	})
+}
+
+// Whoever may push chooses the input of the library, and a panic outside an HTTP handler would end the node.
+func TestAPanicInAVerificationOnlyRejectsTheFile(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(digest.FromString("image"), scanPassed)
+	l := p.sign(format{isBundle: true})
+	broken := &signer{Signer: p.signer, roots: []*trustedRoot{nil}}
+
+	claims, rejections := signedFile{mediaType: l.MediaType}.verifyKeyless(t.Context(), l.Content, p.image, []*signer{broken})
+
+	if len(claims) > 0 || len(rejections) != 1 || !strings.Contains(rejections[0].text, "nil pointer") {
+		t.Errorf("the verification gives the claims %v and the rejections %v; want only a rejection with the cause", claims, rejections)
+	}
 }

@@ -130,3 +130,34 @@ func TestTimesOfPredicates(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyLargeFilesWaitForMemoryAndTheyReturnIt(t *testing.T) {
+	inBothFormats(t, scanRule, func(b *bench) {
+		memory := b.tagLimits.memory
+		b.attach(b.scan("scanner", b.now, smallFileSize))
+		b.must(b.setTag("first"))
+		if !memory.TryAcquire(maxFileSize) {
+			b.t.Fatal("a finished verification still holds its memory")
+		}
+
+		b.refuses("second", oci.ErrUnavailable, "try again")
+
+		b.useNewImage()
+		b.attach(b.scan("scanner", b.now, 10))
+		b.must(b.setTag("third"))
+	})
+}
+
+func TestTheLimitOfFilesSparesTheNewestAttachment(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		b.isBundle = true
+		b.tagLimits.maxFiles = 1
+		for round := range 4 { // the digests of the attachments have different orders
+			b.useNewImage()
+			b.attachInOrder(b.scan("stranger", b.now, 1), b.scan("stranger", b.now, 2), b.scan("scanner", b.now, 3))
+			b.must(b.setTag(fmt.Sprint("v", round)))
+		}
+	})
+}

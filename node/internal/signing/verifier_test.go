@@ -3,14 +3,20 @@ package signing
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestSignatureInTheSameTransactionMustBeAttachedToTheImage(t *testing.T) {
@@ -71,4 +77,96 @@ func TestPayloadOfAnotherTypeClaimsNothing(t *testing.T) {
 	if _, ok := parseEnvelope([]byte(strings.Replace(envelope, statementType, "text/plain", 1)), false); ok {
 		t.Error("it counts as a statement")
 	}
+}
+
+func TestStatsCountEachTagThatARuleSelects(t *testing.T) {
+	inBothFormats(t, signatureRule, func(b *bench) {
+		tags := []metadata.TagTarget{{Repo: "app", Tag: "dev", Digest: b.image}, {Repo: "app", Tag: "stable", Digest: b.image}}
+		signature := b.sign("release", b.image)
+		b.attach(signature)
+		b.must(b.CheckTags(b.t.Context(), tags, nil, nil))
+		delete(b.blobs, digest.FromString(signature.content))
+		b.refuses("stable", oci.ErrUnavailable, "tag app:stable needs")
+
+		if got, want := b.Stats(), (Stats{Passed: 1, Unavailable: 1}); got != want {
+			b.t.Errorf("after a signed tag and one with an unreadable signature, the counts are %+v; want %+v", got, want)
+		}
+	})
+}
+
+type unreadableSettings struct{ settings.Store }
+
+func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
+
+func TestOnlyTagsThatARuleSelectsNeedTheLeader(t *testing.T) {
+	inBothFormats(t, signatureRule, func(b *bench) {
+		check := func(tag string) error {
+			return b.CheckTags(b.t.Context(), []metadata.TagTarget{{Repo: "app", Tag: tag, Digest: b.image}}, nil, nil)
+		}
+		b.cfg.Catalog = catalogtest.Found(b.t) // the rules stay in the settings of the first catalog
+		b.must(b.cfg.Catalog.Close())
+
+		b.must(check("dev"))
+		if err := check("stable"); err == nil || b.Stats() != (Stats{}) {
+			b.t.Errorf("without the latest keys, the check returns %v and counts %+v; want an error, and no verdict", err, b.Stats())
+		}
+
+		cfg := b.cfg
+		cfg.Settings = unreadableSettings{cfg.Settings}
+		b.Verifier = New(cfg)
+		if err := check("dev"); !errors.Is(err, oci.ErrUnavailable) {
+			b.t.Errorf("without the rules, the check returns %v; want %v", err, oci.ErrUnavailable)
+		}
+	})
+}
+
+func TestAnOldScanIsNeitherExcusedNorRefusedIfTheTagsPastIsUnreadable(t *testing.T) {
+	inBothFormats(t, scanRule, func(b *bench) {
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now.AddDate(0, -1, 0)))
+		b.cfg.OpenBlob = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+			b.must(b.cfg.Catalog.Close())
+			return b.openBlob(ctx, d)
+		}
+
+		err := b.CheckTags(b.t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "prod", Digest: b.image}}, nil, nil)
+
+		if err == nil || errors.Is(err, oci.ErrDenied) {
+			b.t.Errorf("the check returns %v; want the failure of the catalog", err)
+		}
+	})
+}
+
+func TestATagsStackExcusesAnOldScanAfterTheHistoryHasForgottenIt(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		var skew atomic.Int64
+		cfg := b.cfg
+		cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) {
+			m.Config.Now = func() time.Time { return time.Now().Add(time.Duration(skew.Load())) }
+		})
+		b.Verifier = New(cfg) // the rules stay in the settings of the first catalog
+		b.useNewImage()
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
+		b.must(b.setTag("prod"))
+		b.must(b.setTag("unmoved"))
+		b.push("prod", "", layer{mediaType: "text/plain", content: "second"})
+
+		const later = 40 * 24 * time.Hour
+		skew.Store(int64(later))
+		b.now = b.now.Add(later)
+		_, err := b.cfg.Catalog.Change(t.Context(), "", metadata.Change{Key: "other", Value: []byte("1")}) // advances the time of the log
+		b.must(err)
+		busyTags := ""
+		for i := range 100 {
+			busyTags += fmt.Sprint(" v", i)
+		}
+		for i := range 55 {
+			b.push(busyTags, "", layer{mediaType: "text/plain", content: fmt.Sprint("busy", i)})
+		}
+
+		b.must(b.setTag("prod"))
+		b.must(b.setTag("unmoved"))
+		b.refuses("v1", oci.ErrDenied, "tag app:v1 needs")
+	})
 }
