@@ -57,7 +57,7 @@ func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
 			m.Mirror = New(Config{
 				ID: catalogtest.NodeID, Outside: true, Catalog: m.catalog, Network: network.New(simnet.Of(t)), Log: slog.New(slog.DiscardHandler),
 				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
-				Immutable: func(_, tag string) bool { return tag == "fixed" },
+				Immutable: func(repo, tag string) bool { return repo == mirroredRepo && tag == "fixed" },
 				IsRunning: m.isTagKept,
 				Held:      func(digest.Digest) bool { return true },
 				Pinned:    func(repo string, tags []string) (bool, error) { return m.isTagKept(repo, tags[0]), nil },
@@ -83,9 +83,9 @@ func (m *loneMirror) check(err error) {
 	}
 }
 
-func (m *loneMirror) isTagKept(_, tag string) bool {
+func (m *loneMirror) isTagKept(repo, tag string) bool {
 	_, isKept := m.kept.Load(tag)
-	return isKept
+	return isKept && repo == mirroredRepo
 }
 
 func (m *loneMirror) setHandler(h http.HandlerFunc) { m.handler.Store(h) }

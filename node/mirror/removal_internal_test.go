@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -40,6 +41,53 @@ func (l hookedLinks) MakeLinkPermanent(ctx context.Context, repo string, d diges
 	return l.linkCatalog.MakeLinkPermanent(ctx, repo, d)
 }
 
+// olderMeshLinks has the kinds of a restored backup, which the mesh cannot change.
+type olderMeshLinks struct{ linkCatalog }
+
+func (olderMeshLinks) RecordsLinkKinds() bool { return false }
+
+type unreadableLinks struct{ linkCatalog }
+
+func (unreadableLinks) HasLinkOfKind(string, metadata.LinkKind) (bool, error) {
+	return false, oci.ErrUnavailable
+}
+
+func TestAReleaseFailsIfTheLinksAreUnreadable(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "unreadable", func(m *loneMirror) {
+		m.links = unreadableLinks{m.links}
+		if err := m.ReleaseUnrequired(m.t.Context(), mirroredRepo); !errors.Is(err, oci.ErrUnavailable) {
+			m.t.Errorf("the release returns %v; want the failure, so that it is repeated", err)
+		}
+	})
+}
+
+func TestASyncRequiresTheLinksOfItsOwnPlatforms(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "arm64", func(m *loneMirror) {
+		m.putSetting("sync/0", admin.Sync{Repo: mirroredRepo, Platforms: []string{"linux/arm64"}})
+		m.store(mirroredRepo, "a")
+		m.store(mirroredRepo, "c")
+		arm := m.store(mirroredRepo, "b")
+		m.storeIndex("linux/amd64=a linux/arm64=b", "v1")
+		m.storeIndex("linux/amd64=c", "v2")
+		g, err := m.loadRepoGraph(m.t.Context(), mirroredRepo)
+		m.check(err)
+
+		for blob, isRequired := range map[string]bool{"a": false, "b": true, "c": false} {
+			unrequired, err := g.unrequiredBlobs(m.t.Context(), digestSet{digest.FromString(blob): true}, m.Pinned)
+			if err != nil || (len(unrequired) == 0) != isRequired {
+				m.t.Errorf("of the blob %s, %v are not required: %v; want it required: %t", blob, unrequired, err, isRequired)
+			}
+		}
+
+		m.Catalog = unreadableManifests{m.Catalog, arm}
+		if unrequired, err := g.unrequiredBlobs(m.t.Context(), digestSet{digest.FromString("b"): true}, m.Pinned); err == nil {
+			m.t.Errorf("with an unreadable image, %v are not required; want an error", unrequired)
+		}
+	})
+}
+
 func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing.T) {
 	t.Parallel()
 	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
@@ -73,12 +121,15 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		linked     string // in upper case if the link is permanent
 		mustRepeat bool
 	}{
-		"unneeded":          {func(*loneMirror) {}, "", false},
-		"pinned":            {pin, "abs", false},
-		"pinned meanwhile":  {meanwhile(pin), "abs", false},
-		"moving":            {move, "abs", true},
-		"moving meanwhile":  {meanwhile(move), "abs", true},
-		"offline":           {(*loneMirror).goOffline, "abcs", false},
+		"unneeded":         {func(*loneMirror) {}, "", false},
+		"pinned":           {pin, "abs", false},
+		"pinned meanwhile": {meanwhile(pin), "abs", false},
+		"moving":           {move, "abs", true},
+		"moving meanwhile": {meanwhile(move), "abs", true},
+		"offline": {func(m *loneMirror) {
+			m.goOffline()
+			m.onHead = func() { m.t.Error("an offline upstream was asked") }
+		}, "abcs", false},
 		"offline meanwhile": {meanwhile((*loneMirror).goOffline), "abcs", false},
 		"removed meanwhile": {meanwhile(removeUpstream), "ABCS", false}, // nothing can supply them again
 		"lost":              {answer(http.StatusNotFound), "ABS", false},
@@ -102,6 +153,11 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 				return nil
 			}}
 		}, "abcs", true},
+		"moving, and lost": {func(m *loneMirror) {
+			move(m)
+			answer(http.StatusNotFound)(m)
+		}, "abs", true},
+		"restored into an older mesh": {func(m *loneMirror) { m.links = olderMeshLinks{m.links} }, "abcs", false},
 		"no leader": {func(m *loneMirror) {
 			m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
 		}, "abcs", true},
@@ -148,15 +204,16 @@ func (m *loneMirror) listLinked(repo string) (linked string) {
 
 func TestLinksOfAnEarlierVersionGoWithTheirPinUnlessASyncMayOwnThem(t *testing.T) {
 	t.Parallel()
-	for name, want := range map[string]string{"alone": "BC", "beside a sync": "ABC"} {
+	for name, want := range map[string]string{"alone": "BCS", "beside a sync": "ABCS"} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.links = unclassifiedLinks{m.catalog}
 			m.Protection = nil
 			if name != "alone" && m.runSync(admin.Sync{Tags: []string{"x*"}}).State != admin.SyncCurrent {
 				m.t.Errorf("the sync of an empty repository: %+v", m.LastSyncs())
 			}
-			m.store(mirroredRepo, "ab", "v1")
+			m.store(mirroredRepo, "abs", "v1")
 			m.store(mirroredRepo, "cb", "v2")
+			m.store(mirroredRepo, "s", "v3")
 			repos, err := oci.ParsePattern(mirroredRepo)
 			m.check(err)
 			m.ReleaseUnclassified(m.t.Context(), repos, func(tags []string) bool { return tags[0] == "v1" }, m.Pinned)
@@ -178,6 +235,10 @@ func (c shortPages) Tags(ctx context.Context, repo string, p metadata.Page) (met
 func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 	t.Parallel()
 	const all = "fixed other signature v1"
+	loseRules := func(m *loneMirror) {
+		fail := func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, oci.ErrUnavailable }
+		m.Protection = deletion.NewSource(m.catalog, m.settings, fail)
+	}
 	for name, row := range map[string]struct {
 		arrange func(*loneMirror, *admin.Sync)
 		want    string
@@ -194,10 +255,15 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			m.kept.Store("v1", nil)
 			m.listed = []string{"v1"}
 		}, "fixed other v1"},
-		"unreadable rules": {func(m *loneMirror, _ *admin.Sync) {
-			fail := func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, oci.ErrUnavailable }
-			m.Protection = deletion.NewSource(m.catalog, m.settings, fail)
-		}, all},
+		"a kept signature": {func(m *loneMirror, _ *admin.Sync) {
+			m.kept.Store(oci.ReferrersTag(m.encodeImage("a").Manifest.Digest)+".sig", nil)
+		}, "fixed other signature"},
+		"unreadable rules":     {func(m *loneMirror, _ *admin.Sync) { loseRules(m) }, all},
+		"unreadable meanwhile": {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { loseRules(m) } }, all},
+		"without IsRunning": {func(m *loneMirror, _ *admin.Sync) {
+			m.Protection = nil
+			m.IsRunning = nil
+		}, "fixed other"},
 		"without Protection": {func(m *loneMirror, _ *admin.Sync) {
 			m.kept.Store("v1", nil)
 			m.Protection = nil
@@ -241,8 +307,9 @@ func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {
 		m.store(mirroredRepo, "a", tags...)
 		m.listed = []string{"latest"}
 		m.onHead = func() { m.t.Error("a kept tag has cost a request") }
+		m.Protection = nil
 		status := m.runSync(admin.Sync{Tags: []string{"v*"}, Prune: true})
-		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why == "" {
+		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why != (deletion.Finding{Reason: deletion.Running}).String() {
 			m.t.Errorf("%+v", status)
 		}
 	})
@@ -282,25 +349,27 @@ func TestBlobsThatNoUpstreamCanSupplyAreEvictedLast(t *testing.T) {
 				}
 			}
 		}
-		m.FindNeeded = func(blobs []digest.Digest) ([]bool, error) { return []bool{blobs[0] == digest.FromString("n")}, nil }
 		m.setUpstream(admin.Upstream{Deny: []string{"denied"}})
 		m.store(mirroredRepo, "tsn", "live")
 		m.store(mirroredRepo, "u")
 		m.store(mirroredRepo, "ds", "deleted")
 		m.store("own", "os", "v1")
 		m.store("up.example/denied", "x", "v1")
+		m.answerByAccount("", http.StatusForbidden, http.StatusForbidden)
+		_, denial := m.clientOf(mirroredRepo).registry.Head(m.t.Context(), "app", "deleted")
 		for _, step := range []struct {
 			answer error
 			want   mesh.EvictionRank
 		}{
 			{oci.ErrUnavailable, mesh.RankTagged}, {oci.ErrManifestUnknown, mesh.RankIrreplaceable},
-			{oci.ErrUnavailable, mesh.RankIrreplaceable}, {nil, mesh.RankTagged},
+			{oci.ErrUnavailable, mesh.RankIrreplaceable}, {nil, mesh.RankTagged}, {denial, mesh.RankIrreplaceable},
 		} {
 			m.trackDeletion(m.t.Context(), reference{mirroredRepo, "deleted"}, step.answer)
 			time.Sleep(time.Second) // simulated, so the mark is stored by then
 			expect("d", step.want)
 			expect("ts", mesh.RankTagged)
 		}
+		m.FindNeeded = func(blobs []digest.Digest) ([]bool, error) { return []bool{blobs[0] == digest.FromString("n")}, nil }
 		expect("uz", mesh.RankUntagged)
 		expect("nox", mesh.RankIrreplaceable)
 		m.goOffline()
