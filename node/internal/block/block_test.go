@@ -402,6 +402,7 @@ func TestRefusedPullIsCountedAndNamesTheBlock(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		f.add("arm", admin.NewBlock{Reason: "it crashes"})
 		f.must(f.CheckPull("app", f.images["good"]))
+		f.must(f.CheckPull("app", f.images["amd"]))
 
 		refusal, _ := errors.AsType[*oci.Error](f.CheckPull("app", f.images["arm"]))
 

@@ -26,8 +26,8 @@ func (f *fixture) wantWarnings(what string, done admin.BlockChange, parts ...str
 
 func TestNewBlockWarnsOfWhatItLeavesOpen(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
-		f.wantWarnings("a dry run", f.add("good", admin.NewBlock{DryRun: true}))
 		f.wantWarnings("a block that a member lacks", f.add("good", admin.NewBlock{}), "n2")
+		f.wantWarnings("a dry run", f.add("good", admin.NewBlock{DryRun: true}))
 
 		f.applied = 1000
 		f.wantWarnings("a first block", f.add("index", admin.NewBlock{OnlyIndex: true}))
@@ -115,9 +115,22 @@ func TestNoBlockIsAddedAtAReplicaThatCannotCatchUp(t *testing.T) {
 	})
 }
 
+func TestBlockDoesNotCallUnreadableTagsUnaffected(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.cfg.Members.HasApplied = func(context.Context, string, uint64) bool { return f.cfg.Catalog.Close() == nil }
+
+		_, err := f.AddBlock(f.Context(), "ann", admin.NewBlock{Repository: "app", Digest: f.images["good"], Reason: "bad"})
+
+		f.wantError(err, oci.ErrUnavailable)
+	})
+}
+
 func TestOwnBlockDoesNotDependOnTheSameBlockOfAnUpstream(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		f.must(f.RecordUpstreamAnswer(f.Context(), "app", f.images["good"], "bad"))
+		stored, err := readBlocks(f.upstreamTable(), f.cfg.Settings)
+		f.must(err)
+		want(f, "has the present time", stored[0].Added.Equal(f.cfg.Now()), true)
 		version := f.cfg.Settings.Version()
 		f.must(f.RecordUpstreamAnswer(f.Context(), "app", f.images["good"], "still bad"))
 		want(f, "version of the settings after a repeated answer", f.cfg.Settings.Version(), version)

@@ -11,9 +11,10 @@ func TestCopyOfTheCentresBlockOutlastsAnUnreadableList(t *testing.T) {
 		f.fleet.sites = 1
 		f.receive(f.newBlock("amd", fromCentre))
 		f.wantSent("amd")
+		want(f, "blocks", f.CountBlocks(), 1)
 
+		f.received = nil
 		f.receiveErr = errUnreadable
-		f.receive()
 
 		f.wantSent("amd")
 	})

@@ -36,21 +36,29 @@ func TestIndexOfAnAbsentBlockedPlatformIsBlocked(t *testing.T) {
 	})
 }
 
+// pushAsBlob stores a variant of a manifest like one that is too large for the log, so that no view can read it.
+func (f *fixture) pushAsBlob(name, original string) {
+	stored, err := f.cfg.Catalog.ManifestHere("app", f.images[original])
+	f.must(err)
+	body := append(stored.Body, ' ')
+	m, err := oci.ParseManifest(stored.MediaType, digest.FromBytes(body), body)
+	f.must(err)
+	f.must(f.cfg.Catalog.PutManifest(f.Context(), metadata.Put{Repo: "app", Manifest: m, Placed: f.cfg.Catalog.LogTime()}))
+	f.images[name] = m.Digest
+}
+
 func TestIndexThatCannotBeReadIsBlockedForAllPlatforms(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
-		stored, err := f.cfg.Catalog.ManifestHere("app", f.images["index"])
-		f.must(err)
-		body := append(stored.Body, ' ')
-		large, err := oci.ParseManifest(f.types.Index, digest.FromBytes(body), body)
-		f.must(err)
-		f.must(f.cfg.Catalog.PutManifest(f.Context(), metadata.Put{Repo: "app", Manifest: large, Placed: f.cfg.Catalog.LogTime()})) // its body is a blob
-		f.images["large"] = large.Digest
+		f.pushAsBlob("large", "index")
+		f.pushAsBlob("large amd", "amd")
+		const entry = `{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":%q}}`
+		f.push("mixed", f.types.Index, fmt.Sprintf(`"manifests":[`+entry+","+entry+"]", f.types.Image, f.images["large amd"], "amd64", f.types.Image, f.images["arm"], "arm64"))
 		limited := f.newBlock("arm", fromUpstream)
 		limited.OnlyIn = []string{"app"}
 
 		f.must(f.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 			found, err := NewSet(limited).FindImages(view)
-			for architecture, names := range map[string]string{"arm64": "arm index large", "amd64": "arm large"} {
+			for architecture, names := range map[string]string{"arm64": "arm index large mixed", "amd64": "arm large"} {
 				filter := oci.WalkFilter{Platforms: []v1.Platform{{OS: "linux", Architecture: architecture}}}
 				want(f, "blocked for "+architecture, f.listNames(func(d digest.Digest) bool { return found.HasSelected(view, "app", d, filter) }), names)
 			}

@@ -1,6 +1,7 @@
 package findings
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 func (f *fixture) readWarnings() string { return strings.Join(f.ResultWarnings(f.Context()), "\n") }
@@ -139,5 +141,57 @@ func TestSetting(t *testing.T) {
 		f.wantPart(fmt.Sprint(err), "not set up")
 		f.must(f.apply(string(exported)))
 		f.want(fmt.Sprint(f.Scanning()), fmt.Sprint(before))
+	})
+}
+
+type openMesh struct{ closedMesh }
+
+func (openMesh) Open() bool { return true }
+
+func TestAnyonesResultCountsInAMeshWithoutAccounts(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		manifest := f.pushResult("", f.buildResult(nil))
+		cfg := f.cfg
+		cfg.Access = openMesh{}
+
+		trusted, problem := New(cfg).findTrustedManifest()
+
+		f.want(trusted.Digest.String()+problem, manifest.String())
+	})
+}
+
+func TestOnlyAManifestWithOneLayerOfItsTypeIsAResult(t *testing.T) {
+	layer := fmt.Sprintf(`{"mediaType":%q}`, scanresult.MediaType)
+	for body, isResult := range map[string]bool{
+		`{"layers":[` + layer + `]}`:               true,
+		`{"layers":[` + layer + `,` + layer + `]}`: false,
+		`{"layers":[` + layer + `],"config":1}`:    false,
+		`{"layers":[{"mediaType":"text/plain"}]}`:  false,
+	} {
+		if _, err := findResultLayer(metadata.Manifest{Body: []byte(body)}); (err == nil) != isResult {
+			t.Errorf("%s gives %v; want it to be a result: %t", body, err, isResult)
+		}
+	}
+}
+
+func TestHousekeepingSparesTheCurrentResult(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		manifest := f.scan(nil)
+		isProtected := func() string {
+			protection, err := Protect(deletion.Protection{}, f.cfg.Settings)
+			f.must(err)
+			var reasons []deletion.Finding
+			f.must(f.catalog.ViewTags(func(view *metadata.TagView) error {
+				keeper, err := protection.NewKeeper(view, "scans")
+				f.must(err)
+				reasons, err = keeper.FindReasons(manifest, deletion.Criteria{})
+				return err
+			}))
+			return fmt.Sprint(cmp.Or(reasons...).Reason == deletion.Pinned, len(protection.Basis))
+		}
+
+		f.want(isProtected(), "true 1")
+		f.must(f.apply("scanning: {}"))
+		f.want(isProtected(), "false 0")
 	})
 }

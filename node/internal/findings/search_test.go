@@ -306,3 +306,27 @@ func TestTargetsAreWhatIsInUse(t *testing.T) {
 		f.wantPart(fmt.Sprint(err), "invalid pattern")
 	})
 }
+
+func TestAnImageThatOnlySitesHaveNeedsTheRightToSeeSites(t *testing.T) {
+	isOwn := func(repo string) bool { return repo == "own" }
+	puller := search{viewer: api.FindingsViewer{MayPull: isOwn, MaySeeSites: func(string) bool { return false }}}
+	pusher := search{viewer: api.FindingsViewer{MayPull: isOwn, MaySeeSites: isOwn}}
+	for name, row := range map[string]struct {
+		presence       presence
+		runs           []running.Run
+		isSeenByPuller bool
+	}{
+		"stored":               {presence: held, isSeenByPuller: true},
+		"deleted":              {presence: deleted},
+		"absent":               {presence: absent},
+		"deleted, but running": {presence: deleted, runs: make([]running.Run, 1), isSeenByPuller: true},
+	} {
+		image := &inventoryImage{repo: "own", platformImage: platformImage{presence: row.presence}, runs: row.runs}
+		if puller.maySee(image) != row.isSeenByPuller || !pusher.maySee(image) {
+			t.Errorf("%s: a puller sees it: %t, a pusher: %t; want %t and true", name, puller.maySee(image), pusher.maySee(image), row.isSeenByPuller)
+		}
+	}
+	if puller.maySeeMachinesOf("") {
+		t.Error("an anonymous client sees the machines that report without an account; want them hidden")
+	}
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -103,6 +104,22 @@ func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 				b.t.Errorf("moving %s to the first image of prod gives %v, want %v", tag, err, want)
 			}
 		}
+	})
+}
+
+func TestHistoryIsSearchedBeyondItsFirstPage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		b.image = b.push("prod", "", layer{mediaType: "text/plain", content: "first"})
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now.AddDate(0, -1, 0)))
+		later := []digest.Digest{b.push("", "", layer{mediaType: "text/plain", content: "even"}), b.push("", "", layer{mediaType: "text/plain", content: "odd"})}
+		for i := range 1001 {
+			b.must(b.cfg.Catalog.SetTags(t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "prod", Digest: later[i%2]}}))
+		}
+
+		b.must(b.setTag("prod"))
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // scan returns an attestation whose predicate has a little more than size bytes.
@@ -158,6 +159,41 @@ func TestTheLimitOfFilesSparesTheNewestAttachment(t *testing.T) {
 			b.useNewImage()
 			b.attachInOrder(b.scan("stranger", b.now, 1), b.scan("stranger", b.now, 2), b.scan("scanner", b.now, 3))
 			b.must(b.setTag(fmt.Sprint("v", round)))
+		}
+	})
+}
+
+func TestAnAttachmentThatIsPushedAgainCountsOnceForTheLimit(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		b.isBundle = true
+		b.tagLimits.maxFiles = 3
+		b.attachInOrder(b.scan("scanner", b.now, 1))
+		tags := []metadata.TagTarget{{Repo: "app", Tag: "stable", Digest: b.image}}
+		for _, suffix := range []string{".sig", ".att"} {
+			time.Sleep(10 * time.Millisecond) // so that the pushes have different times
+			tag := oci.ReferrersTag(b.image) + suffix
+			tags = append(tags, metadata.TagTarget{Repo: "app", Tag: tag, Digest: b.push(tag, "", b.scan(suffix, b.now, 1))})
+		}
+
+		b.must(b.CheckTags(t.Context(), tags, nil, nil))
+	})
+}
+
+// The signature of a payload is in an annotation, so the digest of the file does not identify it.
+func TestALargePayloadIsVerifiedWithEachSignature(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, "")
+		large := b.sign("release", b.image)
+		large.content += strings.Repeat(" ", smallFileSize)
+		for _, key := range []string{"release", "stranger"} {
+			large.signature = signText(key, large.content)
+			b.attach(large)
+			if verified, _ := b.VerifyImage(t.Context(), "app", b.image); (verified != nil) != (key == "release") {
+				t.Errorf("signed by %s, the image is verified as %+v; want only release to count", key, verified)
+			}
 		}
 	})
 }

@@ -25,7 +25,7 @@ func parseMesh(text string, replicas int, survivesZone bool) (members []admin.Me
 				m.Role = "leader"
 			case "vote":
 				m.Role = "voter"
-			case "witness":
+			case "witness", "draining":
 				m.Weight = 0
 			case "down":
 				m.State = "down"
@@ -35,7 +35,7 @@ func parseMesh(text string, replicas int, survivesZone bool) (members []admin.Me
 				m.FailureDomain = trait
 			}
 		}
-		members, nodes = append(members, m), append(nodes, ring.Node{ID: name, Zone: m.Zone, Weight: m.Weight, IsWitness: m.Weight == 0})
+		members, nodes = append(members, m), append(nodes, ring.Node{ID: name, Zone: m.Zone, Weight: m.Weight, IsWitness: strings.Contains(traits, "witness")})
 	}
 	r = ring.New(nodes, replicas)
 	if survivesZone {
@@ -64,12 +64,37 @@ func TestAssess(t *testing.T) {
 		{name: "two zones", members: "a1:lead a2:vote a3:vote b1 b2", want: "1 [a1 a2 a3 b1 b2] [b] []"},
 		{name: "two zones with the goal", members: "a1:lead a2:vote a3:vote b1 b2", survivesZone: true, want: "1 [a1 a2 a3 b1 b2] [] []"},
 		{name: "a witness stands in", members: "a1:lead b1:vote w1:vote,witness", survivesZone: true, want: "1 [a1 b1 w1] [a b w] []"},
+		{name: "a leader that is down", members: "a1:lead,down b1:vote c1:vote d1:vote e1:vote", want: "0 [] [] []"},
+		{name: "a voter is down", members: "a1:lead b1:vote c1:vote,down d1", want: "0 [d1] [c d] []"},
+		{name: "a zone is down, and a quorum with it", members: "a1:lead a2 b1:vote,down b2:vote,down", want: "0 [] [] []"},
+		{name: "a voter that is down breaks no link", members: "a1:lead a2:vote a3:vote a4:vote a5:vote a6:vote b1:vote,down", broken: "a1>b1", want: "2 [a1 a2 a3 a4 a5 a6] [b] []"},
+		{name: "a link that only the site lacks", members: "a1:lead a2:vote a3:vote b1", broken: "a1>b1 a2>b1", want: "0 [a1 a2 b1] [b] []"},
+		{name: "one broken link among five", members: "a1:lead a2:vote a3:vote a4:vote a5:vote", broken: "a4>a5", want: "1 [a1 a2 a3 a4 a5] [] []"},
+		{name: "a replica that lacks one voter", members: "a1:lead a2:vote a3:vote a4:vote a5:vote a6", broken: "a6>a1", want: "1 [a1 a2 a3 a4 a5 a6] [] []"},
+		{name: "members in any order", members: "b2 a2 b1:vote c1:vote a1:lead", want: "1 [a1 a2 b1 b2 c1] [a b c] []"},
+		{name: "two zones of two, and one that holds nothing", members: "a1:lead b1:vote a2:vote b2:vote c1:vote,draining c2:draining", survivesZone: true, want: "1 [a1 a2 b1 b2 c1 c2] [c] []"},
+		{name: "five voters, three owners", members: "a1:lead a2:vote a3:vote a4:vote,witness a5:vote,witness", want: "1 [a1 a2 a3 a4 a5] [] []"},
 		{name: "five voters", members: "a1:lead a2:vote b1:vote b2:vote c1:vote", want: "2 [a1 a2 b1 b2 c1] [a b c] []"},
 	} {
 		members, r := parseMesh(c.members, 3, c.survivesZone)
 		s := Assess(members, r, func(from, to string) bool { return slices.Contains(strings.Fields(c.broken), from+">"+to) }).Survives
 		if got := fmt.Sprint(s.AnyNodes, s.Nodes, s.Zones, s.Domains); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+func TestAssessNamesWhatPushesNeed(t *testing.T) {
+	for members, want := range map[string]Result{
+		"a1:lead,r1 a2:vote,r1 a3:vote,r2 a4":  {NeededDomains: []string{"a/r1"}},
+		"a1:lead b1:vote c1:vote,down d1":      {NeededNodes: []string{"a1", "b1"}},
+		"a1:lead a2:vote,witness a3:vote,down": {LacksOwners: true},
+		"a1:lead,witness a2:down":              {LacksOwners: true},
+	} {
+		all, r := parseMesh(members, 3, false)
+		got := Assess(all, r, func(_, _ string) bool { return false })
+		if !slices.Equal(got.NeededNodes, want.NeededNodes) || !slices.Equal(got.NeededDomains, want.NeededDomains) || got.LacksOwners != want.LacksOwners {
+			t.Errorf("%s: got %+v, want the needs of %+v", members, got, want)
 		}
 	}
 }

@@ -213,6 +213,15 @@ func TestLegacyFormatWithCompressedLayers(t *testing.T) {
 	if err != nil || len(registry.tags) != 1 || contents.Images[0].manifests[0].Blobs[1].MediaType != v1.MediaTypeImageLayerGzip {
 		t.Fatalf("set %v: %v", registry.tags, err)
 	}
+	byDiffID := maps.Clone(f)
+	byDiffID[digest.FromString("layer").Encoded()] = layer
+	byDiffID["unnamed"] = layer
+	for _, other := range []string{digest.FromString("layer").Encoded(), "unnamed"} {
+		byDiffID["manifest.json"] = toJSON([]legacyImage{{Config: "config", Layers: []string{other}}})
+		if _, _, err := push(bytes.NewReader(byDiffID.toTar()), Naming{Repo: "app"}); err != nil {
+			t.Errorf("a layer with the name %s: %v; want it pushed", other, err)
+		}
+	}
 	f[name] += "x"
 	if _, _, err := push(bytes.NewReader(f.toTar()), Naming{Repo: "app"}); !errors.Is(err, bundle.ErrDamaged) {
 		t.Errorf("a changed layer: %v", err)
@@ -250,6 +259,15 @@ func TestRefusedArchivesSetNoTag(t *testing.T) {
 	single := func(name string) files {
 		return change(files{}, func(f files) { f["index.json"] = indexOf(named(f.addImage("one", nil), name, "")) })
 	}
+	legacy := func(config, content string, layers ...string) files {
+		f := files{config: content, "layer": "layer", "bzip2": "BZh91AY&SY and more"}
+		f["manifest.json"] = toJSON([]legacyImage{{Config: config, RepoTags: []string{"app:v1"}, Layers: layers}})
+		return f
+	}
+	configOf := func(diffIDs ...digest.Digest) string {
+		return toJSON(map[string]any{"rootfs": v1.RootFS{DiffIDs: diffIDs}})
+	}
+	layer, other := digest.FromString("layer"), digest.FromString("other")
 	for _, c := range []struct {
 		archive files
 		naming  Naming
@@ -266,6 +284,20 @@ func TestRefusedArchivesSetNoTag(t *testing.T) {
 		{change(layoutArchive(), func(f files) { f.deleteBlob("layer of amd64") }), Naming{}, "none of its platforms"},
 		{change(legacyArchive("layer"), func(f files) { f["c/layer.tar"] = "second LAYER" }), Naming{}, "does not match its digest"},
 		{change(legacyArchive("layer"), func(f files) { f["b/layer.tar"] = "->../../etc/passwd" }), Naming{}, "is missing"},
+		{change(single("app:v1"), func(f files) { f.deleteBlob("config of one") }), Naming{}, "lacks its blob"},
+		{files{"index.json": indexOf(named(files{}.addImage("one", nil), "app:v1", ""))}, Naming{}, "lacks the manifest"},
+		{change(files{}, func(f files) { f["index.json"] = indexOf(named(f.addBlob(oci.TypeImage, "[]"), "app:v1", "")) }), Naming{}, digest.FromString("[]").String() + ": "},
+		{change(single("app:v1"), func(f files) {
+			name := "blobs/sha256/" + f.addImage("one", nil).Digest.Encoded()
+			f[name] = strings.Replace(f[name], "subject", "Subject", 1)
+		}), Naming{}, "does not match its digest"},
+		{change(legacy("config", ""), func(f files) { delete(f, "config") }), Naming{}, `"config" is missing`},
+		{legacy(other.Encoded()+".json", configOf(layer), "layer"), Naming{}, "does not match its digest"},
+		{legacy("config", "["), Naming{}, "is not the config of an image"},
+		{legacy("config", configOf(layer, other), "layer"), Naming{}, "is not the config of an image"},
+		{legacy("config", configOf("sha256:../x"), "layer"), Naming{}, `"config": `},
+		{legacy("config", configOf(other, layer), "layer", "layer"), Naming{}, "two different layers"},
+		{legacy("config", configOf(layer), "bzip2"), Naming{}, "compressed with bzip2"},
 		{legacyArchive("layer"), Naming{Repo: "app", Tag: "v1"}, "two different images"},
 	} {
 		if _, registry, err := push(bytes.NewReader(c.archive.toTar()), c.naming); !strings.Contains(fmt.Sprint(err), c.want) || len(registry.tags) > 0 {
@@ -295,6 +327,21 @@ func TestNames(t *testing.T) {
 				t.Errorf("%s with %+v: %s:%s, %v, want %s", name, naming, repo, tag, err, want[i])
 			}
 		}
+	}
+}
+
+func TestAnImageThatIsListedTwiceIsPushedOnce(t *testing.T) {
+	image := func(repo, tag string, d digest.Digest) Image { return Image{Repo: repo, Tag: tag, Digest: d} }
+	c := Contents{Images: []Image{image("b", "1", "x"), image("a", "", "y"), image("a", "1", "x"), image("a", "2", "x"), image("a", "", "x"), image("a", "", "y"), image("a", "1", "x")}}
+
+	err := c.sortAndCheckNames()
+
+	var names []string
+	for _, image := range c.Images {
+		names = append(names, image.Name())
+	}
+	if want := "a@x a@y a:1 a:2 b:1"; err != nil || strings.Join(names, " ") != want {
+		t.Errorf("the images are %q, %v; want %s", names, err, want)
 	}
 }
 

@@ -120,9 +120,12 @@ func TestAddFragment(t *testing.T) {
 		{"no last line end", "server = \"https://x\"", host, "server = \"https://x\"\n|"},
 		{"another host", "server = \"https://x\"\n\n# mine\n[host.\"https://b\"]\n", host, "server = \"https://x\"\n\n|# mine\n[host.\"https://b\"]\n"},
 		{"line ends of Windows", "# mine\r\n[host.\"https://b\"]\r\n", host, "|# mine\r\n[host.\"https://b\"]\r\n"},
+		{"Windows without a last line end", "a = 1\r\nb = 2", host, "a = 1\r\nb = 2\r\n|"},
 		{"the same host", "[host.\"http://a\"]\n  ca = \"y\"\n", host, ""},
 		{"another server", "server = \"https://x\"\n", only, ""},
 		{"an array that looks like a table", "x = [\n  [1],\n]\n", host, ""},
+		{"a string that looks like a table", "x = '''\n[a]\n'''\n", host, ""},
+		{"a nested string that looks like a table", "x.y = '''\n[a]\n'''\n", host, ""},
 		{"not TOML", "server: x\n", host, ""},
 		{"UTF-16", "s\x00=\x001\x00", host, ""},
 		{"a byte-order mark", "\uFEFFserver = \"x\"\n", host, ""},
@@ -149,6 +152,9 @@ func TestAddFragment(t *testing.T) {
 			before, after, _ := strings.Cut(row.want, "|")
 			if (!bytes.HasPrefix(got, []byte(before+beginMarker)) && !bytes.HasPrefix(got, []byte(before+"  "+beginMarker))) || !bytes.HasSuffix(got, []byte(after)) {
 				t.Errorf("got %q, want it around %q", got, row.want)
+			}
+			if crlf := bytes.Count(got, []byte("\r\n")); crlf > 0 && crlf != bytes.Count(got, []byte("\n")) {
+				t.Errorf("got %q, want one kind of line end", got)
 			}
 			if rest, found, err := removeFragments(got); err != nil || !found || string(rest) != row.old {
 				t.Errorf("taken back: %q, %t, %v, want %q", rest, found, err, row.old)

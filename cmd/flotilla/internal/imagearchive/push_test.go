@@ -1,0 +1,96 @@
+package imagearchive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+func read(t *testing.T, f files) *Contents {
+	t.Helper()
+	archive, err := bundle.OpenTar(bytes.NewReader(f.toTar()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	contents, err := Read(t.Context(), archive, Naming{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return contents
+}
+
+// countedProgress sums the bytes that a push or a verification reports.
+type countedProgress struct {
+	read    bytes.Buffer
+	skipped int64
+}
+
+func (p *countedProgress) Track(r io.Reader) io.Reader { return io.TeeReader(r, &p.read) }
+func (p *countedProgress) Skip(size int64)             { p.skipped += size }
+
+func TestVerifyFindsEveryDamagedBlob(t *testing.T) {
+	layerOfLayout := "blobs/sha256/" + digest.FromString("layer of amd64").Encoded()
+	for layer, f := range map[string]files{layerOfLayout: layoutArchive(), "c/layer.tar": legacyArchive("layer")} {
+		if err := read(t, f).Verify(noProgress{}); err != nil {
+			t.Errorf("the archive with %s fails with %v; want it sound", layer, err)
+		}
+		for _, damaged := range []string{strings.ToUpper(f[layer]), f[layer] + "x"} {
+			f[layer] = damaged
+			if err := read(t, f).Verify(noProgress{}); !errors.Is(err, bundle.ErrDamaged) {
+				t.Errorf("with %q as %s, the archive fails with %v; want %v", damaged, layer, err, bundle.ErrDamaged)
+			}
+		}
+	}
+}
+
+func TestAPushCountsEachBlobAsUploadedOrSkipped(t *testing.T) {
+	contents := read(t, legacyArchive("layer"))
+	registry := &memoryRegistry{has: map[string]bool{}}
+	var progress countedProgress
+
+	first, firstErr := contents.Push(t.Context(), registry, &progress)
+	second, err := contents.Push(t.Context(), registry, &progress)
+
+	size := int64(progress.read.Len())
+	if err := errors.Join(firstErr, err); err != nil || first != (Pushed{Blobs: 4, Bytes: size}) || second != (Pushed{}) || progress.skipped != size {
+		t.Errorf("two pushes upload %+v and %+v, and skip %d bytes, %v; want 4 blobs of %d bytes once", first, second, progress.skipped, err, size)
+	}
+}
+
+// refusingRegistry refuses the manifests whose tag, which may be empty, isRefused selects.
+type refusingRegistry struct {
+	*memoryRegistry
+	isRefused func(tag string) bool
+}
+
+func (r refusingRegistry) PushManifest(ctx context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error {
+	if r.isRefused(tag) {
+		return errRefused
+	}
+	return r.memoryRegistry.PushManifest(ctx, repo, tag, mediaType, d, body)
+}
+
+func TestAnImageGetsItsTagOnlyAfterItsManifestsAndSignatures(t *testing.T) {
+	for name, isRefused := range map[string]func(string) bool{
+		"a manifest":        func(tag string) bool { return tag == "" },
+		"a signature's tag": func(tag string) bool { return oci.AttachedTo(tag) != "" },
+		"the image's tag":   func(tag string) bool { return tag == "latest" },
+	} {
+		registry := refusingRegistry{&memoryRegistry{has: map[string]bool{}}, isRefused}
+
+		_, err := read(t, layoutArchive()).Push(t.Context(), registry, noProgress{})
+
+		if !errors.Is(err, errRefused) || slices.Contains(registry.tags, "app:latest") {
+			t.Errorf("the registry refuses %s, and the push sets %v, %v; want the refusal, and no app:latest", name, registry.tags, err)
+		}
+	}
+}
