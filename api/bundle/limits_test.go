@@ -78,6 +78,11 @@ func TestLimitOfTrailingZeros(t *testing.T) {
 	}
 	_, err := OpenTar(tarOfZeros(t, "a", 1, maxTrailingBytes+1))
 	checkRefusal(t, err, ErrDamaged, "other data follows its end")
+
+	withData := must(io.ReadAll(tarOfZeros(t, "a", 1, 100<<10)))
+	withData[4*tarBlockSize] = 1 // far more zeros follow than one read returns
+	_, err = OpenTar(bytes.NewReader(withData))
+	checkRefusal(t, err, ErrDamaged, "other data follows its end")
 }
 
 // TestLimitOfTarEntries starts the scanner's count near the limit, because half a million headers take

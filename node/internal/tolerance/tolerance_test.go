@@ -72,7 +72,7 @@ func TestAssess(t *testing.T) {
 		{name: "one broken link among five", members: "a1:lead a2:vote a3:vote a4:vote a5:vote", broken: "a4>a5", want: "1 [a1 a2 a3 a4 a5] [] []"},
 		{name: "a replica that lacks one voter", members: "a1:lead a2:vote a3:vote a4:vote a5:vote a6", broken: "a6>a1", want: "1 [a1 a2 a3 a4 a5 a6] [] []"},
 		{name: "members in any order", members: "b2 a2 b1:vote c1:vote a1:lead", want: "1 [a1 a2 b1 b2 c1] [a b c] []"},
-		{name: "two zones of two, and one that holds nothing", members: "a1:lead b1:vote a2:vote b2:vote c1:vote,draining c2:draining", survivesZone: true, want: "1 [a1 a2 b1 b2 c1 c2] [c] []"},
+		{name: "two zones of two, and one that holds nothing", members: "a1:lead b1:vote a2:vote b2:vote c1:vote,draining", survivesZone: true, want: "1 [a1 a2 b1 b2 c1] [c] []"},
 		{name: "five voters, three owners", members: "a1:lead a2:vote a3:vote a4:vote,witness a5:vote,witness", want: "1 [a1 a2 a3 a4 a5] [] []"},
 		{name: "five voters", members: "a1:lead a2:vote b1:vote b2:vote c1:vote", want: "2 [a1 a2 b1 b2 c1] [a b c] []"},
 	} {
