@@ -61,6 +61,7 @@ func TestInstallWritesThroughASymbolicLink(t *testing.T) {
 	root := machine(t, "real.toml", "mine = 1\n")
 	link := filepath.Join(root, "link.toml")
 	must(t, os.Symlink("real.toml", link))
+	t.Setenv("TMPDIR", filepath.Join(root, "absent")) // only a file beside the target can replace it atomically
 
 	_, err := Runtime{}.Install(root, []Fragment{{file: "link.toml", text: "a = 1\n"}})
 
@@ -143,6 +144,7 @@ func TestRemovalTakesOnlyItsOwnFilesAndTheFoldersOfRegistries(t *testing.T) {
 		"certs.d/host/ca.crt", fragment,
 		"etc/conf.d/a.conf", fragment,
 		"etc/empty/hosts.toml", "",
+		"etc/empty/ca.crt", "mine",
 		"etc/mixed/a.toml", fragment+"mine = 1\n",
 		"home/alone/auth.json", `{"auths":{`+login+`}}`,
 		"home/helpers/auth.json", `{"auths":{`+login+`},"credHelpers":{}}`,
@@ -156,6 +158,7 @@ func TestRemovalTakesOnlyItsOwnFilesAndTheFoldersOfRegistries(t *testing.T) {
 	want := map[string]string{
 		"/etc/shared/ca.crt":      "mine",
 		"/etc/empty/hosts.toml":   "",
+		"/etc/empty/ca.crt":       "mine",
 		"/etc/mixed/a.toml":       "mine=1",
 		"/home/helpers/auth.json": `{"auths":{},"credHelpers":{}}`,
 		"/home/shared/auth.json":  `{"auths":{"b":{},"c":{"auth":1,"flotilla":true}}}`,

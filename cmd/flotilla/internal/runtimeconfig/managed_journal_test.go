@@ -121,25 +121,25 @@ func TestRestoreKeepsWhatOthersDidMeanwhile(t *testing.T) {
 func TestTheCopyOfTheCAStaysWhileAFileMayNameIt(t *testing.T) {
 	m := newManagedMachine(t)
 	before := snapshot(t, m.Root)
-	const last = hostsDir + "quay.io/hosts.toml" // sorts after the copy
-	m.apply("docker.io", "quay.io")
-	sound := m.read(last)
-	m.write(last, sound+endMarker)
+	const damaged, other = hostsDir + "ghcr.io/hosts.toml", hostsDir + "quay.io/hosts.toml" // both sort after the copy
+	m.apply("ghcr.io", "quay.io")
+	sound := m.read(damaged)
+	m.write(damaged, sound+endMarker)
 
-	withoutCA := managedSetup(t, "docker.io", "quay.io")
+	withoutCA := managedSetup(t, "ghcr.io", "quay.io")
 	withoutCA.CAPEM = ""
 	withoutCA.CAFile = "/ignored.pem"
 	_, _, err := m.Apply(withoutCA)
-	if err == nil || m.read(caCopy) == "" || m.read(last) != sound+endMarker || strings.Contains(m.read(dockerHosts), ".pem") {
-		t.Errorf("with a damaged file, Apply leaves %q, %v; want an error, the copy and that file, and no CA for docker.io", tree(t, m.Root), err)
+	if err == nil || m.read(caCopy) == "" || m.read(damaged) != sound+endMarker || strings.Contains(m.read(other), ".pem") {
+		t.Errorf("with a damaged file, Apply leaves %q, %v; want an error, the copy and that file, and no CA for quay.io", tree(t, m.Root), err)
 	}
 
 	_, err = m.Restore(false)
-	if err == nil || m.read(caCopy) == "" || m.read(dockerHosts) != "" {
+	if err == nil || m.read(caCopy) == "" || m.read(other) != "" {
 		t.Errorf("with a damaged file, Restore leaves %q, %v; want an error, and only the copy and that file", tree(t, m.Root), err)
 	}
 
-	m.write(last, sound)
+	m.write(damaged, sound)
 	m.Owner = "b"
 	changes, err := m.Restore(true)
 	if after := snapshot(t, m.Root); err != nil || len(changes) != 2 || !maps.Equal(before, after) {
@@ -174,16 +174,81 @@ func TestTheAgentHidesAPasswordAgainButRewritesNothingElse(t *testing.T) {
 }
 
 func TestWithoutItsJournalTheAgentRemovesOnlyItsOwnFiles(t *testing.T) {
-	m := newManagedMachine(t, hostsDir+"quay.io/hosts.toml", otherMirrorHosts)
-	must(t, os.Mkdir(m.path(hostsDir+"empty.example"), 0o755))
+	m := newManagedMachine(t)
+	must(t, os.Mkdir(m.path(hostsDir), 0o755))
 	before := snapshot(t, m.Root)
-	m.apply("docker.io")
+	m.apply("docker.io", "quay.io")
 	must(t, os.Remove(m.path(journalFile)))
+
+	m.apply("quay.io")
+	if left := m.read(dockerHosts); left != "" {
+		t.Errorf("a setup without docker.io leaves %q; want its file removed", left)
+	}
 
 	for range 2 {
 		_, err := m.Restore(false)
 		if after := snapshot(t, m.Root); err != nil || !maps.Equal(before, after) {
 			t.Errorf("Restore leaves %q, %v; want %q", after, err, before)
 		}
+	}
+}
+
+func TestRestoreRemovesOnlyTheFoldersThatTheAgentMade(t *testing.T) {
+	m := newManagedMachine(t)
+	m.HostsDir = "/new/certs.d"
+	before := snapshot(t, m.Root)
+	m.apply("docker.io")
+	_, err := m.Restore(false)
+	if after := snapshot(t, m.Root); err != nil || !maps.Equal(before, after) {
+		t.Errorf("Restore leaves %q, %v; want %q", after, err, before)
+	}
+
+	m.apply("docker.io", "ghcr.io", "quay.io")
+	must(t, os.RemoveAll(m.path("new/certs.d/quay.io")))
+	m.apply("docker.io")
+	for _, folder := range []string{"new/certs.d/ghcr.io", "new/certs.d/quay.io"} {
+		must(t, os.Mkdir(m.path(folder), 0o755))
+	}
+
+	_, err = m.Restore(false)
+	if left, _ := os.ReadDir(m.path(m.HostsDir)); err != nil || len(left) != 2 {
+		t.Errorf("Restore leaves %v, %v; want the two folders that the user has made again", left, err)
+	}
+}
+
+func TestRestoreDoesNotCutAFileThatHasGrownTooLarge(t *testing.T) {
+	m := newManagedMachine(t)
+	m.apply("docker.io")
+	grown := m.read(dockerHosts) + strings.Repeat("#", maxFileSize)
+	m.write(dockerHosts, grown)
+
+	_, err := m.Restore(false)
+
+	if got := m.read(dockerHosts); err == nil || got != grown {
+		t.Errorf("Restore leaves %d bytes, %v; want an error, and all %d", len(got), err, len(grown))
+	}
+}
+
+func TestTheAgentLeavesAConflictAloneAndCopiesNoSettingOfOthers(t *testing.T) {
+	const mine = "capabilities = ['pull'] # with a secret\n"
+	m := newManagedMachine(t, hostsDir+"_default/hosts.toml", mine, dockerHosts, mine)
+
+	_, _, err := m.Apply(managedSetup(t, "docker.io", "quay.io"))
+
+	if !strings.Contains(fmt.Sprint(err), "quay.io is not configured") || m.read(hostsDir+"quay.io/hosts.toml") != "" {
+		t.Errorf("Apply leaves %q, %v; want no file for quay.io, which would hide the default", tree(t, m.Root), err)
+	}
+	if strings.Contains(m.read(journalFile), `"content"`) || !strings.Contains(m.read(caCopy), "certificates") {
+		t.Errorf("Apply leaves %q; want the CA in its copy, and no content in the journal", tree(t, m.Root))
+	}
+}
+
+func TestTheAgentWarnsOfMirrorsThatItsFilesHide(t *testing.T) {
+	m := newManagedMachine(t, hostsDir+"_default/hosts.toml", "[host.\"http://peer.example\"]\n")
+
+	_, warnings, err := m.Apply(managedSetup(t, "quay.io"))
+
+	if err != nil || !strings.Contains(fmt.Sprint(warnings), "no longer applies to quay.io") {
+		t.Errorf("Apply gives the warnings %q, %v; want one about the default mirror", warnings, err)
 	}
 }
