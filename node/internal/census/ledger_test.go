@@ -30,9 +30,10 @@ func newIdleMesh(t *testing.T, members, down, silent string) *testMesh {
 func TestRiskOfABlob(t *testing.T) {
 	const twoZones, racks = "a1 a2 b1", "a1/r1 a2/r1 a3/r2"
 	for name, row := range map[string]struct {
-		members, down, silent, holders string
-		isLost, isRecent               bool
-		want                           risk
+		members, down, silent, full, holders string
+		bucket                               Bucket
+		isLost, isRecent                     bool
+		want                                 risk
 	}{
 		"all copies":          {members: twoZones, holders: "a1 a2 b1"},
 		"a single node":       {members: "a1", holders: "a1"},
@@ -49,6 +50,14 @@ func TestRiskOfABlob(t *testing.T) {
 		"two racks":           {members: racks, holders: "a1 a3", want: risk{isShort: true, isAwaited: true}},
 		"one rack of owners":  {members: "a1/r1 a2/r1", holders: "a1 a2"},
 
+		"a full zone":               {members: "a1 a2 a3 b1", full: "b1", holders: "a1 a2 a3", want: risk{onlyZone: "a", isOneZone: true, isAwaited: true}},
+		"a full rack":               {members: "a1/r1 a2/r1 a3/r1 a4/r2", full: "a4", holders: "a1 a2 a3", want: risk{isOneDomain: true, isAwaited: true}},
+		"a witness for a full zone": {members: "a1 a2 a3 b1 w1", full: "b1", holders: "a1 a2 a3 w1", want: risk{isAwaited: true, dependsOnRoster: true}},
+
+		"on a disk and in the bucket":    {members: "a1 a2", bucket: fullBucket{}, holders: "a1", want: risk{onlyNode: "a1", isShort: true, isAwaited: true}},
+		"the only zone's bucket is down": {members: "a1 a2", bucket: fullBucket{[]string{"a"}, true}, want: risk{availability: Unavailable, isShort: true, dependsOnRoster: true}},
+		"a bucket and a home are down":   {members: twoZones, down: "b1", bucket: fullBucket{[]string{"a"}, true}, want: risk{availability: Unavailable, onlyZone: "b", isShort: true, dependsOnRoster: true}},
+
 		"its zone is down":      {members: twoZones, down: "b1", want: risk{availability: Unavailable, onlyZone: "b", isShort: true, isAwaited: true, dependsOnRoster: true}},
 		"two zones have losses": {members: twoZones, down: "a2 b1", want: risk{availability: Unavailable, isShort: true, isAwaited: true, dependsOnRoster: true}},
 		"down in the only zone": {members: "a1 a2", down: "a2", want: risk{availability: Unavailable, isShort: true, isAwaited: true, dependsOnRoster: true}},
@@ -57,6 +66,8 @@ func TestRiskOfABlob(t *testing.T) {
 		"recorded as lost":      {members: twoZones, holders: "a1 b1", isLost: true, want: risk{availability: Lost}},
 	} {
 		m := newIdleMesh(t, row.members, row.down, row.silent)
+		m.full = row.full
+		m.running["a1"].cfg.Bucket = row.bucket
 		d := m.push("layer", time.Now(), strings.Fields(row.holders)...)
 		use := metadata.BlobUse{IsWanted: true, IsLost: row.isLost}
 		if row.isRecent {

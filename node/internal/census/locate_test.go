@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -72,6 +73,25 @@ func TestAnInterruptedCheckCallsNoBlobAvailable(t *testing.T) {
 
 		if got, err := c.Check(ctx, []digest.Digest{m.push("layer", time.Now(), "a1")}); err == nil {
 			t.Errorf("with the failing read %d, the check gives %v; want an error", failingRead, got)
+		}
+	}
+}
+
+func TestAMovingBlobIsShortWhileAMemberOrItsBucketIsInDoubt(t *testing.T) {
+	r := newTestMesh(t, "a1 a2 b1 b2 b3", 2, maxEntries).ring
+	for name, row := range map[string]struct {
+		bucketZones        []string
+		hasSilent, isShort bool
+	}{
+		"all have answered":  {},
+		"a member is silent": {hasSilent: true, isShort: true},
+		"the bucket is down": {bucketZones: []string{"a"}, isShort: true},
+	} {
+		at := location{placement: r.PlaceWithBucket(digest.FromString("layer"), row.bucketZones, nil), hasSilent: row.hasSilent}
+		at.holders = slices.DeleteFunc(r.Nodes(), func(n ring.Node) bool { return containsNode(at.placement.Homes, n.ID) })
+
+		if at.isShort() != row.isShort {
+			t.Errorf("%s: a blob on %v is short: %t; want %t", name, at.holders, at.isShort(), row.isShort)
 		}
 	}
 }

@@ -27,6 +27,7 @@ type testMesh struct {
 	t               *testing.T
 	replicas, limit int
 	bucket          Bucket
+	full            string // the member that has no room
 
 	mu       sync.Mutex
 	nodes    []ring.Node
@@ -180,6 +181,8 @@ func (m *testMesh) CopyStates(_ context.Context, node string, ds []digest.Digest
 	for i, d := range ds {
 		if slices.Contains(m.holders[d], node) {
 			states[i] = ring.CopyHeld
+		} else if node == m.full {
+			states[i] = ring.CopyRefused
 		}
 	}
 	return states, nil

@@ -2,9 +2,8 @@ package census
 
 import (
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -76,6 +75,7 @@ func TestHealthDoubtsTheBlobsIfAllTheirCopiesMayBeOutOfReach(t *testing.T) {
 		"the only replica":        {members: "a1 a2 a3", replicas: 1, silent: "a2", isDoubtful: true},
 		"the only owner":          {members: "w1 a2", replicas: 3, silent: "a2", isDoubtful: true},
 		"the only owner is down":  {members: "w1 a2", replicas: 3, down: "a2", isDoubtful: true},
+		"no owner":                {members: "w1", replicas: 3},
 		"one of two owners":       {members: "a1 a2", replicas: 3, silent: "a2"},
 		"a witness is down":       {members: "a1 a2 w1", replicas: 3, silent: "a2", down: "w1"},
 		"a witness is silent":     {members: "a1 a2 w1", replicas: 3, silent: "a2 w1"},
@@ -113,24 +113,19 @@ func TestUnprovenBlobsAreAProblemButFullCountsWithoutLossesAreNone(t *testing.T)
 	}
 }
 
-func TestAMemberThatIsNotReadyVouchesForNoCounts(t *testing.T) {
+func TestAMemberVouchesForItsCountsOnlyWhileItChecksNewBlobs(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := newTestMesh(t, "a1", 1, maxEntries)
-		var isReady atomic.Bool
-		isReady.Store(true)
-		c := m.newCensus("a1")
-		c.cfg.IsReady = isReady.Load
-		m.running["a1"] = c
-		var worker sync.WaitGroup
-		t.Cleanup(worker.Wait)
-		worker.Go(func() { c.Run(t.Context()) })
+		m := newTestMesh(t, "a1", 1, maxEntries).startAll()
+		c := m.running["a1"]
+		if report := c.awaitReport(t.Context(), m.index); report.View == "" {
+			t.Errorf("the report is %+v; want it complete", report)
+		}
 
-		for _, want := range []bool{true, false} {
-			isReady.Store(want)
-			if report := c.awaitReport(t.Context(), m.index); (report.View != "") != want {
-				t.Errorf("the report is %+v; want it complete: %t", report, want)
-			}
+		m.stops["a1"]()
+		m.push("unchecked", time.Now())
+		if report := c.awaitReport(t.Context(), m.index); report.View != "" {
+			t.Errorf("with an unchecked blob, the report is %+v; want it incomplete", report)
 		}
 	})
 }
