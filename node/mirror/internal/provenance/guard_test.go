@@ -2,6 +2,8 @@ package provenance
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -53,15 +55,17 @@ func TestAClaimFailsWithoutItsProof(t *testing.T) {
 		requests                      string // of two claims
 		isGranted                     bool
 	}{
-		"a new blob":              {isNew: true, isGranted: true},
-		"a restricted one":        {mesh: fakeMesh{linking: []string{"hr/pay"}, refusal: oci.ErrDenied}, isNew: true, requests: "GET GET"},
-		"an offline upstream":     {isOffline: true},
-		"a HEAD is remembered":    {mesh: fakeMesh{naming: shared}, requests: "HEAD", isGranted: true},
-		"the repository lacks it": {mesh: fakeMesh{naming: shared, refusal: oci.ErrBlobUnknown}, requests: "HEAD HEAD"},
-		"a refusal is no outage":  {mesh: fakeMesh{naming: shared, refusal: oci.ErrDenied}, requests: "HEAD GET HEAD GET"},
-		"nor is a cancellation":   {mesh: fakeMesh{naming: shared, refusal: context.Canceled}, isCancelled: true, requests: "HEAD GET HEAD GET"},
-		"a cancelled poll":        {mesh: fakeMesh{naming: own}, isCancelled: true},
-		"unreadable metadata":     {mesh: fakeMesh{readErr: oci.ErrUnavailable}},
+		"a new blob":               {isNew: true, isGranted: true},
+		"a restricted one":         {mesh: fakeMesh{linking: []string{"hr/pay"}, refusal: oci.ErrDenied}, isNew: true, requests: "GET GET"},
+		"a new one of a sibling":   {mesh: fakeMesh{naming: shared}, isNew: true, requests: "HEAD", isGranted: true},
+		"a former fetcher vouches": {mesh: fakeMesh{refusal: oci.ErrUnavailable, peerRecord: own, hasPeerLostRank: true}, requests: "GET", isGranted: true},
+		"an offline upstream":      {isOffline: true},
+		"a HEAD is remembered":     {mesh: fakeMesh{naming: shared}, requests: "HEAD", isGranted: true},
+		"the repository lacks it":  {mesh: fakeMesh{naming: shared, refusal: oci.ErrBlobUnknown}, requests: "HEAD HEAD"},
+		"a refusal is no outage":   {mesh: fakeMesh{naming: shared, refusal: oci.ErrDenied}, requests: "HEAD GET HEAD GET"},
+		"nor is a cancellation":    {mesh: fakeMesh{naming: shared, refusal: context.Canceled}, isCancelled: true, requests: "HEAD GET HEAD GET"},
+		"a cancelled poll":         {mesh: fakeMesh{naming: own}, isCancelled: true},
+		"unreadable metadata":      {mesh: fakeMesh{readErr: oci.ErrUnavailable}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			g := newGuard(t, &row.mesh)
@@ -81,6 +85,102 @@ func TestAClaimFailsWithoutItsProof(t *testing.T) {
 				t.Errorf("%s: requests %q, want %q", name, row.mesh.requests, row.requests)
 			}
 		})
+	}
+}
+
+func TestASettledClaimNeedsNoOtherNode(t *testing.T) {
+	d := digest.FromString("layer")
+	own := []string{appRepo}
+	for name, row := range map[string]struct {
+		mesh    fakeMesh
+		arrange func(*Guard)
+		isNew   bool
+	}{
+		"linked":         {mesh: fakeMesh{linking: own}, arrange: func(*Guard) {}},
+		"recorded":       {arrange: func(g *Guard) { g.Record(t.Context(), d, appRepo) }},
+		"confirmed":      {mesh: fakeMesh{naming: own}, arrange: func(g *Guard) { g.Confirm(appRepo, d) }},
+		"not yet stored": {mesh: fakeMesh{naming: own}, arrange: func(*Guard) {}, isNew: true},
+	} {
+		g := newGuard(t, &row.mesh)
+		g.records.claimPrune() // a prune would read the fake meanwhile
+		row.arrange(g)
+		g.cfg.Peers = nil // like the prover, so that any request panics
+		u := g.cfg.Upstreams().Lookup(appRepo)
+
+		if err := g.Authorize(t.Context(), Claim{Upstream: u, Repo: appRepo, Digest: d, IsStored: !row.isNew}, nil); err != nil {
+			t.Errorf("%s: the claim fails with %v; want it granted", name, err)
+		}
+		if !row.isNew && !g.IsAuthorized(t.Context(), u, appRepo, d) {
+			t.Errorf("%s: the repository is not authorized; want it to be", name)
+		}
+	}
+}
+
+func TestOnlyAClientGivesUpOnASlowHead(t *testing.T) {
+	for isForClient, want := range map[bool]proof{true: proofHead, false: proofNone} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeMesh{naming: []string{appRepo, siblingRepo}, headDelay: 2 * requestTimeout}
+			g := newGuard(t, f)
+
+			err := f.claimBlob(t.Context(), g, isForClient)
+
+			need, _ := g.requiredProof(g.cfg.Upstreams().Lookup(appRepo), appRepo, digest.FromString("layer"))
+			if err != nil || f.requests != "HEAD" || need != want {
+				t.Errorf("for a client: %t, the requests %q leave the proof %d, %v; want one HEAD and %d", isForClient, f.requests, need, err, want)
+			}
+		})
+	}
+}
+
+func TestAnInterruptedPollAuthorizesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGuard(t, &fakeMesh{naming: []string{appRepo}})
+		g.cfg.Linking = nil
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		for ctx, want := range map[context.Context]bool{ctx: false, t.Context(): true} {
+			if got := g.IsAuthorized(ctx, g.cfg.Upstreams().Lookup(appRepo), appRepo, digest.FromString("layer")); got != want {
+				t.Errorf("with the context's error %v, the repository is authorized: %t; want %t", ctx.Err(), got, want)
+			}
+		}
+	})
+}
+
+func TestWithoutPublicRepositoriesEveryOtherOneIsRestricted(t *testing.T) {
+	f := &fakeMesh{naming: []string{appRepo, "public"}}
+	g := newGuard(t, f)
+	g.cfg.IsPublic = nil
+
+	if need, err := g.requiredProof(g.cfg.Upstreams().Lookup(appRepo), appRepo, digest.FromString("layer")); need != proofBytes {
+		t.Errorf("the blob needs the proof %d, %v; want %d", need, err, proofBytes)
+	}
+}
+
+func TestTheRecordOfADownloadReachesTheDiskEvenAfterAFailure(t *testing.T) {
+	d := digest.FromString("layer")
+	g := newGuard(t, &fakeMesh{naming: []string{appRepo}})
+	g.records.claimPrune() // no prune runs beside the test
+	g.records.dir = filepath.Join(t.TempDir(), "provenance")
+	if err := os.WriteFile(g.records.dir, nil, 0o600); err != nil { // blocks the directory
+		t.Fatal(err)
+	}
+	g.RecordIfAuthorized(t.Context(), appRepo, d, true)
+	if err := os.Remove(g.records.dir); err != nil {
+		t.Fatal(err)
+	}
+
+	g.RecordIfAuthorized(t.Context(), appRepo, d, false)
+	g.cfg.Background.Close()
+	if saved := (&store{dir: g.records.dir}).repos(d); !slices.Equal(saved, []string{appRepo}) {
+		t.Errorf("after the next pull, the disk has the record %q; want %s", saved, appRepo)
+	}
+
+	other := digest.FromString("downloaded while the node stops")
+	g.Confirm(appRepo, other)
+	g.RecordIfAuthorized(t.Context(), appRepo, other, true)
+	if saved := (&store{dir: g.records.dir}).repos(other); !slices.Equal(saved, []string{appRepo}) {
+		t.Errorf("without background work, the disk has the record %q; want %s", saved, appRepo)
 	}
 }
 

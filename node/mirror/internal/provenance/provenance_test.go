@@ -1,7 +1,9 @@
 package provenance
 
 import (
+	"cmp"
 	"context"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -121,6 +123,8 @@ type fakeMesh struct {
 	peerRecord       []string
 	peerDelay        time.Duration
 	isPeerDown       bool
+	hasPeerLostRank  bool // it is no likely fetcher
+	headDelay        time.Duration
 	isUpstreamSilent bool
 	refusal          error  // of the upstream
 	readErr          error  // of the catalog
@@ -133,7 +137,8 @@ func newGuard(t *testing.T, f *fakeMesh) *Guard {
 	return New(Config{
 		ID: "self", Catalog: f, Peers: f, WaiverTTL: time.Minute, Background: background,
 		Upstreams: upstreams.New(upstreams.Config{Settings: f}).Current,
-		Linking:   func(digest.Digest, string, int) ([]string, error) { return f.linking, nil },
+		Linking:   f.listLinking,
+		Log:       slog.New(slog.DiscardHandler),
 		IsPublic:  func(repo string) bool { return repo == "public" },
 		IsHeld:    func(digest.Digest) bool { return true },
 	})
@@ -146,8 +151,15 @@ func (*fakeMesh) List(prefix string) ([]settings.Record, error) {
 	}, nil
 }
 
-func (f *fakeMesh) BlobHere(repo string, _ digest.Digest) (metadata.Blob, error) {
-	if slices.Contains(f.linking, repo) {
+func (f *fakeMesh) listLinking(d digest.Digest, _ string, _ int) ([]string, error) {
+	if d != digest.FromString("layer") {
+		return nil, nil
+	}
+	return f.linking, nil
+}
+
+func (f *fakeMesh) BlobHere(repo string, d digest.Digest) (metadata.Blob, error) {
+	if d == digest.FromString("layer") && slices.Contains(f.linking, repo) {
 		return metadata.Blob{}, nil
 	}
 	return metadata.Blob{}, oci.ErrBlobUnknown
@@ -166,7 +178,10 @@ func (f *fakeMesh) ListMembers() []ring.Node {
 	return []ring.Node{{ID: "self"}, {ID: "peer", Down: f.isPeerDown}}
 }
 
-func (*fakeMesh) ListLikelyFetchers(*upstreams.Upstream, digest.Digest) []string {
+func (f *fakeMesh) ListLikelyFetchers(_ *upstreams.Upstream, d digest.Digest) []string {
+	if f.hasPeerLostRank || d != digest.FromString("layer") {
+		return nil
+	}
 	return []string{"peer"}
 }
 
@@ -175,7 +190,10 @@ func (f *fakeMesh) FetchRecord(context.Context, string, digest.Digest) ([]string
 	return f.peerRecord, nil
 }
 
-func (f *fakeMesh) Head(context.Context) (bool, error) { return f.isUpstreamSilent, f.request("HEAD") }
+func (f *fakeMesh) Head(ctx context.Context) (bool, error) {
+	time.Sleep(f.headDelay)
+	return f.isUpstreamSilent, cmp.Or(f.request("HEAD"), ctx.Err())
+}
 
 func (f *fakeMesh) Verify(context.Context) error { return f.request("GET") }
 
