@@ -68,9 +68,10 @@ func TestASyncProtectsItsOwnTagsAndCopiesTheirSignatures(t *testing.T) {
 	}
 }
 
+// idleCopier has ended its run during a wait.
 type idleCopier struct{ Copier }
 
-func (idleCopier) CurrentWait() (string, bool) { return "", false }
+func (idleCopier) CurrentWait() (string, bool) { return "waiting for the upstream", true }
 
 func TestOnlyARunThatHasTriedEverythingProvesItsCopies(t *testing.T) {
 	t.Parallel()

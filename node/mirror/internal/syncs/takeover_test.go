@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -63,13 +64,32 @@ func TestATakeOverNeedsASyncThatHasCopiedEverything(t *testing.T) {
 			t.Errorf("%s: the take-over returns %v; want the refusal %q", name, err, row.refusal)
 		}
 
-		result, err := settings.Update(t.Context(), st.settings, "", func(p *settings.Plan) error { return st.FinishMigration(p, &u, running, true) })
+		isForced := err != nil
+		result, err := settings.Update(t.Context(), st.settings, "", func(p *settings.Plan) error { return st.FinishMigration(p, &u, running, isForced) })
 		left, listErr := st.List(t.Context())
 		if cmp.Or(err, listErr) != nil || len(left) != 1 || left[0].Repo != "app" {
-			t.Errorf("%s: a forced take-over leaves the syncs %v: %v, %v; want only app", name, left, err, listErr)
+			t.Errorf("%s: the take-over leaves the syncs %v: %v, %v; want only app", name, left, err, listErr)
 		}
-		if len(result.Warnings) != len(row.syncs) || strings.Contains(fmt.Sprint(result.Warnings), "any image") != row.isUnproven {
-			t.Errorf("%s: the warnings are %q; want one for each sync, about any image: %t", name, result.Warnings, row.isUnproven)
+		wantedPart := map[bool]string{false: "after 2020-01-01T01:00:00Z", true: "any image of docker.io"}[row.isUnproven]
+		lacksWantedPart := func(warning string) bool { return !strings.Contains(warning, wantedPart) }
+		if len(result.Warnings) != len(row.syncs) || slices.ContainsFunc(result.Warnings, lacksWantedPart) {
+			t.Errorf("%s: the warnings are %q; want one for each sync, with %q", name, result.Warnings, wantedPart)
 		}
+	}
+}
+
+func TestASyncWithoutAnUpstreamCoversNothingAndHindersNoTakeOver(t *testing.T) {
+	t.Parallel()
+	st := newTestStore(newMemorySettings(), 7)
+	mustAdd(t, st, admin.Sync{Repo: "app"})
+	if _, err := st.settings.Change(t.Context(), "", settings.Change{Key: "upstream/*"}); err != nil {
+		t.Fatal(err)
+	}
+
+	covering, listErr := st.ListOfRepo("app")
+	deleted, err := st.DeleteAllOf(settings.NewPlan(st.settings), st.upstreams.Current().ByFolder("docker.io"))
+
+	if err := cmp.Or(listErr, err); err != nil || len(covering)+len(deleted) > 0 {
+		t.Errorf("%d syncs cover app, and a take-over of docker.io deletes %d, %v; want none", len(covering), len(deleted), err)
 	}
 }
