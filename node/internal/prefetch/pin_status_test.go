@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -41,6 +42,10 @@ type twoZones struct {
 	failures  []mesh.Failure
 	blocked   []digest.Digest
 	failing   string // a method that fails, or the digest of a manifest that cannot be read
+
+	failingCall, calls int           // of that method; with failingCall 0, all fail
+	deleted            digest.Digest // a manifest that is listed, but gone when it is read
+	onWanted           func()
 }
 
 func (z *twoZones) must(err error) {
@@ -51,10 +56,14 @@ func (z *twoZones) must(err error) {
 }
 
 func (z *twoZones) errorOf(name string) error {
-	if z.failing == name {
-		return oci.ErrUnavailable
+	if z.failing != name {
+		return nil
 	}
-	return nil
+	z.calls++
+	if z.failingCall != 0 && z.calls != z.failingCall {
+		return nil
+	}
+	return oci.ErrUnavailable
 }
 
 func (z *twoZones) Ring() *ring.Ring { return ring.New(z.nodes, 2) }
@@ -79,6 +88,7 @@ func (z *twoZones) Images(ctx context.Context, sees func(string) bool, fn func(s
 
 // Wanted returns short pages.
 func (z *twoZones) Wanted(after digest.Digest, _ int) ([]metadata.Want, error) {
+	z.onWanted()
 	page, err := z.Catalog.Wanted(after, 3)
 	return page, cmp.Or(z.errorOf("Wanted"), err)
 }
@@ -93,6 +103,9 @@ func (z *twoZones) Attachments(repo string, d digest.Digest) ([]digest.Digest, e
 }
 
 func (z *twoZones) ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error) {
+	if d == z.deleted {
+		return metadata.Manifest{}, oci.ErrManifestUnknown
+	}
 	stored, err := z.Catalog.ManifestHere(repo, d)
 	return stored, cmp.Or(z.errorOf(d.String()), err)
 }
@@ -162,11 +175,17 @@ func (z *twoZones) putSetting(key string, value any) {
 	z.must(err)
 }
 
-// newService returns a Service with the pin p, after a pin of base:v1 that is always complete while its zone is up.
+// newService returns a Service with the pin p, beside a pin of base:v1 that is complete while its zone is up.
 func (z *twoZones) newService(p admin.Pin) *Service {
 	p.Zone = cmp.Or(p.Zone, "here")
-	z.putSetting("pin/0", admin.Pin{Zone: "here", Repo: "base", Tag: "v1"})
-	z.putSetting("pin/1", p)
+	return z.newServiceWith(admin.Pin{Zone: "here", Repo: "base", Tag: "v1"}, p)
+}
+
+// newServiceWith replaces as many stored pins as it gets.
+func (z *twoZones) newServiceWith(pins ...admin.Pin) *Service {
+	for i, p := range pins {
+		z.putSetting(fmt.Sprint("pin/", i), p)
+	}
 	m := mirror.New(mirror.Config{Catalog: z})
 	z.t.Cleanup(m.Close)
 
@@ -210,16 +229,16 @@ func runInTwoZones(t *testing.T, test func(*twoZones)) {
 
 // reset ends all faults.
 func (z *twoZones) reset() {
-	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, nodes: []ring.Node{
+	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, onWanted: func() {}, nodes: []ring.Node{
 		{ID: "h1", Zone: "here", Weight: 1},
 		{ID: "h2", Zone: "here", Weight: 1},
 		{ID: "t1", Zone: "there", Weight: 1},
 	}}
 }
 
-// says reports whether text has the wanted part, or both are empty.
+// says reports whether text has the wanted part, or both are empty. A final full stop in want stands for the end of text.
 func says(text, want string) bool {
-	return strings.Contains(text, want) && (text == "") == (want == "")
+	return strings.Contains(text+".", want) && (text == "") == (want == "")
 }
 
 func TestAPinIsCompleteOnlyIfItsZoneHoldsEnoughCopiesOfEachBlob(t *testing.T) {
@@ -249,6 +268,8 @@ func TestAPinIsCompleteOnlyIfItsZoneHoldsEnoughCopiesOfEachBlob(t *testing.T) {
 			"a copy that is arriving":   {transfers: []mesh.Transfer{{To: "h1", Digest: layer, Received: 4}}, why: "blobs are missing", missingBytes: 6},
 			"a copy that is not stored": {transfers: []mesh.Transfer{{To: "h1", Digest: layer, Received: 11}}, why: "blobs are missing"},
 			"a failed copy":             {failures: failure, why: "the disk is full", missingBytes: 10},
+			"a failed second copy":      {copies: 2, holders: "h1", failures: failure, why: "h2 could not copy", missingBytes: 10},
+			"a failed first copy":       {copies: 2, holders: "h2", failures: failure, why: "h1 could not copy", missingBytes: 10},
 			"a silent member":           {silent: []string{"h2"}, failures: failure, why: "1 of 2 members", missingBytes: 10},
 			"a silent member elsewhere": {silent: []string{"t1"}, why: "blobs are missing", missingBytes: 10},
 			"a needless silent member":  {holders: "h1", silent: []string{"h2"}, down: "h2"},
@@ -267,7 +288,8 @@ func TestAPinIsCompleteOnlyIfItsZoneHoldsEnoughCopiesOfEachBlob(t *testing.T) {
 				z.nodes[i].Leaves = n.ID == row.draining
 			}
 
-			status, err := z.newService(admin.Pin{Zone: row.zone, Repo: "own", Tag: "v1", Copies: row.copies}).PinStatus(z.t.Context())
+			s := z.newService(admin.Pin{Zone: row.zone, Repo: "own", Tag: "v1", Copies: row.copies})
+			status, err := s.PinStatus(z.t.Context())
 			z.must(err)
 			got := status.Pins[1]
 			if got.Holds != (row.why == "") || !says(got.Why, row.why) || got.MissingBytes != row.missingBytes {
@@ -278,6 +300,12 @@ func TestAPinIsCompleteOnlyIfItsZoneHoldsEnoughCopiesOfEachBlob(t *testing.T) {
 			}
 			if !slices.Equal(status.Silent, row.silent) || len(status.Failures) != len(row.failures) || (len(row.failures) > 0 && got.TimeToGo != 0) {
 				z.t.Errorf("%s: the status is %#v; want the silent members %q, and %d failures without an estimate", name, status, row.silent, len(row.failures))
+			}
+
+			z.must(s.summarizePins(z.t.Context(), task{}, false))
+			isTooSmall := row.copies == 3 || row.draining == "t1"
+			if incomplete, _ := s.IncompletePins(z.t.Context()); (len(incomplete) > 0) != isTooSmall {
+				z.t.Errorf("%s: the summary has the incomplete pins %v; want only one whose zone is too small", name, incomplete)
 			}
 		}
 	})
@@ -302,6 +330,15 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 		z.putImage(mirrored+":v-broken-too", "hx")
 		z.putImage("plain:v1", "a")
 		z.putImage("plain", "u")
+		z.putImage("lost", "x")
+		z.putIndex("loose", other, absent)
+		z.putIndex("loose:"+signatureTag(z.putImage("loose:v1", "a").Digest), absent, other)
+		brokenBase := z.putImage("base:v2", "x")
+		z.putSetting("upstream/off.example", admin.Upstream{Host: "off.example", Offline: true})
+		z.putImage("off.example/app:v1", "a")
+		z.putSetting("sync/0", admin.Sync{Repo: mirrored, Tags: []string{"v*"}, Platforms: []string{"linux/amd64"}})
+		failed := followOutcome{Failure: "no route", IsIncomplete: true}
+		tooMany := followOutcome{NeedsSync: true}
 		block := func(images ...oci.Descriptor) (ds []digest.Digest) {
 			for _, image := range images {
 				ds = append(ds, image.Digest)
@@ -314,40 +351,54 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 			check        followOutcome
 			blocked      []digest.Digest
 			failing      string
+			deleted      digest.Digest
 			why, warning string
 			images       int64
 			missingBlobs int64
 		}{
-			"an image":                    {pin: admin.Pin{Repo: "own", Tag: "v-whole"}, images: 1},
-			"a digest":                    {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, images: 1},
-			"a repository":                {pin: admin.Pin{Repo: "plain"}, images: 2},
-			"no image":                    {pin: admin.Pin{Repo: "own", Tag: "typo"}, why: "no image matches"},
-			"a missing layer":             {pin: admin.Pin{Repo: "own", Tag: "v*"}, why: "of own:v-broken: push it again", images: 2},
-			"a missing layer of a digest": {pin: admin.Pin{Repo: "own", Tag: broken.Digest.String()}, why: "of own@sha256", images: 1},
-			"a broken signature":          {pin: admin.Pin{Repo: "own", Tag: "signed"}, why: "missing the blob", images: 1},
-			"an unreadable signature":     {pin: admin.Pin{Repo: "own", Tag: "signed"}, failing: signature.Digest.String(), why: "cannot be read", images: 1},
-			"an unreadable platform":      {pin: admin.Pin{Repo: "own", Tag: "index"}, failing: arm.Digest.String(), why: "cannot be read", images: 1},
-			"a missing platform":          {pin: admin.Pin{Repo: "own", Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
-			"an unselected platform":      {pin: admin.Pin{Repo: "own", Tag: "sparse", Platform: "linux/amd64"}, images: 1},
-			"an unlisted platform":        {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/386"}, why: "has no image for linux/386", images: 1},
-			"a pattern may lack it":       {pin: admin.Pin{Repo: "own", Tag: "index*", Platform: "linux/386"}, images: 1},
+			"an image":                 {pin: admin.Pin{Repo: "own", Tag: "v-whole"}, images: 1},
+			"a digest":                 {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, images: 1},
+			"a repository":             {pin: admin.Pin{Repo: "plain"}, images: 2},
+			"no image":                 {pin: admin.Pin{Repo: "own", Tag: "typo"}, why: "no image matches."},
+			"an untagged broken image": {pin: admin.Pin{Repo: "lost"}, why: "missing the blob", images: 1},
+			"sparse indexes that no client pulls by tag": {pin: admin.Pin{Repo: "loose"}, images: 2},
+			"beside a complete pin":                      {pin: admin.Pin{Repo: "base", Tag: "v2"}, why: "missing the blob", images: 1},
+			"deleted meanwhile":                          {pin: admin.Pin{Repo: "own", Tag: "v*"}, deleted: broken.Digest, images: 2},
+			"a signature is deleted meanwhile":           {pin: admin.Pin{Repo: "own", Tag: "signed"}, deleted: signature.Digest, images: 1},
+			"a missing layer":                            {pin: admin.Pin{Repo: "own", Tag: "v*"}, why: "of own:v-broken: push it again", images: 2},
+			"a missing layer of a digest":                {pin: admin.Pin{Repo: "own", Tag: broken.Digest.String()}, why: "of own@sha256", images: 1},
+			"a broken signature":                         {pin: admin.Pin{Repo: "own", Tag: "signed"}, why: "missing the blob", images: 1},
+			"an unreadable signature":                    {pin: admin.Pin{Repo: "own", Tag: "signed"}, failing: signature.Digest.String(), why: "cannot be read", images: 1},
+			"an unreadable platform":                     {pin: admin.Pin{Repo: "own", Tag: "index"}, failing: arm.Digest.String(), why: "cannot be read", images: 1},
+			"a missing platform":                         {pin: admin.Pin{Repo: "own", Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
+			"an unselected platform":                     {pin: admin.Pin{Repo: "own", Tag: "sparse", Platform: "linux/amd64"}, images: 1},
+			"an unlisted platform":                       {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/386"}, why: "has no image for linux/386", images: 1},
+			"a pattern may lack it":                      {pin: admin.Pin{Repo: "own", Tag: "index*", Platform: "linux/386"}, images: 1},
 
-			"a blocked broken image":   {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken), warning: "own:v-broken is blocked", images: 1},
-			"only blocked images":      {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken, whole), why: "like 1 more"},
-			"a blocked digest":         {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, blocked: block(whole), why: "own@sha256"},
-			"a blocked platform":       {pin: admin.Pin{Repo: "own", Tag: "index"}, blocked: block(arm), why: "own:index is blocked"},
-			"another blocked platform": {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/amd64"}, blocked: block(arm), images: 1},
-			"a block of another pin":   {pin: admin.Pin{Repo: "bas*", Tag: "v2"}, blocked: block(whole), why: "no image matches"},
+			"a blocked broken image":        {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken), warning: "own:v-broken is blocked", images: 1},
+			"only blocked images":           {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken, whole), why: "like 1 more"},
+			"a blocked digest":              {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, blocked: block(whole), why: "own@sha256"},
+			"a blocked platform":            {pin: admin.Pin{Repo: "own", Tag: "index"}, blocked: block(arm), why: "own:index is blocked"},
+			"another blocked platform":      {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/amd64"}, blocked: block(arm), images: 1},
+			"blocked beside a complete pin": {pin: admin.Pin{Repo: "base", Tag: "v2"}, blocked: block(brokenBase), why: "base:v2 is blocked, and no other"},
 
-			"a mirrored image":          {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, images: 1},
-			"no mirrored image":         {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, why: "here or at the upstream"},
-			"none during an outage":     {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, check: followOutcome{Failure: "no route"}, why: "no image matches; no route"},
-			"an outage":                 {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, check: followOutcome{Failure: "no route"}, warning: "no route", images: 1},
-			"a failed check":            {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, check: followOutcome{Failure: "no route", IsIncomplete: true}, why: "no route", images: 1},
-			"a shared unfetched layer":  {pin: admin.Pin{Repo: mirrored, Tag: "v*"}, why: "blobs are missing", images: 3, missingBlobs: 1},
-			"an unfetched signature":    {pin: admin.Pin{Repo: mirrored, Tag: "signed"}, why: "blobs are missing", images: 1, missingBlobs: 1},
-			"a blocked unfetched image": {pin: admin.Pin{Repo: mirrored, Tag: "v-*n"}, blocked: block(broken), why: "is blocked"},
-			"an unfetched platform":     {pin: admin.Pin{Repo: mirrored, Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
+			"a mirrored image":               {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, images: 1},
+			"no mirrored image":              {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, why: "here or at the upstream"},
+			"none during an outage":          {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, check: followOutcome{Failure: "no route"}, why: "no image matches; no route"},
+			"an outage":                      {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, check: followOutcome{Failure: "no route"}, warning: "no route", images: 1},
+			"a failed check":                 {pin: admin.Pin{Repo: mirrored, Tag: "v-whole"}, check: failed, why: "no route", images: 1},
+			"a shared unfetched layer":       {pin: admin.Pin{Repo: mirrored, Tag: "v*"}, why: "blobs are missing", images: 3, missingBlobs: 1},
+			"an unfetched signature":         {pin: admin.Pin{Repo: mirrored, Tag: "signed"}, why: "blobs are missing", images: 1, missingBlobs: 1},
+			"a blocked unfetched image":      {pin: admin.Pin{Repo: mirrored, Tag: "v-*n"}, blocked: block(broken), why: "is blocked"},
+			"an unfetched platform":          {pin: admin.Pin{Repo: mirrored, Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
+			"uncached meanwhile":             {pin: admin.Pin{Repo: mirrored, Tag: "v-*n"}, deleted: broken.Digest, images: 1},
+			"none after a failed check":      {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, check: failed, why: "no image matches; no route"},
+			"unfetched after a failed check": {pin: admin.Pin{Repo: mirrored, Tag: "signed"}, check: failed, why: "no route", images: 1, missingBlobs: 1},
+			"a sync that has not run":        {pin: admin.Pin{Repo: mirrored, Tag: "v-whole", Platform: "linux/amd64"}, check: tooMany, why: "the sync up.example/app has not", images: 1},
+
+			"an offline upstream":       {pin: admin.Pin{Repo: "off.example/app"}, images: 1},
+			"offline, without an image": {pin: admin.Pin{Repo: "off.example/app", Tag: "typo"}, why: "no image matches."},
+			"offline, without a sync":   {pin: admin.Pin{Repo: "off.example/app"}, check: tooMany, warning: "sync add 'off.example/app'", images: 1},
 
 			"as it was pulled":            {pin: admin.Pin{Repo: "up*/app", Tag: "sparse"}, images: 1},
 			"pulled, but for a platform":  {pin: admin.Pin{Repo: "up*/app", Tag: "sparse", Platform: "linux/arm64"}, why: "the image for linux/arm64", images: 1},
@@ -360,19 +411,20 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 			z.storeCheck(s, row.check)
 			z.blocked = row.blocked
 			z.failing = row.failing
+			z.deleted = row.deleted
 
 			status, err := s.PinStatus(z.t.Context())
 			z.must(err)
 			if len(status.Pins) != 2 {
 				z.t.Fatalf("%s: the status has the pins %#v; want 2", name, status.Pins)
 			}
-			i := slices.IndexFunc(status.Pins, func(p admin.PinStatus) bool { return p.Repo != "base" })
+			i := slices.IndexFunc(status.Pins, func(p admin.PinStatus) bool { return p.Repo != "base" || p.Tag != "v1" })
 			got := status.Pins[i]
 			if got.Holds != (row.why == "") || !says(got.Why, row.why) || !says(got.Warning, row.warning) || !status.Pins[1-i].Holds {
 				z.t.Errorf("%s: the pins are %#v; want the reason %q and the warning %q", name, status.Pins, row.why, row.warning)
 			}
-			if got.Images != row.images || got.MissingBlobs != row.missingBlobs {
-				z.t.Errorf("%s: %d images lack %d blobs; want %d and %d", name, got.Images, got.MissingBlobs, row.images, row.missingBlobs)
+			if got.Images != row.images || got.MissingBlobs != row.missingBlobs || got.MissingBytes != 10*row.missingBlobs {
+				z.t.Errorf("%s: %d images lack %d blobs of %d bytes; want %d and %d", name, got.Images, got.MissingBlobs, got.MissingBytes, row.images, row.missingBlobs)
 			}
 
 			z.must(s.summarizePins(z.t.Context(), task{}, false))
@@ -387,19 +439,24 @@ func TestNoPinIsCalledCompleteAfterAFailedRead(t *testing.T) {
 	t.Parallel()
 	runInTwoZones(t, func(z *twoZones) {
 		z.putImage("up.example/app:v1", "a")
-		for _, repo := range []string{"up.example/app", "bas*"} {
-			for method, failsSummary := range map[string]bool{"Images": true, "LoadBlocks": true, "HomesWithDigests": repo != "bas*", "Wanted": false, "Where": false} {
-				s := z.newService(admin.Pin{Repo: repo, Tag: "v1"})
+		for _, method := range []string{"Images", "LoadBlocks", "HomesWithDigests", "Wanted", "Where"} {
+			for call := 1; call <= 3; call++ {
+				s := z.newService(admin.Pin{Repo: "up.example/app", Tag: "v1"})
 				z.failing = method
-				if status, err := s.PinStatus(z.t.Context()); err == nil {
-					z.t.Errorf("%s fails, and the status of %s is %#v; want an error", method, repo, status)
+				z.failingCall = call
+
+				z.calls = 0
+				if status, err := s.PinStatus(z.t.Context()); (err != nil) != (z.calls >= call) {
+					z.t.Errorf("call %d of %s fails, and the status after %d is %#v, %v; want an error after a failure", call, method, z.calls, status, err)
 				}
-				if err := s.summarizePins(z.t.Context(), task{}, false); (err != nil) != failsSummary {
-					z.t.Errorf("%s fails, and the summary of %s returns %v; want an error: %t", method, repo, err, failsSummary)
+				z.calls = 0
+				if err := s.summarizePins(z.t.Context(), task{}, false); (err != nil) != (z.calls >= call) {
+					z.t.Errorf("call %d of %s fails, and the summary after %d returns %v; want an error after a failure", call, method, z.calls, err)
 				}
 			}
 		}
 
+		z.reset()
 		z.failing = "Attachments"
 		if status, err := z.newService(admin.Pin{Repo: "base"}).PinStatus(z.t.Context()); err != nil || status.Pins[1].Holds {
 			z.t.Errorf("without the list of attachments, the status is %#v, %v; want base:v1 incomplete", status, err)
@@ -427,13 +484,91 @@ func TestTheStatusOfPinsFollowsEveryChangeAndSaysWhenItMayBeStale(t *testing.T) 
 
 		clear(z.holders)
 		z.failing = "Sync"
-		s.SetStatusExpiry(time.Time{})
+		time.Sleep(2 * minStatusTTL)
 		expect("after the copy, without a leader", true, true)
+
+		z.must(s.summarizePins(z.t.Context(), task{}, false))
+		if summary, _ := s.summary.Peek(); time.Until(summary.Expiry) > maxSummaryTTL/2 {
+			z.t.Errorf("a quick summary is used until %s; want it to expire soon", summary.Expiry)
+		}
 
 		ctx, cancel := context.WithCancel(z.t.Context())
 		cancel()
 		if _, err := s.PinStatus(ctx); !errors.Is(err, oci.ErrUnavailable) {
 			z.t.Errorf("a cancelled request returns %v; want %v", err, oci.ErrUnavailable)
+		}
+	})
+}
+
+func TestPinsOfAZoneWaitForEachMissingBlobOnce(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		z.putImage("own:v1", "ab")
+		z.putImage("own:v2", "ac")
+
+		status, err := z.newServiceWith(admin.Pin{Zone: "there", Repo: "own", Tag: "v1"}, admin.Pin{Zone: "there", Repo: "own", Tag: "v2"}).PinStatus(z.t.Context())
+
+		if err != nil || status.Pins[0].TimeToGo != 30*time.Second || status.Pins[1].TimeToGo != 30*time.Second {
+			z.t.Errorf("the status is %#v, %v; want both pins to need 30 s for 30 bytes", status, err)
+		}
+	})
+}
+
+func TestAMissingBlobIsBlamedOnItsKeeper(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		z.putImage("own:v1", "abcd")
+		for blob := range strings.SplitSeq("abcd", "") {
+			z.holders = map[string][]string{blob: nil}
+			z.failures = []mesh.Failure{{Digest: digest.FromString(blob), Why: "the disk is full"}}
+			s := z.newServiceWith(admin.Pin{Zone: "here", Repo: "own"})
+			s.cfg.LoadBlocks = nil
+
+			status, err := s.PinStatus(z.t.Context())
+
+			keeper := z.Ring().Keepers(digest.FromString(blob), "here", 1)[0].ID
+			if err != nil || !strings.HasPrefix(status.Pins[0].Why, keeper) || status.Pins[0].Images != 1 {
+				z.t.Errorf("without the blob %s, the status is %#v, %v; want one image, and the failure of %s", blob, status, err, keeper)
+			}
+		}
+	})
+}
+
+func TestABlobThatIsLinkedDuringTheCountIsMissingOnce(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		const repo = "up.example/app"
+		z.putImage(repo+":v1", "x")
+		z.holders["x"] = nil
+		z.onWanted = func() { z.must(z.LinkBlob(z.t.Context(), repo, digest.FromString("x"), 10, z.LogTime())) }
+
+		status, err := z.newServiceWith(admin.Pin{Zone: "here", Repo: repo}).PinStatus(z.t.Context())
+
+		if err != nil || status.Pins[0].Blobs != 1 || status.Pins[0].MissingBlobs != 1 {
+			z.t.Errorf("the status is %#v, %v; want one blob, which is missing", status, err)
+		}
+	})
+}
+
+// exactSitePin is a pin of one mirrored image for sites.
+type exactSitePin struct{ SitePins }
+
+func (exactSitePin) ReadPins(settings.Reader) (exact, patterns []admin.SitePin, _ error) {
+	return []admin.SitePin{{Repo: "up.example/app", Tag: "v1"}}, nil, nil
+}
+
+func TestAnImageForSitesThatTheCentreLacksIsReported(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		z.putImage("up.example/app:v1", "ax")
+		s := z.newServiceWith()
+		s.cfg.SitePins = exactSitePin{}
+
+		status, err := s.PinStatus(z.t.Context())
+		z.must(cmp.Or(err, s.summarizePins(z.t.Context(), task{}, false)))
+
+		if warnings := s.Warnings(z.t.Context()); status.UnheldCount != 1 || len(warnings) != 1 {
+			z.t.Errorf("the status is %#v, and the warnings are %q; want the image in both", status, warnings)
 		}
 	})
 }
