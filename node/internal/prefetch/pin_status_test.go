@@ -331,6 +331,10 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 		z.putImage("plain:v1", "a")
 		z.putImage("plain", "u")
 		z.putImage("lost", "x")
+		z.putIndex("self:"+oci.ReferrersTag(z.putIndex("self", other, absent).Digest), other, absent)
+		twiceSigned := z.putImage("twice:v1", "a").Digest
+		z.putImage("twice:"+signatureTag(twiceSigned), "x")
+		attestation := z.putImage("twice:"+oci.ReferrersTag(twiceSigned)+".att", "b")
 		z.putIndex("loose", other, absent)
 		z.putIndex("loose:"+signatureTag(z.putImage("loose:v1", "a").Digest), absent, other)
 		brokenBase := z.putImage("base:v2", "x")
@@ -356,24 +360,26 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 			images       int64
 			missingBlobs int64
 		}{
-			"an image":                 {pin: admin.Pin{Repo: "own", Tag: "v-whole"}, images: 1},
-			"a digest":                 {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, images: 1},
-			"a repository":             {pin: admin.Pin{Repo: "plain"}, images: 2},
-			"no image":                 {pin: admin.Pin{Repo: "own", Tag: "typo"}, why: "no image matches."},
-			"an untagged broken image": {pin: admin.Pin{Repo: "lost"}, why: "missing the blob", images: 1},
-			"sparse indexes that no client pulls by tag": {pin: admin.Pin{Repo: "loose"}, images: 2},
-			"beside a complete pin":                      {pin: admin.Pin{Repo: "base", Tag: "v2"}, why: "missing the blob", images: 1},
-			"deleted meanwhile":                          {pin: admin.Pin{Repo: "own", Tag: "v*"}, deleted: broken.Digest, images: 2},
-			"a signature is deleted meanwhile":           {pin: admin.Pin{Repo: "own", Tag: "signed"}, deleted: signature.Digest, images: 1},
-			"a missing layer":                            {pin: admin.Pin{Repo: "own", Tag: "v*"}, why: "of own:v-broken: push it again", images: 2},
-			"a missing layer of a digest":                {pin: admin.Pin{Repo: "own", Tag: broken.Digest.String()}, why: "of own@sha256", images: 1},
-			"a broken signature":                         {pin: admin.Pin{Repo: "own", Tag: "signed"}, why: "missing the blob", images: 1},
-			"an unreadable signature":                    {pin: admin.Pin{Repo: "own", Tag: "signed"}, failing: signature.Digest.String(), why: "cannot be read", images: 1},
-			"an unreadable platform":                     {pin: admin.Pin{Repo: "own", Tag: "index"}, failing: arm.Digest.String(), why: "cannot be read", images: 1},
-			"a missing platform":                         {pin: admin.Pin{Repo: "own", Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
-			"an unselected platform":                     {pin: admin.Pin{Repo: "own", Tag: "sparse", Platform: "linux/amd64"}, images: 1},
-			"an unlisted platform":                       {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/386"}, why: "has no image for linux/386", images: 1},
-			"a pattern may lack it":                      {pin: admin.Pin{Repo: "own", Tag: "index*", Platform: "linux/386"}, images: 1},
+			"an image":                         {pin: admin.Pin{Repo: "own", Tag: "v-whole"}, images: 1},
+			"a digest":                         {pin: admin.Pin{Repo: "own", Tag: whole.Digest.String()}, images: 1},
+			"a repository":                     {pin: admin.Pin{Repo: "plain"}, images: 2},
+			"no image":                         {pin: admin.Pin{Repo: "own", Tag: "typo"}, why: "no image matches."},
+			"an untagged broken image":         {pin: admin.Pin{Repo: "lost"}, why: "missing the blob", images: 1},
+			"sparse, but not pulled by tag":    {pin: admin.Pin{Repo: "loose"}, images: 2},
+			"beside a complete pin":            {pin: admin.Pin{Repo: "base", Tag: "v2"}, why: "missing the blob", images: 1},
+			"deleted meanwhile":                {pin: admin.Pin{Repo: "own", Tag: "v*"}, deleted: broken.Digest, images: 2},
+			"a signature is deleted meanwhile": {pin: admin.Pin{Repo: "own", Tag: "signed"}, deleted: signature.Digest, images: 1},
+			"one of two is deleted":            {pin: admin.Pin{Repo: "twice", Tag: "v1"}, deleted: attestation.Digest, why: "missing the blob", images: 1},
+			"a tag named after its own image":  {pin: admin.Pin{Repo: "self", Tag: "sha256-*"}, why: "does not have the image", images: 1},
+			"a missing layer":                  {pin: admin.Pin{Repo: "own", Tag: "v*"}, why: "of own:v-broken: push it again", images: 2},
+			"a missing layer of a digest":      {pin: admin.Pin{Repo: "own", Tag: broken.Digest.String()}, why: "of own@sha256", images: 1},
+			"a broken signature":               {pin: admin.Pin{Repo: "own", Tag: "signed"}, why: "missing the blob", images: 1},
+			"an unreadable signature":          {pin: admin.Pin{Repo: "own", Tag: "signed"}, failing: signature.Digest.String(), why: "cannot be read", images: 1},
+			"an unreadable platform":           {pin: admin.Pin{Repo: "own", Tag: "index"}, failing: arm.Digest.String(), why: "cannot be read", images: 1},
+			"a missing platform":               {pin: admin.Pin{Repo: "own", Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
+			"an unselected platform":           {pin: admin.Pin{Repo: "own", Tag: "sparse", Platform: "linux/amd64"}, images: 1},
+			"an unlisted platform":             {pin: admin.Pin{Repo: "own", Tag: "index", Platform: "linux/386"}, why: "has no image for linux/386", images: 1},
+			"a pattern may lack it":            {pin: admin.Pin{Repo: "own", Tag: "index*", Platform: "linux/386"}, images: 1},
 
 			"a blocked broken image":        {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken), warning: "own:v-broken is blocked", images: 1},
 			"only blocked images":           {pin: admin.Pin{Repo: "own", Tag: "v*"}, blocked: block(broken, whole), why: "like 1 more"},
@@ -540,12 +546,13 @@ func TestABlobThatIsLinkedDuringTheCountIsMissingOnce(t *testing.T) {
 		const repo = "up.example/app"
 		z.putImage(repo+":v1", "x")
 		z.holders["x"] = nil
+		z.transfers = []mesh.Transfer{{To: "h1", Digest: digest.FromString("x"), Received: 4}}
 		z.onWanted = func() { z.must(z.LinkBlob(z.t.Context(), repo, digest.FromString("x"), 10, z.LogTime())) }
 
 		status, err := z.newServiceWith(admin.Pin{Zone: "here", Repo: repo}).PinStatus(z.t.Context())
 
-		if err != nil || status.Pins[0].Blobs != 1 || status.Pins[0].MissingBlobs != 1 {
-			z.t.Errorf("the status is %#v, %v; want one blob, which is missing", status, err)
+		if err != nil || status.Pins[0].Blobs != 1 || status.Pins[0].MissingBytes != 6 {
+			z.t.Errorf("the status is %#v, %v; want one blob, of which 6 bytes are missing", status, err)
 		}
 	})
 }
