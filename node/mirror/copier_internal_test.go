@@ -40,6 +40,13 @@ func TestAMirroredImageIsCompleteOnlyIfItCanBePulledWithoutItsUpstream(t *testin
 			}
 		}
 
+		if diff, err := m.newLocalCopier(mirroredRepo).diffImage(m.t.Context(), withForeignLayer); err != nil || !diff.IsComplete() {
+			m.t.Errorf("a copier that leaves out foreign layers lacks %+v, %v; want nothing", diff, err)
+		}
+		if diff, err := m.Diff(m.t.Context(), mirroredRepo, digest.FromString("deleted")); !oci.IsManifestUnknown(err) || diff.LacksImages {
+			m.t.Errorf("of a deleted manifest, the mesh lacks %+v, %v; want it unknown, and not taken for an empty index", diff, err)
+		}
+
 		m.goOffline()
 		if diff, err := m.Diff(m.t.Context(), mirroredRepo, withForeignLayer); err != nil || !diff.IsComplete() {
 			m.t.Errorf("with a foreign layer that only its URL supplies, the mesh lacks %+v, %v; want nothing", diff, err)
@@ -50,7 +57,9 @@ func TestAMirroredImageIsCompleteOnlyIfItCanBePulledWithoutItsUpstream(t *testin
 func TestABlobIsCopiedUnlessItHasTheRequiredLinkAndCopy(t *testing.T) {
 	t.Parallel()
 	type lookup = func(context.Context, digest.Digest) bool
-	yes := func(context.Context, digest.Digest) bool { return true }
+	yes := func(_ context.Context, d digest.Digest) bool {
+		return d == digest.FromString("b") || d == digest.FromString("c")
+	}
 	no := func(context.Context, digest.Digest) bool { return false }
 	pin := copier{}
 	sync := copier{isPermanent: true}
@@ -85,7 +94,9 @@ func TestABlobIsCopiedUnlessItHasTheRequiredLinkAndCopy(t *testing.T) {
 		} {
 			m.HasLiveCopy = row.hasLive
 			m.HasProvenCopy = row.hasProven
-			m.LookUpInBucket = func(context.Context, digest.Digest) (bool, bool) { return row.isSaved, row.isReadable }
+			m.LookUpInBucket = func(ctx context.Context, d digest.Digest) (bool, bool) {
+				return row.isSaved && yes(ctx, d), row.isReadable
+			}
 			isCopied := false
 			c := m.newLocalCopier(mirroredRepo)
 			c.isPermanent = row.kind.isPermanent

@@ -59,7 +59,9 @@ func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
 				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
 				Immutable: func(repo, tag string) bool { return repo == mirroredRepo && tag == "fixed" },
 				IsRunning: m.isTagKept,
-				Held:      func(digest.Digest) bool { return true },
+				Held:      func(d digest.Digest) bool { return m.disk.contents[d] != "" },
+				Public:    func(repo string) bool { return repo == "public" },
+				Linking:   m.catalog.Linking,
 				Pinned:    func(repo string, tags []string) (bool, error) { return m.isTagKept(repo, tags[0]), nil },
 			})
 			defer m.Close()
@@ -233,12 +235,13 @@ func (c hookedCatalog) Sync(context.Context) error { return c.onSync() }
 // unreadableManifests fails to read the manifest d.
 type unreadableManifests struct {
 	Catalog
-	d digest.Digest
+	d   digest.Digest
+	err error
 }
 
 func (c unreadableManifests) ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error) {
 	if d == c.d {
-		return metadata.Manifest{}, oci.ErrUnavailable
+		return metadata.Manifest{}, c.err
 	}
 	return c.Catalog.ManifestHere(repo, d)
 }

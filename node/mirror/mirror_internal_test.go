@@ -27,6 +27,7 @@ func TestOnlyAManifestOrTheUpstreamGivesARepositoryABlob(t *testing.T) {
 		m.check(err)
 	}
 	deny := func(m *loneMirror) { m.setUpstream(admin.Upstream{Deny: []string{"app"}}) }
+	publish := func(m *loneMirror) { m.store("public", "b") }
 	offline := (*loneMirror).goOffline
 	type steps = []func(*loneMirror)
 
@@ -44,11 +45,12 @@ func TestOnlyAManifestOrTheUpstreamGivesARepositoryABlob(t *testing.T) {
 		"the leader has the manifest":    {steps: steps{nameAtLeader}, isKnownLocally: true},
 		"the repository is denied":       {steps: steps{name, deny}, isAtUpstream: true, want: oci.ErrDenied},
 		"offline":                        {steps: steps{offline}, isAtUpstream: true, want: oci.ErrBlobUnknown},
+		"offline, but public elsewhere":  {steps: steps{publish, offline}, want: oci.ErrBlobUnknown},
+		"offline, after a mere HEAD":     {steps: steps{confirmEarlier, offline}, want: oci.ErrBlobUnknown},
 		"offline, with a manifest":       {steps: steps{name, offline}, isKnownLocally: true},
 		"offline, without a leader":      {steps: steps{offline, loseLeader}, want: oci.ErrUnavailable},
 	} {
 		runWithMirror(t, title, func(m *loneMirror) {
-			m.Held = func(digest.Digest) bool { return false }
 			for _, step := range row.steps {
 				step(m)
 			}
@@ -64,6 +66,22 @@ func TestOnlyAManifestOrTheUpstreamGivesARepositoryABlob(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAnEmptyBlobOfAManifestNeedsNeitherLeaderNorUpstream(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "empty", func(m *loneMirror) {
+		empty := describeBlob("")
+		m.putManifest(mirroredRepo, m.encodeManifest(oci.TypeImage, map[string]any{"config": describeBlob("a"), "layers": []oci.Descriptor{empty}}))
+		m.statuses[empty.Digest.String()] = http.StatusNotFound
+		m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
+
+		size, err := m.Blob(m.t.Context(), mirroredRepo, empty.Digest)
+
+		if has := m.HasHere(m.t.Context(), mirroredRepo, empty.Digest); size != 0 || err != nil || !has {
+			m.t.Errorf("the blob has %d bytes, %v, and is known without a request: %t; want it known and empty", size, err, has)
+		}
+	})
 }
 
 func TestABlobIsReplaceableOnlyIfNoImageOfTheMeshItselfNamesIt(t *testing.T) {

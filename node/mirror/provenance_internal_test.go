@@ -53,7 +53,7 @@ func (m *loneMirror) sendBlob(content string, limit int) {
 	})
 }
 
-func TestAManifestOfAnUpstreamGivesNoAccessToABlobOfAnotherRepository(t *testing.T) {
+func TestAnUpstreamMustSendAStoredBlobBeforeItsRepositoryMayUseIt(t *testing.T) {
 	t.Parallel()
 	secret := describeBlob("s")
 	link := func(isPermanent bool) func(*loneMirror) error {
@@ -79,22 +79,46 @@ func TestAManifestOfAnUpstreamGivesNoAccessToABlobOfAnotherRepository(t *testing
 		"a pin":  {use: link(false), wantLinked: "s"},
 		"a sync": {use: link(true), wantLinked: "S"},
 	} {
+		for origin, isLeftOver := range map[string]bool{"of another repository": false, "of a deleted image": true} {
+			runWithMirror(t, name+" "+origin, func(m *loneMirror) {
+				m.disk.contents[secret.Digest] = "s"
+				if !isLeftOver {
+					m.store("own", "s")
+					m.cache(mirroredRepo, "s")
+				}
+
+				m.sendBlob("x", 1)
+				err := row.use(m)
+				if has := m.HasHere(m.t.Context(), mirroredRepo, secret.Digest); err == nil || has || m.listLinked(mirroredRepo) != "" || m.disk.readers > 0 {
+					m.t.Errorf("the upstream sent other bytes: %v, usable: %t, %d open files; want a refusal that leaves nothing", err, has, m.disk.readers)
+				}
+
+				m.sendBlob("s", 1)
+				time.Sleep(time.Second) // simulated, so the first verification has ended by then
+				err = row.use(m)
+				if linked := m.listLinked(mirroredRepo); err != nil || linked != row.wantLinked {
+					m.t.Errorf("the upstream sent the blob: %v, links %q; want it usable, with the links %q", err, linked, row.wantLinked)
+				}
+				if link, err := m.catalog.BlobHere(mirroredRepo, secret.Digest); err == nil && link.Size != secret.Size {
+					m.t.Errorf("the link has %d bytes; want %d", link.Size, secret.Size)
+				}
+			})
+		}
+	}
+}
+
+func TestALinkLeavesARecordUnlessAMemberThatMayObjectIsDown(t *testing.T) {
+	t.Parallel()
+	for name, members := range map[string][]ring.Node{"alone": nil, "a member is down": {{ID: "peer", Weight: 1, Down: true}}} {
 		runWithMirror(t, name, func(m *loneMirror) {
-			m.disk.contents[secret.Digest] = "s"
-			m.store("own", "s")
-			m.cache(mirroredRepo, "s")
+			r := ring.New(append(members, m.Ring().Nodes()...), 1)
+			m.Ring = func() *ring.Ring { return r }
+			m.cache(mirroredRepo, "a")
 
-			m.sendBlob("x", 1)
-			err := row.use(m)
-			if has := m.HasHere(m.t.Context(), mirroredRepo, secret.Digest); err == nil || has || m.listLinked(mirroredRepo) != "" || m.disk.readers > 0 {
-				m.t.Errorf("the upstream sent other bytes: %v, usable: %t, %d open files; want a refusal that leaves nothing", err, has, m.disk.readers)
-			}
+			m.check(m.linkBlob(m.t.Context(), mirroredRepo, describeBlob("a"), true, func() error { return nil }))
 
-			m.sendBlob("s", 1)
-			time.Sleep(time.Second) // simulated, so the first verification has ended by then
-			err = row.use(m)
-			if has, linked := m.HasHere(m.t.Context(), mirroredRepo, secret.Digest), m.listLinked(mirroredRepo); err != nil || !has || linked != row.wantLinked {
-				m.t.Errorf("the upstream sent the blob: %v, usable: %t, links %q; want it usable, with the links %q", err, has, linked, row.wantLinked)
+			if recorded := m.provenance.ListRecorded(digest.FromString("a")); slices.Contains(recorded, mirroredRepo) != (members == nil) {
+				m.t.Errorf("the record is %q; want the repository in it: %t", recorded, members == nil)
 			}
 		})
 	}
@@ -112,10 +136,14 @@ func TestOnlyAllBytesOfABlobProveThatTheUpstreamHasIt(t *testing.T) {
 		"in pieces":         {digest: blob, sent: "secret", bytesPerResponse: 1},
 		"one byte differs":  {digest: blob, sent: "secreT", bytesPerResponse: 5, want: oci.ErrUnavailable},
 		"only headers":      {digest: blob, sent: "secret", want: oci.ErrUnavailable},
+		"no such blob":      {digest: blob, want: oci.ErrBlobUnknown},
 		"an invalid digest": {digest: "md5:00", sent: "secret", bytesPerResponse: 6, want: oci.ErrDigestInvalid},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {
-			m.sendBlob(row.sent, row.bytesPerResponse)
+			m.statuses[blob.String()] = http.StatusNotFound
+			if row.sent != "" {
+				m.sendBlob(row.sent, row.bytesPerResponse)
+			}
 			job := &fetchJob{fetchRequest: fetchRequest{Repo: mirroredRepo, Name: "app", Digest: row.digest, Size: 6}, progress: newProgress()}
 
 			err := m.verifyBlob(m.t.Context(), job)

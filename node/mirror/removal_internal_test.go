@@ -52,10 +52,18 @@ func (unreadableLinks) HasLinkOfKind(string, metadata.LinkKind) (bool, error) {
 	return false, oci.ErrUnavailable
 }
 
-func TestAReleaseFailsIfTheLinksAreUnreadable(t *testing.T) {
+func (unreadableLinks) LinkKind(string, digest.Digest) (metadata.LinkKind, error) {
+	return metadata.LinkUnclassified, oci.ErrUnavailable
+}
+
+func TestUnreadableLinksAreNeitherReleasedNorPermanent(t *testing.T) {
 	t.Parallel()
 	runWithMirror(t, "unreadable", func(m *loneMirror) {
+		m.store(mirroredRepo, "a")
 		m.links = unreadableLinks{m.links}
+		if linked := m.listLinked(mirroredRepo); linked != "a" {
+			m.t.Errorf("the links are %q; want a, and not as a permanent one", linked)
+		}
 		if err := m.ReleaseUnrequired(m.t.Context(), mirroredRepo); !errors.Is(err, oci.ErrUnavailable) {
 			m.t.Errorf("the release returns %v; want the failure, so that it is repeated", err)
 		}
@@ -81,7 +89,7 @@ func TestASyncRequiresTheLinksOfItsOwnPlatforms(t *testing.T) {
 			}
 		}
 
-		m.Catalog = unreadableManifests{m.Catalog, arm}
+		m.Catalog = unreadableManifests{m.Catalog, arm, oci.ErrUnavailable}
 		if unrequired, err := g.unrequiredBlobs(m.t.Context(), digestSet{digest.FromString("b"): true}, m.Pinned); err == nil {
 			m.t.Errorf("with an unreadable image, %v are not required; want an error", unrequired)
 		}

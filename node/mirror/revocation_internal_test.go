@@ -1,8 +1,10 @@
 package mirror
 
 import (
+	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,7 +41,7 @@ func TestOnlyRepeatedRefusalsWithdraw(t *testing.T) {
 			'r': failure(registrytest.Fault{Status: http.StatusForbidden}),
 			'f': failure(registrytest.Fault{Status: http.StatusForbidden, WebPage: true}),
 			'b': failure(registrytest.Fault{}),
-			'd': errors.New("down"), 'n': oci.ErrManifestUnknown, 'o': nil,
+			'd': errors.New("down"), 'n': oci.ErrManifestUnknown, 'l': oci.ErrBlobUnknown, 'o': nil,
 		}
 		// Each letter is a result, and each dot is 13 hours without a request.
 		for history, want := range map[string]bool{
@@ -58,6 +60,7 @@ func TestOnlyRepeatedRefusalsWithdraw(t *testing.T) {
 			"r.rbr.r":     false,
 			"r.r.ro":      false,
 			"r.rnr.r":     false,
+			"r.rlr.r":     false,
 		} {
 			state, now := refusal{}, time.Unix(1e9, 0)
 			for _, event := range history {
@@ -113,7 +116,13 @@ func TestCopiesOfAPrivateRepositoryAreRefusedAfterTheGracePeriod(t *testing.T) {
 			defer m.clients.mu.Unlock()
 			clear(m.clients.byFolder)
 		}
-		wait = func(*loneMirror, digest.Digest) {}
+		handOverInOutage = func(m *loneMirror, image digest.Digest) {
+			fail(m, image)
+			handOver(m, image)
+		}
+		isolate = func(m *loneMirror, _ digest.Digest) { m.noEgressNodes.Put(m.ID, struct{}{}, time.Hour) }
+		forget  = func(m *loneMirror, _ digest.Digest) { m.accessStates.Remove(mirroredRepo) }
+		wait    = func(*loneMirror, digest.Digest) {}
 	)
 	// Each phase lasts two thirds of the grace period, and the first refusal is in the second phase.
 	type phases = []func(*loneMirror, digest.Digest)
@@ -121,19 +130,22 @@ func TestCopiesOfAPrivateRepositoryAreRefusedAfterTheGracePeriod(t *testing.T) {
 	for name, row := range map[string]struct {
 		phases phases
 		isSite bool
-		want   string // for each phase, whether a pull at its end is served or refused
+		want   string // for each phase, whether a pull at its end is served, served with a warning, or refused
 	}{
-		"a private repository":      {phases: phases{allow, refuse, wait}, want: "ssr"},
-		"a hidden repository":       {phases: phases{hide, refuse, wait}, want: "ssr"},
+		"a private repository":      {phases: phases{allow, refuse, wait}, want: "swr"},
+		"a hidden repository":       {phases: phases{hide, refuse, wait}, want: "swr"},
 		"a public repository":       {phases: phases{open, refuse, wait}, want: "sss"},
 		"never seen to be private":  {phases: phases{refuse, wait, wait}, want: "sss"},
 		"a site's centre":           {phases: phases{allow, refuse, wait}, isSite: true, want: "sss"},
-		"an outage":                 {phases: phases{allow, refuse, fail}, want: "sss"},
-		"an outage after the grace": {phases: phases{allow, refuse, wait, fail}, want: "ssrr"},
-		"access returns":            {phases: phases{allow, refuse, wait, allow, refuse}, want: "ssrss"},
-		"another account":           {phases: phases{allow, refuse, wait, relogin}, want: "ssrs"},
-		"the upstream is offline":   {phases: phases{allow, refuse, wait, offline}, want: "ssrs"},
-		"a new coordinator":         {phases: phases{allow, refuse, handOver, handOver}, want: "ssrr"},
+		"only an outage":            {phases: phases{allow, fail}, want: "ss"},
+		"an outage":                 {phases: phases{allow, refuse, fail}, want: "sww"},
+		"an outage after the grace": {phases: phases{allow, refuse, wait, fail}, want: "swrr"},
+		"access returns":            {phases: phases{allow, refuse, wait, allow, refuse}, want: "swrsw"},
+		"another account":           {phases: phases{allow, refuse, wait, relogin}, want: "swrw"},
+		"the upstream is offline":   {phases: phases{allow, refuse, wait, offline}, want: "swrs"},
+		"no coordinator":            {phases: phases{allow, refuse, wait, isolate}, want: "swrr"},
+		"a new coordinator":         {phases: phases{allow, refuse, handOver, forget, handOver}, want: "swrrr"},
+		"one that is not refused":   {phases: phases{allow, refuse, wait, handOverInOutage}, want: "swrw"},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.Withdrawn = grace
@@ -157,11 +169,127 @@ func TestCopiesOfAPrivateRepositoryAreRefusedAfterTheGracePeriod(t *testing.T) {
 					m.t.Errorf("a pull of the manifest returns %v, but one of its blob %v; want the same", err, blobErr)
 				}
 				time.Sleep(grace / 20) // simulated, so the check has ended by then
-				got += map[bool]string{false: "s", true: "r"}[errors.Is(err, oci.ErrDenied)]
+				switch {
+				case errors.Is(err, oci.ErrDenied):
+					got += "r"
+				case strings.Contains(m.AccountProblem(), "private repositories"):
+					got += "w"
+				default:
+					got += "s"
+				}
 			}
 			if got != row.want {
 				m.t.Errorf("the pulls were %q; want %q", got, row.want)
 			}
 		})
 	}
+}
+
+func TestPullsCauseOneAccessCheckAndOnlyAtAnUpstreamThatCanWithdraw(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		upstream  admin.Upstream
+		pullsBlob bool
+		isChecked bool
+	}{
+		"a manifest": {upstream: admin.Upstream{Username: "mesh"}, isChecked: true},
+		"a blob":     {upstream: admin.Upstream{Username: "mesh"}, pullsBlob: true, isChecked: true},
+		"no account": {},
+		"offline":    {upstream: admin.Upstream{Username: "mesh", Offline: true}},
+	} {
+		runWithMirror(t, name, func(m *loneMirror) {
+			m.setUpstream(row.upstream)
+			image := m.cache(mirroredRepo, "a")
+			blob := digest.FromString("a")
+			requests := make(chan string, 100)
+			m.setHandler(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path != "/v2/" {
+					requests <- r.Method + " " + r.URL.Path
+					w.WriteHeader(http.StatusBadRequest)
+				}
+			})
+
+			var err error
+			want := "HEAD /v2/app/manifests/" + image.String()
+			for range 3 {
+				if row.pullsBlob {
+					want = "HEAD /v2/app/blobs/" + blob.String()
+					_, err = m.Blob(m.t.Context(), mirroredRepo, blob)
+				} else {
+					_, _, err = m.Manifest(m.t.Context(), mirroredRepo, oci.Reference{Digest: image})
+				}
+				m.check(err)
+				time.Sleep(10 * time.Second) // simulated, so the check has ended by then
+			}
+
+			heads := 0
+			for len(requests) > 0 {
+				if request := <-requests; request == want {
+					heads++
+				} else if strings.HasPrefix(request, "HEAD") {
+					m.t.Errorf("the upstream got %s; want only %s", request, want)
+				}
+			}
+			if heads > 1 || (heads == 1) != row.isChecked {
+				m.t.Errorf("three pulls caused %d access checks; want one: %t, or else none", heads, row.isChecked)
+			}
+		})
+	}
+}
+
+func TestARepositoryIsPrivateOnlyIfJustTheAccountCanReadIt(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "probes", func(m *loneMirror) {
+		m.setUpstream(admin.Upstream{Username: "mesh"})
+		image := digest.FromString("image")
+		for _, row := range []struct {
+			account, anonymous int
+			want               visibility
+		}{
+			{account: http.StatusOK, anonymous: http.StatusOK, want: visibilityPublic},
+			{account: http.StatusOK, anonymous: http.StatusUnauthorized, want: visibilityPrivate},
+			{account: http.StatusOK, anonymous: http.StatusBadRequest, want: visibilityUnknown},
+			{account: http.StatusBadRequest, anonymous: http.StatusUnauthorized, want: visibilityUnknown},
+		} {
+			m.answerByAccount(image, row.account, row.anonymous)
+			if got := m.clientOf(mirroredRepo).probeVisibility(m.t.Context(), "app", image); got != row.want {
+				m.t.Errorf("the visibility is %d; want %+v", got, row)
+			}
+		}
+	})
+}
+
+func TestANewCoordinatorWithdrawsCopiesWithItsFirstRefusal(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "inherited", func(m *loneMirror) {
+		m.setUpstream(admin.Upstream{Username: "mesh"})
+		image := digest.FromString("image")
+		m.answerByAccount(image, http.StatusBadRequest, http.StatusUnauthorized)
+		o := m.clientOf(mirroredRepo)
+		const publicRepo = "up.example/public"
+		o.visibilities.Put(mirroredRepo, visibilityPrivate, time.Hour)
+		o.visibilities.Put(publicRepo, visibilityPublic, time.Hour)
+		q := lookupRequest{Repo: mirroredRepo, Name: "app", Reference: image.String(), Have: image, Denied: time.Now().Add(-2 * m.Withdrawn)}
+
+		f, err := o.lookupAccess(m.t.Context(), q)
+		if err != nil || f.Digest != image || time.Since(f.Denied) < 2*m.Withdrawn {
+			m.t.Errorf("during an outage, the check gives %+v, %v; want the copy, with the time of the earlier refusals", f, err)
+		}
+
+		m.answerByAccount(image, http.StatusForbidden, http.StatusUnauthorized)
+		_, denial := o.registry.Head(m.t.Context(), "app", q.Reference)
+		o.trackRefusal(mirroredRepo, denial)
+		if !o.isRevoked(mirroredRepo) {
+			m.t.Errorf("after the refusal %v, the copies are served; want them withdrawn", denial)
+		}
+
+		before, _ := o.refusals.Get(mirroredRepo)
+		o.trackRefusal(mirroredRepo, context.Canceled)
+		o.trackRefusal(mirroredRepo, denial)
+		q.Repo = publicRepo
+		o.inheritRefusal(q)
+		if all := o.refusals.Values(); len(all) != 1 || all[0] != before {
+			m.t.Errorf("a cancellation, a repeated refusal and a public repository leave %+v; want only %+v", all, before)
+		}
+	})
 }

@@ -16,18 +16,24 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// listedTags is a site list that has set every tag.
+// listedTags is a site list that has set app:v1.
 type listedTags struct{ SiteList }
 
-func (listedTags) HasTag(string, string) bool { return true }
+func (listedTags) HasTag(repo, tag string) bool { return repo == "app" && tag == "v1" }
 
-// failingBlocks gives the same answer for every manifest.
+// failingBlocks fails for the image d of app.
 type failingBlocks struct {
 	Blocks
+	d   digest.Digest
 	err error
 }
 
-func (b failingBlocks) CheckManifest(string, digest.Digest) error { return b.err }
+func (b failingBlocks) CheckManifest(repo string, d digest.Digest) error {
+	if repo == "app" && d == b.d {
+		return b.err
+	}
+	return nil
+}
 
 type unreadableTags struct{ Catalog }
 
@@ -38,6 +44,9 @@ func (unreadableTags) Manifest(context.Context, string, oci.Reference) (metadata
 func TestATagMovesOnlyFromTheImageThatWasReadAndOnlyToAnAllowedOne(t *testing.T) {
 	t.Parallel()
 	list := func(m *loneMirror) { m.SiteList = listedTags{} }
+	block := func(err error) func(*loneMirror) {
+		return func(m *loneMirror) { m.Blocks = failingBlocks{d: m.encodeImage("n").Manifest.Digest, err: err} }
+	}
 	for name, row := range map[string]struct {
 		arrange      func(*loneMirror)
 		stored, read string // the tag's image now, and when the upstream was asked
@@ -53,16 +62,18 @@ func TestATagMovesOnlyFromTheImageThatWasReadAndOnlyToAnAllowedOne(t *testing.T)
 		"a new listed tag":        {arrange: list, want: "n"},
 		"a recalled image": {
 			arrange: func(m *loneMirror) {
-				m.ChooseImage = func(string, string, digest.Digest) digest.Digest { return digest.FromString("earlier") }
+				m.ChooseImage = func(repo, tag string, atUpstream digest.Digest) digest.Digest {
+					return map[bool]digest.Digest{true: digest.FromString("earlier"), false: atUpstream}[repo == "app" && tag == "v1"]
+				}
 			},
 			stored: "a", read: "a", want: "a", wantErr: errOvertaken,
 		},
 		"a blocked image": {
-			arrange: func(m *loneMirror) { m.Blocks = failingBlocks{err: oci.ErrDenied} },
+			arrange: block(oci.ErrDenied),
 			stored:  "a", read: "a", want: "a", wantErr: oci.ErrDenied, wantsWarning: true,
 		},
 		"unreadable blocks": {
-			arrange: func(m *loneMirror) { m.Blocks = failingBlocks{err: oci.ErrUnavailable} },
+			arrange: block(oci.ErrUnavailable),
 			stored:  "a", read: "a", want: "a", wantErr: oci.ErrUnavailable,
 		},
 		"an unreadable tag": {
@@ -122,7 +133,7 @@ func TestAPinnedOrSyncedTagWaitsForThePlatformsThatItNeeds(t *testing.T) {
 		cached := m.cache(mirroredRepo, "c")
 		index := m.storeIndex("linux/amd64=a linux/arm64=c linux/s390x=z unknown/unknown=s")
 		pin := PinnedTag{IsPinned: true}
-		all := admin.Sync{}
+		all := admin.Sync{Tags: []string{"v1"}}
 		arm := admin.Sync{Platforms: []string{"linux/arm"}}
 		other := admin.Sync{Tags: []string{"other"}}
 
@@ -151,7 +162,9 @@ func TestAPinnedOrSyncedTagWaitsForThePlatformsThatItNeeds(t *testing.T) {
 				s.Repo = []string{"up.example/**", mirroredRepo}[i]
 				m.putSetting(fmt.Sprint("sync/", i), s)
 			}
-			m.PinnedTag = func(string, string) (PinnedTag, error) { return row.pinned, row.pinErr }
+			m.PinnedTag = func(repo, tag string) (PinnedTag, error) {
+				return map[reference]PinnedTag{{mirroredRepo, "v1"}: row.pinned}[reference{repo, tag}], row.pinErr
+			}
 
 			rule, err := m.copyRuleForMove(m.t.Context(), reference{mirroredRepo, "v1"}, row.from)
 			if got := describeRule(rule); got != row.want || !errors.Is(err, row.pinErr) {
@@ -163,7 +176,7 @@ func TestAPinnedOrSyncedTagWaitsForThePlatformsThatItNeeds(t *testing.T) {
 		}
 
 		m.PinnedTag = func(string, string) (PinnedTag, error) { return pin, nil }
-		m.Catalog = unreadableManifests{m.Catalog, unstated}
+		m.Catalog = unreadableManifests{m.Catalog, unstated, oci.ErrUnavailable}
 		if rule, err := m.copyRuleForMove(m.t.Context(), reference{mirroredRepo, "v1"}, index); err == nil {
 			m.t.Errorf("with an unreadable image, the tag waits for %q; want an error", describeRule(rule))
 		}

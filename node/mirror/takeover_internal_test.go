@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 type unlistableImages struct{ Catalog }
@@ -22,6 +23,22 @@ func TestATakeOverIsFinishedOnlyWhenAllCachedBlobsAreLinked(t *testing.T) {
 	failBlob := func(name string, err error) func(*loneMirror) {
 		return func(m *loneMirror) { m.disk.failures[digest.FromString(name)] = err }
 	}
+	failManifest := func(err error) func(*loneMirror) {
+		return func(m *loneMirror) { m.Catalog = unreadableManifests{m.Catalog, m.cache(mirroredRepo, "c"), err} }
+	}
+	whileDating := func(change func(*loneMirror)) func(*loneMirror) { // the dating then fails
+		return func(m *loneMirror) {
+			m.DateTags = func(_ context.Context, repo string, began time.Time, _ func(a, b string) int) error {
+				if repo != mirroredRepo || began.IsZero() {
+					m.t.Errorf("the tags of %q are dated as of %s; want %s, and the time of the take-over", repo, began, mirroredRepo)
+				}
+				change(m)
+				return oci.ErrUnavailable
+			}
+		}
+	}
+	syncSetting := "sync/" + digest.FromString(mirroredRepo).Encoded()[:32]
+
 	for name, row := range map[string]struct {
 		arrange        func(*loneMirror)
 		wantLinked     string // of the tagged image ab and the untagged image c, and then of other repositories
@@ -35,8 +52,30 @@ func TestATakeOverIsFinishedOnlyWhenAllCachedBlobsAreLinked(t *testing.T) {
 		"an index lacks a platform":   {arrange: func(m *loneMirror) { m.storeIndex("linux/arm64=z", "v2") }, wantLinked: "ABC", wantIncomplete: 1},
 		"a blob is another's secret":  {arrange: func(m *loneMirror) { m.store("own", "b") }, wantLinked: "ACb", wantIncomplete: 1},
 		"a holder is down":            {arrange: failBlob("a", oci.ErrUnavailable), mustRepeat: true},
-		"a manifest is unreadable": {
-			arrange:    func(m *loneMirror) { m.Catalog = unreadableManifests{m.Catalog, m.cache(mirroredRepo, "c")} },
+		"a manifest is unreadable":    {arrange: failManifest(oci.ErrUnavailable), mustRepeat: true},
+		"a manifest is deleted":       {arrange: failManifest(oci.ErrManifestUnknown), wantLinked: "AB"},
+		"a large manifest is lost":    {arrange: failManifest(oci.ErrBlobUnknown), wantLinked: "AB"},
+		"a manifest is unsupported":   {arrange: failManifest(oci.ErrUnsupported), wantLinked: "AB"},
+		"a blob is kept already": {
+			arrange: func(m *loneMirror) {
+				m.check(m.catalog.LinkBlob(m.t.Context(), mirroredRepo, digest.FromString("a"), 1, m.catalog.LogTime()))
+				failBlob("a", oci.ErrUnavailable)(m)
+			},
+			wantLinked: "ABC",
+		},
+		"another node is faster": {
+			arrange: whileDating(func(m *loneMirror) {
+				m.putSetting("upstream/up.example", map[string]any{"host": "up.example", "offline": true, "takenOver": true, "adopted": true})
+				_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: syncSetting})
+				m.check(err)
+			}),
+			wantLinked: "ABC",
+		},
+		"the upstream is gone": {
+			arrange: whileDating(func(m *loneMirror) {
+				_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example"})
+				m.check(err)
+			}),
 			mustRepeat: true,
 		},
 		"the images are unreadable": {arrange: func(m *loneMirror) { m.Catalog = unlistableImages{m.Catalog} }, mustRepeat: true},
@@ -44,12 +83,7 @@ func TestATakeOverIsFinishedOnlyWhenAllCachedBlobsAreLinked(t *testing.T) {
 			arrange:    func(m *loneMirror) { m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }} },
 			mustRepeat: true,
 		},
-		"the tags cannot be dated": {
-			arrange: func(m *loneMirror) {
-				m.DateTags = func(context.Context, string, time.Time, func(a, b string) int) error { return oci.ErrUnavailable }
-			},
-			mustRepeat: true,
-		},
+		"the tags cannot be dated": {arrange: whileDating(func(*loneMirror) {}), mustRepeat: true},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.cache(mirroredRepo, "ab", "v1")
@@ -57,13 +91,13 @@ func TestATakeOverIsFinishedOnlyWhenAllCachedBlobsAreLinked(t *testing.T) {
 			m.cache("own", "o", "v1")
 			m.putSetting("upstream/other.example", admin.Upstream{Host: "other.example", URL: m.url, Offline: true})
 			m.cache("other.example/app", "s", "v1")
-			m.putSetting("sync/"+digest.FromString(mirroredRepo).Encoded()[:32], admin.Sync{Repo: mirroredRepo})
+			m.putSetting(syncSetting, admin.Sync{Repo: mirroredRepo})
 			m.setUpstream(admin.Upstream{Offline: true, TakenOver: true})
-			m.DateTags = func(context.Context, string, time.Time, func(a, b string) int) error { return nil }
 			row.arrange(m)
 
 			incomplete, err := m.adoptRepositories(m.t.Context(), m.upstreams.Current().ByFolder("up.example"))
-			isAdopted := m.upstreams.Current().ByFolder("up.example").Adopted
+			u := m.upstreams.Current().ByFolder("up.example")
+			isAdopted := u != nil && u.Adopted
 			if (err != nil) != row.mustRepeat || isAdopted == row.mustRepeat {
 				m.t.Fatalf("the take-over is finished: %t, %v; want it repeated: %t", isAdopted, err, row.mustRepeat)
 			}
