@@ -43,12 +43,18 @@ func TestVerificationNamesOldFetchers(t *testing.T) {
 }
 
 // sendBlob makes the upstream answer every request with content. A response breaks off after limit bytes.
+// A whole blob comes without its length, as through some proxies.
 func (m *loneMirror) sendBlob(content string, limit int) {
 	m.setHandler(func(w http.ResponseWriter, r *http.Request) {
 		whole := httptest.NewRecorder()
 		http.ServeContent(whole, r, "", time.Time{}, strings.NewReader(content))
 		maps.Copy(w.Header(), whole.Header())
-		w.WriteHeader(whole.Code)
+		if r.Method == http.MethodGet && whole.Code == http.StatusOK {
+			w.Header().Del("Content-Length")
+			w.(http.Flusher).Flush()
+		} else {
+			w.WriteHeader(whole.Code)
+		}
 		_, _ = w.Write(whole.Body.Next(limit))
 	})
 }

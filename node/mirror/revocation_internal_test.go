@@ -128,11 +128,13 @@ func TestCopiesOfAPrivateRepositoryAreRefusedAfterTheGracePeriod(t *testing.T) {
 	type phases = []func(*loneMirror, digest.Digest)
 
 	for name, row := range map[string]struct {
-		phases phases
-		isSite bool
-		want   string // for each phase, whether a pull at its end is served, served with a warning, or refused
+		phases         phases
+		isSite         bool
+		pullsOnlyBlobs bool   // after the first phase
+		want           string // for each phase, whether a pull at its end is served, served with a warning, or refused
 	}{
 		"a private repository":      {phases: phases{allow, refuse, wait}, want: "swr"},
+		"pulls of blobs":            {phases: phases{allow, refuse, wait}, pullsOnlyBlobs: true, want: "swr"},
 		"a hidden repository":       {phases: phases{hide, refuse, wait}, want: "swr"},
 		"a public repository":       {phases: phases{open, refuse, wait}, want: "sss"},
 		"never seen to be private":  {phases: phases{refuse, wait, wait}, want: "sss"},
@@ -159,14 +161,15 @@ func TestCopiesOfAPrivateRepositoryAreRefusedAfterTheGracePeriod(t *testing.T) {
 			image := m.cache(repo, "a")
 
 			var got string
-			for _, begin := range row.phases {
+			for phase, begin := range row.phases {
 				begin(m, image)
 				var err error
 				for end := time.Now().Add(grace * 2 / 3); time.Now().Before(end); time.Sleep(grace / 20) {
-					_, _, err = m.Manifest(m.t.Context(), repo, oci.Reference{Digest: image})
-				}
-				if _, blobErr := m.Blob(m.t.Context(), repo, digest.FromString("a")); errors.Is(blobErr, oci.ErrDenied) != errors.Is(err, oci.ErrDenied) {
-					m.t.Errorf("a pull of the manifest returns %v, but one of its blob %v; want the same", err, blobErr)
+					if row.pullsOnlyBlobs && phase > 0 {
+						_, err = m.Blob(m.t.Context(), repo, digest.FromString("a"))
+					} else {
+						_, _, err = m.Manifest(m.t.Context(), repo, oci.Reference{Digest: image})
+					}
 				}
 				time.Sleep(grace / 20) // simulated, so the check has ended by then
 				switch {
@@ -290,6 +293,14 @@ func TestANewCoordinatorWithdrawsCopiesWithItsFirstRefusal(t *testing.T) {
 		o.inheritRefusal(q)
 		if all := o.refusals.Values(); len(all) != 1 || all[0] != before {
 			m.t.Errorf("a cancellation, a repeated refusal and a public repository leave %+v; want only %+v", all, before)
+		}
+
+		m.setUpstream(admin.Upstream{})
+		withoutAccount := m.clientOf(mirroredRepo)
+		withoutAccount.visibilities.Put(mirroredRepo, visibilityPrivate, time.Hour)
+		withoutAccount.trackRefusal(mirroredRepo, denial)
+		if all := withoutAccount.refusals.Values(); len(all) > 0 {
+			m.t.Errorf("once the account is removed, a refusal leaves %+v; want nothing", all)
 		}
 	})
 }

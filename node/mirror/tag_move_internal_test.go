@@ -182,3 +182,15 @@ func TestAPinnedOrSyncedTagWaitsForThePlatformsThatItNeeds(t *testing.T) {
 		}
 	})
 }
+
+func TestEveryTagHasALock(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "tags", func(m *loneMirror) {
+		m.Catalog = unreadableTags{m.Catalog}
+		for i := range 1000 {
+			if err := m.clientOf(mirroredRepo).moveTag(m.t.Context(), reference{mirroredRepo, fmt.Sprint(i)}, "", metadata.Put{}); !errors.Is(err, oci.ErrUnavailable) {
+				m.t.Fatalf("the move of the tag %d returns %v; want it to get as far as reading the tag", i, err)
+			}
+		}
+	})
+}

@@ -148,6 +148,7 @@ func TestOrderOfVersions(t *testing.T) {
 		{"a rolling change", "0=A 1=A 0=B 1=B", "AB", ""},
 		{"a kubelet is two versions late", "0=A 1=A 0=B 0=C 1=B", "ABC", "1 ignored"},
 		{"a rollback", "0=A 1=A 0=B 1=B 1=A 0=A", "ABA", ""},
+		{"a rollback at a node that has only followed", "0=A 1=A 0=B 1=B 1=A", "ABA", "0 ignored"},
 		{"a version arrives after its rollback", "0=A 1=A 0=B 0=A 1=B 1=A", "ABA", ""},
 		{"a rollback while the node is down", "0=A 0=B 0- 0=A", "ABA", ""},
 		{"a rollback by way of a bad file", "0=A 0=B 0=[ 0=A", "ABA", ""},
@@ -165,6 +166,9 @@ func TestOrderOfVersions(t *testing.T) {
 		{"another mesh's history with an outdated file", "0=A 1=A 0=B 0- 1- s=y 0+ 1+", "AB", "1 ignored"},
 		{"a restore repeats a sequence number", "0=A b 0=B 0- r 1=C 0=A", "ABC", "0 ignored"},
 		{"a restore from another mesh", "0=A *=M 0- s=y 0+", "AMA", ""},
+		{"a restore after a rollback", "0=A 1=A 0=B 0=A 0- *=M r", "ABAMA", ""},
+		{"the secret of a single version returns", "0=A 0- s=y 0=C 0- s=x 0=A", "ACA", ""},
+		{"each secret keeps its history", "0=A 0- s=y 0=C 0=D 0=E 0- s=x 0=B 0- s=y 2=C", "ACDEB", "2 ignored"},
 		{"a wrong secret does not lose the history", "0=A 0=B 0- s=y 0=C 0- s=x 0=B 2=A", "ABCB", "2 ignored"},
 	} {
 		m, dirs, nodes := newMesh(), []string{t.TempDir(), t.TempDir(), t.TempDir()}, make([]*Applier, 3)
@@ -293,6 +297,68 @@ func TestDeferredSettings(t *testing.T) {
 	}
 }
 
+// The node may stop right after the poll that applies its file.
+func TestOnePollStoresTheWholeOutcome(t *testing.T) {
+	t.Parallel()
+	for _, hasZones := range []bool{true, false} {
+		m, dir := newMesh(), t.TempDir()
+		m.hasZones = hasZones
+		saveValue(t, dir, "A\nsettings: zones")
+		a := m.start(t, dir, false)
+
+		a.poll(t.Context())
+
+		h, err := a.loadHistory(m)
+		if err != nil || h.IsPartial == hasZones || (a.Status().Failure == "") != hasZones {
+			t.Errorf("with zones: %t, the history is %+v, %v, and the status %+v; want both partial only without them", hasZones, h, err, a.Status())
+		}
+		if seen, want := loadSeenVersion(a.cfg.StatePath), (seenVersion{Version: h.versionOf(a.document), Sequence: h.Sequence}); seen != want {
+			t.Errorf("with zones: %t, the node has stored %+v; want %+v", hasZones, seen, want)
+		}
+	}
+}
+
+func TestAReplicaThatMayBeBehindDecidesNothing(t *testing.T) {
+	t.Parallel()
+	m, dir := newMesh(), t.TempDir()
+	saveValue(t, dir, "A")
+	m.noLeader = true
+	a := m.start(t, dir, false)
+
+	settle(t, a)
+
+	if m.values != "" || !strings.Contains(a.Status().Failure, "read-only") {
+		t.Errorf("the mesh had %q: %+v; want nothing, and a warning that it is read-only", m.values, a.Status())
+	}
+
+	m.noLeader = false
+	settle(t, a)
+	m.noLeader = true
+	other := m.start(t, t.TempDir(), false)
+	saveValue(t, filepath.Dir(other.cfg.Path), "A")
+	settle(t, other)
+	if seen := loadSeenVersion(other.cfg.StatePath); seen != (seenVersion{}) {
+		t.Errorf("a node with an applied file has stored %+v; want nothing, since it cannot know that it has kept up", seen)
+	}
+}
+
+func TestANewNodeOpensWithoutComparingAnAppliedFile(t *testing.T) {
+	t.Parallel()
+	m, first, second := newMesh(), t.TempDir(), t.TempDir()
+	saveValue(t, first, "A")
+	saveValue(t, second, "A")
+	settle(t, m.start(t, first, false))
+	m.refusal = oci.ErrUnavailable
+	a := m.start(t, second, true)
+
+	settle(t, a)
+
+	var withoutFile *Applier
+	if err := errors.Join(a.CheckOpen(), withoutFile.CheckOpen()); err != nil {
+		t.Errorf("a node with an applied file, or one without any, refuses clients: %v", err)
+	}
+}
+
 func TestOnlyAFullHistoryCanHaveForgottenAnUnchangedFile(t *testing.T) {
 	t.Parallel()
 	for length, isDue := range map[int]bool{maxVersions - 1: true, maxVersions: false} {
@@ -388,13 +454,18 @@ func TestInitialDocumentUndoesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte("M")})
+	settle(t, start(t.TempDir(), "B", true))
 	m.hasZones = true
-	check("a command", first)
+	check("a command, and another file while a section is deferred", first)
 	if m.records[deferredField].Key == "" {
 		t.Error("the deferred section has not followed")
 	}
 
+	_, _ = m.Change(t.Context(), "", settings.Change{Key: deferredField, Value: []byte("changed")})
 	check("a restart", start(dir, "A", false))
+	if got := string(m.records[deferredField].Value); got != "changed" {
+		t.Errorf("after a command and a restart, the deferred section is %q; want it as the command left it", got)
+	}
 	check("a new node with another file", start(t.TempDir(), "B", true))
 	m.secrets = "y"
 	check("a new secret", start(dir, "A", false))
