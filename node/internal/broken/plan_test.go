@@ -13,9 +13,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -63,6 +65,18 @@ func (l *releaseLab) runStep(step string) {
 		l.isUnsigned[l.digests[name]] = true
 	case "lose":
 		l.set(census.Lost, name)
+	case "bucket": // only the bucket has the layer, and is down
+		l.Bucket = faultyBucket{oneBlobBucket{digest.FromString(name)}}
+		l.set(census.Unavailable, name)
+	case "siteblock":
+		l.ListLostBlocks = func() []admin.LostBlock { return []admin.LostBlock{{Block: sitelist.Block{Digest: l.digests[name]}}} }
+	case "mirrored":
+		l.IsMirrored = func(repo string) bool { return repo == name }
+		l.IsListed = func(_, _ string) bool { return false }
+	case "unlisted":
+		pins, _ := l.ListSitePins()
+		pins[0].OffersImage = func(tag recall.Tag, d digest.Digest) bool { return tag.Repo != name[:1] || d != l.digests[name] }
+		l.ListSitePins = func() ([]recall.SitePin, error) { return pins, nil }
 	case "immutable":
 		l.IsImmutable = func(repo, _ string) bool { return repo == name }
 	case "rm":
@@ -80,6 +94,10 @@ func (l *releaseLab) runStep(step string) {
 	}
 	l.must(err)
 }
+
+type faultyBucket struct{ oneBlobBucket }
+
+func (faultyBucket) HasFault(context.Context) bool { return true }
 
 func (l *releaseLab) release(names []string) {
 	if len(names) == 1 {
@@ -143,6 +161,7 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 		{name: "pushed twice", script: "x1 x2 x2", bad: "x2", want: "x1"},
 		{name: "deleted", script: "x1 x2 x3 rm:x2", bad: "x3", want: "x1", remark: "it was deleted"},
 		{name: "blocked", script: "x1 x2 x3 x4 block:x2 block:x3", bad: "x4", want: "x1", remark: "it is blocked"},
+		{name: "blocked at sites", script: "x1 x2 x3 siteblock:x2", bad: "x3", want: "x1", remark: "sites still block"},
 		{name: "all blocked", script: "x1 x2 block:x1", bad: "x2", want: "x2", remark: "it is blocked"},
 		{name: "from before a rule", script: "x1 x2 unsigned:x1", bad: "x2", want: "x2", remark: "needs a signature"},
 		{name: "taken back", script: "x1 x2 x3 x2", bad: "x2", want: "x1", remark: "rolled back"},
@@ -158,9 +177,13 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 		{name: "other tag taken back", script: "a1+b1 a2+b2 a1+b3", bad: "b3", want: "a1 b1", remark: "rolled back"},
 		{name: "other image lost", script: "a1+b1 a2+b2 a3+b3 lose:b2", bad: "a3", want: "a1 b1", remark: "not complete"},
 		{name: "other image blocked", script: "a1+b1 a2+b2 a3+b2 block:b2", bad: "a3", want: "a1 b1"},
+		{name: "other image blocked at sites", script: "a1+b1 a2+b2 a3+b2 siteblock:b2", bad: "a3", want: "a1 b1"},
+		{name: "other image broken, but unchanged", script: "a1+b1 a2+b2 a3+b2 lose:b2", bad: "a3", want: "a2 b2"},
 		{name: "other tag has no way back", script: "a1+b1 a2+b2 block:b1 block:b2", bad: "a2", want: "a1 b2"},
 		{name: "no whole release", script: "a1+b1 a2+b2 rm:b1", bad: "a2", want: "a2 b2", remark: "to mix releases"},
 		{name: "other tag immutable", script: "a1+b1 a2+b2 immutable:b", bad: "a2", want: "a2 b2", remark: "immutable"},
+		{name: "other tag mirrored", script: "a1+b1 a2+b2 mirrored:b", bad: "a2", want: "a1 b1", needsStacks: true},
+		{name: "never at the sites", script: "a1+b1 a2+b2 a3+b3 unlisted:a2", bad: "a3", want: "a1 b1", remark: "never on the list"},
 		{name: "newer tag", script: "a1+b1 a2+b2+c1 c2", bad: "a2", want: "a1 b1 c2", remark: "release lacks them: c:"},
 		{name: "tag deleted and pushed again", script: "x1 x2 untag:x x3", bad: "x3", want: "x1", remark: "rolled back"},
 		{name: "current image deleted", script: "a1+b1 a2+b2 rm:b2 a3+b3", bad: "a3", want: "a1 b1", remark: "rolled back"},
@@ -196,6 +219,76 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestABrokenTagReturnsToTheLastReleaseThatIsNotLost(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct{ script, want string }{
+		"the other image is whole":         {script: "a1+b1 a2+b2 a3+b2", want: "a2"},
+		"the other image is lost":          {script: "a1+b1 a2+b2 a3+b2 lose:b2", want: "a1"},
+		"the other image is in the bucket": {script: "a1+b1 a2+b2 a3+b2 bucket:b2", want: "a2"},
+		"the earlier one is in the bucket": {script: "a1 a2 a3 bucket:a2", want: "a2"},
+		"the tag is immutable":             {script: "a1 a2 a3 immutable:a", want: "a2 immutable"},
+		"the earlier one is deleted":       {script: "a1 a2 a3 rm:a2", want: "a1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				l := newReleaseLab(t, metadata.FeatureLevel, row.script+" lose:a3")
+
+				if rows, _ := l.list("a"); !slices.Contains(rows, "a:stable a3 1+0 "+row.want) {
+					t.Errorf("the broken images are %q; want a:stable to return to %s", rows, row.want)
+				}
+			})
+		})
+	}
+}
+
+func TestAnUnreadableSignatureIsNoObstacleOnlyWhileTheBucketIsDown(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2")
+		for name, row := range map[string]struct {
+			bucket  Bucket
+			refusal error
+			want    string
+		}{
+			"the bucket is down":     {bucket: faultyBucket{}, refusal: oci.ErrUnavailable, want: "x1"},
+			"the bucket is up":       {bucket: oneBlobBucket{}, refusal: oci.ErrUnavailable, want: "-"},
+			"there is no bucket":     {refusal: oci.ErrUnavailable, want: "-"},
+			"the signature is wrong": {bucket: faultyBucket{}, refusal: oci.ErrDenied, want: "-"},
+		} {
+			l.Bucket = row.bucket
+			l.CheckRequirements = func(_ context.Context, target metadata.TagTarget, _ []metadata.TagTarget, _ []oci.Manifest, _ oci.ManifestLoader) error {
+				return map[string]error{"stable": row.refusal}[target.Tag]
+			}
+
+			if got := l.nameOf(l.previewAndBlock("x2").LastComplete); got != row.want {
+				t.Errorf("%s: the tag would return to %s; want %s", name, got, row.want)
+			}
+		}
+	})
+}
+
+func TestARecallChecksAnExpiredImageWithTheSignaturesThatReturnWithIt(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2")
+		l.PlanUndelete = deletion.New(l.catalog, nil).PlanUndelete
+		l.push("x", "xsig", oci.ReferrersTag(l.digests["x1"])+".sig")
+		_, err := l.catalog.DeleteManifest(metadata.WithActor(t.Context(), metadata.RetentionActor), "x", l.digests["xsig"])
+		l.must(err)
+		l.runStep("expire:x1")
+		l.CheckRequirements = func(_ context.Context, _ metadata.TagTarget, tags []metadata.TagTarget, added []oci.Manifest, _ oci.ManifestLoader) error {
+			if len(tags) == 0 || len(added) == 0 {
+				return oci.ErrDenied.Because("it needs a signature")
+			}
+			return nil
+		}
+
+		if planned := l.previewAndBlock("x2"); planned.LastComplete != l.digests["x1"] {
+			t.Errorf("the plan is %+v; want a return to x1", planned)
+		}
+	})
 }
 
 func TestAnOutdatedPlanMovesNothing(t *testing.T) {

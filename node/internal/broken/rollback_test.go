@@ -3,6 +3,9 @@ package broken
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -11,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
 // staleCatalog cannot confirm that it is current.
@@ -33,6 +37,8 @@ func TestRequestedRollbackIsCheckedAgain(t *testing.T) {
 		{name: "the group has moved on", script: "a1+b1 a2+b2 a3+b3 block:a2", from: "a2", to: "a1", want: "a3 b3", err: oci.ErrConflict},
 		{name: "it has returned from another image", script: "a1+b1 a2+b2 a3+b3 a1+b1 block:a2", from: "a2", to: "a1", want: "a1 b1", err: oci.ErrConflict},
 		{name: "a tag that never moved", script: "a1+b1 b2 untagged:a2 block:a2", from: "a2", to: "a1", want: "a1 b2", err: oci.ErrConflict},
+		{name: "its image is in the bucket", script: "x1 x2 bucket:x2", from: "x2", to: "x1", want: "x2", err: oci.ErrUnavailable},
+		{name: "the target is in the bucket", script: "x1 untagged:x3 block:x1 bucket:x3", from: "x1", to: "x3", want: "x1", err: oci.ErrUnavailable},
 		{name: "no leader", script: "x1 x2 block:x2", from: "x2", to: "x1", want: "x2", isStale: true, err: oci.ErrUnavailable},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -42,7 +48,7 @@ func TestRequestedRollbackIsCheckedAgain(t *testing.T) {
 					l.Catalog = staleCatalog{l.catalog}
 				}
 				r := admin.Rollback{Repository: row.from[:1], Tag: "stable", From: l.digests[row.from], To: l.digests[row.to]}
-				if err := l.RollBack(t.Context(), r); !errors.Is(err, row.err) {
+				if err := l.RollBack(t.Context(), r); !errors.Is(err, row.err) || strings.Contains(fmt.Sprint(err), "bucket") != strings.Contains(row.name, "bucket") {
 					t.Errorf("got %v, want %v", err, row.err)
 				}
 				l.expectServed(row.want)
@@ -51,11 +57,81 @@ func TestRequestedRollbackIsCheckedAgain(t *testing.T) {
 	}
 }
 
+func TestATagReturnsToTheRequestedImageAlthoughAnotherTagHadIt(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1 untagged:a2")
+		l.push("b", "a1")
+		l.must(l.catalog.SetTags(t.Context(), []metadata.TagTarget{
+			{Repo: "a", Tag: "stable", Digest: l.digests["a2"]},
+			{Repo: "b", Tag: "stable", Digest: l.digests["a1"]},
+		}))
+		l.runStep("a3+b3")
+		l.runStep("block:a3")
+
+		l.must(l.RollBack(t.Context(), admin.Rollback{Repository: "a", Tag: "stable", From: l.digests["a3"], To: l.digests["a1"]}))
+
+		l.expectServed("a1 b1")
+	})
+}
+
+func TestNoTagMovesAloneAfterAFailedCheck(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1 a2+b2 untagged:a3 block:a2")
+		failure := errors.New("the members cannot be asked")
+		for failing, to := range map[string]string{"b1": "a1", "a3": "a3"} {
+			l.CheckBlobs = func(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error) {
+				if slices.Contains(ds, digest.FromString(failing)) {
+					return nil, failure
+				}
+				return l.checkBlobs(ctx, ds)
+			}
+
+			err := l.RollBack(t.Context(), admin.Rollback{Repository: "a", Tag: "stable", From: l.digests["a2"], To: l.digests[to]})
+
+			if !errors.Is(err, failure) {
+				t.Errorf("without an answer about %s, the return to %s gives %v; want %v", failing, to, err, failure)
+			}
+			l.expectServed("a2 b2")
+		}
+	})
+}
+
+func TestNoRollbackIsPlannedAtAReplicaThatMayBeBehind(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 block:x2")
+		l.Catalog = staleCatalog{l.catalog}
+
+		moves, _, err := l.ExpandRollback(t.Context(), admin.Rollback{Repository: "x", Tag: "stable", From: l.digests["x2"], To: l.digests["x1"]})
+
+		if !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("the plan has the moves %v, %v; want %v", moves, err, oci.ErrUnavailable)
+		}
+	})
+}
+
+func TestARecallIsRecordedFromTheFirstLevelThatCan(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.LevelRecall, "x1 x2 recall:x2")
+
+		l.must(l.catalog.ViewTags(func(view *metadata.TagView) error {
+			moves, err := view.TagMoves("x", "stable")
+			if len(moves) == 0 || moves[len(moves)-1].Recalled != l.digests["x2"] {
+				t.Errorf("the tag has the moves %+v; want the last to name the recalled image", moves)
+			}
+			return err
+		}))
+	})
+}
+
 func TestRecallOfAMirroredTagNeedsASource(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 x3 x4 x5 lose:x2 lose:x3")
-		l.IsMirrored = func(string) bool { return true }
+		l.IsMirrored = func(repo string) bool { return repo == "x" }
 		l.IsListed = func(_, _ string) bool { return false }
 		l.CheckMirrored = func(_ context.Context, repo string, d digest.Digest) error {
 			if repo == "x" && d == l.digests["x2"] {
@@ -76,7 +152,8 @@ func TestNodeComparesTheTagsForAnOlderLog(t *testing.T) {
 		l := newReleaseLab(t, metadata.LevelLifecycle, "a1+b1 a2+b2 block:a2")
 		moves, _, err := l.ExpandRollback(t.Context(), admin.Rollback{Repository: "a", Tag: "stable", From: l.digests["a2"], To: l.digests["a1"]})
 		l.must(err)
-		l.runStep("b3")
+		l.must(l.setTags(t.Context(), transaction{moves: moves}))
+		l.runStep("a2+b3")
 		if err := l.setTags(t.Context(), transaction{moves: moves}); !errors.Is(err, oci.ErrConflict) {
 			t.Errorf("after a push: %v", err)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -43,12 +44,14 @@ func TestWhenAnImportMakesRoomOrIsRefused(t *testing.T) {
 	for name, row := range map[string]struct {
 		room              int64
 		isFirst, hasCache bool
+		isOlder           bool
 		wantRequests      []roomRequest
 		want              error
 	}{
 		"it just fits":        {room: size},
 		"one byte is lacking": {room: size - 1, wantRequests: []roomRequest{{1, true}}, want: oci.ErrDiskFull},
 		"a mesh with a cache": {room: size - 1, hasCache: true, wantRequests: []roomRequest{{1, false}}},
+		"an older bundle":     {room: size - 1, isOlder: true, want: oci.ErrDiskFull},
 		"the first bundle":    {room: size - 1, isFirst: true, want: oci.ErrDiskFull},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -59,8 +62,18 @@ func TestWhenAnImportMakesRoomOrIsRefused(t *testing.T) {
 					return centre.export(nil)
 				}
 				present, added := export("v1"), export("v2")
+				if row.isOlder {
+					added = present
+					image := centre.push("app", pad("v1", size))
+					centre.setList(entry("app:stable", image), entry("app:newer", image))
+					present = centre.export(nil)
+				}
 				if !row.isFirst {
 					site.importArchive(present, plainly)
+				}
+				if row.isOlder { // it brings back a lost blob
+					_, err := site.store.Remove(digestOf(pad("v1", size)), time.Now().Add(time.Hour))
+					site.must(err)
 				}
 				applier := &roomRecorder{Applier: site.cfg.Applier}
 				site.cfg.Applier = applier

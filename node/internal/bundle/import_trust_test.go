@@ -136,3 +136,101 @@ func TestAnImportFailsIfARetiredKeyStaysTrusted(t *testing.T) {
 		}
 	})
 }
+
+func TestAMeshWithoutANameTakesThatOfItsFirstBundleForASite(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newTestMesh(t, 0), newTestMesh(t, 0)
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"**"}))
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+
+		site.importArchive(centre.export(nil), plainly)
+
+		if name := site.ReadSiteName(); name != "ship-3" {
+			t.Errorf("the site is %q; want ship-3", name)
+		}
+	})
+}
+
+func TestANarrowKeyReplacesTheListOfItsPatternsBesideTheSitesList(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+		site.importArchive(centre.export(nil), plainly)
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
+		till := centre.push("pos/till", "till")
+		centre.setList(entry("pos/till:v1", till))
+
+		site.importArchive(centre.exportRequest(admin.BundleRequest{Repos: []string{"pos/**"}}), plainly)
+
+		site.expectTag("pos/till:v1", till)
+	})
+}
+
+func TestOnlyABundleForTheSiteRetiresKeys(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		retired := format.PublicKeyOf(newPrivateKey())
+		centre.list.Directives = &sitelist.Directives{Hash: retired.ID(), Identity: sitelist.Identity{RetiredKeys: []string{retired.ID()}}}
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+		site.importArchive(centre.export(nil), plainly)
+		site.must(site.Trust(t.Context(), "", retired.String(), []string{"**"}))
+
+		site.importArchive(centre.exportRequest(admin.BundleRequest{Repos: []string{"app"}}), plainly)
+
+		if _, err := site.findAllowedPatterns(t.Context(), retired); err != nil {
+			t.Errorf("after a bundle for patterns, the key gives %v; want it still trusted", err)
+		}
+	})
+}
+
+func TestWithoutACentreAKeyHasOnlyItsPatterns(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newTestMesh(t, 0), newTestMesh(t, 0)
+		site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"pos/**"}, SigningKeys: []string{centre.publicKey()}}))
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+
+		if _, err := site.Import(t.Context(), bytes.NewReader(centre.export(nil)), "", plainly); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("the import of another repository returns %v; want %v", err, oci.ErrDenied)
+		}
+	})
+}
+
+func TestABundleRetiresEachOfSeveralKeys(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		centre.list.Directives = &sitelist.Directives{Hash: "0123456789abcdef"}
+		for range 2 {
+			key := format.PublicKeyOf(newPrivateKey())
+			site.must(site.Trust(t.Context(), "", key.String(), []string{"**"}))
+			centre.list.Directives.Identity.RetiredKeys = append(centre.list.Directives.Identity.RetiredKeys, key.ID())
+		}
+		centre.setList(entry("app:v1", centre.push("app", "image")))
+
+		site.importArchive(centre.export(nil), plainly)
+
+		site.expectTrust(map[string][]string{centre.publicKey(): {"**"}})
+	})
+}
+
+func TestAnOlderBundleStoresNoManifestOfItsOwn(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		old := centre.pushWith("app", `,"annotations":{"version":"old"}`, "shared")
+		centre.setList(entry("app:stable", old))
+		older := centre.export(nil)
+		centre.setList(entry("app:stable", centre.push("app", "shared")))
+		site.importArchive(centre.export(nil), plainly)
+
+		site.importArchive(older, plainly)
+
+		if _, err := site.catalog.ManifestHere("app", old.Digest); !oci.IsManifestUnknown(err) {
+			t.Errorf("reading the older image returns %v; want it unknown", err)
+		}
+	})
+}

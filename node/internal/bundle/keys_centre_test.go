@@ -96,3 +96,26 @@ func TestAPollNeitherInventsNorRemovesTrustInTheCurrentKey(t *testing.T) {
 		}
 	})
 }
+
+func TestAnEnrolmentGivesTheCentresKeyItsNewPatterns(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+
+		site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"pos/**"}, SigningKeys: []string{centre.publicKey()}}))
+
+		site.expectTrust(map[string][]string{centre.publicKey(): {"pos/**"}})
+	})
+}
+
+func TestARefusedKeyDoesNotBecomeTheCentresCurrentOne(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newTestMesh(t, 0), newTestMesh(t, 0)
+		for range 2 {
+			if err := site.FollowCentreKeys(t.Context(), sitelist.Identity{BundleKeys: []string{centre.publicKey()}}); err == nil {
+				t.Error("a key that replaces none is accepted; want each poll to refuse it")
+			}
+		}
+	})
+}

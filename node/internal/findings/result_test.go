@@ -71,6 +71,10 @@ func TestOldResultOrDatabaseWarns(t *testing.T) {
 		r.Images[image] = scanresult.Image{Error: "timeout"}
 		f.pushResult(robot, r)
 		f.wantPart(f.readWarnings(), "every image has failed")
+		old := f.buildResult(nil)
+		old.UpdatedAt = time.Now().Add(-4 * day)
+		f.pushResult(robot, old)
+		f.want(fmt.Sprint(f.search("").Scan.Old), "true")
 		f.scan(nil)
 		f.want(f.readWarnings(), "")
 		f.skew.Store(int64(4 * day))
@@ -133,6 +137,12 @@ func TestSetting(t *testing.T) {
 		before := f.Scanning()
 		older := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall - 1 }}
 		f.wantPart(fmt.Sprint(older.stageSetting(settings.NewPlan(settings.EmptyStore{}), before)), "needs all members")
+		f.must(older.stageSetting(settings.NewPlan(f.cfg.Settings), before)) // it changes nothing
+		withoutMesh := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall }}
+		f.must(withoutMesh.stageSetting(settings.NewPlan(settings.EmptyStore{}), before))
+		f.pushImage("scans:stray", "stray")
+		f.must(errors.Join(f.apply("scanning: {robot: other}"), f.apply("scanning: {robot: scanner}")))
+		f.deleteManifests("scans", f.pushImage("scans:stray", "stray"))
 
 		f.scan(nil)
 		exported, _, err := f.document().Export()

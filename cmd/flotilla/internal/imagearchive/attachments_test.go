@@ -51,9 +51,9 @@ func TestAnImportMovesASignatureTagUnlessThatHasAllItsSignatures(t *testing.T) {
 	}{
 		"a new tag":            {},
 		"the same manifest":    {current: imported},
-		"further signatures":   {current: manifestOf(own, bob, ann), isKept: true, warning: "stays at"},
+		"further signatures":   {current: manifestOf(own, bob, ann), isKept: true, warning: "stays at " + digest.FromString(manifestOf(own, bob, ann)).String()},
 		"an index of them":     {current: indexOf(ann, bob), isKept: true, warning: "stays at"},
-		"another signature":    {current: manifestOf(ann, own), warning: "was moved"},
+		"another signature":    {current: manifestOf(ann, own), warning: "was moved from " + digest.FromString(manifestOf(ann, own)).String()},
 		"another type":         {current: manifestOf(ann, otherType), warning: "was moved"},
 		"another payload":      {current: manifestOf(ann, otherPayload), warning: "was moved"},
 		"a malformed manifest": {current: strings.TrimSuffix(imported, "}") + `,"manifests":1}`, warning: "was moved"},

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -100,7 +101,7 @@ func (r *memoryRegistry) PushBlob(_ context.Context, repo string, d digest.Diges
 
 func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error {
 	m, err := oci.ParseManifest(mediaType, d, body)
-	if err != nil || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
+	if err != nil || mediaType == "" || d != digest.FromBytes(body) || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
 		return errors.Join(errRefused, err)
 	}
 	r.has[repo+"@"+d.String()] = true
@@ -238,6 +239,55 @@ func TestLayout(t *testing.T) {
 	}
 }
 
+func TestAForeignLayerIsPushedOnlyIfTheArchiveHasIt(t *testing.T) {
+	f := files{}
+	var layers []oci.Descriptor
+	for _, content := range []string{"absent", "present"} {
+		layer := f.addBlob("application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", content)
+		layer.URLs = []string{"https://vendor.example/" + content}
+		layers = append(layers, layer)
+	}
+	f.deleteBlob("absent")
+	image := f.addBlob(oci.TypeDockerImage, toJSON(map[string]any{"schemaVersion": 2, "config": f.addBlob(v1.MediaTypeImageConfig, "{}"), "layers": layers}))
+	f["index.json"] = indexOf(named(f.addBlob(oci.TypeDockerList, indexOf(image)), "app:v1", ""))
+
+	contents, registry, err := push(bytes.NewReader(f.toTar()), Naming{})
+	if err != nil || registry.uploaded != 2 || !slices.Equal(contents.Images[0].ListExternalLayers(), []digest.Digest{layers[0].Digest}) {
+		t.Fatalf("the push uploads %d blobs, %v; want the config and the layer that is present", registry.uploaded, err)
+	}
+	if m := contents.Images[0].manifests; m[0].MediaType != oci.TypeDockerImage || m[1].MediaType != oci.TypeDockerList {
+		t.Errorf("the manifests have the types %s and %s; want those of their descriptors", m[0].MediaType, m[1].MediaType)
+	}
+}
+
+func TestImagesMayShareTheFileOfALayer(t *testing.T) {
+	f := legacyArchive("layer")
+	f["manifest.json"] = strings.ReplaceAll(f["manifest.json"], "b/layer.tar", "a/layer.tar")
+	if _, registry, err := push(bytes.NewReader(f.toTar()), Naming{}); err != nil || len(registry.tags) != 3 {
+		t.Errorf("the push sets %v, %v; want 3 tags", registry.tags, err)
+	}
+}
+
+// failingFile cannot look at one file.
+type failingFile struct {
+	bundle.Archive
+	name string
+}
+
+func (a failingFile) Stat(name string) (bundle.Entry, error) {
+	if name == a.name {
+		return bundle.Entry{}, fs.ErrPermission
+	}
+	return a.Archive.Stat(name)
+}
+
+func TestAnUnreadableLayerIsNoOmittedPlatform(t *testing.T) {
+	archive := failingFile{read(t, layoutArchive()).archive, "blobs/sha256/" + digest.FromString("layer of arm64").Encoded()}
+	if _, err := Read(t.Context(), archive, Naming{}); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("reading the archive returns %v; want %v", err, fs.ErrPermission)
+	}
+}
+
 func TestImagesThatIndexJSONOmits(t *testing.T) {
 	f := legacyArchive("layer")
 	for index, want := range map[string]int{`{"manifests":null}`: 3, indexOf(named(f.addImage("other", nil), "other:v1", "")): 4} {
@@ -278,6 +328,7 @@ func TestRefusedArchivesSetNoTag(t *testing.T) {
 		{files{"index.json": `{"manifests":[` + strings.Repeat("{},", maxImages) + "{}]}"}, Naming{}, "more than 10000 entries"},
 		{files{"index.json": `{"manifests":[{"digest":"sha256:../../x"}]}`}, Naming{}, "invalid digest"},
 		{single("v1"), Naming{}, "--repo"},
+		{single("v1"), Naming{KeepsHost: true}, "without the name of a repository"},
 		{single("Team/App:v1"), Naming{}, "another name with --repo"},
 		{single("app:v1+build"), Naming{}, "another tag with --tag"},
 		{change(single("app:v1"), func(f files) { f.deleteBlob("layer of one") }), Naming{}, "lacks its blob"},
