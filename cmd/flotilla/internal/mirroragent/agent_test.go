@@ -29,7 +29,7 @@ func writeFile(t *testing.T, name, content string) string {
 
 // cluster answers as the Kubernetes API and as a mesh, at one address.
 type cluster struct {
-	daemonSet, namespace string // the JSON of their metadata; "" if they do not exist
+	daemonSet, namespace string // the JSON of their metadata; "" if they do not exist, or "forbidden"
 	validTokens          string
 	refusals             int32 // requests for the DaemonSet that get 403 before any other answer
 
@@ -51,6 +51,8 @@ func (c *cluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		refuse(http.StatusUnauthorized)
 	case c.requests.Add(1) <= c.refusals:
 		refuse(http.StatusForbidden)
+	case metadata == "forbidden":
+		refuse(http.StatusForbidden)
 	case metadata == "":
 		refuse(http.StatusNotFound)
 	default:
@@ -60,6 +62,7 @@ func (c *cluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // TestFilesStayUnlessUninstalled stops an agent for each reason for which Kubernetes stops a pod.
 func TestFilesStayUnlessUninstalled(t *testing.T) {
+	t.Parallel()
 	const present, deleting = `{}`, `{"deletionTimestamp":"2026-01-01T00:00:00Z"}`
 	for name, row := range map[string]struct {
 		cluster *cluster
@@ -69,6 +72,7 @@ func TestFilesStayUnlessUninstalled(t *testing.T) {
 		"forced deletion":       {&cluster{daemonSet: present, namespace: present, validTokens: "secret"}, true},
 		"new signing key":       {&cluster{daemonSet: present, namespace: present, validTokens: "pod"}, true},
 		"the API is starting":   {&cluster{daemonSet: present, namespace: present, validTokens: "pod", refusals: 1}, true},
+		"a narrow role":         {&cluster{daemonSet: present, namespace: "forbidden", validTokens: "pod"}, true},
 		"the DaemonSet is gone": {&cluster{namespace: present, validTokens: "pod"}, false},
 		"foreground deletion":   {&cluster{daemonSet: deleting, namespace: present, validTokens: "pod"}, false},
 		"the namespace goes":    {&cluster{daemonSet: present, namespace: deleting, validTokens: "pod"}, false},
@@ -97,6 +101,49 @@ func TestFilesStayUnlessUninstalled(t *testing.T) {
 			err = a.Run(stopped)
 			if left, _ := os.ReadDir(root); err != nil || (len(left) > 0) != row.stay {
 				t.Errorf("%v, and the machine has %v", err, left)
+			}
+		})
+	}
+}
+
+func TestAnAgentRestoresNothingWithoutAClearSignOrOfAnotherOwner(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		statuses         []int // of the answers; the last is repeated
+		daemonSet, owner string
+		wantLog          string
+	}{
+		"a refusal, and then an outage": {statuses: []int{http.StatusForbidden, http.StatusServiceUnavailable}, daemonSet: "agents", wantLog: "it is unknown"},
+		"no DaemonSet is named":         {statuses: []int{http.StatusNotFound}},
+		"the files are another's":       {statuses: []int{http.StatusNotFound}, daemonSet: "agents", owner: "other", wantLog: "restoring"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var requests atomic.Int32
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(row.statuses[min(int(requests.Add(1)), len(row.statuses))-1])
+				fmt.Fprint(w, `{"kind":"Status","status":"Failure"}`)
+			}))
+			defer server.Close()
+			files := runtimeconfig.Managed{Root: t.TempDir(), ConfigFile: "/config.toml", HostsDir: "/certs.d", Owner: row.owner}
+			if _, _, err := files.Apply(runtimeconfig.Setup{CAPEM: "certificates\n"}); err != nil {
+				t.Fatal(err)
+			}
+			files.Owner = ""
+			var log strings.Builder
+			a := New(Config{
+				Containerd: files,
+				DaemonSet:  row.daemonSet,
+				Log:        slog.New(slog.NewTextHandler(&log, nil)),
+				Kubernetes: &kubeapi.Client{Server: server.URL, CAFile: writeFile(t, "ca.crt", ""), Namespace: "ns", TokenFiles: []string{writeFile(t, "token", "pod")}},
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), uninstallCheckDelay*3/2)
+			defer cancel()
+
+			err := a.restoreIfUninstalled(ctx)
+
+			if left, _ := os.ReadDir(files.Root); err != nil || len(left) == 0 || !strings.Contains(log.String(), row.wantLog) {
+				t.Errorf("the machine has %v, %v, after the log %q; want the files kept, and %q", left, err, &log, row.wantLog)
 			}
 		})
 	}

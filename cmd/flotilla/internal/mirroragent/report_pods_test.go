@@ -2,9 +2,12 @@ package mirroragent
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
@@ -63,8 +66,50 @@ func TestWorstStateOfAnImageCounts(t *testing.T) {
 
 func TestAgentWakesWhenAContainerCountsAsReady(t *testing.T) {
 	a := &Agent{cfg: Config{Interval: time.Hour}}
-	a.reporter.nextReady = findNextReadyTime([]kubeapi.Pod{decodePod(t), decodePod(t, "EARLIER", "LATELY")})
-	if delay := a.computeReportDelay(); delay > 25*time.Second {
-		t.Errorf("5 s after a container became ready, the agent sleeps %s, want at most 25 s", delay)
+	justReady := time.Now().Format(time.RFC3339)
+	a.reporter.nextReady = findNextReadyTime([]kubeapi.Pod{
+		decodePod(t, "EARLIER", justReady),
+		decodePod(t, `Time":"EARLIER"`, `Time":"LATELY"`, "containerStatuses", "initContainerStatuses"),
+		decodePod(t, "EARLIER", justReady),
+		decodePod(t),
+	})
+	if delay := a.computeReportDelay(); delay > 25*time.Second || !a.reporter.nextReady.After(time.Now()) {
+		t.Errorf("5 s after a sidecar became ready, the agent sleeps %s, want 25 s", delay)
+	}
+}
+
+func TestADigestCountsOnlyForTheRepositoryThatTheRuntimeNames(t *testing.T) {
+	sum := digest.FromString("manifest")
+	for name, row := range map[string]struct {
+		image, imageID string
+		want           admin.RunningImage
+	}{
+		"the same name":   {image: "a.example/app", imageID: "a.example/app@", want: admin.RunningImage{Digest: sum}},
+		"another host":    {image: "a.example/app", imageID: "b.example/app@", want: admin.RunningImage{AliasDigest: sum}},
+		"an invalid name": {image: "a.example/App", imageID: "b.example/app@"},
+	} {
+		pod := decodePod(t, `"containers"`, `"ephemeralContainers"`, `"image":"till"`, `"image":"`+row.image+`"`,
+			`"containerStatuses":[{`, `"ephemeralContainerStatuses":[{"imageID":"`+row.imageID+sum.String()+`",`)
+		row.want.Name = row.image
+		if got := listPodImages(pod); !slices.Equal(got, []admin.RunningImage{row.want}) {
+			t.Errorf("%s: the images are %+v, want %+v", name, got, row.want)
+		}
+	}
+}
+
+func TestAFailedPodRunsNothing(t *testing.T) {
+	if unfinished, ofJobs := splitPodImages([]kubeapi.Pod{decodePod(t, "Running", "Failed")}); len(unfinished)+len(ofJobs) > 0 {
+		t.Errorf("the images are %v and %v, want none", unfinished, ofJobs)
+	}
+}
+
+func TestTheSameImagesMakeTheSameBoundedReport(t *testing.T) {
+	images := []admin.RunningImage{{Name: "a", Digest: "2"}, {Name: "a", Digest: "1"}, {Name: "a", AliasDigest: "2"}, {Name: "a", AliasDigest: "1"},
+		{Name: "a", Platform: "linux/386"}, {Name: "a", Platform: "linux/arm"}, {Name: strings.Repeat("b", 2*maxImageNameSize)}}
+	first := mergeImages(images)
+	slices.Reverse(images)
+
+	if second := mergeImages(images); !slices.Equal(first, second) || len(first[6].Name) >= 2*maxImageNameSize {
+		t.Errorf("two orders of the same images give %.20v and %.20v, want the same, with the long name cut", first, second)
 	}
 }
