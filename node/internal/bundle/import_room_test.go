@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -21,6 +22,11 @@ type fixedRoom struct {
 
 func (d fixedRoom) Room() (int64, error)             { return d.room, nil }
 func (fixedRoom) MeasureCache(context.Context) int64 { return 0 }
+
+// staleCatalog cannot confirm that its replica has what was just stored.
+type staleCatalog struct{ Catalog }
+
+func (staleCatalog) Sync(context.Context) error { return oci.ErrUnavailable }
 
 // roomRecorder is an Applier that records the requests for room, and frees nothing.
 type roomRecorder struct {
@@ -42,17 +48,21 @@ func TestWhenAnImportMakesRoomOrIsRefused(t *testing.T) {
 	t.Parallel()
 	const size = 1000
 	for name, row := range map[string]struct {
-		room              int64
-		isFirst, hasCache bool
-		isOlder           bool
-		wantRequests      []roomRequest
-		want              error
+		room                  int64
+		isFirst, hasCache     bool
+		isStale               bool
+		isOfPatterns, isOlder bool
+		wantRequests          []roomRequest
+		want                  error
 	}{
-		"it just fits":        {room: size},
-		"one byte is lacking": {room: size - 1, wantRequests: []roomRequest{{1, true}}, want: oci.ErrDiskFull},
-		"a mesh with a cache": {room: size - 1, hasCache: true, wantRequests: []roomRequest{{1, false}}},
-		"an older bundle":     {room: size - 1, isOlder: true, want: oci.ErrDiskFull},
-		"the first bundle":    {room: size - 1, isFirst: true, want: oci.ErrDiskFull},
+		"it just fits":              {room: size},
+		"one byte is lacking":       {room: size - 1, wantRequests: []roomRequest{{1, true}}, want: oci.ErrDiskFull},
+		"a mesh with a cache":       {room: size - 1, hasCache: true, wantRequests: []roomRequest{{1, false}}},
+		"the first of its patterns": {room: size - 1, isOfPatterns: true, want: oci.ErrDiskFull},
+		"a replica that lags":       {room: size, isStale: true, want: oci.ErrUnavailable},
+		"it lags, and lacks room":   {room: size - 1, isStale: true, want: oci.ErrUnavailable},
+		"an older bundle":           {room: size - 1, isOlder: true, want: oci.ErrDiskFull},
+		"the first bundle":          {room: size - 1, isFirst: true, want: oci.ErrDiskFull},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
@@ -62,6 +72,9 @@ func TestWhenAnImportMakesRoomOrIsRefused(t *testing.T) {
 					return centre.export(nil)
 				}
 				present, added := export("v1"), export("v2")
+				if row.isOfPatterns {
+					added = centre.exportRequest(admin.BundleRequest{Repos: []string{"app"}})
+				}
 				if row.isOlder {
 					added = present
 					image := centre.push("app", pad("v1", size))
@@ -74,6 +87,9 @@ func TestWhenAnImportMakesRoomOrIsRefused(t *testing.T) {
 				if row.isOlder { // it brings back a lost blob
 					_, err := site.store.Remove(digestOf(pad("v1", size)), time.Now().Add(time.Hour))
 					site.must(err)
+				}
+				if row.isStale {
+					site.cfg.Catalog = staleCatalog{site.catalog}
 				}
 				applier := &roomRecorder{Applier: site.cfg.Applier}
 				site.cfg.Applier = applier

@@ -3,8 +3,10 @@ package bundle
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 
+	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -68,6 +70,49 @@ func TestRefusalOfAKeyEndsWithItsAttempt(t *testing.T) {
 
 		if err := site.FollowCentreKeys(t.Context(), identity); err != nil {
 			t.Errorf("following a key that was trusted between two attempts gives %v, want no error", err)
+		}
+	})
+}
+
+func TestAKeyWithUnreadablePatternsIsTrustedForNothing(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		site := newTestMesh(t, 0)
+		site.cfg.CheckFromCentre = func(string) error { return nil }
+		key := format.PublicKeyOf(newPrivateKey())
+		_, err := site.replaceCentreKeys(t.Context(), sitelist.Identity{BundleKeys: []string{key.String()}}, []string{"a//b"})
+		site.must(err)
+		r := &importRun{Service: site.Service, bundle: &format.Bundle{Key: key, Header: format.Header{Scope: format.Scope{Site: "ship-3"}}}}
+
+		if err := r.checkKeyStillTrusted(t.Context(), "app"); err == nil {
+			t.Error("the key may set tags of app; want an error")
+		}
+	})
+}
+
+// actorLog records who changes the settings.
+type actorLog struct {
+	settings.Store
+	actors []string
+}
+
+func (l *actorLog) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
+	l.actors = append(l.actors, actor)
+	return l.Store.Change(ctx, actor, changes...)
+}
+
+func TestAnUnchangedPollWritesNothingAndADistrustNamesItsActor(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		log := &actorLog{Store: site.cfg.Settings}
+		site.cfg.Settings = log
+
+		site.must(site.FollowCentreKeys(t.Context(), centre.identity()))
+		site.must(site.Distrust(t.Context(), "ann", centre.publicKey()))
+
+		if !slices.Equal(log.actors, []string{"ann"}) {
+			t.Errorf("the settings were changed by %q; want only by ann", log.actors)
 		}
 	})
 }
