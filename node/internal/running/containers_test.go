@@ -296,3 +296,16 @@ func TestMembersExchangeTheNewestReportOfEachMachine(t *testing.T) {
 		}
 	})
 }
+
+func TestWithoutTheUnionABlockedImageIsStillFoundInTheReports(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		f := newClusterFixture(t, "bad")
+		f.cfg.Settings = unreadableSettings{f.cfg.Settings}
+		f.Service = New(f.cfg)
+		f.reportPods("m", 2, newPod(appRepo+":v1", "bad", ""))
+
+		if got, _ := f.ListContainers(t.Context()); !slices.Equal(got.Blocked, digestsNamed("bad")) {
+			t.Errorf("the blocked manifests are %v, want the reported one", got.Blocked)
+		}
+	})
+}

@@ -119,3 +119,25 @@ func TestTheMemoryOfSilentMachinesIsBounded(t *testing.T) {
 		t.Errorf("the memory has %d reports, want %d", got, want)
 	}
 }
+
+func TestAFullMemoryStillReplacesOlderReports(t *testing.T) {
+	now := time.Now()
+	later := newMeshView()
+	for _, name := range listNames("m", 3*maxMachinesPerAccount) {
+		later.reports[machineID{Name: name}] = newMachineReport(machineID{Name: name}, 0, now)
+	}
+	older := newMeshView()
+	for _, name := range listNames("m", 20) {
+		older.reports[machineID{Name: name}] = newMachineReport(machineID{Name: name}, 0, now.Add(-2*gatherTimeout))
+	}
+	var memory machineMemory
+	memory.update(later, now)
+
+	memory.update(older, now)
+
+	for id := range older.reports {
+		if got := memory.reports[id].received; !got.Equal(now) {
+			t.Errorf("the report of %s is from %s, want the later one from %s", id.Name, got, now)
+		}
+	}
+}

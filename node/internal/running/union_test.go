@@ -179,7 +179,7 @@ func TestEntryKeepsItsReleasedRow(t *testing.T) {
 	}
 }
 
-type unreadableSettings struct{ settings.Reader }
+type unreadableSettings struct{ settings.Store }
 
 func (unreadableSettings) List(string) ([]settings.Record, error) { return nil, oci.ErrUnavailable }
 
