@@ -1,13 +1,10 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -19,141 +16,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
-
-const mirroredRepo = "up.example/app"
-
-// loneMirror is a mesh of one node, and its upstream. An image is named after its blobs: ab has the config a and the layer b.
-type loneMirror struct {
-	*Mirror
-	t       *testing.T
-	catalog *metadata.Catalog
-	url     string
-
-	listed   []string       // the upstream's list of tags
-	statuses map[string]int // its answers by tag, digest or "list"; by default, it has all blobs and no manifest
-	onHead   func()         // runs before the upstream answers about a blob or a manifest
-	kept     sync.Map       // set of the tags that are pinned and running
-}
-
-func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
-	t.Run(name, func(t *testing.T) {
-		simnet.RunSimulated(t, func(t *testing.T) { // retries take minutes
-			m := &loneMirror{t: t, catalog: catalogtest.Found(t), statuses: map[string]int{}, onHead: func() {}}
-			server := simnet.Of(t).StartServer(http.HandlerFunc(m.serveUpstream))
-			defer server.Close()
-			m.url = server.URL
-			m.Mirror = New(Config{
-				ID: catalogtest.NodeID, Outside: true, Catalog: m.catalog, Network: network.New(simnet.Of(t)), Log: slog.New(slog.DiscardHandler),
-				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
-				Immutable: func(_, tag string) bool { return tag == "fixed" },
-				IsRunning: m.isTagKept,
-				Pinned:    func(repo string, tags []string) (bool, error) { return m.isTagKept(repo, tags[0]), nil },
-			})
-			defer m.Close()
-			m.Protection = deletion.NewSource(m.catalog, m.settings, func(from settings.Reader) (deletion.Protection, error) {
-				_, isSynced, err := m.TagFilters(from)
-				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.IsRunning, IsSynced: isSynced}, err
-			})
-			m.setUpstream(admin.Upstream{})
-			test(m)
-		})
-	})
-}
-
-// check may be called from the upstream's handler.
-func (m *loneMirror) check(err error) {
-	m.t.Helper()
-	if err != nil {
-		m.t.Error(err)
-	}
-}
-
-func (m *loneMirror) isTagKept(_, tag string) bool {
-	_, isKept := m.kept.Load(tag)
-	return isKept
-}
-
-func (m *loneMirror) serveUpstream(w http.ResponseWriter, r *http.Request) {
-	switch path.Base(path.Dir(r.URL.Path)) {
-	case "tags":
-		w.WriteHeader(cmp.Or(m.statuses["list"], http.StatusOK))
-		m.check(json.NewEncoder(w).Encode(map[string][]string{"tags": m.listed}))
-	case "blobs":
-		m.onHead()
-		w.Header().Set("Content-Length", "1")
-		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusOK))
-	case "manifests":
-		m.onHead()
-		w.Header().Set("Content-Type", oci.TypeImage)
-		w.Header().Set("Docker-Content-Digest", digest.FromString("").String())
-		w.WriteHeader(cmp.Or(m.statuses[path.Base(r.URL.Path)], http.StatusNotFound))
-	}
-}
-
-func (m *loneMirror) setUpstream(u admin.Upstream) {
-	u.Host = "up.example"
-	u.URL = m.url
-	value, encodeErr := json.Marshal(u)
-	_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example", Value: value})
-	m.check(cmp.Or(encodeErr, err))
-}
-
-func (m *loneMirror) goOffline() { m.setUpstream(admin.Upstream{Offline: true}) }
-
-// pinForSites protects the earlier images of a tag.
-func (m *loneMirror) pinForSites(tag string) {
-	p := deletion.Protection{}.WithPinnedImages("pin", "sites", []admin.ImageName{{Repo: mirroredRepo, Tag: tag}})
-	p.Pins[0].IsForSites = true
-	m.Protection = deletion.NewSource(m.catalog, m.settings, func(settings.Reader) (deletion.Protection, error) { return p, nil })
-}
-
-// store adds an image whose blobs have provisional links.
-func (m *loneMirror) store(repo, name string, tags ...string) digest.Digest {
-	var blobs []string
-	for _, blob := range strings.Split(name, "") {
-		blobs = append(blobs, fmt.Sprintf(`{"mediaType":"application/x-test","digest":%q,"size":1}`, digest.FromString(blob)))
-	}
-	body := fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, blobs[0], strings.Join(blobs[1:], ","))
-	parsed, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
-	m.check(err)
-	parsed.Optional = parsed.Blobs
-	parsed.Blobs = nil
-	m.check(m.catalog.PutManifest(m.t.Context(), metadata.Put{Repo: repo, Tags: tags, Manifest: parsed, Body: body}))
-	for _, b := range parsed.Optional {
-		m.check(m.catalog.LinkProvisionally(m.t.Context(), repo, b.Digest, 1, m.catalog.LogTime()))
-	}
-	return parsed.Digest
-}
-
-// runSync adds a sync, and returns the outcome of its first run.
-func (m *loneMirror) runSync(s admin.Sync) admin.SyncStatus {
-	s.Repo = mirroredRepo
-	_, err := m.AddSync(m.t.Context(), "", s)
-	m.check(err)
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if running, _ := m.scheduler.AnswerPeer(m.t.Context(), ""); len(running) == 0 {
-			return append(m.LastSyncs(), admin.SyncStatus{})[0]
-		}
-	}
-	m.t.Fatal("the sync does not end")
-	return admin.SyncStatus{}
-}
-
-// hookedCatalog calls onSync in place of catching up with the leader.
-type hookedCatalog struct {
-	Catalog
-	onSync func() error
-}
-
-func (c hookedCatalog) Sync(context.Context) error { return c.onSync() }
 
 // hookedLinks changes a link only if beforeChange succeeds.
 type hookedLinks struct {
@@ -175,13 +41,66 @@ func (l hookedLinks) MakeLinkPermanent(ctx context.Context, repo string, d diges
 	return l.linkCatalog.MakeLinkPermanent(ctx, repo, d)
 }
 
+// olderMeshLinks has the kinds of a restored backup, which the mesh cannot change.
+type olderMeshLinks struct{ linkCatalog }
+
+func (olderMeshLinks) RecordsLinkKinds() bool { return false }
+
+type unreadableLinks struct{ linkCatalog }
+
+func (unreadableLinks) HasLinkOfKind(string, metadata.LinkKind) (bool, error) {
+	return false, oci.ErrUnavailable
+}
+
+func (unreadableLinks) LinkKind(string, digest.Digest) (metadata.LinkKind, error) {
+	return metadata.LinkUnclassified, oci.ErrUnavailable
+}
+
+func TestUnreadableLinksAreNeitherReleasedNorPermanent(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "unreadable", func(m *loneMirror) {
+		m.store(mirroredRepo, "a")
+		m.links = unreadableLinks{m.links}
+		if linked := m.listLinked(mirroredRepo); linked != "a" {
+			m.t.Errorf("the links are %q; want a, and not as a permanent one", linked)
+		}
+		if err := m.ReleaseUnrequired(m.t.Context(), mirroredRepo); !errors.Is(err, oci.ErrUnavailable) {
+			m.t.Errorf("the release returns %v; want the failure, so that it is repeated", err)
+		}
+	})
+}
+
+func TestASyncRequiresTheLinksOfItsOwnPlatforms(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "arm64", func(m *loneMirror) {
+		m.putSetting("sync/0", admin.Sync{Repo: mirroredRepo, Platforms: []string{"linux/arm64"}})
+		m.store(mirroredRepo, "a")
+		m.store(mirroredRepo, "c")
+		arm := m.store(mirroredRepo, "b")
+		m.storeIndex("linux/amd64=a linux/arm64=b", "v1")
+		m.storeIndex("linux/amd64=c", "v2")
+		g, err := m.loadRepoGraph(m.t.Context(), mirroredRepo)
+		m.check(err)
+
+		for blob, isRequired := range map[string]bool{"a": false, "b": true, "c": false} {
+			unrequired, err := g.unrequiredBlobs(m.t.Context(), digestSet{digest.FromString(blob): true}, m.Pinned)
+			if err != nil || (len(unrequired) == 0) != isRequired {
+				m.t.Errorf("of the blob %s, %v are not required: %v; want it required: %t", blob, unrequired, err, isRequired)
+			}
+		}
+
+		m.Catalog = unreadableManifests{m.Catalog, arm, oci.ErrUnavailable}
+		if unrequired, err := g.unrequiredBlobs(m.t.Context(), digestSet{digest.FromString("b"): true}, m.Pinned); err == nil {
+			m.t.Errorf("with an unreadable image, %v are not required; want an error", unrequired)
+		}
+	})
+}
+
 func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing.T) {
 	t.Parallel()
 	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
 	move := func(m *loneMirror) {
-		client, err := m.clientFor(m.upstreams.Current().Lookup(mirroredRepo))
-		m.check(err)
-		client.moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
+		m.clientOf(mirroredRepo).moves.copying.Store(pendingMove{reference{mirroredRepo, "latest"}, m.store(mirroredRepo, "ab")}, nil)
 	}
 	removeUpstream := func(m *loneMirror) {
 		_, err := m.settings.Change(m.t.Context(), "", settings.Change{Key: "upstream/up.example"})
@@ -210,12 +129,15 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		linked     string // in upper case if the link is permanent
 		mustRepeat bool
 	}{
-		"unneeded":          {func(*loneMirror) {}, "", false},
-		"pinned":            {pin, "abs", false},
-		"pinned meanwhile":  {meanwhile(pin), "abs", false},
-		"moving":            {move, "abs", true},
-		"moving meanwhile":  {meanwhile(move), "abs", true},
-		"offline":           {(*loneMirror).goOffline, "abcs", false},
+		"unneeded":         {func(*loneMirror) {}, "", false},
+		"pinned":           {pin, "abs", false},
+		"pinned meanwhile": {meanwhile(pin), "abs", false},
+		"moving":           {move, "abs", true},
+		"moving meanwhile": {meanwhile(move), "abs", true},
+		"offline": {func(m *loneMirror) {
+			m.goOffline()
+			m.onHead = func() { m.t.Error("an offline upstream was asked") }
+		}, "abcs", false},
 		"offline meanwhile": {meanwhile((*loneMirror).goOffline), "abcs", false},
 		"removed meanwhile": {meanwhile(removeUpstream), "ABCS", false}, // nothing can supply them again
 		"lost":              {answer(http.StatusNotFound), "ABS", false},
@@ -239,6 +161,11 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 				return nil
 			}}
 		}, "abcs", true},
+		"moving, and lost": {func(m *loneMirror) {
+			move(m)
+			answer(http.StatusNotFound)(m)
+		}, "abs", true},
+		"restored into an older mesh": {func(m *loneMirror) { m.links = olderMeshLinks{m.links} }, "abcs", false},
 		"no leader": {func(m *loneMirror) {
 			m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
 		}, "abcs", true},
@@ -285,15 +212,16 @@ func (m *loneMirror) listLinked(repo string) (linked string) {
 
 func TestLinksOfAnEarlierVersionGoWithTheirPinUnlessASyncMayOwnThem(t *testing.T) {
 	t.Parallel()
-	for name, want := range map[string]string{"alone": "BC", "beside a sync": "ABC"} {
+	for name, want := range map[string]string{"alone": "BCS", "beside a sync": "ABCS"} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.links = unclassifiedLinks{m.catalog}
 			m.Protection = nil
 			if name != "alone" && m.runSync(admin.Sync{Tags: []string{"x*"}}).State != admin.SyncCurrent {
 				m.t.Errorf("the sync of an empty repository: %+v", m.LastSyncs())
 			}
-			m.store(mirroredRepo, "ab", "v1")
+			m.store(mirroredRepo, "abs", "v1")
 			m.store(mirroredRepo, "cb", "v2")
+			m.store(mirroredRepo, "s", "v3")
 			repos, err := oci.ParsePattern(mirroredRepo)
 			m.check(err)
 			m.ReleaseUnclassified(m.t.Context(), repos, func(tags []string) bool { return tags[0] == "v1" }, m.Pinned)
@@ -315,6 +243,10 @@ func (c shortPages) Tags(ctx context.Context, repo string, p metadata.Page) (met
 func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 	t.Parallel()
 	const all = "fixed other signature v1"
+	loseRules := func(m *loneMirror) {
+		fail := func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, oci.ErrUnavailable }
+		m.Protection = deletion.NewSource(m.catalog, m.settings, fail)
+	}
 	for name, row := range map[string]struct {
 		arrange func(*loneMirror, *admin.Sync)
 		want    string
@@ -331,10 +263,15 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			m.kept.Store("v1", nil)
 			m.listed = []string{"v1"}
 		}, "fixed other v1"},
-		"unreadable rules": {func(m *loneMirror, _ *admin.Sync) {
-			fail := func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, oci.ErrUnavailable }
-			m.Protection = deletion.NewSource(m.catalog, m.settings, fail)
-		}, all},
+		"a kept signature": {func(m *loneMirror, _ *admin.Sync) {
+			m.kept.Store(oci.ReferrersTag(m.encodeImage("a").Manifest.Digest)+".sig", nil)
+		}, "fixed other signature"},
+		"unreadable rules":     {func(m *loneMirror, _ *admin.Sync) { loseRules(m) }, all},
+		"unreadable meanwhile": {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { loseRules(m) } }, all},
+		"without IsRunning": {func(m *loneMirror, _ *admin.Sync) {
+			m.Protection = nil
+			m.IsRunning = nil
+		}, "fixed other"},
 		"without Protection": {func(m *loneMirror, _ *admin.Sync) {
 			m.kept.Store("v1", nil)
 			m.Protection = nil
@@ -378,8 +315,9 @@ func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {
 		m.store(mirroredRepo, "a", tags...)
 		m.listed = []string{"latest"}
 		m.onHead = func() { m.t.Error("a kept tag has cost a request") }
+		m.Protection = nil
 		status := m.runSync(admin.Sync{Tags: []string{"v*"}, Prune: true})
-		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why == "" {
+		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why != (deletion.Finding{Reason: deletion.Running}).String() {
 			m.t.Errorf("%+v", status)
 		}
 	})
@@ -419,25 +357,27 @@ func TestBlobsThatNoUpstreamCanSupplyAreEvictedLast(t *testing.T) {
 				}
 			}
 		}
-		m.FindNeeded = func(blobs []digest.Digest) ([]bool, error) { return []bool{blobs[0] == digest.FromString("n")}, nil }
 		m.setUpstream(admin.Upstream{Deny: []string{"denied"}})
 		m.store(mirroredRepo, "tsn", "live")
 		m.store(mirroredRepo, "u")
 		m.store(mirroredRepo, "ds", "deleted")
 		m.store("own", "os", "v1")
 		m.store("up.example/denied", "x", "v1")
+		m.answerByAccount("", http.StatusForbidden, http.StatusForbidden)
+		_, denial := m.clientOf(mirroredRepo).registry.Head(m.t.Context(), "app", "deleted")
 		for _, step := range []struct {
 			answer error
 			want   mesh.EvictionRank
 		}{
 			{oci.ErrUnavailable, mesh.RankTagged}, {oci.ErrManifestUnknown, mesh.RankIrreplaceable},
-			{oci.ErrUnavailable, mesh.RankIrreplaceable}, {nil, mesh.RankTagged},
+			{oci.ErrUnavailable, mesh.RankIrreplaceable}, {nil, mesh.RankTagged}, {denial, mesh.RankIrreplaceable},
 		} {
 			m.trackDeletion(m.t.Context(), reference{mirroredRepo, "deleted"}, step.answer)
 			time.Sleep(time.Second) // simulated, so the mark is stored by then
 			expect("d", step.want)
 			expect("ts", mesh.RankTagged)
 		}
+		m.FindNeeded = func(blobs []digest.Digest) ([]bool, error) { return []bool{blobs[0] == digest.FromString("n")}, nil }
 		expect("uz", mesh.RankUntagged)
 		expect("nox", mesh.RankIrreplaceable)
 		m.goOffline()

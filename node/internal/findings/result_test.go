@@ -1,6 +1,7 @@
 package findings
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 func (f *fixture) readWarnings() string { return strings.Join(f.ResultWarnings(f.Context()), "\n") }
@@ -69,6 +71,10 @@ func TestOldResultOrDatabaseWarns(t *testing.T) {
 		r.Images[image] = scanresult.Image{Error: "timeout"}
 		f.pushResult(robot, r)
 		f.wantPart(f.readWarnings(), "every image has failed")
+		old := f.buildResult(nil)
+		old.UpdatedAt = time.Now().Add(-4 * day)
+		f.pushResult(robot, old)
+		f.want(fmt.Sprint(f.search("").Scan.Old), "true")
 		f.scan(nil)
 		f.want(f.readWarnings(), "")
 		f.skew.Store(int64(4 * day))
@@ -131,6 +137,12 @@ func TestSetting(t *testing.T) {
 		before := f.Scanning()
 		older := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall - 1 }}
 		f.wantPart(fmt.Sprint(older.stageSetting(settings.NewPlan(settings.EmptyStore{}), before)), "needs all members")
+		f.must(older.stageSetting(settings.NewPlan(f.cfg.Settings), before)) // it changes nothing
+		withoutMesh := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall }}
+		f.must(withoutMesh.stageSetting(settings.NewPlan(settings.EmptyStore{}), before))
+		f.pushImage("scans:stray", "stray")
+		f.must(errors.Join(f.apply("scanning: {robot: other}"), f.apply("scanning: {robot: scanner}")))
+		f.deleteManifests("scans", f.pushImage("scans:stray", "stray"))
 
 		f.scan(nil)
 		exported, _, err := f.document().Export()
@@ -139,5 +151,57 @@ func TestSetting(t *testing.T) {
 		f.wantPart(fmt.Sprint(err), "not set up")
 		f.must(f.apply(string(exported)))
 		f.want(fmt.Sprint(f.Scanning()), fmt.Sprint(before))
+	})
+}
+
+type openMesh struct{ closedMesh }
+
+func (openMesh) Open() bool { return true }
+
+func TestAnyonesResultCountsInAMeshWithoutAccounts(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		manifest := f.pushResult("", f.buildResult(nil))
+		cfg := f.cfg
+		cfg.Access = openMesh{}
+
+		trusted, problem := New(cfg).findTrustedManifest()
+
+		f.want(trusted.Digest.String()+problem, manifest.String())
+	})
+}
+
+func TestOnlyAManifestWithOneLayerOfItsTypeIsAResult(t *testing.T) {
+	layer := fmt.Sprintf(`{"mediaType":%q}`, scanresult.MediaType)
+	for body, isResult := range map[string]bool{
+		`{"layers":[` + layer + `]}`:               true,
+		`{"layers":[` + layer + `,` + layer + `]}`: false,
+		`{"layers":[` + layer + `],"config":1}`:    false,
+		`{"layers":[{"mediaType":"text/plain"}]}`:  false,
+	} {
+		if _, err := findResultLayer(metadata.Manifest{Body: []byte(body)}); (err == nil) != isResult {
+			t.Errorf("%s gives %v; want it to be a result: %t", body, err, isResult)
+		}
+	}
+}
+
+func TestHousekeepingSparesTheCurrentResult(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		manifest := f.scan(nil)
+		isProtected := func() string {
+			protection, err := Protect(deletion.Protection{}, f.cfg.Settings)
+			f.must(err)
+			var reasons []deletion.Finding
+			f.must(f.catalog.ViewTags(func(view *metadata.TagView) error {
+				keeper, err := protection.NewKeeper(view, "scans")
+				f.must(err)
+				reasons, err = keeper.FindReasons(manifest, deletion.Criteria{})
+				return err
+			}))
+			return fmt.Sprint(cmp.Or(reasons...).Reason == deletion.Pinned, len(protection.Basis))
+		}
+
+		f.want(isProtected(), "true 1")
+		f.must(f.apply("scanning: {}"))
+		f.want(isProtected(), "false 0")
 	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -53,6 +54,15 @@ func TestPartlyReadableFilesClaimNothing(t *testing.T) {
 		b.attach(sound)
 		b.must(b.setTag("stable"))
 	})
+
+	image := digest.FromString("image")
+	withWrongField := func(text, field string) []byte { return []byte(strings.TrimSuffix(text, "}") + `,"` + field + `":1}`) }
+	if d := parseSimpleSigning(withWrongField(format{}.sign("release", image).content, "critical")); d != "" {
+		t.Errorf("a payload with a malformed field signs %s, want nothing", d)
+	}
+	if claimed, _ := parseStatement(withWrongField(buildStatement(image, scanPassed, time.Time{}), "predicateType"), image); claimed != "" {
+		t.Errorf("a statement with a malformed field claims %s, want nothing", claimed)
+	}
 }
 
 func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
@@ -85,14 +95,31 @@ func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 		b.useNewImage()
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
 		b.must(b.setTag("prod"))
+		b.must(b.setTag("unmoved"))
 		b.push("prod test", "", layer{mediaType: "text/plain", content: "second"})
 		b.now = b.now.Add(8 * 24 * time.Hour)
 
-		for tag, want := range map[string]error{"prod": nil, "test": oci.ErrDenied} {
+		for tag, want := range map[string]error{"prod": nil, "unmoved": nil, "test": oci.ErrDenied} {
 			if err := b.setTag(tag); !errors.Is(err, want) {
 				b.t.Errorf("moving %s to the first image of prod gives %v, want %v", tag, err, want)
 			}
 		}
+	})
+}
+
+func TestHistoryIsSearchedBeyondItsFirstPage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		b.image = b.push("prod", "", layer{mediaType: "text/plain", content: "first"})
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now.AddDate(0, -1, 0)))
+		later := []digest.Digest{b.push("", "", layer{mediaType: "text/plain", content: "even"}), b.push("", "", layer{mediaType: "text/plain", content: "odd"})}
+		for i := range 1001 {
+			b.must(b.cfg.Catalog.SetTags(t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "prod", Digest: later[i%2]}}))
+		}
+
+		b.must(b.setTag("prod"))
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -100,7 +101,7 @@ func (r *memoryRegistry) PushBlob(_ context.Context, repo string, d digest.Diges
 
 func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType string, d digest.Digest, body []byte) error {
 	m, err := oci.ParseManifest(mediaType, d, body)
-	if err != nil || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
+	if err != nil || mediaType == "" || d != digest.FromBytes(body) || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
 		return errors.Join(errRefused, err)
 	}
 	r.has[repo+"@"+d.String()] = true
@@ -213,6 +214,15 @@ func TestLegacyFormatWithCompressedLayers(t *testing.T) {
 	if err != nil || len(registry.tags) != 1 || contents.Images[0].manifests[0].Blobs[1].MediaType != v1.MediaTypeImageLayerGzip {
 		t.Fatalf("set %v: %v", registry.tags, err)
 	}
+	byDiffID := maps.Clone(f)
+	byDiffID[digest.FromString("layer").Encoded()] = layer
+	byDiffID["unnamed"] = layer
+	for _, other := range []string{digest.FromString("layer").Encoded(), "unnamed"} {
+		byDiffID["manifest.json"] = toJSON([]legacyImage{{Config: "config", Layers: []string{other}}})
+		if _, _, err := push(bytes.NewReader(byDiffID.toTar()), Naming{Repo: "app"}); err != nil {
+			t.Errorf("a layer with the name %s: %v; want it pushed", other, err)
+		}
+	}
 	f[name] += "x"
 	if _, _, err := push(bytes.NewReader(f.toTar()), Naming{Repo: "app"}); !errors.Is(err, bundle.ErrDamaged) {
 		t.Errorf("a changed layer: %v", err)
@@ -226,6 +236,55 @@ func TestLayout(t *testing.T) {
 	}
 	if n := len(contents.Images); n != 4 || !slices.Equal(contents.Images[n-1].Omitted, []string{"linux/arm64", "linux/riscv64"}) {
 		t.Errorf("want two referrers, two tags and two omitted platforms: %s", toJSON(contents.Images))
+	}
+}
+
+func TestAForeignLayerIsPushedOnlyIfTheArchiveHasIt(t *testing.T) {
+	f := files{}
+	var layers []oci.Descriptor
+	for _, content := range []string{"absent", "present"} {
+		layer := f.addBlob("application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", content)
+		layer.URLs = []string{"https://vendor.example/" + content}
+		layers = append(layers, layer)
+	}
+	f.deleteBlob("absent")
+	image := f.addBlob(oci.TypeDockerImage, toJSON(map[string]any{"schemaVersion": 2, "config": f.addBlob(v1.MediaTypeImageConfig, "{}"), "layers": layers}))
+	f["index.json"] = indexOf(named(f.addBlob(oci.TypeDockerList, indexOf(image)), "app:v1", ""))
+
+	contents, registry, err := push(bytes.NewReader(f.toTar()), Naming{})
+	if err != nil || registry.uploaded != 2 || !slices.Equal(contents.Images[0].ListExternalLayers(), []digest.Digest{layers[0].Digest}) {
+		t.Fatalf("the push uploads %d blobs, %v; want the config and the layer that is present", registry.uploaded, err)
+	}
+	if m := contents.Images[0].manifests; m[0].MediaType != oci.TypeDockerImage || m[1].MediaType != oci.TypeDockerList {
+		t.Errorf("the manifests have the types %s and %s; want those of their descriptors", m[0].MediaType, m[1].MediaType)
+	}
+}
+
+func TestImagesMayShareTheFileOfALayer(t *testing.T) {
+	f := legacyArchive("layer")
+	f["manifest.json"] = strings.ReplaceAll(f["manifest.json"], "b/layer.tar", "a/layer.tar")
+	if _, registry, err := push(bytes.NewReader(f.toTar()), Naming{}); err != nil || len(registry.tags) != 3 {
+		t.Errorf("the push sets %v, %v; want 3 tags", registry.tags, err)
+	}
+}
+
+// failingFile cannot look at one file.
+type failingFile struct {
+	bundle.Archive
+	name string
+}
+
+func (a failingFile) Stat(name string) (bundle.Entry, error) {
+	if name == a.name {
+		return bundle.Entry{}, fs.ErrPermission
+	}
+	return a.Archive.Stat(name)
+}
+
+func TestAnUnreadableLayerIsNoOmittedPlatform(t *testing.T) {
+	archive := failingFile{read(t, layoutArchive()).archive, "blobs/sha256/" + digest.FromString("layer of arm64").Encoded()}
+	if _, err := Read(t.Context(), archive, Naming{}); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("reading the archive returns %v; want %v", err, fs.ErrPermission)
 	}
 }
 
@@ -250,6 +309,15 @@ func TestRefusedArchivesSetNoTag(t *testing.T) {
 	single := func(name string) files {
 		return change(files{}, func(f files) { f["index.json"] = indexOf(named(f.addImage("one", nil), name, "")) })
 	}
+	legacy := func(config, content string, layers ...string) files {
+		f := files{config: content, "layer": "layer", "bzip2": "BZh91AY&SY and more"}
+		f["manifest.json"] = toJSON([]legacyImage{{Config: config, RepoTags: []string{"app:v1"}, Layers: layers}})
+		return f
+	}
+	configOf := func(diffIDs ...digest.Digest) string {
+		return toJSON(map[string]any{"rootfs": v1.RootFS{DiffIDs: diffIDs}})
+	}
+	layer, other := digest.FromString("layer"), digest.FromString("other")
 	for _, c := range []struct {
 		archive files
 		naming  Naming
@@ -260,12 +328,27 @@ func TestRefusedArchivesSetNoTag(t *testing.T) {
 		{files{"index.json": `{"manifests":[` + strings.Repeat("{},", maxImages) + "{}]}"}, Naming{}, "more than 10000 entries"},
 		{files{"index.json": `{"manifests":[{"digest":"sha256:../../x"}]}`}, Naming{}, "invalid digest"},
 		{single("v1"), Naming{}, "--repo"},
+		{single("v1"), Naming{KeepsHost: true}, "without the name of a repository"},
 		{single("Team/App:v1"), Naming{}, "another name with --repo"},
 		{single("app:v1+build"), Naming{}, "another tag with --tag"},
 		{change(single("app:v1"), func(f files) { f.deleteBlob("layer of one") }), Naming{}, "lacks its blob"},
 		{change(layoutArchive(), func(f files) { f.deleteBlob("layer of amd64") }), Naming{}, "none of its platforms"},
 		{change(legacyArchive("layer"), func(f files) { f["c/layer.tar"] = "second LAYER" }), Naming{}, "does not match its digest"},
 		{change(legacyArchive("layer"), func(f files) { f["b/layer.tar"] = "->../../etc/passwd" }), Naming{}, "is missing"},
+		{change(single("app:v1"), func(f files) { f.deleteBlob("config of one") }), Naming{}, "lacks its blob"},
+		{files{"index.json": indexOf(named(files{}.addImage("one", nil), "app:v1", ""))}, Naming{}, "lacks the manifest"},
+		{change(files{}, func(f files) { f["index.json"] = indexOf(named(f.addBlob(oci.TypeImage, "[]"), "app:v1", "")) }), Naming{}, digest.FromString("[]").String() + ": "},
+		{change(single("app:v1"), func(f files) {
+			name := "blobs/sha256/" + f.addImage("one", nil).Digest.Encoded()
+			f[name] = strings.Replace(f[name], "subject", "Subject", 1)
+		}), Naming{}, "does not match its digest"},
+		{change(legacy("config", ""), func(f files) { delete(f, "config") }), Naming{}, `"config" is missing`},
+		{legacy(other.Encoded()+".json", configOf(layer), "layer"), Naming{}, "does not match its digest"},
+		{legacy("config", "["), Naming{}, "is not the config of an image"},
+		{legacy("config", configOf(layer, other), "layer"), Naming{}, "is not the config of an image"},
+		{legacy("config", configOf("sha256:../x"), "layer"), Naming{}, `"config": `},
+		{legacy("config", configOf(other, layer), "layer", "layer"), Naming{}, "two different layers"},
+		{legacy("config", configOf(layer), "bzip2"), Naming{}, "compressed with bzip2"},
 		{legacyArchive("layer"), Naming{Repo: "app", Tag: "v1"}, "two different images"},
 	} {
 		if _, registry, err := push(bytes.NewReader(c.archive.toTar()), c.naming); !strings.Contains(fmt.Sprint(err), c.want) || len(registry.tags) > 0 {
@@ -295,6 +378,21 @@ func TestNames(t *testing.T) {
 				t.Errorf("%s with %+v: %s:%s, %v, want %s", name, naming, repo, tag, err, want[i])
 			}
 		}
+	}
+}
+
+func TestAnImageThatIsListedTwiceIsPushedOnce(t *testing.T) {
+	image := func(repo, tag string, d digest.Digest) Image { return Image{Repo: repo, Tag: tag, Digest: d} }
+	c := Contents{Images: []Image{image("b", "1", "x"), image("a", "", "y"), image("a", "1", "x"), image("a", "2", "x"), image("a", "", "x"), image("a", "", "y"), image("a", "1", "x")}}
+
+	err := c.sortAndCheckNames()
+
+	var names []string
+	for _, image := range c.Images {
+		names = append(names, image.Name())
+	}
+	if want := "a@x a@y a:1 a:2 b:1"; err != nil || strings.Join(names, " ") != want {
+		t.Errorf("the images are %q, %v; want %s", names, err, want)
 	}
 }
 
