@@ -146,6 +146,13 @@ func TestSourceMayTakeItsTimeoutForEachByte(t *testing.T) {
 	}
 }
 
+func TestPaddingRevealsNoEarlierBytes(t *testing.T) {
+	buffer := []byte("used")
+	if n, err := (zeroReader{}).Read(buffer); string(buffer[:n]) != "\x00\x00\x00\x00" || err != nil {
+		t.Errorf("padding into a used buffer gives %q, %v; want zeros", buffer[:n], err)
+	}
+}
+
 func TestKnownBlobsNeedAWholeListWithDecimalSizes(t *testing.T) {
 	blobs := blobList{{Digest: "a", Size: 12}}
 	if got, err := matchKnownBlobs(blobs, strings.NewReader("a 12\n")); !slices.Equal(got, []bool{true}) || err != nil {
@@ -305,6 +312,94 @@ func TestBackupFailsIfItsListOfBlobsDoes(t *testing.T) {
 		err := m.archiver.BackupBestEffort(t.Context(), io.Discard, true, false, strings.NewReader(""))
 		if !errors.Is(err, io.ErrUnexpectedEOF) || m.archiver.LastTime() != 0 {
 			t.Errorf("the backup ends with %v, and counts at %d; want the list's error, and no time", err, m.archiver.LastTime())
+		}
+	})
+}
+
+func TestCensusIsAskedOnlyIfItKnowsOfALoss(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, "a")
+		m.archiver.cfg.Census = healthyCensus{}
+		if err := m.archiver.BackupBestEffort(t.Context(), io.Discard, true, false, strings.NewReader("")); err != nil {
+			t.Errorf("the backup ends with %v, want no question to the members", err)
+		}
+	})
+}
+
+// healthyCensus knows of no loss, and cannot ask the members.
+type healthyCensus struct{ failingCensus }
+
+func (healthyCensus) Summarize(context.Context) census.Summary { return census.Summary{} }
+
+// unreadableCatalog is a testMesh that cannot read its links or its manifests.
+type unreadableCatalog struct {
+	*testMesh
+	linksErr, manifestsErr error
+}
+
+func (c unreadableCatalog) Linking(digest.Digest, string, int) ([]string, error) {
+	return nil, c.linksErr
+}
+func (c unreadableCatalog) ViewTags(func(*metadata.TagView) error) error { return c.manifestsErr }
+
+func TestUnreadableMetadataExcusesNoBlob(t *testing.T) {
+	for name, row := range map[string]struct {
+		catalog unreadableCatalog
+		want    bool
+	}{
+		"no error":             {want: true},
+		"unreadable links":     {catalog: unreadableCatalog{linksErr: io.ErrUnexpectedEOF}},
+		"unreadable manifests": {catalog: unreadableCatalog{manifestsErr: io.ErrUnexpectedEOF}},
+	} {
+		row.catalog.testMesh = &testMesh{}
+		w := archiveWriter{cfg: Config{Catalog: row.catalog}}
+		if got := w.isUnreferenced(t.Context(), digest.FromString("a")); got != row.want {
+			t.Errorf("with %s, the blob counts as deleted: %t, want %t", name, got, row.want)
+		}
+	}
+}
+
+func TestReportNamesALastCopyOnASilentMember(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.isSilent = true
+		snapshot, err := m.Backup(t.Context())
+		m.must(err)
+		defer snapshot.Close()
+		d := digest.FromString("mirrored")
+		w := archiveWriter{cfg: m.archiver.cfg, snapshot: snapshot, isBestEffort: true, lastCopies: []lastCopy{newLastCopy(d, OriginGone)}}
+
+		m.must(w.writeBlobs(t.Context()))
+
+		if want := []admin.MissingBlob{{Digest: d, Reason: errHolderSilent.Message}}; !slices.Equal(w.report.Missing, want) {
+			t.Errorf("the report names %+v, want %+v", w.report.Missing, want)
+		}
+	})
+}
+
+// delayedReader calls wait before it ends.
+type delayedReader struct{ wait func() }
+
+func (r delayedReader) Read([]byte) (int, error) {
+	r.wait()
+	return 0, io.EOF
+}
+
+func TestBlobsAreRenewedBeforeMetadataThatComesLate(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		archive := newTestMesh(t, "first").makeArchive()
+		afterBlob := strings.Index(archive, "first") + 512
+		m := newTestMesh(t)
+		m.renewErr = errors.New("collected")
+		pause := delayedReader{func() {
+			time.Sleep(m.archiver.cfg.UnusedTTL / 2)
+			m.must(m.RecordPulls(t.Context(), nil, true)) // an entry advances log time
+		}}
+
+		_, err := m.archiver.Restore(t.Context(), io.MultiReader(strings.NewReader(archive[:afterBlob]), pause, strings.NewReader(archive[afterBlob:])))
+
+		if !errors.Is(err, m.renewErr) || m.CheckRestorable() != nil {
+			t.Errorf("restoring gives %v, want %v and a mesh that is still empty", err, m.renewErr)
 		}
 	})
 }

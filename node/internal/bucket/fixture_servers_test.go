@@ -169,6 +169,9 @@ func newServerFixture(t *testing.T) *serverFixture {
 	f.other = &fakeServer{owner: f.owner, objects: map[digest.Digest]*fakeObject{}}
 
 	f.cfg.NewReader = func(spec admin.Bucket) (Reader, error) {
+		if spec.URL == "" {
+			return nil, errRefused
+		}
 		server := f.other
 		if isSameServer(spec, admin.Bucket{URL: "s3://one"}) {
 			server = f.server

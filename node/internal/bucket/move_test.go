@@ -1,7 +1,9 @@
 package bucket
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
@@ -211,6 +213,9 @@ func TestMoveGivesUpOnlyAcceptedBlobs(t *testing.T) {
 			if !strings.Contains(warnings, row.wantWarning) || (warnings == "") != (row.wantWarning == "") {
 				t.Errorf("the warnings are %q, want %q", warnings, row.wantWarning)
 			}
+			if text := fmt.Sprint(warnings, err); strings.Contains(text, "has no file") != (f.other.markerErr != nil) {
+				t.Errorf("the answer is %q, want it to name the marker only if that is missing", text)
+			}
 			if f.Has(ds[0]) != (row.wantMarks > 0) || f.Has(ds[1]) != (row.wantMarks > 1) {
 				t.Errorf("marked: %t and %t, want the first %d", f.Has(ds[0]), f.Has(ds[1]), row.wantMarks)
 			}
@@ -267,7 +272,7 @@ func TestDryRunOfAMoveLeavesTheSaverAlone(t *testing.T) {
 			_, _, err := document.Apply(oci.WithDryRun(t.Context(), !isOption), []byte("bucket: "+otherURL), settings.ApplyOptions{DryRun: isOption})
 
 			stepErr := f.ContinueSave(t.Context(), admin.BucketSaveStep{ID: running.ID})
-			if errors.Is(err, oci.ErrDenied) || stepErr != nil || f.hasMoved() {
+			if err != nil || stepErr != nil || f.hasMoved() {
 				t.Errorf("got %v, moved: %t, and the running save gets %v; want one comparison and no change", err, f.hasMoved(), stepErr)
 			}
 		})
@@ -321,6 +326,20 @@ func TestMoveForgetsWhatHeldOnlyForTheOldPlace(t *testing.T) {
 	}
 }
 
+func TestCommittedMoveRemovesFalseMarks(t *testing.T) {
+	runWithServers(t, "after its client has left", func(t *testing.T, f *serverFixture) {
+		d := f.addSaved("first")
+		m := f.newMove()
+		m.missing[d] = 5
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		if err := m.finish(ended); err != nil || f.Has(d) {
+			t.Errorf("finishing gives %v, and keeps the missing object's mark: %t; want it removed", err, f.Has(d))
+		}
+	})
+}
+
 func TestMovedBucketIsAsRecentAsItsCopy(t *testing.T) {
 	savedAt := time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)
 	earlier, later := savedAt.Add(-time.Hour), savedAt.Add(time.Hour)
@@ -368,13 +387,29 @@ func TestMeshWhoseDisksSufficeMayStartOver(t *testing.T) {
 			f.copyObjects(first)
 			f.must(f.apply("{url: s3://one, zones: []}"))
 			row.change(f)
+			key := f.current().settingID
 
 			err := f.apply(row.section)
+			if hasNewKey := f.current().settingID != key; hasNewKey == row.wantMarks[0] {
+				t.Errorf("the setting has a new key: %t, want one only if no mark stays", hasNewKey)
+			}
 			if marks := []bool{f.Has(first), f.Has(second)}; !errors.Is(err, row.want) || f.hasMoved() != (row.want == nil) || !slices.Equal(marks, row.wantMarks) {
 				t.Errorf("got %v with the marks %v, moved: %t; want %v with %v", err, marks, f.hasMoved(), row.want, row.wantMarks)
 			}
 		})
 	}
+	runWithServers(t, "but moves to a whole copy after one comparison", func(t *testing.T, f *serverFixture) {
+		d := f.addSaved("first")
+		f.held[d] = []string{f.cfg.ID}
+		f.copyObjects(d)
+		f.must(f.apply("{url: s3://one, zones: []}"))
+
+		f.must(f.apply(target))
+
+		if got := f.other.takeRequests(); got != "probe 5" || !f.Has(d) {
+			t.Errorf("the move has sent %q, and kept the mark: %t; want one probe and the mark", got, f.Has(d))
+		}
+	})
 	runWithServers(t, "at the URL that it has moved away from", func(t *testing.T, f *serverFixture) {
 		d := f.addSaved("first")
 		f.held[d] = []string{f.cfg.ID}
@@ -398,6 +433,7 @@ func TestOnlyAnUnusedBucketIsReplacedWithoutAMove(t *testing.T) {
 		{"another URL", otherURL, deleteOtherMarker, nil, true},
 		{"another server", otherServer, deleteOtherMarker, nil, false},
 		{"another mesh's server", otherServer, changeOtherOwner, oci.ErrDenied, false},
+		{"another mesh's URL", otherURL, changeOtherOwner, oci.ErrDenied, false},
 		{"after a take-over", otherURL, func(f *serverFixture) { f.editRecord(func(r *saveRecord) { r.SavedAt = time.Now() }) }, nil, false},
 		{"after a save has begun", otherURL, func(f *serverFixture) { f.begin("s1") }, nil, false},
 	} {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -80,7 +82,7 @@ func (f *fixture) serveFrom(id string, catalog *metadata.Catalog) {
 }
 
 // A follower that may have missed the removal of the bucket or of a mark must not let its disk give up a copy.
-func TestFollowerConfirmsObjectsOnlyAfterCatchingUp(t *testing.T) {
+func TestFollowerActsOnlyAfterCatchingUp(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
 		f := newFixture(t)
@@ -112,6 +114,23 @@ func TestFollowerConfirmsObjectsOnlyAfterCatchingUp(t *testing.T) {
 			}
 			if isConfirmed == isCut {
 				t.Errorf("with requests to the leader cut: %t, the object is confirmed: %t, want %t", isCut, isConfirmed, !isCut)
+			}
+		}
+
+		unsaved := digest.FromString("unsaved")
+		f.must(leader.LinkBlob(t.Context(), "app", unsaved, 1, time.Now()))
+		for _, isCut := range []bool{false, true} {
+			network.isCut.Store(isCut)
+
+			_, targetErr := f.syncTarget(t.Context())
+			lossErr := f.noteLoss(t.Context(), f.current())
+			mayHave := f.MayHave(t.Context(), unsaved)
+
+			if (targetErr != nil) != isCut || (lossErr != nil) != isCut {
+				t.Errorf("with requests to the leader cut: %t, a save gets %v and a loss %v; want errors only then", isCut, targetErr, lossErr)
+			}
+			if mayHave != isCut {
+				t.Errorf("with requests to the leader cut: %t, the bucket may have an unmarked blob: %t, want %[1]t", isCut, mayHave)
 			}
 		}
 	})

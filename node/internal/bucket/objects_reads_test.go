@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"testing"
+	"testing/iotest"
 
 	"github.com/opencontainers/go-digest"
 
@@ -74,7 +75,7 @@ func TestFailedReadMakesASuspectWhereItStopped(t *testing.T) {
 				f.must(body.Close())
 				got, err = io.ReadAll(body)
 			} else if err == nil {
-				got, err = io.ReadAll(body)
+				got, err = io.ReadAll(iotest.OneByteReader(body))
 				f.must(body.Close())
 			}
 
@@ -119,9 +120,24 @@ func TestEachDoubtKeepsACopyOnItsDisk(t *testing.T) {
 			}
 		})
 	}
+	runSaved(t, "the mesh leaves the bucket meanwhile", func(t *testing.T, f *fixture) {
+		f.holders = []string{f.cfg.ID}
+		f.must(f.apply("{url: s3://one, zones: []}"))
+		f.Service = New(f.cfg) // it has yet to read the marker
+		f.duringNextRead(func() { f.must(f.apply("{}")) })
+
+		if f.confirmLayer() {
+			t.Error("the object is confirmed, want the copy to stay")
+		}
+	})
 }
 
 func TestProbeOfAnObject(t *testing.T) {
+	runSaved(t, "that passes needs no member", func(t *testing.T, f *fixture) {
+		if !f.ProbeObject(t.Context(), f.layer) {
+			t.Error("a sound object is denied, want it found")
+		}
+	})
 	runWithServers(t, "that fails is remembered", func(t *testing.T, f *serverFixture) {
 		d := f.addSaved(digits)
 		f.server.objects[d].probeErr = errRefused

@@ -11,7 +11,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 func sendWrongBytes(f *fixture) {
@@ -168,15 +167,6 @@ func TestNobodyWaitsForTheBucketInVain(t *testing.T) {
 			if f.MayHave(t.Context(), f.layer) || f.RelievedZones(f.layer) != nil || f.confirmLayer() {
 				t.Errorf("with %s, the blob counts as saved", section)
 			}
-		}
-	})
-}
-
-func TestBlobOfASiteIsNotRelieved(t *testing.T) {
-	runSaved(t, "listed", func(t *testing.T, f *fixture) {
-		f.current().siteBlobs.Store(cached.Entry[blobSet]{Value: blobSet{f.layer: true}, Expiry: time.Now()})
-		if zones := f.RelievedZones(f.layer); zones != nil {
-			t.Errorf("got %v", zones)
 		}
 	})
 }

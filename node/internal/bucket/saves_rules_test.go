@@ -277,6 +277,10 @@ func TestRecordOfTheSaves(t *testing.T) {
 	})
 	runWithServers(t, "notes a loss once", func(t *testing.T, f *serverFixture) {
 		f.begin("s1")
+		if err := f.noteLoss(oci.WithDryRun(t.Context(), true), f.current()); err == nil {
+			t.Error("a loss that cannot be written counts as noted, want an error")
+		}
+
 		f.must(f.noteLoss(t.Context(), f.current()))
 		before := f.catalog.Applied()
 		if err := f.noteLoss(t.Context(), f.current()); err != nil || f.catalog.Applied() != before {
@@ -289,6 +293,23 @@ func TestRecordOfTheSaves(t *testing.T) {
 	for want, names := range map[int][]string{2: fitting, 1: {"aa", fitting[1]}} {
 		if got := limitRuleNames(names); !slices.Equal(got, names[:want]) {
 			t.Errorf("after %q, %d names fit, want %d", names[0], len(got), want)
+		}
+	}
+}
+
+func TestOnlyARecordThatIsTooLargeHasItsFailureShortened(t *testing.T) {
+	var record saveRecord
+	record.Failure = "x"
+	small, _ := record.encode()
+
+	for excess := range 2 {
+		record.Failure = strings.Repeat("x", 1+maxRecordSize-len(small)+excess)
+
+		encoded, err := record.encode()
+
+		isWhole := strings.Contains(string(encoded), record.Failure)
+		if err != nil || isWhole != (excess == 0) || !strings.Contains(string(encoded), "xxx") {
+			t.Errorf("a record %d bytes above the limit has %d bytes, %v; want it whole if it fits, or else the start of its failure", excess, len(encoded), err)
 		}
 	}
 }
@@ -353,6 +374,9 @@ func TestFullDiskWaitsOnlyForASaveThatCanHelp(t *testing.T) {
 			obstacle := f.findObstacle(t.Context(), f.current())
 			if (obstacle == "") != row.wantWait || (obstacle != "" && texts[obstacle] != "") {
 				t.Errorf("%s gives %q, want a wait: %t, or else a reason of its own", row.name, obstacle, row.wantWait)
+			}
+			if strings.Contains(obstacle, "fail") != (row.saver == admin.BucketSaverFailing) {
+				t.Errorf("%s gives %q, want failed saves named only for a failing saver", row.name, obstacle)
 			}
 			texts[obstacle] = row.name
 		})

@@ -124,3 +124,55 @@ func TestLeavingCountsEveryPageOfBlobs(t *testing.T) {
 		f.wantError(f.apply("{}"), admin.Pluralize(admin.MaxBucketBlobs+1, "blob", "blobs"))
 	})
 }
+
+func TestNewBucketHasTheKeyThatOlderMembersDerive(t *testing.T) {
+	runWithServers(t, "also after the mesh has left it", func(t *testing.T, f *serverFixture) {
+		d := f.addSaved("first")
+		f.held[d] = []string{f.cfg.ID}
+		f.must(f.apply("{url: s3://one, zones: []}"))
+		f.must(f.apply("{}"))
+
+		f.must(f.apply("{url: s3://one}"))
+
+		if got, want := f.current().settingID, hashText("s3://one"); got != want || f.Has(d) {
+			t.Errorf("the setting has the key %q, and the old mark: %t; want %q without marks", got, f.Has(d), want)
+		}
+	})
+}
+
+func TestZonesChangeWithoutAMarker(t *testing.T) {
+	runFixture(t, "before the first save", func(_ *testing.T, f *fixture) {
+		deleteMarker(f)
+		f.must(f.apply("{url: s3://one, zones: []}"))
+		f.must(f.apply("{url: s3://one, zones: [a]}"))
+	})
+	runSaved(t, "if fewer rely on the bucket", func(t *testing.T, f *fixture) {
+		f.addMember("b", &memberReport{Marker: markerCheck{State: markerOwn}})
+		f.must(f.apply("{url: s3://one, zones: [a, b], outlastsZones: true}"))
+		refuseMarker(f)
+
+		warnings, err := f.applyWith("{url: s3://one, zones: [a]}", settings.ApplyOptions{})
+
+		if err != nil || !strings.Contains(warnings, "n2 must then hold") || strings.Contains(warnings, "n1") {
+			t.Errorf("dropping the zone of n2 gives %q, %v; want a warning only of its room", warnings, err)
+		}
+	})
+}
+
+func TestEachPartOfTheAddressMakesAnotherServer(t *testing.T) {
+	for _, row := range []struct {
+		spec admin.Bucket
+		want bool
+	}{
+		{spec: admin.Bucket{Zones: []string{"a"}, OutlastsZones: true}, want: true},
+		{spec: admin.Bucket{URL: "s3://one"}},
+		{spec: admin.Bucket{Endpoint: "http://other"}},
+		{spec: admin.Bucket{Region: "north"}},
+		{spec: admin.Bucket{URLStyle: "path"}},
+		{spec: admin.Bucket{InstanceRole: true}},
+	} {
+		if got := isSameServer(admin.Bucket{}, row.spec); got != row.want {
+			t.Errorf("after a change to %+v, the server is the same: %t, want %t", row.spec, got, row.want)
+		}
+	}
+}

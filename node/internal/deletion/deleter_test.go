@@ -1,6 +1,8 @@
 package deletion
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -17,6 +19,7 @@ func TestOnlyAdministratorsDeletePartsOfListedImages(t *testing.T) {
 		f.pushWholeImage("v1")
 		for _, p := range []Protection{{IsListed: matchTags("v1")}, {IsListedImage: matchImage("index")}} {
 			p.HasListed = func(repo string) bool { return repo == "app" }
+			p.ListedAdvice = "ask the centre"
 			deleter := New(f, func(isAdmin bool) (Protection, error) {
 				if isAdmin {
 					return Protection{}, nil
@@ -31,7 +34,7 @@ func TestOnlyAdministratorsDeletePartsOfListedImages(t *testing.T) {
 			for ref, want := range isRefused {
 				f.must(deleter.CheckUnlisted(f.Context(), "app", ref, true))
 				if err := deleter.CheckUnlisted(f.Context(), "app", ref, false); want {
-					f.wantError(err, string(Listed))
+					f.wantError(err, string(Listed)+"; "+p.ListedAdvice)
 				} else {
 					f.must(err)
 				}
@@ -41,8 +44,34 @@ func TestOnlyAdministratorsDeletePartsOfListedImages(t *testing.T) {
 			_, err = deleter.DeleteAsAdmin(f.Context(), request)
 			f.must(err)
 			f.push("sbom", "subject=index")
-			_, err = deleter.Delete(f.Context(), request)
-			f.wantError(err, string(Listed))
+			if _, err := deleter.Delete(f.Context(), request); !errors.Is(err, oci.ErrDenied) || errors.Is(err, oci.ErrOutdated) {
+				f.Errorf("a client that sends the administrator's plan gets %v, want only %v", err, oci.ErrDenied)
+			}
+		}
+	})
+}
+
+// leaderlessCatalog can neither catch up, nor drop the links of a repository.
+type leaderlessCatalog struct{ *fixture }
+
+func (leaderlessCatalog) Sync(context.Context) error { return oci.ErrUnavailable }
+
+func (leaderlessCatalog) DropUnneededIn(context.Context, string) (bool, error) {
+	return false, oci.ErrUnavailable
+}
+
+func TestLossOfTheLeaderIsNoSuccess(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image", "v1")
+		deleter := New(leaderlessCatalog{f}, protectNothing)
+		if err := deleter.CheckUnlisted(f.Context(), "app", oci.Reference{Tag: "v1"}, false); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("checking a tag against a list that may be outdated gives %v, want %v", err, oci.ErrUnavailable)
+		}
+
+		request, _, err := f.preview(admin.DeletionTarget{All: true})
+		f.must(err)
+		if _, err := deleter.Delete(f.Context(), request); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("deleting a repository that keeps its links gives %v, want %v", err, oci.ErrUnavailable)
 		}
 	})
 }

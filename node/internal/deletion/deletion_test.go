@@ -320,10 +320,14 @@ func deleteInBatches(f *fixture) {
 		tags = append(tags, fmt.Sprint(i))
 	}
 	f.push("image", tags...)
+	f.push("sbom", "subject=image")
 	request, preview, err := f.preview(image("image"))
 	f.must(err)
 	if preview.Transactions != 21 || preview.Results[0].TagCount != len(tags) {
 		f.Fatalf("%d transactions for %d tags", preview.Transactions, preview.Results[0].TagCount)
+	}
+	if r := preview.Results[0]; len(r.Tags)+len(r.Manifests) != admin.MaxListedNames {
+		f.Errorf("the preview lists %d tags and %d manifests, want %d names", len(r.Tags), len(r.Manifests), admin.MaxListedNames)
 	}
 	_, err = f.send(request)
 	f.wantError(err, "do not fit into one transaction")

@@ -2,12 +2,14 @@ package deletion
 
 import (
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 func TestOnlyPinsForSitesOfANewMeshKeepAllReleasesByDefault(t *testing.T) {
@@ -42,4 +44,24 @@ func TestOnlyPinsForSitesOfANewMeshKeepAllReleasesByDefault(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestPinKeepsWhatARecallOfTheWholeReleaseNeeds(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		for _, release := range [][]string{{"web1", "db1"}, {"web2", "db2"}, {"db3"}} {
+			advance(day)
+			for _, name := range release {
+				f.push(name, name[:len(name)-1])
+			}
+		}
+		p := pinImage("db", "")
+		f.wantText("alone", f.listKept(p, Criteria{}, Previous), "db2")
+
+		p.SitePins = []recall.SitePin{{
+			IsTogether:        true,
+			SelectsRepository: func([]string) bool { return true },
+			MatchesTag:        func(recall.Tag) bool { return true },
+		}}
+		f.wantText("together with web", f.listKept(p, Criteria{}, Previous), "db1 db2")
+	})
 }

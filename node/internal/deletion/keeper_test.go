@@ -74,6 +74,7 @@ func pinImage(tag, name string, changes ...func(*Pin)) Protection {
 
 func forSites(pin *Pin)        { pin.IsForSites = true }
 func forRepositories(pin *Pin) { pin.NamesTags = false }
+func withoutDigests(pin *Pin)  { pin.HoldsDigest = nil }
 
 func pinEarlierVersion(reference, name string) Protection {
 	return pinImage("newest", "", func(pin *Pin) {
@@ -131,7 +132,7 @@ func TestEachReasonKeepsTheWholeImageAndNoOther(t *testing.T) {
 			"synced":         {Protection{IsSynced: matchTags("v1")}, Synced, Synced, false},
 			"listed tag":     {Protection{IsListed: matchTags("v1")}, Listed, Listed, true},
 			"listed digest":  {Protection{IsListedImage: matchImage("index")}, Listed, "", true},
-			"pinned tag":     {pinImage("v1", ""), Pinned, Pinned, true},
+			"pinned tag":     {pinImage("v1", "", withoutDigests), Pinned, Pinned, true},
 			"pinned digest":  {pinImage("", "index"), Pinned, "", true},
 			"running tag":    {Protection{IsRunning: matchTags("v1")}, Running, Running, true},
 			"running digest": {Protection{IsRunning: matchTags(index.String())}, Running, "", true},
@@ -158,6 +159,8 @@ func TestEachReasonKeepsTheWholeImageAndNoOther(t *testing.T) {
 			for _, name := range f.names {
 				isPart, err := k.IsPartOf(digest.FromString(name), index)
 				f.wantText(name+" as a part of the index", fmt.Sprint(isPart, err), fmt.Sprint(name != "other", nil))
+				isPart, err = k.IsPartOf(digest.FromString(name), digest.FromString(name))
+				f.wantText(name+" as a part of itself", fmt.Sprint(isPart, err), "true <nil>")
 				isNeeded, err := pinImage("", name).FindNeededBlobs(k.view, []digest.Digest{digest.FromString("base")}, Criteria{})
 				f.wantText("a shared layer of "+name, fmt.Sprint(isNeeded, err), "[true] <nil>")
 			}
@@ -193,6 +196,53 @@ func TestPullKeepsAnImageUntilTheEndOfItsDay(t *testing.T) {
 	})
 }
 
+func TestPullsAreKnownSinceTheLatestTag(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		f.push("old", "v1")
+		f.push("tagged again", "v2")
+		f.must(f.RecordPulls(f.Context(), nil, true))
+		criteria := Criteria{Day: day, UsedAfter: advance(0).Add(-time.Hour)}
+		advance(time.Minute)
+		f.push("tagged again", "latest")
+
+		f.wantText("unknown pulls", f.listKept(Protection{}, criteria, MaybePulled), "old")
+		if last := LastUse(metadata.Use{}, f.LogTime(), day); !last.IsZero() {
+			f.Errorf("an image that was never pulled was last used at %v, want never", last)
+		}
+	})
+}
+
+func TestSiteIsAskedWithTheTimeAtWhichAnImageLostItsTags(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		f.push("early", "prod")
+		f.push("late", "prod")
+		synced := advance(time.Hour)
+		advance(time.Hour)
+		f.push("current", "prod")
+
+		isAtSite := func(_ string, _ digest.Digest, untaggedSince time.Time) bool { return untaggedSince.After(synced) }
+		f.wantText("kept", f.listKept(Protection{IsAtSite: isAtSite}, Criteria{}, AtSite), "late")
+	})
+}
+
+func TestAttachmentTagsMayFormACircle(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("a", cosignTag("b", ".sig"), cosignTag("b", ".att"))
+		f.push("b", cosignTag("a", ".sig"))
+		f.push("self", cosignTag("self", ""))
+		p := Protection{IsImmutable: matchTags(cosignTag("b", ".sig"), cosignTag("b", ".att")), HasListed: func(string) bool { return true }}
+
+		f.wantText("tagged", f.listKept(p, Criteria{}, Tagged), "self")
+		found, err := f.newSource(p).FindImageReasons("app", digest.FromString("a"), Synced, time.Time{})
+		if want := []Finding{{Reason: Immutable}}; !slices.Equal(found, want) || err != nil {
+			t.Errorf("a manifest of the circle stays for %v, %v; want %v", found, err, want)
+		}
+
+		deleter := New(f, func(bool) (Protection, error) { return p, nil })
+		f.must(deleter.CheckUnlisted(f.Context(), "app", oci.Reference{Digest: digest.FromString("a")}, false))
+	})
+}
+
 func TestSignatureStaysForAnImageOfAnotherRepository(t *testing.T) {
 	runInApp(t, func(f *fixture, _ func(time.Duration) time.Time) {
 		f.push("image", "v1")
@@ -202,6 +252,9 @@ func TestSignatureStaysForAnImageOfAnotherRepository(t *testing.T) {
 		f.push("only", "subject=image")
 		f.push("orphan", "subject=gone")
 		f.wantText("kept", f.listKept(Protection{}, Criteria{}, AttachedElsewhere), "only")
+
+		f.push("image")
+		f.wantText("kept beside a copy of the image", f.listKept(Protection{}, Criteria{}, AttachedElsewhere), "")
 	})
 }
 
@@ -253,6 +306,7 @@ func TestWeakerProtectionLosesALineOfItsBasis(t *testing.T) {
 	sites := Protection{SitePins: []recall.SitePin{{}}}
 	for name, row := range map[string]struct{ strong, weak Protection }{
 		"another pinned tag": {pinImage("v1", ""), pinImage("v2", "")},
+		"another pin":        {Protection{}.WithPinnedImages("1", "", nil), Protection{}.WithPinnedImages("2", "", nil)},
 		"one release":        {Protection{}.WithKeptReleases(2), Protection{}.WithKeptReleases(0)},
 		"below the default":  {sites.WithKeptReleases(0), sites.WithKeptReleases(admin.MaxKeepReleases - 1)},
 	} {
@@ -262,9 +316,18 @@ func TestWeakerProtectionLosesALineOfItsBasis(t *testing.T) {
 	}
 }
 
+func TestWritingOutTheDefaultNumberOfReleasesLiftsNothing(t *testing.T) {
+	for n, p := range map[int]Protection{1: {}, admin.MaxKeepReleases: {SitePins: []recall.SitePin{{}}}} {
+		if got, want := p.WithKeptReleases(n).Basis, p.WithKeptReleases(0).Basis; !slices.Equal(got, want) {
+			t.Errorf("keeping %d releases has the basis %q, want the default's %q", n, got, want)
+		}
+	}
+}
+
 func TestOriginOverridesOnlyItsOwnReason(t *testing.T) {
 	runInApp(t, func(f *fixture, _ func(time.Duration) time.Time) {
 		f.pushWholeImage("v1")
+		f.push("outer", "child=index")
 		synced := Protection{IsSynced: matchTags("v1")}
 		listed := Protection{IsListed: matchTags("v1"), IsListedImage: matchImage("index")}
 		for name, row := range map[string]struct {
@@ -284,6 +347,11 @@ func TestOriginOverridesOnlyItsOwnReason(t *testing.T) {
 			found, err := source.FindTagReason("app", "v1", row.own)
 			f.must(err)
 			f.wantText(name, string(found.Reason), string(row.ofTag))
+			reasons, err := source.FindImageReasons("app", digest.FromString("index"), row.own, time.Time{})
+			f.must(err)
+			if slices.ContainsFunc(reasons, Finding.IsBinding) != (row.ofSignature != "") {
+				f.Errorf("%s: the image stays for %v, want it bound only by %q", name, reasons, row.ofSignature)
+			}
 			for atOrigin, want := range map[string]Reason{"v2": row.ofSignature, "v1": ""} { // with v1, the signature is revoked
 				found, err := source.FindAttachmentReason("app", digest.FromString("amd"), row.own, func(tag string) bool { return tag == atOrigin })
 				f.must(err)
@@ -307,6 +375,8 @@ func TestUnneededPartsExcludeTheProtected(t *testing.T) {
 			"a part is gone":     {Protection{}, "sbom", "index sig"},
 			"the image is gone":  {Protection{}, "index", ""},
 			"a pinned image":     {pinImage("", "index"), "twin", ""},
+			"one without a part": {pinImage("", "index"), "sbom", ""},
+			"a pin of tags":      {pinImage("v2", "", withoutDigests), "twin", wholeImage},
 			"a listed platform":  {Protection{IsListedImage: matchImage("amd")}, "twin", "index sbom sig"},
 			"a running platform": {Protection{IsRunning: matchTags(amd)}, "twin", "index sbom sig"},
 			"an earlier version": {pinEarlierVersion(amd, "amd"), "twin", "index sbom sig"},
@@ -326,6 +396,17 @@ func TestUnneededPartsExcludeTheProtected(t *testing.T) {
 				return err
 			}))
 		}
+
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			isGone := map[digest.Digest]bool{digest.FromString("index"): true}
+			for name, want := range map[string]int{"sig": 1, "absent": 0} {
+				all, err := ListUnneeded(f.Context(), view, "app", Protection{}, digest.FromString(name), isGone)
+				if len(all) != want || err != nil {
+					f.Errorf("once the index is gone, %s gives %v, %v; want %d manifests", name, all, err, want)
+				}
+			}
+			return nil
+		}))
 	})
 }
 
@@ -355,7 +436,9 @@ func TestUnreadableProtectionIsNoPermission(t *testing.T) {
 		request, _, err := f.preview(image("image"))
 		f.must(err)
 		var loadErr error
-		deleter := New(f, func(bool) (Protection, error) { return Protection{}, loadErr })
+		deleter := New(f, func(bool) (Protection, error) {
+			return Protection{HasListed: func(string) bool { return true }}, loadErr
+		})
 		f.beforeCommit = func() {
 			loadErr = unreadable
 			f.changeSetting()

@@ -101,8 +101,8 @@ func TestPreviewNamesWhatIsInUse(t *testing.T) {
 		preview := func(name string, protection Protection, criteria Criteria, loadErr error) admin.Deletion {
 			deleter := New(f, protectNothing)
 			deleter.LoadReasons = func(context.Context) (Protection, Criteria, error) { return protection, criteria, loadErr }
-			target := admin.DeletionTarget{Repository: "app", Digest: image(name).Digest}
-			deletion, err := deleter.Delete(f.Context(), admin.DeletionRequest{Targets: []admin.DeletionTarget{target}})
+			targets := []admin.DeletionTarget{{Repository: "app", Untagged: true, OlderThan: "1d"}, {Repository: "app", Digest: image(name).Digest}}
+			deletion, err := deleter.Delete(f.Context(), admin.DeletionRequest{Targets: targets})
 			f.must(err)
 			return deletion
 		}
@@ -115,7 +115,7 @@ func TestPreviewNamesWhatIsInUse(t *testing.T) {
 			t.Errorf("with unreadable settings the preview is %+v, want a plan and one warning", got)
 		}
 		for _, isIgnored := range []bool{false, true} {
-			got := preview("earlier", pinImage("prod", "", forRepositories), Criteria{IgnoresRepositoryPins: isIgnored}, nil).Results[0]
+			got := preview("earlier", pinImage("prod", "", forRepositories), Criteria{IgnoresRepositoryPins: isIgnored}, nil).Results[1]
 			if got.HasEarlierReleases == isIgnored || reflect.ValueOf(got.EarlierReleases).IsZero() != isIgnored {
 				t.Errorf("the preview of an earlier release is %+v, want it named unless its pin is ignored: %t", got, isIgnored)
 			}
@@ -251,6 +251,8 @@ func TestDeleterCarriesOutOnlyACurrentPlan(t *testing.T) {
 				t.Errorf("deleting it again with the plan %q gives %v, want an error, and ErrOutdated: %t", plan, err, wantOutdated)
 			}
 		}
+		_, _, err = deleter.PlanUndelete(f.Context(), admin.UndeleteQuery{Repository: "app"})
+		f.must(err)
 		if n := len(deleter.planSlots); n > 0 {
 			t.Errorf("%d plans hold their slots, want none", n)
 		}
@@ -271,6 +273,12 @@ func TestPartOfTooManyImagesStays(t *testing.T) {
 			f.must(f.PutManifest(f.Context(), metadata.Put{Repo: "app", Manifest: index, Body: []byte("{}")}))
 		}
 		f.wantText("kept", f.listKept(Protection{}, Criteria{}, TooManyOwners), "amd")
+
+		f.must(f.newSource(Protection{}).askKeeper("app", "", func(k *Keeper) error {
+			isPart, err := k.IsPartOf(digest.FromString("amd"), digest.FromString("any image"))
+			f.wantText("as a part of an image that the search may have missed", fmt.Sprint(isPart), "true")
+			return err
+		}))
 	})
 }
 

@@ -2,6 +2,7 @@ package deletion
 
 import (
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -140,5 +141,29 @@ func TestUndeleteInSeveralTransactions(t *testing.T) {
 			}
 			return err
 		}))
+	})
+}
+
+func TestUndeleteListsEachImageOnceAndTheNewestFirst(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		f.pushWholeImage()
+		f.push("stored", "a", "b", "c")
+		f.push("first")
+		for _, name := range []string{"first", "index", "amd", "sbom", "sig", "other"} {
+			advance(time.Second)
+			_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(name))
+			f.must(err)
+		}
+		for _, tag := range []string{"b", "a", "c"} {
+			advance(time.Second)
+			f.remove(admin.DeletionTarget{Tag: tag})
+		}
+
+		var got []string
+		for _, one := range f.undelete(admin.UndeleteQuery{}).Images {
+			got = append(got, fmt.Sprint(f.formatNames([]digest.Digest{one.Digest}), one.Tags, one.Platforms, one.Attachments))
+		}
+
+		f.wantText("the images", strings.Join(got, ", "), "other[v2] 0 0, index[] 1 2, first[] 0 0, stored[c] 0 0, stored[a] 0 0, stored[b] 0 0")
 	})
 }

@@ -1,0 +1,55 @@
+package bucket
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func TestBucketMayHaveOnlyMarkedBlobsAndLastCopies(t *testing.T) {
+	runWithServers(t, "although it has all objects", func(t *testing.T, f *serverFixture) {
+		unknown := digest.Digest("sha256:" + strings.Repeat("0", 64)) // it sorts before all others
+		f.server.objects[unknown] = &fakeObject{}
+		f.lastCopies[unknown] = true
+		for name, row := range map[string]struct {
+			blob digest.Digest
+			want bool
+		}{
+			"a marked blob":            {blob: f.addSaved("saved"), want: true},
+			"a marked, unlinked one":   {blob: f.mark(f.addUnlinked("cached", 6)), want: true},
+			"a last copy":              {blob: f.addLastCopy("last"), want: true},
+			"an unmarked blob":         {blob: f.addBlob("unsaved")},
+			"one that an upstream has": {blob: f.addUnlinked("fetchable", 9)},
+			"an unknown one":           {blob: unknown},
+		} {
+			if got := f.MayHave(t.Context(), row.blob); got != row.want {
+				t.Errorf("the bucket may have %s: %t, want %t", name, got, row.want)
+			}
+		}
+
+		if got := f.lookUpBlob(unknown); got.Digest != "" {
+			t.Errorf("looking up an unknown blob gives %+v, want none", got)
+		}
+	})
+}
+
+func TestInterruptedListOfBlobsIsAnError(t *testing.T) {
+	runSaved(t, "and not an empty list", func(t *testing.T, f *fixture) {
+		visit := func(metadata.BucketBlob) bool { return true }
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := f.visitBlobs(ended, "", visit); !errors.Is(err, context.Canceled) {
+			t.Errorf("listing without a caller gives %v, want %v", err, context.Canceled)
+		}
+
+		f.must(f.catalog.Close())
+		if err := f.visitBlobs(t.Context(), "", visit); err == nil {
+			t.Error("listing a closed catalog succeeds, want an error")
+		}
+	})
+}

@@ -1,0 +1,81 @@
+package deletion
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+)
+
+// damageRecords restarts the catalog in dir after overwriting the values of the keys that begin with prefix.
+// metadata/state/keys.go has their layout.
+func (f *fixture) damageRecords(dir, prefix string) {
+	f.must(f.Close())
+	paths, err := filepath.Glob(filepath.Join(dir, "state", "db-*"))
+	f.must(err)
+	db, err := pebble.Open(paths[0], &pebble.Options{})
+	f.must(err)
+	keys, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte(prefix), UpperBound: []byte(prefix + "\xff")})
+	f.must(err)
+	for keys.First(); keys.Valid(); keys.Next() {
+		f.must(db.Set(keys.Key(), []byte{0xff}, pebble.NoSync))
+	}
+	f.must(errors.Join(keys.Close(), db.Close()))
+
+	f.Catalog, _ = catalogtest.Open(f.T, metadata.Config{Dir: dir, ID: catalogtest.NodeID})
+	f.Cleanup(func() { _ = f.Close() })
+}
+
+func TestDamagedRecordIsNoPermission(t *testing.T) {
+	type question = func(context.Context, *Keeper) error
+	earlier := digest.FromString("earlier")
+	findReasons := func(_ context.Context, k *Keeper) error {
+		_, err := k.FindReasons(earlier, Criteria{Day: day, UsedAfter: time.Unix(1, 0)})
+		return err
+	}
+	listUnneeded := func(ctx context.Context, k *Keeper) error {
+		_, err := ListUnneeded(ctx, k.view, "app", Protection{}, earlier, nil)
+		return err
+	}
+	checkNotListed := func(_ context.Context, k *Keeper) error {
+		return Protection{}.checkNotListed(k.view, "app", "", earlier)
+	}
+
+	for name, row := range map[string]struct {
+		prefix    string
+		questions []question
+	}{
+		"a manifest":      {prefix: "\x10app\x00m", questions: []question{findReasons, listUnneeded, checkNotListed}},
+		"its last pull":   {prefix: "\x0capp\x00", questions: []question{findReasons}},
+		"a tag's history": {prefix: "\x0c\x00sapp\x00", questions: []question{findReasons, findReasons}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.Run(t, func(t *testing.T) {
+				dir := t.TempDir()
+				f, _ := newFixtureWithClock(t, func(m *catalogtest.Mesh) { m.Config.Dir = dir })
+				f.push("earlier", "prod")
+				f.push("current", "prod")
+				f.must(f.RecordPulls(f.Context(), []metadata.Pull{{Repo: "app", Digest: earlier, At: f.LogTime()}}, false))
+				f.damageRecords(dir, row.prefix)
+
+				f.must(f.newSource(pinImage("prod", "")).askKeeper("app", "", func(k *Keeper) error {
+					for i, ask := range row.questions {
+						if ask(t.Context(), k) == nil {
+							t.Errorf("question %d has an answer, want an error", i)
+						}
+					}
+					return nil
+				}))
+			})
+		})
+	}
+}

@@ -1,0 +1,42 @@
+package deletion
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+)
+
+func TestSitesNeedTheirCurrentImagesAndThoseOfOneRecall(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		for _, name := range []string{"1", "2", "3"} {
+			advance(day)
+			f.push(name, "prod")
+		}
+		f.push("other", "test")
+
+		for name, row := range map[string]struct {
+			protection Protection
+			want       string
+		}{
+			"a tag":            {protection: pinImage("prod", "", forSites, withoutDigests), want: "2 3"},
+			"a digest":         {protection: pinImage("", "1", forSites), want: "1"},
+			"a pin for a zone": {protection: pinImage("prod", "")},
+		} {
+			row.protection.SitePins = []recall.SitePin{{}}
+
+			images, err := f.newSource(row.protection).ListSiteImages()
+			f.must(err)
+
+			got := slices.DeleteFunc(slices.Clone(f.names), func(name string) bool {
+				return !images[oci.ImageID{Repository: "app", Digest: digest.FromString(name)}]
+			})
+			f.wantText(name, strings.Join(got, " "), row.want)
+		}
+	})
+}
