@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -400,6 +401,16 @@ func TestBlobsAreRenewedBeforeMetadataThatComesLate(t *testing.T) {
 
 		if !errors.Is(err, m.renewErr) || m.CheckRestorable() != nil {
 			t.Errorf("restoring gives %v, want %v and a mesh that is still empty", err, m.renewErr)
+		}
+	})
+}
+
+func TestStallAfterTheArchiveFailsNoRestore(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		archive := strings.NewReader(newTestMesh(t, "first").makeArchive())
+		source := io.MultiReader(archive, iotest.ErrReader(os.ErrDeadlineExceeded))
+		if _, err := newTestMesh(t).archiver.Restore(t.Context(), source); err != nil {
+			t.Errorf("restoring gives %v, want success", err)
 		}
 	})
 }

@@ -195,6 +195,11 @@ func deleteUntagged(f *fixture) {
 	if r := f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "1d"}); r.Images != 0 || r.KeptRecent != 2 {
 		f.Errorf("got %+v", r)
 	}
+	_, both, err := f.preview(admin.DeletionTarget{Untagged: true}, admin.DeletionTarget{Untagged: true, OlderThan: "1d"})
+	f.must(err)
+	if got := both.Results[1].KeptRecent; got != 2 {
+		f.Errorf("after another target, %d images count as too recent, want 2", got)
+	}
 	f.remove(admin.DeletionTarget{Untagged: true})
 	f.want("amd new sbom pushing", "latest")
 	f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "0"})

@@ -28,7 +28,7 @@ type twoMembers struct {
 func (c *twoMembers) Sync(context.Context) error { return c.syncErr }
 
 func (c *twoMembers) Members() []metadata.Member {
-	return []metadata.Member{{ID: "1", Name: "n1"}, {ID: "2", Name: "n2"}}
+	return []metadata.Member{{ID: "2", Name: "n2"}, {ID: "1", Name: "n1"}}
 }
 
 func (c *twoMembers) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -38,6 +38,13 @@ func (c *twoMembers) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	c.other.ServeHTTP(w, r)
 	return w.Result(), nil
+}
+
+// unwritableCatalog records no pulls.
+type unwritableCatalog struct{ Catalog }
+
+func (unwritableCatalog) RecordPulls(context.Context, []metadata.Pull, bool) error {
+	return oci.ErrUnavailable
 }
 
 func TestCollectStoresAllPullsOrNamesTheMember(t *testing.T) {
@@ -79,9 +86,21 @@ func TestCollectStoresAllPullsOrNamesTheMember(t *testing.T) {
 			}
 		}
 		pullAndCollect()
+
+		restarted := Open(members["1"].cfg)
+		restarted.cfg.Now = func() time.Time { return now().Add(time.Hour) }
+		restarted.Note("1", pulledDigest)
+		before := catalog.Applied()
+		if err := restarted.Flush(t.Context()); err != nil || catalog.Applied() != before {
+			t.Errorf("a pull of a day that is recorded gives %v and %d log entries, want none", err, catalog.Applied()-before)
+		}
+
 		catalog.syncErr = oci.ErrUnavailable
 		members["2"].cfg.Catalog = &fakeCatalog{err: oci.ErrUnavailable}
 		pullAndCollect("n2")
+
+		members["1"].cfg.Catalog = unwritableCatalog{catalog}
+		pullAndCollect("n1", "n2")
 	})
 }
 

@@ -7,11 +7,13 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -116,8 +118,60 @@ func TestPullDuringCommitWaitsForTheNext(t *testing.T) {
 	f.Note("app", pulledDigest)
 	f.catalog.duringCommit = func() { f.Note("other", pulledDigest) }
 	f.mustFlush(t)
-	if repo := f.wantBacklog(t, 1)[0].Repo; repo != "other" {
-		t.Errorf("%s waits", repo)
+	if repo := f.wantBacklog(t, 1)[0].Repo; repo != "other" || f.isIncomplete {
+		t.Errorf("%s waits, and pulls count as lost: %t; want other, and no loss", repo, f.isIncomplete)
+	}
+
+	f.Note("app", pulledDigest)
+	f.wantBacklog(t, 1)
+}
+
+func TestFlushThatCannotWaitForAnotherFails(t *testing.T) {
+	f := newFixture(t)
+	f.Note("app", pulledDigest)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	var err error
+	f.catalog.duringCommit = func() { err = f.Flush(ended) }
+
+	f.mustFlush(t)
+
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("a second flush without a caller gives %v, want %v", err, context.Canceled)
+	}
+}
+
+func TestFullBacklogTakesALaterPullOfItsImages(t *testing.T) {
+	f := newFixture(t)
+	for i := range maxImages {
+		f.pending[oci.ImageID{Repository: strconv.Itoa(i), Digest: pulledDigest}] = f.now.Add(-day)
+	}
+
+	f.Note("0", pulledDigest)
+
+	if at := f.pending[oci.ImageID{Repository: "0", Digest: pulledDigest}]; !at.Equal(f.now) || f.isIncomplete {
+		t.Errorf("the image waits with a pull at %v, and pulls count as lost: %t; want %v, and no loss", at, f.isIncomplete, f.now)
+	}
+}
+
+func TestBacklogIsSavedOnceTheDiskAllowsIt(t *testing.T) {
+	f := newFixture(t)
+	f.cfg.Now = nil
+	f.Recorder = Open(f.cfg)
+	f.Note("app", pulledDigest)
+	file := f.cfg.File
+	f.cfg.File = filepath.Join(file, "absent", "pulls.json")
+	f.Close()
+
+	f.cfg.File = file
+	f.Close()
+	if got := len(Open(f.cfg).pending); got != 1 {
+		t.Errorf("a restart finds %d pulls, want 1", got)
+	}
+
+	f.mustFlush(t)
+	if got := len(Open(f.cfg).pending); got != 0 {
+		t.Errorf("after the commit, a restart finds %d pulls, want none", got)
 	}
 }
 
@@ -129,8 +183,8 @@ func TestBacklogOutlastsACrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Recorder, f.catalog.err = Open(f.cfg), nil
-	if at := f.wantBacklog(t, 1)[0].At; !at.Equal(f.now) {
-		t.Errorf("pulled at %v", at)
+	if got, want := f.wantBacklog(t, 1)[0], (metadata.Pull{Repo: "app", Digest: pulledDigest, At: f.now}); got != want {
+		t.Errorf("after the crash %+v waits, want %+v", got, want)
 	}
 	f.mustFlush(t)
 	if _, err := os.Stat(f.cfg.File); !errors.Is(err, os.ErrNotExist) {

@@ -1,9 +1,11 @@
 package quota
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
@@ -48,6 +51,7 @@ func TestEachPartCountsToTheByte(t *testing.T) {
 			"a stored layer":          {oci.Manifest{MediaType: types.Image, Blobs: stored.Blobs}, 0},
 			"an understated layer":    {oci.Manifest{MediaType: types.Image, Blobs: linked}, 700},
 			"an absent layer":         {oci.Manifest{MediaType: types.Image, Blobs: absent}, 300},
+			"a negative size":         {oci.Manifest{MediaType: types.Image, Blobs: []oci.Descriptor{absent[0], {Digest: digest.FromString("negative"), Size: -300}}}, 300},
 			"a repeated layer":        {oci.Manifest{MediaType: types.Image, Blobs: slices.Repeat(absent, 2)}, 300},
 			"an absent foreign layer": {oci.Manifest{MediaType: types.Image, Optional: absent}, 0},
 			"a pushed foreign layer":  {oci.Manifest{MediaType: types.Image, Optional: linked}, 700},
@@ -116,6 +120,109 @@ func TestPushWaitsOnlyForARivalThatMayTakeItsRoom(t *testing.T) {
 			cancel()
 			if !errors.Is(err, row.want) {
 				t.Errorf("%s: got %v, want %v", name, err, row.want)
+			}
+		}
+	})
+}
+
+func TestDeclaredSizesCannotOverflow(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		huge := []oci.Manifest{describeImage(oci.TypeImage, "a", math.MaxInt64), describeImage(oci.TypeImage, "b", math.MaxInt64)}
+		f.want(f.CheckManifests(t.Context(), "app", huge, false), oci.ErrDenied)
+	})
+}
+
+// hookedSettings calls sync in place of catching up with the leader.
+type hookedSettings struct {
+	settings.Store
+	sync func() error
+}
+
+func (s hookedSettings) Sync(context.Context) error { return s.sync() }
+
+func TestOnlyCurrentMetadataRefusesAPush(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		store := f.cfg.Settings
+		image := []oci.Manifest{describeImage(oci.TypeImage, "image", 2000)}
+		fail := func() error { return oci.ErrUnavailable }
+		raiseLimit := func() error {
+			f.cfg.Settings = store
+			f.setQuota(2000, "app")
+			return nil
+		}
+		check := func() error { return f.CheckManifests(t.Context(), "app", image, false) }
+		reserve := func() error {
+			return f.Reserve(t.Context(), "app", image, func() error { return nil }, func() error { return nil })
+		}
+
+		for name, row := range map[string]struct {
+			limit      int64
+			sync, push func() error
+			want       error
+		}{
+			"room, without a leader":      {limit: 2000, sync: fail, push: check},
+			"no room, without a leader":   {limit: 1000, sync: fail, push: check, want: oci.ErrUnavailable},
+			"a limit that was raised":     {limit: 1000, sync: raiseLimit, push: check},
+			"a commit with room":          {limit: 2000, sync: fail, push: reserve},
+			"a commit that may lack room": {limit: 1000, sync: fail, push: reserve, want: oci.ErrUnavailable},
+		} {
+			f.cfg.Settings = store
+			f.setQuota(row.limit, "app")
+			f.cfg.Settings = hookedSettings{store, row.sync}
+
+			if err := row.push(); !errors.Is(err, row.want) || f.Refusals() != 0 {
+				t.Errorf("%s gives %v after %d refusals, want %v and none", name, err, f.Refusals(), row.want)
+			}
+		}
+	})
+}
+
+// unreadableCatalog fails the reads whose errors are set.
+type unreadableCatalog struct {
+	Catalog
+	usersErr, linkErr, spaceErr error
+}
+
+func (c unreadableCatalog) NamedBy(string, digest.Digest) ([]digest.Digest, error) {
+	return nil, c.usersErr
+}
+
+func (c unreadableCatalog) BlobHere(string, digest.Digest) (metadata.Blob, error) {
+	return metadata.Blob{}, cmp.Or[error](c.linkErr, oci.ErrBlobUnknown)
+}
+
+func (c unreadableCatalog) EachSpace(context.Context, func(string) bool, func(string, metadata.Space)) error {
+	return c.spaceErr
+}
+
+func TestUnreadableUsageAdmitsNoPush(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		image := []oci.Manifest{describeImage(oci.TypeImage, "image", 2000)}
+		unreadable := errors.New("unreadable")
+		for _, catalog := range []unreadableCatalog{{usersErr: unreadable}, {linkErr: unreadable}, {spaceErr: unreadable}} {
+			catalog.Catalog = f.catalog
+			f.cfg.Catalog = catalog
+			f.want(f.CheckManifests(t.Context(), "app", image, false), unreadable)
+		}
+
+		uncounted := New(f.cfg)
+		_, err := uncounted.currentQuotas()
+		f.want(err, nil)
+		f.want(f.catalog.Close(), nil)
+		succeed := func() error { return nil }
+		for name, s := range map[string]*Service{"the usage": uncounted, "the quotas": New(f.cfg)} {
+			checkErr := s.CheckUpload(t.Context(), "app")
+			reserveErr := s.Reserve(t.Context(), "app", nil, succeed, succeed)
+			if checkErr == nil || reserveErr == nil {
+				t.Errorf("without %s, an upload gives %v and a commit %v; want errors", name, checkErr, reserveErr)
 			}
 		}
 	})

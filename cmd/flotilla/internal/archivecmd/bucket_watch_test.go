@@ -129,3 +129,36 @@ func TestSaveWatcherFollowsLossesUp(t *testing.T) {
 		})
 	}
 }
+
+func TestEachReasonMakesASaveDueOnlyInItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		later := now.Add(time.Second)
+		for name, row := range map[string]struct {
+			watcher saveWatcher
+			change  func(*admin.BucketStatus)
+			want    bool
+		}{
+			"no reason":         {change: func(*admin.BucketStatus) {}},
+			"a full disk":       {change: func(s *admin.BucketStatus) { s.IsSaveDue = true }, want: true},
+			"another's failure": {change: func(s *admin.BucketStatus) { s.Failure = "refused" }, want: true},
+			"a clock far ahead": {change: func(s *admin.BucketStatus) { s.SavedAt = now.Add(time.Hour) }, want: true},
+			"its own failure":   {watcher: saveWatcher{state: admin.BucketSaverFailing}, change: func(*admin.BucketStatus) {}, want: true},
+			"an early push":     {watcher: saveWatcher{nextSaveAt: later}, change: func(s *admin.BucketStatus) { s.UnsavedBlobs = 1 }},
+			"an early loss":     {watcher: saveWatcher{nextSaveAt: later}, change: func(s *admin.BucketStatus) { s.LostBlobs = 1 }, want: true},
+			"a loss in a back-off": {
+				watcher: saveWatcher{nextSaveAt: later, state: admin.BucketSaverFailing},
+				change:  func(s *admin.BucketStatus) { s.LostBlobs = 1 },
+			},
+		} {
+			var status admin.BucketStatus
+			status.SavedAt = now
+			row.change(&status)
+			row.watcher.interval = time.Hour
+
+			if got := row.watcher.isDue(status); got != row.want {
+				t.Errorf("with %s, a save is due: %t, want %t", name, got, row.want)
+			}
+		}
+	})
+}
