@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -139,6 +140,59 @@ func TestTruncatedArchive(t *testing.T) {
 	d.wantBlobs("one")
 	if _, err := OpenSnapshot(t.Context(), d.store, ""); err == nil {
 		t.Error("an interrupted backup left a snapshot")
+	}
+}
+
+func TestWhichEntriesMakeAnArchive(t *testing.T) {
+	type entry struct{ name, content string }
+	metadata := entry{admin.BackupMetadataEntry, "m"}
+	incomplete := entry{admin.BackupIncompleteEntry, "m"}
+	sound, damaged := entry{nameOf("ab"), "ab"}, entry{nameOf("c"), "C"}
+	report := entry{admin.BackupReportEntry, string(must(json.Marshal(lacking("c"))))}
+	for name, row := range map[string]struct {
+		entries []entry
+		want    string // the blobs, their bytes and the missing blobs, or a part of the error
+	}{
+		"blobs and metadata":       {[]entry{sound, sound, metadata}, "2 4 0"},
+		"an unknown entry":         {[]entry{{"later", "x"}, metadata}, "0 0 0"},
+		"a damaged blob":           {[]entry{damaged, sound, metadata}, "1 2 1"},
+		"one that the node names":  {[]entry{damaged, report, incomplete}, "0 0 1"},
+		"no metadata":              {[]entry{sound}, "the metadata, is missing"},
+		"a blob after it":          {[]entry{metadata, sound}, "entries follow"},
+		"gaps without a report":    {[]entry{incomplete}, "the report that names them"},
+		"a malformed report":       {[]entry{{report.name, "x"}, metadata}, "invalid character"},
+		"a malformed blob's name":  {[]entry{{"blobs/sha256/x", "x"}, metadata}, "is not a blob"},
+		"malformed last copies":    {[]entry{{admin.BackupLastCopiesEntry, "x\n"}, metadata}, "is not a digest"},
+		"a report that ends early": {[]entry{{report.name, "{"}, metadata}, "ends early"},
+	} {
+		var archive bytes.Buffer
+		w := entryWriter{tar: tar.NewWriter(&archive)}
+		for _, e := range row.entries {
+			must(0, w.write(e.name, int64(len(e.content)), strings.NewReader(e.content)))
+		}
+		must(0, w.tar.Close())
+
+		s, err := Check(&archive, func() {})
+
+		got := fmt.Sprint(s.Blobs, s.Bytes, s.MissingTotal)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, row.want) {
+			t.Errorf("checking an archive with %s gives %q, want %q", name, got, row.want)
+		}
+	}
+}
+
+func TestEveryMissingBlobIsCountedAndTheFirstAreNamed(t *testing.T) {
+	var s Summary
+	for range admin.MaxMissingBlobs + 1 {
+		s.addDamagedAsMissing([]digest.Digest{digest.FromString(fmt.Sprint(s.MissingTotal))})
+	}
+
+	first := admin.MissingBlob{Digest: digest.FromString("0"), Reason: errDamaged.Error()}
+	if s.MissingTotal != admin.MaxMissingBlobs+1 || len(s.Missing) != admin.MaxMissingBlobs || s.Missing[0] != first {
+		t.Errorf("%d blobs are counted and %d named, the first as %+v; want all, the limit and %+v", s.MissingTotal, len(s.Missing), s.Missing[0], first)
 	}
 }
 

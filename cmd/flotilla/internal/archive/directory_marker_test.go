@@ -89,3 +89,36 @@ func TestEmptyDirectoryHasLostNoMarker(t *testing.T) {
 		t.Error("locking an empty directory reports a lost marker, want no loss")
 	}
 }
+
+func TestOnlyAnEmptyOrOwnDirectoryIsLocked(t *testing.T) {
+	for _, row := range []struct {
+		file, content string
+		want          bool
+	}{
+		{file: ".hidden", want: true},
+		{file: "lost+found/a", want: true},
+		{file: lockFile, want: true},
+		{file: locksDir + "/a.1", want: true},
+		{file: markerFile + ".123", want: true},
+		{file: "photos/.hidden"},
+		{file: markerFile, content: `{"format":1,"mesh":"mesh"}`, want: true},
+		{file: markerFile, content: `{"format":1,"mesh":"mesh"`},
+		{file: markerFile, content: `{"format":3,"mesh":"mesh"}`},
+		{file: markerFile, content: `{"format":1,"mesh":"other"}`},
+	} {
+		store := newMemoryStore()
+		store.files[row.file] = []byte(row.content)
+		locks := 0
+		store.before = func(operation, _ string) error {
+			locks += map[string]int{"lock": 1, "release": -1}[operation]
+			return nil
+		}
+
+		_, err := LockDirectory(t.Context(), store, "mesh")
+
+		if (err == nil) != row.want || (locks == 1) != row.want || (!row.want && len(store.files) > 1) {
+			t.Errorf("with %s %s, locking gives %v, holds %d locks and leaves %d files; want it locked: %t, or else untouched",
+				row.file, row.content, err, locks, len(store.files), row.want)
+		}
+	}
+}

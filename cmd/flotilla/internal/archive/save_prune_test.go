@@ -149,3 +149,64 @@ func TestTrimmedSnapshotExcusesOnlyTheBlobsThatItNames(t *testing.T) {
 		}
 	}
 }
+
+func TestFullBucketGivesUpOnlyWhatNoImageAndNoYoungSnapshotNeeds(t *testing.T) {
+	const old, young = 2 * time.Hour, time.Minute
+	type snapshot struct {
+		age    time.Duration
+		linked string
+	}
+	for name, row := range map[string]struct {
+		snapshots    []snapshot
+		referenced   string
+		isStale      bool
+		refusedPuts  int
+		want         string // see memoryBucket.describe
+		wantPruned   Pruned
+		wantWarnings int
+	}{
+		"nothing is unused":  {snapshots: []snapshot{{old, "a"}}, referenced: "a", want: "[a] [b]", wantWarnings: 1},
+		"a replaced one":     {snapshots: []snapshot{{old, "a"}, {old, "b"}}, referenced: "b", want: "[b] [b]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
+		"a blob in use":      {snapshots: []snapshot{{old, "a"}, {old, "b"}}, referenced: "a b", want: "[a b] [b]", wantPruned: Pruned{Snapshots: 1}, wantWarnings: 1},
+		"young ones":         {snapshots: []snapshot{{old, "a"}, {young, "b"}, {young, "c"}}, want: "[b c] [b b]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
+		"the last complete":  {snapshots: []snapshot{{old, "a"}, {young, "b missing"}}, referenced: "a", want: "[a b] [b bm]", wantWarnings: 1},
+		"a young complete":   {snapshots: []snapshot{{old, "a"}, {young, "b"}, {young, "missing"}}, want: "[b] [b m]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
+		"before a young one": {snapshots: []snapshot{{old, "a"}, {young, "missing"}, {young, "b"}}, want: "[b] [m b]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
+		"a deleted image":    {snapshots: []snapshot{{old, "a b"}}, referenced: "a", want: "[a] [bl]", wantPruned: Pruned{0, 1, 1}, wantWarnings: 1},
+		"room only later":    {snapshots: []snapshot{{old, "a b"}}, referenced: "a", refusedPuts: 1, want: "[a] [bl]", wantPruned: Pruned{0, 1, 1}, wantWarnings: 1},
+		"no room to say so":  {snapshots: []snapshot{{old, "a b"}}, referenced: "a", refusedPuts: 2, want: "[a] [bm]", wantPruned: Pruned{0, 1, 1}, wantWarnings: 2},
+		"stale metadata":     {snapshots: []snapshot{{old, "a"}, {old, "b"}}, isStale: true, want: "[a b] [b b]", wantWarnings: 1},
+		"no snapshot":        {want: "[] []", wantWarnings: 1},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			for _, s := range row.snapshots {
+				b.addOld(s.age, s.linked)
+			}
+			b.FetchMetadata = fetching(archiveOf("", row.referenced, admin.BackupReport{Stale: row.isStale}))
+			missing := strings.Count(b.describe(), "m")
+			puts := 0
+			b.store.before = func(operation, _ string) error {
+				if operation != "put" {
+					return nil
+				}
+				puts++
+				if got := b.describe(); puts == 1 && strings.Count(got, "m") > missing {
+					t.Errorf("before any record excuses a blob, the bucket has %s, want its snapshots complete", got)
+				}
+				if puts <= row.refusedPuts {
+					return requestError{text: "over the quota", mayBeFull: true}
+				}
+				return nil
+			}
+
+			hasFreed := b.freeSpace(t.Context(), errInjected)
+
+			if got := b.describe(); got != row.want || b.pruned != row.wantPruned || hasFreed != (row.wantPruned != Pruned{}) {
+				t.Errorf("freeing gives %t after pruning %+v, and leaves %s; want %+v and %s", hasFreed, b.pruned, got, row.wantPruned, row.want)
+			}
+			if end := b.mesh.steps[len(b.mesh.steps)-1].End; end.IsPruned == row.isStale || len(b.warnings) != row.wantWarnings {
+				t.Errorf("the save ends with %+v and the warnings %q, want it pruned: %t, and %d warnings", end, b.warnings, !row.isStale, row.wantWarnings)
+			}
+		})
+	}
+}

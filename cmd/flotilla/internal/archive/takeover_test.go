@@ -1,12 +1,18 @@
 package archive
 
 import (
+	"archive/tar"
 	"bytes"
+	"encoding/json"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 func TestSnapshotNamesThoseOfAClone(t *testing.T) {
@@ -47,5 +53,32 @@ func TestTakeOverKeepsTheKnownFaults(t *testing.T) {
 		m.check(must(OpenSnapshot(t.Context(), store, "")).WriteTakeOver(t.Context(), &archive, bucket, status.FeatureLevel))
 		must(m.Restore(t.Context(), &archive))
 		m.wantProblem(admin.ShortDigest(digestOf("one")))
+	})
+}
+
+func TestTakeOverLeavesLastCopiesInTheBucketOfACurrentMesh(t *testing.T) {
+	runInMemory(t, "and names only the absent blobs", func(t *testing.T, b *memoryBucket) {
+		archive := withLastCopies(archiveOf("sound damaged", "returned", admin.BackupReport{}), "sound", "damaged")
+		b.writer.unreadable = map[digest.Digest]string{digest.FromString("damaged"): errDamaged.Error()}
+		must(b.writer.write(t.Context(), fetching(archive), time.Now()))
+		b.store.files[nameOf("damaged")] = []byte("DAMAGED")
+		b.store.files[nameOf("returned")] = []byte("returned")
+
+		var out bytes.Buffer
+		must(0, must(OpenSnapshot(t.Context(), b.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{}, state.LevelBucketFaults))
+
+		entries := tar.NewReader(&out)
+		must(entries.Next())
+		var got admin.BucketTakeOver
+		must(0, json.NewDecoder(entries).Decode(&got))
+		want := admin.BucketTakeOver{
+			SavedAt:    got.SavedAt,
+			Missing:    []digest.Digest{digest.FromString("damaged")},
+			Unlinked:   []digest.Digest{digest.FromString("sound")},
+			Unreadable: b.writer.unreadable,
+		}
+		if next := must(entries.Next()).Name; !reflect.DeepEqual(got, want) || next != admin.BackupMetadataEntry {
+			t.Errorf("the archive has %+v and then %s, want %+v and the metadata", got, next, want)
+		}
 	})
 }
