@@ -186,11 +186,9 @@ func TestWhichEntriesMakeAnArchive(t *testing.T) {
 
 func TestEveryMissingBlobIsCountedAndTheFirstAreNamed(t *testing.T) {
 	var s Summary
-	for range admin.MaxMissingBlobs + 1 {
-		s.addDamagedAsMissing([]digest.Digest{digest.FromString(fmt.Sprint(s.MissingTotal))})
-	}
+	s.addDamagedAsMissing(slices.Repeat([]digest.Digest{"d"}, admin.MaxMissingBlobs+1))
 
-	first := admin.MissingBlob{Digest: digest.FromString("0"), Reason: errDamaged.Error()}
+	first := admin.MissingBlob{Digest: "d", Reason: errDamaged.Error()}
 	if s.MissingTotal != admin.MaxMissingBlobs+1 || len(s.Missing) != admin.MaxMissingBlobs || s.Missing[0] != first {
 		t.Errorf("%d blobs are counted and %d named, the first as %+v; want all, the limit and %+v", s.MissingTotal, len(s.Missing), s.Missing[0], first)
 	}
@@ -282,7 +280,8 @@ func TestPlanTags(t *testing.T) {
 		false: {TagCreate, TagImmutable, TagKeep, TagUnchanged},
 		true:  {TagCreate, TagImmutable, TagMove, TagUnchanged},
 	} {
-		if plan := planTags(backup, existing, overwrite); !slices.EqualFunc(plan, want, func(tag TagRestore, a TagAction) bool { return tag.Action == a }) {
+		hasAction := func(tag TagRestore, a TagAction) bool { return tag.Action == a && tag.Digest == backup[tag.Tag] }
+		if plan := planTags(backup, existing, overwrite); !slices.EqualFunc(plan, want, hasAction) {
 			t.Errorf("overwrite %t: %v", overwrite, plan)
 		}
 	}

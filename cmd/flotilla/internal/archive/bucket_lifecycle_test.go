@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"strings"
@@ -63,6 +64,7 @@ func TestWhichLifecycleRulesCoverBlobs(t *testing.T) {
 			deleteIf("<NoncurrentTimeBefore>2050-01-01</NoncurrentTimeBefore>"),
 			deleteIf("<MatchesPrefix>b/</MatchesPrefix>"),
 			deleteIf("<MatchesPrefix><Prefix>b/</Prefix></MatchesPrefix>"),
+			deleteIf("<MatchesSuffix>.log</MatchesSuffix>"),
 			deleteIf("<MatchesSuffix><Suffix>.log</Suffix></MatchesSuffix>"),
 			"<Action><SetStorageClass>ARCHIVE</SetStorageClass></Action><Condition><Age>30</Age></Condition>",
 		},
@@ -84,6 +86,9 @@ func TestWhichLifecycleRulesCoverBlobs(t *testing.T) {
 				if found.Rules.State != want || !isConsistent || !found.hasRules {
 					t.Errorf("%s gives %+v, want %s", rule, found, want)
 				}
+				if (len(found.harmlessRules) > 0) != (rule == noncurrentRule) {
+					t.Errorf("%s excuses the expiry by %q, want that only of a rule for noncurrent versions", rule, found.harmlessRules)
+				}
 			}
 		}
 	})
@@ -100,6 +105,7 @@ func TestWhichAnswersDenyLifecycleRules(t *testing.T) {
 			{http.StatusNoContent, "", ""},
 			{http.StatusNotFound, "", ""},
 			{http.StatusNotFound, refusal("NoSuchLifecycleConfiguration"), ""},
+			{http.StatusBadRequest, refusal("NoSuchLifecycleConfiguration"), ""},
 			{http.StatusNotFound, refusal("NoSuchLifecycle"), ""},
 			{http.StatusNotFound, refusal("NoSuchBucket"), "404"},
 			{http.StatusNotFound, refusal("AccessDenied"), "404"},
@@ -145,4 +151,63 @@ func TestOnlyRulesForNoncurrentVersionsExcuseAnExpiry(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestInspectionWarnsOfEachDangerAndNoOther(t *testing.T) {
+	const danger, doubt = "will delete or archive", "could not be checked"
+	for name, row := range map[string]struct {
+		rule, wantWarning string
+		announced         []string
+		wantAnnounced     bool
+	}{
+		"a harmless expiry":     {rule: noncurrentRule, announced: []string{"old"}},
+		"another one beside it": {rule: noncurrentRule, announced: []string{"old", "new"}, wantAnnounced: true, wantWarning: danger},
+		"a harmful rule":        {rule: expiringRule, wantWarning: danger},
+		"an unclear rule":       {rule: "<ID>odd</ID><Shred/>", wantWarning: doubt + `: flotilla does not understand the rule "odd"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+				var warnings []string
+				send := transportFunc(func(r *http.Request) (*http.Response, error) { return answerWithRule(row.rule)(r, s3.send) })
+				options := BucketOptions{Transport: send, Timeout: testTimeout, Warn: func(text string) { warnings = append(warnings, text) }}
+				store := must(newBucketStore("s3://bucket", options, newSaveTerms()))
+				for _, rule := range row.announced {
+					store.warnings.announcedRules.Store(rule, true)
+				}
+
+				found := store.inspectLifecycle(t.Context(), "", 0, nil)
+
+				wantOnlyWarning(t, warnings, row.wantWarning)
+				if found.IsAnnounced != row.wantAnnounced {
+					t.Errorf("an expiry counts as announced: %t, want %t", found.IsAnnounced, row.wantAnnounced)
+				}
+				for _, rule := range []string{"old", "new"} {
+					if got, want := store.isRuleHarmless(t.Context(), rule), rule == "old" && row.rule == noncurrentRule; got != want {
+						t.Errorf("a write takes the expiry by %q for harmless: %t, want %t", rule, got, want)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestRulesThatComeTooLateLeaveTheHarmlessOnes(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for name, ctx := range map[string]context.Context{"a silent server": t.Context(), "an interruption": ended} {
+			found := openBucket("", staySilent).inspectLifecycle(ctx, "", 0, []string{"old"})
+			if found.AreRulesKnown || len(found.harmlessRules) != 1 {
+				t.Errorf("%s gives %+v, want unknown rules, and the harmless one of the last save", name, found)
+			}
+		}
+	})
+}
+
+func TestSeaweedFSIsRecognizedBehindAProxy(t *testing.T) {
+	header := http.Header{"Server": {"nginx"}}
+	header.Set("Seaweed-X-Amz-ETag", "1")
+	if !isFromSeaweedFS(header) {
+		t.Errorf("%v does not count as SeaweedFS, want it to", header)
+	}
 }

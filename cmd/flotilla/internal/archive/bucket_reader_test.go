@@ -48,6 +48,12 @@ func TestBucketReaderProbes(t *testing.T) {
 		}
 		return serveObject("layer")(r)
 	}
+	serveEmpty := func(r *http.Request) (*http.Response, error) {
+		if r.Method == http.MethodGet {
+			return refuseRanges(r)
+		}
+		return serveObject("")(r)
+	}
 	hideTotal := func(r *http.Response) {
 		if r.StatusCode == http.StatusPartialContent {
 			r.Header.Set("Content-Range", "bytes 4-4/*")
@@ -72,6 +78,9 @@ func TestBucketReaderProbes(t *testing.T) {
 			"no size at all":        {serveObject("layer", hideTotal, dropLength), "fails"},
 			"short, without a size": {serveObject("lay", dropLength), "fails"},
 			"ranges are refused":    {refuseRanges, "fails"},
+			"and so is its size":    {refuseAll(http.StatusRequestedRangeNotSatisfiable, "InvalidRange"), "fails"},
+			"empty":                 {serveEmpty, "-1 false"},
+			"longer, and cut":       {serveObject("layers", cutBody), "6 false"},
 			"expiring":              {serveObject("layer", expire), "5 true"},
 			"no such key":           {refuseAll(http.StatusNotFound, "NoSuchKey"), "gone"},
 			"no such bucket":        {refuseAll(http.StatusNotFound, "NoSuchBucket"), "fails"},
@@ -109,6 +118,42 @@ func TestBucketReaderReads(t *testing.T) {
 		for code, status := range map[string]int{"NoSuchKey": http.StatusNotFound, "AccessDenied": http.StatusForbidden} {
 			if _, _, err := openBucketReader(refuseAll(status, code)).ReadOwner(t.Context()); errors.Is(err, fs.ErrNotExist) != (code == "NoSuchKey") {
 				t.Errorf("%s: %v", code, err)
+			}
+		}
+	})
+}
+
+// countedBody counts the bodies that are open.
+type countedBody struct {
+	io.Reader
+	open *int
+}
+
+func (b countedBody) Close() error {
+	*b.open--
+	return nil
+}
+
+func TestReadsLeaveNoResponseOpen(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
+		for _, hasSize := range []bool{true, false} {
+			open := 0
+			reader := openBucketReader(serveObject("x", func(r *http.Response) {
+				open++
+				r.Body = countedBody{r.Body, &open}
+				if !hasSize {
+					r.Header.Del("Content-Length")
+				}
+			}))
+
+			_, _, probeErr := reader.ProbeBlob(t.Context(), digest.FromString("x"), 1)
+			content, _, openErr := openSized(t.Context(), reader.store, nameOf("x"))
+			if openErr == nil {
+				must(0, content.Close())
+			}
+
+			if (probeErr == nil) != hasSize || (openErr == nil) != hasSize || open != 0 {
+				t.Errorf("with a size: %t, a probe gives %v and a read %v, and %d responses stay open; want errors only without it, and none", hasSize, probeErr, openErr, open)
 			}
 		}
 	})

@@ -4,9 +4,11 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -80,6 +82,50 @@ func TestOnlyItsOwnerRegainsADirectoryWithoutAMarker(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestWhatIsSaidOfADirectoryWithoutAMarker(t *testing.T) {
+	const remedy = "--rewrite-marker"
+	for name, row := range map[string]struct {
+		owner, failing string
+		rewrites       bool
+		wantErr        string
+		wantWarning    string
+	}{
+		"its own":               {owner: "mesh", wantWarning: "had lost its file"},
+		"another mesh's":        {owner: "other", wantErr: remedy},
+		"an outage":             {owner: "mesh", failing: "list", wantErr: "outage"},
+		"one that is asked for": {owner: "other", rewrites: true},
+		"a lock that stays":     {owner: "other", rewrites: true, failing: "release", wantWarning: "not released"},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.addOld(0, "")
+			b.store.files[snapshotFileName(must(listSnapshots(t.Context(), b.store))[0], metadataFile)] = metadataOfMesh(row.owner)
+			delete(b.store.files, markerFile)
+			b.Status.SavedBlobs = 1
+			b.RewriteMarker = row.rewrites
+			b.Fetch = fetching(archiveOf("", "", admin.BackupReport{}))
+			b.store.failAll(row.failing, requestError{text: "outage"})
+
+			_, err := Save(t.Context(), b.store, b.SaveOptions)
+
+			if (err == nil) != (row.wantErr == "") || !strings.Contains(fmt.Sprint(err), row.wantErr) || b.store.openFiles.Load() != 0 {
+				t.Errorf("the save gives %v with %d open files, want %q and none", err, b.store.openFiles.Load(), row.wantErr)
+			}
+			wantOnlyWarning(t, b.warnings, row.wantWarning)
+		})
+	}
+}
+
+func TestLockingFailsIfLeftoversCannotBeDeleted(t *testing.T) {
+	store := newMemoryStore()
+	must(LockDirectory(t.Context(), store, "mesh"))
+	store.files[snapshotFileName("19990101T000000Z", metadataFile)] = nil
+	store.failAll("delete", errInjected)
+
+	if _, err := LockDirectory(t.Context(), store, "mesh"); !errors.Is(err, errInjected) {
+		t.Errorf("locking gives %v, want %v", err, errInjected)
 	}
 }
 

@@ -129,7 +129,10 @@ func TestFindDamagedSnapshots(t *testing.T) {
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, unreadable.Snapshot, metadataFile), 20))
 	damaged := must(d.FindDamagedSnapshots(t.Context(), must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))))
 	if !slices.EqualFunc(damaged, []Added{rotten, deleted, unreadable}, func(s DamagedSnapshot, a Added) bool { return s.Snapshot == a.Snapshot }) {
-		t.Errorf("damaged: %+v", damaged)
+		t.Fatalf("damaged: %+v", damaged)
+	}
+	if got := damaged[1].Missing; len(got) != 1 || got[0].Digest != digest.FromString("y") || damaged[2].Unreadable == "" {
+		t.Errorf("the snapshots miss %+v and are unreadable because %q, want the deleted blob once, and a reason", got, damaged[2].Unreadable)
 	}
 	whole, broken := d.add("z", "z", admin.BackupReport{}), d.add("", "z", admin.BackupReport{})
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, broken.Snapshot, metadataFile), 0))
@@ -213,12 +216,32 @@ func TestOnePruneFreesTheBlobsOfASnapshotWithALoss(t *testing.T) {
 	d.wantBlobs("b")
 }
 
+func TestBlobThatIsDamagedOnlyInTransitStays(t *testing.T) {
+	runInMemory(t, "beside two damaged ones", func(t *testing.T, b *memoryBucket) {
+		for _, blob := range []string{"a", "b", "c"} {
+			b.store.files[nameOf(blob)] = []byte("x")
+		}
+		b.store.before = func(operation, name string) error {
+			if operation == "read" && name == nameOf("c") {
+				return b.store.put(t.Context(), name, 1, strings.NewReader("c"))
+			}
+			return nil
+		}
+
+		removed := must(b.writer.RemoveDamaged(t.Context(), func(_, _ int64) {}))
+
+		if want := []digest.Digest{digest.FromString("b"), digest.FromString("a")}; !slices.Equal(removed, want) {
+			t.Errorf("%v are removed, want %v", removed, want)
+		}
+	})
+}
+
 func TestSnapshotIsDamagedByTheLossOfABlobThatCameLater(t *testing.T) {
 	t.Parallel()
 	d := newTestDirectory(t)
 	d.addMetadata("a")
 	damaged := must(d.FindDamagedSnapshots(t.Context(), []digest.Digest{digest.FromString("a")}))
-	if len(damaged) != 1 || damaged[0].MissingTotal != 1 {
+	if len(damaged) != 1 || damaged[0].MissingTotal != 1 || damaged[0].Missing[0].Digest != digest.FromString("a") {
 		t.Errorf("damaged: %+v", damaged)
 	}
 }

@@ -107,3 +107,52 @@ func TestRuleEndsOnlyOnceAllObjectsAreWrittenAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestObjectsAreWrittenAgainOnlyAfterASaveIsReported(t *testing.T) {
+	for name, row := range map[string]struct {
+		isEndRefused, isIncomplete bool
+		wantEnds                   []string
+	}{
+		"with a pause after each": {wantEnds: []string{"saved", "saved", "saved", "saved"}},
+		"a refused report":        {isEndRefused: true, wantEnds: []string{"saved", "failed"}},
+		"an incomplete snapshot":  {isIncomplete: true, wantEnds: []string{"failed"}},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.mesh.save.LifecycleRule = "old"
+			b.mesh.save.PruningHeld = "a clone"
+			b.store.lifecycle = newFinding(admin.BucketRulesAbsent)
+			b.store.lifecycle.doesExpiryOutlastRules = true
+			b.Fetch = fetching(archiveOf("a", "a", admin.BackupReport{}))
+			if row.isIncomplete {
+				b.Fetch = fetching(archiveOf("a", "a b", lacking("b")))
+			}
+			isRewritten := false
+			b.store.before = func(operation, name string) error {
+				if operation == "put" {
+					isRewritten = isRewritten || name == markerFile
+					time.Sleep(2 * b.Interval)
+				}
+				if steps := b.mesh.steps; operation == "ask" && row.isEndRefused && len(steps) > 0 && steps[len(steps)-1].End != nil {
+					return errInjected
+				}
+				return nil
+			}
+
+			_, err := Save(t.Context(), b.store, b.SaveOptions)
+
+			var ends []string
+			for _, step := range b.mesh.steps {
+				switch {
+				case step.End == nil:
+				case step.End.Failure != "":
+					ends = append(ends, "failed")
+				case !step.End.SavedAt.IsZero():
+					ends = append(ends, "saved")
+				}
+			}
+			if isSound := !row.isEndRefused && !row.isIncomplete; !slices.Equal(ends, row.wantEnds) || isRewritten != isSound || (err == nil) != isSound {
+				t.Errorf("the save gives %v, reports %q and rewrites: %t; want %q, and success with rewriting: %t", err, ends, isRewritten, row.wantEnds, isSound)
+			}
+		})
+	}
+}

@@ -210,3 +210,34 @@ func TestFullBucketGivesUpOnlyWhatNoImageAndNoYoungSnapshotNeeds(t *testing.T) {
 		})
 	}
 }
+
+func TestRefusedSaveIsRepeatedOnlyIfThatCanHelp(t *testing.T) {
+	for name, row := range map[string]struct {
+		referenced string
+		wantLocks  int
+	}{
+		"nothing is freed":    {referenced: "a", wantLocks: 1},
+		"too little is freed": {wantLocks: 2},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.addOld(2*time.Hour, "a")
+			b.QuotaTimeout = time.Minute
+			b.Fetch = fetching(archiveOf("b", "b", admin.BackupReport{}))
+			b.FetchMetadata = fetching(archiveOf("", row.referenced, admin.BackupReport{}))
+			locks := 0
+			b.store.before = func(operation, name string) error {
+				if operation == "lock" {
+					locks++
+				}
+				if operation == "put" && name == nameOf("b") {
+					return requestError{text: "over the quota", mayBeFull: true}
+				}
+				return nil
+			}
+
+			if _, err := Save(t.Context(), b.store, b.SaveOptions); !mayBeFull(err) || locks != row.wantLocks {
+				t.Errorf("the save gives %v after %d attempts, want the refusal after %d", err, locks, row.wantLocks)
+			}
+		})
+	}
+}

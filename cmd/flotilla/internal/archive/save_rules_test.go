@@ -107,6 +107,8 @@ func TestWhichMarkedObjectsAreReplaced(t *testing.T) {
 		{name: "an unmarked, unreadable one", isUnreadable: true, wantReplaced: true},
 	} {
 		*mesh = scriptedMesh{}
+		warnings := ""
+		s.Warn = func(text string) { warnings += text }
 		if row.marked != nil {
 			mesh.marked = []admin.BucketBlob{*row.marked}
 		}
@@ -127,6 +129,9 @@ func TestWhichMarkedObjectsAreReplaced(t *testing.T) {
 		if s.isSaved[d] != row.wantSaved || isReplaced != row.wantReplaced || isExamined != row.wantExamined {
 			t.Errorf("%s is saved: %t, replaced: %t, examined: %t; want %t, %t and %t",
 				row.name, s.isSaved[d], isReplaced, isExamined, row.wantSaved, row.wantReplaced, row.wantExamined)
+		}
+		if strings.Contains(warnings, "no disk can replace") != (row.marked == faulty) {
+			t.Errorf("%s warns %q, want a warning of a fault only if it lasts", row.name, warnings)
 		}
 		hasFault := s.writer.unreadable[d] == faulty.Fault
 		if hasFault != (row.marked == faulty) || (s.unreadable[d] != nil) != (row.isUnreadable && !row.isReported) {
@@ -149,6 +154,14 @@ func TestOnlyExaminedArchivedObjectsAreReplaced(t *testing.T) {
 
 	if last := mesh.marked[admin.MaxBucketBlobs].Digest; len(s.isSaved) != 1 || !s.isSaved[last] || len(s.writer.known) != 1 {
 		t.Errorf("%d objects stay saved, want only the one beyond what a node examines", len(s.isSaved))
+	}
+
+	for _, blob := range mesh.marked {
+		s.writer.known[blob.Digest] = 0
+	}
+	mesh.marked[0].Fault = "archived"
+	if isExamined := must(s.reportSuspects(t.Context(), mesh.marked)); isExamined[mesh.marked[0].Digest] {
+		t.Error("an object with a known fault is examined, want the others first")
 	}
 }
 

@@ -319,7 +319,7 @@ func TestSaveNeedsItsOwnMarker(t *testing.T) {
 		wantError(t, err, text)
 	}
 	must(0, must(LockDirectory(t.Context(), m.store, "mesh")).Unlock(t.Context()))
-	wantRefusal("holds backups")
+	wantRefusal("cannot also be the mesh's bucket")
 	must(0, must(TakeDirectory(t.Context(), m.store, "mesh")).Unlock(t.Context()))
 	must(m.save("a"))
 	_, err := LockDirectory(t.Context(), m.store, "mesh")

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -117,6 +118,28 @@ func TestOnlyASaveThatHasVerifiedWaitsForTheLock(t *testing.T) {
 
 			if _, err := Save(t.Context(), b.store, b.SaveOptions); IsLocked(err) == verifies || (err == nil) != verifies {
 				t.Errorf("a save beside another gives %v, want it to wait: %t", err, verifies)
+			}
+		})
+	}
+}
+
+func TestInterruptedSaveTriesNoMore(t *testing.T) {
+	for failing, cause := range map[string]error{"lock": errLocked, "read": errInjected} {
+		runInMemory(t, "after a failed "+failing, func(t *testing.T, b *memoryBucket) {
+			b.Verify = true
+			b.Fetch = fetching(archiveOf("a", "a", admin.BackupReport{}))
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			b.store.before = func(operation, name string) error {
+				if operation != failing || (name != "" && name != nameOf("a")) {
+					return nil
+				}
+				cancel()
+				return cause
+			}
+
+			if _, err := Save(ctx, b.store, b.SaveOptions); err == nil || len(b.mesh.starts) > 1 {
+				t.Errorf("the save gives %v after %d starts, want an error and no second start", err, len(b.mesh.starts))
 			}
 		})
 	}

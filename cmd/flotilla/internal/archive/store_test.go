@@ -43,6 +43,16 @@ func newMemoryStore() *memoryStore {
 
 func failNothing(_, _ string) error { return nil }
 
+// failAll makes each operation of one kind fail with err.
+func (s *memoryStore) failAll(failing string, err error) {
+	s.before = func(operation, _ string) error {
+		if operation == failing {
+			return err
+		}
+		return nil
+	}
+}
+
 func (s *memoryStore) copyFiles() map[string][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
