@@ -204,6 +204,15 @@ func TestRulesThatComeTooLateLeaveTheHarmlessOnes(t *testing.T) {
 	})
 }
 
+func TestAnswerAboutTheRegionDeniesNoRules(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, _ *fakeS3) {
+		t.Setenv("AWS_REGION", "")
+		if found := openBucket("", answerWith(http.StatusNotFound, "")).inspectLifecycle(t.Context(), "", 0, nil); found.AreRulesKnown {
+			t.Errorf("a 404 for the bucket's region gives %+v, want unknown rules", found)
+		}
+	})
+}
+
 func TestSeaweedFSIsRecognizedBehindAProxy(t *testing.T) {
 	header := http.Header{"Server": {"nginx"}}
 	header.Set("Seaweed-X-Amz-ETag", "1")

@@ -88,10 +88,12 @@ func TestOnlyABrokenStreamIsRequestedAgain(t *testing.T) {
 			fetch := func(context.Context, io.Reader) (io.ReadCloser, error) {
 				requests++
 				open++
+				head := whole[:afterBlob]
 				if row.isCancelled {
 					cancel()
+					head = whole[:100] // no upload notices the interruption
 				}
-				return countedBody{io.MultiReader(bytes.NewReader(whole[:afterBlob]), iotest.ErrReader(row.end)), &open}, nil
+				return countedBody{io.MultiReader(bytes.NewReader(head), iotest.ErrReader(row.end)), &open}, nil
 			}
 
 			_, err := b.writer.Add(ctx, fetch, time.Now())

@@ -245,3 +245,17 @@ func TestSnapshotIsDamagedByTheLossOfABlobThatCameLater(t *testing.T) {
 		t.Errorf("damaged: %+v", damaged)
 	}
 }
+
+func TestDamagedSnapshotNamesItsBrokenImages(t *testing.T) {
+	runBucketMesh(t, "after the loss of a blob", func(t *testing.T, m *bucketMesh) {
+		d := must(TakeDirectory(t.Context(), openBucket("a", m.servers[oldServer].send), "mesh"))
+		defer d.Unlock(t.Context())
+		m.check(d.store.delete(t.Context(), blobName(digestOf("one"))))
+
+		damaged := must(d.FindDamagedSnapshots(t.Context(), nil))
+
+		if len(damaged) != 1 || !slices.Equal(damaged[0].Images, []string{"one:v"}) {
+			t.Errorf("the damaged snapshots are %+v, want one that names one:v", damaged)
+		}
+	})
+}
