@@ -3,8 +3,11 @@ package retention
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -92,6 +95,53 @@ func TestNothingGoesAfterAFailedRead(t *testing.T) {
 		})
 		m.wantTags("app", "new")
 	})
+}
+
+// damageRecords restarts the only node after overwriting the values of the keys that begin with prefix.
+// metadata/state/keys.go has their layout.
+func (m *testMesh) damageRecords(prefix string) {
+	n := m.nodes[0]
+	n.stop()
+	paths, err := filepath.Glob(filepath.Join(n.dir, "state", "db-*"))
+	m.must(err)
+	db, err := pebble.Open(paths[0], &pebble.Options{})
+	m.must(err)
+	keys, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte(prefix), UpperBound: []byte(prefix + "\xff")})
+	m.must(err)
+	for keys.First(); keys.Valid(); keys.Next() {
+		m.must(db.Set(keys.Key(), []byte{0xff}, pebble.NoSync))
+	}
+	m.must(errors.Join(keys.Close(), db.Close()))
+	n.start()
+}
+
+func TestNothingGoesBesideADamagedRecord(t *testing.T) {
+	for name, prefix := range map[string]string{"a manifest": "\x10app\x00m", "its age": "\x10app\x00u", "its last pull": "\x0capp\x00"} {
+		t.Run(name, func(t *testing.T) {
+			runOnOneNode(t, func(m *testMesh) {
+				m.activate(`{repositories: [app], untagged: 2d}`)
+				older := m.push("app")
+				m.pull("app", older)
+				m.push("app")
+				m.advance(10 * day)
+				m.damageRecords(prefix)
+				s := m.newService()
+				p := m.snapshot().policy
+
+				_, surveyErr := s.surveyRepository(p, "app", m.now())
+				lastErr := m.leader().ViewTags(func(view *metadata.TagView) error {
+					j, err := p.newUntaggedJudge(view, "app")
+					m.must(err)
+					_, err = j.findLastImages()
+					return err
+				})
+
+				if mustStay := s.MustStay("app", older); !mustStay || surveyErr == nil || lastErr == nil {
+					m.Errorf("the older image stays: %t, the survey gives %v and the search for the last image %v; want it kept, and errors", mustStay, surveyErr, lastErr)
+				}
+			})
+		})
+	}
 }
 
 func TestNothingIsConfirmedAfterAFailedRead(t *testing.T) {
