@@ -203,7 +203,7 @@ func (f *fixture) OpenBlob(_ context.Context, d digest.Digest, off int64) (io.Re
 
 func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 	var req memberRequest
-	if json.NewDecoder(r.Body).Decode(&req) != nil || f.otherReport == nil {
+	if json.NewDecoder(r.Body).Decode(&req) != nil || f.otherReport == nil || r.URL.Host != otherNodeID {
 		return nil, errRefused
 	}
 	f.otherHeard = append(f.otherHeard, req)

@@ -14,6 +14,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -25,6 +27,8 @@ type replicaNetwork struct {
 	t        *testing.T
 	replicas sync.Map // of connectedReplica, by ID
 	isCut    atomic.Bool
+	// onRequest, if set, is called once, before the next request arrives.
+	onRequest atomic.Pointer[func()]
 }
 
 type connectedReplica struct {
@@ -62,6 +66,9 @@ func (rt replicaTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errRefused
 	}
 
+	if onRequest := rt.network.onRequest.Swap(nil); onRequest != nil {
+		(*onRequest)()
+	}
 	r = r.Clone(peer.WithCaller(r.Context(), rt.caller))
 	if r.Body == nil {
 		r.Body = http.NoBody
@@ -81,35 +88,40 @@ func (f *fixture) serveFrom(id string, catalog *metadata.Catalog) {
 	f.Service = New(cfg)
 }
 
+// newFollower returns the fixture of a second member, after the leader has saved the layer.
+func newFollower(t *testing.T) (f *fixture, leader *metadata.Catalog, network *replicaNetwork) {
+	f = newFixture(t)
+	network = &replicaNetwork{t: t}
+	leader = network.open(catalogtest.NodeID)
+	f.must(leader.Found(t.Context(), f.catalog.Cluster(), f.catalog.Members()[0]))
+	f.must(leader.LinkBlob(t.Context(), "app", f.layer, int64(len(layerContent)), time.Now()))
+	f.serveFrom(catalogtest.NodeID, leader)
+	f.must(f.apply("{url: s3://one}"))
+	f.saveLayer()
+
+	follower := network.open(otherNodeID)
+	member := metadata.Member{ID: otherNodeID, Name: "n2", Key: bytes.Repeat([]byte{2}, 32), Zone: "a", Weight: 1, Level: metadata.FeatureLevel}
+	f.must(leader.Join(t.Context(), member))
+	for began := time.Now(); follower.Status().Leader == "" || follower.Sync(t.Context()) != nil; time.Sleep(100 * time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Fatalf("the follower's status is %+v, want it to catch up", follower.Status())
+		}
+	}
+	f.serveFrom(otherNodeID, follower)
+	return f, leader, network
+}
+
 // A follower that may have missed the removal of the bucket or of a mark must not let its disk give up a copy.
 func TestFollowerActsOnlyAfterCatchingUp(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
-		f := newFixture(t)
-		network := &replicaNetwork{t: t}
-		leader := network.open(catalogtest.NodeID)
-		f.must(leader.Found(t.Context(), f.catalog.Cluster(), f.catalog.Members()[0]))
-		f.must(leader.LinkBlob(t.Context(), "app", f.layer, int64(len(layerContent)), time.Now()))
-		f.serveFrom(catalogtest.NodeID, leader)
-		f.must(f.apply("{url: s3://one}"))
-		f.saveLayer()
-
-		follower := network.open(otherNodeID)
-		member := metadata.Member{ID: otherNodeID, Name: "n2", Key: bytes.Repeat([]byte{2}, 32), Zone: "a", Weight: 1, Level: metadata.FeatureLevel}
-		f.must(leader.Join(t.Context(), member))
-		for began := time.Now(); follower.Status().Leader == "" || follower.Sync(t.Context()) != nil; time.Sleep(100 * time.Millisecond) {
-			if time.Since(began) > time.Minute {
-				t.Fatalf("the follower's status is %+v, want it to catch up", follower.Status())
-			}
-		}
-		f.serveFrom(otherNodeID, follower)
-
+		f, leader, network := newFollower(t)
 		for _, isCut := range []bool{false, true, false} {
 			network.isCut.Store(isCut)
 
 			isConfirmed := f.confirmLayer()
 
-			if got := follower.Status().Leader; got != catalogtest.NodeID {
+			if got := f.catalog.Status().Leader; got != catalogtest.NodeID {
 				t.Fatalf("the follower's leader is %q, want the founder throughout", got)
 			}
 			if isConfirmed == isCut {
@@ -131,6 +143,40 @@ func TestFollowerActsOnlyAfterCatchingUp(t *testing.T) {
 			}
 			if mayHave != isCut {
 				t.Errorf("with requests to the leader cut: %t, the bucket may have an unmarked blob: %t, want %[1]t", isCut, mayHave)
+			}
+			if f.MayHave(t.Context(), digest.FromString("unknown")) {
+				t.Errorf("with requests to the leader cut: %t, the bucket may have an unknown blob, want it denied", isCut)
+			}
+		}
+	})
+}
+
+// Other members may have evicted a blob before this one has applied its mark.
+func TestFollowerCatchesUpBeforeItDeniesABlob(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		f, leader, network := newFollower(t)
+		linked, lastCopy := digest.FromString("linked"), digest.FromString("last copy")
+		image := oci.Manifest{MediaType: oci.TypeImage, Digest: digest.FromString("image"), Size: 2, Blobs: []oci.Descriptor{{Digest: lastCopy, Size: 1}}}
+		f.must(leader.LinkBlob(t.Context(), "app", linked, 1, time.Now()))
+		f.must(leader.LinkBlob(t.Context(), "app", lastCopy, 1, time.Now()))
+		f.must(leader.PutManifest(t.Context(), metadata.Put{Repo: "app", Manifest: image, Body: []byte("{}")}))
+		_, err := leader.UnlinkBlob(t.Context(), "app", lastCopy)
+		f.must(err)
+		save := f.begin("s2")
+		f.sendStep(admin.BucketSaveStep{ID: save.ID, End: &admin.BucketSaveEnd{HasMarkedUnlinked: true}})
+		f.currentFindings(f.current())
+
+		for _, d := range []digest.Digest{linked, lastCopy} {
+			mark := func() {
+				if err := leader.RecordBucketSave(t.Context(), metadata.BucketSave{ID: save.ID, Blobs: []digest.Digest{d}}); err != nil {
+					t.Errorf("marking %s gives %v", d, err)
+				}
+			}
+			network.onRequest.Store(&mark)
+
+			if !f.MayHave(t.Context(), d) {
+				t.Errorf("the follower denies %s, want the leader's new mark to count", d)
 			}
 		}
 	})

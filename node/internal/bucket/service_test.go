@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -32,8 +33,15 @@ func TestBucketMayHaveOnlyMarkedBlobsAndLastCopies(t *testing.T) {
 			}
 		}
 
-		if got := f.lookUpBlob(unknown); got.Digest != "" {
-			t.Errorf("looking up an unknown blob gives %+v, want none", got)
+		for _, d := range []digest.Digest{unknown, digest.Digest("sha256:" + strings.Repeat("f", 64))} {
+			if got := f.lookUpBlob(d); got.Digest != "" {
+				t.Errorf("looking up the unknown blob %s gives %+v, want none", d, got)
+			}
+		}
+	})
+	simnet.Run(t, func(t *testing.T) {
+		if f := newServerFixture(t); f.MayHave(t.Context(), f.addLastCopy("last")) {
+			t.Error("a mesh without a bucket may have a last copy there, want none")
 		}
 	})
 }

@@ -13,13 +13,12 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// addSavedImage stores an image whose only blob is saved.
-func (f *serverFixture) addSavedImage(content string) (image oci.ImageID, blob digest.Digest) {
-	blob = f.addSaved(content)
-	manifest := oci.Manifest{MediaType: oci.TypeImage, Digest: digest.FromString("image " + content), Size: 2}
-	manifest.Blobs = []oci.Descriptor{{Digest: blob, Size: int64(len(content))}}
+// addImage stores an image of one blob, which has one byte.
+func (f *serverFixture) addImage(blob digest.Digest) oci.ImageID {
+	manifest := oci.Manifest{MediaType: oci.TypeImage, Digest: digest.FromString("image " + blob.String()), Size: 2}
+	manifest.Blobs = []oci.Descriptor{{Digest: blob, Size: 1}}
 	f.must(f.catalog.PutManifest(f.t.Context(), metadata.Put{Repo: "app", Manifest: manifest, Body: []byte("{}")}))
-	return oci.ImageID{Repository: "app", Digest: manifest.Digest}, blob
+	return oci.ImageID{Repository: "app", Digest: manifest.Digest}
 }
 
 // pinForSites makes a log entry, after which a listing takes a second and gives image and err.
@@ -36,8 +35,8 @@ func TestBlobOfASiteIsNotRelieved(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		f := newServerFixture(t)
 		f.must(f.apply("{url: s3://one}"))
-		first, a := f.addSavedImage("a")
-		second, b := f.addSavedImage("b")
+		a, b := f.addSaved("a"), f.addSaved("b")
+		first, second, unsaved := f.addImage(a), f.addImage(b), f.addImage(f.addBlob("c"))
 		f.pinForSites(first, nil)
 
 		runRound := func() { f.updateSiteBlobs(t.Context(), f.current(), true) }
@@ -54,6 +53,7 @@ func TestBlobOfASiteIsNotRelieved(t *testing.T) {
 			{name: "an early round", pinned: second, act: runRound, wantKept: []digest.Digest{a}},
 			{name: "an eviction", pinned: second, act: evict, wantKept: []digest.Digest{b}, wantRecounts: [][]digest.Digest{{a, b}}},
 			{name: "no change", pinned: second, act: evict, wantKept: []digest.Digest{b}},
+			{name: "an unsaved image", pinned: unsaved, act: evict, wantRecounts: [][]digest.Digest{{b}}},
 			{name: "a failed listing", listErr: errRefused, act: evict, wantKept: []digest.Digest{a, b}},
 			{name: "the next listing", pinned: first, act: evict, wantKept: []digest.Digest{a}, wantRecounts: [][]digest.Digest{nil}},
 			{
@@ -82,7 +82,7 @@ func TestBlobOfASiteIsNotRelieved(t *testing.T) {
 
 func TestUnreadableImageOfASiteKeepsAllBlobs(t *testing.T) {
 	runWithServers(t, "in a closed catalog", func(t *testing.T, f *serverFixture) {
-		image, _ := f.addSavedImage("a")
+		image := f.addImage(f.addSaved("a"))
 		f.cfg.ListSiteImages = func() (map[oci.ImageID]bool, error) { return map[oci.ImageID]bool{image: true}, nil }
 		place := f.current()
 		f.must(f.catalog.Close())
@@ -91,4 +91,18 @@ func TestUnreadableImageOfASiteKeepsAllBlobs(t *testing.T) {
 			t.Error("another blob is relieved, want it kept")
 		}
 	})
+}
+
+func TestFailedListingOfSitesCountsOnlyWhileItLastsAndZonesAreRelieved(t *testing.T) {
+	for _, zones := range []string{"[]", "[a]"} {
+		runSaved(t, "with the zones "+zones, func(t *testing.T, f *fixture) {
+			f.must(f.apply("{url: s3://one, zones: " + zones + "}"))
+			for _, err := range []error{errRefused, nil} {
+				f.cfg.ListSiteImages = func() (map[oci.ImageID]bool, error) { return nil, err }
+				if got, want := f.confirmLayer(), err == nil || zones == "[]"; got != want {
+					t.Errorf("if the listing gives %v, the object is confirmed: %t, want %t", err, got, want)
+				}
+			}
+		})
+	}
 }

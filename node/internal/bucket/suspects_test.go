@@ -64,6 +64,18 @@ func TestFullSetOfSuspectsAdmitsOnlyGraverFaults(t *testing.T) {
 	}
 }
 
+func TestAllNewSuspectsAndAFewOthersAreDue(t *testing.T) {
+	const each = 10 * retriesPerRound
+	var set suspectSet
+	for i := range 2 * each {
+		set.add(digest.Digest(fmt.Sprint(i)), suspect{isShared: i < each})
+	}
+
+	if got, want := len(set.listDue()), each+retriesPerRound; got != want {
+		t.Errorf("%d of %d new and as many shared suspects are due, want %d", got, each, want)
+	}
+}
+
 func TestOnlyALaterMarkClearsASuspect(t *testing.T) {
 	runWithServers(t, "when a save ends", func(t *testing.T, f *serverFixture) {
 		replaced, faulty := f.addSaved("replaced"), f.addBlob("faulty")

@@ -130,3 +130,55 @@ func TestUndeleteRefusesAMalformedPattern(t *testing.T) {
 		}
 	})
 }
+
+func TestUndeleteNamesTheTagsWhoseImagesAreGone(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.pushWholeImage("v1")
+		f.remove(image("index"), image("other"))
+
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			p, err := newUndeletePlan(view, f.repo, day)
+			f.must(err)
+			delete(p.byDigest, digest.FromString("other"))
+			delete(p.byDigest, digest.FromString("sig"))
+
+			f.wantError(p.selectTags("v2", time.Time{}), "app:v2 is gone; a deleted image can be restored for 1d")
+			f.must(p.selectTags("v1", time.Time{}))
+			if !slices.Equal(p.result.Gone, []string{"v2"}) || len(p.plan.Tags) != 1 {
+				t.Errorf("the tags %v are gone and %v return, want v2, and only v1", p.result.Gone, p.plan.Tags)
+			}
+			return nil
+		}))
+	})
+}
+
+func TestUndeleteByDigestNeedsOneMatch(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image")
+		f.remove(image("image"))
+
+		for blob, want := range map[string]error{"image": nil, "layer": oci.ErrDigestInvalid} { // a large manifest is a blob too
+			err := f.ViewTags(func(view *metadata.TagView) error {
+				p, err := newUndeletePlan(view, f.repo, day)
+				f.must(err)
+				p.blobs = map[digest.Digest]time.Time{digest.FromString(blob): f.LogTime()}
+				return p.selectDigest("sha256:")
+			})
+			if !errors.Is(err, want) {
+				t.Errorf("a prefix of the image and of the blob %q gives %v, want %v", blob, err, want)
+			}
+		}
+	})
+}
+
+func TestBlobsReturnNewestFirst(t *testing.T) {
+	p := undeletePlan{blobs: map[digest.Digest]time.Time{}}
+	want := []digest.Digest{"x", "m", "a", "b", "c", "d", "e", "f", "g", "h", "i", "j"}
+	for i, d := range want {
+		p.blobs[d] = time.Unix(int64(-min(i, 2)), 0)
+	}
+
+	if got := p.listBlobs(); !slices.Equal(got, want) {
+		t.Errorf("the blobs return as %v, want %v", got, want)
+	}
+}

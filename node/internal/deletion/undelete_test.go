@@ -2,6 +2,7 @@ package deletion
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
@@ -149,6 +151,7 @@ func TestUndeleteListsEachImageOnceAndTheNewestFirst(t *testing.T) {
 		f.pushWholeImage()
 		f.push("stored", "a", "b", "c")
 		f.push("first")
+		f.push("other", cosignTag("other", ""))
 		for _, name := range []string{"first", "index", "amd", "sbom", "sig", "other"} {
 			advance(time.Second)
 			_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(name))
@@ -161,7 +164,11 @@ func TestUndeleteListsEachImageOnceAndTheNewestFirst(t *testing.T) {
 
 		var got []string
 		for _, one := range f.undelete(admin.UndeleteQuery{}).Images {
-			got = append(got, fmt.Sprint(f.formatNames([]digest.Digest{one.Digest}), one.Tags, one.Platforms, one.Attachments))
+			tags := slices.DeleteFunc(one.Tags, func(tag string) bool { return oci.AttachedTo(tag) != "" })
+			got = append(got, fmt.Sprint(f.formatNames([]digest.Digest{one.Digest}), tags, one.Platforms, one.Attachments))
+			if one.Deleted.IsZero() {
+				f.Errorf("%+v has no time of its deletion, want one", one)
+			}
 		}
 
 		f.wantText("the images", strings.Join(got, ", "), "other[v2] 0 0, index[] 1 2, first[] 0 0, stored[c] 0 0, stored[a] 0 0, stored[b] 0 0")

@@ -5,13 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -155,6 +160,10 @@ func TestOnlyCurrentMetadataRefusesAPush(t *testing.T) {
 			f.setQuota(2000, "app")
 			return nil
 		}
+		loseLinks := func() error {
+			f.cfg.Catalog = unreadableCatalog{Catalog: f.catalog, linkErr: io.ErrUnexpectedEOF}
+			return nil
+		}
 		check := func() error { return f.CheckManifests(t.Context(), "app", image, false) }
 		reserve := func() error {
 			return f.Reserve(t.Context(), "app", image, func() error { return nil }, func() error { return nil })
@@ -168,9 +177,11 @@ func TestOnlyCurrentMetadataRefusesAPush(t *testing.T) {
 			"room, without a leader":      {limit: 2000, sync: fail, push: check},
 			"no room, without a leader":   {limit: 1000, sync: fail, push: check, want: oci.ErrUnavailable},
 			"a limit that was raised":     {limit: 1000, sync: raiseLimit, push: check},
+			"a second check that fails":   {limit: 1000, sync: loseLinks, push: check, want: io.ErrUnexpectedEOF},
 			"a commit with room":          {limit: 2000, sync: fail, push: reserve},
 			"a commit that may lack room": {limit: 1000, sync: fail, push: reserve, want: oci.ErrUnavailable},
 		} {
+			f.cfg.Catalog = f.catalog
 			f.cfg.Settings = store
 			f.setQuota(row.limit, "app")
 			f.cfg.Settings = hookedSettings{store, row.sync}
@@ -225,5 +236,74 @@ func TestUnreadableUsageAdmitsNoPush(t *testing.T) {
 				t.Errorf("without %s, an upload gives %v and a commit %v; want errors", name, checkErr, reserveErr)
 			}
 		}
+	})
+}
+
+func TestLayerThatIsOnlyCachedAddsNothingToASecondImage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		image := describeImage(oci.TypeImage, "first", 5000)
+		f.store("app", image)
+		_, err := f.catalog.UnlinkBlob(t.Context(), "app", image.Blobs[0].Digest)
+		f.want(err, nil)
+		f.setQuota(2*image.Size, "app")
+
+		image.Digest = digest.FromString("second")
+		f.want(f.CheckManifests(t.Context(), "app", []oci.Manifest{image}, false), nil)
+	})
+}
+
+func TestRefusalGivesOnlyTheSizesThatApply(t *testing.T) {
+	var usage admin.QuotaUsage
+	usage.Repositories = []string{"app"}
+	usage.UsedBytes = 7
+	usage.Bytes = 9
+	for n, want := range []string{"app uses 7 B of 9 B. Delete images", "app uses 7 B of 9 B, and this image adds 1 B; 1 B are in untagged images. Delete images"} {
+		usage.UntaggedBytes = int64(n)
+		if got := describeRefusal(usage, int64(n)); !strings.Contains(got, want) {
+			t.Errorf("the refusal is %q, want %q", got, want)
+		}
+	}
+}
+
+func TestPushesNearTheLimitTakeTurns(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		began := time.Now()
+		var pushes sync.WaitGroup
+		for _, row := range []struct {
+			repo        string
+			size        int64
+			takes, want time.Duration // of its commit, and until that begins
+		}{
+			{repo: "app", size: 400, takes: time.Second},
+			{repo: "app", size: 400, takes: time.Minute},
+			{repo: "unlimited", size: 5000, takes: 2 * time.Second},
+			{repo: "app", size: 1000, want: time.Minute},
+		} {
+			image := describeImage(oci.TypeImage, fmt.Sprint(row), row.size)
+			f.want(f.catalog.LinkBlob(t.Context(), row.repo, image.Blobs[0].Digest, image.Blobs[0].Size, f.catalog.LogTime()), nil)
+			image.Blobs[0].Size = 1 // the link has the true size
+			if row.want > 0 {
+				time.Sleep(3 * time.Second) // the first push has ended
+			}
+
+			pushes.Go(func() {
+				got := time.Duration(-1)
+				err := f.Reserve(t.Context(), row.repo, []oci.Manifest{image}, func() error { return nil }, func() error {
+					got = time.Since(began).Truncate(time.Second)
+					time.Sleep(row.takes)
+					return nil
+				})
+				if got != row.want || err != nil {
+					t.Errorf("a push of %d bytes commits after %v, %v; want after %v", row.size, got, err, row.want)
+				}
+			})
+			synctest.Wait()
+		}
+		pushes.Wait()
 	})
 }
