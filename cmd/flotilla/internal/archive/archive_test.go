@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -28,12 +29,15 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// metadataOf returns a snapshot stream in the released format, which links these blobs.
+// metadataOf returns a snapshot stream in the released format, which links these blobs. It marks the blob "marked" as lost.
 func metadataOf(blobs []string) []byte {
 	var keys []string
 	for _, blob := range blobs {
 		sum := sha256.Sum256([]byte(blob))
 		keys = append(keys, "\x20\x01"+string(sum[:])+"lapp")
+		if blob == "marked" {
+			keys = append(keys, "\x20\x01"+string(sum[:])+"x")
+		}
 	}
 	slices.Sort(keys)
 	stream := []byte("flotilla\x01\x04\x00\x00\x00\x00")
@@ -302,4 +306,17 @@ func TestLostWithoutMark(t *testing.T) {
 	if s := must(OpenSnapshot(t.Context(), d.store, "")).Summary; !s.IsComplete() || s.Lost != 1 {
 		t.Errorf("%+v", s)
 	}
+}
+
+func TestSnapshotKeepsWhatItsBackupHasSaid(t *testing.T) {
+	runInMemory(t, "of a loss and of its age", func(t *testing.T, b *memoryBucket) {
+		report := admin.BackupReport{Lost: 1, Stale: true, CurrentAsOf: time.Unix(1, 0).UTC()}
+		added := must(b.writer.Add(t.Context(), fetching(archiveOf("", "marked", report)), time.Now()))
+
+		s := must(OpenSnapshot(t.Context(), b.store, ""))
+
+		if want := (Summary{Metadata: added.Metadata, BackupReport: report}); !reflect.DeepEqual(s.Summary, want) || s.isWhole() {
+			t.Errorf("the snapshot is %+v, and whole: %t; want %+v, and not whole", s.Summary, s.isWhole(), want)
+		}
+	})
 }

@@ -114,10 +114,13 @@ func TestListingSkipsAFileThatVanishes(t *testing.T) {
 // Prune would take the blobs of a snapshot that a listing omits for unneeded.
 func TestListingReportsWhatItCannotRead(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.Symlink("loop", filepath.Join(dir, "loop")); err != nil {
+	for _, folder := range []string{"a", "b"} {
+		must(0, os.Mkdir(filepath.Join(dir, folder), 0o700))
+	}
+	if err := os.Symlink("loop", filepath.Join(dir, "a", "loop")); err != nil {
 		t.Skip(err)
 	}
-	for _, folder := range []string{"", "loop/"} {
+	for _, folder := range []string{"", "a/loop/"} {
 		var last error
 		for _, err := range NewDiskStore(dir).list(t.Context(), folder) {
 			last = err

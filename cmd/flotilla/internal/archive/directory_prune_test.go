@@ -169,10 +169,19 @@ func TestFileOfAnotherSizeCountsOnlyIfItsDigestMatches(t *testing.T) {
 	stream := binary.BigEndian.AppendUint64([]byte("flotilla\x01\x04\x00\x00\x00\x00"+link+index+"\x00"), 2)
 	sum := sha256.Sum256(stream)
 	must(0, os.WriteFile(filepath.Join(d.path, snapshotsDir, added.Snapshot, metadataFile), append(stream, sum[:]...), 0o600))
-	for content, want := range map[string]bool{"blob": true, "bl": false} {
-		must(0, d.store.put(t.Context(), blobName(digest.FromString("blob")), int64(len(content)), strings.NewReader(content)))
-		if got := must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete(); got != want {
-			t.Errorf("with the content %q, complete is %t", content, got)
+	for _, row := range []struct {
+		content string
+		info    snapshotInfo
+		want    bool
+	}{
+		{content: "blob", want: true},
+		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 4}}},
+		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 3}, MetadataOnly: true}},
+	} {
+		must(0, d.store.put(t.Context(), nameOf("blob"), int64(len(row.content)), strings.NewReader(row.content)))
+		must(0, writeJSONFile(t.Context(), d.store, snapshotFileName(added.Snapshot, infoFile), row.info))
+		if got := must(OpenSnapshot(t.Context(), d.store, "")).isWhole(); got != row.want {
+			t.Errorf("with the content %q and the record %+v, the snapshot is whole: %t, want %t", row.content, row.info, got, row.want)
 		}
 	}
 }

@@ -156,3 +156,17 @@ func TestObjectsAreWrittenAgainOnlyAfterASaveIsReported(t *testing.T) {
 		})
 	}
 }
+
+func TestLargestReadableBlobIsTheSampleForRules(t *testing.T) {
+	runInMemory(t, "beside the harmless rules", func(t *testing.T, b *memoryBucket) {
+		b.addOld(0, "a b c d e f g h large unreadable")
+		b.writer.unreadable = map[digest.Digest]string{digest.FromString("unreadable"): "cut"}
+		b.save.HarmlessRules = "old versions\nlogs"
+
+		b.inspectLifecycle(t.Context())
+
+		if want := `large 5 ["old versions" "logs"]`; b.store.inspected != want {
+			t.Errorf("the store is asked with %s, want %s", b.store.inspected, want)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -160,12 +161,14 @@ func TestFullBucketGivesUpOnlyWhatNoImageAndNoYoungSnapshotNeeds(t *testing.T) {
 		snapshots    []snapshot
 		referenced   string
 		isStale      bool
+		isDamaged    bool
 		refusedPuts  int
 		want         string // see memoryBucket.describe
 		wantPruned   Pruned
 		wantWarnings int
 	}{
 		"nothing is unused":  {snapshots: []snapshot{{old, "a"}}, referenced: "a", want: "[a] [b]", wantWarnings: 1},
+		"nor is there room":  {snapshots: []snapshot{{old, "a"}}, referenced: "a", refusedPuts: 2, want: "[a] [b]", wantWarnings: 1},
 		"a replaced one":     {snapshots: []snapshot{{old, "a"}, {old, "b"}}, referenced: "b", want: "[b] [b]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
 		"a blob in use":      {snapshots: []snapshot{{old, "a"}, {old, "b"}}, referenced: "a b", want: "[a b] [b]", wantPruned: Pruned{Snapshots: 1}, wantWarnings: 1},
 		"young ones":         {snapshots: []snapshot{{old, "a"}, {young, "b"}, {young, "c"}}, want: "[b c] [b b]", wantPruned: Pruned{1, 1, 1}, wantWarnings: 1},
@@ -176,13 +179,22 @@ func TestFullBucketGivesUpOnlyWhatNoImageAndNoYoungSnapshotNeeds(t *testing.T) {
 		"room only later":    {snapshots: []snapshot{{old, "a b"}}, referenced: "a", refusedPuts: 1, want: "[a] [bl]", wantPruned: Pruned{0, 1, 1}, wantWarnings: 1},
 		"no room to say so":  {snapshots: []snapshot{{old, "a b"}}, referenced: "a", refusedPuts: 2, want: "[a] [bm]", wantPruned: Pruned{0, 1, 1}, wantWarnings: 2},
 		"stale metadata":     {snapshots: []snapshot{{old, "a"}, {old, "b"}}, isStale: true, want: "[a b] [b b]", wantWarnings: 1},
+		"damaged metadata":   {snapshots: []snapshot{{old, "a"}}, referenced: "a", isDamaged: true, want: "[a] [b]", wantWarnings: 1},
 		"no snapshot":        {want: "[] []", wantWarnings: 1},
 	} {
 		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
 			for _, s := range row.snapshots {
 				b.addOld(s.age, s.linked)
 			}
-			b.FetchMetadata = fetching(archiveOf("", row.referenced, admin.BackupReport{Stale: row.isStale}))
+			archive := archiveOf(row.referenced, row.referenced, admin.BackupReport{Stale: row.isStale})
+			if row.isDamaged {
+				archive = bytes.Replace(archive, []byte("lapp"), []byte("lapq"), 1)
+			}
+			open := 0
+			b.FetchMetadata = func(context.Context, io.Reader) (io.ReadCloser, error) {
+				open++
+				return countedBody{bytes.NewReader(archive), &open}, nil
+			}
 			missing := strings.Count(b.describe(), "m")
 			puts := 0
 			b.store.before = func(operation, _ string) error {
@@ -204,8 +216,13 @@ func TestFullBucketGivesUpOnlyWhatNoImageAndNoYoungSnapshotNeeds(t *testing.T) {
 			if got := b.describe(); got != row.want || b.pruned != row.wantPruned || hasFreed != (row.wantPruned != Pruned{}) {
 				t.Errorf("freeing gives %t after pruning %+v, and leaves %s; want %+v and %s", hasFreed, b.pruned, got, row.wantPruned, row.want)
 			}
-			if end := b.mesh.steps[len(b.mesh.steps)-1].End; end.IsPruned == row.isStale || len(b.warnings) != row.wantWarnings {
-				t.Errorf("the save ends with %+v and the warnings %q, want it pruned: %t, and %d warnings", end, b.warnings, !row.isStale, row.wantWarnings)
+			folders := must(listSnapshotFolders(t.Context(), b.store))
+			if len(folders) != len(row.snapshots)-b.pruned.Snapshots || open != 0 {
+				t.Errorf("the folders %v are left, and %d open responses; want none of a deleted snapshot, and none", folders, open)
+			}
+			wantPruned := !row.isStale && !row.isDamaged
+			if end := b.mesh.steps[len(b.mesh.steps)-1].End; end.IsPruned != wantPruned || len(b.warnings) != row.wantWarnings {
+				t.Errorf("the save ends with %+v and the warnings %q, want it pruned: %t, and %d warnings", end, b.warnings, wantPruned, row.wantWarnings)
 			}
 		})
 	}
@@ -240,4 +257,38 @@ func TestRefusedSaveIsRepeatedOnlyIfThatCanHelp(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestWaitForTheQuotaEndsAtOnce(t *testing.T) {
+	for name, isInterrupted := range map[string]bool{"with another error": false, "with its caller": true} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.QuotaTimeout = time.Hour
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			locks := 0
+			b.store.before = func(operation, _ string) error {
+				if operation != "lock" {
+					return nil
+				}
+				locks++
+				if isInterrupted {
+					cancel()
+				}
+				return requestError{text: "refused", mayBeFull: isInterrupted && locks == 1}
+			}
+
+			if _, err := b.saveAfterFreeing(ctx); err == nil || locks != 1 {
+				t.Errorf("the save gives %v after %d attempts, want an error after one", err, locks)
+			}
+		})
+	}
+}
+
+func TestListingWithoutSnapshotsPrunesNothing(t *testing.T) {
+	runInMemory(t, "of the blobs", func(t *testing.T, b *memoryBucket) {
+		b.store.files[nameOf("a")] = []byte("a")
+		if err := b.prune(t.Context()); err == nil || b.describe() != "[a] []" {
+			t.Errorf("pruning gives %v and leaves %s, want an error and the blob", err, b.describe())
+		}
+	})
 }

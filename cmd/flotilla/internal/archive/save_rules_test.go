@@ -334,10 +334,13 @@ func TestListingOfAFolderStopsWithItsReader(t *testing.T) {
 }
 
 func TestRemovedRuleCountsWhileAnObjectCannotBeWrittenAgain(t *testing.T) {
-	s, mesh, _ := newScriptedSaver(t, "a")
+	s, mesh, first := newScriptedSaver(t, "a")
 	s.writer.unreadable = map[digest.Digest]string{digest.FromString("b"): "cut"}
 	if err := s.rewriteObjects(t.Context()); err != nil || len(s.rewritten) > 0 || len(mesh.steps) > 0 {
 		t.Errorf("got %v after rewriting %v, with the steps %+v; want nothing rewritten or reported", err, s.rewritten, mesh.steps)
+	}
+	if first.warnings != 1 {
+		t.Errorf("the save has warned %d times, want once", first.warnings)
 	}
 }
 

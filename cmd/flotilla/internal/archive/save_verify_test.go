@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -77,6 +80,9 @@ func TestSnapshotCountsAnObjectWithWrongBytesOnlyOnceItIsReplaced(t *testing.T) 
 			if s := openSaved(); err == nil || s.isWhole() || !slices.Contains(s.listNeeded(), digest.FromString(blob)) {
 				t.Errorf("the save gives %v and %+v, want an error, and a snapshot that needs and lacks the blob", err, s.Summary)
 			}
+			if end := b.mesh.steps[len(b.mesh.steps)-1].End; end.SavedAt.IsZero() {
+				t.Errorf("the mesh hears %+v, want the second snapshot to count for the other blobs", end)
+			}
 			b.store.files[nameOf(blob)] = []byte(blob)
 			if s := openSaved(); !s.isWhole() {
 				t.Errorf("with a sound object the snapshot is %+v, want it whole", s.Summary)
@@ -143,4 +149,88 @@ func TestInterruptedSaveTriesNoMore(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNeitherPruningNorAnInterruptionIsAFaultOfAnObject(t *testing.T) {
+	for name, row := range map[string]struct {
+		readErr      error
+		cancelAt     int // the number of the read
+		wantReported bool
+	}{
+		"it was pruned":         {readErr: fs.ErrNotExist},
+		"an early interruption": {readErr: errInjected, cancelAt: 1},
+		"one after the report":  {readErr: errInjected, cancelAt: 3, wantReported: true},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.addOld(0, "a")
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			reads := 0
+			b.store.before = func(_, name string) error {
+				if name != nameOf("a") {
+					return nil
+				}
+				reads++
+				if reads == row.cancelAt {
+					cancel()
+				}
+				return row.readErr
+			}
+
+			if err := b.verifyAll(ctx); !errors.Is(err, ctx.Err()) || (len(b.mesh.steps) > 0) != row.wantReported {
+				t.Errorf("verifying gives %v and reports %+v, want %v, and a report: %t", err, b.mesh.steps, ctx.Err(), row.wantReported)
+			}
+		})
+	}
+}
+
+func TestVerifyGivesUpAsEarlyAsANode(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		r := &saveRun{store: openBucket("", func(r *http.Request) (*http.Response, error) {
+			if strings.Contains(r.URL.Path, "/blobs/") {
+				return slowDown(r)
+			}
+			return s3.send(r)
+		})}
+		began := time.Now()
+
+		fault, err := r.findFault(t.Context(), digest.FromString("a"))
+
+		if took := time.Since(began); fault == nil || err != nil || took >= verifyStallTimeout {
+			t.Errorf("a refused object gives %v, %v after %v; want a fault within %v", fault, err, took, verifyStallTimeout)
+		}
+	})
+}
+
+func TestWrongBytesAreNotExcusedByALaterRead(t *testing.T) {
+	runInMemory(t, "of a sound object", func(t *testing.T, b *memoryBucket) {
+		b.addOld(0, "a")
+		if err := b.confirmFault(t.Context(), digest.FromString("a"), errDamaged); !errors.Is(err, errDamaged) {
+			t.Errorf("the fault is %v, want %v", err, errDamaged)
+		}
+	})
+}
+
+func TestObjectThatCannotBeReadBackIsWrittenOnceMore(t *testing.T) {
+	runInMemory(t, "and the progress counts each reading", func(t *testing.T, b *memoryBucket) {
+		b.addOld(0, "old")
+		b.mesh.marked = []admin.BucketBlob{{Digest: digest.FromString("old"), Size: 3}}
+		b.Fetch = fetching(archiveOf("ab", "old ab", admin.BackupReport{}))
+		b.Verify = true
+		var progress []string
+		b.OnVerified = func(done, total int64) { progress = append(progress, fmt.Sprint(done, " of ", total)) }
+		var hasFailed atomic.Bool
+		b.store.before = func(operation, name string) error {
+			if operation == "open" && name == nameOf("ab") && !hasFailed.Swap(true) {
+				return errInjected
+			}
+			return nil
+		}
+
+		_, err := Save(t.Context(), b.store, b.SaveOptions)
+
+		if want := []string{"3 of 3", "2 of 2", "2 of 2"}; err != nil || !slices.Equal(progress, want) {
+			t.Errorf("the save gives %v after reading %q, want success after %q", err, progress, want)
+		}
+	})
 }

@@ -29,6 +29,7 @@ import (
 type memoryStore struct {
 	Store     // answers the questions that touch no file
 	lifecycle lifecycleFinding
+	inspected string // the arguments of the last inspectLifecycle, with the content of its sample
 	// before is called ahead of each operation, which fails with its error. name may be empty.
 	before func(operation, name string) error
 
@@ -122,7 +123,8 @@ func (s *memoryStore) delete(_ context.Context, name string) error {
 	return nil
 }
 
-func (s *memoryStore) inspectLifecycle(context.Context, digest.Digest, int64, []string) lifecycleFinding {
+func (s *memoryStore) inspectLifecycle(_ context.Context, sample digest.Digest, size int64, harmless []string) lifecycleFinding {
+	s.inspected = fmt.Sprintf("%s %d %q", s.copyFiles()[blobName(sample)], size, harmless)
 	return s.lifecycle
 }
 

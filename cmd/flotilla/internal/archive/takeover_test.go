@@ -31,6 +31,15 @@ func TestSnapshotNamesThoseOfAClone(t *testing.T) {
 		m.mustSave()
 		wantUnknown("19990101T000000Z")
 
+		setFormat := func(format int) {
+			marker := must(json.Marshal(directoryMarker{Format: format, Mesh: m.readStatus().Mesh}))
+			store := openBucket("a", m.servers[oldServer].send).(*bucketStore)
+			m.check(store.putObject(t.Context(), markerFile, marker))
+		}
+		setFormat(directoryFormat) // a mesh keeps no list of its backups
+		wantUnknown()
+		setFormat(bucketFormat)
+
 		m.mustSave(func(o *SaveOptions) { o.AdoptSnapshots = true })
 		wantUnknown()
 	})
@@ -79,6 +88,16 @@ func TestTakeOverLeavesLastCopiesInTheBucketOfACurrentMesh(t *testing.T) {
 		}
 		if next := must(entries.Next()).Name; !reflect.DeepEqual(got, want) || next != admin.BackupMetadataEntry {
 			t.Errorf("the archive has %+v and then %s, want %+v and the metadata", got, next, want)
+		}
+	})
+}
+
+func TestBackupsAreNotTakenForThoseOfAClone(t *testing.T) {
+	runInMemory(t, "after their take-over", func(t *testing.T, b *memoryBucket) {
+		b.addOld(time.Hour, "")
+		b.addOld(0, "")
+		if got := must(must(OpenSnapshot(t.Context(), b.store, "")).ListUnknownOthers(t.Context())); got != nil {
+			t.Errorf("the unknown snapshots are %v, want none", got)
 		}
 	})
 }
