@@ -195,6 +195,11 @@ func deleteUntagged(f *fixture) {
 	if r := f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "1d"}); r.Images != 0 || r.KeptRecent != 2 {
 		f.Errorf("got %+v", r)
 	}
+	_, both, err := f.preview(admin.DeletionTarget{Untagged: true}, admin.DeletionTarget{Untagged: true, OlderThan: "1d"})
+	f.must(err)
+	if got := both.Results[1].KeptRecent; got != 2 {
+		f.Errorf("after another target, %d images count as too recent, want 2", got)
+	}
 	f.remove(admin.DeletionTarget{Untagged: true})
 	f.want("amd new sbom pushing", "latest")
 	f.remove(admin.DeletionTarget{Untagged: true, OlderThan: "0"})
@@ -320,10 +325,14 @@ func deleteInBatches(f *fixture) {
 		tags = append(tags, fmt.Sprint(i))
 	}
 	f.push("image", tags...)
+	f.push("sbom", "subject=image")
 	request, preview, err := f.preview(image("image"))
 	f.must(err)
 	if preview.Transactions != 21 || preview.Results[0].TagCount != len(tags) {
 		f.Fatalf("%d transactions for %d tags", preview.Transactions, preview.Results[0].TagCount)
+	}
+	if r := preview.Results[0]; len(r.Tags)+len(r.Manifests) != admin.MaxListedNames {
+		f.Errorf("the preview lists %d tags and %d manifests, want %d names", len(r.Tags), len(r.Manifests), admin.MaxListedNames)
 	}
 	_, err = f.send(request)
 	f.wantError(err, "do not fit into one transaction")

@@ -2,6 +2,8 @@ package deletion
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
@@ -140,5 +143,34 @@ func TestUndeleteInSeveralTransactions(t *testing.T) {
 			}
 			return err
 		}))
+	})
+}
+
+func TestUndeleteListsEachImageOnceAndTheNewestFirst(t *testing.T) {
+	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
+		f.pushWholeImage()
+		f.push("stored", "a", "b", "c")
+		f.push("first")
+		f.push("other", cosignTag("other", ""))
+		for _, name := range []string{"first", "index", "amd", "sbom", "sig", "other"} {
+			advance(time.Second)
+			_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(name))
+			f.must(err)
+		}
+		for _, tag := range []string{"b", "a", "c"} {
+			advance(time.Second)
+			f.remove(admin.DeletionTarget{Tag: tag})
+		}
+
+		var got []string
+		for _, one := range f.undelete(admin.UndeleteQuery{}).Images {
+			tags := slices.DeleteFunc(one.Tags, func(tag string) bool { return oci.AttachedTo(tag) != "" })
+			got = append(got, fmt.Sprint(f.formatNames([]digest.Digest{one.Digest}), tags, one.Platforms, one.Attachments))
+			if one.Deleted.IsZero() {
+				f.Errorf("%+v has no time of its deletion, want one", one)
+			}
+		}
+
+		f.wantText("the images", strings.Join(got, ", "), "other[v2] 0 0, index[] 1 2, first[] 0 0, stored[c] 0 0, stored[a] 0 0, stored[b] 0 0")
 	})
 }

@@ -7,9 +7,11 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -27,12 +29,15 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// metadataOf returns a snapshot stream in the released format, which links these blobs.
+// metadataOf returns a snapshot stream in the released format, which links these blobs. It marks the blob "marked" as lost.
 func metadataOf(blobs []string) []byte {
 	var keys []string
 	for _, blob := range blobs {
 		sum := sha256.Sum256([]byte(blob))
 		keys = append(keys, "\x20\x01"+string(sum[:])+"lapp")
+		if blob == "marked" {
+			keys = append(keys, "\x20\x01"+string(sum[:])+"x")
+		}
 	}
 	slices.Sort(keys)
 	stream := []byte("flotilla\x01\x04\x00\x00\x00\x00")
@@ -142,6 +147,57 @@ func TestTruncatedArchive(t *testing.T) {
 	}
 }
 
+func TestWhichEntriesMakeAnArchive(t *testing.T) {
+	type entry struct{ name, content string }
+	metadata := entry{admin.BackupMetadataEntry, "m"}
+	incomplete := entry{admin.BackupIncompleteEntry, "m"}
+	sound, damaged := entry{nameOf("ab"), "ab"}, entry{nameOf("c"), "C"}
+	report := entry{admin.BackupReportEntry, string(must(json.Marshal(lacking("c"))))}
+	for name, row := range map[string]struct {
+		entries []entry
+		want    string // the blobs, their bytes and the missing blobs, or a part of the error
+	}{
+		"blobs and metadata":       {[]entry{sound, sound, metadata}, "2 4 0"},
+		"an unknown entry":         {[]entry{{"later", "x"}, metadata}, "0 0 0"},
+		"a damaged blob":           {[]entry{damaged, sound, metadata}, "1 2 1"},
+		"one that the node names":  {[]entry{damaged, report, incomplete}, "0 0 1"},
+		"no metadata":              {[]entry{sound}, "the metadata, is missing"},
+		"a blob after it":          {[]entry{metadata, sound}, "entries follow"},
+		"gaps without a report":    {[]entry{incomplete}, "the report that names them"},
+		"a malformed report":       {[]entry{{report.name, "x"}, metadata}, "invalid character"},
+		"a malformed blob's name":  {[]entry{{"blobs/sha256/x", "x"}, metadata}, "is not a blob"},
+		"malformed last copies":    {[]entry{{admin.BackupLastCopiesEntry, "x\n"}, metadata}, "is not a digest"},
+		"a report that ends early": {[]entry{{report.name, "{"}, metadata}, "ends early"},
+	} {
+		var archive bytes.Buffer
+		w := entryWriter{tar: tar.NewWriter(&archive)}
+		for _, e := range row.entries {
+			must(0, w.write(e.name, int64(len(e.content)), strings.NewReader(e.content)))
+		}
+		must(0, w.tar.Close())
+
+		s, err := Check(&archive, func() {})
+
+		got := fmt.Sprint(s.Blobs, s.Bytes, s.MissingTotal)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, row.want) {
+			t.Errorf("checking an archive with %s gives %q, want %q", name, got, row.want)
+		}
+	}
+}
+
+func TestEveryMissingBlobIsCountedAndTheFirstAreNamed(t *testing.T) {
+	var s Summary
+	s.addDamagedAsMissing(slices.Repeat([]digest.Digest{"d"}, admin.MaxMissingBlobs+1))
+
+	first := admin.MissingBlob{Digest: "d", Reason: errDamaged.Error()}
+	if s.MissingTotal != admin.MaxMissingBlobs+1 || len(s.Missing) != admin.MaxMissingBlobs || s.Missing[0] != first {
+		t.Errorf("%d blobs are counted and %d named, the first as %+v; want all, the limit and %+v", s.MissingTotal, len(s.Missing), s.Missing[0], first)
+	}
+}
+
 func TestDamagedBlobs(t *testing.T) {
 	damaged := bytes.Replace(archiveOf("first second", "first second", admin.BackupReport{}), []byte("second"), []byte("SECOND"), 1)
 	if s := must(Check(bytes.NewReader(damaged), func() {})); s.Blobs != 1 || s.MissingTotal != 1 {
@@ -228,7 +284,8 @@ func TestPlanTags(t *testing.T) {
 		false: {TagCreate, TagImmutable, TagKeep, TagUnchanged},
 		true:  {TagCreate, TagImmutable, TagMove, TagUnchanged},
 	} {
-		if plan := planTags(backup, existing, overwrite); !slices.EqualFunc(plan, want, func(tag TagRestore, a TagAction) bool { return tag.Action == a }) {
+		hasAction := func(tag TagRestore, a TagAction) bool { return tag.Action == a && tag.Digest == backup[tag.Tag] }
+		if plan := planTags(backup, existing, overwrite); !slices.EqualFunc(plan, want, hasAction) {
 			t.Errorf("overwrite %t: %v", overwrite, plan)
 		}
 	}
@@ -249,4 +306,17 @@ func TestLostWithoutMark(t *testing.T) {
 	if s := must(OpenSnapshot(t.Context(), d.store, "")).Summary; !s.IsComplete() || s.Lost != 1 {
 		t.Errorf("%+v", s)
 	}
+}
+
+func TestSnapshotKeepsWhatItsBackupHasSaid(t *testing.T) {
+	runInMemory(t, "of a loss and of its age", func(t *testing.T, b *memoryBucket) {
+		report := admin.BackupReport{Lost: 1, Stale: true, CurrentAsOf: time.Unix(1, 0).UTC()}
+		added := must(b.writer.Add(t.Context(), fetching(archiveOf("", "marked", report)), time.Now()))
+
+		s := must(OpenSnapshot(t.Context(), b.store, ""))
+
+		if want := (Summary{Metadata: added.Metadata, BackupReport: report}); !reflect.DeepEqual(s.Summary, want) || s.isWhole() {
+			t.Errorf("the snapshot is %+v, and whole: %t; want %+v, and not whole", s.Summary, s.isWhole(), want)
+		}
+	})
 }

@@ -4,9 +4,11 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -83,9 +85,86 @@ func TestOnlyItsOwnerRegainsADirectoryWithoutAMarker(t *testing.T) {
 	}
 }
 
+func TestWhatIsSaidOfADirectoryWithoutAMarker(t *testing.T) {
+	const remedy = "--rewrite-marker"
+	for name, row := range map[string]struct {
+		owner, failing string
+		rewrites       bool
+		wantErr        string
+		wantWarning    string
+	}{
+		"its own":               {owner: "mesh", wantWarning: "had lost its file"},
+		"another mesh's":        {owner: "other", wantErr: remedy},
+		"an outage":             {owner: "mesh", failing: "list", wantErr: "outage"},
+		"one that is asked for": {owner: "other", rewrites: true},
+		"a lock that stays":     {owner: "other", rewrites: true, failing: "release", wantWarning: "not released"},
+	} {
+		runInMemory(t, name, func(t *testing.T, b *memoryBucket) {
+			b.addOld(0, "")
+			b.store.files[snapshotFileName(must(listSnapshots(t.Context(), b.store))[0], metadataFile)] = metadataOfMesh(row.owner)
+			delete(b.store.files, markerFile)
+			b.Status.SavedBlobs = 1
+			b.RewriteMarker = row.rewrites
+			b.Fetch = fetching(archiveOf("", "", admin.BackupReport{}))
+			b.store.failAll(row.failing, requestError{text: "outage"})
+
+			_, err := Save(t.Context(), b.store, b.SaveOptions)
+
+			if (err == nil) != (row.wantErr == "") || !strings.Contains(fmt.Sprint(err), row.wantErr) || b.store.openFiles.Load() != 0 {
+				t.Errorf("the save gives %v with %d open files, want %q and none", err, b.store.openFiles.Load(), row.wantErr)
+			}
+			wantOnlyWarning(t, b.warnings, row.wantWarning)
+		})
+	}
+}
+
+func TestLockingFailsIfLeftoversCannotBeDeleted(t *testing.T) {
+	store := newMemoryStore()
+	must(LockDirectory(t.Context(), store, "mesh"))
+	store.files[snapshotFileName("19990101T000000Z", metadataFile)] = nil
+	store.failAll("delete", errInjected)
+
+	if _, err := LockDirectory(t.Context(), store, "mesh"); !errors.Is(err, errInjected) {
+		t.Errorf("locking gives %v, want %v", err, errInjected)
+	}
+}
+
 func TestEmptyDirectoryHasLostNoMarker(t *testing.T) {
 	t.Parallel()
 	if newTestDirectory(t).HadLostMarker {
 		t.Error("locking an empty directory reports a lost marker, want no loss")
+	}
+}
+
+func TestOnlyAnEmptyOrOwnDirectoryIsLocked(t *testing.T) {
+	for _, row := range []struct {
+		file, content string
+		want          bool
+	}{
+		{file: ".hidden", want: true},
+		{file: "lost+found/a", want: true},
+		{file: lockFile, want: true},
+		{file: locksDir + "/a.1", want: true},
+		{file: markerFile + ".123", want: true},
+		{file: "photos/.hidden"},
+		{file: markerFile, content: `{"format":1,"mesh":"mesh"}`, want: true},
+		{file: markerFile, content: `{"format":1,"mesh":"mesh"`},
+		{file: markerFile, content: `{"format":3,"mesh":"mesh"}`},
+		{file: markerFile, content: `{"format":1,"mesh":"other"}`},
+	} {
+		store := newMemoryStore()
+		store.files[row.file] = []byte(row.content)
+		locks := 0
+		store.before = func(operation, _ string) error {
+			locks += map[string]int{"lock": 1, "release": -1}[operation]
+			return nil
+		}
+
+		_, err := LockDirectory(t.Context(), store, "mesh")
+
+		if (err == nil) != row.want || (locks == 1) != row.want || (!row.want && len(store.files) > 1) {
+			t.Errorf("with %s %s, locking gives %v, holds %d locks and leaves %d files; want it locked: %t, or else untouched",
+				row.file, row.content, err, locks, len(store.files), row.want)
+		}
 	}
 }

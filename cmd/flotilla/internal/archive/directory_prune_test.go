@@ -129,7 +129,10 @@ func TestFindDamagedSnapshots(t *testing.T) {
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, unreadable.Snapshot, metadataFile), 20))
 	damaged := must(d.FindDamagedSnapshots(t.Context(), must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))))
 	if !slices.EqualFunc(damaged, []Added{rotten, deleted, unreadable}, func(s DamagedSnapshot, a Added) bool { return s.Snapshot == a.Snapshot }) {
-		t.Errorf("damaged: %+v", damaged)
+		t.Fatalf("damaged: %+v", damaged)
+	}
+	if got := damaged[1].Missing; len(got) != 1 || got[0].Digest != digest.FromString("y") || damaged[2].Unreadable == "" {
+		t.Errorf("the snapshots miss %+v and are unreadable because %q, want the deleted blob once, and a reason", got, damaged[2].Unreadable)
 	}
 	whole, broken := d.add("z", "z", admin.BackupReport{}), d.add("", "z", admin.BackupReport{})
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, broken.Snapshot, metadataFile), 0))
@@ -166,10 +169,19 @@ func TestFileOfAnotherSizeCountsOnlyIfItsDigestMatches(t *testing.T) {
 	stream := binary.BigEndian.AppendUint64([]byte("flotilla\x01\x04\x00\x00\x00\x00"+link+index+"\x00"), 2)
 	sum := sha256.Sum256(stream)
 	must(0, os.WriteFile(filepath.Join(d.path, snapshotsDir, added.Snapshot, metadataFile), append(stream, sum[:]...), 0o600))
-	for content, want := range map[string]bool{"blob": true, "bl": false} {
-		must(0, d.store.put(t.Context(), blobName(digest.FromString("blob")), int64(len(content)), strings.NewReader(content)))
-		if got := must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete(); got != want {
-			t.Errorf("with the content %q, complete is %t", content, got)
+	for _, row := range []struct {
+		content string
+		info    snapshotInfo
+		want    bool
+	}{
+		{content: "blob", want: true},
+		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 4}}},
+		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 3}, MetadataOnly: true}},
+	} {
+		must(0, d.store.put(t.Context(), nameOf("blob"), int64(len(row.content)), strings.NewReader(row.content)))
+		must(0, writeJSONFile(t.Context(), d.store, snapshotFileName(added.Snapshot, infoFile), row.info))
+		if got := must(OpenSnapshot(t.Context(), d.store, "")).isWhole(); got != row.want {
+			t.Errorf("with the content %q and the record %+v, the snapshot is whole: %t, want %t", row.content, row.info, got, row.want)
 		}
 	}
 }
@@ -213,12 +225,46 @@ func TestOnePruneFreesTheBlobsOfASnapshotWithALoss(t *testing.T) {
 	d.wantBlobs("b")
 }
 
+func TestBlobThatIsDamagedOnlyInTransitStays(t *testing.T) {
+	runInMemory(t, "beside two damaged ones", func(t *testing.T, b *memoryBucket) {
+		for _, blob := range []string{"a", "b", "c"} {
+			b.store.files[nameOf(blob)] = []byte("x")
+		}
+		b.store.before = func(operation, name string) error {
+			if operation == "read" && name == nameOf("c") {
+				return b.store.put(t.Context(), name, 1, strings.NewReader("c"))
+			}
+			return nil
+		}
+
+		removed := must(b.writer.RemoveDamaged(t.Context(), func(_, _ int64) {}))
+
+		if want := []digest.Digest{digest.FromString("b"), digest.FromString("a")}; !slices.Equal(removed, want) {
+			t.Errorf("%v are removed, want %v", removed, want)
+		}
+	})
+}
+
 func TestSnapshotIsDamagedByTheLossOfABlobThatCameLater(t *testing.T) {
 	t.Parallel()
 	d := newTestDirectory(t)
 	d.addMetadata("a")
 	damaged := must(d.FindDamagedSnapshots(t.Context(), []digest.Digest{digest.FromString("a")}))
-	if len(damaged) != 1 || damaged[0].MissingTotal != 1 {
+	if len(damaged) != 1 || damaged[0].MissingTotal != 1 || damaged[0].Missing[0].Digest != digest.FromString("a") {
 		t.Errorf("damaged: %+v", damaged)
 	}
+}
+
+func TestDamagedSnapshotNamesItsBrokenImages(t *testing.T) {
+	runBucketMesh(t, "after the loss of a blob", func(t *testing.T, m *bucketMesh) {
+		d := must(TakeDirectory(t.Context(), openBucket("a", m.servers[oldServer].send), "mesh"))
+		defer d.Unlock(t.Context())
+		m.check(d.store.delete(t.Context(), blobName(digestOf("one"))))
+
+		damaged := must(d.FindDamagedSnapshots(t.Context(), nil))
+
+		if len(damaged) != 1 || !slices.Equal(damaged[0].Images, []string{"one:v"}) {
+			t.Errorf("the damaged snapshots are %+v, want one that names one:v", damaged)
+		}
+	})
 }
