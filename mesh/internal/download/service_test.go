@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,32 +12,26 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
-	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 )
 
 // newLoneService returns the member "here" of zone a, which can reach neither a disk nor another node.
 func newLoneService(t *testing.T, members peerstest.Members) *Service {
-	self := &peers.Self{ID: "here", Zone: "a", Members: members, Timeouts: peers.WithDefaults(peers.Patience{}), Log: slog.New(slog.DiscardHandler)}
-	t.Cleanup(self.Tasks.Close)
-	client := peers.NewClient(self, nil, nil)
+	return newTestService(t, members, nil)
+}
+
+// newTestService returns the member "here", without a disk. Its requests go to others.
+func newTestService(t *testing.T, members peerstest.Members, others peerstest.Handler) *Service {
+	self, client := peerstest.NewNode(t, "here", members, others)
 	links := link.New(link.Config{Self: self, Peers: client})
 	return New(Config{
-		Self: self, Peers: client, Links: links, SilentZones: link.NewSilentZones(self, client), Bucket: emptyBucket{},
+		Self: self, Peers: client, Links: links, SilentZones: link.NewSilentZones(self, client), Bucket: &fakeBucket{},
 		Deltas: deltas.Config{
 			Self: self, Peers: client, Links: links, Store: noJournals{}, Index: noRelatives{},
 			Scratch: func(context.Context, io.Reader, int64) (deltas.Scratch, error) { return nil, io.EOF },
 		},
 	})
 }
-
-// emptyBucket has no blobs, and serves no zone.
-type emptyBucket struct{ Bucket }
-
-func (emptyBucket) Has(digest.Digest) bool                          { return false }
-func (emptyBucket) MayHave(context.Context, digest.Digest) bool     { return false }
-func (emptyBucket) ProbeObject(context.Context, digest.Digest) bool { return false }
-func (emptyBucket) ServesZone(string) bool                          { return false }
 
 // noJournals is a disk that has saved no part of a delta.
 type noJournals struct{ deltas.Store }
