@@ -133,3 +133,68 @@ func TestCopiesOutsideTheHomes(t *testing.T) {
 		t.Error("an owner's copy is not needed")
 	}
 }
+
+func TestBlobOnlyMovesIfItsCopiesAreAsSafe(t *testing.T) {
+	for _, row := range []struct {
+		homes, holders string
+		bucketZones    []string
+		survivesZone   bool
+		isRefused      bool
+		want           bool
+	}{
+		{homes: "a a a", holders: "a a a", want: true},
+		{homes: "a a a", holders: "a a"},
+		{homes: "a a b", holders: "a a a"},
+		{homes: "a a a", holders: "a:rack a:rack a:rack"},
+		{homes: "a:rack a:rack", holders: "a:rack a:rack", want: true},
+		{homes: "a b c", holders: "a:rack a:rack b", want: true},
+		{homes: "a b c", holders: "a a b", survivesZone: true},
+		{homes: "a a b", holders: "a:rack a:rack b", survivesZone: true},
+		{homes: "a a b", holders: "a b b", survivesZone: true, want: true},
+		{homes: "a", holders: "a", want: true},
+		{homes: "a", holders: "a a", bucketZones: []string{"b"}},
+		{homes: "a a:down", holders: "a a"},
+		{homes: "a a", holders: "a a", isRefused: true},
+		{homes: "", holders: "a"},
+	} {
+		p := Placement{Homes: parseNodes(row.homes), BucketZones: row.bucketZones, ring: &Ring{survivesZone: row.survivesZone}}
+		if row.isRefused {
+			p.Refusing = parseNodes("a")
+		}
+		if got := p.IsAsSafeOn(parseNodes(row.holders)); got != row.want {
+			t.Errorf("%+v: the copies are as safe: %t", row, got)
+		}
+	}
+}
+
+func TestOnlyHomesThatCanGetABlobAreAwaited(t *testing.T) {
+	onlyFirstHolds := func(n Node) CopyState { return map[string]CopyState{"0": CopyHeld}[n.ID] }
+	for homes, want := range map[string][]string{"a": nil, "a a b": {"1", "2"}, "a a b:down": nil} {
+		if got := ids((Placement{Homes: parseNodes(homes)}).ListAwaited(onlyFirstHolds)); !slices.Equal(got, want) {
+			t.Errorf("of the homes %q, %v are awaited; want %v", homes, got, want)
+		}
+	}
+}
+
+func TestRefusalCostsOnlyWhatNoOtherNodeProvides(t *testing.T) {
+	for _, row := range []struct {
+		nodes                            string // the first one is full
+		replicas                         int
+		wantCopies, wantZone, wantDomain bool // what the placement lacks
+	}{
+		{nodes: "a a a a", replicas: 3},
+		{nodes: "a a", replicas: 3, wantCopies: true, wantDomain: true},
+		{nodes: "a:rack a:rack a:rack", replicas: 2},
+		{nodes: "a a:rack a:rack", replicas: 2, wantDomain: true},
+		{nodes: "b a a", replicas: 2, wantZone: true},
+		{nodes: "b b a a", replicas: 2},
+	} {
+		r := New(parseNodes(row.nodes), row.replicas)
+		for i := range 10 {
+			p := r.Place(blob(i), func(n Node) CopyState { return map[string]CopyState{"0": CopyRefused}[n.ID] })
+			if p.lacksCopies != row.wantCopies || p.lacksZone != row.wantZone || p.lacksDomain != row.wantDomain {
+				t.Errorf("%+v: blob %d is placed as %+v", row, i, p)
+			}
+		}
+	}
+}

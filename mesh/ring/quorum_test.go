@@ -90,6 +90,23 @@ func TestSpareIsInAnotherDomain(t *testing.T) {
 	})
 }
 
+// parseNodes returns a node for each word of specs, which is a zone's letter with flags.
+func parseNodes(specs string) []Node {
+	var members []Node
+	for i, spec := range strings.Fields(specs) {
+		has := func(flag string) bool { return strings.Contains(spec, ":"+flag) }
+		n := Node{ID: fmt.Sprint(i), Zone: spec[:1], Down: has("down"), Out: has("out"), Leaves: has("draining"), IsWitness: has("witness")}
+		if has("rack") {
+			n.Domain = "rack"
+		}
+		if !n.Out && !n.Leaves && !n.IsWitness && !has("site") {
+			n.Weight = 1
+		}
+		members = append(members, n)
+	}
+	return members
+}
+
 func TestCanConfirmPush(t *testing.T) {
 	for _, row := range []struct {
 		nodes        string // a zone each, with flags; the push goes through the first
@@ -113,15 +130,7 @@ func TestCanConfirmPush(t *testing.T) {
 		{"a a b:down s:site", true, false},
 		{"s:site a a b:down", true, false},
 	} {
-		var members []Node
-		for i, spec := range strings.Fields(row.nodes) {
-			has := func(flag string) bool { return strings.Contains(spec, ":"+flag) }
-			n := Node{ID: fmt.Sprint(i), Zone: spec[:1], Down: has("down"), Out: has("out"), Leaves: has("draining"), IsWitness: has("witness")}
-			if !n.Out && !n.Leaves && !n.IsWitness && !has("site") {
-				n.Weight = 1
-			}
-			members = append(members, n)
-		}
+		members := parseNodes(row.nodes)
 		r := New(members, 3)
 		if row.survivesZone {
 			r = r.WithZoneSurvival()
@@ -138,5 +147,40 @@ func TestKeepsTwoZonesWithout(t *testing.T) {
 	r := plain.WithZoneSurvival()
 	if !plain.KeepsTwoZonesWithout(members[1].ID) || !r.KeepsTwoZonesWithout(members[0].ID) || r.KeepsTwoZonesWithout(members[1].ID) {
 		t.Error("only the last owner of the second zone is needed, and only with the goal")
+	}
+}
+
+func TestWriteQuorum(t *testing.T) {
+	for _, row := range []struct {
+		nodes        string
+		replicas     int
+		survivesZone bool
+		want         WriteQuorum
+	}{
+		{nodes: "a:site", replicas: 3, want: WriteQuorum{Copies: 1}},
+		{nodes: "a a:site", replicas: 3, want: WriteQuorum{Copies: 1}},
+		{nodes: "a a a", replicas: 1, want: WriteQuorum{Copies: 1}},
+		{nodes: "a a:down b", replicas: 3, want: WriteQuorum{Copies: 2}},
+		{nodes: "a a b:site w:witness", replicas: 3, survivesZone: true, want: WriteQuorum{Copies: 2}},
+		{nodes: "a b:down w:witness", replicas: 3, survivesZone: true, want: WriteQuorum{Copies: 2, Zones: 2}},
+		{nodes: "a b w:witness", replicas: 1, survivesZone: true, want: WriteQuorum{Copies: 1, Zones: 1}},
+	} {
+		r := New(parseNodes(row.nodes), row.replicas)
+		if row.survivesZone {
+			r = r.WithZoneSurvival()
+		}
+		if got := r.WriteQuorum(); got != row.want || len(r.StandIns()) != row.want.Zones/2 {
+			t.Errorf("%+v: the quorum is %+v, with the stand-ins %v; want the witness only for two zones", row, got, r.StandIns())
+		}
+	}
+}
+
+func TestCopiesThatCountForAQuorum(t *testing.T) {
+	for holders, want := range map[string]int{
+		"": 2, "a": 1, "a a": 1, "a b": 0, "a b c": 0, "a w:witness": 0, "a s:site": 1, "a b:draining": 1, "s:site s:site": 2,
+	} {
+		if got := (WriteQuorum{Copies: 2, Zones: 2}).Missing(parseNodes(holders)); got != want {
+			t.Errorf("with copies on %q, %d are missing in two zones; want %d", holders, got, want)
+		}
 	}
 }

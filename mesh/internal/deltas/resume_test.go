@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"io"
 	"net/http"
@@ -140,9 +141,9 @@ func newGrowingDelta(t *testing.T, content []byte) *cachedDelta {
 	return m
 }
 
-// newRecord returns a record of less than 256 bytes.
+// newRecord returns a record of any kind and length, even an invalid one.
 func newRecord(kind byte, payload string) []byte {
-	return append([]byte{kind, 0, 0, byte(len(payload))}, payload...)
+	return append(binary.BigEndian.AppendUint32(nil, uint32(kind)<<24|uint32(len(payload))), payload...)
 }
 
 func newTestKeepAlives(out io.Writer) *keepAliveWriter {

@@ -112,6 +112,11 @@ func TestOnlyADrainingNodeServesStandIns(t *testing.T) {
 			if got := p.gatherFacts(&v).lackingStandIns; got != want {
 				t.Errorf("draining: %t: the node sends to %d stand-ins, want %d", isDraining, got, want)
 			}
+
+			p.ownsBlobs = false
+			if got := p.gatherFacts(&blobState{held: true, lastUsed: time.Now()}).needsHandover; got != isDraining {
+				t.Errorf("draining: %t: the node hands over the blob of a running push: %t, want %t", isDraining, got, isDraining)
+			}
 		}
 
 		p := s.cache.mustBeginPass()
@@ -142,10 +147,14 @@ func TestEachDutyAloneKeepsAConfirmedCopy(t *testing.T) {
 			t.Error("a blob without a copy is surplus, want only copies to be")
 		}
 
-		v := blobState{digest: s.blob, held: true, pinnedCopies: 3}
-		s.first.mustBeginPass().placeBlob(&v)
-		if !v.isOwner || !v.isNeededHere || v.isOwnedOnlyForPin {
-			t.Errorf("a home places the blob as %+v, want it needed for more than its pin", v)
+		for _, v := range []blobState{
+			{digest: s.blob, pinnedCopies: 3, held: true},
+			{digest: s.blob, pinnedCopies: 3, refusers: []string{s.first.id}},
+		} {
+			s.first.mustBeginPass().placeBlob(&v)
+			if !v.isOwner || !v.isNeededHere || v.isOwnedOnlyForPin {
+				t.Errorf("a home places the blob as %+v, want it needed for more than its pin", v)
+			}
 		}
 	})
 	runScene(t, "of a zone that has returned", func(t *testing.T, s scene) {
@@ -165,8 +174,8 @@ func TestOnlyKeepersConfirmForAPin(t *testing.T) {
 		s.replicas = 1
 		var ds []digest.Digest
 		for i := range 60 {
-			ds = append(ds, nthDigest(i))
-			s.pinned[nthDigest(i)] = i % 2
+			ds = append(ds, digest.FromBytes([]byte{byte(i)}))
+			s.pinned[ds[i]] = i % 2
 		}
 		for _, n := range []*fakeNode{s.second, s.cache} {
 			n.update(func(n *ring.Node) { *n = ring.Node{ID: n.ID, Zone: "b", Weight: 1} })
@@ -183,6 +192,21 @@ func TestOnlyKeepersConfirmForAPin(t *testing.T) {
 			}
 			if got, err := n.keptOnlyForPins(s.Ring(), ds); !maps.Equal(got, want) || err != nil {
 				t.Errorf("%s keeps %v for pins, %v; want %v", n.id, got, err, want)
+			}
+		}
+	})
+}
+
+func TestAnotherMembershipGetsNeitherConfirmationsNorRefusals(t *testing.T) {
+	runScene(t, "from a full owner", func(t *testing.T, s scene) {
+		s.first.isFull.Store(true)
+		ds := []digest.Digest{s.blob, nthDigest(2)}
+		for membership, want := range map[string][]ring.CopyState{
+			s.Ring().Fingerprint(): {ring.CopyHeld, ring.CopyRefused},
+			"another":              {ring.CopyMissing, ring.CopyMissing},
+		} {
+			if got, err := s.cache.FetchCopyStates(t.Context(), s.first.id, ds, membership); !slices.Equal(got, want) || err != nil {
+				t.Errorf("under the membership %s, the states are %v, %v; want %v", membership, got, err, want)
 			}
 		}
 	})
@@ -434,6 +458,9 @@ func TestOversizedCopyIsEvictedInABatchOfItsOwn(t *testing.T) {
 		err := errors.Join(p.queueSurplus(batch), p.evictSurplus(t.Context()))
 		if got := s.listEvicted(); !slices.Equal(got, []int{1, 3}) || !p.health.Synced || err != nil {
 			t.Errorf("evicted %v, %v, synced: %t; want the oversized copy and the oldest idle one", got, err, p.health.Synced)
+		}
+		if got := s.cache.Health().Evicted; got != 2 {
+			t.Errorf("before the repairs, %d evictions are reported; want 2", got)
 		}
 	})
 }

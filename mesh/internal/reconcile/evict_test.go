@@ -238,8 +238,8 @@ func TestPushProtectsItsBlobForAWhile(t *testing.T) {
 		for i := range maxRecentPushes + 1 {
 			pushes.add(digest.Digest(strconv.Itoa(i)))
 		}
-		if !pushes.has(digest.Digest(strconv.Itoa(maxRecentPushes))) {
-			t.Error("a push beyond the limit is not protected")
+		if !pushes.has(digest.Digest(strconv.Itoa(maxRecentPushes))) || len(pushes.current) > maxRecentPushes {
+			t.Error("a push beyond the limit is not protected, or takes memory")
 		}
 		time.Sleep(2 * pushLinkWindow)
 		if pushes.has("late") {

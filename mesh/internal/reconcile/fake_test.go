@@ -241,6 +241,9 @@ func (n *fakeNode) Transfers() []Transfer    { return n.transfers }
 func (n *fakeNode) Backdate(d digest.Digest, margin time.Duration) (time.Time, bool) {
 	n.mesh.mu.Lock()
 	defer n.mesh.mu.Unlock()
+	if time.Until(n.disk[d]) <= margin {
+		return time.Time{}, false
+	}
 	n.disk[d] = time.Now().Add(-margin)
 	return n.disk[d], true
 }

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"testing"
 	"time"
@@ -30,8 +31,24 @@ func TestPurgeKeepsWhatAPushMayNeed(t *testing.T) {
 			if isGone := name == "garbage"; s.first.Has(s.blob) == isGone || (freed > 0) != isGone || err != cmp.Or(s.syncErr, s.readErr) {
 				t.Errorf("held: %t; %d bytes freed; %v", s.first.Has(s.blob), freed, err)
 			}
+			if stats := s.first.readStats(); stats.Dropped != freed/blobSize || stats.DroppedBytes != freed {
+				t.Errorf("%d blobs of %d bytes count as dropped; want those of the %d freed bytes", stats.Dropped, stats.DroppedBytes, freed)
+			}
 		})
 	}
+}
+
+func TestInterruptedPurgeFailsAndAsksForAPass(t *testing.T) {
+	runScene(t, "during its scan", func(t *testing.T, s scene) {
+		s.first.takePassDue()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		_, err := s.first.PurgeGarbage(ctx, func(context.Context) error { return nil })
+		if isDue := s.first.takePassDue(); !errors.Is(err, context.Canceled) || !isDue {
+			t.Errorf("the purge ends with %v, and a pass is due: %t; want %v and true", err, isDue, context.Canceled)
+		}
+	})
 }
 
 func TestUseInTheFutureIsCorrected(t *testing.T) {
@@ -58,4 +75,16 @@ func TestUseInTheFutureIsCorrected(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestUseThatWasNotCorrectedStands(t *testing.T) {
+	runScene(t, "after the copy was used again", func(t *testing.T, s scene) {
+		future := time.Now().Add(100 * time.Hour)
+		v := blobState{digest: s.blob, held: true, refState: refCached, lastUsed: future}
+
+		s.cache.mustBeginPass().resetFutureUseTime(&v)
+		if !v.lastUsed.Equal(future) {
+			t.Errorf("the pass takes %v for the last use; want %v, because the disk has changed nothing", v.lastUsed, future)
+		}
+	})
 }
