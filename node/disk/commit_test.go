@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -349,4 +351,68 @@ func TestChecksOfABlobWaitForItsLock(t *testing.T) {
 	unlock()
 	expectUsers("the next holder", 1)
 	(<-next)()
+}
+
+// newOldFile returns a file with the bytes b, as an upload leaves it that was written an hour ago.
+func newOldFile(t *testing.T, s *Store, b []byte) *os.File {
+	path := s.uploadsDir + "old"
+	must(t, os.WriteFile(path, b, 0o600))
+	must(t, os.Chtimes(path, time.Time{}, time.Now().Add(-time.Hour)))
+	f, err := os.Open(path)
+	must(t, err)
+	t.Cleanup(func() { _ = f.Close() })
+	return f
+}
+
+func TestCommitMakesItsUseDurableAndItsBlobKnown(t *testing.T) {
+	runFakeDisk(t, "also to a finished index", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(fingerprintEnd)
+		fingerprint, err := d.Fingerprint(bytes.NewReader(b))
+		must(t, err)
+		d.FindByFingerprint(t.Context(), fingerprint)
+		var syncedUse time.Time
+		d.sys.syncFile = func(f *os.File) error {
+			info, err := f.Stat()
+			syncedUse = info.ModTime()
+			return err
+		}
+
+		must(t, d.commit(newOldFile(t, d.Store, b), blob))
+
+		if stats := d.Stats(); !syncedUse.Equal(time.Now()) || stats.FileSyncs != 1 || stats.BlobsStored != 1 {
+			t.Errorf("synced the last use %v, with %+v; want the present, one sync and one blob", syncedUse, stats)
+		}
+		if found, _ := d.FindByFingerprint(t.Context(), fingerprint); !slices.Equal(found, []digest.Digest{blob}) {
+			t.Errorf("the fingerprint leads to %v, want the new blob", found)
+		}
+	})
+}
+
+func TestRefusedCommitStoresNothing(t *testing.T) {
+	b, blob := content(10)
+	runFakeDisk(t, "after the disk has failed", Config{}, func(t *testing.T, d *fakeDisk) {
+		f := newOldFile(t, d.Store, b)
+		_ = d.markFailed(syscall.EIO)
+
+		err := d.commit(f, blob)
+		if _, statErr := os.Stat(f.Name()); err == nil || statErr != nil {
+			t.Errorf("the commit gives %v, and its file %v; want a refusal before the rename", err, statErr)
+		}
+	})
+	runFakeDisk(t, "but frees the derived files of a full disk", Config{}, func(t *testing.T, d *fakeDisk) {
+		_, err := d.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(b))
+		must(t, err)
+		d.sys.syncFile = func(*os.File) error { return syscall.ENOSPC }
+
+		wantErr(t, d.commit(newOldFile(t, d.Store, b), blob), oci.ErrDiskFull)
+		if d.Has(blob) || d.budget.derived.files > 0 {
+			t.Errorf("stored: %t, with %d derived files; want neither", d.Has(blob), d.budget.derived.files)
+		}
+	})
+	runFakeDisk(t, "if its directory cannot be made", Config{}, func(t *testing.T, d *fakeDisk) {
+		shard := d.blobsDir + strings.Repeat("x", 300)
+		if err := d.ensureShard(shard); err == nil || d.checkHealthy() != nil {
+			t.Errorf("an impossible directory gives %v, and the Store %v; want only the first to fail", err, d.checkHealthy())
+		}
+	})
 }

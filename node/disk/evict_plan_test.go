@@ -258,11 +258,18 @@ func TestEachRequestForRoomHasItsGoal(t *testing.T) {
 		d.wantLeft("abandoned", "")
 	})
 	runFakeDisk(t, "other writes take the room", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.addUpload("abandoned", block, abandonedUploadDelay)
 		d.cache = 500
 		d.keepsSpace = true
 		d.setFree(100)
-		d.loop.makeRoom(t.Context(), roomRequest{bytes: 101})
+		d.loop.makeRoom(t.Context(), roomRequest{bytes: block + 101})
 		d.wantGoals(slices.Repeat([]EvictionGoal{allOrNothing(1)}, maxEvictionRounds)...)
+	})
+	runFakeDisk(t, "one inode is enough", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.inodes.Store(1)
+		d.setFree(100)
+		d.loop.makeRoom(t.Context(), roomRequest{bytes: 101})
+		d.wantGoals(allOrNothing(1))
 	})
 	runFakeDisk(t, "a disk that cannot be measured", Config{}, func(t *testing.T, d *fakeDisk) {
 		d.addUpload("idle", block, idleUploadDelay)
@@ -293,6 +300,8 @@ func TestFutileEvictionIsRememberedUntilSomethingChanges(t *testing.T) {
 		write(1000)
 		want("at first", forWrite, 12, true)
 		want("again", forWrite, 12, false)
+		time.Sleep(roomCheckInterval)
+		want("a moment later", forWrite, 12, true)
 		want("for another reason", forReserve, 12, true)
 		write(1)
 		want("after a small write", forWrite, 12, false)
@@ -322,6 +331,41 @@ func TestFutileEvictionIsRememberedUntilSomethingChanges(t *testing.T) {
 		time.Sleep(9 * time.Second)
 		want("within ten times its duration", forWrite, 12, false)
 	})
+}
+
+func TestFutileEvictionsForOtherPurposesHinderNone(t *testing.T) {
+	const floor = 1000 * mib
+	check := func(d *fakeDisk) { d.loop.maintainFreeSpace(d.t.Context()) }
+	request := func(req roomRequest) func(*fakeDisk) {
+		return func(d *fakeDisk) { d.loop.makeRoom(d.t.Context(), req) }
+	}
+	for _, row := range []struct {
+		name   string
+		cfg    Config
+		free   int64
+		evict  func(*fakeDisk)
+		reason evictionReason
+	}{
+		{name: "a quota", free: floor, evict: request(roomRequest{bytes: 1, wasRefused: true}), reason: forWrite},
+		{name: "a write below the floor", cfg: Config{MinFree: floor}, free: floor - mib, evict: request(roomRequest{bytes: 1}), reason: forLimits},
+		{name: "the floor", cfg: Config{MinFree: floor}, free: floor - mib, evict: check, reason: forLimits},
+		{name: "the metadata", cfg: Config{Reserve: floor}, free: mib, evict: check, reason: forMetadata},
+	} {
+		runFakeDisk(t, row.name, row.cfg, func(t *testing.T, d *fakeDisk) {
+			d.addUpload("abandoned", block, abandonedUploadDelay)
+			d.setFree(row.free)
+			for reason := range evictionReasons {
+				if reason != row.reason {
+					d.loop.futile[reason] = futileEviction{at: time.Now(), took: time.Second}
+				}
+			}
+
+			row.evict(d)
+			if len(d.goals) == 0 {
+				t.Error("the blobs are not listed, want an eviction")
+			}
+		})
+	}
 }
 
 func TestPeriodicCheckEvictsForEachLimitThatIsPassed(t *testing.T) {

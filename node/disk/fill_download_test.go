@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -84,6 +85,11 @@ func TestPartIsGivenUpOnlyIfNoSourceCanContinueIt(t *testing.T) {
 			if parts := d.listIdlePartials(); (len(parts) > 0) != row.wantPart || d.Has(digest.FromBytes(blob)) != (row.want == nil) {
 				t.Errorf("%d parts are left, want one: %t, and the blob only after a success", len(parts), row.wantPart)
 			}
+			if n := d.Stats().SourcesLied; (n == 1) != (row.want == oci.ErrDigestInvalid) {
+				t.Errorf("%d downloads count as wrong after %v, want one for each wrong digest", n, err)
+			}
+			synctest.Wait()
+			wantNoOpenFiles(t, d.Store)
 		})
 	}
 }
@@ -127,6 +133,7 @@ func TestJournalOutlastsOnlyAFailureThatItHasNotCaused(t *testing.T) {
 			if err := side.Append(t.Context(), []byte("b")); !errors.Is(err, fs.ErrClosed) || reopenErr == nil {
 				t.Errorf("afterwards an append gives %v and a new journal %v, want both refused", err, reopenErr)
 			}
+			wantNoOpenFiles(t, d.Store)
 		})
 	}
 }
@@ -136,6 +143,7 @@ func TestJournalIsCutAtItsFirstDamagedBlock(t *testing.T) {
 	for _, row := range []struct{ fileSize, wantSize, wantFileSize int64 }{
 		{2*block + 5, 2*sidePayloadSize + 1, 2*block + 5},
 		{2*block + 4, 2 * sidePayloadSize, 2 * block},
+		{2 * block, 2 * sidePayloadSize, 2 * block},
 		{2*block - 1, sidePayloadSize, block},
 		{block - 1, 0, 0},
 	} {
@@ -157,6 +165,21 @@ func TestJournalIsCutAtItsFirstDamagedBlock(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestJournalContinuesInItsLastBlock(t *testing.T) {
+	runFakeDisk(t, "which lacks one byte", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(sidePayloadSize + 1)
+		for _, part := range [][]byte{b[:sidePayloadSize-1], b[sidePayloadSize-1:]} {
+			withJournal(t, d.Store, blob, oci.ErrUnavailable, func(f SideFile) { appendInPieces(t, f, part) })
+		}
+
+		withJournal(t, d.Store, blob, oci.ErrUnavailable, func(f SideFile) {
+			if got := contentOf(f); !bytes.Equal(got, b) {
+				t.Errorf("the journal has %d bytes, want the %d of both downloads", len(got), len(b))
+			}
+		})
+	})
 }
 
 func TestOnlyTheLargestJournalIsRevokedAndOnlyForADownloadThatThenFits(t *testing.T) {
@@ -269,12 +292,15 @@ func TestAdoptedPartCountsAsPresentAndKeepsItsCheckpoints(t *testing.T) {
 			schedule := newCheckpointSchedule(time.Now(), 20, 100)
 			w := &hashingWriter{file: file, size: 10, checkpoints: schedule}
 			f := newFill("", func() {}, &d.stats)
-			f.resumed = &resumedPartial{blobSize: 100, present: oci.RangeSet{{End: 10}, {Start: 20, End: 30}}, isSparse: isSparse}
+			f.resumed = &resumedPartial{blobSize: holdbackSize + 100, present: oci.RangeSet{{End: 10}, {Start: 20, End: 30}}, isSparse: isSparse}
 
 			f.adoptPartial(w)
 
 			if f.presentBytes.Load() != 20 || (f.checkpoints == schedule) != isSparse || (w.checkpoints == schedule) == isSparse || schedule.size != 20 {
 				t.Errorf("%d bytes are present, with the schedules %+v and %+v; want 20, and range tables only for a sparse file", f.presentBytes.Load(), f.checkpoints, w.checkpoints)
+			}
+			if f.received != w.size || f.readable != w.size {
+				t.Errorf("others may follow %d bytes, and clients read %d; want the %d before the first gap", f.received, f.readable, w.size)
 			}
 		})
 	}

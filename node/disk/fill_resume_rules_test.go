@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -116,11 +117,28 @@ func TestResumptionUsesOnePartAndDeletesOnlyItsRivals(t *testing.T) {
 			t.Errorf("resumed %+v at %d, want an untouched writer", resumed, w.size)
 		}
 		d.wantLeft("blob", "blob")
+		wantNoOpenFiles(t, d.Store)
+	})
+}
+
+func TestPartThatCannotBeRemovedFreesNothing(t *testing.T) {
+	runFakeDisk(t, "although it is unwanted", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.keepNamed("other")
+		path := d.addPartialFile("blob", "100-a", 0, 0)
+		must(t, os.Remove(path))
+		must(t, os.MkdirAll(filepath.Join(path, "content"), 0o700))
+		must(t, os.Chtimes(path, time.Time{}, time.Now().Add(-time.Hour)))
+
+		if freed := d.removeUnwantedPartials(); freed != 0 || d.removePartial(d.listIdlePartials()[0]) {
+			t.Errorf("a part that stays counts as removed, with %d bytes; want none", freed)
+		}
 	})
 }
 
 func TestStartTrimsOnlyZerosThatAPowerCutMayHaveLeft(t *testing.T) {
 	runFakeDisk(t, "of parts without gaps", Config{}, func(t *testing.T, d *fakeDisk) {
+		must(t, os.WriteFile(d.fillsDir+partialPrefix+"stray-file", nil, 0o600))
+		defer wantNoOpenFiles(t, d.Store)
 		for _, row := range []struct {
 			suffix          string
 			zeros, wantSize int64
@@ -261,6 +279,11 @@ func TestStartKeepsOnlyPartsAndDerivedFiles(t *testing.T) {
 			t.Errorf("%v are left, %v; want the derived files and the part", entries, err)
 		}
 		d.wantLeft("blob", "blob")
+
+		must(t, os.Remove(d.fillsDir+derivedDirName))
+		must(t, os.WriteFile(d.fillsDir+derivedDirName, nil, 0o600))
+		must(t, d.removeTempFiles())
+		wantFiles(t, d.Store, 1)
 	})
 }
 

@@ -118,3 +118,37 @@ func TestLaterDownloadTakesRoomOfUnfinishedScratch(t *testing.T) {
 		finish()
 	})
 }
+
+func TestEachOpenScratchFileOfADownloadCanBeRevoked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStore(t, Config{})
+		ctx, d, finish := startIdleFill(t, s, blockSize)
+		defer finish()
+		for _, isClosed := range []bool{false, true, false} {
+			f, err := s.Scratch(ctx, zeros(blockSize), blockSize)
+			must(t, err)
+			if isClosed {
+				must(t, f.Close())
+			} else {
+				defer f.Close()
+			}
+		}
+
+		_, bytes := s.fills.measureRevocable()
+		if listed := len(s.fills.lookup(d).scratchFiles); bytes != 2*blockSize || listed != 2 {
+			t.Errorf("%d bytes in %d files can be revoked, want the two open blocks", bytes, listed)
+		}
+	})
+}
+
+func TestOnlyRunningDownloadsAndExistingFilesRestrictATemporaryFile(t *testing.T) {
+	runFakeDisk(t, "under a capacity", Config{Capacity: mib}, func(t *testing.T, d *fakeDisk) {
+		must(t, d.checkLeavesRoomForFills(2*mib))
+
+		d.addFill("running", 1)
+		wantErr(t, d.checkLeavesRoomForFills(mib), oci.ErrDiskFull)
+
+		d.budget.usage.temp = mib // of files that are gone
+		must(t, d.checkLeavesRoomForFills(1))
+	})
+}

@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -141,4 +144,95 @@ func TestRangeTableKeepsLongestRanges(t *testing.T) {
 	if got := readRangeTable(bytes.NewReader(file), size); !slices.Equal(got, ranges[maxTableRanges:]) {
 		t.Errorf("the table has %v", got)
 	}
+}
+
+func TestSparseCopyHasExactlyTheBytesThatWereWritten(t *testing.T) {
+	runFakeDisk(t, "around gaps of one byte", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		_, err := d.SparseCopy(blob)
+		wantErr(t, err, errNoRunningFill)
+		body, file, r := startSparse(t, d.Store, b, blob)
+
+		wantErr(t, file.WriteAt(t.Context(), b[:1], -1), fs.ErrInvalid)
+		wantErr(t, file.WriteAt(t.Context(), b[:2], 9), fs.ErrInvalid)
+		must(t, file.WriteAt(t.Context(), b[3:4], 3))
+		must(t, file.WriteAt(t.Context(), b[2:5], 2))
+		must(t, file.WriteAt(t.Context(), b[8:9], 8))
+
+		buf := make([]byte, len(b))
+		for off, want := range map[int64][]byte{1: nil, 2: b[2:5], 4: b[4:5], 5: nil, 8: b[8:9]} {
+			if n, err := file.ReadPresent(buf, off); !bytes.Equal(buf[:n], want) || err != nil {
+				t.Errorf("the bytes at %d are %x, %v; want %x", off, buf[:n], err, want)
+			}
+		}
+		r.off = 8
+		if n, err := r.Read(buf); n != 1 {
+			t.Errorf("a client reads %d bytes of the newest range, %v; want its one, because others are missing", n, err)
+		}
+
+		for _, part := range [][]byte{b[:6], b[6:9], b[9:]} {
+			_, err = body.Write(part)
+			must(t, err)
+			synctest.Wait()
+		}
+		wantBlob(t, d.Store, blob, b)
+		if n := d.Stats().BytesWritten; n != int64(len(b)) {
+			t.Errorf("%d bytes were written, want each of the %d once", n, len(b))
+		}
+	})
+	runFakeDisk(t, "or reports their loss", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		_, file, r := startSparse(t, d.Store, b, blob)
+		must(t, file.WriteAt(t.Context(), b[5:], 5))
+		must(t, r.fill.file.Truncate(0))
+
+		_, err := file.ReadPresent(make([]byte, 1), 5)
+		if err == nil || err == io.EOF {
+			t.Errorf("reading lost bytes gives %v, want a failure", err)
+		}
+	})
+}
+
+// A crash leaves the table as it is, so it must exist before the first gap, and follow ranges and body alike.
+func TestRangeTableFollowsASparseDownload(t *testing.T) {
+	runFakeDisk(t, "at each checkpoint", Config{}, func(t *testing.T, d *fakeDisk) {
+		const size = 2 * minCheckpointStep
+		b, blob := content(size)
+		body, file, r := startSparse(t, d.Store, b, blob)
+		writeRange := func(off int64) func() error {
+			return func() error { return file.WriteAt(t.Context(), b[off:off+10], off) }
+		}
+		writeStep := func() error { return file.WriteAt(t.Context(), b[size-minCheckpointStep:], size-minCheckpointStep) }
+		writeBody := func(off int64) func() error {
+			return func() error {
+				_, err := body.Write(b[off : off+10])
+				return err
+			}
+		}
+
+		for _, step := range []struct {
+			name  string
+			pause time.Duration
+			write func() error
+			want  int64
+		}{
+			{name: "the start", write: writeBody(0), want: 10},
+			{name: "a first range", write: writeRange(100), want: 10},
+			{name: "another at once", write: writeRange(200), want: 10},
+			{name: "a range after a pause", pause: maxCheckpointInterval, write: writeRange(300), want: 40},
+			{name: "the body at once", write: writeBody(10), want: 40},
+			{name: "the body after a pause", pause: maxCheckpointInterval, write: writeBody(20), want: 60},
+			{name: "a whole step", pause: minCheckpointInterval, write: writeStep, want: 60 + minCheckpointStep},
+		} {
+			time.Sleep(step.pause)
+			must(t, step.write())
+			synctest.Wait()
+
+			info, err := r.fill.file.Stat()
+			must(t, err)
+			if got := readPresentRanges(r.fill.file, info.Size(), size); got.Len() != step.want {
+				t.Errorf("after %s, a restart would find %v; want %d bytes", step.name, got, step.want)
+			}
+		}
+	})
 }

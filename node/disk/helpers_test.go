@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -92,6 +93,17 @@ func wantFiles(t *testing.T, s *Store, n int) {
 	t.Helper()
 	if names := files(t, s); len(names) != n {
 		t.Fatalf("files = %q, want %d", names, n)
+	}
+}
+
+// wantNoOpenFiles fails the test if this process has a file of a download open. Only Linux lists them.
+func wantNoOpenFiles(t *testing.T, s *Store) {
+	t.Helper()
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
+	for _, fd := range descriptors {
+		if path, _ := os.Readlink(fd); strings.HasPrefix(path, s.fillsDir) {
+			t.Errorf("%s is open, want it closed", path)
+		}
 	}
 }
 
