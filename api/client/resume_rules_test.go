@@ -198,6 +198,7 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 			wantErr: io.ErrUnexpectedEOF, wantRequests: "DELETE", wantCount: 2*maxFutileResumes + 2,
 		},
 		{name: "the handler's verdict", answers: []scriptedAnswer{broken, has(12), {status: http.StatusNotFound}}, wantStatus: http.StatusNotFound, wantCount: 3},
+		{name: "a hung node is not asked to cancel", answers: []scriptedAnswer{{err: progress.StallError{}}}, wantErr: progress.StallError{}, wantRequests: "GET", wantCount: 2},
 		{name: "a lost transfer", answers: []scriptedAnswer{broken, unknown}, wantErr: io.ErrUnexpectedEOF, wantRequests: "GET, DELETE", wantCount: maxFutileResumes + 2},
 		{
 			name: "progress after many attempts", answers: slices.Concat([]scriptedAnswer{broken}, almostTooMany, []scriptedAnswer{has(1), unknown, done}),
@@ -238,7 +239,7 @@ func callScripted(t *testing.T, node *scriptedNode) (string, error) {
 	}
 	defer response.Close()
 
-	got, err := io.ReadAll(response)
+	got, err := io.ReadAll(iotest.OneByteReader(response))
 	return string(got), err
 }
 

@@ -286,8 +286,10 @@ func TestRenewKeepsABlobOrSaysThatItIsGone(t *testing.T) {
 func TestOnlyAUseFarAheadIsBackdated(t *testing.T) {
 	s := newStore(t, Config{})
 	b, d := content(10)
-	if _, ok := s.Backdate(d, time.Hour); ok {
-		t.Error("a missing blob is backdated")
+	for _, missing := range []digest.Digest{d, "no digest"} {
+		if _, ok := s.Backdate(missing, time.Hour); ok {
+			t.Errorf("the missing blob %q is backdated", missing)
+		}
 	}
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 	for ahead, want := range map[time.Duration]time.Duration{time.Hour: time.Hour, 3 * time.Hour: -2 * time.Hour} {

@@ -593,3 +593,33 @@ func TestScrubStopsAtALaterRunOfDamage(t *testing.T) {
 	s.forget(t, intact)
 	wantErr(t, scrubDamaged(), errAllDamaged)
 }
+
+func TestSearchForAnIntactFileIsBounded(t *testing.T) {
+	runFakeDisk(t, "and passes over files that prove nothing", Config{}, func(t *testing.T, d *fakeDisk) {
+		var ds []digest.Digest
+		for size := range maxControlFiles + 1 {
+			b, blob := content(size)
+			must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+			ds = append(ds, blob)
+		}
+		slices.Sort(ds)
+		empty := digest.FromString("")
+		last, err := d.blobPath(ds[maxControlFiles])
+		must(t, err)
+		d.sys.openBlob = func(path string) (*os.File, error) {
+			if path != last && filepath.Base(path) != empty.Encoded() {
+				return nil, syscall.EMFILE
+			}
+			return os.Open(path)
+		}
+		c := d.newScrubber(1 << 30)
+
+		if c.hasIntactFile(t.Context()) {
+			t.Error("an empty blob, or one beyond the limit, counts as intact; want neither")
+		}
+		d.forget(t, empty)
+		if !c.hasIntactFile(t.Context()) {
+			t.Error("the last blob within the limit is not found, want it to count")
+		}
+	})
+}

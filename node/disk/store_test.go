@@ -8,8 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -287,5 +289,17 @@ func TestOpenNeedsAFolder(t *testing.T) {
 			_ = s.Close()
 			t.Errorf("a store opened in %s", dir)
 		}
+	}
+}
+
+func TestOnlyTheFirstFailureOfTheDiskIsReported(t *testing.T) {
+	var reported []error
+	s := newStore(t, Config{Fatal: func(err error) { reported = append(reported, err) }})
+
+	for _, failure := range []error{syscall.EIO, errDied} {
+		wantErr(t, s.markFailed(failure), syscall.EIO)
+	}
+	if !slices.Equal(reported, []error{syscall.EIO}) {
+		t.Errorf("two failures are reported as %v, want only the first", reported)
 	}
 }
