@@ -36,6 +36,12 @@ func TestRelayVerifiesAWholeObject(t *testing.T) {
 				t.Errorf("relayed %q, %v, and suspected the object: %t; want %q, %v and %t",
 					w.Body, err, m.object.isSuspected, row.want, row.wantErr, row.wantSuspected)
 			}
+			if isPartial := w.Code == http.StatusPartialContent; err == nil && isPartial != (row.byteRange != "") {
+				t.Errorf("the status is %d for the range %q", w.Code, row.byteRange)
+			}
+			if body := m.object.body; body != nil && !body.isClosed {
+				t.Error("the object stays open")
+			}
 		})
 	}
 }

@@ -52,7 +52,7 @@ func TestMissNeedsADenialFromEveryMember(t *testing.T) {
 				cancel()
 			}
 
-			if _, err := m.readBlob(ctx, row.read); !errors.Is(err, row.want) {
+			if _, err := m.readBlob(ctx, row.read); !errors.Is(err, row.want) || errors.Is(err, context.Canceled) != row.isCancelled {
 				t.Errorf("reading a blob that no member serves: %v; want %v", err, row.want)
 			}
 			stats := m.self.Stats.Snapshot()

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
@@ -14,8 +16,22 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// idleMirror makes a mesh one that mirrors.
-type idleMirror struct{ reconcile.Mirror }
+// oneBlobCatalog is the metadata of a mesh that mirrors. It references only the blob of the fakes.
+type oneBlobCatalog struct {
+	reconcile.Catalog
+	reconcile.Mirror
+	isMirrored bool
+}
+
+func (oneBlobCatalog) IsLoose(digest.Digest) bool { return false }
+
+func (oneBlobCatalog) Referenced(ds []digest.Digest) ([]bool, error) {
+	return []bool{ds[0] == blobDigest}, nil
+}
+
+func (c oneBlobCatalog) Mirrored([]digest.Digest) (only, again []bool, _ error) {
+	return []bool{c.isMirrored}, []bool{c.isMirrored}, nil
+}
 
 func TestDownloadGivesUpOnceNoLiveNodeHasTheRest(t *testing.T) {
 	timeouts := peers.WithDefaults(peers.Patience{})
@@ -44,9 +60,8 @@ func TestDownloadGivesUpOnceNoLiveNodeHasTheRest(t *testing.T) {
 		runSimulated(t, row.name, func(t *testing.T) {
 			m := newFakeMesh(t, append(row.others, fakeMember{Node: named("denier")})...)
 			*m.object = row.bucket
-			if row.isMirrored {
-				m.reconciler = reconcile.New(reconcile.Config{Self: m.self, Mirror: idleMirror{}})
-			}
+			catalog := oneBlobCatalog{isMirrored: row.isMirrored}
+			m.reconciler = reconcile.New(reconcile.Config{Self: m.self, Catalog: catalog, Mirror: catalog})
 			dl := m.newDownload(blobDigest, purpose{kind: cmp.Or(row.kind, forClient)})
 			dl.size = blobSize
 			dl.denied["denier"] = true
@@ -100,5 +115,17 @@ func TestStrandedDownloadTakesNoReadersUntilAHolderIsBack(t *testing.T) {
 				t.Errorf("joining the download afterwards: %v; want success", err)
 			}
 		})
+	}
+}
+
+func TestStrandedDownloadOfASavedBlobBlamesTheBucket(t *testing.T) {
+	m := newFakeMesh(t)
+	m.object.isSaved = true
+	dl := m.newDownload(blobDigest, purpose{kind: forClient})
+	dl.publish(t.Context(), 0)
+	dl.isStranded.Store(true)
+
+	if err := m.ObtainForPush(t.Context(), blobDigest); err != errBucketFails {
+		t.Errorf("joining the download: %v; want %v", err, errBucketFails)
 	}
 }

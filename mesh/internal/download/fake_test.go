@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -53,7 +52,7 @@ type fakeMesh struct {
 
 	mu       sync.Mutex
 	members  map[string]*fakeMember
-	requests map[memberRequest]int
+	requests map[memberRequest][]*http.Request
 }
 
 // memberRequest is a kind of request to a member. route is the last element of its path, or "blob" for the blob's own.
@@ -61,7 +60,7 @@ type memberRequest struct{ node, route string }
 
 // newFakeMesh returns a mesh of "here", which owns no blobs, and others.
 func newFakeMesh(t *testing.T, others ...fakeMember) *fakeMesh {
-	m := &fakeMesh{disk: &fakeDisk{}, object: &fakeBucket{}, members: map[string]*fakeMember{}, requests: map[memberRequest]int{}}
+	m := &fakeMesh{disk: &fakeDisk{}, object: &fakeBucket{}, members: map[string]*fakeMember{}, requests: map[memberRequest][]*http.Request{}}
 	nodes := peerstest.Members{{ID: "here", Zone: "a"}}
 	for _, member := range others {
 		member.Zone = cmp.Or(member.Zone, "a")
@@ -86,13 +85,18 @@ func named(id string) ring.Node { return ring.Node{ID: id} }
 
 // serve answers a request as the member r.Host.
 func (m *fakeMesh) serve(w http.ResponseWriter, r *http.Request) error {
-	route := path.Base(r.URL.Path)
+	if err := r.Context().Err(); err != nil {
+		return err
+	}
+	route := strings.TrimPrefix(r.URL.Path, "/blobs/")
+	route = strings.TrimPrefix(route, blobDigest.String()+"/")
 	if route == blobDigest.String() {
 		route = "blob"
 	}
 
 	m.mu.Lock()
-	m.requests[memberRequest{r.Host, route}]++
+	kind := memberRequest{r.Host, route}
+	m.requests[kind] = append(m.requests[kind], r)
 	if member := m.members[r.Host]; route == "check" && member.blob != goodCopy {
 		member.blob = ""
 	}
@@ -140,6 +144,14 @@ func (m *fakeMesh) listAsked(route string) (ids []string) {
 	}
 	slices.Sort(ids)
 	return ids
+}
+
+// listRequests returns the requests that a member has got for route.
+func (m *fakeMesh) listRequests(node, route string) []*http.Request {
+	synctest.Wait()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.requests[memberRequest{node, route}]
 }
 
 func (m *fakeMesh) listSuspects() []string {
@@ -197,33 +209,48 @@ func (f *fakeFile) Close() error {
 // fakeDisk is a Store whose downloads complete within the call that starts them.
 type fakeDisk struct {
 	Store
-	blob       string  // the stored copy, or "" for none
-	readErr    error   // of Open
-	writeErr   error   // of Full and of every download
-	obtainErrs []error // of the next calls of ObtainFrom, as when they join a download that fails
-	checks     int     // calls of Check
+	blob         string // the stored copy, or "" for none
+	hasEmptyFile bool   // an empty blob is a copy too
+	lostBytes    int    // at the end of the copy, which Open does not notice
+
+	readErr    error                 // of Open
+	writeErr   error                 // of Full and of every download
+	obtainErrs []error               // of the next calls of ObtainFrom, as when they join a download that fails
+	onCheck    func(*fakeDisk) error // replaces the work of Check; may be nil
+
+	checks int      // calls of Check
+	read   oci.Read // of the last call of Open
 }
 
-func (s *fakeDisk) Has(d digest.Digest) bool     { return d == blobDigest && s.blob != "" }
+func (s *fakeDisk) Has(d digest.Digest) bool {
+	return d == blobDigest && (s.blob != "" || s.hasEmptyFile)
+}
 func (s *fakeDisk) CanRead(d digest.Digest) bool { return s.Has(d) }
 func (s *fakeDisk) Full() error                  { return s.writeErr }
 
 func (s *fakeDisk) Touch(d digest.Digest) (int64, bool) { return int64(len(s.blob)), s.Has(d) }
 
-func (s *fakeDisk) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (s *fakeDisk) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	_, s.read = oci.TakeRead(ctx, d)
 	if s.readErr != nil || !s.Has(d) {
 		return nil, 0, cmp.Or[error](s.readErr, oci.ErrBlobUnknown)
 	}
-	return newFakeFile(s.blob), int64(len(s.blob)), nil
+	return newFakeFile(s.blob[:len(s.blob)-s.lostBytes]), int64(len(s.blob)), nil
 }
 
-func (s *fakeDisk) Check(context.Context, digest.Digest) error {
+func (s *fakeDisk) Check(_ context.Context, d digest.Digest) error {
 	s.checks++
-	if s.blob != goodCopy {
-		s.blob = ""
-		return oci.ErrDigestInvalid
+	switch {
+	case s.onCheck != nil:
+		return s.onCheck(s)
+	case !s.Has(d):
+		return oci.ErrBlobUnknown
+	case s.blob == goodCopy:
+		return nil
 	}
-	return nil
+	s.blob = ""
+	s.hasEmptyFile = false
+	return oci.ErrDigestInvalid
 }
 
 func (s *fakeDisk) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
@@ -257,7 +284,7 @@ func (s *fakeDisk) ObtainFrom(ctx context.Context, d digest.Digest, from Sender)
 		isComplete = int64(content.Len()) == size
 	}
 
-	if content.String() != goodCopy {
+	if digest.FromBytes(content.Bytes()) != d {
 		from.Lied()
 		return errSourceMismatch
 	}
@@ -271,19 +298,28 @@ type fakeBucket struct {
 	blob         string // the object, or "" for none
 	err          error  // of OpenObject
 	isUnreadable bool   // this node knows that it cannot read the bucket
-	isSuspected  bool
+
+	isSuspected bool
+	body        *fakeFile // the last result of OpenObject
 }
 
-func (b *fakeBucket) Has(digest.Digest) bool                          { return b.isSaved }
-func (b *fakeBucket) MayHave(context.Context, digest.Digest) bool     { return b.isSaved }
+func (b *fakeBucket) Has(d digest.Digest) bool                        { return d == blobDigest && b.isSaved }
+func (b *fakeBucket) MayHave(_ context.Context, d digest.Digest) bool { return b.Has(d) }
 func (b *fakeBucket) ServesZone(string) bool                          { return false }
-func (b *fakeBucket) IsReadable(context.Context, digest.Digest) bool  { return !b.isUnreadable }
-func (b *fakeBucket) ProbeObject(context.Context, digest.Digest) bool { return b.blob != "" }
-func (b *fakeBucket) SuspectObject(digest.Digest)                     { b.isSuspected = true }
+func (b *fakeBucket) SuspectObject(d digest.Digest)                   { b.isSuspected = d == blobDigest }
 
-func (b *fakeBucket) OpenObject(_ context.Context, _ digest.Digest, off int64) (io.ReadCloser, int64, error) {
-	if b.err != nil || b.blob == "" {
+func (b *fakeBucket) IsReadable(_ context.Context, d digest.Digest) bool {
+	return d == blobDigest && !b.isUnreadable
+}
+
+func (b *fakeBucket) ProbeObject(_ context.Context, d digest.Digest) bool {
+	return d == blobDigest && b.blob != ""
+}
+
+func (b *fakeBucket) OpenObject(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
+	if b.err != nil || !b.ProbeObject(ctx, d) {
 		return nil, 0, cmp.Or[error](b.err, oci.ErrBlobUnknown)
 	}
-	return newFakeFile(b.blob[min(int(off), len(b.blob)):]), int64(len(b.blob)), nil
+	b.body = newFakeFile(b.blob[min(int(off), len(b.blob)):])
+	return b.body, int64(len(b.blob)), nil
 }

@@ -2,6 +2,7 @@ package download
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"testing"
@@ -33,6 +34,11 @@ func TestLiveAndProvenCopies(t *testing.T) {
 		{name: "here", local: goodCopy, others: []fakeMember{{Node: localOwner}}, wantLive: true, wantProven: true},
 		{name: "at the owner", others: []fakeMember{{Node: localOwner, blob: goodCopy}}, wantLive: true, wantProven: true},
 		{name: "in a cache", others: []fakeMember{{Node: localOwner}, {Node: named("cache"), blob: goodCopy}}, wantLive: true, wantProven: true},
+		{
+			name:     "after a denial",
+			others:   []fakeMember{{Node: localOwner}, {Node: named("x")}, {Node: named("cache"), blob: goodCopy, delay: time.Second}},
+			wantLive: true, wantProven: true,
+		},
 		{name: "all deny", others: []fakeMember{{Node: localOwner}, {Node: named("cache")}}},
 		{name: "the owner fails", others: []fakeMember{{Node: localOwner, err: oci.ErrUnavailable}}, wantLive: true},
 		{name: "the owner is late", others: []fakeMember{{Node: localOwner, blob: goodCopy, delay: link.SilenceTimeout + 1}}, wantLive: true},
@@ -79,8 +85,30 @@ func TestSearchForACopyAsksOwnersFirstAndEachNodeOnce(t *testing.T) {
 			m.members[holder].blob = goodCopy
 
 			isHeld := m.searchForCopy(t.Context(), ring.New(m.self.Members.Ring().Nodes(), 2), blobDigest, false)
-			if asked := m.listAsked("holdings"); !isHeld || !slices.Equal(asked, want) || m.requests[memberRequest{"near", "holdings"}] != 1 {
-				t.Errorf("the search finds a copy: %t, with the requests %v; want one for each of %v", isHeld, m.requests, want)
+			if asked := m.listAsked("holdings"); !isHeld || !slices.Equal(asked, want) || len(m.listRequests("near", "holdings")) != 1 {
+				t.Errorf("the search finds a copy: %t, after asking %v; want one request to each of %v", isHeld, asked, want)
+			}
+		})
+	}
+}
+
+func TestOnlyTheOwnerOfThisBlobIsAsked(t *testing.T) {
+	for i := range 8 {
+		synctest.Test(t, func(t *testing.T) {
+			var others []fakeMember
+			for j, zone := range []string{"a", "a", "b", "b"} {
+				others = append(others, fakeMember{Node: ring.Node{ID: fmt.Sprint(i, "-", j), Zone: zone, Weight: 1}, blob: goodCopy})
+			}
+			m := newFakeMesh(t, others...)
+			owner := m.self.Members.Ring().Owners(blobDigest)[0]
+
+			m.HasLiveCopy(t.Context(), blobDigest)
+			if asked := m.listAsked("holdings"); (len(asked) > 0) != (owner.Zone == "a") {
+				t.Errorf("for a live copy, %v are asked; want %+v, and only if it is in this zone", asked, owner)
+			}
+			m.HasProvenCopy(t.Context(), blobDigest)
+			if asked := m.listAsked("holdings"); !slices.Equal(asked, []string{owner.ID}) {
+				t.Errorf("for a proven copy, %v are asked; want only %s", asked, owner.ID)
 			}
 		})
 	}
@@ -112,8 +140,8 @@ func TestAskForHoldings(t *testing.T) {
 
 			began := time.Now()
 			answers := 0
-			m.AskForHoldings(t.Context(), questions, func(ring.Node, []digest.Digest) bool {
-				answers++
+			m.AskForHoldings(t.Context(), questions, func(n ring.Node, _ []digest.Digest) bool {
+				answers += len(questions[n])
 				return row.isOneEnough
 			})
 			if answers != row.wantAnswers || time.Since(began) != row.wantTime {

@@ -31,6 +31,17 @@ func TestObtainOutlastsADownloadThatItsReadersLeft(t *testing.T) {
 	}
 }
 
+func TestDownloadThatHasRunIsNotStartedAgain(t *testing.T) {
+	m := newFakeMesh(t)
+	m.disk.obtainErrs = []error{errNoReader, nil}
+	dl := m.newDownload(blobDigest, purpose{kind: forCopy})
+	dl.fetcher.Store(&rangeFetcher{})
+
+	if err := dl.obtain(t.Context(), dl); err != errNoReader {
+		t.Errorf("obtaining a blob whose own download is abandoned: %v; want %v", err, errNoReader)
+	}
+}
+
 func TestObtainDemandsADurableCopy(t *testing.T) {
 	for _, row := range []struct {
 		name string

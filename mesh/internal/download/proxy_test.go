@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"slices"
+	"strings"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -41,6 +42,9 @@ func TestProxyWithholdsTheEndOfAWrongBlob(t *testing.T) {
 			got, err := io.ReadAll(iotest.OneByteReader(f))
 			if string(got) != row.want || !errors.Is(err, row.wantErr) || !slices.Equal(m.listSuspects(), row.wantSuspects) {
 				t.Errorf("read %q, %v, with the suspects %v; want %q, %v and %v", got, err, m.listSuspects(), row.want, row.wantErr, row.wantSuspects)
+			}
+			if n := len(m.listRequests("first", "blob")); n != 1 {
+				t.Errorf("the first source is asked %d times; want once", n)
 			}
 			if n := m.self.Stats.Snapshot().PassedThrough; n != 1 {
 				t.Errorf("%d blobs count as passed through; want 1", n)
@@ -78,6 +82,28 @@ func TestProxyReadsLikeAFile(t *testing.T) {
 	}
 }
 
+func TestProxyHashesRepeatedBytesOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newFakeMesh(t, fakeMember{Node: named("holder"), blob: goodCopy})
+		f, _, err := m.openProxied(t.Context(), blobDigest, oci.Read{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+
+		half := make([]byte, blobSize/2)
+		for _, off := range []int64{0, 0, blobSize / 2} {
+			_, _ = f.Seek(off, io.SeekStart)
+			if _, err := io.ReadFull(f, half); err != nil || !strings.HasPrefix(goodCopy[off:], string(half)) {
+				t.Errorf("the half at %d is %q, %v; want that of %q", off, half, err, goodCopy)
+			}
+		}
+		if got := f.(*proxyReader).idleTimeout; got != m.self.Timeouts.Stall {
+			t.Errorf("a source may be silent for %v; want %v", got, m.self.Timeouts.Stall)
+		}
+	})
+}
+
 func TestProxyFetchesOnlyAnnouncedRanges(t *testing.T) {
 	for _, length := range []int64{1, 5} {
 		synctest.Test(t, func(t *testing.T) {
@@ -96,6 +122,9 @@ func TestProxyFetchesOnlyAnnouncedRanges(t *testing.T) {
 					t.Errorf("the response at %d has %q, %v; want %q", want.Start, buf[:n], err, goodCopy[want.Start:want.End])
 				}
 			}
+			if _, err := f.Read(buf); err != io.EOF || len(m.listRequests("holder", "blob")) != 3 {
+				t.Errorf("after three ranges: %v, with %d requests; want io.EOF and three", err, len(m.listRequests("holder", "blob")))
+			}
 		})
 	}
 }
@@ -113,8 +142,8 @@ func TestProxyFailsWithoutASourceForTheRest(t *testing.T) {
 		if got, err := io.ReadAll(f); string(got) != goodCopy[:4] || !errors.Is(err, oci.ErrUnavailable) {
 			t.Errorf("read %q, %v; want the first bytes and %v", got, err, oci.ErrUnavailable)
 		}
-		if _, _, err := m.openProxied(t.Context(), blobDigest, oci.Read{}); !errors.Is(err, oci.ErrBlobUnknown) {
-			t.Errorf("opening the lost blob: %v; want %v", err, oci.ErrBlobUnknown)
+		if _, _, err := m.openProxied(t.Context(), blobDigest, oci.Read{}); !errors.Is(err, oci.ErrBlobUnknown) || m.self.Stats.Snapshot().PassedThrough != 1 {
+			t.Errorf("opening the lost blob: %v; want %v, which counts as no pull", err, oci.ErrBlobUnknown)
 		}
 	})
 }
@@ -135,6 +164,13 @@ func TestProxyVerifiesAnEmptyBlob(t *testing.T) {
 		if _, err := io.ReadAll(r); err != want {
 			t.Errorf("reading an empty copy: %v; want the result of its verification, %v", err, want)
 		}
+	}
+}
+
+func TestProxyPassesOnNoMoreThanTheAnnouncedSize(t *testing.T) {
+	r, _ := newProxyReader(newFakeFile(goodCopy+"!"), blobSize, nil)
+	if got, err := io.ReadAll(r); string(got) != goodCopy || err != nil {
+		t.Errorf("reading a longer body: %q, %v; want %q", got, err, goodCopy)
 	}
 }
 

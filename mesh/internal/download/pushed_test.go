@@ -27,6 +27,7 @@ func TestEmptyOfferIsConfirmedOnlyByADurableCopy(t *testing.T) {
 		{name: "the zone lacks it", sender: "far", near: fakeMember{Node: named("near")}, want: oci.ErrBlobUnknown},
 		{name: "the sender is a neighbour", sender: "near", near: holder, want: oci.ErrBlobUnknown},
 		{name: "the neighbour's copy is damaged", sender: "far", near: fakeMember{Node: named("near"), blob: flippedCopy}, want: oci.ErrBlobUnknown},
+		{name: "the neighbour is slow", sender: "far", near: fakeMember{Node: named("near"), blob: goodCopy, breaksAt: 4, delay: OfferTimeout * 2 / 3}, want: ErrRunning},
 		{name: "the disk is full", sender: "near", near: holder, disk: fakeDisk{writeErr: oci.ErrDiskFull}, want: oci.ErrDiskFull},
 		{name: "the disk fills up", sender: "far", near: holder, disk: fakeDisk{obtainErrs: []error{oci.ErrDiskFull}}, want: oci.ErrDiskFull},
 		{name: "a download completes", sender: "near", near: holder, isRunning: true},

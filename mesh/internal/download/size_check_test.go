@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -60,22 +62,32 @@ func TestDigestDecidesAboutACopyOfAnotherSize(t *testing.T) {
 			if asked := m.listAsked("check"); m.disk.checks != row.wantChecks || !slices.Equal(asked, row.wantAsked) {
 				t.Errorf("%d local checks, and checks at %v; want %d and %v", m.disk.checks, asked, row.wantChecks, row.wantAsked)
 			}
+			for _, r := range m.listRequests("other", "check") {
+				if deadline, _ := r.Context().Deadline(); r.URL.RawQuery != "size=20" || time.Until(deadline) > m.self.Timeouts.Link {
+					t.Errorf("a client waits until %v for the check %q; want the size of the metadata, and the timeout of a link", deadline, r.URL.RawQuery)
+				}
+			}
 		})
 	}
 }
 
-func TestUnverifiedCopyOfAnotherSizeIsNeverServed(t *testing.T) {
+func TestOpenCopyIsServedOnlyWithTheRightOrAVerifiedSize(t *testing.T) {
 	for _, row := range []struct {
 		name        string
-		disk        fakeDisk
+		opened      string
 		openErr     error
+		disk        fakeDisk
 		isCancelled bool
+		wantServed  bool
 		wantOpens   int
+		wantChecks  int
 	}{
-		{name: "a good copy has replaced the open one", disk: fakeDisk{blob: goodCopy}, wantOpens: 4},
-		{name: "the copy cannot be stored", disk: fakeDisk{writeErr: oci.ErrDiskFull}, wantOpens: 4},
-		{name: "the request has ended", disk: fakeDisk{blob: goodCopy}, isCancelled: true, wantOpens: 1},
-		{name: "a suspect explains one failure", openErr: oci.ErrUnavailable, wantOpens: 2},
+		{name: "the right size needs no stored copy", opened: "as long as the claim", wantServed: true, wantOpens: 1},
+		{name: "a good copy has replaced the open one", opened: shortCopy, disk: fakeDisk{blob: goodCopy}, wantOpens: 4},
+		{name: "the copy cannot be stored", opened: shortCopy, disk: fakeDisk{writeErr: oci.ErrDiskFull}, wantOpens: 4},
+		{name: "an empty file", disk: fakeDisk{hasEmptyFile: true}, wantOpens: 4, wantChecks: 1},
+		{name: "the request ends before the check", disk: fakeDisk{hasEmptyFile: true}, isCancelled: true, wantOpens: 1},
+		{name: "a suspect explains one failure", opened: goodCopy, openErr: oci.ErrUnavailable, wantOpens: 2},
 	} {
 		runSimulated(t, row.name, func(t *testing.T) {
 			m := newFakeMesh(t, fakeMember{Node: named("other")})
@@ -84,42 +96,70 @@ func TestUnverifiedCopyOfAnotherSizeIsNeverServed(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			if row.isCancelled {
+				m.verifiedSizes.checkSlot <- struct{}{}
 				cancel()
 			}
 
 			var opened []*fakeFile
 			_, _, err := m.OpenSized(ctx, blobDigest, blobSize, func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) {
-				f := newFakeFile(shortCopy)
+				f := newFakeFile(row.opened)
 				opened = append(opened, f)
 				return f, f.Size(), row.openErr
 			})
-			if !errors.Is(err, oci.ErrUnavailable) || len(opened) != row.wantOpens || (row.openErr == nil && !opened[0].isClosed) {
-				t.Errorf("opening a short copy: %v, after %d tries; want %v after %d, and closed files", err, len(opened), oci.ErrUnavailable, row.wantOpens)
+			if errors.Is(err, oci.ErrUnavailable) == row.wantServed || len(opened) != row.wantOpens || m.disk.checks != row.wantChecks {
+				t.Errorf("%v after %d tries and %d checks; want served: %t, after %d and %d", err, len(opened), m.disk.checks, row.wantServed, row.wantOpens, row.wantChecks)
+			}
+			if row.openErr == nil && opened[0].isClosed == row.wantServed {
+				t.Errorf("the first file is closed: %t; want that only if it is not served", opened[0].isClosed)
 			}
 		})
 	}
 }
 
+func TestGrowingCopyOfAnotherSizeIsAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newFakeMesh(t, fakeMember{Node: named("other"), blob: goodCopy})
+		openGrowing := func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) {
+			return newFakeFile(goodCopy), blobSize, nil
+		}
+
+		if _, _, err := m.OpenSized(t.Context(), blobDigest, 5, openGrowing); err != nil {
+			t.Errorf("opening a good copy whose size in the metadata is wrong: %v; want success", err)
+		}
+	})
+}
+
 func TestMemberAsksForACheck(t *testing.T) {
+	interrupt := func(*fakeDisk) error { return context.Canceled }
+	replaceBy := func(content string) func(*fakeDisk) error {
+		return func(s *fakeDisk) error {
+			s.blob = content
+			return nil
+		}
+	}
+
 	m := newFakeMesh(t)
 	for _, step := range []struct {
 		name      string
-		local     string
+		disk      fakeDisk
 		digest    digest.Digest
 		size      string
 		wantErr   error
 		wantCheck bool
 	}{
 		{name: "no copy", size: "20"},
-		{name: "the expected size", local: goodCopy, size: "20"},
-		{name: "another size", local: goodCopy, size: "5", wantCheck: true},
-		{name: "a size that was verified", local: goodCopy, size: "5"},
-		{name: "truncated since", local: shortCopy, size: "5", wantCheck: true},
-		{name: "wrong bytes of a verified size", local: flippedCopy, size: "-1", wantCheck: true},
-		{name: "an invalid size", local: goodCopy, size: "x", wantErr: oci.ErrSizeInvalid},
-		{name: "an invalid digest", local: goodCopy, digest: "sha256:0", size: "5", wantErr: oci.ErrDigestInvalid},
+		{name: "the expected size", disk: fakeDisk{blob: goodCopy}, size: "20"},
+		{name: "a copy that is removed meanwhile", disk: fakeDisk{blob: goodCopy, onCheck: replaceBy("")}, size: "5", wantCheck: true},
+		{name: "an empty file", disk: fakeDisk{hasEmptyFile: true}, size: "5", wantCheck: true},
+		{name: "an interrupted check", disk: fakeDisk{blob: shortCopy, onCheck: interrupt}, size: "5", wantCheck: true},
+		{name: "a copy that is replaced meanwhile", disk: fakeDisk{blob: shortCopy, onCheck: replaceBy(goodCopy)}, size: "5", wantCheck: true},
+		{name: "the size that was verified", disk: fakeDisk{blob: goodCopy}, size: "5"},
+		{name: "truncated since", disk: fakeDisk{blob: shortCopy}, size: "5", wantCheck: true},
+		{name: "wrong bytes of the verified size", disk: fakeDisk{blob: flippedCopy}, size: "-1", wantCheck: true},
+		{name: "an invalid size", size: "x", wantErr: oci.ErrSizeInvalid},
+		{name: "an invalid digest", digest: "sha256:0", size: "5", wantErr: oci.ErrDigestInvalid},
 	} {
-		*m.disk = fakeDisk{blob: step.local}
+		*m.disk = step.disk
 
 		_, err := m.callRoute("POST /blobs/{digest}/check", cmp.Or(step.digest, blobDigest), "?size="+step.size, nil)
 		if !errors.Is(err, step.wantErr) || (m.disk.checks > 0) != step.wantCheck {

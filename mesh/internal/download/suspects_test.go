@@ -1,9 +1,12 @@
 package download
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -70,12 +73,24 @@ func TestWrongBlobImplicatesAllItsSources(t *testing.T) {
 				dl.fetcher.Store(&rangeFetcher{senders: row.rangeSenders})
 			}
 
+			var log strings.Builder
+			m.self.Log = slog.New(slog.NewTextHandler(&log, nil))
+
 			dl.Lied()
+			synctest.Wait()
+			if isShared := strings.Contains(log.String(), "another of 2 nodes"); isShared != (len(row.wantSuspects) == 2) {
+				t.Errorf("the log says %q; want it to blame a node alone only if no other has sent bytes", &log)
+			}
 			if got := m.listSuspects(); !slices.Equal(got, row.wantSuspects) || m.object.isSuspected != row.hasBucket {
 				t.Errorf("the suspects are %v, and the object: %t; want %v and %t", got, m.object.isSuspected, row.wantSuspects, row.hasBucket)
 			}
 			if got := m.listAsked("check"); !slices.Equal(got, row.wantAsked) {
 				t.Errorf("%v are asked to check their copies; want %v", got, row.wantAsked)
+			}
+			for _, r := range m.listRequests("y", "check") {
+				if deadline, _ := r.Context().Deadline(); r.URL.RawQuery != "size=-1" || time.Until(deadline) != m.self.Timeouts.Repair {
+					t.Errorf("the check %q may take %v; want one for any size, with the time of a repair", r.URL.RawQuery, time.Until(deadline))
+				}
 			}
 			if got := m.listAsked("mismatch"); !slices.Equal(got, []string{"reader"}) {
 				t.Errorf("%v are told of the mismatch; want the reader of a range", got)
@@ -118,7 +133,7 @@ func TestMismatchNoticeEndsADownloadWithRangesOfItsSender(t *testing.T) {
 			if err := row.fetcher.checkNotEnded(); !errors.Is(err, row.wantEnd) || !slices.Equal(m.listSuspects(), row.wantSuspects) {
 				t.Errorf("the download ends with %v, and the suspects %v; want %v and %v", err, m.listSuspects(), row.wantEnd, row.wantSuspects)
 			}
-			if n := m.requests[memberRequest{"reader", "mismatch"}]; n != row.wantNotices {
+			if n := len(m.listRequests("reader", "mismatch")); n != row.wantNotices {
 				t.Errorf("two notices are passed on as %d; want %d", n, row.wantNotices)
 			}
 			if _, err := m.callRoute(route, "sha256:0", "", nil); !errors.Is(err, oci.ErrDigestInvalid) {
@@ -134,23 +149,25 @@ func TestSuspectBlobIsVerifiedBeforeAPartialRead(t *testing.T) {
 		name      string
 		read      oci.Read
 		isSuspect bool
+		remote    string
 		writeErr  error
 		want      error
 	}{
 		{name: "a suspect blob", read: partial, isSuspect: true, want: oci.ErrDigestInvalid},
+		{name: "its source is repaired", read: partial, isSuspect: true, remote: goodCopy},
 		{name: "no suspicion", read: partial},
 		{name: "a whole read verifies it anyway", isSuspect: true},
 		{name: "a full disk fails no pull", read: partial, isSuspect: true, writeErr: oci.ErrDiskFull},
 	} {
 		runSimulated(t, row.name, func(t *testing.T) {
-			m := newFakeMesh(t, fakeMember{Node: named("other"), blob: flippedCopy})
+			m := newFakeMesh(t, fakeMember{Node: named("other"), blob: cmp.Or(row.remote, flippedCopy)})
 			m.disk.writeErr = row.writeErr
 			if row.isSuspect {
 				m.markSuspect("other", blobDigest, "a test")
 			}
 
 			if err := m.verifyIfSuspect(t.Context(), blobDigest, row.read); !errors.Is(err, row.want) {
-				t.Errorf("preparing a read of a damaged copy: %v; want %v", err, row.want)
+				t.Errorf("preparing the read: %v; want %v", err, row.want)
 			}
 		})
 	}
