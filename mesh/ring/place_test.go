@@ -192,9 +192,18 @@ func TestRefusalCostsOnlyWhatNoOtherNodeProvides(t *testing.T) {
 		r := New(parseNodes(row.nodes), row.replicas)
 		for i := range 10 {
 			p := r.Place(blob(i), func(n Node) CopyState { return map[string]CopyState{"0": CopyRefused}[n.ID] })
-			if p.lacksCopies != row.wantCopies || p.lacksZone != row.wantZone || p.lacksDomain != row.wantDomain {
+			if p.lacksCopies != row.wantCopies || p.lacksZone != row.wantZone || p.lacksDomain != row.wantDomain || len(p.Refusing) > 1 {
 				t.Errorf("%+v: blob %d is placed as %+v", row, i, p)
 			}
+		}
+	}
+}
+
+func TestReturnedZoneKeepsItsCopyWhileAPushNeedsOnlyOneZone(t *testing.T) {
+	nodes := parseNodes("a b c:out")
+	for replicas, want := range map[int]bool{1: true, 2: false} {
+		if got := New(nodes, replicas).WithZoneSurvival().NeedsCopyOn(blob(0), nodes[2]); got != want {
+			t.Errorf("with %d copies of each blob, that of a returned node is needed: %t; want %t", replicas, got, want)
 		}
 	}
 }

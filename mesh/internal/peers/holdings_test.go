@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -53,12 +54,16 @@ func TestHoldingsRequestsAreBounded(t *testing.T) {
 	if ds, err := unpackDigests(question); err != nil || len(ds) != MaxHoldingsDigests {
 		t.Errorf("%d digests, %v", len(ds), err)
 	}
+	longest, err := PackDigests(slices.Repeat([]digest.Digest{digest.SHA512.FromString("a")}, MaxHoldingsDigests+1))
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, row := range []struct {
 		name string
 		body []byte
 	}{
 		{"one blob too many", append(question, question[:33]...)},
-		{"more bytes than any question has", make([]byte, maxHoldingsRequestSize+1)},
+		{"more bytes than any question has", longest},
 	} {
 		w := httptest.NewRecorder()
 		WriteError(w, ServeHoldings(w, httptest.NewRequest("POST", "/blobs/holdings", bytes.NewReader(row.body)), nil, nil))
@@ -73,10 +78,13 @@ func TestHoldingsRequestsAreBounded(t *testing.T) {
 	}
 }
 
-// handlerTransport answers each request by a direct call.
+// handlerTransport answers each request to the member "other" by a direct call.
 type handlerTransport func(http.ResponseWriter, *http.Request) error
 
 func (serve handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Host != "other" {
+		return nil, fmt.Errorf("no member is named %q", r.URL.Host)
+	}
 	w := httptest.NewRecorder()
 	if err := serve(w, r); err != nil {
 		WriteError(w, err)
@@ -126,6 +134,7 @@ func TestHoldingsKeepTheirReleasedFormat(t *testing.T) {
 		{name: "with room", answer: "\x05\x01\x00\x00\x00\x00\x00\x00\x01\x02", want: Holdings{Held: held, Room: 0x102}},
 		{name: "of version 0.4", answer: "\x05\x01", want: Holdings{Held: held, Room: AmpleRoom, IsOutdated: true}},
 		{name: "too short", answer: "\x05", wantErr: oci.ErrUnavailable},
+		{name: "beyond any limit", answer: strings.Repeat("x", maxCallResponseSize+1), wantErr: oci.ErrUnavailable},
 		{name: "too long", answer: "\x05\x01\x00", wantErr: oci.ErrUnavailable},
 	} {
 		c := newDirectClient(func(w http.ResponseWriter, _ *http.Request) error {

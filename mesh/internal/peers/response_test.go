@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -55,6 +56,9 @@ func TestOnlyAMissingBlobIsDenied(t *testing.T) {
 		w := httptest.NewRecorder()
 		WriteError(w, row.err)
 
+		if h := w.Header(); h.Get("Content-Length") != strconv.Itoa(w.Body.Len()) || h.Get("Content-Type") != "application/json" {
+			t.Errorf("%v is sent with the header %v; want that of %d bytes of JSON", row.err, h, w.Body.Len())
+		}
 		wantDenied := row.err == oci.ErrBlobUnknown
 		isDenied := w.Header().Get(DeniedHeader) != ""
 		if err := DecodeError(w.Result()); w.Code != row.wantStatus || isDenied != wantDenied || errors.Is(err, oci.ErrBlobUnknown) != wantDenied {
