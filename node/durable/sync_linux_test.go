@@ -42,3 +42,16 @@ func TestSyncWaitsForAFileDescriptor(t *testing.T) {
 		must(t, <-result)
 	})
 }
+
+func TestSyncLeavesNoDirectoryOpen(t *testing.T) {
+	dir := t.TempDir()
+	must(t, SyncFolder(dir))
+
+	descriptors, err := filepath.Glob("/proc/self/fd/*")
+	must(t, err)
+	for _, fd := range descriptors {
+		if path, _ := os.Readlink(fd); path == dir {
+			t.Errorf("%s is open after its sync, want it closed", path)
+		}
+	}
+}

@@ -14,6 +14,8 @@ import (
 	"testing/iotest"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
 var errBroken = errors.New("connection reset")
@@ -375,4 +377,84 @@ func TestTransferInUseNeverGivesWay(t *testing.T) {
 			t.Errorf("%s: %p gives way, want %p", row.name, got, row.want)
 		}
 	}
+}
+
+// startWork starts a transfer whose handler reads the body "abc", and calls work after a minute.
+func startWork(ctx context.Context, t *testing.T, work func(http.ResponseWriter, *http.Request) error) *Transfer {
+	first, _ := newConnection(ctx, strings.NewReader("abc"), 0, 0)
+	return startTransfer(t, first, func(w http.ResponseWriter, r *http.Request) error {
+		if _, err := io.ReadAll(r.Body); err != nil {
+			return err
+		}
+		time.Sleep(time.Minute)
+		return work(w, r)
+	})
+}
+
+func TestRepeatedBodyIsReadToItsEnd(t *testing.T) {
+	for end, want := range map[error]error{io.EOF: nil, errBroken: errReplaced} {
+		synctest.Test(t, func(t *testing.T) {
+			transfer := startWork(t.Context(), t, func(http.ResponseWriter, *http.Request) error { return nil })
+
+			second, _ := newConnection(t.Context(), io.MultiReader(strings.NewReader("bc"), iotest.ErrReader(end)), 1, 0)
+			if err := transfer.Resume(second); err != want {
+				t.Errorf("resuming with known bytes that end in %v: %v, want %v", end, err, want)
+			}
+		})
+	}
+}
+
+func TestFlushSendsTheStatusToTheNewConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		transfer := startWork(t.Context(), t, func(w http.ResponseWriter, _ *http.Request) error {
+			w.WriteHeader(http.StatusAccepted)
+			return http.NewResponseController(w).Flush()
+		})
+
+		second, w := newConnection(t.Context(), http.NoBody, 3, 0)
+		second.Writer = w.ResponseRecorder
+		if err := transfer.Resume(second); err != nil || w.Code != http.StatusAccepted {
+			t.Errorf("the flush has sent the status %d, %v; want the handler's", w.Code, err)
+		}
+	})
+}
+
+func TestProgressReachesTheNewConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// watch returns the context of a request that asks for reports, which go to w.
+		watch := func(w http.ResponseWriter) (ctx context.Context) {
+			_, _ = progress.Do(func(r *http.Request) (*http.Response, error) {
+				_, watched, finish := progress.Serve(w, r.WithContext(t.Context()))
+				t.Cleanup(func() { finish(false) })
+				ctx = watched.Context()
+				return nil, errBroken
+			}, httptest.NewRequest(http.MethodGet, "/", nil), progress.Options{})
+			return ctx
+		}
+		transfer := startWork(watch(httptest.NewRecorder()), t, func(_ http.ResponseWriter, r *http.Request) error {
+			progress.Begin(r.Context(), "copying")
+			time.Sleep(time.Minute)
+			return nil
+		})
+
+		reports := httptest.NewRecorder()
+		second, _ := newConnection(watch(reports), http.NoBody, 3, 0)
+		err := transfer.Resume(second)
+		synctest.Wait()
+		if err != nil || !strings.Contains(reports.Body.String(), "copying") {
+			t.Errorf("the new connection gets the reports %q, %v; want the handler's step", reports.Body, err)
+		}
+	})
+}
+
+// A connection can break between the wait for it and the read.
+func TestReadWithoutAConnectionYieldsNoByte(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, _ := newConnection(t.Context(), breakAfter("abc", errBroken), 0, 0)
+		transfer := startTransfer(t, first, echo)
+
+		if n, err := transfer.readFromCurrent(make([]byte, 1)); n != 0 || err != errDetached {
+			t.Errorf("read %d bytes, %v; want none and %v", n, err, errDetached)
+		}
+	})
 }
