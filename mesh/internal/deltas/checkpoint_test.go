@@ -113,6 +113,21 @@ func TestResumedDeltaNeverCostsMoreThanTheRestOfTheBlob(t *testing.T) {
 	}
 }
 
+func TestGrowingDeltaIsAbortedOnceItCostsTooMuch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), deltaKeepAliveInterval)
+		defer cancel()
+
+		var body bytes.Buffer
+		m := newGrowingDelta(t, newRecord(recRecipe, "a"))
+		_, err := new(deltaCache).sendAffordablePrefix(ctx, newTestKeepAlives(&body), Request{off: 100}, m, 101, 0)
+
+		if err != io.EOF || !bytes.Equal(body.Bytes(), newRecord(recEnd, ResultNotWorthIt)) {
+			t.Errorf("the response is %q, %v; want only an abort", &body, err)
+		}
+	})
+}
+
 func TestGrowingDeltaIsHeldBackBehindKeepAlives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), deltaKeepAliveInterval*3/2)
@@ -123,8 +138,8 @@ func TestGrowingDeltaIsHeldBackBehindKeepAlives(t *testing.T) {
 		sent, err := new(deltaCache).sendAffordablePrefix(ctx, newTestKeepAlives(&body), Request{off: 100}, m, 200, 0)
 
 		kind, payload, _ := readShortRecord(&body)
-		if kind != recKeepAlive || parseKeepAlive(payload)&senderAdvanced != 0 || body.Len() > 0 {
-			t.Errorf("a stalled delta sends a record of kind %d with %v, and %d more bytes; want one keep-alive without progress", kind, payload, body.Len())
+		if kind != recKeepAlive || parseKeepAlive(payload)&(senderAdvanced|senderQueued) != senderQueued || body.Len() > 0 {
+			t.Errorf("a stalled delta sends a record of kind %d with %v, and %d more bytes; want one keep-alive of a queued delta, without progress", kind, payload, body.Len())
 		}
 		if sent != 0 || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("it ends after %d bytes with %v, want none and the request's deadline", sent, err)

@@ -41,3 +41,17 @@ func TestResponseNamesOnlyOfferedBases(t *testing.T) {
 		}
 	}
 }
+
+func TestResponseTellsWhereItStartsAndWhatItsSenderKnows(t *testing.T) {
+	start := deltaOffset{id: "encoding", offset: 7}
+	h := http.Header{}
+	h.Set("IM", deltaFormat2.String())
+	h.Set("Delta-Base", `"a"`)
+	h.Set(deltaOffsetHeader, start.String())
+	h.Set(newerFormatsHeader, deltaFormatTokens.String())
+
+	resp, err := Request{bases: []digest.Digest{"a"}}.ParseResponse(h, true)
+	if resp.offset != start || !resp.offersTokens || err != nil {
+		t.Errorf("the response is %+v, %v; want it to start at %v, and to offer tokens", resp, err, start)
+	}
+}

@@ -2,6 +2,7 @@ package deltas
 
 import (
 	"crypto/sha256"
+	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -9,6 +10,8 @@ import (
 	"testing/iotest"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 // suspectRecorder is a Transport that only records suspects.
@@ -44,5 +47,33 @@ func TestBaseIsVerifiedToItsEnd(t *testing.T) {
 			t.Errorf("%s: the base ends with %v, the suspects %v, closed: %t; want io.EOF: %t, %v and true",
 				row.name, err, transport.suspects, isClosed, row.wantIntact, row.wantSuspects)
 		}
+	}
+}
+
+// closeObserver is a decompressor that can only be closed.
+type closeObserver struct {
+	io.Reader
+	close func()
+}
+
+func (c closeObserver) Close() error {
+	c.close()
+	return nil
+}
+
+func TestIntactBaseMayBeUnreadable(t *testing.T) {
+	unread := strings.NewReader("layer")
+	r := basePartReader{sum: sha256.New()}
+	r.Base = Base{Digest: digest.FromString("layer")}
+	r.compressed = io.TeeReader(unread, r.sum)
+	r.uncompressed = closeObserver{close: func() {
+		if unread.Len() == 0 {
+			t.Error("the rest of the layer is read while its decompressor may still run")
+		}
+	}}
+
+	err := r.verifyAndClose(recode.ErrUnknown)
+	if refusal, _ := errors.AsType[noDeltaError](err); refusal.reason != ResultUnreadableBase {
+		t.Errorf("a base of an unknown encoder ends with %v; want the result %q", err, ResultUnreadableBase)
 	}
 }

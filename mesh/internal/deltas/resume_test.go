@@ -199,9 +199,9 @@ func TestSenderKeepsTheResponseAliveUntilItHasThePrefix(t *testing.T) {
 
 		var statuses []senderStatus
 		for kind, payload, _ := readShortRecord(&body); kind == recKeepAlive; kind, payload, _ = readShortRecord(&body) {
-			statuses = append(statuses, parseKeepAlive(payload)&senderAdvanced)
+			statuses = append(statuses, parseKeepAlive(payload)&(senderAdvanced|senderQueued))
 		}
-		if want := []senderStatus{senderAdvanced, 0}; !slices.Equal(statuses, want) || !errors.Is(err, context.DeadlineExceeded) {
+		if want := []senderStatus{senderAdvanced | senderQueued, senderQueued}; !slices.Equal(statuses, want) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a stalled delta sends %v and ends with %v, want %v and the request's deadline", statuses, err, want)
 		}
 	})

@@ -189,3 +189,25 @@ func TestOnlyABrokenLinkPausesTheDecoder(t *testing.T) {
 		})
 	}
 }
+
+func TestBreakBeforeTheFirstChunkPausesNothing(t *testing.T) {
+	r := &rebuildReader{rx: newLoneService(t).NewReceiver("", &fakeDownload{}), inbox: &deltaInbox{err: io.EOF}}
+	if _, err := (suspendingReader{r}).Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("reading the head of a delta that has ended: %v, want io.EOF", err)
+	}
+}
+
+// Otherwise the end of that task could clear the mark of the next suspension.
+func TestRebuildIsHandedOverOnlyAfterItsTaskHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rx := newLoneService(t).NewReceiver("", &fakeDownload{})
+		paused, _ := newPausedRebuild(rx)
+		defer paused.releaseResources()
+		rx.suspendRebuild(paused)
+		synctest.Wait()
+
+		if r := rx.takeSuspended(); r != paused || rx.hasSuspended.Load() {
+			t.Errorf("took the rebuild: %t, which counts as suspended: %t; want true and false", r == paused, rx.hasSuspended.Load())
+		}
+	})
+}

@@ -3,6 +3,7 @@ package deltas
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
@@ -113,12 +114,27 @@ func TestDeltaUsesOnlyOfferedBases(t *testing.T) {
 			t.Errorf("%s: %d parts, %v; want the error %v, or else the same base", row.name, len(got.parts), err, row.want)
 		}
 	}
+}
 
-	whole := of(part(offered[0], head)).marshal()
+func TestListOfBasesMustBeWhole(t *testing.T) {
+	offered := []Base{{Digest: digest.FromString("a")}}
+	whole := joinedBase{parts: []basePart{{Base: offered[0], ranges: []delta.Range{{End: 1}}}}}.marshal()
 	for length := range len(whole) {
 		if _, err := parseJoinedBase(whole[:length], offered); !errors.Is(err, errMalformedDelta) {
 			t.Errorf("%d of the %d bytes of a list of bases: %v; want %v", length, len(whole), err, errMalformedDelta)
 		}
+	}
+	for _, tail := range [][]byte{{0}, {0x80}, bytes.Repeat([]byte{0xff}, binary.MaxVarintLen64+1)} {
+		if _, err := parseJoinedBase(slices.Concat(whole, tail), offered); !errors.Is(err, errMalformedDelta) {
+			t.Errorf("a list of bases that goes on with %x: %v; want %v", tail, err, errMalformedDelta)
+		}
+	}
+	if _, err := parseJoinedBase(bytes.Repeat([]byte{0xff}, binary.MaxVarintLen64+1), offered); !errors.Is(err, errMalformedDelta) {
+		t.Errorf("a number of zeros that overflows: %v; want %v", err, errMalformedDelta)
+	}
+
+	if got, err := newRecordReader(nil).readBases(deltaFormat1, offered); err != nil || len(got.parts) != 1 || got.parts[0].Base != offered[0] || got.parts[0].ranges != nil {
+		t.Errorf("the base in the first format is %+v, %v; want all of the layer that the header names", got, err)
 	}
 	if _, err := newRecordReader(bytes.NewReader(newRecord(recEnd, ""))).readBases(deltaFormat2, offered); err != io.ErrUnexpectedEOF {
 		t.Errorf("a delta without a list of bases: %v; want %v", err, io.ErrUnexpectedEOF)
