@@ -9,8 +9,11 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -30,24 +33,105 @@ var testDigest = digest.FromString(testBlob)
 // oneBlobDisk is a Local that holds testBlob, unless isEmpty is set.
 type oneBlobDisk struct {
 	Local
-	isEmpty bool
+	isEmpty  bool
+	writeErr error
 }
 
-func (s *oneBlobDisk) Full() error                       { return nil }
-func (s *oneBlobDisk) Has(digest.Digest) bool            { return !s.isEmpty }
-func (s *oneBlobDisk) Touch(digest.Digest) (int64, bool) { return int64(len(testBlob)), !s.isEmpty }
+func (s *oneBlobDisk) Full() error                         { return nil }
+func (s *oneBlobDisk) Has(d digest.Digest) bool            { return d == testDigest && !s.isEmpty }
+func (s *oneBlobDisk) Touch(d digest.Digest) (int64, bool) { return int64(len(testBlob)), s.Has(d) }
 
-func (s *oneBlobDisk) Open(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (s *oneBlobDisk) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if !s.Has(d) {
+		return nil, 0, oci.ErrBlobUnknown
+	}
 	return struct {
 		io.ReadSeeker
 		io.Closer
 	}{strings.NewReader(testBlob), io.NopCloser(nil)}, int64(len(testBlob)), nil
 }
 
-// servingBucket has no blobs, but could take those of zone a.
-type servingBucket struct{ noBucket }
+func (s *oneBlobDisk) Put(_ context.Context, d digest.Digest, _ int64, r io.Reader) error {
+	if s.writeErr != nil {
+		return s.writeErr
+	}
+	if sum, err := digest.FromReader(r); err != nil || sum != d {
+		return oci.ErrDigestInvalid
+	}
+	s.isEmpty = false
+	return nil
+}
 
-func (servingBucket) ServesZone(zone string) bool { return zone == "a" }
+func (s *oneBlobDisk) Obtain(ctx context.Context, d digest.Digest, next func(context.Context, int64) (io.ReadCloser, int64, error)) error {
+	if s.Has(d) || s.writeErr != nil {
+		return s.writeErr
+	}
+	body, size, err := next(ctx, 0)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return s.Put(ctx, d, size, body)
+}
+
+// testBucket serves zone a, and has marked testBlob as saved. So Blobs remembers each push of that blob as a repeated one.
+type testBucket struct {
+	noBucket
+	relieved  []string
+	hasObject bool
+}
+
+func (testBucket) Has(d digest.Digest) bool    { return d == testDigest }
+func (testBucket) ServesZone(zone string) bool { return zone == "a" }
+
+func (b testBucket) ProbeObject(_ context.Context, d digest.Digest) bool {
+	return b.Has(d) && b.hasObject
+}
+
+func (b testBucket) RelievedZones(d digest.Digest) []string {
+	if !b.Has(d) {
+		return nil
+	}
+	return b.relieved
+}
+
+// otherMembers stands for all members but a0. Each stores testBlob when it is offered.
+type otherMembers struct {
+	mu       sync.Mutex
+	holders  []string
+	requests []string // "METHOD node" of each
+}
+
+func (o *otherMembers) serve(w http.ResponseWriter, r *http.Request) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	holds := func(d digest.Digest) bool { return d == testDigest && slices.Contains(o.holders, r.Host) }
+	if r.URL.Path != "/blobs/holdings" && r.URL.Path != "/blobs/"+testDigest.String() {
+		return oci.ErrBlobUnknown
+	}
+	o.requests = append(o.requests, r.Method+" "+r.Host)
+
+	switch {
+	case r.Method == http.MethodPost:
+		lookup := func(string, []digest.Digest) (func(digest.Digest) bool, error) { return holds, nil }
+		return peers.ServeHoldings(w, r, lookup, func(string) int64 { return peers.AmpleRoom })
+	case r.Method == http.MethodPut:
+		o.holders = append(o.holders, r.Host)
+	case !holds(testDigest):
+		return oci.ErrBlobUnknown
+	default:
+		http.ServeContent(w, r, "", time.Time{}, strings.NewReader(testBlob))
+	}
+	return nil
+}
+
+// listRequests returns the sorted requests so far.
+func (o *otherMembers) listRequests() string {
+	synctest.Wait()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return strings.Join(slices.Sorted(slices.Values(o.requests)), ", ")
+}
 
 // fixedRing is a Membership that never changes.
 type fixedRing struct {
@@ -73,11 +157,15 @@ func newRing(specs string) *ring.Ring {
 }
 
 // newLoneBlobs returns the member a0 of r, whose requests go to others.
-func newLoneBlobs(t *testing.T, r *ring.Ring, local Local, others peerstest.Handler) *Blobs {
-	b := NewBlobs(BlobsConfig{
-		ID: "a0", Zone: "a", Local: local, Members: fixedRing{r.Nodes(), r}, Bucket: servingBucket{},
+func newLoneBlobs(t *testing.T, r *ring.Ring, local Local, others peerstest.Handler, changes ...func(*BlobsConfig)) *Blobs {
+	cfg := BlobsConfig{
+		ID: "a0", Zone: "a", Local: local, Members: fixedRing{r.Nodes(), r}, Bucket: testBucket{},
 		Client: peerstest.NewClient("a0", others), Log: slog.New(slog.DiscardHandler),
-	})
+	}
+	for _, change := range changes {
+		change(&cfg)
+	}
+	b := NewBlobs(cfg)
 	t.Cleanup(b.Close)
 	return b
 }
@@ -189,6 +277,9 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 			if took := time.Since(began); (took > stall) != row.wantRetries || (took > 0) != row.wantRetries || took > 2*stall {
 				t.Errorf("%s: the push takes %v; want retries for %v: %t", row.name, took, stall, row.wantRetries)
 			}
+			if n := b.Stats().PlaceShort; (n == 1) != (err != nil && row.nodes != "") {
+				t.Errorf("%s: %d pushes count as short of copies, after %v", row.name, n, err)
+			}
 		})
 	}
 }
@@ -292,22 +383,6 @@ func TestOfferIsConfirmedOnlyByANodeThatKeepsTheCopy(t *testing.T) {
 	}
 }
 
-// markingBucket says that it has every blob, so that Blobs remembers each push as a repeated one.
-type markingBucket struct{ noBucket }
-
-func (markingBucket) Has(digest.Digest) bool { return true }
-
-// failingDisk holds nothing, and stores nothing.
-type failingDisk struct{ oneBlobDisk }
-
-func (*failingDisk) Put(context.Context, digest.Digest, int64, io.Reader) error {
-	return oci.ErrDiskFull
-}
-
-func (*failingDisk) Obtain(context.Context, digest.Digest, func(context.Context, int64) (io.ReadCloser, int64, error)) error {
-	return oci.ErrDiskFull
-}
-
 // The protection must begin before the blob is stored or marked as used, so it shows even if that fails.
 func TestPushProtectsItsBlobFirst(t *testing.T) {
 	offer := func(repairCause string) func(*Blobs) error {
@@ -331,15 +406,194 @@ func TestPushProtectsItsBlobFirst(t *testing.T) {
 		{name: "the copy of a push", push: offer(""), wantErr: oci.ErrBlobUnknown, wantProtected: true},
 		{name: "the copy of a repair", push: offer(string(CauseRepair)), wantErr: oci.ErrBlobUnknown},
 	} {
-		b := NewBlobs(BlobsConfig{
-			ID: "a0", Zone: "a", Members: peerstest.Members{{ID: "a0", Zone: "a", Weight: 1}},
-			Local: &failingDisk{oneBlobDisk{isEmpty: true}}, Bucket: markingBucket{}, Log: slog.New(slog.DiscardHandler),
-		})
-		t.Cleanup(b.Close)
+		b := newLoneBlobs(t, newRing("a0"), &oneBlobDisk{isEmpty: true, writeErr: oci.ErrDiskFull}, nil)
 
 		err := row.push(b)
 		if isProtected := b.reconciler.HasRepeatedPushes(); !errors.Is(err, row.wantErr) || isProtected != row.wantProtected {
 			t.Errorf("%s: %v, and the blob is protected: %t; want %v and %t", row.name, err, isProtected, row.wantErr, row.wantProtected)
 		}
+	}
+}
+
+func TestPushWaitsForRoomInTheFullZone(t *testing.T) {
+	for _, retryErr := range []error{nil, oci.ErrDiskFull} {
+		synctest.Test(t, func(t *testing.T) {
+			others := &otherMembers{}
+			answer := error(oci.ErrDiskFull)
+			b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{}, func(w http.ResponseWriter, r *http.Request) error {
+				return cmp.Or(answer, others.serve(w, r))
+			})
+			ctx := oci.WithRoomWaiter(t.Context(), func(_ context.Context, zone string, size int64, _ error, write func() error) error {
+				if zone != "a" || size != int64(len(testBlob)) {
+					t.Errorf("the push waits for %d bytes in zone %q; want its blob's, in zone a", size, zone)
+				}
+				time.Sleep(24 * time.Hour)
+				answer = retryErr
+				err := write()
+				if !b.reconciler.HasRepeatedPushes() {
+					t.Error("the blob is not protected after a long wait")
+				}
+				return err
+			})
+
+			if err := b.Renew(ctx, testDigest); !errors.Is(err, retryErr) || others.listRequests() != "PUT a1, PUT a1" {
+				t.Errorf("the push ends with %v, after %q; want %v, after two offers", err, others.listRequests(), retryErr)
+			}
+		})
+	}
+}
+
+func TestAdoptedBlobIsFetchedAndReplicated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		others := &otherMembers{holders: []string{"a1"}}
+		disk := &oneBlobDisk{isEmpty: true}
+		b := newLoneBlobs(t, newRing("a0 a1"), disk, others.serve)
+
+		if err := b.Adopt(t.Context(), testDigest); err != nil || disk.isEmpty || others.listRequests() != "GET a1, PUT a1" {
+			t.Errorf("adopting the blob: %v, stored: %t, after %q; want a download and an offer", err, !disk.isEmpty, others.listRequests())
+		}
+	})
+}
+
+func TestExistingCopiesAreCountedBeforeAnyIsMade(t *testing.T) {
+	inBucket := testBucket{relieved: []string{"a"}, hasObject: true}
+	for _, row := range []struct {
+		name         string
+		nodes        string
+		isEmpty      bool
+		holders      string
+		bucket       testBucket
+		silentZone   string
+		wantRequests string
+	}{
+		{name: "here and in another zone", nodes: "a0 b0", holders: "b0", wantRequests: "POST b0"},
+		{name: "only here", nodes: "a0 b0", wantRequests: "POST b0, PUT b0"},
+		{name: "only there", nodes: "a0 b0", isEmpty: true, holders: "b0", wantRequests: "GET b0, POST b0, PUT b0"},
+		{name: "on two other nodes", nodes: "a0 b0 c0", isEmpty: true, holders: "b0 c0", wantRequests: "POST b0, POST c0"},
+		{name: "in a silent zone", nodes: "a0 b0", holders: "b0", silentZone: "b", wantRequests: "PUT b0"},
+		{name: "on a node that is down", nodes: "a0 b0:down c0", holders: "b0", wantRequests: "POST c0, PUT c0"},
+		{name: "there and in the bucket", nodes: "a0 b0", isEmpty: true, holders: "b0", bucket: inBucket, wantRequests: "POST b0"},
+		{name: "here and in a distant bucket", nodes: "a0 b0", bucket: testBucket{relieved: []string{"b"}, hasObject: true}},
+		{name: "the object is missing", nodes: "a0 b0", bucket: testBucket{relieved: []string{"b"}}, wantRequests: "POST b0, PUT b0"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			others := &otherMembers{holders: strings.Fields(row.holders)}
+			r := newRing(row.nodes).WithZoneSurvival()
+			b := newLoneBlobs(t, r, &oneBlobDisk{isEmpty: row.isEmpty}, others.serve, func(cfg *BlobsConfig) { cfg.Bucket = row.bucket })
+			if row.silentZone != "" {
+				b.silentZones.Announce(t.Context(), row.silentZone)
+			}
+
+			err := b.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return []digest.Digest{testDigest, testDigest}, nil })
+			if got := others.listRequests(); err != nil || got != row.wantRequests {
+				t.Errorf("%s: %v, after the requests %q; want success after %q", row.name, err, got, row.wantRequests)
+			}
+		})
+	}
+}
+
+func TestExistingCopyOfAnyRankCounts(t *testing.T) {
+	r := newRing("a0 a1 a2 a3 b0 b1 b2 b3").WithZoneSurvival()
+	owners := r.Owners(testDigest)
+	for _, holder := range slices.DeleteFunc(r.Nodes(), func(n ring.Node) bool { return n.Zone == "a" }) {
+		synctest.Test(t, func(t *testing.T) {
+			others := &otherMembers{holders: []string{holder.ID}}
+			b := newLoneBlobs(t, r, &oneBlobDisk{}, others.serve)
+
+			short := b.blobsWithoutQuorum(t.Context(), []digest.Digest{testDigest})
+			wantAsked := r.Nodes()
+			if slices.Contains(owners, holder) {
+				wantAsked = owners
+			}
+			requests := others.listRequests()
+			isUnwanted := func(n ring.Node) bool {
+				return strings.Count(requests, n.ID) > 1 || (strings.Contains(requests, n.ID) && !slices.Contains(wantAsked, n))
+			}
+			if len(short) > 0 || slices.ContainsFunc(r.Nodes(), isUnwanted) {
+				t.Errorf("with a copy on %s, %v lack a quorum, after %q; want none, and at most one request to each of %s", holder.ID, short, requests, joinIDs(wantAsked))
+			}
+		})
+	}
+}
+
+func TestExistingBlobThatCannotBeConfirmedFailsThePush(t *testing.T) {
+	for _, row := range []struct {
+		name    string
+		nodes   string
+		listErr error
+		disk    oneBlobDisk
+		refusal error // of the other member
+		want    error
+	}{
+		{name: "one zone needs no list", nodes: "a0 a1", listErr: oci.ErrUnavailable},
+		{name: "the list fails", nodes: "a0 b0", listErr: oci.ErrUnavailable, want: oci.ErrUnavailable},
+		{name: "no node holds the blob", nodes: "a0 b0", disk: oneBlobDisk{isEmpty: true}, want: oci.ErrManifestBlobUnknown},
+		{name: "this disk fails", nodes: "a0 b0", disk: oneBlobDisk{isEmpty: true, writeErr: oci.ErrDiskFull}, want: oci.ErrDiskFull},
+		{name: "the other zone fails", nodes: "a0 b0", refusal: oci.ErrUnavailable, want: oci.ErrUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			refuse := func(http.ResponseWriter, *http.Request) error { return cmp.Or[error](row.refusal, oci.ErrBlobUnknown) }
+			b := newLoneBlobs(t, newRing(row.nodes).WithZoneSurvival(), &row.disk, refuse)
+
+			err := b.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return []digest.Digest{testDigest}, row.listErr })
+			if !errors.Is(err, row.want) {
+				t.Errorf("%s: %v; want %v", row.name, err, row.want)
+			}
+		})
+	}
+}
+
+// stagedText is a stagedBlob in memory.
+type stagedText struct {
+	content     []byte
+	isDiscarded bool
+}
+
+func (s *stagedText) Size() int64 { return int64(len(s.content)) }
+func (s *stagedText) Discard()    { s.isDiscarded = true }
+
+func (s *stagedText) Append(_ context.Context, r io.Reader) error {
+	rest, err := io.ReadAll(r)
+	s.content = append(s.content, rest...)
+	return err
+}
+
+func (s *stagedText) Commit(d digest.Digest) error {
+	if digest.FromBytes(s.content) != d {
+		return oci.ErrDigestInvalid
+	}
+	return nil
+}
+
+func TestStagedCopyIsConfirmedOnlyWithItsRestAndDigest(t *testing.T) {
+	for _, row := range []struct {
+		name   string
+		staged string
+		rest   io.Reader
+		want   int
+	}{
+		{name: "complete", staged: testBlob, rest: strings.NewReader(""), want: http.StatusCreated},
+		{name: "a byte is left", staged: "a laye", rest: strings.NewReader("r"), want: http.StatusCreated},
+		{name: "a wrong rest", staged: "a laye", rest: strings.NewReader("R"), want: http.StatusBadRequest},
+		{name: "a broken rest", staged: testBlob, rest: iotest.ErrReader(io.ErrUnexpectedEOF), want: http.StatusServiceUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{isEmpty: true}, nil)
+			blob := &stagedText{content: []byte(row.staged)}
+			entry := b.stagedCopies.getOrAdd("id", newStagedCopy(nil))
+			entry.blob = blob
+			close(entry.ended)
+			offer := httptest.NewRequest(http.MethodPut, "/blobs/"+testDigest.String(), row.rest)
+			offer.Header.Set(stagedHeader, "id")
+
+			w := httptest.NewRecorder()
+			b.PeerHandler().ServeHTTP(w, offer)
+			if w.Code != row.want || !blob.isDiscarded {
+				t.Errorf("%s: status %d, and the staged file is freed: %t; want %d and true", row.name, w.Code, blob.isDiscarded, row.want)
+			}
+			if n := b.Stats().BytesStaged; (n == int64(len(row.staged))) != (w.Code == http.StatusCreated) {
+				t.Errorf("%s: %d bytes count as staged; want those of a stored copy", row.name, n)
+			}
+		})
 	}
 }
