@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/iotest"
 
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 )
@@ -159,7 +160,7 @@ func TestPatchesDetectDamage(t *testing.T) {
 		t.Errorf("half a delta: %v", err)
 	}
 	errDisk := errors.New("the disk has failed")
-	p.reader.ResetWith(errorAt{errDisk}, int64(len(base)), bytes.NewReader(d), delta.Patches)
+	p.reader.ResetWith(errorAt{errDisk}, int64(len(base)), iotest.OneByteReader(bytes.NewReader(d)), delta.Patches)
 	if _, err := io.ReadAll(&p.reader); !errors.Is(err, errDisk) || errors.Is(err, delta.ErrDamaged) {
 		t.Errorf("an unreadable base: %v", err)
 	}

@@ -101,7 +101,8 @@ func TestRunNeedsItsBytes(t *testing.T) {
 	}{
 		{name: "complete", equal: 1, diff: 2, differences: "\x01\x02", literals: "!", want: "ace!", wantErr: io.ErrUnexpectedEOF},
 		{name: "an empty run", literals: "!", wantErr: ErrDamaged},
-		{name: "a difference is missing", equal: 1, diff: 2, differences: "\x01", literals: "!", want: "a", wantErr: ErrDamaged},
+		{name: "a difference is missing", equal: 1, diff: 2, differences: "\x01", literals: "!", want: "ac", wantErr: ErrDamaged},
+		{name: "an excessive run", equal: FrameSize + 1, diff: 3, differences: "\x01\x02\x03", literals: "!", wantErr: ErrDamaged},
 		{name: "a literal is missing", equal: 3, wantErr: ErrDamaged},
 	} {
 		r := NewReader(strings.NewReader("abc"), 3, strings.NewReader(""))
@@ -111,7 +112,7 @@ func TestRunNeedsItsBytes(t *testing.T) {
 		r.frame[colDiff] = []byte(row.differences)
 		r.frame[colLiteral] = []byte(row.literals)
 
-		if got, err := io.ReadAll(r); string(got) != row.want || !errors.Is(err, row.wantErr) {
+		if got, err := io.ReadAll(iotest.OneByteReader(r)); string(got) != row.want || !errors.Is(err, row.wantErr) {
 			t.Errorf("%s: read %q, %v; want %q, %v", row.name, got, err, row.want, row.wantErr)
 		}
 	}
@@ -163,6 +164,10 @@ func TestFrameYieldsNothingUnlessItIsIntact(t *testing.T) {
 			frame[8]++
 			return frame
 		}},
+		"no columns": {change: func(frame []byte) []byte {
+			frame[3] = 0
+			return frame[:frameHeaderSize]
+		}},
 		"a byte after the columns": {change: func(frame []byte) []byte {
 			frame[3]++
 			return append(frame, 0)
@@ -184,5 +189,24 @@ func TestFrameYieldsNothingUnlessItIsIntact(t *testing.T) {
 				t.Errorf("%s: read %q, %v; want %q, or else %v", name, got, err, row.want, ErrDamaged)
 			}
 		}
+	}
+}
+
+func TestRunEndsWithItsFrame(t *testing.T) {
+	var w writer
+	var delta []byte
+	for _, equal := range []int{3, 1} {
+		f := newEntries(entryValues{copied: 2})
+		f.appendUvarint(colEqualLen, equal)
+		f.appendUvarint(colDiffLen, 1)
+		f[colDiff] = []byte{1}
+		if err := w.encodeFrame(&f); err != nil {
+			t.Fatal(err)
+		}
+		delta = append(delta, w.buf...)
+	}
+
+	if got, _ := io.ReadAll(NewReader(strings.NewReader("ab"), 2, bytes.NewReader(delta))); string(got) != "abac" {
+		t.Errorf("a frame whose run exceeds its copy, and another, yield %q; want abac", got)
 	}
 }

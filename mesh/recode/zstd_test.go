@@ -51,8 +51,9 @@ func TestZstdComesBack(t *testing.T) {
 		"fastest":        {zstdStream(t, zstd.WithEncoderLevel(zstd.SpeedFastest), text), 1},
 		"better":         {zstdStream(t, zstd.WithEncoderLevel(zstd.SpeedBetterCompression), text), 3},
 		// Versions of the encoder differ in this way: the same sequences have other codes.
-		"other codes": {zstdStream(t, zstd.WithNoEntropyCompression(true), text), 2},
-		"frames":      {slices.Concat(zstdStream(t, usual, text), zstdOf(t, text[:5000]), []byte("\x50\x2a\x4d\x18\x02\x00\x00\x00abtrailing")), 2},
+		"other codes":              {zstdStream(t, zstd.WithNoEntropyCompression(true), text), 2},
+		"frames":                   {slices.Concat(zstdStream(t, usual, text), zstdOf(t, text[:5000]), []byte("\x50\x2a\x4d\x18\x02\x00\x00\x00abtrailing")), 2},
+		"frames without checksums": {bytes.Repeat(zstdStream(t, zstd.WithEncoderCRC(false), text[:150_000]), 2), 2},
 		"one block of another encoder": {
 			slices.Concat(zstdStream(t, usual, text), zstdStream(t, zstd.WithEncoderLevel(zstd.SpeedFastest), text[:3000])), 2,
 		},
