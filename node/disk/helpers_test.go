@@ -96,12 +96,13 @@ func wantFiles(t *testing.T, s *Store, n int) {
 	}
 }
 
-// wantNoOpenFiles fails the test if this process has a file of a download open. Only Linux lists them.
+// wantNoOpenFiles fails the test if this process has a blob, an upload or a download open. Only Linux lists them.
 func wantNoOpenFiles(t *testing.T, s *Store) {
 	t.Helper()
 	descriptors, _ := filepath.Glob("/proc/self/fd/*")
 	for _, fd := range descriptors {
-		if path, _ := os.Readlink(fd); strings.HasPrefix(path, s.fillsDir) {
+		path, _ := os.Readlink(fd)
+		if strings.HasPrefix(path, s.blobsDir) || strings.HasPrefix(path, s.uploadsDir) || strings.HasPrefix(path, s.fillsDir) {
 			t.Errorf("%s is open, want it closed", path)
 		}
 	}

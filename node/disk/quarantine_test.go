@@ -191,3 +191,27 @@ func TestDamagedBlobOnAReadOnlyDiskIsHiddenUntilReplaced(t *testing.T) {
 	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
 	wantBlob(t, s, d, b)
 }
+
+func TestQuarantineTakesNothingFromAFailedDiskOrARemovedBlob(t *testing.T) {
+	for name, row := range map[string]struct {
+		change func(*fakeDisk, digest.Digest)
+		want   error
+	}{
+		"a removed blob": {change: func(d *fakeDisk, blob digest.Digest) { d.forget(d.t, blob) }},
+		"a failed disk":  {change: func(d *fakeDisk, _ digest.Digest) { _ = d.markFailed(syscall.EIO) }, want: syscall.EIO},
+	} {
+		runFakeDisk(t, name, Config{}, func(t *testing.T, d *fakeDisk) {
+			b, blob := content(10)
+			must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+			f, _, err := d.openBlob(blob)
+			must(t, err)
+			defer f.Close()
+			row.change(d, blob)
+
+			isMoved, err := d.quarantineBlob(blob, f, errCorrupt)
+			if entries, _ := os.ReadDir(d.quarantineDir); isMoved || len(entries) > 0 || !errors.Is(err, row.want) {
+				t.Errorf("moved: %t, %v, with %v in quarantine; want nothing moved, and %v", isMoved, err, entries, row.want)
+			}
+		})
+	}
+}

@@ -621,5 +621,44 @@ func TestSearchForAnIntactFileIsBounded(t *testing.T) {
 		if !c.hasIntactFile(t.Context()) {
 			t.Error("the last blob within the limit is not found, want it to count")
 		}
+		must(t, d.Check(t.Context(), ds[maxControlFiles]))
+		wantNoOpenFiles(t, d.Store)
+	})
+}
+
+func TestInterruptedCheckLeavesItsBlobAlone(t *testing.T) {
+	runFakeDisk(t, "before its first read", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		wantErr(t, d.Check(ctx, blob), context.Canceled)
+		wantBlob(t, d.Store, blob, b)
+	})
+}
+
+func TestOneUnreadableFileAmongDamagedOnesStopsTheScrub(t *testing.T) {
+	runFakeDisk(t, "although another is intact", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, intact := content(1)
+		must(t, d.Put(t.Context(), intact, -1, bytes.NewReader(b)))
+		c := d.newScrubber(1 << 30)
+		if !c.hasIntactFile(t.Context()) {
+			t.Error("a blob of one byte does not count as intact")
+		}
+		b, unreadable := content(2)
+		must(t, d.Put(t.Context(), unreadable, -1, bytes.NewReader(b)))
+		d.sys.wrapReader = func(f *os.File) io.Reader {
+			if filepath.Base(f.Name()) == unreadable.Encoded() {
+				return errReader{syscall.EIO}
+			}
+			return f
+		}
+		c.consecutiveDamaged = maxConsecutiveDamaged - 1
+
+		wantErr(t, c.scrubBlob(t.Context(), unreadable), errAllDamaged)
+		if _, isLogged := d.damageLog.byDigest[unreadable]; !isLogged {
+			t.Error("the unreadable blob is not logged as damaged")
+		}
 	})
 }

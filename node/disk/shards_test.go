@@ -37,3 +37,36 @@ func TestMakeShards(t *testing.T) {
 		t.Errorf("synced %v, want shard %s once", synced, shard)
 	}
 }
+
+func TestOnlyEmptyShardsAreRemovedAndNoneDuringACommit(t *testing.T) {
+	runFakeDisk(t, "of several", Config{}, func(t *testing.T, d *fakeDisk) {
+		var shards []string
+		for size := range 3 {
+			b, blob := content(size)
+			must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+			path, err := d.blobPath(blob)
+			must(t, err)
+			shards = append(shards, filepath.Dir(path))
+			if size > 0 {
+				d.forget(t, blob)
+			}
+		}
+		wantShards := func(n int) {
+			t.Helper()
+			for i, shard := range shards {
+				_, err := os.Stat(shard)
+				if _, isKnown := d.shards.Load(shard); (err == nil) != (i < n) || isKnown != (i < n) {
+					t.Errorf("shard %d gives %v, and is known: %t; want only the first %d to exist", i, err, isKnown, n)
+				}
+			}
+		}
+
+		d.shardsInUse.RLock()
+		d.removeEmptyShards()
+		d.shardsInUse.RUnlock()
+		wantShards(3)
+
+		d.removeEmptyShards()
+		wantShards(1)
+	})
+}

@@ -303,3 +303,28 @@ func TestOnlyTheFirstFailureOfTheDiskIsReported(t *testing.T) {
 		t.Errorf("two failures are reported as %v, want only the first", reported)
 	}
 }
+
+// observedReader records how far its bytes were written.
+type observedReader struct {
+	*strings.Reader
+	written int64
+}
+
+func (r *observedReader) ObserveWrite(_, to int64, _ func() (GrowingFile, error)) { r.written = to }
+
+func TestPutReadsOneByteBeyondTheSize(t *testing.T) {
+	runFakeDisk(t, "and tells its observer", Config{}, func(t *testing.T, d *fakeDisk) {
+		for _, size := range []int64{0, 1} {
+			body := &observedReader{Reader: strings.NewReader("abcd")}
+			wantErr(t, d.Put(t.Context(), digest.FromString("abcd"[:size+1]), size, body), oci.ErrSizeInvalid)
+			if read := body.Size() - int64(body.Len()); read != size+1 || body.written != read {
+				t.Errorf("for %d bytes, %d are read and %d observed; want one more of each", size, read, body.written)
+			}
+		}
+		wantNoOpenFiles(t, d.Store)
+
+		if size, isHeld := d.Touch("no digest"); isHeld {
+			t.Errorf("an invalid digest is held with %d bytes", size)
+		}
+	})
+}

@@ -87,3 +87,23 @@ func TestOldestEmptySessionGivesWay(t *testing.T) {
 		wantSize(t, s, begun, 1)
 	})
 }
+
+func TestEmptySessionGivesWayOnlyToAnOwnerWithoutMore(t *testing.T) {
+	runFakeDisk(t, "and the oldest first", Config{MaxUploads: 41}, func(t *testing.T, d *fakeDisk) {
+		oldest := d.addUpload("anonymous", 0, time.Hour)
+		for range 19 {
+			d.addUpload("anonymous", 0, 0)
+		}
+		for range 21 {
+			d.addUpload("repo@many", 1, 0)
+		}
+
+		if err := d.registerUpload(&upload{id: randomID(), repo: "repo@many"}); err == nil {
+			t.Error("the owner with the most sessions displaces an anonymous one, want a refusal")
+		}
+		must(t, d.registerUpload(&upload{id: randomID(), repo: "repo@few"}))
+		if d.uploads.byID[oldest.id] != nil {
+			t.Error("the oldest empty session stays, want it to give way")
+		}
+	})
+}

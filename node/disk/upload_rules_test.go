@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -366,5 +367,21 @@ func TestRepetitionMayBeLongerThanABuffer(t *testing.T) {
 		if got != size+1 || err != nil {
 			t.Errorf("the upload ends with %d bytes, %v; want %d", got, err, size+1)
 		}
+	})
+}
+
+func TestRepeatedFinishFailsWithTheDisk(t *testing.T) {
+	runFakeDisk(t, "and not as an unknown upload", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		u := start(t, d.Store, digest.SHA256)
+		_, _, err := d.SpillUpload(t.Context(), u, 0, func(io.Reader) (string, error) { return "", errDied })
+		wantErr(t, err, errDied)
+		_, err = d.Finish(t.Context(), u, 0, bytes.NewReader(b), blob)
+		must(t, err)
+		wantNoOpenFiles(t, d.Store)
+		_ = d.markFailed(syscall.EIO)
+
+		_, err = d.Finish(t.Context(), u, 0, bytes.NewReader(b), blob)
+		wantErr(t, err, syscall.EIO)
 	})
 }
