@@ -2,6 +2,7 @@ package disk
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -95,4 +96,19 @@ func TestScratchDisplacesAQuarterOfTheDisk(t *testing.T) {
 		wantErr(t, err, oci.ErrDiskFull)
 		c.wantCached(t, 6)
 	})
+}
+
+func TestPartStaysIfAnIdleUploadAloneMakesTheRoom(t *testing.T) {
+	for missing, wantLeft := range map[int64]string{1: "idle", block + 1: "stale", 2 * block: "stale"} {
+		runFakeDisk(t, fmt.Sprint(missing, " bytes"), Config{}, func(t *testing.T, d *fakeDisk) {
+			d.addPart("stale", block, time.Hour)
+			d.addUpload("idle", 2*block, idleUploadDelay)
+			d.setFree(100)
+
+			if !d.loop.removeIdleFilesFor(100 + missing) {
+				t.Error("no file gives way, want one to")
+			}
+			d.wantLeft("stale idle", wantLeft)
+		})
+	}
 }

@@ -98,7 +98,7 @@ func TestEmptySessionGivesWayOnlyToAnOwnerWithoutMore(t *testing.T) {
 			d.addUpload("repo@many", 1, 0)
 		}
 
-		if err := d.registerUpload(&upload{id: randomID(), repo: "repo@many"}); err == nil {
+		if err := d.registerUpload(&upload{id: randomID(), repo: "repo@many"}); err == nil || d.uploads.byID[oldest.id] == nil {
 			t.Error("the owner with the most sessions displaces an anonymous one, want a refusal")
 		}
 		must(t, d.registerUpload(&upload{id: randomID(), repo: "repo@few"}))

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"bytes"
+	"context"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -52,4 +53,26 @@ func TestBrokenFinishIsRepeatedOrResumed(t *testing.T) {
 		must(t, err)
 		wantBlob(t, s, d, b)
 	}
+}
+
+func TestUploadIsFinishedWithoutRepeatingItsBrokenChunk(t *testing.T) {
+	runFakeDisk(t, "once its hash is computed again", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		u := start(t, d.Store, digest.SHA256)
+		if _, err := d.Append(t.Context(), u, 0, failing(b, errDied)); err == nil {
+			t.Fatal("a broken chunk succeeds, want an error")
+		}
+		up := d.uploads.byID[u.ID]
+		up.hash = nil
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := d.openUploadWriter(ended, up, 0); err == nil {
+			t.Fatal("the file is hashed for a request that has ended, want an error")
+		}
+		wantNoOpenFiles(t, d.Store)
+
+		_, err := d.Finish(t.Context(), u, 0, nil, blob)
+		must(t, err)
+		wantBlob(t, d.Store, blob, b)
+	})
 }
