@@ -593,3 +593,72 @@ func TestScrubStopsAtALaterRunOfDamage(t *testing.T) {
 	s.forget(t, intact)
 	wantErr(t, scrubDamaged(), errAllDamaged)
 }
+
+func TestSearchForAnIntactFileIsBounded(t *testing.T) {
+	runFakeDisk(t, "and passes over files that prove nothing", Config{}, func(t *testing.T, d *fakeDisk) {
+		var ds []digest.Digest
+		for size := range maxControlFiles + 1 {
+			b, blob := content(size)
+			must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+			ds = append(ds, blob)
+		}
+		slices.Sort(ds)
+		empty := digest.FromString("")
+		last, err := d.blobPath(ds[maxControlFiles])
+		must(t, err)
+		d.sys.openBlob = func(path string) (*os.File, error) {
+			if path != last && filepath.Base(path) != empty.Encoded() {
+				return nil, syscall.EMFILE
+			}
+			return os.Open(path)
+		}
+		c := d.newScrubber(1 << 30)
+
+		if c.hasIntactFile(t.Context()) {
+			t.Error("an empty blob, or one beyond the limit, counts as intact; want neither")
+		}
+		d.forget(t, empty)
+		if !c.hasIntactFile(t.Context()) {
+			t.Error("the last blob within the limit is not found, want it to count")
+		}
+		must(t, d.Check(t.Context(), ds[maxControlFiles]))
+		wantNoOpenFiles(t, d.Store)
+	})
+}
+
+func TestInterruptedCheckLeavesItsBlobAlone(t *testing.T) {
+	runFakeDisk(t, "before its first read", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		wantErr(t, d.Check(ctx, blob), context.Canceled)
+		wantBlob(t, d.Store, blob, b)
+	})
+}
+
+func TestOneUnreadableFileAmongDamagedOnesStopsTheScrub(t *testing.T) {
+	runFakeDisk(t, "although another is intact", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, intact := content(1)
+		must(t, d.Put(t.Context(), intact, -1, bytes.NewReader(b)))
+		c := d.newScrubber(1 << 30)
+		if !c.hasIntactFile(t.Context()) {
+			t.Error("a blob of one byte does not count as intact")
+		}
+		b, unreadable := content(2)
+		must(t, d.Put(t.Context(), unreadable, -1, bytes.NewReader(b)))
+		d.sys.wrapReader = func(f *os.File) io.Reader {
+			if filepath.Base(f.Name()) == unreadable.Encoded() {
+				return errReader{syscall.EIO}
+			}
+			return f
+		}
+		c.consecutiveDamaged = maxConsecutiveDamaged - 1
+
+		wantErr(t, c.scrubBlob(t.Context(), unreadable), errAllDamaged)
+		if _, isLogged := d.damageLog.byDigest[unreadable]; !isLogged {
+			t.Error("the unreadable blob is not logged as damaged")
+		}
+	})
+}

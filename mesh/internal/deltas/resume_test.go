@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"io"
 	"net/http"
@@ -140,9 +141,9 @@ func newGrowingDelta(t *testing.T, content []byte) *cachedDelta {
 	return m
 }
 
-// newRecord returns a record of less than 256 bytes.
+// newRecord returns a record of any kind and length, even an invalid one.
 func newRecord(kind byte, payload string) []byte {
-	return append([]byte{kind, 0, 0, byte(len(payload))}, payload...)
+	return append(binary.BigEndian.AppendUint32(nil, uint32(kind)<<24|uint32(len(payload))), payload...)
 }
 
 func newTestKeepAlives(out io.Writer) *keepAliveWriter {
@@ -198,9 +199,9 @@ func TestSenderKeepsTheResponseAliveUntilItHasThePrefix(t *testing.T) {
 
 		var statuses []senderStatus
 		for kind, payload, _ := readShortRecord(&body); kind == recKeepAlive; kind, payload, _ = readShortRecord(&body) {
-			statuses = append(statuses, parseKeepAlive(payload)&senderAdvanced)
+			statuses = append(statuses, parseKeepAlive(payload)&(senderAdvanced|senderQueued))
 		}
-		if want := []senderStatus{senderAdvanced, 0}; !slices.Equal(statuses, want) || !errors.Is(err, context.DeadlineExceeded) {
+		if want := []senderStatus{senderAdvanced | senderQueued, senderQueued}; !slices.Equal(statuses, want) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a stalled delta sends %v and ends with %v, want %v and the request's deadline", statuses, err, want)
 		}
 	})
