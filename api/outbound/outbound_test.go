@@ -152,3 +152,35 @@ func TestFamiliesAlternate(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestEachAddressOfANameIsChecked(t *testing.T) {
+	const first, second = "198.51.100.1", "198.51.100.2"
+	errRefused := errors.New("the address is not allowed")
+	for _, c := range []struct {
+		allowed string
+		want    error
+	}{
+		{allowed: first},
+		{allowed: second},
+		{allowed: "none", want: errRefused},
+	} {
+		simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
+			simnet.Of(t).StartService("h2", http.NotFoundHandler())
+			d := &Dialer{Stack: simnet.Of(t), Timeout: time.Minute}
+			d.CheckIP = func(ip string) error {
+				if ip != c.allowed {
+					return errRefused
+				}
+				return nil
+			}
+
+			conn, err := d.DialContext(t.Context(), "tcp", "example.com:443")
+			if !errors.Is(err, c.want) {
+				t.Fatalf("a dial that allows %s: got %v, want %v", c.allowed, err, c.want)
+			}
+			if err == nil && conn.RemoteAddr().String() != c.allowed+":443" {
+				t.Errorf("a dial that allows only %s has reached %s", c.allowed, conn.RemoteAddr())
+			}
+		})
+	}
+}

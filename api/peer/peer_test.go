@@ -141,3 +141,31 @@ func TestOnlyIdempotentRequestsAreSentAgain(t *testing.T) {
 		}
 	})
 }
+
+func TestCallerIsOnlyWhoWasAuthenticated(t *testing.T) {
+	if got := peer.Caller(t.Context()); got != "" {
+		t.Errorf("the caller of a request from a non-member is %q, want none", got)
+	}
+	if got := peer.Caller(peer.WithCaller(t.Context(), "n1")); got != "n1" {
+		t.Errorf("the caller of a request from n1 is %q", got)
+	}
+}
+
+func TestStreamEndsWithAnErrorAtItsLimit(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		client, node := startPeer(t, respond(200, "123456789"))
+		body, err := peer.Open(t.Context(), client, peer.Request{Node: node, MaxResponse: 4})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer body.Close()
+
+		// The second read must not take the rest for a new beginning, nor report a clean end.
+		for _, want := range []string{"1234", ""} {
+			if got, err := io.ReadAll(body); string(got) != want || !errors.Is(err, peer.ErrBadResponse) {
+				t.Errorf("reading 9 bytes with a limit of 4: got %q and %v, want %q and %v", got, err, want, peer.ErrBadResponse)
+			}
+		}
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/web"
@@ -81,4 +82,30 @@ func luminance(t *testing.T, hex string) float64 {
 		return math.Pow((c+.055)/1.055, 2.4)
 	}
 	return .2126*part(16) + .7152*part(8) + .0722*part(0)
+}
+
+func TestPageIsNeitherStoredNorFramed(t *testing.T) {
+	pages, err := web.New()
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := httptest.NewRecorder()
+	if err := pages.Write(w, http.StatusForbidden, web.Login{}); err != nil || w.Code != http.StatusForbidden {
+		t.Fatalf("writing a page with the status 403: got %d and %v", w.Code, err)
+	}
+
+	for header, parts := range map[string][]string{
+		"Cache-Control":           {"no-store"},
+		"Content-Length":          {strconv.Itoa(w.Body.Len())},
+		"Content-Security-Policy": {"default-src 'none'", "script-src 'self';", "form-action 'self';", "base-uri 'none'", "frame-ancestors 'none'"},
+		"Content-Type":            {"text/html; charset=utf-8"},
+		"Referrer-Policy":         {"same-origin"},
+		"X-Content-Type-Options":  {"nosniff"},
+	} {
+		for _, want := range parts {
+			if got := w.Header().Get(header); !strings.Contains(got, want) {
+				t.Errorf("the %s of a page is %q, want %q in it", header, got, want)
+			}
+		}
+	}
 }

@@ -43,6 +43,17 @@ func TestLaterEpochWithoutListeners(t *testing.T) {
 	}
 }
 
+func TestLaterEpochDoesNotLiftTheRefusalOfACall(t *testing.T) {
+	secret, mesh := make([]byte, minSecretBytes), NewID()
+	here := stranger(t, secret, NewID(), metadata.Cluster{ID: mesh, Epoch: 1})
+	there := stranger(t, secret, NewID(), metadata.Cluster{ID: mesh, Epoch: 2})
+	here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
+
+	if err := handshakeAndCheck(t, here, there, ProtoCall, false, ErrNotMember); !errors.Is(err, ErrNotMember) {
+		t.Errorf("a refused call from a member of a later epoch: got %v, want %v", err, ErrNotMember)
+	}
+}
+
 func TestCacheOfSignaturesIsBounded(t *testing.T) {
 	secret := make([]byte, minSecretBytes)
 	here := stranger(t, secret, NewID(), metadata.Cluster{})

@@ -75,6 +75,12 @@ func TestCachedSignatureKeepsOtherChecks(t *testing.T) {
 // handshakeWith returns the result of here's handshake with there, which accepts any certificate.
 func handshakeWith(t *testing.T, here, there *Trust, proto string, isDialing bool) error {
 	t.Helper()
+	return handshakeAndCheck(t, here, there, proto, isDialing, nil)
+}
+
+// handshakeAndCheck is handshakeWith for a node whose check of the peer returns verdict.
+func handshakeAndCheck(t *testing.T, here, there *Trust, proto string, isDialing bool, verdict error) error {
+	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +106,7 @@ func handshakeWith(t *testing.T, here, there *Trust, proto string, isDialing boo
 	config.VerifyConnection = nil
 	done := make(chan error)
 	go func() { done <- thereSide(far, config).HandshakeContext(ctx) }()
-	_, err = here.Handshake(ctx, hereSide, near, []string{proto}, func(Identity, string) error { return nil })
+	_, err = here.Handshake(ctx, hereSide, near, []string{proto}, func(Identity, string) error { return verdict })
 	<-done
 	return err
 }

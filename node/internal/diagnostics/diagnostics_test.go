@@ -121,3 +121,24 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 		}
 	})
 }
+
+func TestFilesAndErrorsAreRedactedBeforeTheyLeaveTheNode(t *testing.T) {
+	t.Parallel()
+	const signed = "https://s3.test/blob?a=b&Signature=hunter2"
+	getURL := func(context.Context) map[string]string { return map[string]string{"url": signed} }
+	fail := func(context.Context, io.Writer) error { return errors.New("get " + signed) }
+	for _, c := range []struct {
+		source Source
+		want   string
+	}{
+		{source: JSONSource("status.json", getURL), want: `"https://s3.test/blob?***"`},
+		{source: Source{Name: "status.json", Write: fail}, want: "get https://s3.test/blob?***"},
+		{source: JSONSource("heap.pprof", getURL), want: signed}, // a replacement would damage a binary file
+	} {
+		f := readSource(t.Context(), c.source)
+		content, _ := f.unpack()
+		if got := string(content) + f.Error; f.Name != c.source.Name || !strings.Contains(got, c.want) {
+			t.Errorf("reading %s: got %s with %q, want %q in it", c.source.Name, f.Name, got, c.want)
+		}
+	}
+}

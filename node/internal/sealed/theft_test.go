@@ -2,10 +2,12 @@ package sealed_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -145,6 +147,120 @@ func TestUnreadableRecordIsNoAbsentTheft(t *testing.T) {
 		_, ofStatus := m.Status(t.Context())
 		if ofClose := m.CloseTheftIfDone(t.Context(), nil); ofStatus == nil || ofClose == nil {
 			t.Errorf("with a damaged record, the status gave %v and the closing %v; want two errors", ofStatus, ofClose)
+		}
+	})
+}
+
+// readTheft returns the stored record of the theft.
+func (m *testMesh) readTheft() string {
+	records, err := m.store.List("theft/")
+	m.must(err)
+	return string(records[0].Value)
+}
+
+// wantFingerprints fails the test unless the record of the theft has that many fingerprints, and no unseen value.
+func (m *testMesh) wantFingerprints(when string, want int) {
+	m.t.Helper()
+	const fingerprintSize = 6
+	var record struct {
+		Hashes []byte
+		Texts  map[string][]byte
+		Unseen []string
+	}
+	m.must(json.Unmarshal([]byte(m.readTheft()), &record))
+
+	if got := len(record.Hashes)/fingerprintSize + len(record.Texts); got != want || len(record.Unseen) > 0 {
+		m.t.Errorf("%s, the record has %d fingerprints and the unseen values %q; want %d and none", when, got, record.Unseen, want)
+	}
+}
+
+// The record must fit into one setting, even with the most accounts that a mesh can have.
+func TestRecordHasEachStolenValueOnce(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "u", "t")
+		m.put("hash/ann", "1")
+		m.declare()
+		m.wantFingerprints("after the declaration", 4) // the secret, the URL, the token and the password
+
+		m.restart("ba")
+		m.restart("b")
+		m.wantFingerprints("after the change of the secret", 4)
+
+		m.put("hash/ann", "2")
+		m.restart("ba")
+		m.wantFingerprints("while the stolen secret is accepted again", 4)
+
+		m.restart("b")
+		m.wantFingerprints("after that exposure", 5)
+	})
+}
+
+// With a fingerprint that has no key, a backup would let anybody test guesses of the value.
+func TestNodeThatLacksTheKeyOfTheRecordAddsNoFingerprint(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.declare()
+		m.load("b")
+		m.putKey("guessable")
+
+		m.must(m.UpdateExposure(t.Context()))
+		m.wantFingerprints("after the exposure", 1)
+	})
+}
+
+// laggingStore gets a record of the theft only when it catches up.
+type laggingStore struct {
+	settings.Store
+	record string
+}
+
+func (s laggingStore) Sync(ctx context.Context) error {
+	_, err := s.Change(ctx, "", settings.Change{Key: "theft/latest", Value: []byte(s.record)})
+	return err
+}
+
+func TestClosedTheftStaysAsItWasClosed(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.declare()
+		m.restart("b")
+		open := m.readTheft()
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+		closed := m.readTheft()
+
+		m.now = m.now.Add(time.Hour)
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+		if got := m.readTheft(); got != closed {
+			t.Errorf("after a second closing, the record is %s, want %s", got, closed)
+		}
+
+		m.put("theft/latest", open)
+		m.store = laggingStore{Store: m.store, record: closed}
+		m.load("ba")
+		m.must(m.UpdateExposure(t.Context()))
+		if got := m.readTheft(); got != closed {
+			t.Errorf("after the start of a node that has missed the closing, the record is %s, want %s", got, closed)
+		}
+	})
+}
+
+func TestRecordThatVanishesIsNotWrittenAgain(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.put("hash/ann", "1")
+		m.declare()
+		m.onSurvey = func() {
+			_, err := m.store.Change(t.Context(), "", settings.Change{Key: "theft/latest"})
+			m.must(err)
+		}
+
+		if err := m.accept("password"); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("accepting a value while the record is deleted: got %v, want %v", err, oci.ErrConflict)
 		}
 	})
 }

@@ -27,15 +27,16 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 		edit           admin.UpstreamEdit
 		says, password string
 	}{
-		"nothing":        {admin.UpstreamEdit{Password: new("old"), Zones: []string{"east"}}, "", "old"},
-		"another field":  {admin.UpstreamEdit{CacheCopies: new(2)}, "+ upstream: a.example, username ann, cacheCopies 2, allow [lib/**], deny [lib/keys], zones [east]\n", "old"},
-		"another user":   {admin.UpstreamEdit{Username: new("bob")}, "username bob, allow", "old"},
-		"another path":   {admin.UpstreamEdit{URL: new("https://a.example/v2/hub")}, "prefix hub", "old"},
-		"another server": {admin.UpstreamEdit{URL: new("https://b.example")}, "error: the stored password", "old"},
-		"plain HTTP":     {admin.UpstreamEdit{URL: new("http://a.example")}, "error: the stored password", "old"},
-		"with password":  {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("new")}, "with a new password", "new"},
-		"no user":        {admin.UpstreamEdit{URL: new("https://b.example"), Username: new("")}, "+ upstream: a.example, url https://b.example, allow", ""},
-		"no password":    {admin.UpstreamEdit{Password: new("")}, "- upstream: a.example, with a password", ""},
+		"nothing":                        {admin.UpstreamEdit{Password: new("old"), Zones: []string{"east"}}, "", "old"},
+		"another field":                  {admin.UpstreamEdit{CacheCopies: new(2)}, "+ upstream: a.example, username ann, cacheCopies 2, allow [lib/**], deny [lib/keys], zones [east]\n", "old"},
+		"another user":                   {admin.UpstreamEdit{Username: new("bob")}, "username bob, allow", "old"},
+		"another path":                   {admin.UpstreamEdit{URL: new("https://a.example/v2/hub")}, "prefix hub", "old"},
+		"another server":                 {admin.UpstreamEdit{URL: new("https://b.example")}, "error: the stored password", "old"},
+		"plain HTTP":                     {admin.UpstreamEdit{URL: new("http://a.example")}, "error: the stored password", "old"},
+		"with password":                  {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("new")}, "with a new password", "new"},
+		"no user":                        {admin.UpstreamEdit{URL: new("https://b.example"), Username: new("")}, "+ upstream: a.example, url https://b.example, allow", ""},
+		"no password":                    {admin.UpstreamEdit{Password: new("")}, "- upstream: a.example, with a password", ""},
+		"no password for another server": {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("")}, "- upstream: a.example, with a password", ""},
 	} {
 		m := newMemoryMesh()
 		m.add(t, privateUpstream())
