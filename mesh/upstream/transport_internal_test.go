@@ -21,6 +21,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // serve runs h on loopback and counts what reaches it.
@@ -108,6 +109,7 @@ func TestReach(t *testing.T) {
 		"127.0.0.1": classLoopback, "127.255.0.9": classLoopback, "::1": classLoopback, "0.0.0.0": classLoopback, "::": classLoopback, "::ffff:127.0.0.1": classLoopback,
 		"64:ff9b::7f00:1": classLoopback, "169.254.1.1": classLinkLocal, "fe80::1%eth0": classLinkLocal,
 		"169.254.169.254": classMetadata, "::ffff:169.254.169.254": classMetadata, "64:ff9b::a9fe:a9fe": classMetadata, "fd00:ec2::254": classMetadata, "100.100.100.200": classMetadata,
+		"169.254.170.2": classMetadata, "168.63.129.16": classMetadata, "192.0.0.192": classMetadata, "fd00:ec2::254%eth0": classMetadata, "ff02::1": classLinkLocal,
 	} {
 		if got := classifyIP(netip.MustParseAddr(address)); got != want {
 			t.Errorf("%s has reach %d, want %d", address, got, want)
@@ -139,9 +141,112 @@ func TestMayName(t *testing.T) {
 	for host, want := range map[string]bool{
 		"storage.example": true, "storage.xn--p1ai": true, "s3.example.": true, "10.0.0.1": true,
 		"169.254.169.254": false, "::1": false, "2130706433": false, "0x7f.1": false, "127.1": false, "127.1.": false, "0177.0.0.0x1": false,
+		"0xffffffffffffffff": false, "a.1": false, "1.a": true, "s3": true, "storage.s3": true,
 	} {
 		if n.allowsProxiedHost(host) != want {
 			t.Errorf("%s: %v", host, !want)
+		}
+	}
+}
+
+func TestOperatorMayNameLoopbackButNoLinkLocalHost(t *testing.T) {
+	for host, want := range map[string]bool{
+		"hooks.example":   true,
+		"10.0.0.1":        true,
+		"127.0.0.1":       true,
+		"169.254.1.1":     false,
+		"100.100.100.200": false,
+		"2130706433":      false,
+	} {
+		if err := CheckHost(host); (err == nil) != want {
+			t.Errorf("checking %s: got %v, want it allowed: %t", host, err, want)
+		}
+	}
+}
+
+func mustParseURL(t *testing.T, text string) *url.URL {
+	t.Helper()
+	u, err := url.Parse(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return u
+}
+
+func TestOriginIsSchemeHostAndPort(t *testing.T) {
+	for _, c := range []struct {
+		a, b string
+		want bool
+	}{
+		{a: "https://a.example", b: "https://A.example:443/path", want: true},
+		{a: "http://a.example", b: "http://a.example:80", want: true},
+		{a: "https://a.example:5000", b: "http://a.example:5000"},
+		{a: "https://a.example", b: "https://a.example:5000"},
+		{a: "https://a.example", b: "https://b.a.example"},
+	} {
+		if got := isSameOrigin(mustParseURL(t, c.a), mustParseURL(t, c.b)); got != c.want {
+			t.Errorf("%s and %s have the same origin: %t, want %t", c.a, c.b, got, c.want)
+		}
+	}
+}
+
+// pretendingStack opens no socket. It fails each dial that passes the dialer's check with the address in the error.
+type pretendingStack struct{ network.Stack }
+
+func (pretendingStack) DialWith(_ context.Context, dialer *net.Dialer, kind, address string) (net.Conn, error) {
+	if dialer.Control != nil {
+		if err := dialer.Control(kind, address, nil); err != nil {
+			return nil, err
+		}
+	}
+	return nil, errors.New("would dial " + address)
+}
+
+type roundTripFunc func(*http.Request) (*http.Response, error)
+
+func (f roundTripFunc) RoundTrip(req *http.Request) (*http.Response, error) { return f(req) }
+
+func TestEachRequestTakesItsOwnWay(t *testing.T) {
+	const remote, local, proxy = "http://192.0.2.1", "http://127.0.0.1:5000", "http://192.0.2.9:3128"
+	const otherRemote, otherLocal = "http://192.0.2.2", "http://127.0.0.1:5001"
+	for _, c := range []struct {
+		name, registry, target, proxy string
+		hasBody, wantBorrowed         bool
+		want                          string
+	}{
+		{name: "the registry", registry: remote, target: remote, wantBorrowed: true, want: "would dial 192.0.2.1:80"},
+		{name: "a body for the registry", registry: remote, target: remote, hasBody: true, want: "would dial 192.0.2.1:80"},
+		{name: "storage", registry: remote, target: otherRemote, want: "would dial 192.0.2.2:80"},
+		{name: "storage behind a proxy", registry: remote, target: otherRemote, proxy: proxy, want: "would dial 192.0.2.9:3128"},
+		{name: "this machine", registry: remote, target: otherLocal, want: errLocalAddress.Error()},
+		{name: "the proxy's machine", registry: remote, target: otherLocal, proxy: proxy, want: errLocalAddress.Error()},
+		{name: "the storage of a local registry", registry: local, target: otherLocal, want: "would dial 127.0.0.1:5001"},
+		{name: "the same behind a proxy", registry: local, target: otherLocal, proxy: proxy, want: "would dial 192.0.2.9:3128"},
+		{name: "a registry with an odd name", registry: "http://node.1", target: "http://node.1", proxy: proxy, wantBorrowed: true, want: "would dial 192.0.2.9:3128"},
+	} {
+		chooseProxy := func(*http.Request) (*url.URL, error) {
+			if c.proxy == "" {
+				return nil, nil
+			}
+			return url.Parse(c.proxy)
+		}
+		n, err := newGuardedTransport(network.New(pretendingStack{}), mustParseURL(t, c.registry), nil, chooseProxy)
+		if err != nil {
+			t.Fatal(err)
+		}
+		isBorrowed := false
+		n.borrowed = roundTripFunc(func(*http.Request) (*http.Response, error) {
+			isBorrowed = true
+			return nil, net.ErrClosed
+		})
+		req := &http.Request{URL: mustParseURL(t, c.target), Header: http.Header{}}
+		if c.hasBody {
+			req.Body = http.NoBody
+		}
+
+		_, err = n.roundTrip(req)
+		if err == nil || !strings.Contains(err.Error(), c.want) || isBorrowed != c.wantBorrowed {
+			t.Errorf("%s: got %v after a borrowed connection: %t; want %q and %t", c.name, err, isBorrowed, c.want, c.wantBorrowed)
 		}
 	}
 }
