@@ -228,9 +228,10 @@ func TestOperationsWithADryRun(t *testing.T) {
 func TestDryRunPrefixBecomesTheRealRoute(t *testing.T) {
 	t.Parallel()
 	for target, want := range map[string]string{
-		"/flotilla/v1/dry-run/accounts/a%3Ab": "/flotilla/v1/accounts/a%3Ab",
-		"/flotilla/v1/dry-run/pins":           "/flotilla/v1/pins",
-		"/flotilla/v1/dry-runs":               "/flotilla/v1/dry-runs",
+		"/flotilla/v1/dry-run/accounts/a%3Ab":           "/flotilla/v1/accounts/a%3Ab",
+		"/flotilla/v1/dry-run/pins":                     "/flotilla/v1/pins",
+		"/flotilla/v1/dry-runs":                         "/flotilla/v1/dry-runs",
+		"/flotilla/v1/dry-run/a%3A/flotilla/v1/dry-run": "/flotilla/v1/a%3A/flotilla/v1/dry-run",
 	} {
 		withDryRunRewrite(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.EscapedPath() != want || oci.IsDryRun(r.Context()) != (target != want) || oci.IsDryRun(withoutDryRun(r).Context()) {

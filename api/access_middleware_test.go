@@ -180,6 +180,28 @@ func TestAccessChecksNameChallengeAndRepeat(t *testing.T) {
 	})
 }
 
+func TestAuditorMayUseOnlyTheMethodsThatRead(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		n.apply(t, `rules: [{who: [bob], repositories: ["**"], allow: [audit]}]`)
+		for method, want := range map[string]error{"GET": nil, "HEAD": nil, "POST": oci.ErrDenied} {
+			if got, _ := checkAccess(n.cfg, "admin unless open", method, as(bob)); !errors.Is(got.Err, want) {
+				t.Errorf("%s by an auditor: got %v, want %v", method, got.Err, want)
+			}
+		}
+	})
+}
+
+func TestRouteForAccountsStaysClosedInAMeshWithoutThem(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		if got, _ := checkAccess(newNode(t, nil).cfg, "account after sync", "POST", nil); !errors.Is(got.Err, oci.ErrUnauthorized) {
+			t.Errorf("an anonymous client: got %v, want %v", got.Err, oci.ErrUnauthorized)
+		}
+	})
+}
+
 func TestWhoCountsAgainstARateLimit(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -388,6 +410,34 @@ type keepingDeleter struct{}
 
 func (keepingDeleter) Delete(context.Context, admin.DeletionRequest) (admin.Deletion, error) {
 	return admin.Deletion{InUse: []string{"pinned for sites shop-1", "running"}}, nil
+}
+
+type keepingExplainer struct{}
+
+func (keepingExplainer) ExplainImage(context.Context, string, digest.Digest) (admin.ImageRetention, error) {
+	return admin.ImageRetention{Reasons: []string{"tagged next"}}, nil
+}
+
+// The reasons name other tags.
+func TestOnlyWhoMayListLearnsWhyAnImageStays(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		n.stock(t, "app", "v1")
+		n.apply(t, `rules: [{who: [alice], repositories: [app], allow: [pull, list]}, {who: [bob], repositories: [app], allow: [pull]}]`)
+		cfg := n.cfg
+		withSecret(&cfg, nil)
+		cfg.Admin.Explainer = keepingExplainer{}
+		h, err := api.New(cfg)
+		requireSuccess(t, err)
+
+		for name, header := range map[string]head{alice: as(alice), bob: as(bob), operator: {"Authorization": "Bearer 1.good"}} {
+			got := ask(h, "GET", "/flotilla/v1/inspect?repo=app&ref=v1", header, "").want(t, 200, nil)
+			if want := name != bob; strings.Contains(got.body, "tagged next") != want {
+				t.Errorf("%s is told %s, want the reasons: %t", name, got.body, want)
+			}
+		}
+	})
 }
 
 func TestDeltaBaseMustBeReadable(t *testing.T) {

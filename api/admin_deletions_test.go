@@ -164,6 +164,21 @@ func TestOnlyTheSecretMakesAnAdministratorInAMeshWithoutAccounts(t *testing.T) {
 	})
 }
 
+func TestAnAuditorDoesNotDeleteAsAnAdministrator(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.addUser(root)
+		m.addUser(alice)
+		m.apply(t, `rules: [{who: [alice], repositories: ["**"], allow: [audit, delete]}]`)
+
+		m.send(alice, "DELETE /v2/a/manifests/prod")
+		if got, want := m.transcript.String(), "CheckUnlisted[a prod false]"; !strings.Contains(got, want) {
+			t.Errorf("a deletion by an auditor has led to %s, want %s", got, want)
+		}
+	})
+}
+
 func TestADeletionThatStopsPartwayMarksItsSyncsAsBehind(t *testing.T) {
 	failWith := func(err error) func(*fakeMesh) {
 		return func(m *fakeMesh) {

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -108,4 +110,33 @@ func TestAnUndeletionNeedsItsRightsUntilItsCommit(t *testing.T) {
 		cases[lost] = handlerCase{arrange: inOrder((*fakeMesh).deleteNew, revoke), rights: "pull, push, list, delete", request: undeleteAll, status: 403}
 	}
 	runHandlerCases(t, cases)
+}
+
+func TestAnUndeletionAsksForTheScopeThatItsTokenLacks(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.deleteNew()
+		m.addUser(root)
+
+		got := m.do(t, "POST", "/flotilla/v1/undelete?repo=a", m.token(t, root, "repository:a:pull,push"), nil).want(t, 401, nil)
+		if challenge, want := got.header.Get("WWW-Authenticate"), `scope="repository:a:delete"`; !strings.Contains(challenge, want) {
+			t.Errorf("undeleting an image with a token for pushes: got the challenge %s, want %s in it", challenge, want)
+		}
+	})
+}
+
+func TestARefusedUndeletionLeavesItsBlobDeleted(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.deleteNewLayer()
+		m.addUser(root)
+		m.addUser(alice)
+		m.grant("pull, push, list, delete")
+		m.during("Confirm", func() { m.grant("pull") })
+
+		m.send(alice, undeleteAll).want(t, 403, nil)
+		m.send(alice, "HEAD /v2/a/blobs/"+m.undeletion.Blobs[0].String()).want(t, 404, nil)
+	})
 }

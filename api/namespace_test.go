@@ -44,6 +44,8 @@ func TestNamespace(t *testing.T) {
 			"its name at another port":      {n.handler, "n2.lan:5000", "n1.lan", false},
 			"a member by its address":       {n.handler, "127.0.0.2:5000", "127.0.0.1:5000", true},
 			"a member by its name alone":    {n.handler, "n2:5000", "n1:5000", true},
+			"another name of loopback":      {n.handler, "[::1]:5000", "localhost:5000", true},
+			"loopback, asked from afar":     {n.handler, "mesh.lan", "localhost", false},
 			"none":                          {n.handler, "mesh.lan:5000", "", true},
 		} {
 			simnet.RunRow(t, name, func(t *testing.T) {
@@ -100,5 +102,24 @@ func TestTakenOverHostNormalizesNames(t *testing.T) {
 			}
 		}
 		ask(n.handler, "POST", "http://old.example/v2/team/app/blobs/uploads/", nil, "").want(t, 202, nil)
+	})
+}
+
+// wildcardMirror mirrors every host, and refuses pushes with the name of the repository.
+type wildcardMirror struct{ takenOverWildcard }
+
+func (wildcardMirror) Resolve(host, name string) (string, bool) {
+	return strings.TrimPrefix(host+"/"+name, "/"), true
+}
+
+func TestWildcardUpstreamTakesOnlyHostsThatFormAName(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Mirror = wildcardMirror{} })
+		for ns, want := range map[string]string{"up.example": `"up.example/app is mirrored`, "mesh.lan": `"app is mirrored`, "-": "NAME_INVALID"} {
+			if got := ask(n.handler, "POST", "http://mesh.lan/v2/app/blobs/uploads/?ns="+ns, nil, ""); !strings.Contains(got.body, want) {
+				t.Errorf("a push with ns=%s: got %s, want %s in it", ns, got.body, want)
+			}
+		}
 	})
 }

@@ -87,12 +87,13 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 			configure: sparse, arrange: func(m *fakeMesh) { m.fail("Reserve", oci.ErrDenied) },
 			request: "PUT /v2/c/manifests/v1 " + manifestOf("OLD", ""), status: 403,
 		},
-		"a restore keeps a tag":       {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=prod " + manifestOf("OLD", ""), status: 409},
-		"a tag is put back":           {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
-		"a new tag comes with it":     {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
-		"its image is deleted":        {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
-		"a promotion by a pusher":     {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
-		"a promotion without a login": {sender: anonymous, request: promoteOldTo("b"), status: 401, shows: []string{"repository:b:pull,push", `repository:a:pull"`}},
+		"a restore keeps a tag":          {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=prod " + manifestOf("OLD", ""), status: 409},
+		"a tag is put back":              {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
+		"a new tag comes with it":        {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
+		"its image is deleted":           {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
+		"a promotion by a pusher":        {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
+		"a promotion to a malformed tag": {request: "POST " + promotePath + " " + promotion("a", "OLD", "b", "-"), status: 400, omits: []string{"Confirm["}},
+		"a promotion without a login":    {sender: anonymous, request: promoteOldTo("b"), status: 401, shows: []string{"repository:b:pull,push", `repository:a:pull"`}},
 	})
 }
 
