@@ -3,9 +3,11 @@ package upstreams_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
 // edit returns the changes and the warnings, or the error, of editing a.example.
@@ -44,6 +46,22 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 		if password, err := m.Password(m.Current().ByFolder("a.example")); !says(got, row.says) || strings.Contains(got, "dropped") || err != nil || password != row.password {
 			t.Errorf("%s: %q, with the password %q, %v", name, got, password, err)
 		}
+	}
+}
+
+func TestEditMovesNoSecretToAnotherServer(t *testing.T) {
+	t.Parallel()
+	certificate, key := registrytest.ClientCertificate(time.Now().AddDate(1, 0, 0))
+	m := newMemoryMesh()
+	m.add(t, admin.Upstream{Host: "a.example", Username: "ann", Password: "old", ClientCert: certificate, ClientKey: key})
+	if got := m.edit(t, admin.UpstreamEdit{URL: new("https://b.example"), Password: new("")}); !says(got, "needs its key") {
+		t.Errorf("another server and no password: got %q, want a refusal to keep the client key", got)
+	}
+
+	m = newMemoryMesh()
+	m.add(t, admin.Upstream{Host: "a.example", Username: "ann"})
+	if got := m.edit(t, admin.UpstreamEdit{URL: new("https://b.example")}); !says(got, "url https://b.example") {
+		t.Errorf("another server for a user without a password: got %q, want it stored", got)
 	}
 }
 

@@ -65,3 +65,9 @@ func TestOnlyAnOfflineUpstreamTakesPushes(t *testing.T) {
 		}
 	}
 }
+
+func TestOwnRepositoryTakesPushes(t *testing.T) {
+	if err := newStagedMesh(t, admin.Upstream{Host: "a.example"}).checkPush("own/app"); err != nil {
+		t.Errorf("a push beside an upstream: got %v, want it accepted", err)
+	}
+}
