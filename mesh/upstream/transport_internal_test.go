@@ -2,6 +2,8 @@ package upstream
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"io"
@@ -21,6 +23,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -193,6 +197,10 @@ func TestOriginIsSchemeHostAndPort(t *testing.T) {
 // pretendingStack opens no socket. It fails each dial that passes the dialer's check with the address in the error.
 type pretendingStack struct{ network.Stack }
 
+func (pretendingStack) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
+	return []netip.Addr{netip.MustParseAddr("192.0.2.3")}, nil
+}
+
 func (pretendingStack) DialWith(_ context.Context, dialer *net.Dialer, kind, address string) (net.Conn, error) {
 	if dialer.Control != nil {
 		if err := dialer.Control(kind, address, nil); err != nil {
@@ -217,6 +225,7 @@ func TestEachRequestTakesItsOwnWay(t *testing.T) {
 		{name: "the registry", registry: remote, target: remote, wantBorrowed: true, want: "would dial 192.0.2.1:80"},
 		{name: "a body for the registry", registry: remote, target: remote, hasBody: true, want: "would dial 192.0.2.1:80"},
 		{name: "storage", registry: remote, target: otherRemote, want: "would dial 192.0.2.2:80"},
+		{name: "storage with an odd name", registry: remote, target: "http://node.1", want: "would dial 192.0.2.3:80"},
 		{name: "storage behind a proxy", registry: remote, target: otherRemote, proxy: proxy, want: "would dial 192.0.2.9:3128"},
 		{name: "this machine", registry: remote, target: otherLocal, want: errLocalAddress.Error()},
 		{name: "the proxy's machine", registry: remote, target: otherLocal, proxy: proxy, want: errLocalAddress.Error()},
@@ -244,10 +253,57 @@ func TestEachRequestTakesItsOwnWay(t *testing.T) {
 			req.Body = http.NoBody
 		}
 
-		_, err = n.roundTrip(req)
-		if err == nil || !strings.Contains(err.Error(), c.want) || isBorrowed != c.wantBorrowed {
-			t.Errorf("%s: got %v after a borrowed connection: %t; want %q and %t", c.name, err, isBorrowed, c.want, c.wantBorrowed)
+		for _, ctx := range []context.Context{t.Context(), withOwnConnection(t.Context())} {
+			_, err = n.roundTrip(req.WithContext(ctx))
+			if err == nil || !strings.Contains(err.Error(), c.want) || isBorrowed != c.wantBorrowed {
+				t.Errorf("%s: got %v after a borrowed connection: %t; want %q and %t", c.name, err, isBorrowed, c.want, c.wantBorrowed)
+			}
 		}
+	}
+}
+
+// connTo only names its remote address.
+type connTo struct {
+	net.Conn
+	address string
+}
+
+func (c connTo) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.address))
+}
+
+func TestNamedRegistryIsLocalOnlyWhileItsAddressIs(t *testing.T) {
+	n := newOfflineClient(t, Config{URL: "https://a.invalid"}).transport
+	for _, transport := range []*outbound.Transport{n.direct, n.unshared} {
+		for _, step := range []struct {
+			address string
+			want    error
+		}{
+			{address: "127.0.0.1:443"},
+			{address: "192.0.2.1:443", want: errLocalAddress},
+		} {
+			transport.WrapConn(connTo{address: step.address})
+			if err := n.checkDialAddress("127.0.0.1"); !errors.Is(err, step.want) {
+				t.Errorf("checking loopback after a connection to %s: got %v, want %v", step.address, err, step.want)
+			}
+		}
+	}
+}
+
+func TestOwnCAIsTrustedBesideTheSystemRoots(t *testing.T) {
+	ca, _ := registrytest.ClientCertificate(time.Now())
+	want, err := x509.SystemCertPool()
+	if err != nil {
+		t.Skipf("this machine has no roots: %v", err)
+	}
+	want.AppendCertsFromPEM([]byte(ca))
+
+	config, err := NewTLSConfig([]byte(ca))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !config.RootCAs.Equal(want) || config.MinVersion != tls.VersionTLS12 {
+		t.Errorf("got all roots: %t, and at least %s; want all, and TLS 1.2", config.RootCAs.Equal(want), tls.VersionName(config.MinVersion))
 	}
 }
 
