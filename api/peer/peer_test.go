@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -58,6 +59,11 @@ func TestCall(t *testing.T) {
 			respond(status, "12")(w, r)
 		}
 	}
+	endLate := func(w http.ResponseWriter, r *http.Request) {
+		respond(200, "1234")(w, r)
+		_ = http.NewResponseController(w).Flush()
+		time.Sleep(time.Millisecond)
+	}
 	for _, c := range []struct {
 		name    string
 		handler http.HandlerFunc
@@ -66,6 +72,7 @@ func TestCall(t *testing.T) {
 		status  int
 	}{
 		{name: "at the limit", handler: respond(200, "1234"), req: peer.Request{MaxResponse: 4}},
+		{name: "at the limit, with a late end", handler: endLate, req: peer.Request{MaxResponse: 4}},
 		{name: "over the limit", handler: respond(200, "12345"), req: peer.Request{MaxResponse: 4}, want: []error{peer.ErrBadResponse}},
 		{name: "over the default limit", handler: respond(200, "1234"+strings.Repeat(" ", peer.DefaultMaxResponse)), want: []error{peer.ErrBadResponse}},
 		{name: "not JSON", handler: respond(200, "<html>"), want: []error{peer.ErrBadResponse}},
@@ -161,10 +168,14 @@ func TestStreamEndsWithAnErrorAtItsLimit(t *testing.T) {
 		}
 		defer body.Close()
 
-		// The second read must not take the rest for a new beginning, nor report a clean end.
-		for _, want := range []string{"1234", ""} {
-			if got, err := io.ReadAll(body); string(got) != want || !errors.Is(err, peer.ErrBadResponse) {
-				t.Errorf("reading 9 bytes with a limit of 4: got %q and %v, want %q and %v", got, err, want, peer.ErrBadResponse)
+		// A body that reaches the limit may still end there, so only the fifth byte is an error. The error stays.
+		for i, want := range []struct {
+			text string
+			err  error
+		}{{text: "12"}, {text: "34"}, {err: peer.ErrBadResponse}, {err: peer.ErrBadResponse}} {
+			p := make([]byte, 2)
+			if n, err := body.Read(p); string(p[:n]) != want.text || !errors.Is(err, want.err) {
+				t.Errorf("read %d of 9 bytes with a limit of 4: got %q and %v, want %q and %v", i+1, p[:n], err, want.text, want.err)
 			}
 		}
 	})

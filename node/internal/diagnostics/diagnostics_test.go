@@ -65,8 +65,8 @@ func TestSourceThatHangsIsAbandoned(t *testing.T) {
 		<-t.Context().Done()
 		return nil
 	}})
-	if _, err := f.unpack(); err == nil || !strings.Contains(err.Error(), "in time") {
-		t.Errorf("got %v", err)
+	if _, err := f.unpack(); err == nil || !strings.Contains(err.Error(), "in time") || f.Name != "status.json" {
+		t.Errorf("got the file %q and %v, want status.json and a timeout", f.Name, err)
 	}
 }
 

@@ -42,16 +42,44 @@ func TestEditKeepsTheSecretForItsServer(t *testing.T) {
 			{admin.WebhookEdit{URL: new("https://b.invalid/next")}, "error: the stored secret", "https://a.invalid/next", "key"},
 			{admin.WebhookEdit{URL: new("")}, "error: the webhook a needs a URL", "https://a.invalid/next", "key"},
 			{admin.WebhookEdit{URL: new("https://b.invalid"), Secret: new("key")}, "new secret", "https://b.invalid", "key"},
+			{admin.WebhookEdit{Secret: new("next")}, "new secret", "https://b.invalid", "next"},
 			{admin.WebhookEdit{Secret: new("")}, "- webhook a: secret\n", "https://b.invalid", ""},
 			{admin.WebhookEdit{URL: new("https://ann:hunter2@b.invalid")}, "new URL", "https://ann:hunter2@b.invalid", ""},
 			{admin.WebhookEdit{URL: new("https://b.invalid/***")}, "", "https://ann:hunter2@b.invalid", ""},
 			{admin.WebhookEdit{URL: new("https://b.invalid/next")}, "had a user and a password", "https://b.invalid/next", ""},
+			{admin.WebhookEdit{URL: new("https://c.invalid")}, "+ webhook a: https://c.invalid,", "https://c.invalid", ""},
 		} {
 			got := a.edit(row.edit)
 			h, err := a.store.find(a.cfg.Settings, "a")
 			m.must(err)
 			if url, secret, err := a.store.unseal(h); !strings.Contains(got, row.says) || strings.Contains(got, "hunter2") || err != nil || url != row.url || secret != row.secret {
 				t.Errorf("want %q: %q, with %s and the secret %q, %v", row.says, got, url, secret, err)
+			}
+		}
+	})
+}
+
+func TestChangeOfTheSecretLeavesTheRestOfTheWebhook(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		a := m.newNode("a")
+		a.add(admin.Webhook{Name: "a", URL: "https://a.invalid", Secret: "key"})
+		before, err := a.store.find(a.cfg.Settings, "a")
+		m.must(err)
+
+		for _, secret := range []string{"next", ""} {
+			applied, err := a.Edit(t.Context(), "bob", "a", admin.WebhookEdit{URL: new("https://a.invalid/path"), Secret: &secret})
+			m.must(err)
+			if isRemoved := strings.Contains(applied.Changes, "- webhook a: secret"); isRemoved != (secret == "") || !applied.Everywhere {
+				t.Errorf("setting the secret %q: got %+v, want it applied everywhere, and called a removal only if it is empty", secret, applied)
+			}
+
+			// A new ID would lose the webhook's place in the history.
+			after, err := a.store.find(a.cfg.Settings, "a")
+			m.must(err)
+			if after.ID != before.ID || after.URLBy != "bob" {
+				t.Errorf("after setting the secret %q, the ID is %q and the URL is by %q; want %q and bob", secret, after.ID, after.URLBy, before.ID)
 			}
 		}
 	})

@@ -113,3 +113,27 @@ func TestPrivateCA(t *testing.T) {
 		}
 	})
 }
+
+func TestPlainWebhookUsesTheProxyAndSendsNoCredentials(t *testing.T) {
+	p, err := New(Config{}).openEndpoint(&hook{record: record{Webhook: admin.Webhook{URL: "https://a.invalid"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p.transport.Proxy == nil {
+		t.Error("requests would bypass the proxy of the environment")
+	}
+
+	req, err := p.newRequest(t.Context(), nil, cloudEventsMediaType)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if req.Header.Get("Authorization") != "" || req.Header.Get("X-Signature") != "" {
+		t.Errorf("a webhook without a login or a secret sends %v, want no credentials", req.Header)
+	}
+}
+
+func TestFailureIsOnePrintableLine(t *testing.T) {
+	if got, want := new(endpoint).describeError(t.Context(), errors.New("a \"b\"\nc\x1b")), `a "b" c `; got != want {
+		t.Errorf("an error with control characters is described as %q, want %q", got, want)
+	}
+}

@@ -65,7 +65,7 @@ func TestMistakesAreRefused(t *testing.T) {
 	if err := dryRun(admin.LevelZones-1, valid+"}"); err == nil || !strings.Contains(err.Error(), "feature level") {
 		t.Errorf("with an old member: %v", err)
 	}
-	if err := errors.Join(dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
+	if err := errors.Join(dryRun(admin.LevelZones, `{name: a, url: "https://a.invalid:65535"}`), dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
 		t.Error(err)
 	}
 }
