@@ -99,13 +99,20 @@ func TestChangingOwnPassword(t *testing.T) {
 			r = bearer(token)
 		}
 		p, err := n.Identify(r)
-		if err == nil {
-			_, err = n.ChangePassword(r, p, admin.PasswordChange{Old: old, New: replacement})
+		if err != nil {
+			return err
+		}
+		everywhere, err := n.ChangePassword(r, p, admin.PasswordChange{Old: old, New: replacement})
+		if err == nil && !everywhere {
+			t.Error("a change that every node has applied is not reported as such")
 		}
 		return err
 	}
 	const next = "ann's next password"
 	wantErr(t, "a wrong old password", change("ann", annPassword, rootPassword, next), oci.ErrDenied)
+	if got := n.Refusals().Password; got != 1 {
+		t.Errorf("a wrong old password counts as %d refusals, want 1", got)
+	}
 	wantErr(t, "a short password", change("ann", annPassword, annPassword, "short"), oci.ErrUnsupported)
 	wantErr(t, "with a token", change("", "", annPassword, next), oci.ErrUnauthorized)
 	wantErr(t, "a robot", change("ci", teamRobotSecret, teamRobotSecret, next), oci.ErrDenied)
@@ -120,4 +127,10 @@ func TestChangingOwnPassword(t *testing.T) {
 		wantErr(t, "the reset", err, nil)
 	}
 	wantErr(t, "during an administrator's reset", change("ann", next, next, annPassword), oci.ErrConflict)
+
+	n.meet = func() {
+		n.meet = nil
+		wantErr(t, "the removal", errorOf(n.RemoveAccount(ctxOf(t), "root", "ann", false)), nil)
+	}
+	wantErr(t, "during the removal of the account", change("ann", "reset by root", "reset by root", next), oci.ErrConflict)
 }

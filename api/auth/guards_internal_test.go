@@ -295,6 +295,27 @@ func TestDenialsThatEndTheManagementOfATeam(t *testing.T) {
 	}
 }
 
+func TestMalformedNameIsInNoTeamsFolder(t *testing.T) {
+	p := &compiledPolicy{}
+	p.attachAccountsAndTeams(func(string) (*account, bool) { return nil, false }, map[string]*team{"shop": {name: "shop", record: teamRecord{Folder: "shop"}, admins: compileWho([]string{"ann"})}})
+	for repo, want := range map[string]Action{"shop/app": repositoryActions, "shop/../bank": 0} {
+		if got := p.evaluate("ann", repo).fromTeam; got != want {
+			t.Errorf("in %s, the team grants its administrator %q, want %q", repo, got, want)
+		}
+	}
+}
+
+func TestCertificateDoesNotManageThePasswordsOfItsNamesake(t *testing.T) {
+	a := &Authority{now: time.Now}
+	a.expiryMark.Store(&ExpiryMark{})
+	s := &snapshot{accounts: map[string]*account{"ann": {kind: admin.SSOAccount, expiresAt: time.Now().Add(time.Hour)}}}
+	for byCertificate, want := range map[bool]error{false: nil, true: oci.ErrDenied} {
+		if _, err := a.findOwnSSOAccount(s, Principal{name: "ann", byCertificate: byCertificate}); !errors.Is(err, want) {
+			t.Errorf("ann, by a certificate: %t; got %v, want %v", byCertificate, err, want)
+		}
+	}
+}
+
 func TestWhoAdministersATeam(t *testing.T) {
 	shop := &team{admins: compileWho([]string{"group:owners"})}
 	owner := ruleSubject{name: "ann", groups: []string{"owners"}}
@@ -406,4 +427,17 @@ func TestFolderNeedsItsWholeName(t *testing.T) {
 // UploadQueryWithoutKey is UploadQuery with the zero key, which a failed search for a key returns.
 func (a *Authority) UploadQueryWithoutKey(p Principal, repo, id string) string {
 	return uploadTicketParam + "=" + a.signUploadTicket(tokenKey{}, p, repo, id)
+}
+
+// SignIncompleteTokens returns a session and a refresh token that name no account, and an exchanged password of p that
+// names no workload.
+func (a *Authority) SignIncompleteTokens(t *testing.T, p Principal) (session, refresh, password string) {
+	sign := func(tokenType string, p Principal) string {
+		token, err := a.signToken(t.Context(), tokenType, p, grant{}, a.now(), a.now().Add(time.Hour))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return token
+	}
+	return sign(sessionTokenType, Principal{}), sign(refreshTokenType, Principal{}), exchangedPasswordPrefix + sign(passwordType, p)
 }

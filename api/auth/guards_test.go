@@ -73,6 +73,51 @@ type unlistable struct{ auth.Settings }
 
 func (unlistable) List(string) ([]auth.Setting, error) { return nil, errors.New("the disk has failed") }
 
+// failingSettings change at every look, and can be read only so often.
+type failingSettings struct {
+	auth.Settings
+	looks, goodLooks uint64
+}
+
+func (s *failingSettings) Version() uint64 {
+	s.looks++
+	return s.looks
+}
+
+func (s *failingSettings) List(prefix string) ([]auth.Setting, error) {
+	if s.looks > s.goodLooks {
+		return unlistable{}.List(prefix)
+	}
+	return s.Settings.List(prefix)
+}
+
+func TestNoLoginSucceedsIfTheSettingsFailHalfway(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		expired := m.job(nil)
+		query, _ := m.beginUploadAndExpire(expired, time.Hour)
+		token := m.leader.token(t, "root", rootPassword)
+		session := m.leader.beginSession(t, "root", rootPassword)
+
+		for what, logIn := range map[string]func(*node) error{
+			"a token":      func(n *node) error { return errorOf(n.Identify(bearer(token))) },
+			"a session":    func(n *node) error { return errorOf(n.SessionOf(session)) },
+			"a late token": func(n *node) error { return errorOf(n.get(t, "ci", expired, url.Values{"scope": {pushScope}})) },
+			"a ticket":     func(n *node) error { return continueUpload(n, basic("ci", expired), "team/app", "1", query) },
+		} {
+			for goodLooks, hasFailed := uint64(0), true; hasFailed; goodLooks++ {
+				store := &failingSettings{Settings: m.leader.replica, goodLooks: goodLooks}
+				err := logIn(newNode(t, m.leader.agreed, m.clock, func(cfg *auth.Config) { cfg.Settings = store }))
+
+				hasFailed = store.looks > goodLooks
+				if (err != nil) != hasFailed {
+					t.Fatalf("%s with %d of %d looks at the settings: got %v, want an error: %t", what, goodLooks, store.looks, err, hasFailed)
+				}
+			}
+		}
+	})
+}
+
 func TestWhoMayEnter(t *testing.T) {
 	open := newNode(t, newAgreed(), morning(), nil)
 	wantErr(t, "an anonymous client of a mesh without accounts", open.Enter(auth.Principal{}), nil)
@@ -162,8 +207,11 @@ func TestRightsOfASite(t *testing.T) {
 	var lookupErr error
 	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) {
 		cfg.LookupSite = func(name string) (auth.Site, bool, error) {
+			if lookupErr != nil {
+				return auth.Site{}, false, lookupErr
+			}
 			site, exists := sites[name]
-			return site, exists, lookupErr
+			return site, exists, nil
 		}
 	})
 	furnish(t, n)
@@ -252,8 +300,21 @@ func TestSiteThatHasEnrolledAtAnotherNode(t *testing.T) {
 	wantErr(t, "an unknown site beyond the limit", err, oci.ErrTooManyRequests)
 	n.mustIdentify(t, basic(sitelist.Credentials("shop", secret)))
 
+	n.clock.pass(time.Minute)
+	_, err = n.Identify(unknown)
+	wantErr(t, "an unknown site a minute later", err, oci.ErrUnauthorized)
+
 	_, err = house(t).Identify(unknown)
 	wantErr(t, "a site at a node without sites", err, oci.ErrUnauthorized)
+}
+
+func TestMalformedNameCountsAsImmutable(t *testing.T) {
+	n := house(t)
+	for repo, want := range map[string]bool{"team-a/release/app": true, "shared/app": false, "shared/../team-a/release/app": true} {
+		if got := n.HasImmutable(repo); got != want {
+			t.Errorf("%s may have immutable tags: %t, want %t", repo, got, want)
+		}
+	}
 }
 
 func TestWhoManagesWhichTeam(t *testing.T) {
@@ -370,6 +431,8 @@ func TestTicketNeedsOneExpiredCredential(t *testing.T) {
 		}
 
 		wantErr(t, "the expired token", continueUpload(m.leader, withHeaders("bearer  "+token), "team/app", "1", query), nil)
+		ofRoot := bearer(m.leader.token(t, "root", rootPassword, pushScope))
+		wantErr(t, "a valid token beside the ticket", continueUpload(m.leader, ofRoot, "team/app", "1", query), nil)
 		for what, r := range map[string]*http.Request{
 			"another scheme":  withHeaders("Token " + token),
 			"a second header": withHeaders("Bearer "+token, "Bearer "+token),
@@ -396,12 +459,16 @@ func TestOnlyATrustedWorkloadGetsALateToken(t *testing.T) {
 		m := newWorkloadMesh(t)
 		m.apply(`rules: [{who: [ci], repositories: ["team/**"], allow: [pull, push]}]` + "\n" + `anonymous: {pull: ["team/**"]}`)
 		untrusted := m.job(idptest.Claims{"ref": "refs/heads/other"})
+		tooLong := m.job(idptest.Claims{"padding": strings.Repeat("x", 6<<10)})
 		m.clock.pass(time.Hour)
 
 		for _, scope := range []string{pushScope, "repository:team/app:pull"} {
 			_, err := m.leader.get(t, "ci", untrusted, url.Values{"scope": {scope}})
 			wantErr(t, "a token for "+scope, err, oci.ErrUnauthorized)
 		}
+
+		_, err := m.leader.get(t, "ci", tooLong, url.Values{"scope": {pushScope}})
+		wantErr(t, "a token for a password that was always too long", err, oci.ErrUnauthorized)
 	})
 }
 
@@ -599,8 +666,40 @@ func TestTicketNeedsAKeyOfTheMesh(t *testing.T) {
 func TestWorkloadOfAnExpiredRobotCannotLogIn(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		m := newWorkloadMesh(t)
+		cached := m.job(nil)
+		m.accepts("ci", cached)
 		m.apply("robots: [{name: ci, expires: 2020-01-01}]")
-		_, err := m.follower.Identify(basic("ci", m.job(nil)))
-		wantErr(t, "the login", err, oci.ErrUnauthorized)
+
+		_, err := m.follower.Identify(basic("ci", m.job(idptest.Claims{"sub": "another job"})))
+		wantErr(t, "a new login", err, oci.ErrUnauthorized)
+		_, err = m.follower.Identify(basic("ci", cached))
+		wantErr(t, "a cached login", err, oci.ErrUnauthorized)
 	})
+}
+
+func TestSignedTokenMustNameItsLogin(t *testing.T) {
+	n := house(t)
+	ann := n.mustIdentify(t, basic("ann", annPassword))
+	session, refresh, password := n.SignIncompleteTokens(t, ann)
+
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	r.AddCookie(&http.Cookie{Name: auth.EndSession(false).Name, Value: session})
+	wantErr(t, "a session without an account", errorOf(n.SessionOf(r)), oci.ErrUnauthorized)
+	wantErr(t, "a refresh token without an account", errorOf(n.post(t, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {refresh}})), oci.ErrUnauthorized)
+	wantErr(t, "an exchanged password without a workload", errorOf(n.Identify(basic("ann", password))), oci.ErrUnauthorized)
+}
+
+// Guesses from behind the same proxy must not lock out a client whose password was verified before.
+func TestVerifiedPasswordOutlastsTheLimitOfGuesses(t *testing.T) {
+	n := house(t)
+	logIn := func(name, password string) error {
+		return errorOf(n.post(t, url.Values{"grant_type": {"password"}, "username": {name}, "password": {password}}))
+	}
+	wantErr(t, "the first login", logIn("ann", annPassword), nil)
+	for range 100 {
+		_ = logIn("ann", "a guess")
+	}
+
+	wantErr(t, "a password that was not verified", logIn("bob", bobPassword), oci.ErrTooManyRequests)
+	wantErr(t, "the verified password", logIn("ann", annPassword), nil)
 }

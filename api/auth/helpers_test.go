@@ -334,6 +334,9 @@ func (n *node) may(r *http.Request, repo string, act auth.Action) error {
 	return n.Allow(p, repo, act)
 }
 
+// errorOf drops the first of two results.
+func errorOf[T any](_ T, err error) error { return err }
+
 // wantErr fails unless err is of the kind of want, which may be nil.
 func wantErr(t testing.TB, what string, err error, want *oci.Error) {
 	t.Helper()

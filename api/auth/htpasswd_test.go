@@ -232,3 +232,8 @@ func TestNamesFromElsewhere(t *testing.T) {
 		t.Errorf("names that older nodes cannot read: %q, %v", got, err)
 	}
 }
+
+func TestEmptyPasswordNeverLogsIn(t *testing.T) {
+	f := withFile(t, line(t, "ann", "", 4))
+	wantErr(t, "a line with an empty password", f.may(basic("ann", ""), "shared/app", auth.Pull), oci.ErrUnauthorized)
+}

@@ -15,7 +15,6 @@ func TestReleasedNodesCanReadEveryRecordBelowLevel7(t *testing.T) {
 	furnish(t, n)
 	ctx := ctxOf(t)
 	apply := func(text string) error { _, err := n.applyWithTeams(t, text); return err }
-	errorOf := func(_ any, err error) error { return err }
 	ann, _ := n.Identify(basic("ann", annPassword))
 	_, _, promoteErr := n.SetAdmin(ctx, "test", "bob", true)
 	for i, err := range []error{

@@ -36,7 +36,17 @@ func TestSessionCookieIsHiddenFromScriptsAndOtherSites(t *testing.T) {
 	if err != nil || !strings.HasSuffix(cookie.String(), "; Path=/; HttpOnly; Secure; SameSite=Lax") {
 		t.Errorf("got %v, %v", cookie, err)
 	}
+	if got := auth.TriedName(r); got != "ann" {
+		t.Errorf("the audit log would name %q, want ann", got)
+	}
 	if got := auth.EndSession(true).String(); !strings.HasPrefix(got, cookie.Name+"=; Path=/; Max-Age=0") {
 		t.Errorf("a logout sets %s", got)
 	}
+}
+
+func TestSettingOfALaterReleaseEndsNoSession(t *testing.T) {
+	n := house(t)
+	session := n.beginSession(t, "ann", annPassword)
+	n.put("session/revoked-devices", "{}")
+	n.wantSession(t, session, true)
 }

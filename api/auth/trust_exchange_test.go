@@ -222,6 +222,21 @@ func TestUploadOutlastsTheLogin(t *testing.T) {
 	}
 }
 
+func TestExpiredPasswordUploadsAtANodeThatLacksItsKey(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		m.apply(m.trustWithPasswords("2h"))
+		job := m.job(nil)
+		m.accepts("ci", job)
+		behind := m.startFollower()
+		behind.fallBehind()
+
+		password := m.mustExchange(job)
+		query, _ := m.beginUploadAndExpire(password, 2*time.Hour)
+		wantErr(t, "the upload", continueUpload(behind, basic("ci", password), "team/app", "1", query), nil)
+	})
+}
+
 func TestRevocationEndsLateUploads(t *testing.T) {
 	for name, withdraw := range listWithdrawals() {
 		t.Run(name, func(t *testing.T) {

@@ -315,10 +315,22 @@ func TestEachParameterOfACallbackDecides(t *testing.T) {
 	}
 }
 
-// fixedResponse answers every request with its text, without a connection.
-type fixedResponse string
+// Google documents both forms of its issuer.
+func TestGoogleMayOmitTheSchemeOfItsIssuer(t *testing.T) {
+	key := newTestKey(1)
+	token := key.sign(t, nil, fields{"iss": "accounts.google.com"})
+	if _, err := (KeySet{keys: []Key{key.withID("1")}}).VerifyOrigin(t.Context(), token, "https://accounts.google.com"); err != nil {
+		t.Errorf("a token of accounts.google.com: got %v, want it accepted", err)
+	}
+}
 
-func (text fixedResponse) RoundTrip(*http.Request) (*http.Response, error) {
+// fixedKeys answers a request for the keys of testIssuer with its text, without a connection.
+type fixedKeys string
+
+func (text fixedKeys) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.String() != testIssuer+"/keys" {
+		return nil, errors.New("no keys are here")
+	}
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(string(text)))}, nil
 }
 
@@ -326,7 +338,7 @@ func TestIDTokenMustBelongToTheLogin(t *testing.T) {
 	key := newTestKey(1)
 	keys := fmt.Sprintf(`{"keys":[{"kid":"1","kty":"OKP","crv":"Ed25519","x":%q}]}`, base64.RawURLEncoding.EncodeToString(key.Public().(ed25519.PublicKey)))
 	f := NewCodeFlow(CodeFlowConfig{
-		Issuer: testIssuer, ClientID: testAudience, Client: &http.Client{Transport: fixedResponse(keys)}, Now: func() time.Time { return testTime },
+		Issuer: testIssuer, ClientID: testAudience, Client: &http.Client{Transport: fixedKeys(keys)}, Now: func() time.Time { return testTime },
 	})
 
 	for name, row := range map[string]struct {

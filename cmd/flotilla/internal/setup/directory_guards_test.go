@@ -203,6 +203,7 @@ func TestWarningOfANewAuthority(t *testing.T) {
 		"another root of the same name": {[]*issued{namesake}, []*issued{root}, true},
 		"an earlier chain without root": {[]*issued{issuing}, []*issued{root}, false},
 		"a new chain without its root":  {[]*issued{root}, nil, false},
+		"no earlier chain, and no root": {nil, []*issued{other, other}, true},
 		"no earlier chain, one CA":      {nil, []*issued{root}, false},
 		"no earlier chain, two CAs":     {nil, []*issued{other, root}, true},
 		"the same root, two CAs":        {[]*issued{root}, []*issued{other, root}, false},
