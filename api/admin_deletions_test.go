@@ -115,14 +115,15 @@ func TestADeletionReportsWhatItTakes(t *testing.T) {
 			arrange: func(m *fakeMesh) { m.deletion.InUse = []string{"pinned for sites shop-1"} },
 			rights:  "list, delete", request: previewDeletion, status: 200, shows: []string{"Delete[a ]", `"pinned for sites"`},
 		},
-		"no account":       {sender: anonymous, request: previewDeletion, status: 401, shows: []string{"repository:a:delete"}},
-		"no target":        {request: "POST /flotilla/v1/deletions {}", status: 400},
-		"a malformed plan": {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
-		"a malformed name": {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
-		"no service":       {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
-		"older members":    {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
-		"no undo yet":      {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
-		"the first undo":   {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+		"no account":              {sender: anonymous, request: previewDeletion, status: 401, shows: []string{"repository:a:delete"}},
+		"no target":               {request: "POST /flotilla/v1/deletions {}", status: 400},
+		"a malformed plan":        {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
+		"a malformed name":        {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
+		"no service":              {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
+		"older members":           {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
+		"no undo yet":             {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
+		"the first undo":          {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+		"an unknown time to undo": {arrange: func(m *fakeMesh) { m.isKeepDeletedUnreadable.Store(true) }, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
 	})
 }
 

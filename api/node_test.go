@@ -44,6 +44,8 @@ type node struct {
 	log     *lines
 	skew    atomic.Int64 // of the catalogue's clock
 
+	isKeepDeletedUnreadable atomic.Bool
+
 	mu     sync.Mutex // guards served
 	served []api.Served
 }
@@ -93,7 +95,7 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	if change != nil {
 		change(&cfg, &cluster)
 	}
-	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, level, n.now)
+	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, level, n)
 	n.catalog = cfg.Catalog
 	if n.auth, err = auth.New(auth.Config{
 		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Now: n.now, Log: cfg.Log,
@@ -156,8 +158,8 @@ func (noSettings) Change(context.Context, string, ...auth.Change) (bool, error) 
 	return false, oci.ErrUnavailable
 }
 
-// newCatalog founds a mesh of one.
-func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, now func() time.Time) *metadata.Catalog {
+// newCatalog founds a mesh of one, for n.
+func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, n *node) *metadata.Catalog {
 	t.Helper()
 	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -171,13 +173,14 @@ func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32
 	defer cancel()
 	c, err := metadata.Open(metadata.Config{
 		Dir: dir, ID: selfID,
-		Listener:  ln,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody else is here") },
-		Client:    http.DefaultClient,
-		Alive:     func() []string { return []string{selfID} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-		Now:       now,
+		Listener:    ln,
+		Dial:        func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody else is here") },
+		Client:      http.DefaultClient,
+		Alive:       func() []string { return []string{selfID} },
+		OnMembers:   func([]metadata.Member, metadata.Cluster) {},
+		Fatal:       func(err error) { t.Errorf("fatal: %v", err) },
+		Now:         n.now,
+		KeepDeleted: func() (time.Duration, error) { return 0, failIf(n.isKeepDeletedUnreadable.Load(), oci.ErrUnavailable) },
 	})
 	if err != nil {
 		t.Fatal(err)
