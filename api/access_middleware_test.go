@@ -129,6 +129,8 @@ func TestAccessNeedsSettingsThatAreCurrentEnough(t *testing.T) {
 			t.Errorf("an enrolment with stored settings: got %v, want %v", got.Err, oci.ErrUnavailable)
 		}
 
+		submitForm(servePages(t, n.restart(t, storedSettings, secret)), "/releases/rollback", n.sessionOf(t, root), "").want(t, 503, nil)
+
 		// Without its settings, a node would see no accounts.
 		open := newNode(t, nil)
 		for age, isAdmitted := range map[settingsAge]bool{noSettingsYet: false, storedSettings: true} {
@@ -193,11 +195,22 @@ func TestAuditorMayUseOnlyTheMethodsThatRead(t *testing.T) {
 	})
 }
 
-func TestRouteForAccountsStaysClosedInAMeshWithoutThem(t *testing.T) {
+func TestRoutesForAccountsInAMeshWithoutThem(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		if got, _ := checkAccess(newNode(t, nil).cfg, "account after sync", "POST", nil); !errors.Is(got.Err, oci.ErrUnauthorized) {
-			t.Errorf("an anonymous client: got %v, want %v", got.Err, oci.ErrUnauthorized)
+		n := newNode(t, withSecret)
+		for _, c := range []struct {
+			middleware string
+			header     head
+			want       error
+		}{
+			{middleware: "account after sync", want: oci.ErrUnauthorized},
+			{middleware: "account", header: head{"Authorization": "Bearer 1.bad"}},
+			{middleware: "session", header: head{"Cookie": auth.EndSession(false).Name + "=old"}, want: oci.ErrNotFound},
+		} {
+			if got, _ := checkAccess(n.cfg, c.middleware, "POST", c.header); !errors.Is(got.Err, c.want) {
+				t.Errorf("%s with %v: got %v, want %v", c.middleware, c.header, got.Err, c.want)
+			}
 		}
 	})
 }

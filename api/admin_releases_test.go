@@ -87,7 +87,7 @@ func TestARollbackMovesAllTagsOfItsPreviewOrNone(t *testing.T) {
 		"a push after the planning": {
 			arrange: planReturnToOld(func(m *fakeMesh) { m.push("b", "FIX", "prod") }), request: commit, status: 409, shows: outdated,
 		},
-		"a form":                 {arrange: planned, request: form + "p1", status: 303, tags: "OLD OLD", shows: []string{"Location:[/releases?repo=a&tag=prod]", `"action":"push"`}},
+		"a form":                 {arrange: planned, request: form + "p1", status: 303, tags: "OLD OLD", shows: []string{"PlanRollback[{a prod ", "Location:[/releases?repo=a&tag=prod]", `"action":"push"`}},
 		"an outdated form":       {arrange: planned, request: form + "p0", status: 409},
 		"a form without a login": {arrange: planned, sender: anonymous, request: form + "p1", status: 303, shows: []string{"%2Freleases%2Frollback"}},
 	})

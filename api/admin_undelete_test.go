@@ -89,6 +89,14 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		m.deleteTag(tag, "NEW")
 		m.refusedTag = tag
 	}
+	blockedIndex := func(m *fakeMesh) {
+		m.digests["INDEX"] = digest.FromString(indexOf("OLD"))
+		m.prepare("PUT /v2/a/manifests/all " + indexOf("OLD"))
+		m.deleteTag("all", "INDEX")
+		m.prepare("DELETE /v2/a/manifests/INDEX")
+		m.undeletion.Manifests = append(m.undeletion.Manifests, m.digests["INDEX"])
+		m.blockOld()
+	}
 	more := func(m *fakeMesh) { m.hasMoreToDo = true }
 	outage := func(m *fakeMesh) { m.fail("CheckTags", oci.ErrUnavailable) }
 	refused := []string{`"tags":["prod"]`, `"refused":[{"name":"a:v1","reason":"no signature"}]`}
@@ -99,6 +107,7 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		"no progress":           {arrange: inOrder(unsigned, more), request: undeleteAll, status: 403},
 		"its signature returns": {arrange: inOrder(unsigned, signature), request: undeleteAll, status: 200, omits: []string{"refused"}},
 		"a self-named tag":      {arrange: inOrder(prod, selfNamed), request: undeleteAll, status: 403, tags: "NEW NEW", shows: []string{"restored: 1,"}},
+		"a blocked platform":    {arrange: inOrder((*fakeMesh).deleteNew, blockedIndex), request: undeleteAll, status: 403, tags: "NEW NEW", shows: []string{"such as a:all"}},
 		"an outage":             {arrange: inOrder(prod, outage), request: "GET /flotilla/v1/undelete?repo=a", status: 200, omits: []string{"refused"}},
 	})
 }

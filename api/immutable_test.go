@@ -48,7 +48,7 @@ func TestImmutableParentAmongMany(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n, _ := guarded(t)
-		image, _ := n.stock(t, "team-a/app", "latest")
+		image, layer := n.stock(t, "team-a/app", "latest")
 		child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
 		var last digest.Digest
 		for i := range 110 {
@@ -56,6 +56,13 @@ func TestImmutableParentAmongMany(t *testing.T) {
 		}
 		n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&tag=v1&ref="+last.String(), as(alice), nil).want(t, 200, nil)
 		n.do(t, "DELETE", "/v2/team-a/app/manifests/"+image.String(), as(alice), nil).refused(t, 403, "DENIED")
+
+		// Without a rule, no number of parents keeps a signature or a layer.
+		signature := oci.AttachmentTags(image)[0]
+		pushIndex(t, n, signature, oci.TypeImage, "other", "signature")
+		n.apply(t, "rules: []")
+		n.do(t, "DELETE", "/v2/team-a/app/manifests/"+signature, as(root), nil).want(t, 202, nil)
+		n.do(t, "DELETE", "/v2/team-a/app/blobs/"+layer.String(), as(root), nil).want(t, 202, nil)
 	})
 }
 
@@ -85,5 +92,27 @@ func TestImmutableTagProtectsItsSignatures(t *testing.T) {
 			}
 			n.do(t, "DELETE", "/v2/team-a/app/manifests/"+oci.AttachmentTags(platform)[1], as(alice), nil).want(t, 404, nil)
 		}
+	})
+}
+
+func TestDeletionOfTagsThatAreNamedAfterAnImage(t *testing.T) {
+	ofOld := oci.AttachmentTags(digest.FromString(manifestOf("OLD", "")))[0]
+	ofNew := oci.ReferrersTag(digest.FromString(manifestOf("NEW", "")))
+	runHandlerCases(t, map[string]handlerCase{
+		"a signature that is immutable itself": {
+			arrange: func(m *fakeMesh) {
+				m.signOld()
+				m.apply(m.t, `immutable: [{repositories: [a], tags: ["sha256-*"]}]`)
+			},
+			request: "DELETE /v2/a/manifests/" + ofOld, status: 403,
+		},
+		"a tag that is named after its own image": {
+			arrange: inOrder(func(m *fakeMesh) { m.push("b", "NEW", ofNew) }, (*fakeMesh).makeProdImmutable),
+			request: "DELETE /v2/b/manifests/" + ofNew, status: 202,
+		},
+		"an index that is attached to its own platform": {
+			arrange: inOrder(func(m *fakeMesh) { m.prepare("PUT /v2/b/manifests/" + ofOld + " " + indexOf("OLD")) }, (*fakeMesh).makeProdImmutable),
+			request: "DELETE /v2/b/manifests/" + ofOld, status: 202,
+		},
 	})
 }

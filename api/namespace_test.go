@@ -65,6 +65,7 @@ func TestNamespace(t *testing.T) {
 			})
 		}
 		ask(n.handler, "POST", "http://mesh.lan/v2/library/app/blobs/uploads/?ns=docker.io", nil, "").refused(t, 404, "NAME_UNKNOWN")
+		ask(n.handler, "GET", "https://mesh.lan/v2/library/app/tags/list?ns=mesh.lan:443", nil, "").want(t, 200, nil)
 		ask(n.handler, "GET", "http://mesh.lan/token?ns=docker.io", nil, "").want(t, 200, nil)
 	})
 }
@@ -121,5 +122,17 @@ func TestWildcardUpstreamTakesOnlyHostsThatFormAName(t *testing.T) {
 				t.Errorf("a push with ns=%s: got %s, want %s in it", ns, got.body, want)
 			}
 		}
+	})
+}
+
+// A client that got a 404 would not ask another node.
+func TestJoiningNodeDoesNotCallAMembersNameUnknown(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, nil)
+		joining, _ := openCatalog(t, t.TempDir(), n)
+		defer joining.Close()
+
+		n.serveCatalog(t, joining).do(t, "GET", "/v2/app/tags/list?ns=n1.lan", nil, nil).want(t, 503, nil)
 	})
 }

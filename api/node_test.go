@@ -158,19 +158,13 @@ func (noSettings) Change(context.Context, string, ...auth.Change) (bool, error) 
 	return false, oci.ErrUnavailable
 }
 
-// newCatalog founds a mesh of one, for n.
-func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, n *node) *metadata.Catalog {
+// openCatalog returns a catalog for n that belongs to no mesh yet, and its address.
+func openCatalog(t testing.TB, dir string, n *node) (*metadata.Catalog, string) {
 	t.Helper()
 	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, _, err := ed25519.GenerateKey(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
 	c, err := metadata.Open(metadata.Config{
 		Dir: dir, ID: selfID,
 		Listener:    ln,
@@ -185,7 +179,20 @@ func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32
 	if err != nil {
 		t.Fatal(err)
 	}
-	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: level, Address: ln.Addr().String()}
+	return c, ln.Addr().String()
+}
+
+// newCatalog founds a mesh of one, for n.
+func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, n *node) *metadata.Catalog {
+	t.Helper()
+	c, address := openCatalog(t, dir, n)
+	key, _, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: level, Address: address}
 	if err := c.Found(ctx, cluster, self); err != nil {
 		t.Fatal(err)
 	}

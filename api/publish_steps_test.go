@@ -11,6 +11,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -65,7 +66,7 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 	pushIndex := "PUT /v2/a/manifests/all " + indexOf("NEW", "absent", "THIRD", "OLD")
 	sparse := func(_ *api.Config, cluster *metadata.Cluster) { cluster.AllowSparse = true }
 	runHandlerCases(t, map[string]handlerCase{
-		"a late block":       {arrange: func(m *fakeMesh) { m.during("Reserve", m.blockOld) }, request: pushOldAs("prod"), status: 403},
+		"a late block":       {arrange: func(m *fakeMesh) { m.during("Reserve", m.blockOld) }, request: pushOldAs("prod"), status: 403, shows: []string{"CheckImage[a OLD]"}},
 		"a blocked platform": {arrange: (*fakeMesh).blockOld, request: pushIndex, status: 403},
 		"a blocked platform of a promotion": {
 			arrange: inOrder(func(m *fakeMesh) { m.prepare(pushIndex) }, (*fakeMesh).blockOld),
@@ -87,13 +88,41 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 			configure: sparse, arrange: func(m *fakeMesh) { m.fail("Reserve", oci.ErrDenied) },
 			request: "PUT /v2/c/manifests/v1 " + manifestOf("OLD", ""), status: 403,
 		},
-		"a restore keeps a tag":          {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=prod " + manifestOf("OLD", ""), status: 409},
-		"a tag is put back":              {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
-		"a new tag comes with it":        {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
-		"its image is deleted":           {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
-		"a promotion by a pusher":        {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
+		"a restore keeps a tag":   {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=prod " + manifestOf("OLD", ""), status: 409},
+		"a tag is put back":       {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
+		"a new tag comes with it": {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
+		"its image is deleted":    {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
+		"a promotion by a pusher": {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
+		"a promotion loses a layer": {
+			arrange: func(m *fakeMesh) { m.during("Confirm", func() { m.send(root, "DELETE /v2/a/blobs/LAYER") }) },
+			request: promoteOldTo("c"), status: 400,
+		},
+		"a promotion with older members": {level: admin.LevelZones - 1, request: promoteOldTo("b"), status: 400, omits: []string{"Confirm["}},
 		"a promotion to a malformed tag": {request: "POST " + promotePath + " " + promotion("a", "OLD", "b", "-"), status: 400, omits: []string{"Confirm["}},
 		"a promotion without a login":    {sender: anonymous, request: promoteOldTo("b"), status: 401, shows: []string{"repository:b:pull,push", `repository:a:pull"`}},
+	})
+}
+
+func TestNotEvenAnOperatorPublishesInAMirror(t *testing.T) {
+	mirror := func(m *fakeMesh) { m.mirrored = "a" }
+	runHandlerCases(t, map[string]handlerCase{
+		"a tag":         {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod", status: 403},
+		"a batch":       {arrange: mirror, sender: operator, request: tagOldAs("a:prod"), status: 403},
+		"a promotion":   {arrange: mirror, sender: operator, request: "POST " + promotePath + " " + promotion("b", "OLD", "a", "prod"), status: 403},
+		"an undeletion": {arrange: inOrder((*fakeMesh).deleteProd, mirror), sender: operator, request: undeleteAll, status: 403},
+	})
+}
+
+func TestATagBringsBackTheManifestThatWasDeletedMeanwhile(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.during("Confirm", func() { m.prepare("DELETE /v2/a/manifests/OLD") })
+		m.prepare("PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod")
+
+		if got, err := m.catalog.ManifestHere("a", m.digests["OLD"]); string(got.Body) != manifestOf("OLD", "") {
+			t.Errorf("the stored manifest is %q (%v), want that of OLD", got.Body, err)
+		}
 	})
 }
 
@@ -110,6 +139,18 @@ func TestAPublicationConfirmsEveryPartOfItsImages(t *testing.T) {
 	runHandlerCases(t, map[string]handlerCase{
 		"too many platforms": {request: "PUT /v2/a/manifests/prod " + indexOf(tooMany...), status: 400, shows: []string{"Confirm[", "names more than"}},
 		"a large manifest":   {arrange: pushLarge, request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 200, tags: "LARGE NEW"},
+		"a large manifest cannot be read": {
+			arrange: inOrder(pushLarge, func(m *fakeMesh) { m.fail("ReadBlob", oci.ErrUnavailable) }),
+			request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 503, omits: []string{"Confirm["},
+		},
+		"an undeleted tag has no live copy": {
+			arrange: func(m *fakeMesh) {
+				m.push("a", "OLD", "v1")
+				m.deleteTag("v1", "OLD")
+				m.unreachable = m.digests["LAYER"]
+			},
+			request: undeleteAll, status: 503,
+		},
 		"a large manifest is undeleted": {
 			arrange: inOrder(pushLarge, func(m *fakeMesh) {
 				m.prepare("DELETE /v2/a/manifests/LARGE")
@@ -143,7 +184,7 @@ func TestAPublicationLinksTheLayersThatWereOnlyCached(t *testing.T) {
 	cache := (*fakeMesh).cacheOldLayer
 	runHandlerCases(t, map[string]handlerCase{
 		"a push":                  {arrange: cache, request: pushOldAs("prod"), status: 201, tags: "OLD NEW"},
-		"a tag":                   {arrange: cache, request: "PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod", status: 200, tags: "OLD NEW"},
+		"a tag":                   {arrange: cache, request: "PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod", status: 200, tags: "OLD NEW", shows: []string{`{"digest":"OLD"}`}},
 		"a batch":                 {arrange: cache, request: tagOldAs("a:prod"), status: 200, tags: "OLD NEW"},
 		"a promotion":             {arrange: cache, request: promoteOldTo("c"), status: 200, shows: []string{"Open[a LAYER]"}},
 		"the target has the blob": {arrange: cache, request: promoteOldTo("b"), status: 200, tags: "NEW OLD", omits: []string{"Open["}},
