@@ -58,6 +58,15 @@ func TestEscapesInAPath(t *testing.T) {
 	}
 }
 
+func TestRoutesThatAreOpenToSites(t *testing.T) {
+	t.Parallel()
+	for route, want := range map[string]bool{SiteListRoute: true, siteReportRoute: true, "tags": false, "admin": false} {
+		if got := isOpenToSites(route, "/flotilla/v1/any"); got != want {
+			t.Errorf("the route %q of the admin API is open to sites: %t, want %t", route, got, want)
+		}
+	}
+}
+
 func TestNamesOfAMember(t *testing.T) {
 	t.Parallel()
 	member := metadata.Member{Name: "n1.inner", Address: "10.0.0.1:7000"}

@@ -27,6 +27,7 @@ func TestFormsOfDryRun(t *testing.T) {
 			{admin + "&dry%2Drun=1", "", true},
 			{admin + "&dry-run=false&dry-run=true", "", true},
 			{admin + "&dry-run=100%", "", true},
+			{admin + "&dry-run%=1", "", true},
 			{admin + "&a=b;dry-run=1", "", true},
 			{admin + "&a=b?dry-run=1", "", true},
 			{registry + "?dry-run=true", "", true},

@@ -64,6 +64,7 @@ func TestAPublicationIsChargedForWhatItAdds(t *testing.T) {
 func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 	const retag = "PUT /flotilla/v1/tags?repo=a&ref=NEW&tag=prod"
 	pushIndex := "PUT /v2/a/manifests/all " + indexOf("NEW", "absent", "THIRD", "OLD")
+	isDiskFull := false
 	sparse := func(_ *api.Config, cluster *metadata.Cluster) { cluster.AllowSparse = true }
 	runHandlerCases(t, map[string]handlerCase{
 		"a late block":       {arrange: func(m *fakeMesh) { m.during("Reserve", m.blockOld) }, request: pushOldAs("prod"), status: 403, shows: []string{"CheckImage[a OLD]"}},
@@ -93,6 +94,12 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 		"a new tag comes with it": {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
 		"its image is deleted":    {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
 		"a promotion by a pusher": {rights: "pull, push", request: promoteOldTo("a"), status: 200, tags: "OLD NEW"},
+		"a full disk": {
+			configure: func(cfg *api.Config, _ *metadata.Cluster) {
+				cfg.Room = func() error { return failIf(isDiskFull, oci.ErrDiskFull) }
+			},
+			arrange: func(*fakeMesh) { isDiskFull = true }, request: retag, status: 507,
+		},
 		"a promotion loses a layer": {
 			arrange: func(m *fakeMesh) { m.during("Confirm", func() { m.send(root, "DELETE /v2/a/blobs/LAYER") }) },
 			request: promoteOldTo("c"), status: 400,
@@ -110,6 +117,11 @@ func TestNotEvenAnOperatorPublishesInAMirror(t *testing.T) {
 		"a batch":       {arrange: mirror, sender: operator, request: tagOldAs("a:prod"), status: 403},
 		"a promotion":   {arrange: mirror, sender: operator, request: "POST " + promotePath + " " + promotion("b", "OLD", "a", "prod"), status: 403},
 		"an undeletion": {arrange: inOrder((*fakeMesh).deleteProd, mirror), sender: operator, request: undeleteAll, status: 403},
+		"a restore":     {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 403},
+		"an upstream that returns meanwhile": {
+			arrange: func(m *fakeMesh) { m.during("Confirm", func() { mirror(m) }) },
+			sender:  operator, request: tagOldAs("a:prod"), status: 403,
+		},
 	})
 }
 
@@ -139,6 +151,16 @@ func TestAPublicationConfirmsEveryPartOfItsImages(t *testing.T) {
 	runHandlerCases(t, map[string]handlerCase{
 		"too many platforms": {request: "PUT /v2/a/manifests/prod " + indexOf(tooMany...), status: 400, shows: []string{"Confirm[", "names more than"}},
 		"a large manifest":   {arrange: pushLarge, request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 200, tags: "LARGE NEW"},
+		"no config":          {request: strings.Replace(pushOldAs("prod"), digest.FromString("config of OLD").String(), digest.FromString("other").String(), 1), status: 400},
+		"a build cache has no live copy": {
+			arrange: func(m *fakeMesh) { m.unreachable = m.digests["LAYER"] },
+			request: `PUT /v2/a/manifests/cache {"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[` + descriptor("application/vnd.oci.image.layer.v1.tar+gzip", "layer of OLD") + "]}",
+			status:  503,
+		},
+		"a manifest of a batch cannot be read": {
+			arrange: inOrder(pushLarge, func(m *fakeMesh) { m.fail("ReadBlob", oci.ErrUnavailable) }),
+			request: `POST /flotilla/v1/tags/batch {"tags":[{"repository":"a","image":"large","tag":"prod"}]}`, status: 503, omits: []string{"Confirm["},
+		},
 		"a large manifest cannot be read": {
 			arrange: inOrder(pushLarge, func(m *fakeMesh) { m.fail("ReadBlob", oci.ErrUnavailable) }),
 			request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 503, omits: []string{"Confirm["},

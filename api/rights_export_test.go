@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -58,6 +59,12 @@ func CheckAccess(cfg Config, middleware string, w http.ResponseWriter, r *http.R
 		isReached = true
 		return nil
 	}
+	forSite := func(w http.ResponseWriter, r *http.Request, site string) error {
+		if "site:"+site != state.principal.Name() {
+			return fmt.Errorf("the handler acts for the site %q, want %s", site, state.principal.Name())
+		}
+		return h(w, r)
+	}
 	err := map[string]handler{
 		"pull":               s.requireAction(auth.Pull, h),
 		"page":               s.requireAction(auth.Pull, h),
@@ -73,7 +80,7 @@ func CheckAccess(cfg Config, middleware string, w http.ResponseWriter, r *http.R
 		"admin unless open":  s.requireAdminUnlessOpen(h),
 		"machine":            s.requireMachineAccount(h),
 		"session":            s.requireSession(h),
-		"site":               s.requireSite(func(w http.ResponseWriter, r *http.Request, _ string) error { return h(w, r) }),
+		"site":               s.requireSite(forSite),
 		"enrolment":          s.enrolSite,
 	}[middleware](w, r)
 	if err == nil && !isReached {

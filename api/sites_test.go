@@ -81,9 +81,10 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 			t.Fatalf("a change that keeps the site's right has ended its download with %d", <-statuses)
 		}
 
-		// The download uses up the limit, which does not cover a HEAD.
+		// The download uses up the limit, which covers neither a HEAD nor an account.
 		ask(h, "GET", path, site, "").want(t, 429, nil)
 		ask(h, "HEAD", path, site, "").want(t, 200, nil)
+		ask(h, "GET", "/v2/app/blobs/"+digest.FromString("absent").String(), as(root), "").want(t, 404, nil)
 
 		isRevoked.Store(true)
 		fleet.changes <- struct{}{}
@@ -93,6 +94,8 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 
 		isRevoked.Store(false)
 		close(blobs.release)
-		ask(h, "GET", path, site, "").want(t, 200, nil)
+		for range 33 { // one more than a site may have at once
+			ask(h, "GET", path, site, "").want(t, 200, nil)
+		}
 	})
 }
