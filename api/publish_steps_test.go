@@ -151,7 +151,7 @@ func TestAPublicationConfirmsEveryPartOfItsImages(t *testing.T) {
 	runHandlerCases(t, map[string]handlerCase{
 		"too many platforms": {request: "PUT /v2/a/manifests/prod " + indexOf(tooMany...), status: 400, shows: []string{"Confirm[", "names more than"}},
 		"a large manifest":   {arrange: pushLarge, request: "PUT /flotilla/v1/tags?repo=a&ref=large&tag=prod", status: 200, tags: "LARGE NEW"},
-		"no config":          {request: strings.Replace(pushOldAs("prod"), digest.FromString("config of OLD").String(), digest.FromString("other").String(), 1), status: 400},
+		"no config":          {request: strings.Replace(pushOldAs("prod"), digest.FromString("config of OLD").String(), digest.FromString("other").String(), 1), status: 400, omits: []string{"Confirm["}},
 		"a build cache has no live copy": {
 			arrange: func(m *fakeMesh) { m.unreachable = m.digests["LAYER"] },
 			request: `PUT /v2/a/manifests/cache {"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[` + descriptor("application/vnd.oci.image.layer.v1.tar+gzip", "layer of OLD") + "]}",

@@ -30,7 +30,7 @@ func (f watchedFleet) WatchSite(site string) <-chan struct{} {
 	return f.changes
 }
 
-// heldBlobs opens a blob only when release is closed.
+// heldBlobs opens a blob only when release is closed, or its request has ended.
 type heldBlobs struct {
 	api.Blobs
 	release chan struct{}
@@ -39,10 +39,11 @@ type heldBlobs struct {
 func (b heldBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	select {
 	case <-b.release:
-		return b.Blobs.Open(ctx, d)
 	case <-ctx.Done():
-		return nil, 0, ctx.Err()
 	}
+
+	// Like a file that is being sent, the content takes no notice of the context.
+	return b.Blobs.Open(context.WithoutCancel(ctx), d)
 }
 
 func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
@@ -73,12 +74,25 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 
 		site := showPassword(sitelist.Credentials("shop-1", secret)).toHead()
 		path := "/v2/app/blobs/" + layer.String()
-		statuses := make(chan int, 1)
-		go func() { statuses <- ask(h, "GET", path, site, "").status }()
+		server := simnet.Of(t).StartServer(h)
+		defer server.Close()
+		request, err := http.NewRequestWithContext(t.Context(), "GET", server.URL+path, nil)
+		requireSuccess(t, err)
+		request.Header.Set("Authorization", site["Authorization"])
+
+		ended := make(chan error, 1)
+		go func() {
+			resp, err := n.client.Do(request)
+			if err == nil {
+				defer resp.Body.Close()
+				_, err = io.ReadAll(resp.Body)
+			}
+			ended <- err
+		}()
 		fleet.changes <- struct{}{}
 		synctest.Wait()
-		if len(statuses) > 0 {
-			t.Fatalf("a change that keeps the site's right has ended its download with %d", <-statuses)
+		if len(ended) > 0 {
+			t.Fatalf("a change that keeps the site's right has ended its download with %v", <-ended)
 		}
 
 		// The download uses up the limit, which covers neither a HEAD nor an account.
@@ -88,9 +102,10 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 
 		isRevoked.Store(true)
 		fleet.changes <- struct{}{}
-		if got := <-statuses; got == http.StatusOK {
-			t.Errorf("the download of a revoked site has ended with %d, want an error", got)
+		if err := <-ended; err == nil {
+			t.Error("the download of a revoked site is complete, want it cut off")
 		}
+		synctest.Wait()
 
 		isRevoked.Store(false)
 		close(blobs.release)
