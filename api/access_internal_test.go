@@ -58,6 +58,15 @@ func TestEscapesInAPath(t *testing.T) {
 	}
 }
 
+func TestRoutesThatAreOpenToSites(t *testing.T) {
+	t.Parallel()
+	for route, want := range map[string]bool{SiteListRoute: true, siteReportRoute: true, "tags": false, "admin": false} {
+		if got := isOpenToSites(route, "/flotilla/v1/any"); got != want {
+			t.Errorf("the route %q of the admin API is open to sites: %t, want %t", route, got, want)
+		}
+	}
+}
+
 func TestNamesOfAMember(t *testing.T) {
 	t.Parallel()
 	member := metadata.Member{Name: "n1.inner", Address: "10.0.0.1:7000"}
@@ -228,9 +237,10 @@ func TestOperationsWithADryRun(t *testing.T) {
 func TestDryRunPrefixBecomesTheRealRoute(t *testing.T) {
 	t.Parallel()
 	for target, want := range map[string]string{
-		"/flotilla/v1/dry-run/accounts/a%3Ab": "/flotilla/v1/accounts/a%3Ab",
-		"/flotilla/v1/dry-run/pins":           "/flotilla/v1/pins",
-		"/flotilla/v1/dry-runs":               "/flotilla/v1/dry-runs",
+		"/flotilla/v1/dry-run/accounts/a%3Ab":           "/flotilla/v1/accounts/a%3Ab",
+		"/flotilla/v1/dry-run/pins":                     "/flotilla/v1/pins",
+		"/flotilla/v1/dry-runs":                         "/flotilla/v1/dry-runs",
+		"/flotilla/v1/dry-run/a%3A/flotilla/v1/dry-run": "/flotilla/v1/a%3A/flotilla/v1/dry-run",
 	} {
 		withDryRunRewrite(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.EscapedPath() != want || oci.IsDryRun(r.Context()) != (target != want) || oci.IsDryRun(withoutDryRun(r).Context()) {

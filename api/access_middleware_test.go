@@ -129,6 +129,8 @@ func TestAccessNeedsSettingsThatAreCurrentEnough(t *testing.T) {
 			t.Errorf("an enrolment with stored settings: got %v, want %v", got.Err, oci.ErrUnavailable)
 		}
 
+		submitForm(servePages(t, n.restart(t, storedSettings, secret)), "/releases/rollback", n.sessionOf(t, root), "").want(t, 503, nil)
+
 		// Without its settings, a node would see no accounts.
 		open := newNode(t, nil)
 		for age, isAdmitted := range map[settingsAge]bool{noSettingsYet: false, storedSettings: true} {
@@ -176,6 +178,39 @@ func TestAccessChecksNameChallengeAndRepeat(t *testing.T) {
 		}
 		if err := session.Recheck(); !errors.Is(err, oci.ErrUnauthorized) {
 			t.Errorf("a form after a change of the password: got %v, want %v", err, oci.ErrUnauthorized)
+		}
+	})
+}
+
+func TestAuditorMayUseOnlyTheMethodsThatRead(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		n.apply(t, `rules: [{who: [bob], repositories: ["**"], allow: [audit]}]`)
+		for method, want := range map[string]error{"GET": nil, "HEAD": nil, "POST": oci.ErrDenied} {
+			if got, _ := checkAccess(n.cfg, "admin unless open", method, as(bob)); !errors.Is(got.Err, want) {
+				t.Errorf("%s by an auditor: got %v, want %v", method, got.Err, want)
+			}
+		}
+	})
+}
+
+func TestRoutesForAccountsInAMeshWithoutThem(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, withSecret)
+		for _, c := range []struct {
+			middleware string
+			header     head
+			want       error
+		}{
+			{middleware: "account after sync", want: oci.ErrUnauthorized},
+			{middleware: "account", header: head{"Authorization": "Bearer 1.bad"}},
+			{middleware: "session", header: head{"Cookie": auth.EndSession(false).Name + "=old"}, want: oci.ErrNotFound},
+		} {
+			if got, _ := checkAccess(n.cfg, c.middleware, "POST", c.header); !errors.Is(got.Err, c.want) {
+				t.Errorf("%s with %v: got %v, want %v", c.middleware, c.header, got.Err, c.want)
+			}
 		}
 	})
 }
@@ -388,6 +423,34 @@ type keepingDeleter struct{}
 
 func (keepingDeleter) Delete(context.Context, admin.DeletionRequest) (admin.Deletion, error) {
 	return admin.Deletion{InUse: []string{"pinned for sites shop-1", "running"}}, nil
+}
+
+type keepingExplainer struct{}
+
+func (keepingExplainer) ExplainImage(context.Context, string, digest.Digest) (admin.ImageRetention, error) {
+	return admin.ImageRetention{Reasons: []string{"tagged next"}}, nil
+}
+
+// The reasons name other tags.
+func TestOnlyWhoMayListLearnsWhyAnImageStays(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		n.stock(t, "app", "v1")
+		n.apply(t, `rules: [{who: [alice], repositories: [app], allow: [pull, list]}, {who: [bob], repositories: [app], allow: [pull]}]`)
+		cfg := n.cfg
+		withSecret(&cfg, nil)
+		cfg.Admin.Explainer = keepingExplainer{}
+		h, err := api.New(cfg)
+		requireSuccess(t, err)
+
+		for name, header := range map[string]head{alice: as(alice), bob: as(bob), operator: {"Authorization": "Bearer 1.good"}} {
+			got := ask(h, "GET", "/flotilla/v1/inspect?repo=app&ref=v1", header, "").want(t, 200, nil)
+			if want := name != bob; strings.Contains(got.body, "tagged next") != want {
+				t.Errorf("%s is told %s, want the reasons: %t", name, got.body, want)
+			}
+		}
+	})
 }
 
 func TestDeltaBaseMustBeReadable(t *testing.T) {

@@ -115,14 +115,41 @@ func TestADeletionReportsWhatItTakes(t *testing.T) {
 			arrange: func(m *fakeMesh) { m.deletion.InUse = []string{"pinned for sites shop-1"} },
 			rights:  "list, delete", request: previewDeletion, status: 200, shows: []string{"Delete[a ]", `"pinned for sites"`},
 		},
-		"no account":       {sender: anonymous, request: previewDeletion, status: 401, shows: []string{"repository:a:delete"}},
-		"no target":        {request: "POST /flotilla/v1/deletions {}", status: 400},
-		"a malformed plan": {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
-		"a malformed name": {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
-		"no service":       {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
-		"older members":    {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
-		"no undo yet":      {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
-		"the first undo":   {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+		"no account":              {sender: anonymous, request: previewDeletion, status: 401, shows: []string{"repository:a:delete"}},
+		"no target":               {request: "POST /flotilla/v1/deletions {}", status: 400},
+		"a malformed plan":        {request: strings.Replace(commitDeletion, `"p1"`, "1", 1), status: 400},
+		"a malformed name":        {request: strings.Replace(commitDeletion, "short", "-", 1), status: 400},
+		"no service":              {configure: func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Deleter = nil }, request: previewDeletion, status: 404},
+		"older members":           {level: admin.LevelZones - 1, request: previewDeletion, status: 404},
+		"no undo yet":             {level: admin.LevelZones, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
+		"the first undo":          {level: metadata.LevelLifecycle, request: previewDeletion, status: 200, shows: []string{"undoFor"}},
+		"an unknown time to undo": {arrange: func(m *fakeMesh) { m.isKeepDeletedUnreadable.Store(true) }, request: previewDeletion, status: 200, omits: []string{"undoFor"}},
+	})
+}
+
+// losingFleet has the site shop-1, which loses something by each deletion.
+type losingFleet struct {
+	api.FullFleet
+	err error
+}
+
+func (losingFleet) CountSites() int { return 1 }
+
+func (f losingFleet) PreviewLosses(_ context.Context, _ admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error) {
+	return admin.SiteLosses{Sites: len(deleted), Keepers: []string{"shop-1"}, Groups: []admin.SiteLoss{{Sites: []string{"shop-1"}}}}, f.err
+}
+
+func TestThePreviewOfADeletionSaysWhatSitesLose(t *testing.T) {
+	withSites := func(err error) func(*api.Config, *metadata.Cluster) {
+		return func(cfg *api.Config, _ *metadata.Cluster) { cfg.Fleet = losingFleet{err: err} }
+	}
+	oneResult := func(m *fakeMesh) { m.deletion.Results = []admin.DeletionResult{{Repository: "a"}} }
+	const loss, name, unknown = `"sites":1`, "shop-1", "not known whether sites lose"
+	runHandlerCases(t, map[string]handlerCase{
+		"an administrator":    {configure: withSites(nil), arrange: oneResult, request: previewDeletion, status: 200, shows: []string{loss, name}, omits: []string{unknown}},
+		"an ordinary account": {configure: withSites(nil), arrange: oneResult, rights: "list, delete", request: previewDeletion, status: 200, shows: []string{loss}, omits: []string{name}},
+		"a failure":           {configure: withSites(oci.ErrUnavailable), request: previewDeletion, status: 200, shows: []string{unknown}},
+		"the deletion itself": {configure: withSites(nil), arrange: oneResult, request: commitDeletion, status: 200, omits: []string{loss}},
 	})
 }
 
@@ -160,6 +187,21 @@ func TestOnlyTheSecretMakesAnAdministratorInAMeshWithoutAccounts(t *testing.T) {
 			if want := "CheckUnlisted[a " + tag + " " + tag + "]"; !strings.Contains(m.transcript.String(), want) {
 				t.Errorf("the token %s did not lead to %s", token, want)
 			}
+		}
+	})
+}
+
+func TestAnAuditorDoesNotDeleteAsAnAdministrator(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.addUser(root)
+		m.addUser(alice)
+		m.apply(t, `rules: [{who: [alice], repositories: ["**"], allow: [audit, delete]}]`)
+
+		m.send(alice, "DELETE /v2/a/manifests/prod")
+		if got, want := m.transcript.String(), "CheckUnlisted[a prod false]"; !strings.Contains(got, want) {
+			t.Errorf("a deletion by an auditor has led to %s, want %s", got, want)
 		}
 	})
 }

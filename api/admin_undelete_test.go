@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -87,6 +89,14 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		m.deleteTag(tag, "NEW")
 		m.refusedTag = tag
 	}
+	blockedIndex := func(m *fakeMesh) {
+		m.digests["INDEX"] = digest.FromString(indexOf("OLD"))
+		m.prepare("PUT /v2/a/manifests/all " + indexOf("OLD"))
+		m.deleteTag("all", "INDEX")
+		m.prepare("DELETE /v2/a/manifests/INDEX")
+		m.undeletion.Manifests = append(m.undeletion.Manifests, m.digests["INDEX"])
+		m.blockOld()
+	}
 	more := func(m *fakeMesh) { m.hasMoreToDo = true }
 	outage := func(m *fakeMesh) { m.fail("CheckTags", oci.ErrUnavailable) }
 	refused := []string{`"tags":["prod"]`, `"refused":[{"name":"a:v1","reason":"no signature"}]`}
@@ -97,6 +107,7 @@ func TestARefusedTagStaysDeletedWhileTheOthersReturn(t *testing.T) {
 		"no progress":           {arrange: inOrder(unsigned, more), request: undeleteAll, status: 403},
 		"its signature returns": {arrange: inOrder(unsigned, signature), request: undeleteAll, status: 200, omits: []string{"refused"}},
 		"a self-named tag":      {arrange: inOrder(prod, selfNamed), request: undeleteAll, status: 403, tags: "NEW NEW", shows: []string{"restored: 1,"}},
+		"a blocked platform":    {arrange: inOrder((*fakeMesh).deleteNew, blockedIndex), request: undeleteAll, status: 403, tags: "NEW NEW", shows: []string{"such as a:all"}},
 		"an outage":             {arrange: inOrder(prod, outage), request: "GET /flotilla/v1/undelete?repo=a", status: 200, omits: []string{"refused"}},
 	})
 }
@@ -108,4 +119,33 @@ func TestAnUndeletionNeedsItsRightsUntilItsCommit(t *testing.T) {
 		cases[lost] = handlerCase{arrange: inOrder((*fakeMesh).deleteNew, revoke), rights: "pull, push, list, delete", request: undeleteAll, status: 403}
 	}
 	runHandlerCases(t, cases)
+}
+
+func TestAnUndeletionAsksForTheScopeThatItsTokenLacks(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.deleteNew()
+		m.addUser(root)
+
+		got := m.do(t, "POST", "/flotilla/v1/undelete?repo=a", m.token(t, root, "repository:a:pull,push"), nil).want(t, 401, nil)
+		if challenge, want := got.header.Get("WWW-Authenticate"), `scope="repository:a:delete"`; !strings.Contains(challenge, want) {
+			t.Errorf("undeleting an image with a token for pushes: got the challenge %s, want %s in it", challenge, want)
+		}
+	})
+}
+
+func TestARefusedUndeletionLeavesItsBlobDeleted(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.deleteNewLayer()
+		m.addUser(root)
+		m.addUser(alice)
+		m.grant("pull, push, list, delete")
+		m.during("Confirm", func() { m.grant("pull") })
+
+		m.send(alice, undeleteAll).want(t, 403, nil)
+		m.send(alice, "HEAD /v2/a/blobs/"+m.undeletion.Blobs[0].String()).want(t, 404, nil)
+	})
 }

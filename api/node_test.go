@@ -44,6 +44,8 @@ type node struct {
 	log     *lines
 	skew    atomic.Int64 // of the catalogue's clock
 
+	isKeepDeletedUnreadable atomic.Bool
+
 	mu     sync.Mutex // guards served
 	served []api.Served
 }
@@ -93,7 +95,7 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	if change != nil {
 		change(&cfg, &cluster)
 	}
-	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, level, n.now)
+	cfg.Catalog = newCatalog(t, filepath.Join(dir, "names"), cluster, level, n)
 	n.catalog = cfg.Catalog
 	if n.auth, err = auth.New(auth.Config{
 		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Now: n.now, Log: cfg.Log,
@@ -156,33 +158,41 @@ func (noSettings) Change(context.Context, string, ...auth.Change) (bool, error) 
 	return false, oci.ErrUnavailable
 }
 
-// newCatalog founds a mesh of one.
-func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, now func() time.Time) *metadata.Catalog {
+// openCatalog returns a catalog for n that belongs to no mesh yet, and its address.
+func openCatalog(t testing.TB, dir string, n *node) (*metadata.Catalog, string) {
 	t.Helper()
 	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+	c, err := metadata.Open(metadata.Config{
+		Dir: dir, ID: selfID,
+		Listener:    ln,
+		Dial:        func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody else is here") },
+		Client:      http.DefaultClient,
+		Alive:       func() []string { return []string{selfID} },
+		OnMembers:   func([]metadata.Member, metadata.Cluster) {},
+		Fatal:       func(err error) { t.Errorf("fatal: %v", err) },
+		Now:         n.now,
+		KeepDeleted: func() (time.Duration, error) { return 0, failIf(n.isKeepDeletedUnreadable.Load(), oci.ErrUnavailable) },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c, ln.Addr().String()
+}
+
+// newCatalog founds a mesh of one, for n.
+func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, n *node) *metadata.Catalog {
+	t.Helper()
+	c, address := openCatalog(t, dir, n)
 	key, _, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	c, err := metadata.Open(metadata.Config{
-		Dir: dir, ID: selfID,
-		Listener:  ln,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody else is here") },
-		Client:    http.DefaultClient,
-		Alive:     func() []string { return []string{selfID} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-		Now:       now,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: level, Address: ln.Addr().String()}
+	self := metadata.Member{ID: selfID, Name: "n1", Key: key, Zone: "default", Weight: 1, Level: level, Address: address}
 	if err := c.Found(ctx, cluster, self); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -58,6 +59,11 @@ func TestCall(t *testing.T) {
 			respond(status, "12")(w, r)
 		}
 	}
+	endLate := func(w http.ResponseWriter, r *http.Request) {
+		respond(200, "1234")(w, r)
+		_ = http.NewResponseController(w).Flush()
+		time.Sleep(time.Millisecond)
+	}
 	for _, c := range []struct {
 		name    string
 		handler http.HandlerFunc
@@ -66,6 +72,7 @@ func TestCall(t *testing.T) {
 		status  int
 	}{
 		{name: "at the limit", handler: respond(200, "1234"), req: peer.Request{MaxResponse: 4}},
+		{name: "at the limit, with a late end", handler: endLate, req: peer.Request{MaxResponse: 4}},
 		{name: "over the limit", handler: respond(200, "12345"), req: peer.Request{MaxResponse: 4}, want: []error{peer.ErrBadResponse}},
 		{name: "over the default limit", handler: respond(200, "1234"+strings.Repeat(" ", peer.DefaultMaxResponse)), want: []error{peer.ErrBadResponse}},
 		{name: "not JSON", handler: respond(200, "<html>"), want: []error{peer.ErrBadResponse}},
@@ -137,6 +144,38 @@ func TestOnlyIdempotentRequestsAreSentAgain(t *testing.T) {
 			}
 			if err := peer.Call(t.Context(), client, req, nil); (err == nil) != idempotent {
 				t.Errorf("idempotent %v: %v", idempotent, err)
+			}
+		}
+	})
+}
+
+func TestCallerIsOnlyWhoWasAuthenticated(t *testing.T) {
+	if got := peer.Caller(t.Context()); got != "" {
+		t.Errorf("the caller of a request from a non-member is %q, want none", got)
+	}
+	if got := peer.Caller(peer.WithCaller(t.Context(), "n1")); got != "n1" {
+		t.Errorf("the caller of a request from n1 is %q", got)
+	}
+}
+
+func TestStreamEndsWithAnErrorAtItsLimit(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		client, node := startPeer(t, respond(200, "123456789"))
+		body, err := peer.Open(t.Context(), client, peer.Request{Node: node, MaxResponse: 4})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer body.Close()
+
+		// A body that reaches the limit may still end there, so only the fifth byte is an error. The error stays.
+		for i, want := range []struct {
+			text string
+			err  error
+		}{{text: "12"}, {text: "34"}, {err: peer.ErrBadResponse}, {err: peer.ErrBadResponse}} {
+			p := make([]byte, 2)
+			if n, err := body.Read(p); string(p[:n]) != want.text || !errors.Is(err, want.err) {
+				t.Errorf("read %d of 9 bytes with a limit of 4: got %q and %v, want %q and %v", i+1, p[:n], err, want.text, want.err)
 			}
 		}
 	})

@@ -3,9 +3,11 @@ package upstreams_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
 // edit returns the changes and the warnings, or the error, of editing a.example.
@@ -27,15 +29,16 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 		edit           admin.UpstreamEdit
 		says, password string
 	}{
-		"nothing":        {admin.UpstreamEdit{Password: new("old"), Zones: []string{"east"}}, "", "old"},
-		"another field":  {admin.UpstreamEdit{CacheCopies: new(2)}, "+ upstream: a.example, username ann, cacheCopies 2, allow [lib/**], deny [lib/keys], zones [east]\n", "old"},
-		"another user":   {admin.UpstreamEdit{Username: new("bob")}, "username bob, allow", "old"},
-		"another path":   {admin.UpstreamEdit{URL: new("https://a.example/v2/hub")}, "prefix hub", "old"},
-		"another server": {admin.UpstreamEdit{URL: new("https://b.example")}, "error: the stored password", "old"},
-		"plain HTTP":     {admin.UpstreamEdit{URL: new("http://a.example")}, "error: the stored password", "old"},
-		"with password":  {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("new")}, "with a new password", "new"},
-		"no user":        {admin.UpstreamEdit{URL: new("https://b.example"), Username: new("")}, "+ upstream: a.example, url https://b.example, allow", ""},
-		"no password":    {admin.UpstreamEdit{Password: new("")}, "- upstream: a.example, with a password", ""},
+		"nothing":                        {admin.UpstreamEdit{Password: new("old"), Zones: []string{"east"}}, "", "old"},
+		"another field":                  {admin.UpstreamEdit{CacheCopies: new(2)}, "+ upstream: a.example, username ann, cacheCopies 2, allow [lib/**], deny [lib/keys], zones [east]\n", "old"},
+		"another user":                   {admin.UpstreamEdit{Username: new("bob")}, "username bob, allow", "old"},
+		"another path":                   {admin.UpstreamEdit{URL: new("https://a.example/v2/hub")}, "prefix hub", "old"},
+		"another server":                 {admin.UpstreamEdit{URL: new("https://b.example")}, "error: the stored password", "old"},
+		"plain HTTP":                     {admin.UpstreamEdit{URL: new("http://a.example")}, "error: the stored password", "old"},
+		"with password":                  {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("new")}, "with a new password", "new"},
+		"no user":                        {admin.UpstreamEdit{URL: new("https://b.example"), Username: new("")}, "+ upstream: a.example, url https://b.example, allow", ""},
+		"no password":                    {admin.UpstreamEdit{Password: new("")}, "- upstream: a.example, with a password", ""},
+		"no password for another server": {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("")}, "- upstream: a.example, with a password", ""},
 	} {
 		m := newMemoryMesh()
 		m.add(t, privateUpstream())
@@ -43,6 +46,22 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 		if password, err := m.Password(m.Current().ByFolder("a.example")); !says(got, row.says) || strings.Contains(got, "dropped") || err != nil || password != row.password {
 			t.Errorf("%s: %q, with the password %q, %v", name, got, password, err)
 		}
+	}
+}
+
+func TestEditMovesNoSecretToAnotherServer(t *testing.T) {
+	t.Parallel()
+	certificate, key := registrytest.ClientCertificate(time.Now().AddDate(1, 0, 0))
+	m := newMemoryMesh()
+	m.add(t, admin.Upstream{Host: "a.example", Username: "ann", Password: "old", ClientCert: certificate, ClientKey: key})
+	if got := m.edit(t, admin.UpstreamEdit{URL: new("https://b.example"), Password: new("")}); !says(got, "needs its key") {
+		t.Errorf("another server and no password: got %q, want a refusal to keep the client key", got)
+	}
+
+	m = newMemoryMesh()
+	m.add(t, admin.Upstream{Host: "a.example", Username: "ann"})
+	if got := m.edit(t, admin.UpstreamEdit{URL: new("https://b.example")}); !says(got, "url https://b.example") {
+		t.Errorf("another server for a user without a password: got %q, want it stored", got)
 	}
 }
 

@@ -27,29 +27,36 @@ func TestMistakesAreRefused(t *testing.T) {
 	}
 	const valid = `{name: a, url: "https://a.invalid/hunter2"`
 	for entries, want := range map[string]string{
-		`{name: "https://a.invalid/hunter2"}`:           "name has 1 to 63",
-		`{name: a}`:                                     "needs a URL",
-		`{name: a, url: "a.invalid/hunter2"}`:           "https://HOST/PATH",
-		`{name: a, url: "https://a.invalid/%hunter2"}`:  "https://HOST/PATH",
-		`{name: a, url: "https://a.invalid/#hunter2"}`:  "never sent",
-		`{name: a, url: "https://a.invalid:70000/"}`:    "port",
-		`{name: a, url: "https://a.invalid/***"}`:       "give the whole URL",
-		`{name: a, url: "http://2130706433/hunter2"}`:   "neither a host name nor",
-		valid + `, secret: "hunter2\nmore"}`:            "one line",
-		valid + `, secretHeader: X-Token}`:              "no secret",
-		valid + `, secretHeader: "X-Token: hunter2"}`:   "without a value",
-		valid + `, secretHeader: Host, secret: "key"}`:  "without a value",
-		valid + `, batch: 257}`:                         "1 to 256 events",
-		valid + `, events: [pulled]}`:                   "unknown event",
-		valid + `, contentType: text/xml}`:              "unknown content type",
-		valid + `, contentType: application/json}`:      "feature level",
-		valid + `, format: xml}`:                        "unknown format",
-		valid + `, tags: ["**"]}`:                       "tag pattern",
-		valid + `, repositories: ["Team/*"]}`:           "repository pattern",
-		valid + `, registry: "https://registry.test/"}`: "a host with an optional port",
-		valid + `, zone: "no zone"}`:                    "zone",
-		valid + `, ca: "text"}`:                         "no certificate",
-		strings.Join(tooMany, ", "):                     "64 webhooks",
+		`{name: "https://a.invalid/hunter2"}`:                                         "name has 1 to 63",
+		`{name: a}`:                                                                   "needs a URL",
+		`{name: a, url: "a.invalid/hunter2"}`:                                         "https://HOST/PATH",
+		`{name: a, url: "https://a.invalid/%hunter2"}`:                                "https://HOST/PATH",
+		`{name: a, url: "https://a.invalid/#hunter2"}`:                                "never sent",
+		`{name: a, url: "https://a.invalid:70000/"}`:                                  "port",
+		`{name: a, url: "https://a.invalid:0/"}`:                                      "port",
+		`{name: a, url: "ftp://a.invalid/hunter2"}`:                                   "https://HOST/PATH",
+		`{name: a, url: "https://:443/hunter2"}`:                                      "https://HOST/PATH",
+		`{name: a, url: "https://a.invalid/ hunter2"}`:                                "https://HOST/PATH",
+		`{name: a, url: "https://a.invalid/` + strings.Repeat("x", maxURLSize) + `"}`: "more than 2048 bytes",
+		valid + `, ca: "PRIVATE KEY hunter2"}`:                                        "only certificates",
+		valid + `, ca: "` + strings.Repeat("x", maxCASize+1) + `"}`:                   "at most 64 KiB",
+		`{name: a, url: "https://a.invalid/***"}`:                                     "give the whole URL",
+		`{name: a, url: "http://2130706433/hunter2"}`:                                 "neither a host name nor",
+		valid + `, secret: "hunter2\nmore"}`:                                          "one line",
+		valid + `, secretHeader: X-Token}`:                                            "no secret",
+		valid + `, secretHeader: "X-Token: hunter2"}`:                                 "without a value",
+		valid + `, secretHeader: Host, secret: "key"}`:                                "without a value",
+		valid + `, batch: 257}`:                                                       "1 to 256 events",
+		valid + `, events: [pulled]}`:                                                 "unknown event",
+		valid + `, contentType: text/xml}`:                                            "unknown content type",
+		valid + `, contentType: application/json}`:                                    "feature level",
+		valid + `, format: xml}`:                                                      "unknown format",
+		valid + `, tags: ["**"]}`:                                                     "tag pattern",
+		valid + `, repositories: ["Team/*"]}`:                                         "repository pattern",
+		valid + `, registry: "https://registry.test/"}`:                               "a host with an optional port",
+		valid + `, zone: "no zone"}`:                                                  "zone",
+		valid + `, ca: "text"}`:                                                       "no certificate",
+		strings.Join(tooMany, ", "):                                                   "64 webhooks",
 	} {
 		if err := dryRun(admin.LevelZones, entries); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%.80s: %v, want %q", entries, err, want)
@@ -58,7 +65,7 @@ func TestMistakesAreRefused(t *testing.T) {
 	if err := dryRun(admin.LevelZones-1, valid+"}"); err == nil || !strings.Contains(err.Error(), "feature level") {
 		t.Errorf("with an old member: %v", err)
 	}
-	if err := errors.Join(dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
+	if err := errors.Join(dryRun(admin.LevelZones, `{name: a, url: "https://a.invalid:65535"}`), dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
 		t.Error(err)
 	}
 }
