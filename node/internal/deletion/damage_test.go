@@ -2,12 +2,9 @@ package deletion
 
 import (
 	"context"
-	"errors"
-	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -15,20 +12,10 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
-// damageRecords restarts the catalog in dir after overwriting the values of the keys that begin with prefix.
-// metadata/state/keys.go has their layout.
+// damageRecords restarts the catalog in dir after catalogtest.DamageRecords.
 func (f *fixture) damageRecords(dir, prefix string) {
 	f.must(f.Close())
-	paths, err := filepath.Glob(filepath.Join(dir, "state", "db-*"))
-	f.must(err)
-	db, err := pebble.Open(paths[0], &pebble.Options{})
-	f.must(err)
-	keys, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte(prefix), UpperBound: []byte(prefix + "\xff")})
-	f.must(err)
-	for keys.First(); keys.Valid(); keys.Next() {
-		f.must(db.Set(keys.Key(), []byte{0xff}, pebble.NoSync))
-	}
-	f.must(errors.Join(keys.Close(), db.Close()))
+	catalogtest.DamageRecords(f.T, dir, prefix)
 
 	f.Catalog, _ = catalogtest.Open(f.T, metadata.Config{Dir: dir, ID: catalogtest.NodeID})
 	f.Cleanup(func() { _ = f.Close() })

@@ -3,15 +3,13 @@ package retention
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"testing"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -97,21 +95,11 @@ func TestNothingGoesAfterAFailedRead(t *testing.T) {
 	})
 }
 
-// damageRecords restarts the only node after overwriting the values of the keys that begin with prefix.
-// metadata/state/keys.go has their layout.
+// damageRecords restarts the only node after catalogtest.DamageRecords.
 func (m *testMesh) damageRecords(prefix string) {
 	n := m.nodes[0]
 	n.stop()
-	paths, err := filepath.Glob(filepath.Join(n.dir, "state", "db-*"))
-	m.must(err)
-	db, err := pebble.Open(paths[0], &pebble.Options{})
-	m.must(err)
-	keys, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte(prefix), UpperBound: []byte(prefix + "\xff")})
-	m.must(err)
-	for keys.First(); keys.Valid(); keys.Next() {
-		m.must(db.Set(keys.Key(), []byte{0xff}, pebble.NoSync))
-	}
-	m.must(errors.Join(keys.Close(), db.Close()))
+	catalogtest.DamageRecords(m.TB, n.dir, prefix)
 	n.start()
 }
 

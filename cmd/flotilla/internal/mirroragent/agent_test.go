@@ -109,7 +109,7 @@ func TestFilesStayUnlessUninstalled(t *testing.T) {
 func TestAnAgentRestoresNothingWithoutAClearSignOrOfAnotherOwner(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
-		statuses         []int // of the answers; the last is repeated
+		statuses         []int // of the answers; the agent is killed during a further request
 		daemonSet, owner string
 		wantLog          string
 	}{
@@ -119,9 +119,16 @@ func TestAnAgentRestoresNothingWithoutAClearSignOrOfAnotherOwner(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
 			var requests atomic.Int32
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				w.WriteHeader(row.statuses[min(int(requests.Add(1)), len(row.statuses))-1])
+				i := int(requests.Add(1)) - 1
+				if i >= len(row.statuses) {
+					cancel()
+					return
+				}
+				w.WriteHeader(row.statuses[i])
 				fmt.Fprint(w, `{"kind":"Status","status":"Failure"}`)
 			}))
 			defer server.Close()
@@ -137,8 +144,6 @@ func TestAnAgentRestoresNothingWithoutAClearSignOrOfAnotherOwner(t *testing.T) {
 				Log:        slog.New(slog.NewTextHandler(&log, nil)),
 				Kubernetes: &kubeapi.Client{Server: server.URL, CAFile: writeFile(t, "ca.crt", ""), Namespace: "ns", TokenFiles: []string{writeFile(t, "token", "pod")}},
 			})
-			ctx, cancel := context.WithTimeout(t.Context(), uninstallCheckDelay*3/2)
-			defer cancel()
 
 			err := a.restoreIfUninstalled(ctx)
 
