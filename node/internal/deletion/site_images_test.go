@@ -8,7 +8,11 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -37,6 +41,26 @@ func TestSitesNeedTheirCurrentImagesAndThoseOfOneRecall(t *testing.T) {
 				return !images[oci.ImageID{Repository: "app", Digest: digest.FromString(name)}]
 			})
 			f.wantText(name, strings.Join(got, " "), row.want)
+		}
+	})
+}
+
+func TestUnreadableImagesOfSitesAreNoEmptySet(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		f, _ := newFixtureWithClock(t, func(m *catalogtest.Mesh) { m.Config.Dir = dir })
+		f.push("earlier", "prod")
+		f.push("current", "prod")
+		f.damageRecords(dir, "\x0c\x00sapp\x00")
+		p := pinImage("prod", "", forSites)
+		p.SitePins = []recall.SitePin{{}}
+		broken := NewSource(f, api.Settings(f.Catalog), func(settings.Reader) (Protection, error) { return Protection{}, oci.ErrUnavailable })
+
+		for name, source := range map[string]*Source{"a damaged history": f.newSource(p), "unreadable settings": broken} {
+			if images, err := source.ListSiteImages(); err == nil {
+				t.Errorf("listing beside %s gives %v, want an error", name, images)
+			}
 		}
 	})
 }
