@@ -98,3 +98,28 @@ func TestRestoreVoidsTheConfirmation(t *testing.T) {
 		}
 	})
 }
+
+func TestGuardHoldsDespiteAnExpiredAllowanceAndForOneTag(t *testing.T) {
+	now := time.Unix(1, 0)
+	for name, row := range map[string]struct {
+		forecast forecast
+		progress progressRecord
+		want     int
+	}{
+		"an expired allowance": {
+			forecast: forecast{allTags: 10, dueTags: 5, overdueTags: 5},
+			progress: progressRecord{Allowed: 5, AllowedUntil: now},
+			want:     5,
+		},
+		"one tag before a large deletion": {
+			forecast: forecast{allTags: 2, allImages: 20, dueTags: 1, overdueTags: 1, weekTags: 1, weekImages: 15, weekLoss: 16},
+			want:     16,
+		},
+	} {
+		row.forecast.now = now
+		row.forecast.day = day
+		if got, _ := judgeForecast(&row.forecast, row.progress, 0); got != row.want {
+			t.Errorf("with %s, the guard holds %d names, want %d", name, got, row.want)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -132,6 +133,10 @@ func TestNothingGoesBesideADamagedRecord(t *testing.T) {
 				lastErr := m.leader().ViewTags(func(view *metadata.TagView) error {
 					j, err := p.newUntaggedJudge(view, "app")
 					m.must(err)
+					findNone := func(untaggedJudge) ([]digest.Digest, error) { return nil, nil }
+					if _, err := j.mustStay(older, m.now(), findNone); err == nil {
+						m.Error("the search for reasons succeeds, want an error")
+					}
 					_, err = j.findLastImages()
 					return err
 				})

@@ -137,3 +137,20 @@ func TestForecastCountsUntaggedImagesOfAllRepositories(t *testing.T) {
 		}
 	}
 }
+
+func TestSilentMemberIsNamedOnlyWhileSomethingIsDue(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], newest: 1}`)
+		old := m.push("app", "old")
+		m.push("app", "new")
+		m.unreachable = []string{"n2"}
+
+		for _, want := range []string{"n2", ""} {
+			m.pass()
+			if got := m.snapshot().progress.Unreachable; got != want {
+				m.Errorf("the progress names the silent members %q, want %q", got, want)
+			}
+			m.pull("app", old)
+		}
+	})
+}
