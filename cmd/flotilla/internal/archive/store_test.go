@@ -124,7 +124,9 @@ func (s *memoryStore) delete(_ context.Context, name string) error {
 }
 
 func (s *memoryStore) inspectLifecycle(_ context.Context, sample digest.Digest, size int64, harmless []string) lifecycleFinding {
-	s.inspected = fmt.Sprintf("%s %d %q", s.copyFiles()[blobName(sample)], size, harmless)
+	if sample != "" {
+		s.inspected = fmt.Sprintf("%s %d %q", s.copyFiles()[blobName(sample)], size, harmless)
+	}
 	return s.lifecycle
 }
 
