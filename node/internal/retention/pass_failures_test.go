@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -120,6 +122,10 @@ func TestNothingGoesBesideADamagedRecord(t *testing.T) {
 				lastErr := m.leader().ViewTags(func(view *metadata.TagView) error {
 					j, err := p.newUntaggedJudge(view, "app")
 					m.must(err)
+					findNone := func(untaggedJudge) ([]digest.Digest, error) { return nil, nil }
+					if _, err := j.mustStay(older, m.now(), findNone); err == nil {
+						m.Error("the search for reasons succeeds, want an error")
+					}
 					_, err = j.findLastImages()
 					return err
 				})
