@@ -296,7 +296,7 @@ func TestDownloadAtTheReceiverIsNoCopyYet(t *testing.T) {
 	}{
 		{name: "it completes", takes: 2 * durable, pushLimit: time.Hour, wantStored: true, wantTime: 2 * durable},
 		{name: "it stalls", takes: 2 * durable, isStalled: true, pushLimit: time.Hour, wantTime: durable},
-		{name: "the push ends", takes: 2 * durable, pushLimit: time.Minute, wantTime: time.Minute},
+		{name: "the push ends", takes: 2 * durable, pushLimit: time.Minute + time.Millisecond, wantTime: time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
@@ -326,6 +326,7 @@ func TestLaneGoesOnAfterItsFirstNode(t *testing.T) {
 		relayed    []string
 		err        error
 		isEnding   bool
+		isEntry    bool
 		wantFirst  copyState
 		wantRest   string
 		wantCopies int64
@@ -334,6 +335,8 @@ func TestLaneGoesOnAfterItsFirstNode(t *testing.T) {
 		{name: "stored and relayed", relayed: []string{"b1"}, wantFirst: copyStored, wantCopies: 2},
 		{name: "failed", err: oci.ErrUnavailable, wantFirst: copyFailed, wantRest: "b1,b2"},
 		{name: "failed at the shutdown", err: context.Canceled, isEnding: true, wantFirst: copyFailed, wantRest: "b1"},
+		{name: "an entry node that owns nothing has stored it", isEntry: true, wantFirst: copyStored, wantRest: "b1"},
+		{name: "or has failed", isEntry: true, err: oci.ErrUnavailable, wantFirst: copyFailed, wantRest: "b1"},
 		{name: "the link's queue is full", err: linkqueue.ErrBusy, wantFirst: copyFailed},
 	} {
 		r := newRing("b0 b1 b2 a0")
@@ -342,7 +345,8 @@ func TestLaneGoesOnAfterItsFirstNode(t *testing.T) {
 			n, _ := r.Node(id)
 			nodes = append(nodes, n)
 		}
-		p := newLoneBlobs(t, r, &oneBlobDisk{}, nil).newPlacement(testDigest, nodes[:2], nodes[2:])
+		p := newLoneBlobs(t, r, &oneBlobDisk{}, nil).newPlacement(testDigest, nodes[:2], slices.Clone(nodes[2:]))
+		p.transfers["b0"].isWanted = !row.isEntry
 
 		rest := p.advanceLane(p.lanes[0], row.relayed, row.err, !row.isEnding)
 		if first := p.transfers["b0"].state; first != row.wantFirst || joinIDs(rest) != row.wantRest || p.copiesMade.Load() != row.wantCopies {
@@ -351,6 +355,9 @@ func TestLaneGoesOnAfterItsFirstNode(t *testing.T) {
 		}
 		if state := p.transfers["b1"].state; state == copyStored || (state == copySending) != (len(rest) > 0) || len(p.changed) == 0 {
 			t.Errorf("%s: the next node has the state %d; want it claimed if it is left, never stored, and the push woken", row.name, state)
+		}
+		if isWanted := p.transferTo(nodes[2]).isWanted; isWanted != slices.Contains(rest, nodes[2]) || p.isUntried(nodes[2]) == (row.err == linkqueue.ErrBusy) {
+			t.Errorf("%s: the fallback is wanted: %t, and may be tried: %t; want it wanted in the lane, and spared on a full link", row.name, isWanted, p.isUntried(nodes[2]))
 		}
 	}
 }
@@ -593,6 +600,81 @@ func TestStagedCopyIsConfirmedOnlyWithItsRestAndDigest(t *testing.T) {
 			}
 			if n := b.Stats().BytesStaged; (n == int64(len(row.staged))) != (w.Code == http.StatusCreated) {
 				t.Errorf("%s: %d bytes count as staged; want those of a stored copy", row.name, n)
+			}
+		})
+	}
+}
+
+// observedDisk calls onStored at the end of each Put.
+type observedDisk struct {
+	oneBlobDisk
+	onStored func()
+}
+
+func (s *observedDisk) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
+	defer s.onStored()
+	return s.oneBlobDisk.Put(ctx, d, size, r)
+}
+
+func TestReceivedCopyIsConfirmedOnlyIfItIsRightAndStays(t *testing.T) {
+	for _, row := range []struct {
+		name     string
+		body     string
+		nodesNow string // the membership once the copy is stored
+		want     int
+	}{
+		{name: "the blob", body: testBlob, nodesNow: "a0", want: http.StatusCreated},
+		{name: "other bytes", body: "x", nodesNow: "a0", want: http.StatusBadRequest},
+		{name: "a drain begins meanwhile", body: testBlob, nodesNow: "a0:drains", want: http.StatusServiceUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			members := &fixedRing{ring: newRing("a0")}
+			disk := &observedDisk{oneBlobDisk{isEmpty: true}, func() { members.ring = newRing(row.nodesNow) }}
+			b := newLoneBlobs(t, members.ring, disk, nil, func(cfg *BlobsConfig) { cfg.Members = members })
+			synctest.Wait()
+
+			w := httptest.NewRecorder()
+			b.PeerHandler().ServeHTTP(w, httptest.NewRequest(http.MethodPut, "/blobs/"+testDigest.String(), strings.NewReader(row.body)))
+			if w.Code != row.want {
+				t.Errorf("%s: the copy gets status %d; want %d", row.name, w.Code, row.want)
+			}
+		})
+	}
+}
+
+func TestSingleCopyIsConfirmedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		others := &otherMembers{}
+		r := ring.New(newRing("a0 a1 b0").Nodes(), 1).WithZoneSurvival()
+		b := newLoneBlobs(t, r, &oneBlobDisk{}, others.serve)
+
+		c := b.newConfirmation(r, testDigest, "", stagedUpload{})
+		if claimed, isDone, err := c.claimNodesAndCheckQuorum(); len(claimed) > 0 || !isDone || err != nil {
+			t.Errorf("a push claims %v, done: %t, %v; want it confirmed by this node alone", claimed, isDone, err)
+		}
+		if err := b.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return nil, oci.ErrUnavailable }); err != nil {
+			t.Errorf("confirming existing blobs: %v; want success without a list", err)
+		}
+	})
+}
+
+func TestBrokenOfferIsRepeatedOnce(t *testing.T) {
+	for breaks, wantStored := range map[int]bool{1: true, 2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{}, func(w http.ResponseWriter, r *http.Request) error {
+				_, _ = io.Copy(io.Discard, r.Body)
+				breaks--
+				if breaks >= 0 {
+					return peerstest.ErrRefused
+				}
+				w.Header().Set(relayHeader, "a2")
+				w.WriteHeader(http.StatusCreated)
+				return nil
+			})
+
+			relayed, isCreated, err := b.sendCopy(t.Context(), "a1", testDigest, copyOffer{onSlow: func() {}, savesRoundTrips: true})
+			if (err == nil) != wantStored || isCreated != wantStored || slices.Equal(relayed, []string{"a2"}) != wantStored {
+				t.Errorf("the offer gives %v, created: %t, relayed to %v; want a stored and relayed copy: %t", err, isCreated, relayed, wantStored)
 			}
 		})
 	}

@@ -3,10 +3,13 @@ package disk
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -113,4 +116,24 @@ func TestRehashCancelled(t *testing.T) {
 	_, err = s.Finish(t.Context(), u, 1000, nil, d)
 	must(t, err)
 	wantBlob(t, s, d, b)
+}
+
+func TestStateWithANegativeSizeIsRefused(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "state")
+	b, err := json.Marshal(uploadState{Size: -1})
+	must(t, errors.Join(err, os.WriteFile(path, b, 0o600)))
+
+	if rec, _, err := readUploadState(path); err == nil {
+		t.Errorf("the state %+v is accepted, want an error", rec)
+	}
+}
+
+func TestEmptySessionExpiresOnlyAfterItsOwnTTL(t *testing.T) {
+	runFakeDisk(t, "which is shorter", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.addUpload("young", 0, emptyUploadTTL)
+		d.addUpload("old", 0, emptyUploadTTL+time.Second)
+
+		d.Sweep(time.Now())
+		d.wantLeft("young old", "young")
+	})
 }

@@ -47,6 +47,7 @@ func TestSumOfReportsHidesNoShortBlob(t *testing.T) {
 
 			sum, silent := b.SumReports(t.Context(), map[string]Report{
 				"a0": {Health: Health{At: time.Now(), Synced: true, Blobs: 1}},
+				"a1": {Health: Health{Unkept: 1}},
 				"a2": {Health: Health{At: time.Now(), Synced: true, Blobs: 2, Unkept: 1, Short: row.short, ShortOnes: row.shortOnes}},
 			})
 			h := sum.Health
@@ -57,5 +58,15 @@ func TestSumOfReportsHidesNoShortBlob(t *testing.T) {
 				t.Errorf("%s: the sum is %+v, without %v; want that of a0 and a2, and a1 silent", row.name, h, silent)
 			}
 		})
+	}
+}
+
+func TestWhereListsEachHolderOnceAndInOrder(t *testing.T) {
+	others := &otherMembers{holders: []string{"a1", "a2", "a3"}}
+	b := newLoneBlobs(t, newRing("a2 a0 a3 a1"), &oneBlobDisk{}, others.serve)
+
+	got, err := b.Where(t.Context(), []digest.Digest{testDigest, testDigest})
+	if want := []string{"a0", "a1", "a2", "a3"}; !slices.Equal(got.Holders[testDigest], want) || err != nil {
+		t.Errorf("the holders are %v, %v; want %v", got.Holders, err, want)
 	}
 }
