@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 )
 
@@ -387,6 +388,27 @@ func TestAnImageThatHasJustBeenDeletedHasNoPlatforms(t *testing.T) {
 		err := m.catalog.ViewTags(func(view *metadata.TagView) error { return addPlatforms(view, map[string][]servedTag{"a": {tag}}) })
 		if err != nil {
 			m.t.Errorf("reading its platforms gives %v, want no error", err)
+		}
+	})
+}
+
+// Without its platforms, the pods of an index would count as those of another image.
+func TestADamagedImageIsNotTakenForOneWithoutPlatforms(t *testing.T) {
+	image := newImage("damaged")
+	runRows(t, map[string]servedTag{
+		"a served one":   {digest: image.Digest},
+		"a previous one": {digest: digestOf("gone"), previous: image.Digest},
+	}, func(m *testMesh, tag servedTag) {
+		if err := m.storeManifest(m.t.Context(), "a", image); err != nil {
+			m.t.Fatal(err)
+		}
+		const manifestsOfA = "\x10a\x00m"
+		damaged := catalogtest.CopyWithDamage(m.t, m.catalog, manifestsOfA)
+
+		err := damaged.ViewTags(func(view *metadata.TagView) error { return addPlatforms(view, map[string][]servedTag{"a": {tag}}) })
+
+		if err == nil {
+			m.t.Error("reading its platforms succeeds, want an error")
 		}
 	})
 }

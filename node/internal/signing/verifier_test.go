@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
@@ -168,5 +169,35 @@ func TestATagsStackExcusesAnOldScanAfterTheHistoryHasForgottenIt(t *testing.T) {
 		b.must(b.setTag("prod"))
 		b.must(b.setTag("unmoved"))
 		b.refuses("v1", oci.ErrDenied, "tag app:v1 needs")
+	})
+}
+
+func TestADamagedStackOfATagIsAFailureAndNoRefusal(t *testing.T) {
+	inBothFormats(t, scanRule, func(b *bench) {
+		cfg := metadata.Config{Dir: b.t.TempDir(), ID: catalogtest.NodeID}
+		b.cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Config = cfg })
+		first := b.push("prod", "", layer{mediaType: "text/plain", content: "first"})
+		b.push("prod", "", layer{mediaType: "text/plain", content: "second"})
+		b.must(b.cfg.Catalog.Close())
+
+		const stacksOfApp = "\x0c\x00sapp\x00"
+		catalogtest.DamageRecords(b.t, cfg.Dir, stacksOfApp)
+		b.cfg.Catalog, _ = catalogtest.Open(b.t, cfg)
+		defer b.cfg.Catalog.Close()
+
+		if _, err := b.hasNamedBefore(b.t.Context(), metadata.TagTarget{Repo: "app", Tag: "prod", Digest: first}); !errors.Is(err, state.ErrRecord) {
+			b.t.Errorf("the search in the tag's past returns %v; want %v", err, state.ErrRecord)
+		}
+	})
+}
+
+func TestAnUnreadableListOfAttachmentsIsNoEmptyList(t *testing.T) {
+	inBothFormats(t, signatureRule, func(b *bench) {
+		b.must(b.cfg.Catalog.Close())
+		s := search{cfg: b.cfg, repo: "app", image: b.image}
+
+		if attached, _ := s.listAttachments(); s.errUnread == nil {
+			b.t.Errorf("the search finds the attachments %v without a failure; want that of the catalog", attached)
+		}
 	})
 }
