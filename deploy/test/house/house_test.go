@@ -171,7 +171,7 @@ var (
 		"node/internal/bundle":      {"api/admin", "api/bundle", "api/settings", "api/sitelist", "mesh", "metadata", "node/internal/edge", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/cached":      {},
 		"node/internal/census":      {"node/internal/cached", "api/admin", "mesh/ring", "metadata"},
-		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
+		"node/internal/catalogtest": {"deploy/test/simnet", "metadata", "metadata/state"},
 		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "api/sitelist", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
 		"node/internal/tlsbatch":    {},
 		"node/internal/port":        {"node/internal/tlsbatch"},
