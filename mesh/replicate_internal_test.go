@@ -302,7 +302,7 @@ func TestDownloadAtTheReceiverIsNoCopyYet(t *testing.T) {
 			began := time.Now()
 			b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{}, func(w http.ResponseWriter, _ *http.Request) error {
 				if !row.isStalled {
-					w.Header().Set(progressHeader, fmt.Sprint(time.Since(began).Milliseconds()))
+					w.Header().Set(progressHeader, fmt.Sprint(9_000_000+time.Since(began).Milliseconds()))
 				}
 				if time.Since(began) < row.takes {
 					w.WriteHeader(http.StatusAccepted)
