@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -211,6 +212,7 @@ func TestPushCountsOnlyStoredCopies(t *testing.T) {
 		{name: "a second zone is a second domain", nodes: "a0 a1 b0", survivesZone: true, wantClaimed: "b0", wantRemote: true},
 		{name: "a silent zone comes last", nodes: "a0 b0 c0", survivesZone: true, silentZone: "b", wantClaimed: "c0", wantRemote: true},
 		{name: "but is tried", nodes: "a0 b0", survivesZone: true, silentZone: "b", wantClaimed: "b0", wantRemote: true},
+		{name: "an unresponsive zone is not relied on", nodes: "a0 b0 c0", survivesZone: true, unresponsive: "b0", wantClaimed: "b0 c0", wantRemote: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRing(row.nodes)
@@ -250,7 +252,8 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 		name         string
 		nodes        string
 		survivesZone bool
-		answer       error // of every other node
+		answer       error // of every other node but storer
+		storer       string
 		want         error
 		wantText     string
 		wantRetries  bool
@@ -258,6 +261,9 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 		{name: "stored", nodes: "a0 a1"},
 		{name: "no members", want: oci.ErrUnavailable, wantText: "not known yet"},
 		{name: "a node fails", nodes: "a0 a1", answer: oci.ErrUnavailable, want: oci.ErrUnavailable, wantText: "only 1 of 2"},
+		{name: "so do those that own nothing", nodes: "a0 a1 a2 a3 a4", answer: oci.ErrUnavailable, want: oci.ErrUnavailable, wantText: "only 1 of 2"},
+		{name: "there is no second zone", nodes: "a0 a1", survivesZone: true, answer: oci.ErrUnavailable, want: oci.ErrUnavailable},
+		{name: "only room is missing", nodes: "a0:drains a1 b0", survivesZone: true, answer: oci.ErrDiskFull, storer: "b0", want: oci.ErrDiskFull},
 		{name: "a bucket can make room", nodes: "a0 a1", answer: oci.ErrDiskFull, want: oci.ErrDiskFull},
 		{name: "no bucket can", nodes: "a0 b0", answer: oci.ErrDiskFull, want: oci.ErrUnavailable, wantText: "only 1 of 2"},
 		{name: "a zone fails", nodes: "a0 a1 b0", survivesZone: true, answer: oci.ErrDiskFull, want: oci.ErrUnavailable, wantText: "two zones", wantRetries: true},
@@ -267,7 +273,12 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 			if row.survivesZone {
 				r = r.WithZoneSurvival()
 			}
-			b := newLoneBlobs(t, r, &oneBlobDisk{}, func(http.ResponseWriter, *http.Request) error { return row.answer })
+			b := newLoneBlobs(t, r, &oneBlobDisk{}, func(_ http.ResponseWriter, r *http.Request) error {
+				if r.Host == row.storer {
+					return nil
+				}
+				return row.answer
+			})
 
 			began := time.Now()
 			err := b.Renew(t.Context(), testDigest)
@@ -282,6 +293,20 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAbandonedPushIsNotShortOfCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{}, func(http.ResponseWriter, *http.Request) error {
+			cancel()
+			return oci.ErrUnavailable
+		})
+
+		if err := b.Renew(ctx, testDigest); err == nil || b.Stats().PlaceShort != 0 {
+			t.Errorf("the push ends with %v, and %d count as short of copies; want an error, and none", err, b.Stats().PlaceShort)
+		}
+	})
 }
 
 func TestDownloadAtTheReceiverIsNoCopyYet(t *testing.T) {
@@ -678,4 +703,41 @@ func TestBrokenOfferIsRepeatedOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+// stallingDisk takes three bytes of the first download, which the others share, and no more.
+type stallingDisk struct {
+	oneBlobDisk
+	hasBegun atomic.Bool
+}
+
+func (s *stallingDisk) Obtain(ctx context.Context, _ digest.Digest, next func(context.Context, int64) (io.ReadCloser, int64, error)) error {
+	if !s.hasBegun.Swap(true) {
+		body, _, err := next(ctx, 0)
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		_, _ = io.ReadFull(body, make([]byte, 3))
+	}
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestRunningDownloadIsNeitherConfirmedNorRelayed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		others := &otherMembers{holders: []string{"a1"}}
+		b := newLoneBlobs(t, newRing("a0 a1 a2"), &stallingDisk{oneBlobDisk: oneBlobDisk{isEmpty: true}}, others.serve)
+		go func() { _ = b.Adopt(t.Context(), testDigest) }()
+		synctest.Wait()
+		offer := httptest.NewRequest(http.MethodPut, "/blobs/"+testDigest.String(), nil)
+		offer.Header.Set(relayHeader, "a2")
+
+		w := httptest.NewRecorder()
+		b.PeerHandler().ServeHTTP(w, offer)
+
+		if h := w.Header(); w.Code != http.StatusAccepted || h.Get(progressHeader) != "3" || h.Get(relayHeader) != "" {
+			t.Errorf("the offer gets status %d with %v; want %d, a progress of 3 bytes, and no relay", w.Code, h, http.StatusAccepted)
+		}
+	})
 }

@@ -61,6 +61,17 @@ func TestSumOfReportsHidesNoShortBlob(t *testing.T) {
 	}
 }
 
+func TestSumOfReportsNamesTheReceiverOfEachTransfer(t *testing.T) {
+	b := newLoneBlobs(t, newRing("a0 a1"), &oneBlobDisk{}, nil)
+	reported := Transfer{Digest: testDigest, From: "a0", To: "another"}
+
+	sum, _ := b.SumReports(t.Context(), map[string]Report{"a1": {Transfers: Transfers{List: []Transfer{reported}}}})
+
+	if want := []Transfer{{Digest: testDigest, From: "a0", To: "a1"}}; !slices.Equal(sum.Transfers.List, want) {
+		t.Errorf("the transfers are %+v; want %+v", sum.Transfers.List, want)
+	}
+}
+
 func TestWhereListsEachHolderOnceAndInOrder(t *testing.T) {
 	others := &otherMembers{holders: []string{"a1", "a2", "a3"}}
 	b := newLoneBlobs(t, newRing("a2 a0 a3 a1"), &oneBlobDisk{}, others.serve)

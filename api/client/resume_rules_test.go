@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -129,6 +130,23 @@ type scriptedAnswer struct {
 type scriptedNode struct {
 	answers  []scriptedAnswer
 	requests []string
+	step     string   // what the client shows its user
+	steps    []string // step at each request
+	cutOpen  int      // the cut responses that the client has not closed
+}
+
+// cutBody breaks off after its content.
+type cutBody struct {
+	io.Reader
+	node *scriptedNode
+}
+
+func (b *cutBody) Close() error {
+	if b.node != nil {
+		b.node.cutOpen--
+		b.node = nil
+	}
+	return nil
 }
 
 func (n *scriptedNode) Do(req *http.Request) (*http.Response, error) {
@@ -140,6 +158,7 @@ func (n *scriptedNode) Do(req *http.Request) (*http.Response, error) {
 		body, _ = io.ReadAll(req.Body)
 	}
 	n.requests = append(n.requests, strings.Join(strings.Fields(fmt.Sprint(req.Method, " ", req.URL.RawQuery, " ", string(body))), " "))
+	n.steps = append(n.steps, n.step)
 	isResumption := req.Method == http.MethodGet || req.Method == http.MethodPost
 	if req.Header.Get(transfer.Header) == "" || (isResumption && (req.URL.Path != transfer.Path || !req.Close)) {
 		return nil, fmt.Errorf("%w: the request names no transfer, or keeps its connection", ErrNotFlotilla)
@@ -155,12 +174,13 @@ func (n *scriptedNode) Do(req *http.Request) (*http.Response, error) {
 	}
 	if answer.status != 0 {
 		w.WriteHeader(answer.status)
-		answer.body = `{"errors":[{"code":"UNKNOWN","message":"refused"}]}`
+		answer.body = cmp.Or(answer.body, `{"errors":[{"code":"UNKNOWN","message":"refused"}]}`)
 	}
 	fmt.Fprint(w, answer.body)
 	resp := w.Result()
 	if answer.isCut {
-		resp.Body = io.NopCloser(io.MultiReader(resp.Body, iotest.ErrReader(io.ErrUnexpectedEOF)))
+		n.cutOpen++
+		resp.Body = &cutBody{io.MultiReader(resp.Body, iotest.ErrReader(io.ErrUnexpectedEOF)), n}
 	}
 	return resp, nil
 }
@@ -198,6 +218,14 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 			wantErr: io.ErrUnexpectedEOF, wantRequests: "DELETE", wantCount: 2*maxFutileResumes + 2,
 		},
 		{name: "the handler's verdict", answers: []scriptedAnswer{broken, has(12), {status: http.StatusNotFound}}, wantStatus: http.StatusNotFound, wantCount: 3},
+		{
+			name: "a proxy's failure is no verdict", answers: []scriptedAnswer{broken, has(12), {status: http.StatusBadGateway, body: "no node"}, has(12), done},
+			want: "done", wantCount: 5,
+		},
+		{
+			name: "nor is another server's", answers: []scriptedAnswer{{body: "d", isCut: true}, has(14), {err: ErrNotFlotilla}},
+			want: "d", wantErr: io.ErrUnexpectedEOF, wantRequests: "DELETE", wantCount: 4,
+		},
 		{name: "a hung node is not asked to cancel", answers: []scriptedAnswer{{err: progress.StallError{}}}, wantErr: progress.StallError{}, wantRequests: "GET", wantCount: 2},
 		{name: "a lost transfer", answers: []scriptedAnswer{broken, unknown}, wantErr: io.ErrUnexpectedEOF, wantRequests: "GET, DELETE", wantCount: maxFutileResumes + 2},
 		{
@@ -225,13 +253,16 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 			if requests := strings.Join(node.requests, ", "); !strings.HasSuffix(requests, row.wantRequests) || len(node.requests) != row.wantCount {
 				t.Errorf("%s sends %q, want %d requests that end with %q", row.name, requests, row.wantCount, row.wantRequests)
 			}
+			if node.cutOpen != 0 {
+				t.Errorf("%s leaves %d broken responses open, want none", row.name, node.cutOpen)
+			}
 		})
 	}
 }
 
 // callScripted sends "0123456789abcd" to node, and returns the response.
 func callScripted(t *testing.T, node *scriptedNode) (string, error) {
-	c := New(Config{Server: "http://localhost", HTTPClient: node})
+	c := New(Config{Server: "http://localhost", HTTPClient: node, OnProgress: func(p Progress) { node.step = p.Step }})
 	r := request{method: http.MethodPut, path: "/upload", body: strings.NewReader("0123456789abcd"), waitsForCopies: true}
 	response, err := c.openResumable(t.Context(), r, time.Minute)
 	if err != nil {
@@ -239,8 +270,32 @@ func callScripted(t *testing.T, node *scriptedNode) (string, error) {
 	}
 	defer response.Close()
 
+	if n, err := response.Read(nil); n != 0 || err != nil {
+		t.Errorf("an empty read gives %d, %v; want nothing", n, err)
+	}
 	got, err := io.ReadAll(iotest.OneByteReader(response))
 	return string(got), err
+}
+
+func TestCallShowsThatItReconnectsOnlyMeanwhile(t *testing.T) {
+	broken := scriptedAnswer{err: io.ErrUnexpectedEOF}
+	for _, row := range []struct {
+		answers []scriptedAnswer
+		want    []string
+	}{
+		{answers: []scriptedAnswer{broken, {body: `{"sent":1}`}, {body: "done"}}, want: []string{"", "reconnecting", ""}},
+		{answers: []scriptedAnswer{{err: progress.StallError{}}}, want: []string{"", "reconnecting"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			node := &scriptedNode{answers: row.answers}
+
+			_, err := callScripted(t, node)
+
+			if !slices.Equal(node.steps, row.want) || node.step != "" {
+				t.Errorf("the call shows %q, and %q after its end with %v; want %q, and then nothing", node.steps, node.step, err, row.want)
+			}
+		})
+	}
 }
 
 func TestCallWaitsForALinkAsLongAsTheNodeDoes(t *testing.T) {
