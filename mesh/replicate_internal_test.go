@@ -212,7 +212,7 @@ func TestPushCountsOnlyStoredCopies(t *testing.T) {
 		{name: "a second zone is a second domain", nodes: "a0 a1 b0", survivesZone: true, wantClaimed: "b0", wantRemote: true},
 		{name: "a silent zone comes last", nodes: "a0 b0 c0", survivesZone: true, silentZone: "b", wantClaimed: "c0", wantRemote: true},
 		{name: "but is tried", nodes: "a0 b0", survivesZone: true, silentZone: "b", wantClaimed: "b0", wantRemote: true},
-		{name: "an unresponsive zone is not relied on", nodes: "a0 b0 c0", survivesZone: true, unresponsive: "b0", wantClaimed: "b0 c0", wantRemote: true},
+		{name: "beyond an unresponsive node", nodes: "a0 b0 b1", survivesZone: true, silentZone: "b", unresponsive: "b0", wantClaimed: "b0 b1", wantRemote: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRing(row.nodes)
@@ -231,7 +231,9 @@ func TestPushCountsOnlyStoredCopies(t *testing.T) {
 			for _, spec := range strings.Fields(row.nodes)[1:] {
 				n, _ := r.Node(spec[:2])
 				c.candidates = append(c.candidates, n)
-				c.transfers[n.ID] = &copyTransfer{node: n, state: row.states[n.ID], isOverdue: n.ID == row.overdue}
+				if state, isTried := row.states[n.ID]; isTried {
+					c.transfers[n.ID] = &copyTransfer{node: n, state: state, isOverdue: n.ID == row.overdue}
+				}
 			}
 
 			nodes, isDone, err := c.claimNodesAndCheckQuorum()
@@ -384,6 +386,22 @@ func TestLaneGoesOnAfterItsFirstNode(t *testing.T) {
 		if isWanted := p.transferTo(nodes[2]).isWanted; isWanted != slices.Contains(rest, nodes[2]) || p.isUntried(nodes[2]) == (row.err == linkqueue.ErrBusy) {
 			t.Errorf("%s: the fallback is wanted: %t, and may be tried: %t; want it wanted in the lane, and spared on a full link", row.name, isWanted, p.isUntried(nodes[2]))
 		}
+	}
+}
+
+func TestCopyCountsOnceAndStaysStored(t *testing.T) {
+	r := newRing("b0 b1")
+	lane := r.Nodes()
+	p := newLoneBlobs(t, r, &oneBlobDisk{}, nil).newPlacement(testDigest, lane, nil)
+
+	// Another lane has bypassed the first node, which then reports that it relays its copy too.
+	p.advanceLane(lane[1:], nil, nil, true)
+	p.advanceLane(lane, []string{lane[1].ID}, nil, true)
+	state := p.transferTo(lane[1]).state
+	p.advanceLane(lane[1:], nil, nil, true)
+
+	if state != copyStored || p.copiesMade.Load() != 2 {
+		t.Errorf("the second node has the state %d, and %d copies count; want it stored, and 2", state, p.copiesMade.Load())
 	}
 }
 
