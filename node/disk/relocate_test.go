@@ -61,3 +61,18 @@ func TestRelocatedBlobReturnsToAShardThatIsGone(t *testing.T) {
 		}
 	})
 }
+
+func TestRelocatedBlobDoesNotReturnToAShardThatMayVanish(t *testing.T) {
+	runFakeDisk(t, "because its parent cannot be synced", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		must(t, os.MkdirAll(d.relocatedDir, 0o700))
+		must(t, os.WriteFile(d.relocatedDir+flatName(blob), b, 0o600))
+		d.dirs.syncDir = func(string) error { return syscall.EIO }
+
+		d.loadRelocated()
+
+		if _, err := os.Stat(d.relocatedDir + flatName(blob)); err != nil {
+			t.Errorf("the relocated file gives %v, want it to stay", err)
+		}
+	})
+}

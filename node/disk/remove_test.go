@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"testing"
@@ -301,4 +302,25 @@ func TestOnlyAUseFarAheadIsBackdated(t *testing.T) {
 			t.Errorf("a use in %v becomes one in %v; changed: %t", ahead, got, ok)
 		}
 	}
+}
+
+func TestBlobThatCannotBeUnlinkedIsNotCalledRemoved(t *testing.T) {
+	runFakeDisk(t, "after its check", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		path, err := d.blobPath(blob)
+		must(t, err)
+		must(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		must(t, os.WriteFile(path, b, 0o600))
+		d.lastUsed(t, blob, time.Now().Add(-time.Hour))
+
+		// The first use of the shard syncs it, between the check and the unlink.
+		d.dirs.syncDir = func(string) error {
+			return errors.Join(os.Remove(path), os.MkdirAll(filepath.Join(path, "content"), 0o700))
+		}
+		isRemoved, err := d.Remove(blob, time.Now())
+
+		if isRemoved || !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("removed: %t, %v; want %v", isRemoved, err, oci.ErrUnavailable)
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 	"time"
 
@@ -135,5 +136,18 @@ func TestEmptySessionExpiresOnlyAfterItsOwnTTL(t *testing.T) {
 
 		d.Sweep(time.Now())
 		d.wantLeft("young old", "young")
+	})
+}
+
+func TestStateThatCannotBeWrittenIsNotCalledSaved(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /dev/full")
+	}
+	runFakeDisk(t, "although its file can be closed", Config{}, func(t *testing.T, d *fakeDisk) {
+		up := d.uploads.byID[start(t, d.Store, digest.SHA256).ID]
+		must(t, os.RemoveAll(d.uploadStatePath(up)))
+		must(t, os.Symlink("/dev/full", d.uploadStatePath(up)))
+
+		wantErr(t, d.saveUploadState(up), oci.ErrDiskFull)
 	})
 }
