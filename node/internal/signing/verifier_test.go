@@ -193,8 +193,8 @@ func TestADamagedStackOfATagIsAFailureAndNoRefusal(t *testing.T) {
 
 func TestAnUnreadableListOfAttachmentsIsNoEmptyList(t *testing.T) {
 	inBothFormats(t, signatureRule, func(b *bench) {
-		b.must(b.cfg.Catalog.Close())
-		s := search{cfg: b.cfg, repo: "app", image: b.image}
+		// The catalog refuses to list for this digest, and answers the other reads.
+		s := search{cfg: b.cfg, repo: "app", image: "sha256:short"}
 
 		if attached, _ := s.listAttachments(); s.errUnread == nil {
 			b.t.Errorf("the search finds the attachments %v without a failure; want that of the catalog", attached)
