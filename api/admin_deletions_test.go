@@ -130,26 +130,28 @@ func TestADeletionReportsWhatItTakes(t *testing.T) {
 // losingFleet has the site shop-1, which loses something by each deletion.
 type losingFleet struct {
 	api.FullFleet
-	err error
+	sites int
+	err   error
 }
 
-func (losingFleet) CountSites() int { return 1 }
+func (f losingFleet) CountSites() int { return f.sites }
 
 func (f losingFleet) PreviewLosses(_ context.Context, _ admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error) {
 	return admin.SiteLosses{Sites: len(deleted), Keepers: []string{"shop-1"}, Groups: []admin.SiteLoss{{Sites: []string{"shop-1"}}}}, f.err
 }
 
 func TestThePreviewOfADeletionSaysWhatSitesLose(t *testing.T) {
-	withSites := func(err error) func(*api.Config, *metadata.Cluster) {
-		return func(cfg *api.Config, _ *metadata.Cluster) { cfg.Fleet = losingFleet{err: err} }
+	withSites := func(sites int, err error) func(*api.Config, *metadata.Cluster) {
+		return func(cfg *api.Config, _ *metadata.Cluster) { cfg.Fleet = losingFleet{sites: sites, err: err} }
 	}
 	oneResult := func(m *fakeMesh) { m.deletion.Results = []admin.DeletionResult{{Repository: "a"}} }
 	const loss, name, unknown = `"sites":1`, "shop-1", "not known whether sites lose"
 	runHandlerCases(t, map[string]handlerCase{
-		"an administrator":    {configure: withSites(nil), arrange: oneResult, request: previewDeletion, status: 200, shows: []string{loss, name}, omits: []string{unknown}},
-		"an ordinary account": {configure: withSites(nil), arrange: oneResult, rights: "list, delete", request: previewDeletion, status: 200, shows: []string{loss}, omits: []string{name}},
-		"a failure":           {configure: withSites(oci.ErrUnavailable), request: previewDeletion, status: 200, shows: []string{unknown}},
-		"the deletion itself": {configure: withSites(nil), arrange: oneResult, request: commitDeletion, status: 200, omits: []string{loss}},
+		"an administrator":    {configure: withSites(1, nil), arrange: oneResult, request: previewDeletion, status: 200, shows: []string{loss, name}, omits: []string{unknown}},
+		"an ordinary account": {configure: withSites(1, nil), arrange: oneResult, rights: "list, delete", request: previewDeletion, status: 200, shows: []string{loss}, omits: []string{name}},
+		"a failure":           {configure: withSites(1, oci.ErrUnavailable), request: previewDeletion, status: 200, shows: []string{unknown}},
+		"no sites":            {configure: withSites(0, oci.ErrUnavailable), request: previewDeletion, status: 200, omits: []string{unknown}},
+		"the deletion itself": {configure: withSites(1, nil), arrange: oneResult, request: commitDeletion, status: 200, omits: []string{loss}},
 	})
 }
 
