@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -16,20 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
-
-// TestImportsNoServerCode keeps the package cheap for other programs to import.
-func TestImportsNoServerCode(t *testing.T) {
-	t.Parallel()
-	out, err := exec.Command("go", "list", "-deps", ".").Output()
-	expect(t, string(out), err, strings.Contains(string(out), "flotilla/api/admin\n"))
-	// These two are small utilities. What they import is still in the list.
-	deps := strings.NewReplacer("flotilla/node/lock\n", "\n", "flotilla/node/backoff\n", "\n").Replace(string(out))
-	for _, heavy := range []string{"hashicorp/", "pebble", "prometheus", "flotilla/metadata", "flotilla/mesh", "flotilla/node"} {
-		if strings.Contains(deps, heavy) {
-			t.Errorf("the client depends on %s", heavy)
-		}
-	}
-}
 
 // recorder answers every request itself with one status, so nothing reaches the network.
 type recorder struct {

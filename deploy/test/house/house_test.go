@@ -324,6 +324,22 @@ func TestImportsPointOneWay(t *testing.T) {
 	}
 }
 
+// The client must stay cheap for other programs to import.
+func TestClientImportsNoServerCode(t *testing.T) {
+	out, err := exec.Command("go", "list", "-deps", module+"/api/client").Output()
+	if err != nil || !strings.Contains(string(out), module+"/api/admin\n") {
+		t.Fatalf("go list gives %q, %v; want the client's dependencies", out, err)
+	}
+
+	// These two are small utilities. What they import is still in the list.
+	deps := strings.NewReplacer("flotilla/node/lock\n", "\n", "flotilla/node/backoff\n", "\n").Replace(string(out))
+	for _, heavy := range []string{"hashicorp/", "pebble", "prometheus", "flotilla/metadata", "flotilla/mesh", "flotilla/node"} {
+		if strings.Contains(deps, heavy) {
+			t.Errorf("the client depends on %s", heavy)
+		}
+	}
+}
+
 // directNetworkUse finds the ways around a node's network.
 var directNetworkUse = regexp.MustCompile(
 	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.(Default[CT]|Transport\{))`)
