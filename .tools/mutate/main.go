@@ -17,6 +17,7 @@
 //	build.go      the test program, with switches.go.txt added to the package
 //	sandbox.go    one run of a test, with limits and away from the checkout and the network
 //	trial.go      which tests run for a mutant, and the verdict
+//	harmless.go   the survivors that need no test, with their reasons in harmless/
 //	report.go     the output, and the file for -survivors
 package main
 
@@ -122,7 +123,29 @@ func run(ctx context.Context, o options, args []string) error {
 type target struct {
 	dir     string
 	pkg     *packages.Package
+	reasons reasons
 	mutants []*mutant
+}
+
+// loadTarget warns of outdated reasons and does not fail, because they hide no survivor.
+func loadTarget(ctx context.Context, dir string) (target, error) {
+	pkg, err := loadPackage(ctx, dir)
+	if err != nil {
+		return target{}, err
+	}
+	reasons, err := readReasons(dir)
+	if err != nil {
+		return target{}, err
+	}
+
+	mutants, err := findMutants(pkg, scope{dir: dir})
+	if err != nil {
+		return target{}, err
+	}
+	if ids := reasons.listOutdated(mutants); len(ids) > 0 {
+		fmt.Fprintf(os.Stderr, "mutate: warning: the code has changed; remove from %s: %s\n", reasonsPath(dir), strings.Join(ids, " "))
+	}
+	return target{dir: dir, pkg: pkg, reasons: reasons}, nil
 }
 
 // findTargets selects mutants from all scopes together, so that a sample gives each mutant the same chance.
@@ -131,15 +154,15 @@ func findTargets(ctx context.Context, o options, scopes []scope) ([]target, []*m
 	var targets []target
 	var all []*mutant
 	for _, s := range scopes {
-		pkg, err := loadPackage(ctx, s.dir)
+		t, err := loadTarget(ctx, s.dir)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", s.dir, err)
 		}
-		mutants, err := findMutants(pkg, s)
+		mutants, err := findMutants(t.pkg, s)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", s.dir, err)
 		}
-		targets = append(targets, target{dir: s.dir, pkg: pkg})
+		targets = append(targets, t)
 		all = append(all, mutants...)
 	}
 
@@ -183,6 +206,7 @@ func mutatePackage(ctx context.Context, o options, t target) error {
 		return err
 	}
 	err = trial.judgeMutants(ctx)
+	t.reasons.markHarmless(t.mutants)
 	printVerdicts(t.dir, t.mutants)
 	return err
 }

@@ -22,7 +22,7 @@ type mutant struct {
 	change   string
 	wrapper  wrapper
 	verdict  verdict
-	caughtBy string // the test that failed, or the batch that timed out
+	detail   string // the test that failed, the batch that timed out, or why the mutant is harmless
 }
 
 // wrapper is the text around a piece of source that lets a mutant be switched on. It adds no line.

@@ -15,9 +15,14 @@ const (
 	timedOut  verdict = "timeout"   // a test used up its CPU time, or hung twice
 	survived  verdict = "survived"  // all tests that reach the mutant pass
 	unreached verdict = "unreached" // the mutant changes no value in any test
+	harmless  verdict = "harmless"  // the mutant survived, and harmless/ says why that is no gap
 	invalid   verdict = "invalid"   // the mutant's line does not compile
 	pending   verdict = "pending"   // not tried yet
 )
+
+func (v verdict) isSurvivor() bool {
+	return v == survived || v == unreached
+}
 
 // printBaselines names the slowest tests, because each survivor that they reach costs their time again.
 func printBaselines(sorted []baseline) {
@@ -75,7 +80,7 @@ func printMutants(title string, mutants []*mutant, verdicts ...verdict) {
 	var lines strings.Builder
 	for _, m := range mutants {
 		if slices.Contains(verdicts, m.verdict) {
-			fmt.Fprintf(&lines, "  %-9s %s\n", m.verdict, m)
+			fmt.Fprintf(&lines, "  %-9s %s %s\n", m.verdict, m.id, m)
 		}
 	}
 	if lines.Len() > 0 {
@@ -89,7 +94,7 @@ func countVerdicts(mutants []*mutant) string {
 		counts[m.verdict]++
 	}
 	text := fmt.Sprintf("%d mutants", len(mutants))
-	for _, v := range []verdict{caught, timedOut, survived, unreached, invalid, pending} {
+	for _, v := range []verdict{caught, timedOut, harmless, survived, unreached, invalid, pending} {
 		if counts[v] > 0 {
 			text += fmt.Sprintf(", %d %s", counts[v], v)
 		}
@@ -100,7 +105,7 @@ func countVerdicts(mutants []*mutant) string {
 func writeReport(path string, mutants []*mutant) error {
 	var text []byte
 	for _, m := range mutants {
-		text = fmt.Appendf(text, "%s\t%s\t%s\t%s\t%s\n", m.verdict, m.id, m.operator, m, m.caughtBy)
+		text = fmt.Appendf(text, "%s\t%s\t%s\t%s\t%s\n", m.verdict, m.id, m.operator, m, m.detail)
 	}
 	return os.WriteFile(path, text, 0o644)
 }

@@ -94,7 +94,7 @@ func (t *trial) judgeMutant(ctx context.Context, m *mutant, number int) error {
 			return err
 		}
 		if result.verdict != survived {
-			m.caughtBy = cmp.Or(findFailedTest(result.output), batch.name)
+			m.detail = cmp.Or(findFailedTest(result.output), batch.name)
 			break
 		}
 	}
@@ -103,7 +103,7 @@ func (t *trial) judgeMutant(ctx context.Context, m *mutant, number int) error {
 	if m.verdict == caught {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.catches[catchKey{m.function, m.caughtBy}]++
+		t.catches[catchKey{m.function, m.detail}]++
 	}
 	return nil
 }
