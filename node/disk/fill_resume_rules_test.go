@@ -20,6 +20,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
+// hugeSize does not fit into an int64.
+const hugeSize = "99999999999999999999"
+
 func TestSweepRemovesAPartForEachReasonAlone(t *testing.T) {
 	const ttl, window = 48 * time.Hour, partialRetryWindow
 	for _, row := range []struct {
@@ -81,12 +84,14 @@ func TestPartOfARunningDownloadNeverGivesWay(t *testing.T) {
 func TestResumptionUsesOnePartAndDeletesOnlyItsRivals(t *testing.T) {
 	runFakeDisk(t, "of the same blob", Config{}, func(t *testing.T, d *fakeDisk) {
 		files := map[string]bool{ // whether each stays
-			d.addPartialFile("blob", "100-a", 0, time.Hour):       false,
-			d.addPartialFile("blob", "100-b", 1, time.Hour):       true,
-			d.addPartialFile("blob", "100-c", 20, time.Hour):      false,
-			d.addPartialFile("blob", "+x-a", 30, time.Hour):       false,
-			d.addPartialFile("blob", journalSuffix, 5, time.Hour): true,
-			d.addPartialFile("other", "100-a", 5, time.Hour):      true,
+			d.addPartialFile("blob", "0-a", 0, time.Hour):             false,
+			d.addPartialFile("blob", "0"+hugeSize+"-a", 2, time.Hour): false,
+			d.addPartialFile("blob", "100-a", 0, time.Hour):           false,
+			d.addPartialFile("blob", "100-b", 1, time.Hour):           true,
+			d.addPartialFile("blob", "100-c", 20, time.Hour):          false,
+			d.addPartialFile("blob", "+x-a", 30, time.Hour):           false,
+			d.addPartialFile("blob", journalSuffix, 5, time.Hour):     true,
+			d.addPartialFile("other", "100-a", 5, time.Hour):          true,
 		}
 		blob := digest.FromString("blob")
 		w := &hashingWriter{hash: digest.SHA256.Hash()}
@@ -148,6 +153,7 @@ func TestStartTrimsOnlyZerosThatAPowerCutMayHaveLeft(t *testing.T) {
 			{"100-whole", 99, 1},
 			{"100-sparse", 100, 101},
 			{"9999999-buffers", 2*smallBufferSize + 1, 1},
+			{hugeSize + "-invalid", 50, 51},
 			{journalSuffix, 50, 51},
 		} {
 			path := d.addPartialFile("blob", row.suffix, 1, 0)

@@ -152,3 +152,13 @@ func TestOnlyRunningDownloadsAndExistingFilesRestrictATemporaryFile(t *testing.T
 		must(t, d.checkLeavesRoomForFills(1))
 	})
 }
+
+func TestOpenTemporaryFileNeedsNoFurtherInode(t *testing.T) {
+	runFakeDisk(t, "beside a download that just fits", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.addFill("running", 1)
+		d.setFree(10)
+		d.inodes.Store(0)
+
+		must(t, d.checkLeavesRoomForFills(9))
+	})
+}

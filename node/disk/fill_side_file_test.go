@@ -167,3 +167,38 @@ func TestJournalLeavesRoomForBlob(t *testing.T) {
 	must(t, s.ObtainFrom(t.Context(), d, src))
 	wantBlob(t, s, d, b)
 }
+
+func TestJournalOfAnEndedDownloadIsLeftAlone(t *testing.T) {
+	runFakeDisk(t, "by other downloads and by its Sender", Config{}, func(t *testing.T, d *fakeDisk) {
+		running := d.addFill("blob", 100)
+		journal, _, err := d.addSideFile(running.digest, true)
+		must(t, err)
+		must(t, journal.Append(t.Context(), []byte("delta")))
+
+		d.closeSideFiles(running, errDied)
+
+		if _, bytes := d.fills.measureRevocable(); bytes != 0 {
+			t.Errorf("%d bytes can be revoked, want none", bytes)
+		}
+		journal.revoke()
+		journal.Clear()
+		if journal.Size() != 5 {
+			t.Errorf("the journal has %d bytes, want all 5", journal.Size())
+		}
+		d.wantLeft("blob", "blob")
+	})
+}
+
+func TestEmptyJournalIsNotKept(t *testing.T) {
+	runFakeDisk(t, "after a failed first append", Config{}, func(t *testing.T, d *fakeDisk) {
+		running := d.addFill("blob", 100)
+		journal, _, err := d.addSideFile(running.digest, true)
+		must(t, err)
+		d.sys.syncFile = func(*os.File) error { return errDied }
+		wantErr(t, journal.Append(t.Context(), []byte("delta")), errDied)
+
+		d.closeSideFiles(running, errDied)
+
+		d.wantLeft("blob", "")
+	})
+}

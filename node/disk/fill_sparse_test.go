@@ -236,3 +236,9 @@ func TestRangeTableFollowsASparseDownload(t *testing.T) {
 		}
 	})
 }
+
+func TestDownloadWithoutAFileHasNoBytes(t *testing.T) {
+	if n, err := (sparseCopy{fill: &fill{}}).ReadPresent(make([]byte, 1), 0); n != 0 || err != nil {
+		t.Errorf("a read returns %d bytes and %v, want none and no error", n, err)
+	}
+}

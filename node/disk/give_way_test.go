@@ -112,3 +112,14 @@ func TestPartStaysIfAnIdleUploadAloneMakesTheRoom(t *testing.T) {
 		})
 	}
 }
+
+func TestScratchFileThatFitsEvictsNothingForTheFloor(t *testing.T) {
+	runFakeDisk(t, "to the last byte", Config{MinFree: 5}, func(t *testing.T, d *fakeDisk) {
+		d.setFree(10)
+		d.startLoop()
+
+		d.makeRoomForScratch(t.Context(), 10)
+
+		d.wantGoals()
+	})
+}

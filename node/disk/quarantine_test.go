@@ -215,3 +215,17 @@ func TestQuarantineTakesNothingFromAFailedDiskOrARemovedBlob(t *testing.T) {
 		})
 	}
 }
+
+func TestCheckReportsAFailedQuarantineBesideTheDamage(t *testing.T) {
+	runFakeDisk(t, "if the shard cannot be synced", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+		d.damage(t, blob)
+		d.dirs.syncDir = func(string) error { return errDied }
+
+		err := d.newScrubber(1<<30).verifyBlob(t.Context(), blob, false)
+
+		wantErr(t, err, errCorrupt)
+		wantErr(t, err, errDied)
+	})
+}

@@ -1,7 +1,9 @@
 package disk
 
 import (
+	"bytes"
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 )
@@ -74,5 +76,32 @@ func TestRelocatedBlobDoesNotReturnToAShardThatMayVanish(t *testing.T) {
 		if _, err := os.Stat(d.relocatedDir + flatName(blob)); err != nil {
 			t.Errorf("the relocated file gives %v, want it to stay", err)
 		}
+	})
+}
+
+// On Windows, a rename fails without the Store's directory.
+func TestEachRenameIsGivenTheDirectoryOfTheStore(t *testing.T) {
+	runFakeDisk(t, "in a commit, a quarantine and a return from relocation", Config{}, func(t *testing.T, d *fakeDisk) {
+		d.sys.rename = func(root, from, to string) error {
+			if root != d.cfg.Dir {
+				t.Errorf("%s is renamed within %q, want %q", from, root, d.cfg.Dir)
+			}
+			return rename(d.cfg.Dir, from, to)
+		}
+		b, blob := content(10)
+		path, err := d.blobPath(blob)
+		must(t, err)
+
+		must(t, d.ensureShard(filepath.Dir(path)))
+		must(t, os.Remove(filepath.Dir(path)))
+		must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+
+		d.damage(t, blob)
+		wantErr(t, d.Check(t.Context(), blob), errCorrupt)
+
+		must(t, os.MkdirAll(d.relocatedDir, 0o700))
+		must(t, os.WriteFile(d.relocatedDir+flatName(blob), b, 0o600))
+		d.loadRelocated()
+		wantBlob(t, d.Store, blob, b)
 	})
 }

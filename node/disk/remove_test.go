@@ -324,3 +324,18 @@ func TestBlobThatCannotBeUnlinkedIsNotCalledRemoved(t *testing.T) {
 		}
 	})
 }
+
+func TestBlobThatCannotBeOpenedIsNotBackdated(t *testing.T) {
+	runFakeDisk(t, "although its time is wrong", Config{}, func(t *testing.T, d *fakeDisk) {
+		b, blob := content(10)
+		must(t, d.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+		d.lastUsed(t, blob, time.Now().Add(2*time.Hour))
+		d.sys.openBlob = func(string) (*os.File, error) { return nil, os.ErrPermission }
+		_, _, err := d.openBlob(blob)
+		wantErr(t, err, oci.ErrUnavailable)
+
+		if used, ok := d.Backdate(blob, time.Hour); ok {
+			t.Errorf("the blob is backdated to %v, want it left alone", used)
+		}
+	})
+}

@@ -151,3 +151,20 @@ func TestStateThatCannotBeWrittenIsNotCalledSaved(t *testing.T) {
 		wantErr(t, d.saveUploadState(up), oci.ErrDiskFull)
 	})
 }
+
+// On a read-only disk, a truncation would fail and lose the session.
+func TestLoadingAWholeUploadWritesNothing(t *testing.T) {
+	runFakeDisk(t, "to its data", Config{}, func(t *testing.T, d *fakeDisk) {
+		u := start(t, d.Store, digest.SHA256)
+		add(t, d.Store, u, 0, []byte("chunk"), 5)
+		written := time.Now().Add(-time.Hour)
+		must(t, os.Chtimes(d.uploadsDir+u.ID, written, written))
+
+		_, err := d.loadUpload(u.ID)
+
+		must(t, err)
+		if info, err := os.Stat(d.uploadsDir + u.ID); err != nil || !info.ModTime().Equal(written) {
+			t.Errorf("the file is %v, %v; want it unchanged since %v", info, err, written)
+		}
+	})
+}
