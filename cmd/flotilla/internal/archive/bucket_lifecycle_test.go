@@ -2,10 +2,13 @@ package archive
 
 import (
 	"context"
+	"io"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -218,5 +221,57 @@ func TestSeaweedFSIsRecognizedBehindAProxy(t *testing.T) {
 	header.Set("Seaweed-X-Amz-ETag", "1")
 	if !isFromSeaweedFS(header) {
 		t.Errorf("%v does not count as SeaweedFS, want it to", header)
+	}
+}
+
+func TestHarmlessExpiryHidesNoOther(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		send := func(r *http.Request) (*http.Response, error) { return answerWithRule(noncurrentRule)(r, s3.send) }
+		for range 30 { // the order of the announced rules is random
+			store := openBucket("a", send).(*bucketStore)
+			store.warnings.announcedRules.Store("old", true)
+			store.warnings.announcedRules.Store("new", true)
+
+			if found := store.inspectLifecycle(t.Context(), "", 0, nil); !found.IsAnnounced {
+				t.Fatalf("the finding is %+v, want an announced expiry", found)
+			}
+		}
+	})
+}
+
+func TestAnswerOfAFailedAttemptDeniesNoRules(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		isFirst := true
+		found := inspectWith(t, s3, func(r *http.Request, next transportFunc) (*http.Response, error) {
+			if !isFirst {
+				return nil, io.ErrUnexpectedEOF
+			}
+			isFirst = false
+			answer, err := answerForRules(http.StatusOK, "<LifecycleConfiguration/>")(r, next)
+			answer.Body = io.NopCloser(io.MultiReader(answer.Body, iotest.ErrReader(io.ErrUnexpectedEOF)))
+			return answer, err
+		})
+
+		if found.AreRulesKnown {
+			t.Errorf("a broken answer and an outage give %+v, want unknown rules", found)
+		}
+	})
+}
+
+func TestOnlyTheLastAnswerAboutRulesIsCopied(t *testing.T) {
+	var answer copiedAnswer
+	asking := context.WithValue(t.Context(), answerCopyKey{}, &answer)
+	send := func(ctx context.Context, body string) {
+		response := &http.Response{Body: io.NopCloser(strings.NewReader(body))}
+		copyAnswerIfAsked(httptest.NewRequestWithContext(ctx, http.MethodGet, "/?lifecycle", nil), response)
+		must(io.ReadAll(response.Body))
+	}
+
+	send(asking, "first")
+	send(asking, "second")
+	send(t.Context(), "of another caller")
+
+	if got := answer.body.String(); got != "second" {
+		t.Errorf("the copy is %q, want the second answer", got)
 	}
 }

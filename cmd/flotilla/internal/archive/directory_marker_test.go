@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -31,18 +32,20 @@ func metadataOfMesh(id string) []byte {
 func TestOnlyItsOwnerRegainsADirectoryWithoutAMarker(t *testing.T) {
 	t.Parallel()
 	own, other, damaged := metadataOfMesh("mesh"), metadataOfMesh("other"), []byte("damaged")
+	halfDecoded := bytes.Replace(own, []byte("mesh\x01\x01\x00"), []byte("mesh\x80\x80\x80"), 1)
 	for name, row := range map[string]struct {
 		snapshots        [][]byte // the metadata of each, or nil if that is gone
 		isLastUnreadable bool
 		want             bool
 	}{
-		"its own snapshot":          {snapshots: [][]byte{own}, want: true},
-		"between useless ones":      {snapshots: [][]byte{nil, own, damaged}, want: true},
-		"only useless ones":         {snapshots: [][]byte{nil, damaged}},
-		"that of another mesh":      {snapshots: [][]byte{other}},
-		"another mesh's is older":   {snapshots: [][]byte{other, own}},
-		"another mesh's is newer":   {snapshots: [][]byte{own, other}},
-		"one that may be another's": {snapshots: [][]byte{own, own}, isLastUnreadable: true},
+		"its own snapshot":             {snapshots: [][]byte{own}, want: true},
+		"between useless ones":         {snapshots: [][]byte{nil, own, damaged}, want: true},
+		"only useless ones":            {snapshots: [][]byte{nil, damaged}},
+		"a damaged record with its ID": {snapshots: [][]byte{halfDecoded}},
+		"that of another mesh":         {snapshots: [][]byte{other}},
+		"another mesh's is older":      {snapshots: [][]byte{other, own}},
+		"another mesh's is newer":      {snapshots: [][]byte{own, other}},
+		"one that may be another's":    {snapshots: [][]byte{own, own}, isLastUnreadable: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newTestDirectory(t)

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -175,6 +176,7 @@ func TestFileOfAnotherSizeCountsOnlyIfItsDigestMatches(t *testing.T) {
 		want    bool
 	}{
 		{content: "blob", want: true},
+		{content: "blo"},
 		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 4}}},
 		{content: "blo", info: snapshotInfo{Summary: Summary{Bytes: 3}, MetadataOnly: true}},
 	} {
@@ -265,6 +267,41 @@ func TestDamagedSnapshotNamesItsBrokenImages(t *testing.T) {
 
 		if len(damaged) != 1 || !slices.Equal(damaged[0].Images, []string{"one:v"}) {
 			t.Errorf("the damaged snapshots are %+v, want one that names one:v", damaged)
+		}
+	})
+}
+
+func TestDamagedRecordIsNotTakenForThatOfASnapshotWithoutBlobs(t *testing.T) {
+	runInMemory(t, "although a part of it can be decoded", func(t *testing.T, b *memoryBucket) {
+		damaged := must(b.writer.Add(t.Context(), fetching(archiveOf("a", "a", admin.BackupReport{})), time.Now()))
+		must(b.writer.AddMetadata(t.Context(), fetching(archiveOf("", "", admin.BackupReport{})), time.Now()))
+		b.store.files[snapshotFileName(damaged.Snapshot, infoFile)] = []byte(`{"metadataOnly": true, "blobs": "many"}`)
+
+		_, err := b.writer.Prune(t.Context(), 1)
+
+		wantError(t, err, "nothing was pruned")
+	})
+}
+
+func TestSnapshotThatCannotBeCheckedIsListedOnce(t *testing.T) {
+	runInMemory(t, "if its metadata fails at the second reading", func(t *testing.T, b *memoryBucket) {
+		b.addOld(0, "a")
+		delete(b.store.files, nameOf("a"))
+		readings := 0
+		b.store.before = func(operation, name string) error {
+			if operation == "open" && strings.HasSuffix(name, metadataFile) {
+				readings++
+				if readings == 2 {
+					return errInjected
+				}
+			}
+			return nil
+		}
+
+		damaged, err := b.writer.FindDamagedSnapshots(t.Context(), nil)
+
+		if err != nil || len(damaged) != 1 || damaged[0].Unreadable == "" {
+			t.Errorf("the damaged snapshots are %+v, %v; want one that is unreadable", damaged, err)
 		}
 	})
 }

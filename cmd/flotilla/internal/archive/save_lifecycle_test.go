@@ -163,10 +163,12 @@ func TestLargestReadableBlobIsTheSampleForRules(t *testing.T) {
 		b.writer.unreadable = map[digest.Digest]string{digest.FromString("unreadable"): "cut"}
 		b.save.HarmlessRules = "old versions\nlogs"
 
-		b.inspectLifecycle(t.Context())
+		for range 20 { // the order of the blobs is random
+			b.inspectLifecycle(t.Context())
 
-		if want := `large 5 ["old versions" "logs"]`; b.store.inspected != want {
-			t.Errorf("the store is asked with %s, want %s", b.store.inspected, want)
+			if want := `large 5 ["old versions" "logs"]`; b.store.inspected != want {
+				t.Fatalf("the store is asked with %s, want %s", b.store.inspected, want)
+			}
 		}
 	})
 }

@@ -234,3 +234,18 @@ func TestObjectThatCannotBeReadBackIsWrittenOnceMore(t *testing.T) {
 		}
 	})
 }
+
+func TestOlderSnapshotIsNotOfferedWithAnObjectThatIsKnownToBeDamaged(t *testing.T) {
+	runInMemory(t, "by the newest one", func(t *testing.T, b *memoryBucket) {
+		b.addOld(time.Hour, "a")
+		b.store.files[nameOf("a")] = []byte("A")
+		b.writer.unreadable = map[digest.Digest]string{digest.FromString("a"): errDamaged.Error()}
+		must(b.writer.write(t.Context(), fetching(archiveOf("", "a", admin.BackupReport{})), time.Now()))
+
+		newest := must(OpenSnapshot(t.Context(), b.store, ""))
+
+		if whole := newest.FindOtherWhole(t.Context()); whole != "" {
+			t.Errorf("the snapshot %s counts as whole, want none", whole)
+		}
+	})
+}

@@ -101,3 +101,24 @@ func TestBackupsAreNotTakenForThoseOfAClone(t *testing.T) {
 		}
 	})
 }
+
+func TestTakeOverMarksNoLastCopyThatWasDeleted(t *testing.T) {
+	runInMemory(t, "although its snapshot is complete without it", func(t *testing.T, b *memoryBucket) {
+		b.addOld(0, "")
+		snapshot := must(OpenSnapshot(t.Context(), b.store, ""))
+		gone := []digest.Digest{digest.FromString("gone")}
+		snapshot.info.LastCopies = gone
+		snapshot.info.Deleted = gone
+
+		var out bytes.Buffer
+		must(0, snapshot.WriteTakeOver(t.Context(), &out, admin.Bucket{}, state.LevelBucketFaults))
+
+		entries := tar.NewReader(&out)
+		must(entries.Next())
+		var got admin.BucketTakeOver
+		must(0, json.NewDecoder(entries).Decode(&got))
+		if len(got.Unlinked) > 0 || !slices.Equal(got.Missing, gone) {
+			t.Errorf("the archive has %+v, want the blob only among the missing ones", got)
+		}
+	})
+}
