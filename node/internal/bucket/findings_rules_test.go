@@ -134,3 +134,11 @@ func TestEveryFaultIsReported(t *testing.T) {
 		}
 	})
 }
+
+func TestFirstQuestionReadsTheFindings(t *testing.T) {
+	runSaved(t, "although it accepts old ones", func(t *testing.T, f *fixture) {
+		if found := f.lastFindings(f.newTarget(f.current().Bucket)); found == nil {
+			t.Error("a new target has no findings, want those of the metadata")
+		}
+	})
+}

@@ -1,6 +1,8 @@
 package bucket
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -33,6 +35,35 @@ func TestMemberVouchesOnlyForASavedObjectThatThisNodeCannotReach(t *testing.T) {
 			isAsked := len(f.otherHeard) == 1 && f.otherHeard[0].Probe == row.blob
 			if got != row.want || isAsked != row.wantAsked {
 				t.Errorf("with %s, the probe passes: %t, and the member hears %+v; want %t, and it asked: %t", row.name, got, f.otherHeard, row.want, row.wantAsked)
+			}
+		}
+	})
+}
+
+// fixedAnswer is a member that sends one body. Like a reused connection that has been closed, it fails a request that
+// may not be repeated.
+type fixedAnswer string
+
+func (body fixedAnswer) RoundTrip(r *http.Request) (*http.Response, error) {
+	if _, mayRepeat := r.Header["Idempotency-Key"]; !mayRepeat {
+		return nil, errRefused
+	}
+	w := httptest.NewRecorder()
+	_, err := w.WriteString(string(body))
+	return w.Result(), err
+}
+
+func TestMemberVouchesOnlyWithAValidAnswer(t *testing.T) {
+	runSaved(t, "to a request that may be repeated", func(t *testing.T, f *fixture) {
+		f.addMember("a", nil)
+		refuseMarker(f)
+		f.checkMarker(t.Context(), f.current(), 0)
+
+		for body, want := range map[fixedAnswer]bool{`{"isProbed": true}`: true, `{"isProbed": true, "marker": 5}`: false} {
+			f.cfg.Peers = &http.Client{Transport: body}
+
+			if got := f.ProbeObject(t.Context(), f.layer); got != want {
+				t.Errorf("with the answer %s, the probe passes: %t, want %t", body, got, want)
 			}
 		}
 	})

@@ -181,3 +181,27 @@ func TestFollowerCatchesUpBeforeItDeniesABlob(t *testing.T) {
 		}
 	})
 }
+
+// The new save lists the objects after the loss, so it needs no note.
+func TestLossIsNoErrorIfASaveBeginsMeanwhile(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		f, leader, network := newFollower(t)
+		target := f.current()
+		beginSave := func() {
+			step := metadata.BucketSave{ID: "next", BeginsIn: metadata.BucketSettingPrefix + target.settingID}
+			if err := leader.RecordBucketSave(t.Context(), step); err != nil {
+				t.Errorf("beginning a save gives %v", err)
+			}
+		}
+		// The first request catches up, and the second one records the loss.
+		awaitSecondRequest := func() { network.onRequest.Store(&beginSave) }
+		network.onRequest.Store(&awaitSecondRequest)
+
+		err := f.noteLoss(t.Context(), target)
+
+		if id, _ := leader.BucketSaveID(); err != nil || id != "next" {
+			t.Errorf("noting the loss gives %v and leaves the save %q, want no error and the new save", err, id)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -119,6 +120,12 @@ func TestLeavingCountsEveryPageOfBlobs(t *testing.T) {
 		f.must(f.ContinueSave(t.Context(), step))
 		if page, err := f.ListBlobs(t.Context(), ""); len(page.Blobs) != admin.MaxBucketBlobs || !page.More {
 			t.Errorf("the first page has %d blobs, %v", len(page.Blobs), err)
+		}
+		visitAll := func(ctx context.Context) error {
+			return f.visitBlobs(ctx, "", func(metadata.BucketBlob) bool { return true })
+		}
+		if report := f.watchProgress(visitAll); report.Done == 0 {
+			t.Errorf("after a page, the client hears %+v, want its position", report)
 		}
 		f.must(f.apply("{url: s3://one, zones: []}"))
 		f.wantError(f.apply("{}"), admin.Pluralize(admin.MaxBucketBlobs+1, "blob", "blobs"))

@@ -104,3 +104,13 @@ func TestOnlyALaterMarkClearsASuspect(t *testing.T) {
 		}
 	})
 }
+
+func TestObjectWithWrongBytesIsExaminedFromItsStart(t *testing.T) {
+	runSaved(t, "because it may have no second byte", func(t *testing.T, f *fixture) {
+		f.SuspectObject(f.layer)
+
+		if got := f.current().suspects.find(f.layer); got.Check != checkContent || got.Offset != 0 {
+			t.Errorf("the suspect is %+v, want a check of its content from offset 0", got)
+		}
+	})
+}
