@@ -63,6 +63,7 @@ func TestUseInTheFutureIsCorrected(t *testing.T) {
 		"garbage gets a whole grace period": {refNone, func(scene) {}, 0},
 		"no leader confirms the time":       {refNone, func(s scene) { s.syncErr = errNoLeader }, ahead},
 		"this node's clock is behind":       {refNone, func(s scene) { s.logLag = -ahead }, ahead},
+		"the log is slightly ahead":         {refCached, func(s scene) { s.logLag = -time.Minute }, -time.Hour},
 		"it is only slightly ahead":         {refCached, func(s scene) { s.cache.disk[s.blob] = time.Now().Add(time.Hour) }, time.Hour},
 	} {
 		runScene(t, name, func(t *testing.T, s scene) {
