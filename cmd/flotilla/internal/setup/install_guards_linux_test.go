@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 // newNodeFile returns the file of the node a, in a mesh with the node b.
@@ -439,4 +441,12 @@ func TestFileIsWrittenBesideItsPlace(t *testing.T) {
 	if err := w.save(); err != nil {
 		t.Errorf("saving a file without a folder for temporary files: %v", err)
 	}
+}
+
+func TestFileIsDurableOnceItIsSaved(t *testing.T) {
+	dir := t.TempDir()
+	w := fileWrite{path: filepath.Join(dir, "file"), mode: 0o600, owner: owner{os.Geteuid(), os.Getegid()}}
+
+	disktrace.ExpectOrder(t, dir, w.save, "sync .file.*", "rename .file.* file", "sync .")
+	disktrace.ExpectFailure(t, dir, "sync .", w.save)
 }
