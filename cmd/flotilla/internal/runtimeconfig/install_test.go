@@ -184,3 +184,17 @@ func TestOnlyAFolderWithAPortHasASecondName(t *testing.T) {
 		}
 	}
 }
+
+func TestCertificatesAreAddedAfterThoseOfAFile(t *testing.T) {
+	got, err := addFragment([]byte("mine\n"), Fragment{file: "ca.crt", text: "new\n"})
+
+	if err != nil || !strings.HasPrefix(string(got), "mine\n") {
+		t.Errorf("the file becomes %q, %v; want its own certificate first", got, err)
+	}
+}
+
+func TestAMissingFileExposesNoPassword(t *testing.T) {
+	if isReadableByOthers(filepath.Join(t.TempDir(), "missing")) {
+		t.Error("a missing file counts as readable by others; want it not to")
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -250,5 +251,42 @@ func TestTheAgentWarnsOfMirrorsThatItsFilesHide(t *testing.T) {
 
 	if err != nil || !strings.Contains(fmt.Sprint(warnings), "no longer applies to quay.io") {
 		t.Errorf("Apply gives the warnings %q, %v; want one about the default mirror", warnings, err)
+	}
+}
+
+func TestTheJournalListsEachFolderOnceAndGoesWithItsLastFile(t *testing.T) {
+	j := &journal{file: filepath.Join(t.TempDir(), "journal"), Files: map[string]originalFile{"/a/file": {}}, Folders: []string{"/b", "/a", "/b"}}
+
+	must(t, j.save())
+	if content, err := os.ReadFile(j.file); !strings.Contains(string(content), `["/a","/b"]`) {
+		t.Errorf("the journal is %s, %v; want each folder once, in order", content, err)
+	}
+
+	clear(j.Files)
+	must(t, j.save())
+	if _, err := os.Stat(j.file); err == nil {
+		t.Error("the empty journal stays; want it removed")
+	}
+}
+
+func TestFoldersAreRemovedAfterTheirChildren(t *testing.T) {
+	j := &journal{root: t.TempDir(), Folders: []string{"/a/b", "/a"}}
+	must(t, os.MkdirAll(j.path("/a/b"), 0o700))
+
+	must(t, j.restoreExcept(nil))
+
+	if len(j.Folders) > 0 {
+		t.Errorf("the folders %q stay; want none", j.Folders)
+	}
+}
+
+func TestTheJournalRecordsEachMissingFolderBelowTheRoot(t *testing.T) {
+	dir := t.TempDir()
+	j := &journal{root: filepath.Join(dir, "root"), file: filepath.Join(dir, "journal"), Files: map[string]originalFile{}}
+
+	must(t, j.install(Fragment{file: "/a/b/ca.crt", text: "certificate\n"}))
+
+	if want := []string{"/a", "/a/b"}; !slices.Equal(j.Folders, want) {
+		t.Errorf("the journal has the folders %q; want %q", j.Folders, want)
 	}
 }
