@@ -83,3 +83,36 @@ func TestLimitsOfAllImages(t *testing.T) {
 		checkMessage(t, addImage(1), want)
 	}
 }
+
+func TestAnImageAtItsLimitsIsNotTooLarge(t *testing.T) {
+	layout := files{}
+	image := layout.addImage("one", nil)
+	image.Size = oci.MaxManifest
+	layout[bundle.IndexFile] = indexOf(named(image, "app:v1", ""))
+	if _, _, err := push(bytes.NewReader(layout.toTar()), Naming{}); !errors.Is(err, bundle.ErrDamaged) {
+		t.Errorf("a manifest that claims the largest size gives %v, want it read and found too short", err)
+	}
+
+	legacy := files{
+		"config.json":      "{}",
+		legacyManifestFile: toJSON([]legacyImage{{Config: "config.json", Layers: make([]string, maxLayers)}}),
+	}
+	_, _, err := push(bytes.NewReader(legacy.toTar()), Naming{})
+	checkMessage(t, err, "not the config of an image with 1000 layers")
+}
+
+func TestAManifestCountsOnceAgainstTheLimit(t *testing.T) {
+	f := files{}
+	image := f.addImage("one", nil)
+	r := &layoutReader{
+		Contents:  &Contents{archive: watchFiles(t, f)},
+		sizes:     map[digest.Digest]int64{image.Digest: image.Size},
+		manifests: map[digest.Digest]bundle.Manifest{},
+	}
+
+	for range 2 {
+		if _, _, err := r.loadManifest(t.Context(), image.Digest); err != nil || r.manifestBytes != image.Size {
+			t.Errorf("after loading it, %d bytes count, %v; want %d", r.manifestBytes, err, image.Size)
+		}
+	}
+}

@@ -7,7 +7,9 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/iotest"
 
 	"github.com/opencontainers/go-digest"
 
@@ -92,5 +94,71 @@ func TestAnImageGetsItsTagOnlyAfterItsManifestsAndSignatures(t *testing.T) {
 		if !errors.Is(err, errRefused) || slices.Contains(registry.tags, "app:latest") {
 			t.Errorf("the registry refuses %s, and the push sets %v, %v; want the refusal, and no app:latest", name, registry.tags, err)
 		}
+	}
+}
+
+// watchedArchive counts its open files, and fails the reads of one.
+type watchedArchive struct {
+	bundle.Archive
+	unreadable string
+	openFiles  atomic.Int64
+}
+
+func watchFiles(t *testing.T, f files) *watchedArchive {
+	t.Helper()
+	archive, err := bundle.OpenTar(bytes.NewReader(f.toTar()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &watchedArchive{Archive: archive}
+}
+
+func (a *watchedArchive) Open(name string) (io.ReadCloser, error) {
+	content, err := a.Archive.Open(name)
+	if err != nil {
+		return nil, err
+	}
+
+	a.openFiles.Add(1)
+	file := watchedFile{Reader: content, content: content, archive: a}
+	if name == a.unreadable {
+		file.Reader = iotest.ErrReader(io.ErrNoProgress)
+	}
+	return file, nil
+}
+
+type watchedFile struct {
+	io.Reader
+	content io.Closer
+	archive *watchedArchive
+}
+
+func (f watchedFile) Close() error {
+	f.archive.openFiles.Add(-1)
+	return f.content.Close()
+}
+
+// A folder may have more blobs than the process may have open files.
+func TestAnImportLeavesNoFileOpen(t *testing.T) {
+	for format, f := range map[string]files{"legacy": legacyArchive("layer"), "layout": layoutArchive()} {
+		archive := watchFiles(t, f)
+
+		contents, err := Read(t.Context(), archive, Naming{})
+		if err == nil {
+			_, err = contents.Push(t.Context(), &memoryRegistry{has: map[string]bool{}}, noProgress{})
+		}
+
+		if count := archive.openFiles.Load(); err != nil || count != 0 {
+			t.Errorf("importing the %s format gives %v, and leaves %d files open; want none", format, err, count)
+		}
+	}
+}
+
+func TestAnUnreadableLayerIsNotTakenForAnUncompressedOne(t *testing.T) {
+	archive := watchFiles(t, legacyArchive("layer"))
+	archive.unreadable = "c/layer.tar"
+
+	if _, err := Read(t.Context(), archive, Naming{}); !errors.Is(err, io.ErrNoProgress) {
+		t.Errorf("reading the archive gives %v, want the layer's error", err)
 	}
 }
