@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/pem"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -168,5 +169,30 @@ func TestSilentAPIIsNoUninstall(t *testing.T) {
 	cancel()
 	if isUninstalled, err := isDaemonSetDeleted(ctx, k, "agents"); isUninstalled || err == nil {
 		t.Errorf("without an answer: %t, %v", isUninstalled, err)
+	}
+}
+
+func TestFailingAPIIsNoSignThatTheDaemonSetExists(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		defer cancel()
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+
+		// The agent is stopped once it has read the answer, and closed the connection.
+		const body = `{"kind":"Status"}`
+		fmt.Fprintf(conn, "HTTP/1.1 503 Service Unavailable\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+		_, _ = io.Copy(io.Discard, conn)
+	}))
+	defer server.Close()
+	k := &kubeapi.Client{Server: server.URL, CAFile: writeFile(t, "ca.crt", ""), Namespace: "ns", TokenFiles: []string{writeFile(t, "token", "pod")}}
+
+	isUninstalled, err := isDaemonSetDeleted(ctx, k, "agents")
+
+	if isUninstalled || err == nil {
+		t.Errorf("after a 503, the DaemonSet is deleted: %t, %v; want an error", isUninstalled, err)
 	}
 }

@@ -113,3 +113,11 @@ func TestTheSameImagesMakeTheSameBoundedReport(t *testing.T) {
 		t.Errorf("two orders of the same images give %.20v and %.20v, want the same, with the long name cut", first, second)
 	}
 }
+
+func TestAnOrdinaryContainerHasAReadyTimeToo(t *testing.T) {
+	pod := decodePod(t, `Time":"EARLIER"`, `Time":"LATELY"`)
+
+	if next := findNextReadyTime([]kubeapi.Pod{pod}); next.IsZero() {
+		t.Error("a container that has just become ready wakes nobody, want a time")
+	}
+}
