@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func listNumbered(prefix string, count int) (names []string) {
@@ -111,4 +112,59 @@ func TestConfirmedDeletionMayGrowByATwentieth(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestChangeOfRulesWarnsOfWhatThePlannedKeepUntaggedDeletes(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.push("app", "latest")
+		for range minLarge + 1 {
+			m.push("app")
+		}
+		m.advance(3 * day)
+		s := m.newService()
+		s.cfg.PlannedKeepUntagged = func(*settings.Plan) time.Duration { return 2 * day }
+
+		result, err := m.applyTo(s, `retention: [{repositories: [app], newest: 1}]`)
+
+		m.must(err)
+		m.wantText(result.Warnings, "11 untagged images would be deleted", "needs flotilla retention confirm 11")
+	})
+}
+
+// To the first pass of new rules, keepUntagged looks like a period that has just become shorter.
+func TestConfirmedRulesNeedNoSecondConfirmationUnderKeepUntagged(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.must(m.leader().SetPolicy(m.Context(), metadata.Policy{UntaggedAfter: 10 * day}))
+		m.push("app", "old")
+		m.push("app", "new")
+		_, _, err := m.applyWith(`retention: [{repositories: [app], newest: 1}]`, settings.ApplyOptions{ConfirmedDeletions: 1})
+		m.must(err)
+
+		m.pass()
+		m.advance(time.Hour)
+		m.pass()
+
+		m.wantTags("app", "new")
+	})
+}
+
+func TestSmallConfirmationNamesItsActorAndAllowsNothingLater(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.push("app", "old")
+		m.push("app", "new")
+		m.activate(`{repositories: [app], newest: 1}`)
+		s := m.newService()
+		writer := ""
+		s.cfg.Settings = hookedStore{s.cfg.Settings, func(actor string) error {
+			writer = actor
+			return nil
+		}}
+
+		_, err := s.ConfirmRetention(m.Context(), "ann", admin.RetentionConfirmation{Tags: 1})
+
+		m.must(err)
+		if p := m.snapshot().progress; writer != "ann" || p.Confirmed != 1 || p.Allowed != 0 {
+			m.Errorf("%q has stored %+v, want ann, one confirmed tag and no allowance", writer, p)
+		}
+	})
 }

@@ -305,6 +305,13 @@ func (m *testMesh) applyWith(text string, opts settings.ApplyOptions) (changes s
 	return settings.Document{Store: api.Settings(n.Catalog), Sections: []settings.Section{n.service.Section()}}.Apply(m.Context(), []byte(text), opts)
 }
 
+// applyTo applies a document through s, as an operator would.
+func (m *testMesh) applyTo(s *Service, text string) (settings.Result, error) {
+	document := settings.Document{Store: s.cfg.Settings, Sections: []settings.Section{s.Section()}}
+	_, result, err := document.Apply(m.Context(), []byte(text), settings.ApplyOptions{})
+	return result, err
+}
+
 // setRules applies rules as a file of --apply would.
 func (m *testMesh) setRules(rules ...string) {
 	m.Helper()

@@ -96,6 +96,7 @@ func TestStartThatFastClocksHaveSetIsCorrected(t *testing.T) {
 		for stored, want := range map[time.Duration]time.Duration{-day: -day, 2 * time.Hour: 2 * time.Hour, 2*time.Hour + 1: time.Hour} {
 			current := *m.snapshot()
 			current.progress.Starts = m.now().Add(stored)
+			current.progress.IsActive = true // the fast clocks have reached the start, too
 			next, _, err := m.newService().computeNextProgress(m.Context(), &current, m.now())
 			m.must(err)
 			if got := next.Starts.Sub(m.now()); got != want {
@@ -123,4 +124,15 @@ func TestLiftThatMakesNothingDueRestartsOnlyARunningWait(t *testing.T) {
 		m.wantState(admin.RetentionActive)
 		m.wantNoWarnings()
 	})
+}
+
+func TestUntaggedImageInUseIsNotForecastToGo(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	f := newForecast(now, day, now)
+
+	f.addRepository(repoSurvey{untagged: []untaggedImage{{pulled: now.Add(-day), goes: now.Add(day)}}})
+
+	if f.weekImages != 0 {
+		t.Errorf("%d images go within a week, want none: the only one was pulled yesterday", f.weekImages)
+	}
 }

@@ -2,6 +2,7 @@ package retention
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -56,5 +57,18 @@ func TestMigratedTagsKeepTheirTimesBelowLevel8(t *testing.T) {
 		s.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
 		m.must(s.DateMigratedTags(m.Context(), "app", m.leader().LogTime(), oci.CompareTags))
 		m.wantTagTime("app", "1", m.now())
+	})
+}
+
+func TestMigratedTagsMayExceedOneEntry(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		built := m.now().Add(-day)
+		for tags := range slices.Chunk(listNumbered("v", metadata.MaxTagsAtOnce+1), 64) {
+			m.built[m.push("app", tags...)] = built
+		}
+
+		m.takeOver("app")
+
+		m.wantTagTime("app", "v0", built)
 	})
 }

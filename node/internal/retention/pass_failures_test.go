@@ -2,6 +2,7 @@ package retention
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
@@ -191,4 +193,107 @@ func TestRulesForTagsAloneDoNotNeedTheImagesOfSites(t *testing.T) {
 		m.must(s.runPass(m.Context()))
 		m.wantTags("app", "new")
 	})
+}
+
+// hookedStore calls beforeChange before each write, and fails with its error.
+type hookedStore struct {
+	settings.Store
+	beforeChange func(actor string) error
+}
+
+func (s hookedStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, _ error) {
+	if err := s.beforeChange(actor); err != nil {
+		return false, err
+	}
+	return s.Store.Change(ctx, actor, changes...)
+}
+
+func TestFailedWriteOfTheProgressIsNoConflict(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 1}`)
+		m.pass()
+		m.advance(time.Hour)
+		s := m.newService()
+		s.cfg.Settings = hookedStore{s.cfg.Settings, func(string) error { return oci.ErrUnavailable }}
+
+		if err := s.runPass(m.Context()); !errors.Is(err, oci.ErrUnavailable) {
+			m.Errorf("a pass that cannot store the end of the wait gives %v, want the error of the write", err)
+		}
+	})
+}
+
+func TestCancellationIsNoFailure(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], untagged: 2d}`)
+		ctx, cancel := context.WithCancel(m.Context())
+		defer cancel()
+		s := m.newService()
+		s.cfg.SiteImages = func(context.Context) (siteFilter, error) {
+			cancel()
+			return nil, ctx.Err()
+		}
+
+		s.RunIfDue(ctx)
+		_, err := s.PrepareExpiry(ctx)
+
+		if got := s.failures.Load(); got != 0 {
+			m.Errorf("a cancelled pass counts as %d failures, want none", got)
+		}
+		if !errors.Is(err, context.Canceled) {
+			m.Errorf("a cancelled preparation of the expiry gives %v, want the cancellation", err)
+		}
+	})
+}
+
+func TestRulesCanBeRemovedWhileTagsAreUnreadable(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 1}`)
+		s := m.newService()
+		s.cfg.Catalog = &failingInputs{Catalog: s.cfg.Catalog}
+
+		_, err := m.applyTo(s, `retention: []`)
+
+		if err != nil || s.HasRules() {
+			m.Errorf("the removal gives %v, and rules are left: %t; want success", err, s.HasRules())
+		}
+	})
+}
+
+// The repository has a tag, so the search for its last image does not read the damaged record again.
+func TestListOfUntaggedImagesIsNeverPartial(t *testing.T) {
+	// rawDigest is the form of a digest in keys.
+	rawDigest := func(m *testMesh, d digest.Digest) string {
+		hash, err := hex.DecodeString(d.Encoded())
+		m.must(err)
+		return "\x01" + string(hash)
+	}
+	for name, prefix := range map[string]string{
+		"the age of an image":         "\x10app\x00u",
+		"its last pull":               "\x0capp\x00",
+		"its blocked copy, elsewhere": "\x10other\x00m",
+	} {
+		t.Run(name, func(t *testing.T) {
+			runOnOneNode(t, func(m *testMesh) {
+				m.setRules(`{repositories: [app], untagged: 2d}`)
+				m.push("app", "latest")
+				readLast := max(m.push("app"), m.push("app"))
+				m.pull("app", readLast)
+				m.block(m.put("other", oci.Manifest{MediaType: m.types.Image, Digest: readLast, Size: 2}), "other")
+				m.damageRecords(prefix + rawDigest(m, readLast))
+				p := m.snapshot().policy
+				p.protection.Pins = nil // they would make the search for reasons read the blocks too
+
+				err := m.leader().ViewTags(func(view *metadata.TagView) error {
+					j, err := p.newUntaggedJudge(view, "app")
+					m.must(err)
+					_, err = j.listImages()
+					return err
+				})
+
+				if err == nil {
+					m.Error("the images are listed beside a damaged record, want an error")
+				}
+			})
+		})
+	}
 }

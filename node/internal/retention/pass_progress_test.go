@@ -2,12 +2,15 @@ package retention
 
 import (
 	"errors"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -152,5 +155,110 @@ func TestSilentMemberIsNamedOnlyWhileSomethingIsDue(t *testing.T) {
 			}
 			m.pull("app", old)
 		}
+	})
+}
+
+func TestPassesGoOnUntilRemovedRulesHaveHadTheirWait(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], newest: 1}`)
+		m.setRules()
+
+		m.newService().RunIfDue(m.Context())
+
+		if p := m.snapshot().progress; p.Starts.IsZero() {
+			m.Errorf("after the removal of the rules, the progress is %+v, want a wait that has begun", p)
+		}
+	})
+}
+
+func TestNextPassComesAtTheEndOfTheWaitOrOfTheInterval(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 1}`)
+		m.pass()
+		starts := m.snapshot().progress.Starts
+
+		for _, row := range []struct{ wait, want time.Duration }{{time.Hour, 10 * time.Minute}, {3 * time.Minute, 3 * time.Minute}} {
+			m.advance(starts.Sub(m.now()) - row.wait)
+			s := m.newService()
+			began := time.Now()
+
+			s.RunIfDue(m.Context())
+
+			if got := s.schedule.next.Sub(began).Round(time.Minute); got != row.want {
+				m.Errorf("%v before the end of the wait, the next pass comes in %v, want %v", row.wait, got, row.want)
+			}
+		}
+	})
+}
+
+func TestPassWithoutRulesStoresNoProgress(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.pass()
+
+		if current := m.snapshot(); current.hasProgress() {
+			m.Errorf("a pass in a mesh without rules has stored %+v, want nothing", current.progress)
+		}
+	})
+}
+
+func TestProgressOfReplacedRulesIsNotStored(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 2}`)
+		outdated := m.snapshot()
+		m.setRules(`{repositories: [app], newest: 1}`)
+
+		err := m.newService().storeProgress(m.Context(), outdated, progressRecord{IsActive: true})
+
+		if !errors.Is(err, oci.ErrConflict) {
+			m.Errorf("storing the first progress of replaced rules gives %v, want a conflict", err)
+		}
+	})
+}
+
+func TestSilentMemberIsNotNamedDuringTheWait(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 1}`)
+		m.push("app", "old")
+		m.push("app", "new")
+		m.unreachable = []string{"n2"}
+
+		m.pass()
+
+		if got := m.snapshot().progress.Unreachable; got != "" {
+			m.Errorf("during the wait, the progress names the silent members %q, want none", got)
+		}
+	})
+}
+
+func TestRuleWithFewerImagesThanItKeepsDoesNotStopThePass(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], tags: ["v*"], newest: 5}`, `{repositories: [app], newest: 1}`)
+		m.push("app", "v1")
+		m.push("app", "old")
+		m.push("app", "new")
+
+		m.pass()
+
+		m.wantTags("app", "new v1")
+	})
+}
+
+// Without reports, the client of a long survey takes the node for stalled.
+func TestSurveyReportsEachRepository(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.push("app", "1")
+		request := httptest.NewRequestWithContext(m.Context(), http.MethodGet, "/", nil)
+		request.Header.Set(progress.RequestHeader, "1")
+		response := httptest.NewRecorder()
+		_, request, finish := progress.Serve(response, request)
+
+		err := m.newService().surveyMesh(request.Context(), m.snapshot().policy, m.now(), func(repoSurvey) error {
+			time.Sleep(3 * time.Second)
+			return nil
+		})
+		finish(false)
+
+		m.must(err)
+		m.wantText(response.Body, "applying the retention rules to app")
 	})
 }

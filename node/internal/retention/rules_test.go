@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -62,5 +63,39 @@ func TestEmptyPeriodsAreRefused(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
 		_, _, err := m.applyWith(`retention: [{repositories: [a]}, {repositories: [b], newest: 1, for: "", untagged: ""}]`, settings.ApplyOptions{})
 		m.wantText(err, "retention[1].for: must not be empty", "retention[1].untagged: must not be empty")
+	})
+}
+
+func TestLimitsOfPeriodsFollowLinkAge(t *testing.T) {
+	app := []string{"app"}
+	for _, row := range []struct {
+		rule    admin.RetentionRule
+		isValid bool
+	}{
+		{admin.RetentionRule{Repositories: app, For: "1s", Untagged: "1s"}, true},
+		{admin.RetentionRule{Repositories: app, For: "0h"}, false},
+	} {
+		if _, problems := compileRules([]admin.RetentionRule{row.rule}, time.Nanosecond); (len(problems) == 0) != row.isValid {
+			t.Errorf("%+v under the shortest LinkAge has the problems %v, want valid: %t", row.rule, problems, row.isValid)
+		}
+	}
+}
+
+// A document that is applied again must not begin to delete the tags of an upstream that was added since.
+func TestStoredPatternIsNotResolvedForALaterUpstream(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		const stored = `{repositories: [docker.io/alpine], newest: 1, mirrored: true}`
+		m.setRules(stored)
+		upstream := settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host": "docker.io"}`)}
+		_, err := m.newService().cfg.Settings.Change(m.Context(), "ann", upstream)
+		m.must(err)
+
+		m.setRules(stored, `{repositories: [docker.io/debian], newest: 1}`)
+
+		rules := m.snapshot().rules
+		got := slices.Concat(rules[0].Repositories, rules[1].Repositories)
+		if want := []string{"docker.io/alpine", "docker.io/library/debian"}; !slices.Equal(got, want) {
+			m.Errorf("the stored and the new rule have the patterns %q, want %q", got, want)
+		}
 	})
 }

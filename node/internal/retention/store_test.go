@@ -92,3 +92,32 @@ func TestPassesFollowTheFeatureLevel(t *testing.T) {
 		}
 	})
 }
+
+func TestKeepUntaggedDoesNotPauseTheRulesBelowLevel8(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.must(m.leader().SetPolicy(m.Context(), metadata.Policy{UntaggedAfter: 2 * day}))
+		m.setRules(`{repositories: [app], newest: 1}`)
+		s := m.newService()
+		s.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
+
+		m.must(s.runPass(m.Context()))
+		m.advance(time.Hour)
+		m.must(s.runPass(m.Context()))
+
+		if got := s.KeepUntagged("app"); got != 2*day {
+			m.Errorf("after the wait, untagged images stay for %v, want two days", got)
+		}
+	})
+}
+
+func TestRulesCanBeReadWithoutACatalog(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], newest: 1}`)
+		s := m.newService()
+		s.cfg.Catalog = nil // as for a mesh that does not exist yet
+
+		if !s.HasRules() {
+			m.Error("a Service without a catalog finds no rules, want the stored one")
+		}
+	})
+}

@@ -204,3 +204,80 @@ func TestOlderMeshExpiresUntaggedImagesWithoutAWait(t *testing.T) {
 		}
 	})
 }
+
+func TestIgnoredRepositoryPinKeepsNoPreviousImage(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [ignoring], untagged: 2d, ignore: [repositoryPins]}`, `{repositories: [app], untagged: 2d}`)
+		for repo, want := range map[string]bool{"app": true, "ignoring": false} {
+			previous := m.push(repo, "bulk")
+			m.push(repo, "bulk")
+
+			stays := m.newService().MustStay(repo, previous)
+			goes := m.survey(repo).untagged[0].goes
+
+			if stays != want || goes.IsZero() != want {
+				m.Errorf("the previous image of %s must stay: %t, and the survey says that it goes at %v; want it kept: %t", repo, stays, goes, want)
+			}
+		}
+	})
+}
+
+// Images are read in the order of their digests, so the test runs with them in both orders.
+func TestNewerOfTwoImagesPulledOnOneDayIsTheLast(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: ["**"], untagged: 2d}`)
+		a := m.newImage()
+		b := m.newImage()
+		for repo, images := range map[string][2]oci.Manifest{"ab": {a, b}, "ba": {b, a}} {
+			older := m.put(repo, images[0])
+			m.advance(time.Second)
+			newer := m.put(repo, images[1])
+			m.pull(repo, older)
+			m.pull(repo, newer)
+
+			for _, image := range m.survey(repo).untagged {
+				if want := image.digest == newer; image.goes.IsZero() != want {
+					m.Errorf("the image of %s from %v goes at %v, want it kept: %t", repo, image.since, image.goes, want)
+				}
+			}
+		}
+	})
+}
+
+func TestLastSignedImageStaysBesideReferrersAndBlockedTags(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.setRules(`{repositories: [app], untagged: 2d}`)
+		signed := m.pushRelease("app")[0]
+		m.push("app")
+		m.block(m.push("app", "v1")) // sorts after the tags of the signatures
+
+		if !m.newService().MustStay("app", signed) {
+			m.Error("the last signed image may go, want it kept")
+		}
+	})
+}
+
+func TestPullThatIsCollectedLateGetsTheFullPeriodAndItsGrace(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		m.activate(`{repositories: [app], untagged: 2d}`)
+		image := m.push("app")
+		pull := metadata.Pull{Repo: "app", Digest: image, At: m.now()}
+		m.advance(3 * day) // an hour beyond the period that begins at the end of the pull's day
+		m.push("app", "latest")
+		isHeld := func(s *Service) bool {
+			return m.prepareExpiry(s).IsHeld(metadata.Candidate{Repo: "app", Digest: image})
+		}
+		s := m.newService()
+		if isHeld(s) {
+			m.Fatal("the image is held before its pull is known, want it to expire")
+		}
+
+		s.cfg.CollectPulls = func(ctx context.Context) ([]string, error) {
+			return nil, m.leader().RecordPulls(ctx, []metadata.Pull{pull}, false)
+		}
+
+		if !isHeld(s) {
+			m.Error("the image expires although a member has reported its pull, want it held")
+		}
+	})
+}
