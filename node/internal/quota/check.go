@@ -15,8 +15,10 @@ import (
 const (
 	// minReserve is the least room that signatures, SBOMs and attestations have beyond a quota.
 	minReserve = 1 << 20
-	// maxDeclaredSize caps each size that a client declares, so that their sum cannot overflow.
+	// maxDeclaredSize caps each size that a client declares.
 	maxDeclaredSize = 1 << 45
+	// maxTotalSize caps a sum of sizes, so that it cannot overflow. It exceeds every quota with its reserve.
+	maxTotalSize = 2 * maxBytes
 )
 
 // limitWithReserve returns the limit for attachments, which lets an image that has just fitted be
@@ -109,13 +111,15 @@ func describeRefusal(u admin.QuotaUsage, growth int64) string {
 
 func clampDeclaredSize(d oci.Descriptor) int64 { return min(max(d.Size, 0), maxDeclaredSize) }
 
+func addSize(sum, size int64) int64 { return min(sum+size, maxTotalSize) }
+
 // maxGrowth returns the bytes that the manifests would add to repo if it had none of their parts.
 func (s *Service) maxGrowth(repo string, manifests []oci.Manifest) (sum int64) {
 	for _, m := range manifests {
 		sum += m.Size
 		for _, parts := range [...][]oci.Descriptor{m.Blobs, m.Optional, m.Children} {
 			for _, part := range parts {
-				sum += s.lookUpSize(repo, part)
+				sum = addSize(sum, s.lookUpSize(repo, part))
 			}
 		}
 	}
@@ -153,7 +157,7 @@ func (s *Service) measureGrowth(q *quota, repo string, manifests []oci.Manifest)
 			if err != nil {
 				return 0, err
 			}
-			growth += n
+			growth = addSize(growth, n)
 		}
 	}
 	return growth, nil

@@ -140,6 +140,43 @@ func TestDeclaredSizesCannotOverflow(t *testing.T) {
 	})
 }
 
+// A promotion or an undeletion may have many manifests, each with tens of thousands of foreign layers.
+func TestManyDeclaredSizesCannotOverflow(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		f.cfg.Catalog = unreadableCatalog{Catalog: f.catalog} // it finds no link, and does so quickly
+		image := describeImage(oci.TypeImage, "image", 2000)
+		foreign := oci.Descriptor{Digest: digest.FromString("foreign"), Size: math.MaxInt64}
+		image.Optional = slices.Repeat([]oci.Descriptor{foreign}, math.MaxInt64/maxDeclaredSize+1)
+
+		if err := f.CheckManifests(t.Context(), "app", []oci.Manifest{image}, false); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("an image of 2000 bytes with %d huge foreign layers gives %v under a quota of 1000, want a refusal", len(image.Optional), err)
+		}
+	})
+}
+
+func TestReservationsCannotOverflow(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		released := make(chan struct{})
+		close(released)
+		for range math.MaxInt64/maxTotalSize + 2 {
+			f.reserved.add(&reservation{repo: "app", bytes: maxTotalSize, released: released})
+		}
+		refuse := func() error { return oci.ErrDenied }
+
+		err := f.Reserve(t.Context(), "app", nil, refuse, func() error { return nil })
+
+		if !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("a commit beside huge reservations gives %v, want the refusal of a second check", err)
+		}
+	})
+}
+
 // hookedSettings calls sync in place of catching up with the leader.
 type hookedSettings struct {
 	settings.Store
