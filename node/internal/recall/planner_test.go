@@ -167,6 +167,7 @@ func TestOnlyTheRecallsOfBadTagsJoinAPlan(t *testing.T) {
 		"a bad tag behind it":     {"a0+b0+c0 a2+b1+c2 b2+ a1+ a2+", "ab bc", "a2 c2", "a2>a0 b2>b0 c2>c0"},
 		"two bad tags":            {"a1+b2+c1+d1+e1 d2+e2 b1+ b2+c2 a2+", twoChains, "a2 c2 e2", "a2>a1 c2>c1 d2>d1 e2>e1"},
 		"no release for both":     {"a1+b1+c1+d2+e0 b2+c2 d1+e1 a2+d2", twoChains, "a2 c2 e0", "a2>a1 d2>d1"},
+		"a bad tag that it moves": {"a0+b0+c0+d1+e0 a2+b2+c1+d2 c2+d1+e2", "ab bc cd de", "a2 c2", "a2>a0 b2>b0 c2>c0"},
 		"a bad tag that is newer": {"a1+d3 d1+ b1 a3 d2 b0+c0", "ab bc cd", "a3 b0 d2", "a3>a1 newer:b newer:c"},
 	} {
 		plan, err := loadGroupsOf(t, parseMoves(row.script), row.groups).PlanRollback(parseTag("a"), refuseImages(row.blocked))
