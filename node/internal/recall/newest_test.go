@@ -66,3 +66,14 @@ func TestNewestReachesEachReleaseThatRecallsNeed(t *testing.T) {
 		}
 	}
 }
+
+func TestNoRecallLeadsToAVersionThatWasJustAdded(t *testing.T) {
+	t.Parallel()
+	version := &Version{}
+
+	Timeline{}.Add("app", []*Version{version})
+
+	if version.Recalls != unreachable {
+		t.Errorf("%d recalls lead to a version before they are counted, want %d", version.Recalls, unreachable)
+	}
+}

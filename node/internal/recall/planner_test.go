@@ -291,6 +291,7 @@ func TestMovingTagsFollowTheirListBackOnce(t *testing.T) {
 		"a1+b1 6h b2+":                "b2>b1 guess",
 		"a0+b0 5h a1 1m b1 9h a2+":    "a2>a1 b1>b0 guess",
 		"a1+b1 a2+b2":                 "",
+		"a1+b1 a2!+ 6h b2+":           "b2>b1 guess",
 		"a1+b1 6h a2! a1<x1 a3":       "",
 		"a1+b1 a2! a1<x1 6h a3":       "a3>a1 guess",
 		"a1+b1 a2! a1+ 6h a2":         "a2>a1 guess",

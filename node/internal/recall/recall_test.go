@@ -74,3 +74,17 @@ func TestPreviousImagesServeTheRecallOfAnyTag(t *testing.T) {
 		}
 	}
 }
+
+func TestInterimStatesAreOrderedByHowLongTheyLasted(t *testing.T) {
+	t.Parallel()
+	var all []transaction
+	for step, minute := range []int64{0, 3, 4, 9, 11, 15, 21} {
+		all = append(all, transaction{step: uint64(step), time: time.Unix(60*minute, 0)})
+	}
+
+	got := listInterimStates(all, []uint64{4})
+
+	if want := []uint64{1, 3, 0, 2, 5}; !slices.Equal(got, want) {
+		t.Errorf("with an end at step 4, the interim states are %v, want %v", got, want)
+	}
+}

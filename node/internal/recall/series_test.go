@@ -243,3 +243,16 @@ func TestABlockedNeighbourBringsBackTheTagBeforeIt(t *testing.T) {
 		t.Errorf("without a further recall, the timeline reaches %q, want %q", got, want)
 	}
 }
+
+// The images are visited in a random order, so the search is repeated.
+func TestImageOfANewerSlotDoesNotHideARelease(t *testing.T) {
+	t.Parallel()
+	series := loadGroupsOf(t, parseMoves("a1+ a2+b1"), "ab").ListReleases()
+	images := map[Tag]digest.Digest{parseTag("a"): "a1", parseTag("b"): "b1"}
+
+	for range 200 {
+		if r, isFound := series.FindImages(images); !isFound || r.Index != 0 {
+			t.Fatalf("the images %v give the release %d, found: %t; want the first", images, r.Index, isFound)
+		}
+	}
+}
