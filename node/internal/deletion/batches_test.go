@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -52,6 +53,21 @@ func TestStepsShareTheBatchOfTheImageThatTakesThem(t *testing.T) {
 		isApart := func(s step) bool { return s.group == 0 || s.group != steps[0].group }
 		if len(steps) != 4 || slices.ContainsFunc(steps, isApart) || err != nil {
 			t.Errorf("the plan is %+v, %v; want two tags and two manifests in one group", steps, err)
+		}
+	})
+}
+
+func TestTagOfAKeptAttachmentIsInNoGroup(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image")
+		f.push("kept", "report", "subject=image")
+		request, _, err := f.preview(admin.DeletionTarget{Tag: "report"}, image("image"))
+		f.must(err)
+
+		steps, _, err := New(f, protectNothing).makePlan(f.Context(), request.Targets)
+
+		if len(steps) != 2 || steps[0].group != 0 || err != nil {
+			t.Errorf("the plan is %+v, %v; want the tag outside the group of the image", steps, err)
 		}
 	})
 }

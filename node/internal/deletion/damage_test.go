@@ -2,6 +2,7 @@ package deletion
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -25,7 +26,14 @@ func TestDamagedRecordIsNoPermission(t *testing.T) {
 	type question = func(context.Context, *Keeper) error
 	earlier := digest.FromString("earlier")
 	findReasons := func(_ context.Context, k *Keeper) error {
-		_, err := k.FindReasons(earlier, Criteria{Day: day, UsedAfter: time.Unix(1, 0)})
+		found, err := k.FindReasons(earlier, Criteria{Day: day, UsedAfter: time.Unix(1, 0)})
+		if slices.Contains(found, Finding{Reason: TooManyOwners}) {
+			t.Errorf("a failed search gives the reasons %v, want no claim about the number of images", found)
+		}
+		return err
+	}
+	findSubject := func(_ context.Context, k *Keeper) error {
+		_, err := k.findSubjectElsewhere(earlier)
 		return err
 	}
 	listUnneeded := func(ctx context.Context, k *Keeper) error {
@@ -40,7 +48,7 @@ func TestDamagedRecordIsNoPermission(t *testing.T) {
 		prefix    string
 		questions []question
 	}{
-		"a manifest":      {prefix: "\x10app\x00m", questions: []question{findReasons, listUnneeded, checkNotListed}},
+		"a manifest":      {prefix: "\x10app\x00m", questions: []question{findReasons, findSubject, listUnneeded, checkNotListed}},
 		"its last pull":   {prefix: "\x0capp\x00", questions: []question{findReasons}},
 		"a tag's history": {prefix: "\x0c\x00sapp\x00", questions: []question{findReasons, findReasons}},
 	} {
@@ -52,6 +60,7 @@ func TestDamagedRecordIsNoPermission(t *testing.T) {
 				f.push("earlier", "prod")
 				f.push("current", "prod")
 				f.must(f.RecordPulls(f.Context(), []metadata.Pull{{Repo: "app", Digest: earlier, At: f.LogTime()}}, false))
+				f.must(f.RecordPulls(f.Context(), nil, true)) // unknown pulls must not hide the error either
 				f.damageRecords(dir, row.prefix)
 
 				f.must(f.newSource(pinImage("prod", "")).askKeeper("app", "", func(k *Keeper) error {

@@ -132,7 +132,7 @@ func TestDelete(t *testing.T) {
 	t.Parallel()
 	for repo, run := range map[string]func(*fixture){
 		"attachments": deleteWithAttachments, "pattern": deletePattern, "untagged": deleteUntagged, "repository": deleteRepository,
-		"refusals": refuseTargets, "races": refuseAfterChanges, "batches": deleteInBatches,
+		"refusals": refuseTargets, "races": refuseAfterChanges,
 		"running-push": keepPlatformOfRunningPush, "own-digest": keepImageTaggedWithOwnDigest, "overlap": selectOverlappingPatterns,
 	} {
 		t.Run(repo, func(t *testing.T) {
@@ -317,6 +317,14 @@ func refuseAfterChanges(f *fixture) {
 func (f *fixture) changeSetting() {
 	_, err := f.Change(f.Context(), "", metadata.Change{Key: "any", Value: []byte("1")})
 	f.must(err)
+}
+
+// This case stands apart from TestDelete because it is much slower than the others.
+func TestDeleteInBatches(t *testing.T) {
+	t.Parallel()
+	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
+		deleteInBatches(&fixture{T: t, Catalog: openCatalog(t, false), types: types, repo: "batches"})
+	})
 }
 
 func deleteInBatches(f *fixture) {

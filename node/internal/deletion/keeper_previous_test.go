@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -63,5 +65,43 @@ func TestPinKeepsWhatARecallOfTheWholeReleaseNeeds(t *testing.T) {
 			MatchesTag:        func(recall.Tag) bool { return true },
 		}}
 		f.wantText("together with web", f.listKept(p, Criteria{}, Previous), "db1 db2")
+	})
+}
+
+func TestKeeperReadsThePreviousImagesOnce(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("earlier", "prod")
+		f.push("current", "prod")
+
+		f.must(f.newSource(Protection{}).askKeeper(f.repo, "", func(k *Keeper) error {
+			_, err := k.loadPreviousImages(1)
+			f.must(err)
+
+			k.repo = "empty" // a second read would find nothing
+			previous, err := k.loadPreviousImages(1)
+
+			if len(previous) != 1 {
+				t.Errorf("the second call gives %v, want the earlier image of the first", previous)
+			}
+			return err
+		}))
+	})
+}
+
+func TestPreviousImageIsToldFromOlderReleases(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		for _, name := range []string{"older", "previous", "current"} {
+			f.push(name, "prod")
+		}
+
+		f.must(f.newSource(pinImage("prod", "").WithKeptReleases(2)).askKeeper(f.repo, "", func(k *Keeper) error {
+			for name, want := range map[string]Reason{"older": OlderRelease, "previous": Previous} {
+				found, err := k.ExplainReasons(digest.FromString(name), Criteria{})
+				if len(found) != 1 || found[0].Reason != want || err != nil {
+					t.Errorf("the %s image stays for %v, %v; want only %q", name, found, err, want)
+				}
+			}
+			return nil
+		}))
 	})
 }

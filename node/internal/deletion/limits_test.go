@@ -320,3 +320,25 @@ func TestUndeleteSinceFindsALonePartAndOnlyLaterBlobs(t *testing.T) {
 		}
 	})
 }
+
+func TestSearchForTheImagesOfABlobIsBounded(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		for i := range maxImagesPerBlob + 1 {
+			f.push(fmt.Sprint(i))
+		}
+		asked := 0
+		p := Protection{IsListedImage: func(string, digest.Digest) bool {
+			asked++
+			return false
+		}}
+
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			_, err := p.FindNeededBlobs(view, []digest.Digest{digest.FromString("base")}, Criteria{})
+			return err
+		}))
+
+		if asked != maxImagesPerBlob {
+			t.Errorf("the search has asked about %d images of one blob, want %d", asked, maxImagesPerBlob)
+		}
+	})
+}

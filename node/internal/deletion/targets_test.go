@@ -102,6 +102,15 @@ func TestOnlyAPushThatMayBeRunningKeepsAnUntaggedManifest(t *testing.T) {
 			targets: []admin.DeletionTarget{untagged, image("index")},
 			want:    "kept",
 		},
+		"a platform of a new, untagged index": {
+			prepare: func(f *fixture, advance func(time.Duration) time.Time) {
+				f.push("amd")
+				advance(time.Minute)
+				f.push("index", "child=amd")
+			},
+			targets: []admin.DeletionTarget{untagged, image("index")},
+			want:    "kept",
+		},
 		"a later target that waits for no push": {
 			prepare: func(f *fixture, _ func(time.Duration) time.Time) { f.push("image") },
 			targets: []admin.DeletionTarget{untagged, {Untagged: true, OlderThan: "0"}},
@@ -139,5 +148,31 @@ func TestPlanEndsWithItsCaller(t *testing.T) {
 			}
 			return nil
 		}))
+	})
+}
+
+func TestAgeOfZeroSelectsAnImageThatIsNewerThanThePlan(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image")
+		began := f.LogTime().Add(-time.Second)
+
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			p := &repoPlan{graph: newGraph(view, f.repo, Protection{})}
+			images, _, err := p.selectUntagged(f.Context(), "0", began)
+			f.wantText("the images of any age", f.formatNames(images), "image")
+			return err
+		}))
+	})
+}
+
+func TestKeptPartsMayFormACircle(t *testing.T) {
+	runOnce(t, func(_ *testing.T, f *fixture) {
+		f.push("a", "v1", cosignTag("b", ".sig"))
+		f.push("b", cosignTag("a", ".sig"))
+		f.push("index", "child=a")
+
+		f.remove(image("index"))
+
+		f.want("a b", "v1", cosignTag("a", ".sig"), cosignTag("b", ".sig"))
 	})
 }

@@ -182,3 +182,21 @@ func TestBlobsReturnNewestFirst(t *testing.T) {
 		t.Errorf("the blobs return as %v, want %v", got, want)
 	}
 }
+
+func TestTagWhoseImageFitsNoTransactionIsNotReportedAsUnknown(t *testing.T) {
+	runOnce(t, func(t *testing.T, f *fixture) {
+		f.push("image", "v1")
+		f.remove(image("image"))
+
+		err := f.ViewTags(func(view *metadata.TagView) error {
+			p, err := newUndeletePlan(view, f.repo, day)
+			f.must(err)
+			p.plan.Manifests = make([]digest.Digest, metadata.MaxDeletedAtOnce)
+			return p.selectTags("v1", time.Time{})
+		})
+
+		if !errors.Is(err, oci.ErrTooManyTags) {
+			t.Errorf("selecting its tag gives %v, want %v", err, oci.ErrTooManyTags)
+		}
+	})
+}
