@@ -231,7 +231,7 @@ func TestRunningImagesGetThreeQuartersOfTheCapacity(t *testing.T) {
 		f.report("idle")
 
 		// The running ones come first, and among them the older ones. Each blob without a size takes no room.
-		for size, want := range map[int64]int{500: 15, 501: 14, 750: 10} {
+		for size, want := range map[int64]int{376: 19, 394: 19, 416: 18, 500: 15, 501: 14, 576: 13, 625: 12, 750: 10} {
 			for i := range f.loadUnion().entries {
 				f.recordFetch(i, fetchResult{blobs: []oci.Descriptor{{Digest: digest.FromString(i.Repo), Size: size}, {Digest: "unknown", Size: -1}}})
 			}
@@ -246,7 +246,7 @@ func TestRunningImagesGetThreeQuartersOfTheCapacity(t *testing.T) {
 				t.Fatal(err, resetErr)
 			}
 
-			admittedNames := slices.Concat(names[10:], names[5:10])[:want]
+			admittedNames := slices.Concat(names[10:], names[5:10], names[:5])[:want]
 			for i, e := range f.loadUnion().entries {
 				isWanted := slices.ContainsFunc(admittedNames, func(name string) bool { return i.Repo == "docker.io/library/"+name })
 				if (e.Admission == admitted) != isWanted {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -167,6 +168,15 @@ func TestOversizedImageTakesNoRoomFromOthers(t *testing.T) {
 	states := map[image]fetchState{large: {blobs: []oci.Descriptor{{Digest: "a", Size: 11}}}, small: {blobs: []oci.Descriptor{{Digest: "b", Size: 10}}}}
 	if got := findExcess([]entry{{image: large}, {image: small}}, states, 10); !got[large] || got[small] {
 		t.Errorf("excess are %v", got)
+	}
+}
+
+func TestDeclaredSizesCannotOverflowTheLimit(t *testing.T) {
+	huge := image{Tag: "huge"}
+	states := map[image]fetchState{huge: {blobs: []oci.Descriptor{{Digest: "a", Size: math.MaxInt64}, {Digest: "b", Size: math.MaxInt64}}}}
+
+	if got := findExcess([]entry{{image: huge}}, states, 10); !got[huge] {
+		t.Error("an image with two layers of the largest size fits into 10 bytes, want it in excess")
 	}
 }
 
