@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 var errUnreadable = errors.New("unreadable")
@@ -126,4 +127,56 @@ func TestRemovalOfABlockWarnsOfItsRecall(t *testing.T) {
 			f.Errorf("the removal gives the warnings %q, %v; want those about the recall of %s", done.Warnings, err, d)
 		}
 	})
+}
+
+func TestAffectedTagsOfOneImageAreSortedByName(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		var targets []metadata.TagTarget
+		for _, name := range []string{"amd", "arm", "index"} {
+			for i := range 10 {
+				targets = append(targets, metadata.TagTarget{Repo: "app", Tag: fmt.Sprint(name, i), Digest: f.images[name]})
+			}
+		}
+		f.must(f.cfg.Catalog.SetTags(f.Context(), targets))
+
+		for range 10 { // the images are found in a random order
+			affected, err := f.listAffectedTags([]digest.Digest{f.images["amd"], f.images["arm"]})
+			f.must(err)
+
+			var names []string
+			for _, tag := range affected {
+				names = append(names, fmt.Sprint(tag.Repository, "@", tag.Digest, ":", tag.Tag))
+			}
+			if !slices.IsSorted(names) {
+				f.Fatalf("the affected tags are %q, want them sorted", names)
+			}
+		}
+	})
+}
+
+// Only the stored media type tells such an index from an image.
+func TestDeletedIndexWithoutEntriesCanBeRead(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.push("empty", f.types.Index, `"annotations":{}`)
+		_, err := f.cfg.Catalog.DeleteManifest(f.Context(), "app", f.images["empty"])
+		f.must(err)
+
+		if parts, err := f.listParts(f.Context(), "app", f.images["empty"]); len(parts) > 0 || err != nil {
+			f.Errorf("the index has the parts %v, %v; want none", parts, err)
+		}
+	})
+}
+
+// unreadableStore fails to list any settings.
+type unreadableStore struct{ settings.Store }
+
+func (unreadableStore) List(string) ([]settings.Record, error) { return nil, errUnreadable }
+
+// Members would confirm a lower revision without having the newest block.
+func TestUnreadableBlocksHaveNoRevision(t *testing.T) {
+	s := New(Config{Settings: unreadableStore{}, ReceivedRevision: func() uint64 { return 1 }})
+
+	if revision, err := s.findRevision(nil); !errors.Is(err, errUnreadable) {
+		t.Errorf("the revision of unreadable blocks is %d, %v; want %v", revision, err, errUnreadable)
+	}
 }

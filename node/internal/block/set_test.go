@@ -81,3 +81,15 @@ func TestBlockOfAnIndexIsListedOnceAndMarksItsTags(t *testing.T) {
 		}))
 	})
 }
+
+func TestZeroSetAndClientsOfAllPlatformsNeedNoView(t *testing.T) {
+	if found, err := (Set{}).FindImages(nil); !found.IsZero() || err != nil {
+		t.Errorf("the zero set finds %+v, %v; want no image", found, err)
+	}
+
+	index := oci.ImageID{Repository: "app", Digest: digest.FromString("index")}
+	found := Images{tags: map[oci.ImageID][]metadata.TagDetails{index: nil}}
+	if !found.HasSelected(nil, index.Repository, index.Digest, oci.WalkFilter{}) {
+		t.Error("a client of all platforms may pull a blocked index, want it blocked")
+	}
+}
