@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"os"
 	"slices"
 	"strings"
@@ -419,4 +420,110 @@ func TestEntriesArePrivateFiles(t *testing.T) {
 	if mode := newHeader("name", 1).FileInfo().Mode(); mode != 0o600 || newHeader("name", 1).Typeflag != tar.TypeReg {
 		t.Errorf("an entry has the mode %v, want a regular file that only its owner can read", mode)
 	}
+}
+
+func TestBlobThatEndsBeforeItsAnnouncedSizeIsPadded(t *testing.T) {
+	short := io.MultiReader(strings.NewReader("bl"), iotest.ErrReader(io.ErrUnexpectedEOF))
+	source := &oneSource{content: func(context.Context) io.Reader { return short }}
+	cfg := Config{Catalog: unlinkedCatalog{}, Blobs: source, StallTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)}
+	w := archiveWriter{cfg: cfg, tar: tar.NewWriter(io.Discard), isBestEffort: true}
+
+	err := w.writeBlob(t.Context(), digest.FromString("bl")) // the bytes that have arrived match the digest
+
+	if err := errors.Join(err, w.tar.Close()); err != nil || w.report.MissingTotal != 1 {
+		t.Errorf("the archive ends with %v and %d missing blobs, want a sound archive that reports the blob", err, w.report.MissingTotal)
+	}
+}
+
+func TestSourceIsAlwaysClosedAndCancelled(t *testing.T) {
+	for _, hasClientGone := range []bool{false, true} {
+		ctx, cancel := context.WithCancel(t.Context())
+		var transfer context.Context
+		blobs := &oneSource{content: func(ctx context.Context) io.Reader {
+			transfer = ctx
+			if hasClientGone {
+				cancel()
+			}
+			return strings.NewReader("blob")
+		}}
+
+		if source, _, err := openWithStallTimeout(ctx, Config{Blobs: blobs, StallTimeout: time.Minute}, ""); err == nil {
+			_ = source.Close()
+		}
+
+		if blobs.open != 0 || transfer.Err() == nil {
+			t.Errorf("with a client that has gone: %t, %d sources are open and the transfer has ended with %v; want none, and its end", hasClientGone, blobs.open, transfer.Err())
+		}
+		cancel()
+	}
+}
+
+// partialList returns its page together with an error.
+type partialList struct{ blobList }
+
+func (l partialList) Wanted(after digest.Digest, n int) ([]metadata.Want, error) {
+	page, _ := l.blobList.Wanted(after, n)
+	return page, io.ErrUnexpectedEOF
+}
+
+func TestListOfBlobsEndsAtItsFirstError(t *testing.T) {
+	var errs []error
+	for _, err := range allBlobs(partialList{blobList{{Digest: "a"}}}) {
+		errs = append(errs, err)
+	}
+
+	if len(errs) != 1 || errs[0] == nil {
+		t.Errorf("a page with an error yields %v, want only the error", errs)
+	}
+}
+
+// laggingMesh is an emptyMesh whose replica learns of a repository only when it catches up.
+type laggingMesh struct {
+	emptyMesh
+	refusal error
+}
+
+func (m *laggingMesh) CheckRestorable() error { return m.refusal }
+
+func (m *laggingMesh) Sync(context.Context) error {
+	m.refusal = oci.ErrDenied
+	return nil
+}
+
+func TestDryRunOfARestoreJudgesTheCurrentMesh(t *testing.T) {
+	a := &Archiver{cfg: Config{Catalog: &laggingMesh{}, Disk: emptyMesh{}}}
+
+	if _, err := a.Restore(oci.WithDryRun(t.Context(), true), strings.NewReader("")); !errors.Is(err, oci.ErrDenied) {
+		t.Errorf("a dry run at a replica that is behind gives %v, want the refusal of the current mesh", err)
+	}
+}
+
+func TestHeadOfTheMetadataIsUsedOnlyIfItCanBeRead(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		const content = "no known format"
+		var archive bytes.Buffer
+		w := archiveWriter{tar: tar.NewWriter(&archive)}
+		m.must(w.writeEntry("name", int64(len(content)), strings.NewReader(content)))
+		m.must(w.tar.Close())
+
+		for size, isWhole := range map[int]bool{archive.Len(): true, bytes.Index(archive.Bytes(), []byte(content)) + 1: false} {
+			source := bytes.NewReader(archive.Bytes()[:size])
+			entry := &lastEntryReader{archive: tar.NewReader(source), source: source, remaining: int64(len(content))}
+			_, err := entry.archive.Next()
+			m.must(err)
+			isLoaded := false
+			load := func(context.Context, io.Reader, time.Time) error {
+				isLoaded = true
+				return nil
+			}
+
+			var restored admin.Restored
+			err = m.archiver.restoreMetadata(t.Context(), load, entry, time.Time{}, &restored)
+
+			if isLoaded != isWhole || (err == nil) != isWhole || restored.Warning != "" {
+				t.Errorf("an entry that is whole: %t is loaded: %t, with %v and the warning %q; want only a whole one loaded, and no warning", isWhole, isLoaded, err, restored.Warning)
+			}
+		}
+	})
 }
