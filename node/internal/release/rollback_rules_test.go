@@ -242,3 +242,49 @@ func TestNoUndoIsOfferedForAGroupThatCannotBeReadWhole(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyTheChangeOfOneExistingTagIsAMove(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		change metadata.NameChange
+		want   bool
+	}{
+		"a move":      {metadata.NameChange{Kind: metadata.TagSet, Before: "old", Tags: []string{"x"}}, true},
+		"a removal":   {metadata.NameChange{Kind: metadata.TagRemoved, Before: "old", Tags: []string{"x"}}, false},
+		"without tag": {metadata.NameChange{Kind: metadata.TagSet, Before: "old"}, false},
+	} {
+		if got := isMove(row.change); got != row.want {
+			t.Errorf("%s is a move: %t, want %t", name, got, row.want)
+		}
+	}
+}
+
+func TestATagWhoseEarlierMovesAreNotRecordedCannotBeUndone(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(9000, 0)
+	change := metadata.NameChange{Number: 7, Kind: metadata.TagSet, Time: now, Repository: "a", Tags: []string{"x"}, Before: "old", Digest: "new"}
+	last := metadata.TagMove{Digest: "new", Step: 7, Time: now}
+	moves := tagMoves{tagOf(change): {last}, {Repo: "b", Name: "x"}: {{Digest: "old"}, last}}
+	r := &reader{viewer: newAuditor(), byPins: map[string]tagGroup{"a:x": {moves: moves, getSeries: moves.listReleases}}}
+
+	if series, err := r.readUndoneTags(change, nil); series != nil || err != nil {
+		t.Errorf("the undo has the releases %+v, %v; want none", series, err)
+	}
+}
+
+// The moves of a tag outlast its repository, in which the search for its group then finds nothing.
+func TestDamagedMovesOfARemovedRepositoryAreAnError(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		l := f.play("a1 a2")
+		repo := l.folder + "a"
+		for _, image := range []string{"a1", "a2"} {
+			_, err := l.catalog.DeleteManifest(l.Context(), repo, l.findDigest(image))
+			l.must(err)
+		}
+		l.Catalog = damagedCatalog{catalogtest.CopyWithDamage(l.TB, l.catalog, "\x0c\x00s"+repo+"\x00stable")}
+
+		if warnings, err := l.WarnOfSplit(l.viewer, repo, "stable"); !errors.Is(err, state.ErrRecord) {
+			l.Errorf("reading the tag's group gives %q, %v; want %v", warnings, err, state.ErrRecord)
+		}
+	})
+}
