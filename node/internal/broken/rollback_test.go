@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // staleCatalog cannot confirm that it is current.
@@ -185,4 +187,96 @@ func TestMirroredIndexWithoutCachedPlatformsIsNotBroken(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestOnlyARecallAsksTheUpstreamForAnIncompleteImage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 y1 y2 lose:x1 lose:y1 mirrored:x")
+		l.CheckMirrored = func(context.Context, string, digest.Digest) error { return nil }
+
+		for name, row := range map[string]struct {
+			image    string
+			isRecall bool
+			want     string
+		}{
+			"a recall in a mirror":   {"x1", true, ""},
+			"a rollback in a mirror": {"x1", false, "it is not complete"},
+			"a recall elsewhere":     {"y1", true, "it is not complete"},
+		} {
+			if got, err := l.findObstacle(t.Context(), row.image, row.isRecall); got != row.want || err != nil {
+				t.Errorf("%s has the obstacle %q, %v; want %q", name, got, err, row.want)
+			}
+		}
+	})
+}
+
+// findObstacle returns why the tag stable cannot return to the named image.
+func (l *releaseLab) findObstacle(ctx context.Context, name string, isRecall bool) (string, error) {
+	c, err := l.loadCandidates(ctx, recall.Tag{Repo: name[:1], Name: "stable"})
+	l.must(err)
+	return c.findObstacle(ctx, metadata.TagTarget{Repo: name[:1], Tag: "stable", Digest: l.digests[name]}, isRecall)
+}
+
+func TestACancelledCheckOfSignaturesIsNoVerdict(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2")
+		for _, bucket := range []Bucket{nil, faultyBucket{}} {
+			ctx, cancel := context.WithCancel(t.Context())
+			l.Bucket = bucket
+			l.CheckRequirements = func(context.Context, metadata.TagTarget, []metadata.TagTarget, []oci.Manifest, oci.ManifestLoader) error {
+				cancel()
+				return oci.ErrUnavailable
+			}
+
+			if got, err := l.findObstacle(ctx, "x1", true); !errors.Is(err, context.Canceled) {
+				t.Errorf("with the bucket %v, the obstacle is %q, %v; want the cancellation", bucket, got, err)
+			}
+			cancel()
+		}
+	})
+}
+
+// laggingCatalog has no log time until it has caught up, and records the last manifest that it stores.
+type laggingCatalog struct {
+	Catalog
+	logTime time.Time
+	lastPut metadata.Put
+}
+
+func (c *laggingCatalog) LogTime() time.Time { return c.logTime }
+
+func (c *laggingCatalog) Sync(context.Context) error {
+	c.logTime = c.Catalog.LogTime()
+	return nil
+}
+
+func (c *laggingCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
+	c.lastPut = p
+	return c.Catalog.PutManifest(ctx, p)
+}
+
+func TestRollbackForAnOlderLogSendsTheBodyAndACurrentTime(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.LevelLifecycle, "x1 x2 block:x2")
+		catalog := &laggingCatalog{Catalog: l.catalog}
+		l.Catalog = catalog
+
+		l.must(l.RollBack(t.Context(), admin.Rollback{Repository: "x", Tag: "stable", From: l.digests["x2"], To: l.digests["x1"]}))
+
+		if put := catalog.lastPut; digest.FromBytes(put.Body) != l.digests["x1"] || put.Placed.IsZero() {
+			t.Errorf("the rollback sends the body %q with the time %v; want that of x1, and a time after catching up", put.Body, put.Placed)
+		}
+	})
+}
+
+func TestATransactionSaysWhetherItsReleaseIsAGuess(t *testing.T) {
+	t.Parallel()
+	for isMade, want := range map[bool]string{false: "", true: recall.GuessWarning} {
+		if got := new(candidates).newTransaction(recall.Plan{Guess: recall.Guess{IsMade: isMade}}, "").guess; got != want {
+			t.Errorf("a plan with a guess: %t gives the warning %q, want %q", isMade, got, want)
+		}
+	}
 }
