@@ -2,8 +2,10 @@ package stray
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -292,5 +294,25 @@ func TestRemovalIsNotCredibleBeforeTheVotersHadTimeToAnswer(t *testing.T) {
 				t.Errorf("the removal is credible: %t", got)
 			}
 		})
+	}
+}
+
+// fixedResponse answers each request with its text.
+type fixedResponse string
+
+func (r fixedResponse) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(string(r)))}, nil
+}
+
+// The decoder keeps the fields that it has read before an error.
+func TestMalformedHelloShowsNoAdmission(t *testing.T) {
+	for gossipField, want := range map[string]bool{`"192.0.2.1:7001"`: true, `1`: false} {
+		a := newNode(t, "a", threeVoters)
+		hello := fixedResponse(fmt.Sprintf(`{"cluster":%q,"epoch":%d,"gossip":%s}`, meshID, meshEpoch, gossipField))
+		judge := &Judge{Catalog: a, Client: &http.Client{Transport: hello}}
+
+		if got := judge.isAdmittedElsewhere(t.Context(), idOf("x")); got != want {
+			t.Errorf("a node that answers %s counts as admitted: %t, want %t", hello, got, want)
+		}
 	}
 }

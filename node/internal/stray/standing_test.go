@@ -3,6 +3,7 @@ package stray
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -38,5 +39,19 @@ func TestStandingOnTheWire(t *testing.T) {
 				t.Errorf("got %s and %v, want %s", got, err, row.want)
 			}
 		})
+	}
+}
+
+func TestStandingIsJSONAndHasNoAddressForAStranger(t *testing.T) {
+	b := &testNode{members: listMembers("a b"), peers: listPeers("c")}
+	b.peers[0].Addr = "" // like that of the zero member
+	judge := &Judge{Catalog: b, Gossip: b}
+	handler := judge.StandingHandler(func(*http.Request) string { return idOf("x") }, nil)
+	response := httptest.NewRecorder()
+
+	handler(response, httptest.NewRequest(http.MethodPost, StandingPath, strings.NewReader("{}")))
+
+	if mediaType := response.Header().Get("Content-Type"); mediaType != "application/json" || strings.Contains(response.Body.String(), "callerAddr") {
+		t.Errorf("a stranger gets %s as %q, want JSON without an address", response.Body, mediaType)
 	}
 }
