@@ -33,3 +33,11 @@ func TestAcceptanceEndsOnlyWarningsOfTheTheft(t *testing.T) {
 		}
 	}
 }
+
+func TestSetWithoutItsKeyRecognizesNoText(t *testing.T) {
+	set := stolenSet{fingerprints: map[string]bool{string(fingerprint("", []byte("hunter2"))): true}}
+
+	if set.hasText("hunter2") {
+		t.Error("a set without its key recognizes a fingerprint that has none, want no match")
+	}
+}

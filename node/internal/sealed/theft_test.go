@@ -264,3 +264,49 @@ func TestRecordThatVanishesIsNotWrittenAgain(t *testing.T) {
 		}
 	})
 }
+
+// syncHook calls onSync in place of catching up with the leader.
+type syncHook struct {
+	settings.Store
+	onSync func() error
+}
+
+func (s syncHook) Sync(context.Context) error { return s.onSync() }
+
+func TestMeshWithoutATheftNeedsNoLeaderForItsExposure(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.store = syncHook{m.store, func() error { return oci.ErrUnavailable }}
+		m.load("a")
+
+		if err := m.UpdateExposure(t.Context()); err != nil {
+			t.Errorf("without a theft and a leader, the update gives %v, want no request", err)
+		}
+	})
+}
+
+func TestRecordThatVanishesIsNotClosed(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.declare()
+		m.restart("b")
+		const syncOfStatus = 2 // the first is that of UpdateExposure
+		syncs := 0
+		m.store = syncHook{m.store, func() (err error) {
+			syncs++
+			if syncs == syncOfStatus {
+				_, err = m.store.Change(t.Context(), "", settings.Change{Key: "theft/latest"})
+			}
+			return err
+		}}
+		m.load("b")
+
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+
+		if records, err := m.store.List("theft/"); len(records) > 0 || err != nil {
+			t.Errorf("after the closing there are the records %v, %v; want none", records, err)
+		}
+	})
+}
