@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -160,4 +161,13 @@ func TestInterruptedVerificationIsNotCached(t *testing.T) {
 			b.t.Errorf("the next verification gives nothing and %v, want the attestation", err)
 		}
 	})
+}
+
+func TestClaimWithoutATimeMeetsNoLimitOfAge(t *testing.T) {
+	t.Parallel()
+	longest := need{signer: "scanner", predicateType: scanPassed, maxAge: math.MaxInt64}
+
+	if longest.isMetBy(claim{signer: "scanner", predicateType: scanPassed}, time.Now()) {
+		t.Error("an attestation without a time meets the longest limit of age, want it refused")
+	}
 }

@@ -145,6 +145,68 @@ func TestKeylessVerdicts(t *testing.T) {
 	})
 }
 
+func TestEachPartOfAnIdentityDecides(t *testing.T) {
+	t.Parallel()
+	const ownSource = "https://git.example/acme/flows"
+	s := &signer{Signer: admin.Signer{Issuer: ciIssuer, Subject: ciWorkflow + "*", SourceRef: "refs/tags/*"}}
+	for name, row := range map[string]struct {
+		subject, source, ref string
+		refusal              string
+	}{
+		"the identity":    {ciWorkflow + "v1", ownSource, "refs/tags/v1", ""},
+		"another subject": {ownSource + "/other.yml", ownSource, "refs/tags/v1", "another identity"},
+		"another source":  {ciWorkflow + "v1", ciSource, "refs/tags/v1", `add source: "` + ciSource + `"`},
+		"another ref":     {ciWorkflow + "v1", ownSource, "refs/heads/main", "another ref"},
+	} {
+		got := s.checkIdentity(identity{issuer: ciIssuer, subject: row.subject, source: row.source, sourceRef: row.ref})
+
+		if (got == nil) != (row.refusal == "") || (got != nil && (got.rank != rankIdentity || !strings.Contains(got.text, row.refusal))) {
+			t.Errorf("%s gives the reason %+v, want %q", name, got, row.refusal)
+		}
+	}
+}
+
+func TestKeylessFileGivesOneClaimOrItsRejections(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(digest.FromString("image"), signaturePredicate)
+	p.signer.TrustedRoot += sigstoretest.New().TrustedRoot()
+	ci, err := compileSigner(p.signer, rootCache{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := p.sign(format{})
+	a := l.Annotations
+	sound := signedFile{
+		mediaType:    l.MediaType,
+		declaredType: signaturePredicate,
+		signature:    a[signatureAnnotation],
+		proofs:       layerProofs{a[certificateAnnotation], a[logEntryAnnotation], a[timestampAnnotation]},
+	}
+	malformed := sound
+	malformed.proofs.logEntry = "{"
+
+	if claims, rejections := sound.verifyKeyless(t.Context(), l.Content, p.image, []*signer{ci}); len(claims) != 1 || len(rejections) > 0 {
+		t.Errorf("a file of the first root gives the claims %v and the rejections %v; want only one claim", claims, rejections)
+	}
+
+	for want, row := range map[reason]struct {
+		file  signedFile
+		image digest.Digest
+	}{
+		{rankInvalid, "makes no claim about this digest"}: {sound, digest.FromString("other")},
+		{rankMalformed, logEntryAnnotation}:               {malformed, p.image},
+	} {
+		claims, rejections := row.file.verifyKeyless(t.Context(), l.Content, row.image, []*signer{ci})
+
+		if len(claims) > 0 || len(rejections) == 0 {
+			t.Fatalf("the claims are %v and the rejections %v; want only a rejection with %+v", claims, rejections, want)
+		}
+		if got := rejections[0]; got.rank != want.rank || !strings.Contains(got.text, want.text) || got.predicateType != signaturePredicate {
+			t.Errorf("the rejection is %+v for the type %q, want %+v for a signature", *got.reason, got.predicateType, want)
+		}
+	}
+}
+
 func TestRefusalExplainsTheFileThatCameClosest(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(digest.FromString("image"), scanPassed)

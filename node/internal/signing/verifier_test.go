@@ -173,6 +173,17 @@ func TestATagsStackExcusesAnOldScanAfterTheHistoryHasForgottenIt(t *testing.T) {
 }
 
 func TestADamagedStackOfATagIsAFailureAndNoRefusal(t *testing.T) {
+	const stacksOfApp = "\x0c\x00sapp\x00"
+	checkPastIsUnreadable(t, stacksOfApp)
+}
+
+func TestADamagedTagIsAFailureAndNoExcuse(t *testing.T) {
+	const stampsOfApp = "\x10app\x00g"
+	checkPastIsUnreadable(t, stampsOfApp)
+}
+
+// checkPastIsUnreadable damages the records with a prefix, and expects the search in a tag's past to fail.
+func checkPastIsUnreadable(t *testing.T, prefix string) {
 	inBothFormats(t, scanRule, func(b *bench) {
 		cfg := metadata.Config{Dir: b.t.TempDir(), ID: catalogtest.NodeID}
 		b.cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Config = cfg })
@@ -180,8 +191,7 @@ func TestADamagedStackOfATagIsAFailureAndNoRefusal(t *testing.T) {
 		b.push("prod", "", layer{mediaType: "text/plain", content: "second"})
 		b.must(b.cfg.Catalog.Close())
 
-		const stacksOfApp = "\x0c\x00sapp\x00"
-		catalogtest.DamageRecords(b.t, cfg.Dir, stacksOfApp)
+		catalogtest.DamageRecords(b.t, cfg.Dir, prefix)
 		b.cfg.Catalog, _ = catalogtest.Open(b.t, cfg)
 		defer b.cfg.Catalog.Close()
 
