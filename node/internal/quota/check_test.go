@@ -276,6 +276,22 @@ func TestUnreadableUsageAdmitsNoPush(t *testing.T) {
 	})
 }
 
+func TestBlobThatTheMeterCannotLookUpHasNoGrowth(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "app")
+		all, err := f.currentQuotas()
+		f.want(err, nil)
+		f.cfg.Catalog = unreadableCatalog{Catalog: f.catalog} // only the meter reads the closed catalog
+		f.want(f.catalog.Close(), nil)
+
+		if growth, err := f.measureBlobGrowth(all[0], "app", oci.Descriptor{Digest: digest.FromString("layer")}, false); err == nil {
+			t.Errorf("the blob adds %d bytes, want the error of the meter", growth)
+		}
+	})
+}
+
 func TestLayerThatIsOnlyCachedAddsNothingToASecondImage(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
