@@ -232,3 +232,17 @@ func BenchmarkRepeatedPull(b *testing.B) {
 		}
 	})
 }
+
+// JSON has no year after 9999.
+func TestBacklogThatCannotBeEncodedLeavesTheSavedOne(t *testing.T) {
+	f := newFixture(t)
+	f.Note("app", pulledDigest)
+	f.Close()
+
+	f.now = f.now.AddDate(10_000, 0, 0)
+	f.Note("other", pulledDigest)
+	f.Close()
+
+	f.Recorder = Open(f.cfg)
+	f.wantBacklog(t, 1)
+}
