@@ -472,3 +472,52 @@ func TestInitialDocumentUndoesNothing(t *testing.T) {
 	delete(m.records, historyTable().Prefix+historyID)
 	check("a restore", start(t.TempDir(), "A", true))
 }
+
+func TestSupersededFileThatIsCurrentAgainCompletesAPartialVersion(t *testing.T) {
+	t.Parallel()
+	const withZones = "A\n" + deferredField + ": x"
+	m := newMesh()
+	firstDir := t.TempDir()
+	secondDir := t.TempDir()
+	saveValue(t, firstDir, withZones)
+	saveValue(t, secondDir, withZones)
+	first := m.start(t, firstDir, true)
+	second := m.start(t, secondDir, true)
+	settle(t, first, second)
+
+	saveValue(t, firstDir, "B")
+	settle(t, first, second)
+	saveValue(t, firstDir, withZones)
+	settle(t, first)
+	m.hasZones = true
+
+	err := second.reconcile(t.Context(), false)
+
+	if _, isSet := m.records[deferredField]; !isSet || m.values != "ABA" || err != nil {
+		t.Errorf("after the values %s, the deferred section is set: %t, with %v; want it set after ABA", m.values, isSet, err)
+	}
+}
+
+func TestForgottenFileLeavesTheStoredVersionAlone(t *testing.T) {
+	t.Parallel()
+	m := newMesh()
+	currentDir := t.TempDir()
+	outdatedDir := t.TempDir()
+	saveValue(t, currentDir, "A")
+	saveValue(t, outdatedDir, "A")
+	current := m.start(t, currentDir, true)
+	outdated := m.start(t, outdatedDir, true)
+	settle(t, current, outdated)
+	saveValue(t, currentDir, "B")
+	settle(t, current, outdated)
+	if err := os.Remove(outdated.cfg.StatePath); err != nil {
+		t.Fatal(err)
+	}
+
+	m.secrets = "y" // the history can no longer be read, as after a restore from another mesh
+	err := outdated.reconcile(t.Context(), false)
+
+	if _, statErr := os.Stat(outdated.cfg.StatePath); !errors.Is(statErr, os.ErrNotExist) {
+		t.Errorf("after a comparison that ends with %v, the node has stored %+v; want no write", err, outdated.seen)
+	}
+}
