@@ -11,7 +11,7 @@ func TestGradesKeepTheirNumbersOnTheWire(t *testing.T) {
 
 // Each character is a sample, or the state after that sample. A and B are two faults of one grade.
 func TestFaultIsSustainedOnceFrequentAndUntilItPauses(t *testing.T) {
-	faults := map[byte]Fault{'.': {}, 's': {Slow, "slow"}, 'A': {Stale, "no leader"}, 'B': {Stale, "broken links"}}
+	faults := map[byte]Fault{'.': {}, 's': {Slow, "slow"}, 'A': {Stale, "no leader"}, 'B': {Stale, "broken links"}, 'U': {Unusable, "no login"}}
 	for name, row := range map[string]struct{ samples, sustained, worst string }{
 		"a short fault":        {"AAAAA..........", "...............", "AAAAAAAAAAAAAA."},
 		"a long fault":         {"AAAAAA.....", ".....AAAA..", "AAAAAAAAAAA"},
@@ -21,6 +21,7 @@ func TestFaultIsSustainedOnceFrequentAndUntilItPauses(t *testing.T) {
 		"a fault gets worse":   {"sssAAAAAA", ".....sssA", "sssAAAAAA"},
 		"a fault gets lighter": {"AAAAAAssss", ".....AAAAs", "AAAAAAAAAA"},
 		"the reason changes":   {"AAAAAABB", ".....ABB", "AAAAAAAA"},
+		"a short worse fault":  {"AAAAAABU", ".....ABB", "AAAAAAAU"},
 	} {
 		var s series
 		for i := range len(row.samples) {
