@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 // hugeSize does not fit into an int64.
@@ -319,4 +320,16 @@ func TestPartResumesWithWhatItsDownloadHad(t *testing.T) {
 			must(t, w.file.Close())
 		})
 	}
+}
+
+// The sweep could delete such a file under its download.
+func TestPartThatCannotBeMarkedAsUsedIsNotResumed(t *testing.T) {
+	dir := t.TempDir()
+	s := newStore(t, Config{Dir: t.TempDir()})
+	must(t, os.WriteFile(filepath.Join(dir, "part"), []byte{1}, 0o600))
+
+	disktrace.ExpectFailure(t, dir, "touch part", func() error {
+		_, err := s.openPartial(t.Context(), filepath.Join(dir, "part"), 100, &hashingWriter{hash: digest.SHA256.Hash()})
+		return err
+	})
 }

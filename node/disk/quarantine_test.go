@@ -216,6 +216,32 @@ func TestQuarantineTakesNothingFromAFailedDiskOrARemovedBlob(t *testing.T) {
 	}
 }
 
+// The page cache may have a flipped bit that the disk has not, or still have the bytes of a disk that has failed.
+func TestVerdictsOnAFileRestOnTheDiskAndNotOnThePageCache(t *testing.T) {
+	s := newStore(t, Config{Dir: t.TempDir()})
+	b, blob := content(10)
+	must(t, s.Put(t.Context(), blob, -1, bytes.NewReader(b)))
+	path, err := s.blobPath(blob)
+	must(t, err)
+	scrubber := s.newScrubber(1 << 30)
+	name := filepath.Base(path)
+
+	disktrace.ExpectOrder(t, filepath.Dir(path), func() error {
+		if !scrubber.hasIntactFile(t.Context()) {
+			return errCorrupt
+		}
+		return nil
+	}, "uncache "+name)
+
+	s.damage(t, blob)
+	disktrace.ExpectOrder(t, filepath.Dir(path), func() error {
+		if err := scrubber.verifyBlob(t.Context(), blob, false); !errors.Is(err, errCorrupt) {
+			t.Errorf("the check of a damaged file gives %v, want %v", err, errCorrupt)
+		}
+		return nil
+	}, "uncache "+name)
+}
+
 func TestCheckReportsAFailedQuarantineBesideTheDamage(t *testing.T) {
 	runFakeDisk(t, "if the shard cannot be synced", Config{}, func(t *testing.T, d *fakeDisk) {
 		b, blob := content(10)

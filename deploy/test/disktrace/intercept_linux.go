@@ -30,6 +30,15 @@ type response struct {
 	flags uint32
 }
 
+var interceptedCalls = []uint32{
+	unix.SYS_FSYNC,
+	unix.SYS_FDATASYNC,
+	unix.SYS_RENAMEAT,
+	unix.SYS_UNLINKAT,
+	unix.SYS_UTIMENSAT,
+	unix.SYS_FADVISE64,
+}
+
 // endMarker is an invalid descriptor, whose sync tells that the operation has returned.
 const endMarker = -2
 
@@ -66,7 +75,7 @@ func intercept(t testing.TB, root string, operation func() error, decide func(ca
 // filterThread returns a descriptor that receives the calls of the current thread.
 func filterThread() (listener int, _ error) {
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // loads the call's number
-	for _, number := range []uint32{unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_RENAMEAT, unix.SYS_UNLINKAT} {
+	for _, number := range interceptedCalls {
 		filter = append(filter,
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: number, Jf: 1},
 			unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF})
@@ -149,6 +158,13 @@ func describeCall(n notification, memory *os.File, root string) string {
 		return "rename " + resolve(n.args[0], readString(n.args[1])) + " " + resolve(n.args[2], readString(n.args[3]))
 	case unix.SYS_UNLINKAT:
 		return "remove " + resolve(n.args[0], readString(n.args[1]))
+	case unix.SYS_UTIMENSAT:
+		return "touch " + resolve(n.args[0], readString(n.args[1]))
+	case unix.SYS_FADVISE64:
+		if n.args[3] == unix.FADV_DONTNEED {
+			return "uncache " + resolve(n.args[0], "")
+		}
+		return "advise " + resolve(n.args[0], "")
 	}
 	return "sync " + resolve(n.args[0], "")
 }
