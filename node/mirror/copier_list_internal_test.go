@@ -16,10 +16,11 @@ import (
 func TestAListedImageNeedsPermanentLinksForItsPlatforms(t *testing.T) {
 	t.Parallel()
 	runWithMirror(t, "images", func(m *loneMirror) {
-		// The config s states a platform, and has a permanent link. The link of b is provisional.
+		// The configs s and b state a platform. The link of s is permanent, and that of b provisional.
 		m.disk.contents[digest.FromString("s")] = `{"os":"linux","architecture":"arm64"}`
 		single := m.store(mirroredRepo, "s")
 		m.check(m.catalog.MakeLinkPermanent(m.t.Context(), mirroredRepo, digest.FromString("s")))
+		m.disk.contents[digest.FromString("b")] = m.disk.contents[digest.FromString("s")]
 		provisional := m.store(mirroredRepo, "b")
 		index := m.storeIndex("linux/arm64=s linux/amd64=b linux/s390x=z")
 		foreign := describeBlob("f")
@@ -55,6 +56,12 @@ func TestAListedImageNeedsPermanentLinksForItsPlatforms(t *testing.T) {
 			if !errors.Is(err, row.wantErr) || (err == nil && got != row.want) {
 				m.t.Errorf("%s: the difference is %+v, %v; want %+v, %v", name, got, err, row.want, row.wantErr)
 			}
+		}
+
+		c := m.newLocalCopier(mirroredRepo)
+		c.storeManifest = func(context.Context, oci.Visit) error { return oci.ErrUnavailable }
+		if _, err := c.diffListed(m.t.Context(), single, parsePlatforms("linux/arm64")); !errors.Is(err, oci.ErrUnavailable) {
+			m.t.Errorf("with a manifest that cannot be stored, the comparison returns %v; want the failure", err)
 		}
 
 		m.Catalog = unreadableManifests{m.Catalog, single, oci.ErrUnavailable}
@@ -189,6 +196,11 @@ func TestASiteHasTheManifestsOfAListedImageInItsOwnReplica(t *testing.T) {
 			}
 			if !m.hasManifest("app", root) || !slices.Equal(diff.Manifests, []digest.Digest{root}) || len(diff.Unlinked) != 1 || diff.IsPlatformUnknown != (row.platforms != "") {
 				m.t.Errorf("the difference is %+v; want the manifest stored, its config unlinked, and a selected platform in doubt", diff)
+			}
+			for _, count := range m.Counts() {
+				if len(count.Received) != 1 || count.Received[CauseSync] == 0 {
+					m.t.Errorf("the received bytes are %v; want all counted for a sync", count.Received)
+				}
 			}
 		})
 	}

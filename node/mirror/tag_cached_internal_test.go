@@ -186,9 +186,18 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 		_, err := m.catalog.DeleteTag(m.t.Context(), mirroredRepo, "v1")
 		m.check(err)
 	}
+	deleteBeforeMove := func(m *loneMirror) {
+		m.ChooseImage = func(repo, _ string, d digest.Digest) digest.Digest {
+			_, err := m.catalog.DeleteManifest(m.t.Context(), repo, d)
+			m.check(err)
+			return d
+		}
+	}
 	useUpPulls := func(m *loneMirror) {
 		m.clientOf(mirroredRepo).registry.Heed(upstream.Budget{Told: time.Now(), Limit: 100})
 	}
+	breakOld := func(m *loneMirror) { m.Catalog = unreadableManifests{m.Catalog, m.digestOf("a"), oci.ErrUnavailable} }
+	serveNothing := func(m *loneMirror) { m.cache(mirroredRepo, "c", "v1") }
 	refuseManifest := func(m *loneMirror) { m.statuses[m.digestOf("z").String()] = http.StatusServiceUnavailable }
 	for name, row := range map[string]struct {
 		before, meanwhile func(*loneMirror)
@@ -197,6 +206,7 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 		wantErr           error
 	}{
 		"a complete image":           {to: "b", wantsMove: true},
+		"its manifest just expired":  {before: deleteBeforeMove, to: "b", wantsMove: true},
 		"no client has pulled it":    {to: "c"},
 		"two platforms lack blobs":   {to: "linux/amd64=b linux/arm64=c linux/s390x=d", wantFetched: "cd", wantsMove: true},
 		"a platform is not cached":   {to: "linux/amd64=b linux/arm64=c linux/s390x=n", wantFetched: "cn", wantsMove: true},
@@ -204,6 +214,8 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 		"a blob fails":               {to: "linux/amd64=b linux/arm64=f linux/s390x=d", wantErr: oci.ErrUnavailable},
 		"a manifest fails":           {before: refuseManifest, to: "linux/amd64=b linux/arm64=z", wantErr: oci.ErrUnavailable},
 		"the last pulls are left":    {before: useUpPulls, to: "linux/amd64=b linux/arm64=n", wantErr: oci.ErrTooManyRequests},
+		"an old image is unreadable": {before: breakOld, to: "b", wantErr: oci.ErrUnavailable},
+		"the new one is unreadable":  {before: serveNothing, to: "u", wantErr: oci.ErrUnavailable},
 		"the tag is now pinned":      {before: pin, to: "b"},
 		"the tag was deleted":        {before: deleteTag, to: "b"},
 		"the upstream has moved on":  {before: overtake, to: "linux/amd64=b linux/arm64=c"},
@@ -218,7 +230,7 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 			names := map[digest.Digest]string{digest.FromString("c"): "c", digest.FromString("d"): "d", digest.FromString("n"): "n"}
 			m.cache(mirroredRepo, "f")
 			m.Use(hookedImports{m.disk, func(d digest.Digest) error {
-				if names[d] == "" {
+				if names[d] == "" || m.localFetches.list(d)[0].Name != "app" {
 					return oci.ErrUnavailable
 				}
 				if row.meanwhile != nil {
@@ -236,6 +248,12 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 			stored, _ := m.catalog.Manifest(m.t.Context(), mirroredRepo, oci.Reference{Tag: "v1"})
 			if hasMoved := stored.Digest == to; hasMoved != row.wantsMove || fetched != row.wantFetched || !errors.Is(err, row.wantErr) {
 				m.t.Errorf("after fetching %q, the tag has moved: %t, %v; want %q, %t, %v", fetched, hasMoved, err, row.wantFetched, row.wantsMove, row.wantErr)
+			}
+			if n := m.clientOf(mirroredRepo).untagged.n; n != 0 {
+				m.t.Errorf("%d images of the index count as untagged; want none", n)
+			}
+			if _, _, err := m.readManifest(m.t.Context(), mirroredRepo, to); row.wantsMove && err != nil {
+				m.t.Errorf("the tag's new manifest cannot be read: %v", err)
 			}
 		})
 	}

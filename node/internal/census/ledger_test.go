@@ -171,7 +171,7 @@ func TestABlobIsCheckedAgainSoonOnlyIfItIsAwaited(t *testing.T) {
 
 func TestAFullLedgerStillCountsEveryBlob(t *testing.T) {
 	l := newLedger(2)
-	idle := risk{isShort: true}
+	idle := risk{isShort: true, onlyNode: "a1"}
 	awaited := risk{isShort: true, isAwaited: true}
 	record := func(d digest.Digest, r risk, fromScan bool) { l.recordRisk(d, r, time.Now(), time.Now(), fromScan) }
 	wantShort := func(when string, short int64, entries int) {
@@ -204,6 +204,10 @@ func TestAFullLedgerStillCountsEveryBlob(t *testing.T) {
 	l.beginScan()
 	l.finishScan()
 	wantShort("after a scan that found nothing", 0, 0)
+
+	record("a", idle, false)
+	record("b", idle, false)
+	wantShort("after further pushes", 2, 1)
 }
 
 func TestALedgerRemembersWhatItsBlobsDependOn(t *testing.T) {

@@ -143,8 +143,55 @@ func TestCountsAreIncompleteAfterAStepThatMayHaveDroppedEvents(t *testing.T) {
 	}
 }
 
+func TestANodeThatIsNotReadyReportsNoLoss(t *testing.T) {
+	w := newSteppedWorker(t, "a1")
+	w.cfg.IsReady = func() bool { return false }
+	w.pushFor("a1", w.now)
+
+	w.step()
+
+	if losses := w.losses.takeAll(); len(losses) > 0 || w.Current().Lost > 0 {
+		t.Errorf("the losses are %v, and the report is %+v; want none before the other members may be known", losses, w.Current())
+	}
+}
+
+func TestEachPushedBlobCountsOnceWithItsOwnRisk(t *testing.T) {
+	for _, limit := range []int{maxEntries, 0} {
+		w := newSteppedWorker(t, "a1 a2")
+		w.ledger.limit = limit
+		w.finishSteps()
+		var own []digest.Digest
+		for range 8 {
+			own = append(own, w.pushFor("a1", w.now, "a1"))
+			w.pushFor("a1", w.now, "a1", "a2")
+			w.pushFor("a2", w.now, "a1")
+		}
+
+		w.step()
+		if got := w.Current(); got.Short != 8 {
+			t.Errorf("limit %d: after the pushes, the report is %+v; want 8 short blobs", limit, got)
+		}
+		for d := range w.ledger.entries {
+			if !slices.Contains(own, d) {
+				t.Errorf("limit %d: %s is at risk; want only %v", limit, d, own)
+			}
+		}
+
+		w.cfg.Catalog = pagedReplica{Catalog: w.cfg.Catalog}
+		w.OnBlobs(nil)
+		w.step()
+		if got := w.Current(); got.Short != 8 {
+			t.Errorf("limit %d: during a scan, the report is %+v; want 8 short blobs", limit, got)
+		}
+	}
+}
+
 func TestAScanStartsWhenTheCountsMayBeOutOfDate(t *testing.T) {
 	setDomain := func(w *steppedWorker) { w.m.changeNodes(func() { w.m.nodes[1].Domain = "r1" }) }
+	restoreAndLoseWitness := func(w *steppedWorker) {
+		w.OnBlobs(nil)
+		w.m.setDown("w1", true)
+	}
 	wait := func(d time.Duration) func(*steppedWorker) {
 		return func(w *steppedWorker) { w.now = w.now.Add(d) }
 	}
@@ -163,6 +210,7 @@ func TestAScanStartsWhenTheCountsMayBeOutOfDate(t *testing.T) {
 		"a witness goes down":         {change: func(w *steppedWorker) { w.m.setDown("w1", true) }},
 		"a needed witness goes down":  {overflow: overflow{dependsOnRoster: true}, change: func(w *steppedWorker) { w.m.setDown("w1", true) }, wantsScan: true, isOutdated: true},
 		"all blobs may have changed":  {change: func(w *steppedWorker) { w.OnBlobs(nil) }, wantsScan: true, isOutdated: true},
+		"the same, with new members":  {change: restoreAndLoseWitness, wantsScan: true, isOutdated: true},
 		"too many blobs have changed": {change: func(w *steppedWorker) { w.OnBlobs(make([]digest.Digest, maxPending+1)) }, wantsScan: true, isOutdated: true},
 		"a recent overflow":           {overflow: idle, change: wait(overflowScanInterval - 1)},
 		"an old overflow":             {overflow: idle, change: wait(overflowScanInterval), wantsScan: true},
