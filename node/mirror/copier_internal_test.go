@@ -138,6 +138,14 @@ func TestACopyFailsUnlessItBringsTheWholeImage(t *testing.T) {
 			m.t.Errorf("the copy of an absent image returns %v; want an unknown manifest", err)
 		}
 
+		huge := m.newLocalCopier(mirroredRepo)
+		huge.loadManifest = func(context.Context, digest.Digest) (oci.Manifest, []byte, error) {
+			return oci.Manifest{Optional: make([]oci.Descriptor, 250_001)}, nil, nil
+		}
+		if _, err := huge.copyImage(m.t.Context(), image); !errors.Is(err, oci.ErrUnsupported) {
+			m.t.Errorf("the copy of an image with too many layers returns %v; want it unsupported", err)
+		}
+
 		c.filter.Platforms = parsePlatforms("linux/arm64")
 		if _, err := c.copyImage(m.t.Context(), m.storeIndex("linux/amd64=abc")); !IsOtherPlatform(err) {
 			m.t.Errorf("the copy of an index without the platform returns %v; want %v", err, errOtherPlatforms)

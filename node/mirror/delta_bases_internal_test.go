@@ -10,7 +10,14 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
+
+type unreadableHomes struct{ Catalog }
+
+func (unreadableHomes) Homes([]digest.Digest, func(int, string, string) metadata.Look) error {
+	return oci.ErrUnavailable
+}
 
 func TestAnUpstreamIsOfferedOnlyTheBasesOfItsOwnImages(t *testing.T) {
 	t.Parallel()
@@ -43,6 +50,12 @@ func TestAnUpstreamIsOfferedOnlyTheBasesOfItsOwnImages(t *testing.T) {
 			if err != nil || !slices.Equal(offer[offeredBasesHeader], quote(row.want)) || (offer == nil) != (row.want == "") || hasForeign != row.hasForeign {
 				m.t.Errorf("of %q, the offer is %v, foreign: %t, %v; want %q, foreign: %t", row.candidates, offer, hasForeign, err, row.want, row.hasForeign)
 			}
+		}
+
+		m.Catalog = unreadableHomes{m.Catalog}
+		request := http.Header{offeredBasesHeader: quote("a empty")}
+		if offer, _, err := m.restrictBases(m.upstreams.Current().Lookup(mirroredRepo), mirroredRepo, request); err == nil || offer != nil {
+			m.t.Errorf("with unreadable images, the offer is %v, %v; want only the failure", offer, err)
 		}
 	})
 }

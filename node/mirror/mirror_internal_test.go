@@ -73,6 +73,7 @@ func TestAnEmptyBlobOfAManifestNeedsNeitherLeaderNorUpstream(t *testing.T) {
 	runWithMirror(t, "empty", func(m *loneMirror) {
 		empty := describeBlob("")
 		m.putManifest(mirroredRepo, m.encodeManifest(oci.TypeImage, map[string]any{"config": describeBlob("a"), "layers": []oci.Descriptor{empty}}))
+		m.blobSizes.Put(reference{mirroredRepo, empty.Digest.String()}, 1, blobSizeTTL) // an earlier, wrong answer
 		m.statuses[empty.Digest.String()] = http.StatusNotFound
 		m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
 

@@ -96,6 +96,38 @@ func TestASyncRequiresTheLinksOfItsOwnPlatforms(t *testing.T) {
 	})
 }
 
+// zeroVersion has the version of a node that has applied no change of the settings since its start.
+type zeroVersion struct{ Catalog }
+
+func (zeroVersion) SettingsVersion() uint64 { return 0 }
+
+// singleRepoPages has one image in each of repos, and looks no further ahead than its caller wants.
+type singleRepoPages struct {
+	Catalog
+	repos []string
+}
+
+func (c singleRepoPages) Images(_ context.Context, sees func(string) bool, visit func(string, digest.Digest, []string) bool) error {
+	for _, repo := range c.repos {
+		if sees(repo) && !visit(repo, digest.FromString("image"), nil) {
+			break
+		}
+	}
+	return nil
+}
+
+func TestAReleaseConsidersAllPagesOfRepositories(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "pages", func(m *loneMirror) {
+		want := []string{mirroredRepo, "up.example/tool"}
+		m.Catalog = singleRepoPages{m.Catalog, want}
+
+		if repos, err := m.listOnlineRepos(m.t.Context()); err != nil || !slices.Equal(repos, want) {
+			m.t.Errorf("the online repositories are %v, %v; want %v", repos, err, want)
+		}
+	})
+}
+
 func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing.T) {
 	t.Parallel()
 	pin := func(m *loneMirror) { m.kept.Store("v1", nil) }
@@ -134,6 +166,10 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		"pinned meanwhile": {meanwhile(pin), "abs", false},
 		"moving":           {move, "abs", true},
 		"moving meanwhile": {meanwhile(move), "abs", true},
+		"pinned meanwhile, at version 0": {func(m *loneMirror) {
+			m.Catalog = zeroVersion{m.Catalog}
+			meanwhile(pin)(m)
+		}, "abs", false},
 		"offline": {func(m *loneMirror) {
 			m.goOffline()
 			m.onHead = func() { m.t.Error("an offline upstream was asked") }
@@ -302,6 +338,24 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestASignatureIsNotPrunedIfItsOwnProtectionIsUnreadable(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "once", func(m *loneMirror) {
+		var failure error = oci.ErrUnavailable
+		m.Protection = deletion.NewSource(m.catalog, m.settings, func(settings.Reader) (deletion.Protection, error) {
+			err := failure
+			failure = nil
+			return deletion.Protection{}, err
+		})
+		client := m.clientOf(mirroredRepo)
+		c := &repoCopier{tagCopier: newTagCopier(newCopySession(client, client.u), "app", copyRule{})}
+
+		if found, err := c.findReasonToKeep(oci.ReferrersTag(digest.FromString("image")) + ".sig"); err == nil {
+			m.t.Errorf("after one failed read, the reason to keep the tag is %q; want the failure", found)
+		}
+	})
 }
 
 func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -301,6 +303,38 @@ func TestANewCoordinatorWithdrawsCopiesWithItsFirstRefusal(t *testing.T) {
 		withoutAccount.trackRefusal(mirroredRepo, denial)
 		if all := withoutAccount.refusals.Values(); len(all) > 0 {
 			m.t.Errorf("once the account is removed, a refusal leaves %+v; want nothing", all)
+		}
+	})
+}
+
+func TestEachRepositoryGetsItsOwnAccessCheck(t *testing.T) {
+	t.Parallel()
+	runWithMirror(t, "concurrent", func(m *loneMirror) {
+		m.setUpstream(admin.Upstream{Username: "mesh"})
+		o := m.clientOf(mirroredRepo)
+		blob := digest.FromString("a")
+		var heads atomic.Int32
+		m.onHead = func() {
+			heads.Add(1)
+			time.Sleep(staleTimeout / 2) // simulated, so the checks overlap
+		}
+
+		var checks sync.WaitGroup
+		for _, name := range []string{"app", "tool"} {
+			checks.Go(func() {
+				q := lookupRequest{Repo: "up.example/" + name, Name: name, Reference: blob.String(), Have: blob, Blob: true}
+				if f, err := o.lookupAccess(m.t.Context(), q); err != nil || !f.Denied.IsZero() {
+					m.t.Errorf("the check of %s gives %+v, %v; want no refusal", name, f, err)
+				}
+			})
+		}
+		checks.Wait()
+		time.Sleep(time.Minute) // simulated, so any probe has ended by then
+
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		if heads.Load() != 2 || o.lastResultAt.IsZero() {
+			m.t.Errorf("two checks sent %d requests, and the last result is of %s; want 2, and a time", heads.Load(), o.lastResultAt)
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
@@ -156,6 +157,14 @@ func (b hookedImports) Import(_ context.Context, d digest.Digest, _ bool, _ func
 	return b.onImport(d)
 }
 
+// slowWrites stores a manifest only after the work that does not wait for it.
+type slowWrites struct{ Catalog }
+
+func (c slowWrites) PutManifest(ctx context.Context, p metadata.Put) error {
+	time.Sleep(time.Second) // simulated
+	return c.Catalog.PutManifest(ctx, p)
+}
+
 // serveImages lets the upstream send the manifests of these images of app.
 func (m *loneMirror) serveImages(names ...string) {
 	bodies := map[string][]byte{}
@@ -224,6 +233,7 @@ func TestALaggingTagMovesOnlyAfterItsOtherPlatformsAreFetched(t *testing.T) {
 		runWithMirror(t, name, func(m *loneMirror) {
 			m.addMoveImages()
 			m.serveImages("n")
+			m.Catalog = slowWrites{m.Catalog}
 			m.storeIndex(old, "v1")
 			to := m.cacheImageOrIndex(row.to)
 			fetched := ""

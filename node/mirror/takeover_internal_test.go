@@ -56,6 +56,21 @@ func TestATakeOverIsFinishedOnlyWhenAllCachedBlobsAreLinked(t *testing.T) {
 		"a manifest is deleted":       {arrange: failManifest(oci.ErrManifestUnknown), wantLinked: "AB"},
 		"a large manifest is lost":    {arrange: failManifest(oci.ErrBlobUnknown), wantLinked: "AB"},
 		"a manifest is unsupported":   {arrange: failManifest(oci.ErrUnsupported), wantLinked: "AB"},
+		"a holder is too old":         {arrange: failBlob("a", oci.ErrUnsupported), mustRepeat: true},
+		"a holder is down, but the tags can be dated": {
+			arrange: func(m *loneMirror) {
+				failBlob("a", oci.ErrUnavailable)(m)
+				m.DateTags = func(context.Context, string, time.Time, func(a, b string) int) error { return nil }
+			},
+			mustRepeat: true,
+		},
+		"another's secret is not even copied": {
+			arrange: func(m *loneMirror) {
+				m.store("own", "b")
+				failBlob("b", oci.ErrUnavailable)(m)
+			},
+			wantLinked: "ACb", wantIncomplete: 1,
+		},
 		"a blob is kept already": {
 			arrange: func(m *loneMirror) {
 				m.check(m.catalog.LinkBlob(m.t.Context(), mirroredRepo, digest.FromString("a"), 1, m.catalog.LogTime()))
