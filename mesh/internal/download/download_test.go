@@ -90,3 +90,18 @@ func TestDownloadJoinsOnlyCopiesOfOneSize(t *testing.T) {
 		})
 	}
 }
+
+func TestMemberThatHasFailedAProbeIsNotAskedAgainInTheSameRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newFakeMesh(t, fakeMember{Node: ring.Node{ID: "other", Down: true}})
+		dl := m.newDownload(blobDigest, purpose{kind: forCopy})
+
+		for range 2 {
+			_, _ = dl.searchMembers(t.Context(), 0, func(string) bool { return true })
+		}
+
+		if requests := m.listRequests("other", "blob"); len(requests) != 1 {
+			t.Errorf("two searches send %d requests; want 1", len(requests))
+		}
+	})
+}

@@ -220,6 +220,7 @@ type fakeDisk struct {
 
 	checks int      // calls of Check
 	read   oci.Read // of the last call of Open
+	sender Sender   // of the last call of ObtainFrom
 }
 
 func (s *fakeDisk) Has(d digest.Digest) bool {
@@ -261,6 +262,7 @@ func (s *fakeDisk) FillFrom(ctx context.Context, d digest.Digest, from Sender) (
 }
 
 func (s *fakeDisk) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
+	s.sender = from
 	if len(s.obtainErrs) > 0 {
 		err := s.obtainErrs[0]
 		s.obtainErrs = s.obtainErrs[1:]

@@ -1,6 +1,7 @@
 package download
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -167,6 +168,23 @@ func TestHeldBy(t *testing.T) {
 		}
 		if _, err := m.HeldBy(t.Context(), "failing", ds); !errors.Is(err, oci.ErrUnavailable) {
 			t.Errorf("asking a member that fails: %v; want its error", err)
+		}
+
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := m.HeldBy(ended, "here", ds); !errors.Is(err, context.Canceled) {
+			t.Errorf("asking this node after the request has ended: %v; want that error", err)
+		}
+	})
+}
+
+func TestOwnCopyIsNoPeersCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newFakeMesh(t, fakeMember{Node: named("other")})
+		m.disk.blob = goodCopy
+
+		if isHeld, unanswered := m.askPeersForCopy(t.Context(), m.self.Members.Ring().Nodes(), blobDigest); isHeld || unanswered != 0 {
+			t.Errorf("a peer has a copy: %t, and %d have not answered; want only a denial", isHeld, unanswered)
 		}
 	})
 }

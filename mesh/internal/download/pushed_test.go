@@ -65,3 +65,42 @@ func TestOnlyAnAwaitedOfferHurriesARepair(t *testing.T) {
 		})
 	}
 }
+
+func TestPullForAnOfferTakesItsPurposeFromTheSender(t *testing.T) {
+	for _, row := range []struct {
+		name          string
+		cause         link.Cause
+		isLowPriority bool
+		isRunning     bool
+		want          purpose
+	}{
+		{name: "a push", cause: link.CausePush, want: purpose{kind: forPush}},
+		{name: "a copy that the push does not await", cause: link.CausePush, isLowPriority: true, want: purpose{kind: forPush, isLowPriority: true}},
+		{name: "another cause", cause: link.CauseRepair, want: purpose{kind: forCopy}},
+		{name: "a running download", cause: link.CausePush, isLowPriority: true, isRunning: true, want: purpose{kind: forCopy}},
+	} {
+		runSimulated(t, row.name, func(t *testing.T) {
+			m := newFakeMesh(t, fakeMember{Node: named("near"), blob: goodCopy}, fakeMember{Node: ring.Node{ID: "far", Zone: "b"}})
+			if row.isRunning {
+				m.newDownload(blobDigest, purpose{kind: forRepair}).publish(t.Context(), 0)
+			}
+			offer := httptest.NewRequestWithContext(peer.WithCaller(t.Context(), "far"), http.MethodPut, "/", nil)
+			offer.Header.Set("Flotilla-Cause", string(row.cause))
+			if row.isLowPriority {
+				offer.Header.Set(link.LowPriorityHeader, "1")
+			}
+
+			if err := m.AnswerEmptyOffer(offer, blobDigest); err != nil {
+				t.Fatal(err)
+			}
+
+			dl, _ := m.disk.sender.(*download)
+			if offered, isOffered := m.disk.sender.(*offeredDownload); isOffered {
+				dl = offered.download
+			}
+			if dl.kind != row.want.kind || dl.isLowPriority != row.want.isLowPriority {
+				t.Errorf("the download has the purpose %+v; want %+v", dl.purpose, row.want)
+			}
+		})
+	}
+}
