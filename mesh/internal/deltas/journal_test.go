@@ -291,3 +291,12 @@ func TestBasesOfSavedDeltaAreOfferedFirst(t *testing.T) {
 		}
 	}
 }
+
+func TestLabelWithoutBytesNamesNoSender(t *testing.T) {
+	rx := newLoneService(t).NewReceiver("", &fakeDownload{})
+	rx.partial.label.Node = "far"
+
+	if sender := rx.SavedSender(); sender != "" {
+		t.Errorf("a delta without bytes resumes at %q, want none", sender)
+	}
+}

@@ -173,9 +173,10 @@ func TestOnlyABrokenLinkPausesTheDecoder(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := &rebuildReader{rx: newLoneService(t).NewReceiver("", &fakeDownload{}), node: "far", size: 1 << 20, inbox: row.inbox, waits: true}
+			var n int
 			var last error
 			r.chunks.start(func() error {
-				_, last = suspendingReader{r}.Read(make([]byte, 1))
+				n, last = suspendingReader{r}.Read(make([]byte, 1))
 				return last
 			})
 
@@ -185,6 +186,9 @@ func TestOnlyABrokenLinkPausesTheDecoder(t *testing.T) {
 			r.chunks.stop()
 			if r.chunks.isPaused || errors.Is(last, fs.ErrClosed) != row.wantPaused {
 				t.Errorf("after %s and a stop, the read ends with %v; want fs.ErrClosed only if it had paused", row.name, last)
+			}
+			if last != nil && n != 0 {
+				t.Errorf("after %s, the failed read returns %d bytes; want none", row.name, n)
 			}
 		})
 	}

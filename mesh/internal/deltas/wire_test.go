@@ -68,9 +68,12 @@ func TestExpansionIsLimited(t *testing.T) {
 	var got bytes.Buffer
 	limit := expansionLimit{w: &got, remaining: 3}
 	_, err := io.WriteString(&limit, "abc")
-	_, excessErr := io.WriteString(&limit, "d")
+	n, excessErr := io.WriteString(&limit, "d")
 	if refusal, _ := errors.AsType[noDeltaError](excessErr); err != nil || refusal.reason != ResultNotWorthIt || got.String() != "abc" {
 		t.Errorf("writing 3 bytes and 1 under a limit of 3: %v and %v, with %q; want only the last refused as not worth it", err, excessErr, &got)
+	}
+	if n != 0 {
+		t.Errorf("the refused write counts %d bytes; want none", n)
 	}
 }
 
