@@ -43,9 +43,9 @@ type twoZones struct {
 	blocked   []digest.Digest
 	failing   string // a method that fails, or the digest of a manifest that cannot be read
 
-	failingCall, calls int           // of that method; with failingCall 0, all fail
-	deleted            digest.Digest // a manifest that is listed, but gone when it is read
-	onWanted           func()
+	failingCall, calls  int           // of that method; with failingCall 0, all fail
+	deleted             digest.Digest // a manifest that is listed, but gone when it is read
+	onWanted, onMembers func()
 }
 
 func (z *twoZones) must(err error) {
@@ -74,6 +74,7 @@ func (z *twoZones) Down(id string) bool {
 }
 
 func (z *twoZones) Members() (members []metadata.Member) {
+	z.onMembers()
 	for _, n := range z.nodes {
 		members = append(members, metadata.Member{ID: n.ID, Name: n.ID, Zone: n.Zone})
 	}
@@ -229,7 +230,7 @@ func runInTwoZones(t *testing.T, test func(*twoZones)) {
 
 // reset ends all faults.
 func (z *twoZones) reset() {
-	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, onWanted: func() {}, nodes: []ring.Node{
+	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, onWanted: func() {}, onMembers: func() {}, nodes: []ring.Node{
 		{ID: "h1", Zone: "here", Weight: 1},
 		{ID: "h2", Zone: "here", Weight: 1},
 		{ID: "t1", Zone: "there", Weight: 1},
@@ -396,6 +397,7 @@ func TestAPinIsCompleteOnlyIfTheMeshHasAllPartsOfItsImages(t *testing.T) {
 			"a shared unfetched layer":       {pin: admin.Pin{Repo: mirrored, Tag: "v*"}, why: "blobs are missing", images: 3, missingBlobs: 1},
 			"an unfetched signature":         {pin: admin.Pin{Repo: mirrored, Tag: "signed"}, why: "blobs are missing", images: 1, missingBlobs: 1},
 			"a blocked unfetched image":      {pin: admin.Pin{Repo: mirrored, Tag: "v-*n"}, blocked: block(broken), why: "is blocked"},
+			"a blocked unfetched signature":  {pin: admin.Pin{Repo: mirrored, Tag: "signed"}, blocked: block(signature), why: "blobs are missing", images: 1, missingBlobs: 1},
 			"an unfetched platform":          {pin: admin.Pin{Repo: mirrored, Tag: "sparse"}, why: "the image for linux/arm64", images: 1},
 			"uncached meanwhile":             {pin: admin.Pin{Repo: mirrored, Tag: "v-*n"}, deleted: broken.Digest, images: 1},
 			"none after a failed check":      {pin: admin.Pin{Repo: mirrored, Tag: "typo"}, check: failed, why: "no image matches; no route"},
@@ -502,6 +504,58 @@ func TestTheStatusOfPinsFollowsEveryChangeAndSaysWhenItMayBeStale(t *testing.T) 
 		cancel()
 		if _, err := s.PinStatus(ctx); !errors.Is(err, oci.ErrUnavailable) {
 			z.t.Errorf("a cancelled request returns %v; want %v", err, oci.ErrUnavailable)
+		}
+	})
+}
+
+func TestACancelledCheckOfPinsLeavesNoResult(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		s := z.newServiceWith(admin.Pin{Zone: "here", Repo: "base"})
+		ctx, cancel := context.WithCancel(z.t.Context())
+		defer cancel()
+		z.silent = []string{"h2"}
+		z.onWanted = func() { z.onMembers = cancel } // after the last page, when the result is assembled
+		_, _ = s.PinStatus(ctx)
+
+		z.reset()
+		if status, err := s.PinStatus(z.t.Context()); err != nil || len(status.Silent) > 0 {
+			z.t.Errorf("the next request gets %#v, %v; want a new check, without a silent member", status, err)
+		}
+
+		set, err := s.currentPins()
+		z.must(err)
+		if err := s.newPinCheck(set).findIncompleteImages(ctx); err == nil {
+			z.t.Error("the last step of a cancelled summary succeeds; want an error")
+		}
+	})
+}
+
+func TestAPinOfOwnImagesIgnoresTheChecksOfAFormerUpstream(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		s := z.newServiceWith(admin.Pin{Zone: "here", Repo: "base"})
+		set, err := s.currentPins()
+		z.must(err)
+		z.must(s.storeOutcome(z.t.Context(), set.all[0].followRule(), followOutcome{Failure: "no route", IsIncomplete: true}))
+
+		if status, err := s.PinStatus(z.t.Context()); err != nil || !status.Pins[0].Holds || status.Pins[0].Warning != "" {
+			z.t.Errorf("the status is %#v, %v; want the pin complete, without a warning", status, err)
+		}
+	})
+}
+
+func TestAnEmptyBlobAddsNoBytesToAPin(t *testing.T) {
+	t.Parallel()
+	runInTwoZones(t, func(z *twoZones) {
+		empty := oci.Descriptor{MediaType: "application/x-test", Digest: digest.FromString("")}
+		z.must(z.LinkBlob(z.t.Context(), "own", empty.Digest, 0, z.LogTime()))
+		z.putManifest("own:v1", oci.TypeImage, map[string]any{"config": empty, "layers": []oci.Descriptor{}})
+
+		status, err := z.newServiceWith(admin.Pin{Zone: "here", Repo: "own"}).PinStatus(z.t.Context())
+
+		if err != nil || status.Pins[0].Blobs != 1 || status.Pins[0].Bytes != 0 {
+			z.t.Errorf("the status is %#v, %v; want one blob of 0 bytes", status, err)
 		}
 	})
 }
