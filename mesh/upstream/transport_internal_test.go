@@ -119,7 +119,7 @@ func TestReach(t *testing.T) {
 			t.Errorf("%s has reach %d, want %d", address, got, want)
 		}
 	}
-	if classifyHostPort("unreadable") == classRoutable {
+	if classifyHostPort("unreadable") != classLoopback {
 		t.Error("what cannot be read would be dialled")
 	}
 }
@@ -305,6 +305,41 @@ func TestOwnCAIsTrustedBesideTheSystemRoots(t *testing.T) {
 	if !config.RootCAs.Equal(want) || config.MinVersion != tls.VersionTLS12 {
 		t.Errorf("got all roots: %t, and at least %s; want all, and TLS 1.2", config.RootCAs.Equal(want), tls.VersionName(config.MinVersion))
 	}
+}
+
+// TestOwnCAIsEnoughWithoutSystemRoots runs in a process of its own, since crypto/x509 reads the roots once.
+func TestOwnCAIsEnoughWithoutSystemRoots(t *testing.T) {
+	if os.Getenv("UPSTREAM_TEST_ROOTS") != "" {
+		ca, _ := registrytest.ClientCertificate(time.Now())
+		if config, err := NewTLSConfig([]byte(ca)); err != nil || config.RootCAs == nil {
+			t.Errorf("with unreadable system roots: got %v, want a pool with the CA", err)
+		}
+		return
+	}
+
+	dir := t.TempDir() // cannot be read as a file, and has no certificates
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestOwnCAIsEnoughWithoutSystemRoots$")
+	cmd.Env = append(os.Environ(), "UPSTREAM_TEST_ROOTS=1", "SSL_CERT_FILE="+dir, "SSL_CERT_DIR="+dir)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+}
+
+func TestRequestWithoutAnOfferShowsNoCertificate(t *testing.T) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
+		if n := len(q.TLS.PeerCertificates); n > 0 {
+			t.Errorf("the server got %d certificates, want none", n)
+		}
+	}))
+	s.TLS = &tls.Config{ClientAuth: tls.RequestClientCert}
+	s.StartTLS()
+	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL, nil)
+
+	resp, err := newTLSClient(t, s).transport.roundTrip(req)
+	if err != nil {
+		t.Fatalf("asking a server that accepts client certificates: got %v, want a response", err)
+	}
+	_ = resp.Body.Close()
 }
 
 // TestNoPasswordWithoutTLS: a token server that a registry with TLS names must have
