@@ -43,9 +43,9 @@ type twoZones struct {
 	blocked   []digest.Digest
 	failing   string // a method that fails, or the digest of a manifest that cannot be read
 
-	failingCall, calls  int           // of that method; with failingCall 0, all fail
-	deleted             digest.Digest // a manifest that is listed, but gone when it is read
-	onWanted, onMembers func()
+	failingCall, calls int           // of that method; with failingCall 0, all fail
+	deleted            digest.Digest // a manifest that is listed, but gone when it is read
+	onWanted           func()
 }
 
 func (z *twoZones) must(err error) {
@@ -74,7 +74,6 @@ func (z *twoZones) Down(id string) bool {
 }
 
 func (z *twoZones) Members() (members []metadata.Member) {
-	z.onMembers()
 	for _, n := range z.nodes {
 		members = append(members, metadata.Member{ID: n.ID, Name: n.ID, Zone: n.Zone})
 	}
@@ -230,7 +229,7 @@ func runInTwoZones(t *testing.T, test func(*twoZones)) {
 
 // reset ends all faults.
 func (z *twoZones) reset() {
-	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, onWanted: func() {}, onMembers: func() {}, nodes: []ring.Node{
+	*z = twoZones{t: z.t, Catalog: z.Catalog, holders: map[string][]string{}, onWanted: func() {}, nodes: []ring.Node{
 		{ID: "h1", Zone: "here", Weight: 1},
 		{ID: "h2", Zone: "here", Weight: 1},
 		{ID: "t1", Zone: "there", Weight: 1},
@@ -515,7 +514,7 @@ func TestACancelledCheckOfPinsLeavesNoResult(t *testing.T) {
 		ctx, cancel := context.WithCancel(z.t.Context())
 		defer cancel()
 		z.silent = []string{"h2"}
-		z.onWanted = func() { z.onMembers = cancel } // after the last page, when the result is assembled
+		z.onWanted = cancel
 		_, _ = s.PinStatus(ctx)
 
 		z.reset()
