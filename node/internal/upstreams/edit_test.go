@@ -49,6 +49,20 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 	}
 }
 
+// A new revision would void what the nodes know of the upstream, such as its refusals of the account.
+func TestEditWithoutAChangeKeepsTheRevision(t *testing.T) {
+	t.Parallel()
+	m := newMemoryMesh()
+	m.add(t, privateUpstream())
+	before := m.Current().ByFolder("a.example").Revision
+
+	got := m.edit(t, admin.UpstreamEdit{Username: new("ann")})
+
+	if after := m.Current().ByFolder("a.example").Revision; got != "" || after != before {
+		t.Errorf("repeating the user: got %q and the revision %d, want no change of %d", got, after, before)
+	}
+}
+
 func TestEditMovesNoSecretToAnotherServer(t *testing.T) {
 	t.Parallel()
 	certificate, key := registrytest.ClientCertificate(time.Now().AddDate(1, 0, 0))
