@@ -497,8 +497,10 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 				cfg.Patience.Durable = 5 * time.Second // each offer takes a second
 				cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
 					var start bytes.Buffer
-					for offers.Load() < 8 && ctx.Err() == nil { // an encoding that crawls
-						_, _ = io.CopyN(&start, r, 100)
+					for offers.Load() < 8 && ctx.Err() == nil { // an encoding that crawls, and rests for two offers
+						if n := offers.Load(); n != 4 && n != 5 {
+							_, _ = io.CopyN(&start, r, 100)
+						}
 						time.Sleep(50 * time.Millisecond)
 					}
 					return write(ctx, io.MultiReader(&start, r), most)

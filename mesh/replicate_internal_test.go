@@ -21,6 +21,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
@@ -297,6 +298,19 @@ func TestPushTellsWhyItHasTooFewCopies(t *testing.T) {
 	}
 }
 
+func TestPushBehindAFullQueueIsRetriedRatherThanOutOfRoom(t *testing.T) {
+	r := newRing("a0 a1 b0")
+	full, _ := r.Node("a1")
+	self, _ := r.Node("a0")
+	c := newLoneBlobs(t, r, &oneBlobDisk{}, nil).newConfirmation(r, testDigest, "", stagedUpload{})
+	c.fullNodes = []ring.Node{full}
+	c.busyZones = []string{"b"}
+
+	if err := c.shortfallError([]ring.Node{self}); !errors.Is(err, oci.ErrUnavailable) {
+		t.Errorf("with a full node and a busy link, the push fails with %v; want %v", err, oci.ErrUnavailable)
+	}
+}
+
 func TestAbandonedPushIsNotShortOfCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -497,7 +511,12 @@ func TestAdoptedBlobIsFetchedAndReplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		others := &otherMembers{holders: []string{"a1"}}
 		disk := &oneBlobDisk{isEmpty: true}
-		b := newLoneBlobs(t, newRing("a0 a1"), disk, others.serve)
+		b := newLoneBlobs(t, newRing("a0 a1"), disk, func(w http.ResponseWriter, r *http.Request) error {
+			if cause := r.Header.Get(peers.RepairHeader); r.Method == http.MethodGet && cause == string(CauseRebalance) {
+				t.Errorf("the download has the cause %q; want a repair", cause)
+			}
+			return others.serve(w, r)
+		})
 
 		if err := b.Adopt(t.Context(), testDigest); err != nil || disk.isEmpty || others.listRequests() != "GET a1, PUT a1" {
 			t.Errorf("adopting the blob: %v, stored: %t, after %q; want a download and an offer", err, !disk.isEmpty, others.listRequests())
@@ -646,6 +665,45 @@ func TestStagedCopyIsConfirmedOnlyWithItsRestAndDigest(t *testing.T) {
 			}
 		})
 	}
+}
+
+// failingAppend is a stagedBlob whose disk fails while another goroutine still reads the body.
+type failingAppend struct {
+	stagedText
+	hasReadEnded atomic.Bool
+}
+
+func (s *failingAppend) Append(_ context.Context, r io.Reader) error {
+	go func() {
+		_, _ = io.Copy(io.Discard, r)
+		s.hasReadEnded.Store(true)
+	}()
+	synctest.Wait()
+	return oci.ErrDiskFull
+}
+
+// A read that outlasts the handler would send keep-alives on a finished response.
+func TestThrottledRestOfAStagedCopyEndsWithItsRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneBlobs(t, newRing("a0 b0"), &oneBlobDisk{isEmpty: true}, nil, func(cfg *BlobsConfig) { cfg.ZoneRate = 1000 })
+		offer := httptest.NewRequestWithContext(peer.WithCaller(t.Context(), "b0"), http.MethodPut, "/", strings.NewReader(strings.Repeat("x", 1<<20)))
+		offer.Header.Set("Flotilla-Cause", string(CausePush))
+		blob := &failingAppend{}
+
+		w := httptest.NewRecorder()
+		err := b.commitStagedCopy(w, offer, blob, testDigest)
+		synctest.Wait()
+
+		if !errors.Is(err, oci.ErrDiskFull) || !blob.hasReadEnded.Load() {
+			t.Errorf("the copy fails with %v, and the read has ended: %t; want a full disk, and true", err, blob.hasReadEnded.Load())
+		}
+		if header := w.Header().Get("Connection"); header != "close" {
+			t.Errorf("after an unfinished body, the response has the header Connection: %q; want close", header)
+		}
+		if received, _ := b.Traffic(); len(received) != 1 || received[0].Cause != CausePush {
+			t.Errorf("the traffic is %+v; want only that of a push", received)
+		}
+	})
 }
 
 // observedDisk calls onStored at the end of each Put.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -314,9 +315,17 @@ func joinsDownload(t *testing.T, c *cluster) {
 	})
 	pulls := pullAll(t, []*peer{taker}, content)
 	until(t, "half of it is there", func() bool { return taker.store.Stats().BytesWritten == size/2 })
+	var reportsProgress atomic.Bool
+	taker.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		next.ServeHTTP(w, r)
+		if w.Header().Get("Flotilla-Reached") == strconv.Itoa(size/2) {
+			reportsProgress.Store(true)
+		}
+	})
 	pushed := make(chan error, 1)
 	go func() { pushed <- owner.push(t.Context(), content) }()
 	until(t, "the copy is declined", func() bool { return taker.countResponses("PUT", d, 202) > 0 })
+	until(t, "the answer says that half of it is there", reportsProgress.Load)
 	select {
 	case err := <-pushed:
 		t.Fatalf("acknowledged before there were two copies: %v", err)

@@ -146,6 +146,26 @@ func TestStagedCopies(t *testing.T) {
 		s.awaitDiscarded()
 	})
 
+	simulateCase(t, "a single request, with the algorithm of its digest", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
+		content := bytesOf(2, stagedBlobSize)
+		r, w := io.Pipe()
+		result := make(chan error, 1)
+		go func() { result <- home.blobs.Put(t.Context(), digest.SHA512.FromBytes(content), stagedBlobSize, r) }()
+		_, _ = w.Write(content[:firstPartSize])
+		until(t, "the staged bytes", func() bool { return min(second.stagedBytes(), third.stagedBytes()) == firstPartSize })
+
+		_, _ = w.Write(content[firstPartSize:])
+		_ = w.Close()
+		if err := <-result; err != nil {
+			t.Fatal(err)
+		}
+		until(t, "the copies to use their staged bytes", func() bool {
+			return min(second.blobs.Stats().BytesStaged, third.blobs.Stats().BytesStaged) >= firstPartSize
+		})
+	})
+
 	simulateCase(t, "a single request that breaks", func(t *testing.T) {
 		c := newStagingCluster(t)
 		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
