@@ -82,6 +82,19 @@ func (f *flakyDB) failEachRead(t *testing.T, what string, run func() (result str
 	}
 }
 
+// failEachReadOfRule is failEachRead for the rule of cmd, on a copy of r.
+func (f *flakyDB) failEachReadOfRule(t *testing.T, r *replica, what string, cmd *wire.Command) (failures int) {
+	t.Helper()
+	f.copyFrom(t, r)
+	return f.failEachRead(t, fmt.Sprintf("%s: %.200v", what, cmd), func() (string, error) {
+		trial := r.beginTx(f.DB)
+		defer trial.batch.Close()
+
+		outcome, err := trial.applyOnce(Entry{Index: r.last + 1, Term: 1}, cmd)
+		return fmt.Sprint(outcome, " ", string(trial.batch.Repr())), err
+	})
+}
+
 // A replica that took a failed read for a missing record would go on with another state than the others.
 func TestRuleNeverDecidesOnAFailedRead(t *testing.T) {
 	r := newReplica(t)
@@ -107,19 +120,46 @@ func TestRuleNeverDecidesOnAFailedRead(t *testing.T) {
 			// Without a request ID, a trial leaves no receipt in memory.
 			cmd := decodeLevelEntry(t, e)
 			cmd.RequestId = ""
-			flaky.copyFrom(t, r)
-			failures += flaky.failEachRead(t, fmt.Sprintf("%s: %.200v", story.name, cmd), func() (string, error) {
-				trial := r.beginTx(flaky.DB)
-				defer trial.batch.Close()
-
-				outcome, err := trial.applyOnce(Entry{Index: r.last + 1, Term: 1}, cmd)
-				return fmt.Sprint(outcome, " ", string(trial.batch.Repr())), err
-			})
+			failures += flaky.failEachReadOfRule(t, r, story.name, cmd)
 			r.do(cmd)
 		}
 	}
 	if failures < 1000 {
 		t.Errorf("only %d reads have failed, want over 1000: the database no longer reads each record from its disk", failures)
+	}
+}
+
+// In these cases, which the stories lack, no later read would make up for one that has failed.
+func TestRuleNeverDecidesOnAFailedReadOfItsOnlyEvidence(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(
+		founderOfLevel(FeatureLevel), pushed("a", "x"), pushed("b", "x"), imageOf("a", "child", nil, "x"), unlinked("a", "x"),
+		parent("a", "index", nil, "child"), referring(imageOf("a", "signature", nil), "index", "application/signature"),
+		imageOf("a", "tagged", []string{"v1"}), &wire.Expire{Fence: minute(50)},
+	)
+	must(t, r.db.Set(untaggedKey("a", rawDigestOf("tagged")), encodeTime(epoch), nil))
+
+	deletion := func(manifests ...string) *wire.Command {
+		return command(0, &wire.Deletion{Repos: []*wire.RepoDeletion{{Repo: "a", Manifests: digestsOf(manifests...)}}})
+	}
+	promotion := func(manifest string) *wire.Command {
+		return command(20, &wire.Promote{From: "a", To: "b", Manifests: []*wire.PromotedManifest{{Digest: sha(manifest)}}})
+	}
+	late := imageOf("a", "late", nil)
+	late.NamedBy = minute(50)
+
+	flaky := openFlakyDB(t)
+	for name, cmd := range map[string]*wire.Command{
+		"an untagged manifest":            deletion("signature"),
+		"a child, and then another":       deletion("child", "signature"),
+		"a tag despite the index":         command(0, &wire.Expire{UntaggedBefore: minute(100), Manifests: namesOf("a", "tagged")}),
+		"a deadline behind the fence":     command(0, late),
+		"a referrer":                      promotion("signature"),
+		"a blob that only the target has": promotion("child"),
+	} {
+		if flaky.failEachReadOfRule(t, r, name, cmd) == 0 {
+			t.Errorf("%s: no read has failed, want at least one", name)
+		}
 	}
 }
 
@@ -186,6 +226,10 @@ func TestRuleNeverDecidesOnAMalformedRecord(t *testing.T) {
 	deletedManifest := deletedKey("a", kindManifest, string(rawDigestOf("deleted")))
 	expiry := &wire.Expire{LinksBefore: minute(100), Links: namesOf("a", "x"), UntaggedBefore: minute(100), Manifests: namesOf("a", "m")}
 	pull := &wire.Pulls{Pulls: []*wire.Pull{{Repo: "a", Digest: sha("m"), At: minute(1)}}}
+	tagged := rawDigestOf("tagged")
+	tagDeletion := &wire.Deletion{Repos: []*wire.RepoDeletion{{Repo: "a", Tags: []*wire.TagState{{Tag: "v", Digest: sha("tagged"), Set: minute(7)}}}}}
+	attachments := []*wire.Name{{Repo: "a", Digest: sha("index"), AttachmentTags: []string{"v"}}}
+	attachmentExpiry := &wire.Expire{UntaggedBefore: minute(100), Manifests: attachments, Settings: &wire.SettingsMark{}}
 
 	r := newReplica(t)
 	for _, row := range []struct {
@@ -201,18 +245,86 @@ func TestRuleNeverDecidesOnAMalformedRecord(t *testing.T) {
 		{deletedManifest, forgetting(&wire.DeletedName{Repo: "a", Digest: sha("deleted")})},
 		{deletedBlob, &wire.Undelete{Repo: "a", Blobs: digestsOf("y")}},
 		{deletedManifest, &wire.Undelete{Repo: "a", Manifests: digestsOf("deleted")}},
+		{deletedKey("a", kindManifest, m), dropped("a", "m")},
+		{repoKey("a", kindManifestTag, string(tagged), "w"), tagDeletion},
+		{untaggedKey("a", tagged), attachmentExpiry},
+		{untaggedKey("a", rawDigestOf("child")), dropped("a", "index")},
 	} {
 		r.wipe()
 		r.applyInTurn(
 			founderOfLevel(FeatureLevel), pushed("a", "x"), pushed("a", "y"), imageOf("a", "m", nil),
 			imageOf("a", "deleted", []string{"deleted"}), dropped("a", "deleted"), undoableUnlink("a", "y"),
+			imageOf("a", "tagged", []string{"v", "w"}), parent("a", "index", nil, "child"),
 		)
 		must(t, r.db.Set(row.key, []byte{0xff}, nil))
 
+		// Neither the audit entry nor a new level, which are written after the rule, may replace its error.
 		trial := r.beginTx(r.db)
-		if _, err := trial.execute(command(0, row.op)); err == nil {
+		trial.membersChanged = true
+		if _, err := trial.execute(withAudit(row.op, &wire.AuditEntry{Operation: "test"})); err == nil {
 			t.Errorf("%T succeeds although the record %q is malformed, want an error", row.op, row.key)
 		}
 		must(t, trial.batch.Close())
+	}
+}
+
+// The first fields of these records can be read, so that only the error tells them from whole ones.
+func TestRecordThatIsMalformedAtItsEndIsAnError(t *testing.T) {
+	r := newReplica(t)
+	m := rawDigestOf("m")
+	manifestKey := repoKey("a", kindManifest, string(m))
+	deletedManifestKey := deletedKey("a", kindManifest, string(m))
+
+	refs := manifestRefs{subject: rawDigestOf("absent")}.encode()
+	whole := manifestRecord{refs: refs}.encode()
+	truncated := whole[:len(whole)-1]
+	withBadReference := manifestRecord{refs: append(refs, 0xff)}.encode()
+
+	checkExpiry := func() error {
+		_, _, err := isManifestExpired(r.db, "a", m, epoch, minute(100))
+		return err
+	}
+	checkRetention := func() error {
+		check := retentionCheck{r: r.db, repo: "a", cutoff: minute(100), budget: maxRetentionChecks}
+		_, err := check.isStale(m)
+		return err
+	}
+	listWanted := func() error {
+		_, err := r.Wanted("", 10)
+		return err
+	}
+	execute := func(cmd *wire.Command) func() error {
+		return func() error {
+			trial := r.beginTx(r.db)
+			defer trial.batch.Close()
+			_, err := trial.execute(cmd)
+			return err
+		}
+	}
+	undelete := execute(command(0, &wire.Undelete{Repo: "a", Manifests: digestsOf("m")}))
+	relink := execute(command(0, &wire.Undelete{Repo: "a", Manifests: digestsOf("m"), OnlyLinks: true}))
+	promote := execute(command(0, &wire.Promote{From: "a", To: "b", Manifests: []*wire.PromotedManifest{{Digest: sha("m")}}}))
+
+	for name, row := range map[string]struct {
+		key, value []byte
+		read       func() error
+	}{
+		"expiry of a truncated manifest":      {manifestKey, truncated, checkExpiry},
+		"expiry with a bad reference":         {manifestKey, withBadReference, checkExpiry},
+		"retention with a bad reference":      {manifestKey, withBadReference, checkRetention},
+		"promotion with a bad reference":      {manifestKey, withBadReference, promote},
+		"retention without a time":            {untaggedKey("a", m), nil, checkRetention},
+		"a link without a time beside a body": {repoKey("a", kindLink, string(m)), []byte{1}, listWanted},
+		"a body without a time":               {bodyBlobKey(m, "a"), []byte{1}, listWanted},
+		"undeletion with a trailing byte":     {deletedManifestKey, append(deletedManifest{manifest: whole}.encode(), 1), relink},
+		"undeletion of a truncated manifest":  {deletedManifestKey, deletedManifest{manifest: truncated}.encode(), undelete},
+	} {
+		r.wipe()
+		r.applyInTurn(founderOfLevel(FeatureLevel), pushed("a", "m"), placed(imageOf("a", "m", nil)))
+		must(t, r.db.Set(row.key, row.value, nil))
+
+		if err := row.read(); !errors.Is(err, ErrRecord) {
+			t.Errorf("%s gives %v, want %v", name, err, ErrRecord)
+		}
 	}
 }

@@ -70,4 +70,7 @@ func TestWanted(t *testing.T) {
 	if _, err := r.Referenced([]digest.Digest{"sha256:x"}); !errors.Is(err, oci.ErrDigestInvalid) {
 		t.Error(err)
 	}
+	if err := r.Close(); err != nil {
+		t.Errorf("closing after refused queries gives %v, want no leaked iterator", err)
+	}
 }

@@ -136,6 +136,10 @@ func TestBucketFaultsAndUnlinkedBlobs(t *testing.T) {
 }
 
 func TestBucketRefusals(t *testing.T) {
+	upgrade := joined("1", "n1", "k1")
+	upgrade.Level = LevelBucket
+	withTwoBuckets := []any{founderOfLevel(LevelBucket - 1), changes(setTo(testBucket, "a"), setTo(otherBucket, "b")), upgrade}
+
 	r := newReplica(t)
 	for name, row := range map[string]struct {
 		before []any
@@ -147,6 +151,7 @@ func TestBucketRefusals(t *testing.T) {
 		"a save into another bucket":    {afterSave(), &wire.BucketSave{Id: "2", BeginsIn: otherBucket}, oci.ErrConflict},
 		"a second bucket":               {afterSave(), changes(ifAt(0, setTo(otherBucket, "url"))), oci.ErrConflict},
 		"but not below the level":       {[]any{founderOfLevel(LevelBucket - 1)}, changes(setTo(testBucket, "a"), setTo(otherBucket, "b")), nil},
+		"two from below the level":      {withTwoBuckets, changes(setTo(otherBucket, "c")), oci.ErrConflict},
 		"a saved blob is not lost":      {afterSave(), lost("x", 100), oci.ErrDenied},
 		"a mark ends a loss":            {afterSave(lost("y", 100), saveStep("1", "y")), imageOf("a", "m", nil, "y"), nil},
 		"a bad digest in a save":        {afterSave(), &wire.BucketSave{Id: "1", Blobs: []string{sha("y"), "y"}}, oci.ErrDigestInvalid},

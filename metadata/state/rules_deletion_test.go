@@ -34,6 +34,7 @@ func TestDeletionRules(t *testing.T) {
 		{"a moved tag in the last repository", imageOf("b", "new", []string{"v1"}), nil, oci.ErrConflict},
 		{"a kept tag is gone", untagged("a", "newest"), nil, oci.ErrConflict},
 		{"a new tag on a manifest", retagged("a", "child", "amd64"), nil, oci.ErrConflict},
+		{"a new tag after a deleted one", retagged("a", "index", "v2"), nil, oci.ErrConflict},
 		{"a new index", indexOf("other"), nil, oci.ErrConflict},
 		{"a manifest is gone", dropped("a", "child"), nil, oci.ErrConflict},
 		{"a new setting", &wire.Settings{Changes: []*wire.Setting{{Key: "k", Value: []byte("v")}}}, nil, oci.ErrConflict},

@@ -116,3 +116,43 @@ func TestSettingPastTheLimitIsRefusedAsSuch(t *testing.T) {
 		t.Errorf("one setting too many has the verdict %d, %v; want %d", got.verdict, err, settingsFull)
 	}
 }
+
+// parseDigest returns the valid beginning of an invalid digest, which no rule may use.
+func TestInvalidDigestInAConditionOrANoteStandsForNoImage(t *testing.T) {
+	r := newReplica(t)
+	sumAfterRecall := func(recalled string) string {
+		op := retagged("a", "m", "v1")
+		op.Targets[0].Recalled = recalled
+
+		r.wipe()
+		r.applyInTurn(founderOfLevel(FeatureLevel), imageOf("a", "m", nil), op)
+		return r.sum()
+	}
+
+	if got, want := sumAfterRecall(sha("n")[:70]+"z"), sumAfterRecall(""); got != want {
+		t.Errorf("a move that recalls an invalid digest gives the state %s, want %s as without a recall", got, want)
+	}
+
+	push := imageOf("a", "m", []string{"absent"})
+	push.MovesFrom = "no digest"
+	sameError(t, "moving an absent tag from an invalid digest", r.do(command(0, push))[0].Err, oci.ErrConflict)
+}
+
+func TestPullOfAnInvalidNameIsSkippedWhateverItsKeyHolds(t *testing.T) {
+	r := newReplica(t)
+	for _, pull := range []*wire.Pull{
+		{Repo: strings.Repeat("r", 256), Digest: sha("m"), At: epoch},
+		{Repo: "a", Digest: "no digest", At: epoch},
+	} {
+		d, _ := parseDigest(pull.Digest)
+		r.wipe()
+		r.applyInTurn(founderOfLevel(FeatureLevel))
+		must(t, r.db.Set(repoKey(pull.Repo, kindManifest, string(d)), nil, nil))
+
+		r.applyInTurn(&wire.Pulls{Pulls: []*wire.Pull{pull}})
+
+		if use, err := getUse(r.db, pull.Repo, d); use.pulled != 0 || err != nil {
+			t.Errorf("%v is recorded as %+v, %v; want no record", pull, use, err)
+		}
+	}
+}
