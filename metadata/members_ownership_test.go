@@ -39,6 +39,9 @@ func TestNextStanding(t *testing.T) {
 		{"a zone of two loses one", "a1 a2 a3 b1 b2", "b1 b2", 3, "-b1"},
 		{"and keeps the other", "a1 a2 a3 b1o b2", "b1 b2", 3, ""},
 		{"a zone of one", "a1 a2 a3 b1", "b1", 3, "-b1"},
+		{"a zone of one, and one that drains", "a1 a2 a3 b1 b2d", "b1", 3, "-b1"},
+		{"a zone of one, and one without weight", "a1 a2 a3 b1 b2=0", "b1", 3, "-b1"},
+		{"who owns nothing and drains", "a1 a2 a3 a4=0d", "a4", 3, ""},
 		{"the mesh of one", "a1", "a1", 1, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -53,6 +56,15 @@ func TestNextStanding(t *testing.T) {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestMemberWithoutWeightStaysInUntilAnotherOfItsZoneIsStable(t *testing.T) {
+	isUp := func(id string) bool { return id != "b1" && id != "b2" }
+	isDown := func(id string) bool { return id == "b1" }
+
+	if id, _, ok := nextOwnershipChange(owners("a1 a2 a3 b1=0 b2=0"), isUp, isDown, 3); ok {
+		t.Errorf("%s changes while b2 is neither up nor down for long, want no change", id)
 	}
 }
 

@@ -319,6 +319,24 @@ func TestSetAside(t *testing.T) {
 	}
 }
 
+// Without the list of the earlier directories, the new one could get a lower number than they have.
+func TestNothingIsSetAsideInAParentThatCannotBeListed(t *testing.T) {
+	parent := t.TempDir()
+	dir := filepath.Join(parent, "raft")
+	must(t, os.Mkdir(dir, 0o700))
+	must(t, os.Chmod(parent, 0o300))
+	t.Cleanup(func() { must(t, os.Chmod(parent, 0o700)) })
+	if _, err := os.ReadDir(parent); err == nil {
+		t.Skip("this user can list every directory")
+	}
+
+	to, err := SetAside(dir)
+
+	if _, statErr := os.Stat(dir); err == nil || statErr != nil {
+		t.Errorf("setting aside gives %q, %v, and the directory %v; want an error, and the directory in place", to, err, statErr)
+	}
+}
+
 func TestWhichStoresARecoveryAccepts(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {

@@ -114,6 +114,9 @@ func TestVotesFollowSettings(t *testing.T) {
 		{"to a zone without a vote", Cluster{MainZone: "d"}, "a1 b1 c1 d1", "", "a1 b1 c1", "d1 a1 b1"},
 		{"the main zone is down", Cluster{MainZone: "b"}, twoZones, "b1 b2 b3", "a1 a2 a3", "a1 a2 a3"},
 		{"the main zone was removed", Cluster{MainZone: "x"}, twoZones, "", "b1 b2 b3", "b1 b2 b3"},
+		{"and the lead goes to the largest zone", Cluster{MainZone: "x"}, "a1 a2 b1", "", "b1 a1 a2", "a1 a2 b1"},
+		{"a smaller main zone gets all votes", Cluster{MainZone: "b"}, twoZones + " a4", "", "a1 a2 a3", "b1 b2 b3"},
+		{"one spread vote for one machine", Cluster{SurviveZone: true, MainZone: "a"}, "a1@x a2@x b1 b2 c1 c2", "", "a1", "a1 b1 b2 c1 c2"},
 		{"a main zone on one machine gets a quorum", Cluster{MainZone: "b"}, "a1 a2 a3 b1@x b2@x b3@x", "", "a1 a2 a3", "b1 a1 b2"},
 
 		{"votes move apart", Cluster{}, "a1@x a2@y a3@z a4@x a5@y", "", "a1 a2 a4", "a1 a2 a3"},
@@ -133,6 +136,18 @@ func TestVotesFollowSettings(t *testing.T) {
 				t.Errorf("voters %s, want %s", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestZoneWithoutANameIsNotTheMainZone(t *testing.T) {
+	members := append(owners("a1 a2 a3"), Member{ID: "x", Weight: 1})
+	voters := []string{"a1"}
+
+	picked := pickVoters(Cluster{}, members, set("a1 a2 a3 x"), voters)
+	preferred := newVoterPlan(Cluster{}, members, voters).preferredZones
+
+	if !slices.Equal(picked, []string{"a1", "a2", "a3"}) || !preferred["a"] {
+		t.Errorf("the voters are %v, and the lead belongs to %v; want both in the largest zone, a", picked, preferred)
 	}
 }
 
