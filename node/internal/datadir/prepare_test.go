@@ -2,17 +2,22 @@ package datadir
 
 import (
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -198,6 +203,44 @@ func TestPlannedRecoveryStartsOneEpoch(t *testing.T) {
 	}
 	if _, err := copyAfter(t, member, fence).StartNewEpoch(metadata.RecoverConfig{}, metadata.Recovered{}, 1); !errors.Is(err, ErrFenced) {
 		t.Errorf("a fenced node starts an epoch: %v", err)
+	}
+}
+
+// A recovery that found the damage only after it had begun would fail each start, and keep its plan.
+func TestPlannedRecoveryDoesNotBeginOnDamageThatOnlyAFullCheckFinds(t *testing.T) {
+	f := foundMesh(t, func(t *testing.T, catalog *metadata.Catalog) {
+		// The tags fill blocks of the database that no start reads.
+		body := []byte(`{"schemaVersion":2,"manifests":[]}`)
+		put := metadata.Put{Repo: "app", Body: body}
+		put.Manifest = oci.Manifest{MediaType: oci.TypeIndex, Digest: digest.FromBytes(body), Size: int64(len(body))}
+		for range 500 {
+			put.Tags = append(put.Tags, rand.Text())
+		}
+		requireSuccess(t, catalog.PutManifest(t.Context(), put))
+	})
+
+	// The next start writes the records into a table.
+	simnet.Run(t, func(t *testing.T) {
+		catalog, _ := catalogtest.Open(t, metadata.Config{Dir: f.Path(CatalogDir), ID: f.state.ID})
+		requireSuccess(t, catalog.Close())
+	})
+	tables, err := filepath.Glob(f.Path("raft/state/db-*/*.sst"))
+	if len(tables) != 1 {
+		t.Fatalf("the tables are %v, %v; want one", tables, err)
+	}
+	table, err := os.ReadFile(tables[0])
+	requireSuccess(t, err)
+	table[len(table)*2/3] ^= 1
+	requireSuccess(t, os.WriteFile(tables[0], table, 0o600))
+
+	_, err = f.InspectMetadata(nil, discard)
+	requireSuccess(t, err)
+	requireSuccess(t, planRecovery(1)(f))
+
+	records, err := f.PrepareToStart(true, true, discard)
+
+	if err != nil || records.Plan() != nil || f.state.Epoch != 1 {
+		t.Errorf("the start gives %v in epoch %v, want no error, no plan and epoch 1", err, f.state.Epoch)
 	}
 }
 
