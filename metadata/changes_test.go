@@ -136,3 +136,12 @@ func TestLogThatCannotBeReadMayHaveChanges(t *testing.T) {
 		}
 	}
 }
+
+func TestChangesEndAtAnUnreadableEntry(t *testing.T) {
+	log := changeLog{entries: raft.NewInmemStore(), level: FeatureLevel}
+	must(t, log.entries.StoreLogs([]*raft.Log{newPushEntry(1, 1), newPushEntry(1, 3)}))
+
+	if got := log.readChanges(Position{}); got.Images != 1 || !got.IsIncomplete {
+		t.Errorf("the changes of a whole log with a gap are %+v, want the one after the gap, and incomplete", got)
+	}
+}

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"encoding/json"
 	"net/http"
 	"strings"
 	"testing"
@@ -130,6 +131,21 @@ func TestLeaderRecordsAMembersLossOnceAMinute(t *testing.T) {
 			if losses := n.listLosses(); len(losses) != step.want || !losses[0].To.Equal(written) {
 				t.Errorf("after %v more the losses are %+v, want %d, up to the time of the entry", step.after, losses, step.want)
 			}
+		}
+	})
+}
+
+func TestLeaderTakesNothingFromAMalformedStanding(t *testing.T) {
+	asSoleVoter.run(t, "sole voter", func(t *testing.T, n *scriptedNode) {
+		n.cfg.OnOutdated = func(string) { t.Error("the node is called outdated, want the answer ignored") }
+		n.answer = func(string, *http.Request) (any, error) {
+			return json.RawMessage(`{"voters": ["b"], "leader": "", "term": "x"}`), nil
+		}
+
+		n.judgeNewerMember(t.Context(), newerMember{id: "b", entry: appliedEntry{index: 9, term: 2}})
+
+		if losses := n.listLosses(); len(losses) != 1 {
+			t.Errorf("the losses are %+v, want one, as for a silent member", losses)
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -158,6 +159,15 @@ func TestARefusalNamesTheFirstMembersToUpgrade(t *testing.T) {
 	}
 }
 
+// isOpenHere reports whether this process has the file open. Without /proc, it reports false.
+func isOpenHere(path string) bool {
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
+	return slices.ContainsFunc(descriptors, func(fd string) bool {
+		target, _ := os.Readlink(fd)
+		return target == path
+	})
+}
+
 func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -183,6 +193,9 @@ func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
 		file := backupFile{path: filepath.Join(t.TempDir(), "backup")}
 		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, row.want) {
 			t.Errorf("a backup of level %d in a mesh of level %d gives %v, want %v", row.backup, row.mesh, err, row.want)
+		}
+		if isOpenHere(file.path) {
+			t.Errorf("the file of a backup of level %d is still open, want it closed so that a failed write shows", row.backup)
 		}
 		if err := file.writeAndVerify(bytes.NewReader(backup), row.mesh); !errors.Is(err, oci.ErrUnavailable) {
 			t.Errorf("a backup whose file cannot be created gives %v, want ErrUnavailable", err)

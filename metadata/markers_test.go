@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -123,6 +124,21 @@ func TestWhenTheCopyOfAResyncMarkerIsObsolete(t *testing.T) {
 		got, err := readResyncMarker(dir)
 		if _, statErr := durable.StatWithCopy(filepath.Join(dir, resyncFile)); err != nil || (got == nil) != row.isObsolete || (statErr != nil) != row.isObsolete {
 			t.Errorf("%s: without its file the marker is %+v, %v, and its copy gives %v; want both gone: %t", name, got, err, statErr, row.isObsolete)
+		}
+	}
+
+	// The record of the state's position has a late index and term, and lacks its time.
+	const progressKey = 0x01
+	databases, err := filepath.Glob(filepath.Join(dir, "state", "db-*"))
+	must(t, err)
+	db, err := pebble.Open(databases[0], &pebble.Options{})
+	must(t, err)
+	must(t, db.Set([]byte{progressKey}, []byte{9, 9}, pebble.Sync))
+	must(t, db.Close())
+
+	for _, floor := range []Position{{Term: 1}, {Term: 1, Index: 1}} {
+		if marker := (resyncMarker{Floor: floor}); marker.isObsolete(dir) {
+			t.Errorf("beside a malformed state, the marker with the floor %v is obsolete, want it kept", floor)
 		}
 	}
 }

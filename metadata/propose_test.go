@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -23,6 +24,7 @@ import (
 // An election is overdue 4 seconds after the last heartbeat.
 func TestWhichFailuresOfAWriteAreRetried(t *testing.T) {
 	hint := func(leader string) error { return errNotLeader.WithDetail(leader) }
+	keepRunning := func(n *scriptedNode) { n.cfg.IsStopping = func() bool { return false } }
 	for name, row := range map[string]struct {
 		answers     []error // the last is repeated
 		change      condition
@@ -42,6 +44,9 @@ func TestWhichFailuresOfAWriteAreRetried(t *testing.T) {
 		"a leader that never accepts": {answers: []error{hint("b")}, want: oci.ErrUnavailable, wantAsked: "bbb", wantTook: writeTimeout},
 		"no leader, and not appended": {answers: []error{hint("")}, losesLeader: true, want: oci.ErrUnavailable, wantAsked: "b", wantTook: 4 * time.Second},
 		"no leader, maybe appended":   {answers: []error{errSilent}, losesLeader: true, want: oci.ErrUnavailable, wantAsked: "b", wantTook: writeTimeout},
+		"the same while running": {
+			answers: []error{errSilent}, losesLeader: true, change: keepRunning, want: oci.ErrUnavailable, wantAsked: "b", wantTook: writeTimeout,
+		},
 		"the same while stopping": {
 			answers: []error{errSilent}, losesLeader: true, isStopping: true, want: oci.ErrUnavailable, wantAsked: "b", wantTook: 4 * time.Second,
 		},
@@ -243,6 +248,26 @@ func TestLeaderPassesOnWhatItsStateHasAnswered(t *testing.T) {
 		n.state.StopApplying(errClosed)
 		if got, err := n.proposeAsLeader(t.Context(), newPushCommand()); err == nil && got.err() == nil {
 			t.Errorf("a push at a failed state gives %+v, want an error", got)
+		}
+	})
+}
+
+// slowWAL takes a second for each write of entries.
+type slowWAL struct{ raftstore.WAL }
+
+func (w slowWAL) StoreLogs(entries []*raft.Log) error {
+	time.Sleep(time.Second)
+	return w.WAL.StoreLogs(entries)
+}
+
+func TestLeaderReportsHowLongACommitTook(t *testing.T) {
+	script{voters: "a", leader: "a"}.run(t, "a slow disk", func(t *testing.T, n *scriptedNode) {
+		var took time.Duration
+		n.cfg.OnCommit = func(d time.Duration) { took += d }
+		n.logs.WAL = slowWAL{n.logs.WAL}
+
+		if _, err := n.proposeAsLeader(t.Context(), newPushCommand()); took != time.Second || err != nil {
+			t.Errorf("the push gives %v, and is reported with %v; want the second of its write", err, took)
 		}
 	})
 }

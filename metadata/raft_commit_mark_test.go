@@ -75,6 +75,13 @@ func TestBlobsOfUnappliedEntries(t *testing.T) {
 		must(t, err)
 		must(t, s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}))
 	}
+
+	// Neither one of Raft's own entries nor a malformed command will link its blob.
+	link, err := proto.Marshal(&wire.Command{Op: &wire.Command_Link{Link: &wire.Link{Digest: "never"}}})
+	must(t, err)
+	must(t, s.StoreLog(&raft.Log{Index: 5, Term: 1, Type: raft.LogNoop, Data: link}))
+	must(t, s.StoreLog(&raft.Log{Index: 6, Term: 1, Type: raft.LogCommand, Data: append(link, 0xff)}))
+
 	for applied, want := range map[uint64][]digest.Digest{1: {"linked", "manifest", "named"}, 4: nil} {
 		blobs, err := blobsReferencedAfter(s, applied)
 		maps.DeleteFunc(blobs, func(_ digest.Digest, isNamed bool) bool { return !isNamed })

@@ -108,3 +108,16 @@ func TestOnlyEntriesRightAfterASnapshotSkipRaftsCheck(t *testing.T) {
 		}
 	})
 }
+
+func TestEntriesAfterASnapshotOfTheFirstEntrySkipRaftsCheck(t *testing.T) {
+	c := newIdleCatalog(t, nil)
+	replaceLog(t, c, newEntries(2, 2, 3))
+	addSnapshotMeta(t, c.snapshotDir(), Position{Term: 1, Index: 1}, 0)
+	request := &raft.AppendEntriesRequest{PrevLogTerm: 1, PrevLogEntry: 1, Entries: newEntries(2, 2, 3)}
+
+	c.matchSnapshotEnd(request)
+
+	if request.PrevLogEntry != 0 {
+		t.Errorf("Raft gets the predecessor %d, want 0", request.PrevLogEntry)
+	}
+}

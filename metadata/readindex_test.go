@@ -279,6 +279,9 @@ func TestOnlyACaughtUpSoleVoterReadsWithoutARound(t *testing.T) {
 			if got := n.isCurrentAsSoleVoter(); got != row.isCurrent || n.Proven() != row.isCurrent {
 				t.Errorf("current is %t, and proven is %t; want %t", got, n.Proven(), row.isCurrent)
 			}
+			if rounds := n.readRounds.Load(); row.isCurrent && rounds != 1 {
+				t.Errorf("%d rounds are counted, want 1", rounds)
+			}
 			if got := n.isCaughtUpLeader(); got != row.isCaughtUpLeader {
 				t.Errorf("it may change the voters: %t, want %t", got, row.isCaughtUpLeader)
 			}
@@ -393,8 +396,8 @@ func TestReadWithoutARoundNoticesAChangeMeanwhile(t *testing.T) {
 				_, isConfirmed = n.readIndexConfirmedBy("b", 2)
 			}
 
-			if isConfirmed {
-				t.Error("the read is confirmed, want it to need a round")
+			if rounds := n.readRounds.Load(); isConfirmed || rounds != 0 {
+				t.Errorf("the read is confirmed: %t, after %d rounds; want its round still to come", isConfirmed, rounds)
 			}
 		})
 	}
@@ -437,7 +440,18 @@ func TestWhoAddsItsTermToAReadIndexQuery(t *testing.T) {
 			}
 		}
 
-		time.AfterFunc(time.Millisecond, func() { n.follow("c", 3) })
+		if rounds := n.readRounds.Load(); rounds != 2 {
+			t.Errorf("%d rounds are counted, want 2", rounds)
+		}
+
+		for _, leader := range []string{"", "b"} {
+			time.AfterFunc(time.Millisecond, func() { n.leaderWatchers.Notify(leader) })
+			if _, err := n.requestReadIndex(t.Context()); err != nil {
+				t.Errorf("a query of b during which the leader becomes %q gives %v, want its answer", leader, err)
+			}
+		}
+
+		time.AfterFunc(time.Millisecond, func() { n.leaderWatchers.Notify("c") })
 		if _, err := n.requestReadIndex(t.Context()); !errors.Is(err, context.Canceled) {
 			t.Errorf("a query of a replaced leader gives %v, want it cancelled", err)
 		}

@@ -394,6 +394,12 @@ func TestWhichStoresARecoveryAccepts(t *testing.T) {
 			if (r.damagedLog != nil) != row.wantLogDamage || isMended != row.wantMend {
 				t.Errorf("%s: the log is given up: %t, and mended is %t; want %t and %t", name, r.damagedLog != nil, isMended, row.wantLogDamage, row.wantMend)
 			}
+
+			if found := r.damagedLog; found != nil && row.unreadableFor == 0 {
+				if err := found.ContinueFromState(); found.SoleVoter != n.id || err != nil {
+					t.Errorf("%s: the new log has the only voter %q, %v; want this node", name, found.SoleVoter, err)
+				}
+			}
 		}
 	})
 }

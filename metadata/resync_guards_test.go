@@ -265,3 +265,14 @@ func TestAbstentionEndsOnlyOnceItsLimitsAreDurable(t *testing.T) {
 		}
 	})
 }
+
+func TestResyncIsScheduledBeforeAnyStoreIsOpen(t *testing.T) {
+	c := &Catalog{cfg: Config{Dir: t.TempDir(), ID: "a"}}
+	cause := &state.Unfit{Err: errors.New("damage"), Floor: Position{Term: 2, Index: 5}}
+
+	err := c.scheduleResync(cause, []string{"a", "b"})
+
+	if marker, _ := readResyncMarker(c.cfg.Dir); !errors.Is(err, cause) || marker == nil || marker.Floor != cause.Floor {
+		t.Errorf("the node ends with %v, and the marker %+v; want the cause, and its floor", err, marker)
+	}
+}

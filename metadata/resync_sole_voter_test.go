@@ -256,3 +256,16 @@ func TestStandingOfAMember(t *testing.T) {
 		})
 	}
 }
+
+// The record may be all that is left of the members, and be readable again at the next start.
+func TestRecordThatTheStartCouldNotReadIsNotOutdated(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		must(t, n.reclaimer.file.Write(n.state.Shown(), 2))
+
+		n.reclaimer.removeOutdatedRecord()
+
+		if n.reclaimer.file.Read(1) == nil {
+			t.Error("the record is deleted, want it kept")
+		}
+	})
+}

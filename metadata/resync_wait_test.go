@@ -276,3 +276,27 @@ func TestWhichLeaderMayReplaceAWaitingNodesMetadata(t *testing.T) {
 		})
 	}
 }
+
+func TestLossOfAWaitingNodeBeginsAtTheLastEntryThatTheLeaderHas(t *testing.T) {
+	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
+		n.follow("b", 2, newEntries(2, 5, 6)...)
+		applyNext(t, n.state, newPushCommand())
+		applyNext(t, n.state, newPushCommand())
+		loseTail(n)
+		n.answer = func(_ string, r *http.Request) (any, error) {
+			switch {
+			case r.URL.Path == reclaim.Path:
+				return reclaim.Standing{Leader: new("b")}, nil
+			case r.URL.Query().Get(appliedEntryParam) == "5.2.5":
+				return indexMessage{}, nil
+			}
+			return nil, oci.ErrUnavailable.Because("%s 6", lacksEntryText)
+		}
+
+		isConfirmed := n.confirmLeaderForResync(t.Context())
+
+		if losses := n.listLosses(); !isConfirmed || len(losses) != 1 || !losses[0].From.Equal(time.Unix(0, 5)) {
+			t.Errorf("confirmed is %t, with the losses %+v; want one from the time of entry 5", isConfirmed, losses)
+		}
+	})
+}

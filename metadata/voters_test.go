@@ -445,12 +445,13 @@ func TestNextChangeOfTheConfiguration(t *testing.T) {
 		down, silent, lagging string
 		want                  []string // each change, after the number of its pass
 	}{
-		"all is well":               {script: script{voters: "acd", nonVoters: "b", leader: "a"}},
-		"a new leader of three":     {script: script{voters: "acd", nonVoters: "b", leader: "a"}, isNewLeader: true},
-		"the last IDs go first":     {script: script{voters: "eBadc", leader: "a"}, isNewLeader: true, want: []string{"0 Badc/e", "1 Bac/ed"}},
-		"all members resign":        {script: script{voters: "abc", leader: "a"}, change: resignFor(time.Hour, "a", "b", "c")},
-		"a resignation has expired": {script: asLeader, change: resignFor(-time.Second, "a")},
-		"a new leader resigns":      {script: script{voters: "ab", leader: "a"}, change: resignFor(time.Hour, "a"), isNewLeader: true, want: []string{"2 b leads"}},
+		"all is well":                {script: script{voters: "acd", nonVoters: "b", leader: "a"}},
+		"a new leader of three":      {script: script{voters: "acd", nonVoters: "b", leader: "a"}, isNewLeader: true},
+		"the last IDs go first":      {script: script{voters: "eBadc", leader: "a"}, isNewLeader: true, want: []string{"0 Badc/e", "1 Bac/ed"}},
+		"in any order of the voters": {script: script{voters: "abcde", leader: "a"}, want: []string{"0 abcd/e", "1 abc/de"}},
+		"all members resign":         {script: script{voters: "abc", leader: "a"}, change: resignFor(time.Hour, "a", "b", "c")},
+		"a resignation has expired":  {script: asLeader, change: resignFor(-time.Second, "a")},
+		"a new leader resigns":       {script: script{voters: "ab", leader: "a"}, change: resignFor(time.Hour, "a"), isNewLeader: true, want: []string{"2 b leads"}},
 		"another zone is to lead": {
 			script: script{voters: "abc", nonVoters: "d", leader: "a", remote: "d"}, change: preferFarZone,
 			want: []string{"0 abcd/", "1 abd/c", "6 b leads"},

@@ -256,6 +256,12 @@ func TestWhenAPushCountsAsStoredInTwoZones(t *testing.T) {
 			t.Error("an entry is confirmed that the leader has not applied, or without a leader; want neither")
 		}
 	})
+	goal("b", "c", "").run(t, "a malformed confirmation", func(t *testing.T, n *scriptedNode) {
+		n.answer = func(string, *http.Request) (any, error) { return json.RawMessage(`{"stored": true, "stored": 1}`), nil }
+		if n.leaderConfirmsSecondZone(t.Context(), "b", 1) {
+			t.Error("the entry is confirmed, want the answer ignored")
+		}
+	})
 	goal("a", "c", "c").run(t, "a rejected change", func(t *testing.T, n *scriptedNode) {
 		untag := &wire.Command{Op: &wire.Command_Untag{Untag: &wire.Untag{Repo: "r", Tag: "unknown"}}}
 		if _, err := n.write(t.Context(), untag); err == nil || errors.Is(err, oci.ErrUnavailable) {
