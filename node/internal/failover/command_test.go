@@ -174,6 +174,7 @@ func TestPreviewOfFailover(t *testing.T) {
 			slices.Reverse(n["b2"].members)
 			n["b3"].oldStatus = http.StatusServiceUnavailable
 		}, want: "metadata of b3"},
+		"a survivor that refuses":     {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusForbidden }, want: "metadata of b3"},
 		"an unreadable log":           {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusServiceUnavailable }, want: "metadata of b3"},
 		"a damaged log":               {change: func(n zonedNodes) { n["b3"].status.IsAbstaining = true }, want: "metadata of b3"},
 		"a promise to an absent node": {change: promise("a1", 4), want: "a1 was chosen"},
@@ -261,6 +262,16 @@ func TestRefusedPromiseHoldsNoClients(t *testing.T) {
 	answer, err := n.servePromise(httptest.NewRequest(http.MethodPost, Path, strings.NewReader(`{"id":"x","epoch":4}`)), "b2")
 	if err != nil || answer.IsPromised || n.expectsRestart {
 		t.Errorf("the answer is %+v, %v, and a restart is expected: %v; want neither a promise nor a restart", answer, err, n.expectsRestart)
+	}
+}
+
+func TestPromiseThatIsNotStoredHoldsNoClients(t *testing.T) {
+	n := startAfterLossOfZone(t)["b1"]
+	n.cfg.Records.path = filepath.Join(t.TempDir(), "absent", "records")
+
+	_, err := n.servePromise(httptest.NewRequest(http.MethodPost, Path, strings.NewReader(`{"id":"x","epoch":4}`)), "b2")
+	if err == nil || n.expectsRestart {
+		t.Errorf("the promise gives %v, and a restart is expected: %v; want an error and no restart", err, n.expectsRestart)
 	}
 }
 
@@ -405,6 +416,58 @@ func TestChosenNodeTakesItsOwnCommand(t *testing.T) {
 			t.Errorf("a minute later the reason is %q, want none", preview.Abandoned)
 		}
 	})
+}
+
+func TestNodeSendsItselfNoRequest(t *testing.T) {
+	for _, method := range []string{http.MethodGet, http.MethodPut} {
+		chosen := startAfterLossOfZone(t)["b1"]
+		preview, _ := chosen.Describe(t.Context(), "b", nil)
+		chosen.ignores = method
+
+		if _, err := chosen.Start(t.Context(), preview.ToRequest(nil)); err != nil {
+			t.Errorf("the command at a node that cannot send itself a %s gives %v, want it taken", method, err)
+		}
+	}
+}
+
+func TestCommandOutlastsAnEarlierPromiseAndACancelledCheck(t *testing.T) {
+	chosen := startAfterLossOfZone(t)["b1"]
+	preview, _ := chosen.Describe(t.Context(), "b", nil)
+	chosen.expectRestart()
+	if _, err := chosen.Start(t.Context(), preview.ToRequest(nil)); err != nil || chosen.command.get() == nil {
+		t.Fatalf("a possible command soon after a promise gives %v, want it stored", err)
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	chosen.CheckCommand(ctx)
+
+	if hasCommand, reason := chosen.command.describeState(); !hasCommand {
+		t.Errorf("a cancelled check gives the command up with %q, want it kept", reason)
+	}
+}
+
+func TestOnlyAMemberThatAnswersWithAnErrorCountsAsRunning(t *testing.T) {
+	nodes := startAfterLossOfZone(t)
+	nodes["b3"].oldStatus = http.StatusServiceUnavailable
+	nodes.start(t, "b9").oldStatus = http.StatusServiceUnavailable
+
+	v := nodes["b2"].surveyMembers(t.Context(), []string{"b3", "b9"}, nil)
+
+	if len(v.nodes) != 1 || v.nodes[0].ID != "b3" || v.nodes[0].Zone != "b" {
+		t.Errorf("the survey has %+v, want only b3, with its ID and zone", v.nodes)
+	}
+}
+
+func TestRecoveryWithoutAZoneIsNoFailover(t *testing.T) {
+	n := startAfterLossOfZone(t)["b1"]
+	n.members = n.members[2:3]
+	n.status.Leader = "b1"
+	n.origin = &Origin{Epoch: 4, Kept: []Node{{ID: "b1"}}}
+
+	if result, err := n.Describe(t.Context(), "", nil); err == nil {
+		t.Errorf("a request without a zone gives %+v, want a refusal", result)
+	}
 }
 
 func TestCommandMustMatchItsPreview(t *testing.T) {

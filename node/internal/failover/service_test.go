@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -161,9 +163,76 @@ func TestWhenANodeRecovers(t *testing.T) {
 			if plan := a.cfg.Records.Plan(); (plan != nil && fmt.Sprint(plan) == fmt.Sprint(&Plan{ID: "x", Epoch: 4, Keep: []string{"b"}, At: plan.At})) != (row.minute > 0) {
 				t.Errorf("%s: the plan is %+v", name, plan)
 			}
+			if row.isIDUsed && a.candidateAmong != nil {
+				t.Errorf("%s: the node is still the candidate among %v, want the next ID to wait anew", name, a.candidateAmong)
+			}
 			if err := a.cfg.Records.DropPlan(); err != nil || a.cfg.Records.Plan() != nil || a.isOpen("x") == row.isIDUsed {
 				t.Errorf("%s: the records are %+v, %v", name, a.cfg.Records.file, err)
 			}
 		})
+	}
+}
+
+func TestLogSaysThatAnIDIsUsedOnlyOnceThatIsStored(t *testing.T) {
+	for name, row := range map[string]struct {
+		request, dir string
+		want         bool
+	}{
+		"a request":      {request: "x", want: true},
+		"no request":     {},
+		"a failed write": {request: "x", dir: "absent"},
+	} {
+		var log strings.Builder
+		a := startAfterOutage(t)["a"]
+		a.status.Leader = "b"
+		a.request.Store(&row.request)
+		a.cfg.Records.path = filepath.Join(t.TempDir(), row.dir, "records")
+		a.cfg.Log = slog.New(slog.NewTextHandler(&log, nil))
+
+		a.Check(t.Context())
+
+		ids := a.cfg.Records.file.IDs
+		if (len(ids) > 0) != row.want || strings.Contains(log.String(), "has no effect") != row.want {
+			t.Errorf("%s: the records are %+v, and the log has %q; want a used ID in both: %t", name, ids, &log, row.want)
+		}
+	}
+}
+
+func TestNodeThatPromisesDuringItsSurveyStepsBack(t *testing.T) {
+	nodes := startAfterOutage(t)
+	a := nodes["a"]
+	a.cfg.Peers = func() []gossip.Peer {
+		a.cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: "b", Epoch: 4}}
+		return nodes.listPeers()
+	}
+
+	if err := a.tryToRecover(t.Context(), a.status.Voters); err != nil || a.candidateAmong != nil {
+		t.Errorf("the attempt gives %v, as the candidate among %v; want it to end silently", err, a.candidateAmong)
+	}
+}
+
+func TestNodeAdoptsTheFirstRequestThatHasAnID(t *testing.T) {
+	a := startAfterOutage(t)["a"]
+
+	a.adoptRequest([]nodeState{{Zone: "z"}, {Zone: "z", Request: "y"}})
+
+	if got := a.pendingRecoveryRequest(); got != "y" {
+		t.Errorf("the node acts on %q, want y", got)
+	}
+}
+
+// Each further record would push an older ID out, which could then act again.
+func TestPlanAddsNoRecord(t *testing.T) {
+	r := &Records{path: filepath.Join(t.TempDir(), "records")}
+	if err := r.DropPlan(); err != nil || len(r.file.IDs) > 0 {
+		t.Errorf("dropping no plan gives %v and %+v, want no record", err, r.file.IDs)
+	}
+
+	want := []record{{ID: "x", PromisedTo: "a", Epoch: 4}}
+	r.file.IDs = slices.Clone(want)
+	err := errors.Join(r.storePlan(Plan{ID: "x", Epoch: 4}, "a"), r.DropPlan())
+
+	if err != nil || !slices.Equal(r.file.IDs, want) {
+		t.Errorf("storing and dropping a plan gives %v and %+v, want %+v", err, r.file.IDs, want)
 	}
 }
