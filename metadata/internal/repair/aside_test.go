@@ -6,8 +6,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 )
 
 func TestAsidesAreBounded(t *testing.T) {
@@ -36,11 +39,17 @@ func TestAsidesAreBounded(t *testing.T) {
 
 func TestFilesStayWhileTheirReportCannotBeRead(t *testing.T) {
 	dir := t.TempDir()
-	want := map[string]bool{"000001": true, "000002": false, "saved-by-hand": true}
+	want := map[string]bool{"000001": true, "000002": false, "000003": false, "saved-by-hand": true}
 	for name := range want {
 		must(t, os.MkdirAll(filepath.Join(dir, asideRoot, name, stateDir), 0o700))
 	}
 	must(t, os.Symlink(reportFile, filepath.Join(dir, asideRoot, "000001", reportFile)))
+	malformed := `{"At": "2026-05-04T12:00:00Z", "IsKept": true, "Problem": 5}`
+	must(t, os.WriteFile(filepath.Join(dir, asideRoot, "000003", reportFile), []byte(malformed), 0o600))
+	if reports := ListReports(dir, noon); len(reports) > 0 {
+		t.Errorf("the reports are %+v, want none that cannot be decoded", reports)
+	}
+
 	FreeSpace(dir)
 	must(t, DeleteExpired(dir, noon))
 	for name, stays := range want {
@@ -48,4 +57,17 @@ func TestFilesStayWhileTheirReportCannotBeRead(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+func TestFilesThatCannotBeDeletedFreeNoSpace(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.MkdirAll(filepath.Join(dir, asideRoot, "000001", stateDir), 0o700))
+	must(t, os.WriteFile(filepath.Join(dir, asideRoot, "000001", stateDir, "file"), nil, 0o600))
+
+	disktrace.ExpectFailure(t, dir, "remove damaged/000001/state/file", func() error {
+		if FreeSpace(dir) {
+			return nil
+		}
+		return syscall.EIO
+	})
 }

@@ -159,6 +159,9 @@ func TestWhatTheStoresProve(t *testing.T) {
 		if got != row.want || (f.Problem() != nil) != hasDamage || slices.Contains(f.problems, nil) {
 			t.Errorf("%s: %s, want %s; problem: %v", name, got, row.want, f.Problem())
 		}
+		if f.log.err != nil && !errors.Is(f.Problem(), f.log.err) {
+			t.Errorf("%s: the problem is %v, want the log's error as its cause", name, f.Problem())
+		}
 	}
 }
 

@@ -164,3 +164,23 @@ func TestDamagedRecordIsALossForAWeek(t *testing.T) {
 		}
 	}
 }
+
+func TestLossIsFoundInADirectoryThatCannotBeListed(t *testing.T) {
+	dir := t.TempDir()
+	must(t, RecordLoss(dir, Loss{ID: "x", To: noon}, noon))
+	must(t, os.Chmod(dir, 0o100))
+	t.Cleanup(func() { must(t, os.Chmod(dir, 0o700)) })
+
+	expectLoss(t, dir, &Loss{})
+}
+
+func TestUnreadableRecordOutlastsTheArrivalOfTheList(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.Symlink(LossFile, filepath.Join(dir, LossFile)))
+
+	must(t, EndListLosses(dir, noon))
+
+	if losses, err := ListLosses(dir, noon); len(losses) != 1 || err != nil {
+		t.Errorf("the losses are %+v, %v; want the one that the record may have held", losses, err)
+	}
+}
