@@ -188,3 +188,28 @@ func TestNoSnapshotOfAStateThatWentBack(t *testing.T) {
 	}
 	must(t, sink.Cancel())
 }
+
+func TestSinkClosesItsStream(t *testing.T) {
+	r := populated(t)
+	store := openStore(t, t.TempDir(), r)
+	for name, end := range map[string]func(*snapshotSink) error{"Close": (*snapshotSink).Close, "Cancel": (*snapshotSink).Cancel} {
+		sink := receive(t, store, 10, r.stream()).(*snapshotSink)
+		file := sink.file
+
+		must(t, end(sink))
+
+		if err := file.Close(); !errors.Is(err, os.ErrClosed) {
+			t.Errorf("closing the file after %s gives %v, want it closed already", name, err)
+		}
+	}
+}
+
+func TestUnfinishedSnapshotIsNotRead(t *testing.T) {
+	store := openStore(t, t.TempDir(), newReplica(t))
+	sink := sinkAt(t, store, 10).(*snapshotSink)
+	must(t, os.Symlink(metaFile, filepath.Join(sink.dir, metaFile)))
+
+	if listed, err := store.ListMeta(); len(listed) > 0 || err != nil {
+		t.Errorf("beside an unreadable, unfinished snapshot the list is %v, %v; want it empty", listed, err)
+	}
+}
