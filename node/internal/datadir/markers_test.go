@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -87,5 +89,20 @@ func TestOnlyDeletedFenceIsReported(t *testing.T) {
 		if err := f.checkNotFenced(); err != nil || len(f.RestoredWarnings()) != row.warnings {
 			t.Errorf("%s: %v, warnings %q", name, err, f.RestoredWarnings())
 		}
+	}
+}
+
+func TestFileThatCannotBeWrittenIsNotCalledRestored(t *testing.T) {
+	f := newMemberDir(t)
+	requireSuccess(t, durable.WriteWithCopy(f.Path(recoveriesFile), []byte("[]")))
+	requireSuccess(t, os.WriteFile(f.Path(recoveriesFile), []byte("damage"), 0o600))
+
+	requireSuccess(t, disktrace.Fail(t, f.Root, "rename * "+recoveriesFile, syscall.EIO, func() error {
+		f.SyncCopies(discard)
+		return nil
+	}))
+
+	if warnings := f.RestoredWarnings(); len(warnings) > 0 {
+		t.Errorf("the warnings are %q, want none that calls the file restored", warnings)
 	}
 }

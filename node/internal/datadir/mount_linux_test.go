@@ -68,4 +68,11 @@ func TestStartWaitsForTheDisksOfTheSystem(t *testing.T) {
 	requireSuccess(t, syscall.Mount("tmpfs", "disk", "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = syscall.Unmount(filepath.Join(root, "disk"), syscall.MNT_DETACH) })
 	openDir(t, "disk")
+
+	// Without the table of mounts, no disk can be told to be missing.
+	requireSuccess(t, syscall.Mount("tmpfs", "/proc", "tmpfs", 0, ""))
+	t.Cleanup(func() { _ = syscall.Unmount("/proc", syscall.MNT_DETACH) })
+	if point := missingMountFor("disk"); point != "" {
+		t.Errorf("without /proc, the disk at %s counts as missing, want none", point)
+	}
 }

@@ -103,3 +103,10 @@ func TestUnmountedMetadataIsNotRepaired(t *testing.T) {
 		}
 	}
 }
+
+// In a chroot, the table of mounts lacks the root.
+func TestRootIsAlwaysMounted(t *testing.T) {
+	if got := findMissingMount("/", "/dev/sda1 / ext4 defaults 0 1\n", ""); got != "" {
+		t.Errorf("the missing mount of the root is %q, want none", got)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -134,6 +135,7 @@ func TestPlanRejoin(t *testing.T) {
 		"not compared":                  {events: []event{fence}, want: "an unknown number of changes, to report"},
 		"compared before more":          {events: []event{fence, compared(Comparison{}, ofEarlierLog)}, want: "an unknown number of changes, to report"},
 		"unreadable metadata":           {events: []event{fence, removeFile("raft/state")}, want: "an unknown number of changes"},
+		"and an empty comparison":       {events: []event{fence, removeFile("raft/state"), writeFile(comparisonFile, "{}")}, want: "an unknown number of changes"},
 		"one side of a split":           {events: []event{split, compared(Comparison{})}, want: "an unknown number of changes, to report"},
 		"a repeat":                      {events: []event{waiting(false)}, want: "no changes, to report"},
 		"it waits with a known push":    {events: []event{compared(Comparison{Ahead: newerPush}), waiting(true)}, want: "1 change of images"},
@@ -323,6 +325,35 @@ func TestOriginBelongsToOneEpoch(t *testing.T) {
 	requireSuccess(t, errors.Join(f.SaveOrigin(failover.Origin{Epoch: 2, Kept: kept}), f.completeOrigin(1)))
 	if got := f.LoadOrigin(); got != nil {
 		t.Errorf("the origin of another epoch has become %+v, want it left alone", got)
+	}
+}
+
+func TestUnfinishedOriginIsNotThatOfANodeWithoutAnEpoch(t *testing.T) {
+	f := newMemberDir(t)
+	requireSuccess(t, f.SaveOrigin(failover.Origin{Kept: []failover.Node{{ID: keptID}}}))
+
+	if got := f.LoadOrigin(); got != nil {
+		t.Errorf("the origin is %+v, want none", got)
+	}
+}
+
+func TestOriginBeginsWithTheRecoveredNodeAndInventsNoTime(t *testing.T) {
+	cfg := metadata.RecoverConfig{ID: "self", Keep: []string{"other"}}
+	found := metadata.Recovered{Kept: []metadata.Member{{ID: "other"}, {ID: "self"}}}
+
+	origin := newOrigin(cfg, found, failover.Plan{})
+
+	if want := []failover.Node{{ID: "self"}, {ID: "other"}}; !slices.Equal(origin.Kept, want) || origin.From.Written != 0 {
+		t.Errorf("the origin is %+v, want the members %v and no time of the last change", origin, want)
+	}
+}
+
+// Without its key, the metadata that is set aside could not be put back.
+func TestRejoinNeedsACopyOfTheIdentity(t *testing.T) {
+	f := copyAfter(t, foundMesh(t), fence, removeFile("node.key"))
+
+	if _, err := f.Rejoin(RejoinPlan{}); err == nil || !f.CurrentState().IsMember() {
+		t.Errorf("a rejoin without node.key gives %v and %+v, want an error and no change", err, f.CurrentState())
 	}
 }
 
