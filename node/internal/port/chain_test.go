@@ -45,6 +45,7 @@ func TestEndOfAChain(t *testing.T) {
 	crossSigned := sign("root", "old", -1)
 	selfSignedIssuer := sign("issuer", "issuer", -1)
 	forged := signAuthority(t, "leaf", "issuer", "another key", 100)
+	misnamed := signAuthority(t, "leaf", "another name", "issuer", 100)
 
 	type list = []*x509.Certificate
 	for name, row := range map[string]struct {
@@ -52,22 +53,24 @@ func TestEndOfAChain(t *testing.T) {
 		want         *x509.Certificate
 		isCertain    bool
 	}{
-		"the leaf ends first":            {list{leaf, issuer}, list{root}, leaf, true},
-		"a leaf alone":                   {list{leaf}, nil, leaf, true},
-		"the issuer":                     {list{leaf, expiredIssuer}, list{root}, expiredIssuer, true},
-		"the issuer, without roots":      {list{leaf, expiredIssuer}, nil, expiredIssuer, true},
-		"the root":                       {list{leaf, issuer}, list{expiredRoot}, expiredRoot, true},
-		"a renewed root":                 {list{leaf, issuer, expiredRoot}, list{expiredRoot, root}, leaf, true},
-		"a root that is renewed early":   {list{leaf, issuer}, list{endingRoot, root}, leaf, true},
-		"and listed first":               {list{leaf, issuer}, list{root, endingRoot}, leaf, true},
-		"a renewed issuer":               {list{leaf, expiredIssuer, issuer}, nil, leaf, true},
-		"a cross-signed root":            {list{leaf, issuer, crossSigned}, list{root, sign("old", "old", 300)}, leaf, true},
-		"only the old root is trusted":   {list{leaf, issuer, crossSigned}, list{sign("old", "old", 300)}, crossSigned, true},
-		"cross-signed, without roots":    {list{leaf, issuer, crossSigned}, nil, crossSigned, false},
-		"a sent root, without roots":     {list{leaf, selfSignedIssuer}, nil, selfSignedIssuer, false},
-		"a stranger":                     {list{leaf, issuer, sign("other", "other", -1)}, nil, leaf, true},
-		"the issuer's name, not its key": {list{forged, expiredIssuer}, nil, forged, true},
-		"a circle":                       {list{leaf, issuer, sign("root", "issuer", 300)}, nil, leaf, true},
+		"the leaf ends first":              {list{leaf, issuer}, list{root}, leaf, true},
+		"a leaf alone":                     {list{leaf}, nil, leaf, true},
+		"the issuer":                       {list{leaf, expiredIssuer}, list{root}, expiredIssuer, true},
+		"the issuer, without roots":        {list{leaf, expiredIssuer}, nil, expiredIssuer, true},
+		"the root":                         {list{leaf, issuer}, list{expiredRoot}, expiredRoot, true},
+		"a renewed root":                   {list{leaf, issuer, expiredRoot}, list{expiredRoot, root}, leaf, true},
+		"a root that is renewed early":     {list{leaf, issuer}, list{endingRoot, root}, leaf, true},
+		"and listed first":                 {list{leaf, issuer}, list{root, endingRoot}, leaf, true},
+		"a renewed issuer":                 {list{leaf, expiredIssuer, issuer}, nil, leaf, true},
+		"a cross-signed root":              {list{leaf, issuer, crossSigned}, list{root, sign("old", "old", 300)}, leaf, true},
+		"only the old root is trusted":     {list{leaf, issuer, crossSigned}, list{sign("old", "old", 300)}, crossSigned, true},
+		"cross-signed, without roots":      {list{leaf, issuer, crossSigned}, nil, crossSigned, false},
+		"a sent root, without roots":       {list{leaf, selfSignedIssuer}, nil, selfSignedIssuer, false},
+		"a stranger":                       {list{leaf, issuer, sign("other", "other", -1)}, nil, leaf, true},
+		"the issuer's name, not its key":   {list{forged, expiredIssuer}, nil, forged, true},
+		"the issuer's key, not its name":   {list{misnamed, expiredIssuer}, nil, misnamed, true},
+		"a root and its cross-signed copy": {list{leaf, issuer, root, crossSigned}, nil, leaf, true},
+		"a circle":                         {list{leaf, issuer, sign("root", "issuer", 300)}, nil, leaf, true},
 	} {
 		roots := x509.NewCertPool()
 		for _, c := range row.roots {

@@ -96,6 +96,9 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		serveFrontContent(w, r)
 	}
 
+	sendWithoutTag := func(w http.ResponseWriter, r *http.Request) {
+		http.ServeContent(w, r, "", time.Time{}, strings.NewReader(frontContent))
+	}
 	sendFromStart := func(w http.ResponseWriter, r *http.Request) {
 		r.Header.Set("Range", "bytes=0-5")
 		serveFrontContent(w, r)
@@ -146,6 +149,7 @@ func TestRestartIsHiddenFromReads(t *testing.T) {
 		"a HEAD request":                   {before: failWhenInterrupted(http.StatusNotFound), method: http.MethodHead},
 		"a body that ends in time":         {before: finishWhenInterrupted, after: refuse, want: "old"},
 		"content without a tag":            {before: stallAfter(4, ""), want: "broken"},
+		"at the new node too":              {before: stallAfter(4, ""), after: sendWithoutTag, want: "broken"},
 		"content that has changed":         {before: stallAfter(4, `"b"`), want: "broken"},
 		"several ranges":                   {before: stallAmidRanges, want: "broken"},
 		"all of it is refused":             {before: stallAfter(0, `"a"`), after: refuseWithText, want: "broken"},
@@ -187,13 +191,14 @@ func TestFailingPullIsRepeatedOnlyDuringARestart(t *testing.T) {
 		want       string
 		wantAfter  time.Duration
 	}{
-		"a neighbour restarts": {true, "/v2/a", http.StatusServiceUnavailable, time.Second, frontContent, time.Second},
-		"it does not return":   {true, "/v2/a", http.StatusServiceUnavailable, time.Hour, "503", restartWindow},
-		"an ordinary outage":   {false, "/v2/a", http.StatusServiceUnavailable, time.Second, "503", 0},
-		"an unknown tag":       {true, "/v2/a", http.StatusNotFound, time.Second, "404", 0},
-		"an internal error":    {true, "/v2/a", http.StatusInternalServerError, time.Second, frontContent, time.Second},
-		"a probe of liveness":  {true, "/healthz", http.StatusServiceUnavailable, time.Second, "503", 0},
-		"a probe":              {true, "/readyz", http.StatusServiceUnavailable, time.Second, "503", 0},
+		"a neighbour restarts":  {true, "/v2/a", http.StatusServiceUnavailable, time.Second, frontContent, time.Second},
+		"it does not return":    {true, "/v2/a", http.StatusServiceUnavailable, time.Hour, "503", restartWindow},
+		"an ordinary outage":    {false, "/v2/a", http.StatusServiceUnavailable, time.Second, "503", 0},
+		"an unknown tag":        {true, "/v2/a", http.StatusNotFound, time.Second, "404", 0},
+		"the last client error": {true, "/v2/a", 499, time.Second, "499", 0},
+		"an internal error":     {true, "/v2/a", http.StatusInternalServerError, time.Second, frontContent, time.Second},
+		"a probe of liveness":   {true, "/healthz", http.StatusServiceUnavailable, time.Second, "503", 0},
+		"a probe":               {true, "/readyz", http.StatusServiceUnavailable, time.Second, "503", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) {
@@ -324,6 +329,10 @@ func TestWhatAClientGetsOfTheAttempts(t *testing.T) {
 		w.WriteHeader(http.StatusProcessing)
 		serveFrontContent(w, r)
 	}
+	failSlowly := func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		time.Sleep(2 * restartWindow)
+	}
 	breakOff := func(w http.ResponseWriter, _ *http.Request) {
 		maps.Copy(w.Header(), http.Header{"Etag": {`"a"`}, "Accept-Ranges": {"bytes"}, "Content-Length": {"10"}})
 		_, _ = io.WriteString(w, frontContent[:4])
@@ -335,12 +344,13 @@ func TestWhatAClientGetsOfTheAttempts(t *testing.T) {
 		attempts attempts
 		want     string
 	}{
-		"a stream":                          {attempts{flush}, "200 flush"},
-		"an empty response":                 {attempts{func(http.ResponseWriter, *http.Request) {}}, ""},
-		"a file":                            {attempts{copyBody}, "200 body"},
-		"a flushed failure":                 {attempts{failAndFlush, copyBody}, "200 body"},
-		"an interim response":               {attempts{hintFirst}, "102 200 0123456789"},
-		"the holder restarts amid the body": {attempts{breakOff, hintFirst}, "200 0123 456789"},
+		"a stream":                           {attempts{flush}, "200 flush"},
+		"an empty response":                  {attempts{func(http.ResponseWriter, *http.Request) {}}, ""},
+		"a file":                             {attempts{copyBody}, "200 body"},
+		"a flushed failure":                  {attempts{failAndFlush, copyBody}, "200 body"},
+		"a failure that outlasts the window": {attempts{failSlowly, copyBody}, "200 body"},
+		"an interim response":                {attempts{hintFirst}, "102 200 0123456789"},
+		"the holder restarts amid the body":  {attempts{breakOff, hintFirst}, "200 0123 456789"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			front := new(Front)
@@ -356,6 +366,70 @@ func TestWhatAClientGetsOfTheAttempts(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOnlyAnErrorOfAStoppingNodeIsDiscarded(t *testing.T) {
+	for status, want := range map[int]string{199: "199 200 a b", 399: "399 a b", http.StatusBadRequest: ""} {
+		client := &transcript{header: http.Header{}}
+		attempt := &replayAttempt{response: &replayedResponse{client: client}, isRestartToBlame: func(int) bool { return true }}
+
+		attempt.WriteHeader(status)
+		written, _ := attempt.Write([]byte("a"))
+		copied, _ := attempt.ReadFrom(strings.NewReader("b"))
+
+		if got := strings.Join(client.events, " "); got != want || (written+int(copied) == 0) != (want == "") {
+			t.Errorf("after the status %d the client gets %q, and %d and %d bytes count as written; want %q", status, got, written, copied, want)
+		}
+	}
+}
+
+// flakyClient fails its first write.
+type flakyClient struct {
+	transcript
+	hasFailed bool
+}
+
+func (c *flakyClient) Write(p []byte) (int, error) {
+	if !c.hasFailed {
+		c.hasFailed = true
+		return 0, io.ErrClosedPipe
+	}
+	return c.transcript.Write(p)
+}
+
+func TestResponseIsNotContinuedAfterAFailedWrite(t *testing.T) {
+	client := &flakyClient{transcript: transcript{header: http.Header{"Etag": {`"a"`}, "Accept-Ranges": {"bytes"}, "Content-Length": {"10"}}}}
+	attempt := &replayAttempt{response: &replayedResponse{client: client}, method: http.MethodGet, isRestartToBlame: func(int) bool { return true }}
+
+	_, _ = io.WriteString(attempt, "01")
+	_, _ = io.WriteString(attempt, "23")
+
+	if !attempt.response.hasRest() || attempt.mayBeRepeated() {
+		t.Errorf("the response %+v may be continued: %t; want a rest that is not sent", attempt.response, attempt.mayBeRepeated())
+	}
+}
+
+func TestWhatTheFrontAnswersWithoutANode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		front := new(Front)
+		front.ExpectRestart()
+
+		if header := record(front, http.MethodGet, "/healthz").header; header.Get("Cache-Control") != "no-store" || header.Get("Content-Type") != "application/json" {
+			t.Errorf("a probe gets the header %v, want JSON that is not cached", header)
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		if b := front.awaitBackend(ctx); b != nil || time.Since(began) != time.Second {
+			t.Errorf("a request waits for %s, want the second until its client leaves", time.Since(began))
+		}
+
+		time.Sleep(restartWindow)
+		if front.IsRestartExpected() {
+			t.Error("the first look after the window still expects a restart, want none")
+		}
+	})
 }
 
 func TestRefusalHasNoHeaderOfAnInterruptedAttempt(t *testing.T) {
