@@ -20,6 +20,7 @@ type scriptedPeer struct {
 	history     history
 	delay       time.Duration
 	startsAfter time.Duration
+	err         error // comes with the history, as for a malformed answer
 }
 
 // scriptedPeers is a Caller. Its nodes are reached only at their gossip IP address.
@@ -35,7 +36,7 @@ func (s scriptedPeers) Call(ctx context.Context, addr string, req peer.Request, 
 	}
 
 	*out.(*history) = p.history
-	return nil
+	return p.err
 }
 
 func TestWithWhomAFencedNodeCompares(t *testing.T) {
@@ -55,8 +56,11 @@ func TestWithWhomAFencedNodeCompares(t *testing.T) {
 		want      string // "" for none
 		wantAfter time.Duration
 	}{
-		"a node that knows the end":  {peers: peers{"a": {history: uninformed}, "b": {history: informed, delay: time.Second}}, want: "b", wantAfter: time.Second},
-		"beside a silent one":        {peers: peers{"a": {delay: time.Hour}, "b": {history: informed}}, want: "b"},
+		"a node that knows the end": {peers: peers{"a": {history: uninformed}, "b": {history: informed, delay: time.Second}}, want: "b", wantAfter: time.Second},
+		"beside a silent one":       {peers: peers{"a": {delay: time.Hour}, "b": {history: informed}}, want: "b"},
+		"beside a malformed answer": {
+			peers: peers{"a": {history: informed, err: io.EOF}, "b": {history: informed, delay: time.Second}}, want: "b", wantAfter: time.Second,
+		},
 		"one that restarts":          {peers: peers{"a": {history: informed, startsAfter: 2 * time.Second}}, want: "a", wantAfter: 2 * time.Second},
 		"none knows the end":         {peers: peers{"a": {history: uninformed}}, want: "a", wantAfter: searchTimeout},
 		"a node of the same epoch":   {peers: peers{"a": {history: answer(newHistory(second))}}, wantAfter: searchTimeout},

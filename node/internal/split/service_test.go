@@ -2,6 +2,7 @@ package split
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,6 +38,7 @@ type runningNode struct {
 	members   []metadata.Member
 	losses    []metadata.Loss
 	recordErr error
+	listErr   error
 	requests  int
 	isSilent  bool
 	callees   []string // the UUID and the address of each request
@@ -46,7 +49,7 @@ func (n *runningNode) WasRemoved(id string) (bool, error) { return id == "old", 
 
 // ListChanges has one change after each of the first 20 entries.
 func (n *runningNode) ListChanges(_ context.Context, since metadata.Position) (metadata.Changes, error) {
-	return metadata.Changes{Images: max(0, 20-int(since.Index))}, nil
+	return metadata.Changes{Images: max(0, 20-int(since.Index))}, n.listErr
 }
 
 func (n *runningNode) RecordLoss(loss metadata.Loss) error {
@@ -130,20 +133,22 @@ func TestSearchForRemovedMembers(t *testing.T) {
 
 func TestSearchEndsWithoutAComparison(t *testing.T) {
 	for name, row := range map[string]struct {
-		mesh      string
-		recordErr error
+		mesh               string
+		recordErr, listErr error
 	}{
 		"the address belongs to another mesh": {mesh: "another"},
 		"the loss is not stored":              {mesh: "mesh", recordErr: io.EOF},
+		"the log cannot be read":              {mesh: "mesh", listErr: io.EOF},
 	} {
 		own := startRecovered(t, "mesh", second, endAt(1, 10))
 		other := startRecovered(t, row.mesh, sibling, endAt(1, 10))
 		own.Caller = other
 		own.recordErr = row.recordErr
+		own.listErr = row.listErr
 
 		err := own.compareWith(t.Context(), failover.Node{ID: "old"})
-		if !errors.Is(err, row.recordErr) || other.requests != 1 {
-			t.Errorf("%s: %v after %d requests, want %v after one", name, err, other.requests, row.recordErr)
+		if want := cmp.Or(row.recordErr, row.listErr); !errors.Is(err, want) || other.requests != 1 {
+			t.Errorf("%s: %v after %d requests, want %v after one", name, err, other.requests, want)
 		}
 	}
 }
@@ -201,6 +206,25 @@ func TestSilentMemberIsAskedEverMoreRarely(t *testing.T) {
 		}
 		if other.requests != 2 || probes != 2 {
 			t.Errorf("the member got %d requests and %d probes, want one of each at first and after an hour", other.requests, probes)
+		}
+	})
+}
+
+func TestEachRemovedMemberHasItsOwnPace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		own := startRecovered(t, "mesh", second, endAt(1, 10), func(o *failover.Origin) {
+			o.Removed = append(o.Removed, failover.Node{ID: "other", Name: "other"})
+		})
+		own.Caller = scriptedPeers{}
+		var probes atomic.Int32
+		own.ProbeAddress = func(context.Context, failover.Node) { probes.Add(1) }
+
+		own.SearchRemovedMembers(t.Context())
+		time.Sleep(time.Hour)
+		own.SearchRemovedMembers(t.Context())
+
+		if got := probes.Load(); got != 4 {
+			t.Errorf("two silent members get %d probes, want one each at first and after an hour", got)
 		}
 	})
 }
