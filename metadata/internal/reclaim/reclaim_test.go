@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -48,6 +49,7 @@ type member struct {
 	refuses  step
 	garbles  bool // the start of a page of entries
 	lastBody []byte
+	unclosed atomic.Int32 // responses that their callers have not closed
 }
 
 // network delivers the requests of the voter a, by member ID.
@@ -64,7 +66,21 @@ func (n network) RoundTrip(r *http.Request) (*http.Response, error) {
 	if to.garbles {
 		w.Body = bytes.NewBuffer(bytes.Replace(w.Body.Bytes(), []byte("["), []byte("[7,"), 1))
 	}
-	return w.Result(), err
+
+	response := w.Result()
+	to.unclosed.Add(1)
+	response.Body = countedBody{response.Body, &to.unclosed}
+	return response, err
+}
+
+type countedBody struct {
+	io.Reader
+	unclosed *atomic.Int32
+}
+
+func (b countedBody) Close() error {
+	b.unclosed.Add(-1)
+	return nil
 }
 
 const bodySize = 16 << 10
@@ -162,6 +178,9 @@ func TestCopyExceedsOnePageAndTheUsualResponse(t *testing.T) {
 	b.standing.End.Index++ // an empty page ends the copy
 	if err := a.copyFrom(t.Context(), answer{Member: state.Member{ID: "b"}, Value: b.standing}); err != nil || a.State.Applied() != end {
 		t.Errorf("the state ends at %d, %v", a.State.Applied(), err)
+	}
+	if n := b.unclosed.Load(); n > 0 {
+		t.Errorf("%d responses are left open, want none", n)
 	}
 }
 

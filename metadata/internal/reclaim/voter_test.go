@@ -136,6 +136,12 @@ func TestRecordOfAnotherFormatDoesNotCount(t *testing.T) {
 	if got := f.Read(0); got != nil {
 		t.Errorf("the record is %+v, want none, because its members are unknown", got)
 	}
+
+	record = []byte(`{"Voter":"a"}`)
+	must(t, os.WriteFile(f.Path, fmt.Appendf(nil, `{"Record":%s,"Checksum":%d,"Checksum":"x"}`, record, crc32.ChecksumIEEE(record)), 0o600))
+	if got := f.Read(0); got != nil {
+		t.Errorf("the record of a malformed file is %+v, want none", got)
+	}
 }
 
 func TestWithoutAPathTheRecordTouchesNoFile(t *testing.T) {
