@@ -34,6 +34,7 @@ type fakeNode struct {
 
 	network  map[string]*fakeNode
 	requests atomic.Int32
+	syncs    atomic.Int32
 	trusted  []metadata.Member
 }
 
@@ -42,7 +43,11 @@ func (n *fakeNode) Members() []metadata.Member { return n.members }
 func (n *fakeNode) WasRemoved(id string) (bool, error) {
 	return slices.Contains(n.removed, id), n.readErr
 }
-func (n *fakeNode) Sync(context.Context) error { return n.syncErr }
+
+func (n *fakeNode) Sync(context.Context) error {
+	n.syncs.Add(1)
+	return n.syncErr
+}
 
 func (n *fakeNode) Addr(string) (string, bool)                  { return "", true }
 func (n *fakeNode) Join(context.Context, []string) (int, error) { return 0, nil }
@@ -309,5 +314,16 @@ func TestRemovedNodeServesNoRoster(t *testing.T) {
 	removed.service("a0").RosterHandler(func(_ http.ResponseWriter, err error) { refusal = err })(w, httptest.NewRequest(http.MethodGet, RosterPath, nil))
 	if refusal == nil || w.Body.Len() > 0 {
 		t.Errorf("a removed node answers %q, %v; want only a refusal", w.Body, refusal)
+	}
+}
+
+func TestNodeWithACurrentLogAsksNoLeader(t *testing.T) {
+	site, _ := newSite()
+	site.status.LastContact = 0
+
+	site.service("site").Check(t.Context())
+
+	if syncs := site.syncs.Load(); syncs > 0 {
+		t.Errorf("the check asks the leader %d times, want never", syncs)
 	}
 }
