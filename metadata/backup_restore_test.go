@@ -3,16 +3,21 @@ package metadata
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"math"
+	"net/http"
+	"net/http/httptest"
 	"net/url"
+	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -62,6 +67,72 @@ func TestWhichMeshTakesARestore(t *testing.T) {
 	newcomer := &Catalog{state: newMemoryState(t)}
 	if err := newcomer.CheckRestorable(); !errors.Is(err, oci.ErrUnavailable) {
 		t.Errorf("a node without a mesh: the check gives %v, want %v", err, oci.ErrUnavailable)
+	}
+}
+
+// newBackupWith returns the backup of a mesh without repositories, after change has edited its database.
+func newBackupWith(t *testing.T, change func(*pebble.DB) error) []byte {
+	s := newClosedCatalog(t, FeatureLevel).state
+	dir := filepath.Join(t.TempDir(), "checkpoint")
+	must(t, s.MakeCheckpoint(dir, 0))
+	db, err := pebble.Open(dir, &pebble.Options{})
+	must(t, err)
+	must(t, errors.Join(change(db), db.Close()))
+
+	checkpoint, err := s.OpenCheckpoint(dir)
+	must(t, err)
+	stream, err := checkpoint.Stream()
+	must(t, err)
+	b, err := io.ReadAll(stream)
+	must(t, errors.Join(err, stream.Close(), checkpoint.Close()))
+	return b
+}
+
+func TestRefusedRestoreLeavesNothingBehind(t *testing.T) {
+	const memberKey = 0x03
+	whole := newBackupWith(t, func(*pebble.DB) error { return nil })
+	malformed := newBackupWith(t, func(db *pebble.DB) error { return db.Set([]byte{memberKey, 'x'}, []byte{0xff}, pebble.Sync) })
+
+	push := func(n *scriptedNode) { applyNext(n.t, n.state, newPushCommand()) }
+	stop := func(n *scriptedNode) { n.tasks.Close() }
+	loseSnapshots := func(n *scriptedNode) { must(n.t, os.Remove(n.snapshotDir())) }
+
+	for name, row := range map[string]struct {
+		script      script
+		change      condition
+		backup      []byte
+		isForwarded bool // by another member
+		want        error
+		wantRead    bool
+	}{
+		"a follower with a repository": {script: asFollower, change: push, backup: whole, want: oci.ErrDenied},
+		"a leader with one":            {script: asSoleVoter, change: push, backup: whole, isForwarded: true, want: oci.ErrDenied},
+		"a former leader":              {script: asFollower, backup: whole, isForwarded: true, want: errNotLeader},
+		"no place for the file":        {script: asSoleVoter, change: loseSnapshots, backup: whole, want: fs.ErrNotExist},
+		"a malformed record":           {script: asSoleVoter, backup: malformed, want: oci.ErrDenied, wantRead: true},
+		"a node that stops":            {script: asSoleVoter, change: stop, backup: whole, want: errClosed, wantRead: true},
+		"the others keep their votes":  {script: asLeader, backup: whole, want: context.DeadlineExceeded, wantRead: true},
+		"the deadline has passed":      {script: asSoleVoter, change: resignVote("b"), backup: whole, want: oci.ErrOverdue, wantRead: true},
+	} {
+		row.script.run(t, name, func(t *testing.T, n *scriptedNode) {
+			row.change.applyTo(n)
+			restore := n.restoreViaLeader
+			if row.isForwarded {
+				restore = n.restoreAsLeader
+			}
+			r := bytes.NewReader(row.backup)
+
+			_, err := restore(t.Context(), r, restoreOptions{deadline: 1})
+			synctest.Wait()
+
+			if isRead := r.Len() < len(row.backup); !errors.Is(err, row.want) || isRead != row.wantRead {
+				t.Errorf("the restore gives %v, and reads the backup: %t; want %v and %t", err, isRead, row.want, row.wantRead)
+			}
+			files, _ := filepath.Glob(filepath.Join(n.snapshotDir(), "*"))
+			if staying := n.demotions.excludeFrom(n.Members(), time.Now()); len(files) > 0 || len(staying) != len(n.Members()) {
+				t.Errorf("the files %q are left, and %d members may vote; want no file, and all members", files, len(staying))
+			}
+		})
 	}
 }
 
@@ -188,11 +259,20 @@ func TestRestoreReplacesTheStateAfterItsLastEntry(t *testing.T) {
 		must(t, n.raft.Barrier(0).Error())
 		last := n.raft.LastIndex()
 
-		index, err := n.restoreAsLeader(t.Context(), bytes.NewReader(b), restoreOptions{})
+		w := httptest.NewRecorder()
+		n.serveRestore(w, httptest.NewRequest(http.MethodPost, "/?bucket=x", bytes.NewReader(b)))
+		if w.Code == http.StatusOK {
+			t.Errorf("a restore with malformed options gives %q, want an error", w.Body)
+		}
 
-		want := state.Position{Term: n.raft.CurrentTerm(), Index: index}
-		if got := n.state.Last(); index <= last || got != want || err != nil {
-			t.Errorf("the restore gives %v, and a state at %v; want it at %v, after entry %d", err, got, want, last)
+		w = httptest.NewRecorder()
+		n.serveRestore(w, httptest.NewRequest(http.MethodPost, "/", bytes.NewReader(b)))
+
+		var answer indexMessage
+		must(t, json.Unmarshal(w.Body.Bytes(), &answer))
+		want := state.Position{Term: n.raft.CurrentTerm(), Index: answer.Index}
+		if got := n.state.Last(); answer.Index <= last || got != want {
+			t.Errorf("the restore gives %q, and a state at %v; want it at %v, after entry %d", w.Body, got, want, last)
 		}
 		must(t, n.pull("r", "x", 1))
 		must(t, n.push("r", "x", 3))
