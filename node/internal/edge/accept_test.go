@@ -227,3 +227,14 @@ func TestARecallPassesOnlyTheHoldOfItsOwnList(t *testing.T) {
 		t.Errorf("after the next held list, the tag awaits %q, %v; want nothing", wanted, err)
 	}
 }
+
+func TestTheFirstOfEquallyOldScopesIsForgotten(t *testing.T) {
+	t.Parallel()
+	l := &ledger{Scopes: map[string]*scope{"": {}, "v1": {}, "v2": {}}}
+
+	l.forgetOldestScope()
+
+	if got, want := slices.Sorted(maps.Keys(l.Scopes)), []string{"", "v2"}; !slices.Equal(got, want) {
+		t.Errorf("the scopes %q remain, want %q", got, want)
+	}
+}

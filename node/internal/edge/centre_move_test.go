@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
@@ -45,7 +47,7 @@ func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 				w.WriteHeader(http.StatusBadGateway)
 			case !hasCredentials:
 				http.Error(w, `{"errors":[{"message":"refused"}]}`, http.StatusUnauthorized)
-			case request.FormValue(sitelist.HaveParameter) == stored.Hash:
+			case request.FormValue(sitelist.HaveParameter) == stored.Hash && request.FormValue(sitelist.DirectivesParameter) == stored.Directed().Hash:
 				w.WriteHeader(http.StatusNoContent)
 			case r.servesPage:
 				fmt.Fprint(w, "<html>")
@@ -54,6 +56,15 @@ func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 			}
 		}))
 		server.Config.ErrorLog = log.New(io.Discard, "", 0)
+		var openConnections atomic.Int32
+		server.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+			switch state {
+			case http.StateNew:
+				openConnections.Add(1)
+			case http.StateClosed:
+				openConnections.Add(-1)
+			}
+		}
 		server.StartTLS()
 		defer server.Close()
 		next := address{URL: server.URL}
@@ -74,6 +85,11 @@ func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {
 		}
 		if !r.isPlain && f.centre.connections.bytes.Load() == 0 {
 			m.t.Error("the check counts no bytes against the site's budget, want those of its requests")
+		}
+
+		time.Sleep(time.Second)
+		if n := openConnections.Load(); n > 0 {
+			m.t.Errorf("the check leaves %d connections open, want none", n)
 		}
 	})
 }

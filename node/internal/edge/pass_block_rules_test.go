@@ -181,3 +181,36 @@ func TestMarkedTagsAreNotRequired(t *testing.T) {
 		t.Errorf("%d tags are required of %+v", got, list.Images)
 	}
 }
+
+// noBlocks is a mesh in which nothing is blocked.
+type noBlocks struct{ fakeBlocks }
+
+func (*noBlocks) CountBlocks() int { return 0 }
+
+func TestAMeshWithoutBlocksReadsNoManifestToCheckAnEntry(t *testing.T) {
+	t.Parallel()
+	catalog := &faultyCatalog{Catalog: newSiteState("", "")}
+	a := NewApplier(ApplierConfig{Catalog: catalog, Blocks: &noBlocks{}})
+
+	err := a.checkBlocks(t.Context(), newImage("1").as("a:v"))
+
+	if err != nil || catalog.calls > 0 {
+		t.Errorf("the check gives %v after %d reads, want no error and no read", err, catalog.calls)
+	}
+}
+
+// A check refuses every digest while the blocks cannot be read.
+func TestAnUnsetTagNamesNoBlockedImage(t *testing.T) {
+	t.Parallel()
+	s := newSiteState("a:v=,skipped=bad", "a:v=1")
+	s.ledger.Scopes[""] = s.scope
+	image := s.scope.List.Images[0]
+	refuseAll := func(context.Context, sitelist.Image) error { return oci.ErrUnavailable }
+
+	if s.applier.namesBlockedImage(t.Context(), s.ledger, image.Name(), refuseAll) {
+		t.Error("the unset tag names a blocked image, want none")
+	}
+	if got, _ := s.applier.findRefused(t.Context(), s.ledger, image, refuseAll); got != digestOf("bad") {
+		t.Errorf("the unset tag stands for %q, want its skipped image", got)
+	}
+}

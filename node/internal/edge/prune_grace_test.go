@@ -64,3 +64,17 @@ func TestAGracePeriodGivesWayOnlyIfThatMakesRoom(t *testing.T) {
 		m.expectTag("app:v3", newImage("v3"))
 	})
 }
+
+func TestAGracePeriodDoesNotEndForRoomIfItsImageIsGone(t *testing.T) {
+	runRows(t, map[string]string{"beside a previous image": "a:x=1; a:v=2 grace; a:v=3 grace"}, func(m *testMesh, script string) {
+		m.applyInTurn(script)
+		_, err := m.catalog.DeleteManifest(m.t.Context(), "a", digestOf("1"))
+		m.must(err)
+
+		m.must(m.endGraceForRoom(m.t.Context(), layerSize, roomOptions{mayDeletePrevious: true}))
+
+		if !m.cfg.Ledger.HasTag("a", "x") {
+			m.t.Error("the ledger has forgotten a:x, want it kept because its removal frees nothing")
+		}
+	})
+}

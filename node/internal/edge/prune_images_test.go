@@ -190,9 +190,9 @@ func TestAPlanCountsTheBytesThatOnlyItsImagesNeed(t *testing.T) {
 	const foreignType = "application/vnd.oci.image.layer.nondistributable.v1.tar"
 	foreign := parseImage(oci.TypeImage, strings.Replace(string(first.body), "application/vnd.oci.image.layer.v1.tar", foreignType, 1))
 	type row struct {
-		planned, others []testImage
-		unlinked        string
-		blobs           int64
+		planned, others  []testImage
+		unlinked, linked string
+		blobs            int64
 	}
 	runRows(t, map[string]row{
 		"a layer of another image":  {planned: []testImage{first}, others: []testImage{second}, blobs: 1},
@@ -201,13 +201,17 @@ func TestAPlanCountsTheBytesThatOnlyItsImagesNeed(t *testing.T) {
 		"a layer twice":             {planned: []testImage{newImage("1", "layer", "layer")}, blobs: 2},
 		"a non-distributable layer": {planned: []testImage{foreign}, blobs: 2},
 		"a build cache":             {planned: []testImage{newIndexOf("cache", "application/vnd.oci.image.layer.v1.tar", layer)}, blobs: 1},
+		"a platform that is also a blob": {
+			planned: []testImage{newIndexOf("x", oci.TypeImage, first.Digest)},
+			others:  []testImage{first}, linked: string(first.body), blobs: 3,
+		},
 		"a platform of both": {
 			planned: []testImage{newIndexOf("x", oci.TypeImage, first.Digest), newIndexOf("y", oci.TypeImage, first.Digest)},
 			others:  []testImage{first}, blobs: 2,
 		},
 	}, func(m *testMesh, r row) {
 		m.place("a", slices.Concat(r.others, r.planned)...)
-		for _, content := range []string{"1", "2", "layer"} {
+		for _, content := range []string{"1", "2", "layer", r.linked} {
 			if content != r.unlinked {
 				m.blobs.Store(digest.FromString(content), nil)
 				m.must(m.cfg.Mesh.CopyBlob(m.t.Context(), "a", oci.Descriptor{Digest: digest.FromString(content), Size: layerSize}))
@@ -284,10 +288,8 @@ func (c *faultyCatalog) NamedBy(repo string, d digest.Digest) ([]digest.Digest, 
 }
 
 func (c *faultyCatalog) Linking(d digest.Digest, after string, n int) ([]string, error) {
-	if err := c.countCall(); err != nil {
-		return nil, err
-	}
-	return c.Catalog.Linking(d, after, n)
+	repos, err := c.Catalog.Linking(d, after, n) // a scan that fails late has results
+	return repos, cmp.Or(err, c.countCall())
 }
 
 func (c *faultyCatalog) DeleteTag(context.Context, string, string) (bool, error) {
@@ -336,5 +338,17 @@ func TestPruningStopsAtEachFailureOfTheCatalog(t *testing.T) {
 				return nil
 			}))
 		}
+	})
+}
+
+func TestWhichPreviousImagesMayMakeRoom(t *testing.T) {
+	runStateRows(t, map[string]stateRow{
+		"a previous image":            {tags: "a:v=2,previous=1", want: "a"},
+		"a waiting tag that has none": {tags: "a:v=1,wanted=2"},
+	}, func(s *siteState) (repos []string) {
+		for _, image := range s.ledger.listPrevious(roomOptions{mayDeletePrevious: true}) {
+			repos = append(repos, image.Repo)
+		}
+		return repos
 	})
 }

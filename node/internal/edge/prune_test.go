@@ -548,3 +548,27 @@ func TestASyncedOrImmutableTagStaysAndNoLongerFollowsTheList(t *testing.T) {
 		}
 	})
 }
+
+// damagedTags is a Catalog whose reads of a tag fail after they have found its digest.
+type damagedTags struct{ Catalog }
+
+func (c damagedTags) TagHere(repo, tag string) (metadata.TagDetails, error) {
+	details, _ := c.Catalog.TagHere(repo, tag)
+	return details, oci.ErrUnavailable
+}
+
+func TestAnUnlistedTagStaysIfItsReadFails(t *testing.T) {
+	runRows(t, map[string]string{"a tag in its grace period": "a:x=1; a:v=2 grace"}, func(m *testMesh, script string) {
+		m.applyInTurn(script)
+		p := m.preparePass("a:v=2")
+		m.cfg.Catalog = damagedTags{m.catalog}
+
+		err := p.removeTag(m.t.Context(), parseName("a:x"))
+
+		if !errors.Is(err, oci.ErrUnavailable) {
+			m.t.Errorf("the removal gives %v, want the error of the read", err)
+		}
+		m.cfg.Catalog = m.catalog
+		m.expectContent("x=1 v=2")
+	})
+}

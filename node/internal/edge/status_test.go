@@ -22,6 +22,7 @@ func TestOnlyTheCentresRejectionIsARefusal(t *testing.T) {
 		"no attempt yet":                    {linkState{}, false},
 		"an unknown token":                  {linkState{pollErr: answer(403)}, true},
 		"a name that is taken":              {linkState{pollErr: answer(409)}, true},
+		"the last client error":             {linkState{pollErr: answer(499)}, true},
 		"a busy centre":                     {linkState{pollErr: answer(429)}, false},
 		"a centre without a quorum":         {linkState{pollErr: answer(503)}, false},
 		"a proxy's refusal":                 {linkState{pollErr: &statusError{status: 403}}, false},
