@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // settingsAge says how current a node's settings are, or must be.
@@ -127,6 +128,10 @@ func TestAccessNeedsSettingsThatAreCurrentEnough(t *testing.T) {
 
 		if got, _ := checkAccess(n.restart(t, storedSettings, secret), "enrolment", "POST", nil); !errors.Is(got.Err, oci.ErrUnavailable) {
 			t.Errorf("an enrolment with stored settings: got %v, want %v", got.Err, oci.ErrUnavailable)
+		}
+
+		if got, _ := checkAccess(n.restart(t, storedSettings, secret), "admin", "GET", nil); !errors.Is(got.Err, oci.ErrUnavailable) {
+			t.Errorf("management without credentials, with stored settings: got %v, want %v", got.Err, oci.ErrUnavailable)
 		}
 
 		submitForm(servePages(t, n.restart(t, storedSettings, secret)), "/releases/rollback", n.sessionOf(t, root), "").want(t, 503, nil)
@@ -497,5 +502,24 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 		job := showPassword("ci", ci.Sign(nil)).toHead()
 		n.do(t, "DELETE", "/flotilla/v1/dry-run/teams/shop", job, nil).want(t, 200, nil)
 		n.do(t, "DELETE", "/flotilla/v1/teams/shop", job, nil).want(t, 200, nil)
+	})
+}
+
+type noMachines struct{ api.Machines }
+
+func (noMachines) ListMachines(context.Context) (admin.MachineList, error) {
+	return admin.MachineList{}, nil
+}
+
+func TestEmptyListsOfMachinesAreNotNull(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Admin.Machines = noMachines{} })
+
+		got := n.do(t, "GET", "/flotilla/v1/machines", nil, nil).want(t, 200, nil)
+
+		if strings.Contains(got.body, "null") {
+			t.Errorf("a mesh without machines lists %s, want empty arrays", got.body)
+		}
 	})
 }

@@ -149,3 +149,19 @@ func TestARefusedUndeletionLeavesItsBlobDeleted(t *testing.T) {
 		m.send(alice, "HEAD /v2/a/blobs/"+m.undeletion.Blobs[0].String()).want(t, 404, nil)
 	})
 }
+
+func TestAnUndeletedImageNeedsALiveCopyOfEachLayer(t *testing.T) {
+	loseLayerOf := func(name string) func(*fakeMesh) {
+		return func(m *fakeMesh) { m.unreachable = digest.FromString("layer of " + name) }
+	}
+	deleteIndex := func(m *fakeMesh) {
+		m.digests["INDEX"] = digest.FromString(indexOf("OLD"))
+		m.prepare("PUT /v2/a/manifests/INDEX " + indexOf("OLD"))
+		m.prepare("DELETE /v2/a/manifests/INDEX")
+		m.undeletion.Manifests = []digest.Digest{m.digests["INDEX"]}
+	}
+	runHandlerCases(t, map[string]handlerCase{
+		"an image": {arrange: inOrder((*fakeMesh).deleteNew, loseLayerOf("NEW")), request: undeleteAll, status: 503},
+		"an index": {arrange: inOrder(deleteIndex, loseLayerOf("OLD")), request: undeleteAll, status: 503},
+	})
+}

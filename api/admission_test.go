@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -143,5 +144,19 @@ func TestCrowdIsAdmittedWithSmallBuffers(t *testing.T) {
 		if len(buffers) != 200 || buffers[0] != 124<<10 || buffers[20] != 16<<10 {
 			t.Errorf("%d of 200 readers were admitted, with buffers of %v", len(buffers), buffers)
 		}
+	})
+}
+
+func TestATagOnALargeManifestNeedsMemoryForIt(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guardedWithMemory(t, 4<<20)
+		_, blob := n.stock(t, "team-a/app", "small")
+		pushIndex(t, n, "large", oci.TypeImage, "absent", strings.Repeat("x", n.catalog.InlineLimit()))
+
+		n.stallDownloads(t, alice, "127.0.0.1:1", "/v2/team-a/app/blobs/"+blob.String(), 8)
+
+		n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&ref=small&tag=next", as(alice), nil).want(t, 200, nil)
+		n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&ref=large&tag=next", as(alice), nil).refused(t, 429, "TOOMANYREQUESTS")
 	})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -59,7 +60,7 @@ func withPipes(t *testing.T, test func(t *testing.T, dial func() net.Conn)) {
 		}
 		h, err := api.New(api.Config{
 			Node: "n1", Blobs: store, Uploads: store, Catalog: new(metadata.Catalog), Health: health{}, Room: func() error { return nil },
-			Admin: noAdmin(), Auth: open,
+			Admin: noAdmin(), Auth: open, Web: func(context.Context) web.Mesh { return web.Mesh{} },
 			Status: func(context.Context, bool) any { return strings.Repeat("x", 8<<20) }, Where: new(node).where, Metrics: http.HandlerFunc(slow),
 			Observe: func(api.Served) {}, Log: slog.New(slog.DiscardHandler), Idle: time.Minute,
 		})
@@ -267,6 +268,7 @@ func TestSlowForm(t *testing.T) {
 	t.Parallel()
 	for name, request := range map[string]string{
 		"a form for a token": "POST /token HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 60000\r\n\r\n",
+		"a login":            "POST /login HTTP/1.1\r\nHost: x\r\nAccept: text/html\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 60000\r\n\r\n",
 		"a manifest":         "PUT /v2/r/manifests/latest HTTP/1.1\r\nHost: x\r\nContent-Length: 60000\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -101,7 +101,16 @@ func TestWarningsOfIgnoredInput(t *testing.T) {
 			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "{}", 200, "", ""},
 			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", `{"tag": "v4"}`, 200, "this request takes no fields", ""},
 			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "password=secret", 200, "the body was ignored", ""},
+			{"PUT /flotilla/v1/tags?repo=app&ref=v1&tag=v3", "x", 200, "the body was ignored", ""},
 			{"DELETE /flotilla/v1/tags?repo=app&ref=v1&force=1", "", 202, "", "force"},
+			{"DELETE /flotilla/v1/tags?repo=app&ref=v1", "force", 202, "", "the body was ignored"},
+			{"DELETE /v2/app/manifests/v1", "force", 202, "", ""},
+			{"DELETE /v2/app/manifests/v1", `{"dryRun": false}`, 202, "", ""},
+			{"GET /flotilla/v1/images", "dry-run=true", 200, "", ""},
+			{"GET /flotilla/v1/vulnerabilities?all-places=true", "", 400, "", ""},
+			{"PATCH /flotilla/v1/images?repo=app", "", 405, "", ""},
+			{"POST /flotilla/v1/edge/enrol?later=1", "", 400, "", ""},
+			{"GET /flotilla/v1/edge/list?later=1", "", 400, "", ""},
 		} {
 			n.pushImage(t, "app", "image", "v1")
 			method, path, _ := strings.Cut(row.request, " ")

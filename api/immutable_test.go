@@ -2,9 +2,12 @@ package api_test
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"path/filepath"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -114,5 +117,48 @@ func TestDeletionOfTagsThatAreNamedAfterAnImage(t *testing.T) {
 			arrange: inOrder(func(m *fakeMesh) { m.prepare("PUT /v2/b/manifests/" + ofOld + " " + indexOf("OLD")) }, (*fakeMesh).makeProdImmutable),
 			request: "DELETE /v2/b/manifests/" + ofOld, status: 202,
 		},
+	})
+}
+
+// reopenWithDamagedTags closes the catalog of n, and returns a node in which the records of who set the tags of repo, and
+// when, cannot be decoded. metadata/state/keys.go has the layout of the keys.
+func (n *node) reopenWithDamagedTags(t *testing.T, repo string) *node {
+	requireSuccess(t, n.catalog.Close())
+	dir := filepath.Join(n.blobs, "..", "..", "names")
+	paths, err := filepath.Glob(filepath.Join(dir, "state", "db-*"))
+	if len(paths) != 1 {
+		t.Fatalf("%s has the databases %q, %v; want one", dir, paths, err)
+	}
+
+	db, err := pebble.Open(paths[0], &pebble.Options{})
+	requireSuccess(t, err)
+	keys, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte("\x10" + repo + "\x00g"), UpperBound: []byte("\x10" + repo + "\x00h")})
+	requireSuccess(t, err)
+	for keys.First(); keys.Valid(); keys.Next() {
+		requireSuccess(t, db.Set(keys.Key(), []byte{0xff}, pebble.NoSync))
+	}
+	requireSuccess(t, errors.Join(keys.Close(), db.Close()))
+
+	catalog, _ := openCatalog(t, dir, n)
+	t.Cleanup(func() { requireSuccess(t, catalog.Close()) })
+	requireSuccess(t, catalog.Sync(t.Context()))
+	return n.serveCatalog(t, catalog)
+}
+
+func TestASignatureStaysIfItsTagCannotBeRead(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		image, _ := n.stock(t, "team-a/app", "v1")
+		tag := oci.AttachmentTags(image)[0]
+		signature := digest.FromString(pushIndex(t, n, tag, oci.TypeImage, "other", "signature"))
+
+		damaged := n.reopenWithDamagedTags(t, "team-a/app")
+
+		for _, ref := range []string{tag, signature.String()} {
+			if got := damaged.do(t, "DELETE", "/v2/team-a/app/manifests/"+ref, as(alice), nil); got.status < 500 {
+				t.Errorf("the deletion of %s: got %d %s, want the failure of the read", ref, got.status, got.body)
+			}
+		}
 	})
 }

@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -164,5 +165,28 @@ func TestLaggingReplicaCatchesUpBeforeItDecides(t *testing.T) {
 		promotion := `{"from":"team-a/source","image":"new","repository":"team-a/target","tag":"latest"}`
 		askBehind("POST", "/flotilla/v1/tags/promote", with(alice, "application/json"), promotion).want(t, 200, nil)
 		leader.do(t, "GET", "/v2/team-a/target/manifests/"+signature, as(alice), nil).want(t, 200, nil)
+	})
+}
+
+// A replica that cannot catch up does not know that a blob is absent.
+func TestOnlyAnIncompleteImageNeedsTheLeaderToBeConfirmed(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		base := newNode(t, nil)
+		ahead, behind := openLaggingCatalogs(t)
+		leader := base.serveCatalog(t, ahead)
+		complete, _ := leader.stock(t, "complete", "v1")
+		incomplete, layer := leader.stock(t, "incomplete", "v1")
+		leader.do(t, "DELETE", "/v2/incomplete/blobs/"+layer.String(), nil, nil).want(t, 202, nil)
+		requireSuccess(t, behind.Sync(t.Context()))
+
+		requireSuccess(t, ahead.Close())
+
+		if err := api.ConfirmImage(t.Context(), behind, base.cfg.Blobs, "complete", complete, oci.WalkFilter{}); err != nil {
+			t.Errorf("a complete image without a leader: got %v, want it confirmed", err)
+		}
+		if err := api.ConfirmImage(t.Context(), behind, base.cfg.Blobs, "incomplete", incomplete, oci.WalkFilter{}); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("an incomplete image without a leader: got %v, want %v", err, oci.ErrUnavailable)
+		}
 	})
 }

@@ -92,6 +92,11 @@ func TestSessionLastsFromTheLoginToTheLogout(t *testing.T) {
 
 		submitForm(h, "/logout", session, "").want(t, 303, head{"Location": "/"})
 		wantLastEntry("logout")
+
+		// A logout without a session ends nothing, so the audit log omits it.
+		submitForm(h, "/logout", nil, "").want(t, 303, head{"Location": "/"})
+		wantLastEntry("logout")
+
 		if got := ask(h, "GET", "/account", session, ""); got.status == http.StatusOK {
 			t.Error("a copy of the cookie is accepted after the logout")
 		}

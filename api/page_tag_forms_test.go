@@ -1,6 +1,10 @@
 package api_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
 
 func TestAFormChangesOnlyTheTagThatItsPageShowed(t *testing.T) {
 	const remove, set, promote = "POST /tags/delete?repo=a", "POST /tags/set?repo=a&ref=OLD", "POST /tags/promote?repo=a&from=b"
@@ -19,5 +23,17 @@ func TestAFormChangesOnlyTheTagThatItsPageShowed(t *testing.T) {
 			arrange: func(m *fakeMesh) { m.mirrored = "b" },
 			request: promote + "&ref=OLD&tag=v1", status: 200, shows: []string{"The image was promoted", "the upstream is slow", `href="/images/a:v1"`},
 		},
+	})
+}
+
+func TestAFormDoesNotTakeAnUnreadableTagForAChangedOne(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, nil)
+		image := n.pushImage(t, "app", "image", "v1")
+		h := servePages(t, n.cfg)
+		requireSuccess(t, n.catalog.Close())
+
+		submitForm(h, "/tags/delete?repo=app&ref=v1&was="+image.String(), nil, "").want(t, 503, nil)
 	})
 }

@@ -48,13 +48,14 @@ func TestAPublicationIsChargedForWhatItAdds(t *testing.T) {
 		"a referrer":                   {request: "PUT /v2/a/manifests/sbom " + referrer, status: 201, shows: []string{"] true]"}},
 		"a tag with its own digest":    {request: "PUT /v2/a/manifests/" + signatureTag + " " + manifestOf("NEW", ""), status: 201, shows: []string{"CheckManifests[a [NEW] false]"}},
 		"the same image again":         {request: "PUT /v2/a/manifests/prod " + manifestOf("NEW", ""), status: 201, omits: []string{"replaced"}},
+		"a restore beyond the quota":   {arrange: exhaust, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 201},
 		"a restore":                    {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 201, omits: []string{"Reserve["}},
 		"a full quota":                 {arrange: exhaust, request: pushOldAs("prod"), status: 403, omits: []string{"Confirm["}},
 		"a quota that fills meanwhile": {arrange: func(m *fakeMesh) { m.during("Confirm", func() { exhaust(m) }) }, request: pushOldAs("prod"), status: 403},
 		"a promotion": {
 			arrange: func(m *fakeMesh) { m.signOld() }, sender: operator, request: promoteOldTo("b"), status: 200, tags: "NEW OLD",
 			shows: []string{
-				"CheckManifests[b [OLD] false]", "CheckManifests[b [OLD SIGNATURE] true]", "Reserve[b [OLD SIGNATURE]]", "@SIGNATURE] [OLD SIGNATURE]]",
+				"CheckManifests[b [OLD] false]", "CheckManifests[b [OLD SIGNATURE] true]", "Reserve[b [OLD SIGNATURE]]", "CheckTags[[b:prod@OLD b:sha256-", "@SIGNATURE] [OLD SIGNATURE]]",
 				`"repository":"b","reference":"prod","from":"a","digest":"OLD"`,
 			},
 		},
@@ -113,11 +114,16 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 func TestNotEvenAnOperatorPublishesInAMirror(t *testing.T) {
 	mirror := func(m *fakeMesh) { m.mirrored = "a" }
 	runHandlerCases(t, map[string]handlerCase{
-		"a tag":         {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod", status: 403},
+		"a tag":         {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/tags?repo=a&ref=OLD&tag=prod", status: 403, omits: []string{"Confirm["}},
 		"a batch":       {arrange: mirror, sender: operator, request: tagOldAs("a:prod"), status: 403},
 		"a promotion":   {arrange: mirror, sender: operator, request: "POST " + promotePath + " " + promotion("b", "OLD", "a", "prod"), status: 403},
 		"an undeletion": {arrange: inOrder((*fakeMesh).deleteProd, mirror), sender: operator, request: undeleteAll, status: 403},
 		"a restore":     {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 403},
+		"an upstream that returns during a restore": {
+			arrange: func(m *fakeMesh) { m.during("Confirm", func() { mirror(m) }) },
+			sender:  operator, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""),
+			status: 409, // a restore reports a denial at its commit as a conflict
+		},
 		"an upstream that returns meanwhile": {
 			arrange: func(m *fakeMesh) { m.during("Confirm", func() { mirror(m) }) },
 			sender:  operator, request: tagOldAs("a:prod"), status: 403,

@@ -415,7 +415,7 @@ func TestNoProof(t *testing.T) {
 		n.do(t, "POST", "/v2/r/blobs/uploads/?mount="+anyDigest, nil, nil).refused(t, 503, "UNAVAILABLE")
 		n.do(t, "DELETE", "/v2/r/manifests/v1", nil, nil).refused(t, 503, "UNAVAILABLE")
 		n.do(t, "GET", "/v2/", nil, nil).want(t, 200, nil)
-		n.do(t, "GET", "/healthz", nil, nil).want(t, 200, nil)
+		n.do(t, "GET", "/healthz", nil, nil).want(t, 200, head{"Docker-Distribution-Api-Version": ""})
 	})
 }
 

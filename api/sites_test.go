@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -46,24 +47,30 @@ func (b heldBlobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser
 	return b.Blobs.Open(context.WithoutCancel(ctx), d)
 }
 
+// admitSite returns the configuration of n with the site shop-1, which may pull app unless it is revoked, and its login.
+func (n *node) admitSite(t *testing.T, isRevoked *atomic.Bool) (api.Config, head) {
+	secret := sitelist.NewSecret()
+	app, err := oci.ParsePattern("app")
+	requireSuccess(t, err)
+
+	cfg := n.cfg
+	cfg.Auth, err = auth.New(auth.Config{
+		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Log: cfg.Log,
+		LookupSite: func(string) (auth.Site, bool, error) {
+			return auth.Site{SecretHash: sitelist.HashSecret(secret), Allow: []oci.Pattern{app}}, !isRevoked.Load(), nil
+		},
+	})
+	requireSuccess(t, err)
+	return cfg, showPassword(sitelist.Credentials("shop-1", secret)).toHead()
+}
+
 func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
 		n, _ := guarded(t)
 		_, layer := n.stock(t, "app", "v1")
-		secret := sitelist.NewSecret()
-		app, err := oci.ParsePattern("app")
-		requireSuccess(t, err)
-
 		var isRevoked atomic.Bool
-		cfg := n.cfg
-		cfg.Auth, err = auth.New(auth.Config{
-			Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Log: cfg.Log,
-			LookupSite: func(string) (auth.Site, bool, error) {
-				return auth.Site{SecretHash: sitelist.HashSecret(secret), Allow: []oci.Pattern{app}}, !isRevoked.Load(), nil
-			},
-		})
-		requireSuccess(t, err)
+		cfg, site := n.admitSite(t, &isRevoked)
 		fleet := watchedFleet{changes: make(chan struct{})}
 		blobs := heldBlobs{Blobs: cfg.Blobs, release: make(chan struct{})}
 		cfg.Fleet = fleet
@@ -72,7 +79,6 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 		h, err := api.New(cfg)
 		requireSuccess(t, err)
 
-		site := showPassword(sitelist.Credentials("shop-1", secret)).toHead()
 		path := "/v2/app/blobs/" + layer.String()
 		server := simnet.Of(t).StartServer(h)
 		defer server.Close()
@@ -112,5 +118,61 @@ func TestDownloadOfASiteEndsWithItsRight(t *testing.T) {
 		for range 33 { // one more than a site may have at once
 			ask(h, "GET", path, site, "").want(t, 200, nil)
 		}
+	})
+}
+
+func TestASiteDownloadsFromANodeWithoutAFleet(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		_, layer := n.stock(t, "app", "v1")
+		cfg, site := n.admitSite(t, new(atomic.Bool))
+		blobs := heldBlobs{Blobs: cfg.Blobs, release: make(chan struct{})}
+		cfg.Blobs = blobs
+		h, err := api.New(cfg)
+		requireSuccess(t, err)
+
+		// The download lasts long enough for a watcher to start.
+		time.AfterFunc(time.Millisecond, func() { close(blobs.release) })
+
+		ask(h, "GET", "/v2/app/blobs/"+layer.String(), site, "").want(t, 200, nil)
+	})
+}
+
+// stalledFleet returns from WatchSite only when release is closed. It closes watching first.
+type stalledFleet struct {
+	fakeRightsFleet
+	watching, release chan struct{}
+}
+
+func (f stalledFleet) WatchSite(string) <-chan struct{} {
+	close(f.watching)
+	<-f.release
+	return nil
+}
+
+// The watcher may abort the response, which must not happen once the server has reused it.
+func TestDownloadOfASiteWaitsForItsWatcher(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		_, layer := n.stock(t, "app", "v1")
+		cfg, site := n.admitSite(t, new(atomic.Bool))
+		fleet := stalledFleet{watching: make(chan struct{}), release: make(chan struct{})}
+		cfg.Fleet = fleet
+		cfg.Blobs = heldBlobs{Blobs: cfg.Blobs, release: fleet.watching}
+		h, err := api.New(cfg)
+		requireSuccess(t, err)
+
+		answered := make(chan reply, 1)
+		go func() { answered <- ask(h, "GET", "/v2/app/blobs/"+layer.String(), site, "") }()
+		<-fleet.watching
+		synctest.Wait()
+
+		if len(answered) > 0 {
+			t.Error("the handler has returned while its watcher runs, want it to wait")
+		}
+		close(fleet.release)
+		(<-answered).want(t, 200, nil)
 	})
 }
