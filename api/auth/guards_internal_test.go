@@ -424,6 +424,42 @@ func TestFolderNeedsItsWholeName(t *testing.T) {
 	}
 }
 
+func TestBasicCredentialsNeedAColon(t *testing.T) {
+	// Without it, an empty header would count as the empty login of a client with a certificate.
+	if _, _, err := parseBasicCredentials(""); err == nil {
+		t.Error("empty credentials are accepted, want an error")
+	}
+}
+
+func TestASiteThatIsRemovedDuringARequestMayDoNothing(t *testing.T) {
+	site := Site{SecretHash: "g1", Allow: parsePatterns([]string{"app"})}
+	p := Principal{name: sitePrefix + "shop", generation: site.generation()}
+	for exists, want := range map[bool]Action{true: Pull | List, false: 0} {
+		a := &Authority{lookupSite: func(string) (Site, bool, error) { return site, exists, nil }}
+
+		if got := a.allowedActions(&compiledPolicy{}, p, false, "app"); got != want {
+			t.Errorf("the site exists: %t, and may %q; want %q", exists, got, want)
+		}
+	}
+}
+
+func TestCompactTokenHasOneSpelling(t *testing.T) {
+	keys := &keyring{keys: []tokenKey{{ID: "0123456789abcdef", Key: []byte("key")}}}
+	token := encodeCompactToken(keys.keys[0], "mesh", tokenContent{subject: "ann"})
+	for text, want := range map[string]error{token: nil, token + "\n": errMalformedToken} {
+		if _, err := decodeCompactToken(text, "mesh", keys); err != want {
+			t.Errorf("decoding %q: got %v, want %v", text, err, want)
+		}
+	}
+}
+
+// ReconsiderPush returns what the token endpoint makes of a refusal of the robot ci, which asks to push to team/app.
+func (a *Authority) ReconsiderPush(password string, refusal error) error {
+	requested := grant{repositories: map[string]Action{"team/app": Push}}
+	_, err := a.reconsiderWorkload(httptest.NewRequest("GET", "/token", nil), "ci", password, requested, refusal)
+	return err
+}
+
 // UploadQueryWithoutKey is UploadQuery with the zero key, which a failed search for a key returns.
 func (a *Authority) UploadQueryWithoutKey(p Principal, repo, id string) string {
 	return uploadTicketParam + "=" + a.signUploadTicket(tokenKey{}, p, repo, id)

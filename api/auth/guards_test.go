@@ -3,6 +3,7 @@ package auth_test
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"net/http/httptest"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -702,4 +705,86 @@ func TestVerifiedPasswordOutlastsTheLimitOfGuesses(t *testing.T) {
 
 	wantErr(t, "a password that was not verified", logIn("bob", bobPassword), oci.ErrTooManyRequests)
 	wantErr(t, "the verified password", logIn("ann", annPassword), nil)
+}
+
+func TestOnlyARefusalForExpiryGivesALateToken(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		m.apply(m.trustWithPasswords("2h"))
+		token := m.job(nil)
+		password := m.mustExchange(token)
+		m.clock.pass(time.Hour)
+
+		wantErr(t, "an expired token", m.leader.ReconsiderPush(token, oci.ErrUnauthorized), nil)
+		wantErr(t, "a rate-limited token", m.leader.ReconsiderPush(token, oci.ErrTooManyRequests), oci.ErrTooManyRequests)
+		wantErr(t, "a token after a blank", m.leader.ReconsiderPush(" "+token, oci.ErrUnauthorized), oci.ErrUnauthorized)
+		wantErr(t, "a password that has not expired", m.leader.ReconsiderPush(password, oci.ErrUnauthorized), oci.ErrUnauthorized)
+	})
+}
+
+// The sender is logged, and uses up the requests of its account.
+func TestARevokedRefreshTokenNamesNoSender(t *testing.T) {
+	n := house(t)
+	form := url.Values{"grant_type": {"refresh_token"}, "refresh_token": {n.offline(t, "ann", annPassword, "").Refresh}}
+	_, err := n.SetPassword(t.Context(), "test", "ann", "another password")
+	wantErr(t, "the new password", err, nil)
+	r := httptest.NewRequest(http.MethodPost, "/token", strings.NewReader(form.Encode()))
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+
+	sender, err := n.Token(httptest.NewRecorder(), r)
+
+	wantErr(t, "the refresh", err, oci.ErrUnauthorized)
+	if !sender.Anonymous() {
+		t.Errorf("the refused request counts as one of %s, want it anonymous", sender.Name())
+	}
+}
+
+func TestAJWTIsValidFromItsIssue(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		m.apply(m.trustWithPasswords("2h"))
+
+		_, claims := open(t, strings.TrimPrefix(m.mustExchange(m.job(nil)), "flw_"))
+
+		if now := float64(m.clock.now().Unix()); claims["iat"] != now || claims["nbf"] != now {
+			t.Errorf("an exchanged password has the claims %v, want iat and nbf to be %.0f", claims, now)
+		}
+	})
+}
+
+func TestAJWTNeedsTheAlgorithmOfTheMesh(t *testing.T) {
+	n := houseWithJWTs(t)
+	header, claims := open(t, n.token(t, "ann", annPassword))
+	for method, want := range map[jwt.SigningMethod]*oci.Error{jwt.SigningMethodHS256: nil, jwt.SigningMethodHS512: oci.ErrUnauthorized} {
+		header["alg"] = method.Alg()
+		token := jwt.Token{Header: header, Claims: jwt.MapClaims(claims), Method: method}
+		text, err := token.SignedString(signingKeys(t, n)[0].Key)
+		wantErr(t, "signing", err, nil)
+
+		wantErr(t, "a token signed with "+method.Alg(), errorOf(n.Identify(bearer(text))), want)
+	}
+}
+
+func TestAVerifiedPasswordOpensOnlyItsOwnAccount(t *testing.T) {
+	n := house(t)
+
+	// One change writes both records with the same generation, so only the names tell the accounts apart.
+	n.index++
+	for _, key := range []string{"auth/account/ann", "auth/account/bob"} {
+		var record map[string]json.RawMessage
+		wantErr(t, "decoding "+key, json.Unmarshal(n.values[key].Value, &record), nil)
+		record["generation"] = json.RawMessage(`"shared"`)
+		value, err := json.Marshal(record)
+		wantErr(t, "encoding "+key, err, nil)
+		n.values[key] = auth.Setting{Key: key, Value: value, Revision: n.index}
+	}
+
+	wantErr(t, "ann with her password", errorOf(n.Identify(basic("ann", annPassword))), nil)
+	wantErr(t, "bob with ann's password", errorOf(n.Identify(basic("bob", annPassword))), oci.ErrUnauthorized)
+}
+
+func TestADecisionWithoutAMatchingRuleNamesNone(t *testing.T) {
+	if d, err := house(t).Decide("bob", "team-a/app"); d.Rule != -1 || err != nil {
+		t.Errorf("the decision for bob is %+v, %v; want the rule -1", d, err)
+	}
 }

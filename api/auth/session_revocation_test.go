@@ -120,3 +120,19 @@ func TestUnreadableRevocationsRefuseSessionsUntilKeysAreReplaced(t *testing.T) {
 	}
 	n.wantSession(t, n.beginSession(t, "ann", annPassword), true)
 }
+
+// A new list would bring back the sessions that the unreadable one has ended.
+func TestLogoutDoesNotReplaceRevocationsThatHaveBecomeUnreadable(t *testing.T) {
+	n := house(t)
+	session := n.beginSession(t, "ann", annPassword)
+	n.meet = func() {
+		n.meet = nil
+		n.put("session/revoked", "{")
+	}
+
+	n.logOut(t, session)
+
+	if got := string(n.list("session/revoked")[0].Value); got != "{" {
+		t.Errorf("the logout has stored the revocations %s, want them unchanged", got)
+	}
+}
