@@ -5,6 +5,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -408,6 +409,10 @@ func TestEachRunningProblemHasItsOwnWarning(t *testing.T) {
 				t.Errorf("%+v is described by %q, want a text of its own, and none without a problem", row.summary, text)
 			}
 			texts[text] = true
+
+			if all := fmt.Sprint(blocked, unstored, text); strings.Count(all, ": 1") != 2*(row.blocked+row.unstored) {
+				t.Errorf("%+v gives the texts %s, want each problem with the count 1", row.summary, all)
+			}
 		}
 	})
 }

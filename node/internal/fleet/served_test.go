@@ -75,16 +75,17 @@ func TestOnlyACompleteReportOnTheCurrentListIsUpToDate(t *testing.T) {
 func TestWhichReportProvesThatASiteServesAnEntry(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]reportCase{
-		"up to date":                  {sent: "a", current: "a", complete: "a", want: true},
-		"an earlier list had it":      {sent: "a2 a", current: "a2", complete: "a2", want: true},
-		"it had another image":        {sent: "b a", current: "b", complete: "b", change: markItemized},
-		"another has left between":    {sent: "a2 b a", current: "a2", complete: "a2"},
-		"an unknown one has":          {sent: "a2 x a", current: "a2", complete: "a2"},
-		"another machine":             {sent: "a2 a", current: "a2", complete: "a2", change: markCloned},
-		"only other tags are missing": {sent: "b a", current: "a", complete: "b", change: markItemized, want: true},
-		"some tags are missing":       {sent: "b a", current: "a", complete: "b"},
-		"no list was complete":        {sent: "a", current: "a"},
-		"this tag is missing":         {sent: "b a", current: "a", complete: "b", change: stillServing("B")},
+		"up to date":                     {sent: "a", current: "a", complete: "a", want: true},
+		"up to date on a forgotten list": {sent: "a", current: "a", complete: "a", change: func(v *siteView) { v.site.lists = &listHistory{} }, want: true},
+		"an earlier list had it":         {sent: "a2 a", current: "a2", complete: "a2", want: true},
+		"it had another image":           {sent: "b a", current: "b", complete: "b", change: markItemized},
+		"another has left between":       {sent: "a2 b a", current: "a2", complete: "a2"},
+		"an unknown one has":             {sent: "a2 x a", current: "a2", complete: "a2"},
+		"another machine":                {sent: "a2 a", current: "a2", complete: "a2", change: markCloned},
+		"only other tags are missing":    {sent: "b a", current: "a", complete: "b", change: markItemized, want: true},
+		"some tags are missing":          {sent: "b a", current: "a", complete: "b"},
+		"no list was complete":           {sent: "a", current: "a"},
+		"this tag is missing":            {sent: "b a", current: "a", complete: "b", change: stillServing("B")},
 	} {
 		v := row.newView()
 		if got := v.serves(v.list.content.images[0]); got != row.want {

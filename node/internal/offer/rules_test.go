@@ -675,3 +675,20 @@ func TestAVersionWhosePlatformCannotBeReadIsTheLastResort(t *testing.T) {
 		}))
 	})
 }
+
+func TestEachDepthOfAGroupsListHasItsOwnEarlierTags(t *testing.T) {
+	runAtCentre(t, func(c *centre) {
+		c.begin(admin.SitePin{List: "pods", Together: true})
+		c.play("a:1 [a:1] a:2 [a:2] a:3 [a:3]")
+		pin := c.loadProtection().Pins[0]
+
+		c.must(c.catalog.ViewTags(func(view *metadata.TagView) error {
+			for _, depth := range []int{2, 0, 1} {
+				if earlier, err := pin.ListEarlierTags(view, c.getRepo("a"), depth); len(earlier) != depth || err != nil {
+					c.Errorf("the earlier tags for the depth %d are %v, %v; want that many", depth, earlier, err)
+				}
+			}
+			return nil
+		}))
+	})
+}
