@@ -123,7 +123,8 @@ type scriptedAnswer struct {
 	err            error // instead of a response
 	status         int
 	body           string
-	isCut, isOther bool // isOther means that the transfer's handler has not sent it
+	cutBy          error // ends a cut response; io.ErrUnexpectedEOF by default
+	isCut, isOther bool  // isOther means that the transfer's handler has not sent it
 }
 
 // scriptedNode gives its answers in order, and then repeats the last one.
@@ -180,7 +181,7 @@ func (n *scriptedNode) Do(req *http.Request) (*http.Response, error) {
 	resp := w.Result()
 	if answer.isCut {
 		n.cutOpen++
-		resp.Body = &cutBody{io.MultiReader(resp.Body, iotest.ErrReader(io.ErrUnexpectedEOF)), n}
+		resp.Body = &cutBody{io.MultiReader(resp.Body, iotest.ErrReader(cmp.Or(answer.cutBy, io.ErrUnexpectedEOF))), n}
 	}
 	return resp, nil
 }
@@ -227,6 +228,14 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 			want: "d", wantErr: io.ErrUnexpectedEOF, wantRequests: "DELETE", wantCount: 4,
 		},
 		{name: "a hung node is not asked to cancel", answers: []scriptedAnswer{{err: progress.StallError{}}}, wantErr: progress.StallError{}, wantRequests: "GET", wantCount: 2},
+		{
+			name: "a stall after the node has taken bytes", answers: []scriptedAnswer{broken, has(12), {err: progress.StallError{}}, has(12), done},
+			want: "done", wantCount: 5,
+		},
+		{
+			name: "a stall after bytes of the response", answers: []scriptedAnswer{{body: "d", isCut: true, cutBy: progress.StallError{}}, has(14), {body: "one"}},
+			want: "done", wantCount: 3,
+		},
 		{name: "a lost transfer", answers: []scriptedAnswer{broken, unknown}, wantErr: io.ErrUnexpectedEOF, wantRequests: "GET, DELETE", wantCount: maxFutileResumes + 2},
 		{
 			name: "progress after many attempts", answers: slices.Concat([]scriptedAnswer{broken}, almostTooMany, []scriptedAnswer{has(1), unknown, done}),

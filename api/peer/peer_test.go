@@ -75,6 +75,7 @@ func TestCall(t *testing.T) {
 		{name: "at the limit, with a late end", handler: endLate, req: peer.Request{MaxResponse: 4}},
 		{name: "over the limit", handler: respond(200, "12345"), req: peer.Request{MaxResponse: 4}, want: []error{peer.ErrBadResponse}},
 		{name: "over the default limit", handler: respond(200, "1234"+strings.Repeat(" ", peer.DefaultMaxResponse)), want: []error{peer.ErrBadResponse}},
+		{name: "the last status of success", handler: respond(299, "1234")},
 		{name: "not JSON", handler: respond(200, "<html>"), want: []error{peer.ErrBadResponse}},
 		{name: "cut off", handler: cutOff(200), want: []error{peer.ErrBadResponse}},
 		{name: "error cut off", handler: cutOff(503), want: []error{peer.ErrBadResponse}, status: 503},
@@ -179,4 +180,30 @@ func TestStreamEndsWithAnErrorAtItsLimit(t *testing.T) {
 			}
 		}
 	})
+}
+
+// refusingTransport answers every request with 503. It is also the body of that response.
+type refusingTransport struct {
+	io.Reader
+	isClosed bool
+}
+
+func (r *refusingTransport) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusServiceUnavailable, Body: r}, nil
+}
+
+func (r *refusingTransport) Close() error {
+	r.isClosed = true
+	return nil
+}
+
+func TestOpenClosesTheBodyOfAnError(t *testing.T) {
+	t.Parallel()
+	transport := &refusingTransport{Reader: strings.NewReader("busy")}
+
+	_, err := peer.Open(t.Context(), &http.Client{Transport: transport}, peer.Request{Node: "127.0.0.1", Path: "/a"})
+
+	if err == nil || !transport.isClosed {
+		t.Errorf("a refused request gives %v, and closes the body: %t; want an error and true", err, transport.isClosed)
+	}
 }

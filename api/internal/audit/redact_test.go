@@ -36,3 +36,11 @@ func TestEachFieldShowsOnlyItsOwnKindOfValue(t *testing.T) {
 		}
 	}
 }
+
+func TestNullIsNoEmptyList(t *testing.T) {
+	for value, want := range map[string]bool{`[]`: true, `null`: false} {
+		if _, got := decodeList([]byte(value)); got != want {
+			t.Errorf("%s is a list: %t, want %t", value, got, want)
+		}
+	}
+}

@@ -458,3 +458,20 @@ func TestReadWithoutAConnectionYieldsNoByte(t *testing.T) {
 		}
 	})
 }
+
+func TestConnectionWithAnUnreachableOffsetDisplacesNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, w := newConnection(t.Context(), http.NoBody, 0, 0)
+		transfer := startTransfer(t, first, func(_ http.ResponseWriter, r *http.Request) error {
+			<-r.Context().Done()
+			return nil
+		})
+
+		second, _ := newConnection(t.Context(), http.NoBody, 0, 1)
+		_, err := transfer.attachAndCatchUp(second)
+
+		if !errors.Is(err, errOutOfReach) || w.isBroken.Load() {
+			t.Errorf("resuming beyond the response gives %v, and aborts the first connection: %t; want %v and false", err, w.isBroken.Load(), errOutOfReach)
+		}
+	})
+}

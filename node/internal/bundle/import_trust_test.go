@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
@@ -232,5 +233,27 @@ func TestAnOlderBundleStoresNoManifestOfItsOwn(t *testing.T) {
 		if _, err := site.catalog.ManifestHere("app", old.Digest); !oci.IsManifestUnknown(err) {
 			t.Errorf("reading the older image returns %v; want it unknown", err)
 		}
+	})
+}
+
+// The removal is that of the stored list, whose key was trusted for it.
+func TestAnOlderBundleOfANarrowKeyCompletesARemovalElsewhere(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		till := centre.push("pos/till", "till")
+		centre.list.Grace = &sitelist.Grace{Period: time.Hour}
+		centre.setList(entry("pos/till:v0", till))
+		older := centre.export(nil)
+		centre.setList(entry("pos/till:v1", till), entry("app:v1", centre.push("app", "image")))
+		site.importArchive(centre.export(nil), plainly)
+		centre.setList(entry("pos/till:v1", till))
+		site.importArchive(centre.export(nil), plainly)
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
+		site.elapsed = 2 * time.Hour
+
+		site.importArchive(older, plainly)
+
+		site.expectTag("app:v1", format.Manifest{})
 	})
 }
