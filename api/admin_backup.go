@@ -160,8 +160,13 @@ func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
 		requestStateFrom(r).tagsSet = set
 	}
 	err := s.putManifest(w, r)
-	if errors.Is(err, oci.ErrDenied) && !errors.Is(err, errUnverified) && recheckAuthorization(r) == nil {
-		return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)
+	if !errors.Is(err, oci.ErrDenied) || errors.Is(err, errUnverified) {
+		return err
 	}
-	return err
+
+	// The sender may have lost a right during the request, or the repository may have become a mirror.
+	if s.authorizePublication(r, []string{mux.Vars(r)["name"]}) != nil {
+		return err
+	}
+	return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)
 }

@@ -48,8 +48,8 @@ func TestAPublicationIsChargedForWhatItAdds(t *testing.T) {
 		"a referrer":                   {request: "PUT /v2/a/manifests/sbom " + referrer, status: 201, shows: []string{"] true]"}},
 		"a tag with its own digest":    {request: "PUT /v2/a/manifests/" + signatureTag + " " + manifestOf("NEW", ""), status: 201, shows: []string{"CheckManifests[a [NEW] false]"}},
 		"the same image again":         {request: "PUT /v2/a/manifests/prod " + manifestOf("NEW", ""), status: 201, omits: []string{"replaced"}},
-		"a restore beyond the quota":   {arrange: exhaust, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 201},
-		"a restore":                    {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 201, omits: []string{"Reserve["}},
+		"a restore beyond the quota":   {arrange: exhaust, request: restoreOldAs("v1"), status: 201},
+		"a restore":                    {request: restoreOldAs("v1"), status: 201, omits: []string{"Reserve["}},
 		"a full quota":                 {arrange: exhaust, request: pushOldAs("prod"), status: 403, omits: []string{"Confirm["}},
 		"a quota that fills meanwhile": {arrange: func(m *fakeMesh) { m.during("Confirm", func() { exhaust(m) }) }, request: pushOldAs("prod"), status: 403},
 		"a promotion": {
@@ -90,7 +90,6 @@ func TestAPublicationIsCheckedUpToItsCommit(t *testing.T) {
 			configure: sparse, arrange: func(m *fakeMesh) { m.fail("Reserve", oci.ErrDenied) },
 			request: "PUT /v2/c/manifests/v1 " + manifestOf("OLD", ""), status: 403,
 		},
-		"a restore keeps a tag":   {request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=prod " + manifestOf("OLD", ""), status: 409},
 		"a tag is put back":       {arrange: (*fakeMesh).deleteProd, request: retag, status: 200, tags: "NEW NEW", shows: []string{"a:prod@NEW(put back)", `"digest":"NEW","tags":["prod"]`}},
 		"a new tag comes with it": {arrange: (*fakeMesh).deleteProd, request: retag + "&tag=v1", status: 200, tags: "NEW NEW", omits: []string{"put back"}},
 		"its image is deleted":    {arrange: (*fakeMesh).deleteNew, request: retag, status: 404, shows: []string{"flotilla undelete a@NEW"}},
@@ -118,12 +117,7 @@ func TestNotEvenAnOperatorPublishesInAMirror(t *testing.T) {
 		"a batch":       {arrange: mirror, sender: operator, request: tagOldAs("a:prod"), status: 403},
 		"a promotion":   {arrange: mirror, sender: operator, request: "POST " + promotePath + " " + promotion("b", "OLD", "a", "prod"), status: 403},
 		"an undeletion": {arrange: inOrder((*fakeMesh).deleteProd, mirror), sender: operator, request: undeleteAll, status: 403},
-		"a restore":     {arrange: mirror, sender: operator, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""), status: 403},
-		"an upstream that returns during a restore": {
-			arrange: func(m *fakeMesh) { m.during("Confirm", func() { mirror(m) }) },
-			sender:  operator, request: "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=v1 " + manifestOf("OLD", ""),
-			status: 409, // a restore reports a denial at its commit as a conflict
-		},
+		"a restore":     {arrange: mirror, sender: operator, request: restoreOldAs("v1"), status: 403},
 		"an upstream that returns meanwhile": {
 			arrange: func(m *fakeMesh) { m.during("Confirm", func() { mirror(m) }) },
 			sender:  operator, request: tagOldAs("a:prod"), status: 403,
@@ -252,6 +246,43 @@ func TestAPublicationReportsItsLongWaits(t *testing.T) {
 			if strings.Count(m.nameDigests(got.body), step) < 2 {
 				t.Errorf("want repeated reports of %q, got %s", step, got.body)
 			}
+		}
+	})
+}
+
+func restoreOldAs(tag string) string {
+	return "PUT /flotilla/v1/restore/manifest?repo=a&ref=OLD&tag=" + tag + " " + manifestOf("OLD", "")
+}
+
+func TestARestoreCallsOnlyAnExistingTagAConflict(t *testing.T) {
+	runHandlerCases(t, map[string]handlerCase{
+		"an existing tag": {request: restoreOldAs("prod"), status: 409},
+		"a blocked image": {arrange: (*fakeMesh).blockOld, request: restoreOldAs("v1"), status: 403},
+		"an upstream that returns meanwhile": {
+			arrange: func(m *fakeMesh) { m.during("Confirm", func() { m.mirrored = "a" }) },
+			sender:  operator, request: restoreOldAs("v1"), status: 403,
+		},
+	})
+}
+
+func TestARestoredTagKeepsAPlausibleTime(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		m := newFakeMesh(t, handlerCase{})
+		m.addUser(root)
+
+		for set, status := range map[string]int{
+			"yesterday":            400,
+			"1970-01-01T00:00:00Z": 400,
+			"2200-12-31T00:00:00Z": 201,
+			"2201-01-01T00:00:00Z": 400,
+		} {
+			m.send(root, restoreOldAs("other&set="+set)).want(t, status, nil)
+		}
+
+		m.send(root, restoreOldAs("v1&set=1970-01-01T00:00:01Z")).want(t, 201, nil)
+		if tag, err := m.catalog.TagHere("a", "v1"); err != nil || !tag.Set.Equal(time.Unix(1, 0)) {
+			t.Errorf("the restored tag was set at %v, %v; want the time of the request", tag.Set, err)
 		}
 	})
 }
