@@ -149,8 +149,8 @@ func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, rules rule
 	return 0, oci.ErrDenied.Because("nothing was applied: %s; "+advice, s.summarize(status), status.Due)
 }
 
-// reviewLiftedProtections tells the operator what a document makes due by ending a protection, or by a shorter
-// keepUntagged. The pass makes such deletions wait, and its guard judges them.
+// reviewLiftedProtections tells the operator what a document makes due by ending a protection, by removing the last
+// rule, or by a shorter keepUntagged. The pass makes such deletions wait, and its guard judges them.
 func (s *Service) reviewLiftedProtections(ctx context.Context, p *settings.Plan) error {
 	if s.cfg.Catalog == nil || p.Options().IsUnattended {
 		return nil
@@ -159,14 +159,26 @@ func (s *Service) reviewLiftedProtections(ctx context.Context, p *settings.Plan)
 	if err != nil {
 		return nil // a document must be able to repair the rules
 	}
+
 	_, rules, err := s.loadRules(p)
-	if err != nil || !slices.Equal(rules.describe(), current.rules.describe()) { // reviewChange has covered it
+	if err != nil {
 		return err
 	}
+	haveRulesChanged := !slices.Equal(rules.describe(), current.rules.describe())
+	if haveRulesChanged && len(rules) > 0 {
+		return nil // reviewChange has covered it
+	}
+
 	planned, err := s.newPolicy(p, rules, s.cfg.PlannedKeepUntagged(p))
-	if err != nil || (len(rules) == 0 && planned.basis.KeepUntagged == 0) || (!planned.basis.lifts(current.basis) && !planned.basis.shortens(current.basis)) {
+	if err != nil {
 		return err
 	}
+	deletesNothing := len(rules) == 0 && planned.basis.KeepUntagged == 0
+	mayKeepLess := haveRulesChanged || planned.basis.lifts(current.basis) || planned.basis.shortens(current.basis)
+	if deletesNothing || !mayKeepLess {
+		return nil
+	}
+
 	status, err := s.preview(ctx, planned, s.cfg.Now())
 	if err == nil && (status.Due > 0 || status.DueImages > 0 || status.Large != nil) {
 		s.warnOfEffects(p, status)
