@@ -2,44 +2,26 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"io"
-	"net/http"
-	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/deploy/test/progresstest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-func awaitReport() { time.Sleep(1100 * time.Millisecond) }
-
 // listReportedSteps returns the steps that the client of run hears of. A step that has advanced ends with a plus sign.
 func (m *testMesh) listReportedSteps(run func(context.Context) error) (steps []string) {
 	m.Helper()
-	request := httptest.NewRequestWithContext(m.Context(), http.MethodGet, "/", nil)
-	request.Header.Set(progress.RequestHeader, "1")
-	response := httptest.NewRecorder()
-	_, request, finish := progress.Serve(response, request)
-
-	err := run(request.Context())
-	awaitReport()
-	finish(false)
-	m.must(err)
-
-	for line := range strings.Lines(response.Body.String()) {
-		var frame struct{ Progress progress.Report }
-		m.must(json.Unmarshal([]byte(line), &frame))
-		if frame.Progress.Done > 0 {
-			frame.Progress.Step += "+"
+	for _, report := range progresstest.Record(m, run) {
+		if report.Done > 0 {
+			report.Step += "+"
 		}
-		steps = append(steps, frame.Progress.Step)
+		steps = append(steps, report.Step)
 	}
 	return slices.Compact(steps)
 }
@@ -48,7 +30,7 @@ func (m *testMesh) listReportedSteps(run func(context.Context) error) (steps []s
 type slowSnapshots struct{ *testMesh }
 
 func (s slowSnapshots) Backup(ctx context.Context) (*metadata.Backup, error) {
-	awaitReport()
+	progresstest.AwaitReport()
 	return s.testMesh.Backup(ctx)
 }
 
@@ -58,7 +40,7 @@ func TestEachLongStepIsReported(t *testing.T) {
 		m := newTestMesh(t, "a")
 		archive := m.makeArchive()
 		m.archiver.cfg.Catalog = slowSnapshots{m}
-		m.onTransfer = awaitReport
+		m.onTransfer = progresstest.AwaitReport
 		backupSteps := []string{snapshotStep, "reading the blobs+", "reading the metadata"}
 		mirrored := newLastCopy(digest.FromString("a"), OriginGone)
 		visitBatch := func(visit func(metadata.Want) error) error {

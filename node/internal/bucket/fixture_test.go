@@ -81,8 +81,8 @@ func runSaved(t *testing.T, name string, test func(*testing.T, *fixture)) {
 	})
 }
 
-func newFixture(t *testing.T) *fixture {
-	catalog := catalogtest.Found(t)
+func newFixture(t *testing.T, changes ...func(*catalogtest.Mesh)) *fixture {
+	catalog := catalogtest.Found(t, changes...)
 	f := &fixture{
 		t: t, catalog: catalog, layer: digest.FromString(layerContent), level: metadata.FeatureLevel,
 		owner: catalog.Cluster().ID, object: layerContent, onRead: func() {},

@@ -2,9 +2,6 @@ package bucket
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -14,27 +11,17 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/progresstest"
 )
 
 // watchProgress returns the report that a client gets after work, or the zero value if it gets none.
 func (f *fixture) watchProgress(work func(context.Context) error) progress.Report {
 	f.t.Helper()
-	request := httptest.NewRequestWithContext(f.t.Context(), http.MethodPost, "/", nil)
-	request.Header.Set(progress.RequestHeader, "1")
-	response := httptest.NewRecorder()
-	_, request, finish := progress.Serve(response, request)
-
-	err := work(request.Context())
-	time.Sleep(1500 * time.Millisecond) // a report is due each second
-	finish(false)
-	f.must(err)
-
-	var last struct{ Progress progress.Report }
-	for frames := json.NewDecoder(response.Body); frames.More(); {
-		last.Progress = progress.Report{}
-		f.must(frames.Decode(&last))
+	reports := progresstest.Record(f.t, work)
+	if len(reports) == 0 {
+		return progress.Report{}
 	}
-	return last.Progress
+	return reports[len(reports)-1]
 }
 
 // A client gives up on a request that reports no progress.

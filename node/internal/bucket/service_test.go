@@ -5,11 +5,13 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestBucketMayHaveOnlyMarkedBlobsAndLastCopies(t *testing.T) {
@@ -58,6 +60,28 @@ func TestInterruptedListOfBlobsIsAnError(t *testing.T) {
 		f.must(f.catalog.Close())
 		if err := f.visitBlobs(t.Context(), "", visit); err == nil {
 			t.Error("listing a closed catalog succeeds, want an error")
+		}
+	})
+}
+
+// The lookup reads the blob's links before its mark, and so fails with half of an answer.
+func TestBlobWithADamagedMarkIsUnknown(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const marksPrefix = "\x0c\x00b\x01"
+		cfg := metadata.Config{Dir: t.TempDir(), ID: catalogtest.NodeID}
+		f := newFixture(t, func(m *catalogtest.Mesh) { m.Config = cfg })
+		f.must(f.catalog.LinkBlob(t.Context(), "app", f.layer, int64(len(layerContent)), time.Now()))
+		f.must(f.apply("{url: s3://one}"))
+		f.saveLayer()
+		f.must(f.catalog.Close())
+
+		catalogtest.DamageRecords(t, cfg.Dir, marksPrefix)
+		f.cfg.Catalog, _ = catalogtest.Open(t, cfg)
+		defer f.cfg.Catalog.Close()
+
+		if got := f.lookUpBlob(f.layer); got.Digest != "" {
+			t.Errorf("looking up the blob gives %+v, want none", got)
 		}
 	})
 }

@@ -1,16 +1,15 @@
 package retention
 
 import (
+	"context"
 	"errors"
-	"net/http"
-	"net/http/httptest"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/deploy/test/progresstest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -247,18 +246,14 @@ func TestRuleWithFewerImagesThanItKeepsDoesNotStopThePass(t *testing.T) {
 func TestSurveyReportsEachRepository(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
 		m.push("app", "1")
-		request := httptest.NewRequestWithContext(m.Context(), http.MethodGet, "/", nil)
-		request.Header.Set(progress.RequestHeader, "1")
-		response := httptest.NewRecorder()
-		_, request, finish := progress.Serve(response, request)
 
-		err := m.newService().surveyMesh(request.Context(), m.snapshot().policy, m.now(), func(repoSurvey) error {
-			time.Sleep(3 * time.Second)
-			return nil
+		reports := progresstest.Record(m, func(ctx context.Context) error {
+			return m.newService().surveyMesh(ctx, m.snapshot().policy, m.now(), func(repoSurvey) error {
+				progresstest.AwaitReport()
+				return nil
+			})
 		})
-		finish(false)
 
-		m.must(err)
-		m.wantText(response.Body, "applying the retention rules to app")
+		m.wantText(reports, "applying the retention rules to app")
 	})
 }
