@@ -193,6 +193,89 @@ func TestRemovalEndsCertificateAndHiddenHtpasswdLine(t *testing.T) {
 	}
 }
 
+func TestSecondRemovalKeepsHtpasswdLineEnded(t *testing.T) {
+	n := newNodeWithAllLogins(t, "shop+ci")
+	furnish(t, n)
+	n.mustApplyWithTeams(t, "teams: [{name: shop, admins: [ann]}]")
+	withoutFile := newNode(t, n.agreed, n.clock, nil)
+	wantErr(t, "the line before any removal", errorOf(n.Identify(basic("shop+ci", bobPassword))), nil)
+
+	for i, remover := range []*node{n, withoutFile} {
+		wantErr(t, "add", addRobotAs(t, withoutFile.OperatorManager(), "shop+ci"), nil)
+		wantErr(t, "remove", errorOf(remover.RemoveAccount(t.Context(), "test", "shop+ci", false)), nil)
+
+		_, err := n.Identify(basic("shop+ci", bobPassword))
+		wantErr(t, fmt.Sprint("the line after removal ", i+1), err, oci.ErrUnauthorized)
+	}
+}
+
+func TestFullShardForgetsTheRemovalThatMattersLeast(t *testing.T) {
+	const (
+		older       = `"at":"2026-01-01T00:00:00Z",`
+		newer       = `"at":"2026-02-01T00:00:00Z",`
+		certificate = `"certificate":true`
+		htpasswd    = `"htpasswd":true`
+		owner       = `"owner":{"issuer":"https://idp.example","subject":"1"}`
+	)
+	for name, row := range map[string]struct{ kept, forgotten string }{
+		"a certificate before a line of htpasswd":      {older + htpasswd, newer + certificate},
+		"a line of htpasswd before an administrator":   {older + owner, newer + htpasswd},
+		"the older of two records that matter equally": {newer + htpasswd, older + htpasswd},
+	} {
+		n := house(t)
+		wantErr(t, "the removal that reveals bob's shard", errorOf(n.RemoveAccount(t.Context(), "test", "bob", false)), nil)
+		shard := n.list("account-removed/")[0].Key
+		_, _, err := n.AddUser(t.Context(), "test", "bob", bobPassword, false)
+		wantErr(t, "adding bob again", err, nil)
+
+		records := fmt.Sprintf(`"kept":{%s},"forgotten":{%s}`, row.kept, row.forgotten)
+		for i := range 98 {
+			records += fmt.Sprintf(`,"user%d":{%s}`, i, newer+owner)
+		}
+		n.put(shard, "{"+records+"}")
+
+		wantErr(t, "the removal", errorOf(n.RemoveAccount(t.Context(), "test", "bob", false)), nil)
+
+		stored := string(n.list(shard)[0].Value)
+		for record, want := range map[string]bool{"bob": true, "kept": true, "forgotten": false} {
+			if got := strings.Contains(stored, `"`+record+`"`); got != want {
+				t.Errorf("%s: after one more removal, the record %q is stored: %t, want %t", name, record, got, want)
+			}
+		}
+	}
+}
+
+func TestDocumentMustLeaveAnAdministratorWhoCanLogIn(t *testing.T) {
+	const accounts = "accounts: [{name: root}, {name: ann}]\n"
+	adminByRule := func(name string) string {
+		return fmt.Sprintf(`rules: [{who: [%s], repositories: ["**"], allow: [admin]}]`, name)
+	}
+	adminRobot := func(expires string) string {
+		return fmt.Sprintf("robots: [{name: ci, secret: %s, admin: true, expires: %q}]", teamRobotSecret, expires)
+	}
+
+	for name, row := range map[string]struct {
+		document            string
+		acceptsCertificates bool
+		want                *oci.Error
+	}{
+		"a user, by a rule":                    {adminByRule("ann"), false, nil},
+		"a certificate":                        {adminByRule("machine"), true, nil},
+		"a certificate that is not accepted":   {adminByRule("machine"), false, oci.ErrConflict},
+		"the certificate of a removed account": {adminByRule("bob"), true, oci.ErrConflict},
+		"a certificate that may only pull":     {`rules: [{who: [machine], repositories: ["**"], allow: [pull]}]`, true, oci.ErrConflict},
+		"a robot":                              {adminRobot("2027-01-01"), false, nil},
+		"a robot that has expired":             {adminRobot("2020-01-01"), false, oci.ErrConflict},
+	} {
+		n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.Certificates = row.acceptsCertificates })
+		furnish(t, n)
+
+		_, err := n.applyWithTeams(t, accounts+row.document)
+
+		wantErr(t, "a document whose only administrator is "+name, err, row.want)
+	}
+}
+
 func TestRemovalsAndTheirUndoingWarn(t *testing.T) {
 	n := newNodeWithAllLogins(t, "ann")
 	furnish(t, n)

@@ -88,6 +88,38 @@ func TestRotationNeverExtendsOldSecret(t *testing.T) {
 	wantErr(t, "with a clock that was lost", err, oci.ErrUnauthorized)
 }
 
+func TestLostClockRevivesNoLoginWithAnOldSecret(t *testing.T) {
+	var logTime time.Time
+	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.LogTime = func() time.Time { return logTime } })
+	furnish(t, n)
+	wantErr(t, "add", addRobotAs(t, n.OperatorManager(), "ci"), nil)
+	_, err := n.Rotate(t.Context(), "test", "ci", admin.NewSecret{KeepOld: time.Hour, Forever: true})
+	wantErr(t, "rotate", err, nil)
+	p := n.mustIdentify(t, basic("ci", teamRobotSecret))
+	end := n.clock.now().Add(time.Hour)
+
+	n.clock.pass(-48 * time.Hour)
+	logTime = end.Add(-time.Second)
+	wantErr(t, "a pull before the log has reached the secret's end", n.Allow(p, "shared/x", auth.Pull), nil)
+
+	logTime = end
+	wantErr(t, "a pull once the log has reached the secret's end", n.Allow(p, "shared/x", auth.Pull), oci.ErrUnauthorized)
+}
+
+func TestRenewalOfAnExpiredRobotRevivesNoOldSecret(t *testing.T) {
+	n := house(t)
+	wantErr(t, "add", addRobotAs(t, n.OperatorManager(), "ci"), nil)
+	first := n.rotateCI(t, 0)
+	second := n.rotateCI(t, 24*time.Hour)
+	n.mustApplyWithTeams(t, `robots: [{name: ci, expires: "2020-01-01"}]`)
+
+	_, err := n.Rotate(t.Context(), "test", "ci", admin.NewSecret{KeepOld: time.Hour, Forever: true})
+
+	wantErr(t, "the renewal", err, nil)
+	n.wantCILogin(t, "the secret that an earlier rotation has kept", first, oci.ErrUnauthorized)
+	n.wantCILogin(t, "the secret that has expired with the robot", second, oci.ErrUnauthorized)
+}
+
 func TestChangingOwnPassword(t *testing.T) {
 	n := house(t)
 	wantErr(t, "add", addRobotAs(t, n.OperatorManager(), "ci"), nil)

@@ -53,6 +53,30 @@ func TestAccountsInZoneThatIsCutOff(t *testing.T) {
 	wantErr(t, "a new password", err, oci.ErrUnavailable)
 }
 
+func TestOnlyReadsUseStoredSettingsBeforeTheFirstSync(t *testing.T) {
+	for name, row := range map[string]struct {
+		meshID   string
+		isChange bool
+		syncErr  error
+		want     *oci.Error
+	}{
+		"a read after a restart":        {meshID, false, oci.ErrUnavailable, nil},
+		"a change after a restart":      {meshID, true, oci.ErrUnavailable, oci.ErrUnavailable},
+		"a change with a full disk":     {meshID, true, oci.ErrDiskFull, oci.ErrDiskFull},
+		"a read at a node that joins":   {"", false, oci.ErrUnavailable, oci.ErrUnavailable},
+		"a change at a node that joins": {"", true, oci.ErrUnavailable, oci.ErrUnavailable},
+	} {
+		n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.Mesh = func() string { return row.meshID } })
+		n.fail(row.syncErr)
+
+		wantErr(t, name, n.Prove(t.Context(), row.isChange), row.want)
+		wantErr(t, name+", within the retry delay", n.Prove(t.Context(), row.isChange), row.want)
+
+		n.fail(nil)
+		wantErr(t, name+", once the mesh answers", n.Prove(t.Context(), row.isChange), nil)
+	}
+}
+
 func TestSiteAtZoneThatIsCutOff(t *testing.T) {
 	secret := sitelist.NewSecret()
 	n := newNode(t, house(t).agreed, morning(), func(cfg *auth.Config) {

@@ -1,6 +1,7 @@
 package auth_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -60,6 +61,18 @@ func TestLogoutEndsOneSessionOnEveryNode(t *testing.T) {
 	if _, err := n.RevokeSession(other); !errors.Is(err, oci.ErrUnavailable) {
 		t.Errorf("without quorum: %v", err)
 	}
+}
+
+func TestLogoutOutlastsItsRequest(t *testing.T) {
+	n := house(t)
+	session := n.beginSession(t, "ann", annPassword)
+	ctx, hangUp := context.WithCancel(t.Context())
+	hangUp()
+
+	_, err := n.RevokeSession(session.WithContext(ctx))
+
+	wantErr(t, "the logout of a browser that was closed", err, nil)
+	n.wantSession(t, session, false)
 }
 
 func TestRevocationsAreBounded(t *testing.T) {

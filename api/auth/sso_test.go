@@ -258,6 +258,22 @@ func TestSSORefusesReplayedState(t *testing.T) {
 	})
 }
 
+func TestSSORemembersStateWhileAnyNodeAcceptsItsAttempt(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		callback := m.authorize(nil)
+		if _, err := finishSSO(m.second, callback); err != nil {
+			t.Fatal(err)
+		}
+
+		m.clock.pass(20 * time.Minute)
+		m.logIn(nil) // forgets the states that have expired
+
+		m.clock.pass(-5 * time.Minute) // the first node's clock is behind by the whole leeway
+		m.refusesAt(m.first, callback, oci.ErrDenied, "already used")
+	})
+}
+
 // Two codes for one state reach two nodes, and both pass the check before either commits.
 func TestSSORefusesReplayedStateAtTwoNodesAtOnce(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {

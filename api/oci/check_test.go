@@ -3,6 +3,7 @@ package oci_test
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -56,6 +57,11 @@ func TestCheck(t *testing.T) {
 		}
 		if got != row.want || found.IsComplete() != row.isComplete || !errors.Is(err, row.err) {
 			t.Errorf("%s: got %q, complete %t, %v", name, got, found.IsComplete(), err)
+		}
+
+		missing := found.Missing(oci.PartManifest, oci.PartConfig, oci.PartLayer, oci.PartCacheBlob, oci.PartForeignLayer)
+		if want := strings.Count(row.want, "-") + strings.Count(row.want, "?"); len(missing) != want {
+			t.Errorf("%s: %d parts are missing, want the %d of %q", name, len(missing), want, row.want)
 		}
 	}
 }

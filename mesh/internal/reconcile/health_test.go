@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -12,7 +13,36 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
+
+// A blob that one of its two homes lacks is merely moving only if a live former owner has a copy.
+func TestOnlyALiveCopyMakesUpForAHomeThatLacksOne(t *testing.T) {
+	for name, row := range map[string]struct {
+		state           ring.CopyState // at the former owner
+		isDown, isShort bool
+	}{
+		"has a copy":               {state: ring.CopyHeld},
+		"has a copy, but is down":  {state: ring.CopyHeld, isDown: true, isShort: true},
+		"has no copy":              {state: ring.CopyMissing, isShort: true},
+		"has no copy, and is full": {state: ring.CopyRefused, isShort: true},
+	} {
+		m := newFakeMesh(t, 2, "a", "a", "a")
+		v := &blobState{digest: nthDigest(1), held: true}
+		homes := m.Ring().Owners(v.digest)
+		former := slices.IndexFunc(m.members, func(n ring.Node) bool { return !peers.ContainsNode(homes, n.ID) })
+		m.members[former].Down = row.isDown
+
+		p := &pass{Reconciler: m.node(homes[0].ID).Reconciler, ring: m.Ring()}
+		p.placeBlob(v)
+		p.recordAnswer(v, m.members[former].ID, row.state)
+
+		if got := p.isShort(v); got != row.isShort {
+			t.Errorf("the former owner %s, and the blob is short: %t, want %t", name, got, row.isShort)
+		}
+	}
+}
 
 // TestEstimateOnSlowLink: while no copy is done, the time to go grows.
 func TestEstimateOnSlowLink(t *testing.T) {
