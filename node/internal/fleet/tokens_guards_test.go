@@ -157,6 +157,32 @@ func TestWhoCanClaimTheNameOfASite(t *testing.T) {
 	}
 }
 
+func TestOnlyTheFirstMachineOfABatchGetsAName(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	hash := sitelist.HashSecret
+	for _, token := range []string{"shops", "own"} {
+		r := &records{
+			tokens: map[string]tokenRecord{"shops": {SiteToken: admin.SiteToken{Name: "shops", Names: "*", Uses: 9, Expires: now.Add(time.Hour)}, Hash: hash("shops")}},
+		}
+		if token == "own" {
+			r.sites = map[string]*site{"shop-1": {name: "shop-1", siteRecord: siteRecord{TokenHash: hash("own"), TokenExpires: now.Add(time.Hour)}}}
+			r.siteByToken = map[string]string{hash("own"): "shop-1"}
+		}
+		plan := enrolmentPlan{records: r, now: now, sites: map[string]*site{}, tokens: map[string]tokenRecord{}}
+
+		_, firstErr := plan.enrol(sitelist.EnrolRequest{Token: token, Name: "shop-1", SecretHash: "first"})
+		_, secondErr := plan.enrol(sitelist.EnrolRequest{Token: token, Name: "shop-1", SecretHash: "second"})
+
+		if firstErr != nil || !errors.Is(secondErr, oci.ErrConflict) {
+			t.Fatalf("two machines with the token %s: got %v and %v, want no error and %v", token, firstErr, secondErr, oci.ErrConflict)
+		}
+		if got := plan.findSite("shop-1").SecretHash; got != "first" {
+			t.Errorf("two machines with the token %s: the site has the secret of the %s, want that of the first", token, got)
+		}
+	}
+}
+
 func TestWhenASiteHasConfirmedTheCentre(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -186,6 +212,38 @@ func TestWhenASiteHasConfirmedTheCentre(t *testing.T) {
 		if got, why := v.trust(); got != row.want || (why == "") != (got == admin.TrustConfirmed) {
 			t.Errorf("a site with %s is %s (%s), want %s", name, got, why, row.want)
 		}
+	}
+}
+
+// Views come from an evaluation, which may be older than the bundle key.
+func TestOnlyAReportOfTheCurrentKeyConfirmsIt(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	former := sitelist.Identity{BundleKeys: []string{"former"}}
+	current := sitelist.Identity{BundleKeys: []string{"current"}}
+	viewOf := func(name string, reported sitelist.Identity) siteView {
+		return siteView{
+			site: &site{name: name, siteRecord: siteRecord{SecretHash: "secret"}}, at: now, identityHash: former.Hash(),
+			known: observation{Reported: now, Report: sitelist.Report{Directives: "hash", Identity: reported.Hash()}},
+		}
+	}
+	views := []siteView{viewOf("behind", former), viewOf("current", current)}
+
+	var readErr error
+	centre := New()
+	centre.cfg.Directives = []DirectiveSource{func(_ settings.Reader, into *sitelist.Directives) error {
+		into.Identity = current
+		return readErr
+	}}
+
+	reasons, err := centre.explainTrust(views)
+	if err != nil || reasons["behind"] == "" || reasons["current"] != "" {
+		t.Errorf("after a change of the key, the reasons are %q, %v; want one only for the site behind", reasons, err)
+	}
+
+	readErr = oci.ErrUnavailable
+	if _, err := centre.explainTrust(views); !errors.Is(err, readErr) {
+		t.Errorf("with an unreadable key: got %v, want %v", err, readErr)
 	}
 }
 

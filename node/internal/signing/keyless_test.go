@@ -95,6 +95,19 @@ func TestKeylessVerdicts(t *testing.T) {
 		{"no CI job", func(p *pipeline) { p.signer.Source, p.id.Source = "", "" }, ""},
 		{"issuer", func(p *pipeline) { p.id.Issuer += "/\x1b" }, `another identity: issuer "https://issuer.example/\x1b"`},
 		{"subject", func(p *pipeline) { p.id.Subject = ciSource + "/x" }, `subject "` + ciSource + `/x"`},
+		{"a subject that only contains the pattern", func(p *pipeline) { p.id.Subject = "https://other.example/" + p.id.Subject }, "another identity"},
+		{"a source that only contains the pattern", func(p *pipeline) {
+			p.signer.Source = "git.example/acme/*"
+			p.id.Source = "other.git.example/acme/till"
+		}, "another identity"},
+		{"a ref that only contains the pattern", func(p *pipeline) {
+			p.signer.SourceRef = "refs/tags/*"
+			p.id.SourceRef = "refs/heads/refs/tags/v1"
+		}, "another ref"},
+		{"a caller that the subject only contains", func(p *pipeline) {
+			p.signer.Source = ""
+			p.id.Source = "git.example/acme/flows"
+		}, "add source"},
 		{"longer subject", func(p *pipeline) { p.signer.Subject = ciWorkflow + "v" }, "another identity"},
 		{"source", func(p *pipeline) { p.id.Source += "2" }, `source "` + ciSource + `2"`},
 		{"no source", func(p *pipeline) { p.id.Source = "" }, "another identity"},

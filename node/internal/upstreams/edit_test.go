@@ -34,6 +34,8 @@ func TestEditKeepsThePasswordForItsServer(t *testing.T) {
 		"another user":                   {admin.UpstreamEdit{Username: new("bob")}, "username bob, allow", "old"},
 		"another path":                   {admin.UpstreamEdit{URL: new("https://a.example/v2/hub")}, "prefix hub", "old"},
 		"another server":                 {admin.UpstreamEdit{URL: new("https://b.example")}, "error: the stored password", "old"},
+		"a longer host":                  {admin.UpstreamEdit{URL: new("https://a.example.invalid")}, "error: the stored password", "old"},
+		"another port":                   {admin.UpstreamEdit{URL: new("https://a.example:5000")}, "error: the stored password", "old"},
 		"plain HTTP":                     {admin.UpstreamEdit{URL: new("http://a.example")}, "error: the stored password", "old"},
 		"with password":                  {admin.UpstreamEdit{URL: new("https://b.example"), Password: new("new")}, "with a new password", "new"},
 		"no user":                        {admin.UpstreamEdit{URL: new("https://b.example"), Username: new("")}, "+ upstream: a.example, url https://b.example, allow", ""},

@@ -122,6 +122,36 @@ func TestTakeOverSteps(t *testing.T) {
 	}
 }
 
+func TestTakeOverEndsOnlyWithTheSettingsThatItBeganWith(t *testing.T) {
+	t.Parallel()
+	const host = "old.example"
+	m := newMemoryMesh()
+	commit := func(stage func(*settings.Plan) error) error {
+		_, err := settings.Update(t.Context(), m.cfg.Settings, "test", stage)
+		return err
+	}
+	m.add(t, admin.Upstream{Host: host})
+	m.add(t, admin.Upstream{Host: host, TakenOver: true})
+	undone := m.Current().ByFolder(host)
+	if err := commit(func(p *settings.Plan) error { return m.UndoTakeOver(p, host) }); err != nil {
+		t.Fatal(err)
+	}
+
+	err := commit(func(p *settings.Plan) error { return m.MarkAdopted(p, undone) })
+	if isAdopted := m.Current().ByFolder(host).Adopted; !errors.Is(err, oci.ErrConflict) || isAdopted {
+		t.Errorf("ending a take-over that was undone: got %v, and adopted: %t; want %v and false", err, isAdopted, oci.ErrConflict)
+	}
+
+	m.add(t, admin.Upstream{Host: host, TakenOver: true})
+	current := m.Current().ByFolder(host)
+	for _, attempt := range []string{"first", "second"} {
+		err := commit(func(p *settings.Plan) error { return m.MarkAdopted(p, current) })
+		if isAdopted := m.Current().ByFolder(host).Adopted; err != nil || !isAdopted {
+			t.Errorf("the %s attempt to end a new take-over: got %v, and adopted: %t; want no error and true", attempt, err, isAdopted)
+		}
+	}
+}
+
 func TestTakeOverOpensNoExcludedRepository(t *testing.T) {
 	for repo, spec := range map[string]admin.Upstream{
 		"old.example/hr/pay": {Host: "old.example"},

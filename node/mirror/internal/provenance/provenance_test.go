@@ -276,6 +276,37 @@ func TestPollSkipsSlowNode(t *testing.T) {
 	})
 }
 
+// The fetcher of a blob may record it only after it has answered a poll that began before the blob arrived.
+func TestPollIsRepeatedUnlessTheBlobWasHeldWhenItBegan(t *testing.T) {
+	const peerDelay = pollTimeout / 2
+	for name, row := range map[string]struct {
+		arrival    time.Duration // of the blob, from the start of the first poll
+		isRepeated bool
+	}{
+		"before the poll": {0, false},
+		"during the poll": {peerDelay / 2, true},
+		"after the poll":  {2 * peerDelay, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeMesh{peerDelay: peerDelay}
+			g := newGuard(t, f)
+			began := time.Now()
+			g.cfg.IsHeld = func(digest.Digest) bool { return time.Since(began) >= row.arrival }
+			u := g.cfg.Upstreams().Lookup(appRepo)
+			d := digest.FromString("layer")
+			g.pollRecorders(t.Context(), u, d)
+			synctest.Wait()
+			f.peerRecord = []string{"hr/pay"}
+
+			g.pollRecorders(t.Context(), u, d)
+
+			if got := g.ListRecorded(d); slices.Equal(got, f.peerRecord) != row.isRepeated {
+				t.Errorf("with a blob that arrives %s, a second poll leaves the record %q; want the peer asked again: %t", name, got, row.isRepeated)
+			}
+		})
+	}
+}
+
 func TestRecordOutlastsStalledDisk(t *testing.T) {
 	g := newGuard(t, &fakeMesh{})
 	g.records.dir = t.TempDir()

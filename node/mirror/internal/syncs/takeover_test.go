@@ -36,6 +36,7 @@ func TestATakeOverNeedsASyncThatHasCopiedEverything(t *testing.T) {
 		"a shadowed repository":    {syncs: []admin.Sync{all}, change: func(o *outcome) { o.Shadowed = 1 }, refusal: "left out"},
 		"an empty catalog":         {syncs: []admin.Sync{all}, change: func(o *outcome) { o.Tags = 0 }, refusal: "found no tag"},
 		"only some repositories":   {syncs: []admin.Sync{part}, refusal: "only a part of docker.io (docker.io/library/*)"},
+		"only one folder":          {syncs: []admin.Sync{{Repo: "docker.io/library/**"}}, refusal: "only a part"},
 		"only a part, and offline": {syncs: []admin.Sync{part}, isOffline: true, refusal: "only a part"},
 		"only some tags":           {syncs: []admin.Sync{{Repo: all.Repo, Tags: []string{"v*"}}}, refusal: "only a part"},
 		"only some platforms":      {syncs: []admin.Sync{{Repo: all.Repo, Platforms: []string{"linux/amd64"}}}, refusal: "only a part"},
