@@ -225,6 +225,32 @@ func TestLostRules(t *testing.T) {
 	}
 }
 
+// The search for a blob may have missed a push to any repository, wherever its name sorts.
+func TestABlobIsNotLostIfAnyRepositoryHasUsedItSince(t *testing.T) {
+	link := func(repo string, at int) *wire.Command { return command(at, pushed(repo, "m")) }
+	body := func(repo string, at int) *wire.Command { return command(at, placed(imageOf(repo, "m", nil))) }
+	for name, uses := range map[string][]*wire.Command{
+		"the first link is newer": {link("b", 0), link("a", 2)},
+		"the last link is newer":  {link("a", 0), link("b", 2)},
+		"the first body is newer": {body("b", 0), body("a", 2)},
+		"the last body is newer":  {body("a", 0), body("b", 2)},
+		"the link is newer":       {body("a", 0), link("a", 2)},
+		"the body is newer":       {link("a", 0), body("a", 2)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newReplica(t)
+			r.must(command(0, founderOfLevel(LevelHealing)))
+			r.must(uses...)
+
+			got := r.do(command(3, lost("m", 1)))[0]
+			sameError(t, "the mark of a search that began between the uses", got.Err, oci.ErrDenied)
+
+			got = r.do(command(4, lost("m", 3)))[0]
+			sameError(t, "the mark of a search that began after both", got.Err, nil)
+		})
+	}
+}
+
 // TestLostReads: what is lost is not there for clients, in any repository.
 func TestLostReads(t *testing.T) {
 	r := newReplica(t)

@@ -71,6 +71,18 @@ func TestRules(t *testing.T) {
 		{"several tags on nothing", []any{imageOf("b", "m", all)}, retagged("a", "m", "x", "y"), oci.ErrManifestUnknown, 0},
 		{"several tags, of which one is none", []any{imageOf("a", "m", all)}, retagged("a", "m", "x", ""), oci.ErrTagInvalid, 0},
 		{"several tags that are one", []any{imageOf("a", "m", all)}, retagged("a", "m", "x", "x"), oci.ErrDenied, 0},
+		{
+			"one tag on two manifests",
+			[]any{imageOf("a", "m", nil), imageOf("a", "n", nil)},
+			&wire.Tags{Targets: append(retagged("a", "m", "x").Targets, retagged("a", "n", "x").Targets...)},
+			oci.ErrDenied, 0,
+		},
+		{
+			"the same tag in two repositories",
+			[]any{imageOf("a", "m", nil), imageOf("b", "m", nil)},
+			&wire.Tags{Targets: append(retagged("a", "m", "x").Targets, retagged("b", "m", "x").Targets...)},
+			nil, 0,
+		},
 		{"no tags", nil, retagged("a", "m"), oci.ErrDenied, 0},
 		{"untag", []any{imageOf("a", "m", all)}, untagged("a", "v1"), nil, 0},
 		{"untag nothing", []any{imageOf("a", "m", all)}, untagged("a", "v2"), oci.ErrManifestUnknown, 0},

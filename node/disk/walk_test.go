@@ -87,6 +87,32 @@ func TestWalk(t *testing.T) {
 	wantErr(t, s.Walk(ended, "", func(digest.Digest, int64, time.Time) bool { t.Error("went on"); return true }), errBody)
 }
 
+// Some file systems round times down to two seconds, which must not make a blob look unused.
+func TestLastUseAllowsForRoundedTimes(t *testing.T) {
+	s := newStore(t, Config{})
+	b, d := content(10)
+	must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+
+	whole := time.Date(2024, 5, 6, 7, 8, 10, 0, time.UTC)
+	exact := whole.Add(time.Millisecond)
+	for modified, want := range map[time.Time]time.Time{whole: whole.Add(2 * time.Second), exact: exact} {
+		s.lastUsed(t, d, modified)
+
+		var got time.Time
+		must(t, s.Walk(t.Context(), "", func(_ digest.Digest, _ int64, used time.Time) bool {
+			got = used
+			return true
+		}))
+		if !got.Equal(want) {
+			t.Errorf("Walk reports a file of %v as used at %v, want %v", modified, got, want)
+		}
+
+		if _, got, _ := s.Stat(d); !got.Equal(want) {
+			t.Errorf("Stat reports a file of %v as used at %v, want %v", modified, got, want)
+		}
+	}
+}
+
 // What is no blob is not walked, not vouched for, not served, not removed.
 func TestForeignFiles(t *testing.T) {
 	hex := strings.Repeat("a1", 32)

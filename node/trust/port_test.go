@@ -111,3 +111,51 @@ func TestJoinIsNoWarning(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyMembersReachRaft(t *testing.T) {
+	for _, proto := range []string{ProtoRaft, ProtoRaftDeflated} {
+		for _, isMember := range []bool{true, false} {
+			if got := reachesRaft(t, proto, isMember); got != isMember {
+				t.Errorf("a node with the secret dials %s (member: %t): Raft gets the stream: %t, want %t", proto, isMember, got, isMember)
+			}
+		}
+	}
+}
+
+// reachesRaft reports whether a port passes the stream of another node with the mesh's secret to its Raft listener.
+func reachesRaft(t *testing.T, proto string, isMember bool) bool {
+	t.Helper()
+	secret := make([]byte, minSecretBytes)
+	cluster := metadata.Cluster{ID: NewID(), Epoch: 1}
+	here := stranger(t, secret, NewID(), cluster)
+	there := stranger(t, secret, NewID(), cluster)
+	there.SetMembers([]metadata.Member{{ID: here.ID(), Key: here.Public()}})
+	if isMember {
+		here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
+	}
+
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := NewPort(ln, here, nil, slog.New(slog.DiscardHandler))
+	isAccepted := make(chan bool, 1)
+	go func() {
+		conn, err := port.Raft().Accept()
+		if err == nil {
+			_ = conn.Close()
+		}
+		isAccepted <- err == nil
+	}()
+
+	// In TLS 1.3, the dialer's handshake may end before the port refuses it.
+	d := &Dialer{Trust: there, Resolve: func(string) (string, bool) { return ln.Addr().String(), true }}
+	conn, err := d.Dial(t.Context(), here.ID(), proto, true)
+	if err == nil {
+		ends(t, "a stream that is refused or closed", conn)
+		_ = conn.Close()
+	}
+
+	port.Close()
+	return <-isAccepted
+}

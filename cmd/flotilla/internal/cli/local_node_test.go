@@ -106,3 +106,23 @@ func TestLocalNodeWithCertificateForAnotherName(t *testing.T) {
 		t.Error("another server may get credentials in plain text")
 	}
 }
+
+func TestOnlyTheNodesOwnAddressIsLocal(t *testing.T) {
+	const address = "127.0.0.1:5000"
+	for _, row := range []struct {
+		localAddress, server string
+		want                 bool
+	}{
+		{address, "http://" + address, true},
+		{address, "https://" + address, true},
+		{address, "http://" + address + "1", false},
+		{address, "http://" + address + "@other.test", false},
+		{address, "other.test", false},
+		{"", "other.test", false},
+	} {
+		r := Remote{Server: row.server, localAddress: row.localAddress}
+		if got := r.IsLocalNode(); got != row.want {
+			t.Errorf("with a node at %q, the server %s counts as local: %t, want %t", row.localAddress, row.server, got, row.want)
+		}
+	}
+}
