@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/deploy/test/progresstest"
+	"github.com/flotilla-registry/flotilla/node/internal/progresstest"
 )
 
 // watchProgress returns the report that a client gets after work, or the zero value if it gets none.
