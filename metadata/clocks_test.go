@@ -103,3 +103,25 @@ func TestClockRecheckDelay(t *testing.T) {
 		}
 	}
 }
+
+// The number of voters is even while one is being added or removed.
+func TestHalfOfTheVotersCannotConfirmAClock(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSmallMesh(t)
+		m.add("z")
+		m.add("z")
+		m.settle(1)
+
+		leader := m.leader()
+		for _, server := range leader.raft.GetConfiguration().Configuration().Servers {
+			must(t, leader.raft.AddVoter(server.ID, server.Address, 0, 0).Error())
+		}
+		must(t, leader.verifyClock(t.Context()))
+
+		leader.skew.Add(int64(2 * maxClockSkew))
+		if err := leader.verifyClock(t.Context()); err == nil {
+			t.Error("a clock that the second of two voters contradicts is confirmed, want an error")
+		}
+	})
+}

@@ -545,3 +545,17 @@ func TestDropUnneeded(t *testing.T) {
 		}
 	})
 }
+
+// A client that has just seen a manifest must have time to reference it.
+func TestUntaggedManifestGetsAGracePeriod(t *testing.T) {
+	t.Parallel()
+	c := &Catalog{cfg: Config{Timing: Timing{LinkAge: 24 * time.Hour}}}
+	now := time.Unix(1e9, 0)
+
+	if got, want := now.Sub(time.Unix(0, c.untaggedCutoff(now, 48*time.Hour))), 60*time.Hour; got != want {
+		t.Errorf("with a retention of 48 h, a manifest expires after %v, want %v", got, want)
+	}
+	if got := c.untaggedCutoff(now, 0); got != 0 {
+		t.Errorf("without a retention, the cutoff is %d, want none", got)
+	}
+}

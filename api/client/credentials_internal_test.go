@@ -32,6 +32,8 @@ func TestWhereCredentialsAreSent(t *testing.T) {
 
 		"a read with the login in the URL":   {request: "GET http://bob:x@r.example"},
 		"a change with the login in the URL": {request: "POST http://bob:x@r.example", err: ErrPlaintext},
+		"a replacement with that login":      {request: "PUT http://bob:x@r.example", err: ErrPlaintext},
+		"a deletion with that login":         {request: "DELETE http://bob:x@r.example", err: ErrPlaintext},
 		"the URL's login before the account": {config: withAccount, request: "POST https://bob:x@r.example"},
 
 		"a token over TLS":                    {config: withToken, request: "POST https://r.example", header: bearer},

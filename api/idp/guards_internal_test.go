@@ -24,6 +24,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/go-jose/go-jose/v4"
 	"golang.org/x/oauth2"
 )
@@ -167,6 +168,8 @@ func TestEachPartOfARegistryTokenDecides(t *testing.T) {
 		"an unknown key ID":        {header: fields{"kid": "3"}, want: ErrUnknownKey},
 		"the ID of another key":    {header: fields{"kid": "2"}, want: ErrBadSignature},
 		"another issuer":           {claims: fields{"iss": "other"}, want: ErrIssuer},
+		"a longer issuer":          {claims: fields{"iss": testIssuer + "/other"}, want: ErrIssuer},
+		"a longer audience":        {claims: fields{"aud": testAudience + "2"}, want: ErrAudience},
 		"another audience":         {claims: fields{"aud": "other"}, want: ErrAudience},
 		"no expiry":                {claims: fields{"exp": nil}, want: ErrMalformed},
 		"access of the wrong type": {claims: fields{"access": "all"}, want: ErrMalformed},
@@ -236,6 +239,17 @@ func TestEachLinkOfAChainDecides(t *testing.T) {
 		}
 	}
 
+	// The token does not carry the root, whose end counts as well.
+	lastingMiddle := certify("middle", middleKey.Public(), "root", rootKey, 2*time.Hour)
+	lastingLeaf := certify("leaf", leafKey.Public(), "middle", middleKey, 2*time.Hour)
+	lasting, err := v.Verify(leafKey.sign(t, fields{"x5c": [][]byte{lastingLeaf, lastingMiddle}}, nil), testTime)
+	if err != nil {
+		t.Fatalf("a chain that outlasts its root: %v", err)
+	}
+	if want := testTime.Add(time.Hour); !lasting.chainExpiry.Equal(want) {
+		t.Errorf("a chain that outlasts its root ends at %v, want %v", lasting.chainExpiry, want)
+	}
+
 	// A set may give any key the ID that is the root's thumbprint.
 	withNamesake := NewRegistryVerifier(testIssuer, testAudience, RootCerts{}, KeySet{keys: []Key{leafKey.withID(token.Anchor)}}, nil)
 	if !v.TrustsAnchor(token.Anchor) || withNamesake.TrustsAnchor(token.Anchor) {
@@ -254,6 +268,8 @@ func TestAddressOfAProvider(t *testing.T) {
 		"http://id.example":        false,
 		"http://localhost.example": false,
 		"http://192.0.2.1":         false,
+		"http://10.0.0.1":          false,
+		"http://[fe80::1]":         false,
 		"ftp://localhost":          false,
 		"https:///path":            false,
 		"https://ann@id.example":   false,
@@ -301,6 +317,8 @@ func TestEachParameterOfACallbackDecides(t *testing.T) {
 		{"s1", "state=s2&code=c", false},
 		{"", "state=&code=c", false},
 		{"s1", "state=s1&code=c&iss=other", false},
+		{"s1", "state=s1&code=c&iss=issuer2", false},
+		{"s1", "state=s12&code=c", false},
 		{"s1", "state=s1&code=c&iss=", false},
 		{"s1", "state=s1&code=c&error=denied", false},
 		{"s1", "state=s1", false},
@@ -350,6 +368,7 @@ func TestIDTokenMustBelongToTheLogin(t *testing.T) {
 		"another nonce":           {token: key.sign(t, nil, nil), nonce: "n2"},
 		"no nonce on either side": {token: key.sign(t, nil, fields{"nonce": nil})},
 		"another party":           {token: key.sign(t, nil, fields{"azp": "other"}), nonce: "n1"},
+		"a longer party":          {token: key.sign(t, nil, fields{"azp": testAudience + "2"}), nonce: "n1"},
 		"no subject":              {token: key.sign(t, nil, fields{"sub": nil}), nonce: "n1"},
 		"no time left":            {token: key.sign(t, nil, fields{"exp": unixAfter(0)}), nonce: "n1"},
 		"no text":                 {nonce: "n1", isFaultOfProvider: true},
@@ -388,6 +407,60 @@ func TestOnlyAVerifiedAddressIsAName(t *testing.T) {
 		got, err := f.readName(&Token{claims: fields{row.claim: row.value, "email_verified": row.verified}})
 		if (err == nil) != row.isValid || (row.isValid && got != row.value) {
 			t.Errorf("%s: got %q and %v, want it valid: %t", name, got, err, row.isValid)
+		}
+	}
+}
+
+// fixedDocument answers every request with its JSON text, without a connection.
+type fixedDocument string
+
+func (text fixedDocument) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(string(text)))}, nil
+}
+
+func TestEachEndpointOfAProviderNeedsTLS(t *testing.T) {
+	for _, plain := range []string{"none", "jwks_uri", "authorization_endpoint", "token_endpoint"} {
+		published := map[string]string{
+			"issuer":                 testIssuer,
+			"jwks_uri":               testIssuer + "/keys",
+			"authorization_endpoint": testIssuer + "/auth",
+			"token_endpoint":         testIssuer + "/token",
+		}
+		published[plain] = "http://id.example/plain"
+		text, err := json.Marshal(published)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		f := NewCodeFlow(CodeFlowConfig{Issuer: testIssuer, Client: &http.Client{Transport: fixedDocument(text)}, Now: time.Now})
+		_, _, err = f.Begin(t.Context(), "https://r.example")
+		if isValid := plain == "none"; (err == nil) != isValid {
+			t.Errorf("beginning a login with plain HTTP for %s: got %v, want it valid: %t", plain, err, isValid)
+		}
+	}
+}
+
+func TestUserInfoSuppliesOnlyWhatTheIDTokenLacks(t *testing.T) {
+	const whole = `{"sub":"s1","name":"info","groups":["info"]}`
+	for name, row := range map[string]struct {
+		claims              fields
+		userInfo            string
+		wantName, wantGroup string // empty if the login is refused
+	}{
+		"both claims":               {fields{"name": "token", "groups": "token"}, whole, "token", "token"},
+		"only the name":             {fields{"name": "token"}, whole, "token", "info"},
+		"only the groups":           {fields{"groups": "token"}, whole, "info", "token"},
+		"a subject in another case": {fields{"name": "token"}, `{"sub":"S1","groups":["info"]}`, "", ""},
+		"a longer subject":          {fields{"name": "token"}, `{"sub":"s12","groups":["info"]}`, "", ""},
+		"unreadable userinfo":       {fields{"name": "token"}, `<html>`, "", ""},
+	} {
+		f := NewCodeFlow(CodeFlowConfig{NameClaim: "name", GroupsClaim: "groups"})
+		ctx := oidc.ClientContext(t.Context(), &http.Client{Transport: fixedDocument(row.userInfo)})
+		provider := &Provider{UserInfoURL: testIssuer + "/userinfo"}
+
+		got, err := f.readPerson(ctx, provider, &Token{Subject: "s1", claims: row.claims}, &oauth2.Token{AccessToken: "access"})
+		if got.Name != row.wantName || strings.Join(got.Groups, ",") != row.wantGroup || (err != nil) != (row.wantName == "") {
+			t.Errorf("a login with %s: got %+v and %v, want the name %q and the group %q", name, got, err, row.wantName, row.wantGroup)
 		}
 	}
 }

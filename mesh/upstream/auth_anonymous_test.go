@@ -2,7 +2,9 @@ package upstream_test
 
 import (
 	"errors"
+	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -53,5 +55,34 @@ func TestFirewallPageIsNoRefusal(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// An anonymous catalog lacks the private repositories, and would pass for the whole.
+func TestRefusedCatalogIsNotListedAnonymously(t *testing.T) {
+	t.Parallel()
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if _, _, hasPassword := q.BasicAuth(); hasPassword {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
+		_, _ = io.WriteString(w, `{"repositories":["public"]}`)
+	}))
+	defer s.Close()
+
+	public, err := upstream.New(upstream.Config{URL: s.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer public.Close()
+
+	r, err := upstream.New(upstream.Config{URL: s.URL, Username: "ann", Password: "secret", SendsPasswordFirst: true, Anonymous: public})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+
+	if names, err := collect(r.Repositories(t.Context())); !errors.Is(err, oci.ErrDenied) {
+		t.Errorf("listing with a refused account: got %q and %v, want %v", names, err, oci.ErrDenied)
 	}
 }

@@ -122,6 +122,8 @@ func TestTokenOfARedirectGoesOnlyToItsOrigin(t *testing.T) {
 	for _, c := range []struct{ repository, target, want string }{
 		{repository: "app", target: "https://b.invalid/blob", want: "Bearer b"},
 		{repository: "app", target: "https://c.invalid/blob"},
+		{repository: "app", target: "https://b.invalid:8443/blob"},
+		{repository: "app", target: "http://b.invalid/blob"},
 		{repository: "other", target: "https://b.invalid/blob"},
 		{repository: "expired", target: "https://b.invalid/blob"},
 	} {
@@ -311,6 +313,39 @@ func TestHelperIsAskedForDockerHubByTheKeyOfDockerLogin(t *testing.T) {
 	for host, want := range map[string]string{"registry-1.docker.io": "https://index.docker.io/v1/", "cache.example": "cache.example"} {
 		if got := newCredentialSource(Config{Host: "docker.io", Helper: "pass"}, host).server; got != want {
 			t.Errorf("for %s, the helper is asked for %s, want %s", host, got, want)
+		}
+	}
+}
+
+func TestRefreshTokenNeedsTLSLikeAPassword(t *testing.T) {
+	r := newOfflineClient(t, Config{URL: "https://a.invalid"})
+
+	req, err := r.newTokenRequest(t.Context(), challenge{realm: "http://b.invalid/token"}, "", credentials{user: refreshTokenUser, password: "secret"})
+	if err == nil {
+		t.Errorf("the refresh token goes to %s, want a refusal", req.URL)
+	}
+}
+
+func TestRegistryBehindARedirectNeverGetsTheAccountsToken(t *testing.T) {
+	other := mustParseURL(t, "https://b.invalid/v2/")
+	s := newScriptedRegistry(t, answer{status: 200})
+	s.authCache.update("app", func(g *repoAuth) { g.token = Token{Value: passwordOfAnn} })
+
+	err := s.renewRedirectToken(t.Context(), "app", other, challenge{realm: "https://a.invalid/token"})
+	if got := s.redirectTokenFor("app", other); err != nil || got != "Bearer t" {
+		t.Errorf("after an anonymous login, the other registry gets %q (%v), want the token of that login", got, err)
+	}
+}
+
+func TestChallengeNamesOnlyTheRepositoryThatSentIt(t *testing.T) {
+	for name, want := range map[string]string{"team/app": "team/app", "app": "", "team": "", "other": ""} {
+		r := newOfflineClient(t, Config{URL: "https://a.invalid"})
+		resp := &http.Response{Header: http.Header{}, Request: &http.Request{URL: mustParseURL(t, "https://a.invalid/v2/team/app/tags/list")}}
+		resp.Header.Set("WWW-Authenticate", `Bearer realm="x",scope="repository:`+name+`:pull"`)
+
+		err := r.storeChallenge(t.Context(), "team/app", resp)
+		if got := r.authCache.get("team/app").scopeName; err != nil || got != want {
+			t.Errorf("team/app asks for a token for %s: got the scope %q and %v, want %q", name, got, err, want)
 		}
 	}
 }

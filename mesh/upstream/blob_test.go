@@ -4,10 +4,15 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -217,5 +222,59 @@ func TestFill(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 		})
+	}
+}
+
+func TestRangeMustStartAtItsOffset(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		status       int
+		contentRange string
+		isValid      bool
+	}{
+		{http.StatusPartialContent, "bytes 4-7/10", true},
+		{http.StatusPartialContent, "bytes 3-7/10", false},
+		{http.StatusPartialContent, "bytes 5-7/10", false},
+		{http.StatusPartialContent, "", false},
+		{http.StatusOK, "bytes 4-7/10", false},
+	} {
+		r := clientOf(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Range", row.contentRange)
+			w.WriteHeader(row.status)
+		})
+
+		body, err := r.Range(t.Context(), "app", digest.FromString("blob"), 4, 8)
+		if err == nil {
+			_ = body.Close()
+		}
+		if (err == nil) != row.isValid {
+			t.Errorf("the bytes from 4 on, answered with %d and %q: got %v, want it valid: %t", row.status, row.contentRange, err, row.isValid)
+		}
+	}
+}
+
+func TestDeltaMustReachBeyondItsOffset(t *testing.T) {
+	t.Parallel()
+	for size, isValid := range map[string]bool{"5": true, "4": false, "3": false, "": false} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("IM", "delta")
+			w.Header().Set(oci.SizeHeader, size)
+			w.WriteHeader(http.StatusIMUsed)
+		}))
+		t.Cleanup(s.Close)
+
+		r, err := upstream.New(upstream.Config{URL: s.URL, Mesh: "own", IsCurrentMesh: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(r.Close)
+
+		body, _, _, err := r.Delta(t.Context(), "app", oci.Descriptor{Digest: digest.FromString("blob")}, 4, http.Header{"A-Im": {"delta"}}, nil)
+		if err == nil {
+			_ = body.Close()
+		}
+		if (err == nil) != isValid {
+			t.Errorf("the bytes from 4 on, answered with a delta to the size %q: got %v, want it valid: %t", size, err, isValid)
+		}
 	}
 }

@@ -106,3 +106,27 @@ func TestEmptyPagesAreBounded(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// A registry's 404 for the page after a full one ends the list. That of its token server says nothing about the list.
+func TestFailedLoginDoesNotEndAList(t *testing.T) {
+	t.Parallel()
+	var fullPage []string
+	for i := range 1000 {
+		fullPage = append(fullPage, fmt.Sprintf(`"t%d"`, i))
+	}
+	r := clientOf(t, func(w http.ResponseWriter, q *http.Request) {
+		switch {
+		case q.URL.Path == "/token":
+			http.NotFound(w, q)
+		case q.FormValue("last") != "":
+			w.Header().Set("WWW-Authenticate", `Bearer realm="http://`+q.Host+`/token"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		default:
+			fmt.Fprintf(w, `{"tags":[%s]}`, strings.Join(fullPage, ","))
+		}
+	})
+
+	if tags, err := collect(r.Tags(t.Context(), "app")); err == nil {
+		t.Errorf("without a token for the second page, the list ends after %d tags, want an error", len(tags))
+	}
+}

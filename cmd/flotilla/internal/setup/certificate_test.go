@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -190,4 +191,42 @@ func TestToTheCompanysAuthorityAndBack(t *testing.T) {
 	wantWarnings(t, Request{Dir: dir, Renews: true}, "may be from another")
 	putFile(t, dir, AuthorityFile, own)
 	wantTrust(t, dir, time.Now(), "r.example")
+}
+
+func TestAbsentRootsAreComparedByName(t *testing.T) {
+	root := newAuthority(t, "Root", nil, year)
+	issuing := newAuthority(t, "Issuing", root, year)
+	for name, row := range map[string]struct {
+		other *issued
+		want  bool
+	}{
+		"another intermediate of that root": {newAuthority(t, "Second", root, year), true},
+		"a namesake under another root":     {newAuthority(t, "Issuing", newAuthority(t, "Other", nil, year), year), false},
+	} {
+		if got := hasSameAuthority([]*x509.Certificate{issuing.Certificate}, []*x509.Certificate{row.other.Certificate}); got != row.want {
+			t.Errorf("%s has the same authority: %t, want %t", name, got, row.want)
+		}
+	}
+}
+
+func TestUsersCertificateWithASimilarNameIsNotRenewed(t *testing.T) {
+	own := issue(t, &x509.Certificate{Subject: pkix.Name{CommonName: issuedName + " 1"}}, nil, year)
+	d := &directory{files: map[string]string{certificateFile: own.encode()}}
+
+	if err := d.renewIfDue(true); !errors.Is(err, errUsersCertificate) {
+		t.Errorf("--renew of %s: got %v, want %v", own.Subject, err, errUsersCertificate)
+	}
+}
+
+func TestExpiredAuthorityIssuesNothing(t *testing.T) {
+	renewed := newAuthority(t, "Root", nil, year)
+	expired := renewed.signAgain(t, renewed, -time.Hour)
+	d := &directory{files: map[string]string{AuthorityFile: expired.encode() + renewed.encode(), authorityKeyFile: renewed.keyPEM}}
+	d.now = time.Now()
+
+	pair, err := d.loadAuthority()
+	must(t, err)
+	if !pair.Leaf.Equal(renewed.Certificate) {
+		t.Errorf("of two authorities with one key, the one until %v is loaded, want the one until %v", pair.Leaf.NotAfter, renewed.NotAfter)
+	}
 }

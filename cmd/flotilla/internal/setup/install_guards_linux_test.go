@@ -450,3 +450,18 @@ func TestFileIsDurableOnceItIsSaved(t *testing.T) {
 	disktrace.ExpectOrder(t, dir, w.save, "sync .file.*", "rename .file.* file", "sync .")
 	disktrace.ExpectFailure(t, dir, "sync .", w.save)
 }
+
+func TestSimilarNodeOrAuthorityHidesNoRemoval(t *testing.T) {
+	installed := map[string]string{AuthorityFile: newAuthority(t, "Root", nil, year).encode()}
+	twin := newAuthority(t, "Root", nil, year)
+	m := newMachine(t)
+	putFile(t, m.dir, AuthorityFile, installed[AuthorityFile])
+
+	in := m.begin(MachineFile{Settings: map[string]string{"expect": "a,node10"}, Files: map[string]string{AuthorityFile: twin.encode()}})
+	in.previous.Settings = map[string]string{"expect": "a,node1"}
+	in.previous.Files = MachineFile{Files: installed}.hashFiles()
+
+	if got, want := strings.Join(in.listRemovals(), ", "), `the node node1, the CA "Root"`; got != want {
+		t.Errorf("a file with node10 and another CA of the same name removes %q, want %q", got, want)
+	}
+}

@@ -9,3 +9,13 @@ func TestSettingDoesNotJoinAContinuedLine(t *testing.T) {
 		t.Errorf("the file is %q; want %q", got, want)
 	}
 }
+
+func TestSettingLeavesSimilarVariables(t *testing.T) {
+	t.Parallel()
+	const others = "FLOTILLA_NAME_2=b\nOLD_FLOTILLA_NAME=c\n#FLOTILLA_NAME=d\n"
+
+	got := replaceSettings(" FLOTILLA_NAME =old\n"+others, map[string]string{"name": "a"})
+	if want := others + "FLOTILLA_NAME=a\n"; got != want {
+		t.Errorf("after setting the name, the file is %q; want %q", got, want)
+	}
+}
