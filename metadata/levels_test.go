@@ -212,7 +212,7 @@ func TestAMeshTakesOnlyABackupWhoseRecordsItKnows(t *testing.T) {
 func TestAPolicyThatIsTooNewNeverLeavesItsNode(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		n := newMesh(t).addLevel("z", state.LevelHistory-1)
+		n := newSmallMesh(t).addLevel("z", state.LevelHistory-1)
 		var senders []string
 		ctx := WithAuditor(t.Context(), func(actor string, _ []Edit) (AuditEntry, func()) {
 			senders = append(senders, actor)

@@ -258,7 +258,7 @@ func TestSnapshotIsDamagedByTheLossOfABlobThatCameLater(t *testing.T) {
 }
 
 func TestDamagedSnapshotNamesItsBrokenImages(t *testing.T) {
-	runBucketMesh(t, "after the loss of a blob", func(t *testing.T, m *bucketMesh) {
+	runQuickBucketMesh(t, "after the loss of a blob", func(t *testing.T, m *bucketMesh) {
 		d := must(TakeDirectory(t.Context(), openBucket("a", m.servers[oldServer].send), "mesh"))
 		defer d.Unlock(t.Context())
 		m.check(d.store.delete(t.Context(), blobName(digestOf("one"))))

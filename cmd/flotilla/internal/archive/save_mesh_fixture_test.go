@@ -50,6 +50,11 @@ func runBucketMesh(t *testing.T, name string, test func(*testing.T, *bucketMesh)
 	if testing.Short() {
 		t.Skip("runs a mesh")
 	}
+	runQuickBucketMesh(t, name, test)
+}
+
+// runQuickBucketMesh is runBucketMesh for a test that also runs with -short.
+func runQuickBucketMesh(t *testing.T, name string, test func(*testing.T, *bucketMesh)) {
 	t.Run(name, func(t *testing.T) {
 		setAWSVariables(t, "AWS_ACCESS_KEY_ID=key", "AWS_SECRET_ACCESS_KEY=secret")
 		simnet.RunSimulated(t, func(t *testing.T) {
