@@ -387,6 +387,33 @@ func (r delayedReader) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
+// slowRenewals is a mesh in which each renewal takes an hour of log time.
+type slowRenewals struct {
+	Catalog
+	Blobs
+	now time.Time
+}
+
+func (m *slowRenewals) LogTime() time.Time { return m.now }
+
+func (m *slowRenewals) Renew(context.Context, digest.Digest) error {
+	m.now = m.now.Add(time.Hour)
+	return nil
+}
+
+func TestBlobsCountAsUsedSinceTheFirstOfThemWasRenewed(t *testing.T) {
+	began := time.Now()
+	m := &slowRenewals{now: began}
+	a := &Archiver{cfg: Config{Catalog: m, Blobs: m, UnusedTTL: time.Hour}}
+	pending := pendingBlobs{digests: []digest.Digest{"first", "second"}, usedSince: began.Add(-time.Hour)}
+
+	err := a.renewPendingBlobsIfDue(t.Context(), &pending)
+
+	if !pending.usedSince.Equal(began) || err != nil {
+		t.Errorf("after slow renewals, the blobs count as used since %v, %v; want %v", pending.usedSince, err, began)
+	}
+}
+
 func TestBlobsAreRenewedBeforeMetadataThatComesLate(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		archive := newTestMesh(t, "first").makeArchive()

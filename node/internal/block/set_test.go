@@ -82,6 +82,25 @@ func TestBlockOfAnIndexIsListedOnceAndMarksItsTags(t *testing.T) {
 	})
 }
 
+// Views of different ages share a set.
+func TestFoundImagesAreReusedOnlyForTheSameLogEntry(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		set := NewSet(f.newBlock("good", fromUpstream))
+
+		f.must(f.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+			for index, isSearched := range map[uint64]bool{view.Index - 1: true, view.Index: false, view.Index + 1: true} {
+				set.lastImages.Store(&Images{set: set, index: index})
+
+				found, err := set.FindImages(view)
+
+				f.must(err)
+				want(f, fmt.Sprintf("a view of entry %d searches after one of entry %d", view.Index, index), found.Has("app", f.images["good"]), isSearched)
+			}
+			return nil
+		}))
+	})
+}
+
 func TestZeroSetAndClientsOfAllPlatformsNeedNoView(t *testing.T) {
 	if found, err := (Set{}).FindImages(nil); !found.IsZero() || err != nil {
 		t.Errorf("the zero set finds %+v, %v; want no image", found, err)

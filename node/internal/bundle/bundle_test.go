@@ -91,6 +91,8 @@ func TestRefusedBundlesChangeNoTag(t *testing.T) {
 		refuses(make([]byte, 1024), "not a signed bundle")
 		refuses(centre.exportRequest(admin.BundleRequest{Site: "ship-3", ClientSigns: true}), "does not trust")
 		refuses(centre.exportRequest(admin.BundleRequest{Site: "ship-4"}), "is for the site ship-4, and this is ship-3")
+		refuses(centre.exportRequest(admin.BundleRequest{Site: "ship-30"}), "is for the site ship-30, and this is ship-3")
+		refuses(centre.exportRequest(admin.BundleRequest{Site: "ship"}), "is for the site ship, and this is ship-3")
 		key := centre.publicKey()
 		site.must(site.Trust(t.Context(), "", key, []string{"web/**"}))
 		refuses(next, "would set pos/till:stable")

@@ -219,6 +219,20 @@ func TestFenceNamesChangesBeforeAdvice(t *testing.T) {
 	}
 }
 
+func TestFenceTrustsOnlyAComparisonOfItsOwnEpoch(t *testing.T) {
+	for epoch, mayLoseChanges := range map[metadata.Epoch]bool{1: true, 2: false, 3: true} {
+		f := newMemberDir(t)
+		f.state.Epoch = 2
+		requireSuccess(t, f.SaveComparison(Comparison{Own: LogPosition{Epoch: epoch}}))
+
+		message := f.fencedError("4").Error()
+
+		if strings.Contains(message, "--accept-loss") != mayLoseChanges {
+			t.Errorf("with a comparison of epoch %d, a node of epoch 2 says %q; want a warning of a loss: %t", epoch, message, mayLoseChanges)
+		}
+	}
+}
+
 // stepHandler calls itself for each step that a recovery logs.
 type stepHandler func(step string)
 

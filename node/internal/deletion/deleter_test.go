@@ -51,6 +51,27 @@ func TestOnlyAdministratorsDeletePartsOfListedImages(t *testing.T) {
 	})
 }
 
+func TestSharedPartStaysWhicheverOfItsImagesIsListed(t *testing.T) {
+	runInApp(t, func(f *fixture, _ func(time.Duration) time.Time) {
+		f.push("amd")
+		f.push("first", "child=amd", "v1")
+		f.push("second", "child=amd", "v2")
+
+		for _, tag := range []string{"v1", "v2"} {
+			p := Protection{IsListed: matchTags(tag), HasListed: func(string) bool { return true }}
+			deleter := New(f, func(bool) (Protection, error) { return p, nil })
+
+			for _, part := range []string{"amd", "layer amd", "base"} {
+				err := deleter.CheckUnlisted(f.Context(), "app", oci.Reference{Digest: digest.FromString(part)}, false)
+
+				if !errors.Is(err, oci.ErrDenied) {
+					f.Errorf("deleting %q while %s is listed gives %v, want %v", part, tag, err, oci.ErrDenied)
+				}
+			}
+		}
+	})
+}
+
 // leaderlessCatalog can neither catch up, nor drop the links of a repository.
 type leaderlessCatalog struct{ *fixture }
 

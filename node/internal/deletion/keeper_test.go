@@ -169,6 +169,16 @@ func TestEachReasonKeepsTheWholeImageAndNoOther(t *testing.T) {
 	})
 }
 
+func TestPinOfAnImageSelectsItsRepositoryByTheWholeName(t *testing.T) {
+	pin := Protection{}.WithPinnedImages("1", "zone a", []admin.ImageName{{Repo: "team/app", Tag: "v1"}}).Pins[0]
+
+	for repo, want := range map[string]bool{"team/app": true, "team": false, "app": false, "team/app/cache": false, "other/app": false} {
+		if got := pin.SelectsRepository(oci.Components(repo)); got != want {
+			t.Errorf("a pin of team/app:v1 selects %s: %t, want %t", repo, got, want)
+		}
+	}
+}
+
 func TestPullKeepsAnImageUntilTheEndOfItsDay(t *testing.T) {
 	runInApp(t, func(f *fixture, advance func(time.Duration) time.Time) {
 		f.push("early")

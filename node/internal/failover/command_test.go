@@ -280,12 +280,13 @@ func TestPreviewNamesTheRisk(t *testing.T) {
 		change func(zonedNodes)
 		want   bool
 	}{
-		"survive zone":        {change: func(zonedNodes) {}},
-		"survive node":        {change: func(n zonedNodes) { n["b2"].keepsInZone = true }, want: true},
-		"a survivor was out":  {change: func(n zonedNodes) { n["b2"].members[4].Out = true }, want: true},
-		"a lost node was out": {change: func(n zonedNodes) { n["b2"].members[0].Out = true }},
-		"one node was lost":   {change: func(n zonedNodes) { n["b2"].members = n["b2"].members[1:] }},
-		"two zones were lost": {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, want: true},
+		"survive zone":               {change: func(zonedNodes) {}},
+		"survive node":               {change: func(n zonedNodes) { n["b2"].keepsInZone = true }, want: true},
+		"a survivor was out":         {change: func(n zonedNodes) { n["b2"].members[4].Out = true }, want: true},
+		"a lost node was out":        {change: func(n zonedNodes) { n["b2"].members[0].Out = true }},
+		"a survivor is listed first": {change: func(n zonedNodes) { slices.Reverse(n["b2"].members) }},
+		"one node was lost":          {change: func(n zonedNodes) { n["b2"].members = n["b2"].members[1:] }},
+		"two zones were lost":        {change: func(n zonedNodes) { n.addMember(t, "c1", true) }, want: true},
 	} {
 		nodes := startAfterLossOfZone(t)
 		row.change(nodes)
@@ -482,7 +483,11 @@ func TestCommandMustMatchItsPreview(t *testing.T) {
 		"to another zone": func(n zonedNodes, r *admin.FailoverRequest) {
 			n["b1"].command.add(admin.FailoverRequest{Zone: "c", Keep: r.Keep})
 		},
-		"another is begun": func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].command.add(admin.FailoverRequest{Zone: "b"}) },
+		"a promise to a lost node": func(n zonedNodes, _ *admin.FailoverRequest) {
+			n["b3"].cfg.Records.file.IDs = []record{{ID: "x", PromisedTo: "a1", Epoch: 4}}
+		},
+		"a lost node answers again": func(n zonedNodes, _ *admin.FailoverRequest) { n["b3"].reaches = []string{"a2"} },
+		"another is begun":          func(n zonedNodes, _ *admin.FailoverRequest) { n["b1"].command.add(admin.FailoverRequest{Zone: "b"}) },
 	} {
 		nodes := startAfterLossOfZone(t)
 		nodes.addMember(t, "c1", false)

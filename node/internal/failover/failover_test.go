@@ -106,6 +106,11 @@ func TestIDActsOnce(t *testing.T) {
 	if got := len(open().file.IDs); got != maxRecords {
 		t.Errorf("%d IDs are kept", got)
 	}
+
+	// A full file gives up its oldest IDs, and never the promise that was just given.
+	for i := range maxRecords {
+		mustPromise(fmt.Sprint(i), "b", false)
+	}
 }
 
 // TestAnotherID checks that a new ID cannot start a second epoch beside that of an earlier candidate.

@@ -169,6 +169,30 @@ func TestAccountCannotDisplaceAnother(t *testing.T) {
 	})
 }
 
+func TestReportReplacesOnlyThatOfTheSameMachine(t *testing.T) {
+	first := machineID{Account: "a", Cluster: "c", Name: "m"}
+
+	for second, want := range map[machineID]int{
+		first: 1,
+		{Account: "other", Cluster: "c", Name: "m"}: 2,
+		{Account: "a", Cluster: "other", Name: "m"}: 2,
+		{Account: "a", Cluster: "c", Name: "other"}: 2,
+	} {
+		s := New(Config{Now: time.Now})
+
+		for _, id := range []machineID{first, second} {
+			r := admin.MachineReport{Cluster: id.Cluster, Machine: id.Name, Verdict: admin.MachineUsesMesh}
+			if err := s.RecordReport(id.Account, r, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		if got := len(s.reports.listUnstored()); got != want {
+			t.Errorf("reports of %+v and %+v leave %d, want %d", first, second, got, want)
+		}
+	}
+}
+
 func TestTooFewCopiesAreNamed(t *testing.T) {
 	members := []metadata.Member{{ID: "a1", Zone: "a"}, {ID: "b1", Zone: "b"}, {ID: "b2", Zone: "b"}}
 	for want, ids := range map[string][]string{

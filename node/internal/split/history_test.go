@@ -36,6 +36,7 @@ func TestFindFork(t *testing.T) {
 		"the latest record counts":      {newHistory(1), newHistory(second, endAt(1, 10), endAt(1, 7)), 7},
 		"the old side, without records": {newHistory(1), newHistory(second), 0},
 		"the recovered side":            {newHistory(second, endAt(1, 10)), newHistory(1), 11},
+		"after a second recovery":       {newHistory(third, endAt(1, 10), endAt(second, 20)), newHistory(second, endAt(1, 10)), 21},
 		"which lacks its record":        {newHistory(second), newHistory(1), 0},
 		"two recoveries":                {newHistory(second, endAt(1, 10)), newHistory(sibling, endAt(1, 12)), 11},
 		"a later one, without records":  {newHistory(second, endAt(1, 10)), newHistory(third, endAt(1, 10)), 0},
