@@ -13,6 +13,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -186,4 +187,28 @@ func TestSilentHandshake(t *testing.T) {
 	if _, err := d.Dial(ctx, NewID(), ProtoHTTP, true); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "check the MTU") {
 		t.Errorf("error %v", err)
 	}
+}
+
+func TestOnlyInboundConnectionsOutlastARemovalBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, isInbound := range []bool{true, false} {
+			here := stranger(t, make([]byte, minSecretBytes), NewID(), metadata.Cluster{})
+			near, _ := net.Pipe()
+			isOpen := func() bool { return near.SetDeadline(time.Time{}) == nil }
+			here.conns[&peerConn{Conn: near, trust: here, inbound: isInbound, peerID: "gone"}] = struct{}{}
+			here.SetMembers([]metadata.Member{{ID: "gone"}})
+
+			here.SetMembers(nil)
+			synctest.Wait()
+			if isOpen() != isInbound {
+				t.Errorf("inbound: %t: open right after the removal: %t, want %t", isInbound, isOpen(), isInbound)
+			}
+
+			time.Sleep(removalGracePeriod)
+			synctest.Wait()
+			if isOpen() || openConnections(here) != 0 {
+				t.Errorf("inbound: %t: after the grace period, open: %t and %d tracked; want neither", isInbound, isOpen(), openConnections(here))
+			}
+		}
+	})
 }

@@ -3,6 +3,8 @@ package trust
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
+	"errors"
 	"log/slog"
 	"net"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
 // TestSilentPeers: connections that never greet take up a bounded part of the port,
@@ -158,4 +161,69 @@ func reachesRaft(t *testing.T, proto string, isMember bool) bool {
 
 	port.Close()
 	return <-isAccepted
+}
+
+func TestPortRoutesOnlyCompletedHandshakes(t *testing.T) {
+	secret := make([]byte, minSecretBytes)
+	cluster := metadata.Cluster{ID: NewID(), Epoch: 1}
+	for _, row := range []struct {
+		proto  string
+		hasKey bool
+		want   string // who gets the connection, and whether its end is reported
+	}{
+		{ProtoRaft, true, "raft left"},
+		{ProtoHTTP, true, "http left"},
+		{ProtoCall, true, "call"},
+		{ProtoRaft, false, ""},
+		{ProtoHTTP, false, ""},
+		{ProtoCall, false, ""},
+	} {
+		here := stranger(t, secret, NewID(), cluster)
+		there := stranger(t, secret, NewID(), cluster)
+		here.SetMembers([]metadata.Member{{ID: there.ID(), Key: there.Public()}})
+		if !row.hasKey {
+			there.cert.PrivateKey = here.key
+		}
+
+		if got := routeConnection(t, here, there, row.proto); got != row.want {
+			t.Errorf("a member's certificate for %s (with its key: %t): got %q, want %q", row.proto, row.hasKey, got, row.want)
+		}
+	}
+}
+
+// routeConnection passes one connection of there to a port of here, and returns what the port has done with it.
+func routeConnection(t *testing.T, here, there *Trust, proto string) string {
+	t.Helper()
+	var events []string
+	here.Left = func(string) { events = append(events, "left") }
+	port := &Port{
+		trust:    here,
+		log:      slog.New(slog.DiscardHandler),
+		logLimit: loglimit.New(time.Second),
+		raft:     &chanListener{conns: make(chan net.Conn, 1)},
+		http:     &chanListener{conns: make(chan net.Conn, 1)},
+		handleCall: func(_ context.Context, conn net.Conn) {
+			events = append(events, "call")
+			_ = conn.Close()
+		},
+	}
+
+	near, far := connected(t)
+	dialed := make(chan error)
+	go func() {
+		dialed <- tls.Client(far, there.Config([]string{proto}, func(Identity, string) error { return nil })).Handshake()
+	}()
+	port.handleConn(near)
+	<-dialed
+
+	for name, ln := range map[string]*chanListener{"raft": port.raft, "http": port.http} {
+		if len(ln.conns) > 0 {
+			events = append(events, name)
+			_ = (<-ln.conns).Close()
+		}
+	}
+	if err := near.Close(); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("the port has left a connection for %s open", proto)
+	}
+	return strings.Join(events, " ")
 }

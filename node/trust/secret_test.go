@@ -117,3 +117,27 @@ func TestNeighbouringSecrets(t *testing.T) {
 		}
 	}
 }
+
+func TestSecretIsCreatedOnlyIfMissingAndAskedFor(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	if _, err := ReadSecrets(file, false); err == nil || !strings.Contains(err.Error(), "copy mesh.secret") {
+		t.Fatalf("reading a missing file without create gives %v, want the advice to copy it", err)
+	}
+	if _, err := OperatorToken(file, time.Now()); err == nil {
+		t.Fatal("a token is made from a missing file, want an error")
+	}
+
+	created, err := ReadSecrets(file, true)
+	if err != nil || len(created) != 1 || bytes.Equal(created[0], make([]byte, minSecretBytes)) {
+		t.Fatalf("creating the file gives %x, %v; want one random secret", created, err)
+	}
+
+	again, err := ReadSecrets(file, true)
+	if err != nil || !slices.EqualFunc(again, created, bytes.Equal) {
+		t.Errorf("the second start reads %x, %v; want %x", again, err, created)
+	}
+
+	if _, err := ReadSecrets(filepath.Join(file+".absent", "secret"), true); err == nil {
+		t.Error("a secret that cannot be saved is returned, want an error")
+	}
+}

@@ -2,6 +2,7 @@ package trust
 
 import (
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -46,6 +47,7 @@ func TestOperatorToken(t *testing.T) {
 		{"long ago", ours, now.Add(time.Hour), false},
 		{"from the future", ours, now.Add(-time.Hour), false},
 		{"another time under the same MAC", "9" + ours, now, false},
+		{"a valid later time under the same MAC", strconv.FormatInt(now.Add(time.Hour).Unix(), 10) + "." + mac, now.Add(time.Hour), false},
 		{"no MAC", until, now, false},
 		{"no time", "." + mac, now, false},
 		{"nothing", "", now, false},

@@ -5,10 +5,13 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/client"
 )
@@ -79,5 +82,69 @@ func TestOwnNodeWithTLS(t *testing.T) {
 	r := Remote{Server: strings.Replace(s.URL, "https", "http", 1), NeedsTLSProbe: true}
 	if got, err := r.Client().Status(t.Context()); err != nil || got.Node.Name != "a" {
 		t.Errorf("%+v: %v", got.Node, err)
+	}
+}
+
+func TestPasswordCrossesTheNetworkInPlainTextOnlyIfAllowed(t *testing.T) {
+	for _, row := range []struct {
+		remote    Remote
+		isAllowed bool
+	}{
+		{Remote{Server: "http://a.test"}, false},
+		{Remote{Server: "https://a.test"}, true},
+		{Remote{Server: "http://a.test", plaintext: true}, true},
+		{Remote{Server: "http://a.test", localAddress: "a.test"}, true},
+		{Remote{Server: "http://a.test", localAddress: "b.test"}, false},
+	} {
+		u, err := url.Parse(row.remote.Server)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if err := row.remote.CheckPasswordTransport(u); (err == nil) != row.isAllowed {
+			t.Errorf("a password for %+v: got %v, want it allowed: %t", row.remote, err, row.isAllowed)
+		}
+		if got, want := row.remote.ClientConfig().AllowPlaintext, row.isAllowed && u.Scheme == "http"; got != want {
+			t.Errorf("the client of %+v allows plain text: %t, want %t", row.remote, got, want)
+		}
+	}
+}
+
+func TestOnlyTheProbeOfTheDefaultServerSkipsVerification(t *testing.T) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("{}")) })
+	withTLS := httptest.NewTLSServer(handler)
+	defer withTLS.Close()
+	withoutTLS := httptest.NewServer(handler)
+	defer withoutTLS.Close()
+
+	for _, row := range []struct {
+		name                  string
+		server                *httptest.Server
+		isDefault, isSwitched bool
+	}{
+		{"the default server with TLS", withTLS, true, true},
+		{"the default server without TLS", withoutTLS, true, false},
+		{"a named server with TLS", withTLS, false, false},
+	} {
+		r := Remote{Server: "http://" + row.server.Listener.Addr().String(), NeedsTLSProbe: row.isDefault}
+
+		r.ProbeTLS(t.Context())
+
+		if r.Insecure != row.isSwitched || strings.HasPrefix(r.Server, "https://") != row.isSwitched {
+			t.Errorf("%s is now %s, unverified: %t; want a switch: %t", row.name, r.Server, r.Insecure, row.isSwitched)
+		}
+	}
+}
+
+func TestOperatorTokenHasNotExpired(t *testing.T) {
+	installService(t, map[string]string{})
+	r := Remote{Server: "http://a.test:port", SecretFile: "lib/mesh.secret"} // a malformed URL fails only in a request
+	began := time.Now().Unix()
+
+	token, err := r.ClientConfig().Token()
+
+	text, _, _ := strings.Cut(token, ".")
+	if expiry, _ := strconv.ParseInt(text, 10, 64); err != nil || expiry <= began {
+		t.Errorf("the token expires at %s (%v), want a time after %d", text, err, began)
 	}
 }

@@ -1,6 +1,9 @@
 package cli
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestSwitchServerCarriesNothingOfALoginToAnotherServer(t *testing.T) {
 	installService(t, map[string]string{})
@@ -49,6 +52,102 @@ func TestSwitchServerKeepsTheSecretOnlyIfAsked(t *testing.T) {
 
 		if hasToken := r.ClientConfig().Token != nil; hasToken != keepsSecret {
 			t.Errorf("after a switch with keepsSecret=%t, requests have a token: %t, want %t", keepsSecret, hasToken, keepsSecret)
+		}
+	}
+}
+
+func TestEachServerGetsOnlyItsOwnCredentials(t *testing.T) {
+	type connection struct {
+		server, account, password, ca string
+		hasToken, allowsPlaintext     bool
+	}
+	installService(t, map[string]string{})
+	saved := savedLogins{
+		Server: "https://first.test",
+		Logins: map[string]savedLogin{
+			"https://first.test": {Account: "ann", Password: "one", CA: "first.crt"},
+			"http://second.test": {Account: "bob", Password: "two", Plaintext: true},
+		},
+	}
+	if err := saved.write(); err != nil {
+		t.Fatal(err)
+	}
+
+	ann := connection{server: "https://first.test", account: "ann", password: "one", ca: "first.crt"}
+	for args, want := range map[string]connection{
+		"":                                 ann,
+		"--server first.test":              ann,
+		"--server https://first.test":      ann,
+		"--ca own.crt":                     {server: ann.server, account: "ann", password: "one", ca: "own.crt"},
+		"--plaintext":                      {server: ann.server, account: "ann", password: "one", ca: ann.ca, allowsPlaintext: true},
+		"--server second.test":             {server: "http://second.test", account: "bob", password: "two", allowsPlaintext: true},
+		"--server http://first.test":       {server: "http://first.test", hasToken: true},
+		"--server https://cy:3@first.test": {server: "https://cy:3@first.test", ca: ann.ca},
+		"--secret-file absent":             {server: "http://127.0.0.1:5000", hasToken: true},
+
+		"--secret-file absent --server https://cy:3@first.test": {server: "https://cy:3@first.test", hasToken: true},
+	} {
+		r := parseRemote(t, args)
+
+		c := r.ClientConfig()
+
+		got := connection{c.Server, c.Account, c.Password, r.CA, c.Token != nil, c.AllowPlaintext}
+		if got != want {
+			t.Errorf("with %q, a command connects with %+v, want %+v", args, got, want)
+		}
+	}
+}
+
+func TestSwitchServerLeavesTheLocalNodeForTheNamedHost(t *testing.T) {
+	installService(t, map[string]string{localSecretFile: ""})
+	if err := (savedLogins{Server: "https://first.test"}).write(); err != nil {
+		t.Fatal(err)
+	}
+	r := parseRemote(t, "")
+
+	r.SwitchServer("other.test", false)
+
+	if r.Server != "other.test" || r.NeedsTLSProbe {
+		t.Errorf("the server is %s, and a probe may turn verification off: %t; want other.test and no probe", r.Server, r.NeedsTLSProbe)
+	}
+}
+
+func TestLastLoginIsNamedAsTheSourceOfTheServer(t *testing.T) {
+	installService(t, map[string]string{})
+	if err := (savedLogins{Server: "https://first.test"}).write(); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := parseRemote(t, "").describeTarget().ServerSource; got != sourceLogin {
+		t.Errorf("the server is from %s, want %s", got, sourceLogin)
+	}
+}
+
+func TestWarningOfALoginThatTheSecretOverrides(t *testing.T) {
+	const server = "http://127.0.0.1:5000"
+	const secretFile = "lib/mesh.secret"
+	installService(t, map[string]string{})
+	for _, row := range []struct {
+		lastLogin, serverSource, secretSource string
+		warns                                 bool
+	}{
+		{"https://first.test", "", "", true},
+		{"https://first.test", "--server", "", false},
+		{"https://first.test", "", "--secret-file", false},
+		{server, "", "", false},
+		{"", "", "", false},
+	} {
+		if err := (savedLogins{Server: row.lastLogin}).write(); err != nil {
+			t.Fatal(err)
+		}
+		var out strings.Builder
+		r := Remote{Server: server, SecretFile: secretFile, serverSource: row.serverSource, secretSource: row.secretSource}
+		r.warnings = &warningPrinter{out: &out}
+
+		err := r.chooseTarget()
+
+		if err != nil || r.Server != server || strings.Contains(out.String(), secretFile) != row.warns {
+			t.Errorf("%+v: got the server %s, %v and the warning %q; want %s", row, r.Server, err, &out, server)
 		}
 	}
 }
