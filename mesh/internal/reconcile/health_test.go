@@ -125,3 +125,42 @@ func TestRetryWithRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestEachConditionOfAHandover(t *testing.T) {
+	owners := []ring.Node{{ID: "first"}, {ID: "second"}}
+	one := []string{"first"}
+	both := []string{"first", "second"}
+	inBucket := ring.Placement{BucketZones: []string{"a"}}
+	n := newFakeMesh(t, 1, "a").nodes[0]
+	for name, row := range map[string]struct {
+		blob                  blobState
+		ownsBlobs, isAbsent   bool
+		whenOut, whenDraining bool
+	}{
+		"a blob that an owner lacks":   {blob: blobState{refState: refWanted, holders: one}, whenOut: true, whenDraining: true},
+		"the same on an owner":         {blob: blobState{refState: refWanted, holders: one}, ownsBlobs: true},
+		"the same without a copy":      {blob: blobState{refState: refWanted, holders: one}, isAbsent: true},
+		"a blob that all owners have":  {blob: blobState{refState: refWanted, holders: both}},
+		"the same, but pinned here":    {blob: blobState{refState: refWanted, holders: both, isOwnedOnlyForPin: true}, whenOut: true, whenDraining: true},
+		"an unconfirmed bucket copy":   {blob: blobState{refState: refWanted, holders: both, placement: inBucket}, whenDraining: true},
+		"a confirmed bucket copy":      {blob: blobState{refState: refWanted, holders: both, placement: inBucket, isConfirmedInBucket: true}},
+		"the last mirrored copy":       {blob: blobState{refState: refCached}, whenDraining: true},
+		"one of two mirrored copies":   {blob: blobState{refState: refCached, holders: one}},
+		"a mirrored blob in a bucket":  {blob: blobState{refState: refCached, isConfirmedInBucket: true}},
+		"the only copy of a push":      {blob: blobState{refState: refNone, lastUsed: time.Now()}, whenOut: true, whenDraining: true},
+		"a push that one owner has":    {blob: blobState{refState: refNone, lastUsed: time.Now(), holders: one}},
+		"a push that a non-owner has":  {blob: blobState{refState: refNone, lastUsed: time.Now(), holders: []string{"third"}}, whenOut: true, whenDraining: true},
+		"the only copy of old garbage": {blob: blobState{refState: refNone}},
+	} {
+		for isDraining, want := range map[bool]bool{false: row.whenOut, true: row.whenDraining} {
+			p := &pass{Reconciler: n.Reconciler, ownsBlobs: row.ownsBlobs, health: Health{Leaves: isDraining}}
+			v := row.blob
+			v.held = !row.isAbsent
+			v.owners = owners
+
+			if got := p.needsHandover(&v); got != want {
+				t.Errorf("%s, draining: %t: needs a handover: %t, want %t", name, isDraining, got, want)
+			}
+		}
+	}
+}
