@@ -290,3 +290,77 @@ func TestFolderGone(t *testing.T) {
 		})
 	}
 }
+
+func TestWalkStopsWhenAskedOrCancelled(t *testing.T) {
+	s := newStore(t, Config{})
+	all := store(t, s, 1)
+	for _, row := range []struct {
+		name            string
+		goesOn, cancels bool
+		want            []digest.Digest
+		wantErr         error
+	}{
+		{"goes on", true, false, all, nil},
+		{"stops", false, false, all[:1], nil},
+		{"cancels", true, true, all[:1], errBody},
+	} {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		var seen []digest.Digest
+
+		err := s.Walk(ctx, "", func(d digest.Digest, _ int64, _ time.Time) bool {
+			seen = append(seen, d)
+			if row.cancels {
+				cancel(errBody)
+			}
+			return row.goesOn
+		})
+		cancel(nil)
+
+		if !errors.Is(err, row.wantErr) || !slices.Equal(seen, row.want) {
+			t.Errorf("a callback that %s sees %q and %v, want %q and %v", row.name, seen, err, row.want, row.wantErr)
+		}
+	}
+}
+
+func TestWalkSkipsABlobThatIsRemovedAfterItsListing(t *testing.T) {
+	s := newStore(t, Config{})
+	var shard []digest.Digest
+	for i := 0; len(shard) < 3; i++ {
+		b := []byte(fmt.Sprint(i))
+		if d := digest.FromBytes(b); strings.HasPrefix(d.Encoded(), "00") {
+			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+			shard = append(shard, d)
+		}
+	}
+	slices.Sort(shard)
+
+	var seen []digest.Digest
+	must(t, s.Walk(t.Context(), "", func(d digest.Digest, _ int64, _ time.Time) bool {
+		seen = append(seen, d)
+		_, _ = s.Remove(shard[1], time.Now().Add(time.Hour))
+		return true
+	}))
+
+	if want := []digest.Digest{shard[0], shard[2]}; !slices.Equal(seen, want) {
+		t.Errorf("walked %q, want %q", seen, want)
+	}
+	if size, _, held := s.Stat(shard[1]); held || size != 0 {
+		t.Errorf("Stat of the removed blob gives %d bytes, held: %t; want nothing", size, held)
+	}
+}
+
+func TestWalkResumesAndReportsAnIncompleteListing(t *testing.T) {
+	s := newStore(t, Config{})
+	all := store(t, s, 1)
+	if got := walked(t, s, all[0]); !slices.Equal(got, all[1:]) {
+		t.Errorf("after %s, walked %q, want %q", all[0], got, all[1:])
+	}
+
+	dir := filepath.Join(s.blobsDir, "sha512")
+	must(t, os.RemoveAll(dir))
+	must(t, os.WriteFile(dir, nil, 0o600))
+
+	if err := s.Walk(t.Context(), "", func(digest.Digest, int64, time.Time) bool { return true }); err == nil {
+		t.Error("a directory cannot be listed and Walk succeeds, want an error")
+	}
+}
