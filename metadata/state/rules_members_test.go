@@ -20,6 +20,8 @@ func TestMemberRules(t *testing.T) {
 	three := []any{founded(joined("1", "n", "k"), false), joined("2", "m", "l"), joined("3", "o", "m")}
 	idle := joined("4", "p", "n")
 	idle.Weight = 0
+	light := joined("4", "p", "n")
+	light.Weight = 1
 	moved := joined("2", "m", "l")
 	moved.Address = "h:2"
 	r := newReplica(t)
@@ -48,6 +50,13 @@ func TestMemberRules(t *testing.T) {
 		{"and that is taken back", []any{drained("2", true), out("3", true), drained("2", false), gone("1")}, "", "2 3o epoch 3"},
 		{"the last owner dies beside those that are out", []any{out("2", true), out("3", true), gone("1")}, "", "2o 3o epoch 3"},
 		{"the last owner dies beside one of no weight", []any{idle, gone("2"), gone("3"), gone("1")}, "", "4 epoch 3"},
+		{"the last owner dies beside a draining one of no weight", []any{idle, drained("4", true), gone("2"), gone("3"), gone("1")}, "", "4d epoch 3"},
+		{"and beside a draining one of the least weight", []any{light, drained("4", true), gone("2"), gone("3"), gone("1")}, "cancel the drain", "1 4d epoch 3"},
+		{"a change while no member owns", []any{out("2", true), out("3", true), gone("1"), voteless("2", true)}, "", "2on 3o epoch 3"},
+		{"a removal while no member owns", []any{out("2", true), out("3", true), gone("1"), drained("2", true), gone("3")}, "", "2od epoch 3"},
+		{"a stranger's removal while no member owns", []any{out("2", true), out("3", true), gone("1"), drained("2", true), gone("9")}, "", "2od 3o epoch 3"},
+		{"the longest id", []any{out(strings.Repeat("9", maxIDLen), true)}, "no member", "1 2 3 epoch 3"},
+		{"an id that is too long", []any{out(strings.Repeat("9", maxIDLen+1), true)}, "malformed", "1 2 3 epoch 3"},
 		{"who drains leaves", []any{drained("2", true), gone("2")}, "", "1 3 epoch 3"},
 		{"recovery", []any{&wire.Recover{Epoch: 4, Keep: []string{"2"}}}, "", "2 epoch 4"},
 		{"recovery keeps standing", []any{drained("2", true), &wire.Recover{Epoch: 4, Keep: []string{"1", "2"}}}, "", "1 2d epoch 4"},
@@ -125,5 +134,26 @@ func TestRecoverNothing(t *testing.T) {
 	r := newReplica(t)
 	if err := r.do(command(0, &wire.Recover{Epoch: 1, Keep: []string{"1"}}))[0].Err; err == nil {
 		t.Error("an epoch of no mesh began")
+	}
+}
+
+func TestRecoveryNeedsAFoundedMesh(t *testing.T) {
+	r := newReplica(t)
+	r.must(command(0, joined("1", "n", "k")))
+
+	if err := r.do(command(0, &wire.Recover{Epoch: 1, Keep: []string{"1"}}))[0].Err; err == nil {
+		t.Error("a member without a mesh has begun an epoch, want a refusal")
+	}
+}
+
+func TestDamagedMemberRecordStopsTheReplica(t *testing.T) {
+	r := newReplica(t)
+	r.must(command(0, founderOfLevel(LevelZones)))
+	must(t, r.db.Set(memberKey("2"), []byte{0}, nil))
+
+	r.do(command(0, out("9", true)))
+
+	if len(r.fatal) == 0 {
+		t.Error("a change was decided on a damaged member record, want a fatal error")
 	}
 }

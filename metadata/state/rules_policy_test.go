@@ -32,6 +32,10 @@ func TestZoneSettingRules(t *testing.T) {
 		{"the goal with one copy", []any{copies(1), survive(true)}, "set copies 2", "1 false  "},
 		{"one copy with the goal", []any{survive(true), copies(1)}, "set survive node", "3 true  "},
 		{"two copies with the goal", []any{survive(true), copies(2)}, "", "2 true  "},
+		{"the goal with two copies", []any{copies(2), survive(true)}, "", "2 true  "},
+		{"a draining main zone", []any{drained("2", true), main("b")}, "can lead", "3 false  "},
+		{"the longest domain", []any{domain(strings.Repeat("d", maxIDLen)), domain("")}, "", "3 false  "},
+		{"a domain that is too long", []any{domain(strings.Repeat("d", maxIDLen+1))}, "malformed", "3 false  "},
 		{"a witness is no second zone", []any{drained("2", true), survive(true)}, "at least 2 zones", "3 false  "},
 		{"the goal again while it is not met", []any{survive(true), out("2", true), survive(true)}, "", "3 true  "},
 		{"the main zone", []any{survive(true), main("b")}, "", "3 true b "},
@@ -79,5 +83,39 @@ func TestClusterRecord(t *testing.T) {
 		if got, err := decodeCluster([]byte(want)); got != c || err != nil {
 			t.Errorf("%q is decoded as %+v, %v", want, got, err)
 		}
+	}
+}
+
+func TestCheckAndPreviewOfPoliciesAgreeWithTheRules(t *testing.T) {
+	founder := founderOfLevel(LevelZones)
+	r := newReplica(t)
+	r.must(command(0, founder))
+	for zone, isAccepted := range map[string]bool{"unknown": false, founder.Zone: true} {
+		ops := []*wire.Policy{{MainZone: &zone}}
+		was := r.Cluster()
+
+		checked := r.CheckPolicies(ops)
+		before, after := r.PreviewPolicies(ops)
+		applied := r.do(command(0, ops[0]))[0].Err
+
+		if (checked == nil) != isAccepted || fmt.Sprint(checked) != fmt.Sprint(applied) {
+			t.Errorf("the main zone %s: the check gives %v and the rule %v, want both to accept: %t", zone, checked, applied, isAccepted)
+		}
+		if before != was || (isAccepted && after != r.Cluster()) {
+			t.Errorf("the main zone %s: the preview goes from %+v to %+v, want from %+v to %+v", zone, before, after, was, r.Cluster())
+		}
+	}
+}
+
+func TestPreviewAppliesPoliciesInOrder(t *testing.T) {
+	founder := founderOfLevel(LevelZones)
+	r := newReplica(t)
+	r.must(command(0, founder))
+	copies := int64(2)
+
+	_, after := r.PreviewPolicies([]*wire.Policy{{MainZone: &founder.Zone}, {Replicas: &copies}})
+
+	if after.MainZone != founder.Zone || after.Replicas != 2 {
+		t.Errorf("the preview is %+v, want the main zone %s and 2 copies", after, founder.Zone)
 	}
 }

@@ -1,6 +1,9 @@
 package state
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -30,5 +33,71 @@ func TestSiteRecordsChangeOnlyAtTheirRevision(t *testing.T) {
 	} {
 		got := r.do(setSite(row.key, row.revision))[0]
 		sameError(t, row.name, got.Err, row.want)
+	}
+}
+
+func TestSiteChangesApplyTogetherOrNotAtAll(t *testing.T) {
+	type siteChanges = []*wire.SiteChange
+	value := []byte("v")
+	stale := uint64(99)
+	r := newReplica(t)
+	for _, row := range []struct {
+		name    string
+		changes siteChanges
+		wantErr *oci.Error
+		want    string // the keys afterwards
+	}{
+		{"two records", siteChanges{{Key: "b", Value: value}, {Key: "c", Value: value}}, nil, "aa b c"},
+		{"a deletion", siteChanges{{Key: "aa"}, {Key: "c", Value: value}}, nil, "c"},
+		{"a required record", siteChanges{{Key: "b", Value: value, Requires: "aa"}}, nil, "aa b"},
+		{"a prefix of a record is required", siteChanges{{Key: "b", Value: value, Requires: "a"}, {Key: "c", Value: value}}, nil, "aa c"},
+		{"a skipped change is stale", siteChanges{{Key: "b", Value: value, Requires: "x", Revision: &stale}}, nil, "aa"},
+		{"the second change is stale", siteChanges{{Key: "b", Value: value}, {Key: "aa", Revision: &stale}}, decision{verdict: revisionMismatch}.toResult().Err, "aa"},
+		{"a key is repeated", siteChanges{{Key: "b", Value: value}, {Key: "b", Value: value}}, decision{verdict: badRequest}.toResult().Err, "aa"},
+	} {
+		r.wipe()
+		r.must(command(0, founderOfLevel(LevelZones)), command(0, &wire.Sites{Changes: siteChanges{{Key: "aa", Value: value}}}))
+
+		result := r.do(command(0, &wire.Sites{Changes: row.changes}))[0]
+
+		records, err := r.SiteRecords(nil)
+		must(t, err)
+		var keys []string
+		for _, record := range records {
+			keys = append(keys, record.Key)
+		}
+		if got := strings.Join(keys, " "); got != row.want || fmt.Sprint(result.Err) != fmt.Sprint(row.wantErr) {
+			t.Errorf("%s: got the records %q and %v, want %q and %v", row.name, got, result.Err, row.want, row.wantErr)
+		}
+	}
+}
+
+// A replica that took a damaged record for an absent one would decide otherwise than its peers.
+func TestDamagedSiteRecordStopsTheReplica(t *testing.T) {
+	r := newReplica(t)
+	r.must(command(0, founderOfLevel(LevelZones)))
+	must(t, r.db.Set(siteKey("a"), nil, nil))
+
+	r.do(command(0, &wire.Sites{Changes: []*wire.SiteChange{{Key: "a", Value: []byte("v")}}}))
+
+	if len(r.fatal) == 0 {
+		t.Error("a change of a damaged record was applied, want a fatal error")
+	}
+}
+
+func TestChangedSiteRecordsAreAnnounced(t *testing.T) {
+	r := newReplica(t)
+	r.must(command(0, founderOfLevel(LevelZones)))
+	var announced []string
+	r.onSites = func(keys []string) { announced = append(announced, keys...) }
+
+	r.must(command(0, &wire.Sites{Changes: []*wire.SiteChange{
+		{Key: "a", Value: []byte("v")},
+		{Key: "skipped", Value: []byte("v"), Requires: "absent"},
+		{Key: "deleted"},
+	}}))
+
+	if want := []string{"a", "deleted"}; !slices.Equal(announced, want) {
+		t.Errorf("the changes are announced as %q, want %q", announced, want)
 	}
 }
