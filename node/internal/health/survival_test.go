@@ -19,6 +19,9 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 		{members: "a:lead a:light", want: "1 voter, quorum 1; read-only if the voter fails"},
 		{members: "a:lead a:down", want: "1 voter, quorum 1; read-only until more of the nodes that store blobs are up"},
 		{members: "a:lead a:vote a:vote,light", want: "3 voters, quorum 2; may become read-only if n0 or n1 fails, for lack of storage nodes or working links"},
+		{members: "a:lead a:vote,light a:vote,light a", want: "3 voters, quorum 2; may become read-only if n0 or n3 fails, for lack of storage nodes or working links"},
+		{members: "a:lead a:vote a:vote,down", rack: "n0 n1", want: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
+		{members: "a:lead,down a:vote a:vote", want: "3 voters, quorum 2; 1 down; read-only until a leader is elected"},
 		{members: "a:vote a:vote a:vote", want: "3 voters, quorum 2; read-only until a leader is elected"},
 		{members: "a:lead a:vote a:vote", rack: "n0 n1", want: "3 voters, quorum 2; tolerates 1 node failure; read-only if failure domain a/rack fails"},
 		{members: "a:lead b:vote c:vote", want: "3 voters (a: 1, b: 1, c: 1), quorum 2; tolerates 1 node failure, or the failure of any one zone"},
@@ -44,6 +47,18 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 			if v.Spare > v.Survives.AnyNodes || slices.Contains(v.NeededZones, m.Zone) == v.SurvivesZone(m.Zone) {
 				t.Errorf("%s: the fields disagree: %+v", c.members, v)
 			}
+		}
+	}
+}
+
+func TestSummaryPromisesNoElectionWithoutAQuorum(t *testing.T) {
+	for text, want := range map[string]string{
+		"a":                              "",
+		"a:vote a:vote,down a:vote,down": "3 voters, quorum 2; only 1 voter is up",
+	} {
+		members := voting(text)
+		if got := RefineFaultTolerance(SummarizeVoters(members), members, tolerance.Result{}).Summary; got != want {
+			t.Errorf("with the members %s, the summary is %q, want %q", text, got, want)
 		}
 	}
 }

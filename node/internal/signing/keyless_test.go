@@ -85,6 +85,10 @@ func TestKeylessVerdicts(t *testing.T) {
 	}{
 		{"the identity", func(*pipeline) {}, ""},
 		{"only a log", func(p *pipeline) { p.TimestampKey = nil }, ""},
+		{"only a log, also in the root", func(p *pipeline) {
+			p.TimestampKey = nil
+			p.signer.TrustedRoot = p.TrustedRoot()
+		}, ""},
 		{"only timestamps", (*pipeline).dropLogs, ""},
 		{"the second root", func(p *pipeline) {
 			p.signer.TrustedRoot = sigstoretest.New().TrustedRoot() + "\r\n" + p.signer.TrustedRoot
@@ -357,11 +361,15 @@ func TestMistakesInAnIdentity(t *testing.T) {
 			}, "either keys"},
 			{func(p *pipeline) { p.signer.Issuer = "issuer.example" }, "exact URL"},
 			{func(p *pipeline) { p.signer.Subject = "a b" }, "no spaces"},
+			{func(p *pipeline) { p.signer.Source = ciSource + " b" }, "source must have up to 500"},
 			{func(p *pipeline) { p.signer.TrustedRoot = "root.json" }, "trustedRootFrom"},
 			{func(p *pipeline) { p.signer.TrustedRoot += "{" }, "download the root again"},
 			{func(p *pipeline) { p.signer.TrustedRoot += `{"signed":{}}` }, "document 2: it is not a trusted_root.json"},
 			{func(p *pipeline) { p.signer.TrustedRoot = strings.Repeat(p.TrustedRoot(), 5) }, "more than 4"},
 			{func(p *pipeline) { p.signer.TrustedRoot += strings.Repeat("x", maxRootsSize) }, "larger than 128 KiB"},
+			{func(p *pipeline) {
+				p.signer.TrustedRoot = `{"mediaType":"application/vnd.dev.sigstore.trustedroot+json;version=0.1"}`
+			}, "no certificate authority"},
 			{func(p *pipeline) { p.TimestampKey = nil; p.dropLogs() }, "neither a log nor"},
 			{func(*pipeline) { b.cfg.FeatureLevel = func() uint32 { return metadata.LevelKeyless - 1 } }, "all members run version 0.7.0"},
 		} {

@@ -2,6 +2,7 @@ package upstreams_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -172,4 +173,60 @@ func TestTakeOverOpensNoExcludedRepository(t *testing.T) {
 func TestNewWildcardRefusesPushes(t *testing.T) {
 	m := newStagedMesh(t, admin.Upstream{Host: "*", URL: "https://hq.example"})
 	m.want(oci.ErrDenied, m.checkPush("app"))
+}
+
+func TestOnlyExcludedRepositoriesOfItsOwnStopATakeOver(t *testing.T) {
+	others := []string{"old.example.org/app", "old.example/team/app", "own/app"}
+	for last, want := range map[string]error{"old.example/teams/app": oci.ErrConflict, "old.example/team/web": nil} {
+		m := newStagedMesh(t, admin.Upstream{Host: "old.example", Allow: []string{"team/**"}}, admin.Upstream{Host: "old.example.org"})
+		m.useCatalog(pagedCatalog{repos: slices.Sorted(slices.Values(append(others, last)))})
+
+		m.want(want, m.TakeOver(t.Context(), m.plan, "old.example"))
+	}
+}
+
+func TestDockerHubCannotBeTakenOver(t *testing.T) {
+	m := newStagedMesh(t, admin.Upstream{Host: "docker.io"})
+
+	m.want(oci.ErrUnsupported, m.TakeOver(t.Context(), m.plan, "docker.io"))
+}
+
+func TestTakeOverOfNamesThatTheWildcardMirroredNeedsAnAdoption(t *testing.T) {
+	m := newStagedMesh(t, admin.Upstream{Host: "*", URL: "https://hq.example"}, admin.Upstream{Host: "old.example", TakenOver: true})
+
+	if u := m.set().ByFolder("old.example"); !u.IsAdopting() {
+		t.Errorf("beside a wildcard upstream, a new registry that is taken over is %+v; want it not yet adopted", u)
+	}
+}
+
+func TestOwnRepositoriesStayOwnThroughATakeOverAndItsUndoing(t *testing.T) {
+	spec := admin.Upstream{Host: "*", URL: "https://old.example", Deny: []string{"local/**"}}
+	m := newStagedMesh(t)
+	m.mesh.repos = []string{"own/app"}
+	m.want(nil, m.put(spec))
+	m.mesh.repos = []string{"local/app", "mirrored/app", "own/app"}
+	checkOwners := func(step string) {
+		if own, mirrored := m.set().Lookup("own/app"), m.set().Lookup("mirrored/app"); own != nil || mirrored == nil {
+			t.Fatalf("after %s, the own repository belongs to %+v and the mirrored one to %+v; want an upstream only for the latter", step, own, mirrored)
+		}
+	}
+
+	m.want(nil, m.TakeOver(t.Context(), m.plan, spec.Host))
+	checkOwners("the take-over")
+
+	u := m.set().ByFolder(spec.Host)
+	if want := []string{"own/app"}; !slices.Equal(u.Own, want) {
+		t.Errorf("after the take-over, the exceptions are %q, want %q", u.Own, want)
+	}
+
+	m.want(nil, m.MarkAdopted(m.plan, u))
+	edited := u.Spec()
+	edited.URL = "https://renamed.example"
+	m.want(nil, m.put(edited))
+	if got := m.set().ByFolder(spec.Host).URL; got != edited.URL {
+		t.Errorf("after an edit, the URL is %s, want %s", got, edited.URL)
+	}
+
+	m.want(nil, m.UndoTakeOver(m.plan, spec.Host))
+	checkOwners("undoing it")
 }

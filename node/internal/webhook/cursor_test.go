@@ -2,11 +2,15 @@ package webhook
 
 import (
 	"encoding/json"
+	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestReplayMovesTheCursorBackOnceAndNeverForward(t *testing.T) {
@@ -36,6 +40,40 @@ func TestReplayMovesTheCursorBackOnceAndNeverForward(t *testing.T) {
 			}
 		}
 	})
+}
+
+// storedCursor is a catalog that returns one cursor for every key, together with err.
+type storedCursor struct {
+	Catalog
+	cursor cursor
+	err    error
+}
+
+func (c storedCursor) Cursor(key string) (metadata.Setting, error) {
+	value, err := json.Marshal(c.cursor)
+	return metadata.Setting{Key: key, Value: value, Revision: 1}, errors.Join(c.err, err)
+}
+
+func TestEditClearsTheFailureOfACursorAndKeepsItsProgress(t *testing.T) {
+	t.Parallel()
+	since := time.Unix(1000, 0).UTC()
+	failing := cursor{Edits: 1, Done: 9, Offset: 3, Unreported: 2, Error: "refused", FailingSince: since, IsDisabled: true, RefusedSince: since, EventRefusal: 400}
+	s := &store{cfg: Config{Catalog: storedCursor{cursor: failing}}}
+
+	for edits, want := range map[int]cursor{1: failing, 2: {Edits: 2, Done: 9, Offset: 3, Unreported: 2}} {
+		if got, _, err := s.loadCursor(&hook{record: record{Edits: edits}}); err != nil || got != want {
+			t.Errorf("after %d edits, the cursor is %+v, %v; want %+v", edits, got, err, want)
+		}
+	}
+}
+
+func TestUnreadableCursorIsAnError(t *testing.T) {
+	t.Parallel()
+	s := &store{cfg: Config{Catalog: storedCursor{err: oci.ErrUnavailable}}}
+
+	if got, _, err := s.loadCursor(&hook{}); !errors.Is(err, oci.ErrUnavailable) {
+		t.Errorf("an unreadable cursor is loaded as %+v, %v; want %v", got, err, oci.ErrUnavailable)
+	}
 }
 
 func TestOnlyCursorsOfRemovedWebhooksAreDeleted(t *testing.T) {
