@@ -230,3 +230,9 @@ func TestOwnRepositoriesStayOwnThroughATakeOverAndItsUndoing(t *testing.T) {
 	m.want(nil, m.UndoTakeOver(m.plan, spec.Host))
 	checkOwners("undoing it")
 }
+
+func TestOnlyATakeOverCanBeUndone(t *testing.T) {
+	m := newStagedMesh(t, admin.Upstream{Host: "old.example"})
+
+	m.want(oci.ErrConflict, m.UndoTakeOver(m.plan, "old.example"))
+}

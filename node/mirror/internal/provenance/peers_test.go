@@ -11,14 +11,16 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // recorders are the likely fetchers of every blob. Each has a record of its own for each blob.
 type recorders struct {
 	Peers
-	ids []string
-	err error // returned together with the record
+	ids     []string
+	members []ring.Node
+	err     error // returned together with the record
 
 	mu       sync.Mutex
 	delay    time.Duration
@@ -26,6 +28,8 @@ type recorders struct {
 }
 
 func recordAt(id string, d digest.Digest) string { return id + "/" + d.Encoded() }
+
+func (r *recorders) ListMembers() []ring.Node { return r.members }
 
 func (r *recorders) ListLikelyFetchers(*upstreams.Upstream, digest.Digest) []string {
 	return slices.Clone(r.ids)
@@ -122,4 +126,28 @@ func TestPollsWaitForASlowNodeAgainOnceItHasAnsweredInTime(t *testing.T) {
 			time.Sleep(requestTimeout)
 		}
 	})
+}
+
+func TestRecordsAreCopiedFromEveryOtherLiveNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newPollingGuard(t, &recorders{members: []ring.Node{{ID: "a"}, {ID: "self"}, {ID: "down", Down: true}, {ID: "b"}}})
+		d := digest.FromString("layer")
+
+		g.copyRecords(t.Context(), d, g.liveNodes())
+
+		got := slices.Sorted(slices.Values(g.ListRecorded(d)))
+		if want := []string{recordAt("a", d), recordAt("b", d)}; !slices.Equal(got, want) {
+			t.Errorf("after the copy, the record is %q, want %q", got, want)
+		}
+	})
+}
+
+func TestOnlyANodeThatIsExpectedBackCountsAsDown(t *testing.T) {
+	for isOut, want := range map[bool]bool{false: true, true: false} {
+		g := newPollingGuard(t, &recorders{members: []ring.Node{{ID: "self"}, {ID: "down", Down: true, Out: isOut}}})
+
+		if got := g.isAnyNodeDown(); got != want {
+			t.Errorf("with a node that is down, and out: %t, a node counts as down: %t; want %t", isOut, got, want)
+		}
+	}
 }
