@@ -228,7 +228,8 @@ func TestFullShardForgetsTheRemovalThatMattersLeast(t *testing.T) {
 		_, _, err := n.AddUser(t.Context(), "test", "bob", bobPassword, false)
 		wantErr(t, "adding bob again", err, nil)
 
-		records := fmt.Sprintf(`"kept":{%s},"forgotten":{%s}`, row.kept, row.forgotten)
+		// The record to keep sorts first, so that the order of names cannot decide.
+		records := fmt.Sprintf(`"a-kept":{%s},"forgotten":{%s}`, row.kept, row.forgotten)
 		for i := range 98 {
 			records += fmt.Sprintf(`,"user%d":{%s}`, i, newer+owner)
 		}
@@ -237,7 +238,7 @@ func TestFullShardForgetsTheRemovalThatMattersLeast(t *testing.T) {
 		wantErr(t, "the removal", errorOf(n.RemoveAccount(t.Context(), "test", "bob", false)), nil)
 
 		stored := string(n.list(shard)[0].Value)
-		for record, want := range map[string]bool{"bob": true, "kept": true, "forgotten": false} {
+		for record, want := range map[string]bool{"bob": true, "a-kept": true, "forgotten": false} {
 			if got := strings.Contains(stored, `"`+record+`"`); got != want {
 				t.Errorf("%s: after one more removal, the record %q is stored: %t, want %t", name, record, got, want)
 			}
