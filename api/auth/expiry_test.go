@@ -1,6 +1,8 @@
 package auth_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,5 +116,70 @@ func TestKeyOfTheFutureIsRotated(t *testing.T) {
 			t.Errorf("%d keys on day %d", len(keys), want)
 		}
 		n.clock.pass(25 * time.Hour)
+	}
+}
+
+func TestWhenTheExpiryMarkChanges(t *testing.T) {
+	const hour, year, leeway = time.Hour, 365 * 24 * time.Hour, 5 * time.Minute
+	now := morning().now()
+	hash := strings.TrimSpace(strings.TrimPrefix(line(t, "ci", "secret", 4), "ci:"))
+
+	// Times are relative to now. The accounts have the revisions 1, 2 and so on, and 0 means no expiry.
+	for name, row := range map[string]struct {
+		expiries        []time.Duration
+		markAt, setBack time.Duration
+		markRevision    uint64
+		wantChange      bool
+		wantRevision    uint64
+	}{
+		"an account without an expiry":        {expiries: []time.Duration{0}, markAt: -hour},
+		"an account that the mark covers":     {expiries: []time.Duration{-hour}, markAt: -hour, markRevision: 1, wantRevision: 1},
+		"an expiry after the mark":            {expiries: []time.Duration{-hour}, markAt: -2 * hour, markRevision: 1, wantChange: true, wantRevision: 1},
+		"an account newer than the mark":      {expiries: []time.Duration{-hour, -hour, hour}, markAt: -hour, markRevision: 1, wantChange: true, wantRevision: 2},
+		"a mark a year ahead":                 {expiries: []time.Duration{0}, markAt: year, markRevision: 1, wantRevision: 1},
+		"a mark further ahead":                {expiries: []time.Duration{0}, markAt: year + 1, markRevision: 1, wantChange: true},
+		"that mark before accounts are known": {markAt: year + 1, markRevision: 1, wantRevision: 1},
+		"a step back within the leeway":       {expiries: []time.Duration{0}, markAt: hour, markRevision: 1, setBack: leeway, wantRevision: 1},
+		"a corrected clock":                   {expiries: []time.Duration{0}, markAt: hour, markRevision: 1, setBack: leeway + time.Second, wantChange: true},
+		"a correction after the mark":         {expiries: []time.Duration{0}, markAt: -hour, markRevision: 1, setBack: hour, wantRevision: 1},
+	} {
+		m := newAgreed()
+		for i, expiry := range row.expiries {
+			expires := time.Time{}
+			if expiry != 0 {
+				expires = now.Add(expiry)
+			}
+			m.put(fmt.Sprint("auth/account/ci", i), fmt.Sprintf(`{"kind":"robot","hash":%q,"expires":%q}`, hash, expires.Format(time.RFC3339)))
+		}
+
+		// Accounts are visited in random order.
+		for range 50 {
+			n := newNode(t, m, newClock(now.Add(row.setBack)), func(cfg *auth.Config) {
+				cfg.ExpiryMark = auth.ExpiryMark{At: now.Add(row.markAt), Revision: row.markRevision}
+			})
+			if row.setBack > 0 {
+				n.MarkExpiredAccounts()
+				n.clock.pass(-row.setBack)
+			}
+
+			if mark, hasChanged := n.MarkExpiredAccounts(); hasChanged != row.wantChange || mark.Revision != row.wantRevision {
+				t.Fatalf("%s: got the revision %d, changed: %t; want %d, %t", name, mark.Revision, hasChanged, row.wantRevision, row.wantChange)
+			}
+			if len(row.expiries) < 2 {
+				break
+			}
+		}
+	}
+}
+
+func TestUnreadableSettingsKeepTheExpiryMark(t *testing.T) {
+	old := auth.ExpiryMark{At: morning().now(), Revision: 1}
+	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) {
+		cfg.Settings = unlistable{cfg.Settings}
+		cfg.ExpiryMark = old
+	})
+
+	if mark, hasChanged := n.MarkExpiredAccounts(); mark != old || hasChanged {
+		t.Errorf("got %+v, changed: %t; want %+v unchanged", mark, hasChanged, old)
 	}
 }
