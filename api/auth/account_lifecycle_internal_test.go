@@ -2,6 +2,8 @@ package auth
 
 import (
 	"cmp"
+	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -289,4 +291,69 @@ func TestOldSecretKeepsItsGenerationAndDate(t *testing.T) {
 	if kept, err := secretsAfterRotation("ci", acc, time.Hour, testNow); err != nil || !slices.Equal(kept, want) {
 		t.Errorf("a rotation keeps %+v, %v; want %+v", kept, err, want)
 	}
+}
+
+func TestLatestExpiry(t *testing.T) {
+	for year, want := range map[int]error{9999: nil, 10000: oci.ErrUnsupported} {
+		if err := validateExpiry(time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC), testNow); !errors.Is(err, want) {
+			t.Errorf("an expiry in the year %d: got %v, want %v", year, err, want)
+		}
+	}
+}
+
+func TestLoginRemovesExpiredAccountsOnlyForRoom(t *testing.T) {
+	rec := accountRecord{Kind: admin.SSOAccount, SSO: ssoIdentity{"https://idp.example", "1"}}
+	renewed := rec
+	renewed.Made = testNow.Add(-oneDay)
+	renewed.Expires = testNow.Add(ssoAccountTTL)
+	renewed.Generation = "g1"
+	wantValue, _ := json.Marshal(renewed)
+	active := &account{kind: admin.SSOAccount, expiresAt: testNow.Add(time.Second)}
+
+	for name, row := range map[string]struct {
+		active, expired int
+		isRenewal       bool
+		growth          int // of the renewed record, in bytes
+		want            error
+		wantRemovals    int
+	}{
+		"the last place":                    {active: 4998, expired: 1},
+		"no place":                          {active: 5000, want: errSSOAccountsFull},
+		"the place of one expired account":  {active: 4998, expired: 2, wantRemovals: 1},
+		"too few expired accounts":          {active: 5000, expired: 1, want: errSSOAccountsFull, wantRemovals: 1},
+		"a larger record at the limit":      {active: 4999, isRenewal: true, growth: 1},
+		"a larger record beyond the limit":  {active: 5000, isRenewal: true, growth: 1, want: errSSOAccountsFull},
+		"an equal record beyond that limit": {active: 5000, isRenewal: true},
+	} {
+		s := &snapshot{policy: &compiledPolicy{}, accounts: map[string]*account{"ci": {kind: admin.RobotAccount, expiresAt: testNow}}}
+		for i := range row.active {
+			s.accounts[fmt.Sprint("active", i)] = active
+		}
+		for i := range row.expired {
+			s.accounts[fmt.Sprint("expired", i)] = &account{kind: admin.SSOAccount, expiresAt: testNow}
+		}
+		if row.isRenewal {
+			s.accounts["ann"] = &account{
+				kind: admin.SSOAccount, record: renewed, generation: "g1", size: len(wantValue) - row.growth,
+				createdAt: renewed.Made, expiresAt: testNow.Add(oneDay),
+			}
+		}
+		p := settings.NewPlan(readOnlyStore{})
+
+		_, err := newStoppedAuthority(ExpiryMark{}).stageSSOAccount(p, s, "ann", rec)
+
+		if removals, _ := removalsTable().load(p); err != row.want || len(removals) != row.wantRemovals {
+			t.Errorf("%s: got %v and the removals %v, want %v and %d", name, err, removals, row.want, row.wantRemovals)
+		}
+		if staged, _ := p.List(accountPrefix); row.isRenewal && err == nil && string(staged[0].Value) != string(wantValue) {
+			t.Errorf("%s: the renewal stores %s, want %s", name, staged[0].Value, wantValue)
+		}
+	}
+}
+
+// StoreSSOAccount does what a login does once the issuer has vouched for person.
+func (a *Authority) StoreSSOAccount(t *testing.T, issuer string, person idp.Person) error {
+	attempt := loginAttempt{Attempt: idp.Attempt{State: rand.Text()}, Started: a.now().Unix()}
+	_, err := a.storeSSOAccount(t.Context(), issuer, person, attempt)
+	return err
 }

@@ -275,3 +275,61 @@ func TestLoginCookieMustBeIntact(t *testing.T) {
 		}
 	})
 }
+
+func TestChangesOfTheRole(t *testing.T) {
+	mesh, _ := houseWithShop(t)
+	var actor string
+	n := newNode(t, mesh.agreed, mesh.clock, func(cfg *auth.Config) { cfg.Settings = actorLog{cfg.Settings, &actor} })
+	_, _, _, err := n.AddRobot(t.Context(), "test", "expired", n.clock.now().Add(time.Hour), true)
+	wantErr(t, "add", err, nil)
+	n.clock.pass(time.Hour)
+	n.put("auth/account/broken", "from a newer version")
+
+	for _, step := range []struct {
+		name      string
+		isAdmin   bool
+		want      *oci.Error
+		wantActor string // empty if nothing is written
+	}{
+		{"an", true, oci.ErrNotFound, ""},
+		{"broken", true, oci.ErrNotFound, ""},
+		{"shop+ci", true, oci.ErrUnsupported, ""},
+		{"shop+ci", false, nil, ""},
+		{"root", true, nil, ""},
+		{"root", false, oci.ErrConflict, ""},
+		{"ann", true, nil, "joe"},
+		{"root", false, nil, "joe"},
+	} {
+		what := fmt.Sprintf("setting admin: %t for %s", step.isAdmin, step.name)
+		actor = ""
+
+		changed, everywhere, err := n.SetAdmin(t.Context(), "joe", step.name, step.isAdmin)
+
+		wantErr(t, what, err, step.want)
+		if actor != step.wantActor || (err == nil && (!everywhere || changed.Name != step.name || changed.Admin != step.isAdmin)) {
+			t.Errorf("%s: got %+v by %q, everywhere: %t; want the actor %q", what, changed, actor, everywhere, step.wantActor)
+		}
+	}
+
+	mustSucceed(n.RemoveAccount(t.Context(), "test", "ann", false))
+	_, _, err = n.SetAdmin(t.Context(), "test", "bob", true)
+	wantErr(t, "a promotion in a mesh without an administrator", err, nil)
+}
+
+func TestOwnRevocationOfAPassword(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		session := m.logIn(nil)
+		password := m.issue(session, "laptop")
+		var actor string
+		n := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.Settings = actorLog{cfg.Settings, &actor} })
+
+		wantErr(t, "a shorter label", errorOf(n.RevokePassword(t.Context(), m.principalOf(session), "lap")), oci.ErrNotFound)
+		m.wantPush("after that mistake", password, nil)
+
+		wantErr(t, "the label", errorOf(n.RevokePassword(t.Context(), m.principalOf(session), "laptop")), nil)
+		if actor != ssoAnn {
+			t.Errorf("the revocation was made by %q, want %s", actor, ssoAnn)
+		}
+	})
+}

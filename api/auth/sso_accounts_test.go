@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -201,6 +202,80 @@ func TestFirstRobotIsNoAdministratorBesideLoginAdmins(t *testing.T) {
 		robot, _, _, err := newSSOMesh(t).first.AddRobot(t.Context(), "test", "ci", time.Time{}, false)
 		if err != nil || robot.Admin {
 			t.Errorf("%+v, %v", robot, err)
+		}
+	})
+}
+
+func TestSSOChecksIssuerAndSubjectWhenItStores(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		var actor string
+		n := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.Settings = actorLog{cfg.Settings, &actor} })
+		ann := idp.Person{Name: ssoAnn, Subject: strings.Repeat("1", 255)}
+
+		wantErr(t, "a mesh without a provider", house(t).StoreSSOAccount(t, m.provider.URL, ann), oci.ErrDenied)
+		wantErr(t, "another issuer", n.StoreSSOAccount(t, m.provider.URL+"/other", ann), oci.ErrDenied)
+		wantErr(t, "too long a subject", n.StoreSSOAccount(t, m.provider.URL, idp.Person{Name: ssoAnn, Subject: ann.Subject + "1"}), oci.ErrDenied)
+		wantErr(t, "the longest subject", n.StoreSSOAccount(t, m.provider.URL, ann), nil)
+		if actor != ssoAnn {
+			t.Errorf("the login was stored by %q, want %s", actor, ssoAnn)
+		}
+	})
+}
+
+func TestWhatARefusedLoginStores(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		numbered := func(count int) (groups []string) {
+			for i := range count {
+				groups = append(groups, fmt.Sprint(i))
+			}
+			return groups
+		}
+		refuse := func(name string, groups []string, want *oci.Error, wantWrite bool, wantStored string) {
+			t.Helper()
+			version := m.first.Version()
+			what := fmt.Sprintf("a login as %s with %d groups", name, len(groups))
+
+			wantErr(t, what, m.first.StoreSSOAccount(t, m.provider.URL, idp.Person{Name: name, Subject: "1", Groups: groups}), want)
+
+			stored := string(m.store.list("auth/account/" + ssoAnn)[0].Value)
+			if hasWritten := m.first.Version() != version; hasWritten != wantWrite || !strings.Contains(stored, wantStored) {
+				t.Errorf("%s has written: %t, and left %.200s; want %t, and %s", what, hasWritten, stored, wantWrite, wantStored)
+			}
+		}
+		for range 20 {
+			wantErr(t, "a login", m.first.StoreSSOAccount(t, m.provider.URL, idp.Person{Name: ssoAnn, Subject: "1", Groups: []string{"a"}}), nil)
+		}
+
+		refuse(ssoAnn, []string{"a"}, oci.ErrTooManyRequests, false, `"groups":["a"]`)
+		refuse(ssoAnn, []string{"b"}, oci.ErrTooManyRequests, true, `"groups":["b"]`)
+		refuse(ssoAnn, numbered(201), oci.ErrTooManyRequests, true, "omittedGroups")
+		refuse(ssoAnn, numbered(202), oci.ErrTooManyRequests, true, "omittedGroups")
+		refuse(ssoAnn, numbered(202), oci.ErrTooManyRequests, false, "omittedGroups")
+		refuse(ssoAnn, numbered(20000), oci.ErrDenied, false, "omittedGroups")
+		refuse(ssoAnn, []string{"a", "b"}, oci.ErrTooManyRequests, true, `"groups":["a","b"]`)
+
+		// Another name must not move the expiry of an expired account forward.
+		m.clock.pass(31 * ssoDay)
+		refuse("no name", []string{"a", "b"}, oci.ErrDenied, false, `"groups":["a","b"]`)
+
+		// Without room, the account can only lose groups.
+		m.store.put("auth/account/large", `{"kind":"sso"}`+strings.Repeat(" ", 8<<20))
+		refuse("no name", []string{"b", "c"}, oci.ErrDenied, true, `"groups":["b"]`)
+	})
+}
+
+func TestLoginWithoutAQuorumStoresNoRefusal(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		m.store.fail(oci.ErrUnavailable)
+		syncs := m.first.syncs.Load()
+
+		wantErr(t, "a login without a quorum", m.first.StoreSSOAccount(t, m.provider.URL, idp.Person{Name: ssoAnn, Subject: "1"}), oci.ErrUnavailable)
+
+		if got := m.first.syncs.Load() - syncs; got != 1 {
+			t.Errorf("the login has waited for the quorum %d times, want once", got)
 		}
 	})
 }
