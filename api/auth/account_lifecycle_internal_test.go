@@ -357,3 +357,17 @@ func (a *Authority) StoreSSOAccount(t *testing.T, issuer string, person idp.Pers
 	_, err := a.storeSSOAccount(t.Context(), issuer, person, attempt)
 	return err
 }
+
+func TestGroupsOfLoginAdminsCountAsAnAdministrator(t *testing.T) {
+	s := &snapshot{login: &loginSettings{}}
+	for _, groups := range [][]string{nil, {"platform"}} {
+		s.login.Admins = groups
+
+		if got := newStoppedAuthority(ExpiryMark{}).hasAdministrator(s); got != (groups != nil) {
+			t.Errorf("with login.admins %q and no account, there is an administrator: %t", groups, got)
+		}
+	}
+}
+
+// VerifyAccountChanges lets external tests review a plan that no document section has staged.
+func (a *Authority) VerifyAccountChanges(p *settings.Plan) error { return a.verifyAccountChanges(p) }
