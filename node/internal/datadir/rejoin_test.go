@@ -233,6 +233,27 @@ func TestFenceTrustsOnlyAComparisonOfItsOwnEpoch(t *testing.T) {
 	}
 }
 
+func TestFenceAdvisesRepeatingOnlyKnownChanges(t *testing.T) {
+	const repeat = "repeat this node's changes"
+	for name, row := range map[string]struct {
+		comparison   Comparison
+		needsRepeats bool
+	}{
+		"ahead":  {Comparison{Ahead: newerPush}, true},
+		"behind": {Comparison{Behind: newerPush}, false},
+	} {
+		f := newMemberDir(t)
+		row.comparison.Own.Epoch = f.CurrentState().Epoch
+		requireSuccess(t, f.SaveComparison(row.comparison))
+
+		message := f.fencedError("4").Error()
+
+		if strings.Contains(message, repeat) != row.needsRepeats || strings.Contains(message, "--accept-loss") != row.needsRepeats {
+			t.Errorf("a node that is %s says %q; want the advice to repeat changes and accept their loss: %t", name, message, row.needsRepeats)
+		}
+	}
+}
+
 // stepHandler calls itself for each step that a recovery logs.
 type stepHandler func(step string)
 
