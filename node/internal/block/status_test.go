@@ -25,3 +25,25 @@ func TestBlockNamesTheMachinesThatRunAnyOfItsManifests(t *testing.T) {
 		}
 	}
 }
+
+func TestEachBlockNamesEachOfItsMachinesOnce(t *testing.T) {
+	s := New(Config{ListRunning: func(context.Context) []admin.RunningImageStatus {
+		return []admin.RunningImageStatus{
+			{Blocked: "amd", Machines: []string{"c", "b"}},
+			{Blocked: "arm", Machines: []string{"b", "a"}},
+		}
+	}})
+	blocks := []admin.Block{
+		{Block: sitelist.Block{Digest: "arm64"}},
+		{Block: sitelist.Block{Digest: "index", Parts: []digest.Digest{"amd", "arm"}}},
+		{Block: sitelist.Block{Digest: "arm"}},
+	}
+
+	s.addOwnMachines(t.Context(), blocks)
+
+	for i, want := range [][]string{nil, {"a", "b", "c"}, {"a", "b"}} {
+		if got := blocks[i].RunningAt; got.Here != (want != nil) || !slices.Equal(got.Machines, want) {
+			t.Errorf("the blocked %s runs at %+v; want the machines %q", blocks[i].Digest, got, want)
+		}
+	}
+}
