@@ -2,6 +2,7 @@ package running
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -61,6 +62,7 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		unlinked      string
 		admission     admission
 		want          string
+		isUnstored    bool
 		isPending     bool
 	}{
 		"two copies":                  {second: storing, config: both, layer: both, admission: admitted},
@@ -71,6 +73,8 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		"one copy beside a witness":   {config: first, layer: first, admission: admitted},
 		"one copy beside a drain":     {second: metadata.Member{Weight: 1, Draining: true}, config: first, layer: first, admission: admitted},
 		"a layer without a link":      {second: storing, config: both, layer: both, unlinked: "layer", admission: admitted, want: "layers are missing"},
+		"copies in another zone":      {second: storing, config: both, layer: []string{"b1", "b2"}, admission: admitted, want: "layers are missing in zone a"},
+		"no stored report yet":        {second: storing, config: both, layer: both, isUnstored: true, want: causeUnstoredReport, isPending: true},
 		"no pin yet":                  {second: storing, config: both, layer: both, want: causeUnmeasured, isPending: true},
 		"no pin, and a lost layer":    {second: storing, config: both, want: causeUnmeasured},
 		"no pin, and an unlinked one": {second: storing, config: both, layer: both, unlinked: "layer", want: causeUnmeasured},
@@ -81,10 +85,20 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		s := &Service{cfg: Config{
 			Catalog:        imageCatalog{members: []metadata.Member{{ID: "a1", Zone: "a", Weight: 1}, row.second}, unlinked: row.unlinked},
 			CheckUnblocked: func(string, digest.Digest) error { return nil },
-			Locate:         func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) { return holders, nil },
+			FeatureLevel:   func() uint32 { return metadata.LevelLifecycle },
+			Locate: func(_ context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error) {
+				found := map[digest.Digest][]string{}
+				for _, d := range blobs {
+					found[d] = holders[d]
+				}
+				return found, nil
+			},
 		}}
 		i := image{Zone: "a", Repo: appRepo, Tag: "v1", Platform: "linux/arm64"}
 		u := &union{entries: map[image]entry{i: {image: i, Admission: row.admission}}}
+		if row.isUnstored {
+			clear(u.entries)
+		}
 		images := countImages([]*report{{images: []reportedImage{{image: i}}}})
 
 		causes, isPending, err := s.findCauses(t.Context(), images, u, nil)
@@ -92,5 +106,82 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		if causes[i] != row.want || isPending[i] != row.isPending || err != nil {
 			t.Errorf("%s: the cause is %q, pending: %t, %v; want %q and %t", name, causes[i], isPending[i], err, row.want, row.isPending)
 		}
+	}
+}
+
+func TestWhatARunningImageLacks(t *testing.T) {
+	const lacks = "the mesh does not have "
+	stored := digest.FromBytes(encodeImage())
+
+	for name, row := range map[string]struct {
+		catalog       Catalog
+		tag           string
+		runs, blocked digest.Digest
+		want          string
+	}{
+		"nothing":      {catalog: imageCatalog{}, tag: "v1", runs: stored},
+		"its tag":      {catalog: indexCatalog{}, tag: "v10", want: lacks + "the tag: timeout"},
+		"its digest":   {catalog: imageCatalog{}, tag: "v1", runs: digestNamed("old"), want: lacks + "the image that runs: timeout"},
+		"its platform": {catalog: indexCatalog{}, tag: "v1", want: lacks + "the image for linux/arm64: timeout"},
+		"permission":   {catalog: imageCatalog{}, tag: "v1", blocked: stored, want: "it is blocked"},
+	} {
+		s := &Service{cfg: Config{
+			Catalog: row.catalog,
+			CheckUnblocked: func(repo string, d digest.Digest) error {
+				if repo == appRepo && d == row.blocked {
+					return errors.New("it is blocked")
+				}
+				return nil
+			},
+			Locate: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
+				return map[digest.Digest][]string{digestNamed("config"): {"a1"}, digestNamed("layer"): {"a1"}}, nil
+			},
+		}}
+		i := image{Repo: appRepo, Tag: row.tag, Digest: row.runs, Platform: "linux/arm64"}
+		u := &union{entries: map[image]entry{i: {image: i, Admission: admitted}}}
+		images := countImages([]*report{{images: []reportedImage{{image: i}}}})
+
+		causes, _, err := s.findCauses(t.Context(), images, u, map[image]string{i: "timeout"})
+
+		if causes[i] != row.want || err != nil {
+			t.Errorf("an image that lacks %s has the cause %q, %v; want %q", name, causes[i], err, row.want)
+		}
+	}
+}
+
+func TestCausesOfImagesWithoutACopyToCheck(t *testing.T) {
+	s := &Service{cfg: Config{Catalog: indexCatalog{}, CheckUnblocked: func(string, digest.Digest) error { return nil }}}
+	otherPlatform := image{Repo: appRepo, Tag: "v1", Platform: "linux/s390x"}
+	u := &union{entries: map[image]entry{otherPlatform: {Admission: admitted}}}
+	images := countImages([]*report{{images: []reportedImage{{image: otherPlatform}}}})
+
+	causes, _, err := s.findCauses(t.Context(), images, u, nil)
+	if want := "the mesh does not have the image for linux/s390x"; causes[otherPlatform] != want || err != nil {
+		t.Errorf("an index without the platform has the cause %q, %v; want %q", causes[otherPlatform], err, want)
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, _, err := s.findCauses(ctx, images, u, nil); !errors.Is(err, context.Canceled) {
+		t.Errorf("an interrupted search for causes gives %v; want %v", err, context.Canceled)
+	}
+}
+
+func TestImageWithoutRoomNeedsNoSearchForCopies(t *testing.T) {
+	s := &Service{cfg: Config{
+		Catalog:        imageCatalog{},
+		CheckUnblocked: func(string, digest.Digest) error { return nil },
+		Locate: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
+			return nil, oci.ErrUnavailable
+		},
+	}}
+	i := image{Repo: appRepo, Tag: "v1", Platform: "linux/arm64"}
+	u := &union{entries: map[image]entry{i: {Admission: excess}}}
+	images := countImages([]*report{{images: []reportedImage{{image: i}}}})
+
+	causes, isPending, err := s.findCauses(t.Context(), images, u, nil)
+
+	if causes[i] == "" || isPending[i] || err != nil {
+		t.Errorf("an image without room has the cause %q, pending: %t, %v; want a lasting cause and no error", causes[i], isPending[i], err)
 	}
 }

@@ -204,3 +204,27 @@ func TestTooFewCopiesAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAValidReportIsKeptAndTheOthersAreCounted(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		valid := admin.MachineReport{Cluster: "c", Machine: "m", Expected: 3, Verdict: admin.MachineBypassesMesh, Cause: "no\nmirror"}
+		nameless, misspelt := valid, valid
+		nameless.Machine = ""
+		misspelt.Verdict += "s"
+
+		for _, r := range []admin.MachineReport{valid, nameless, misspelt} {
+			if err := f.RecordReport("a", r, nil); (err == nil) != (r.Machine == valid.Machine && r.Verdict == valid.Verdict) {
+				t.Errorf("recording %+v gives %v; want only %+v accepted", r, err, valid)
+			}
+		}
+
+		want := machineState{machineID{Account: "a", Cluster: "c", Name: "m"}, 3, admin.MachineBypassesMesh, "no mirror"}
+		if kept := f.reports.listCurrent(f.now); len(kept) != 1 || kept[0].machineState != want {
+			t.Errorf("the reports are %+v; want only %+v", kept, want)
+		}
+		if refused, _ := f.CountRefusals(); refused != 2 {
+			t.Errorf("%d reports count as refused; want 2", refused)
+		}
+	})
+}

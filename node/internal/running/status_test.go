@@ -23,6 +23,7 @@ func TestWhenTheLastAssessmentWillDo(t *testing.T) {
 			isKnown, isRenewed bool
 		}{
 			"a recent one":       {blocks: blocks, isKnown: true},
+			"one just in time":   {age: refreshAge, blocks: blocks, isKnown: true},
 			"one before a block": {blocks: blocks - 1, isKnown: true, isRenewed: true},
 			"an older one":       {age: refreshAge + time.Second, blocks: blocks, isKnown: true, isRenewed: true},
 			"a much older one":   {age: 2*refreshAge + maxSummaryAge, blocks: blocks, isRenewed: true},
@@ -36,6 +37,18 @@ func TestWhenTheLastAssessmentWillDo(t *testing.T) {
 			if isRenewed := len(f.statusWanted) > 0; isKnown != row.isKnown || isRenewed != row.isRenewed {
 				t.Errorf("%s counts as known: %t, and is renewed: %t; want %t and %t", name, isKnown, isRenewed, row.isKnown, row.isRenewed)
 			}
+		}
+	})
+}
+
+func TestWithoutReportsTheEmptyListIsKnownAtOnce(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+
+		_, isKnown := f.PeekList(time.Minute)
+
+		if !isKnown || len(f.statusWanted) > 0 {
+			t.Errorf("without reports, the list is known: %t, after %d requests; want true and 0", isKnown, len(f.statusWanted))
 		}
 	})
 }
