@@ -230,3 +230,16 @@ func TestExpiredAuthorityIssuesNothing(t *testing.T) {
 		t.Errorf("of two authorities with one key, the one until %v is loaded, want the one until %v", pair.Leaf.NotAfter, renewed.NotAfter)
 	}
 }
+
+func TestAuthorityWithoutItsKeyIsNotLoaded(t *testing.T) {
+	authority := newAuthority(t, "Root", nil, year)
+	namesake := newAuthority(t, "Root", nil, year)
+	for key, want := range map[string]string{"": "is missing", namesake.keyPEM: "is not its unencrypted key"} {
+		d := &directory{files: map[string]string{AuthorityFile: authority.encode(), authorityKeyFile: key}}
+		d.now = time.Now()
+
+		if _, err := d.loadAuthority(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("loading an authority with a wrong key of %d bytes: got %v, want an error with %q", len(key), err, want)
+		}
+	}
+}

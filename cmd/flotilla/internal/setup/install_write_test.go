@@ -19,3 +19,13 @@ func TestSettingLeavesSimilarVariables(t *testing.T) {
 		t.Errorf("after setting the name, the file is %q; want %q", got, want)
 	}
 }
+
+func TestSettingReplacesEveryLineOfItsVariable(t *testing.T) {
+	t.Parallel()
+	const text = "FLOTILLA_NAME=old\nFLOTILLA_NAME=older\n"
+	for value, want := range map[string]string{"a": "FLOTILLA_NAME=a\n", "": "\n"} {
+		if got := replaceSettings(text, map[string]string{"name": value}); got != want {
+			t.Errorf("after setting the name to %q, the file is %q; want %q", value, got, want)
+		}
+	}
+}
