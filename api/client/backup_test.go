@@ -15,6 +15,7 @@ func TestOnlyAnEarlierNodeMayIgnoreAConfirmation(t *testing.T) {
 		http.StatusOK:                  true,
 		http.StatusNotFound:            true,
 		http.StatusForbidden:           false,
+		http.StatusMethodNotAllowed:    false,
 		http.StatusInternalServerError: false,
 	} {
 		c := client.New(client.Config{Server: "https://mesh.example", HTTPClient: &recorder{status: status}})
@@ -40,6 +41,29 @@ func TestRestoreAcceptsMissingBlobsOnlyOnRequest(t *testing.T) {
 		}
 		if _, err := c.RestoreBestEffort(t.Context(), strings.NewReader("archive")); err != nil {
 			t.Errorf("RestoreBestEffort of an incomplete archive: got %v, want success", err)
+		}
+	})
+}
+
+func TestConfirmationSaysWhetherTheBackupHasBlobs(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		requests := make(chan *http.Request, 1)
+		server := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			requests <- r
+			_, _ = w.Write([]byte("{}"))
+		})
+		c := newClient(t, client.Config{Server: server})
+
+		for _, withBlobs := range []bool{true, false} {
+			if err := c.ConfirmBackup(t.Context(), withBlobs); err != nil {
+				t.Fatal(err)
+			}
+
+			r := <-requests
+			if r.Method != http.MethodPost || !strings.HasSuffix(r.URL.Path, "/backup/confirm") || r.URL.Query().Has("blobs") != withBlobs {
+				t.Errorf("confirming a backup sends %s %s, want a POST to backup/confirm that names blobs: %t", r.Method, r.URL, withBlobs)
+			}
 		}
 	})
 }
