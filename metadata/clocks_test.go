@@ -2,6 +2,8 @@ package metadata
 
 import (
 	"context"
+	"errors"
+	"net/http"
 	"slices"
 	"testing"
 	"time"
@@ -122,6 +124,38 @@ func TestHalfOfTheVotersCannotConfirmAClock(t *testing.T) {
 		leader.skew.Add(int64(2 * maxClockSkew))
 		if err := leader.verifyClock(t.Context()); err == nil {
 			t.Error("a clock that the second of two voters contradicts is confirmed, want an error")
+		}
+	})
+}
+
+func TestClockQuorumWaitsLongerForARemoteVoter(t *testing.T) {
+	t.Parallel()
+	asLeader.run(t, "slow answers", func(t *testing.T, n *scriptedNode) {
+		n.trans.SetZones(map[string]string{"a": "z", "b": "far", "c": "far"})
+		n.cfg.Timing.Proof = time.Second
+		n.cfg.Timing.Far = 3 * time.Second
+		n.answer = func(_ string, r *http.Request) (any, error) {
+			select {
+			case <-time.After(2 * time.Second):
+				return clockMessage{Now: n.cfg.Now().UnixNano()}, nil
+			case <-r.Context().Done():
+				return nil, errSilent
+			}
+		}
+
+		if err := n.checkClockQuorum(t.Context(), n.cfg.Now()); err != nil {
+			t.Errorf("with remote voters that answer after 2 of 3 seconds: got %v, want the clock confirmed", err)
+		}
+	})
+}
+
+func TestClosingNodeConfirmsNoClock(t *testing.T) {
+	t.Parallel()
+	asLeader.run(t, "leader", func(t *testing.T, n *scriptedNode) {
+		n.tasks.Close()
+
+		if err := n.checkClockQuorum(t.Context(), n.cfg.Now()); !errors.Is(err, errClosed) {
+			t.Errorf("checking the clock during Close: got %v, want %v", err, errClosed)
 		}
 	})
 }
