@@ -56,7 +56,7 @@ func pickLoopbackHost() string {
 	return fmt.Sprintf("127.%d.%d.%d", 1+b[0]%254, b[1], b[2])
 }
 
-// skipIfShort keeps the tests that run nodes out of the quick tier.
+// skipIfShort keeps the tests that run long stories out of the quick tier.
 func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -67,6 +67,17 @@ func skipIfShort(t *testing.T) {
 func newClusterOn(t *testing.T, host string, n int, change ...func(*Config)) *cluster {
 	t.Helper()
 	skipIfShort(t)
+	return startCluster(t, host, n, change...)
+}
+
+// newSmallCluster is newCluster for a test of the quick tier, which runs a few nodes in simulated time.
+func newSmallCluster(t *testing.T, n int, change ...func(*Config)) *cluster {
+	t.Helper()
+	return startCluster(t, pickLoopbackHost(), n, change...)
+}
+
+func startCluster(t *testing.T, host string, n int, change ...func(*Config)) *cluster {
+	t.Helper()
 	c := &cluster{t: t, dir: t.TempDir(), host: host}
 	t.Cleanup(func() {
 		for _, n := range c.nodes {
