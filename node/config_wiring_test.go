@@ -97,7 +97,7 @@ func (l lateRing) Ring() *ring.Ring {
 func TestSyncWaitsForRing(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, 1)
+		c := newSmallCluster(t, 1)
 		n := c.nodes[0]
 		old := n.members.Ring()
 		c.add()
