@@ -163,6 +163,37 @@ func TestRuleNeverDecidesOnAFailedReadOfItsOnlyEvidence(t *testing.T) {
 	}
 }
 
+func TestPageIsNeverDeletedOnAFailedReadOfItsImage(t *testing.T) {
+	r := newLongStack(t, 1)
+	storeStack(t, r, slices.Concat(listStackMoves("0", 1, 1), listStackMoves("gone", 2, 101)))
+	flaky := openFlakyDB(t)
+	flaky.copyFrom(t, r)
+
+	flaky.failEachRead(t, "trimming the pages", func() (string, error) {
+		trial := r.beginTx(flaky.DB)
+		defer trial.batch.Close()
+
+		err := trial.trimStackPages("a", "stable", maxStackPages)
+		return string(trial.batch.Repr()), err
+	})
+}
+
+func TestSizeOfABlobIsNotLookedUpFurtherAfterAFailedRead(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(pushed("a", "x"))
+	flaky := openFlakyDB(t)
+	flaky.copyFrom(t, r)
+	trial := r.beginTx(flaky.DB)
+	defer trial.batch.Close()
+
+	flaky.readsToFailure.Store(1)
+	_, _, err := trial.knownBlobSize(rawDigestOf("x"), "a", "")
+
+	if !errors.Is(err, errorfs.ErrInjected) {
+		t.Errorf("when the first read fails, the lookup gives %v, want %v", err, errorfs.ErrInjected)
+	}
+}
+
 // Blobs and images are deleted on the word of these queries.
 func TestQueryNeverAnswersFromAFailedRead(t *testing.T) {
 	r := newReplica(t)
@@ -248,6 +279,7 @@ func TestRuleNeverDecidesOnAMalformedRecord(t *testing.T) {
 		{deletedKey("a", kindManifest, m), dropped("a", "m")},
 		{repoKey("a", kindManifestTag, string(tagged), "w"), tagDeletion},
 		{untaggedKey("a", tagged), attachmentExpiry},
+		{tagStackKey("a", "stable"), prepending(tagStack{{}})},
 		{untaggedKey("a", rawDigestOf("child")), dropped("a", "index")},
 	} {
 		r.wipe()

@@ -1,10 +1,16 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -101,4 +107,163 @@ func TestAuditTrailIsBoundedInBytes(t *testing.T) {
 	if next, _, err := r.AuditTrail(t.Context(), AuditQuery{Before: first[1].Number, N: 1, Match: all}); err != nil || len(next) != 1 || next[0].Number != first[1].Number-1 {
 		t.Errorf("the next page has %d entries: %v", len(next), err)
 	}
+}
+
+// Replicas of different versions must write the same records.
+func TestAuditRecordsKeepTheirStoredForm(t *testing.T) {
+	r := newReplica(t)
+	trial := r.beginTx(r.db)
+	defer trial.batch.Close()
+	trial.progress.now = 7
+
+	must(t, trial.appendAuditEntry(&wire.AuditEntry{Account: "ann", Operation: "op", ByAdmin: true, Details: []byte("d")}))
+
+	got := map[string]string{}
+	must(t, scanPrefix(trial.batch, []byte{0x0e}, func(rest, value []byte) (bool, error) {
+		got[string(rest)] = string(value)
+		return true, nil
+	}))
+	const number = "\x00\x00\x00\x00\x00\x00\x00\x01"
+	want := map[string]string{
+		"e" + number:             "\x07\x01\x03ann\x02op\x01d",
+		"il\x01" + number:        "",
+		"ia\x01\x03ann" + number: "",
+		"ul\x01":                 "\x01\x06",
+		"ua\x01\x03ann":          "\x01\x06",
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("an entry is stored as %q, want %q", got, want)
+	}
+}
+
+func TestAuditEntryIsReadBackWithItsAccountCutToTheLimit(t *testing.T) {
+	account := strings.Repeat("a", 128)
+	r := newReplica(t)
+	r.must(command(0, founderOfLevel(LevelLifecycle)), audited(1, account+"b", true, 2))
+
+	got, _, err := r.AuditTrail(t.Context(), AuditQuery{N: 2, Match: func(AuditEntry) bool { return true }})
+
+	want := []AuditEntry{{Number: 1, Time: time.Unix(0, minute(1)), Account: account, Operation: "test", ByAdmin: true, Details: []byte{0, 0}}}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("the trail is read as %+v, %v; want %+v", got, err, want)
+	}
+}
+
+func TestAuditEntryIsLimitedInItsOperationAndDetails(t *testing.T) {
+	for _, row := range []struct {
+		operation, details int // sizes in bytes
+		want               bool
+	}{
+		{128, 1 << 20, true},
+		{0, 0, false},
+		{129, 0, false},
+		{1, 1<<20 + 1, false},
+	} {
+		e := &wire.AuditEntry{Operation: strings.Repeat("o", row.operation), Details: make([]byte, row.details)}
+		if got := isValidAuditEntry(e); got != row.want {
+			t.Errorf("an operation of %d bytes with details of %d is valid: %t, want %t", row.operation, row.details, got, row.want)
+		}
+	}
+}
+
+// smallAuditEntrySize is the size of the entries of beginAuditTrail.
+const smallAuditEntrySize = int64(len("ann") + len("test"))
+
+// beginAuditTrail gives r the entries 1 of ann, 2 of bob, and 3 and 4 of eve, all at minute 0. It then replaces the usage
+// of their lane and of eve, so that one more entry of eve brings them to the given values.
+func beginAuditTrail(t *testing.T, r *replica, laneUsage, ownUsage AuditUsage) {
+	r.wipe()
+	r.must(command(0, founderOfLevel(LevelLifecycle)))
+	for _, account := range []string{"ann", "bob", "eve", "eve"} {
+		r.must(audited(0, account, false, 0))
+	}
+
+	writer := r.beginTx(r.db)
+	defer writer.batch.Close()
+	lane, own := AuditEntry{Account: "eve"}.groups()
+	for group, usage := range map[auditGroup]AuditUsage{lane: laneUsage, own: ownUsage} {
+		must(t, writer.setAuditUsage(group, AuditUsage{usage.Entries - 1, usage.Bytes - smallAuditEntrySize}))
+	}
+	must(t, r.db.Apply(writer.batch, pebble.NoSync))
+}
+
+func TestFullAuditLaneDropsTheOldestEntryOfTheLaneOrOfAnAccountBeyondItsShare(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	few := AuditUsage{Entries: 3, Bytes: 100}
+	full := AuditUsage{Entries: 10_001, Bytes: 100}
+	beyondShare := AuditUsage{Entries: 1001, Bytes: 100}
+
+	r := newReplica(t)
+	for _, row := range []struct {
+		name      string
+		lane, own AuditUsage // with the new entry
+		age       time.Duration
+		want      []uint64
+	}{
+		{"a lane at both limits", AuditUsage{10_000, 32 << 20}, beyondShare, 0, []uint64{5, 4, 3, 2, 1}},
+		{"one entry too many", full, few, 0, []uint64{5, 4, 3, 2}},
+		{"one byte too many", AuditUsage{5, 32<<20 + 1}, few, 0, []uint64{5, 4, 3, 2}},
+		{"more bytes too many than one entry has", AuditUsage{5, 32<<20 + smallAuditEntrySize + 1}, few, 0, []uint64{5, 4, 3}},
+		{"an account at its share", full, AuditUsage{1000, 32 << 20 / 10}, 0, []uint64{5, 4, 3, 2}},
+		{"an entry beyond the share", full, beyondShare, 0, []uint64{5, 4, 2, 1}},
+		{"a byte beyond the share", full, AuditUsage{3, 32<<20/10 + 1}, 0, []uint64{5, 4, 2, 1}},
+		{"entries at the end of their protection", full, beyondShare, year, []uint64{5, 4, 2, 1}},
+		{"entries past their protection", full, beyondShare, year + 1, []uint64{5, 4, 3, 2}},
+	} {
+		beginAuditTrail(t, r, row.lane, row.own)
+		next := audited(0, "eve", false, 0)
+		next.Now += int64(row.age)
+
+		r.must(next)
+
+		entries, _, err := r.AuditTrail(t.Context(), AuditQuery{N: 10, Match: func(AuditEntry) bool { return true }})
+		must(t, err)
+		var got []uint64
+		for _, e := range entries {
+			got = append(got, e.Number)
+		}
+		if !slices.Equal(got, row.want) {
+			t.Errorf("%s: the entries %v are left, want %v", row.name, got, row.want)
+		}
+
+		_, ann := AuditEntry{Account: "ann"}.groups()
+		wantUsage := slices.Contains(row.want, 1)
+		if hasUsage, err := get(r.db, ann.usageKey(), nil); hasUsage != wantUsage || err != nil {
+			t.Errorf("%s: the account of entry 1 has a record of its usage: %t, %v; want %t", row.name, hasUsage, err, wantUsage)
+		}
+	}
+}
+
+func TestFullAuditLaneDropsNothingIfARecordIsDamaged(t *testing.T) {
+	oldest := AuditEntry{Time: time.Unix(0, epoch), Account: "ann", Operation: "test"}.encode()
+	r := newReplica(t)
+	for name, damage := range map[string]func() error{
+		"a truncated entry": func() error { return r.db.Set(auditEntryKey(1), oldest[:len(oldest)-1], pebble.NoSync) },
+		"a missing entry":   func() error { return r.db.Delete(auditEntryKey(1), pebble.NoSync) },
+		"a truncated usage": func() error { return r.db.Set(auditLane(false).usageKey(), []byte{1}, pebble.NoSync) },
+	} {
+		beginAuditTrail(t, r, AuditUsage{10_001, 100}, AuditUsage{3, 100})
+		must(t, damage())
+		trial := r.beginTx(r.db)
+
+		if _, err := trial.execute(audited(0, "eve", false, 0)); !errors.Is(err, ErrRecord) {
+			t.Errorf("appending beside %s gives %v, want %v", name, err, ErrRecord)
+		}
+		must(t, trial.batch.Close())
+	}
+}
+
+func TestFailedReadOfTheOldestAuditEntryIsNotReportedAsDamage(t *testing.T) {
+	r := newReplica(t)
+	beginAuditTrail(t, r, AuditUsage{10_001, 100}, AuditUsage{3, 100})
+	flaky := openFlakyDB(t)
+	flaky.copyFrom(t, r)
+
+	flaky.failEachRead(t, "the oldest entry", func() (string, error) {
+		e, err := getOldestAuditEntry(flaky.DB, auditLane(false))
+		if errors.Is(err, ErrRecord) {
+			t.Errorf("a failed read gives %v, want the error of the disk", err)
+		}
+		return describe(e, err)
+	})
 }

@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -245,5 +246,82 @@ func TestHistoryIsTrimmedAtEvery64thChange(t *testing.T) {
 		if hasFirst, err := get(r.db, changeKey(1), nil); hasFirst != wantFirst || err != nil {
 			t.Errorf("after change %d, the first is kept: %t, %v; want %t", r.lastChange, hasFirst, err, wantFirst)
 		}
+	}
+}
+
+// Replicas of different versions must drop the same records.
+func TestTrimDropsExactlyTheRecordsBeyondTheLimits(t *testing.T) {
+	const (
+		first = 11
+		month = 30 * 24 * time.Hour
+	)
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(LevelHistory))
+	for _, row := range []struct {
+		name          string
+		length        uint64 // of the history, of which only the beginning is stored
+		firstAge, age time.Duration
+		wantDropped   uint64
+	}{
+		{"the shortest history", 5000, month + 1, month + 1, 0},
+		{"one old record more", 5001, month + 1, month + 1, 1},
+		{"the longest history", 50_000, 0, 0, 0},
+		{"one new record more", 50_001, 0, 0, 1},
+		{"records at the end of their time", 6000, month, month, 0},
+		{"one record past its time", 6000, month + 1, month, 1},
+		{"many records past their time", 6000, month + 1, month + 1, 128},
+		{"old records behind a new one", 6000, 0, month + 1, 0},
+	} {
+		trial := r.beginTx(r.db)
+		trial.lastChange = first + row.length - 1
+		age := row.firstAge
+		for number := uint64(first); number < first+200; number++ {
+			change := changeRecord{tagStamp: tagStamp{at: trial.progress.now - int64(age)}}
+			must(t, trial.batch.Set(changeKey(number), change.encode(), nil))
+			age = row.age
+		}
+
+		must(t, trial.trimHistory())
+
+		var oldest uint64
+		must(t, scanPrefix(trial.batch, []byte{keyChange}, func(rest, _ []byte) (_ bool, err error) {
+			oldest, err = parseChangeNumber(rest)
+			return false, err
+		}))
+		if oldest != first+row.wantDropped {
+			t.Errorf("%s: the oldest record after a trim is %d, want %d", row.name, oldest, first+row.wantDropped)
+		}
+		if exists, err := get(trial.batch, []byte{keyHistoryStart}, nil); !exists || err != nil {
+			t.Errorf("%s: the record before the history exists after a trim: %t, %v; want true", row.name, exists, err)
+		}
+		must(t, trial.batch.Close())
+	}
+}
+
+func TestTrimAndReplayStopAtAMalformedChange(t *testing.T) {
+	whole := changeRecord{kind: TagSet, repo: "a", current: "A", tags: []string{"v"}}.encode()
+	r := newReplica(t)
+	r.applyInTurn(founderOfLevel(LevelHistory))
+	for _, row := range []struct {
+		name       string
+		key, value []byte
+		lastChange uint64
+	}{
+		{"an empty record that would be dropped", changeKey(2), nil, 6000},
+		{"an empty record that would be kept", changeKey(2), nil, minHistory + 1},
+		{"a key that is too long", append(changeKey(2), 0), whole, 6000},
+	} {
+		trial := r.beginTx(r.db)
+		trial.lastChange = row.lastChange
+		must(t, trial.batch.Set(changeKey(1), whole, nil))
+		must(t, trial.batch.Set(row.key, row.value, nil))
+
+		if _, err := replayHistory(trial.batch); !errors.Is(err, ErrRecord) {
+			t.Errorf("replaying %s gives %v, want %v", row.name, err, ErrRecord)
+		}
+		if err := trial.trimHistory(); !errors.Is(err, ErrRecord) {
+			t.Errorf("trimming %s gives %v, want %v", row.name, err, ErrRecord)
+		}
+		must(t, trial.batch.Close())
 	}
 }

@@ -26,6 +26,7 @@ func checkInputs(t *testing.T, r *replica, field string, repo, tag, d string, wa
 		fields string
 		op     any
 	}{
+		{"repo digest", &wire.Link{Repo: repo, Digest: d}},
 		{"repo digest", &wire.Unlink{Repo: repo, Digest: d}},
 		{"repo tag digest", &wire.Manifest{Repo: repo, Digest: d, Tags: []string{tag}}},
 		{"tag", &wire.Manifest{Repo: repo, Digest: valid, ImmutableTags: []string{tag}}},

@@ -281,3 +281,25 @@ func TestSettingsPrefix(t *testing.T) {
 		t.Errorf("settings %q, want %q", got, want)
 	}
 }
+
+func TestCheckChangesRefusesMalformedSettings(t *testing.T) {
+	var deletions []*wire.Setting
+	for i := range 10_001 {
+		deletions = append(deletions, unset(fmt.Sprint(i)))
+	}
+
+	for _, row := range []struct {
+		name    string
+		changes []*wire.Setting
+		isValid bool
+	}{
+		{"the first and the last printable character", []*wire.Setting{unset("!~")}, true},
+		{"the character after them", []*wire.Setting{unset("a\x7f")}, false},
+		{"the most deletions", deletions[:10_000], true},
+		{"one deletion more", deletions, false},
+	} {
+		if err := CheckChanges(row.changes); (err == nil) != row.isValid {
+			t.Errorf("checking %s gives %v, want it valid: %t", row.name, err, row.isValid)
+		}
+	}
+}

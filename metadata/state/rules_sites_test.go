@@ -101,3 +101,74 @@ func TestChangedSiteRecordsAreAnnounced(t *testing.T) {
 		t.Errorf("the changes are announced as %q, want %q", announced, want)
 	}
 }
+
+func TestSiteChangesAreLimitedInNumberAndSize(t *testing.T) {
+	type siteChanges = []*wire.SiteChange
+	const keySize = 4
+	listChanges := func(n, valueSize int) (changes siteChanges) {
+		value := make([]byte, valueSize)
+		for i := range n {
+			changes = append(changes, &wire.SiteChange{Key: fmt.Sprintf("%0*d", keySize, i), Value: value})
+		}
+		return changes
+	}
+	largest := listChanges(128, 32<<10-keySize)
+	larger := listChanges(128, 32<<10-keySize)
+	larger[0].Requires = "a"
+
+	for _, row := range []struct {
+		name    string
+		changes siteChanges
+		isValid bool
+	}{
+		{"no record", nil, false},
+		{"the most records", listChanges(4096, 0), true},
+		{"one record more", listChanges(4097, 0), false},
+		{"the largest record", listChanges(1, 32<<10), true},
+		{"a larger record", listChanges(1, 32<<10+1), false},
+		{"the largest change", largest, true},
+		{"a change that its condition makes larger", larger, false},
+		{"a space in the last key", siteChanges{{Key: "a"}, {Key: "a b"}}, false},
+		{"a key that is a prefix of another", siteChanges{{Key: "a"}, {Key: "ab"}}, true},
+	} {
+		if err := CheckSiteChanges(row.changes); (err == nil) != row.isValid {
+			t.Errorf("checking %s gives %v, want it valid: %t", row.name, err, row.isValid)
+		}
+	}
+}
+
+// A reader that has waited for an index must not find an outdated cache.
+func TestChangesOfTagsAndSitesAreAnnouncedBeforeTheAppliedIndexAdvances(t *testing.T) {
+	r := mesh(t, LevelRecall)
+	r.applyInTurn(cachedLink("cache", "x"))
+	var got []string
+	record := func(name string) {
+		got = append(got, name)
+		if applied := r.Applied(); applied != r.last-1 {
+			t.Errorf("%q is announced at the applied index %d, want %d", name, applied, r.last-1)
+		}
+	}
+	r.onTags = record
+	r.onSites = func(keys []string) { record("site " + keys[0]) }
+
+	for _, row := range []struct {
+		name string
+		op   any
+		want []string
+	}{
+		{"a push", imageOf("app", "m", []string{"v1"}), []string{"app"}},
+		{"a deleted tag", untagged("app", "v1"), []string{"app"}},
+		{"a deleted manifest", dropped("app", "m"), []string{"app"}},
+		{"a released link", releasedLink("cache", "x"), nil},
+		{"a setting", changes(setTo("k", "v")), []string{""}},
+		{"a site record", &wire.Sites{Changes: []*wire.SiteChange{{Key: "a"}}}, []string{"site a"}},
+	} {
+		got = nil
+
+		r.applyInTurn(row.op)
+
+		if !slices.Equal(got, row.want) {
+			t.Errorf("%s is announced as %q, want %q", row.name, got, row.want)
+		}
+	}
+}

@@ -17,6 +17,7 @@ import (
 // what it comes to.
 func TestRules(t *testing.T) {
 	all := []string{"v1"}
+	longest := strings.Repeat("r", 255)
 	last := func(repo string, tags []string) *wire.Manifest {
 		m := imageOf(repo, "m", tags)
 		m.Digest = "sha256:" + strings.Repeat("f", 64)
@@ -37,6 +38,7 @@ func TestRules(t *testing.T) {
 		{"link again", []any{pushed("a", "blob")}, pushed("a", "blob"), nil, 4},
 		{"link keeps its size", []any{pushed("a", "blob")}, &wire.Link{Repo: "a", Digest: sha("blob"), Size: 9}, nil, 4},
 		{"link takes the size of another repository's", []any{pushed("a", "blob")}, &wire.Link{Repo: "b", Digest: sha("blob"), Size: 9}, nil, 4},
+		{"link ignores a source", []any{pushed("a", "blob")}, &wire.Link{Repo: "b", Digest: sha("blob"), Size: 9, From: "no name"}, nil, 4},
 		{"link of no repository", nil, pushed("", "blob"), oci.ErrNameInvalid, 0},
 		{"link of a name with a zero byte", nil, pushed("a\x00l", "blob"), oci.ErrNameInvalid, 0},
 		{"link of no digest", nil, &wire.Link{Repo: "a", Digest: "sha256:abc"}, oci.ErrDigestInvalid, 0},
@@ -44,6 +46,9 @@ func TestRules(t *testing.T) {
 		{"mount", []any{pushed("a", "blob")}, mounted("b", "blob", "a"), nil, 4},
 		{"mount from the wrong place", []any{pushed("a", "blob")}, mounted("b", "blob", "c"), oci.ErrBlobUnknown, 0},
 		{"mount from the wrong place, though it is here", []any{pushed("b", "blob"), pushed("a", "other")}, mounted("b", "blob", "a"), oci.ErrBlobUnknown, 0},
+		{"mount from the longest name", []any{pushed(longest, "blob")}, mounted("b", "blob", longest), nil, 4},
+		{"mount from a longer name", []any{pushed(longest, "blob")}, mounted("b", "blob", longest+"r"), oci.ErrNameInvalid, 0},
+		{"mount from a prefix of the place", []any{pushed("ab", "blob")}, mounted("b", "blob", "a"), oci.ErrBlobUnknown, 0},
 		{"mount from anywhere", []any{pushed("a", "blob")}, mounted("b", "blob", ""), nil, 4},
 		{"mount of nothing", []any{pushed("a", "blob")}, mounted("b", "other", ""), oci.ErrBlobUnknown, 0},
 		{"mount of what was dropped", []any{pushed("a", "blob"), unlinked("a", "blob")}, mounted("b", "blob", ""), oci.ErrBlobUnknown, 0},
@@ -127,6 +132,19 @@ func TestRules(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			r.check(t, row.before, row.op, row.want, row.size)
 		})
+	}
+}
+
+// No rule gives a blob two sizes. If its records had them, replicas would still have to choose the same one.
+func TestLinkTakesTheSizeOfItsOwnRepositoryOrElseOfTheFirst(t *testing.T) {
+	r := newReplica(t)
+	r.applyInTurn(pushed("a", "x"), pushed("d", "x"))
+	must(t, r.db.Set(repoKey("d", kindLink, string(rawDigestOf("x"))), linkRecord{size: 2, lastUsed: epoch}.encode(), nil))
+
+	for repo, want := range map[string]int64{"b": 1, "d": 2} {
+		if got := r.do(command(2, pushed(repo, "x")))[0]; got.Size != want || got.Err != nil {
+			t.Errorf("a push to %s gives the size %d, %v; want %d", repo, got.Size, got.Err, want)
+		}
 	}
 }
 
