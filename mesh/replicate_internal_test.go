@@ -153,6 +153,9 @@ func newRing(specs string) *ring.Ring {
 		if strings.Contains(flags, "rack") {
 			n.Domain = "rack"
 		}
+		if strings.Contains(flags, "weightless") {
+			n.Weight = 0
+		}
 		nodes = append(nodes, n)
 	}
 	return ring.New(nodes, 3)
