@@ -2,6 +2,7 @@ package auth
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -371,3 +372,17 @@ func TestGroupsOfLoginAdminsCountAsAnAdministrator(t *testing.T) {
 
 // VerifyAccountChanges lets external tests review a plan that no document section has staged.
 func (a *Authority) VerifyAccountChanges(p *settings.Plan) error { return a.verifyAccountChanges(p) }
+
+func (a *Authority) userList() accountList[admin.UserEntry] {
+	return accountList[admin.UserEntry]{a, admin.UserAccount, specOfUser, accountSpec.toUserEntry}
+}
+
+// PutUserEntry stages what a document stages for a new or changed user.
+func (a *Authority) PutUserEntry(ctx context.Context, p *settings.Plan, e admin.UserEntry) error {
+	return a.userList().Put(ctx, p, e)
+}
+
+// DeleteUserEntry stages what a document stages for a user that it omits.
+func (a *Authority) DeleteUserEntry(ctx context.Context, p *settings.Plan, e admin.UserEntry) error {
+	return a.userList().Delete(ctx, p, e)
+}

@@ -166,3 +166,17 @@ func TestChangingOwnPassword(t *testing.T) {
 	}
 	wantErr(t, "during the removal of the account", change("ann", "reset by root", "reset by root", next), oci.ErrConflict)
 }
+
+func TestRotationKeepsTheRoleAndGroups(t *testing.T) {
+	n := house(t)
+	n.mustApplyWithTeams(t, "robots: [{name: ci, admin: true, groups: [a], secret: "+teamRobotSecret+"}]")
+
+	made, err := n.Rotate(t.Context(), "test", "ci", admin.NewSecret{})
+
+	if err != nil || made.Account.Name != "ci" || !made.Everywhere {
+		t.Errorf("a rotation returns %+v, everywhere: %t, %v; want the account ci, applied everywhere", made.Account, made.Everywhere, err)
+	}
+	if out := n.mustApplyWithTeams(t, "robots: [{name: ci, admin: true, groups: [a]}]"); out != "" {
+		t.Errorf("after a rotation, a document with the same role and groups reports %q, want nothing", out)
+	}
+}

@@ -387,3 +387,23 @@ func TestAccountMayBeCalledOperator(t *testing.T) {
 	}
 	n.wantSession(t, n.beginSession(t, "operator", annPassword), true)
 }
+
+func TestWhatAddingAnAccountReports(t *testing.T) {
+	n := house(t)
+	n.block(t, "eve")
+	expires := n.clock.now().Add(time.Hour)
+
+	for name, isBlocked := range map[string]bool{"eve": true, "evelyn": false} {
+		got, _, _, err := n.AddRobot(t.Context(), "test", name, expires.In(time.FixedZone("east", 3600)), false)
+
+		if err != nil || got.Name != name || got.Blocked != isBlocked || got.Expires != expires.UTC() {
+			t.Errorf("adding %s returns %+v, %v; want that name, blocked: %t, and the expiry %v", name, got, err, isBlocked, expires.UTC())
+		}
+	}
+
+	got, _, _, err := n.AddRobot(t.Context(), "test", "ann", time.Time{}, false)
+	wantErrText(t, "adding a robot with a user's name", err, "account ann already exists")
+	if got.Blocked {
+		t.Error("the refused account is reported as blocked, want it not blocked")
+	}
+}

@@ -101,3 +101,13 @@ func TestConcurrentLoginDoesNotRestoreARevokedPassword(t *testing.T) {
 		m.wantPush("the revoked password", password, oci.ErrUnauthorized)
 	})
 }
+
+func TestConcurrentDemotionAndRemovalLeaveAnAdministrator(t *testing.T) {
+	n := house(t)
+	n.mustApplyWithTeams(t, "accounts: [{name: root, admin: true}, {name: ann, admin: true}]")
+	n.beforeNextCommit(t, func() { n.mustApplyWithTeams(t, "accounts: [{name: root, admin: true}]") })
+
+	_, _, err := n.SetAdmin(t.Context(), "test", "root", false)
+
+	wantErr(t, "demoting one administrator while a document removes the other", err, oci.ErrConflict)
+}

@@ -279,3 +279,90 @@ func TestLoginWithoutAQuorumStoresNoRefusal(t *testing.T) {
 		}
 	})
 }
+
+func TestLongestNameOfAnIssuedPassword(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		ann := m.principalOf(m.logIn(nil))
+
+		for length, want := range map[int]*oci.Error{40: nil, 41: oci.ErrUnsupported} {
+			_, _, err := m.first.IssuePassword(t.Context(), ann, strings.Repeat("ä", length))
+			wantErr(t, fmt.Sprintf("a name of %d characters", length), err, want)
+		}
+	})
+}
+
+func TestIssuedPasswordHasItsActorAndDate(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		ann := m.principalOf(m.logIn(nil))
+		var actor string
+		n := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.Settings = actorLog{cfg.Settings, &actor} })
+		m.clock.pass(time.Minute)
+
+		_, everywhere, err := n.IssuePassword(t.Context(), ann, "laptop")
+
+		if err != nil || !everywhere || actor != ssoAnn {
+			t.Fatalf("issuing a password returns %v, is by %q, and applied everywhere: %t; want %s, and true", err, actor, everywhere, ssoAnn)
+		}
+		if got := n.DescribeSSOAccount(ann).Passwords[0].Made; !got.Equal(m.clock.now()) {
+			t.Errorf("the password dates from %v, want %v", got, m.clock.now())
+		}
+	})
+}
+
+func TestEachAccountIssuesPasswordsAtALimitedRate(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		ann := m.logIn(nil)
+		bob := m.logIn(idptest.Claims{"sub": "2", "email": "bob@example.com"})
+
+		for _, allowed := range []int{20, 1} {
+			for range allowed {
+				m.issue(ann, "laptop")
+				mustSucceed(m.first.RevokePassword(t.Context(), m.principalOf(ann), "laptop"))
+			}
+
+			_, _, err := m.first.IssuePassword(t.Context(), m.principalOf(ann), "laptop")
+			wantErr(t, fmt.Sprintf("a password after %d others", allowed), err, oci.ErrTooManyRequests)
+			m.issue(bob, fmt.Sprint(allowed))
+			m.clock.pass(11 * time.Second)
+		}
+	})
+}
+
+func TestNoPasswordIsIssuedBeyondTheSizeOfAllAccounts(t *testing.T) {
+	for excess, want := range map[int]string{0: "", 1: "has reached its limit"} {
+		simnet.RunRow(t, fmt.Sprint(excess), func(t *testing.T) {
+			m := newSSOMesh(t)
+			ann := m.principalOf(m.logIn(nil))
+			const record = `{"kind":"sso"}` // with its padding, it stands for thousands
+			used := len(m.store.list("auth/account/" + ssoAnn)[0].Value) + len(record)
+			m.store.put("auth/account/large", record+strings.Repeat(" ", 8<<20-used+excess))
+
+			_, _, err := m.first.IssuePassword(t.Context(), ann, "laptop")
+
+			wantErrText(t, fmt.Sprintf("a password at %d bytes beyond the limit", excess), err, want)
+		})
+	}
+}
+
+func TestOnlyRefusedLoginsUseUpTheAllowanceOfAnAddress(t *testing.T) {
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		m.mustApply("limits: {wrongPasswords: 1}") // allows five at once
+		m.logIn(nil)
+		m.store.fail(oci.ErrUnavailable)
+		m.refusesAt(m.second, m.authorize(nil), oci.ErrUnavailable, "quorum")
+		m.store.fail(nil)
+
+		for _, allowed := range []int{5, 1} {
+			for range allowed {
+				m.refuses(idptest.Claims{"nonce": "another"}, "nonce")
+			}
+
+			m.refusesAt(m.second, m.authorize(nil), oci.ErrTooManyRequests, "too many failed logins")
+			m.clock.pass(time.Second)
+		}
+	})
+}
