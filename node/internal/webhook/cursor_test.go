@@ -1,14 +1,17 @@
 package webhook
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -102,4 +105,75 @@ func TestOnlyCursorsOfRemovedWebhooksAreDeleted(t *testing.T) {
 			t.Errorf("after the cleanup, the cursors are %q, want %q", got, want)
 		}
 	})
+}
+
+// cleanupStore holds one webhook and a list of cursors. It records each call, and fails the one that failingCall names.
+type cleanupStore struct {
+	Catalog
+	cursors     []metadata.Setting
+	failingCall string
+	calls       []string
+}
+
+func (c *cleanupStore) record(call string) error {
+	c.calls = append(c.calls, call)
+	if call == c.failingCall {
+		return oci.ErrUnavailable
+	}
+	return nil
+}
+
+func (c *cleanupStore) Cursors() ([]metadata.Setting, error) { return c.cursors, c.record("cursors") }
+
+func (c *cleanupStore) SetCursor(_ context.Context, key string, value []byte, revision uint64) error {
+	if value != nil {
+		return c.record("write " + key)
+	}
+	return c.record(fmt.Sprint("delete ", key, "@", revision))
+}
+
+// cleanupSettings is the settings.Store of a cleanupStore.
+type cleanupSettings struct {
+	settings.EmptyStore
+	store *cleanupStore
+}
+
+func (s cleanupSettings) List(string) ([]settings.Record, error) {
+	if err := s.store.record("webhooks"); err != nil {
+		return nil, err
+	}
+	// The sender skips a webhook with an unknown event, but the webhook still owns its cursor.
+	return []settings.Record{{Key: settingsPrefix + "a", Value: []byte(`{"name":"a","id":"id","events":["future"]}`)}}, nil
+}
+
+func TestCleanupReadsTheCursorsFirstAndStopsAtAnError(t *testing.T) {
+	t.Parallel()
+	cursors := []metadata.Setting{
+		{Key: "webhook/i", Revision: 3},
+		{Key: "webhook/id", Revision: 4},
+		{Key: "webhook/id2", Revision: 5},
+		{Key: "webhooks/id", Revision: 6},
+	}
+	all := []string{"cursors", "webhooks", "delete webhook/i@3", "delete webhook/id2@5"}
+
+	for name, row := range map[string]struct {
+		store cleanupStore
+		want  []string
+	}{
+		"no cursors":          {cleanupStore{}, all[:1]},
+		"one orphan":          {cleanupStore{cursors: cursors[:1]}, all[:3]},
+		"two orphans":         {cleanupStore{cursors: cursors}, all},
+		"unreadable cursors":  {cleanupStore{cursors: cursors, failingCall: all[0]}, all[:1]},
+		"unreadable webhooks": {cleanupStore{cursors: cursors, failingCall: all[1]}, all[:2]},
+		"a failed deletion":   {cleanupStore{cursors: cursors, failingCall: all[2]}, all[:3]},
+	} {
+		cfg := Config{Catalog: &row.store, Settings: cleanupSettings{store: &row.store}}
+		s := &Service{cfg: cfg, store: newStore(cfg)}
+
+		err := s.deleteOrphanedCursors(t.Context())
+
+		if fails := row.store.failingCall != ""; (err != nil) != fails || !slices.Equal(row.store.calls, row.want) {
+			t.Errorf("a cleanup with %s calls %q and returns %v; want %q, and an error: %t", name, row.store.calls, err, row.want, fails)
+		}
+	}
 }
