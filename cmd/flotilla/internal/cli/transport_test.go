@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -92,6 +94,57 @@ func TestTransferTellsSilentNodeFromBusyOne(t *testing.T) {
 					}
 				})
 			})
+		}
+	}
+}
+
+func TestTransportIsSharedOnlyWhileItsSettingsStay(t *testing.T) {
+	newLoginFixture(t)
+	r := parseRemote(t, "--server https://a.test")
+	type settings struct{ hasCA, isInsecure, usesProxy bool }
+	seen := map[*outbound.Transport]bool{}
+
+	for _, step := range []struct {
+		name   string
+		change func()
+		want   settings
+		isNew  bool
+	}{
+		{"the first request", func() {}, settings{usesProxy: true}, true},
+		{"no change", func() {}, settings{usesProxy: true}, false},
+		{"no verification", func() { r.Insecure = true }, settings{isInsecure: true, usesProxy: true}, true},
+		{"verification again", func() { r.Insecure = false }, settings{usesProxy: true}, false},
+		{"a CA", func() { r.CA = "ca.crt" }, settings{hasCA: true, usesProxy: true}, true},
+		{"another CA", func() { r.CA = "other.crt" }, settings{hasCA: true, usesProxy: true}, true},
+		{"the local node", func() { r.localAddress = "a.test" }, settings{hasCA: true}, true},
+		{"no cache", func() { r.transports = nil }, settings{hasCA: true}, true},
+	} {
+		step.change()
+
+		transport, err := r.obtainTransport()
+		if err != nil {
+			t.Fatalf("with %s, there is no transport: %v", step.name, err)
+		}
+
+		config := transport.TLSClientConfig
+		got := settings{config.RootCAs != nil, config.InsecureSkipVerify, transport.Proxy != nil}
+		if got != step.want || seen[transport] == step.isNew {
+			t.Errorf("with %s, the transport has %+v, and is new: %t; want %+v and %t", step.name, got, !seen[transport], step.want, step.isNew)
+		}
+		if isShared := r.transports != nil; transport.DisableKeepAlives == isShared {
+			t.Errorf("with %s, the transport keeps its connections: %t, want %t", step.name, !isShared, isShared)
+		}
+		seen[transport] = true
+	}
+}
+
+func TestUnreadableCAGivesNoTransport(t *testing.T) {
+	installService(t, map[string]string{})
+	r := parseRemote(t, "--server https://a.test --ca missing.crt")
+
+	for range 2 { // the failure must not leave a transport in the cache
+		if transport, err := r.obtainTransport(); transport != nil || !errors.As(err, new(UsageError)) {
+			t.Errorf("a missing CA gives a transport: %t, and %v; want only a usage error", transport != nil, err)
 		}
 	}
 }
