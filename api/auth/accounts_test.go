@@ -401,8 +401,8 @@ func TestWhatAddingAnAccountReports(t *testing.T) {
 		}
 	}
 
-	got, _, _, err := n.AddRobot(t.Context(), "test", "ann", time.Time{}, false)
-	wantErrText(t, "adding a robot with a user's name", err, "account ann already exists")
+	got, _, err := n.AddUser(t.Context(), "test", "ann", annPassword, false)
+	wantErrText(t, "adding a user again", err, "account ann already exists")
 	if got.Blocked {
 		t.Error("the refused account is reported as blocked, want it not blocked")
 	}

@@ -180,3 +180,53 @@ func TestRemovingAMissingUserEntryFails(t *testing.T) {
 
 	wantErr(t, "removing the entry of a missing user", err, oci.ErrNotFound)
 }
+
+func TestRobotEntryCannotHaveTheNameOfAUserEntry(t *testing.T) {
+	users := []admin.UserEntry{{Name: "ann"}, {Name: "joe"}}
+
+	for name, want := range map[string]string{"jo": "", "ann": "robots[1]: ann is also in accounts", "joe": "robots[1]: joe is also in accounts"} {
+		err := auth.CheckAccountEntries(new(settings.Source), users, []admin.RobotEntry{{Name: "ci"}, {Name: name}})
+		wantErrText(t, "a robot called "+name, err, want)
+	}
+}
+
+func TestDocumentReportsEachFieldOfAnAccount(t *testing.T) {
+	n := house(t)
+
+	for _, step := range []struct{ fields, want string }{
+		{"secret: " + teamRobotSecret, "+ robot: ci, with a new secret\n"},
+		{"admin: true", "+ robot: ci, administrator\n"},
+		{"groups: [a]", "+ robot: ci, groups [a]\n"},
+		{"expires: 2030-01-31", "+ robot: ci, expires 2030-01-31T00:00:00Z\n"},
+	} {
+		if got := n.mustApplyWithTeams(t, "robots: [{name: ci, "+step.fields+"}]"); !strings.Contains(got, step.want) {
+			t.Errorf("a robot with %s is reported as %q, want %q", step.fields, got, step.want)
+		}
+	}
+}
+
+func TestDocumentTellsTheSecretsOfTwoRobotsApart(t *testing.T) {
+	const otherSecret = teamRobotSecret + "2"
+	const document = "robots: [{name: a, secret: %s}, {name: b, secret: %s}]"
+	n := house(t)
+	n.mustApplyWithTeams(t, fmt.Sprintf(document, teamRobotSecret, otherSecret)) // both get the same revision
+
+	n.mustApplyWithTeams(t, fmt.Sprintf(document, teamRobotSecret, teamRobotSecret))
+
+	wantErr(t, "the new secret of b", errorOf(n.Identify(basic("b", teamRobotSecret))), nil)
+	wantErr(t, "the old secret of b", errorOf(n.Identify(basic("b", otherSecret))), oci.ErrUnauthorized)
+}
+
+func TestDocumentNoticesAGroupThatIsSplitInTwo(t *testing.T) {
+	n := house(t)
+	n.mustApplyWithTeams(t, "robots: [{name: ci, secret: "+teamRobotSecret+"}]")
+
+	for _, groups := range []string{`["a, b"]`, "[a, b]", `["a b"]`, "[a, b]"} {
+		version := n.Version()
+		n.mustApplyWithTeams(t, "robots: [{name: ci, groups: "+groups+"}]")
+
+		if n.Version() == version {
+			t.Errorf("a change of the groups to %s writes nothing, want it stored", groups)
+		}
+	}
+}
