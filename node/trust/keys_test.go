@@ -84,13 +84,17 @@ func TestCertificatesHaveOneUseAndNeverExpire(t *testing.T) {
 	noExpiry := time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 
 	for name, row := range map[string]struct {
-		cert  *x509.Certificate
-		isCA  bool
-		usage x509.KeyUsage
+		cert    *x509.Certificate
+		subject string
+		isCA    bool
+		usage   x509.KeyUsage
 	}{
-		"the CA": {here.keys[0].ca, true, x509.KeyUsageCertSign},
-		"a node": {parseOwnCertificate(t, here), false, x509.KeyUsageDigitalSignature},
+		"the CA": {here.keys[0].ca, "flotilla mesh", true, x509.KeyUsageCertSign},
+		"a node": {parseOwnCertificate(t, here), here.ID(), false, x509.KeyUsageDigitalSignature},
 	} {
+		if got := row.cert.Subject.CommonName; got != row.subject {
+			t.Errorf("the certificate of %s has the subject %q, want %q", name, got, row.subject)
+		}
 		if row.cert.IsCA != row.isCA || row.cert.KeyUsage != row.usage {
 			t.Errorf("the certificate of %s is a CA: %t, with the usage %v; want %t and %v", name, row.cert.IsCA, row.cert.KeyUsage, row.isCA, row.usage)
 		}

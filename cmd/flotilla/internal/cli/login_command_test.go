@@ -23,6 +23,8 @@ import (
 	"testing/iotest"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // loginFixture is a machine without a node, and three meshes. In the texts of a test, these words stand for their
@@ -270,6 +272,54 @@ func TestWhenLoginTrustsTheSavedCA(t *testing.T) {
 		"a bad saved CA":            {before: login("old", "ROOT/other.crt"), args: "TLS", err: untrusted},
 		"the CA of another server":  {before: onlyLogin("https://PLAIN", saved.Logins["https://TLS"]), args: "TLS" + asAnn, err: untrusted},
 		"the CA of another scheme":  {before: onlyLogin("http://TLS", saved.Logins["https://TLS"]), args: "TLS" + asAnn, err: untrusted},
+	})
+}
+
+func TestOnlyAnotherSavedCAReplacesThatOfTheVariable(t *testing.T) {
+	f := newLoginFixture(t)
+	c := new(cobra.Command)
+	c.SetContext(t.Context())
+
+	for _, row := range []struct{ saved, ca, source string }{
+		{"ca.crt", "ca.crt", ""},
+		{"other.crt", "other.crt", "FLOTILLA_CA"},
+		{"", "other.crt", "FLOTILLA_CA"}, // not the system's authorities
+	} {
+		r := Remote{Server: f.words.Replace("https://TLS"), CA: "other.crt", caSource: "FLOTILLA_CA", login: &savedLogin{Account: "ann", Password: "new"}}
+
+		err := r.verifyLoginWithFallbackCA(c, row.saved)
+
+		if r.CA != row.ca || r.caSource != row.source || (err == nil) != (row.ca == "ca.crt") {
+			t.Errorf("with the saved CA %q, a login trusts %q from %q, and returns %v; want %q from %q", row.saved, r.CA, r.caSource, err, row.ca, row.source)
+		}
+	}
+}
+
+func TestLoginWithAnotherSpellingLeavesNoOldPassword(t *testing.T) {
+	installService(t, map[string]string{})
+	simnet.RunSimulated(t, func(t *testing.T) { // needs the default port
+		service := simnet.Of(t).StartService("http/1.1", new(loginFixture).newMesh("TLS"))
+		origin := service.URL + ":443"
+		if err := onlyLogin(origin, savedLogin{Account: "ann", Password: "old", CA: service.CAFile}).write(); err != nil {
+			t.Fatal(err)
+		}
+		r := newSimulatedRemote(t, service)
+		r.serverSource = sourceArgument
+		c := new(cobra.Command)
+		c.SetContext(t.Context())
+		c.SetIn(strings.NewReader("new\n"))
+
+		if err := r.logIn(c, "ann", true); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.saveLogin(); err != nil {
+			t.Fatal(err)
+		}
+
+		want := onlyLogin(origin, savedLogin{Account: "ann", Password: "new", CA: service.CAFile})
+		if got, err := readLogins(); err != nil || !maps.Equal(got.Logins, want.Logins) {
+			t.Errorf("after a login to %s, the saved logins are %+v, %v; want %+v", service.URL, got, err, want)
+		}
 	})
 }
 

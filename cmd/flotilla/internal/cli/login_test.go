@@ -77,6 +77,7 @@ func TestPrivate(t *testing.T) {
 func TestLoginUsesTLS(t *testing.T) {
 	for server, want := range map[string]string{
 		"registry.example:5000": "https://registry.example:5000", "localhost:5000": "localhost:5000", "http://registry.example": "http://registry.example",
+		"registry.example:port": "registry.example:port",
 	} {
 		if got := (&Remote{Server: server}).serverWithDefaultTLS(); got != want {
 			t.Errorf("%s is asked as %s", server, got)

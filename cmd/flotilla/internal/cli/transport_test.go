@@ -148,3 +148,17 @@ func TestUnreadableCAGivesNoTransport(t *testing.T) {
 		}
 	}
 }
+
+func TestTransportNoticesSilenceWithEitherProtocol(t *testing.T) {
+	transport, err := new(Remote).newTransport()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if !transport.ForceAttemptHTTP2 {
+		t.Error("a new transport does not try HTTP/2, want it for its pings")
+	}
+	if got, want := transport.Dialer.AckTimeout, transport.HTTP2.SendPingTimeout+transport.HTTP2.PingTimeout; got != want {
+		t.Errorf("a new transport waits %v for an acknowledgement, want %v as for a ping", got, want)
+	}
+}
