@@ -30,6 +30,29 @@ func (t Table[T]) Rows(from Reader) ([]Row[T], error) {
 	return Compile(t, from, func(row Row[T]) (Row[T], error) { return row, nil })
 }
 
+// AllRows is Rows for a caller that deletes what no row claims. It fails if a row cannot be decoded.
+func (t Table[T]) AllRows(from Reader) ([]Row[T], error) {
+	records, err := from.List(t.Prefix)
+	if err != nil {
+		return nil, err
+	}
+
+	rows := make([]Row[T], len(records))
+	for i, r := range records {
+		rows[i], err = t.decodeRow(r)
+		if err != nil {
+			return nil, fmt.Errorf("this version cannot read the stored %s (%s): %w", t.Noun, r.Key, err)
+		}
+	}
+	return rows, nil
+}
+
+func (t Table[T]) decodeRow(r Record) (Row[T], error) {
+	row := Row[T]{ID: strings.TrimPrefix(r.Key, t.Prefix), Revision: r.Revision}
+	err := json.Unmarshal(r.Value, &row.Value)
+	return row, err
+}
+
 // Compile returns the table's rows in the form that compile gives them, sorted by ID. It logs and
 // skips a row that cannot be decoded or compiled, because a newer version may have written it.
 func Compile[T, C any](t Table[T], from Reader, compile func(Row[T]) (C, error)) ([]C, error) {
@@ -39,9 +62,8 @@ func Compile[T, C any](t Table[T], from Reader, compile func(Row[T]) (C, error))
 	}
 	var all []C
 	for _, r := range records {
-		row := Row[T]{ID: strings.TrimPrefix(r.Key, t.Prefix), Revision: r.Revision}
 		var compiled C
-		err := json.Unmarshal(r.Value, &row.Value)
+		row, err := t.decodeRow(r)
 		if err == nil {
 			compiled, err = compile(row)
 		}

@@ -169,6 +169,18 @@ func TestInvalidStoredRulesStopThePass(t *testing.T) {
 	})
 }
 
+func TestUndecodableRulesStopThePassUntilTheyAreReplaced(t *testing.T) {
+	runOnOneNode(t, func(m *testMesh) {
+		s := m.newService()
+		_, err := s.cfg.Settings.Change(m.Context(), "", settings.Change{Key: rulesTable().Prefix + rowID, Value: []byte(`{"rules":1}`)})
+		m.must(err)
+		m.wantText(s.runPass(m.Context()), "cannot read the stored lists of retention rules")
+
+		m.setRules(`{repositories: [app], newest: 1}`)
+		m.must(s.runPass(m.Context()))
+	})
+}
+
 func TestCancelledSurveyIsNotComplete(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
 		m.push("a", "1")

@@ -147,6 +147,12 @@ func (s *Service) withClusterState(c snapshot) *snapshot {
 }
 
 func (s *Service) loadSnapshot(from settings.Reader) (*snapshot, error) {
+	// To a document, rules that cannot be decoded count as none, so that it can replace them. A pass would then
+	// delete the untagged images that they keep.
+	if _, err := rulesTable().AllRows(from); err != nil {
+		return nil, err
+	}
+
 	stored, rules, err := s.loadRules(from)
 	if err != nil {
 		return nil, err

@@ -90,7 +90,7 @@ func (s *Service) deleteOrphanedCursors(ctx context.Context) error {
 	if err != nil || len(cursors) == 0 {
 		return err
 	}
-	rows, err := s.store.table.Rows(s.cfg.Settings)
+	rows, err := s.store.table.AllRows(s.cfg.Settings)
 	if err != nil {
 		return err
 	}

@@ -112,6 +112,7 @@ type cleanupStore struct {
 	Catalog
 	cursors     []metadata.Setting
 	failingCall string
+	isDamaged   bool // the webhook's record cannot be decoded
 	calls       []string
 }
 
@@ -142,6 +143,9 @@ func (s cleanupSettings) List(string) ([]settings.Record, error) {
 	if err := s.store.record("webhooks"); err != nil {
 		return nil, err
 	}
+	if s.store.isDamaged {
+		return []settings.Record{{Key: settingsPrefix + "a", Value: []byte(`{"name":"a","id":"id","events":1}`)}}, nil
+	}
 	// The sender skips a webhook with an unknown event, but the webhook still owns its cursor.
 	return []settings.Record{{Key: settingsPrefix + "a", Value: []byte(`{"name":"a","id":"id","events":["future"]}`)}}, nil
 }
@@ -165,6 +169,7 @@ func TestCleanupReadsTheCursorsFirstAndStopsAtAnError(t *testing.T) {
 		"two orphans":         {cleanupStore{cursors: cursors}, all},
 		"unreadable cursors":  {cleanupStore{cursors: cursors, failingCall: all[0]}, all[:1]},
 		"unreadable webhooks": {cleanupStore{cursors: cursors, failingCall: all[1]}, all[:2]},
+		"a damaged webhook":   {cleanupStore{cursors: cursors, isDamaged: true}, all[:2]},
 		"a failed deletion":   {cleanupStore{cursors: cursors, failingCall: all[2]}, all[:3]},
 	} {
 		cfg := Config{Catalog: &row.store, Settings: cleanupSettings{store: &row.store}}
@@ -172,7 +177,7 @@ func TestCleanupReadsTheCursorsFirstAndStopsAtAnError(t *testing.T) {
 
 		err := s.deleteOrphanedCursors(t.Context())
 
-		if fails := row.store.failingCall != ""; (err != nil) != fails || !slices.Equal(row.store.calls, row.want) {
+		if fails := row.store.failingCall != "" || row.store.isDamaged; (err != nil) != fails || !slices.Equal(row.store.calls, row.want) {
 			t.Errorf("a cleanup with %s calls %q and returns %v; want %q, and an error: %t", name, row.store.calls, err, row.want, fails)
 		}
 	}
