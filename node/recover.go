@@ -67,7 +67,7 @@ func Recover(r Recovery) (Recovered, error) {
 		return Recovered{}, err
 	}
 	epoch := cmp.Or(state.Epoch, state.After)
-	isEarlierEpoch := aside == "" && found.Cluster.Epoch.Recoveries() < epoch.Recoveries()
+	isEarlierEpoch := found.Cluster.Epoch.Recoveries() < epoch.Recoveries()
 	if isEarlierEpoch {
 		if err := r.checkEarlierEpoch(cfg, name, found.Cluster.Epoch, epoch); err != nil {
 			return Recovered{}, err
@@ -129,8 +129,13 @@ func inspectMetadata(cfg metadata.RecoverConfig, state datadir.State) (found met
 		return found, "", err
 	}
 	cfg.Dir = aside
-	found, err = metadata.Recover(cfg)
-	return found, aside, err
+	copied, copyErr := metadata.Recover(cfg)
+
+	// A node that had no metadata to set aside may still have the copy of an earlier recovery.
+	if copyErr == nil && copied.Cluster.Epoch.Recoveries() < state.After.Recoveries() {
+		return found, "", err
+	}
+	return copied, aside, copyErr
 }
 
 // describeWithoutMetadata stands in for metadata that is missing or damaged, which a node that is not first in r.Voters
