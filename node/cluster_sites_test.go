@@ -73,6 +73,12 @@ func (c meteredConn) Write(p []byte) (int, error) {
 }
 
 func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
+	skipIfShort(t)
+	return newSmallHeadOffice(t, change...)
+}
+
+// newSmallHeadOffice is newHeadOffice for a test of the quick tier.
+func newSmallHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
 	h.proxy = simnet.Of(t).NewServer(simnet.Of(t).Relay(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(h.target.Load())
@@ -105,7 +111,7 @@ func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 }
 
 func (h *headOffice) newMesh(t *testing.T, change ...func(*Config)) *cluster {
-	return newCluster(t, 1, append(change, func(cfg *Config) { cfg.PublicURL = h.proxy.URL })...)
+	return newSmallCluster(t, 1, append(change, func(cfg *Config) { cfg.PublicURL = h.proxy.URL })...)
 }
 
 func (h *headOffice) publish(repo, ref string, img image) {
@@ -146,7 +152,7 @@ func (h *headOffice) newShop(nodes int, change ...func(*Config)) *cluster {
 	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: h.proxy.Certificate().Raw}), 0o600); err != nil {
 		h.t.Fatal(err)
 	}
-	return newCluster(h.t, nodes, append(change, func(cfg *Config) {
+	return newSmallCluster(h.t, nodes, append(change, func(cfg *Config) {
 		cfg.EdgeOf, cfg.EdgeTokenFile, cfg.EdgeName, cfg.EdgeCA = h.proxy.URL, token, "shop-1", ca
 	})...)
 }
@@ -224,7 +230,7 @@ func (h *headOffice) carryBundleTo(ship *headOffice) (result admin.BundleImport)
 }
 
 func (h *headOffice) addShip() *headOffice {
-	ship := &headOffice{cluster: newCluster(h.t, 1)}
+	ship := &headOffice{cluster: newSmallCluster(h.t, 1)}
 	h.administer(http.MethodPost, "sites", `{"name":"ship","allow":["pos/**"]}`)
 	ship.trustKeyOf(h)
 	return ship

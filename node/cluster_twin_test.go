@@ -103,3 +103,26 @@ func (s scriptedPeers) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func (s scriptedPeers) newClient() *http.Client { return &http.Client{Transport: s} }
+
+// startWithoutMesh starts a node that keeps trying to join through a closed port.
+func (c *cluster) startWithoutMesh() *Node {
+	c.t.Helper()
+	cfg := c.config(len(c.nodes))
+	cfg.Join = []string{c.host + ":1"}
+	n := c.start(cfg)
+	c.t.Cleanup(n.Stop)
+	return n
+}
+
+// startMemberWithoutMetadata returns a member that has lost its metadata, and whose only peer is down.
+func startMemberWithoutMetadata(t *testing.T) *Node {
+	t.Helper()
+	c := newSmallCluster(t, 2)
+	c.stopAll()
+	c.deleteData(1, datadir.CatalogDir)
+	c.nodes[1] = c.start(c.cfgs[1])
+	if c.nodes[1].catalog.Renewing() == "" {
+		t.Fatal("a member without metadata does not wait for a resync")
+	}
+	return c.nodes[1]
+}

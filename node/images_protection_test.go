@@ -13,7 +13,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
@@ -41,6 +43,7 @@ upstreams: [{host: up.invalid, url: "http://127.0.0.1:1"}]
 syncs: [{repo: up.invalid/app, tags: ["v*"]}]
 pins: [{zone: default, repo: pinned, tag: v1}, {zone: default, repo: whole}]
 sitePins: [{site: "shop-*", repo: till, tag: stable}]
+settings: {keepReleases: 2}
 `
 
 func TestProtectionHasEachSettingOrFails(t *testing.T) {
@@ -62,6 +65,15 @@ func TestProtectionHasEachSettingOrFails(t *testing.T) {
 			if !slices.ContainsFunc(p.Basis, func(line string) bool { return strings.Contains(line, name) }) {
 				t.Errorf("the basis %q lacks %q", p.Basis, name)
 			}
+		}
+		if !slices.Contains(p.Basis, "earlier release 2") || slices.Contains(p.Basis, "earlier release 3") {
+			t.Errorf("the basis is %q, want two earlier releases", p.Basis)
+		}
+
+		plan := settings.NewPlan(api.Settings(n.catalog))
+		plan.Stage(settings.Change{Key: "upstream/up.invalid"})
+		if p, err := n.loadProtection(plan); err != nil || p.IsSynced("up.invalid/app", "v1") {
+			t.Errorf("a sync without its upstream protects a tag, or the protection fails with %v", err)
 		}
 
 		for reads := 0; ; reads++ {
@@ -153,6 +165,61 @@ func TestSiteWithoutItsListKeepsItsBlobs(t *testing.T) {
 		failOnError(t, finishReseed(t.Context(), n.catalog, n.site))
 		if !n.catalog.IsReseeded() {
 			t.Error("a site that has not reached its centre collects blobs again")
+		}
+	})
+}
+
+func TestSiteCollectsBlobsAgainOnceItHasItsImagesOrNoRoom(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		h := newSmallHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		n := h.newShop(1, func(cfg *Config) { cfg.Capacity = "1MiB" }).nodes[0]
+		release := func(size int, state string, reason sitelist.Reason) {
+			t.Helper()
+			img := newImage(size)
+			h.publish("pos/till", "stable", img)
+			h.awaitShop(state, reason, img)
+			failOnError(t, n.catalog.RecordLoss(metadata.Loss{Cause: state, EndsWithList: true}))
+
+			failOnError(t, finishReseed(t.Context(), n.catalog, n.site))
+			if n.catalog.IsReseeded() {
+				t.Errorf("a site that is %s still collects no blobs", state)
+			}
+		}
+
+		release(10, admin.SiteComplete, "")
+		h.administer(http.MethodPost, "site-pause?site=shop-*", "")
+		release(10, admin.SiteStaged, sitelist.ReasonStaged)
+		release(1<<20, admin.SiteFailing, sitelist.ReasonDiskFull)
+	})
+}
+
+func TestOnlyAnAdministratorDeletesAListedTagAndOnlyWithoutACentre(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		h := newSmallHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/**","tag":"stable"}`)
+		img := newImage(10)
+		h.publish("pos/till", "stable", img)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", img)
+		ship := h.addShip()
+		h.carryBundleTo(ship)
+
+		for _, row := range []struct {
+			name               string
+			node               *Node
+			isAdmin, mayDelete bool
+		}{
+			{"an administrator at a site with a centre", shop.nodes[0], true, false},
+			{"an administrator at a site with bundles", ship.nodes[0], true, true},
+			{"a user at a site with bundles", ship.nodes[0], false, false},
+		} {
+			err := row.node.newDeleter().CheckUnlisted(t.Context(), "pos/till", oci.Reference{Tag: "stable"}, row.isAdmin)
+			if (err == nil) != row.mayDelete {
+				t.Errorf("%s deletes a listed tag with %v; want it allowed: %t", row.name, err, row.mayDelete)
+			}
 		}
 	})
 }

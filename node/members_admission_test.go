@@ -3,24 +3,31 @@ package node
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -157,16 +164,40 @@ func TestAdmissionChecksEachFieldOfTheRequest(t *testing.T) {
 	})
 }
 
-func TestNodeWithoutMeshAdmitsNobody(t *testing.T) {
+func TestNodeAdmitsNobodyBeforeItHasAMeshAndItsConfiguration(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newSmallCluster(t, 1)
-		cfg := c.config(1)
-		cfg.Join = []string{c.host + ":1"}
-		joining := c.start(cfg)
-		defer joining.Stop()
+		newNode := c.newApplicant("new", c.host+":0")
+		newNode.checkRefused(t, "a request to a node that is joining", c.startWithoutMesh(), oci.ErrUnavailable, "not part of a mesh yet")
 
-		c.newApplicant("new", c.host+":0").checkRefused(t, "a request to a node that is joining", joining, oci.ErrUnavailable, "not part of a mesh yet")
+		applier, err := autoapply.New(autoapply.Config{Path: filepath.Join(c.dir, "missing.yaml"), IsNewNode: true})
+		failOnError(t, err)
+		unconfigured := newTwin(c.nodes[0])
+		unconfigured.applier = applier
+		newNode.checkRefused(t, "a request to a node that waits for its file", unconfigured, oci.ErrUnavailable, "not applied its configuration")
+	})
+}
+
+// unreachableStack stands for a NAT through which a node cannot reach its own advertised address.
+type unreachableStack struct{ network.Stack }
+
+func (unreachableStack) DialWith(context.Context, *net.Dialer, string, string) (net.Conn, error) {
+	return nil, syscall.EHOSTUNREACH
+}
+
+func TestNodeThatCannotReachItselfKeepsItsNameAndAddress(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 1)
+		n := newTwin(c.nodes[0])
+		n.peerNetwork = network.New(unreachableStack{})
+
+		namesake := c.newApplicant("n0", c.host+":0")
+		namesake.checkRefused(t, "this node's name", n, oci.ErrDenied, "and is running")
+		neighbour := c.newApplicant("new", c.host+":0")
+		neighbour.Address = n.peerAddr
+		neighbour.checkRefused(t, "this node's address", n, oci.ErrDenied, "which is running")
 	})
 }
 
@@ -222,6 +253,8 @@ func TestOnlyManagedNodeReplacesDeadMemberOfItsZone(t *testing.T) {
 		failOnError(t, err)
 		failOnError(t, founder.catalog.Remove(t.Context(), removed.caller.ID))
 
+		// Once the start has settled, a node that gossip has never seen is down at once.
+		c.awaitKnownDown(0, trust.NewID())
 		dead.crash()
 		successor := c.newApplicant("n1", dead.peerAddr)
 		successor.IsManaged = true
@@ -248,6 +281,12 @@ func TestOnlyManagedNodeReplacesDeadMemberOfItsZone(t *testing.T) {
 			changed := successor
 			row.change(&changed)
 			changed.checkRefused(t, row.name, founder, row.kind, row.text)
+		}
+
+		unreadable := newTwin(founder)
+		unreadable.catalog = dead.catalog
+		if id, err := unreadable.findMemberToReplace(t.Context(), successor.Member, true); id != "" || err == nil {
+			t.Errorf("without the list of removed nodes, the member to replace is %q, %v; want an error", id, err)
 		}
 
 		_, err = successor.applyAt(t, founder)
@@ -344,5 +383,66 @@ func TestPeerPortOpensOnlyJoinPathsToNonMembers(t *testing.T) {
 			check(newNode, path, trust.ErrNotMember.Error())
 			check(member, path, fmt.Sprintf("members for %s as member %[1]q", member.ID()))
 		}
+	})
+}
+
+func TestPeerPortAuthenticatesEachRequestAndPassesOnItsID(t *testing.T) {
+	t.Parallel()
+	own := stranger(t, make([]byte, 32), trust.NewID(), metadata.Cluster{})
+	echoID := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, oci.RequestID(r.Context())) })
+	handler := authorizePeerRequests(own, echoID, echoID, testLog(t))
+
+	for secret, want := range map[byte]int{0: http.StatusOK, 1: http.StatusForbidden} {
+		sender := stranger(t, bytes.Repeat([]byte{secret}, 32), trust.NewID(), metadata.Cluster{})
+		r := httptest.NewRequest(http.MethodGet, helloPath, nil)
+		r.TLS = newConnectionFrom(t, sender)
+		r.Header.Set(trust.RequestHeader, "request-1")
+		recorder := httptest.NewRecorder()
+
+		handler.ServeHTTP(recorder, r)
+		if isServed := recorder.Body.String() == "request-1"; recorder.Code != want || isServed != (want == http.StatusOK) {
+			t.Errorf("a request with secret %d: %d %s, want %d", secret, recorder.Code, recorder.Body, want)
+		}
+	}
+}
+
+// newConnectionFrom returns the state of a connection on which sender has presented its certificate.
+func newConnectionFrom(t *testing.T, sender *trust.Trust) *tls.ConnectionState {
+	t.Helper()
+	presented, err := sender.Config(nil, nil).GetCertificate(nil)
+	failOnError(t, err)
+	cert, err := x509.ParseCertificate(presented.Certificate[0])
+	failOnError(t, err)
+	return &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}}
+}
+
+func TestProvisionalKeysGoOnceTheMetadataIsCurrent(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 2)
+		other := stranger(t, secretOf(t, c), trust.NewID(), c.nodes[0].catalog.Cluster())
+		check := func(what string, n *Node, wantMember bool) {
+			t.Helper()
+			n.trust = stranger(t, secretOf(t, c), n.id(), n.catalog.Cluster())
+			n.trust.SetProvisional([]metadata.Member{{ID: other.ID(), Key: other.Public()}})
+
+			n.dropProvisionalKeys()
+			who, err := n.trust.PeerOf(*newConnectionFrom(t, other))
+			if err != nil || who.Member != wantMember {
+				t.Errorf("%s takes a provisional key for a member's: %t, %v; want %t", what, who.Member, err, wantMember)
+			}
+		}
+
+		c.awaitWritable(1)
+		failOnError(t, c.nodes[1].catalog.Sync(t.Context()))
+		check("a current node", newTwin(c.nodes[1]), false)
+
+		notReady := newTwin(c.nodes[1])
+		notReady.markDisplaced()
+		check("a node that is not ready", notReady, true)
+
+		c.stopAll()
+		c.restart(1)
+		check("a node that has met no leader", newTwin(c.nodes[1]), true)
 	})
 }

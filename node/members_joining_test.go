@@ -1,18 +1,27 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
+	"reflect"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/split"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -70,6 +79,27 @@ func TestExpectedNodeCreatesMeshOnlyWithAllPromises(t *testing.T) {
 	})
 }
 
+// changeReport says to whom a node has reported the changes of an epoch.
+type changeReport struct {
+	ID, Addr string
+	Epoch    metadata.Epoch
+}
+
+// reportRecorder implements split.Caller.
+type reportRecorder []changeReport
+
+func (r *reportRecorder) Call(_ context.Context, addr string, request peer.Request, _ any) error {
+	body, err := json.Marshal(request.JSON)
+	if err != nil {
+		return err
+	}
+
+	report := changeReport{ID: request.Node, Addr: addr}
+	err = json.Unmarshal(body, &report)
+	*r = append(*r, report)
+	return err
+}
+
 func TestReturningNodeJoinsOnlyTheRecoveredMesh(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
@@ -106,18 +136,29 @@ func TestReturningNodeJoinsOnlyTheRecoveredMesh(t *testing.T) {
 		} {
 			n := newTwin(c.nodes[0])
 			n.dataDir = openDataDirWith(t, row.state)
-			n.joinClient = scriptedPeers(func(w http.ResponseWriter, _ *http.Request) {
-				if row.hello == nil {
+			reports := new(reportRecorder)
+			n.split = &split.Service{Dir: n.dataDir, Caller: reports}
+			member := mesh.Peer{ID: trust.NewID(), Addr: "192.0.2.1:7001"}
+			n.joinClient = scriptedPeers(func(w http.ResponseWriter, r *http.Request) {
+				if row.hello == nil || r.URL.Host != member.ID {
 					writePeerError(w, oci.ErrUnavailable)
 					return
 				}
 				writeJSON(w, row.hello)
 			}).newClient()
 
-			err := n.checkPeerIsRecovered(t.Context(), mesh.Peer{ID: trust.NewID()})
+			err := n.checkPeerIsRecovered(t.Context(), member)
 			checkErrorText(t, row.name, err, row.want)
 			if got := errors.As(err, new(permanentError)); got != row.isPermanent {
 				t.Errorf("%s: the node gives up: %t, want %t", row.name, got, row.isPermanent)
+			}
+
+			var wantReports []changeReport
+			if row.state == ahead && row.hello.Gone {
+				wantReports = []changeReport{{member.ID, member.Addr, own}}
+			}
+			if !slices.Equal(*reports, wantReports) {
+				t.Errorf("%s: the node reports its changes as %v, want %v", row.name, *reports, wantReports)
 			}
 		}
 	})
@@ -134,6 +175,7 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 		state       datadir.State
 		epoch       metadata.Epoch
 		refusal     error
+		isRemoved   bool // the node is managed, and the mesh has removed it
 		isEmpty     bool
 		isDirBroken bool
 		want        string
@@ -146,6 +188,7 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 		{name: "a peer that missed the recovery", state: returning, epoch: 1, want: "from before the recovery"},
 		{name: "a node of another mesh", state: datadir.State{Cluster: trust.NewID()}, epoch: 1, want: "belongs to mesh", isPermanent: true},
 		{name: "a denial", epoch: 1, refusal: oci.ErrDenied, want: "refuses this node", isPermanent: true},
+		{name: "a removed node", epoch: 1, refusal: oci.ErrDenied, isRemoved: true, want: "was removed", isPermanent: true},
 		{name: "a busy peer", epoch: 1, refusal: oci.ErrUnavailable, want: "to join"},
 		{name: "the membership cannot be saved", epoch: 1, isDirBroken: true, want: "data folder", isPermanent: true},
 		{name: "the hold cannot be saved", epoch: 1, isEmpty: true, isDirBroken: true, want: "data folder", holdsBlobs: true},
@@ -160,14 +203,17 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 
 				n := newTwin(c.nodes[0])
 				n.trust = stranger(t, secretOf(t, c), n.id(), metadata.Cluster{})
+				n.cfg.Managed = row.isRemoved
 				n.dataDir = openDataDirWith(t, row.state)
 				if row.isDirBroken {
 					breakDataDir(t, n.dataDir)
 				}
 				n.joinClient = scriptedPeers(func(w http.ResponseWriter, r *http.Request) {
 					switch {
+					case r.URL.Host != member.ID:
+						writePeerError(w, oci.ErrUnavailable)
 					case r.URL.Path == helloPath:
-						writeJSON(w, helloResponse{Epoch: row.epoch})
+						writeJSON(w, helloResponse{Epoch: row.epoch, Gone: row.isRemoved})
 					case row.refusal != nil:
 						writePeerError(w, row.refusal)
 					default:
@@ -199,23 +245,131 @@ func TestJoinRequestSaysWhetherTheNodeHasALog(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newSmallCluster(t, 1)
-		cfg := c.config(1)
-		cfg.Join = []string{c.host + ":1"}
-		blank := c.start(cfg)
-		defer blank.Stop()
 
-		for node, want := range map[*Node]bool{c.nodes[0]: false, blank: true} {
+		// A node that has noticed its loss withholds its vote by itself.
+		for node, want := range map[*Node]bool{c.nodes[0]: false, c.startWithoutMesh(): true, startMemberWithoutMetadata(t): false} {
 			var request joinRequest
 			n := newTwin(node)
+			n.cfg.Managed = want
 			n.joinClient = scriptedPeers(func(w http.ResponseWriter, r *http.Request) {
 				failOnError(t, json.NewDecoder(r.Body).Decode(&request))
 				writePeerError(w, oci.ErrUnavailable)
 			}).newClient()
 
 			err := n.requestAdmission(t.Context(), mesh.Peer{ID: trust.NewID(), Cluster: n.clusterID()})
-			if request.Name != n.cfg.Name || request.Blank != want {
-				t.Errorf("%s sent %+v (%v), want blank=%t", n.cfg.Name, request, err, want)
+			if request.Name != n.cfg.Name || request.Blank != want || request.IsManaged != want {
+				t.Errorf("%s sent %+v (%v), want it blank and managed: %t", n.cfg.Name, request, err, want)
 			}
+		}
+	})
+}
+
+func TestMemberWithoutMetadataTakesTheMembersFromItsAdmission(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newTwin(startMemberWithoutMetadata(t))
+		state := n.dataDir.CurrentState()
+		admitted := joinResponse{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}, Members: []metadata.Member{n.selfMember()}}
+		n.joinClient = scriptedPeers(func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, admitted) }).newClient()
+
+		failOnError(t, n.requestAdmission(t.Context(), mesh.Peer{ID: trust.NewID(), Cluster: state.Cluster}))
+		if got := listMemberIDs(n); !slices.Equal(got, []string{n.id()}) {
+			t.Errorf("during its resync, the node has the members %v, want those of its admission", got)
+		}
+		marker, err := os.ReadFile(filepath.Join(n.dataDir.Path(datadir.CatalogDir), "renewal.json"))
+		if err != nil || !strings.Contains(string(marker), state.Cluster) {
+			t.Errorf("the next start resumes the resync from %s, %v; want the mesh %s", marker, err, state.Cluster)
+		}
+	})
+}
+
+func TestOnlyANewNodeWithoutPeersCreatesAMesh(t *testing.T) {
+	t.Parallel()
+	meshID := trust.NewID()
+	closedPort := []string{"127.0.0.1:1"}
+	for _, row := range []struct {
+		name         string
+		state        datadir.State
+		join, expect []string
+		createsMesh  bool
+	}{
+		{name: "a new node", createsMesh: true},
+		{name: "an interrupted founder", state: datadir.State{Cluster: meshID, Founding: true}, join: closedPort, createsMesh: true},
+		{name: "a member without metadata", state: datadir.State{Cluster: meshID}},
+		{name: "a node that returns after a recovery", state: datadir.State{Returning: meshID}},
+		{name: "one expected node", expect: []string{"127.0.0.1"}},
+		{name: "one seed", join: closedPort},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				blank := newSmallCluster(t, 1).startWithoutMesh()
+				row.state.ID = blank.id()
+				n := newTwin(blank)
+				n.address = blank.address
+				n.cfg.Join = row.join
+				n.cfg.Expect = row.expect
+				n.dataDir = openDataDirWith(t, row.state)
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+				defer cancel()
+
+				err := n.createOrJoinMesh(ctx)
+				if hasMesh := n.catalog.Cluster().ID != ""; hasMesh != row.createsMesh || (err == nil) != row.createsMesh {
+					t.Errorf("the node has a mesh: %t, after %v; want %t", hasMesh, err, row.createsMesh)
+				}
+			})
+		})
+	}
+}
+
+func TestMemberChecksItsMeshAndKeepsAnEarlierLoss(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		member := newSmallCluster(t, 1).nodes[0]
+		n := newTwin(member)
+		n.address = member.address
+		checkErrorText(t, "a member", n.createOrJoinMesh(t.Context()), "")
+
+		n.dataDir = openDataDirWith(t, datadir.State{ID: n.id(), Cluster: trust.NewID()})
+		warning := n.dataDir.Path("lost-changes")
+		failOnError(t, os.WriteFile(warning, []byte("confirmed pushes may be lost: a rejoin\n"), 0o600))
+		setFileAge(t, warning, time.Minute)
+		checkErrorText(t, "the metadata of another mesh", n.createOrJoinMesh(t.Context()), "is damaged")
+		if !n.catalog.MayLackReferences() {
+			t.Error("the loss that an earlier release has stored is not recorded")
+		}
+	})
+}
+
+func TestMemberListReachesTheRingTheDialerAndTheLog(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 1)
+		n := newTwin(c.nodes[0])
+		n.trust = stranger(t, secretOf(t, c), n.id(), n.catalog.Cluster())
+		n.members = outsider(t, n.id(), n.trust.GossipKeys())
+
+		n.onMembersChanged([]metadata.Member{
+			{ID: "owner", Name: "a", Address: "192.0.2.1:7001", Zone: "east", Domain: "rack", Weight: 5},
+			{ID: "out", Weight: 5, Out: true},
+			{ID: "draining", Weight: 5, Draining: true},
+			{ID: "no vote", NoVote: true},
+		}, metadata.Cluster{Replicas: 3, SurviveZone: true})
+
+		want := ring.New([]ring.Node{
+			{ID: "owner", Zone: "east", Domain: "rack", Weight: 5},
+			{ID: "out", Out: true},
+			{ID: "draining", Leaves: true},
+			{ID: "no vote"},
+		}, 3).WithZoneSurvival()
+		if got := n.members.Ring(); !reflect.DeepEqual(got, want) {
+			t.Errorf("the ring is %+v, want %+v", got, want)
+		}
+		if address, _ := n.resolvePeerAddr("owner"); address != "192.0.2.1:7001" {
+			t.Errorf("the address of a member is %q, want that of its record", address)
+		}
+		if names := n.logNames.Load(); names == nil || (*names)["owner"] != "a" {
+			t.Errorf("the log has the names %v, want that of each member", names)
 		}
 	})
 }
@@ -266,6 +420,7 @@ func TestLevelHoldFailsOnlyBelowAllMembers(t *testing.T) {
 	}{
 		{0, []uint32{top + 1}, false},
 		{top, []uint32{top + 1}, false},
+		{1, []uint32{top}, true},
 		{top - 1, nil, false},
 		{top - 1, []uint32{top}, true},
 		{top - 1, []uint32{top, top - 1}, false},

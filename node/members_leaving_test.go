@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -55,6 +56,12 @@ func TestBlobsCountAsHandedOverOnlyAfterACurrentPass(t *testing.T) {
 		check("a current pass", n, began, true)
 		check("an older pass", n, time.Now().Add(time.Nanosecond), false)
 
+		content, d := random(10)
+		failOnError(t, n.disk.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)))
+		check("a pass that finds a last copy", n, runBlobPass(t, n), false)
+		began = runBlobPass(t, n)
+		check("the pass after its transfer", n, began, true)
+
 		withOtherRing := newTwin(n)
 		withOtherRing.members = outsider(t, n.id(), n.trust.GossipKeys())
 		check("a pass with other members", withOtherRing, began, false)
@@ -83,8 +90,14 @@ func TestDrainedNodeLeavesOnlyWhenNothingKeepsIt(t *testing.T) {
 			began := runBlobPass(c.t, n)
 			c.operate(1, http.StatusAccepted, http.MethodDelete, "members/n1/drain")
 			failOnError(c.t, n.catalog.Sync(c.t.Context()))
+			n.shutdownDelay.isLeaving.Store(true)
 			return began
 		}, false, false},
+		{"an open upload", func(c *cluster, n *Node) time.Time {
+			_, err := n.disk.Start(c.t.Context(), "app", "")
+			failOnError(c.t, err)
+			return runBlobPass(c.t, n)
+		}, false, true},
 		{"a drain that is cancelled during the stop delay", func(c *cluster, n *Node) time.Time {
 			n.cfg.StopDelay = 2 * time.Second
 			time.AfterFunc(time.Second, func() { _ = c.nodes[0].catalog.Drain(c.t.Context(), n.id(), false) })
@@ -115,6 +128,27 @@ func TestDrainedNodeLeavesOnlyWhenNothingKeepsIt(t *testing.T) {
 				}
 				if err := takeFailure(n); !row.isRemoved && errors.Is(err, ErrRemoved) {
 					t.Errorf("a member stops with %v", err)
+				}
+			})
+		})
+	}
+}
+
+func TestDrainedNodeThatMissesItsRemovalAsksAPeer(t *testing.T) {
+	t.Parallel()
+	for isGone, want := range map[bool]error{true: ErrRemoved, false: nil} {
+		t.Run(fmt.Sprint(isGone), func(t *testing.T) {
+			t.Parallel()
+			simnet.RunSimulated(t, func(t *testing.T) {
+				c, n := newDrainingTwin(t)
+				began := runBlobPass(t, n)
+				n.isDrained.Store(true)
+				n.joinClient = scriptedPeers(func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, helloResponse{Gone: isGone}) }).newClient()
+				c.nodes[0].catalog.Withdraw(errors.New("the leader answers only gossip"))
+
+				n.leaveWhenDrained(t.Context(), began)
+				if err := takeFailure(n); !errors.Is(err, want) {
+					t.Errorf("the node stops with %v, want %v", err, want)
 				}
 			})
 		})

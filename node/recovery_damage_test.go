@@ -21,12 +21,11 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
-// damagedMember is a mesh of three with an image under many tags. Node 2 is stopped, and a bit
-// has flipped in each file of its database, at that share of its length.
-func damagedMember(t *testing.T, at float64) (*cluster, image) {
+// damageMember pushes many images to a mesh of three, and returns the last. It stops node 2, and flips a bit in each
+// file of its database, at that share of its length.
+func (c *cluster) damageMember(at float64) (img image) {
+	t := c.t
 	t.Helper()
-	c := newCluster(t, 3)
-	var img image
 	for i := range 60 {
 		img = newImage(100)
 		c.push(2, "app", fmt.Sprint("v", i), img)
@@ -49,7 +48,7 @@ func damagedMember(t *testing.T, at float64) (*cluster, image) {
 			t.Fatal(err)
 		}
 	}
-	return c, img
+	return img
 }
 
 // TestDamagedListOfMembers: the first block has the members. The node asks for them again,
@@ -57,7 +56,8 @@ func damagedMember(t *testing.T, at float64) (*cluster, image) {
 func TestDamagedListOfMembers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, img := damagedMember(t, 0)
+		c := newCluster(t, 3)
+		img := c.damageMember(0)
 		c.cfgs[2].Join = []string{c.nodes[2].GossipAddr()} // nothing listens there any more
 		c.nodes[2] = c.start(c.cfgs[2])
 		c.await("the metadata", func() error { return cmp.Or(c.reopenIfDue(2), c.tryPull(2, "app", "last", img)) })
@@ -71,13 +71,16 @@ func TestDamagedListOfMembers(t *testing.T) {
 func TestRecoverFromDamaged(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, _ := damagedMember(t, 0.5)
+		c := newSmallCluster(t, 3)
+		c.damageMember(0.5)
 		for _, yes := range []bool{false, true} {
 			_, err := Recover(Recovery{Data: c.cfgs[2].Data, Voters: []string{"n2", "n1"}, Yes: yes})
 			if err == nil || !strings.Contains(err.Error(), "name another node first") {
 				t.Fatalf("with --yes=%v: %v", yes, err)
 			}
 		}
+		_, err := Recover(Recovery{Data: c.cfgs[2].Data, Voters: []string{"n1", "n2"}})
+		checkErrorText(t, "the preview of the second node", err, "")
 		if done, err := Recover(Recovery{Data: c.cfgs[2].Data, Voters: []string{"n1", "n2"}, Yes: true}); err != nil || done.Aside == "" {
 			t.Errorf("as the second node: %+v, %v", done, err)
 		}

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -24,7 +26,7 @@ func TestRecoveryLossStopsTheNodeOrIsRecorded(t *testing.T) {
 	recovered := own.Epoch.Next()
 	kept := datadir.LogPosition{Epoch: 1, Term: 5, Index: 99, Written: 1000}
 	same := helloResponse{Epoch: recovered, Recoveries: []datadir.LogPosition{own}}
-	shorter := helloResponse{Epoch: recovered, Recoveries: []datadir.LogPosition{{Epoch: recovered, Term: 9}, kept}}
+	shorter := helloResponse{Name: "n0", Epoch: recovered, Recoveries: []datadir.LogPosition{{Epoch: recovered, Term: 9}, kept}}
 	unknown := helloResponse{Epoch: recovered}
 	sameCount := helloResponse{Epoch: 2, Recoveries: shorter.Recoveries}
 
@@ -39,7 +41,7 @@ func TestRecoveryLossStopsTheNodeOrIsRecorded(t *testing.T) {
 		{"managed, no changes", datadir.LogPosition{}, unknown, true, true, "", ""},
 		{"managed, only the first entry", datadir.LogPosition{Epoch: 1, Index: 1}, unknown, true, false, "no running member can tell", ""},
 		{"newer changes", own, shorter, false, false, "but n1 has changes up to entry 100", ""},
-		{"managed, newer changes", own, shorter, true, false, "but n1 has changes up to entry 100", ""},
+		{"managed, newer changes", own, shorter, true, false, "the log of n0, which ended at entry 99 of term 5, but n1", ""},
 		{"an unknown log", own, unknown, false, false, "", ""},
 		{"managed, an unknown log", own, unknown, true, false, "changes that n1 has; the old metadata of n1", ""},
 		{"newer changes that must stay", own, shorter, false, true, "", "with n1 first in --voters"},
@@ -50,6 +52,9 @@ func TestRecoveryLossStopsTheNodeOrIsRecorded(t *testing.T) {
 		{"managed, another recovery", own, sameCount, true, true, "", "undo the recovery"},
 	} {
 		n := &Node{cfg: Config{Name: "n1", Managed: row.isManaged}, dataDir: &datadir.Dir{Root: t.TempDir()}}
+		aside := n.dataDir.Path(datadir.CatalogDir) + ".aside-1"
+		failOnError(t, os.MkdirAll(aside, 0o700))
+
 		loss, err := n.findRecoveryLoss(datadir.State{LastChange: row.own, MustKeepChanges: row.mustKeep}, row.hello)
 		checkErrorText(t, row.name, err, row.wantErr)
 
@@ -59,6 +64,8 @@ func TestRecoveryLossStopsTheNodeOrIsRecorded(t *testing.T) {
 		case loss == nil:
 		case !strings.Contains(loss.Cause, row.wantLoss) || !loss.To.Equal(row.own.Time()):
 			t.Errorf("%s: the loss is %+v, want %q until %v", row.name, loss, row.wantLoss, row.own.Time())
+		case !strings.HasSuffix(loss.Cause, aside):
+			t.Errorf("%s: the loss is %+v, want it to name %s", row.name, loss, aside)
 		case len(row.hello.Recoveries) > 0 && !loss.From.Equal(kept.Time()):
 			t.Errorf("%s: the loss begins at %v, want %v", row.name, loss.From, kept.Time())
 		}
@@ -151,6 +158,9 @@ func TestRecoverChangesNothingWithoutYes(t *testing.T) {
 			if !isSorted || out.First != (voters[0] == "n0") || out.Name != "n0" || out.Aside != "" {
 				t.Errorf("the preview for %v is %+v", voters, out)
 			}
+			if out.Epoch != 1 || out.Index == 0 || out.Term == 0 || out.Written.IsZero() {
+				t.Errorf("the preview for %v is %+v, want the position of the log, by which operators choose the first node", voters, out)
+			}
 		}
 		for want, voters := range map[string][]string{"name the members": nil, "no member called n": {"n0", "n"}, "is not among": {"a"}} {
 			_, err := Recover(Recovery{Data: data, Voters: voters, Yes: true})
@@ -211,10 +221,20 @@ func TestLaterVoterSetsItsMetadataAsideOnce(t *testing.T) {
 		}
 
 		again := c.mustRecover(1, "n0", "n1")
-		if again.Aside != out.Aside || again.Index != out.Index || readState(t, data) != state {
+		if !reflect.DeepEqual(again, out) || readState(t, data) != state {
 			t.Errorf("the repeated recovery returned %+v, want %+v", again, out)
 		}
-		wantRecoveryRefused(t, Recovery{Data: data, Voters: []string{"n1"}, Yes: true}, "was set aside")
+		asFirst := Recovery{Data: data, Voters: []string{"n1"}, Yes: true}
+		wantRecoveryRefused(t, asFirst, "was set aside")
+
+		// An interruption can leave a pending rejoin beside the metadata, and beside an older copy.
+		dir := filepath.Join(data, datadir.CatalogDir)
+		failOnError(t, os.CopyFS(dir, os.DirFS(out.Aside)))
+		if resumed := c.mustRecover(1, "n0", "n1"); resumed.Aside == out.Aside || metadata.Exists(dir) {
+			t.Errorf("the resumed recovery returned %+v, want the metadata in a new directory", resumed)
+		}
+		failOnError(t, errors.Join(os.RemoveAll(dir+".aside-1"), os.RemoveAll(dir+".aside-2")))
+		wantRecoveryRefused(t, asFirst, dir+" holds no metadata")
 
 		// A copy from an earlier recovery does not stand in for the missing metadata of a member.
 		first := filepath.Join(c.cfgs[0].Data, datadir.CatalogDir)
@@ -222,6 +242,44 @@ func TestLaterVoterSetsItsMetadataAsideOnce(t *testing.T) {
 		wantRecoveryRefused(t, Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}, Yes: true}, "holds no metadata")
 		if out := c.mustRecover(0, "n1", "n0"); out.LogDamage == "" || out.Aside != "" {
 			t.Errorf("a later voter without metadata: %+v, want the damage and nothing set aside", out)
+		}
+	})
+}
+
+func TestRepeatedRecoveryIgnoresTheCopyOfAnEarlierEpoch(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 2)
+		c.stopAll()
+		data := c.cfgs[0].Data
+		dir := filepath.Join(data, datadir.CatalogDir)
+		failOnError(t, os.CopyFS(dir+".aside-1", os.DirFS(dir)))
+		current := c.mustRecover(0, "n0", "n1").Epoch
+		c.deleteData(0, datadir.CatalogDir)
+
+		for _, attempt := range []string{"a recovery", "its repetition"} {
+			out := c.mustRecover(0, "n1", "n0")
+			if state := readState(t, data); state.After != current || out.Aside != "" {
+				t.Errorf("%s without metadata returned %+v and left %+v; want a rejoin after epoch %s, and nothing aside", attempt, out, state, current)
+			}
+		}
+	})
+}
+
+func TestLaterVoterKeepsItsChangesInAMeshThatSurvivesAZone(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 3, func(cfg *Config) { cfg.Zone = cfg.Name })
+		failOnError(t, c.nodes[1].catalog.SetSurviveZone(t.Context(), "test", true))
+		failOnError(t, c.nodes[1].catalog.Sync(t.Context()))
+		c.stopAll()
+		data := c.cfgs[1].Data
+
+		for _, acceptsLoss := range []bool{false, true} {
+			_, err := Recover(Recovery{Data: data, Voters: []string{"n0", "n1"}, Yes: true, AcceptLoss: acceptsLoss})
+			if state := readState(t, data); err != nil || state.MustKeepChanges == acceptsLoss {
+				t.Errorf("with --accept-loss=%t, the recovery left %+v, %v", acceptsLoss, state, err)
+			}
 		}
 	})
 }
@@ -239,7 +297,8 @@ func TestRecoverFromEarlierEpochNeedsAcceptedLoss(t *testing.T) {
 		failOnError(t, os.CopyFS(dir, os.DirFS(dir+".old")))
 
 		accepted := Recovery{Data: data, Voters: []string{"n0"}, Yes: true, AcceptLoss: true}
-		wantRecoveryRefused(t, accepted, "replace it by "+dir+".aside-1")
+		problem := fmt.Sprintf("%s holds metadata of epoch %s, but this node has reached epoch %s", dir, metadata.Epoch(1), abandoned)
+		wantRecoveryRefused(t, accepted, problem+": replace it by "+dir+".aside-1")
 
 		// A copy of the same epoch is no better.
 		failOnError(t, os.Rename(dir+".old", dir+".aside-2"))
@@ -247,13 +306,19 @@ func TestRecoverFromEarlierEpochNeedsAcceptedLoss(t *testing.T) {
 		wantRecoveryRefused(t, Recovery{Data: data, Voters: []string{"n1", "n0"}, Yes: true, AcceptLoss: true}, "name this node first")
 
 		out, err := Recover(accepted)
+		recoveredAt := time.Now()
 		if err != nil || out.Epoch.Recoveries() <= abandoned.Recoveries() {
 			t.Fatalf("the recovery reached epoch %s, %v; want one after %s", out.Epoch, err, abandoned)
 		}
 		c.restart(0)
 		_, losses := c.nodes[0].catalog.Repairs()
-		if len(losses) != 1 || !strings.Contains(losses[0], "gave up epoch "+abandoned.String()) {
-			t.Errorf("the losses are %q, want that of epoch %s", losses, abandoned)
+		want := metadata.Loss{
+			From:  out.Written,
+			To:    recoveredAt,
+			Cause: fmt.Sprintf("the mesh gave up epoch %s, and returned to the metadata that n0 had in epoch %s", abandoned, metadata.Epoch(1)),
+		}
+		if len(losses) != 1 || !strings.HasPrefix(losses[0], want.Summarize()) {
+			t.Errorf("the losses are %q, want %q", losses, want.Summarize())
 		}
 	})
 }
@@ -279,7 +344,7 @@ func TestRejoinNeedsAFenceAndAcceptedLoss(t *testing.T) {
 		}
 
 		out, err := Rejoin(Rejoining{Data: data, Yes: true, AcceptLoss: true})
-		if err != nil || !metadata.Exists(out.Aside) || readState(t, data).Returning != out.Mesh {
+		if err != nil || out.Epoch != 1 || !metadata.Exists(out.Aside) || readState(t, data).Returning != out.Mesh {
 			t.Errorf("the rejoin returned %+v, %v; want the metadata aside", out, err)
 		}
 		_, err = Rejoin(Rejoining{Data: data, Yes: true})
@@ -353,6 +418,41 @@ func TestBlobsFromBeforeTheNodeAreHeld(t *testing.T) {
 	}
 }
 
+func TestOldBlobsAreHeldOnlyOnCurrentKnowledge(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 1, func(cfg *Config) { cfg.Replicas = 1 })
+		n := newTwin(c.add(func(cfg *Config) {
+			cfg.TagReads = "local"
+			cfg.Weight = 0
+		}))
+		n.dataDir = openDataDirWith(t, datadir.State{})
+		setFileAge(t, n.dataDir.Path("node.key"), 0)
+		content, d := random(10)
+		failOnError(t, n.disk.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)))
+		setFileAge(t, c.blobFile(1, d), time.Minute)
+		check := func(what string, wantErr bool) {
+			t.Helper()
+			err := n.holdBlobsAddedLater(t.Context())
+			if (err != nil) != wantErr || n.catalog.MayLackReferences() {
+				t.Fatalf("%s: the blobs are held: %t, after %v; want no hold, and an error: %t", what, n.catalog.MayLackReferences(), err, wantErr)
+			}
+		}
+
+		key := n.dataDir.Path("node.key")
+		failOnError(t, os.Rename(key, key+".gone"))
+		check("a node of unknown age", true)
+		failOnError(t, os.Rename(key+".gone", key))
+
+		c.changeLinksOf(1, simnet.Of(t).Hold)
+		check("a node without a leader", true)
+
+		c.push(0, "app", "v1", newImage(10))
+		time.AfterFunc(time.Millisecond, func() { c.changeLinksOf(1, simnet.Of(t).Heal) })
+		check("a node that has missed a push", false)
+	})
+}
+
 func TestBlobsBroughtIntoNewMeshAreHeld(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
@@ -368,6 +468,13 @@ func TestBlobsBroughtIntoNewMeshAreHeld(t *testing.T) {
 		failOnError(t, n.holdBlobsOfLostMesh(t.Context()))
 		if !n.catalog.IsReseeded() || !n.dataDir.CurrentState().HasHeldBlobs {
 			t.Error("a site with a blob does not hold it until its list is complete")
+		}
+
+		want := metadata.Loss{To: time.Now(), Cause: "n0 brought blobs into a new mesh"}.Summarize()
+		time.Sleep(time.Second)
+		failOnError(t, n.holdBlobsOfLostMesh(t.Context()))
+		if _, losses := n.catalog.Repairs(); len(losses) != 1 || !strings.HasPrefix(losses[0], want) {
+			t.Errorf("after a repetition, the losses are %q, want only %q", losses, want)
 		}
 	})
 }

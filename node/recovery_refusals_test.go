@@ -3,16 +3,20 @@ package node
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -64,6 +68,7 @@ func TestNoticeDisplacesOnlyTheSoleMemberOfANewMesh(t *testing.T) {
 			notice      displacementNotice
 			state       datadir.State
 			age         time.Duration
+			hasNoKey    bool
 			isFounder   bool
 			isDisplaced bool
 		}{
@@ -76,12 +81,16 @@ func TestNoticeDisplacesOnlyTheSoleMemberOfANewMesh(t *testing.T) {
 			{name: "an image, and no fingerprint", node: used, notice: unproven},
 			{name: "an image, and another fingerprint", node: used, notice: displacementNotice{Mesh: other, Name: "n0", Machine: "other"}},
 			{name: "an image, and this fingerprint", node: used, notice: proven, age: 24*time.Hour - time.Second, isDisplaced: proven.Machine != ""},
+			{name: "an image in a mesh of unknown age", node: used, notice: proven, hasNoKey: true},
 			{name: "an image in a mesh of a day", node: used, notice: proven, age: 24 * time.Hour},
 		} {
 			n := newTwin(row.node)
 			n.cfg.Found = row.isFounder
 			n.dataDir = openDataDirWith(t, row.state)
 			setFileAge(t, n.dataDir.Path("node.key"), row.age)
+			if row.hasNoKey {
+				failOnError(t, os.Remove(n.dataDir.Path("node.key")))
+			}
 
 			processNotice(t, n, row.notice)
 			isRefusing := explainRefusalOfClients(n) != nil
@@ -98,6 +107,83 @@ func TestNoticeDisplacesOnlyTheSoleMemberOfANewMesh(t *testing.T) {
 			breakDataDir(t, n.dataDir)
 			processNotice(t, n, row.notice)
 			checkErrorText(t, row.name+", a notice after a mount", takeFailure(n), "another folder is mounted")
+		}
+	})
+}
+
+// observedContext calls observe whenever an operation looks whether it may go on.
+type observedContext struct {
+	context.Context
+	observe func()
+}
+
+func (c observedContext) Err() error {
+	c.observe()
+	return c.Context.Err()
+}
+
+func TestNoticeWithoutFingerprintNeverInterruptsAMeshInUse(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		c := newSmallCluster(t, 1)
+		c.push(0, "app", "v1", newImage(10))
+		n := newTwin(c.nodes[0])
+		var refusals []error
+		ctx := observedContext{t.Context(), func() { refusals = append(refusals, explainRefusalOfClients(n)) }}
+
+		n.refuseClientsIfDisplaced(ctx, displacementNotice{Mesh: trust.NewID(), Name: "n0"})
+		if len(refusals) == 0 || errors.Join(refusals...) != nil {
+			t.Errorf("while it looks for repositories, the node refuses clients with %v, want only nil", refusals)
+		}
+	})
+}
+
+func TestUnreadableCatalogDoesNotCountAsEmpty(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		n := newSmallCluster(t, 1).nodes[0]
+		n.Stop()
+		if n.hasNoRepositories(t.Context()) {
+			t.Error("a closed catalog counts as empty")
+		}
+	})
+}
+
+// strayGossip shows one node that the mesh has never admitted.
+type strayGossip struct {
+	stray.Gossip
+	meshID string
+}
+
+func (g strayGossip) Peers() []mesh.Peer {
+	return []mesh.Peer{{ID: "unknown", Name: "witness", Cluster: g.meshID}}
+}
+
+func TestOnlyAMemberWithItsMetadataYieldsToAWitness(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		leader := newSmallCluster(t, 1).nodes[0]
+		own := leader.catalog.Cluster()
+		witness := scriptedPeers(func(w http.ResponseWriter, _ *http.Request) {
+			writeJSON(w, helloResponse{Cluster: own.ID, Epoch: own.Epoch})
+		})
+
+		for _, row := range []struct {
+			name  string
+			node  *Node
+			state datadir.State
+			want  string
+		}{
+			{"a member", leader, datadir.State{Cluster: own.ID}, "witness has a later history"},
+			{"a founder", leader, datadir.State{Cluster: own.ID, Founding: true}, ""},
+			{"a member during a resync", startMemberWithoutMetadata(t), datadir.State{Cluster: own.ID}, ""},
+		} {
+			n := newTwin(row.node)
+			n.dataDir = openDataDirWith(t, row.state)
+			n.strays = &stray.Judge{ID: leader.id(), Catalog: leader.catalog, Gossip: strayGossip{meshID: own.ID}, Client: witness.newClient()}
+
+			n.checkForUnknownMembers(t.Context())
+			checkErrorText(t, row.name, explainRefusalOfClients(n), row.want)
 		}
 	})
 }
