@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
@@ -108,13 +109,18 @@ func TestEvictionSparesPinnedTagsButNotPinnedRepositories(t *testing.T) {
 	})
 }
 
-func TestPersonMayNotDeleteImmutableTag(t *testing.T) {
+func TestPersonMayDeleteSyncedAndPinnedTagsButNoImmutableOne(t *testing.T) {
 	t.Parallel()
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newSmallCluster(t, 1)
 		c.push(0, "release", "v1", newImage(10))
 		c.push(0, "pinned", "v1", newImage(10))
 		c.applyDocument(protectingDocument)
+		upstream := c.outside(0, registrytest.Plain)
+		upstream.Image("app", "amd64", []int{10}, "v1")
+		synced := upstream.Host + "/app"
+		c.sync(0, Sync{Repo: synced})
+		c.synced(0, synced)
 		preview := func(repo string) (admin.Deletion, error) {
 			targets := []admin.DeletionTarget{{Repository: repo, Tag: "v1"}}
 			return c.nodes[0].newDeleter().Delete(t.Context(), admin.DeletionRequest{Targets: targets})
@@ -122,7 +128,11 @@ func TestPersonMayNotDeleteImmutableTag(t *testing.T) {
 
 		_, err := preview("release")
 		checkErrorText(t, "an immutable tag", err, "immutable")
-		deletion, err := preview("pinned")
+		deletion, err := preview(synced)
+		if err != nil {
+			t.Errorf("a synced tag: %+v, %v; want a preview", deletion, err)
+		}
+		deletion, err = preview("pinned")
 		if err != nil || len(deletion.InUse) == 0 {
 			t.Errorf("a pinned tag: %+v, %v; want a preview that names the pin", deletion, err)
 		}

@@ -56,12 +56,6 @@ func TestBlobsCountAsHandedOverOnlyAfterACurrentPass(t *testing.T) {
 		check("a current pass", n, began, true)
 		check("an older pass", n, time.Now().Add(time.Nanosecond), false)
 
-		content, d := random(10)
-		failOnError(t, n.disk.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)))
-		check("a pass that finds a last copy", n, runBlobPass(t, n), false)
-		began = runBlobPass(t, n)
-		check("the pass after its transfer", n, began, true)
-
 		withOtherRing := newTwin(n)
 		withOtherRing.members = outsider(t, n.id(), n.trust.GossipKeys())
 		check("a pass with other members", withOtherRing, began, false)
@@ -74,6 +68,21 @@ func TestBlobsCountAsHandedOverOnlyAfterACurrentPass(t *testing.T) {
 		c.awaitKnownDown(1, c.nodes[0].id())
 		c.awaitKnownDown(1, storesNothing.id())
 		check("a pass without a leader", n, runBlobPass(t, n), false)
+	})
+}
+
+func TestLastCopyIsNotHandedOverBeforeItsTransfer(t *testing.T) {
+	t.Parallel()
+	simnet.RunSimulated(t, func(t *testing.T) {
+		_, n := newDrainingTwin(t)
+		content, d := random(10)
+		failOnError(t, n.disk.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)))
+
+		for pass, want := range []bool{false, true} {
+			if got := n.areBlobsHandedOver(runBlobPass(t, n)); got != want {
+				t.Errorf("after pass %d, the blobs are handed over: %t, want %t; it found %+v", pass+1, got, want, n.blobs.Health())
+			}
+		}
 	})
 }
 

@@ -233,6 +233,10 @@ func TestLaterVoterSetsItsMetadataAsideOnce(t *testing.T) {
 		if resumed := c.mustRecover(1, "n0", "n1"); resumed.Aside == out.Aside || metadata.Exists(dir) {
 			t.Errorf("the resumed recovery returned %+v, want the metadata in a new directory", resumed)
 		}
+		failOnError(t, os.RemoveAll(filepath.Join(dir+".aside-2", "state")))
+		if damaged := c.mustRecover(1, "n0", "n1"); damaged.Aside != dir+".aside-2" || damaged.LogDamage == "" {
+			t.Errorf("with a damaged copy, the recovery returned %+v, want that copy and its damage", damaged)
+		}
 		failOnError(t, errors.Join(os.RemoveAll(dir+".aside-1"), os.RemoveAll(dir+".aside-2")))
 		wantRecoveryRefused(t, asFirst, dir+" holds no metadata")
 
