@@ -178,6 +178,9 @@ func TestListSectionLimitsAddedItemsBeforeItValidatesThem(t *testing.T) {
 		if !errors.Is(err, wantErr) {
 			t.Errorf("applying %d entries over 3 returns %v, want %v", count, err, wantErr)
 		}
+		if want := "hooks: 1004 entries, but at most 1003"; wantErr != nil && !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("applying %d entries over 3 returns %v, want a message with %q", count, err, want)
+		}
 		if validated := store.countCalls("normalize a"); wantErr != nil && validated > 0 {
 			t.Errorf("applying %d entries over 3 validates %d, want none", count, validated)
 		}

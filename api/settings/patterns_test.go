@@ -59,7 +59,7 @@ func TestResolvingNeverWidensAStoredRule(t *testing.T) {
 	}{
 		{"new rule", resolveTestPattern, "docker.io/alpine", false, "docker.io/library/alpine", ""},
 		{"wildcard below the folder", resolveTestPattern, "docker.io/a*", false, "docker.io/library/a*", ""},
-		{"stored rule", resolveTestPattern, "docker.io/alpine", true, "docker.io/alpine", "is left as it is"},
+		{"stored rule", resolveTestPattern, "docker.io/alpine", true, "docker.io/alpine", "pattern docker.io/alpine does not match the mirrored repositories, and is left as it is: write docker.io/library/alpine"},
 		{"stored rule in the mesh's names", resolveTestPattern, "team/**", true, "team/**", ""},
 		{"all names", resolveTestPattern, "quay.io/**", false, "quay.io/**", "without its host"},
 		{"all folders", resolveTestPattern, "quay.io/*/app", false, "quay.io/*/app", "without its host"},

@@ -20,3 +20,12 @@ func TestDurationsWithDays(t *testing.T) {
 		}
 	}
 }
+
+func TestFormattedDurationIsParsedAsItself(t *testing.T) {
+	for d, want := range map[time.Duration]string{0: "0s", 24 * time.Hour: "1d", 24*time.Hour + 1: "24h0m0.000000001s", 36 * time.Hour: "36h0m0s", -24 * time.Hour: "-24h0m0s"} {
+		got := FormatDuration(d)
+		if parsed, err := ParseDuration(got); got != want || parsed != d || err != nil {
+			t.Errorf("%v is formatted as %s, which parses as %v, %v; want %s", d, got, parsed, err, want)
+		}
+	}
+}
