@@ -132,6 +132,7 @@ func TestEachBadReferenceIsOneProblem(t *testing.T) {
 	for entry, want := range map[string]string{
 		"passwordFrom: [file, good]":                 malformed,
 		"passwordFrom: {file: [good]}":               malformed,
+		"passwordFrom: {&good file: *good}":          malformed,
 		"passwordFrom: {file: null}":                 malformed,
 		`passwordFrom: {file: " "}`:                  malformed,
 		"{passwordFrom: {file: good}, [a]: b}":       "line 3: first[1]: must be a mapping with names as its keys",
@@ -228,6 +229,17 @@ hook:
 	}
 }
 
+func TestLoadKeepsABlankEntryOfAList(t *testing.T) {
+	document, err := loadFiles(t, map[string]string{"mesh.yaml": "names: [a, null]\nhook: {passwordFrom: {file: key}}", "key": "hunter2"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = "names[1]: must be a string"
+	if _, err := decodeInto(new(allTypes), string(document)); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("decoding a loaded list with a blank entry returns %v, want %s", err, want)
+	}
+}
+
 // A document without its last entries would delete them.
 func TestLoadReturnsNoPartOfADocument(t *testing.T) {
 	failing := io.MultiReader(strings.NewReader("first: []\n"), iotest.ErrReader(errInjected))
@@ -236,7 +248,7 @@ func TestLoadReturnsNoPartOfADocument(t *testing.T) {
 	}
 
 	// In UTF-8, the part of this UTF-16 text that Load reads would be within the limit.
-	start := strings.NewReader("\xff\xfe{\x00}\x00\r\x00\n\x00#\x00")
+	start := strings.NewReader("\xff\xfe{\x00}\x00" + strings.Repeat("\r\x00\n\x00", 8) + "#\x00")
 	oversized := io.MultiReader(start, bytes.NewReader(bytes.Repeat([]byte("x\x00"), settings.MaxSourceSize)))
 	if document, err := settings.Load(oversized, ""); !strings.Contains(fmt.Sprint(err), "larger than 16 MiB") {
 		t.Errorf("Load of an oversized document returns %d bytes and %v, want a refusal for its size", len(document), err)
@@ -266,5 +278,15 @@ func TestSchemaFieldIsAddedOnceAsTheLast(t *testing.T) {
 		if document, err := settings.AddSchemaField([]byte(text)); string(document) != text || (err != nil) != wantErr {
 			t.Errorf("AddSchemaField of %q returns %q, %v; want it unchanged, and an error: %t", text, document, err, wantErr)
 		}
+	}
+}
+
+func TestListHasNoTopLevelFields(t *testing.T) {
+	src, err := settings.Parse([]byte("[a, b]"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := src.TopLevelFields(); got != nil {
+		t.Errorf("a list has the top-level fields %q, want none", got)
 	}
 }
