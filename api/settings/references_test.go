@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -288,5 +289,11 @@ func TestListHasNoTopLevelFields(t *testing.T) {
 	}
 	if got := src.TopLevelFields(); got != nil {
 		t.Errorf("a list has the top-level fields %q, want none", got)
+	}
+}
+
+func TestLoadFileReportsAMissingFile(t *testing.T) {
+	if document, err := loadFiles(t, nil); document != nil || !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("LoadFile of a missing file returns %q, %v; want only %v", document, err, os.ErrNotExist)
 	}
 }
