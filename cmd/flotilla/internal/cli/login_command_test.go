@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
+	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -36,7 +38,7 @@ type loginFixture struct {
 	stdin io.Reader
 
 	mu   sync.Mutex
-	sent []string // the credentials that the meshes have received, as "MESH ACCOUNT:PASSWORD"
+	sent []string // the credentials that the meshes have received, as "MESH ACCOUNT:PASSWORD[ changes OLD to NEW]"
 }
 
 func newLoginFixture(t *testing.T) *loginFixture {
@@ -76,13 +78,19 @@ func writeCertificate(t *testing.T, name string, der []byte) {
 	}
 }
 
-// newMesh returns a node that accepts the passwords "old" and "new", but not for the account eve.
+// newMesh returns a node that accepts the passwords "old" and "new", but not for the account eve. Changes by the account
+// slow do not reach every node.
 func (f *loginFixture) newMesh(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		account, password, _ := r.BasicAuth()
 		if r.Header.Get("Authorization") != "" {
+			sent := name + " " + account + ":" + password
+			var change admin.PasswordChange
+			if json.NewDecoder(r.Body).Decode(&change) == nil {
+				sent += " changes " + change.Old + " to " + change.New
+			}
 			f.mu.Lock()
-			f.sent = append(f.sent, name+" "+account+":"+password)
+			f.sent = append(f.sent, sent)
 			f.mu.Unlock()
 		}
 
@@ -93,7 +101,7 @@ func (f *loginFixture) newMesh(name string) http.HandlerFunc {
 			fmt.Fprint(w, `{"errors":[{"code":"UNAUTHORIZED","message":"wrong password"}]}`)
 			return
 		}
-		fmt.Fprint(w, `{"node":{"id":"a"}}`)
+		fmt.Fprintf(w, `{"node":{"id":"a"},"everywhere":%t}`, account != "slow")
 	}
 }
 
@@ -106,7 +114,7 @@ func (f *loginFixture) expand(l savedLogins) savedLogins {
 	return expanded
 }
 
-// loginCase is one run of login or logout.
+// loginCase is one run of login, logout or passwd.
 type loginCase struct {
 	before savedLogins
 	env    map[string]string // by the names of flags
@@ -387,7 +395,14 @@ func TestDamagedLoginsAreNotOverwritten(t *testing.T) {
 			_, _, err := f.run(LogoutCommand(), "")
 			return err
 		},
+		"passwd": func(f *loginFixture) error {
+			_, _, err := f.run(PasswordCommand(), "--server http://ann:old@PLAIN --password-stdin")
+			return err
+		},
 		"saving a verified login": func(*loginFixture) error { return (&Remote{login: &savedLogin{}}).saveLogin() },
+		"saving a new password": func(f *loginFixture) error {
+			return updateSavedPassword(f.words.Replace("http://PLAIN"), "ann", "new")
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newLoginFixture(t)
