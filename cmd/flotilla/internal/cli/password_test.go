@@ -114,3 +114,11 @@ func TestPasswordChangeRespectsWhatWasSavedDuringThePrompt(t *testing.T) {
 		})
 	}
 }
+
+func TestMalformedURLHasNoCredentials(t *testing.T) {
+	r := Remote{Server: "https://ann:old@a.test:port"}
+
+	if account, password := r.findOwnCredentials(); account != "" || password != "" {
+		t.Errorf("%s has the credentials %q and %q, want none", r.Server, account, password)
+	}
+}

@@ -78,3 +78,19 @@ func TestSavingLoginsNamesTheDirectoryThatCannotBeMade(t *testing.T) {
 		t.Errorf("saving the logins below a file returns %v, want an error about %s", err, want)
 	}
 }
+
+func TestProbedSecretFileIsNotLeftOpen(t *testing.T) {
+	installService(t, map[string]string{})
+	const secret = "srv/mesh.secret"
+
+	if !isReadable(secret) {
+		t.Fatalf("isReadable(%s) is false, want true", secret)
+	}
+
+	descriptors, _ := filepath.Glob("/proc/self/fd/*") // the pattern is valid
+	for _, descriptor := range descriptors {
+		if isSameFile(descriptor, secret) {
+			t.Errorf("after isReadable, %s is open as %s, want it closed", secret, descriptor)
+		}
+	}
+}

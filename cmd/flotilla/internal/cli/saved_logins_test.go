@@ -2,7 +2,9 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -64,12 +66,6 @@ func TestWhichFilesCountAsNoLogins(t *testing.T) {
 		"null logins":     {prepare: withText(`{"logins":null}`)},
 		"an empty file":   {prepare: withText(""), isRefused: true},
 		"a torn file":     {prepare: withText(`{"logins":{`), isRefused: true},
-		"a directory": {isRefused: true, prepare: func(t *testing.T) {
-			file := writeLoginsText(t, "")
-			if err := cmp.Or(os.Remove(file), os.Mkdir(file, 0o700)); err != nil {
-				t.Fatal(err)
-			}
-		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			installService(t, map[string]string{})
@@ -84,6 +80,20 @@ func TestWhichFilesCountAsNoLogins(t *testing.T) {
 				t.Errorf("reading %s returns %v, want the file's name in it", name, err)
 			}
 		})
+	}
+}
+
+func TestUnreadableLoginsAreRefusedWithTheCause(t *testing.T) {
+	installService(t, map[string]string{})
+	file, err := loginsFile()
+	if err := cmp.Or(err, os.MkdirAll(file, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+
+	_, err = readLogins()
+
+	if !errors.As(err, new(*fs.PathError)) {
+		t.Errorf("reading the logins from a directory returns %v, want the error of the file system", err)
 	}
 }
 

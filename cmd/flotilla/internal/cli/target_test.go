@@ -151,3 +151,29 @@ func TestWarningOfALoginThatTheSecretOverrides(t *testing.T) {
 		}
 	}
 }
+
+func TestVariablesDoNotWeakenTheTransport(t *testing.T) {
+	installService(t, map[string]string{})
+	t.Setenv(EnvVarName("plaintext"), "true")
+	t.Setenv(EnvVarName("insecure-tls"), "true")
+
+	r := parseRemote(t, "--server https://a.test")
+
+	if r.plaintext || r.Insecure {
+		t.Errorf("with their variables set, --plaintext is %t and --insecure-tls is %t; want false for both", r.plaintext, r.Insecure)
+	}
+}
+
+func TestLoginOfAnotherServerReplacesANamedSecret(t *testing.T) {
+	installService(t, map[string]string{})
+	if err := onlyLogin("https://b.test", savedLogin{Account: "ann", Password: "old"}).write(); err != nil {
+		t.Fatal(err)
+	}
+	r := parseRemote(t, "--server https://a.test --secret-file srv/mesh.secret")
+
+	r.SwitchServer("b.test", false)
+
+	if config := r.ClientConfig(); config.Account != "ann" || config.Token != nil {
+		t.Errorf("after a switch to b.test, the account is %q, and the secret is used: %t; want ann and false", config.Account, config.Token != nil)
+	}
+}
