@@ -60,9 +60,15 @@ end() {
   {
     kill -s "${2:-TERM}" "$p" || true
     timeout 30 tail --pid="$p" -s 0.05 -f /dev/null || kill -s KILL "$p" || true
-    wait "$p" || status=$?
+    is_exit_lost "$p" || wait "$p" || status=$?
   } 2>/dev/null # bash has its own words about killed jobs
   return "$status"
+}
+
+# is_exit_lost PID: the process is gone, but bash lists its job as running. In a long script, bash 5.2 can lose an exit in
+# this way, and wait then never returns.
+is_exit_lost() {
+  ! kill -0 "$1" && grep -qx "$1" <<<"$(jobs -rp)"
 }
 
 # await SECONDS COMMAND...: repeats a command until it succeeds; fails at the deadline.
