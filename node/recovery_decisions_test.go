@@ -233,10 +233,6 @@ func TestLaterVoterSetsItsMetadataAsideOnce(t *testing.T) {
 		if resumed := c.mustRecover(1, "n0", "n1"); resumed.Aside == out.Aside || metadata.Exists(dir) {
 			t.Errorf("the resumed recovery returned %+v, want the metadata in a new directory", resumed)
 		}
-		failOnError(t, os.RemoveAll(filepath.Join(dir+".aside-2", "state")))
-		if damaged := c.mustRecover(1, "n0", "n1"); damaged.Aside != dir+".aside-2" || damaged.LogDamage == "" {
-			t.Errorf("with a damaged copy, the recovery returned %+v, want that copy and its damage", damaged)
-		}
 		failOnError(t, errors.Join(os.RemoveAll(dir+".aside-1"), os.RemoveAll(dir+".aside-2")))
 		wantRecoveryRefused(t, asFirst, dir+" holds no metadata")
 
@@ -266,6 +262,12 @@ func TestRepeatedRecoveryIgnoresTheCopyOfAnEarlierEpoch(t *testing.T) {
 			if state := readState(t, data); state.After != current || out.Aside != "" {
 				t.Errorf("%s without metadata returned %+v and left %+v; want a rejoin after epoch %s, and nothing aside", attempt, out, state, current)
 			}
+		}
+
+		// A copy whose epoch is unknown may be the node's own.
+		failOnError(t, os.RemoveAll(filepath.Join(dir+".aside-1", "state")))
+		if out := c.mustRecover(0, "n1", "n0"); out.Aside != dir+".aside-1" || readState(t, data).After != current {
+			t.Errorf("with a damaged copy, the recovery returned %+v, want that copy, and still epoch %s", out, current)
 		}
 	})
 }
