@@ -47,6 +47,7 @@ type options struct {
 	testPackage   string
 	runPattern    string
 	skipPattern   string
+	isShort       bool
 	maxTestCPU    time.Duration
 	survivorsPath string
 	reportPath    string
@@ -64,6 +65,7 @@ func main() {
 	flag.StringVar(&o.testPackage, "tests", "", "run the tests of this `package` instead")
 	flag.StringVar(&o.runPattern, "run", "", "run only the top-level tests that match this `regexp`")
 	flag.StringVar(&o.skipPattern, "skip", "", "skip the tests that match this `regexp`")
+	flag.BoolVar(&o.isShort, "short", false, "run the tests with -short")
 	flag.DurationVar(&o.maxTestCPU, "max-test-cpu", 0, "leave out the tests that need more CPU `time` than this without a mutant (default no limit)")
 	flag.StringVar(&o.survivorsPath, "survivors", "", "try only the mutants that this `report` lists as survived, unreached or pending")
 	flag.StringVar(&o.reportPath, "report", "", "write every verdict to this `file`, also after an interrupt")

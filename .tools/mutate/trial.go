@@ -171,7 +171,13 @@ func (t *trial) runConfirmed(ctx context.Context, test baseline, number int) (ou
 }
 
 func (t *trial) runTest(ctx context.Context, name string, number int, limit limits) (outcome, error) {
-	return t.box.runProgram(ctx, number, limit, "-test.run=^("+name+")$", "-test.skip="+t.options.skipPattern, "-test.failfast", "-test.parallel=8")
+	return t.box.runProgram(ctx, number, limit,
+		"-test.run=^("+name+")$",
+		"-test.skip="+t.options.skipPattern,
+		"-test.short="+strconv.FormatBool(t.options.isShort),
+		"-test.failfast",
+		"-test.parallel=8",
+	)
 }
 
 // runJobs calls job for each index below count, several at once, until one fails.
