@@ -191,7 +191,9 @@ func (s script) connect(n *scriptedNode) {
 // RoundTrip passes the node's requests to n.answer. The other members serve no query streams.
 func (n *scriptedNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
-	if n.answer == nil || r.URL.Path == queryStreamPath || r.URL.Host == "" || r.Context().Err() != nil {
+
+	// Streams are opened in the background, while the test may replace n.answer, so that field is read last.
+	if r.URL.Path == queryStreamPath || r.URL.Host == "" || r.Context().Err() != nil || n.answer == nil {
 		return nil, errSilent
 	}
 	value, err := n.answer(r.URL.Host, r)

@@ -223,9 +223,23 @@ type fakeDisk struct {
 	sender Sender   // of the last call of ObtainFrom
 }
 
+// storedCopyMu orders the changes of a fakeDisk's copy and the calls of Has, which progress reports make in the
+// background. It is no field, because tables copy disks.
+var storedCopyMu sync.Mutex
+
 func (s *fakeDisk) Has(d digest.Digest) bool {
+	storedCopyMu.Lock()
+	defer storedCopyMu.Unlock()
 	return d == blobDigest && (s.blob != "" || s.hasEmptyFile)
 }
+
+func (s *fakeDisk) replaceCopy(blob string) {
+	storedCopyMu.Lock()
+	defer storedCopyMu.Unlock()
+	s.blob = blob
+	s.hasEmptyFile = false
+}
+
 func (s *fakeDisk) CanRead(d digest.Digest) bool { return s.Has(d) }
 func (s *fakeDisk) Full() error                  { return s.writeErr }
 
@@ -249,8 +263,7 @@ func (s *fakeDisk) Check(_ context.Context, d digest.Digest) error {
 	case s.blob == goodCopy:
 		return nil
 	}
-	s.blob = ""
-	s.hasEmptyFile = false
+	s.replaceCopy("")
 	return oci.ErrDigestInvalid
 }
 
@@ -290,7 +303,7 @@ func (s *fakeDisk) ObtainFrom(ctx context.Context, d digest.Digest, from Sender)
 		from.Lied()
 		return errSourceMismatch
 	}
-	s.blob = goodCopy
+	s.replaceCopy(goodCopy)
 	return nil
 }
 

@@ -32,7 +32,9 @@ func TestOnlyALiveCopyMakesUpForAHomeThatLacksOne(t *testing.T) {
 		v := &blobState{digest: nthDigest(1), held: true}
 		homes := m.Ring().Owners(v.digest)
 		former := slices.IndexFunc(m.members, func(n ring.Node) bool { return !peers.ContainsNode(homes, n.ID) })
+		m.mu.Lock()
 		m.members[former].Down = row.isDown
+		m.mu.Unlock()
 
 		p := &pass{Reconciler: m.node(homes[0].ID).Reconciler, ring: m.Ring()}
 		p.placeBlob(v)

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -24,9 +25,11 @@ type testMesh struct {
 	checkers map[string]*Checker
 	index    uint64 // of the last entry
 
-	down     string // gossip shows them as down
-	late     string // they apply the command of a round one entry later, as after a retry
-	replaced string // they were told to replace their metadata
+	down string // gossip shows them as down
+	late string // they apply the command of a round one entry later, as after a retry
+
+	mu       sync.Mutex // guards replaced during a round
+	replaced string     // they were told to replace their metadata
 }
 
 var testMembers = []string{"a", "b", "c"}
@@ -46,7 +49,7 @@ func newTestMesh(t *testing.T) *testMesh {
 			Voters:  func() []string { return testMembers },
 			Alive:   m.listAlive,
 			Commit:  m.commit,
-			Replace: func(error) { m.replaced += id },
+			Replace: func(error) { m.markReplaced(id) },
 			Start: func(task func(context.Context)) bool {
 				go task(t.Context())
 				return true
@@ -101,8 +104,20 @@ func (m *testMesh) commit(_ context.Context, requestID string) error {
 	return nil
 }
 
+func (m *testMesh) markReplaced(id string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.replaced += id
+}
+
+func (m *testMesh) isReplaced(id string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return strings.Contains(m.replaced, id)
+}
+
 func (m *testMesh) RoundTrip(r *http.Request) (*http.Response, error) {
-	if strings.Contains(m.replaced, r.URL.Host) {
+	if m.isReplaced(r.URL.Host) {
 		return nil, errors.New("the member has ended")
 	}
 	if _, hasDeadline := r.Context().Deadline(); !hasDeadline {
