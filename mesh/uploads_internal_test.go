@@ -286,3 +286,46 @@ func TestUploadIsProtectedBeforeItIsCommitted(t *testing.T) {
 		}
 	})
 }
+
+// fillingDisk is full once a Put has written enough bytes to be streamed to other nodes.
+type fillingDisk struct {
+	oneBlobDisk
+	onFull func()
+}
+
+type zeroFile struct{}
+
+func (zeroFile) ReadAt(p []byte, _ int64) (int, error) {
+	clear(p)
+	return len(p), nil
+}
+
+func (zeroFile) Close() error { return nil }
+
+func (s *fillingDisk) Put(_ context.Context, _ digest.Digest, _ int64, r io.Reader) error {
+	r.(observedBody).ObserveWrite(0, minStagedSize, func() (growingFile, error) { return zeroFile{}, nil })
+	s.onFull()
+	return oci.ErrDiskFull
+}
+
+func TestStagedCopiesEndWithAFailedPut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &fillingDisk{oneBlobDisk: oneBlobDisk{isEmpty: true}}
+		b := newLoneBlobs(t, newRing("a0 a1"), disk, func(_ http.ResponseWriter, r *http.Request) error {
+			_, err := io.Copy(io.Discard, r.Body)
+			return err
+		})
+		countStaged := func() int {
+			b.stagedUploads.mu.Lock()
+			defer b.stagedUploads.mu.Unlock()
+			return len(b.stagedUploads.byKey)
+		}
+		var stagedBefore int
+		disk.onFull = func() { stagedBefore = countStaged() }
+
+		err := b.Put(t.Context(), testDigest, 2*minStagedSize, strings.NewReader(""))
+		if stagedAfter := countStaged(); !errors.Is(err, oci.ErrDiskFull) || stagedBefore != 1 || stagedAfter != 0 {
+			t.Errorf("a Put fails with %v, and leaves %d of %d staged uploads; want ErrDiskFull, and 0 of 1", err, stagedAfter, stagedBefore)
+		}
+	})
+}

@@ -38,9 +38,13 @@ func TestUploadMovesOnlyToTheMemberThatAsks(t *testing.T) {
 			r := httptest.NewRequestWithContext(peer.WithCaller(t.Context(), row.caller), http.MethodPost, "/uploads/1/move?repo=app&to="+row.to, nil)
 			r.SetPathValue("id", diskUpload.ID)
 
-			err := b.serveUploadHandover(httptest.NewRecorder(), r)
+			w := httptest.NewRecorder()
+			err := b.serveUploadHandover(w, r)
 			if (err == nil) != row.isMoved || (disk.movedTo != "") != row.isMoved {
 				t.Errorf("a handover to %s: got %v and a move to %q, want it moved: %t", row.name, err, disk.movedTo, row.isMoved)
+			}
+			if want := `{"id":"` + row.to + `"}`; row.isMoved && strings.TrimSpace(w.Body.String()) != want {
+				t.Errorf("a handover to %s: the response is %q, want %s", row.name, w.Body, want)
 			}
 		})
 	}

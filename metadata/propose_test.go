@@ -146,6 +146,7 @@ func TestWhatALeaderAppends(t *testing.T) {
 		leader.run(t, name, func(t *testing.T, n *scriptedNode) {
 			row.change.applyTo(n)
 			next := n.raft.LastIndex() + 1
+			proposals := n.Status().Proposals
 			now := time.Now()
 
 			got, err := n.proposeAsLeader(t.Context(), cmp.Or(row.cmd, newPushCommand()))
@@ -155,6 +156,9 @@ func TestWhatALeaderAppends(t *testing.T) {
 			}
 			if isAppended := n.raft.LastIndex() == next; isAppended != (err == nil) || n.pendingProposals.Load() != 0 {
 				t.Errorf("appended is %t, with %d proposals pending; want an entry only on success, and none pending", isAppended, n.pendingProposals.Load())
+			}
+			if made := n.Status().Proposals - proposals; err == nil && made != 1 {
+				t.Errorf("%d proposals are counted, want 1", made)
 			}
 			if err == nil && (got.Index != next || !n.LogTime().Equal(now) || len(n.barrierDue) == 0) {
 				t.Errorf("the result is %+v at %v, with %d barriers due; want entry %d, now, and its commit announced", got, n.LogTime(), len(n.barrierDue), next)
