@@ -49,7 +49,7 @@ test: ## run every test (FILES='node/mirror_*', RACE=1)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/code/unit.sh
 
 lint: ## check format and common mistakes in Go, shell and patches
-	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
+	@test -z "$$(gofmt -l .tools cmd api deploy internal mesh metadata node | tee -a /dev/stderr)"
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
 	@if command -v shellcheck >/dev/null; then echo $(SCRIPTS) | xargs -n 4 -P "$$(getconf _NPROCESSORS_ONLN)" shellcheck -x; fi
 	@for m in $(MODULES); do go -C "$$m" vet ./...; done

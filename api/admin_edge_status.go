@@ -5,8 +5,8 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // EdgeSite is this mesh in its role as the site of a centre.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Findings answers from the result of the last scan. A missing or unreadable result is no error: admin.ScanInfo has the problem.

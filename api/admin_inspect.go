@@ -12,7 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // getImageDetails handles GET /flotilla/v1/inspect?repo=&ref=&platform=. It describes what the mesh

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Quotas limits the bytes that sets of repositories may hold. Its checks return ErrDenied with a

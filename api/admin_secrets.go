@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Secrets follows a change of the mesh's secret, and the replacement of what a thief has.

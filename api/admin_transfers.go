@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/internal/outcome"
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These are the values of transfer.Kind.Max. Those for bundles equal what a node runs at once, so that a client which has

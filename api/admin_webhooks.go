@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Webhooks manages the webhooks, which are a mesh-wide setting. Methods that take a name return

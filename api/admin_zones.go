@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // ZoneTuner changes the mesh-wide settings about zones.

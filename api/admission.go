@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These weights are the memory of a request, in bytes. "make overload" shows what slow readers really take.

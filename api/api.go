@@ -18,10 +18,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
 	"github.com/flotilla-registry/flotilla/api/internal/document"
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 

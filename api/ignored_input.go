@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/internal/jsonfields"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // serveSitesPage handles GET /sites?site=&label=&state=&after=. The page does not refresh itself, because

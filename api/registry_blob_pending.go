@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A blob that comes as a delta has no first byte until its sender has all of it, and both ends have read the bases. Clients

@@ -3,7 +3,7 @@ package metadata
 import (
 	"context"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 type actorKey struct{}

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // This file decides which members own blobs. The leader marks a member as out after a long outage,

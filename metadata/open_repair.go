@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
-	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // repairAndOpenStores is the only way to writable stores. It tries a second time if the replay of the log finds them

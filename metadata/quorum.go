@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // ExplainLostQuorum returns an ErrUnavailable that names the lost quorum and wraps err, if err is an ErrUnavailable,

@@ -1,6 +1,6 @@
 package metadata
 
-import "github.com/flotilla-registry/flotilla/api/oci"
+import "github.com/flotilla-registry/flotilla/internal/oci"
 
 // Raft's main loop waits for each write to the log, while other goroutines keep sending and answering heartbeats. A leader
 // whose disk stalls would therefore keep the lead and commit nothing (hashicorp/raft#503). So a stalled replica is

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 )
 
 // taskGroup owns the goroutines of a Catalog, and refuses its callers with errClosed after Close.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // With Cluster.SurviveZone, a change of a manifest or tag is confirmed only when its entry is on the

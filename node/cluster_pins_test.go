@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // pin adds a pin through node i and returns the warnings.

@@ -18,9 +18,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/address"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Config holds the settings of a node. Unless noted otherwise, a zero field selects the value in

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // validateEdge checks the settings that make the mesh a site.

@@ -8,7 +8,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // checkForUnknownMembers refuses clients if a node that this leader has never admitted has a later history of the mesh.

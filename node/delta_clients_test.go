@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // containerd gives up after these times without headers, and without a byte of the body.

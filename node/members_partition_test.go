@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // peerFirewall blocks the peer port between zones. Gossip is not affected.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // configureMachine returns the configuration of a further machine, with the mesh's secret and an IP address of its own.

@@ -3,7 +3,7 @@ package node
 import (
 	"context"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Ready implements api.Health. It returns nil if the node can serve reads, otherwise the reason.

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // newRandomVersions returns images of one gzip layer of random bytes. Each differs from the one before in 3 %.

@@ -12,9 +12,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // A block belongs to a name, not to an account, and is no section of the configuration document. So it

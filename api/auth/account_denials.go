@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // The functions in this file decide about all repositories at once, from the patterns of the rules. When

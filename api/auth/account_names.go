@@ -3,7 +3,7 @@ package auth
 import (
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These limits are in bytes. The history stores the name of an actor only up to maxAddressLength.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestEmailAddressesAndReservedNames(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // An account can be all that restricts other credentials of its name. It gives a client certificate its

@@ -4,7 +4,7 @@ import (
 	"context"
 	"strconv"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // AccountVersion returns a text that changes whenever the stored account does, and is the same on

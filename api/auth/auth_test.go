@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var show = httptest.NewRequest // a request that shows nothing

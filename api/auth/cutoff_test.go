@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // TestAccountsInZoneThatIsCutOff covers the logins that need no other server. Single sign-on, workloads, the token

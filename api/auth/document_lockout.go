@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 const noAdministratorWarning = "no account is an administrator, so only holders of the mesh's secret can manage the mesh; to change that, set admin: true for an account"

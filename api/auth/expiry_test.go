@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // One robot lasts a day, and one 90 days. The node runs at some time, and then boots at another.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // FuzzAuthorization: no header lets anybody be somebody but one that holds that

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // agreed is the replicated state of a mesh, in memory: the log's order is the order of

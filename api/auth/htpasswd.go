@@ -17,7 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // The htpasswd file is reloaded on use, at most once per htpasswdReloadInterval.

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // initialSyncTimeout limits one sync attempt. After a failure, reads do not trigger another attempt

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestReadsRetryTheFirstSyncUntilItSucceeds(t *testing.T) {

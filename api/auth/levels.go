@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // hasLevel reports whether all members support a feature level.

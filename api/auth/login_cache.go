@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/flotilla-registry/flotilla/api/lru"
+	"github.com/flotilla-registry/flotilla/internal/lru"
 )
 
 const (

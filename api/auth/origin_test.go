@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // TestProxyEndsTLS: clients that a proxy says speak https are not sent to http to

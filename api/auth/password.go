@@ -19,8 +19,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/flotilla-registry/flotilla/api/lru"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/lru"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These are the limits of a password in bytes. bcrypt ignores everything after 72 bytes.

@@ -8,7 +8,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // compiledPolicy is a Document prepared for evaluating requests. The zero value allows nothing,

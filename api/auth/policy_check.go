@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // CheckAccess tells what an account may do to a repository, and names the deciding rules. An empty

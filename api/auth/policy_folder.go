@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // MayPullFromFolder reports whether p's account may pull some repository whose first component is folder, or any

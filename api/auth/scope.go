@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Scope is the access that a client requests a token for: actions on one repository. If Repository

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Docker, skopeo and Renovate ask for a token with the name that the user gave, not with the scope of the

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // sessionTTL is the maximum lifetime of a web session. A session also ends on logout, when the

@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // sitePrefix starts the name of a site's principal. No account's name has a colon.

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/idp"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These are the paths at which a login through the identity provider starts and ends.

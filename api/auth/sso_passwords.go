@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // issuedPasswordPrefix lets people and secret scanners recognise a password from IssuePassword.

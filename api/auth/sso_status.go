@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // providerFailureTTL is how long the status reports a failure. The next login may reach another node, so

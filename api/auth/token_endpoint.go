@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // maxFormSize limits the body of a token request. It is ample for a refresh token and maxScopes

@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These constants govern the keys that sign tokens. When a token is to be signed and the newest key

@@ -13,8 +13,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/idp"
-	"github.com/flotilla-registry/flotilla/api/lru"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/lru"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // With an external token server, challenges of the registry API name that server, and its tokens grant

@@ -27,9 +27,9 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // tokenSigner is a key of a token server, or of a certificate authority, with its certificate.

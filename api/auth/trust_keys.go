@@ -11,9 +11,9 @@ import (
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/idp"
-	"github.com/flotilla-registry/flotilla/api/lru"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/lru"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // These constants pace the fetching of an issuer's keys.

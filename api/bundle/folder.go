@@ -13,7 +13,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // MaxFAT32File is the size of the largest file that FAT32 holds.

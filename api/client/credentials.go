@@ -7,7 +7,7 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // addCredentials authenticates req with the operator token if one is configured, and otherwise with the

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 )
 
 var errBeyondWindow = errors.New("the connection has lost more bytes than the client keeps")

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
-	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/internal/progress"
 )
 
 func TestWhichFailuresAreResumed(t *testing.T) {

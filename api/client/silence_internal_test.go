@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 func TestDroppedPackets(t *testing.T) {

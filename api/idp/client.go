@@ -10,7 +10,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // These constants limit one request to a provider.

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 func mustParseKeys(t testing.TB, text string) idp.KeySet {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/lru"
+	"github.com/flotilla-registry/flotilla/internal/lru"
 )
 
 // Store gives access to the content of repositories. Only Open may contact other nodes.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // The orders of lists. Names ascend, and the others put the greatest value first.

@@ -2,8 +2,8 @@ package openapi
 
 import (
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // group is a set of operations with one OpenAPI tag.

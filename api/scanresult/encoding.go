@@ -17,7 +17,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/stablegzip"
+	"github.com/flotilla-registry/flotilla/internal/stablegzip"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // PatternResolver gives a repository pattern the names under which the mesh stores repositories, such as

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Table stores settings of type T as JSON, each under Prefix followed by an ID.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestOnlyAllRowsFailsForARowThatCannotBeDecoded(t *testing.T) {

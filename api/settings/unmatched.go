@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // repositoryLister is the Store of a running mesh. With any other, patterns are not compared with repositories.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 type role string

@@ -3,7 +3,7 @@ package sitelist
 import (
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Limits of the manifests in one difference, which still fits into TCP's initial window.

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // Errors of Join. Match them with errors.Is; their texts are meant for operators.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 )
 
 // TestShortCut: a probe or two that only TCP survived are no sign that UDP is

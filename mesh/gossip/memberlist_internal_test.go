@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // TestAnyPortIsFreeForUDP takes about one in 60 ephemeral ports for UDP, so that the kernel almost

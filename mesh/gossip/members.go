@@ -14,11 +14,11 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/lock"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
-	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/lock"
-	"github.com/flotilla-registry/flotilla/node/loglimit"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Config holds the settings for Start.

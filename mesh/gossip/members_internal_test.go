@@ -7,8 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
-	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
 // newIdleMembers returns the view of the node "self" of mesh, without sockets.

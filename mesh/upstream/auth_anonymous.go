@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // errHelperFailed is wrapped if the credential helper gave no account.

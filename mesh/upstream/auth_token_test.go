@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Some registries answer an anonymous request without a challenge, and show it less than an account sees:

@@ -19,7 +19,7 @@
 //	mesh_detect.go       whether the registry is another mesh, which can send deltas
 //	transport.go         connections, and the guard against redirects to local addresses
 //	transport_client.go  the client certificate, and which hosts see it
-//	errors.go            mapping responses to the errors of api/oci
+//	errors.go            mapping responses to the errors of internal/oci
 //	singleflight.go      sharing one result among identical concurrent requests
 //
 // Several clients behind one address or account should look like one client to the registry.

@@ -12,8 +12,8 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // statusError describes an HTTP error response. It is the wrapped cause of the oci error.

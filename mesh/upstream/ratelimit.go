@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Budget is the state of a registry's rate limit. It applies to all clients that share an account or

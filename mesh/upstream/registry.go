@@ -15,8 +15,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Config names a registry and the account to use there.
@@ -85,7 +85,7 @@ type Config struct {
 // repeats a request only if a new token may help, as WithRateLimitRetries allows, or to continue a list
 // after a rate limit; other retries are up to the caller.
 //
-// Its errors are those of api/oci. Missing content is ErrManifestUnknown, ErrBlobUnknown or
+// Its errors are those of internal/oci. Missing content is ErrManifestUnknown, ErrBlobUnknown or
 // ErrNameUnknown. Forbidden or hidden content is ErrDenied. A rate limit is ErrTooManyRequests, for
 // which RetryAfter returns the wait. Any other failure to get a usable response is ErrUnavailable.
 type Registry struct {

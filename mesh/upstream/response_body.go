@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // idleTimeout is how long a response body may stall while this package reads it. There is no overall

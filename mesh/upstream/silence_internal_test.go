@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 func TestDroppedPackets(t *testing.T) {

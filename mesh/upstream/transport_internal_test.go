@@ -22,10 +22,10 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // serve runs h on loopback and counts what reaches it.

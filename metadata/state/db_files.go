@@ -14,7 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 )
 
 // The state directory holds one database (db-000001 or later) and a CURRENT file with its name.

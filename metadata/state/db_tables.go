@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // ErrReadFailed marks the failure of a running replica whose disk has not delivered data. The data may be whole.

@@ -241,7 +241,7 @@ func formatDigest(b []byte) digest.Digest {
 }
 
 // isValidName reports whether s is safe to use in a key. It only rules out ambiguous keys: package
-// api/oci has checked the grammar of names and tags before the entry was proposed.
+// internal/oci has checked the grammar of names and tags before the entry was proposed.
 func isValidName(s string, maxLen int) bool {
 	if s == "" || len(s) > maxLen {
 		return false

@@ -3,7 +3,7 @@ package state
 import (
 	"bytes"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 

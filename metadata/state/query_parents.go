@@ -3,7 +3,7 @@ package state
 import (
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // maxParents limits how many manifests are listed as referencing one digest.

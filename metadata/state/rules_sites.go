@@ -1,7 +1,7 @@
 package state
 
 import (
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 )
 
 // MakeCheckpoint copies the database to dir with hard links, which takes milliseconds at any size.

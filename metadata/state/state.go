@@ -18,9 +18,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/durable"
-	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var (

@@ -3,7 +3,7 @@ package state
 import (
 	"encoding/binary"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // verdict is the result code of a command. Receipts must be identical on all replicas, while error

@@ -14,7 +14,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // DerivedFile is a cached file whose content can be computed again, such as a delta. It holds no descriptor, and is

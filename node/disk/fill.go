@@ -13,8 +13,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Sender supplies the bytes of a download. Package mesh declares an identical interface, so that

@@ -8,7 +8,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A partial file that is no longer than its blob has no gaps. A longer one ends in a range table, which lists

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A download's scratch files and its journal only save bytes on the link, so they must not cost any download its

@@ -16,8 +16,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A side file is a sequence of blocks, each a payload followed by its CRC-32. Only the last block may

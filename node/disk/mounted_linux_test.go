@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // mountSmall returns the directory of a new tmpfs with the given options, or skips the test.

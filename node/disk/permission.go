@@ -7,7 +7,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // ErrForbidden is the cause of every write error on a file system that does not let this process create a file and

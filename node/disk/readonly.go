@@ -4,7 +4,7 @@ import (
 	"errors"
 	"os"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // ErrReadOnly is the cause of every write error on a read-only file system. Such errors are also

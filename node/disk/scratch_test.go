@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestScratch(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // chunkRange is the place of a request's body in an upload. A length of -1 is unknown.

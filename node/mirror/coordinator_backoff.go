@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // recordResult records the result of a request to the upstream, and updates the back-off.

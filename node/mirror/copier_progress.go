@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (

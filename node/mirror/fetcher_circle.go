@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // Meshes that mirror each other may start downloads of one blob at the same moment. Each request then joins the other

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // replicateBlob has one fetcher download a blob if the mesh lacks it, and copy it to its owners as

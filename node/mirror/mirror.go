@@ -15,8 +15,10 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,8 +28,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
-	"github.com/flotilla-registry/flotilla/node/network"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata that the mirror reads and writes. metadata.Catalog implements it.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // longRetryAttempts is the number of attempts at background work that no client waits for.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // If an upstream keeps refusing the mesh's account a private repository, the copies are served for a

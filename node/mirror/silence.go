@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 

@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // RequestHeader carries the ID of the client request that caused a request between nodes.

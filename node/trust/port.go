@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
-	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
 // TestSilentPeers: connections that never greet take up a bounded part of the port,

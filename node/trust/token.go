@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // An operator token is an expiry time and its HMAC, under a key derived from the mesh's secret. The

@@ -16,8 +16,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // newHTTP2Transport returns the transport that all sessions of a target share, with one connection to each host.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // The cleanup has a time limit, which is shorter after an interrupt because the user is waiting.

@@ -91,7 +91,7 @@ test_files() {
 test_core() {
   local mesh_tests status=0
   local packages=(
-    ./api ./api/{auth,oci}
+    ./api ./api/auth ./internal/oci
     ./metadata ./metadata/state
     ./mesh/internal/reconcile
     ./node/disk ./node/internal/{block,bucket,fleet,signing}
@@ -128,8 +128,8 @@ esac
 echo "test: compiling every package$with"
 # Unlike "go build" this links no programs, which the build cache would not keep.
 tested=$(go list -export "${build_flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
-on_disk=(./node/disk ./node/durable ./metadata/internal/raftstore) # their subject is the file system
-mapfile -t rest < <(grep -vE '/(node|promises|node/disk|node/durable|raftstore)$' <<<"$tested")
+on_disk=(./node/disk ./internal/durable ./metadata/internal/raftstore) # their subject is the file system
+mapfile -t rest < <(grep -vE '/(node|promises|node/disk|internal/durable|raftstore)$' <<<"$tested")
 exempt=()
 if [[ -n $with && ${RACE_NODE:-} == 0 ]]; then
   mapfile -t exempt < <(grep -E "$slow_with_race" <<<"$tested")

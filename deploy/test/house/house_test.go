@@ -22,22 +22,22 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/jsonfields", "api/internal/outcome", "api/internal/transfer", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
-		"api/admin":    {"api/sitelist"},
-		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/settings", "api/sitelist"},
-		"api/client":   {"api/admin", "api/internal/transfer"},
-		"api/bundle":   {"api/sitelist"},
-		"api/inspect":  {"api/admin", "api/lru"},
-		"api/lru":      {},
-		"api/oci":      {},
-		"api/openapi":  {"api/admin", "api/sitelist"},
-		"api/outbound": {},
-		"api/peer":     {},
-		"api/progress": {},
-		"api/settings": {},
-		"api/sitelist": {},
-		"api/textfile": {},
-		"api/web":      {"api/admin", "api/inspect", "api/sitelist"},
+		"api":               {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/internal/jsonfields", "api/internal/outcome", "api/internal/transfer", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
+		"api/admin":         {"api/sitelist"},
+		"api/auth":          {"api/admin", "api/idp", "internal/lru", "api/settings", "api/sitelist"},
+		"api/client":        {"api/admin", "api/internal/transfer"},
+		"api/bundle":        {"api/sitelist"},
+		"api/inspect":       {"api/admin", "internal/lru"},
+		"internal/lru":      {},
+		"internal/oci":      {},
+		"api/openapi":       {"api/admin", "api/sitelist"},
+		"internal/outbound": {},
+		"internal/peer":     {},
+		"internal/progress": {},
+		"api/settings":      {},
+		"api/sitelist":      {},
+		"internal/textfile": {},
+		"api/web":           {"api/admin", "api/inspect", "api/sitelist"},
 
 		"api/internal/admission":  {},
 		"api/internal/jsonfields": {},
@@ -46,10 +46,10 @@ var (
 		"api/internal/document":   {"api/admin", "api/auth", "api/settings", "metadata"},
 		"api/internal/audit":      {"api/admin", "api/settings", "metadata"},
 
-		"api/stablegzip":  {},
-		"api/idp":         {},
-		"api/scanresult":  {"api/stablegzip"},
-		"api/idp/idptest": {"deploy/test/simnet"},
+		"internal/stablegzip": {},
+		"api/idp":             {},
+		"api/scanresult":      {"internal/stablegzip"},
+		"api/idp/idptest":     {"deploy/test/simnet"},
 
 		"cmd/flotilla": {"cmd/flotilla/internal/commands"},
 		"cmd/flotilla/internal/commands": {
@@ -69,7 +69,7 @@ var (
 		"cmd/flotilla/internal/upstreamcmd": {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame"},
 
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
-		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "metadata/state", "node", "node/filelock"},
+		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "metadata/state", "node", "internal/filelock"},
 		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/sitelist", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress", "node"},
 		"cmd/flotilla/internal/imagearchive":  {"api/bundle"},
 		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig"},
@@ -81,8 +81,8 @@ var (
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/sitelist", "cmd/flotilla/internal/cli", "mesh/upstream"},
-		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
-		"cmd/flotilla/internal/samples":       {"api/stablegzip"},
+		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "internal/filelock"},
+		"cmd/flotilla/internal/samples":       {"internal/stablegzip"},
 		"cmd/flotilla/internal/setup":         {"api/admin", "api/auth", "api/settings", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node", "node/trust"},
 		"cmd/flotilla/internal/setupcmd":      {"cmd/flotilla/internal/cli", "cmd/flotilla/internal/setup"},
 		"cmd/flotilla/internal/systemd":       {},
@@ -98,7 +98,7 @@ var (
 		"deploy/test/house":       {},
 		"deploy/test/meshbench":   {},
 		"deploy/test/upstreams":   {"mesh/upstream/registrytest"},
-		"deploy/test/packer":      {"api/stablegzip", "mesh/recode"},
+		"deploy/test/packer":      {"internal/stablegzip", "mesh/recode"},
 		"deploy/test/promises":    {},
 		"deploy/test/reference":   {},
 		"deploy/test/fakes3":      {},
@@ -121,7 +121,7 @@ var (
 		"mesh/internal/peerstest":    {"mesh/ring", "mesh/internal/peers"},
 		"mesh/internal/link":         {"mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
 		"mesh/internal/cores":        {},
-		"mesh/internal/deltas":       {"api/stablegzip", "mesh/internal/cores", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
+		"mesh/internal/deltas":       {"internal/stablegzip", "mesh/internal/cores", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
 		"mesh/internal/reconcile":    {"mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
 		"mesh/internal/download":     {"mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule", "mesh/internal/plan"},
 		"mesh/internal/plan":         {},
@@ -148,7 +148,7 @@ var (
 			"node/internal/cached",
 			"api", "api/admin", "api/auth", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/block", "node/internal/broken", "node/internal/recall", "node/internal/offer", "node/internal/release", "node/internal/bundle", "node/internal/census",
-			"node/disk", "node/filelock", "node/internal/backup", "node/internal/bucket", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
+			"node/disk", "internal/filelock", "node/internal/backup", "node/internal/bucket", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/address", "node/internal/fitness", "node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet", "node/internal/cost", "node/internal/forecast",
 			"node/internal/rejoin", "node/internal/split", "node/internal/stray", "node/internal/failover", "node/internal/diagnostics",
 			"node/internal/findings", "node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
@@ -157,11 +157,11 @@ var (
 			"api/inspect", "api/settings", "api/sitelist", "node/internal/autoapply",
 			"node/internal/datadir", "node/internal/health", "node/internal/port", "node/internal/upstreams",
 		},
-		"node/backoff":               {},
-		"node/tasks":                 {},
+		"internal/backoff":           {},
+		"internal/tasks":             {},
 		"node/disk":                  {},
-		"node/durable":               {},
-		"node/filelock":              {},
+		"internal/durable":           {},
+		"internal/filelock":          {},
 		"node/internal/backup":       {"api/admin", "metadata", "node/internal/census"},
 		"node/internal/bucket":       {"api/admin", "api/settings", "mesh/ring", "metadata", "node/disk", "node/internal/cached", "node/internal/health"},
 		"node/internal/health":       {"api/admin", "api/web", "mesh", "node/internal/tolerance"},
@@ -178,23 +178,23 @@ var (
 		"node/internal/port":         {"node/internal/tlsbatch"},
 		"node/internal/forecast":     {"api/admin", "api/bundle", "api/sitelist", "mesh", "metadata", "node/internal/cost", "node/internal/fleet"},
 		"node/internal/cost":         {"api/settings", "api/sitelist"},
-		"node/internal/edge":         {"node/internal/cost", "node/internal/running", "api/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
+		"node/internal/edge":         {"node/internal/cost", "node/internal/running", "internal/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
 		"node/internal/fleet":        {"node/internal/offer", "node/internal/block", "api/admin", "api/auth", "api/settings", "api/sitelist", "metadata"},
 		"node/internal/offer":        {"node/internal/recall", "node/internal/block", "api/admin", "api/inspect", "api/settings", "api/sitelist", "metadata", "node/internal/deletion"},
 		"node/internal/release":      {"node/internal/recall", "node/internal/offer", "node/internal/fleet", "node/internal/health", "api", "api/admin", "api/sitelist", "metadata"},
 		"node/internal/webhook":      {"node/internal/cached", "api/admin", "api/settings", "mesh/upstream", "metadata", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":     {"api/admin"},
 		"node/internal/sealed":       {"api/admin", "api/settings", "metadata"},
-		"node/internal/quota":        {"api/admin", "api/lru", "api/settings", "metadata", "node/internal/upstreams"},
-		"node/internal/signing":      {"api/admin", "api/lru", "api/settings", "metadata", "node/internal/upstreams"},
+		"node/internal/quota":        {"api/admin", "internal/lru", "api/settings", "metadata", "node/internal/upstreams"},
+		"node/internal/signing":      {"api/admin", "internal/lru", "api/settings", "metadata", "node/internal/upstreams"},
 		"node/internal/space":        {"api/admin", "metadata"},
 		"node/internal/deletion":     {"node/internal/recall", "node/internal/block", "api/admin", "api/settings", "metadata"},
-		"node/internal/datadir":      {"api/admin", "api/auth", "mesh", "metadata", "node/filelock", "node/internal/failover", "node/trust"},
+		"node/internal/datadir":      {"api/admin", "api/auth", "mesh", "metadata", "internal/filelock", "node/internal/failover", "node/trust"},
 		"node/internal/diagnostics":  {"api/admin"},
-		"node/internal/retention":    {"node/internal/block", "api/admin", "api/lru", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
+		"node/internal/retention":    {"node/internal/block", "api/admin", "internal/lru", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
 		"node/internal/pulls":        {"metadata"},
 		"node/internal/running":      {"node/internal/cached", "api/admin", "api/settings", "api/sitelist", "metadata", "node/internal/deletion", "node/mirror"},
-		"node/internal/findings":     {"api", "api/admin", "api/auth", "api/inspect", "api/lru", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
+		"node/internal/findings":     {"api", "api/admin", "api/auth", "api/inspect", "internal/lru", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
 		"node/internal/stray":        {"mesh/gossip", "metadata", "node/internal/address", "node/trust"},
 		"node/internal/rejoin":       {"mesh/gossip", "metadata"},
 		"node/internal/failover":     {"api/admin", "mesh/gossip", "metadata"},
@@ -205,9 +205,9 @@ var (
 		"node/internal/tolerance":    {"api/admin", "mesh/ring"},
 		"node/internal/upstreams":    {"api/admin", "api/settings", "api/sitelist", "metadata", "node/internal/sealed"},
 		"node/internal/autoapply":    {"api/settings", "node/internal/sealed"},
-		"node/lock":                  {},
-		"node/network":               {},
-		"node/loglimit":              {},
+		"internal/lock":              {},
+		"internal/network":           {},
+		"internal/loglimit":          {},
 		"node/mirror": {
 			"api", "api/admin", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
 			"node/internal/upstreams", "api/sitelist", "node/internal/deletion", "node/internal/pulls",
@@ -250,7 +250,7 @@ var (
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla/internal/accesscmd", "cmd/flotilla/internal/commands", "cmd/flotilla/internal/fleetcmd", "cmd/flotilla/internal/frame", "cmd/flotilla/internal/imagecmd", "cmd/flotilla/internal/nodecmd", "cmd/flotilla/internal/upstreamcmd", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/setupcmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
-		"github.com/moby/buildkit":            {"api/stablegzip", "deploy/test/flushedgzip", "mesh/recode"},
+		"github.com/moby/buildkit":            {"internal/stablegzip", "deploy/test/flushedgzip", "mesh/recode"},
 	}
 )
 
@@ -285,8 +285,8 @@ func packages(t *testing.T) []listed {
 
 // bottomLayer has the packages that any other may import. They import only each other.
 var bottomLayer = []string{
-	"api/oci", "api/outbound", "api/peer", "api/progress", "api/textfile",
-	"node/backoff", "node/durable", "node/lock", "node/loglimit", "node/network", "node/tasks",
+	"internal/oci", "internal/outbound", "internal/peer", "internal/progress", "internal/textfile",
+	"internal/backoff", "internal/durable", "internal/lock", "internal/loglimit", "internal/network", "internal/tasks",
 }
 
 func TestBottomLayerImportsOnlyItself(t *testing.T) {
@@ -333,7 +333,7 @@ func TestClientImportsNoServerCode(t *testing.T) {
 	}
 
 	// These two are small utilities. What they import is still in the list.
-	deps := strings.NewReplacer("flotilla/node/lock\n", "\n", "flotilla/node/backoff\n", "\n").Replace(string(out))
+	deps := strings.NewReplacer("flotilla/internal/lock\n", "\n", "flotilla/internal/backoff\n", "\n").Replace(string(out))
 	for _, heavy := range []string{"hashicorp/", "pebble", "prometheus", "flotilla/metadata", "flotilla/mesh", "flotilla/node"} {
 		if strings.Contains(deps, heavy) {
 			t.Errorf("the client depends on %s", heavy)
@@ -347,7 +347,7 @@ var directNetworkUse = regexp.MustCompile(
 
 // TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
 func TestOneNetwork(t *testing.T) {
-	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|api/outbound$|node/network$)|test$`)
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|internal/outbound$|internal/network$)|test$`)
 	for _, p := range packages(t) {
 		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
 			continue

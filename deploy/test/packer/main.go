@@ -13,7 +13,7 @@ import (
 
 	"github.com/klauspost/pgzip"
 
-	"github.com/flotilla-registry/flotilla/api/stablegzip"
+	"github.com/flotilla-registry/flotilla/internal/stablegzip"
 )
 
 func main() {

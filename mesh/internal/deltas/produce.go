@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 	"github.com/flotilla-registry/flotilla/mesh/ring"

@@ -3,7 +3,7 @@ package download
 import (
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestOnlyWholeReadsOfStoredBlobsJoinAQueue(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (

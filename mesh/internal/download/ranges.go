@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // rangeFetcher carries out the plans of a schedule.Scheduler for one download of a large blob: it fetches ranges into

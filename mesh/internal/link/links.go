@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
-	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Config holds the dependencies and settings of Links.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 )
 
 // A delta is faster only if the link is the bottleneck, because rebuilding the layer also takes

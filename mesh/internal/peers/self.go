@@ -4,8 +4,8 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // UpstreamID stands for an upstream wherever a node ID or a zone name is expected, as in transfers

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // StepInterval is the longest time that should pass between two calls of Step.

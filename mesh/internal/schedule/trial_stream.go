@@ -3,7 +3,7 @@ package schedule
 import (
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A trial beside a stream must fetch bytes that the stream has not reached. Within a zone it takes the end of the blob,

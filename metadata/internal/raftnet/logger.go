@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/internal/loglimit"
 )
 
 // raftLogger adapts the node's logger to hclog.Logger, which Raft and raft-wal require. Raft's

@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata/state"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // Record says that Voter is the only voter among several members. Its field names are the stored JSON format.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 const (

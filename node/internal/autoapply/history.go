@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 )
 

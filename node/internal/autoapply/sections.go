@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // deferredField is the section that must not hold back the others. Config.Check has accepted its values, so

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // LastTime returns when this node last completed a backup, in Unix seconds, or 0 if it never has.

@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/filelock"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/durable"
-	"github.com/flotilla-registry/flotilla/node/filelock"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 

@@ -8,9 +8,9 @@ import (
 	"os"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // FenceFile exists in the data directory of a node that has met a member of a later epoch, and holds

@@ -5,8 +5,8 @@ import (
 	"os"
 	"slices"
 
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // lastRunFile holds a lastRun. It is only a hint, which may be missing or damaged.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/disktrace"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // newMemberDir returns the directory of a member that has metadata.

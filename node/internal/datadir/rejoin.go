@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // errNoOtherEpoch keeps a member of a healthy mesh from giving up its metadata.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 func TestCheckFindsTheShortestRequest(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 func TestASiteSendsItsCredentialsOnlyToItsOwnCentre(t *testing.T) {

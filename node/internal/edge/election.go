@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 )
 
 // The poller is the live node with the highest term among those that can poll, and then with the lowest ID. A node

@@ -3,7 +3,7 @@ package edge
 import (
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // followedContent indexes what the site's own list has named, for the requests of clients.

@@ -11,10 +11,10 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/api/stablegzip"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/stablegzip"
 )
 
 // The ledger is compressed, and stored in several settings that change in one transaction. So it is

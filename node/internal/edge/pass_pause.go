@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var errStaged = waitError{sitelist.ReasonStaged, "it is staged, and switches after flotilla edge resume at the centre"}

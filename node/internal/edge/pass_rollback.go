@@ -5,8 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // A switch to images that the site stores must not wait for the window or the budget, although signatures or scan

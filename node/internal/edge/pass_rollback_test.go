@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var errClosedWindow = waitError{reason: sitelist.ReasonWindow}

@@ -4,7 +4,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // growReceiveBuffer makes room for a TCP window of at least that many bytes. Linux grows the buffer to fit

@@ -3,8 +3,8 @@ package edge
 import (
 	"cmp"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // findLeadingDelta returns the delta that stands for the wait for blobs. That is the largest one in progress, which will

@@ -11,13 +11,13 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/cost"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 	"github.com/flotilla-registry/flotilla/node/mirror"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // actor is the account under which the history shows the changes of a site's poller.

@@ -10,8 +10,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 var (

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // OpenAuditWriter opens the audit log at path, or standard output for "-".

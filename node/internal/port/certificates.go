@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // CertReloader serves the public port's certificate and the authorities of its clients, and reloads them when their

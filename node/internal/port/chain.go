@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // authorityFile is the name under which flotilla install and cert-manager put a private CA beside the certificate.

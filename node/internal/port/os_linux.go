@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // readMachineMemory returns the machine's memory in bytes, or math.MaxInt64 if that is unknown.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // replayDelay separates two attempts of a read.

@@ -15,9 +15,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Limits that protect the HTTP servers from slow or idle connections. Package api sets rolling

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // reservation is the most that a running commit can add to a repository.

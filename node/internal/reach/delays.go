@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // DelayKind is one of the ways in which a node can be slow.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // Disk and link are sampled while the Raft log is written, but the writes may end before the cause of a delay does. So an

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 // RelayPattern is the peer route of ServeRelay. Older versions answer it with 404, and so are never

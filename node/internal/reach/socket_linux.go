@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // readSegmentSize returns the payload of the largest packet that c sends, in bytes, or less than 1 if that is unknown.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestLargeDeletionHasMoreThanTenNamesAndNamesItsBusiestDay(t *testing.T) {

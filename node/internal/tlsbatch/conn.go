@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 )
 
 const (

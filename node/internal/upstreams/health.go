@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // certificateWarningPeriod is how long before its expiry a client certificate causes a warning.

@@ -3,8 +3,8 @@ package upstreams
 import (
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // PatternResolver returns a function that spells a repository pattern in the mesh's names, with the

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // meshView is this node's view of the members at one moment.

@@ -15,9 +15,9 @@ import (
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (

@@ -12,10 +12,10 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/lock"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
-	"github.com/flotilla-registry/flotilla/node/lock"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Catalog is the part of metadata.Catalog that webhooks use.

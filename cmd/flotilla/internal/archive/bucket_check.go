@@ -4,7 +4,7 @@ import (
 	"errors"
 	"os"
 
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // ListVariableMistakes returns what is wrong with the AWS_* variables for any bucket. It sends no request, and reads

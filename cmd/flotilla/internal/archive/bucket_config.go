@@ -17,8 +17,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/node"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (

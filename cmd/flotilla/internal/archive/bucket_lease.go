@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/backoff"
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 	"github.com/minio/minio-go/v7"
 	"golang.org/x/time/rate"
 
-	"github.com/flotilla-registry/flotilla/api/progress"
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
+	"github.com/flotilla-registry/flotilla/internal/progress"
 )
 
 const (

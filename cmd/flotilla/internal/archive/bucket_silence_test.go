@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // newSimulatedBucketOptions points every endpoint at s, and removes all keys from the environment.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
 )
 
 // bucketWarnings lets a command warn once of each setting of its bucket. The settings are learned from the answers

@@ -14,8 +14,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/outbound"
-	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/internal/lock"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 const (

@@ -22,10 +22,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 	"github.com/flotilla-registry/flotilla/node"
-	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // minMaxFile keeps a mistyped --max-file from creating millions of parts.

@@ -13,10 +13,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // parseSelection validates --repo, --tag and --overwrite-tags, and sets o.selection. An empty --repo is refused, so

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // UsageError marks a mistake in the command line or the settings, and causes exit code 2.

@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/node"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Remote holds the connection flags and credentials of a command that talks to a node.

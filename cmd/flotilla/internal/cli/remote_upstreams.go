@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // ResolveUpstreamHost rewrites a name or pattern HOST:PORT/REPO as HOST_PORT/REPO, the mesh's name for the repository, if

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 // savedLogin is an account of a mesh, with the connection flags that were given at login.

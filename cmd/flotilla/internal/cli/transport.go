@@ -6,9 +6,9 @@ import (
 	"net/http"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/network"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 	"github.com/flotilla-registry/flotilla/node"
-	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // transportCache lets the requests of a command share connections, so that only the first waits for a silent address.

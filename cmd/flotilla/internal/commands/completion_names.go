@@ -9,9 +9,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // fetchForCompletion asks the server that the command would use. It returns the zero value after any failure,

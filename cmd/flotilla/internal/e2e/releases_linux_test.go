@@ -15,8 +15,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/commands"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 const pipelineSecret = "a-long-secret-of-the-pipeline-0123456789"

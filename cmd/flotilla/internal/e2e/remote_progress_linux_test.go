@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/internal/progress"
 )
 
 // TestTerminalShowsProgressOfNode uses a server that answers only after its report has reached the terminal.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/commands"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // pushImage pushes an image with one random layer.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/bundle"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestStoresOfHaulerAndCosign(t *testing.T) {

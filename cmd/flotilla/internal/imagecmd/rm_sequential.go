@@ -13,9 +13,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // removeSequentially implements rm for a mesh that cannot delete in one transaction, because a member runs an

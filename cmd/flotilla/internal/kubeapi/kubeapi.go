@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/internal/network"
 )
 
 // ServiceAccountDir is the directory in which Kubernetes mounts the files token, namespace and ca.crt.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
-	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
 const (

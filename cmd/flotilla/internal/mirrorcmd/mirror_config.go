@@ -14,9 +14,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // MirrorCommand returns the command mirror.

@@ -21,7 +21,7 @@ import (
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/flotilla-registry/flotilla/api/stablegzip"
+	"github.com/flotilla-registry/flotilla/internal/stablegzip"
 )
 
 const (

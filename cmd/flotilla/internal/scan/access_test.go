@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestMeshWithoutAccounts(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // registryAccess holds the settings with which a scanner pulls from the mesh.

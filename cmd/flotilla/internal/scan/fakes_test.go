@@ -19,9 +19,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // fakeMesh answers in the caller's goroutine, so that a test can put one run between any two requests of another.

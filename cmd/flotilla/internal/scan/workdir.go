@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/node/filelock"
+	"github.com/flotilla-registry/flotilla/internal/filelock"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/node/filelock"
+	"github.com/flotilla-registry/flotilla/internal/filelock"
 )
 
 func TestRemovesOnlyDirectoriesOfDeadRuns(t *testing.T) {

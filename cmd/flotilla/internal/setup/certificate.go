@@ -17,7 +17,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // historyFile is apart from meshFile, in which earlier versions refuse an unknown field.

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
 type owner struct{ uid, gid int }

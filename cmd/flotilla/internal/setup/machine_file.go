@@ -10,8 +10,8 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/internal/durable"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 	"github.com/flotilla-registry/flotilla/node"
 )
 

@@ -9,11 +9,11 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata that a Guard reads. metadata.Catalog implements it.

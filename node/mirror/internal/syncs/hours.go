@@ -3,8 +3,8 @@ package syncs
 import (
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 const oneDay = 24 * time.Hour

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // failedSyncRetryDelay replaces a sync's interval, if that is longer, after a run that was aborted

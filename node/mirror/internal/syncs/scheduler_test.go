@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
-	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // memorySettings has the settings of a mesh that mirrors docker.io, and has a wildcard upstream.

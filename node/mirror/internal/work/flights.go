@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 )
 
 // Flights lets concurrent lookups with the same key share one attempt. The attempt runs in the

@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/node/tasks"
+	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/tasks"
 )
 
 // ErrStopping is the error for work that a closed Group has not started.

@@ -3,7 +3,7 @@ package oci_test
 import (
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 func TestIsLoopbackHost(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"unicode"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 // TestPrintableIsTheSameInEveryGo: the counts change if a version of Unicode adds a character that would be refused.

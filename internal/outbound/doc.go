@@ -9,6 +9,6 @@
 //	socket_*.go     the kernel's limit for unacknowledged bytes
 //	transport.go    Transport: gives up the connection of a request that timed out
 //
-// Nodes and commands use it through package node/network, which has the settings for each purpose. Other programs can
+// Nodes and commands use it through package network, which has the settings for each purpose. Other programs can
 // give a Transport to api/client.
 package outbound

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // Stack is the part of package net that a node uses.

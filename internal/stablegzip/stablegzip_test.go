@@ -8,7 +8,7 @@ import (
 	"io"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/stablegzip"
+	"github.com/flotilla-registry/flotilla/internal/stablegzip"
 )
 
 func TestOutputIsThatOfGo126(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 func TestMisalignedLineIsNamed(t *testing.T) {

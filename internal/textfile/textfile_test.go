@@ -3,7 +3,7 @@ package textfile_test
 import (
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
 func TestDecode(t *testing.T) {

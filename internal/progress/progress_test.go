@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/internal/progress"
 )
 
 // pipeListener connects a server and its clients in memory, so that minutes pass at once in a bubble.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net"
 
-	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/internal/outbound"
 )
 
 // system is the Stack of the operating system.
