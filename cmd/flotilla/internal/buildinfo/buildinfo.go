@@ -10,7 +10,7 @@ import (
 
 // sourceVersion names the program, and through it the packages and the image. A test compares the chart with it.
 // A release is the commit with the tag "v" + sourceVersion; the commit after it raises the number.
-const sourceVersion = "0.10.0"
+const sourceVersion = "0.11.0"
 
 // Version returns the version of this binary.
 func Version() string { return Parse(debug.ReadBuildInfo()).Version }
