@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/internal/transfer"
 	"github.com/flotilla-registry/flotilla/api/openapi"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -153,18 +154,18 @@ func TestNamesOfThisRegistry(t *testing.T) {
 
 // oneAccount is the settings of a mesh with one account, or with isOpen none.
 type oneAccount struct {
-	auth.Settings
+	settings.Store
 	isOpen bool
 }
 
 func (oneAccount) Version() uint64            { return 1 }
 func (oneAccount) Sync(context.Context) error { return nil }
 
-func (s oneAccount) List(prefix string) ([]auth.Setting, error) {
+func (s oneAccount) List(prefix string) ([]settings.Record, error) {
 	if s.isOpen || prefix != "auth/" {
 		return nil, nil
 	}
-	return []auth.Setting{{Key: "auth/account/ann", Value: []byte("{}")}}, nil
+	return []settings.Record{{Key: "auth/account/ann", Value: []byte("{}")}}, nil
 }
 
 func TestTransferBelongsToItsAccount(t *testing.T) {

@@ -55,7 +55,7 @@ var middlewareCases = map[string]struct {
 }
 
 // cutOffSettings cannot reach the mesh.
-type cutOffSettings struct{ auth.Settings }
+type cutOffSettings struct{ settings.Store }
 
 func (cutOffSettings) Sync(context.Context) error { return oci.ErrUnavailable }
 

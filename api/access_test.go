@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -532,7 +533,7 @@ func TestAudit(t *testing.T) {
 		n.do(t, "DELETE", "/v2/team-a/app/manifests/latest", head{"Authorization": as(bob)["Authorization"], "X-Request-Id": "the-denial"}, nil).want(t, 403, nil)
 		n.do(t, "GET", "/v2/team-a/app/manifests/latest", head{"Authorization": "Basic " + base64.StdEncoding.EncodeToString([]byte("alice:a guess")), "X-Request-Id": "the-guess"}, nil).want(t, 401, nil)
 		made := n.do(t, "POST", "/flotilla/v1/accounts", as(root), `{"name":"ci","kind":"robot"}`).want(t, 201, nil)
-		var robot auth.MadeAccount
+		var robot admin.MadeAccount
 		if err := json.Unmarshal([]byte(made.body), &robot); err != nil || robot.Secret == "" {
 			t.Fatalf("%v in %s", err, made.body)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -48,7 +49,7 @@ func TestImages(t *testing.T) {
 		} {
 			var got []string
 			for last, more := "", true; more; {
-				list := decode[api.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?n=1&last="+last, as(name), nil).want(t, 200, nil).body)
+				list := decode[admin.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?n=1&last="+last, as(name), nil).want(t, 200, nil).body)
 				for _, one := range list.Images {
 					got = append(got, fmt.Sprint(one.Repository, ":", one.Tags))
 					if by := one.Newest.Account; (name == "" && by != "") || (name != "" && by == "") {
@@ -63,14 +64,14 @@ func TestImages(t *testing.T) {
 			}
 		}
 		for pattern, want := range map[string]int{"team-a/*": 2, "team-a/app": 1, "**": 4, "nothing": 0} {
-			if list := decode[api.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?repo="+pattern, as(root), nil).want(t, 200, nil).body); len(list.Images) != want {
+			if list := decode[admin.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?repo="+pattern, as(root), nil).want(t, 200, nil).body); len(list.Images) != want {
 				t.Errorf("%s: %+v", pattern, list)
 			}
 		}
 		n.do(t, "GET", "/flotilla/v1/images?repo=a//b", as(root), nil).refused(t, 400, "NAME_INVALID")
 
 		size := int64(len(image) + len("config of team-a/app") + len("layer of team-a/app"))
-		tags := decode[api.TagList](t, n.do(t, "GET", "/flotilla/v1/tags?repo=team-a/app", as(alice), nil).want(t, 200, nil).body)
+		tags := decode[admin.TagList](t, n.do(t, "GET", "/flotilla/v1/tags?repo=team-a/app", as(alice), nil).want(t, 200, nil).body)
 		if len(tags.Tags) != 3 || tags.More || tags.Tags[0].Tag != "latest" || tags.Tags[0].Size != size || tags.Tags[0].Digest != m || tags.Tags[0].Account != root {
 			t.Fatalf("%+v, want a size of %d", tags, size)
 		}
@@ -102,14 +103,14 @@ func TestLargeIndexes(t *testing.T) {
 		var tags, repos []string
 		pages := 0
 		for last, more := "", true; more; pages++ {
-			list := decode[api.TagList](t, n.do(t, "GET", "/flotilla/v1/tags?repo=one&last="+last, nil, nil).want(t, 200, nil).body)
+			list := decode[admin.TagList](t, n.do(t, "GET", "/flotilla/v1/tags?repo=one&last="+last, nil, nil).want(t, 200, nil).body)
 			for _, one := range list.Tags {
 				tags, last = append(tags, one.Tag), one.Tag
 			}
 			more = list.More
 		}
 		for last, more := "", true; more; pages++ {
-			list := decode[api.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?repo=r*&last="+last, nil, nil).want(t, 200, nil).body)
+			list := decode[admin.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?repo=r*&last="+last, nil, nil).want(t, 200, nil).body)
 			for _, one := range list.Images {
 				repos, last = append(repos, one.Repository), one.Repository
 			}
@@ -130,12 +131,12 @@ func TestHistoryAndUndo(t *testing.T) {
 		n.stock(t, "hidden", "latest")
 		index := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[]}`, oci.TypeIndex)
 		n.do(t, "PUT", "/v2/team-a/app/manifests/latest", with(alice, oci.TypeIndex), index).want(t, 201, nil)
-		read := func(name, query string) []api.TagChange {
+		read := func(name, query string) []admin.TagChange {
 			t.Helper()
-			return decode[api.HistoryList](t, n.do(t, "GET", "/flotilla/v1/history"+query, as(name), nil).want(t, 200, nil).body).Changes
+			return decode[admin.HistoryList](t, n.do(t, "GET", "/flotilla/v1/history"+query, as(name), nil).want(t, 200, nil).body).Changes
 		}
 		changes := read(alice, "?repo=team-a/app&tag=latest")
-		if len(changes) != 2 || changes[0].Change != api.ChangeMoved || changes[0].Account != alice || changes[0].Before != old || changes[1].Change != api.ChangeSet || changes[1].Account != root {
+		if len(changes) != 2 || changes[0].Change != admin.ChangeMoved || changes[0].Account != alice || changes[0].Before != old || changes[1].Change != admin.ChangeSet || changes[1].Account != root {
 			t.Fatalf("%+v", changes)
 		}
 		if all := read(root, ""); len(all) != 3 {
@@ -156,7 +157,7 @@ func TestHistoryAndUndo(t *testing.T) {
 		n.do(t, "PUT", strings.Replace(undo, old.String(), "nothing", 1)+"&tag=v1", as(alice), nil).refused(t, 404, "MANIFEST_UNKNOWN")
 		n.do(t, "DELETE", "/flotilla/v1/tags?repo=team-a/app&ref=v1", as(alice), nil).refused(t, 403, "DENIED") // immutable
 		n.do(t, "DELETE", "/flotilla/v1/tags?repo=team-a/app&ref=latest", as(alice), nil).want(t, 202, nil)
-		if last := read(alice, "?n=1")[0]; last.Change != api.ChangeRemoved || last.Before != old || last.Account != alice {
+		if last := read(alice, "?n=1")[0]; last.Change != admin.ChangeRemoved || last.Before != old || last.Account != alice {
 			t.Errorf("%+v", last)
 		}
 	})
@@ -179,8 +180,8 @@ func TestImagesBySecret(t *testing.T) {
 		}
 		n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&ref=latest&tag=v1", secret, nil).want(t, 200, nil)
 		n.do(t, "DELETE", "/flotilla/v1/tags?repo=team-a/app&ref="+m.String(), secret, nil).want(t, 202, nil)
-		list := decode[api.HistoryList](t, n.do(t, "GET", "/flotilla/v1/history", secret, nil).want(t, 200, nil).body)
-		if len(list.Changes) != 3 || list.Changes[0].Change != api.ChangeDeleted || list.Changes[0].Account != "operator" || list.Changes[0].Tagged != 2 || list.Changes[2].Account != "" {
+		list := decode[admin.HistoryList](t, n.do(t, "GET", "/flotilla/v1/history", secret, nil).want(t, 200, nil).body)
+		if len(list.Changes) != 3 || list.Changes[0].Change != admin.ChangeDeleted || list.Changes[0].Account != "operator" || list.Changes[0].Tagged != 2 || list.Changes[2].Account != "" {
 			t.Errorf("%+v", list)
 		}
 	})

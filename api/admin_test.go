@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -46,8 +47,8 @@ func (o recordingAdmin) Remove(_ context.Context, name string) error {
 	return o.note("remove %s", name)
 }
 
-func (o recordingAdmin) Garbage(_ context.Context, n int) (api.Garbage, error) {
-	return api.Garbage{}, o.note("garbage %d", n)
+func (o recordingAdmin) Garbage(_ context.Context, n int) (admin.Garbage, error) {
+	return admin.Garbage{}, o.note("garbage %d", n)
 }
 
 func (o recordingAdmin) Collect(context.Context) error { return o.note("collect") }
@@ -81,8 +82,8 @@ func (o recordingAdmin) SetMainZone(_ context.Context, _, zone string) error {
 	return o.note("main zone %q", zone)
 }
 
-func (o recordingAdmin) DropUnneeded(context.Context) (api.Dropped, error) {
-	return api.Dropped{Links: 1}, o.note("drop unneeded")
+func (o recordingAdmin) DropUnneeded(context.Context) (admin.Dropped, error) {
+	return admin.Dropped{Links: 1}, o.note("drop unneeded")
 }
 func (o recordingAdmin) BeginScrub() { _ = o.note("scrub") }
 
@@ -90,21 +91,21 @@ func (o recordingAdmin) StateHash(context.Context) (uint64, string, error) {
 	return 7, "hash", o.note("hash")
 }
 
-func (o recordingAdmin) Pins(context.Context) ([]api.Pin, error) { return nil, o.note("pins") }
+func (o recordingAdmin) Pins(context.Context) ([]admin.Pin, error) { return nil, o.note("pins") }
 
-func (o recordingAdmin) AddPin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
-	return api.PinChange{Warnings: []string{"no such zone"}}, o.note("%s pins %s", actor, p)
+func (o recordingAdmin) AddPin(_ context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
+	return admin.PinChange{Warnings: []string{"no such zone"}}, o.note("%s pins %s", actor, p)
 }
 
-func (o recordingAdmin) RemovePin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
+func (o recordingAdmin) RemovePin(_ context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
 	if p.Zone == "nowhere" {
-		return api.PinChange{}, oci.ErrNotFound
+		return admin.PinChange{}, oci.ErrNotFound
 	}
-	return api.PinChange{Everywhere: true}, o.note("%s unpins %s", actor, p)
+	return admin.PinChange{Everywhere: true}, o.note("%s unpins %s", actor, p)
 }
 
-func (o recordingAdmin) PinStatus(context.Context) (api.PinsStatus, error) {
-	return api.PinsStatus{}, o.note("pin status")
+func (o recordingAdmin) PinStatus(context.Context) (admin.PinsStatus, error) {
+	return admin.PinsStatus{}, o.note("pin status")
 }
 
 // TestAdmin asks for each thing that an operator may do, with and without the

@@ -16,7 +16,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -336,7 +336,7 @@ func TestAttackBodiesThatOutliveARight(t *testing.T) {
 				if row.then != "" {
 					n.do(t, "GET", row.then, as(root), nil).want(t, 404, nil)
 				}
-				if all, err := n.auth.Accounts(); err != nil || slices.ContainsFunc(all, func(a auth.Account) bool { return a.Name == "back" }) {
+				if all, err := n.auth.Accounts(); err != nil || slices.ContainsFunc(all, func(a admin.Account) bool { return a.Name == "back" }) {
 					t.Errorf("accounts %v (%v)", all, err)
 				}
 				n.do(t, "GET", "/v2/team-a/app/tags/list", nil, nil).want(t, 401, nil)

@@ -21,7 +21,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -143,18 +145,18 @@ func (n *node) handlerWithPublicURL(t testing.TB, publicURL string) http.Handler
 }
 
 // where says of an image that it is here.
-func (n *node) where(ctx context.Context, repo string, ref oci.Reference) (api.Whereabouts, error) {
+func (n *node) where(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error) {
 	m, err := n.catalog.Manifest(ctx, repo, ref)
-	return api.Whereabouts{Repository: repo, Digest: m.Digest}, err
+	return admin.Whereabouts{Repository: repo, Digest: m.Digest}, err
 }
 
 // noSettings is a mesh that has agreed on nothing.
 type noSettings struct{}
 
-func (noSettings) Version() uint64                     { return 0 }
-func (noSettings) List(string) ([]auth.Setting, error) { return nil, nil }
-func (noSettings) Sync(context.Context) error          { return nil }
-func (noSettings) Change(context.Context, string, ...auth.Change) (bool, error) {
+func (noSettings) Version() uint64                        { return 0 }
+func (noSettings) List(string) ([]settings.Record, error) { return nil, nil }
+func (noSettings) Sync(context.Context) error             { return nil }
+func (noSettings) Change(context.Context, string, ...settings.Change) (bool, error) {
 	return false, oci.ErrUnavailable
 }
 

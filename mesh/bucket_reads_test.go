@@ -52,7 +52,7 @@ type evictedLayer struct {
 	*cluster
 	bucket *oneBlobBucket
 	views  map[string]*bucketView // by node
-	zoneA  []*peer                // the zone head first
+	zoneA  []*member              // the zone head first
 }
 
 func newEvictedLayer(t *testing.T, full []int, zones ...string) *evictedLayer {
@@ -70,14 +70,14 @@ func newEvictedLayer(t *testing.T, full []int, zones ...string) *evictedLayer {
 	return e
 }
 
-func (e *evictedLayer) removeKeys(nodes ...*peer) {
+func (e *evictedLayer) removeKeys(nodes ...*member) {
 	for _, p := range nodes {
 		e.views[p.id].isRefused = true
 		e.views[p.id].hasNoticed = true
 	}
 }
 
-func (e *evictedLayer) expectRange(p *peer, r oci.ByteRange, limit time.Duration) {
+func (e *evictedLayer) expectRange(p *member, r oci.ByteRange, limit time.Duration) {
 	e.t.Helper()
 	began := time.Now()
 	if err := p.readRange(e.t.Context(), e.bucket.digest, e.bucket.content, r); err != nil {
@@ -89,7 +89,7 @@ func (e *evictedLayer) expectRange(p *peer, r oci.ByteRange, limit time.Duration
 }
 
 // expectPulls reads the whole blob at all of nodes at once.
-func (e *evictedLayer) expectPulls(nodes ...*peer) {
+func (e *evictedLayer) expectPulls(nodes ...*member) {
 	var pulls sync.WaitGroup
 	for _, p := range nodes {
 		pulls.Go(func() {
@@ -121,7 +121,7 @@ func TestRangeOfEvictedLayerDoesNotWaitForItsStart(t *testing.T) {
 		"through a head without key": {reader: 1, isHeadKeyless: true},
 		"full disks, and no key":     {full: []int{0, 1}, isHeadKeyless: true},
 	} {
-		start := func(t *testing.T) (*evictedLayer, *peer) {
+		start := func(t *testing.T) (*evictedLayer, *member) {
 			e := newEvictedLayer(t, row.full, "a", "a")
 			if row.isHeadKeyless {
 				e.removeKeys(e.zoneA[0])
@@ -186,7 +186,7 @@ func TestRecordedFaultOfEvictedLayerEndsAllItsReaders(t *testing.T) {
 			e := newEvictedLayer(t, nil, "a", "a", "a", "b")
 			e.bucket.isTorn = true
 			e.bucket.rate *= 6
-			read := func(p *peer) error {
+			read := func(p *member) error {
 				if r.Len() > 0 {
 					return p.readRange(t.Context(), e.bucket.digest, e.bucket.content, r)
 				}

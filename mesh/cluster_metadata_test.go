@@ -148,7 +148,7 @@ func newReconcilingCluster(t testing.TB, opt option, zones ...string) (*cluster,
 	return c, names
 }
 
-func (p *peer) reconcile(t *testing.T) {
+func (p *member) reconcile(t *testing.T) {
 	t.Helper()
 	if err := p.blobs.Reconcile(t.Context()); err != nil {
 		t.Fatalf("node %s: %v", p.id, err)
@@ -156,19 +156,19 @@ func (p *peer) reconcile(t *testing.T) {
 }
 
 // file returns where p keeps d.
-func (p *peer) file(d digest.Digest) string {
+func (p *member) file(d digest.Digest) string {
 	return filepath.Join(p.dir, "blobs", string(d.Algorithm()), d.Encoded()[:2], d.Encoded())
 }
 
 // age makes p's copy of d unused for so long.
-func (p *peer) age(t *testing.T, d digest.Digest, ago time.Duration) {
+func (p *member) age(t *testing.T, d digest.Digest, ago time.Duration) {
 	t.Helper()
 	if err := os.Chtimes(p.file(d), time.Time{}, time.Now().Add(-ago)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p *peer) lose(t testing.TB, d digest.Digest) {
+func (p *member) lose(t testing.TB, d digest.Digest) {
 	t.Helper()
 	if err := os.Remove(p.file(d)); err != nil {
 		t.Fatal(err)
@@ -208,7 +208,7 @@ func (c *cluster) spread(t *testing.T, names *fakeNames, n int) (blobs []digest.
 	return blobs
 }
 
-func isPassDue(p *peer) bool {
+func isPassDue(p *member) bool {
 	select {
 	case <-p.blobs.Due():
 		return true

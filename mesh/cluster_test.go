@@ -31,6 +31,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -60,7 +61,7 @@ func (l *logBuffer) String() string {
 // and a list of members that the test controls.
 type cluster struct {
 	t              testing.TB
-	nodes          []*peer
+	nodes          []*member
 	over           chan struct{} // closed at the end of the test
 	downChecks     atomic.Int64  // calls of Down
 	crossZoneBytes atomic.Int64  // bytes between zones, either way
@@ -75,9 +76,9 @@ type cluster struct {
 	waits    int           // calls of Changed
 }
 
-// peer is one node. Its wire can be tampered with: that is what a test does
+// member is one node. Its wire can be tampered with: that is what a test does
 // instead of breaking machines.
-type peer struct {
+type member struct {
 	id      string
 	dir     string // of store
 	store   *disk.Store
@@ -129,7 +130,7 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 			n.Zone, n.Weight = zone[1:], 0
 		}
 		c.members = append(c.members, n)
-		c.nodes = append(c.nodes, &peer{id: n.ID, log: &logBuffer{}})
+		c.nodes = append(c.nodes, &member{id: n.ID, log: &logBuffer{}})
 	}
 	if opt.patience == (mesh.Patience{}) {
 		opt.patience = mesh.Patience{Answer: 3 * time.Second, Persist: 20 * time.Second, Pause: 10 * time.Millisecond}
@@ -241,7 +242,7 @@ func (c *cluster) change(f func(members []ring.Node) []ring.Node) {
 }
 
 // set changes the member that is p.
-func (c *cluster) set(p *peer, f func(n *ring.Node)) {
+func (c *cluster) set(p *member, f func(n *ring.Node)) {
 	c.change(func(members []ring.Node) []ring.Node {
 		i := slices.IndexFunc(members, func(n ring.Node) bool { return n.ID == p.id })
 		f(&members[i])
@@ -249,12 +250,12 @@ func (c *cluster) set(p *peer, f func(n *ring.Node)) {
 	})
 }
 
-func (c *cluster) setDown(p *peer, down bool) {
+func (c *cluster) setDown(p *member, down bool) {
 	c.set(p, func(n *ring.Node) { n.Down = down })
 }
 
-func (c *cluster) peer(id string) *peer {
-	i := slices.IndexFunc(c.nodes, func(p *peer) bool { return p.id == id })
+func (c *cluster) peer(id string) *member {
+	i := slices.IndexFunc(c.nodes, func(p *member) bool { return p.id == id })
 	if i < 0 {
 		c.t.Fatalf("no node %s", id)
 	}
@@ -334,9 +335,9 @@ func (t callerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // ServeHTTP is what node's middleware does, and the tampering.
-func (p *peer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *member) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	id := r.Header.Get("X-Request-Id")
-	r = r.WithContext(mesh.WithCaller(oci.WithRequestID(r.Context(), id), r.Header.Get("X-Caller")))
+	r = r.WithContext(peer.WithCaller(oci.WithRequestID(r.Context(), id), r.Header.Get("X-Caller")))
 	p.mu.Lock()
 	tamper := p.tamper
 	p.ids = append(p.ids, id)
@@ -366,7 +367,7 @@ func (r *recorder) WriteHeader(status int) {
 
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
-func (p *peer) setTamper(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
+func (p *member) setTamper(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tamper = f
@@ -385,7 +386,7 @@ func exceptPings(f func(http.ResponseWriter, *http.Request, http.Handler)) func(
 }
 
 // countResponses counts the requests for d that p answered so.
-func (p *peer) countResponses(method string, d digest.Digest, status int) int {
+func (p *member) countResponses(method string, d digest.Digest, status int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0
@@ -399,21 +400,21 @@ func (p *peer) countResponses(method string, d digest.Digest, status int) int {
 
 // kill ends p's connections and refuses new ones; it is not a crash of the
 // disk. revive is not needed: tests that need one tamper.
-func (p *peer) kill() {
+func (p *member) kill() {
 	p.killed.Store(true)
 	_ = p.srv.Listener.Close()
 	p.srv.CloseClientConnections()
 }
 
 // hold stores content at p alone.
-func (p *peer) hold(t testing.TB, content []byte) {
+func (p *member) hold(t testing.TB, content []byte) {
 	t.Helper()
 	if err := p.store.Put(t.Context(), digest.FromBytes(content), int64(len(content)), bytes.NewReader(content)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p *peer) holds(d digest.Digest) bool { return p.store.Has(d) }
+func (p *member) holds(d digest.Digest) bool { return p.store.Has(d) }
 
 // bytesOf returns n bytes that differ for each seed.
 func bytesOf(seed uint64, n int) []byte {
@@ -446,7 +447,7 @@ func contentFor(t *testing.T, n int, fits func(digest.Digest) bool) ([]byte, dig
 }
 
 // read opens d at p and returns all of it.
-func (p *peer) read(ctx context.Context, d digest.Digest) ([]byte, error) {
+func (p *member) read(ctx context.Context, d digest.Digest) ([]byte, error) {
 	f, size, err := p.blobs.Open(ctx, d)
 	if err != nil {
 		return nil, err
@@ -459,7 +460,7 @@ func (p *peer) read(ctx context.Context, d digest.Digest) ([]byte, error) {
 	return b, err
 }
 
-func (p *peer) mustRead(t *testing.T, want []byte) {
+func (p *member) mustRead(t *testing.T, want []byte) {
 	t.Helper()
 	got, err := p.read(t.Context(), digest.FromBytes(want))
 	if err != nil {

@@ -29,7 +29,7 @@ import (
 // deltaCentre is a zone that sends deltas to sites. It records its computations, and can hold them up.
 type deltaCentre struct {
 	*cluster
-	site      *peer        // of another mesh; it rebuilds the deltas
+	site      *member      // of another mesh; it rebuilds the deltas
 	bytesRead atomic.Int64 // of the centre's blobs
 
 	mu           sync.Mutex
@@ -115,7 +115,7 @@ func (c *deltaCentre) addVersions(n, size int) (versions [][]byte) {
 		content = append(slices.Clone(content), 0)
 		copy(content[i*2000:], bytesOf(uint64(i+1), 2000))
 		versions = append(versions, content)
-		for _, p := range append([]*peer{c.site}, c.nodes...) {
+		for _, p := range append([]*member{c.site}, c.nodes...) {
 			p.hold(c.t, content)
 		}
 	}
@@ -123,7 +123,7 @@ func (c *deltaCentre) addVersions(n, size int) (versions [][]byte) {
 }
 
 // rankNodes returns the nodes in the order in which they compute the deltas of blob.
-func (c *deltaCentre) rankNodes(blob []byte) (nodes []*peer) {
+func (c *deltaCentre) rankNodes(blob []byte) (nodes []*member) {
 	for _, n := range c.Ring().Head(digest.FromBytes(blob), "centre") {
 		nodes = append(nodes, c.peer(n.ID))
 	}
@@ -164,7 +164,7 @@ type siteRequest struct {
 }
 
 // send starts the request at node.
-func (q *siteRequest) send(t *testing.T, node *peer) *siteRequest {
+func (q *siteRequest) send(t *testing.T, node *member) *siteRequest {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	q.cancel = cancel
 	q.done = make(chan struct{})
@@ -188,7 +188,7 @@ func (q *siteRequest) send(t *testing.T, node *peer) *siteRequest {
 	return q
 }
 
-func askForUpdate(t *testing.T, node *peer, blob []byte, bases ...[]byte) *siteRequest {
+func askForUpdate(t *testing.T, node *member, blob []byte, bases ...[]byte) *siteRequest {
 	return (&siteRequest{blob: blob, bases: bases}).send(t, node)
 }
 
@@ -504,7 +504,7 @@ func TestReturningNodeCopiesTheDeltaThatItMissed(t *testing.T) {
 }
 
 // findStoredDelta waits until p has stored a delta from base, and returns its file.
-func findStoredDelta(t *testing.T, p *peer, base []byte) (path string, content []byte) {
+func findStoredDelta(t *testing.T, p *member, base []byte) (path string, content []byte) {
 	t.Helper()
 	until(t, "the delta is stored", func() bool {
 		files, _ := fs.Glob(os.DirFS(p.dir), "fills/derived/[0-9a-f]*") // the pattern is valid

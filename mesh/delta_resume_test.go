@@ -48,7 +48,7 @@ func asReleasedNode(r *http.Request) {
 
 // diskAfterCrash returns a data directory with p's journal, as a kill of p would leave it, and the
 // journal's path there.
-func diskAfterCrash(t *testing.T, p *peer) (dir, journal string) {
+func diskAfterCrash(t *testing.T, p *member) (dir, journal string) {
 	journals, err := filepath.Glob(filepath.Join(p.dir, "fills", "*-journal"))
 	if err != nil || len(journals) != 1 {
 		t.Fatalf("journals %q, %v", journals, err)
@@ -62,7 +62,7 @@ func diskAfterCrash(t *testing.T, p *peer) (dir, journal string) {
 	return dir, journal
 }
 
-func journalSize(p *peer) int64 {
+func journalSize(p *member) int64 {
 	journals, _ := filepath.Glob(filepath.Join(p.dir, "fills", "*-journal")) // the pattern is valid
 	for _, name := range journals {
 		if info, err := os.Stat(name); err == nil {
@@ -164,7 +164,7 @@ type balancer struct {
 	budget atomic.Int64 // bytes that may still cross; at 0, downloads are cancelled
 }
 
-func newBalancer(t *testing.T, size int, nodes func() []*peer) *balancer {
+func newBalancer(t *testing.T, size int, nodes func() []*member) *balancer {
 	var requests atomic.Int64
 	srv := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := nodes()[int(requests.Add(1))%len(nodes())]
@@ -248,7 +248,7 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 		centre.nodes[0].hold(t, u.v1)
 		centre.nodes[0].hold(t, u.v2)
 		centre.nodes[1].hold(t, u.v2)
-		upstream := newBalancer(t, len(u.v2), func() []*peer { return centre.nodes })
+		upstream := newBalancer(t, len(u.v2), func() []*member { return centre.nodes })
 		site := newDeltaCluster(t, u, option{
 			config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream },
 			disk:   func(_ int, cfg *disk.Config) { cfg.PartialTTL = 4 * week },
@@ -443,7 +443,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		}
 		var heard logBuffer
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
-		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+		upstream := newBalancer(t, len(u.v2), func() []*member { return []*member{hub} })
 		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
 		site.hold(t, u.v1)
 		ship.hold(t, u.v1)
@@ -453,7 +453,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		shipPull := pullAll(t, []*peer{ship}, u.v2)
+		shipPull := pullAll(t, []*member{ship}, u.v2)
 		until(t, "both hear of a moving queue", func() bool {
 			received, _ := site.receivedAndSaved()
 			return received > 0 && bytes.Contains([]byte(heard.String()), []byte{5, 0, 0, 1, 3})
@@ -461,7 +461,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		isHeld.Store(false)
 		pulls.Wait()
 		shipPull.Wait()
-		for _, p := range []*peer{ship, site} {
+		for _, p := range []*member{ship, site} {
 			if received, _ := p.receivedAndSaved(); received > int64(len(u.v2))/20 {
 				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.deltaResults())
 			}
@@ -539,7 +539,7 @@ func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 		hub := newDeltaCluster(t, u, option{}, "hub").nodes[0]
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
-		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+		upstream := newBalancer(t, len(u.v2), func() []*member { return []*member{hub} })
 		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
 		site.hold(t, u.v1)
 		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
@@ -583,7 +583,7 @@ func (l *sharedLink) Fetch(ctx context.Context, _ digest.Digest, off int64, _ ht
 func TestDownloadWaitsForItsTurnOnASharedLink(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		link := &sharedLink{balancer: newBalancer(t, 1, func() []*peer { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
+		link := &sharedLink{balancer: newBalancer(t, 1, func() []*member { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
 		site := newCluster(t, option{silence: 10 * time.Millisecond, config: func(cfg *mesh.BlobsConfig) { cfg.Outside = link }}, "site").nodes[0]
 		if err := site.blobs.Import(t.Context(), digest.FromBytes(link.content), false, func() {}); err != nil || link.fetches.Load() != 1 {
 			t.Errorf("after %d requests: %v", link.fetches.Load(), err)

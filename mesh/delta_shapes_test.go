@@ -26,7 +26,7 @@ func digestsOf(blobs [][]byte) (ds []digest.Digest) {
 
 // askSmallestDelta is askDelta for a requester that knows the newest format, and has the blob up to
 // offset.
-func (c *cluster) askSmallestDelta(p, other *peer, d digest.Digest, bases []digest.Digest, offset int) *http.Response {
+func (c *cluster) askSmallestDelta(p, other *member, d digest.Digest, bases []digest.Digest, offset int) *http.Response {
 	c.t.Helper()
 	r, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+other.id+"/blobs/"+d.String(), nil)
 	if err != nil {

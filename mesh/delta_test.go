@@ -131,7 +131,7 @@ func newDeltaCluster(t testing.TB, u upgrade, opt option, zones ...string) *clus
 
 // hubAndShip returns two nodes of such a cluster: a hub with both versions of u, and a ship with the
 // old one.
-func hubAndShip(t testing.TB, u upgrade, opt option) (hub, ship *peer) {
+func hubAndShip(t testing.TB, u upgrade, opt option) (hub, ship *member) {
 	c := newDeltaCluster(t, u, opt, "hub", "-ship")
 	hub, ship = c.nodes[0], c.nodes[1]
 	hub.hold(t, u.v1)
@@ -142,7 +142,7 @@ func hubAndShip(t testing.TB, u upgrade, opt option) (hub, ship *peer) {
 
 // askDelta has p ask another node for a blob as its difference to a base. The caller closes the
 // answer.
-func (c *cluster) askDelta(p, other *peer, d, base digest.Digest) *http.Response {
+func (c *cluster) askDelta(p, other *member, d, base digest.Digest) *http.Response {
 	c.t.Helper()
 	r, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+other.id+"/blobs/"+d.String(), nil)
 	if err != nil {
@@ -159,7 +159,7 @@ func (c *cluster) askDelta(p, other *peer, d, base digest.Digest) *http.Response
 }
 
 // receivedAndSaved returns how many bytes of blobs came to p from other zones, and how many deltas saved.
-func (p *peer) receivedAndSaved() (received, saved int64) {
+func (p *member) receivedAndSaved() (received, saved int64) {
 	list, _ := p.blobs.Traffic()
 	for _, r := range list {
 		received += r.Bytes
@@ -172,7 +172,7 @@ func (p *peer) receivedAndSaved() (received, saved int64) {
 }
 
 // deltaResults returns how layers crossed to p, as "made 1, no_base 2".
-func (p *peer) deltaResults() string {
+func (p *member) deltaResults() string {
 	list, _ := p.blobs.Deltas()
 	var all []string
 	for _, r := range list {
@@ -488,10 +488,10 @@ func TestDeltaFails(t *testing.T) {
 	t.Parallel()
 	long, short := newUpgrade(t, longText), newUpgrade(t, shortText)
 	half := freshText * 3 / 2
-	flipOne := func(p *peer) { p.damage(t, short.d1(), flip(int64(len(short.v1)/2))) }
+	flipOne := func(p *member) { p.damage(t, short.d1(), flip(int64(len(short.v1)/2))) }
 	for _, row := range []struct {
 		name   string
-		before func(hub, ship *peer)
+		before func(hub, ship *member)
 		tamper func(w http.ResponseWriter, n int32) http.ResponseWriter // the nth answer with a delta
 		want   string
 		gone   int // the node whose base goes into quarantine, from 1 on
@@ -517,8 +517,8 @@ func TestDeltaFails(t *testing.T) {
 		{name: "a frame is damaged", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
 			return &recordCorrupter{ResponseWriter: w, kind: 4}
 		}},
-		{name: "the base is damaged at the receiver", want: "broken 1", before: func(_, ship *peer) { flipOne(ship) }, gone: 2},
-		{name: "the base is damaged at the sender", want: "broken 1", before: func(hub, _ *peer) { flipOne(hub) }, gone: 1},
+		{name: "the base is damaged at the receiver", want: "broken 1", before: func(_, ship *member) { flipOne(ship) }, gone: 2},
+		{name: "the base is damaged at the sender", want: "broken 1", before: func(hub, _ *member) { flipOne(hub) }, gone: 1},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			u := short
@@ -541,7 +541,7 @@ func TestDeltaFails(t *testing.T) {
 				t.Errorf("%d bytes crossed for a difference of some %d", received, 3*freshText)
 			}
 			if row.gone > 0 {
-				until(t, "the damaged base is put aside", func() bool { return ![]*peer{hub, ship}[row.gone-1].holds(u.d1()) })
+				until(t, "the damaged base is put aside", func() bool { return ![]*member{hub, ship}[row.gone-1].holds(u.d1()) })
 			}
 		})
 	}
@@ -578,7 +578,7 @@ func TestSenderDies(t *testing.T) {
 		c := newDeltaCluster(t, u, option{replicas: 2}, "hub", "hub", "-ship")
 		ship := c.nodes[2]
 		ship.hold(t, u.v1)
-		var dead atomic.Pointer[peer]
+		var dead atomic.Pointer[member]
 		for _, p := range c.nodes[:2] {
 			p.hold(t, u.v1)
 			p.hold(t, u.v2)
@@ -682,7 +682,7 @@ func (s *trickle) Write(p []byte) (int, error) {
 }
 
 // runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want.
-func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *peer)) {
+func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *member)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
 		simnet.RunSimulated(t, func(t *testing.T) { // on a busy machine, loopback is a thin link too
@@ -703,7 +703,7 @@ func TestUnknownLink(t *testing.T) {
 		thin bool
 		want string
 	}{{"thin", true, "made 1"}, {"fast", false, "fast 1"}} {
-		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *peer {
+		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *member {
 			hub, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate = 0 }})
 			if row.thin {
 				tick := time.NewTicker(20 * time.Millisecond)
@@ -744,7 +744,7 @@ func TestPushCrossesAsDifference(t *testing.T) {
 		{name: "a sender without deltas", rate: thinRate, never: true, want: "unsupported 1"},
 		{name: "a sender that serves nothing", rate: thinRate, oneWay: true, want: "broken 1"},
 	} {
-		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *peer {
+		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *member {
 			known := &pushRelatives{repo: "team/app", base: u.d1()}
 			c := newDeltaCluster(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Relatives, cfg.ZoneRate = known, row.rate

@@ -23,11 +23,10 @@
 //	upstream_observer.go   tells an observer what each blob from an upstream takes
 //	layers.go              constructs the layers, and answers their callbacks
 //	forward.go             the methods of Blobs that a layer carries out
-//	gossip_aliases.go      aliases for the names of package gossip
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes, or has room
 //	uploads_spill.go       moves an upload to an owner before it evicts the cache
-//	compat.go              exported names of the layers, and deprecated ones
+//	types.go               exported names of the layers, and deprecated ones
 //	compat_adapters.go     completes dependencies that have only the methods of an exported interface
 //	compat_upstreams.go    the same for the upstreams
 //

@@ -21,7 +21,7 @@ import (
 )
 
 // pullAll has all of peers read content at once.
-func pullAll(t *testing.T, peers []*peer, content []byte) *sync.WaitGroup {
+func pullAll(t *testing.T, peers []*member, content []byte) *sync.WaitGroup {
 	wg := new(sync.WaitGroup)
 	for _, p := range peers {
 		wg.Go(func() {
@@ -40,7 +40,7 @@ func isReport(r *http.Request) bool {
 
 // holdBytesUntil holds back the bytes that p sends until as many steps were
 // reported to it: so all ask at the same moment.
-func (p *peer) holdBytesUntil(steps int64) {
+func (p *member) holdBytesUntil(steps int64) {
 	named := make(chan struct{})
 	var reports atomic.Int64
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -60,7 +60,7 @@ func (p *peer) holdBytesUntil(steps int64) {
 }
 
 // requests counts what p was asked.
-func (p *peer) requests() int {
+func (p *member) requests() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.ids)
@@ -223,7 +223,7 @@ func TestLostHead(t *testing.T) {
 				}
 				next.ServeHTTP(w, r)
 			})
-			var others []*peer
+			var others []*member
 			for _, p := range c.nodes[1:] {
 				if p != gateway {
 					others = append(others, p)
@@ -330,7 +330,7 @@ func TestStrangeHead(t *testing.T) {
 }
 
 // watchDoneReports returns a function that reports whether p was told that a download of d is done.
-func (p *peer) watchDoneReports() func(d digest.Digest) bool {
+func (p *member) watchDoneReports() func(d digest.Digest) bool {
 	var isReported sync.Map
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		var report bytes.Buffer

@@ -21,7 +21,7 @@ import (
 
 // pullWithRetries requests the layers at p, three at a time. It cancels each attempt after timeout, and requests the
 // incomplete layers again after pause.
-func (c *imageCluster) pullWithRetries(p *peer, timeout, pause time.Duration) {
+func (c *imageCluster) pullWithRetries(p *member, timeout, pause time.Duration) {
 	const maxAttempts = 20
 	isComplete := make([]bool, len(c.layers))
 	for range maxAttempts {
@@ -76,7 +76,7 @@ func TestRetryingClientsKeepTheQueue(t *testing.T) {
 }
 
 // readPart requests a layer at p from off to its end, and closes the response after length bytes.
-func (p *peer) readPart(ctx context.Context, layer []byte, off, length int) error {
+func (p *member) readPart(ctx context.Context, layer []byte, off, length int) error {
 	ctx, cancel := context.WithCancel(oci.WithRequestRepository(ctx, "app"))
 	defer cancel()
 	d := digest.FromBytes(layer)
@@ -104,7 +104,7 @@ func (p *peer) readPart(ctx context.Context, layer []byte, off, length int) erro
 }
 
 // pullInParts requests the layers at p in parts of partSize bytes, three parts at a time.
-func (c *imageCluster) pullInParts(p *peer, partSize int) {
+func (c *imageCluster) pullInParts(p *member, partSize int) {
 	var requests errgroup.Group
 	requests.SetLimit(3)
 	for _, layer := range c.layers {

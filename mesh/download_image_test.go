@@ -73,7 +73,7 @@ func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageClus
 }
 
 // pullLayers has each of peers request the layers at the given indexes, one after another.
-func (c *imageCluster) pullLayers(peers []*peer, indexes ...int) {
+func (c *imageCluster) pullLayers(peers []*member, indexes ...int) {
 	var pulling sync.WaitGroup
 	for _, p := range peers {
 		pulling.Go(func() {
@@ -89,7 +89,7 @@ func (c *imageCluster) pullLayers(peers []*peer, indexes ...int) {
 }
 
 // listHeldLayers returns the indexes of the layers that p stores once all downloads have ended.
-func (c *imageCluster) listHeldLayers(p *peer) string {
+func (c *imageCluster) listHeldLayers(p *member) string {
 	time.Sleep(time.Minute) // simulated
 	var held string
 	for i, layer := range c.layers {

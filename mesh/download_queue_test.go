@@ -57,7 +57,7 @@ func TestPredecessorThatIsTheHeadRefuses(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newImageCluster(t, 0, "a", "-b", "-b", "-b")
 		head := c.peer(c.Ring().Head(digest.FromBytes(c.layers[0]), "b")[0].ID)
-		others := slices.DeleteFunc(slices.Clone(c.nodes[1:]), func(p *peer) bool { return p == head })
+		others := slices.DeleteFunc(slices.Clone(c.nodes[1:]), func(p *member) bool { return p == head })
 		head.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Method == http.MethodGet {
 				next = http.NotFoundHandler()
@@ -65,7 +65,7 @@ func TestPredecessorThatIsTheHeadRefuses(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 		c.pullLayers(others[:1], 0)
-		c.pullLayers([]*peer{head}, 0)
+		c.pullLayers([]*member{head}, 0)
 		before := c.crossZoneBytes.Load()
 		c.pullLayers(others[1:], 0)
 		if crossed := c.crossZoneBytes.Load() - before; crossed > imageLayerSize/10 {
@@ -80,7 +80,7 @@ func TestPullAgainAfterEviction(t *testing.T) {
 	simnet.RunSimulated(t, func(t *testing.T) {
 		c := newImageCluster(t, 0, "a", "-a", "-a", "-a")
 		for _, p := range c.nodes[1:] {
-			c.pullLayers([]*peer{p}, 0, 1, 2, 3)
+			c.pullLayers([]*member{p}, 0, 1, 2, 3)
 			time.Sleep(time.Second) // simulated
 		}
 		for _, p := range c.nodes[1:] {
@@ -96,7 +96,7 @@ func TestPullAgainAfterEviction(t *testing.T) {
 	})
 }
 
-func (c *imageCluster) evict(p *peer, layer []byte) {
+func (c *imageCluster) evict(p *member, layer []byte) {
 	if isRemoved, err := p.store.Remove(digest.FromBytes(layer), time.Now().Add(24*time.Hour)); !isRemoved || err != nil {
 		c.t.Fatalf("node %s keeps a layer: %v", p.id, err)
 	}
@@ -120,12 +120,12 @@ const (
 
 // pullInTurn has each of peers request the layers three at a time, as a runtime does, 10 ms after the peer before it. It
 // returns the longest times until a client had the bottom layer, and all layers. The pull at victim does not count.
-func (c *imageCluster) pullInTurn(ctx context.Context, peers []*peer, victim *peer, order func(peer, i int) int) (bottom, all time.Duration) {
+func (c *imageCluster) pullInTurn(ctx context.Context, peers []*member, victim *member, order func(peer, i int) int) (bottom, all time.Duration) {
 	ctx, cancel := context.WithCancel(oci.WithRequestRepository(ctx, "app"))
 	var counted, uncounted sync.WaitGroup
 	var mu sync.Mutex
 	start := time.Now()
-	pullLayer := func(p *peer, i int) {
+	pullLayer := func(p *member, i int) {
 		got, err := p.read(ctx, digest.FromBytes(c.layers[i]))
 		if p == victim || ctx.Err() != nil {
 			return
@@ -186,7 +186,7 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 		// containerd 2 lets the requests for all layers race for its three slots. Until a client requests a low layer, it looks
 		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end. Runs take
 		// 28 s, and a node sends 15 layers. Without relays, both would be 60.
-		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 30 * time.Second, maxAll: 30 * time.Second, resent: 3},
+		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*member + 4) % 12 }, maxBottom: 30 * time.Second, maxAll: 30 * time.Second, resent: 3},
 		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -215,7 +215,7 @@ type race struct {
 }
 
 // pull plays one client, whose gaps come from random.
-func (r race) pull(c *imageCluster, p *peer, random *rand.Rand) {
+func (r race) pull(c *imageCluster, p *member, random *rand.Rand) {
 	var requests sync.WaitGroup
 	defer requests.Wait()
 	slots := make(chan struct{}, 3)
@@ -234,12 +234,12 @@ func (r race) pull(c *imageCluster, p *peer, random *rand.Rand) {
 		}
 	})
 	for _, layer := range r.first {
-		request(func() { c.pullLayers([]*peer{p}, layer) })
+		request(func() { c.pullLayers([]*member{p}, layer) })
 		time.Sleep(r.maxGap/2 + time.Duration(random.Int64N(int64(r.maxGap/2)))) // simulated
 	}
 	for layer := range c.layers {
 		if !slices.Contains(r.first, layer) {
-			request(func() { c.pullLayers([]*peer{p}, layer) })
+			request(func() { c.pullLayers([]*member{p}, layer) })
 		}
 	}
 }
@@ -350,7 +350,7 @@ func TestNodesDownloadOnlyWhatClientsWant(t *testing.T) {
 			for client := range 2 {
 				clients.Go(func() {
 					for i := range c.layers {
-						c.pullLayers([]*peer{c.nodes[1+(i+2*client)%5]}, i)
+						c.pullLayers([]*member{c.nodes[1+(i+2*client)%5]}, i)
 					}
 				})
 			}
@@ -358,7 +358,7 @@ func TestNodesDownloadOnlyWhatClientsWant(t *testing.T) {
 		}, 24},
 		"the first file of an artifact, in turn": {func(c *imageCluster) {
 			for _, p := range c.nodes[1:] {
-				c.pullLayers([]*peer{p}, 0)
+				c.pullLayers([]*member{p}, 0)
 			}
 		}, 5},
 		"all clients give up after three layers": {func(c *imageCluster) {

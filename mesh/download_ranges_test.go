@@ -24,7 +24,7 @@ import (
 )
 
 // openRanges opens a blob at p for a client that announces ranges, and seeks to the first.
-func (p *peer) openRanges(ctx context.Context, d digest.Digest, size int, ranges ...oci.ByteRange) (io.ReadSeekCloser, error) {
+func (p *member) openRanges(ctx context.Context, d digest.Digest, size int, ranges ...oci.ByteRange) (io.ReadSeekCloser, error) {
 	f, _, err := p.blobs.Open(oci.WithPartialRead(ctx, d, oci.PartialRead{Size: int64(size), Ranges: ranges}), d)
 	if err == nil {
 		_, err = f.Seek(ranges[0].Start, io.SeekStart)
@@ -37,7 +37,7 @@ func span(off, length int) oci.ByteRange {
 }
 
 // readRange reads one range of the blob d at p, and compares it with content.
-func (p *peer) readRange(ctx context.Context, d digest.Digest, content []byte, r oci.ByteRange) error {
+func (p *member) readRange(ctx context.Context, d digest.Digest, content []byte, r oci.ByteRange) error {
 	f, err := p.openRanges(ctx, d, len(content), r)
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (b *balancer) FetchRange(ctx context.Context, d digest.Digest, off, end int
 
 // forEachPlace runs test with a reader that lacks content: in the holder's zone, at the head of another zone, behind
 // that head, and in a mesh whose upstream is the holder. sent counts the bytes that the holder sends.
-func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing.T, reader *peer, sent *atomic.Int64)) {
+func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing.T, reader *member, sent *atomic.Int64)) {
 	d := digest.FromBytes(content)
 	for _, name := range []string{"same zone", "zone", "chain", "upstream"} {
 		simulateCase(t, name, func(t *testing.T) {
@@ -130,7 +130,7 @@ func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing
 			case name == "same zone":
 				reader = c.nodes[3]
 			case name == "upstream":
-				site, upstream := opt, countedUpstream{newBalancer(t, len(content), func() []*peer { return []*peer{holder} }), sent}
+				site, upstream := opt, countedUpstream{newBalancer(t, len(content), func() []*member { return []*member{holder} }), sent}
 				site.config = func(cfg *mesh.BlobsConfig) {
 					cfg.Outside = upstream
 					if opt.config != nil {
@@ -153,7 +153,7 @@ func TestParallelRanges(t *testing.T) {
 	const parts, partSize, size = 16, 300_000, 16*300_000 - 1
 	content := bytesOf(1, size)
 	d := digest.FromBytes(content)
-	forEachPlace(t, option{silence: time.Minute, patience: noTimeouts}, content, func(t *testing.T, reader *peer, sent *atomic.Int64) {
+	forEachPlace(t, option{silence: time.Minute, patience: noTimeouts}, content, func(t *testing.T, reader *member, sent *atomic.Int64) {
 		var reads sync.WaitGroup
 		for i := parts - 1; i >= 0; i-- {
 			if i == 0 {
@@ -184,7 +184,7 @@ func TestLazyReads(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			opt := option{config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = cacheSize }}
-			forEachPlace(t, opt, content, func(t *testing.T, reader *peer, sent *atomic.Int64) {
+			forEachPlace(t, opt, content, func(t *testing.T, reader *member, sent *atomic.Int64) {
 				for i := range reads {
 					if err := reader.readRange(t.Context(), d, content, span(size-readSize-i*10*readSize, readSize)); err != nil {
 						t.Fatal(err)
@@ -302,7 +302,7 @@ func TestLazyReadsOutliveTheirSource(t *testing.T) {
 		c.nodes[1].hold(t, content)
 		zone := c.Ring().Head(d, "a")
 		reader := c.peer(zone[1].ID)
-		for i, victim := range []*peer{c.peer(zone[0].ID), c.peer(c.Ring().Rank(d)[0].ID), nil} {
+		for i, victim := range []*member{c.peer(zone[0].ID), c.peer(c.Ring().Rank(d)[0].ID), nil} {
 			if err := reader.readRange(t.Context(), d, content, span((3-i)<<20, 1000)); err != nil {
 				t.Fatal(err)
 			}
@@ -554,7 +554,7 @@ func TestScatteredRanges(t *testing.T) {
 // stalledDownload is a blob behind a link. Its download and each fetch of a range stop after their first
 // bytes, until they are released.
 type stalledDownload struct {
-	reader          *peer
+	reader          *member
 	content         []byte
 	digest          digest.Digest
 	releaseDownload func()

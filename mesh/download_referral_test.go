@@ -51,7 +51,7 @@ func TestReferral(t *testing.T) {
 			}
 			next.ServeHTTP(w, r)
 		})
-		watchGets := func(source, caller *peer) func() bool {
+		watchGets := func(source, caller *member) func() bool {
 			var isAsked atomic.Bool
 			source.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodGet && r.Header.Get("X-Caller") == caller.id {
@@ -63,13 +63,13 @@ func TestReferral(t *testing.T) {
 		}
 		hasJoined, isReferred := watchGets(middle, last), watchGets(last, far)
 
-		first := pullAll(t, []*peer{middle}, content)
+		first := pullAll(t, []*member{middle}, content)
 		until(t, "the first takes from the owner", func() bool { return near.Load() > 0 })
-		second := pullAll(t, []*peer{last}, content)
+		second := pullAll(t, []*member{last}, content)
 		until(t, "the second takes from the first", hasJoined)
 		// The first request for a referral must succeed. A later one would race with the trial of more connections.
 		until(t, "the head knows the lead of the chain", func() bool { return reports.Load() >= 3 })
-		third := pullAll(t, []*peer{far}, content)
+		third := pullAll(t, []*member{far}, content)
 		until(t, "the other zone takes from the end of the chain", isReferred)
 		finishChain()
 		first.Wait()

@@ -25,7 +25,7 @@ func TestPullLeavesVanishedZone(t *testing.T) {
 		simulateCase(t, name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 2, patience: noTimeouts, silence: time.Hour}, "-a", "-a", "b", "c")
 			vanished, other := c.nodes[2], c.nodes[3]
-			layerFor := func(head *peer, size int) []byte {
+			layerFor := func(head *member, size int) []byte {
 				content, _ := contentFor(t, size, func(d digest.Digest) bool {
 					return c.Ring().Rank(d)[0].ID == vanished.id && c.Ring().Head(d, "a")[0].ID == head.id
 				})
@@ -119,7 +119,7 @@ func TestStrandedDownload(t *testing.T) {
 	}
 	simulateCase(t, "new pulls fail, and a push repairs", func(t *testing.T) {
 		c, content, running := begin(t, noTimeouts)
-		open := func(p *peer) error {
+		open := func(p *member) error {
 			f, _, err := p.blobs.Open(t.Context(), digest.FromBytes(content))
 			if err == nil {
 				_ = f.Close()

@@ -252,7 +252,7 @@ func TestNobodyWaitsInACircle(t *testing.T) {
 		gateway, owner := c.nodes[0], c.nodes[1]
 		var wg sync.WaitGroup
 		results := make(chan error, 2)
-		for _, p := range []*peer{gateway, owner} {
+		for _, p := range []*member{gateway, owner} {
 			wg.Go(func() {
 				got, err := p.read(t.Context(), d)
 				if err == nil && !bytes.Equal(got, content) {

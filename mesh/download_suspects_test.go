@@ -20,7 +20,7 @@ import (
 )
 
 // damage does something to p's copy of d behind the store's back.
-func (p *peer) damage(t *testing.T, d digest.Digest, harm func(f *os.File) error) {
+func (p *member) damage(t *testing.T, d digest.Digest, harm func(f *os.File) error) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(p.dir, "blobs", d.Algorithm().String(), d.Encoded()[:2], d.Encoded()), os.O_RDWR, 0)
 	if err != nil {
@@ -81,7 +81,7 @@ func TestDamagedCopy(t *testing.T) {
 				content, d := contentFor(t, size, func(d digest.Digest) bool {
 					return c.Ring().Head(d, "a")[0].ID == c.nodes[row.gateway].id
 				})
-				var first *peer
+				var first *member
 				for _, s := range c.Ring().Sources(d, reader.id, "a") {
 					if slices.Contains(holders, s.ID) {
 						c.peer(s.ID).hold(t, content)

@@ -29,7 +29,7 @@ func startUpdateCluster(t *testing.T, kib []int, pullers int) *imageCluster {
 }
 
 // timePull requests the layers at p, three at a time. It returns the time of that, and what p's link needs for their bytes.
-func (c *imageCluster) timePull(p *peer, layers [][]byte) (took, linkTime time.Duration) {
+func (c *imageCluster) timePull(p *member, layers [][]byte) (took, linkTime time.Duration) {
 	start := time.Now()
 	var requests errgroup.Group
 	requests.SetLimit(3)
@@ -88,7 +88,7 @@ func TestMachinePaysOnlyForWhatItLacks(t *testing.T) {
 }
 
 // checkCostOfPull pulls the layers at p, and limits the time and the bytes by their size.
-func (c *imageCluster) checkCostOfPull(p *peer, missing [][]byte) {
+func (c *imageCluster) checkCostOfPull(p *member, missing [][]byte) {
 	took, linkTime := c.timePull(p, missing)
 	time.Sleep(time.Minute) // simulated
 	received := float64(simnet.Of(c.t).Host(p.id).Traffic().Received) / (linkTime.Seconds() * updateLinkRate / 8)

@@ -50,7 +50,7 @@ func (c *cluster) trafficBetween(from, to string, cause mesh.Cause) (received, s
 
 // limiterOf returns the nodes of zone to, the limiter of what comes from another
 // zone first.
-func (c *cluster) limiterOf(from, to string) (peers []*peer) {
+func (c *cluster) limiterOf(from, to string) (peers []*member) {
 	for _, n := range c.Ring().Gateway(digest.FromString(from+" "+to), to) {
 		peers = append(peers, c.peer(n.ID))
 	}
@@ -58,7 +58,7 @@ func (c *cluster) limiterOf(from, to string) (peers []*peer) {
 }
 
 // countAllowanceRequests counts what p is asked to allow from now on.
-func (p *peer) countAllowanceRequests() *atomic.Int64 {
+func (p *member) countAllowanceRequests() *atomic.Int64 {
 	n := new(atomic.Int64)
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.URL.Path == "/blobs/allowance" {

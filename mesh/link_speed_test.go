@@ -46,7 +46,7 @@ func (w slowStartWriter) Write(p []byte) (written int, _ error) {
 	return written, nil
 }
 
-func connectByLongFastLink(t *testing.T, from, to *peer, roundTrip time.Duration) {
+func connectByLongFastLink(t *testing.T, from, to *member, roundTrip time.Duration) {
 	simnet.Of(t).Delay(from.id, to.id, roundTrip/2)
 	sender := &slowStart{roundTrip: roundTrip}
 	from.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -72,14 +72,14 @@ func TestSlowStartIsNotTheLinksSpeed(t *testing.T) {
 		cfg.Relatives = &sizedRelatives{pushRelatives{base: u.d1()}, int64(len(u.v2))}
 	}}
 	for _, roundTrip := range []time.Duration{100 * time.Millisecond, 200 * time.Millisecond} {
-		runOnMeasuredLink(t, fmt.Sprint("a pull over ", roundTrip), "fast 1", func(t *testing.T) *peer {
+		runOnMeasuredLink(t, fmt.Sprint("a pull over ", roundTrip), "fast 1", func(t *testing.T) *member {
 			hub, ship := hubAndShip(t, u, unmeasured)
 			connectByLongFastLink(t, hub, ship, roundTrip)
 			ship.mustRead(t, u.v2)
 			return ship
 		})
 	}
-	runOnMeasuredLink(t, "a prefetch", "fast 1", func(t *testing.T) *peer {
+	runOnMeasuredLink(t, "a prefetch", "fast 1", func(t *testing.T) *member {
 		hub, ship := hubAndShip(t, u, unmeasured)
 		connectByLongFastLink(t, hub, ship, 10*time.Millisecond)
 		if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
@@ -130,7 +130,7 @@ func TestClientLeavesABackgroundDeltaOnALinkThatWasFast(t *testing.T) {
 
 // startPushingZones returns the nodes of two zones that both have base, and must both have each push. The second keeps its
 // links' speeds in linksPath.
-func startPushingZones(t *testing.T, base []byte, linksPath string) (home, other *peer) {
+func startPushingZones(t *testing.T, base []byte, linksPath string) (home, other *member) {
 	c := newDeltaCluster(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 		cfg.ZoneRate = 0
 		cfg.Relatives = &pushRelatives{repo: "library/app", base: digest.FromBytes(base)}
@@ -146,7 +146,7 @@ func startPushingZones(t *testing.T, base []byte, linksPath string) (home, other
 	return home, other
 }
 
-func uploadInOnePiece(t *testing.T, to *peer, content []byte) {
+func uploadInOnePiece(t *testing.T, to *member, content []byte) {
 	t.Helper()
 	wantSize(t, int64(len(content)))(to.blobs.Finish(t.Context(), startUpload(t, to), 0, bytes.NewReader(content), digest.FromBytes(content)))
 }
@@ -173,7 +173,7 @@ func TestPushesRememberAFastLink(t *testing.T) {
 
 	simnet.RunSimulated(t, func(t *testing.T) {
 		home, other := startPushingZones(t, u.v1, linksPath)
-		for _, p := range []*peer{home, other} {
+		for _, p := range []*member{home, other} {
 			simnet.Of(t).Host(p.id).SetBandwidth(2e6, 2e6)
 		}
 		uploadInOnePiece(t, home, u.v2)

@@ -58,7 +58,7 @@ func newPinningCluster(t *testing.T, zones ...string) (*cluster, *fakeNames, *fa
 }
 
 // keeper returns who keeps d in zone b, and who of the zone does not.
-func (c *cluster) keeper(d digest.Digest) (keeper *peer, others []*peer) {
+func (c *cluster) keeper(d digest.Digest) (keeper *member, others []*member) {
 	c.t.Helper()
 	k, ok := c.Ring().Keeper(d, "b")
 	if !ok {
@@ -141,13 +141,13 @@ func TestKeeperConfirms(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		name              string
-		inject            func(c *cluster, pins *fakePins, keeper *peer, d digest.Digest)
+		inject            func(c *cluster, pins *fakePins, keeper *member, d digest.Digest)
 		goes, inOtherZone bool
 	}{
-		{"the keeper holds it", func(*cluster, *fakePins, *peer, digest.Digest) {}, true, true},
-		{"the keeper lacks it", func(c *cluster, _ *fakePins, keeper *peer, d digest.Digest) { keeper.lose(c.t, d) }, false, true},
-		{"the keeper is down", func(c *cluster, _ *fakePins, keeper *peer, _ digest.Digest) { c.setDown(keeper, true) }, false, true},
-		{"nobody pins it", func(c *cluster, pins *fakePins, keeper *peer, d digest.Digest) { pins.set(); keeper.lose(c.t, d) }, true, true},
+		{"the keeper holds it", func(*cluster, *fakePins, *member, digest.Digest) {}, true, true},
+		{"the keeper lacks it", func(c *cluster, _ *fakePins, keeper *member, d digest.Digest) { keeper.lose(c.t, d) }, false, true},
+		{"the keeper is down", func(c *cluster, _ *fakePins, keeper *member, _ digest.Digest) { c.setDown(keeper, true) }, false, true},
+		{"nobody pins it", func(c *cluster, pins *fakePins, keeper *member, d digest.Digest) { pins.set(); keeper.lose(c.t, d) }, true, true},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			c, names, pins := newPinningCluster(t, "a", "a", "-a", "-b", "-b")

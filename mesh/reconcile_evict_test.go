@@ -22,25 +22,25 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		name   string
-		inject func(c *cluster, names *fakeNames, owner *peer, content []byte)
+		inject func(c *cluster, names *fakeNames, owner *member, content []byte)
 		goes   bool
 	}{
-		{"all owners hold it", func(*cluster, *fakeNames, *peer, []byte) {}, true},
-		{"an owner lacks it", func(c *cluster, _ *fakeNames, owner *peer, content []byte) {
+		{"all owners hold it", func(*cluster, *fakeNames, *member, []byte) {}, true},
+		{"an owner lacks it", func(c *cluster, _ *fakeNames, owner *member, content []byte) {
 			owner.lose(c.t, digest.FromBytes(content))
 		}, false},
-		{"an owner is down", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) { c.setDown(owner, true) }, false},
-		{"an owner does not answer", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) { owner.kill() }, false},
-		{"an owner is of another release", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) {
+		{"an owner is down", func(c *cluster, _ *fakeNames, owner *member, _ []byte) { c.setDown(owner, true) }, false},
+		{"an owner does not answer", func(_ *cluster, _ *fakeNames, owner *member, _ []byte) { owner.kill() }, false},
+		{"an owner is of another release", func(_ *cluster, _ *fakeNames, owner *member, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) { http.NotFound(w, r) })
 		}, false},
-		{"an owner answers nonsense", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) {
+		{"an owner answers nonsense", func(_ *cluster, _ *fakeNames, owner *member, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				_, _ = w.Write(bytes.Repeat([]byte{0xff}, 1000))
 			})
 		}, false},
-		{"the metadata may be behind", func(_ *cluster, names *fakeNames, _ *peer, _ []byte) { names.isStale = true }, false},
-		{"it is used meanwhile", func(c *cluster, _ *fakeNames, owner *peer, content []byte) {
+		{"the metadata may be behind", func(_ *cluster, names *fakeNames, _ *member, _ []byte) { names.isStale = true }, false},
+		{"it is used meanwhile", func(c *cluster, _ *fakeNames, owner *member, content []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				if r.URL.Query().Has("under") {
@@ -48,7 +48,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				}
 			})
 		}, false},
-		{"the membership changes on the way", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) {
+		{"the membership changes on the way", func(c *cluster, _ *fakeNames, owner *member, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.URL.Query().Has("under") {
 					c.set(c.nodes[3], func(n *ring.Node) { n.Weight = 5 })
@@ -56,7 +56,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				next.ServeHTTP(w, r)
 			})
 		}, false},
-		{"the membership changes behind the answer", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) {
+		{"the membership changes behind the answer", func(c *cluster, _ *fakeNames, owner *member, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				if r.URL.Query().Has("under") {

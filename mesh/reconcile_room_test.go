@@ -45,7 +45,7 @@ func (m rankedUpstreams) EvictionRanks(ds []digest.Digest) (ranks []mesh.Evictio
 func cachedContent(i int) []byte { return bytesOf(uint64(i), cachedSize) }
 
 // cacheMirrored stores a mirrored blob on p for each age.
-func cacheMirrored(t *testing.T, p *peer, names *fakeNames, ages ...time.Duration) (blobs []digest.Digest) {
+func cacheMirrored(t *testing.T, p *member, names *fakeNames, ages ...time.Duration) (blobs []digest.Digest) {
 	t.Helper()
 	for i, age := range ages {
 		d := digest.FromBytes(cachedContent(i))
@@ -57,7 +57,7 @@ func cacheMirrored(t *testing.T, p *peer, names *fakeNames, ages ...time.Duratio
 	return blobs
 }
 
-func wantHeld(t *testing.T, p *peer, blobs []digest.Digest, want ...int) {
+func wantHeld(t *testing.T, p *member, blobs []digest.Digest, want ...int) {
 	t.Helper()
 	var held []int
 	for i, d := range blobs {

@@ -243,7 +243,7 @@ func TestSend(t *testing.T) {
 		names.refer(d)
 		c.nodes[2].hold(t, content)
 		c.nodes[3].hold(t, content)
-		for _, p := range []*peer{c.nodes[0], c.nodes[3], c.nodes[1]} {
+		for _, p := range []*member{c.nodes[0], c.nodes[3], c.nodes[1]} {
 			p.reconcile(t)
 			if n := len(c.holders(d)); n != 2 {
 				t.Fatalf("%d copies after the pass of node %s", n, p.id)

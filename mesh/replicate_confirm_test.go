@@ -31,12 +31,12 @@ func (c *cluster) surviveZone() {
 	})
 }
 
-func (c *cluster) inZone(zone string) []*peer {
-	return slices.DeleteFunc(slices.Clone(c.nodes), func(p *peer) bool { return c.zone(p.id) != zone })
+func (c *cluster) inZone(zone string) []*member {
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(p *member) bool { return c.zone(p.id) != zone })
 }
 
 // silence makes the nodes accept requests and never answer, without gossip noticing.
-func (c *cluster) silence(nodes ...*peer) {
+func (c *cluster) silence(nodes ...*member) {
 	for _, p := range nodes {
 		p.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { <-c.over })
 	}
@@ -300,13 +300,13 @@ func TestHasLiveCopy(t *testing.T) {
 		if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
 			t.Error("the blob is denied although its holder has not answered, and is not known to be down")
 		}
-		for _, p := range []*peer{c.nodes[0], site} {
+		for _, p := range []*member{c.nodes[0], site} {
 			if p.blobs.HasProvenCopy(t.Context(), d) {
 				t.Errorf("node %s takes a link or silence for a proof", p.id)
 			}
 		}
 		c.setDown(holder, true)
-		for _, p := range []*peer{c.nodes[0], site} {
+		for _, p := range []*member{c.nodes[0], site} {
 			if p.blobs.HasLiveCopy(t.Context(), d) {
 				t.Errorf("node %s claims a blob whose holder is down", p.id)
 			}

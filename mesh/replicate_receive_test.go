@@ -66,16 +66,16 @@ func TestOneCopyPerZone(t *testing.T) {
 		name   string
 		zones  []string
 		owners map[string]int
-		inject func(c *cluster, first *peer)
+		inject func(c *cluster, first *member)
 		times  int
 	}{
-		{"two zones", []string{"a", "a", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(*cluster, *peer) {}, 1},
-		{"three zones", []string{"-a", "b", "b", "c", "c"}, map[string]int{"b": 2, "c": 1}, func(*cluster, *peer) {}, 2},
-		{"the first is dead", []string{"-a", "a", "b", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *peer) { first.kill() }, 1},
-		{"the first refuses", []string{"-a", "a", "b", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *peer) {
+		{"two zones", []string{"a", "a", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(*cluster, *member) {}, 1},
+		{"three zones", []string{"-a", "b", "b", "c", "c"}, map[string]int{"b": 2, "c": 1}, func(*cluster, *member) {}, 2},
+		{"the first is dead", []string{"-a", "a", "b", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *member) { first.kill() }, 1},
+		{"the first refuses", []string{"-a", "a", "b", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *member) {
 			first.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
 		}, 1},
-		{"the first is of an earlier version", []string{"-a", "a", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *peer) {
+		{"the first is of an earlier version", []string{"-a", "a", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(_ *cluster, first *member) {
 			first.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				r.Header.Del("Flotilla-Pass-On")
 				next.ServeHTTP(w, r)
@@ -313,7 +313,7 @@ func joinsDownload(t *testing.T, c *cluster) {
 		}
 		next.ServeHTTP(w, r)
 	})
-	pulls := pullAll(t, []*peer{taker}, content)
+	pulls := pullAll(t, []*member{taker}, content)
 	until(t, "half of it is there", func() bool { return taker.store.Stats().BytesWritten == size/2 })
 	var reportsProgress atomic.Bool
 	taker.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {

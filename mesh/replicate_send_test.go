@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-func (p *peer) push(ctx context.Context, content []byte) error {
+func (p *member) push(ctx context.Context, content []byte) error {
 	return p.blobs.Put(ctx, digest.FromBytes(content), int64(len(content)), bytes.NewReader(content))
 }
 
@@ -110,28 +110,28 @@ func TestPlaceReplacesOwners(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		name   string
-		inject func(c *cluster, p *peer)
+		inject func(c *cluster, p *member)
 	}{
-		{"seen down", func(c *cluster, p *peer) { c.setDown(p, true) }},
-		{"dead", func(_ *cluster, p *peer) { p.kill() }},
-		{"in trouble", func(_ *cluster, p *peer) {
+		{"seen down", func(c *cluster, p *member) { c.setDown(p, true) }},
+		{"dead", func(_ *cluster, p *member) { p.kill() }},
+		{"in trouble", func(_ *cluster, p *member) {
 			p.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
 		}},
-		{"takes no bytes", func(c *cluster, p *peer) {
+		{"takes no bytes", func(c *cluster, p *member) {
 			p.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.ReadFull(r.Body, make([]byte, 10))
 				<-c.over // the server does not notice that the sender left
 			})
 		}},
-		{"does not answer", func(c *cluster, p *peer) { p.isBlackHole.Store(true) }},
-		{"goes down with all bytes", func(c *cluster, p *peer) {
+		{"does not answer", func(c *cluster, p *member) { p.isBlackHole.Store(true) }},
+		{"goes down with all bytes", func(c *cluster, p *member) {
 			p.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				c.setDown(p, true)
 				<-r.Context().Done()
 			})
 		}},
-		{"disk hangs", func(_ *cluster, p *peer) {
+		{"disk hangs", func(_ *cluster, p *member) {
 			p.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				<-r.Context().Done()

@@ -18,10 +18,10 @@ import (
 
 // awaitEntryNode returns the node that has staged the first part. It changes the end of the blob so that
 // neither that node nor the upload's home owns it, and returns the owners too.
-func (s *stagedUpload) awaitEntryNode() (entry *peer, owners []*peer) {
+func (s *stagedUpload) awaitEntryNode() (entry *member, owners []*member) {
 	s.t.Helper()
 	until(s.t, "the staged bytes", func() bool {
-		at := slices.IndexFunc(s.c.nodes, func(p *peer) bool { return p.stagedBytes() == firstPartSize })
+		at := slices.IndexFunc(s.c.nodes, func(p *member) bool { return p.stagedBytes() == firstPartSize })
 		entry = s.c.nodes[max(at, 0)]
 		return at > 0
 	})
@@ -36,7 +36,7 @@ func (s *stagedUpload) awaitEntryNode() (entry *peer, owners []*peer) {
 }
 
 // holdCopies makes the nodes accept no copy until release is called or the test ends.
-func holdCopies(t *testing.T, nodes ...*peer) (release func()) {
+func holdCopies(t *testing.T, nodes ...*member) (release func()) {
 	released := make(chan struct{})
 	for _, p := range nodes {
 		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -58,14 +58,14 @@ func (s stagedUpload) confirm() {
 	}
 }
 
-func (s stagedUpload) awaitCopies(nodes []*peer) {
+func (s stagedUpload) awaitCopies(nodes []*member) {
 	s.t.Helper()
-	until(s.t, "the owners' copies", func() bool { return !slices.ContainsFunc(nodes, func(p *peer) bool { return !p.holds(s.digest) }) })
+	until(s.t, "the owners' copies", func() bool { return !slices.ContainsFunc(nodes, func(p *member) bool { return !p.holds(s.digest) }) })
 }
 
 func TestEntryNode(t *testing.T) {
 	t.Parallel()
-	begin := func(t *testing.T, prepare func(*cluster)) (s stagedUpload, entry *peer, owners []*peer) {
+	begin := func(t *testing.T, prepare func(*cluster)) (s stagedUpload, entry *member, owners []*member) {
 		c := newCluster(t, option{replicas: 2, patience: patientStaging}, "a", "a", "a", "a")
 		prepare(c)
 		s = startStagedUpload(t, c)
@@ -128,7 +128,7 @@ func TestEntryNode(t *testing.T) {
 			if !entry.holds(s.digest) {
 				t.Error("the push was confirmed in one failure domain")
 			}
-			s.awaitCopies([]*peer{entry})
+			s.awaitCopies([]*member{entry})
 		})
 	})
 
@@ -148,7 +148,7 @@ func TestEntryNode(t *testing.T) {
 			c.peer(usual).tamperWithStaging(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
 		},
 		"it shares the failure domain": func(c *cluster) {
-			for _, p := range []*peer{c.nodes[0], c.peer(usual)} {
+			for _, p := range []*member{c.nodes[0], c.peer(usual)} {
 				c.set(p, func(n *ring.Node) { n.Domain = "rack" })
 			}
 		},

@@ -27,7 +27,7 @@ const (
 )
 
 // stagedBytes returns the size of the node's staged files, or -1 if it has none.
-func (p *peer) stagedBytes() int64 {
+func (p *member) stagedBytes() int64 {
 	sum := int64(-1)
 	names, _ := filepath.Glob(filepath.Join(p.dir, "fills", "staged-*"))
 	for _, name := range names {
@@ -48,7 +48,7 @@ type stagedUpload struct {
 }
 
 // startStagedUpload sends the first part of a new blob, and waits until receivers have staged it.
-func startStagedUpload(t *testing.T, c *cluster, receivers ...*peer) stagedUpload {
+func startStagedUpload(t *testing.T, c *cluster, receivers ...*member) stagedUpload {
 	t.Helper()
 	content := bytesOf(1, stagedBlobSize)
 	copy(content, t.Name())
@@ -63,7 +63,7 @@ func startStagedUpload(t *testing.T, c *cluster, receivers ...*peer) stagedUploa
 }
 
 // finish sends the bytes from off, and waits until holders have the blob and no node has a staged file.
-func (s stagedUpload) finish(off int64, holders ...*peer) {
+func (s stagedUpload) finish(off int64, holders ...*member) {
 	s.t.Helper()
 	if _, err := s.c.nodes[0].blobs.Finish(s.t.Context(), s.u, off, bytes.NewReader(s.content[off:]), s.digest); err != nil {
 		s.t.Fatal(err)
@@ -83,7 +83,7 @@ func (s stagedUpload) awaitDiscarded() {
 }
 
 // tamperWithStaging has f handle the node's requests about staged copies that match method, until the test ends.
-func (p *peer) tamperWithStaging(t *testing.T, method string, f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
+func (p *member) tamperWithStaging(t *testing.T, method string, f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
 	t.Cleanup(func() { p.setTamper(nil) })
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if strings.HasPrefix(r.URL.Path, "/blobs/staged/") && strings.HasPrefix(r.Method, method) {
@@ -112,7 +112,7 @@ func TestStagedCopies(t *testing.T) {
 			t.Errorf("staged bytes can be read: %v", err)
 		}
 		s.finish(firstPartSize, second, third)
-		for _, p := range []*peer{second, third} {
+		for _, p := range []*member{second, third} {
 			until(t, "the copy to use its staged bytes", func() bool { return p.blobs.Stats().BytesStaged >= firstPartSize })
 			if written := p.store.Stats().BytesWritten; written != stagedBlobSize {
 				t.Errorf("%d bytes were written for a blob of %d", written, stagedBlobSize)
@@ -217,7 +217,7 @@ func TestStagedCopies(t *testing.T) {
 	simulateCase(t, "the streams are damaged", func(t *testing.T) {
 		c := newStagingCluster(t)
 		second, third := c.nodes[1], c.nodes[2]
-		for _, p := range []*peer{second, third} {
+		for _, p := range []*member{second, third} {
 			p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				_, _ = io.ReadFull(r.Body, make([]byte, 1))
 				r.Body = io.NopCloser(io.MultiReader(strings.NewReader("?"), r.Body))
@@ -233,7 +233,7 @@ func TestStagedCopies(t *testing.T) {
 		second, third := c.nodes[1], c.nodes[2]
 		release := make(chan struct{})
 		defer close(release)
-		for _, p := range []*peer{second, third} {
+		for _, p := range []*member{second, third} {
 			p.tamperWithStaging(t, http.MethodPatch, func(http.ResponseWriter, *http.Request, http.Handler) { <-release })
 		}
 		began := time.Now()
@@ -246,7 +246,7 @@ func TestStagedCopies(t *testing.T) {
 	simulateCase(t, "a stream stalls halfway", func(t *testing.T) {
 		c := newStagingCluster(t)
 		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
-		for _, p := range []*peer{second, third} {
+		for _, p := range []*member{second, third} {
 			p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Header.Get("X-Caller") != home.id {
 					r.Body = &stallingBody{ReadCloser: r.Body, left: firstPartSize}

@@ -92,7 +92,7 @@ func (r clientLinkReader) Read(p []byte) (int, error) {
 }
 
 // awaitOwnersExcept waits until all owners but the excepted one, which may be nil, hold the layers.
-func (c *cluster) awaitOwnersExcept(except *peer, layers []digest.Digest) {
+func (c *cluster) awaitOwnersExcept(except *member, layers []digest.Digest) {
 	for _, p := range c.nodes[1:] {
 		simnet.Of(c.t).Host(p.id).SetBandwidth(100*pushLinkRate, 100*pushLinkRate) // a busy link is costly to simulate
 	}
@@ -163,7 +163,7 @@ func TestPushBypassesReceiver(t *testing.T) {
 		for _, push := range []imagePush{{nodes: 6}, {nodes: 3, namesDigest: true}} {
 			push.simulate(t, fault.name, func(t *testing.T, c *cluster) {
 				var first sync.Once
-				victim := make(chan *peer, 1)
+				victim := make(chan *member, 1)
 				for _, p := range c.nodes[1:] {
 					p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 						first.Do(func() {

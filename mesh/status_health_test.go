@@ -24,7 +24,7 @@ func TestHealth(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "b", "b")
 		blobs := c.spread(t, names, 40)
-		owner := func(i, rank int) *peer { return c.peer(c.Ring().Owners(blobs[i])[rank].ID) }
+		owner := func(i, rank int) *member { return c.peer(c.Ring().Owners(blobs[i])[rank].ID) }
 		owner(0, 1).lose(t, blobs[0])
 		owner(1, 0).lose(t, blobs[1])
 		for rank := range 2 {

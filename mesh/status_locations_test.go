@@ -22,22 +22,22 @@ import (
 // TestWhere: what each member says counts, and who says nothing is named.
 func TestWhere(t *testing.T) {
 	t.Parallel()
-	answer := func(f func(w http.ResponseWriter)) func(*cluster, *peer) {
-		return func(_ *cluster, p *peer) {
+	answer := func(f func(w http.ResponseWriter)) func(*cluster, *member) {
+		return func(_ *cluster, p *member) {
 			p.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { f(w) })
 		}
 	}
 	for _, row := range []struct {
 		name   string
-		inject func(*cluster, *peer) // the last node, which holds both
+		inject func(*cluster, *member) // the last node, which holds both
 		silent bool
 	}{
-		{"all answer", func(*cluster, *peer) {}, false},
-		{"one seems down", func(c *cluster, p *peer) { c.setDown(p, true) }, true},
-		{"one is killed", func(_ *cluster, p *peer) { p.kill() }, true},
+		{"all answer", func(*cluster, *member) {}, false},
+		{"one seems down", func(c *cluster, p *member) { c.setDown(p, true) }, true},
+		{"one is killed", func(_ *cluster, p *member) { p.kill() }, true},
 		{"one is of another release", answer(func(w http.ResponseWriter) { w.WriteHeader(http.StatusNotFound) }), true},
 		{"one answers nonsense", answer(func(w http.ResponseWriter) { _, _ = w.Write(make([]byte, 1000)) }), true},
-		{"one never answers", func(c *cluster, p *peer) {
+		{"one never answers", func(c *cluster, p *member) {
 			p.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { <-c.over })
 		}, true},
 	} {

@@ -15,7 +15,7 @@ import (
 )
 
 // serveGated has p send half of a blob and wait for open with the rest.
-func (p *peer) serveGated(size int, open <-chan struct{}) {
+func (p *member) serveGated(size int, open <-chan struct{}) {
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/blobs/sha256:") {
 			w = &gatedWriter{ResponseWriter: w, left: size / 2, open: open}
@@ -79,7 +79,7 @@ func TestTransfersOfOthers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{}, "a", "a", "a", "a", "a")
-		say := func(p *peer, v any) {
+		say := func(p *member, v any) {
 			p.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { _ = json.NewEncoder(w).Encode(v) })
 		}
 		var many mesh.Transfers

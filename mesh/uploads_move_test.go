@@ -45,7 +45,7 @@ func TestAdoptUpload(t *testing.T) {
 				off += 1000
 			}
 		}
-		for _, p := range []*peer{third, home, entry} { // the later ones are retries
+		for _, p := range []*member{third, home, entry} { // the later ones are retries
 			wantSize(t, 100_000)(p.blobs.Finish(t.Context(), old, off, bytes.NewReader(content[off:]), d))
 		}
 	})
@@ -79,7 +79,7 @@ func TestAdoptUpload(t *testing.T) {
 		}
 	})
 
-	onMove := func(home *peer, f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
+	onMove := func(home *member, f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
 		home.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if strings.HasSuffix(r.URL.Path, "/move") {
 				f(w, r, next)

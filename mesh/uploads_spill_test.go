@@ -20,19 +20,19 @@ func TestUploadOfUnknownSizeSpills(t *testing.T) {
 	const size, chunk = 7 << 20, 1 << 20
 	content := bytesOf(1, size)
 	d := digest.FromBytes(content)
-	for name, send := range map[string]func(t *testing.T, p *peer, u oci.Upload) (rest io.Reader){
-		"one stream": func(t *testing.T, p *peer, u oci.Upload) io.Reader {
+	for name, send := range map[string]func(t *testing.T, p *member, u oci.Upload) (rest io.Reader){
+		"one stream": func(t *testing.T, p *member, u oci.Upload) io.Reader {
 			wantSize(t, size)(p.blobs.Append(t.Context(), u, -1, bytes.NewReader(content)))
 			return nil
 		},
-		"in the last request": func(*testing.T, *peer, oci.Upload) io.Reader { return bytes.NewReader(content) },
-		"small chunks": func(t *testing.T, p *peer, u oci.Upload) io.Reader {
+		"in the last request": func(*testing.T, *member, oci.Upload) io.Reader { return bytes.NewReader(content) },
+		"small chunks": func(t *testing.T, p *member, u oci.Upload) io.Reader {
 			for off := int64(0); off < size; off += chunk {
 				wantSize(t, off+chunk)(p.blobs.Append(oci.WithChunkLength(t.Context(), chunk), u, off, bytes.NewReader(content[off:][:chunk])))
 			}
 			return nil
 		},
-		"a broken stream is repeated": func(t *testing.T, p *peer, u oci.Upload) io.Reader {
+		"a broken stream is repeated": func(t *testing.T, p *member, u oci.Upload) io.Reader {
 			wantSize(t, chunk)(p.blobs.Append(t.Context(), u, 0, bytes.NewReader(content[:chunk])))
 			broken := io.MultiReader(bytes.NewReader(content[chunk:size-1]), iotest.ErrReader(io.ErrUnexpectedEOF))
 			if _, err := p.blobs.Append(t.Context(), u, chunk, broken); err == nil {

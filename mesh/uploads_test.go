@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-func startUpload(t *testing.T, p *peer) oci.Upload {
+func startUpload(t *testing.T, p *member) oci.Upload {
 	t.Helper()
 	id, err := p.blobs.Start(t.Context(), "library/app", digest.SHA256)
 	if err != nil {
@@ -44,7 +44,7 @@ func TestUploadOverThreeNodes(t *testing.T) {
 			t.Fatalf("id %q does not name its home", u.ID)
 		}
 		for i, step := range []struct {
-			at       *peer
+			at       *member
 			off      int64
 			from, to int
 		}{{b, 0, 0, 100_000}, {e, -1, 100_000, 200_000}, {a, 200_000, 200_000, 250_000}} {
@@ -63,7 +63,7 @@ func TestUploadOverThreeNodes(t *testing.T) {
 			t.Errorf("finish out of order at another node: %v", err)
 		}
 		// Finished, and again at every node: the first answer may have been lost.
-		for _, p := range []*peer{b, e, a, b} {
+		for _, p := range []*member{b, e, a, b} {
 			size, err := p.blobs.Finish(t.Context(), u, 250_000, bytes.NewReader(content[250_000:]), d)
 			if err != nil || size != 300_000 {
 				t.Fatalf("finish at %s: size %d, %v", p.id, size, err)
@@ -216,7 +216,7 @@ func TestClientVanishes(t *testing.T) {
 
 // awaitIdleUpload returns the size of u once the home has noticed that the last
 // request ended.
-func awaitIdleUpload(t *testing.T, p *peer, u oci.Upload) (size int64) {
+func awaitIdleUpload(t *testing.T, p *member, u oci.Upload) (size int64) {
 	t.Helper()
 	until(t, "the session is free", func() bool {
 		var err error
@@ -231,19 +231,19 @@ func TestHomeDies(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		name   string
-		inject func(c *cluster, home *peer)
+		inject func(c *cluster, home *member)
 		want   error
 	}{
-		{"seen down", func(c *cluster, home *peer) { c.setDown(home, true) }, oci.ErrUploadUnknown},
-		{"not reached", func(_ *cluster, home *peer) { home.kill() }, oci.ErrUnavailable},
-		{"does not answer", func(_ *cluster, home *peer) { home.isBlackHole.Store(true) }, oci.ErrUnavailable},
-		{"dies on the way", func(_ *cluster, home *peer) {
+		{"seen down", func(c *cluster, home *member) { c.setDown(home, true) }, oci.ErrUploadUnknown},
+		{"not reached", func(_ *cluster, home *member) { home.kill() }, oci.ErrUnavailable},
+		{"does not answer", func(_ *cluster, home *member) { home.isBlackHole.Store(true) }, oci.ErrUnavailable},
+		{"dies on the way", func(_ *cluster, home *member) {
 			home.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.ReadFull(r.Body, make([]byte, 10))
 				panic(http.ErrAbortHandler)
 			})
 		}, oci.ErrUnavailable},
-		{"goes down before it answers", func(c *cluster, home *peer) {
+		{"goes down before it answers", func(c *cluster, home *member) {
 			home.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				c.setDown(home, true)

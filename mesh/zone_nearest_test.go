@@ -15,7 +15,7 @@ import (
 // unequalZones is a reader without a share, 10 ms from one owner and 200 ms from the other.
 type unequalZones struct {
 	*cluster
-	reader, near, far *peer
+	reader, near, far *member
 }
 
 func newUnequalZones(t *testing.T, zoneRate int64) unequalZones {
@@ -104,7 +104,7 @@ func TestReplacementCopiesFromItsZone(t *testing.T) {
 		dead.kill()
 		c.change(func(members []ring.Node) []ring.Node { return append(members[:2], members[3:]...) })
 		c.set(replacement, func(n *ring.Node) { n.Weight = 1 })
-		for _, p := range []*peer{replacement, survivor} {
+		for _, p := range []*member{replacement, survivor} {
 			p.reconcile(t)
 		}
 

@@ -59,7 +59,7 @@ func (h *zoneHistory) takeStep(t *testing.T) (description string) {
 	return fmt.Sprintf("%s at node %d", description, i)
 }
 
-func (h *zoneHistory) push(t *testing.T, p *peer, content []byte) {
+func (h *zoneHistory) push(t *testing.T, p *member, content []byte) {
 	d := digest.FromBytes(content)
 	if err := p.blobs.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)); err != nil {
 		t.Fatal(err)

@@ -165,7 +165,7 @@ func TestStarvedRepairCrossesOnce(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 		var repairs sync.WaitGroup
-		takes := func(p, from *peer) {
+		takes := func(p, from *member) {
 			repairs.Go(func() { p.reconcile(t) })
 			until(t, "it comes", func() bool {
 				now := p.blobs.Transfers()

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -175,7 +175,7 @@ func (c *cluster) opensNothing(old string) {
 		c.t.Fatal(err)
 	}
 	as := stranger(c.t, secrets[0], trust.NewID(), metadata.Cluster{})
-	gossip := outsider(c.t, as.ID(), as.GossipKeys())
+	gossiper := outsider(c.t, as.ID(), as.GossipKeys())
 	for i, n := range c.nodes {
 		c.do(i, http.StatusUnauthorized, http.MethodGet, "/flotilla/v1/gc", nil, "Authorization", "Bearer "+token)
 		d := &trust.Dialer{Network: networkOf(c.t), Trust: as, Resolve: func(string) (string, bool) { return n.peerPort.Addr().String(), true }}
@@ -186,7 +186,7 @@ func (c *cluster) opensNothing(old string) {
 			_ = resp.Body.Close()
 			c.t.Errorf("%s opens its door: %d", n.cfg.Name, resp.StatusCode)
 		}
-		if _, err := gossip.Join(c.t.Context(), []string{n.GossipAddr()}); !errors.Is(err, mesh.ErrSecret) {
+		if _, err := gossiper.Join(c.t.Context(), []string{n.GossipAddr()}); !errors.Is(err, gossip.ErrSecret) {
 			c.t.Errorf("gossip with %s: %v", n.cfg.Name, err)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -178,7 +178,7 @@ func TestJoinRefused(t *testing.T) {
 
 func TestErrorsOfTheDoor(t *testing.T) {
 	t.Parallel()
-	if !errors.Is(permanentError{mesh.ErrSecret}, mesh.ErrSecret) || !errors.Is(oci.DecodeError(oci.EncodeError(oci.ErrDenied.Because("x"))), oci.ErrDenied) {
+	if !errors.Is(permanentError{gossip.ErrSecret}, gossip.ErrSecret) || !errors.Is(oci.DecodeError(oci.EncodeError(oci.ErrDenied.Because("x"))), oci.ErrDenied) {
 		t.Error("a refusal loses its kind on the way")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
@@ -65,7 +66,7 @@ func (n *Node) Remove(ctx context.Context, name string) error {
 
 // Garbage implements api.Collector. It lists metadata entries before blobs, because a blob is
 // deleted only after nothing refers to it.
-func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
+func (n *Node) Garbage(ctx context.Context, limit int) (g admin.Garbage, err error) {
 	if err := n.catalog.Sync(ctx); err != nil {
 		return g, err
 	}
@@ -79,9 +80,9 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 	g.LaterBytes = later.Bytes
 	g.LaterAfter = later.Until
 	g.IdleUploadBytes = n.sumIdleUploadBytes(ctx)
-	g.Entries = []GarbageEntry{}
+	g.Entries = []admin.GarbageEntry{}
 	for _, c := range names {
-		g.Entries = append(g.Entries, GarbageEntry{Kind: c.Kind, Where: c.Repo, Digest: c.Digest, Size: -1, Since: c.Since, Why: c.Why})
+		g.Entries = append(g.Entries, admin.GarbageEntry{Kind: c.Kind, Where: c.Repo, Digest: c.Digest, Size: -1, Since: c.Since, Why: c.Why})
 	}
 	for _, m := range n.catalog.Members() {
 		if len(g.Entries) > limit {
@@ -97,7 +98,7 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 			g.More = true
 		}
 		for _, c := range copies {
-			g.Entries = append(g.Entries, GarbageEntry{Kind: "bytes", Where: m.Name, Digest: c.Digest, Size: c.Size, Since: c.Used, Why: c.Why})
+			g.Entries = append(g.Entries, admin.GarbageEntry{Kind: "bytes", Where: m.Name, Digest: c.Digest, Size: c.Size, Since: c.Used, Why: c.Why})
 		}
 	}
 	if len(g.Entries) > limit {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/internal/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,7 +27,7 @@ const purgeTimeout = 45 * time.Second
 const purgeDelay = 1100 * time.Millisecond
 
 // DropUnneeded implements api.Dropper.
-func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
+func (n *Node) DropUnneeded(ctx context.Context) (done admin.Dropped, err error) {
 	delay := time.After(purgeDelay)
 	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
 		return done, err

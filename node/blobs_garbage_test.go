@@ -17,6 +17,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -27,7 +28,7 @@ const unused = 3 * time.Second
 // garbage lists the data that node i would collect: which nodes' bytes, and which names.
 func (c *cluster) garbage(i int) (entries map[string]int) {
 	c.t.Helper()
-	var g Garbage
+	var g admin.Garbage
 	if err := json.Unmarshal(c.operate(i, http.StatusOK, http.MethodGet, "gc").body, &g); err != nil {
 		c.t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -243,7 +244,7 @@ func TestHealthOfCopies(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		images := c.pushMany(3, 1<<10, 0)
-		status := func(want CopiesStatus) func() error {
+		status := func(want admin.CopiesStatus) func() error {
 			return func() error {
 				got := c.nodes[1].Status(t.Context()).Copies
 				if got.Blobs != want.Blobs || got.Short != want.Short || got.Lost != want.Lost || len(got.Silent) != len(want.Silent) {
@@ -252,13 +253,13 @@ func TestHealthOfCopies(t *testing.T) {
 				return nil
 			}
 		}
-		c.heal("nothing missing", c.others(), status(CopiesStatus{Blobs: 6}))
+		c.heal("nothing missing", c.others(), status(admin.CopiesStatus{Blobs: 6}))
 		gone := c.others(1, c.leader(0, 1, 2))[0]
 		c.nodes[gone].crash()
 		here := c.others(gone)
-		c.heal("one copy short, and one member silent", here, status(CopiesStatus{Blobs: 6, Short: 6, Silent: make([]string, 1)}))
+		c.heal("one copy short, and one member silent", here, status(admin.CopiesStatus{Blobs: 6, Short: 6, Silent: make([]string, 1)}))
 		c.restart(gone)
-		c.heal("nothing missing", c.others(), status(CopiesStatus{Blobs: 6}))
+		c.heal("nothing missing", c.others(), status(admin.CopiesStatus{Blobs: 6}))
 		c.pullMany(images, gone)
 	})
 }

@@ -45,7 +45,7 @@ func newFarMirror(t *testing.T) farEnd {
 	vendor := newCluster(t, 1, steady)
 	link, crossed := vendor.startSlowLink()
 	c := newCluster(t, 3, steady)
-	c.mirrorMesh(vendor, func(u *Upstream) { u.URL = link.String() })
+	c.mirrorMesh(vendor, func(u *admin.Upstream) { u.URL = link.String() })
 	return farEnd{cluster: c, countCrossed: crossed.Load, publish: func(repo, tag string, img image) { vendor.push(0, repo, tag, img) }}
 }
 
@@ -142,16 +142,16 @@ func (e farEnd) request(by requester, repo string, img image) (await func()) {
 		_, others := e.awaitFetcher(img)
 		return e.startPulls(repo, img, others...)
 	case byPin:
-		pin := Pin{Zone: e.nodes[last].cfg.Zone, Repo: repo, Tag: "v1"}
+		pin := admin.Pin{Zone: e.nodes[last].cfg.Zone, Repo: repo, Tag: "v1"}
 		e.pin(0, pin)
 		return func() {
 			e.awaitPinComplete(int64(len(img.blobs)))
 			e.unpin(0, pin)
 		}
 	case bySync:
-		e.sync(0, Sync{Repo: repo, Tags: []string{"v1"}})
+		e.sync(0, admin.Sync{Repo: repo, Tags: []string{"v1"}})
 		return func() {
-			if status := e.synced(0, repo); status.State != SyncCurrent {
+			if status := e.synced(0, repo); status.State != admin.SyncCurrent {
 				e.t.Errorf("the sync ends as %+v", status)
 			}
 		}

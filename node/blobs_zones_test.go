@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -54,7 +55,7 @@ func TestZoneTraffic(t *testing.T) {
 		})
 		for i := range c.nodes {
 			c.await("the status shows it", func() error {
-				var s Status
+				var s admin.Status
 				if err := json.Unmarshal(c.do(i, http.StatusOK, http.MethodGet, "/flotilla/v1/status", nil).body, &s); err != nil {
 					return err
 				}
@@ -100,7 +101,7 @@ func TestUpgradeBetweenZones(t *testing.T) {
 		}
 		for _, to := range []string{"b", "ship"} {
 			c.await("the status shows what was saved", func() error {
-				var s Status
+				var s admin.Status
 				if err := json.Unmarshal(c.do(0, http.StatusOK, http.MethodGet, "/flotilla/v1/status", nil).body, &s); err != nil {
 					return err
 				}

@@ -30,7 +30,7 @@ func (c *cluster) expectBucketRefusal(_ any, err error) {
 // pushAroundEvicted gives app:stable three images in turn. The one with the index evicted ends up only in the bucket, and a
 // pin keeps the others on a disk.
 func (c *cluster) pushAroundEvicted(b *memoryBucket, evicted int) (images []image) {
-	c.pin(0, Pin{Zone: defaultZone, Repo: "kept"})
+	c.pin(0, admin.Pin{Zone: defaultZone, Repo: "kept"})
 	for i := range 3 {
 		images = append(images, newImage(1000))
 		c.push(0, "app", "stable", images[i])
@@ -78,7 +78,7 @@ func TestPinnedAndRunningImagesOutlastTheBucket(t *testing.T) {
 		c.moveToBucket(b, pinned)
 
 		c.setBucketDown(b, true, pinned.layer())
-		c.pin(0, Pin{Zone: defaultZone, Repo: "app"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: "app"})
 		c.awaitPinReason("bucket")
 		c.setBucketDown(b, false, pinned.layer())
 		c.awaitPinComplete(2)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -31,19 +32,19 @@ func TestSyncLeavesEvictedBlobsInTheBucket(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		repo := s.Host + "/app"
 		img := s.Image("app", "amd64", []int{100_000}, "v1")
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		c.synced(0, repo)
 		blob := c.evictMirrored(b, s, img)
 		received := c.received(0)
 		b.probes.Store(0)
-		if status := c.again(0, repo); status.State != SyncCurrent || b.probes.Load()+b.reads.Load() > 0 {
+		if status := c.again(0, repo); status.State != admin.SyncCurrent || b.probes.Load()+b.reads.Load() > 0 {
 			t.Fatalf("%d probes and %d reads: %+v", b.probes.Load(), b.reads.Load(), status)
 		}
 		c.mustPull(s, "app", "v1", img.Digest)
 		c.evictMirrored(b, s, img)
 
 		c.setBucketDown(b, true, blob)
-		if status := c.again(0, repo); status.State != SyncBehind || !strings.Contains(fmt.Sprint(status.Failures), "bucket") {
+		if status := c.again(0, repo); status.State != admin.SyncBehind || !strings.Contains(fmt.Sprint(status.Failures), "bucket") {
 			t.Fatalf("%#v", status)
 		}
 		if more := c.received(0) - received; more > 0 {
@@ -51,7 +52,7 @@ func TestSyncLeavesEvictedBlobsInTheBucket(t *testing.T) {
 		}
 		c.mustPull(s, "app", "v1", img.Digest)
 		c.setBucketDown(b, false, blob)
-		if status := c.again(0, repo); status.State != SyncCurrent {
+		if status := c.again(0, repo); status.State != admin.SyncCurrent {
 			t.Fatalf("%#v", status)
 		}
 	})
@@ -69,9 +70,9 @@ func TestEvictedLastCopiesOutlastTheirSyncAndPin(t *testing.T) {
 		for i, tag := range []string{"synced", "pinned"} {
 			images[tag] = s.Image("app", "amd64", []int{1000 + i}, tag)
 		}
-		c.sync(0, Sync{Repo: repo, Tags: []string{"synced"}})
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"synced"}})
 		c.synced(0, repo)
-		pin := Pin{Zone: defaultZone, Repo: repo, Tag: "pinned"}
+		pin := admin.Pin{Zone: defaultZone, Repo: repo, Tag: "pinned"}
 		c.pin(0, pin)
 		c.awaitPinComplete(2)
 		c.evictMirrored(b, s, images["synced"])

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -164,7 +165,7 @@ func (c *cluster) parts(i int, path func(string) string, d digest.Digest) (all [
 }
 
 // where asks node i who holds an image.
-func (c *cluster) where(i int, repo, ref string, header ...string) (w Whereabouts) {
+func (c *cluster) where(i int, repo, ref string, header ...string) (w admin.Whereabouts) {
 	c.t.Helper()
 	a := c.do(i, http.StatusOK, http.MethodGet, "/flotilla/v1/where?repo="+repo+"&ref="+ref, nil, header...)
 	if err := json.Unmarshal(a.body, &w); err != nil {

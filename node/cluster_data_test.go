@@ -12,11 +12,12 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // restore restores an archive through node 0, and returns the warnings as one text.
-func (c *cluster) restore(archive []byte) (restored Restored, warnings string) {
+func (c *cluster) restore(archive []byte) (restored admin.Restored, warnings string) {
 	c.t.Helper()
 	if err := json.Unmarshal(c.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &restored); err != nil {
 		c.t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 )
 
 // operate sends a request to node i as an operator.
@@ -118,12 +118,12 @@ func (c *cluster) exchangeImages(repo string, nodes ...int) {
 
 // outsider gossips with these keys as a node with this UUID, and is no more than
 // that.
-func outsider(t *testing.T, id string, keys [][]byte) *mesh.Members {
+func outsider(t *testing.T, id string, keys [][]byte) *gossip.Members {
 	t.Helper()
-	m, err := mesh.Start(t.Context(), mesh.Config{
+	m, err := gossip.Start(t.Context(), gossip.Config{
 		Network: networkOf(t),
-		ID:      id, Meta: mesh.Meta{Name: "outsider", Zone: "default", Peer: "127.0.0.1:1"}, Bind: "127.0.0.1:0", Keys: keys,
-		StatePath: filepath.Join(t.TempDir(), "peers.json"), Timing: mesh.Fast(), Log: testLog(t),
+		ID:      id, Meta: gossip.Meta{Name: "outsider", Zone: "default", Peer: "127.0.0.1:1"}, Bind: "127.0.0.1:0", Keys: keys,
+		StatePath: filepath.Join(t.TempDir(), "peers.json"), Timing: gossip.Fast(), Log: testLog(t),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -31,10 +31,10 @@ func registry(t *testing.T, system registrytest.System) *registrytest.Server {
 }
 
 // outside starts a fake registry, and adds it as an upstream through node i.
-func (c *cluster) outside(i int, system registrytest.System, change ...func(*Upstream)) *registrytest.Server {
+func (c *cluster) outside(i int, system registrytest.System, change ...func(*admin.Upstream)) *registrytest.Server {
 	c.t.Helper()
 	s := registry(c.t, system)
-	u := Upstream{Host: s.Host, URL: s.URL}
+	u := admin.Upstream{Host: s.Host, URL: s.URL}
 	for _, f := range change {
 		f(&u)
 	}
@@ -50,17 +50,17 @@ func (c *cluster) outsidePrivate(i int) (s *registrytest.Server, path func(rest 
 	name := s.Name("app")
 	s.Private(name)
 	user, password := s.Account()
-	c.addUpstream(i, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
+	c.addUpstream(i, admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
 	return s, asNamed(s.Host, name), s.Image(name, "amd64", []int{1000}, "v").Digest
 }
 
-func (c *cluster) addUpstream(i int, u Upstream) {
+func (c *cluster) addUpstream(i int, u admin.Upstream) {
 	c.t.Helper()
 	body, err := json.Marshal(u)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	var done UpstreamChange
+	var done admin.UpstreamChange
 	if err := json.Unmarshal(c.operate(i, http.StatusCreated, http.MethodPost, "upstreams", body...).body, &done); err != nil || !done.Everywhere {
 		c.t.Fatalf("%+v, %v", done, err)
 	}
@@ -117,9 +117,9 @@ func (c *cluster) crossed() (bytes int64) {
 }
 
 // mirrorMesh adds a mesh as the upstream of this one for all names.
-func (c *cluster) mirrorMesh(head *cluster, change ...func(*Upstream)) {
+func (c *cluster) mirrorMesh(head *cluster, change ...func(*admin.Upstream)) {
 	c.t.Helper()
-	u := Upstream{Host: "*", URL: "http://" + head.nodes[0].Addr(), CheckAfter: time.Nanosecond}
+	u := admin.Upstream{Host: "*", URL: "http://" + head.nodes[0].Addr(), CheckAfter: time.Nanosecond}
 	for _, f := range change {
 		f(&u)
 	}
@@ -153,7 +153,7 @@ func (c *cluster) lyingUpstream(host string, img image) {
 		_, _ = w.Write(body)
 	}))
 	c.t.Cleanup(s.Close)
-	c.addUpstream(0, Upstream{Host: host, URL: s.URL})
+	c.addUpstream(0, admin.Upstream{Host: host, URL: s.URL})
 }
 
 func encodeReport(machine string, images ...admin.RunningImage) []byte {
@@ -182,13 +182,13 @@ func (c *cluster) tagged(repo, tag string, want digest.Digest) error {
 }
 
 // sync adds a sync through node i, which begins it.
-func (c *cluster) sync(i int, s Sync) {
+func (c *cluster) sync(i int, s admin.Sync) {
 	c.t.Helper()
 	body, err := json.Marshal(s)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	var done SyncChange
+	var done admin.SyncChange
 	if err := json.Unmarshal(c.operate(i, http.StatusCreated, http.MethodPost, "syncs", body...).body, &done); err != nil || !done.Everywhere {
 		c.t.Fatalf("%+v, %v", done, err)
 	}
@@ -196,31 +196,31 @@ func (c *cluster) sync(i int, s Sync) {
 
 // syncStatus returns the status at node i of the sync of these repositories. It returns an error during an
 // election, which callers wait out.
-func (c *cluster) syncStatus(i int, repo string) (SyncStatus, error) {
+func (c *cluster) syncStatus(i int, repo string) (admin.SyncStatus, error) {
 	a, err := c.try(i, http.MethodGet, "/flotilla/v1/syncs/status", nil, "Authorization", "Bearer "+c.token(time.Now()))
 	if err != nil {
-		return SyncStatus{}, err
+		return admin.SyncStatus{}, err
 	}
 	if a.status != http.StatusOK {
-		return SyncStatus{}, fmt.Errorf("status of the syncs at node %d: %d, %s", i, a.status, a.body)
+		return admin.SyncStatus{}, fmt.Errorf("status of the syncs at node %d: %d, %s", i, a.status, a.body)
 	}
-	var s SyncsStatus
+	var s admin.SyncsStatus
 	if err := json.Unmarshal(a.body, &s); err != nil {
-		return SyncStatus{}, err
+		return admin.SyncStatus{}, err
 	}
 	for _, one := range s.Syncs {
 		if one.Repo == repo {
 			return one, nil
 		}
 	}
-	return SyncStatus{}, fmt.Errorf("no sync of %s: %+v", repo, s)
+	return admin.SyncStatus{}, fmt.Errorf("no sync of %s: %+v", repo, s)
 }
 
 // synced waits for the end of a sync's run, and returns its status. The wait begins anew whenever
 // more tags are done, because a large sync can take minutes on a busy machine.
-func (c *cluster) synced(i int, repo string) (s SyncStatus) {
+func (c *cluster) synced(i int, repo string) (s admin.SyncStatus) {
 	c.t.Helper()
-	hasEnded := func() bool { return s.State == SyncCurrent || s.State == SyncBehind }
+	hasEnded := func() bool { return s.State == admin.SyncCurrent || s.State == admin.SyncBehind }
 	for !hasEnded() {
 		const tagsPerWait = 100
 		next := s.TagsDone + tagsPerWait
@@ -236,7 +236,7 @@ func (c *cluster) synced(i int, repo string) (s SyncStatus) {
 }
 
 // again runs a sync once more.
-func (c *cluster) again(i int, repo string) SyncStatus {
+func (c *cluster) again(i int, repo string) admin.SyncStatus {
 	c.t.Helper()
 	before := c.synced(i, repo)
 	c.operate(i, http.StatusAccepted, http.MethodPost, "syncs/run?"+url.Values{"repo": {repo}}.Encode())

@@ -9,17 +9,18 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // pin adds a pin through node i and returns the warnings.
-func (c *cluster) pin(i int, p Pin) []string {
+func (c *cluster) pin(i int, p admin.Pin) []string {
 	c.t.Helper()
 	body, err := json.Marshal(p)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	var done PinChange
+	var done admin.PinChange
 	if err := json.Unmarshal(c.operate(i, http.StatusCreated, http.MethodPost, "pins", body...).body, &done); err != nil || !done.Everywhere {
 		c.t.Fatalf("%+v, %v", done, err)
 	}
@@ -27,10 +28,10 @@ func (c *cluster) pin(i int, p Pin) []string {
 }
 
 // pinStatus returns the status at node i of its only pin.
-func (c *cluster) pinStatus(i int) PinStatus {
+func (c *cluster) pinStatus(i int) admin.PinStatus {
 	c.t.Helper()
 	c.nodes[i].prefetch.SetStatusExpiry(time.Time{}) // let no cached status answer
-	var s PinsStatus
+	var s admin.PinsStatus
 	if err := json.Unmarshal(c.operate(i, http.StatusOK, http.MethodGet, "pins/status").body, &s); err != nil || len(s.Pins) != 1 {
 		c.t.Fatalf("%+v, %v", s, err)
 	}
@@ -68,7 +69,7 @@ func (c *cluster) awaitPinReason(why string) {
 }
 
 // unpin removes a pin through node i.
-func (c *cluster) unpin(i int, p Pin) {
+func (c *cluster) unpin(i int, p admin.Pin) {
 	c.t.Helper()
 	c.operate(i, http.StatusOK, http.MethodDelete, "pins?"+url.Values{"zone": {p.Zone}, "repo": {p.Repo}, "tag": {p.Tag}}.Encode())
 }

@@ -140,7 +140,7 @@ func (m *zonedMesh) awaitLeaderIn(zone string, at int) {
 	m.await("the leader and the votes to be in zone "+zone, func() error {
 		m.refresh()
 		s := m.nodes[at].Status(m.t.Context())
-		isLeader := func(member MemberStatus) bool { return member.Role == "leader" && member.Zone == zone }
+		isLeader := func(member admin.MemberStatus) bool { return member.Role == "leader" && member.Zone == zone }
 		if s.VotesMoving || !slices.ContainsFunc(s.Members, isLeader) {
 			return fmt.Errorf("the members are %+v", s.Members)
 		}

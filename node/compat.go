@@ -12,71 +12,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// These aliases keep released names working. Package admin defines and documents the types.
-type (
-	ClusterStatus  = admin.ClusterStatus
-	CopiesStatus   = admin.CopiesStatus
-	DiskStatus     = admin.DiskStatus
-	Dropped        = admin.Dropped
-	Failing        = admin.Failing
-	Garbage        = admin.Garbage
-	GarbageEntry   = admin.GarbageEntry
-	HistoryList    = admin.HistoryList
-	ImageList      = admin.ImageList
-	ImageOutline   = admin.ImageOutline
-	ImagePart      = admin.ImagePart
-	ImageSummary   = admin.ImageSummary
-	MemberStatus   = admin.MemberStatus
-	NodeName       = admin.NodeName
-	NodeStatus     = admin.NodeStatus
-	Pin            = admin.Pin
-	PinChange      = admin.PinChange
-	PinFailure     = admin.PinFailure
-	PinStatus      = admin.PinStatus
-	PinsStatus     = admin.PinsStatus
-	Restored       = admin.Restored
-	Status         = admin.Status
-	Sync           = admin.Sync
-	SyncChange     = admin.SyncChange
-	SyncFailure    = admin.SyncFailure
-	SyncStatus     = admin.SyncStatus
-	SyncsStatus    = admin.SyncsStatus
-	TagChange      = admin.TagChange
-	TagInfo        = admin.TagInfo
-	TagList        = admin.TagList
-	TransferStatus = admin.TransferStatus
-	Upstream       = admin.Upstream
-	UpstreamChange = admin.UpstreamChange
-	UpstreamStatus = admin.UpstreamStatus
-	VotesStatus    = admin.VotesStatus
-	Whereabouts    = admin.Whereabouts
-	ZoneParts      = admin.ZoneParts
-	ZoneTraffic    = admin.ZoneTraffic
-)
-
-// These constants are defined and documented in package admin.
-const (
-	ChangeSet     = admin.ChangeSet
-	ChangeMoved   = admin.ChangeMoved
-	ChangeRemoved = admin.ChangeRemoved
-	ChangeDeleted = admin.ChangeDeleted
-	PartPlaced    = admin.PartPlaced
-	PartInLog     = admin.PartInLog
-	PartAbsent    = admin.PartAbsent
-	PartUnknown   = admin.PartUnknown
-	SyncDue       = admin.SyncDue
-	SyncRunning   = admin.SyncRunning
-	SyncWaiting   = admin.SyncWaiting
-	SyncCurrent   = admin.SyncCurrent
-	SyncBehind    = admin.SyncBehind
-)
-
-// Names of the entries of a backup archive.
-const (
-	ArchiveBlobs     = admin.BackupBlobsPrefix
-	ArchiveCatalogue = admin.BackupMetadataEntry
-)
-
 // Backup implements api.Archive.
 func (n *Node) Backup(ctx context.Context, w io.Writer, blobs bool) error {
 	return n.archiver.Backup(ctx, w, blobs)
@@ -90,31 +25,31 @@ func (n *Node) Restore(ctx context.Context, r io.Reader) (any, error) {
 // The following methods forward to package mirror. Node also passes them to the admin API.
 
 // UpstreamSettings implements api.UpstreamKeeper.
-func (n *Node) UpstreamSettings() ([]Upstream, error) { return n.mirror.Settings() }
+func (n *Node) UpstreamSettings() ([]admin.Upstream, error) { return n.mirror.Settings() }
 
 // CheckUpstream implements api.UpstreamKeeper.
-func (n *Node) CheckUpstream(u Upstream) (Upstream, error) { return mirror.Check(u) }
+func (n *Node) CheckUpstream(u admin.Upstream) (admin.Upstream, error) { return mirror.Check(u) }
 
 // AddUpstream implements api.UpstreamKeeper.
-func (n *Node) AddUpstream(ctx context.Context, actor string, u Upstream) (UpstreamChange, error) {
+func (n *Node) AddUpstream(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
 	return n.mirror.Add(ctx, actor, u)
 }
 
 // RemoveUpstream implements api.UpstreamKeeper.
-func (n *Node) RemoveUpstream(ctx context.Context, actor, host string) (UpstreamChange, error) {
+func (n *Node) RemoveUpstream(ctx context.Context, actor, host string) (admin.UpstreamChange, error) {
 	return n.mirror.Remove(ctx, actor, host)
 }
 
 // Syncs implements api.Syncer.
-func (n *Node) Syncs(ctx context.Context) ([]Sync, error) { return n.mirror.Syncs(ctx) }
+func (n *Node) Syncs(ctx context.Context) ([]admin.Sync, error) { return n.mirror.Syncs(ctx) }
 
 // AddSync implements api.Syncer.
-func (n *Node) AddSync(ctx context.Context, actor string, s Sync) (SyncChange, error) {
+func (n *Node) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
 	return n.mirror.AddSync(ctx, actor, s)
 }
 
 // RemoveSync implements api.Syncer.
-func (n *Node) RemoveSync(ctx context.Context, actor, repo string) (SyncChange, error) {
+func (n *Node) RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error) {
 	return n.mirror.RemoveSync(ctx, actor, repo)
 }
 
@@ -124,28 +59,30 @@ func (n *Node) RunSync(ctx context.Context, repo string) error { return n.mirror
 // The following methods forward to package prefetch.
 
 // Pins implements api.Pinner.
-func (n *Node) Pins(ctx context.Context) ([]Pin, error) { return n.prefetch.Pins(ctx) }
+func (n *Node) Pins(ctx context.Context) ([]admin.Pin, error) { return n.prefetch.Pins(ctx) }
 
 // AddPin implements api.Pinner.
-func (n *Node) AddPin(ctx context.Context, actor string, p Pin) (PinChange, error) {
+func (n *Node) AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
 	return n.prefetch.AddPin(ctx, actor, p)
 }
 
 // RemovePin implements api.Pinner.
-func (n *Node) RemovePin(ctx context.Context, actor string, p Pin) (PinChange, error) {
+func (n *Node) RemovePin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
 	return n.prefetch.RemovePin(ctx, actor, p)
 }
 
 // PinStatus implements api.Pinner.
-func (n *Node) PinStatus(ctx context.Context) (PinsStatus, error) { return n.prefetch.PinStatus(ctx) }
+func (n *Node) PinStatus(ctx context.Context) (admin.PinsStatus, error) {
+	return n.prefetch.PinStatus(ctx)
+}
 
 // Where returns which members hold the image that ref names in repo.
-func (n *Node) Where(ctx context.Context, repo string, ref oci.Reference) (Whereabouts, error) {
+func (n *Node) Where(ctx context.Context, repo string, ref oci.Reference) (admin.Whereabouts, error) {
 	return n.prefetch.Where(ctx, repo, ref)
 }
 
 // WhereFor implements api.Sites.
-func (n *Node) WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (Whereabouts, error) {
+func (n *Node) WhereFor(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) (admin.Whereabouts, error) {
 	return n.prefetch.WhereFor(ctx, repo, ref, platform)
 }
 
@@ -155,13 +92,13 @@ func (n *Node) FetchAt(ctx context.Context, repo string, ref oci.Reference, plat
 }
 
 // AddProgress implements api.Sites.
-func (n *Node) AddProgress(ctx context.Context, found *Whereabouts, only string) {
+func (n *Node) AddProgress(ctx context.Context, found *admin.Whereabouts, only string) {
 	n.prefetch.AddProgress(ctx, found, only)
 }
 
 // Holdings is Where for several images, from a cache that may be some minutes old.
 //
 // Deprecated: use Where.
-func (n *Node) Holdings(ctx context.Context, images []api.ImageID) map[api.ImageID]Whereabouts {
+func (n *Node) Holdings(ctx context.Context, images []api.ImageID) map[api.ImageID]admin.Whereabouts {
 	return n.prefetch.Holdings(ctx, images)
 }

@@ -51,14 +51,11 @@ func (c Config) listSectionsWithoutMesh() (all []*documentSections) {
 func (c Config) checkDocumentForNewMesh(document []byte) error {
 	const cheapestHashCost = 4 // no hash is stored
 	log := slog.New(slog.DiscardHandler)
-	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, FeatureLevel: c.announcedLevel, Cost: cheapestHashCost, Log: log})
+	authority, err := auth.New(auth.Config{Settings: settings.EmptyStore{}, Mesh: func() string { return "" }, Cost: cheapestHashCost, Log: log})
 	if err != nil {
 		return err
 	}
-	m := mirror.NewForDryRun(mirror.Config{
-		MeshLevel: c.announcedLevel, Log: log,
-		CheckUpstreamLevel: func() error { return api.CheckLevelForUpstreams(c.announcedLevel()) },
-	})
+	m := mirror.NewForDryRun(mirror.Config{Log: log})
 	var sections []settings.Section
 	for _, s := range c.listSectionsWithoutMesh() {
 		sections = append(sections, s.dryRun(m)...)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
@@ -22,7 +23,7 @@ func TestUpstreamsInDocument(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		const password = "a long password"
-		c.addUpstream(0, Upstream{Host: "docker.io", Username: "ann", Password: password})
+		c.addUpstream(0, admin.Upstream{Host: "docker.io", Username: "ann", Password: password})
 		sealed := func() string {
 			t.Helper()
 			all, err := c.nodes[0].catalog.Settings("upstream/docker.io")

@@ -50,7 +50,13 @@ func (c Config) readEdgeToken() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("--edge-token-file: %w", err)
 	}
-	token, err := sitelist.FindToken(string(textfile.Decode(text)))
+
+	text, err = textfile.Decode(text)
+	if err != nil {
+		return "", fmt.Errorf("--edge-token-file: %s %w", c.EdgeTokenFile, err)
+	}
+
+	token, err := sitelist.FindToken(string(text))
 	if err != nil {
 		return "", fmt.Errorf("--edge-token-file: %w", err)
 	}

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -176,13 +177,13 @@ func TestPinOfNothing(t *testing.T) {
 		c := newCluster(t, 1)
 		c.push(0, "app/web", "v1", newImage(1000))
 		for _, row := range []struct {
-			pin   Pin
+			pin   admin.Pin
 			warns bool
 		}{
-			{Pin{Zone: "default", Repo: "app/*"}, false},
-			{Pin{Zone: "default", Repo: "app/*", Tag: "v*"}, false},
-			{Pin{Zone: "default", Repo: "app/*", Tag: "w*"}, true},
-			{Pin{Zone: "default", Repo: "zzz/**"}, true},
+			{admin.Pin{Zone: "default", Repo: "app/*"}, false},
+			{admin.Pin{Zone: "default", Repo: "app/*", Tag: "v*"}, false},
+			{admin.Pin{Zone: "default", Repo: "app/*", Tag: "w*"}, true},
+			{admin.Pin{Zone: "default", Repo: "zzz/**"}, true},
 		} {
 			if warnings := strings.Join(c.pin(0, row.pin), "\n"); strings.Contains(warnings, "no image matches") != row.warns {
 				t.Errorf("%v: %q", row.pin, warnings)

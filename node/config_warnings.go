@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
@@ -95,7 +95,7 @@ func readKnownZones(dir string) (zones []string) {
 }
 
 // readKnownPeers returns the other nodes that gossip has saved in a data directory. The file is only a hint, so errors are ignored.
-func readKnownPeers(dir string) (peers []mesh.Peer) {
+func readKnownPeers(dir string) (peers []gossip.Peer) {
 	b, _ := os.ReadFile(filepath.Join(dir, datadir.KnownPeersFile))
 	_ = json.Unmarshal(b, &peers)
 	return peers

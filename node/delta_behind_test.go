@@ -19,6 +19,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -161,9 +162,9 @@ func TestBehindPinnedUpgrade(t *testing.T) {
 				hasClient.Store(!shop.nodes[0].mirror.AssumesSlowLink(v2.layer()))
 			}
 		}
-		shop.mirrorMesh(head, func(u *Upstream) { u.URL = head.throughProxy(holdUntilClientWaits, nil) })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.URL = head.throughProxy(holdUntilClientWaits, nil) })
 		shop.pullAndStore(0, "apps/till", "v1", v1)
-		shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v2"})
+		shop.pin(0, admin.Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v2"})
 		shop.await("the pin asks for the smallest delta", func() error {
 			if !isAsked.Load() {
 				return errors.New("it does not")
@@ -231,7 +232,7 @@ func TestBehindUpgradeFails(t *testing.T) {
 				})
 				head.push(0, "apps/till", "v1", v1)
 				head.push(0, "apps/till", "v2", v2)
-				shop.mirrorMesh(head, func(u *Upstream) { u.URL = head.throughProxy(row.ask, row.answer) })
+				shop.mirrorMesh(head, func(u *admin.Upstream) { u.URL = head.throughProxy(row.ask, row.answer) })
 				shop.pullAndStore(0, "apps/till", "v1", v1)
 				before := shop.received(0)
 				shop.pull(0, "apps/till", "v2", v2)
@@ -277,7 +278,7 @@ func TestBehindUpgradePowerCut(t *testing.T) {
 		head.push(0, "apps/till", "v1", v1)
 		head.push(0, "apps/till", "v2", v2)
 		gone := make(chan struct{})
-		shop.mirrorMesh(head, func(u *Upstream) {
+		shop.mirrorMesh(head, func(u *admin.Upstream) {
 			u.URL = head.throughProxy(nil, func(resp *http.Response, n int32) {
 				if n == 1 {
 					resp.Body = &stuck{ReadCloser: resp.Body, left: fresh / 2, gone: gone}
@@ -363,7 +364,7 @@ func TestDeltaRights(t *testing.T) {
 		}
 
 		// The shop has the old version from when it could read that.
-		shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.Username, u.Password = "shop", password })
 		shop.pullAndStore(0, "apps/till", "v1", v1)
 		head.do(0, http.StatusAccepted, http.MethodDelete, "/v2/apps/till/manifests/"+v1.digest.String(), nil, as("ann")...)
 		head.do(0, http.StatusAccepted, http.MethodDelete, "/v2/apps/till/blobs/"+d1.String(), nil, as("ann")...)
@@ -454,7 +455,7 @@ func TestBehindUnknownLink(t *testing.T) {
 		v1, v2 := newUpgrade(4<<20, 100)
 		head.push(0, "apps/till", "v1", v1)
 		head.push(0, "apps/till", "v2", v2)
-		shop.mirrorMesh(head, func(u *Upstream) {
+		shop.mirrorMesh(head, func(u *admin.Upstream) {
 			u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) {
 				resp.Body = &trickle{resp.Body, time.NewTicker(50 * time.Millisecond)}
 			})

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -66,14 +67,14 @@ func TestClientsDoNotTimeOutWhileADeltaWaits(t *testing.T) {
 				old, renewed := newUpgrade(row.size, 100)
 				vendor.push(0, "app", "v1", old)
 				vendor.push(0, "app", "v2", renewed)
-				head.mirrorMesh(vendor, func(u *Upstream) {
+				head.mirrorMesh(vendor, func(u *admin.Upstream) {
 					u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 						if strings.HasSuffix(resp.Request.URL.Path, renewed.layer().String()) {
 							resp.Body = &crawlingBody{resp.Body}
 						}
 					})
 				})
-				shop.mirrorMesh(head, func(u *Upstream) {
+				shop.mirrorMesh(head, func(u *admin.Upstream) {
 					// Go 1.27 drains a closed body for reuse. Behind a pending Read it waits for a mutex, which stops the simulated clock.
 					u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) { resp.Header.Set("Connection", "close") })
 				})
@@ -120,7 +121,7 @@ func TestMirroredImageMovesToANewRepository(t *testing.T) {
 		old, renewed := newUpgrade(1<<20, 100)
 		vendor.push(0, "old-name", "v1", old)
 		vendor.push(0, "new-name", "v2", renewed)
-		h.addUpstream(0, Upstream{Host: "vendor.example", URL: "http://" + vendor.nodes[0].Addr()})
+		h.addUpstream(0, admin.Upstream{Host: "vendor.example", URL: "http://" + vendor.nodes[0].Addr()})
 		shop := h.newMeteredSite("shop")
 		release := func(repo, tag string, img image) {
 			h.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop","repo":%q,"tag":%q}`, repo, tag))

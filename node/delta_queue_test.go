@@ -193,7 +193,7 @@ func TestUrgencyPassesAChainOfMeshes(t *testing.T) {
 				var queue busyCentre
 				queue.statuses.Store(renewed.layer(), senderQueues)
 				var waitAtHead atomic.Value
-				country.mirrorMesh(head, func(u *Upstream) {
+				country.mirrorMesh(head, func(u *admin.Upstream) {
 					u.URL = head.throughProxy(nil, func(resp *http.Response, _ int32) {
 						if resp.StatusCode == http.StatusIMUsed && path.Base(resp.Request.URL.Path) == renewed.layer().String() {
 							waitAtHead.Store(resp.Request.Header.Get("Flotilla-Delta-Wait"))

@@ -98,7 +98,7 @@ func TestEveryRouteToASiteCarriesADelta(t *testing.T) {
 		centre.add(func(cfg *Config) { cfg.Zone, cfg.Weight, cfg.PublicURL = "east", 0, centre.proxy.URL })
 		centre.awaitUp()
 		centre.target.Store(&url.URL{Scheme: "http", Host: centre.nodes[1].Addr()})
-		centre.addUpstream(0, Upstream{Host: "vendor.example", URL: vendor.slowRegistryURL(), CheckAfter: time.Nanosecond})
+		centre.addUpstream(0, admin.Upstream{Host: "vendor.example", URL: vendor.slowRegistryURL(), CheckAfter: time.Nanosecond})
 		centre.trustKeyOf(vendor)
 		shop := newCluster(t, 1, centre.enrolSite("shop"))
 		metered := centre.newMeteredSite("metered")
@@ -130,7 +130,7 @@ func TestEveryRouteToASiteCarriesADelta(t *testing.T) {
 			"sync": func(name, tag string, img image) string {
 				repo := "vendor.example/" + name
 				vendor.push(0, name, tag, img)
-				centre.sync(0, Sync{Repo: repo, Tags: []string{tag}})
+				centre.sync(0, admin.Sync{Repo: repo, Tags: []string{tag}})
 				centre.await("the sync", func() error { return centre.tagged(repo, tag, img.digest) })
 				return repo
 			},

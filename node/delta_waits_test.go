@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -42,7 +43,7 @@ func TestPullWaitsOnlyForAFastArrival(t *testing.T) {
 		vendor, shop := newCluster(t, 1), newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
 		head := newCluster(t, 1)
 		var tick atomic.Int64
-		head.mirrorMesh(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *admin.Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 				resp.Body = &trickle{resp.Body, time.NewTicker(time.Duration(tick.Load()))}
 			})
@@ -76,7 +77,7 @@ func TestChainOfMeshesWaitsForASlowUpstream(t *testing.T) {
 		old, renewed := newUpgrade(1<<20, 100)
 		vendor.push(0, "app", "v1", old)
 		vendor.push(0, "app", "v2", renewed)
-		head.mirrorMesh(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *admin.Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, func(resp *http.Response, _ int32) {
 				if strings.HasSuffix(resp.Request.URL.Path, renewed.layer().String()) {
 					resp.Body = &crawlingBody{resp.Body}
@@ -113,7 +114,7 @@ func TestSilentUpstreamEndsTheWait(t *testing.T) {
 		vendor.push(0, "app", "v1", old)
 		vendor.push(0, "app", "v2", renewed)
 		var isSilent atomic.Bool
-		head.mirrorMesh(vendor, func(u *Upstream) {
+		head.mirrorMesh(vendor, func(u *admin.Upstream) {
 			u.URL = vendor.throughProxy(func(r *http.Request) {
 				if isSilent.Load() {
 					<-r.Context().Done()
@@ -151,7 +152,7 @@ func TestMeshesThatMirrorEachOtherDoNotWaitInACircle(t *testing.T) {
 			c.do(0, http.StatusOK, http.MethodGet, "/v2/app/manifests/v2", nil)
 		}
 		for i, c := range meshes { // the delay lets both start their downloads before the other's request comes
-			c.mirrorMesh(meshes[1-i], func(u *Upstream) {
+			c.mirrorMesh(meshes[1-i], func(u *admin.Upstream) {
 				u.URL = meshes[1-i].throughProxy(func(*http.Request) { time.Sleep(time.Second / 10) }, nil)
 			})
 		}

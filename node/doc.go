@@ -7,6 +7,8 @@
 //	readiness.go              whether the node serves pulls, and takes pushes
 //	features.go               the list of features, and what each adds to a node
 //	wiring.go                 constructs the components and connects them
+//	wiring_api.go             connects package api
+//	wiring_blobs.go           connects package mesh
 //	wiring_core.go            the rows of the status, membership and blobs
 //	wiring_admission.go       the metrics and the warning of the admission limit
 //	wiring_backup.go          connects package backup
@@ -115,7 +117,7 @@
 //	metrics_webhooks.go       progress of webhooks
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
-//	format_size.go            formats byte counts
+//	config_size.go            sizes with a unit
 //	compat.go                 released names whose implementation is in other packages
 //
 // Most tests start whole nodes. The prefix of a test file names its topic:

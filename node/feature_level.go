@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
@@ -57,7 +58,7 @@ func (c Config) levelHoldError() error {
 
 // levelHoldWarnings returns a warning that names the members whose --feature-level keeps the mesh at a lower
 // level, and says how to lift that limit.
-func levelHoldWarnings(s Status) []string {
+func levelHoldWarnings(s admin.Status) []string {
 	var names []string
 	level := uint32(0)
 	for _, m := range s.Members {

@@ -144,7 +144,7 @@ func TestAZonePinIsCompleteWithoutItsBlockedImages(t *testing.T) {
 			head.blockTill(img.digest)
 		}
 		for c, want := range map[*cluster]int64{head: 3, mirror: 1} {
-			c.pin(0, Pin{Zone: "default", Repo: "pos/till", Tag: "v*"})
+			c.pin(0, admin.Pin{Zone: "default", Repo: "pos/till", Tag: "v*"})
 			c.await("a complete pin", func() error {
 				if got := c.pinStatus(0); !got.Holds || got.Images != want || !strings.Contains(got.Warning, "is blocked") {
 					return fmt.Errorf("%+v", got)

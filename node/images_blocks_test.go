@@ -247,7 +247,7 @@ func TestAMirrorObeysItsOwnBlocksAndThoseOfItsUpstream(t *testing.T) {
 		head.push(0, "pos/till", "stable", second)
 		mirror.pull(0, "pos/till", "stable", first)
 		mirror.expectBlocked(second.digest)
-		mirror.sync(0, Sync{Repo: "pos/till"})
+		mirror.sync(0, admin.Sync{Repo: "pos/till"})
 		mirror.await("the sync to name the block", func() error {
 			if status, err := mirror.syncStatus(0, "pos/till"); !strings.Contains(fmt.Sprint(status), blockReason) {
 				return fmt.Errorf("%+v, %v", status, err)

@@ -88,12 +88,12 @@ func TestPinOfAnUncachedPlatformIsIncomplete(t *testing.T) {
 		c.mustPull(s, "app", "v1", index.Digest)
 		c.operate(0, http.StatusOK, http.MethodPut, "upstreams/offline?host="+s.Host)
 		for platform, why := range map[string]string{"linux/arm64": "does not have the image for linux/arm64", "": "does not have the image for linux/arm64", "linux/s390x": "has no image for linux/s390x"} {
-			pin := Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v1", Platform: platform}
+			pin := admin.Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v1", Platform: platform}
 			c.pin(0, pin)
 			c.awaitPinReason(why)
 			c.unpin(0, pin)
 		}
-		c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v1", Platform: "linux/amd64"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v1", Platform: "linux/amd64"})
 		c.awaitPinComplete(3)
 	})
 }
@@ -109,7 +109,7 @@ func TestDeletedLayerShowsEverywhere(t *testing.T) {
 			c.push(0, "app", img.digest.String(), img)
 		}
 		c.do(0, http.StatusCreated, http.MethodPut, "/v2/app/manifests/v1", index.manifest, "Content-Type", oci.TypeIndex)
-		c.pin(0, Pin{Zone: defaultZone, Repo: "app", Tag: "v1"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: "app", Tag: "v1"})
 		for broken, img := range map[digest.Digest]image{index.digest: arm, signature.digest: signature} {
 			c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/blobs/"+img.largestBlob().String(), nil)
 			c.awaitPinReason("is missing the blob " + img.largestBlob().String())
@@ -133,7 +133,7 @@ func TestDeletedPartOfATaggedIndexIsNeverOK(t *testing.T) {
 		c.push(0, "app", amd.digest.String(), amd)
 		c.push(0, "app", "1-arm64", arm)
 		c.do(0, http.StatusCreated, http.MethodPut, "/v2/app/manifests/1", index.manifest, "Content-Type", oci.TypeIndex)
-		c.pin(0, Pin{Zone: defaultZone, Repo: "app", Tag: "1"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: "app", Tag: "1"})
 		wantDamage := func(isDamaged bool) {
 			t.Helper()
 			c.await("the health", func() error {
@@ -186,7 +186,7 @@ func testSyncAfterLoss(t *testing.T, witness string) {
 	s := c.outside(0, registrytest.Plain)
 	img, _ := newLayeredImages(s, "app").put("amd64", "v1")
 	repo := s.Host + "/app"
-	c.sync(0, Sync{Repo: repo})
+	c.sync(0, admin.Sync{Repo: repo})
 	c.synced(0, repo)
 	stored, _, err := metadata.NewLoader(c.nodes[0].catalog, repo, nil)(t.Context(), img.Digest)
 	if err != nil {
@@ -208,7 +208,7 @@ func testSyncAfterLoss(t *testing.T, witness string) {
 		if err := json.Unmarshal(c.do(0, http.StatusOK, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, repo, "")).body, &preview); err != nil {
 			t.Fatal(err)
 		}
-		if status := c.synced(0, repo); status.State != SyncCurrent {
+		if status := c.synced(0, repo); status.State != admin.SyncCurrent {
 			t.Errorf("after a preview: %+v", status)
 		}
 		c.do(0, http.StatusOK, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, repo, preview.Plan))
@@ -220,13 +220,13 @@ func testSyncAfterLoss(t *testing.T, witness string) {
 		c.operate(0, http.StatusOK, http.MethodGet, "broken")
 	}
 	c.await("the sync to be behind", func() error {
-		if status := c.synced(0, repo); status.State != SyncBehind {
+		if status := c.synced(0, repo); status.State != admin.SyncBehind {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil
 	})
 	s.Break(registrytest.Fault{})
-	if status := c.again(0, repo); status.State != SyncCurrent || !c.nodes[0].disk.Has(layer) {
+	if status := c.again(0, repo); status.State != admin.SyncCurrent || !c.nodes[0].disk.Has(layer) {
 		t.Errorf("the layer was not copied again: %+v", status)
 	}
 }
@@ -241,7 +241,7 @@ func TestSyncFromAZoneWithoutOwnersRepairsALoss(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		img, _ := newLayeredImages(s, "app").put("amd64", "v1")
 		repo := s.Host + "/app"
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		c.synced(0, repo)
 		stored, _, err := metadata.NewLoader(c.nodes[1].catalog, repo, nil)(t.Context(), img.Digest)
 		if err != nil {
@@ -258,7 +258,7 @@ func TestSyncFromAZoneWithoutOwnersRepairsALoss(t *testing.T) {
 		if err := c.nodes[0].mirror.OnLoss(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
-		if status := c.again(0, repo); status.State == SyncCurrent && !c.nodes[0].disk.Has(layer) {
+		if status := c.again(0, repo); status.State == admin.SyncCurrent && !c.nodes[0].disk.Has(layer) {
 			t.Errorf("the sync is current without the layer: %+v", status)
 		}
 		c.await("the layer to return", func() error {
@@ -278,8 +278,8 @@ func TestSyncRunsAgainAfterALossDuringItsRun(t *testing.T) {
 		newLayeredImages(s, "app").put("amd64", "v1")
 		repo, release := s.Host+"/app", make(chan struct{})
 		s.Break(registrytest.Fault{On: []string{"referrers"}, Hold: release})
-		c.sync(0, Sync{Repo: repo})
-		var first SyncStatus
+		c.sync(0, admin.Sync{Repo: repo})
+		var first admin.SyncStatus
 		c.await("the run to begin", func() (err error) {
 			if first, err = c.syncStatus(0, repo); err == nil && first.Began.IsZero() {
 				err = fmt.Errorf("%+v", first)
@@ -291,7 +291,7 @@ func TestSyncRunsAgainAfterALossDuringItsRun(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if status := c.synced(0, repo); status.State != SyncCurrent || !status.Began.After(first.Began) {
+		if status := c.synced(0, repo); status.State != admin.SyncCurrent || !status.Began.After(first.Began) {
 			t.Errorf("the run that began at %v, before the loss, has the last word: %+v", first.Began, status)
 		}
 	})
@@ -379,7 +379,7 @@ func TestListsUnderstandShortNames(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c, img := newCluster(t, 1), newImage(1000)
-		c.outside(0, registrytest.DockerHub, func(u *Upstream) { u.Offline = true })
+		c.outside(0, registrytest.DockerHub, func(u *admin.Upstream) { u.Offline = true })
 		c.push(0, "docker.io/alpine", "3", img)
 		c.corruptAndScrub(0, img.largestBlob())
 		for _, list := range []string{"images", "history", "space", "broken"} {

@@ -158,7 +158,7 @@ func (l *deletionLab) checkIgnoredAreGone() error {
 }
 
 func (l *deletionLab) pinInZone(s specimen, tag string) {
-	l.pin(0, Pin{Zone: defaultZone, Repo: s.repo, Tag: tag})
+	l.pin(0, admin.Pin{Zone: defaultZone, Repo: s.repo, Tag: tag})
 	for _, b := range l.listLayers(s) {
 		l.await("the pin's link", func() error {
 			_, err := l.node.catalog.BlobHere(s.repo, b.Digest)
@@ -258,7 +258,7 @@ func (l *deletionLab) pruneBySync() {
 		l.upstream.Tag(s.name, s.signatureTag(), "")
 	}
 	pattern := l.upstream.Host + "/**"
-	l.sync(0, Sync{Repo: pattern, Prune: true})
+	l.sync(0, admin.Sync{Repo: pattern, Prune: true})
 	status := l.synced(0, pattern)
 	for _, s := range l.specimens {
 		isExplained := slices.ContainsFunc(status.Kept, func(kept admin.SyncFailure) bool {

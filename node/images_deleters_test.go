@@ -53,7 +53,7 @@ func listStayReasons() []stayReason {
 			l.applyList("another bundle", nil, s.listAs("v1"))
 		}},
 		{name: "synced", reason: deletion.Synced, isOfTag: true, give: func(l *deletionLab, s specimen) {
-			l.sync(0, Sync{Repo: s.repo, Tags: []string{"v1"}})
+			l.sync(0, admin.Sync{Repo: s.repo, Tags: []string{"v1"}})
 			l.synced(0, s.repo)
 		}},
 		{name: "pinned-tag", reason: deletion.Pinned, isOfTag: true, give: func(l *deletionLab, s specimen) { l.pinInZone(s, "v1") }},
@@ -290,17 +290,17 @@ func TestPruningAtACentreSparesPinsAndGivesGrace(t *testing.T) {
 		pinned := upstream.Image("app", "amd64", []int{100}, "v1")
 		pruned := upstream.Image("app", "amd64", []int{101}, "v2")
 		upstream.Image("app", "amd64", []int{102}, "v3")
-		h.sync(0, Sync{Repo: repo, Prune: true})
+		h.sync(0, admin.Sync{Repo: repo, Prune: true})
 		h.synced(0, repo)
 		h.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop-1","repo":%q}`, repo))
 		shop := h.newShopForAllRepositories()
 		h.awaitShop(admin.SiteComplete, "", image{digest: pruned.Digest})
-		h.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v1"})
+		h.pin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "v1"})
 
 		upstream.Tag("app", "v1", "")
 		upstream.Tag("app", "v2", "")
 		want := []admin.SyncFailure{{Repo: repo, Tag: "v1", Why: "pinned for zone default"}}
-		if status := h.again(0, repo); status.State != SyncCurrent || status.Pruned != 1 || !slices.Equal(status.Kept, want) {
+		if status := h.again(0, repo); status.State != admin.SyncCurrent || status.Pruned != 1 || !slices.Equal(status.Kept, want) {
 			t.Fatalf("the sync's status is %+v", status)
 		}
 		shop.awaitLeaving("v2", func(tag sitelist.LeavingTag) bool { return tag.Until.After(time.Now()) })
@@ -321,7 +321,7 @@ func TestASitesOwnPinKeepsATagAndFollowsTheCentre(t *testing.T) {
 		}
 		shop := h.newShop(1)
 		h.awaitShop(admin.SiteComplete, "", first)
-		shop.pin(0, Pin{Zone: defaultZone, Repo: "pos/till", Tag: "v1"})
+		shop.pin(0, admin.Pin{Zone: defaultZone, Repo: "pos/till", Tag: "v1"})
 		h.administer(http.MethodDelete, "site-pins?site=shop-1&repo=pos/till&tag=v1", "")
 		shop.awaitLeaving("v1", func(tag sitelist.LeavingTag) bool { return !tag.Until.IsZero() })
 		h.administer(http.MethodPatch, "sites?site=shop-1", `{"grace":0}`)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -20,11 +21,11 @@ func TestPinFollowsUpstream(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 		repo, path, images := s.Host+"/apps/till", asNamed(s.Host, "apps/till"), newLayeredImages(s, "apps/till")
 		first, _ := images.put("amd64", "v1")
 		images.put("amd64", "nightly")
-		c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/apps/**", Tag: "v*"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: s.Host + "/apps/**", Tag: "v*"})
 		c.awaitPinComplete(3)
 
 		arm, _ := images.put("arm64")
@@ -67,21 +68,21 @@ func TestIncompletePinIsReported(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.DockerHub, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+		s := c.outside(0, registrytest.DockerHub, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 		repo := s.Host + "/library/app"
 		s.Image("library/app", "amd64", []int{1000}, "v1")
 		s.Image("library/tool", "arm64", []int{2000}, "v1")
 		for _, row := range []struct {
-			pin   Pin
+			pin   admin.Pin
 			fault registrytest.Fault
 			why   string
 		}{
-			{Pin{Repo: "own/**"}, registrytest.Fault{}, "no image matches"},
-			{Pin{Repo: repo, Tag: "v*"}, registrytest.Fault{Status: http.StatusForbidden, On: []string{"tags"}}, "cannot list the tags of " + repo + " at the upstream: " + s.Host},
-			{Pin{Repo: repo, Tag: "w*"}, registrytest.Fault{}, "no image matches, here or at the upstream"},
-			{Pin{Repo: s.Host + "/**"}, registrytest.Fault{}, "pin each repository by its name"},
+			{admin.Pin{Repo: "own/**"}, registrytest.Fault{}, "no image matches"},
+			{admin.Pin{Repo: repo, Tag: "v*"}, registrytest.Fault{Status: http.StatusForbidden, On: []string{"tags"}}, "cannot list the tags of " + repo + " at the upstream: " + s.Host},
+			{admin.Pin{Repo: repo, Tag: "w*"}, registrytest.Fault{}, "no image matches, here or at the upstream"},
+			{admin.Pin{Repo: s.Host + "/**"}, registrytest.Fault{}, "pin each repository by its name"},
 			// A check that was running when its pin was removed may have fetched app:v1 by now.
-			{Pin{Repo: s.Host + "/library/tool", Tag: "v1"}, registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}}, "could not copy blobs"},
+			{admin.Pin{Repo: s.Host + "/library/tool", Tag: "v1"}, registrytest.Fault{Status: http.StatusNotFound, On: []string{"blobs"}}, "could not copy blobs"},
 		} {
 			s.Break(row.fault)
 			row.pin.Zone = defaultZone
@@ -91,7 +92,7 @@ func TestIncompletePinIsReported(t *testing.T) {
 			c.unpin(0, row.pin)
 		}
 		s.Break(registrytest.Fault{})
-		c.pin(0, Pin{Zone: defaultZone, Repo: repo})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: repo})
 		c.awaitPinComplete(2)
 		c.await("no report", c.incompletePinIsReported(false))
 
@@ -138,9 +139,9 @@ func TestSiteOfTwoSurvivesOne(t *testing.T) {
 			return nil
 		})
 
-		c.pin(0, Pin{Zone: "b", Repo: "app", Tag: "v*", Copies: 3})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app", Tag: "v*", Copies: 3})
 		c.awaitPinReason("3 copies need as many members in zone b, but it has 2")
-		c.pin(0, Pin{Zone: "b", Repo: "app", Tag: "v*", Copies: 2})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app", Tag: "v*", Copies: 2})
 		for _, tag := range []string{"v1", "v2"} {
 			img := newImage(1000)
 			for _, ref := range []string{tag, dashed(img.digest) + ".sig"} {
@@ -170,7 +171,7 @@ func TestWhereAsksUpstream(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 		repo, path, images := s.Host+"/app", asNamed(s.Host, "app"), newLayeredImages(s, "app")
 		old, _ := images.put("amd64", "v")
 		if err := c.pullMirrored(0, path, "v", old.Digest); err != nil {
@@ -227,7 +228,7 @@ func TestPinLeavesPullsToClients(t *testing.T) {
 		}
 		other := s.Image("library/other", "amd64", []int{1000}, "v")
 		s.Pulls(11)
-		c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/library/app"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: s.Host + "/library/app"})
 		c.awaitPinReason("the last tenth is reserved for clients")
 		c.mustPull(s, "library/other", "v", other.Digest)
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -32,7 +33,7 @@ func TestPinFetchesOnlyItsTags(t *testing.T) {
 		pinned, nightly := s.Image("app", "amd64", []int{1000}, "v1"), s.Image("app", "amd64", []int{2000}, "nightly")
 		signatureTag := dashed(pinned.Digest) + ".sig"
 		referrer, signature := s.Referrer("app", "application/signature", pinned), s.Image("app", "amd64", []int{30}, signatureTag)
-		c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v1"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "v1"})
 		c.awaitPinComplete(5)
 		for _, ref := range []string{"nightly", referrer.Digest.String(), signatureTag} {
 			c.do(0, http.StatusOK, http.MethodGet, path("/manifests/"+ref), nil)
@@ -60,7 +61,7 @@ func TestPinOfBareIndexIsIncomplete(t *testing.T) {
 			s.Index("app", []oci.Descriptor{image}, "v")
 			c.do(0, http.StatusOK, http.MethodHead, asNamed(s.Host, "app")("/manifests/v"), nil)
 			s.Break(registrytest.Fault{Status: http.StatusInternalServerError})
-			c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: tag})
+			c.pin(0, admin.Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: tag})
 			if got := c.pinStatus(0); got.Holds || !strings.Contains(got.Why, "no image of the index") {
 				t.Errorf("tag %s: %+v", tag, got)
 			}
@@ -84,7 +85,7 @@ func TestPinOfBuildCache(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.Manifest("cache", oci.TypeIndex, body, "v")
-		pin := Pin{Zone: defaultZone, Repo: s.Host + "/cache", Tag: "v"}
+		pin := admin.Pin{Zone: defaultZone, Repo: s.Host + "/cache", Tag: "v"}
 		c.pin(0, pin)
 		c.awaitPinComplete(1)
 		c.unpin(0, pin)
@@ -102,7 +103,7 @@ func TestPinIsNormalized(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		short := Pin{Zone: defaultZone, Repo: "docker.io/app", Tag: "3"}
+		short := admin.Pin{Zone: defaultZone, Repo: "docker.io/app", Tag: "3"}
 		c.pin(0, short)
 		hub := c.outside(0, registrytest.DockerHub)
 		hub.Image("library/app", "amd64", []int{1000}, "3")
@@ -117,7 +118,7 @@ func TestPinIsNormalized(t *testing.T) {
 		}
 		c.awaitPinComplete(2)
 		c.unpin(0, short)
-		c.pin(0, Pin{Zone: defaultZone, Repo: "docker.io/**"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: "docker.io/**"})
 		if got := c.pinStatus(0); got.Repo != "docker.io/**" {
 			t.Errorf("stored as %+v", got.Pin)
 		}
@@ -132,7 +133,7 @@ func TestPinRetrySurvivesOtherSettings(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		s.Image("app", "amd64", []int{1000}, "v")
 		s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
-		c.pin(0, Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v"})
 		awaitFailure := func() {
 			c.await("failed requests for blobs", func() error {
 				if n := s.Counts().Requests["GET blobs"]; n < 2 {
@@ -143,7 +144,7 @@ func TestPinRetrySurvivesOtherSettings(t *testing.T) {
 			s.Reset()
 		}
 		awaitFailure()
-		c.addUpstream(0, Upstream{Host: "other.example", Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: "other.example", Offline: true})
 		awaitFailure()
 		s.Break(registrytest.Fault{})
 		c.awaitPinComplete(2)
@@ -159,7 +160,7 @@ func TestReleaseSurvivesRestart(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		repo := s.Host + "/app"
 		pinned, synced := s.Image("app", "amd64", []int{1000}, "v"), s.Image("app", "amd64", []int{2000}, "synced")
-		c.sync(0, Sync{Repo: repo, Tags: []string{"synced"}})
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"synced"}})
 		c.synced(0, repo)
 		c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, "syncs: []\npins: [{zone: %s, repo: %s, tag: v}]\n", defaultZone, repo)...)
 		c.awaitPinComplete(2)
@@ -185,10 +186,10 @@ func TestMovedTagIsReleased(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Second })
 		repo, images := s.Host+"/app", newLayeredImages(s, "app")
 		old, oldBlobs := images.put("amd64", "v")
-		c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
 		c.awaitPinComplete(3)
 		next, nextBlobs := images.put("amd64", "v")
 		c.await("the tag to move", func() error {
@@ -211,12 +212,12 @@ func TestOlderSyncedImageOutlivesPinnedTag(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 		repo, images := s.Host+"/app", newLayeredImages(s, "app")
 		old, _ := images.put("amd64", "stable", "latest")
-		c.sync(0, Sync{Repo: repo, Tags: []string{"stable"}})
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"stable"}})
 		c.synced(0, repo)
-		c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
 		c.awaitPinComplete(3)
 		next, _ := images.put("amd64", "stable", "latest")
 		for _, tag := range []string{"stable", "latest"} {
@@ -224,7 +225,7 @@ func TestOlderSyncedImageOutlivesPinnedTag(t *testing.T) {
 				return errors.Join(c.pullMirrored(0, asNamed(s.Host, "app"), tag, next.Digest), c.tagged(repo, tag, next.Digest))
 			})
 		}
-		c.unpin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
+		c.unpin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "latest"})
 		if err := c.nodes[0].mirror.ReleaseUnrequired(t.Context(), repo); err != nil && !errors.Is(err, mirror.ErrReleaseNotDue) {
 			t.Fatal(err)
 		}
@@ -240,10 +241,10 @@ func TestStuckTagMoveKeepsItsLinks(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 		repo, images := s.Host+"/app", newLayeredImages(s, "app")
 		old, _ := images.put("amd64", "v")
-		c.pin(0, Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: repo, Tag: "v"})
 		c.awaitPinComplete(3)
 		config := s.Blob("app", v1.MediaTypeImageConfig, []byte(`{"os":"linux","architecture":"amd64"}`))
 		absent := oci.Descriptor{MediaType: v1.MediaTypeImageLayerGzip, Digest: digest.FromString("absent"), Size: 6}
@@ -279,7 +280,7 @@ func TestReleaseKeepsWhatUpstreamLacks(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		s := c.outside(0, registrytest.Plain)
-		pin := Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v"}
+		pin := admin.Pin{Zone: defaultZone, Repo: s.Host + "/app", Tag: "v"}
 		image, blobs := newLayeredImages(s, "app").put("amd64", "v")
 		c.pin(0, pin)
 		c.awaitPinComplete(3)
@@ -305,7 +306,7 @@ func TestLinksFromBeforeUpgrade(t *testing.T) {
 		repo := s.Host + "/app"
 		pinned, synced := s.Image("app", "amd64", []int{1000}, "v"), s.Image("app", "amd64", []int{2000}, "synced")
 		later := s.Image("app", "amd64", []int{3000}, "later")
-		c.sync(0, Sync{Repo: repo, Tags: []string{"synced"}})
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"synced"}})
 		c.synced(0, repo)
 		c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, "syncs: []\npins: [{zone: %s, repo: %s, tag: v}]\n", defaultZone, repo)...)
 		c.awaitPinComplete(2)
@@ -324,7 +325,7 @@ func TestLinksFromBeforeUpgrade(t *testing.T) {
 			released oci.Descriptor
 			kept     []oci.Descriptor
 		}{{"later", later, []oci.Descriptor{pinned, synced}}, {"v", pinned, []oci.Descriptor{synced}}} {
-			pin := Pin{Zone: defaultZone, Repo: repo, Tag: step.tag}
+			pin := admin.Pin{Zone: defaultZone, Repo: repo, Tag: step.tag}
 			c.pin(0, pin)
 			c.await("the links of "+step.tag, c.linksAre(true, repo, step.released))
 			c.unpin(0, pin)

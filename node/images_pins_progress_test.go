@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -23,12 +24,12 @@ func TestViewsAgree(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t, steady, func(cfg *Config) { cfg.RepairRate = "64KiB" })
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		img := newImage(4 << 20)
 		c.push(0, "app", "v1", img)
 		k, _ := c.nodes[0].members.Ring().Keeper(img.layer(), "b")
 		keeper := slices.IndexFunc(c.nodes, func(n *Node) bool { return n.id() == k.ID })
-		atB := func() ZoneParts { return c.where(1, "app", "v1").Zones[1] }
+		atB := func() admin.ZoneParts { return c.where(1, "app", "v1").Zones[1] }
 		says := func(want string) func() error {
 			return func() error {
 				if got := c.missingPins(1); got != want {
@@ -74,9 +75,9 @@ func TestPinsAreNoRepairs(t *testing.T) {
 		for d := range img.blobs {
 			c.awaitCopies(d, 3)
 		}
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		c.nodes[2].Stop()
-		var s Status
+		var s admin.Status
 		c.heal("too few copies, and a download for the pin", []int{0, 1}, func() error {
 			s = c.nodes[0].Status(t.Context())
 			if s.Copies.Short == 0 || s.Copies.BytesToMove == 0 {
@@ -96,7 +97,7 @@ func TestPinStatusAfterPush(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t, steady, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		if s := c.pinStatus(1); s.Holds || s.Why != "no image matches" {
 			t.Fatalf("without images: %+v", s)
 		}
@@ -107,7 +108,7 @@ func TestPinStatusAfterPush(t *testing.T) {
 			t.Errorf("after a push: %+v, %v", s, err)
 		}
 
-		c.pin(0, Pin{Zone: "b", Repo: "tool"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "tool"})
 		c.push(0, "tool", "v1", newImage(2<<20))
 		c.await("one time for both pins", func() error {
 			s, err := n.PinStatus(t.Context())
@@ -132,7 +133,7 @@ func TestPinStatusMends(t *testing.T) {
 		c.awaitUp()
 		img := newImage(40 << 10)
 		c.push(0, "app", "v1", img)
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		c.await("the layer fetched, and deleted", func() error {
 			if h := shop.blobs.Health(); h.Unkept > 0 || (h.Repaired == 0 && h.HeldBlobs == 0) {
 				return fmt.Errorf("%+v", h)

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
@@ -57,7 +58,7 @@ func TestPin(t *testing.T) {
 		old, other := newImage(20<<10), newImage(21<<10)
 		c.push(0, "app/web", "v0", old)
 		c.push(0, "app/web", "test", other)
-		if warnings := c.pin(0, Pin{Zone: "b", Repo: "app/*", Tag: "v*"}); warnings != nil {
+		if warnings := c.pin(0, admin.Pin{Zone: "b", Repo: "app/*", Tag: "v*"}); warnings != nil {
 			t.Errorf("warnings %q", warnings)
 		}
 		c.await("what was there before comes", c.kept([]image{old}, []image{other}))
@@ -72,7 +73,7 @@ func TestPin(t *testing.T) {
 				size += int64(len(b))
 			}
 		}
-		want := PinStatus{Pin: Pin{Zone: "b", Repo: "app/*", Tag: "v*"}, Holds: true, Images: 2, Blobs: 4, Bytes: size}
+		want := admin.PinStatus{Pin: admin.Pin{Zone: "b", Repo: "app/*", Tag: "v*"}, Holds: true, Images: 2, Blobs: 4, Bytes: size}
 		if got := c.pinStatus(3); got != want {
 			t.Errorf("status %+v, want %+v", got, want)
 		}
@@ -102,7 +103,7 @@ func TestPinIndex(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t)
-		c.pin(0, Pin{Zone: "b", Repo: "app", Tag: "v1"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app", Tag: "v1"})
 		amd, arm := newImage(10<<10), newImage(11<<10)
 		for _, child := range []image{amd, arm} {
 			c.push(0, "app", child.digest.String(), child)
@@ -146,7 +147,7 @@ func TestPinDrain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t)
-		c.pin(0, Pin{Zone: "b", Repo: "**"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "**"})
 		images := c.pushMany(4, 10<<10, 0, 1)
 		all := []image{}
 		for _, img := range images {
@@ -186,7 +187,7 @@ func TestPinCutOff(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t)
-		c.pin(0, Pin{Zone: "b", Repo: "**"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "**"})
 		img := newImage(10 << 10)
 		for at := c.keepers(img); len(at) > 1; at = c.keepers(img) {
 			img = newImage(10 << 10)
@@ -216,7 +217,7 @@ func TestPinOut(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newSites(t, func(cfg *Config) { cfg.OutAfter = time.Second })
-		c.pin(0, Pin{Zone: "b", Repo: "**"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "**"})
 		var all []image
 		for _, img := range c.pushMany(4, 10<<10, 0, 1) {
 			all = append(all, img)
@@ -246,31 +247,31 @@ func TestPinBounds(t *testing.T) {
 		n := c.nodes[0]
 		for _, row := range []struct {
 			name string
-			pin  Pin
+			pin  admin.Pin
 		}{
-			{"no zone", Pin{Repo: "a"}},
-			{"a zone with a space", Pin{Zone: "a b", Repo: "a"}},
-			{"a long zone", Pin{Zone: strings.Repeat("a", 64), Repo: "a"}},
-			{"no repository", Pin{Zone: "z"}},
-			{"a long repository", Pin{Zone: "z", Repo: strings.Repeat("a", 256)}},
-			{"a bad repository", Pin{Zone: "z", Repo: "A//b"}},
-			{"a long tag", Pin{Zone: "z", Repo: "a", Tag: strings.Repeat("a", 129)}},
-			{"a bad tag", Pin{Zone: "z", Repo: "a", Tag: "a/b"}},
+			{"no zone", admin.Pin{Repo: "a"}},
+			{"a zone with a space", admin.Pin{Zone: "a b", Repo: "a"}},
+			{"a long zone", admin.Pin{Zone: strings.Repeat("a", 64), Repo: "a"}},
+			{"no repository", admin.Pin{Zone: "z"}},
+			{"a long repository", admin.Pin{Zone: "z", Repo: strings.Repeat("a", 256)}},
+			{"a bad repository", admin.Pin{Zone: "z", Repo: "A//b"}},
+			{"a long tag", admin.Pin{Zone: "z", Repo: "a", Tag: strings.Repeat("a", 129)}},
+			{"a bad tag", admin.Pin{Zone: "z", Repo: "a", Tag: "a/b"}},
 		} {
 			if _, err := n.AddPin(t.Context(), "me", row.pin); !errors.Is(err, oci.ErrUnsupported) {
 				t.Errorf("%s: %v", row.name, err)
 			}
 		}
-		var want []Pin
+		var want []admin.Pin
 		for k := range prefetch.MaxPins {
-			p := Pin{Zone: "later", Repo: fmt.Sprintf("r%03d/**", k)}
+			p := admin.Pin{Zone: "later", Repo: fmt.Sprintf("r%03d/**", k)}
 			want = append(want, p)
 			done, err := n.AddPin(t.Context(), "me", p)
 			if err != nil || len(done.Warnings) != 2 || !strings.Contains(done.Warnings[0], "no member is in zone later") {
 				t.Fatalf("%+v, %v", done, err)
 			}
 		}
-		if _, err := n.AddPin(t.Context(), "me", Pin{Zone: "later", Repo: "more"}); !errors.Is(err, oci.ErrDenied) {
+		if _, err := n.AddPin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "more"}); !errors.Is(err, oci.ErrDenied) {
 			t.Errorf("one too many: %v", err)
 		}
 		if done, err := n.AddPin(t.Context(), "me", want[7]); err != nil || !done.Everywhere {
@@ -279,7 +280,7 @@ func TestPinBounds(t *testing.T) {
 		if got, err := n.Pins(t.Context()); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%d pins, %v", len(got), err)
 		}
-		if _, err := n.RemovePin(t.Context(), "me", Pin{Zone: "later", Repo: "r1/**"}); !errors.Is(err, oci.ErrNotFound) {
+		if _, err := n.RemovePin(t.Context(), "me", admin.Pin{Zone: "later", Repo: "r1/**"}); !errors.Is(err, oci.ErrNotFound) {
 			t.Errorf("remove what is not there: %v", err)
 		}
 		n.Stop()
@@ -307,7 +308,7 @@ func TestPinMissing(t *testing.T) {
 		c := newSites(t, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
 		img := newImage(40 << 10)
 		c.push(0, "app", "v1", img)
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		c.await("the image at its keepers", c.kept([]image{img}, nil))
 		d := img.layer()
 		at := c.holders(d, []int{2, 3})[0]

@@ -119,7 +119,7 @@ func TestPersonMayDeleteSyncedAndPinnedTagsButNoImmutableOne(t *testing.T) {
 		upstream := c.outside(0, registrytest.Plain)
 		upstream.Image("app", "amd64", []int{10}, "v1")
 		synced := upstream.Host + "/app"
-		c.sync(0, Sync{Repo: synced})
+		c.sync(0, admin.Sync{Repo: synced})
 		c.synced(0, synced)
 		preview := func(repo string) (admin.Deletion, error) {
 			targets := []admin.DeletionTarget{{Repository: repo, Tag: "v1"}}

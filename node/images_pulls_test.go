@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -200,7 +201,7 @@ func TestInternalReadsAreNotPulls(t *testing.T) {
 		}
 		upstream := c.outside(0, registrytest.Plain)
 		synced := upstream.Image("app", "amd64", []int{100}, "v1")
-		c.sync(0, Sync{Repo: upstream.Host + "/app", Tags: []string{"v1"}})
+		c.sync(0, admin.Sync{Repo: upstream.Host + "/app", Tags: []string{"v1"}})
 		c.synced(0, upstream.Host+"/app")
 		c.collectPulls()
 		for _, m := range s.manifests() {

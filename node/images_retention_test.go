@@ -24,7 +24,7 @@ func TestRetention(t *testing.T) {
 		n, upstream := c.nodes[0], c.outside(0, registrytest.Plain)
 		mirrored := upstream.Host + "/app"
 		synced, cached := upstream.Image("app", "amd64", []int{100}, "synced"), upstream.Image("app", "amd64", []int{101}, "cached")
-		c.sync(0, Sync{Repo: mirrored, Tags: []string{"synced"}})
+		c.sync(0, admin.Sync{Repo: mirrored, Tags: []string{"synced"}})
 		c.synced(0, mirrored)
 		c.mustPull(upstream, "app", "cached", cached.Digest)
 		for _, tag := range []string{"v1", "pr-1", "pr-2"} {
@@ -118,12 +118,12 @@ func TestTakeOverOrdersTagsByVersion(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "old.example" })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = "old.example" })
 		oldestFirst := []string{"1.2.0", "1.9.0", "1.10.0-rc1", "1.10.0", "latest"}
 		for i, tag := range oldestFirst {
 			s.Image("app", "amd64", []int{100 + i}, tag)
 		}
-		c.sync(0, Sync{Repo: "old.example/**"})
+		c.sync(0, admin.Sync{Repo: "old.example/**"})
 		c.synced(0, "old.example/**")
 		c.operate(0, http.StatusOK, http.MethodPut, "upstreams/takeover?host=old.example")
 		c.awaitAdopted("old.example/app")

@@ -297,7 +297,7 @@ func TestSyncPrunesNoRunningTag(t *testing.T) {
 		c := newCluster(t, 1)
 		s := c.outside(0, registrytest.Plain)
 		repo, img := s.Host+"/app", s.Image("app", "amd64", []int{100}, "running", "idle", "new")
-		c.sync(0, Sync{Repo: repo, Prune: true})
+		c.sync(0, admin.Sync{Repo: repo, Prune: true})
 		c.synced(0, repo)
 		c.reportRunning(0, "m1", admin.RunningImage{Name: repo + ":running"})
 		c.awaitMachines(0, "1 of 1 running images are stored")

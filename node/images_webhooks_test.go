@@ -390,7 +390,7 @@ func TestWebhooksMarkOrSkipOldTags(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
 		s.Image("app", "amd64", []int{1000}, "old")
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		c.synced(0, repo)
 		s.Image("app", "amd64", []int{2000}, "release")
 		c.again(0, repo)

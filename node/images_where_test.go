@@ -13,6 +13,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
@@ -43,7 +44,7 @@ func TestStatusShowsTransfers(t *testing.T) {
 				return fmt.Errorf("%+v", s)
 			}
 			got := s.Transfers[0]
-			if got.Digest != img.layer() || got.From.Zone != "a" || got.To != (NodeName{Name: "n2", Zone: "b"}) || got.Size != 4<<20 || !got.Repair {
+			if got.Digest != img.layer() || got.From.Zone != "a" || got.To != (admin.NodeName{Name: "n2", Zone: "b"}) || got.Size != 4<<20 || !got.Repair {
 				return fmt.Errorf("%+v", got)
 			}
 			for _, t := range c.nodes[0].statusForClient(t.Context(), false).Transfers {
@@ -89,22 +90,22 @@ func TestWhere(t *testing.T) {
 					kinds, states = append(kinds, p.Kind), append(states, p.State)
 					want := map[string][]string{}
 					for j, n := range c.nodes {
-						if p.State == PartPlaced && n.disk.Has(p.Digest) {
+						if p.State == admin.PartPlaced && n.disk.Has(p.Digest) {
 							want[zones[j]] = append(want[zones[j]], n.cfg.Name)
 						}
 					}
-					if (p.State == PartPlaced && !reflect.DeepEqual(p.Holders, want)) || len(p.Lacking) > 0 {
+					if (p.State == admin.PartPlaced && !reflect.DeepEqual(p.Holders, want)) || len(p.Lacking) > 0 {
 						return fmt.Errorf("%+v, want %v", p, want)
 					}
 				}
 				if !slices.Equal(kinds, []string{"index", "manifest", "config", "layer", "manifest"}) ||
-					!slices.Equal(states, []string{PartInLog, PartInLog, PartPlaced, PartPlaced, PartAbsent}) || w.More || len(w.Silent) > 0 {
+					!slices.Equal(states, []string{admin.PartInLog, admin.PartInLog, admin.PartPlaced, admin.PartPlaced, admin.PartAbsent}) || w.More || len(w.Silent) > 0 {
 					return fmt.Errorf("%+v", w)
 				}
 				if w.Parts[1].Platform != "linux/arm64/v8" || w.Parts[4].Platform != "" || w.Parts[3].Digest != layer || w.Parts[3].Size != 100<<10 {
 					return fmt.Errorf("%+v", w.Parts)
 				}
-				if want := []ZoneParts{{Zone: "a", Blobs: 2, Of: 2}, {Zone: "b", Blobs: 2, Of: 2}}; !slices.Equal(w.Zones, want) {
+				if want := []admin.ZoneParts{{Zone: "a", Blobs: 2, Of: 2}, {Zone: "b", Blobs: 2, Of: 2}}; !slices.Equal(w.Zones, want) {
 					return fmt.Errorf("zones %+v", w.Zones)
 				}
 				return nil
@@ -123,10 +124,10 @@ func TestWhere(t *testing.T) {
 		// The figures hold before and after gossip notices the crash. Only the reason waits for that.
 		c.await("the reason why zone b receives nothing", func() error {
 			w := c.where(0, "app", "late")
-			if want := []NodeName{{Name: "n2", Zone: "b"}}; !slices.Equal(w.Silent, want) || w.Digest != late.digest {
+			if want := []admin.NodeName{{Name: "n2", Zone: "b"}}; !slices.Equal(w.Silent, want) || w.Digest != late.digest {
 				t.Fatalf("%+v", w)
 			}
-			want := ZoneParts{Zone: "b", Of: 2, Missing: missing, Unsure: true}
+			want := admin.ZoneParts{Zone: "b", Of: 2, Missing: missing, Unsure: true}
 			if w.Zones[1] == want {
 				return errors.New("the node still counts as up")
 			}
@@ -149,7 +150,7 @@ func TestWhere(t *testing.T) {
 		c.nodes[1].crash()
 		c.nodes[2].crash()
 		c.await("nothing is proved", func() error {
-			if w := c.where(0, "app", index.String()); w.Parts[4].State != PartUnknown || len(w.Parts[3].Holders["a"]) == 0 {
+			if w := c.where(0, "app", index.String()); w.Parts[4].State != admin.PartUnknown || len(w.Parts[3].Holders["a"]) == 0 {
 				return fmt.Errorf("%+v", w)
 			}
 			return nil
@@ -173,14 +174,14 @@ func TestWhereIsolated(t *testing.T) {
 		c.push(0, "secret", "v1", img)
 		c.do(0, http.StatusCreated, http.MethodPut, "/v2/thief/manifests/v1", img.manifest, "Content-Type", v1.MediaTypeImageManifest)
 		for _, p := range c.where(0, "thief", "v1").Parts[1:] {
-			if p.State != PartAbsent || len(p.Holders) > 0 {
+			if p.State != admin.PartAbsent || len(p.Holders) > 0 {
 				t.Errorf("told of another repository: %+v", p)
 			}
 		}
 		large := strings.Replace(string(img.manifest), "{", `{"annotations":{"x":"`+strings.Repeat("y", 300<<10)+`"},`, 1)
 		d := c.putManifest(0, "secret", v1.MediaTypeImageManifest, large)
 		w := c.where(0, "secret", d.String())
-		if p := w.Parts[0]; len(w.Parts) != 3 || p.State != PartPlaced || !slices.Equal(p.Holders["default"], []string{"n0"}) {
+		if p := w.Parts[0]; len(w.Parts) != 3 || p.State != admin.PartPlaced || !slices.Equal(p.Holders["default"], []string{"n0"}) {
 			t.Errorf("a large manifest: %+v", w)
 		}
 
@@ -220,7 +221,7 @@ func TestWhereOptional(t *testing.T) {
 		} {
 			w := c.where(0, "app", c.putManifest(0, "app", row.mediaType, row.body).String())
 			last := w.Parts[len(w.Parts)-1]
-			if len(w.Parts) != row.parts || last.Kind != "layer" || last.Digest != row.last || last.Size != row.size || last.State != PartPlaced || len(last.Holders) != 1 {
+			if len(w.Parts) != row.parts || last.Kind != "layer" || last.Digest != row.last || last.Size != row.size || last.State != admin.PartPlaced || len(last.Holders) != 1 {
 				t.Errorf("%+v", w)
 			}
 		}
@@ -315,7 +316,7 @@ func TestFetchAtAZone(t *testing.T) {
 			return nil
 		})
 		for _, p := range c.where(0, "app", "v1").Parts {
-			if p.State == PartPlaced && len(p.Holders["b"]) != 1 {
+			if p.State == admin.PartPlaced && len(p.Holders["b"]) != 1 {
 				t.Errorf("%s is at %v", p.Digest, p.Holders)
 			}
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -135,13 +135,13 @@ func (n *Node) contactSeeds(ctx context.Context) error {
 	}
 	_, err := n.members.Join(ctx, n.cfg.Join)
 	switch {
-	case errors.Is(err, mesh.ErrOtherMesh):
+	case errors.Is(err, gossip.ErrOtherMesh):
 		err = fmt.Errorf("the data folder %s belongs to mesh %s, --join names nodes of another: %w; %s",
 			n.cfg.Data, n.clusterID(), err, otherMeshAdvice)
-	case !errors.Is(err, mesh.ErrSecret):
+	case !errors.Is(err, gossip.ErrSecret):
 		return nil
 	}
-	if n.catalog.AlwaysAlone() || (errors.Is(err, mesh.ErrSecret) && n.isRejectedByMembers(ctx)) {
+	if n.catalog.AlwaysAlone() || (errors.Is(err, gossip.ErrSecret) && n.isRejectedByMembers(ctx)) {
 		return err
 	}
 	n.log.Warn("the nodes of --join refuse this node, perhaps because they were started with an empty data folder; trying the other members", "reason", err)
@@ -174,7 +174,7 @@ func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 	createsMesh := false
 	failures := map[string]string{}
 	err := n.retryJoinStep(ctx, func(ctx context.Context) (err error) {
-		if err := n.joinSeeds(ctx, seeds, failures); errors.Is(err, mesh.ErrSecret) {
+		if err := n.joinSeeds(ctx, seeds, failures); errors.Is(err, gossip.ErrSecret) {
 			return permanentError{err}
 		}
 		createsMesh, err = n.pollExpectedNodes(ctx, names)
@@ -197,7 +197,7 @@ func (n *Node) joinSeeds(ctx context.Context, seeds []string, failures map[strin
 	var errs []error
 	for _, s := range silent {
 		errs = append(errs, s.Err)
-		if !errors.Is(s.Err, mesh.ErrOnlySelf) && !errors.Is(s.Err, context.Canceled) && failures[s.Member] != s.Err.Error() {
+		if !errors.Is(s.Err, gossip.ErrOnlySelf) && !errors.Is(s.Err, context.Canceled) && failures[s.Member] != s.Err.Error() {
 			failures[s.Member] = s.Err.Error()
 			n.log.Warn("cannot reach a seed address", "seed", s.Member, "reason", s.Err)
 		}
@@ -276,7 +276,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		case err == nil:
 			err = errors.New("no member was found yet")
 		case n.dataDir.CurrentState().MeshID() != "": // a former member: gossip finds the peers that it knew
-		case errors.Is(err, mesh.ErrSecret):
+		case errors.Is(err, gossip.ErrSecret):
 			return permanentError{err}
 		default:
 			return err
@@ -289,7 +289,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 	})
 }
 
-func (n *Node) isOtherMember(p mesh.Peer) bool { return p.ID != n.id() && p.Cluster != "" }
+func (n *Node) isOtherMember(p gossip.Peer) bool { return p.ID != n.id() && p.Cluster != "" }
 
 // joinSeedsUntilMemberIsSeen is joinSeeds for --join. After a recovery it does not wait for the seeds of the lost zone,
 // which may be silent, once gossip has found a member.
@@ -320,7 +320,7 @@ func (n *Node) joinSeedsUntilMemberIsSeen(ctx context.Context, failures map[stri
 // requestAdmissionFromAny asks the members that gossip has found, starting with the given peer, until one
 // admits this node or refuses it permanently. It tries several because any one member may be cut off, or too
 // old to replace a dead member.
-func (n *Node) requestAdmissionFromAny(ctx context.Context, first mesh.Peer) error {
+func (n *Node) requestAdmissionFromAny(ctx context.Context, first gossip.Peer) error {
 	err := n.requestAdmission(ctx, first)
 	for _, p := range n.members.Peers() {
 		if err == nil || errors.As(err, new(permanentError)) || ctx.Err() != nil {
@@ -399,7 +399,7 @@ const otherMeshAdvice = "correct --join; or, if this node has created a mesh by 
 
 // requestAdmission asks the member p to admit this node, and on success records the membership
 // locally.
-func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
+func (n *Node) requestAdmission(ctx context.Context, p gossip.Peer) error {
 	if own := n.dataDir.CurrentState().MeshID(); own != "" && own != p.Cluster {
 		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: %s",
 			n.cfg.Data, own, p.Name, p.Addr, p.Cluster, otherMeshAdvice)}
@@ -434,7 +434,7 @@ func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
 
 // explainRefusal returns the error for a join request that p has denied. A managed node keeps trying,
 // because the cause may pass, and an exit would only make the orchestrator restart it ever more slowly.
-func (n *Node) explainRefusal(ctx context.Context, p mesh.Peer, denial error) error {
+func (n *Node) explainRefusal(ctx context.Context, p gossip.Peer, denial error) error {
 	err := fmt.Errorf("%s refuses this node: %w", p.Name, denial)
 	if !n.cfg.Managed {
 		return permanentError{err}
@@ -449,7 +449,7 @@ func (n *Node) explainRefusal(ctx context.Context, p mesh.Peer, denial error) er
 // Such a peer has the same mesh ID and still lists this node; only its epoch differs. Another epoch with the
 // same number of recoveries is accepted, because a node may abandon its own recovery for another node's. It
 // also checks that the recovery kept this node's changes.
-func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
+func (n *Node) checkPeerIsRecovered(ctx context.Context, p gossip.Peer) error {
 	state := n.dataDir.CurrentState()
 	if state.Returning == "" {
 		return nil

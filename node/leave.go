@@ -87,7 +87,7 @@ func (n *Node) areBlobsHandedOver(since time.Time) bool {
 
 // describeDrainWait says what keeps a draining node, whose last pass found h, from leaving. It returns "" if nothing does,
 // or no pass has run since the drain began.
-func describeDrainWait(h mesh.Health, members map[string]NodeName, hasOpenUploads bool) string {
+func describeDrainWait(h mesh.Health, members map[string]admin.NodeName, hasOpenUploads bool) string {
 	switch {
 	case !h.Leaves:
 		return ""

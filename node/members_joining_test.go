@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
@@ -138,7 +138,7 @@ func TestReturningNodeJoinsOnlyTheRecoveredMesh(t *testing.T) {
 			n.dataDir = openDataDirWith(t, row.state)
 			reports := new(reportRecorder)
 			n.split = &split.Service{Dir: n.dataDir, Caller: reports}
-			member := mesh.Peer{ID: trust.NewID(), Addr: "192.0.2.1:7001"}
+			member := gossip.Peer{ID: trust.NewID(), Addr: "192.0.2.1:7001"}
 			n.joinClient = scriptedPeers(func(w http.ResponseWriter, r *http.Request) {
 				if row.hello == nil || r.URL.Host != member.ID {
 					writePeerError(w, oci.ErrUnavailable)
@@ -221,7 +221,7 @@ func TestJoiningNodeRecordsOnlyAnAdmissionToItsOwnMesh(t *testing.T) {
 					}
 				}).newClient()
 
-				err := n.requestAdmission(t.Context(), mesh.Peer{ID: member.ID, Cluster: meshID})
+				err := n.requestAdmission(t.Context(), gossip.Peer{ID: member.ID, Cluster: meshID})
 				checkErrorText(t, "the request", err, row.want)
 				if got := errors.As(err, new(permanentError)); got != row.isPermanent {
 					t.Errorf("the node gives up: %t, want %t", got, row.isPermanent)
@@ -256,7 +256,7 @@ func TestJoinRequestSaysWhetherTheNodeHasALog(t *testing.T) {
 				writePeerError(w, oci.ErrUnavailable)
 			}).newClient()
 
-			err := n.requestAdmission(t.Context(), mesh.Peer{ID: trust.NewID(), Cluster: n.clusterID()})
+			err := n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: n.clusterID()})
 			if request.Name != n.cfg.Name || request.Blank != want || request.IsManaged != want {
 				t.Errorf("%s sent %+v (%v), want it blank and managed: %t", n.cfg.Name, request, err, want)
 			}
@@ -272,7 +272,7 @@ func TestMemberWithoutMetadataTakesTheMembersFromItsAdmission(t *testing.T) {
 		admitted := joinResponse{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}, Members: []metadata.Member{n.selfMember()}}
 		n.joinClient = scriptedPeers(func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, admitted) }).newClient()
 
-		failOnError(t, n.requestAdmission(t.Context(), mesh.Peer{ID: trust.NewID(), Cluster: state.Cluster}))
+		failOnError(t, n.requestAdmission(t.Context(), gossip.Peer{ID: trust.NewID(), Cluster: state.Cluster}))
 		if got := listMemberIDs(n); !slices.Equal(got, []string{n.id()}) {
 			t.Errorf("during its resync, the node has the members %v, want those of its admission", got)
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -62,14 +62,14 @@ func TestRemovedNodeIsShutOut(t *testing.T) {
 		for what, conn := range open {
 			ends(t, what, conn)
 		}
-		gossip := outsider(t, id, as.GossipKeys())
-		if _, err := gossip.Join(t.Context(), []string{c.nodes[lead].GossipAddr()}); err != nil {
+		gossiper := outsider(t, id, as.GossipKeys())
+		if _, err := gossiper.Join(t.Context(), []string{c.nodes[lead].GossipAddr()}); err != nil {
 			t.Fatalf("gossip, which knows no members: %v", err)
 		}
 		for _, i := range rest {
 			n := c.nodes[i]
 			c.await("gossip of the removed node at "+n.cfg.Name, func() error {
-				if !slices.ContainsFunc(n.members.Peers(), func(p mesh.Peer) bool { return p.ID == id && p.Gossip == gossip.Address() }) {
+				if !slices.ContainsFunc(n.members.Peers(), func(p gossip.Peer) bool { return p.ID == id && p.Gossip == gossiper.Address() }) {
 					return errors.New("it is not heard of")
 				}
 				return nil

@@ -3,6 +3,7 @@ package node
 import (
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -38,8 +39,8 @@ func (p *componentCollector) collectCensus(out scrape, pass mesh.Health) {
 }
 
 // currentVotes returns Status.Votes without asking other nodes.
-func (p *componentCollector) currentVotes() VotesStatus {
-	s := Status{Members: p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{})}
+func (p *componentCollector) currentVotes() admin.VotesStatus {
+	s := admin.Status{Members: p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{})}
 	p.n.addLinksAndFaultTolerance(&s, meshSnapshot{})
 	return s.Votes
 }

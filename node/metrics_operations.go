@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
@@ -10,7 +11,7 @@ import (
 func (n *Node) collectQuorumMetrics(out scrape) {
 	out.count("raft_elections_total", "Raft elections that this node has won. The sum over all nodes is that of the mesh.", float64(n.catalog.Status().Elections))
 	if cluster := n.catalog.Cluster(); cluster.SurviveZone {
-		s := Status{Cluster: ClusterStatus{Survive: survivalGoal(cluster)}, Members: n.buildMemberStatuses(n.catalog.Status(), meshSnapshot{})}
+		s := admin.Status{Cluster: admin.ClusterStatus{Survive: survivalGoal(cluster)}, Members: n.buildMemberStatuses(n.catalog.Status(), meshSnapshot{})}
 		s.Votes = health.SummarizeVoters(s.Members)
 		out.gauge("survival_goal_met", "0 while this node sees that new pushes would not survive the loss of a zone, otherwise 1. Only with the setting survive zone.", boolToFloat(len(survival.GoalWarnings(s)) == 0))
 	}

@@ -1,10 +1,12 @@
 package node
 
+import "github.com/flotilla-registry/flotilla/api/admin"
+
 // collectSyncMetrics exports the result of each sync's last run. Every node reports all syncs.
 func (n *Node) collectSyncMetrics(out scrape) {
 	runs := n.mirror.LastSyncs()
 	if out.isRedacted && len(runs) > 0 {
-		runs = []SyncStatus{summarizeSyncs(runs)}
+		runs = []admin.SyncStatus{summarizeSyncs(runs)}
 	}
 	for _, s := range runs {
 		if !s.Succeeded.IsZero() {
@@ -22,8 +24,8 @@ func (n *Node) collectSyncMetrics(out scrape) {
 
 // summarizeSyncs returns the oldest times and the total of failures, so that an alert on
 // the summary fires whenever it would fire for one of the syncs.
-func summarizeSyncs(runs []SyncStatus) SyncStatus {
-	sum := SyncStatus{Sync: Sync{Repo: redactedName}}
+func summarizeSyncs(runs []admin.SyncStatus) admin.SyncStatus {
+	sum := admin.SyncStatus{Sync: admin.Sync{Repo: redactedName}}
 	for _, s := range runs {
 		sum.Failed, sum.Skipped, sum.Every = sum.Failed+s.Failed, sum.Skipped+s.Skipped, max(sum.Every, s.Every)
 		sum.Overdue = sum.Overdue || s.IsBehind()

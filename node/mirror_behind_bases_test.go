@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
@@ -50,14 +51,14 @@ func TestUpstreamIsOfferedOnlyItsOwnBases(t *testing.T) {
 						offered.Store(true)
 					}
 				}, nil)
-				shop.mirrorMesh(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
+				shop.mirrorMesh(head, func(u *admin.Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
 				switch row.repo {
 				case "local/pay":
 					shop.push(0, row.repo, "v1", base)
 				case "other.test/pay":
 					other := newCluster(t, 1)
 					other.push(0, "pay", "v1", base)
-					shop.mirrorMesh(other, func(u *Upstream) { u.Host = "other.test" })
+					shop.mirrorMesh(other, func(u *admin.Upstream) { u.Host = "other.test" })
 				default:
 					head.push(0, row.repo, "v1", base)
 				}
@@ -87,7 +88,7 @@ func TestBaseFromAnotherRepositoryOfTheUpstream(t *testing.T) {
 		head.push(0, "apps/till", "v1", old)
 		head.push(0, "apps/checkout", "v2", renewed)
 		password := head.accounts()
-		shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.Username, u.Password = "shop", password })
 		shop.pullAndStore(0, "apps/till", "v1", old)
 		shop.pullAndStore(0, "apps/checkout", "v2", renewed)
 		if results, _ := shop.describeDeltas(0); results != "made 1, no_base 1" {
@@ -114,7 +115,7 @@ func TestDeltaFromWithheldBaseIsRefused(t *testing.T) {
 				r.Header.Set("If-None-Match", strconv.Quote(private.layer().String()))
 			}
 		}, nil)
-		shop.mirrorMesh(head, func(u *Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.URL, u.Deny = proxy, []string{"local/**"} })
 		shop.push(0, "local/pay", "v1", private)
 		shop.pullAndStore(0, "apps/till", "v1", unrelated)
 		shop.pull(0, "apps/till", "v2", derived)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
@@ -26,7 +27,7 @@ func TestBehindNames(t *testing.T) {
 		head.push(0, "tools", "v", other)
 		head.push(0, "own", "v", other)
 		shop.push(0, "own", "v", own)
-		shop.mirrorMesh(head, func(u *Upstream) { u.Deny = []string{"local/**"} })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.Deny = []string{"local/**"} })
 		home := head.nodes[0].Addr()
 
 		for range 2 { // the second time from the copy
@@ -190,7 +191,7 @@ func TestPinBehindIsIncomplete(t *testing.T) {
 		shop := newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "1MiB" })
 		image := newImage(size)
 		shop.mirrorMesh(head)
-		shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v"})
+		shop.pin(0, admin.Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v"})
 		if s := shop.pinStatus(0); s.Holds || !strings.Contains(s.Why, "upstream") {
 			t.Errorf("an image that the upstream lacks: %+v", s)
 		}
@@ -237,8 +238,8 @@ func TestTenShops(t *testing.T) {
 		var shops []*cluster
 		for range 10 {
 			shop := newCluster(t, 1)
-			shop.mirrorMesh(head, func(u *Upstream) { u.Username, u.Password = "shop", password })
-			if warnings := shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v1"}); len(warnings) > 0 {
+			shop.mirrorMesh(head, func(u *admin.Upstream) { u.Username, u.Password = "shop", password })
+			if warnings := shop.pin(0, admin.Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/till", Tag: "v1"}); len(warnings) > 0 {
 				t.Errorf("the pin has warnings: %q", warnings)
 			}
 			shops = append(shops, shop)
@@ -287,7 +288,7 @@ func TestBehindForgedChain(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		head, shop := newCluster(t, 1), newCluster(t, 1)
 		hub := head.outside(0, registrytest.Plain)
-		shop.mirrorMesh(head, func(u *Upstream) { u.CheckAfter = time.Hour })
+		shop.mirrorMesh(head, func(u *admin.Upstream) { u.CheckAfter = time.Hour })
 		for name, chain := range map[string]string{
 			"long":   "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16",
 			"circle": head.nodes[0].catalog.Cluster().ID,

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -98,8 +99,8 @@ func TestBehindEvicts(t *testing.T) {
 			head.push(0, repo, "v", img)
 			shop.pull(0, repo, "v", img)
 		}
-		shop.pin(0, Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/pinned"})
-		shop.sync(0, Sync{Repo: "apps/synced"})
+		shop.pin(0, admin.Pin{Zone: shop.nodes[0].cfg.Zone, Repo: "apps/pinned"})
+		shop.sync(0, admin.Sync{Repo: "apps/synced"})
 		shop.synced(0, "apps/synced")
 		shop.await("the pinned layer is kept", func() error {
 			_, err := shop.nodes[0].catalog.BlobHere("apps/pinned", kept["apps/pinned"].largest())
@@ -139,7 +140,7 @@ func TestPushOfMirroredLayers(t *testing.T) {
 		c.push(0, "private", "v", private)
 		named.offer(s, "app")
 		c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/"+named.digest.String(), nil)
-		c.addUpstream(0, Upstream{Host: s.Host, Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: s.Host, Offline: true})
 		for found, img := range map[int]image{http.StatusOK: cached, http.StatusNotFound: named} {
 			for d, b := range img.blobs {
 				c.do(1, found, http.MethodHead, "/v2/"+repo+"/blobs/"+d.String(), nil)
@@ -169,7 +170,7 @@ func TestPushOfMirroredPlatforms(t *testing.T) {
 		c.pull(0, repo, "v", cached)
 		named.offer(s, "app")
 		c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/"+named.digest.String(), nil)
-		c.addUpstream(0, Upstream{Host: s.Host, Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: s.Host, Offline: true})
 		pushIndex := func(img image, status int) string {
 			index := []byte(indexOf(img, digest.FromString("another platform")))
 			return string(c.do(1, status, http.MethodPut, "/v2/"+repo+"/manifests/all", index, "Content-Type", oci.TypeIndex).body)
@@ -229,7 +230,7 @@ func TestMirrorMidBlob(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Helper: helper})
+			c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, Helper: helper})
 			img, path := newImage(4<<20), asNamed(s.Host, s.Name("app"))
 			layer := img.offer(s, s.Name("app"))
 			c.parts(0, path, img.digest)

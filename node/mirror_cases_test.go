@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -80,7 +81,7 @@ func TestPinOutlivesOutage(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		s.Image("app", "amd64", []int{1000}, "v")
 		s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
-		c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/app", Tag: "v"})
+		c.pin(0, admin.Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/app", Tag: "v"})
 		c.await("more requests than one for each blob", func() error {
 			if n := s.Counts().Requests["GET blobs"]; n <= 2 {
 				return fmt.Errorf("%d", n)
@@ -113,8 +114,8 @@ func TestMirrorForeignLayers(t *testing.T) {
 			t.Fatal(err)
 		}
 		image := s.Manifest("app", m.MediaType, body, "v")
-		c.sync(0, Sync{Repo: s.Host + "/app"})
-		if got := c.synced(0, s.Host+"/app"); got.State != SyncCurrent || got.Moved != 1 {
+		c.sync(0, admin.Sync{Repo: s.Host + "/app"})
+		if got := c.synced(0, s.Host+"/app"); got.State != admin.SyncCurrent || got.Moved != 1 {
 			t.Errorf("status %+v", got)
 		}
 		path := asNamed(s.Host, "app")
@@ -150,7 +151,7 @@ func BenchmarkSmallImageBesideLargeDownloads(b *testing.B) {
 	must(err)
 	defer n.Stop()
 	await("the node's start", func() bool { return n.Ready() == nil })
-	_, err = n.AddUpstream(b.Context(), "", Upstream{Host: s.Host, URL: s.URL})
+	_, err = n.AddUpstream(b.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL})
 	must(err)
 
 	ctx, cancel := context.WithCancel(b.Context())

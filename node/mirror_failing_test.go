@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -68,17 +69,17 @@ func TestPatternsBehindAMesh(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newCluster(t, 1), newCluster(t, 1)
-		s := centre.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "far.example" })
+		s := centre.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = "far.example" })
 		image := s.Image("app", "amd64", []int{1000}, "v1")
 		s.Image("unpulled", "arm64", []int{1001}, "v1")
 		if err := centre.pullMirrored(0, asNamed("far.example", "app"), "v1", image.Digest); err != nil {
 			t.Fatal(err)
 		}
 		centre.push(0, "team.own/app", "v1", newImage(100))
-		site.addUpstream(0, Upstream{Host: "*", URL: centre.url(0, ""), CheckAfter: time.Millisecond})
+		site.addUpstream(0, admin.Upstream{Host: "*", URL: centre.url(0, ""), CheckAfter: time.Millisecond})
 		const pattern, reason = "far.example/**", "that it has cached"
 		for repos, hasWarning := range map[string]bool{"team.own/**": false, "**": true} {
-			pin := Pin{Zone: defaultZone, Repo: repos, Tag: "v1"}
+			pin := admin.Pin{Zone: defaultZone, Repo: repos, Tag: "v1"}
 			site.pin(0, pin)
 			site.await("a complete pin of "+repos, func() error {
 				if got := site.pinStatus(0); !got.Holds || strings.Contains(got.Warning, reason) != hasWarning {
@@ -89,14 +90,14 @@ func TestPatternsBehindAMesh(t *testing.T) {
 			site.unpin(0, pin)
 		}
 
-		site.pin(0, Pin{Zone: defaultZone, Repo: pattern, Tag: "v1"})
+		site.pin(0, admin.Pin{Zone: defaultZone, Repo: pattern, Tag: "v1"})
 		site.awaitPinReason(reason)
-		site.sync(0, Sync{Repo: pattern})
-		if got := site.synced(0, pattern); got.State != SyncBehind || got.Tags != 1 || !strings.Contains(fmt.Sprint(got.Failures), reason) {
+		site.sync(0, admin.Sync{Repo: pattern})
+		if got := site.synced(0, pattern); got.State != admin.SyncBehind || got.Tags != 1 || !strings.Contains(fmt.Sprint(got.Failures), reason) {
 			t.Errorf("the sync: %+v", got)
 		}
 
-		centre.sync(0, Sync{Repo: pattern})
+		centre.sync(0, admin.Sync{Repo: pattern})
 		centre.synced(0, pattern)
 		site.await("both images, without a warning", func() error {
 			if got := site.pinStatus(0); !got.Holds || got.Images != 2 || got.Warning != "" {
@@ -104,8 +105,8 @@ func TestPatternsBehindAMesh(t *testing.T) {
 			}
 			return nil
 		})
-		site.sync(0, Sync{Repo: pattern, Every: time.Hour})
-		if got := site.synced(0, pattern); got.State != SyncCurrent || got.Tags != 2 {
+		site.sync(0, admin.Sync{Repo: pattern, Every: time.Hour})
+		if got := site.synced(0, pattern); got.State != admin.SyncCurrent || got.Tags != 2 {
 			t.Errorf("the sync: %+v", got)
 		}
 
@@ -124,7 +125,7 @@ func TestPatternsAtFilteredWildcard(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) {
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) {
 			u.Host, u.Allow, u.Deny = "*", []string{"apps/**", "tools/*-cli"}, []string{"apps/local/**", "apps/flat/*"}
 		})
 		for pattern, want := range map[string]bool{
@@ -137,10 +138,10 @@ func TestPatternsAtFilteredWildcard(t *testing.T) {
 		}
 		s.Image("apps/till", "amd64", []int{1000}, "v1")
 		s.Image("apps/local/till", "arm64", []int{1001}, "v1")
-		c.pin(0, Pin{Zone: defaultZone, Repo: "apps/**"})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: "apps/**"})
 		c.awaitPinComplete(2)
-		c.sync(0, Sync{Repo: "apps/**"})
-		if got := c.synced(0, "apps/**"); got.State != SyncCurrent || got.Repositories != 1 {
+		c.sync(0, admin.Sync{Repo: "apps/**"})
+		if got := c.synced(0, "apps/**"); got.State != admin.SyncCurrent || got.Repositories != 1 {
 			t.Errorf("the sync: %+v", got)
 		}
 	})
@@ -154,11 +155,11 @@ func TestPatternsWithExpiredPassword(t *testing.T) {
 		s := registry(t, registrytest.DockerHub)
 		s.Private("library/app")
 		user, password := s.Account()
-		u, pattern := Upstream{Host: s.Host, URL: s.URL, Username: user, Password: "expired"}, s.Host+"/**"
+		u, pattern := admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: "expired"}, s.Host+"/**"
 		c.addUpstream(0, u)
-		c.pin(0, Pin{Zone: defaultZone, Repo: pattern})
+		c.pin(0, admin.Pin{Zone: defaultZone, Repo: pattern})
 		c.awaitPinReason("password has expired")
-		c.sync(0, Sync{Repo: pattern, Every: time.Hour})
+		c.sync(0, admin.Sync{Repo: pattern, Every: time.Hour})
 		failed := c.synced(0, pattern)
 		wantText(t, fmt.Append(nil, failed.Failures), "password has expired")
 		u.Password = password
@@ -204,7 +205,7 @@ func TestASilentUpstreamCostsOneTimeout(t *testing.T) {
 			simnet.RunSimulated(t, func(t *testing.T) { // asserts durations
 				var isDropping atomic.Bool
 				c := newCluster(t, 3, steady)
-				s := c.outside(0, registrytest.Plain, func(u *Upstream) {
+				s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) {
 					to, err := url.Parse(u.URL)
 					if err != nil {
 						t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -26,7 +27,7 @@ import (
 func TestMirrorHabits(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		checkAlways := func(u *Upstream) { u.CheckAfter = time.Nanosecond }
+		checkAlways := func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond }
 		mustPull := func(s *registrytest.Server, name, tag string, image oci.Descriptor) {
 			t.Helper()
 			if err := c.pullMirrored(0, asNamed(s.Host, name), tag, image.Digest); err != nil {
@@ -52,7 +53,7 @@ func TestMirrorHabits(t *testing.T) {
 			},
 			"a small image beside ten large downloads": func() {
 				hold := make(chan struct{})
-				s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.URL = trickleBlobs(t, u.URL, "large", hold) })
+				s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.URL = trickleBlobs(t, u.URL, "large", hold) })
 				small := s.Image("small", "amd64", []int{10 << 10}, "v")
 				var downloads sync.WaitGroup
 				var ended atomic.Int32
@@ -85,7 +86,7 @@ func TestMirrorHabits(t *testing.T) {
 				}
 			},
 			"a slow check of one tag": func() {
-				s := c.outside(0, registrytest.Plain, checkAlways, func(u *Upstream) { u.Host = "slow--one.example" })
+				s := c.outside(0, registrytest.Plain, checkAlways, func(u *admin.Upstream) { u.Host = "slow--one.example" })
 				s.Host = "slow--one.example"
 				cached, other := s.Image("app", "amd64", []int{1001}, "v"), s.Image("other", "amd64", []int{1002}, "v")
 				mustPull(s, "app", "v", cached)
@@ -98,7 +99,7 @@ func TestMirrorHabits(t *testing.T) {
 				mustPull(s, "other", "v", other)
 			},
 			"30,000 tags": func() {
-				s := c.outside(0, registrytest.Azure, func(u *Upstream) { u.CheckAfter = time.Hour })
+				s := c.outside(0, registrytest.Azure, func(u *admin.Upstream) { u.CheckAfter = time.Hour })
 				app := s.Name("app")
 				image := s.Image(app, "amd64", nil)
 				for i := range 30_000 {
@@ -125,7 +126,7 @@ func TestMirrorHabits(t *testing.T) {
 				}
 			},
 			"a list that outlasts its client": func() {
-				s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = "slow-list.example", time.Hour })
+				s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host, u.CheckAfter = "slow-list.example", time.Hour })
 				s.Host = "slow-list.example"
 				mustPull(s, "app", "v", s.Image("app", "amd64", []int{1003}, "v", "never-pulled"))
 				path, hold := asNamed(s.Host, "app")("/tags/list"), make(chan struct{})
@@ -149,7 +150,7 @@ func TestMirrorHabits(t *testing.T) {
 				body, _ := json.Marshal(m)
 				s.Manifest(app, oci.TypeImage, body, "v")
 				repo := s.Host + "/" + app
-				c.sync(0, Sync{Repo: repo})
+				c.sync(0, admin.Sync{Repo: repo})
 				c.synced(0, repo)
 				c.operate(0, http.StatusOK, http.MethodDelete, "upstreams?host="+s.Host)
 				c.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/blobs/"+stored.Digest.String(), nil)
@@ -167,7 +168,7 @@ func TestMirrorFailureStaysWithItsName(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		office, shop := newCluster(t, 1), newCluster(t, 1)
 		hub := office.outside(0, registrytest.Plain)
-		shop.addUpstream(0, Upstream{Host: "*", URL: "http://" + office.nodes[0].Addr()})
+		shop.addUpstream(0, admin.Upstream{Host: "*", URL: "http://" + office.nodes[0].Addr()})
 		own := newImage(1000)
 		office.push(0, "apps/till", "v", own)
 		hub.Break(registrytest.Fault{Status: http.StatusTooManyRequests, RetryAfter: time.Hour})

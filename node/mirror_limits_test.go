@@ -16,6 +16,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -28,7 +29,7 @@ func TestMirrorsApart(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		at := func(host string) *registrytest.Server {
-			s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = host })
+			s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = host })
 			s.Image("app", "amd64", []int{100 << 10}, "v")
 			return s
 		}
@@ -197,7 +198,7 @@ func TestMirrorCoordinatorCutOff(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) {
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) {
 			to, err := url.Parse(u.URL)
 			if err != nil {
 				t.Fatal(err)
@@ -277,16 +278,16 @@ func TestMirrorUnpinned(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		pinned := s.Image("pinned", "amd64", []int{1000}, "v")
 		synced := s.Image("synced", "amd64", []int{2000}, "v")
-		c.sync(0, Sync{Repo: s.Host + "/synced"})
-		if got := c.synced(0, s.Host+"/synced"); got.State != SyncCurrent {
+		c.sync(0, admin.Sync{Repo: s.Host + "/synced"})
+		if got := c.synced(0, s.Host+"/synced"); got.State != admin.SyncCurrent {
 			t.Fatalf("status %+v", got)
 		}
-		pin := Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/*"}
+		pin := admin.Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/*"}
 		c.pin(0, pin)
 		if err := c.pullMirrored(0, asNamed(s.Host, "pinned"), "v", pinned.Digest); err != nil {
 			t.Fatal(err)
 		}
-		offline := Upstream{Host: s.Host, URL: s.URL, Offline: true}
+		offline := admin.Upstream{Host: s.Host, URL: s.URL, Offline: true}
 		c.addUpstream(0, offline)
 		pushed := newImage(3000)
 		c.push(0, s.Host+"/pinned", "own", pushed)

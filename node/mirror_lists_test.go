@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -37,7 +38,7 @@ func TestMirrorListsManyTags(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		c.addUpstream(0, Upstream{Host: "old.example", Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: "old.example", Offline: true})
 		img := newImage(10)
 		c.push(0, "old.example/app", "z", img)
 		for i := range 100 {
@@ -99,7 +100,7 @@ func TestMirrorPasswordExpired(t *testing.T) {
 		c := newCluster(t, 2)
 		s := registry(t, registrytest.Amazon)
 		user, password := s.Account()
-		c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
+		c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
 		path := asNamed(s.Host, "app")
 		blobs := c.parts(0, path, s.Image("app", "amd64", []int{1, 2, 3, 4, 5, 6}, "v").Digest)
 		fails := func(rest string, well bool) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -71,7 +72,7 @@ func TestMirrorGoesOut(t *testing.T) {
 		c.add(func(cfg *Config) { cfg.Zone, cfg.NoOutside = "b", true })
 		c.add(func(cfg *Config) { cfg.Zone = "b" })
 		c.awaitVoters(3)
-		s := c.outside(0, registrytest.DockerHub, func(u *Upstream) { u.Zones = []string{"b"} })
+		s := c.outside(0, registrytest.DockerHub, func(u *admin.Upstream) { u.Zones = []string{"b"} })
 		name := s.Name("app")
 		image := s.Image(name, "amd64", []int{1 << 20, 2 << 20, 1000}, "v")
 		for i := range c.nodes {
@@ -102,7 +103,7 @@ func TestMirrorSpace(t *testing.T) {
 		c.push(0, "own", "v", own)
 		small, large := s.Image("app", "amd64", []int{100 << 10}, "small"), s.Image("app", "amd64", []int{3 << 20}, "large")
 		pinned := s.Image("pinned", "amd64", []int{2 << 20}, "v")
-		c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/pinned"})
+		c.pin(0, admin.Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/pinned"})
 		for tag, image := range map[string]oci.Descriptor{"small": small, "large": large} {
 			if err := c.pullMirrored(0, path, tag, image.Digest); err != nil {
 				t.Fatal(err)
@@ -216,7 +217,7 @@ func TestSyncReportsUpstreamError(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		s.Image("app", "amd64", []int{10}, "v")
 		s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
-		c.sync(0, Sync{Repo: s.Host + "/app"})
+		c.sync(0, admin.Sync{Repo: s.Host + "/app"})
 		if status := fmt.Sprintf("%+v", c.synced(0, s.Host+"/app")); !strings.Contains(status, "answered 500") {
 			t.Errorf("status %s", status)
 		}

@@ -9,6 +9,7 @@ import (
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -19,7 +20,7 @@ func (c *cluster) outsideWithAccount(system registrytest.System) *registrytest.S
 	c.t.Helper()
 	s := registry(c.t, system)
 	user, password := s.Account()
-	c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Nanosecond})
+	c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Nanosecond})
 	return s
 }
 
@@ -44,14 +45,14 @@ func TestSyncWithoutList(t *testing.T) {
 			})
 		}
 
-		c.sync(0, Sync{Repo: repo, Tags: []string{"v1", "v2", "none"}, Prune: true})
-		if got := c.synced(0, repo); got.State != SyncCurrent || got.Tags != 2 || got.Removed != 0 {
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"v1", "v2", "none"}, Prune: true})
+		if got := c.synced(0, repo); got.State != admin.SyncCurrent || got.Tags != 2 || got.Removed != 0 {
 			t.Fatalf("status %+v", got)
 		}
 		awaitTag(signatureTag, true)
 
 		s.Tag("app", "v2", "")
-		if got := c.again(0, repo); got.State != SyncCurrent || got.Removed != 1 {
+		if got := c.again(0, repo); got.State != admin.SyncCurrent || got.Removed != 1 {
 			t.Errorf("after a deletion: %+v", got)
 		}
 		awaitTag("v2", false)
@@ -66,8 +67,8 @@ func TestSyncWithoutList(t *testing.T) {
 		})
 
 		s.Image("other", "amd64", []int{1002}, "v1", "v2")
-		c.sync(0, Sync{Repo: s.Host + "/other", Tags: []string{"v1", "v2*"}})
-		if got := c.synced(0, s.Host+"/other"); got.State != SyncBehind || got.Tags != 1 || !strings.Contains(fmt.Sprint(got.Failures), "list the tags") {
+		c.sync(0, admin.Sync{Repo: s.Host + "/other", Tags: []string{"v1", "v2*"}})
+		if got := c.synced(0, s.Host+"/other"); got.State != admin.SyncBehind || got.Tags != 1 || !strings.Contains(fmt.Sprint(got.Failures), "list the tags") {
 			t.Errorf("with a pattern: %+v", got)
 		}
 	})
@@ -85,8 +86,8 @@ func TestSyncOutlastsRateLimitOfList(t *testing.T) {
 			s.Tag(name, fmt.Sprint("t", i), image.Digest)
 		}
 		s.LimitPages(2)
-		c.sync(0, Sync{Repo: s.Host + "/**", Tags: []string{"v*"}})
-		if got := c.synced(0, s.Host+"/**"); got.State != SyncCurrent || got.Tags != 1 {
+		c.sync(0, admin.Sync{Repo: s.Host + "/**", Tags: []string{"v*"}})
+		if got := c.synced(0, s.Host+"/**"); got.State != admin.SyncCurrent || got.Tags != 1 {
 			t.Errorf("status %+v", got)
 		}
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -69,7 +70,7 @@ type mirrorModel struct {
 	rand     *rand.Rand
 	upstream *registrytest.Server
 	tags     []*upstreamTag
-	pins     []Pin
+	pins     []admin.Pin
 	syncs    map[string]string // tag pattern, by repository
 
 	lastChange uint64 // the newest entry of the mesh's history that noteSyncedImages has read
@@ -102,7 +103,7 @@ func newMirrorModel(t *testing.T, seed int) *mirrorModel {
 		nodes = 3
 	}
 	m := &mirrorModel{cluster: newCluster(t, nodes), rand: rand.New(rand.NewPCG(uint64(seed), 0)), syncs: map[string]string{}}
-	m.upstream = m.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Millisecond })
+	m.upstream = m.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Millisecond })
 	for _, name := range []string{"app", "tool"} {
 		maker := newLayeredImages(m.upstream, name)
 		for _, tag := range []string{"v1", "v2", "nightly"} {
@@ -120,7 +121,7 @@ func (m *mirrorModel) step() {
 	tag, node := pickOne(m.rand, m.tags...), m.rand.IntN(len(m.nodes))
 	switch n := m.rand.IntN(22); {
 	case n < 4:
-		m.addPin(node, Pin{Zone: defaultZone, Repo: pickOne(m.rand, tag.repo, tag.repo, m.upstream.Host+"/*"), Tag: pickOne(m.rand, tag.name, tag.name, tag.name, "v*", "")})
+		m.addPin(node, admin.Pin{Zone: defaultZone, Repo: pickOne(m.rand, tag.repo, tag.repo, m.upstream.Host+"/*"), Tag: pickOne(m.rand, tag.name, tag.name, tag.name, "v*", "")})
 	case n < 8 && len(m.pins) > 0:
 		m.removePin(node, pickOne(m.rand, m.pins...))
 	case n < 13:
@@ -144,7 +145,7 @@ func (m *mirrorModel) step() {
 	}
 }
 
-func (m *mirrorModel) addPin(node int, p Pin) {
+func (m *mirrorModel) addPin(node int, p admin.Pin) {
 	m.t.Log("pin", p)
 	m.await("the pin", func() error {
 		_, err := m.nodes[node].AddPin(m.t.Context(), "model", p)
@@ -155,7 +156,7 @@ func (m *mirrorModel) addPin(node int, p Pin) {
 	}
 }
 
-func (m *mirrorModel) removePin(node int, p Pin) {
+func (m *mirrorModel) removePin(node int, p admin.Pin) {
 	m.t.Log("unpin", p)
 	m.await("the removal of the pin", func() error {
 		if _, err := m.nodes[node].RemovePin(m.t.Context(), "model", p); !errors.Is(err, oci.ErrNotFound) {
@@ -163,7 +164,7 @@ func (m *mirrorModel) removePin(node int, p Pin) {
 		}
 		return nil // an earlier attempt succeeded
 	})
-	m.pins = slices.DeleteFunc(m.pins, func(other Pin) bool { return other == p })
+	m.pins = slices.DeleteFunc(m.pins, func(other admin.Pin) bool { return other == p })
 }
 
 // moveTag points a tag at the upstream to a new image, to a new index, or back to an earlier one.
@@ -228,7 +229,7 @@ func (m *mirrorModel) toggleSync() {
 	m.syncs[tag.repo] = pickOne(m.rand, tag.name, "v*")
 	m.t.Log("sync", tag.repo, m.syncs[tag.repo])
 	m.await("the sync", func() error {
-		_, err := m.nodes[0].mirror.AddSync(m.t.Context(), "model", Sync{Repo: tag.repo, Tags: []string{m.syncs[tag.repo]}})
+		_, err := m.nodes[0].mirror.AddSync(m.t.Context(), "model", admin.Sync{Repo: tag.repo, Tags: []string{m.syncs[tag.repo]}})
 		return err
 	})
 	m.await("a successful run", func() error {
@@ -236,11 +237,11 @@ func (m *mirrorModel) toggleSync() {
 		if err != nil {
 			return err
 		}
-		s := status.Syncs[slices.IndexFunc(status.Syncs, func(s SyncStatus) bool { return s.Repo == tag.repo })]
-		if s.State == SyncCurrent {
+		s := status.Syncs[slices.IndexFunc(status.Syncs, func(s admin.SyncStatus) bool { return s.Repo == tag.repo })]
+		if s.State == admin.SyncCurrent {
 			return nil
 		}
-		if s.State == SyncBehind || s.State == SyncDue {
+		if s.State == admin.SyncBehind || s.State == admin.SyncDue {
 			err = m.nodes[0].mirror.RunSync(m.t.Context(), tag.repo)
 		}
 		return errors.Join(err, fmt.Errorf("%+v", s))
@@ -256,7 +257,7 @@ func (m *mirrorModel) isSyncedTag(tag *upstreamTag) bool {
 
 // isPinned reports whether a pin covers an image of the tag's repository that has the tag, or that has none.
 func (m *mirrorModel) isPinned(tag *upstreamTag, hasTag bool) bool {
-	return slices.ContainsFunc(m.pins, func(p Pin) bool {
+	return slices.ContainsFunc(m.pins, func(p admin.Pin) bool {
 		return oci.MatchTag(p.Repo, tag.repo) && (p.Tag == "" || (hasTag && oci.MatchTag(p.Tag, tag.name)))
 	})
 }

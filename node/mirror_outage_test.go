@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -40,7 +41,7 @@ func TestLastCompleteImage(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond })
 		path, repo := asNamed(s.Host, "app"), s.Host+"/app"
 		release := func(size int) (index oci.Descriptor, images []oci.Descriptor) {
 			for _, architecture := range []string{"amd64", "arm64", "s390x"} {
@@ -120,7 +121,7 @@ func TestTagMovesDuringPull(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond })
 		mustResolve := func(i int, path func(string) string, want digest.Digest) {
 			t.Helper()
 			if a := c.do(i, http.StatusOK, http.MethodHead, path("/manifests/v"), nil); a.header.Get("Docker-Content-Digest") != want.String() {
@@ -173,7 +174,7 @@ func TestAccessOutlastsOutages(t *testing.T) {
 		s, privatePath, private := c.outsidePrivate(0)
 		user, password := s.Account()
 		setPassword := func(password string) {
-			c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Nanosecond})
+			c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Nanosecond})
 		}
 		publicName := s.Name("public")
 		publicPath, public := asNamed(s.Host, publicName), s.Image(publicName, "amd64", []int{1001}, "v").Digest
@@ -255,7 +256,7 @@ func TestCacheCopies(t *testing.T) {
 		c := newCluster(t, 1)
 		c.add(func(cfg *Config) { cfg.NoOutside = true })
 		c.awaitUp()
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CacheCopies = 2 })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CacheCopies = 2 })
 		path := asNamed(s.Host, "app")
 		blobs := c.parts(0, path, s.Image("app", "amd64", []int{1000, 1001}).Digest)
 		c.await("two copies of each blob", func() error {
@@ -276,7 +277,7 @@ func TestPassThroughWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond })
 		path := asNamed(s.Host, "app")
 		if err := c.pullMirrored(0, path, "moved", s.Image("app", "amd64", []int{1000}, "moved").Digest); err != nil {
 			t.Fatal(err)
@@ -310,7 +311,7 @@ func TestBlobLargerThanDiskPassesThrough(t *testing.T) {
 		mount(t, small, 96<<20)
 		c := newCluster(t, 1, func(cfg *Config) { cfg.Data = filepath.Join(small, "data") })
 		s := registry(t, registrytest.Plain)
-		if _, err := c.nodes[0].AddUpstream(t.Context(), "", Upstream{Host: s.Host, URL: s.URL}); err != nil {
+		if _, err := c.nodes[0].AddUpstream(t.Context(), "", admin.Upstream{Host: s.Host, URL: s.URL}); err != nil {
 			t.Fatal(err)
 		}
 		b := s.Blob("app", v1.MediaTypeImageLayer, make([]byte, 73<<20))

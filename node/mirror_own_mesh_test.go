@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
@@ -30,13 +31,13 @@ func TestUpstreamBecomesOwnMesh(t *testing.T) {
 				early := old.Image("shop/web", "amd64", []int{1000}, "early")
 				c.push(0, "hr/payroll", "1", newImage(100))
 				c.addUpstream(0, u)
-				c.sync(0, Sync{Repo: syncName, Prune: true})
+				c.sync(0, admin.Sync{Repo: syncName, Prune: true})
 				c.synced(0, syncName)
 				catalog := string(c.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog", nil).body)
 
 				late := old.Image("shop/web", "amd64", []int{2000}, "late")
 				target.Store(c.url(0, ""))
-				if s := c.again(0, syncName); s.State != SyncBehind || !strings.Contains(s.Why, "leads to this mesh itself") {
+				if s := c.again(0, syncName); s.State != admin.SyncBehind || !strings.Contains(s.Why, "leads to this mesh itself") {
 					t.Errorf("the sync from the mesh itself is %+v, want it behind for that reason", s)
 				}
 				if got := string(c.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog", nil).body); got != catalog {
@@ -69,7 +70,7 @@ func TestUpstreamBecomesOwnMesh(t *testing.T) {
 
 // startMovableName starts a server that stands for a DNS name, and passes requests to the URL in target. It returns an
 // upstream of the given form for that server, and the beginning of its repositories' names in the mesh.
-func startMovableName(t *testing.T, form string, target *atomic.Value) (u Upstream, folder string) {
+func startMovableName(t *testing.T, form string, target *atomic.Value) (u admin.Upstream, folder string) {
 	network := simnet.Of(t)
 	server := network.NewServer(network.Relay(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		to, _ := url.Parse(target.Load().(string))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -58,13 +59,13 @@ func TestLyingUpstreamOpensNoBlob(t *testing.T) {
 		}
 		assertClosed("portal.test/a", secret.largest())
 
-		c.sync(0, Sync{Repo: "portal.test/synced"})
-		if status := c.synced(0, "portal.test/synced"); status.State != SyncBehind {
+		c.sync(0, admin.Sync{Repo: "portal.test/synced"})
+		if status := c.synced(0, "portal.test/synced"); status.State != admin.SyncBehind {
 			t.Errorf("sync %+v", status)
 		}
 		assertClosed("portal.test/synced", secret.largest())
 
-		c.addUpstream(0, Upstream{Host: "portal.test", Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: "portal.test", Offline: true})
 		c.do(0, http.StatusNotFound, http.MethodGet, "/v2/portal.test/a/blobs/"+secret.largest().String(), nil)
 	})
 }
@@ -132,7 +133,7 @@ func TestSharedLayerCrossesOnce(t *testing.T) {
 		at := func(host string) *registrytest.Server {
 			s := registry(t, registrytest.Harbor)
 			user, password := s.Account()
-			c.addUpstream(0, Upstream{Host: host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Hour})
+			c.addUpstream(0, admin.Upstream{Host: host, URL: s.URL, Username: user, Password: password, CheckAfter: time.Hour})
 			return s
 		}
 		public, closed := at("public.test"), at("closed.test")
@@ -228,7 +229,7 @@ func TestSharedLayerSurvivesOutage(t *testing.T) {
 		c := newCluster(t, 1)
 		s, img := registry(t, registrytest.Harbor), newImage(10_000)
 		user, password := s.Account()
-		c.addUpstream(0, Upstream{Host: "closed.test", URL: s.URL, Username: user, Password: password})
+		c.addUpstream(0, admin.Upstream{Host: "closed.test", URL: s.URL, Username: user, Password: password})
 		c.restrictTo("public.test/**")
 		blob := "/blobs/" + img.offer(s, "p/a").String()
 		s.Manifest("p/b", oci.TypeImage, img.manifest, "v") // names the layer without having it
@@ -277,7 +278,7 @@ func TestClientLiftsRateOfVerification(t *testing.T) {
 		d := img.offer(s, "app")
 		c.push(0, "hr/pay", "v", img)
 		c.restrictTo(s.Host + "/**")
-		c.sync(0, Sync{Repo: s.Host + "/app"})
+		c.sync(0, admin.Sync{Repo: s.Host + "/app"})
 		c.await("the sync's verification", func() error {
 			if got := c.received(0); got < 64<<10 {
 				return fmt.Errorf("%d bytes received", got)

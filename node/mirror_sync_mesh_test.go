@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -27,7 +28,7 @@ func TestSyncCoordinatorGoes(t *testing.T) {
 		hold := make(chan struct{})
 		s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs", "storage"}})
 		repo := s.Host + "/app"
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		// These are the limits of a sync, and held downloads never free a slot. The ring may give all the
 		// blobs to one node, so only one node's downloads are certain to start.
 		const imagesAtOnce, downloadsPerNode = 6, 2
@@ -39,9 +40,9 @@ func TestSyncCoordinatorGoes(t *testing.T) {
 				return nil
 			})
 		}
-		var running SyncStatus
+		var running admin.SyncStatus
 		c.await("a sync that is in the middle", func() (err error) {
-			if running, err = c.syncStatus(0, repo); err == nil && (running.State != SyncRunning || len(s.Counts().Sent) < downloadsPerNode) {
+			if running, err = c.syncStatus(0, repo); err == nil && (running.State != admin.SyncRunning || len(s.Counts().Sent) < downloadsPerNode) {
 				err = fmt.Errorf("%+v, %+v", running, s.Counts())
 			}
 			return err
@@ -58,7 +59,7 @@ func TestSyncCoordinatorGoes(t *testing.T) {
 				c.nodes[i].mirror.StartSyncs(t.Context())
 			}
 			got, err := c.syncStatus(others[0], repo)
-			if err == nil && (got.State != SyncCurrent || got.TagsDone != images) {
+			if err == nil && (got.State != admin.SyncCurrent || got.TagsDone != images) {
 				err = fmt.Errorf("%+v", got)
 			}
 			return err
@@ -105,10 +106,10 @@ func TestSyncLeavesPulls(t *testing.T) {
 		wanted := hub.Image(name, "arm64", []int{1000}, "wanted")
 		hub.Pulls(limit)
 		repo := hub.Host + "/" + name
-		c.sync(0, Sync{Repo: "docker.io/app", Tags: []string{"v*"}})
+		c.sync(0, admin.Sync{Repo: "docker.io/app", Tags: []string{"v*"}})
 		c.await("a sync that waits", func() error {
 			got, err := c.syncStatus(0, repo)
-			if err == nil && (got.State != SyncWaiting || !strings.Contains(got.Why, "the last tenth is reserved for clients")) {
+			if err == nil && (got.State != admin.SyncWaiting || !strings.Contains(got.Why, "the last tenth is reserved for clients")) {
 				err = fmt.Errorf("%+v", got)
 			}
 			return err
@@ -120,7 +121,7 @@ func TestSyncLeavesPulls(t *testing.T) {
 			t.Errorf("%d pulls", n)
 		}
 		hub.Pulls(10 * limit)
-		if got := c.synced(0, repo); got.State != SyncCurrent || got.Moved != images {
+		if got := c.synced(0, repo); got.State != admin.SyncCurrent || got.Moved != images {
 			t.Errorf("status %+v", got)
 		}
 		once(t, hub)
@@ -141,9 +142,9 @@ func TestSyncWithoutCatalog(t *testing.T) {
 			t.Fatal(err)
 		}
 		repo := "docker.io/library/*"
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		got := c.synced(0, repo)
-		if got.State != SyncBehind || got.Moved != 1 || len(got.Failures) != 1 || !strings.Contains(got.Failures[0].Why, "does not list its repositories") {
+		if got.State != admin.SyncBehind || got.Moved != 1 || len(got.Failures) != 1 || !strings.Contains(got.Failures[0].Why, "does not list its repositories") {
 			t.Errorf("status %+v", got)
 		}
 	})
@@ -161,13 +162,13 @@ func TestSyncOfSilence(t *testing.T) {
 		}
 		s.Break(registrytest.Fault{Down: true, On: []string{"manifests"}})
 		repo := s.Host + "/app"
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		got := c.synced(0, repo)
-		if got.State != SyncBehind || !strings.Contains(got.Why, "cannot be reached") || got.TagsDone == 50 || got.Next.Sub(got.Ended) >= got.Every {
+		if got.State != admin.SyncBehind || !strings.Contains(got.Why, "cannot be reached") || got.TagsDone == 50 || got.Next.Sub(got.Ended) >= got.Every {
 			t.Errorf("status %+v", got)
 		}
 		s.Break(registrytest.Fault{})
-		if got := c.again(0, repo); got.State != SyncCurrent || got.Moved != 50 {
+		if got := c.again(0, repo); got.State != admin.SyncCurrent || got.Moved != 50 {
 			t.Errorf("status %+v", got)
 		}
 	})
@@ -181,15 +182,15 @@ func TestSyncBehindAMesh(t *testing.T) {
 		c := newCluster(t, 1)
 		own := newImage(1000)
 		c.push(0, "team/own", "v", own)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "*" })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = "*" })
 		image := s.Image("team/app", "amd64", []int{1000}, "v")
 		s.Image("team/own", "amd64", []int{1001}, "v")
-		c.sync(0, Sync{Repo: "team/*"})
-		if got := c.synced(0, "team/*"); got.State != SyncCurrent || got.Moved != 1 || got.Repositories != 1 {
+		c.sync(0, admin.Sync{Repo: "team/*"})
+		if got := c.synced(0, "team/*"); got.State != admin.SyncCurrent || got.Moved != 1 || got.Repositories != 1 {
 			t.Errorf("status %+v", got)
 		}
-		c.sync(0, Sync{Repo: "team/app"})
-		if got := c.synced(0, "team/app"); got.State != SyncCurrent || got.Tags != 1 || got.Moved != 0 {
+		c.sync(0, admin.Sync{Repo: "team/app"})
+		if got := c.synced(0, "team/app"); got.State != admin.SyncCurrent || got.Tags != 1 || got.Moved != 0 {
 			t.Errorf("status %+v", got)
 		}
 		s.Break(registrytest.Fault{Down: true})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -28,10 +29,10 @@ func TestKeptTagMovesWhenWhole(t *testing.T) {
 				repo, path := s.Host+"/app", asNamed(s.Host, "app")
 				old := s.Image("app", "riscv64", []int{1000}, "v")
 				if by == "sync" {
-					c.sync(0, Sync{Repo: repo, Platforms: []string{"linux/riscv64"}})
+					c.sync(0, admin.Sync{Repo: repo, Platforms: []string{"linux/riscv64"}})
 					c.synced(0, repo)
 				} else {
-					c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: repo, Tag: "v", Platform: "linux/riscv64"})
+					c.pin(0, admin.Pin{Zone: c.nodes[0].cfg.Zone, Repo: repo, Tag: "v", Platform: "linux/riscv64"})
 					c.await("the pinned image", func() error {
 						if got := c.pinStatus(0); !got.Holds || got.Images != 1 {
 							return fmt.Errorf("%+v", got)
@@ -44,7 +45,7 @@ func TestKeptTagMovesWhenWhole(t *testing.T) {
 				next := s.Index("app", images, "v")
 				// A changed upstream is asked anew, and its answers outlast the test. A pin asks at once, so the
 				// tag must have moved before.
-				c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, CheckAfter: time.Hour})
+				c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, CheckAfter: time.Hour})
 				c.await("the new image while the upstream answers", func() error {
 					if got := digest.FromBytes(c.do(0, http.StatusOK, http.MethodGet, path("/manifests/v"), nil).body); got != next.Digest {
 						return fmt.Errorf("got %s", got)
@@ -81,7 +82,7 @@ func TestSyncOvertaken(t *testing.T) {
 		release := sync.OnceFunc(func() { close(hold) })
 		defer release()
 		s.Break(registrytest.Fault{Hold: hold, On: []string{"blobs"}})
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		c.await("a download", func() error {
 			if got := s.Counts(); len(got.Sent) == 0 {
 				return fmt.Errorf("%+v", got)
@@ -91,7 +92,7 @@ func TestSyncOvertaken(t *testing.T) {
 		next := s.Image("app", "amd64", []int{1001}, "v")
 		c.do(0, http.StatusOK, http.MethodHead, asNamed(s.Host, "app")("/manifests/v"), nil)
 		release()
-		if got := c.synced(0, repo); got.State != SyncCurrent {
+		if got := c.synced(0, repo); got.State != admin.SyncCurrent {
 			t.Errorf("status %+v", got)
 		}
 		if err := c.tagged(repo, "v", next.Digest); err != nil {
@@ -113,13 +114,13 @@ func TestSyncMissingImage(t *testing.T) {
 		amd, arm := s.Image("app", "amd64", []int{1000}), s.Image("app", "arm64", []int{1000})
 		noAMD, noARM := s.Image("other", "amd64", []int{1000}), s.Image("other", "arm64", []int{1000})
 		old := s.Index("app", []oci.Descriptor{amd, noARM}, "v")
-		c.sync(0, Sync{Repo: repo})
-		if got := c.synced(0, repo); got.State != SyncCurrent {
+		c.sync(0, admin.Sync{Repo: repo})
+		if got := c.synced(0, repo); got.State != admin.SyncCurrent {
 			t.Fatalf("status %+v", got)
 		}
 		for _, images := range [][]oci.Descriptor{{noAMD}, {noARM}, {noAMD, arm}} {
 			s.Index("app", images, "v")
-			if got := c.again(0, repo); got.State != SyncBehind || len(got.Failures) != 1 || !strings.Contains(got.Failures[0].Why, images[0].Digest.String()) {
+			if got := c.again(0, repo); got.State != admin.SyncBehind || len(got.Failures) != 1 || !strings.Contains(got.Failures[0].Why, images[0].Digest.String()) {
 				t.Errorf("status %+v", got)
 			}
 			if err := c.tagged(repo, "v", old.Digest); err != nil {
@@ -139,12 +140,12 @@ func TestSyncAllSignatures(t *testing.T) {
 		repo := s.Host + "/app"
 		image := s.Image("app", "amd64", []int{1000})
 		sbom := s.Referrer("app", "application/spdx+json", s.Index("app", []oci.Descriptor{image}, "v"))
-		c.sync(0, Sync{Repo: repo, Tags: []string{"v"}})
+		c.sync(0, admin.Sync{Repo: repo, Tags: []string{"v"}})
 		c.synced(0, repo)
 		for i, of := range []oci.Descriptor{image, sbom} {
 			tag := dashed(of.Digest) + ".sig"
 			referrer, signature := s.Referrer("app", "application/signature", of), s.Image("app", "amd64", []int{i}, tag)
-			if got := c.again(0, repo); got.State != SyncCurrent {
+			if got := c.again(0, repo); got.State != admin.SyncCurrent {
 				t.Errorf("status %+v", got)
 			}
 			if _, err := c.nodes[0].catalog.ManifestHere(repo, referrer.Digest); err != nil {
@@ -162,9 +163,9 @@ func TestUpstreamOnlineAgain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Offline = true })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Offline = true })
 		for _, step := range []struct{ offline, warns bool }{{true, false}, {false, true}, {false, false}} {
-			body, err := json.Marshal(Upstream{Host: s.Host, URL: s.URL, Offline: step.offline})
+			body, err := json.Marshal(admin.Upstream{Host: s.Host, URL: s.URL, Offline: step.offline})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -51,7 +52,7 @@ func TestSyncTable(t *testing.T) {
 			repo string
 		}
 		// run adds a sync, and waits for its end.
-		run := func(s *scene, sync Sync) SyncStatus {
+		run := func(s *scene, sync admin.Sync) admin.SyncStatus {
 			s.t.Helper()
 			sync.Repo = s.repo
 			c.sync(0, sync)
@@ -79,8 +80,8 @@ func TestSyncTable(t *testing.T) {
 				all := []oci.Descriptor{arm, amd, v7, about(amd), about(arm)}
 				top := s.Index("app", all, "v")
 				s.Index("app", []oci.Descriptor{amd}, "old") // skopeo sync gave up at one without the platform
-				got := run(s, Sync{Platforms: []string{"linux/arm64", "linux/arm/v6"}})
-				if got.State != SyncCurrent || got.OtherPlatforms != 1 || got.Moved != 1 {
+				got := run(s, admin.Sync{Platforms: []string{"linux/arm64", "linux/arm/v6"}})
+				if got.State != admin.SyncCurrent || got.OtherPlatforms != 1 || got.Moved != 1 {
 					s.t.Errorf("status %+v", got)
 				}
 				if here := c.indexed(0, s.repo, all); !slices.Equal(here, []digest.Digest{arm.Digest, all[4].Digest}) {
@@ -97,8 +98,8 @@ func TestSyncTable(t *testing.T) {
 				artifact(s.Server, "app", v1.MediaTypeImageConfig, gone, "1-broken")
 				s.Manifest("app", "application/vnd.docker.distribution.manifest.v1+json", []byte(`{"schemaVersion":1,"fsLayers":[]}`), "2-ancient")
 				good := s.Image("app", "amd64", []int{1000}, "3")
-				got := run(s, Sync{})
-				if got.State != SyncBehind || got.Failed != 2 || got.TagsDone != 3 || got.Moved != 1 || !got.Succeeded.IsZero() {
+				got := run(s, admin.Sync{})
+				if got.State != admin.SyncBehind || got.Failed != 2 || got.TagsDone != 3 || got.Moved != 1 || !got.Succeeded.IsZero() {
 					s.t.Errorf("status %+v", got)
 				}
 				why := map[string]string{}
@@ -116,7 +117,7 @@ func TestSyncTable(t *testing.T) {
 				signature := artifact(s.Server, "app", v1.MediaTypeImageConfig, s.Blob("app", "application/vnd.dev.cosign.simplesigning.v1+json", []byte("signed")), dashed(image.Digest)+".sig")
 				sbom := s.Referrer("app", "application/spdx+json", image)
 				s.Referrer("app", "application/signature", sbom)
-				if got := run(s, Sync{Tags: []string{"v*"}}); got.State != SyncCurrent || got.Tags != 1 {
+				if got := run(s, admin.Sync{Tags: []string{"v*"}}); got.State != admin.SyncCurrent || got.Tags != 1 {
 					s.t.Errorf("status %+v", got)
 				}
 				offline(s, "v1", image.Digest)
@@ -131,7 +132,7 @@ func TestSyncTable(t *testing.T) {
 				// Signed later, though the tag did not move.
 				s.Break(registrytest.Fault{})
 				late := s.Referrer("app", "application/late", image)
-				if got := c.again(0, s.repo); got.State != SyncCurrent || got.Moved != 0 {
+				if got := c.again(0, s.repo); got.State != admin.SyncCurrent || got.Moved != 0 {
 					s.t.Errorf("status %+v", got)
 				}
 				if _, err := c.nodes[0].catalog.ManifestHere(s.repo, late.Digest); err != nil {
@@ -140,7 +141,7 @@ func TestSyncTable(t *testing.T) {
 			},
 			"a chart": func(s *scene) {
 				chart := artifact(s.Server, "app", "application/vnd.cncf.helm.config.v1+json", s.Blob("app", "application/vnd.cncf.helm.chart.content.v1.tar+gzip", []byte("chart")), "1.2.3")
-				if got := run(s, Sync{Platforms: []string{"linux/arm64"}}); got.State != SyncCurrent || got.Moved != 1 {
+				if got := run(s, admin.Sync{Platforms: []string{"linux/arm64"}}); got.State != admin.SyncCurrent || got.Moved != 1 {
 					s.t.Errorf("status %+v", got)
 				}
 				offline(s, "1.2.3", chart.Digest)
@@ -149,7 +150,7 @@ func TestSyncTable(t *testing.T) {
 				// Harbor reported success where tags were there and their layers were not.
 				image := s.Image("app", "amd64", []int{1000, 2000}, "v")
 				c.do(0, http.StatusOK, http.MethodGet, asNamed(s.Host, "app")("/manifests/v"), nil)
-				if got := run(s, Sync{}); got.State != SyncCurrent || got.Moved != 0 || got.Bytes == 0 {
+				if got := run(s, admin.Sync{}); got.State != admin.SyncCurrent || got.Moved != 0 || got.Bytes == 0 {
 					s.t.Errorf("status %+v", got)
 				}
 				offline(s, "v", image.Digest)
@@ -157,15 +158,15 @@ func TestSyncTable(t *testing.T) {
 			"removed tags": func(s *scene) {
 				one := s.Image("app", "amd64", []int{1000}, "1", "same", "other")
 				two := s.Image("app", "amd64", []int{1001}, "2")
-				run(s, Sync{Tags: []string{"1", "2", "same"}})
+				run(s, admin.Sync{Tags: []string{"1", "2", "same"}})
 				c.do(0, http.StatusOK, http.MethodGet, asNamed(s.Host, "app")("/manifests/other"), nil) // which the sync is not for
 				s.Tag("app", "same", "")
 				s.Tag("app", "other", "")
-				if got := c.again(0, s.repo); got.State != SyncCurrent || got.Removed != 1 || got.Pruned != 0 {
+				if got := c.again(0, s.repo); got.State != admin.SyncCurrent || got.Removed != 1 || got.Pruned != 0 {
 					s.t.Errorf("status %+v", got)
 				}
 				offline(s, "same", one.Digest)
-				if got := run(s, Sync{Tags: []string{"1", "2", "same"}, Prune: true}); got.Pruned != 1 {
+				if got := run(s, admin.Sync{Tags: []string{"1", "2", "same"}, Prune: true}); got.Pruned != 1 {
 					s.t.Errorf("status with --prune %+v", got)
 				}
 				tags, err := c.nodes[0].catalog.Tags(t.Context(), s.repo, metadata.Page{N: 100})
@@ -185,7 +186,7 @@ func TestSyncTable(t *testing.T) {
 			simnet.RunRow(t, name, func(t *testing.T) {
 				host := strings.ReplaceAll(name, " ", "-") + ".example"
 				s := &scene{t: t, repo: host + "/app"}
-				s.Server = c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = host })
+				s.Server = c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = host })
 				s.Host = host
 				row(s)
 			})
@@ -209,11 +210,11 @@ func TestSyncMany(t *testing.T) {
 			s.Image(fmt.Sprintf("team/app%03d", i), "amd64", []int{i}, "v")
 		}
 		user, password := s.Account()
-		c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
+		c.addUpstream(0, admin.Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
 		repo := s.Host + "/**"
-		c.sync(0, Sync{Repo: repo})
+		c.sync(0, admin.Sync{Repo: repo})
 		got := c.synced(0, repo)
-		if got.State != SyncCurrent || got.RepositoriesDone != repositories || got.Moved != tags+repositories-1 || got.TagsDone < got.Moved {
+		if got.State != admin.SyncCurrent || got.RepositoriesDone != repositories || got.Moved != tags+repositories-1 || got.TagsDone < got.Moved {
 			t.Errorf("status %+v", got)
 		}
 		once(t, s)

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -23,8 +24,8 @@ func TestSync(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		first, other := s.Image("app", "amd64", []int{1 << 20, 1000}, "3.1", "3"), s.Image("app", "arm64", []int{500}, "2.0")
 		repo := s.Host + "/app"
-		c.sync(1, Sync{Repo: repo, Tags: []string{"3", "3.*"}})
-		if got := c.synced(2, repo); got.State != SyncCurrent || got.Tags != 2 || got.Moved != 2 || got.Failed != 0 || got.Succeeded.IsZero() {
+		c.sync(1, admin.Sync{Repo: repo, Tags: []string{"3", "3.*"}})
+		if got := c.synced(2, repo); got.State != admin.SyncCurrent || got.Tags != 2 || got.Moved != 2 || got.Failed != 0 || got.Succeeded.IsZero() {
 			t.Errorf("status %+v", got)
 		}
 		for d := range s.Counts().Sent {
@@ -39,7 +40,7 @@ func TestSync(t *testing.T) {
 
 		second := s.Image("app", "amd64", []int{1 << 20, 2000}, "3")
 		s.Reset()
-		if got := c.again(0, repo); got.State != SyncCurrent || got.Moved != 1 || got.TagsDone != 2 {
+		if got := c.again(0, repo); got.State != admin.SyncCurrent || got.Moved != 1 || got.TagsDone != 2 {
 			t.Errorf("status %+v", got)
 		}
 		once(t, s)
@@ -91,7 +92,7 @@ func TestRemovedSyncStops(t *testing.T) {
 		s := c.outside(0, registrytest.Plain)
 		repo := s.Host + "/app"
 		image := s.Image("app", "amd64", []int{1000}, "stays", "gone")
-		c.sync(0, Sync{Repo: repo, Prune: true})
+		c.sync(0, admin.Sync{Repo: repo, Prune: true})
 		c.synced(0, repo)
 		c.await("the end of the first run", func() error { return c.noSyncRuns(0) })
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -30,7 +31,7 @@ type scene struct {
 func (c *cluster) scene(t *testing.T, host string) *scene {
 	t.Helper()
 	s := &scene{cluster: c, t: t, host: host}
-	s.outer = c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = host, time.Nanosecond })
+	s.outer = c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host, u.CheckAfter = host, time.Nanosecond })
 	s.old = s.outer.Image("app", "amd64", []int{70<<10 + own(host)}, "v")
 	s.new = s.outer.Image("app", "arm64", []int{90<<10 + own(host)}, "other")
 	if err := c.pullMirrored(1, s.path, "v", s.old.Digest); err != nil {
@@ -145,7 +146,7 @@ func TestMirrorTable(t *testing.T) {
 			"tag: no copy, gone": func(s *scene) {
 				// The scene's own upstream caches a 404 for less time than a request takes on a busy machine.
 				s.host = "lasting-" + s.host
-				s.outer = s.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = s.host, time.Hour })
+				s.outer = s.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host, u.CheckAfter = s.host, time.Hour })
 				image := s.outer.Image("app", "amd64", []int{own(s.host)}, "v")
 				if err := s.pullMirrored(1, s.path, "v", image.Digest); err != nil {
 					s.t.Fatal(err)
@@ -295,7 +296,7 @@ func TestMirrorBytes(t *testing.T) {
 		} {
 			simnet.RunRow(t, name, func(t *testing.T) {
 				s := &scene{cluster: c, t: t, host: strings.NewReplacer(",", "", " ", "-").Replace(name) + ".example"}
-				s.outer = c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = s.host })
+				s.outer = c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host = s.host })
 				image := s.outer.Image("app", "amd64", []int{size + own(s.host)}, "v")
 				row.On = []string{"blobs", "storage"}
 				s.outer.Break(row.Fault)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -48,18 +49,18 @@ func TestTakeOver(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		const old, mesh = "old.example", "mesh.example"
 		c := newCluster(t, 1, func(cfg *Config) { cfg.PublicURL = "http://" + mesh })
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = old, time.Hour })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host, u.CheckAfter = old, time.Hour })
 		synced, untagged := s.Image("team/app", "amd64", []int{1000}, "v1"), s.Image("team/app", "amd64", []int{2000})
 		s.Image("hr/pay", "amd64", []int{3000}, "v1")
 		own := newImage(100)
 		c.push(0, "team/app", "v1", own)
 		wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host="+old).body, "no sync")
-		for _, part := range []Sync{{Repo: old + "/typo/**"}, {Repo: old + "/**", Tags: []string{"v2"}}, {Repo: old + "/**", Platforms: []string{"linux/amd64"}}} {
+		for _, part := range []admin.Sync{{Repo: old + "/typo/**"}, {Repo: old + "/**", Tags: []string{"v2"}}, {Repo: old + "/**", Platforms: []string{"linux/amd64"}}} {
 			c.sync(0, part)
 			c.synced(0, part.Repo)
 			wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host="+old).body, "only a part", part.Repo)
 		}
-		c.sync(0, Sync{Repo: old + "/**"})
+		c.sync(0, admin.Sync{Repo: old + "/**"})
 		c.synced(0, old+"/**")
 		for ref, d := range map[string]digest.Digest{"v1": synced.Digest, untagged.Digest.String(): untagged.Digest} {
 			if err := c.pullMirrored(0, asNamed(old, "team/app"), ref, d); err != nil {
@@ -156,16 +157,16 @@ func TestWildcardFromSyncToTakeOver(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		c.push(0, "own", "v1", newImage(100))
-		s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = "*", time.Hour })
+		s := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.Host, u.CheckAfter = "*", time.Hour })
 		s.Image("own", "amd64", []int{10}, "1.0")
 		s.Image("app", "amd64", []int{1000}, "1.9.0")
 		newest, cached := s.Image("app", "amd64", []int{1001}, "1.10.0"), s.Image("app", "amd64", []int{1002}, "2.0.0-rc1", "dev", "gone")
 		sbom := s.Image("app", "amd64", []int{11}, dashed(newest.Digest)+".sbom")
 		signature := s.Image("app", "amd64", []int{12}, dashed(sbom.Digest)+".sig")
-		c.addUpstream(0, Upstream{Host: "other.example", Offline: true})
+		c.addUpstream(0, admin.Upstream{Host: "other.example", Offline: true})
 		s.Image("other.example/inner", "amd64", []int{13}, "1.0")
-		c.sync(0, Sync{Repo: "**", Newest: 1})
-		if got := c.synced(0, "**"); got.State != SyncCurrent || got.Tags != 1 || got.Shadowed != 2 {
+		c.sync(0, admin.Sync{Repo: "**", Newest: 1})
+		if got := c.synced(0, "**"); got.State != admin.SyncCurrent || got.Tags != 1 || got.Shadowed != 2 {
 			t.Fatalf("status %+v", got)
 		}
 		wantText(t, c.operate(0, http.StatusConflict, http.MethodPut, "upstreams/takeover?host=*").body, "already uses")
@@ -239,10 +240,10 @@ func TestSyncOfOldRegistry(t *testing.T) {
 		amd, arm := s.Image("c", "amd64", []int{1000}), s.Image("elsewhere", "arm64", []int{1001})
 		s.Tag("elsewhere", "v", arm.Digest)
 		index := s.Index("c", []oci.Descriptor{amd, arm}, "v")
-		c.addUpstream(0, Upstream{Host: "old.example", URL: front.URL})
-		c.sync(0, Sync{Repo: "old.example/**"})
+		c.addUpstream(0, admin.Upstream{Host: "old.example", URL: front.URL})
+		c.sync(0, admin.Sync{Repo: "old.example/**"})
 		got := c.synced(0, "old.example/**")
-		if got.State != SyncBehind || got.Moved != 2 || got.Skipped != 30 || got.Failed != 42 || len(got.Failures) != 42 || got.Partial != 1 {
+		if got.State != admin.SyncBehind || got.Moved != 2 || got.Skipped != 30 || got.Failed != 42 || len(got.Failures) != 42 || got.Partial != 1 {
 			t.Errorf("status %+v", got)
 		}
 		wantText(t, fmt.Append(nil, got.Failures), "schema 1")
@@ -254,19 +255,19 @@ func TestSyncOfOldRegistry(t *testing.T) {
 			t.Error(err)
 		}
 
-		c.sync(0, Sync{Repo: "old.example/**", Tags: []string{"v"}, Platforms: []string{"linux/amd64", "linux/arm64"}})
-		if got := c.synced(0, "old.example/**"); got.State != SyncBehind || !strings.Contains(fmt.Sprint(got.Failures), "the image for linux/arm64") {
+		c.sync(0, admin.Sync{Repo: "old.example/**", Tags: []string{"v"}, Platforms: []string{"linux/amd64", "linux/arm64"}})
+		if got := c.synced(0, "old.example/**"); got.State != admin.SyncBehind || !strings.Contains(fmt.Sprint(got.Failures), "the image for linux/arm64") {
 			t.Errorf("without a selected platform: %+v", got)
 		}
 
 		opens := time.Now().UTC().Add(2 * time.Hour)
-		c.sync(0, Sync{Repo: "old.example/**", ExcludeTags: []string{"old*", "broken*"}, Platforms: []string{"linux/amd64"}, Hours: opens.Format("15:04-") + opens.Add(time.Hour).Format("15:04")})
+		c.sync(0, admin.Sync{Repo: "old.example/**", ExcludeTags: []string{"old*", "broken*"}, Platforms: []string{"linux/amd64"}, Hours: opens.Format("15:04-") + opens.Add(time.Hour).Format("15:04")})
 		c.nodes[0].mirror.StartSyncs(t.Context())
-		if got, err := c.syncStatus(0, "old.example/**"); err != nil || got.State != SyncWaiting || got.Next.Before(opens.Add(-time.Minute)) {
+		if got, err := c.syncStatus(0, "old.example/**"); err != nil || got.State != admin.SyncWaiting || got.Next.Before(opens.Add(-time.Minute)) {
 			t.Errorf("outside its hours: %+v, %v", got, err)
 		}
 		c.operate(0, http.StatusAccepted, http.MethodPost, "syncs/run?repo=old.example/**")
-		if got := c.synced(0, "old.example/**"); got.State != SyncCurrent {
+		if got := c.synced(0, "old.example/**"); got.State != admin.SyncCurrent {
 			t.Errorf("status %+v", got)
 		}
 	})
@@ -284,8 +285,8 @@ func TestMigrationFromAMeshCopiesPrivateRepositories(t *testing.T) {
 		old.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":["public/**"]}}`)...)
 		old.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"name":"ann","kind":"user","password":"a long password"}`)...)
 
-		c.addUpstream(0, Upstream{Host: "old.test", URL: old.url(0, ""), Username: "ann", Password: "a long password"})
-		c.sync(0, Sync{Repo: "old.test/**"})
+		c.addUpstream(0, admin.Upstream{Host: "old.test", URL: old.url(0, ""), Username: "ann", Password: "a long password"})
+		c.sync(0, admin.Sync{Repo: "old.test/**"})
 		c.synced(0, "old.test/**")
 		c.operate(0, http.StatusOK, http.MethodPut, "upstreams/takeover?host=old.test")
 		old.nodes[0].Stop()

@@ -11,6 +11,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -146,7 +147,7 @@ func TestMirrorLogin(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		s := c.outside(0, registrytest.Harbor, func(u *Upstream) { u.Username, u.Password = "ann", "wrong" })
+		s := c.outside(0, registrytest.Harbor, func(u *admin.Upstream) { u.Username, u.Password = "ann", "wrong" })
 		c.do(0, http.StatusServiceUnavailable, http.MethodGet, asNamed(s.Host, s.Name("app"))("/manifests/v"), nil)
 		if list := string(c.operate(0, http.StatusOK, http.MethodGet, "upstreams").body); !strings.Contains(list, `"reachable":false`) {
 			t.Errorf("upstreams %s", list)
@@ -165,7 +166,7 @@ func TestPushToOfflineUpstream(t *testing.T) {
 		t.Run(fmt.Sprintf("sparse images %v", row.sparse), func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
 				c := newCluster(t, 1, func(cfg *Config) { cfg.AllowSparse = row.sparse })
-				c.addUpstream(0, Upstream{Host: "docker.io", Offline: true})
+				c.addUpstream(0, admin.Upstream{Host: "docker.io", Offline: true})
 				img := newImage(1000)
 				for d, b := range img.blobs {
 					c.do(0, row.want, http.MethodPost, "/v2/docker.io/library/app/blobs/uploads/?digest="+d.String(), b)

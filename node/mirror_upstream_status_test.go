@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
@@ -19,7 +20,7 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		statusOf := func(host string) UpstreamStatus {
+		statusOf := func(host string) admin.UpstreamStatus {
 			list, err := c.nodes[0].Upstreams(t.Context())
 			for _, u := range list {
 				if u.Host == host {
@@ -27,7 +28,7 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 				}
 			}
 			t.Fatalf("%s is not in %+v: %v", host, list, err)
-			return UpstreamStatus{}
+			return admin.UpstreamStatus{}
 		}
 
 		// A cache with a prefix, behind mutual TLS.
@@ -39,7 +40,7 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 		front := simnet.Of(t).NewServer(proxy)
 		ca := registrytest.ServeMutualTLS(front, tls.RequireAndVerifyClientCert, certificate)
 		t.Cleanup(front.Close)
-		c.addUpstream(0, Upstream{Host: "docker.io", URL: front.URL + "/v2/hub", CA: ca, ClientCert: certificate, ClientKey: key})
+		c.addUpstream(0, admin.Upstream{Host: "docker.io", URL: front.URL + "/v2/hub", CA: ca, ClientCert: certificate, ClientKey: key})
 		if err := c.pullMirrored(0, asNamed("docker.io", "alpine"), "v", image.Digest); err != nil {
 			t.Fatal(err)
 		}
@@ -60,23 +61,23 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 		// An upstream that only a sync asks, and one that no node may ask.
 		failing := c.outside(0, registrytest.Plain)
 		failing.Break(registrytest.Fault{Status: http.StatusInternalServerError})
-		c.sync(0, Sync{Repo: failing.Host + "/app"})
+		c.sync(0, admin.Sync{Repo: failing.Host + "/app"})
 		c.await("the sync's failure in the upstream's status", func() error {
 			if u := statusOf(failing.Host); u.Reachable || u.At.IsZero() || !strings.Contains(u.Answer, "500") {
 				return fmt.Errorf("%+v", u)
 			}
 			return nil
 		})
-		far := c.outside(0, registrytest.Quay, func(u *Upstream) { u.Zones, u.ExpectLogin = []string{"nowhere"}, true })
+		far := c.outside(0, registrytest.Quay, func(u *admin.Upstream) { u.Zones, u.ExpectLogin = []string{"nowhere"}, true })
 		if u := statusOf(far.Host); u.Reachable || !strings.Contains(u.Answer, "no node") {
 			t.Errorf("%+v", u)
 		}
 
 		// The first page names what the other features find wrong.
-		expired := c.outside(0, registrytest.Harbor, func(u *Upstream) { u.Username, u.Password = "ann", "expired" })
+		expired := c.outside(0, registrytest.Harbor, func(u *admin.Upstream) { u.Username, u.Password = "ann", "expired" })
 		expired.Private("library/app")
 		c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/"+expired.Host+"/library/app/manifests/v1", nil)
-		c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: "nothing"})
+		c.pin(0, admin.Pin{Zone: c.nodes[0].cfg.Zone, Repo: "nothing"})
 		c.await("the warnings on the first page", func() error {
 			page := string(c.do(0, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body)
 			for _, want := range []string{"1 pin is incomplete", "1 sync is behind", "has expired or is wrong", "certificate for docker.io expires"} {

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/address"
@@ -80,7 +81,7 @@ type Node struct {
 	// Components, in the order in which startComponents opens them. Each is nil until then.
 	applier  *autoapply.Applier // stays nil without Config.Apply
 	disk     *disk.Store
-	members  *mesh.Members
+	members  *gossip.Members
 	prefetch *prefetch.Service
 	census   *census.Census
 	fleet    *fleet.Centre

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
@@ -82,7 +83,7 @@ func TestRestoreOrder(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if header.Name == ArchiveCatalogue {
+			if header.Name == admin.BackupMetadataEntry {
 				if catalogue, err = io.ReadAll(archive); err != nil {
 					t.Fatal(err)
 				}
@@ -109,9 +110,9 @@ func TestRestoreOrder(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				add(ArchiveCatalogue, catalogue)
+				add(admin.BackupMetadataEntry, catalogue)
 				if row.late {
-					add(ArchiveBlobs+"sha256/"+d.Encoded(), content)
+					add(admin.BackupBlobsPrefix+"sha256/"+d.Encoded(), content)
 				}
 				if err := w.Close(); err != nil {
 					t.Fatal(err)
@@ -133,7 +134,7 @@ func TestRestoreRenews(t *testing.T) {
 		content, d := random(100)
 		var archive bytes.Buffer
 		w := tar.NewWriter(&archive)
-		if err := w.WriteHeader(&tar.Header{Name: ArchiveBlobs + "sha256/" + d.Encoded(), Size: 100}); err != nil {
+		if err := w.WriteHeader(&tar.Header{Name: admin.BackupBlobsPrefix + "sha256/" + d.Encoded(), Size: 100}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := w.Write(content); err != nil {
@@ -164,7 +165,7 @@ func TestOneLookForAll(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		n := c.nodes[0]
-		n.snapshots.Store(cached.Entry[meshSnapshot]{Value: meshSnapshot{copies: CopiesStatus{Blobs: 77}}, Expiry: time.Now().Add(time.Hour)})
+		n.snapshots.Store(cached.Entry[meshSnapshot]{Value: meshSnapshot{copies: admin.CopiesStatus{Blobs: 77}}, Expiry: time.Now().Add(time.Hour)})
 		if got := n.Status(t.Context()).Copies.Blobs; got != 77 {
 			t.Errorf("%d blobs: the last look is not used", got)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
@@ -48,7 +49,7 @@ func TestBackupHoldsLastCopies(t *testing.T) {
 		s := from.outside(0, registrytest.DockerHub)
 		name := s.Name("app")
 		image := from.cacheImage(s, name)
-		countBlobs := func() int { return bytes.Count(from.backup(0, "?blobs"), []byte(ArchiveBlobs+"sha256/")) }
+		countBlobs := func() int { return bytes.Count(from.backup(0, "?blobs"), []byte(admin.BackupBlobsPrefix+"sha256/")) }
 		if n := countBlobs(); n != 0 {
 			t.Errorf("the upstream is online, and the backup has %d blobs", n)
 		}

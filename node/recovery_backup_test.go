@@ -80,7 +80,7 @@ func TestBackupRestore(t *testing.T) {
 			})
 		}
 
-		var held Restored
+		var held admin.Restored
 		if err := json.Unmarshal(to.operate(follower, http.StatusOK, http.MethodPost, "restore", archive...).body, &held); err != nil {
 			t.Fatal(err)
 		}
@@ -162,14 +162,14 @@ func TestRestoreThatOpens(t *testing.T) {
 		if _, _, err := to.nodes[0].auth.AddUser(t.Context(), "test", "root", "rootrootroot", false); err != nil {
 			t.Fatal(err)
 		}
-		var got Restored
+		var got admin.Restored
 		if err := json.Unmarshal(to.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &got); err != nil || !got.Opened {
 			t.Errorf("restored %+v (%v)", got, err)
 		}
 		to.do(0, http.StatusOK, http.MethodGet, "/v2/_catalog", nil)
 
 		again := newCluster(t, 1) // which had none before
-		got = Restored{}
+		got = admin.Restored{}
 		if err := json.Unmarshal(again.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &got); err != nil {
 			t.Fatal(err)
 		}

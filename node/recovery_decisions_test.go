@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
@@ -75,7 +75,7 @@ func TestRecoveryLossStopsTheNodeOrIsRecorded(t *testing.T) {
 func TestNodeWithoutMetadataIsRecoveredOnlyAfterAnother(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
-	peers, err := json.Marshal([]mesh.Peer{
+	peers, err := json.Marshal([]gossip.Peer{
 		{ID: "own", Name: "me"},
 		{ID: "id-a", Name: "a"},
 		{ID: "id-b", Name: "b"},

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/stray"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -155,8 +155,8 @@ type strayGossip struct {
 	meshID string
 }
 
-func (g strayGossip) Peers() []mesh.Peer {
-	return []mesh.Peer{{ID: "unknown", Name: "witness", Cluster: g.meshID}}
+func (g strayGossip) Peers() []gossip.Peer {
+	return []gossip.Peer{{ID: "unknown", Name: "witness", Cluster: g.meshID}}
 }
 
 func TestOnlyAMemberWithItsMetadataYieldsToAWitness(t *testing.T) {

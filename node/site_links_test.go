@@ -209,11 +209,11 @@ func TestSlowDownloadDoesNotKeepALinkThin(t *testing.T) {
 				shop := newCluster(t, 1, steady, onHost(t, shopHost))
 				simnet.Of(t).Host("vendor").SetBandwidth(16e6, 1e9)
 				linkedShop{headOffice: &headOffice{cluster: head}}.setLink(row.megabits, 10*time.Millisecond)
-				head.mirrorMesh(vendor, func(u *Upstream) {
+				head.mirrorMesh(vendor, func(u *admin.Upstream) {
 					u.URL = vendor.throughProxy(func(r *http.Request) { r.Header.Del("A-IM") }, nil)
 				})
 				var samples atomic.Int64
-				shop.mirrorMesh(head, func(u *Upstream) {
+				shop.mirrorMesh(head, func(u *admin.Upstream) {
 					u.URL = head.throughProxy(func(r *http.Request) {
 						if r.Header.Get("Range") == "bytes=0-49151" {
 							samples.Add(1)

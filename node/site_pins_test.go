@@ -22,7 +22,7 @@ func TestSitePinFollowsMirroredTag(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
-		s := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
+		s := h.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Second })
 		repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
 		s.Image("app", "amd64", []int{1000}, "nightly")
 		first := s.Image("app", "amd64", []int{1000}, "stable")
@@ -55,7 +55,7 @@ func TestCentreEvictsLastWhatASiteStillServes(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
-		s := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
+		s := h.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Second })
 		repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
 		h.applyDocument(`settings: {keepReleases: 1}`)
 		served := s.Image("app", "amd64", []int{1000}, "stable")
@@ -168,7 +168,7 @@ func TestMirroredDigestsReachZonesSitesAndBundles(t *testing.T) {
 			_, err := operator.EditSites(t.Context(), admin.SiteSelector{Site: "shop-1"}, admin.SiteEdit{Allow: []string{repo}})
 			return err
 		})
-		_, zoneErr := operator.AddPin(t.Context(), Pin{Zone: defaultZone, List: "pods", Names: nameOf(forZone)})
+		_, zoneErr := operator.AddPin(t.Context(), admin.Pin{Zone: defaultZone, List: "pods", Names: nameOf(forZone)})
 		_, siteErr := operator.AddSitePin(t.Context(), admin.SitePin{Site: "*", List: "pods", Names: nameOf(forShop), Attachments: []string{admin.KindSignature}})
 		if err := errors.Join(zoneErr, siteErr); err != nil {
 			t.Fatal(err)

@@ -83,11 +83,11 @@ func TestASyncOfTheNewestPassesBlockedVersions(t *testing.T) {
 		blockImage := func(d digest.Digest) {
 			c.administer(http.MethodPost, "blocks", fmt.Sprintf(`{"repository":%q,"digest":%q,"reason":"bad"}`, repo, d))
 		}
-		c.sync(0, Sync{Repo: repo, Newest: 1})
+		c.sync(0, admin.Sync{Repo: repo, Newest: 1})
 		c.synced(0, repo)
 		blockImage(images["4.0"])
 		blockImage(images["3.0"])
-		c.sync(0, Sync{Repo: repo, Newest: 1, Prune: true})
+		c.sync(0, admin.Sync{Repo: repo, Newest: 1, Prune: true})
 		status := c.synced(0, repo)
 		tags, err := c.nodes[0].catalog.Tags(t.Context(), repo, metadata.Page{N: 10})
 		if status.State != admin.SyncCurrent || fmt.Sprint(tags.Items) != "[2.0 4.0]" {
@@ -96,7 +96,7 @@ func TestASyncOfTheNewestPassesBlockedVersions(t *testing.T) {
 
 		t.Log("a blocked signature does not pass for a blocked version")
 		blockImage(upstream.Image("db", "amd64", []int{50}, oci.ReferrersTag(images["2.0"])+".sig").Digest)
-		c.sync(0, Sync{Repo: repo, Newest: 1})
+		c.sync(0, admin.Sync{Repo: repo, Newest: 1})
 		if status := c.synced(0, repo); status.Failed != 1 {
 			t.Errorf("%+v", status)
 		}

@@ -115,7 +115,7 @@ func TestRecallHoldsMirroredTagsUntilTheUpstreamMoves(t *testing.T) {
 		const checkAfter = 2 * time.Second
 		h := newHeadOffice(t)
 		h.applyDocument(`anonymous: {pull: ["**"]}`)
-		origin := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = checkAfter })
+		origin := h.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = checkAfter })
 		all := origin.Host + "/**"
 		h.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop-*","repo":%q,"tag":"1","together":true}`, all))
 		awaitTag := func(name string, img image) {
@@ -149,8 +149,8 @@ func TestRecallHoldsMirroredTagsUntilTheUpstreamMoves(t *testing.T) {
 		expectReturned()
 		time.Sleep(2 * checkAfter)
 		expectReturned()
-		h.sync(0, Sync{Repo: all})
-		if status := h.synced(0, all); status.State != SyncCurrent {
+		h.sync(0, admin.Sync{Repo: all})
+		if status := h.synced(0, all); status.State != admin.SyncCurrent {
 			t.Errorf("the sync is %+v", status)
 		}
 		expectReturned()
@@ -183,7 +183,7 @@ func TestRecallAsksTheUpstreamForUncachedLayers(t *testing.T) {
 		t.Run(fmt.Sprint("down ", isDown), func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
 				c := newCluster(t, 1)
-				origin := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+				origin := c.outside(0, registrytest.Plain, func(u *admin.Upstream) { u.CheckAfter = time.Nanosecond })
 				repo := origin.Host + "/db"
 				var current image
 				for _, size := range []int{100, 200} {

@@ -120,7 +120,7 @@ func TestShipServesMirroredNamesBeforeAndAfterItEnrols(t *testing.T) {
 		h.publish(repo, "stable", first)
 		ship, enrol := h.newShip()
 		ship.administer(http.MethodPost, "bundles/import", h.exportForShop())
-		ship.addUpstream(0, Upstream{Host: "vendor.example", URL: h.proxy.URL, Offline: true})
+		ship.addUpstream(0, admin.Upstream{Host: "vendor.example", URL: h.proxy.URL, Offline: true})
 		ship.expectText(http.StatusOK, asMirrored, string(first.manifest))
 
 		h.publish(repo, "stable", second)

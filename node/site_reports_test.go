@@ -161,9 +161,9 @@ func TestSyncCountsTheBytesOfAnUnfinishedLayer(t *testing.T) {
 		vendor, c := newCluster(t, 1), newCluster(t, 2)
 		img := newImage(size)
 		vendor.push(0, "app", "v1", img)
-		c.mirrorMesh(vendor, func(u *Upstream) { u.URL = vendor.slowRegistryURL() })
+		c.mirrorMesh(vendor, func(u *admin.Upstream) { u.URL = vendor.slowRegistryURL() })
 
-		c.sync(0, Sync{Repo: "app"})
+		c.sync(0, admin.Sync{Repo: "app"})
 
 		c.await("a part of the layer in the status", func() error {
 			status, err := c.syncStatus(1, "app")

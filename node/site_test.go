@@ -277,7 +277,7 @@ func TestSiteMakesRoomButKeepsItsCurrentImage(t *testing.T) {
 		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
 		shop := h.newShop(1, func(cfg *Config) { cfg.Capacity = "14MiB" }) // three quarters are for blobs: three versions
 		shop.awaitEdgeState(0, admin.EdgeComplete)
-		shop.addUpstream(0, Upstream{Host: "*", URL: h.proxy.URL}) // drops the credentials, which the site restores
+		shop.addUpstream(0, admin.Upstream{Host: "*", URL: h.proxy.URL}) // drops the credentials, which the site restores
 		var versions []image
 		for i := range 5 {
 			versions = append(versions, newImage(size))

@@ -18,12 +18,12 @@ import (
 
 // statusReport is a Status together with the details of its warnings, which only the web pages show.
 type statusReport struct {
-	Status
+	admin.Status
 	warnings []health.Warning
 }
 
 // Status returns the state of the mesh as this node sees it.
-func (n *Node) Status(ctx context.Context) Status { return n.buildStatusReport(ctx).Status }
+func (n *Node) Status(ctx context.Context) admin.Status { return n.buildStatusReport(ctx).Status }
 
 func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	raft := n.catalog.Status()
@@ -37,7 +37,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	counting.Go(func() { saved = n.bucket.Summarize(ctx) })
 	snapshot := n.cachedMeshSnapshot(ctx)
 	counting.Wait()
-	s := Status{
+	s := admin.Status{
 		Copies:         snapshot.copies,
 		Zones:          snapshot.zones,
 		Transfers:      snapshot.transfers,
@@ -45,7 +45,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Running:        running,
 		Bucket:         saved,
 
-		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
+		Node:    admin.NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
 		Cluster: n.describeCluster(c),
 		Health:  "ok",
 		Leader:  raft.Leader,
@@ -100,7 +100,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 
 // statusForClient returns the status to show to a client. If digests is false, it removes blob digests,
 // any message that may contain one, and the address of the bucket.
-func (n *Node) statusForClient(ctx context.Context, digests bool) Status {
+func (n *Node) statusForClient(ctx context.Context, digests bool) admin.Status {
 	s := n.Status(ctx)
 	if digests {
 		return s
@@ -137,11 +137,11 @@ func placementStanding(m metadata.Member) string {
 	return "in"
 }
 
-func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) []MemberStatus {
+func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) []admin.MemberStatus {
 	alive := n.members.Alive()
-	out := []MemberStatus{}
+	out := []admin.MemberStatus{}
 	for _, m := range n.catalog.Members() {
-		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote, FailureDomain: m.Domain}
+		state := admin.MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote, FailureDomain: m.Domain}
 		if a, ok := snapshot.reports[m.ID]; ok {
 			state.Version = a.Version
 			state.Level = a.Level
@@ -150,7 +150,7 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 			state.LevelHeld = a.LevelHeld
 			state.Deltas = a.Deltas
 			if len(a.Failures) > 0 {
-				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
+				state.Failing = &admin.Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
 			}
 		}
 		switch {
@@ -168,13 +168,13 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 		}
 		out = append(out, state)
 	}
-	slices.SortFunc(out, func(a, b MemberStatus) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b admin.MemberStatus) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
 // addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
 // links, and the reason why the mesh refuses pushes, or "" if it accepts them.
-func (n *Node) addLinksAndFaultTolerance(s *Status, snapshot meshSnapshot) (notes []health.Warning, refusal string) {
+func (n *Node) addLinksAndFaultTolerance(s *admin.Status, snapshot meshSnapshot) (notes []health.Warning, refusal string) {
 	links := n.links.View()
 	hasOwnFault := func(id string) bool {
 		return slices.ContainsFunc(n.findWarningsOf(id, snapshot).Warnings, health.CanExplainLag)

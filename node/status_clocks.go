@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // maxClockSkew is the clock difference at which a warning appears. It is well below the leeway in
@@ -29,7 +31,7 @@ func (n *Node) measureClockSkew(ctx context.Context) {
 }
 
 // clockSkewWarnings returns a warning for each member whose clock is off by maxClockSkew or more.
-func clockSkewWarnings(s Status) (lines []string) {
+func clockSkewWarnings(s admin.Status) (lines []string) {
 	for _, m := range s.Members {
 		if m.ClockAhead.Abs() >= maxClockSkew {
 			lines = append(lines, fmt.Sprintf("the clock of %s is %s: %s", m.Name, formatClockSkew(m.ClockAhead), clockAdvice))
@@ -39,7 +41,7 @@ func clockSkewWarnings(s Status) (lines []string) {
 }
 
 // exceedsTokenLeeway reports whether the clocks of two members differ so much that one rejects the other's tokens.
-func exceedsTokenLeeway(s Status) bool {
+func exceedsTokenLeeway(s admin.Status) bool {
 	var earliest, latest time.Duration
 	for _, m := range s.Members {
 		earliest = min(earliest, m.ClockAhead)

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -19,10 +20,10 @@ const snapshotTTL = time.Second
 
 // meshSnapshot is the part of the status that is collected from all members.
 type meshSnapshot struct {
-	copies        CopiesStatus
+	copies        admin.CopiesStatus
 	backlog       repairBacklog
-	zones         []ZoneTraffic
-	transfers     []TransferStatus
+	zones         []admin.ZoneTraffic
+	transfers     []admin.TransferStatus
 	transferCount int                      // number of transfers in the mesh, which may exceed len(transfers)
 	clockSkews    map[string]time.Duration // by member ID; see Catalog.Clocks
 	reports       map[string]selfReport
@@ -88,8 +89,8 @@ func collectBlobReports(
 	return all
 }
 
-func describeCopies(h mesh.Health, silent []string, members []metadata.Member) (CopiesStatus, repairBacklog) {
-	c := CopiesStatus{
+func describeCopies(h mesh.Health, silent []string, members []metadata.Member) (admin.CopiesStatus, repairBacklog) {
+	c := admin.CopiesStatus{
 		At: h.At, Blobs: h.Blobs, Short: h.Short, OneZone: h.OneZone, Lost: h.Lost, Unkept: h.Unkept,
 		BytesToMove: h.BytesToMove, TimeToGo: h.TimeToGo, Recent: h.Short == int64(len(h.ShortOnes)),
 	}
@@ -107,10 +108,10 @@ func describeCopies(h mesh.Health, silent []string, members []metadata.Member) (
 
 // sumZoneTraffic returns one row for each direction between two zones. It relies on h.Received being
 // sorted by zones.
-func sumZoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
+func sumZoneTraffic(h mesh.Health) (rows []admin.ZoneTraffic) {
 	for _, t := range h.Received {
 		if n := len(rows); n == 0 || rows[n-1].From != t.From || rows[n-1].To != t.To {
-			rows = append(rows, ZoneTraffic{From: t.From, To: t.To})
+			rows = append(rows, admin.ZoneTraffic{From: t.From, To: t.To})
 		}
 		row := &rows[len(rows)-1]
 		switch t.Cause {
@@ -143,16 +144,16 @@ func sumZoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
 	return rows
 }
 
-func describeTransfers(all mesh.Transfers, names map[string]NodeName) []TransferStatus {
-	name := func(id string) NodeName {
+func describeTransfers(all mesh.Transfers, names map[string]admin.NodeName) []admin.TransferStatus {
+	name := func(id string) admin.NodeName {
 		if known, ok := names[id]; ok {
 			return known
 		}
-		return NodeName{Name: id}
+		return admin.NodeName{Name: id}
 	}
-	list := make([]TransferStatus, len(all.List))
+	list := make([]admin.TransferStatus, len(all.List))
 	for i, t := range all.List {
-		list[i] = TransferStatus{
+		list[i] = admin.TransferStatus{
 			Digest: t.Digest, From: name(t.From), To: name(t.To), Received: t.Received, Size: t.Size, Rate: t.Rate,
 			Repair: t.Repair, Background: t.IsBackground,
 			Delta: sitelist.DeltaProgress{Stage: sitelist.DeltaStage(t.DeltaStage), Percent: t.DeltaPercent},
@@ -162,10 +163,10 @@ func describeTransfers(all mesh.Transfers, names map[string]NodeName) []Transfer
 }
 
 // nodeNames returns the name and zone of each member, by ID.
-func (n *Node) nodeNames() map[string]NodeName {
-	names := map[string]NodeName{}
+func (n *Node) nodeNames() map[string]admin.NodeName {
+	names := map[string]admin.NodeName{}
 	for _, m := range n.catalog.Members() {
-		names[m.ID] = NodeName{Name: m.Name, Zone: m.Zone}
+		names[m.ID] = admin.NodeName{Name: m.Name, Zone: m.Zone}
 	}
 	return names
 }

@@ -9,7 +9,7 @@ import (
 
 // setMeshProblem makes problem the health of s, unless it is "" or s has a problem already. Restarting the responding
 // node would not end such a problem, so a container's health check ignores it.
-func setMeshProblem(s *Status, problem string) {
+func setMeshProblem(s *admin.Status, problem string) {
 	if problem != "" && s.Health == "ok" {
 		s.Health = problem
 		s.IsMeshProblem = true
@@ -18,7 +18,7 @@ func setMeshProblem(s *Status, problem string) {
 
 // splitCausesOfLag separates the warnings that explain why a member is behind, or why its requests fail, from the
 // others, which include those effects.
-func splitCausesOfLag(warnings []health.Warning, members []MemberStatus) (causes, others []health.Warning) {
+func splitCausesOfLag(warnings []health.Warning, members []admin.MemberStatus) (causes, others []health.Warning) {
 	isAffected := map[string]bool{}
 	for _, m := range members {
 		isAffected[m.Name] = m.Behind

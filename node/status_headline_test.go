@@ -13,7 +13,7 @@ import (
 )
 
 // awaitHeadline returns the first status at node i whose health begins with prefix, as a problem of the mesh.
-func (c *cluster) awaitHeadline(i int, prefix string) (s Status) {
+func (c *cluster) awaitHeadline(i int, prefix string) (s admin.Status) {
 	c.t.Helper()
 	c.await("the health "+prefix, func() error {
 		s = c.nodes[i].Status(c.t.Context())
@@ -87,7 +87,7 @@ func TestWrongClocks(t *testing.T) {
 		{90 * time.Second, []string{"the clock of n3 is 1m30s ahead: set it by NTP; logins fail at a difference of 5 minutes"}},
 		{-24 * time.Hour, []string{"the clock of n3 is 24h0m0s behind: set it by NTP; logins fail at a difference of 5 minutes"}},
 	} {
-		s := Status{Members: []MemberStatus{{Name: "n1"}, {Name: "n3", ClockAhead: row.ahead}}}
+		s := admin.Status{Members: []admin.MemberStatus{{Name: "n1"}, {Name: "n3", ClockAhead: row.ahead}}}
 		if got := clockSkewWarnings(s); !slices.Equal(got, row.want) {
 			t.Errorf("%v: %q, want %q", row.ahead, got, row.want)
 		}
@@ -105,7 +105,7 @@ func TestHeadlineOfClocksThatBreakLogins(t *testing.T) {
 		{0, -time.Hour, true},
 		{-3 * time.Minute, 3 * time.Minute, true},
 	} {
-		s := Status{Members: []MemberStatus{{Name: "n1"}, {Name: "n2", ClockAhead: row.second}, {Name: "n3", ClockAhead: row.third}}}
+		s := admin.Status{Members: []admin.MemberStatus{{Name: "n1"}, {Name: "n2", ClockAhead: row.second}, {Name: "n3", ClockAhead: row.third}}}
 		warnings := health.Collect(t.Context(), s, nil, sources, nil)
 		hasHeadline := describeUncountedFailures(warnings, true) != ""
 		if hasHeadline != row.isCritical || describeUncountedFailures(warnings, false) != "" {

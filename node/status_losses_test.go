@@ -36,7 +36,7 @@ func TestStatusAfterLossOfZone(t *testing.T) {
 		good, bad := imageAt(0), imageAt(1)
 		c.push(0, "app", "latest", good)
 		c.push(1, "app", "latest", bad)
-		var s Status
+		var s admin.Status
 		awaitCounted := func(what string, check func() bool) {
 			t.Helper()
 			c.await(what, func() error {

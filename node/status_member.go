@@ -27,9 +27,9 @@ const selfReportTimeout = 2 * time.Second
 // selfReport is a member's description of itself, which other nodes show in their status.
 type selfReport struct {
 	health.Report
-	Version string     `json:"version"`
-	Level   uint32     `json:"level"`
-	Disk    DiskStatus `json:"disk"`
+	Version string           `json:"version"`
+	Level   uint32           `json:"level"`
+	Disk    admin.DiskStatus `json:"disk"`
 	// LevelHeld reports that --feature-level keeps Level below that of the version.
 	LevelHeld bool `json:"levelHeld,omitempty"`
 	// CertificateExpires is the expiry of the public port's certificate chain, or zero without TLS.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -95,7 +96,7 @@ func TestPinStatusSaysWhy(t *testing.T) {
 		c := newSites(t)
 		img := newImage(40 << 10)
 		c.push(0, "app", "v1", img)
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		c.await("the image at its keepers", c.kept([]image{img}, nil))
 		d := img.layer()
 		at := c.holders(d, []int{2, 3})[0]
@@ -121,7 +122,7 @@ func TestPinStatusSaysWhy(t *testing.T) {
 			if z := c.where(1, "app", "v1").Zones[1]; z.Why != why {
 				return fmt.Errorf("the pin says %q, and the image %q", why, z.Why)
 			}
-			var s PinsStatus
+			var s admin.PinsStatus
 			if err := json.Unmarshal(c.operate(1, http.StatusOK, http.MethodGet, "pins/status").body, &s); err != nil {
 				return err
 			}
@@ -147,7 +148,7 @@ func TestPinStatusCountsDown(t *testing.T) {
 		c := newSites(t, func(cfg *Config) { cfg.ZoneRate = "512KiB" })
 		img := newImage(2 << 20)
 		c.push(0, "app", "v1", img)
-		c.pin(0, Pin{Zone: "b", Repo: "app"})
+		c.pin(0, admin.Pin{Zone: "b", Repo: "app"})
 		c.await("half of it arrived", func() error {
 			s := c.pinStatus(1)
 			if s.Holds {

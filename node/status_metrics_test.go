@@ -135,7 +135,7 @@ func TestMetricsHideSyncNames(t *testing.T) {
 		c := newCluster(t, 1)
 		upstream := c.outside(0, registrytest.Plain)
 		upstream.Image("payroll", "amd64", []int{100}, "v1")
-		c.sync(0, Sync{Repo: upstream.Host + "/payroll"})
+		c.sync(0, admin.Sync{Repo: upstream.Host + "/payroll"})
 		c.synced(0, upstream.Host+"/payroll")
 		for _, name := range []string{"root", "ann"} {
 			c.operate(0, http.StatusCreated, http.MethodPost, "accounts", []byte(`{"kind":"user","name":"`+name+`","password":"long enough"}`)...)
@@ -160,7 +160,7 @@ func TestMetricsHideSyncNames(t *testing.T) {
 func TestSummarizeSyncs(t *testing.T) {
 	t.Parallel()
 	oldest := time.Unix(100, 0)
-	got := summarizeSyncs([]SyncStatus{{Succeeded: oldest.Add(time.Hour), Failed: 1}, {Succeeded: oldest}, {Failed: 2}})
+	got := summarizeSyncs([]admin.SyncStatus{{Succeeded: oldest.Add(time.Hour), Failed: 1}, {Succeeded: oldest}, {Failed: 2}})
 	if !got.Succeeded.Equal(oldest) || got.Failed != 3 {
 		t.Errorf("got %+v", got)
 	}

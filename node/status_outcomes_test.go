@@ -31,7 +31,7 @@ func withRealOutcomeWindow(cfg *Config) {
 	}
 }
 
-func findWarning(s Status, code string) (admin.Warning, bool) {
+func findWarning(s admin.Status, code string) (admin.Warning, bool) {
 	i := slices.IndexFunc(s.Warnings, func(w admin.Warning) bool { return w.Code == code })
 	if i < 0 {
 		return admin.Warning{}, false
@@ -170,7 +170,7 @@ func (b breakage) check(t *testing.T) {
 	began := time.Now()
 	var clients sync.WaitGroup
 	t.Cleanup(clients.Wait) // the end of the test's context ends their requests
-	var s Status
+	var s admin.Status
 	for n, isReported := 1, false; !isReported; n++ {
 		if time.Since(began) >= time.Minute {
 			t.Fatalf("after a minute, the health is %q, with the notes %q", s.Health, s.Notes)
@@ -352,7 +352,7 @@ func TestPullFromSlowUpstreamRaisesNothing(t *testing.T) {
 		}
 		link := simnet.Of(t).StartServer(simnet.Of(t).Relay(proxy))
 		defer link.Close()
-		c.addUpstream(0, Upstream{Host: upstream.Host, URL: link.URL})
+		c.addUpstream(0, admin.Upstream{Host: upstream.Host, URL: link.URL})
 		img := upstream.Image("app", "amd64", []int{30 << 10}, "v1") // the client gets none of these bytes before the digest is checked
 		c.watchSlowRequest(func() error { return c.pullMirrored(0, asNamed(upstream.Host, "app"), "v1", img.Digest) })
 	})

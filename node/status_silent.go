@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -58,7 +59,7 @@ func (n *Node) findWarningsOf(id string, snapshot meshSnapshot) health.Report {
 
 // silentMemberWarnings names the members that accept connections, but keep giving no report. One miss is enough for a
 // member whose process is known to keep pausing.
-func (n *Node) silentMemberWarnings(s Status) (lines []string) {
+func (n *Node) silentMemberWarnings(s admin.Status) (lines []string) {
 	silent := n.silences.ListSilent()
 	outliers := n.links.Outliers()
 	for _, m := range s.Members {

@@ -13,7 +13,7 @@ import (
 )
 
 // collectWarnings returns all warnings of the status, including the given ones about links.
-func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnapshot, links []health.Warning) []health.Warning {
+func (n *Node) collectWarnings(ctx context.Context, s admin.Status, snapshot meshSnapshot, links []health.Warning) []health.Warning {
 	s.Votes = health.SummarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	found := slices.Concat(links, memberAndReplicationWarnings(s, snapshot.backlog), n.secretWarnings(snapshot.reports))
 	all := health.Collect(ctx, s, found, n.warningSources(), func(id string) health.Report { return n.findWarningsOf(id, snapshot) })
@@ -36,7 +36,7 @@ func addDiskFaultToLostBlobs(warnings []health.Warning, lostBlobs int64) {
 
 // memberAndReplicationWarnings warns of members that are down, of a two-node mesh with one voter,
 // and of blobs that are lost or lack copies.
-func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []health.Warning) {
+func memberAndReplicationWarnings(s admin.Status, backlog repairBacklog) (notes []health.Warning) {
 	add := func(w health.Warning) { notes = append(notes, w) }
 	down, voters := 0, 0
 	voter := ""
@@ -85,7 +85,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 			line += fmt.Sprintf("; only the bucket has %d", c.OnlyInBucket)
 		}
 		if backlog.bytes > 0 {
-			line += fmt.Sprintf("; %s to copy, %s left", FormatSize(backlog.bytes), max(backlog.timeLeft.Round(time.Second), time.Second))
+			line += fmt.Sprintf("; %s to copy, %s left", admin.FormatSize(backlog.bytes), max(backlog.timeLeft.Round(time.Second), time.Second))
 		}
 		add(health.New(health.BlobsShort, line))
 	}
@@ -101,7 +101,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 	return notes
 }
 
-func warnOfUnavailableBlobs(s Status) health.Warning {
+func warnOfUnavailableBlobs(s admin.Status) health.Warning {
 	problem := admin.Pluralize(s.Copies.Unavailable, "blob has no live copy", "blobs have no live copy")
 	advice := ": start the members that are down, or push their images again"
 	switch {
@@ -116,7 +116,7 @@ func warnOfUnavailableBlobs(s Status) health.Warning {
 }
 
 // blockedRepairWarnings warns if blobs lack copies, and --out-after will not end that because of the given members.
-func blockedRepairWarnings(c CopiesStatus, awaitingRemoval []metadata.Member) []string {
+func blockedRepairWarnings(c admin.CopiesStatus, awaitingRemoval []metadata.Member) []string {
 	if c.Short == 0 || len(awaitingRemoval) == 0 {
 		return nil
 	}
@@ -131,8 +131,8 @@ func blockedRepairWarnings(c CopiesStatus, awaitingRemoval []metadata.Member) []
 
 // describeDownMembers names the member that is down, or counts them if there are several. At least
 // one must be down.
-func describeDownMembers(members []MemberStatus, now time.Time) string {
-	down := slices.DeleteFunc(slices.Clone(members), func(m MemberStatus) bool { return m.State != "down" })
+func describeDownMembers(members []admin.MemberStatus, now time.Time) string {
+	down := slices.DeleteFunc(slices.Clone(members), func(m admin.MemberStatus) bool { return m.State != "down" })
 	switch first := down[0]; {
 	case len(down) > 1:
 		return fmt.Sprintf("%d nodes are unreachable", len(down))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
@@ -35,9 +36,9 @@ func (n *Node) diskPermissionProblem() string {
 func diskPressureProblem(p disk.Pressure) string {
 	switch {
 	case p.Refused > 0:
-		return fmt.Sprintf("a blob of %s or more did not fit, and evicting the cache would not make room: delete images, or add disk space or --capacity", FormatSize(p.Refused))
+		return fmt.Sprintf("a blob of %s or more did not fit, and evicting the cache would not make room: delete images, or add disk space or --capacity", admin.FormatSize(p.Refused))
 	case p.BelowFloor > 0:
-		return fmt.Sprintf("the disk has %s less free space than --min-free, so nothing stays cached: free space on it, or lower --min-free", FormatSize(p.BelowFloor))
+		return fmt.Sprintf("the disk has %s less free space than --min-free, so nothing stays cached: free space on it, or lower --min-free", admin.FormatSize(p.BelowFloor))
 	}
 	return ""
 }

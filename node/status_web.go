@@ -81,9 +81,9 @@ func toWebOutage(outage admin.Outage, s statusReport) *web.Outage {
 }
 
 // capitalizeUnlessName capitalizes line unless it begins with a member's name.
-func capitalizeUnlessName(line string, members []MemberStatus) string {
+func capitalizeUnlessName(line string, members []admin.MemberStatus) string {
 	first, _, _ := strings.Cut(line, " ")
-	named := func(m MemberStatus) bool { return m.Name == strings.TrimRight(first, ":,") }
+	named := func(m admin.MemberStatus) bool { return m.Name == strings.TrimRight(first, ":,") }
 	if line == "" || slices.ContainsFunc(members, named) {
 		return line
 	}

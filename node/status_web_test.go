@@ -12,34 +12,36 @@ import (
 
 // TestNotesOfPages: what needs an operator comes first, and only that is in the title.
 func TestNotesOfPages(t *testing.T) {
-	up := func(name string) MemberStatus { return MemberStatus{Name: name, Role: "voter", State: "up"} }
-	down := func(name, role string) MemberStatus {
-		return MemberStatus{Name: name, Role: role, State: "down", LastUp: time.Date(2026, 3, 4, 9, 12, 0, 0, time.UTC)}
+	up := func(name string) admin.MemberStatus {
+		return admin.MemberStatus{Name: name, Role: "voter", State: "up"}
+	}
+	down := func(name, role string) admin.MemberStatus {
+		return admin.MemberStatus{Name: name, Role: role, State: "down", LastUp: time.Date(2026, 3, 4, 9, 12, 0, 0, time.UTC)}
 	}
 	for _, c := range []struct {
 		name    string
-		members []MemberStatus
-		copies  CopiesStatus
+		members []admin.MemberStatus
+		copies  admin.CopiesStatus
 		worst   string
 		texts   []string
 	}{
-		{name: "healthy", members: []MemberStatus{up("a"), up("b"), up("c")}},
+		{name: "healthy", members: []admin.MemberStatus{up("a"), up("b"), up("c")}},
 		{
-			name: "one voter more than needed", members: []MemberStatus{up("a"), up("b"), down("c", "voter")}, worst: "c is unreachable",
+			name: "one voter more than needed", members: []admin.MemberStatus{up("a"), up("b"), down("c", "voter")}, worst: "c is unreachable",
 			texts: []string{"c is unreachable since 4 March 09:12 UTC: read-only if one more voter fails"},
 		},
 		{
-			name: "no voter is down", members: []MemberStatus{up("a"), up("b"), up("c"), down("d", "replica")}, copies: CopiesStatus{Blobs: 9, Short: 2, Recent: true, Lost: 1},
+			name: "no voter is down", members: []admin.MemberStatus{up("a"), up("b"), up("c"), down("d", "replica")}, copies: admin.CopiesStatus{Blobs: 9, Short: 2, Recent: true, Lost: 1},
 			worst: "1 blob is lost",
 			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 blobs are under-replicated"},
 		},
 		{
-			name: "two are down", members: []MemberStatus{up("a"), down("b", "voter"), down("c", "voter")}, worst: "2 nodes are unreachable",
+			name: "two are down", members: []admin.MemberStatus{up("a"), down("b", "voter"), down("c", "voter")}, worst: "2 nodes are unreachable",
 			texts: []string{"2 nodes are unreachable: only 1 voter is up"},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := Status{Members: c.members, Copies: c.copies, Votes: health.SummarizeVoters(c.members)}
+			s := admin.Status{Members: c.members, Copies: c.copies, Votes: health.SummarizeVoters(c.members)}
 			m := web.Mesh{Notes: webWarnings(statusReport{Status: s, warnings: memberAndReplicationWarnings(s, repairBacklog{})})}
 			var texts []string
 			for _, one := range m.Notes {
@@ -53,7 +55,7 @@ func TestNotesOfPages(t *testing.T) {
 			}
 		})
 	}
-	members := []MemberStatus{up("the")}
+	members := []admin.MemberStatus{up("the")}
 	for line, want := range map[string]string{"the: disk": "the: disk", "pushes stop": "Pushes stop", "": ""} {
 		if got := capitalizeUnlessName(line, members); got != want {
 			t.Errorf("%q became %q", line, got)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
@@ -12,7 +13,7 @@ import (
 // timing holds everything that Config.Quick changes. Where a component has a default of its own, the
 // zero value selects it.
 type timing struct {
-	gossip   mesh.Timing
+	gossip   gossip.Timing
 	catalog  metadata.Timing
 	links    reach.Timing
 	blobs    mesh.Patience
@@ -59,7 +60,7 @@ func (c Config) timing() timing {
 	case c.Quick:
 		t = quickTiming()
 	case c.Zone != defaultZone: // a named zone implies that there are other zones
-		t.gossip = mesh.WAN()
+		t.gossip = gossip.WAN()
 	}
 	if c.adjustTiming != nil {
 		c.adjustTiming(&t)
@@ -71,7 +72,7 @@ func (c Config) timing() timing {
 
 func defaultTiming() timing {
 	return timing{
-		gossip: mesh.LAN(),
+		gossip: gossip.LAN(),
 		links:  reach.DefaultTiming(),
 
 		minTriggerGap:        5 * time.Second,
@@ -99,7 +100,7 @@ func defaultTiming() timing {
 func quickTiming() timing {
 	const ms = time.Millisecond
 	return timing{
-		gossip:   mesh.Fast(),
+		gossip:   gossip.Fast(),
 		catalog:  metadata.Timing{Election: 500 * ms, Stable: 200 * ms, Tick: 100 * ms},
 		links:    reach.FastTiming(),
 		blobs:    mesh.Patience{Delta: time.Minute}, // on a shared CPU, a slow delta does not mean that deltas are not worthwhile

@@ -7,15 +7,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/api/inspect"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/address"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
@@ -23,47 +21,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
-
-// levelOfPlans is the feature level of the first version whose nodes pull by a plan.
-const levelOfPlans = metadata.LevelKeyless
-
-func (n *Node) openBlobs() (*mesh.Blobs, error) {
-	_, total, err := n.disk.Free()
-	if err != nil {
-		return nil, fmt.Errorf("data folder: %w", err)
-	}
-	cfg := mesh.BlobsConfig{
-		ID:       n.id(),
-		Zone:     n.cfg.Zone,
-		Local:    n.disk,
-		Members:  n.members,
-		Client:   n.memberClient,
-		Log:      n.log,
-		Patience: n.cfg.timing().blobs,
-		ZoneRate: n.cfg.sizes.zoneRate,
-		Outside:  n.mirror,
-		Observer: &n.downloads,
-		Bucket:   n.bucket,
-
-		IsUnreachable: n.links.IsUnreachable,
-		RoundTripTo:   n.links.DistanceTo,
-		LinksPath:     n.dataDir.Path(datadir.LinksFile),
-
-		FindPulledImage: n.recentPulls.FindImage,
-		HasOlderNodes:   func() bool { return api.MeshLevel(n.catalog) < levelOfPlans },
-
-		Names:      catalogAdapter{n.catalog, n.members},
-		Pins:       n.prefetch,
-		CacheSize:  max(n.cfg.sizes.cache.bytesFor(total), 1), // 0 would mean no limit
-		RepairRate: n.cfg.sizes.repairRate,
-		Grace:      n.cfg.Unused,
-		Settle:     n.cfg.timing().blobSettleDelay,
-	}
-	if n.cfg.Deltas != "never" {
-		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
-	}
-	return mesh.NewBlobs(cfg), nil
-}
 
 // openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
 // mesh may generate a secret.
@@ -133,8 +90,8 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	return nil
 }
 
-func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
-	m, err := mesh.Start(ctx, mesh.Config{
+func (n *Node) openGossip(ctx context.Context) (*gossip.Members, error) {
+	m, err := gossip.Start(ctx, gossip.Config{
 		ID:        n.id(),
 		Meta:      n.gossipMeta(n.dataDir.CurrentState().Cluster),
 		Bind:      n.address.ResolveListen(n.cfg.GossipListen),
@@ -146,7 +103,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 		Network:   n.cfg.Network,
 		Log:       n.log,
 	})
-	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {
+	if errors.Is(err, gossip.ErrAdvertise) && n.cfg.Advertise != "" {
 		return nil, fmt.Errorf("--advertise %s: %w", n.cfg.Advertise, err)
 	}
 	if err != nil {
@@ -156,8 +113,8 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 }
 
 // gossipMeta returns the node metadata that this node announces in gossip.
-func (n *Node) gossipMeta(cluster string) mesh.Meta {
-	return mesh.Meta{
+func (n *Node) gossipMeta(cluster string) gossip.Meta {
+	return gossip.Meta{
 		Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint,
 		ServesV2Token: !n.cfg.holdsLevel(), // clients remember the path, and a held node may go back to a release without it
 	}
@@ -230,9 +187,9 @@ func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
 	n.setLogNames(members)
 	n.storeAddrHints(members)
 	n.fleet.OnTags("") // site lists depend on the feature level
-	roster := make([]mesh.RosterMember, len(members))
+	roster := make([]gossip.RosterMember, len(members))
 	for i, m := range members {
-		roster[i] = mesh.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining, Domain: m.Domain, NoVote: m.NoVote}
+		roster[i] = gossip.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining, Domain: m.Domain, NoVote: m.NoVote}
 		n.wasMember = n.wasMember || m.ID == n.id()
 	}
 	if n.wasMember && !slices.ContainsFunc(members, func(m metadata.Member) bool { return m.ID == n.id() }) {
@@ -272,84 +229,4 @@ func (n *Node) servePeers() {
 	n.peerServer.ConnContext = trust.ConnContext
 	n.pushes.Attach(n.peerServer)
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
-}
-
-func (n *Node) servePublic(audit *slog.Logger) error {
-	deleter := n.newDeleter()
-	h, err := api.New(api.Config{
-		Node:    n.cfg.Name,
-		Blobs:   n.blobs,
-		Uploads: n.blobs,
-		Catalog: n.catalog,
-		Health:  n,
-		Room:    n.checkDisk,
-		Status:  func(ctx context.Context, digests bool) any { return n.statusForClient(ctx, digests) },
-		Where:   n.prefetch.Where,
-		Sites:   n.prefetch,
-		Web:     n.webMeshProvider(),
-		Latest:  n.prefetch.Holdings,
-		Admin: api.Admin{
-			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
-			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
-			ZoneTuner: n.catalog,
-			Broken:    n.newBrokenImageService(),
-			Bundles:   n.bundles,
-			Switch:    n.mirror,
-			Tags:      n.catalog,
-			Deleter:   deleter,
-			Undeleter: deleter,
-			Explainer: n.retention,
-			Retention: n.retention,
-			Site:      n.site,
-			Quotas:    n.quotas,
-			Webhooks:  n.webhooks,
-			Verifier:  n.verifier,
-			Blocks:    n.blocks,
-			Releases:  n.newReleaseService(),
-			Forecast:  n.newForecastService().Forecast,
-			Secrets:   n.secrets,
-			Machines:  n.machines,
-			Findings:  n.findings,
-			Bucket:    n.bucket,
-			Failover:  n.failover,
-			Sections:  n.featureSections(),
-
-			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
-			DescribeNeeds: n.verifier.DescribeNeeds,
-			IsTagOmitted:  n.siteLists.IsTagOmitted,
-		},
-		Auth:       n.auth,
-		Fleet:      n.fleet,
-		Mirror:     n.mirror,
-		Deltas:     n.blobs.ServeDelta,
-		Audit:      audit,
-		AuditPulls: n.cfg.AuditPulls,
-		Metrics:    n.publicMetricsHandler(),
-
-		MaxSitePolls:     n.clients.MaxSitePolls(),
-		MaxSiteDownloads: n.clients.MaxSiteDownloads(),
-		RequestMemory:    n.clients.RequestMemory(),
-		RequestFiles:     n.clients.RequestFiles(),
-		IdleUploadBytes:  n.sumIdleUploadBytes,
-		RedactedMetrics:  n.metrics.redactedHandler(),
-		TrustedProxies:   n.cfg.trustedProxies,
-		RegistryName:     n.cfg.RegistryName,
-		Outcomes:         n.outcomes,
-		CheckFitness:     n.fitness.Check,
-		OnPull:           n.notePull,
-		OpenLocal:        n.disk.Open,
-		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
-		Observe: func(s api.Served) {
-			n.shutdownDelay.observeRequest(s)
-			n.overload.observeRequest(s)
-			n.metrics.observe(s)
-		},
-		Log: n.log,
-	})
-	if err != nil {
-		return fmt.Errorf("public port: %w", err)
-	}
-	n.attachToPublicPort(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))))
-	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
-	return nil
 }

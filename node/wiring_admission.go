@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
@@ -43,5 +44,5 @@ func (n *Node) overloadProblem() string {
 		return ""
 	}
 	return fmt.Sprintf("requests got 429 recently, because clients reached their limit of %s or of %d requests at once: find them in the log, or add memory, open files or nodes",
-		FormatSize(n.clients.RequestMemory()), n.clients.RequestFiles()/port.FilesPerClient)
+		admin.FormatSize(n.clients.RequestMemory()), n.clients.RequestFiles()/port.FilesPerClient)
 }

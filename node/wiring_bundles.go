@@ -37,7 +37,7 @@ func (n *Node) openBundles() *bundle.Service {
 			return share, members > 1 || len(n.mirror.UpstreamRevisions()) > 0
 		},
 		BuildReceipt: func(ctx context.Context) (admin.Receipt, error) { return n.site.BuildReceipt(ctx) },
-		FormatSize:   FormatSize,
+		FormatSize:   admin.FormatSize,
 		Log:          n.log,
 
 		CheckFromCentre: n.mirror.CheckFromCentre,

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
@@ -28,7 +29,7 @@ func (n *Node) statusFeature() feature {
 			health.FromStatus(health.MemberSilent, n.silentMemberWarnings),
 			health.FromStatus(health.NoQuorum, health.QuorumWarnings),
 			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.certs.Chain(), time.Now()) }).
-				CriticalIf(func(Status) bool { return n.certs.Chain().HasExpired(time.Now()) }),
+				CriticalIf(func(admin.Status) bool { return n.certs.Chain().HasExpired(time.Now()) }),
 		},
 	}
 }
@@ -72,7 +73,7 @@ func (n *Node) blobsFeature() feature {
 			mux.HandleFunc("POST "+purgePath, n.servePurge)
 		},
 		warnings: []health.Source{
-			health.FromStatus(health.RepairBlocked, func(s Status) []string {
+			health.FromStatus(health.RepairBlocked, func(s admin.Status) []string {
 				return blockedRepairWarnings(s.Copies, metadata.ListAwaitingRemoval(n.catalog.Members(), n.catalog.Cluster(), n.members.Down))
 			}),
 			health.FromLine(health.DrainWaiting, func() string {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -75,9 +76,9 @@ func (n *Node) openDisk() (*disk.Store, error) {
 	return store, nil
 }
 
-func (n *Node) describeDisk() DiskStatus {
+func (n *Node) describeDisk() admin.DiskStatus {
 	free, total, _ := n.disk.Free() // zero stands for unknown
-	return DiskStatus{Free: free, Total: total, IdleUploadBytes: n.disk.IdleUploadBytes()}
+	return admin.DiskStatus{Free: free, Total: total, IdleUploadBytes: n.disk.IdleUploadBytes()}
 }
 
 // sumIdleUploadBytes returns the size of the idle uploads on all members that answer.

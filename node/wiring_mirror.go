@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -27,7 +28,7 @@ func (n *Node) mirrorFeature() feature {
 			live:   n.mirror.Sections,
 			dryRun: (*mirror.Mirror).Sections,
 			addChecks: func(c *api.EntryChecks) {
-				c.Upstream = func(u Upstream) error { _, err := mirror.Check(u); return err }
+				c.Upstream = func(u admin.Upstream) error { _, err := mirror.Check(u); return err }
 				c.Sync = mirror.CheckSync
 			},
 		},
@@ -118,7 +119,7 @@ func (c mirrorCatalog) DeleteTag(ctx context.Context, repo, tag string) (everywh
 }
 
 // Upstreams implements api.UpstreamKeeper. It replaces the coordinators' IDs by names.
-func (n *Node) Upstreams(ctx context.Context) ([]UpstreamStatus, error) {
+func (n *Node) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) {
 	all, err := n.mirror.Upstreams(ctx)
 	names := n.nodeNames()
 	for i := range all {
@@ -128,7 +129,7 @@ func (n *Node) Upstreams(ctx context.Context) ([]UpstreamStatus, error) {
 }
 
 // SyncStatus implements api.Syncer. It replaces node IDs by names.
-func (n *Node) SyncStatus(ctx context.Context) (SyncsStatus, error) {
+func (n *Node) SyncStatus(ctx context.Context) (admin.SyncsStatus, error) {
 	status, err := n.mirror.SyncStatus(ctx)
 	names := n.nodeNames()
 	for i := range status.Syncs {
@@ -147,7 +148,7 @@ func (n *Node) anonymousPullPatterns() []string {
 }
 
 // reviewUpstream refuses an upstream that would supply tags which need a signature.
-func (n *Node) reviewUpstream(p *settings.Plan, u Upstream, folder string) error {
+func (n *Node) reviewUpstream(p *settings.Plan, u admin.Upstream, folder string) error {
 	if err := signing.CheckNotMirrored(p); err != nil {
 		return err
 	}
@@ -155,7 +156,7 @@ func (n *Node) reviewUpstream(p *settings.Plan, u Upstream, folder string) error
 }
 
 // warnOfUpstreamAccess tells the operator who can pull the images mirrored from u once p is committed.
-func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string) error {
+func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u admin.Upstream, folder string) error {
 	repo := folder + "/any/any"
 	names := folder + "/**"
 	if u.Host == "*" {

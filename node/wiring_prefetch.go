@@ -7,6 +7,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -27,7 +28,7 @@ func (n *Node) prefetchFeature() feature {
 				return []settings.Section{pins.Section()}
 			},
 			addChecks: func(c *api.EntryChecks) {
-				c.Pin = func(p Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) }
+				c.Pin = func(p admin.Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) }
 			},
 		},
 		peerRoutes: func(mux *http.ServeMux) {
@@ -80,7 +81,7 @@ func (n *Node) readManifestBlob(ctx context.Context, d digest.Digest) ([]byte, e
 }
 
 // incompletePinWarnings warns if members are down in zones that have pins.
-func (n *Node) incompletePinWarnings(s Status) []string {
+func (n *Node) incompletePinWarnings(s admin.Status) []string {
 	var down []string
 	for _, m := range s.Members {
 		if m.State == "down" && n.prefetch.ZoneHasPins(m.Zone) {

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
@@ -113,5 +113,5 @@ func finishReseed(ctx context.Context, catalog *metadata.Catalog, site *edge.Sit
 // hasKnownPeers is metadata.Config.HasPeers.
 func hasKnownPeers(dir *datadir.Dir) bool {
 	own := dir.CurrentState()
-	return own.IsMember() && slices.ContainsFunc(readKnownPeers(dir.Root), func(p mesh.Peer) bool { return p.ID != own.ID })
+	return own.IsMember() && slices.ContainsFunc(readKnownPeers(dir.Root), func(p gossip.Peer) bool { return p.ID != own.ID })
 }

@@ -101,7 +101,7 @@ func (n *Node) retentionConfig() retention.Config {
 		SiteImages:          n.fleet.SiteImages,
 		PlannedKeepUntagged: func(p *settings.Plan) time.Duration { return api.PlannedKeepUntagged(p, n.catalog) },
 		BuildTime:           n.readBuildTime,
-		FormatSize:          FormatSize,
+		FormatSize:          admin.FormatSize,
 		LinkAge:             n.cfg.Unused,
 		Log:                 n.log,
 	}
@@ -186,8 +186,8 @@ func (n *Node) readKeepDeleted() time.Duration {
 }
 
 // describeCluster returns the identity and the settings of the mesh. It omits a setting that cannot be read.
-func (n *Node) describeCluster(c metadata.Cluster) ClusterStatus {
-	s := ClusterStatus{
+func (n *Node) describeCluster(c metadata.Cluster) admin.ClusterStatus {
+	s := admin.ClusterStatus{
 		ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter,
 		KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone,
 	}

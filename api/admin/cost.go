@@ -27,7 +27,7 @@ type LinkCost struct {
 	Whole []WholeLayer `json:"whole,omitempty"`
 }
 
-// Summarize returns a text such as "downloaded 1.2 MiB instead of 64.0 MiB (98.1 % saved)".
+// Summarize returns a text such as "downloaded 1.2 MiB instead of 64 MiB (98.1 % saved)".
 func (c LinkCost) Summarize() string {
 	switch {
 	case c.Sites == 0 && c.Unreported > 0:
@@ -43,7 +43,7 @@ func (c LinkCost) Summarize() string {
 }
 
 // DescribeSaving compares the bytes of a download with the size of its blobs. It returns the words that follow the
-// bytes: "in full", or a text such as "instead of 64.0 MiB (98.1 % saved)".
+// bytes: "in full", or a text such as "instead of 64 MiB (98.1 % saved)".
 func DescribeSaving(bytes, size int64) string {
 	saved := 100 * float64(size-bytes) / float64(max(size, 1))
 	switch {
@@ -66,7 +66,7 @@ func (c LinkCost) HasShare() bool {
 // isDistortedByStops tolerates a tenth, so that one stopped site does not hide the share of a fleet.
 func (c LinkCost) isDistortedByStops() bool { return c.StoppedBytes > c.Bytes/10 }
 
-// SummarizeSites is Summarize with the numbers of sites, such as "3 sites downloaded 12.0 MiB in full".
+// SummarizeSites is Summarize with the numbers of sites, such as "3 sites downloaded 12 MiB in full".
 func (c LinkCost) SummarizeSites() string {
 	text := c.Summarize()
 	if c.Sites > 0 {

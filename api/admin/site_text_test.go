@@ -12,7 +12,7 @@ func TestDescribeSaving(t *testing.T) {
 		bytes, size int64
 		want        string
 	}{
-		{23 << 10, 1000 << 10, "instead of 1000.0 KiB (97.7 % saved)"},
+		{23 << 10, 1000 << 10, "instead of 1000 KiB (97.7 % saved)"},
 		{1, 1 << 30, "instead of 1.0 GiB (99.9 % saved)"},
 		{0, 1 << 20, "instead of 1.0 MiB (100.0 % saved)"},
 		{1 << 20, 1 << 20, "in full"},

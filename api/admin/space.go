@@ -5,6 +5,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/opencontainers/go-digest"
 )
 
@@ -128,18 +130,10 @@ func (i UntaggedImage) DescribeRetention() string {
 // FormatSize formats n bytes with a binary unit, such as "1.5 MiB". A negative n means unknown and
 // gives "-".
 func FormatSize(n int64) string {
-	switch {
-	case n < 0:
+	if n < 0 {
 		return "-"
-	case n < 1<<10:
-		return fmt.Sprintf("%d B", n)
 	}
-	value := float64(n) / (1 << 10)
-	unit := 0
-	for ; value >= 1<<10; unit++ {
-		value /= 1 << 10
-	}
-	return fmt.Sprintf("%.1f %ciB", value, "KMGTPE"[unit])
+	return humanize.IBytes(uint64(n))
 }
 
 // Pluralize returns n followed by the singular or the plural phrase, such as "1 repository".

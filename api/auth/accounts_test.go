@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
@@ -103,7 +104,7 @@ func TestRotatedRobotsLiveOn(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	rotate := func(name string, in auth.NewSecret) auth.MadeAccount {
+	rotate := func(name string, in admin.NewSecret) admin.MadeAccount {
 		t.Helper()
 		made, err := n.Rotate(ctxOf(t), "test", name, in)
 		if err != nil {
@@ -112,25 +113,25 @@ func TestRotatedRobotsLiveOn(t *testing.T) {
 		wantErr(t, name+"'s new secret", n.may(basic(name, made.Secret), "shared/x", auth.Pull), nil)
 		return made
 	}
-	endsIn := func(made auth.MadeAccount, span time.Duration) {
+	endsIn := func(made admin.MadeAccount, span time.Duration) {
 		t.Helper()
 		if got := made.Account.Expires.Sub(n.clock.now()); got != span {
 			t.Errorf("%s ends in %v, want %v", made.Account.Name, got, span)
 		}
 	}
 	n.clock.pass(80 * day) // in time
-	endsIn(rotate("nightly", auth.NewSecret{}), 90*day)
+	endsIn(rotate("nightly", admin.NewSecret{}), 90*day)
 	n.clock.pass(100 * day) // too late
-	endsIn(rotate("nightly", auth.NewSecret{}), 90*day)
-	endsIn(rotate("nightly", auth.NewSecret{Expires: n.clock.now().Add(day)}), day)
-	endsIn(rotate("nightly", auth.NewSecret{}), day)
-	if made := rotate("nightly", auth.NewSecret{Forever: true}); !made.Account.Expires.IsZero() {
+	endsIn(rotate("nightly", admin.NewSecret{}), 90*day)
+	endsIn(rotate("nightly", admin.NewSecret{Expires: n.clock.now().Add(day)}), day)
+	endsIn(rotate("nightly", admin.NewSecret{}), day)
+	if made := rotate("nightly", admin.NewSecret{Forever: true}); !made.Account.Expires.IsZero() {
 		t.Errorf("for ever is until %v", made.Account.Expires)
 	}
-	if made := rotate("forever", auth.NewSecret{}); !made.Account.Expires.IsZero() {
+	if made := rotate("forever", admin.NewSecret{}); !made.Account.Expires.IsZero() {
 		t.Errorf("one that did not expire does: %v", made.Account.Expires)
 	}
-	for name, in := range map[string]auth.NewSecret{
+	for name, in := range map[string]admin.NewSecret{
 		"an end that has been": {Expires: n.clock.now()},
 		"an end and none":      {Expires: n.clock.now().Add(day), Forever: true},
 		"an end for a user":    {Expires: n.clock.now().Add(day), Password: annPassword},

@@ -8,14 +8,15 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // requirePreconditions checks every commit of every test: a write without a revision could undo a concurrent change.
 // It panics, because some callers only log an error.
-func requirePreconditions(changes []auth.Change) {
-	replacesKeys := slices.ContainsFunc(changes, func(c auth.Change) bool { return c.Key == "session/revoked" && c.Value == nil })
+func requirePreconditions(changes []settings.Change) {
+	replacesKeys := slices.ContainsFunc(changes, func(c settings.Change) bool { return c.Key == "session/revoked" && c.Value == nil })
 	for _, c := range changes {
 		switch {
 		case c.If != nil:

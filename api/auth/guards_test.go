@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -72,13 +73,15 @@ func TestEveryCheckFailsWithoutTheSettings(t *testing.T) {
 	}
 }
 
-type unlistable struct{ auth.Settings }
+type unlistable struct{ settings.Store }
 
-func (unlistable) List(string) ([]auth.Setting, error) { return nil, errors.New("the disk has failed") }
+func (unlistable) List(string) ([]settings.Record, error) {
+	return nil, errors.New("the disk has failed")
+}
 
 // failingSettings change at every look, and can be read only so often.
 type failingSettings struct {
-	auth.Settings
+	settings.Store
 	looks, goodLooks uint64
 }
 
@@ -87,11 +90,11 @@ func (s *failingSettings) Version() uint64 {
 	return s.looks
 }
 
-func (s *failingSettings) List(prefix string) ([]auth.Setting, error) {
+func (s *failingSettings) List(prefix string) ([]settings.Record, error) {
 	if s.looks > s.goodLooks {
 		return unlistable{}.List(prefix)
 	}
-	return s.Settings.List(prefix)
+	return s.Store.List(prefix)
 }
 
 func TestNoLoginSucceedsIfTheSettingsFailHalfway(t *testing.T) {
@@ -109,7 +112,7 @@ func TestNoLoginSucceedsIfTheSettingsFailHalfway(t *testing.T) {
 			"a ticket":     func(n *node) error { return continueUpload(n, basic("ci", expired), "team/app", "1", query) },
 		} {
 			for goodLooks, hasFailed := uint64(0), true; hasFailed; goodLooks++ {
-				store := &failingSettings{Settings: m.leader.replica, goodLooks: goodLooks}
+				store := &failingSettings{Store: m.leader.replica, goodLooks: goodLooks}
 				err := logIn(newNode(t, m.leader.agreed, m.clock, func(cfg *auth.Config) { cfg.Settings = store }))
 
 				hasFailed = store.looks > goodLooks
@@ -136,7 +139,7 @@ func TestRemovedTokenServerOpensNothingForItsTokens(t *testing.T) {
 	n.agreed.put("auth/token-server", strings.TrimSuffix(strings.TrimPrefix(tokenServerDocument(map[string]any{"rootCertBundle": signer.pem()}), `{"tokenServer":`), "}"))
 	eve := n.mustIdentify(t, bearer(signer.sign(pullClaims(nil))))
 
-	_, err := n.Change(t.Context(), "test", auth.Change{Key: "auth/token-server", If: &n.list("auth/token-server")[0].Revision})
+	_, err := n.Change(t.Context(), "test", settings.Change{Key: "auth/token-server", If: &n.list("auth/token-server")[0].Revision})
 	wantErr(t, "the removal", err, nil)
 	_, ofCatalog := n.Catalog(eve)
 	wantErr(t, "the list", ofCatalog, oci.ErrUnauthorized)
@@ -271,13 +274,13 @@ func TestRightsOfASite(t *testing.T) {
 
 // syncHook runs a function in each Sync.
 type syncHook struct {
-	auth.Settings
+	settings.Store
 	onSync func()
 }
 
 func (s syncHook) Sync(ctx context.Context) error {
 	s.onSync()
-	return s.Settings.Sync(ctx)
+	return s.Store.Sync(ctx)
 }
 
 func TestSiteThatHasEnrolledAtAnotherNode(t *testing.T) {
@@ -477,13 +480,13 @@ func TestOnlyATrustedWorkloadGetsALateToken(t *testing.T) {
 
 // actorLog notes the actor of the last change.
 type actorLog struct {
-	auth.Settings
+	settings.Store
 	last *string
 }
 
-func (s actorLog) Change(ctx context.Context, actor string, changes ...auth.Change) (bool, error) {
+func (s actorLog) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
 	*s.last = actor
-	return s.Settings.Change(ctx, actor, changes...)
+	return s.Store.Change(ctx, actor, changes...)
 }
 
 func TestOwnChangesNameTheirAccount(t *testing.T) {
@@ -776,7 +779,7 @@ func TestAVerifiedPasswordOpensOnlyItsOwnAccount(t *testing.T) {
 		record["generation"] = json.RawMessage(`"shared"`)
 		value, err := json.Marshal(record)
 		wantErr(t, "encoding "+key, err, nil)
-		n.values[key] = auth.Setting{Key: key, Value: value, Revision: n.index}
+		n.values[key] = settings.Record{Key: key, Value: value, Revision: n.index}
 	}
 
 	wantErr(t, "ann with her password", errorOf(n.Identify(basic("ann", annPassword))), nil)

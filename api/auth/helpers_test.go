@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -26,13 +27,13 @@ import (
 type agreed struct {
 	mu     sync.Mutex
 	index  uint64
-	values map[string]auth.Setting
+	values map[string]settings.Record
 	broken error // what Change and Sync answer while there is no quorum
 
 	meet func() // called by each Change before it is decided; nil: nothing
 }
 
-func newAgreed() *agreed { return &agreed{values: map[string]auth.Setting{}} }
+func newAgreed() *agreed { return &agreed{values: map[string]settings.Record{}} }
 
 // replica is one node's copy of what is agreed on. While it lags, it shows what
 // it had.
@@ -42,7 +43,7 @@ type replica struct {
 	syncs   atomic.Int64
 
 	mine sync.Mutex
-	lag  []auth.Setting // nil: it does not lag
+	lag  []settings.Record // nil: it does not lag
 }
 
 func (m *agreed) replica() *replica { return &replica{agreed: m} }
@@ -59,7 +60,7 @@ func (r *replica) Version() uint64 {
 	return r.index
 }
 
-func (r *replica) List(prefix string) ([]auth.Setting, error) {
+func (r *replica) List(prefix string) ([]settings.Record, error) {
 	r.mine.Lock()
 	defer r.mine.Unlock()
 	if r.lag != nil {
@@ -68,16 +69,16 @@ func (r *replica) List(prefix string) ([]auth.Setting, error) {
 	return r.list(prefix), nil
 }
 
-func (m *agreed) list(prefix string) []auth.Setting {
+func (m *agreed) list(prefix string) []settings.Record {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	all := []auth.Setting{}
+	all := []settings.Record{}
 	for key, s := range m.values {
 		if strings.HasPrefix(key, prefix) {
 			all = append(all, s)
 		}
 	}
-	slices.SortFunc(all, func(a, b auth.Setting) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(all, func(a, b settings.Record) int { return strings.Compare(a.Key, b.Key) })
 	return all
 }
 
@@ -104,7 +105,7 @@ func (r *replica) Sync(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (m *agreed) Change(ctx context.Context, actor string, changes ...auth.Change) (bool, error) {
+func (m *agreed) Change(ctx context.Context, actor string, changes ...settings.Change) (bool, error) {
 	requirePreconditions(changes)
 	if m.meet != nil {
 		m.meet()
@@ -124,7 +125,7 @@ func (m *agreed) Change(ctx context.Context, actor string, changes ...auth.Chang
 		if c.Value == nil {
 			delete(m.values, c.Key)
 		} else {
-			m.values[c.Key] = auth.Setting{Key: c.Key, Value: c.Value, Revision: m.index}
+			m.values[c.Key] = settings.Record{Key: c.Key, Value: c.Value, Revision: m.index}
 		}
 	}
 	return true, ctx.Err()
@@ -135,7 +136,7 @@ func (m *agreed) put(key, value string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.index++
-	m.values[key] = auth.Setting{Key: key, Value: []byte(value), Revision: m.index}
+	m.values[key] = settings.Record{Key: key, Value: []byte(value), Revision: m.index}
 }
 
 func (m *agreed) fail(err error) {

@@ -134,7 +134,7 @@ func parseHtpasswd(b []byte) *htpasswdAccounts {
 	all := &htpasswdAccounts{byName: map[string]*account{}}
 	lineByName := map[string]int{}
 	lineNumber := 0
-	for line := range strings.Lines(string(textfile.Decode(b))) {
+	for line := range strings.Lines(string(textfile.Normalize(b))) {
 		lineNumber++
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/flotilla-registry/flotilla/internal/lru"
+	lru "github.com/hashicorp/golang-lru/v2"
 )
 
 const (
@@ -38,7 +38,9 @@ type cachedLogin struct {
 }
 
 func newLoginCache() *loginCache {
-	c := &loginCache{workloads: lru.New[headerKey, *cachedLogin](maxCachedHeaders), others: lru.New[headerKey, *cachedLogin](maxCachedHeaders)}
+	c := new(loginCache)
+	c.workloads, _ = lru.New[headerKey, *cachedLogin](maxCachedHeaders)
+	c.others, _ = lru.New[headerKey, *cachedLogin](maxCachedHeaders)
 	rand.Read(c.salt[:])
 	return c
 }
@@ -77,7 +79,7 @@ func (a *Authority) cacheLogin(s *snapshot, header string, p Principal) {
 	if isCacheable(header, p) {
 		p.lastDecision = new(atomic.Pointer[policyDecision])
 		part, key := a.logins.selectPartAndKey(header)
-		part.Put(key, &cachedLogin{p, a.meshID(), s.keys.revision})
+		part.Add(key, &cachedLogin{p, a.meshID(), s.keys.revision})
 	}
 }
 

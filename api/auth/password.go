@@ -19,7 +19,8 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/flotilla-registry/flotilla/internal/lru"
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -77,6 +78,7 @@ type pendingCheck struct {
 }
 
 func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker, error) {
+	validLogins, _ := lru.New[[sha256.Size]byte, string](maxCachedLogins)
 	if cost == 0 {
 		cost = defaultCost
 	}
@@ -85,7 +87,7 @@ func newPasswordChecker(cost int, seed [32]byte, parallel int) (*passwordChecker
 	}
 	p := &passwordChecker{
 		cost: cost, cacheKeySecret: seed,
-		validLogins: lru.New[[sha256.Size]byte, string](maxCachedLogins),
+		validLogins: validLogins,
 		runSlots:    make(chan struct{}, parallel),
 		queueSlots:  make(chan struct{}, parallel*(1+maxQueuedChecksPerCPU)),
 		inFlight:    map[[sha256.Size]byte]*pendingCheck{},
@@ -143,7 +145,7 @@ func (p *passwordChecker) isCurrentPassword(acc *account, name, password string)
 	if bcrypt.CompareHashAndPassword(acc.hash, []byte(password)) != nil {
 		return false
 	}
-	p.validLogins.GetOrAdd(key, acc.generation)
+	p.validLogins.Add(key, acc.generation)
 	return true
 }
 
@@ -307,7 +309,7 @@ func (a *Authority) verifyPasswordWithRateLimit(r *http.Request, s *snapshot, ac
 		}
 		generation, err := a.passwords.compareInUniformTime(r.Context(), a.listBcryptSecrets(acc), password, a.highestBcryptCost(s), rounds)
 		if err == nil { // cache the result before an identical check can start
-			a.passwords.validLogins.GetOrAdd(key, generation)
+			a.passwords.validLogins.Add(key, generation)
 		}
 		return generation, err
 	})

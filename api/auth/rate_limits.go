@@ -8,7 +8,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/flotilla-registry/flotilla/internal/lru"
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -110,7 +111,8 @@ type clientRateLimiter struct {
 }
 
 func newClientRateLimiter() *clientRateLimiter {
-	return &clientRateLimiter{lru.New[string, *rate.Limiter](maxTrackedClients)}
+	buckets, _ := lru.New[string, *rate.Limiter](maxTrackedClients)
+	return &clientRateLimiter{buckets}
 }
 
 // limiterFor returns the client's token bucket, updated to the given rate and burst.
@@ -118,7 +120,10 @@ func (s *clientRateLimiter) limiterFor(client string, perSecond float64, burst i
 	limit := rate.Limit(perSecond)
 	b, ok := s.buckets.Get(client)
 	if !ok {
-		b = s.buckets.GetOrAdd(client, rate.NewLimiter(limit, burst))
+		b = rate.NewLimiter(limit, burst)
+		if concurrent, exists, _ := s.buckets.PeekOrAdd(client, b); exists {
+			b = concurrent
+		}
 	}
 	if b.Limit() != limit || b.Burst() != burst { // the access policy has changed the limit
 		b.SetLimitAt(now, limit)

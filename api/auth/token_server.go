@@ -11,9 +11,10 @@ import (
 	"time"
 	"unicode"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/idp"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -69,7 +70,8 @@ type externalTokens struct {
 }
 
 func newExternalTokens() externalTokens {
-	t := externalTokens{lru.New[externalTokenKey, *externalToken](maxCachedTokens), map[string]*atomic.Uint64{}}
+	verified, _ := lru.New[externalTokenKey, *externalToken](maxCachedTokens)
+	t := externalTokens{verified, map[string]*atomic.Uint64{}}
 	for _, result := range []string{"accepted", "malformed", "signature", "claims", "time"} {
 		t.results[result] = new(atomic.Uint64)
 	}
@@ -142,7 +144,7 @@ func (e externalTokens) verify(server *tokenServer, token string, now time.Time)
 	t := &externalToken{content: content, name: formatSubject(content.Subject), grant: server.grantFor(content.Access), serverSum: server.sum}
 	if len(token) <= maxCachedExternalTokenLength {
 		key.token = strings.Clone(token) // the header may be padded with any number of blanks
-		e.verified.GetOrAdd(key, t)
+		e.verified.Add(key, t)
 	}
 	return t, nil
 }

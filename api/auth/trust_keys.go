@@ -10,9 +10,10 @@ import (
 	"time"
 	"unicode"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/idp"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
@@ -62,11 +63,21 @@ func (p *pacer) runIfDue(ctx context.Context, now func() time.Time, interval tim
 type issuerPacers struct{ byIssuer *lru.Cache[[2]string, *pacer] }
 
 func newIssuerPacers() issuerPacers {
-	return issuerPacers{lru.New[[2]string, *pacer](2 * maxTrustEntries)}
+	byIssuer, _ := lru.New[[2]string, *pacer](2 * maxTrustEntries)
+	return issuerPacers{byIssuer}
 }
 
 func (p issuerPacers) pacerFor(issuer *trustedIssuer) *pacer {
-	return p.byIssuer.GetOrAdd([2]string{issuer.name, issuer.ca}, &pacer{lock: make(chan struct{}, 1)})
+	key := [2]string{issuer.name, issuer.ca}
+	if known, ok := p.byIssuer.Get(key); ok {
+		return known
+	}
+
+	added := &pacer{lock: make(chan struct{}, 1)}
+	if concurrent, exists, _ := p.byIssuer.PeekOrAdd(key, added); exists {
+		return concurrent
+	}
+	return added
 }
 
 // RefreshDueKeys fetches the keys of all trusted issuers that are due, and creates the mesh's first signing

@@ -53,8 +53,9 @@ func (r *reader) readConfig(ctx context.Context, blob descriptor) (config *image
 	if err != nil {
 		return nil, err
 	}
-	r.platforms.Put(d, config.Platform)
-	return r.configs.GetOrAdd(d, config), nil
+	r.platforms.Add(d, config.Platform)
+	r.configs.Add(d, config)
+	return config, nil
 }
 
 // decodeConfig leaves fields of the wrong type empty, because builders differ in such details.

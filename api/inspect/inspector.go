@@ -7,7 +7,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/internal/lru"
+	lru "github.com/hashicorp/golang-lru/v2"
 )
 
 // Store gives access to the content of repositories. Only Open may contact other nodes.
@@ -59,8 +59,10 @@ func New(store Store, options Options) *Inspector {
 	if options.IsMirrored == nil {
 		options.IsMirrored = func(string) bool { return false }
 	}
+	configs, _ := lru.New[digest.Digest, *imageConfig](maxCachedConfigs)
+	platforms, _ := lru.New[digest.Digest, string](maxCachedPlatforms)
 	return &Inspector{
 		store: store, options: options, largeReads: make(chan struct{}, maxLargeReads),
-		configs: lru.New[digest.Digest, *imageConfig](maxCachedConfigs), platforms: lru.New[digest.Digest, string](maxCachedPlatforms),
+		configs: configs, platforms: platforms,
 	}
 }

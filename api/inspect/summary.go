@@ -72,5 +72,7 @@ func (r *reader) readLocalPlatform(ctx context.Context, config descriptor) strin
 	}
 	var platform v1.Platform
 	_ = json.Unmarshal(content, &platform) // an invalid config states no platform
-	return r.platforms.GetOrAdd(d, oci.PlatformName(&platform))
+	name := oci.PlatformName(&platform)
+	r.platforms.Add(d, name)
+	return name
 }

@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
@@ -51,7 +52,10 @@ func Load(r io.Reader, dir string) (document []byte, err error) {
 		return nil, err
 	}
 	if len(text) <= maxEncodedSize { // decoding could make a truncated file short enough for Parse
-		text = textfile.Decode(text)
+		text, err = textfile.Decode(text)
+		if err != nil {
+			return nil, oci.ErrUnsupported.Because("the document %v", err)
+		}
 	}
 	src, err := Parse(text)
 	if err != nil {
@@ -217,7 +221,7 @@ func decodeReferenced(field string, content []byte) (text string, err error) {
 	case "clientKey":
 		content, err = textfile.PrivateKey(content)
 	default:
-		content = textfile.Decode(content)
+		content, err = textfile.Decode(content)
 	}
 	text = strings.TrimSpace(string(content))
 	switch {

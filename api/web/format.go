@@ -19,24 +19,6 @@ func formatCount(n int, noun string) string {
 	return strconv.Itoa(n) + " " + noun
 }
 
-// formatSize formats a byte count in the largest binary unit that gives a value of at least one.
-func formatSize(n int64) string {
-	const step = 1024
-	if n < step {
-		return fmt.Sprintf("%d B", n)
-	}
-	v := float64(n) / step
-	units := []string{"KiB", "MiB", "GiB", "TiB", "PiB", "EiB"}
-	for v >= step-.5 && len(units) > 1 { // also covers values that would round to 1024
-		v = v / step
-		units = units[1:]
-	}
-	if v < 9.95 {
-		return fmt.Sprintf("%.1f %s", v, units[0])
-	}
-	return fmt.Sprintf("%.0f %s", v, units[0])
-}
-
 // formatAge describes how long before now t was, such as "5 min ago".
 func formatAge(t, now time.Time) string {
 	switch d := now.Sub(t); {

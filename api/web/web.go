@@ -57,7 +57,7 @@ func (p *Pages) parseTemplates() (*template.Template, error) {
 	return template.New("").Funcs(template.FuncMap{
 		"file":  func(name string) string { return "/web/" + name + "?v=" + p.files[name].hash },
 		"count": formatCount,
-		"size":  formatSize,
+		"size":  admin.FormatSize,
 		"bytes": admin.FormatSize, // for figures that commands and refusals show too
 		"age":   func(t time.Time) string { return formatAge(t, time.Now()) },
 		"span":  formatDuration,

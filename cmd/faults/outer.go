@@ -15,9 +15,9 @@ import (
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/faults/rig"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // outer is a registry that the mesh mirrors. It loses nothing: an answer that one of its
@@ -129,7 +129,7 @@ func (w *world) inSync(ctx context.Context) error {
 	var last error
 	err := await(ctx, 2*time.Minute, "the sync has copied everything", func() bool {
 		a, err := w.operate(ctx, w.mesh[0], http.MethodGet, "/flotilla/v1/syncs/status", http.StatusOK)
-		var all node.SyncsStatus
+		var all admin.SyncsStatus
 		if err == nil {
 			err = json.Unmarshal(a.body, &all)
 		}
@@ -139,10 +139,10 @@ func (w *world) inSync(ctx context.Context) error {
 		}
 		s := all.Syncs[0]
 		last = fmt.Errorf("%+v", s)
-		if s.State == node.SyncCurrent && s.Tags == len(o.synced)+1 {
+		if s.State == admin.SyncCurrent && s.Tags == len(o.synced)+1 {
 			return true
 		}
-		if s.State == node.SyncCurrent || s.State == node.SyncBehind {
+		if s.State == admin.SyncCurrent || s.State == admin.SyncBehind {
 			w.sync(ctx, w.mesh[0])
 		}
 		return false

@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/faults/rig"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // badSnapshot: a node ended after it had received a snapshot and before it made
@@ -135,7 +135,7 @@ func names(file string) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read a backup: %w", err)
 		}
-		if entry.Name == node.ArchiveCatalogue {
+		if entry.Name == admin.BackupMetadataEntry {
 			return io.ReadAll(archive)
 		}
 	}

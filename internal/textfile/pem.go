@@ -63,7 +63,7 @@ func Certificates(b []byte) ([]byte, error) {
 	switch {
 	case x509.NewCertPool().AppendCertsFromPEM(out): // one valid certificate is enough, since bundles may include some that Go cannot parse
 		return out, nil
-	case len(out) > 0, bytes.Contains(Decode(b), []byte("BEGIN "+certificateBlock+"-")):
+	case len(out) > 0, bytes.Contains(Normalize(b), []byte("BEGIN "+certificateBlock+"-")):
 		return nil, errors.New("holds an incomplete certificate: copy it again, with its line breaks")
 	case len(blocks) > 0:
 		return nil, fmt.Errorf("holds no certificate in PEM, but a block of the type %.40q", blocks[0].Type)
@@ -99,7 +99,7 @@ func PublicKeys(b []byte) ([]*pem.Block, error) {
 			return nil, fmt.Errorf("holds a block of the type %.40q instead of a public key", block.Type)
 		}
 	}
-	if len(blocks) == 0 || len(blocks) != bytes.Count(Decode(b), []byte("-BEGIN ")) {
+	if len(blocks) == 0 || len(blocks) != bytes.Count(Normalize(b), []byte("-BEGIN ")) {
 		return nil, errors.New("holds no public key in PEM, or an incomplete one")
 	}
 	return blocks, nil
@@ -110,7 +110,7 @@ func PublicKeys(b []byte) ([]*pem.Block, error) {
 // that were concatenated without a newline.
 func decodePEMBlocks(b []byte) (blocks []*pem.Block) {
 	var text []byte
-	for line := range bytes.Lines(bytes.ReplaceAll(Decode(b), []byte("----------BEGIN"), []byte("-----\n-----BEGIN"))) {
+	for line := range bytes.Lines(bytes.ReplaceAll(Normalize(b), []byte("----------BEGIN"), []byte("-----\n-----BEGIN"))) {
 		text = append(append(text, bytes.TrimSpace(line)...), '\n')
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {

@@ -3,73 +3,61 @@ package textfile
 import (
 	"bufio"
 	"bytes"
-	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
-	"unicode/utf16"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
+
+// ErrNotText means that the input has a NUL, as binary files do, and UTF-16 without a byte-order mark.
+var ErrNotText = errors.New("has a NUL character, so it is not text: save it as UTF-8")
 
 // byteOrderMark is U+FEFF in UTF-8.
 var byteOrderMark = []byte("\uFEFF")
 
-// Decode converts UTF-8 or UTF-16 text to UTF-8 without byte-order marks, and converts CRLF and CR
-// line endings to LF. It adds no line ending to the last line.
+// Decode converts UTF-8, or UTF-16 with a byte-order mark, to UTF-8 without marks and with LF line endings. It adds no
+// line ending to the last line. Its only error is ErrNotText, which is worded to follow the file's name.
 //
-// Decode never fails. Invalid UTF-16 becomes U+FFFD, and bytes of other encodings are left
-// unchanged. The caller can then report the bad line and still use the others.
-func Decode(b []byte) []byte {
-	if order := detectUTF16ByteOrder(b); order != nil {
-		b = decodeUTF16(b, order)
+// Invalid UTF-16 becomes U+FFFD, and bytes of other encodings are left unchanged. The caller can then report the bad line
+// and still use the others.
+func Decode(b []byte) ([]byte, error) {
+	text := Normalize(b)
+	if bytes.IndexByte(text, 0) >= 0 {
+		return nil, ErrNotText
 	}
+	return text, nil
+}
+
+// Normalize is Decode for a parser that refuses a NUL by itself, such as that of JSON or PEM.
+func Normalize(b []byte) []byte {
+	b, _, _ = transform.Bytes(newDecoder(), b) // the decoder replaces what is invalid
+	return normalizeLines(b)
+}
+
+func newDecoder() transform.Transformer { return unicode.BOMOverride(transform.Nop) }
+
+func normalizeLines(b []byte) []byte {
 	b = bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n"))
 	b = bytes.ReplaceAll(b, []byte("\r"), []byte("\n"))
+
 	// Concatenated files have a byte-order mark at the start of each part.
 	b = bytes.TrimPrefix(b, byteOrderMark)
 	return bytes.ReplaceAll(b, append([]byte("\n"), byteOrderMark...), []byte("\n"))
 }
 
-// FirstLine returns the first line of r, decoded and without its line ending. It reads to the end of
-// r only for UTF-16 input, which a terminal never sends.
+// FirstLine returns the first line of r, decoded and without its line ending. It does not wait for the end of r, which
+// may be a terminal.
 func FirstLine(r io.Reader) (string, error) {
-	in := bufio.NewReader(r)
-	b, err := in.ReadBytes('\n')
-	if err == nil && IsUTF16(b) { // in UTF-16, the newline byte is only half of a character
-		var rest []byte
-		rest, err = io.ReadAll(in)
-		b = append(b, rest...)
-	}
+	b, err := bufio.NewReader(transform.NewReader(r, newDecoder())).ReadBytes('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", err
 	}
-	line, _, _ := bytes.Cut(Decode(b), []byte("\n"))
+
+	line, _, _ := bytes.Cut(normalizeLines(b), []byte("\n"))
+	if bytes.IndexByte(line, 0) >= 0 {
+		return "", fmt.Errorf("the line %w", ErrNotText)
+	}
 	return string(line), nil
-}
-
-// IsUTF16 reports whether b starts like UTF-16 text.
-func IsUTF16(b []byte) bool { return detectUTF16ByteOrder(b) != nil }
-
-// detectUTF16ByteOrder returns the byte order of UTF-16 text, or nil for other text. Without a
-// byte-order mark it follows YAML 1.2, section 5.2: the first character is ASCII and text has no
-// NUL, so the position of a zero byte gives the order.
-func detectUTF16ByteOrder(b []byte) binary.ByteOrder {
-	switch {
-	case len(b) < 2:
-		return nil
-	case b[0] == 0xFF && b[1] == 0xFE, b[0] != 0 && b[1] == 0:
-		return binary.LittleEndian
-	case b[0] == 0xFE && b[1] == 0xFF, b[0] == 0 && b[1] != 0:
-		return binary.BigEndian
-	}
-	return nil
-}
-
-func decodeUTF16(b []byte, order binary.ByteOrder) []byte {
-	units := make([]uint16, 0, len(b)/2+1)
-	for ; len(b) >= 2; b = b[2:] {
-		units = append(units, order.Uint16(b))
-	}
-	if len(b) > 0 { // an odd byte remains, so the file was truncated
-		units = append(units, 0xFFFD)
-	}
-	return []byte(string(utf16.Decode(units)))
 }

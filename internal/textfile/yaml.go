@@ -13,7 +13,7 @@ import (
 // syntax errors: trailing whitespace, and no-break spaces copied from web pages.
 func YAML(b []byte) string {
 	var out strings.Builder
-	for line := range strings.Lines(strings.ReplaceAll(string(Decode(b)), "\u00a0", " ")) {
+	for line := range strings.Lines(strings.ReplaceAll(string(Normalize(b)), "\u00a0", " ")) {
 		out.WriteString(strings.TrimRight(line, " \t\n"))
 		out.WriteByte('\n')
 	}

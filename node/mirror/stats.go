@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -197,7 +197,7 @@ func (o *upstreamClient) recordBackgroundResult(err error) {
 
 // collectStatuses asks all live members for their reports, and merges them into one status for each
 // upstream.
-func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
+func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []admin.UpstreamStatus {
 	isDown := func(n ring.Node) bool { return n.Down && n.ID != m.ID }
 	fetchReports := func(ctx context.Context, n ring.Node) (reports map[string]upstreamReport, _ error) {
 		if n.ID == m.ID {
@@ -212,9 +212,9 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 		return reports, err
 	}
 	answers, silent := peer.Gather(ctx, m.Ring().Nodes(), isDown, staleTimeout, fetchReports)
-	var list []api.UpstreamStatus
+	var list []admin.UpstreamStatus
 	for _, u := range all {
-		s := api.UpstreamStatus{Upstream: u.Spec(), Reachable: true, Removed: u.Removed}
+		s := admin.UpstreamStatus{Upstream: u.Spec(), Reachable: true, Removed: u.Removed}
 		if coordinators := m.rankCoordinators(u); len(coordinators) > 0 && u.IsOnline() {
 			s.Coordinator = coordinators[0]
 		}
@@ -244,7 +244,7 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 		}
 		list = append(list, s)
 	}
-	slices.SortFunc(list, func(a, b api.UpstreamStatus) int { return cmp.Compare(a.Host, b.Host) })
+	slices.SortFunc(list, func(a, b admin.UpstreamStatus) int { return cmp.Compare(a.Host, b.Host) })
 	return list
 }
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -46,7 +46,7 @@ func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) er
 	if c.hasNoTagList && !isAbsent() {
 		return nil
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Removed++ })
+	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Removed++ })
 	if !r.plan.Prune || len(c.upstreamTags) == 0 {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) er
 	if _, err := r.m.Catalog.DeleteTag(metadata.WithActor(ctx, metadata.RetentionActor), c.repo, tag); err != nil {
 		return err
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Pruned++ })
+	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Pruned++ })
 	return nil
 }
 
@@ -74,9 +74,9 @@ func (r *syncCopier) keepIfProtected(c *repoCopier, tag string) (isKept bool, _ 
 	if err != nil || found.Reason == "" {
 		return false, err
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) {
+	r.run.UpdateStatus(func(s *admin.SyncStatus) {
 		if len(s.Kept) < maxListedKept {
-			s.Kept = append(s.Kept, api.SyncFailure{Repo: c.repo, Tag: tag, Why: found.String()})
+			s.Kept = append(s.Kept, admin.SyncFailure{Repo: c.repo, Tag: tag, Why: found.String()})
 		}
 	})
 	return true, nil

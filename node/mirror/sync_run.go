@@ -11,7 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -55,7 +55,7 @@ func (r *syncCopier) Copy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Repositories = len(names) })
+	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Repositories = len(names) })
 	var workers sync.WaitGroup
 	unlisted := 0 // repositories in a row whose tags the upstream failed to list
 	for _, name := range names {
@@ -95,7 +95,7 @@ func (r *syncCopier) newRepoCopier(name string) *repoCopier {
 		platforms: r.plan.ParsedPlatforms(), isSync: true, isRun: true, isFirstRun: !r.plan.HasRun(), selectsTag: isSelected,
 	})
 	c.trustsLinks = r.plan.IsProven()
-	c.onBytesCopied = func(change int64) { r.run.UpdateStatus(func(s *api.SyncStatus) { s.Bytes += change }) }
+	c.onBytesCopied = func(change int64) { r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Bytes += change }) }
 	load := c.loadManifest
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		parsed, body, err := load(ctx, d)
@@ -125,7 +125,7 @@ func (r *syncCopier) checkAllPlatforms(ctx context.Context, c *repoCopier, tag s
 	}
 	if len(r.plan.ParsedPlatforms()) == 0 {
 		r.m.Log.Info("the upstream lacks an image of an index", "repository", c.repo, "tag", tag, "digest", absent[0].Digest)
-		r.run.UpdateStatus(func(s *api.SyncStatus) { s.Partial++ })
+		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Partial++ })
 		return nil
 	}
 	return oci.ErrManifestUnknown.Because("%s does not have the image for %s, which the index names; the others were copied",
@@ -145,7 +145,7 @@ func (r *syncCopier) listRepositories(ctx context.Context) (names []string, err 
 	isCachedOnly := false
 	err = r.callUpstream(ctx, func() (err error) {
 		shadowed := 0
-		defer r.run.UpdateStatus(func(s *api.SyncStatus) { s.Shadowed = shadowed })
+		defer r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Shadowed = shadowed })
 		names = nil
 		for name, err := range r.client.registry.Repositories(ctx) {
 			if err != nil {
@@ -208,7 +208,7 @@ func (r *syncCopier) startRepositoryCopy(ctx context.Context, c *repoCopier, wor
 		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
 			r.run.RecordFailure(c.repo, "", err)
 		}
-		r.run.UpdateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
+		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.RepositoriesDone++ })
 	})
 	return nil
 }
@@ -219,7 +219,7 @@ func (r *syncCopier) startTagCopies(ctx context.Context, c *repoCopier, all []st
 	for _, tag := range tags {
 		c.selected[tag] = true
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
+	r.run.UpdateStatus(func(s *admin.SyncStatus) { s.Tags += len(tags) })
 	for _, tag := range tags {
 		release, err := acquireSlot(ctx, r.limits.images)
 		if err != nil {
@@ -289,12 +289,12 @@ func (r *syncCopier) copyAndCountTag(ctx context.Context, c *repoCopier, tag str
 		c.blocked = append(c.blocked, tag)
 		c.blockedMu.Unlock()
 	case errors.Is(err, errOtherPlatforms):
-		r.run.UpdateStatus(func(s *api.SyncStatus) { s.OtherPlatforms++ })
+		r.run.UpdateStatus(func(s *admin.SyncStatus) { s.OtherPlatforms++ })
 	case err != nil:
 		r.m.Log.Info("a tag could not be copied", "repository", c.repo, "tag", tag, "error", err)
 		r.run.RecordFailure(c.repo, tag, err)
 	}
-	r.run.UpdateStatus(func(s *api.SyncStatus) {
+	r.run.UpdateStatus(func(s *admin.SyncStatus) {
 		s.TagsDone++
 		if moved {
 			s.Moved++

@@ -45,8 +45,13 @@ func ReadSecrets(file string, create bool) ([][]byte, error) {
 // ParseSecrets decodes the content of a secret file. Its errors are worded to follow the file's
 // name, and never quote the content.
 func ParseSecrets(content []byte) ([][]byte, error) {
+	text, err := textfile.Decode(content)
+	if err != nil {
+		return nil, err
+	}
+
 	var secrets [][]byte
-	for i, line := range strings.Split(string(textfile.Decode(content)), "\n") {
+	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" {
 			continue

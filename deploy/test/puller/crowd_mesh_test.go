@@ -19,6 +19,7 @@ import (
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/network"
 	"github.com/flotilla-registry/flotilla/node"
@@ -151,7 +152,7 @@ func (c *crowd) addUpstream(img image) string {
 		}
 		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
 	}))
-	_, err := c.nodes[0].AddUpstream(c.t.Context(), "test", node.Upstream{Host: "up.example", URL: server.URL})
+	_, err := c.nodes[0].AddUpstream(c.t.Context(), "test", admin.Upstream{Host: "up.example", URL: server.URL})
 	c.check(err)
 	return "up.example/app"
 }

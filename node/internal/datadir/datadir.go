@@ -16,8 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gofrs/flock"
+
 	"github.com/flotilla-registry/flotilla/internal/durable"
-	"github.com/flotilla-registry/flotilla/internal/filelock"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -50,7 +51,7 @@ import (
 //   - raft/: the metadata
 type Dir struct {
 	Root string
-	lock *os.File
+	lock *flock.Flock
 	Key  ed25519.PrivateKey
 	// IsSecretElsewhere says that the node does not use SecretFile, which is then neither copied nor restored.
 	IsSecretElsewhere bool
@@ -126,13 +127,17 @@ func Open(dir string) (*Dir, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
-	lock, err := filelock.Lock(filepath.Join(dir, "lock"))
-	if errors.Is(err, filelock.ErrLocked) {
-		return nil, fmt.Errorf("data folder %s: another flotilla process is using it", dir)
-	}
+
+	// The library opens the file for reading, so a node also starts on a read-only disk.
+	lock := flock.New(filepath.Join(dir, "lock"))
+	isLocked, err := lock.TryLock()
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
+	if !isLocked {
+		return nil, fmt.Errorf("data folder %s: another flotilla process is using it", dir)
+	}
+
 	f := &Dir{Root: dir, lock: lock}
 	if err := f.loadIdentity(); err != nil {
 		f.Close()
@@ -142,7 +147,7 @@ func Open(dir string) (*Dir, error) {
 }
 
 // Close releases the lock.
-func (f *Dir) Close() { _ = filelock.Unlock(f.lock) }
+func (f *Dir) Close() { _ = f.lock.Unlock() }
 
 // Path returns the path of a file in the directory.
 func (f *Dir) Path(name string) string { return filepath.Join(f.Root, name) }

@@ -125,7 +125,7 @@ func (s *Service) readOutline(ctx context.Context, repo string, d digest.Digest)
 	}
 	o.isImage, o.entries = inspect.FindImages(stored.MediaType, stored.Body)
 	if len(o.entries) <= maxCachedEntries {
-		s.outlines.Put(d, o)
+		s.outlines.Add(d, o)
 	}
 	return o, nil
 }

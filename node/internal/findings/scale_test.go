@@ -18,7 +18,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -38,7 +37,7 @@ func BenchmarkSearch(b *testing.B) {
 					for b.Loop() {
 						if mode == "cold" {
 							f.result.Store(cached.Entry[*result]{})
-							f.outlines = lru.New[digest.Digest, outline](maxCachedOutlines)
+							f.outlines.Purge()
 						}
 						query := admin.VulnerabilityQuery{Search: "cve-2099-1", AllPlaces: mode == "all-places"}
 						answer, err := f.Search(b.Context(), newAdministrator(), query)

@@ -7,10 +7,11 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
@@ -70,7 +71,8 @@ type Service struct {
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, outlines: lru.New[digest.Digest, outline](maxCachedOutlines), resultWanted: make(chan struct{}, 1)}
+	outlines, _ := lru.New[digest.Digest, outline](maxCachedOutlines)
+	return &Service{cfg: cfg, outlines: outlines, resultWanted: make(chan struct{}, 1)}
 }
 
 // Scanning implements api.Findings.

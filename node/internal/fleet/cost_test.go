@@ -54,7 +54,7 @@ func TestCostOfSitesAndOfTheFleet(t *testing.T) {
 	found, err := m.admin.WhereAtSites(t.Context(), "pos/till", "stable", admin.SiteSelector{Site: "*"})
 	m.must(err)
 	for _, cost := range []admin.LinkCost{list.LastUpdates, found.Rollout.Cost} {
-		if text := cost.SummarizeSites(); text != "3 sites downloaded 2.9 KiB instead of 14.6 KiB (80.0 % saved); not reported by 1 site" {
+		if text := cost.SummarizeSites(); text != "3 sites downloaded 2.9 KiB instead of 15 KiB (80.0 % saved); not reported by 1 site" {
 			t.Error(text)
 		}
 		if w := cost.Whole; len(w) != 2 || w[0].Sites != 2 || w[0].Bytes != 1800 || w[1].Reason != "other" {

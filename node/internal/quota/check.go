@@ -136,7 +136,8 @@ func (s *Service) lookUpSize(repo string, part oci.Descriptor) int64 {
 	if err != nil {
 		return clampDeclaredSize(part)
 	}
-	return s.blobSizes.GetOrAdd(part.Digest, link.Size)
+	s.blobSizes.Add(part.Digest, link.Size)
+	return link.Size
 }
 
 // measureGrowth returns the bytes that the manifests add to q if they are stored in repo.

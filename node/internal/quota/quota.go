@@ -9,9 +9,10 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -48,7 +49,8 @@ const maxCachedSizes = 4096
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, blobSizes: lru.New[digest.Digest, int64](maxCachedSizes)}
+	blobSizes, _ := lru.New[digest.Digest, int64](maxCachedSizes)
+	return &Service{cfg: cfg, blobSizes: blobSizes}
 }
 
 // quota is a stored quota with its compiled patterns.

@@ -9,10 +9,11 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/lock"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -89,7 +90,8 @@ type Service struct {
 
 // New returns a Service that the Catalog can be configured with. Call Connect before any other method.
 func New() *Service {
-	return &Service{previewSlot: make(chan struct{}, 1), earlierReleases: lru.New[repositoryState, admin.EarlierReleases](maxCachedRepositories)}
+	earlierReleases, _ := lru.New[repositoryState, admin.EarlierReleases](maxCachedRepositories)
+	return &Service{previewSlot: make(chan struct{}, 1), earlierReleases: earlierReleases}
 }
 
 // Connect sets the configuration.

@@ -51,7 +51,7 @@ func (s *Service) MeasureEarlierReleases(ctx context.Context, repo string, space
 		return err
 	})
 	if err == nil {
-		s.earlierReleases.Put(key, kept)
+		s.earlierReleases.Add(key, kept)
 	}
 	return kept, err
 }

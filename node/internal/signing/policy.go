@@ -7,9 +7,10 @@ import (
 	"strings"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -141,7 +142,7 @@ func loadSigners(from settings.Reader, log *slog.Logger) ([]*signer, error) {
 }
 
 func loadPolicy(from settings.Reader, log *slog.Logger) (p policy, err error) {
-	p.shown = lru.New[claimKey, []claim](maxCachedFiles)
+	p.shown, _ = lru.New[claimKey, []claim](maxCachedFiles)
 	p.signers, err = loadSigners(from, log)
 	if err != nil {
 		return p, err

@@ -13,8 +13,9 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/semaphore"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/internal/lru"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -172,7 +173,7 @@ func (s *search) verifyFile(ctx context.Context, f signedFile) ([]claim, error) 
 	s.rejections = append(s.rejections, rejections...)
 	claims = append(claims, f.verify(ctx, content, s.image, s.signers)...)
 	if usesCache && ctx.Err() == nil { // otherwise some signers may not have been tried
-		s.cache.Put(key, claims)
+		s.cache.Add(key, claims)
 	}
 	return claims, nil
 }

@@ -249,7 +249,7 @@ func TestMoveToACopy(t *testing.T) {
 			m.push("two")
 			m.mustSave()
 			m.evict("one", "two")
-			wantError(t, m.apply(to.folder, to.server, "[default]", 0), "lacks 1 of the mesh's 2 saved blobs (97.7 KiB), of which 1 is on no disk")
+			wantError(t, m.apply(to.folder, to.server, "[default]", 0), "lacks 1 of the mesh's 2 saved blobs (98 KiB), of which 1 is on no disk")
 
 			m.copyFolder(to.folder, to.server)
 			m.setHook(func(r *http.Request, next transportFunc) (*http.Response, error) {

@@ -14,9 +14,10 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/gofrs/flock"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/durable"
-	"github.com/flotilla-registry/flotilla/internal/filelock"
 )
 
 // diskStore is a Store on a file system. Each file is written in tempDir, synced, and then renamed.
@@ -140,12 +141,14 @@ func (s *diskStore) lock(context.Context) (storeLock, error) {
 	case !errors.Is(err, fs.ErrExist):
 		return nil, err
 	}
-	file, err := filelock.Lock(s.pathOf(lockFile))
-	if errors.Is(err, filelock.ErrLocked) {
-		return nil, errLocked
-	}
+
+	file := flock.New(s.pathOf(lockFile))
+	isLocked, err := file.TryLock()
 	if err != nil {
 		return nil, err
+	}
+	if !isLocked {
+		return nil, errLocked
 	}
 	return diskLock{s, file}, nil
 }
@@ -153,7 +156,7 @@ func (s *diskStore) lock(context.Context) (storeLock, error) {
 // diskLock is a lock of the operating system, which ends with its process.
 type diskLock struct {
 	store *diskStore
-	file  *os.File
+	file  *flock.Flock
 }
 
 // prepare also has the next sync cover the blobs of an interrupted run.
@@ -181,4 +184,4 @@ func (l diskLock) sync(context.Context) error {
 	return nil
 }
 
-func (l diskLock) release(context.Context) error { return filelock.Unlock(l.file) }
+func (l diskLock) release(context.Context) error { return l.file.Unlock() }

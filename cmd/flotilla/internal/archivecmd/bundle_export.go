@@ -339,7 +339,7 @@ func findCommonNames(lists [][]string) (common []string) {
 // bundle, it returns the blobs that a site has after importing that bundle. An export for a site also records
 // an inventory as its report.
 func (o *exportOptions) readInventoryOrBundle(c *cobra.Command, path string) (blobs []digest.Digest, _ error) {
-	if start, err := readAtMost(path, 64); err == nil && (len(start) == 0 || strings.HasPrefix(strings.TrimSpace(string(textfile.Decode(start))), "{")) {
+	if start, err := readAtMost(path, 64); err == nil && (len(start) == 0 || strings.HasPrefix(strings.TrimSpace(string(textfile.Normalize(start))), "{")) {
 		inventory, err := readInventory(path)
 		if err == nil && o.scope.Site != "" && !o.dryRun {
 			if _, err := o.Client().RecordInventory(c.Context(), o.scope.Site, inventory); err != nil {

@@ -59,7 +59,7 @@ func readInventory(path string) (inventory admin.Inventory, _ error) {
 	if err != nil {
 		return inventory, err
 	}
-	if json.Unmarshal(textfile.Decode(text), &inventory) != nil || inventory.Format != admin.InventoryFormat || inventory.Blobs == nil {
+	if json.Unmarshal(textfile.Normalize(text), &inventory) != nil || inventory.Format != admin.InventoryFormat || inventory.Blobs == nil {
 		return inventory, fmt.Errorf("%s is not a whole inventory of format %d, as flotilla bundle inventory prints it", path, admin.InventoryFormat)
 	}
 	return inventory, nil

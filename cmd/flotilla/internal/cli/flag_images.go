@@ -73,7 +73,12 @@ func (f ImagesFlag) readFile(c *cobra.Command) (_ admin.NameList, err error) {
 	if err != nil || len(text) > maxImagesFileBytes {
 		return "", cmp.Or(err, fmt.Errorf("it is larger than %d MiB", maxImagesFileBytes>>20))
 	}
-	list := admin.NameList(textfile.Decode(text))
+
+	text, err = textfile.Decode(text)
+	if err != nil {
+		return "", fmt.Errorf("it %w", err)
+	}
+	list := admin.NameList(text)
 	_, err = list.Parse()
 	return list, err
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // AddJSONFlag adds the flag --json.
@@ -108,7 +107,7 @@ func MessageWriter(c *cobra.Command, asJSON bool) io.Writer {
 
 // FormatSize formats n bytes with a unit. -1 means an unknown size.
 func FormatSize(n int64) string {
-	return node.FormatSize(n)
+	return admin.FormatSize(n)
 }
 
 // Pluralize is admin.Pluralize for a noun whose plural adds an s.

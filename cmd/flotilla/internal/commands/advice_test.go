@@ -137,7 +137,7 @@ func TestAdvisedCommandsAndFlagsExist(t *testing.T) {
 		count += len(lines)
 		return err
 	}
-	for _, folder := range []string{"api", "cmd/flotilla", "mesh", "metadata", "node"} {
+	for _, folder := range []string{"api", "cmd/flotilla", "internal", "mesh", "metadata", "node"} {
 		if err := filepath.WalkDir(filepath.Join("../../../..", folder), checkFile); err != nil {
 			t.Fatal(err)
 		}

@@ -43,12 +43,12 @@ func TestBackupRestore(t *testing.T) {
 	url := push(t, from.addrs[0], blob)
 	names, all := filepath.Join(t.TempDir(), "names.tar"), filepath.Join(t.TempDir(), "all.tar")
 	from.want(t, 0, "no blobs", 1, "backup", names)
-	from.want(t, 0, "1 blob (390.6 KiB)", 1, "backup", all, "--with-blobs")
+	from.want(t, 0, "1 blob (391 KiB)", 1, "backup", all, "--with-blobs")
 	from.want(t, 1, "exists", 1, "backup", all)
 	from.want(t, 1, "holds repositories", 0, "restore", all, "--yes")
 
 	to := startDev(t, from.bin, 2)
-	to.want(t, 1, "1 blob (390.6 KiB). All of it would be restored into the mesh", 1, "restore", all)
+	to.want(t, 1, "1 blob (391 KiB). All of it would be restored into the mesh", 1, "restore", all)
 	b, err := os.ReadFile(all)
 	if err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func TestBackupRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	to.want(t, 1, "half.tar", 1, "restore", half, "--yes")
-	to.want(t, 0, "restored the metadata and 1 blob (390.6 KiB)", 1, "restore", all, "--yes")
+	to.want(t, 0, "restored the metadata and 1 blob (391 KiB)", 1, "restore", all, "--yes")
 	for _, addr := range to.addrs {
 		pulls(t, url, addr, blob)
 	}

@@ -75,7 +75,7 @@ func TestSpaceAndQuotas(t *testing.T) {
 
 	const figures = "3.0 MiB of 3.2 MiB"
 	requireTexts(t, r.offerImage("team/new", "v1", filler("d", 512), "", 403),
-		"DENIED", "quota exceeded: team/** uses "+figures+", and this image adds 512.2 KiB; 1.0 MiB are in untagged images")
+		"DENIED", "quota exceeded: team/** uses "+figures+", and this image adds 512 KiB; 1.0 MiB are in untagged images")
 	r.ok("quota list", "team/**  3.0 MiB  3.2 MiB  92%           1.0 MiB") // the refused push uses nothing
 	requireTexts(t, r.browse("/space"), figures, "team/app")
 	requireTexts(t, r.browse("/space/team/app"), figures, digest.FromString(old).String())

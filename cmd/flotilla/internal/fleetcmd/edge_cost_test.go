@@ -34,8 +34,8 @@ func TestCostAndForecastAsText(t *testing.T) {
 		"last update: downloaded 2.0 MiB instead of 4.0 MiB (50.0 % saved) full download: 2.0 MiB of pos/till:v2, layer",
 		"remedy: push it with --compression-level 3",
 		"last update: downloaded 1.0 MiB so far",
-		"4 (a, b, c, ...) unknown 100.0 MiB 1.0 MiB -",
-		"total: 4.0 MiB to download instead of 400.0 MiB (99.0 % saved) for 4 sites; up to 250 % of the daily budget, 1m0s at the rate limit, 3 days; over today's budget at 2 sites; the table is per site",
+		"4 (a, b, c, ...) unknown 100 MiB 1.0 MiB -",
+		"total: 4.0 MiB to download instead of 400 MiB (99.0 % saved) for 4 sites; up to 250 % of the daily budget, 1m0s at the rate limit, 3 days; over today's budget at 2 sites; the table is per site",
 		"to download in full at 2 sites: 2.0 MiB of pos/till:v2",
 	} {
 		if !strings.Contains(text, want) {

@@ -187,7 +187,13 @@ func readWebhookSecret(in io.Reader) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the secret: %w", err)
 	}
-	secret := strings.TrimSpace(string(textfile.Decode(b)))
+
+	text, err := textfile.Decode(b)
+	if err != nil {
+		return "", cli.NewUsageError(fmt.Errorf("--secret-stdin: standard input %w", err))
+	}
+
+	secret := strings.TrimSpace(string(text))
 	if secret == "" {
 		return "", cli.NewUsageError(errors.New("--secret-stdin: standard input is empty"))
 	}

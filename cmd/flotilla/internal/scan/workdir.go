@@ -2,11 +2,12 @@ package scan
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
-	"github.com/flotilla-registry/flotilla/internal/filelock"
+	"github.com/gofrs/flock"
 )
 
 const (
@@ -18,7 +19,7 @@ const (
 // workDir is the private directory of a run, with the robot's login. It is locked while the run lives.
 type workDir struct {
 	path string
-	lock *os.File
+	lock *flock.Flock
 }
 
 func createWorkDir(parent string) (workDir, error) {
@@ -34,14 +35,18 @@ func createWorkDir(parent string) (workDir, error) {
 }
 
 func lockWorkDir(path string) (workDir, error) {
-	lock, err := filelock.Lock(filepath.Join(path, lockFile))
+	lock := flock.New(filepath.Join(path, lockFile))
+	isLocked, err := lock.TryLock()
+	if err == nil && !isLocked {
+		err = fmt.Errorf("another run is using %s", path)
+	}
 	return workDir{path, lock}, err
 }
 
 // remove deletes the login first, so that it never outlasts the lock file. Windows cannot delete that while it is open.
 func (d workDir) remove() {
 	_ = os.Remove(filepath.Join(d.path, loginFile))
-	_ = filelock.Unlock(d.lock)
+	_ = d.lock.Unlock()
 	_ = os.RemoveAll(d.path)
 }
 

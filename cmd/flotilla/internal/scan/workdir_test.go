@@ -4,8 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-
-	"github.com/flotilla-registry/flotilla/internal/filelock"
 )
 
 func TestRemovesOnlyDirectoriesOfDeadRuns(t *testing.T) {
@@ -18,10 +16,10 @@ func TestRemovesOnlyDirectoriesOfDeadRuns(t *testing.T) {
 			wantError(t, os.WriteFile(filepath.Join(dir.path, loginFile), nil, 0o600), "<nil>")
 		}
 		if state != "live" {
-			wantError(t, filelock.Unlock(dir.lock), "<nil>")
+			wantError(t, dir.lock.Unlock(), "<nil>")
 		}
 		if state == "foreign" {
-			wantError(t, os.Remove(dir.lock.Name()), "<nil>")
+			wantError(t, os.Remove(dir.lock.Path()), "<nil>")
 		}
 		removeDeadWorkDirs(parent)
 		if _, err := os.Stat(dir.path); os.IsNotExist(err) != (state == "dead") {

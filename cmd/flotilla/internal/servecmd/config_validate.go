@@ -189,13 +189,13 @@ func loadEnvFile(path string) error {
 		return err
 	}
 	switch {
-	case textfile.IsUTF16(text):
+	case bytes.IndexByte(text, 0) >= 0: // in UTF-16, each ASCII character has a zero byte
 		return fmt.Errorf("%s is UTF-16, which systemd and docker do not read: save it as UTF-8", path)
 	case bytes.HasPrefix(text, []byte("\uFEFFFLOTILLA_")):
 		return fmt.Errorf("%s: line 1: systemd skips a setting after a byte-order mark: save the file without one", path)
 	}
 	n := 0
-	for line := range strings.Lines(string(textfile.Decode(text))) {
+	for line := range strings.Lines(string(textfile.Normalize(text))) {
 		n++
 		if !utf8.ValidString(line) {
 			return fmt.Errorf("%s: line %d is not UTF-8: save the file as UTF-8", path, n)

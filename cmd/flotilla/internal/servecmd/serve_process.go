@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cgroup"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -95,6 +96,6 @@ func tuneGC() (stop func()) {
 func limitMemory(log *slog.Logger) {
 	if limit, ok := cgroup.MemoryLimit(os.DirFS("/")); ok && os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(limit / 3 * 2)
-		log.Info("memory is limited", "cgroup", node.FormatSize(limit), "GOMEMLIMIT", node.FormatSize(limit/3*2))
+		log.Info("memory is limited", "cgroup", admin.FormatSize(limit), "GOMEMLIMIT", admin.FormatSize(limit/3*2))
 	}
 }

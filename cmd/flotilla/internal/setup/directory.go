@@ -137,7 +137,7 @@ func Update(r Request, now time.Time) (Result, error) {
 // warnOfReferences names what the user must bring to the machines beside the new machine files.
 func (d *directory) warnOfReferences() {
 	carried := MachineFile{}.listFileFlags()
-	names := slices.DeleteFunc(listReferences(string(textfile.Decode([]byte(d.files[documentFile])))), func(name string) bool {
+	names := slices.DeleteFunc(listReferences(string(textfile.Normalize([]byte(d.files[documentFile])))), func(name string) bool {
 		_, isCarried := carried[name]
 		return isCarried && name != secretFile
 	})
@@ -317,7 +317,7 @@ func (d *directory) changeNames(r Request) (err error) {
 func (d *directory) buildMachineFile(n Node) (MachineFile, error) {
 	f := MachineFile{Mesh: d.ID, Registry: d.Registry, Settings: d.buildSettings(n), Files: map[string]string{}}
 	for _, name := range []string{secretFile, documentFile} {
-		f.Files[name] = string(textfile.Decode([]byte(d.files[name])))
+		f.Files[name] = string(textfile.Normalize([]byte(d.files[name])))
 	}
 
 	// Only the expected blocks go to the machines: a PEM file of the user may also hold the authority's key.

@@ -74,7 +74,7 @@ func (h *history) add(f MachineFile) *lineage {
 // continues with the state that it has left.
 func (d *directory) loadHistory() error {
 	if text, exists := d.stored[historyFile]; exists && !d.IsNew {
-		if err := json.Unmarshal(textfile.Decode([]byte(text)), &d.history); err != nil {
+		if err := json.Unmarshal(textfile.Normalize([]byte(text)), &d.history); err != nil {
 			return fmt.Errorf("%s is damaged (%w): if this is the current copy of the directory, delete that file", d.locate(historyFile), err)
 		}
 	}

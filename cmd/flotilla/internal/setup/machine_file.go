@@ -119,7 +119,7 @@ var plainSetting = regexp.MustCompile(`^[a-z-]+=[\w.:,/%~\[\]-]+$`)
 // decodeMachineFile words its errors to follow the file's name. They never quote a secret.
 func decodeMachineFile(content []byte) (MachineFile, error) {
 	var e envelope
-	err := json.Unmarshal(textfile.Decode(content), &e)
+	err := json.Unmarshal(textfile.Normalize(content), &e)
 	switch {
 	case e.Format > machineFileFormat:
 		return MachineFile{}, errors.New("was written by a later version: upgrade this machine")

@@ -51,7 +51,7 @@ func (n Node) FileName() string { return n.Name + ".flotilla" }
 // decodeMesh holds a stored mesh to the rules for arguments, because the user may have edited it.
 func decodeMesh(text string) (Mesh, error) {
 	var m Mesh
-	decoder := json.NewDecoder(bytes.NewReader(textfile.Decode([]byte(text))))
+	decoder := json.NewDecoder(bytes.NewReader(textfile.Normalize([]byte(text))))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&m); err != nil {
 		return Mesh{}, err

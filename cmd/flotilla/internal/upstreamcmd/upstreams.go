@@ -212,11 +212,17 @@ func checkUpstreamSupported(ctx context.Context, r *cli.Remote, u admin.Upstream
 // readUpstreamPassword reads a password, which may be a key file with several lines.
 func readUpstreamPassword(in io.Reader) (string, error) {
 	b, err := io.ReadAll(io.LimitReader(in, maxUpstreamPasswordSize+1))
-	text := strings.Trim(string(textfile.Decode(b)), "\n")
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", fmt.Errorf("read the password: %w", err)
-	case text == "" || len(b) > maxUpstreamPasswordSize:
+	}
+
+	decoded, err := textfile.Decode(b)
+	if err != nil {
+		return "", cli.NewUsageError(fmt.Errorf("--password-stdin: standard input %w", err))
+	}
+
+	text := strings.Trim(string(decoded), "\n")
+	if text == "" || len(b) > maxUpstreamPasswordSize {
 		return "", cli.NewUsageError(fmt.Errorf("--password-stdin: the password must have 1 to %d bytes", maxUpstreamPasswordSize))
 	}
 	return text, nil

@@ -1,9 +1,6 @@
 package mesh
 
 import (
-	"context"
-
-	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/download"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
@@ -78,11 +75,3 @@ const MaxCandidates = reconcile.MaxCandidates
 // OneLine makes text from another node safe for one line of a terminal: it replaces unprintable
 // characters and truncates the text.
 func OneLine(text string) string { return reconcile.OneLine(text) }
-
-// WithCaller returns a context that tells PeerHandler the UUID of the authenticated node that sent
-// the request. A request without it counts as coming from a non-member.
-//
-// Deprecated: Use [peer.WithCaller].
-func WithCaller(ctx context.Context, id string) context.Context {
-	return peer.WithCaller(ctx, id)
-}

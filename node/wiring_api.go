@@ -1,0 +1,91 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+)
+
+func (n *Node) servePublic(audit *slog.Logger) error {
+	deleter := n.newDeleter()
+	h, err := api.New(api.Config{
+		Node:    n.cfg.Name,
+		Blobs:   n.blobs,
+		Uploads: n.blobs,
+		Catalog: n.catalog,
+		Health:  n,
+		Room:    n.checkDisk,
+		Status:  func(ctx context.Context, digests bool) any { return n.statusForClient(ctx, digests) },
+		Where:   n.prefetch.Where,
+		Sites:   n.prefetch,
+		Web:     n.webMeshProvider(),
+		Latest:  n.prefetch.Holdings,
+		Admin: api.Admin{
+			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
+			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
+			ZoneTuner: n.catalog,
+			Broken:    n.newBrokenImageService(),
+			Bundles:   n.bundles,
+			Switch:    n.mirror,
+			Tags:      n.catalog,
+			Deleter:   deleter,
+			Undeleter: deleter,
+			Explainer: n.retention,
+			Retention: n.retention,
+			Site:      n.site,
+			Quotas:    n.quotas,
+			Webhooks:  n.webhooks,
+			Verifier:  n.verifier,
+			Blocks:    n.blocks,
+			Releases:  n.newReleaseService(),
+			Forecast:  n.newForecastService().Forecast,
+			Secrets:   n.secrets,
+			Machines:  n.machines,
+			Findings:  n.findings,
+			Bucket:    n.bucket,
+			Failover:  n.failover,
+			Sections:  n.featureSections(),
+
+			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
+			DescribeNeeds: n.verifier.DescribeNeeds,
+			IsTagOmitted:  n.siteLists.IsTagOmitted,
+		},
+		Auth:       n.auth,
+		Fleet:      n.fleet,
+		Mirror:     n.mirror,
+		Deltas:     n.blobs.ServeDelta,
+		Audit:      audit,
+		AuditPulls: n.cfg.AuditPulls,
+		Metrics:    n.publicMetricsHandler(),
+
+		MaxSitePolls:     n.clients.MaxSitePolls(),
+		MaxSiteDownloads: n.clients.MaxSiteDownloads(),
+		RequestMemory:    n.clients.RequestMemory(),
+		RequestFiles:     n.clients.RequestFiles(),
+		IdleUploadBytes:  n.sumIdleUploadBytes,
+		RedactedMetrics:  n.metrics.redactedHandler(),
+		TrustedProxies:   n.cfg.trustedProxies,
+		RegistryName:     n.cfg.RegistryName,
+		Outcomes:         n.outcomes,
+		CheckFitness:     n.fitness.Check,
+		OnPull:           n.notePull,
+		OpenLocal:        n.disk.Open,
+		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
+		Observe: func(s api.Served) {
+			n.shutdownDelay.observeRequest(s)
+			n.overload.observeRequest(s)
+			n.metrics.observe(s)
+		},
+		Log: n.log,
+	})
+	if err != nil {
+		return fmt.Errorf("public port: %w", err)
+	}
+	n.attachToPublicPort(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, n.releaseClientsWhileYielding(n.bucket.LetWritesWait(h)))))
+	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
+	return nil
+}
