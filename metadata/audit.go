@@ -35,7 +35,6 @@ func WithAuditor(ctx context.Context, a Auditor) context.Context {
 }
 
 // attachAuditEntry sets cmd.Audit to the entry of the context's Auditor. onCommit is nil if cmd is not audited.
-// Below LevelLifecycle the Auditor is called too, but its entry is not stored.
 func (c *Catalog) attachAuditEntry(ctx context.Context, cmd *wire.Command) (onCommit func(), err error) {
 	audit, ok := ctx.Value(auditorKey{}).(Auditor)
 	if !ok {
@@ -46,7 +45,7 @@ func (c *Catalog) attachAuditEntry(ctx context.Context, cmd *wire.Command) (onCo
 		return nil, err
 	}
 	entry, onCommit := audit(cmd.Actor, edits)
-	if onCommit != nil && c.state.Level() >= LevelLifecycle {
+	if onCommit != nil {
 		cmd.Audit = toWireAuditEntry(entry)
 	}
 	return onCommit, nil
@@ -110,11 +109,8 @@ func encodeClusterSettings(c Cluster) []byte {
 }
 
 // AppendAuditEntry adds an entry to the trail for an operation that changes no settings. The mesh assigns its Number
-// and Time. Below LevelLifecycle it does nothing.
+// and Time.
 func (c *Catalog) AppendAuditEntry(ctx context.Context, e AuditEntry) error {
-	if c.state.Level() < LevelLifecycle {
-		return nil
-	}
 	_, err := c.write(ctx, &wire.Command{Audit: toWireAuditEntry(e), Op: &wire.Command_AuditOnly{AuditOnly: &wire.AuditOnly{}}})
 	if err != nil {
 		c.auditFailures.Add(1)

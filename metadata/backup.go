@@ -165,7 +165,7 @@ func (o restoreOptions) formatQuery() string {
 }
 
 func parseRestoreOptions(query url.Values) (o restoreOptions, err error) {
-	o.deadline, _ = strconv.ParseInt(query.Get("by"), 10, 64) // older members send no deadline
+	o.deadline, _ = strconv.ParseInt(query.Get("by"), 10, 64)
 	if query.Has("bucket") {
 		err = json.Unmarshal([]byte(query.Get("bucket")), &o.takeOver)
 	}
@@ -309,6 +309,10 @@ type backupFile struct {
 
 // receiveBackup copies r to a temporary file and verifies it.
 func (c *Catalog) receiveBackup(r io.Reader) (*backupFile, error) {
+	if err := c.CheckUpgraded(); err != nil {
+		return nil, err
+	}
+
 	path, discard, err := c.snaps.ReserveTempFile("restore")
 	if err != nil {
 		return nil, oci.ErrUnavailable.Wrap(err)
@@ -338,7 +342,8 @@ func (b *backupFile) writeAndVerify(r io.Reader, level uint32) error {
 	// A level 1 backup lacks the indexes that level 2 requires. Later levels only add records, so
 	// they accept older backups.
 	if backupLevel > level || (backupLevel < state.LevelHealing && level >= state.LevelHealing) {
-		return oci.ErrDenied.Because("the backup was made by %s, but this mesh is at level %d", oci.DescribeLevel(backupLevel), level)
+		return oci.ErrDenied.Because("the backup has feature level %d, but this mesh is at level %d: "+
+			"restore it into a mesh of the version that made it", backupLevel, level)
 	}
 	return nil
 }

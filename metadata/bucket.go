@@ -80,7 +80,7 @@ func (c *Catalog) BucketFaults() (map[digest.Digest][]byte, error) {
 }
 
 // RecordBucketFaults stores findings of up to 4 KiB about the objects of marked blobs. An empty one ends a fault, as does
-// a new mark. asOf is as for RecordBucketLoss. The mesh must have LevelBucketFaults.
+// a new mark. asOf is as for RecordBucketLoss.
 func (c *Catalog) RecordBucketFaults(ctx context.Context, findings map[digest.Digest][]byte, asOf uint64) error {
 	op := &wire.BucketFaults{AsOf: asOf}
 	for d, finding := range findings {
@@ -90,7 +90,7 @@ func (c *Catalog) RecordBucketFaults(ctx context.Context, findings map[digest.Di
 	return wrapWrite("record faults of the bucket", err)
 }
 
-// TakeOverBucket is Restore for a backup whose blobs stay in their bucket. The mesh must have LevelBucket.
+// TakeOverBucket is Restore for a backup whose blobs stay in their bucket.
 func (c *Catalog) TakeOverBucket(ctx context.Context, r io.Reader, placed time.Time, bucket BucketTakeOver) error {
 	return c.restore(ctx, r, restoreOptions{deadline: c.commitDeadline(placed), takeOver: &bucket})
 }

@@ -205,11 +205,12 @@ type Config struct {
 	Now func() time.Time
 
 	// NoVote keeps this node from voting, and therefore from leading, unless no other member can
-	// vote. It takes effect once every member has the required feature level.
+	// vote.
 	NoVote bool
-	// Domain is this node's failure domain; see Member.Domain. It is optional, and takes effect once
-	// every member has the required feature level.
+	// Domain is this node's failure domain; see Member.Domain. It is optional.
 	Domain string
+	// MinLevel replaces the constant of that name, so that a test can write the data of an old level. It is optional.
+	MinLevel uint32
 
 	TagReads TagReads // "" means Linearizable
 	// OutAfter is how long a member may be down before it stops owning blobs and other members
@@ -305,15 +306,14 @@ type Put struct {
 	ImmutableTags []string
 
 	// MovesFrom, if set, is the manifest that all of Tags must point to. Otherwise nothing is stored,
-	// and the error is ErrConflict. It needs feature level 7.
+	// and the error is ErrConflict.
 	MovesFrom digest.Digest
 
 	// Keep lists further blobs that the repository must link. Like those of Manifest.Blobs, their
-	// provisional links become permanent. It is ignored below feature level 7.
+	// provisional links become permanent.
 	Keep []digest.Digest
 
-	// TagsSet, unless zero, marks Tags as copies that were first set at that time. It is ignored below
-	// feature level 8.
+	// TagsSet, unless zero, marks Tags as copies that were first set at that time.
 	TagsSet time.Time
 }
 

@@ -136,7 +136,7 @@ func nameSettingsChange(cmd *wire.Command, level uint32) string {
 	case *wire.Command_Sites, *wire.Command_Policy:
 	case *wire.Command_Settings:
 		// Only the audit trail tells a request from bookkeeping, and earlier levels have none.
-		if cmd.Audit == nil && level >= LevelLifecycle {
+		if cmd.Audit == nil && level >= state.LevelLifecycle {
 			return ""
 		}
 	default:

@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/lock"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -250,7 +249,7 @@ func (c *Catalog) SyncTime(ctx context.Context) (time.Time, error) {
 		return time.Time{}, err
 	}
 	behind := c.cfg.Now().Sub(c.LogTime())
-	if behind > c.cfg.Timing.maxLogTimeLag() && c.state.Level() >= state.LevelHealing {
+	if behind > c.cfg.Timing.maxLogTimeLag() {
 		if err := c.advanceLogTime(ctx); err != nil {
 			return time.Time{}, err
 		}

@@ -22,7 +22,7 @@ import (
 //
 //   - The member refuses the leader, and asks the voters that it knows. If most of them follow that leader, the member
 //     records the loss and resyncs, and keeps its old files. Otherwise it goes on refusing.
-//   - The leader records the loss too, because a member of an earlier version does not.
+//   - The leader records the loss if that member does not answer.
 //   - A sole voter whose member knows other voters is a second leader. It withdraws.
 
 // refusalTicks is how long, in Timing.Tick, a member refuses its leader before that is reported. A member that has
@@ -108,7 +108,7 @@ func (c *Catalog) judgeSuspect(ctx context.Context) {
 			hasWarned = true
 		}
 		_ = c.probeLeader(ctx, suspect.id, c.lastAppliedEntry()) // shows the suspect what it lacks
-		if standing, err := c.fetchStanding(ctx, suspect.id); err != nil || !mayFollow(standing, suspect.id) {
+		if standing, err := c.fetchStanding(ctx, suspect.id); err != nil || standing.Leader != suspect.id {
 			c.history.suspect.CompareAndSwap(suspect, nil) // if it leads again, its entries are refused again
 		}
 	}
@@ -120,9 +120,6 @@ func (c *Catalog) fetchStanding(ctx context.Context, id string) (reclaim.Standin
 	return c.reclaimer.newReplica().FetchStanding(ctx, id)
 }
 
-// mayFollow reports whether a member names leader, or runs a release that names none.
-func mayFollow(s reclaim.Standing, leader string) bool { return s.Leader == nil || *s.Leader == leader }
-
 // isFollowedByKnownVoters reports whether a majority of the voters that this node knows, not counting itself, follows leader.
 func (c *Catalog) isFollowedByKnownVoters(ctx context.Context, leader string) bool {
 	led, err := c.fetchStanding(ctx, leader)
@@ -133,9 +130,8 @@ func (c *Catalog) isFollowedByKnownVoters(ctx context.Context, leader string) bo
 	answers, _ := peer.Gather(ctx, without(voters, []string{c.cfg.ID}), nil, 0, c.fetchStanding)
 	followers := 0
 	for _, a := range answers {
-		hasSameVoters := a.Value.Leader != nil || slices.Equal(a.Value.Voters, led.Voters)
 		hasTakenEntry := a.Value.End.Term == led.Term // a voter names its leader after a heartbeat, and may still refuse the log
-		if a.Value.Term == led.Term && hasTakenEntry && mayFollow(a.Value, leader) && hasSameVoters {
+		if a.Value.Term == led.Term && hasTakenEntry && a.Value.Leader == leader {
 			followers++
 		}
 	}
@@ -220,7 +216,7 @@ func (c *Catalog) judgeNewerMember(ctx context.Context, m newerMember) {
 		if c.cfg.OnOutdated != nil {
 			c.cfg.OnOutdated(c.nameOf(m.id))
 		}
-	case err == nil && standing.Leader != nil: // that release records the loss itself, if it gives up its history
+	case err == nil: // the member records the loss itself, if it gives up its history
 	case !isRecorded:
 		if loss.To.IsZero() {
 			loss.To = c.openedAt

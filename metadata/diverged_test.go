@@ -13,7 +13,6 @@ import (
 // A node gives up its own history only for a leader that most of the voters which it knows follow.
 func TestWhichVotersCountAsFollowersOfASuspectLeader(t *testing.T) {
 	type change func(*reclaim.Standing)
-	asOldRelease := func(s *reclaim.Standing) { s.Leader = nil }
 	withOtherVoters := func(s *reclaim.Standing) { s.Voters = []string{"c"} }
 	asFollower.run(t, "follower", func(t *testing.T, n *scriptedNode) {
 		for name, row := range map[string]struct {
@@ -21,18 +20,16 @@ func TestWhichVotersCountAsFollowersOfASuspectLeader(t *testing.T) {
 			changes []change // of the voter c
 			want    bool
 		}{
-			"it follows":                    {want: true},
-			"it is silent":                  {silent: "c"},
-			"it follows another":            {changes: []change{func(s *reclaim.Standing) { s.Leader = new("c") }}},
-			"it is in another term":         {changes: []change{func(s *reclaim.Standing) { s.Term++ }}},
-			"it has taken no entry":         {changes: []change{func(s *reclaim.Standing) { s.End.Term-- }}},
-			"it knows other voters":         {changes: []change{withOtherVoters}, want: true},
-			"an old release":                {changes: []change{asOldRelease}, want: true},
-			"an old one, with other voters": {changes: []change{asOldRelease, withOtherVoters}},
-			"the leader is silent":          {silent: "d"},
+			"it follows":            {want: true},
+			"it is silent":          {silent: "c"},
+			"it follows another":    {changes: []change{func(s *reclaim.Standing) { s.Leader = "c" }}},
+			"it is in another term": {changes: []change{func(s *reclaim.Standing) { s.Term++ }}},
+			"it has taken no entry": {changes: []change{func(s *reclaim.Standing) { s.End.Term-- }}},
+			"it knows other voters": {changes: []change{withOtherVoters}, want: true},
+			"the leader is silent":  {silent: "d"},
 		} {
 			n.answer = func(member string, _ *http.Request) (any, error) {
-				standing := reclaim.Standing{Term: 2, End: Position{Term: 2}, Voters: []string{"d"}, Leader: new("d")}
+				standing := reclaim.Standing{Term: 2, End: Position{Term: 2}, Voters: []string{"d"}, Leader: "d"}
 				if member == row.silent {
 					return nil, errSilent
 				}
@@ -56,7 +53,7 @@ func TestWhichVotersCountAsFollowersOfASuspectLeader(t *testing.T) {
 				if strings.Contains(silent, member) {
 					return nil, errSilent
 				}
-				return reclaim.Standing{}, nil
+				return reclaim.Standing{Leader: "b"}, nil
 			}
 			if got := n.isFollowedByKnownVoters(t.Context(), "b"); got != want {
 				t.Errorf("without %s, most voters follow b: %t, want %t", silent, got, want)
@@ -68,8 +65,8 @@ func TestWhichVotersCountAsFollowersOfASuspectLeader(t *testing.T) {
 func TestWhatALeaderDoesAboutANewerMember(t *testing.T) {
 	lacking := appliedEntry{index: 9, term: 2}
 	longerLog := appliedEntry{index: 9}
-	current := &reclaim.Standing{Voters: []string{"a"}, Leader: new("")}
-	knowsOthers := &reclaim.Standing{Voters: []string{"b"}, Leader: new("")}
+	current := &reclaim.Standing{Voters: []string{"a"}}
+	knowsOthers := &reclaim.Standing{Voters: []string{"b"}}
 	for name, row := range map[string]struct {
 		script             script
 		entry              appliedEntry
@@ -78,7 +75,6 @@ func TestWhatALeaderDoesAboutANewerMember(t *testing.T) {
 	}{
 		"a silent member":              {script: asSoleVoter, entry: lacking, isLoss: true},
 		"one with a longer log":        {script: asSoleVoter, entry: longerLog, isLoss: true},
-		"an old release":               {script: asSoleVoter, entry: lacking, standing: &reclaim.Standing{}, isLoss: true},
 		"it records the loss itself":   {script: asSoleVoter, entry: lacking, standing: current},
 		"it knows other voters":        {script: asSoleVoter, entry: lacking, standing: knowsOthers, isOutdated: true},
 		"as this leader does":          {script: asLeader, entry: lacking, standing: knowsOthers},

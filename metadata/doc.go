@@ -39,6 +39,7 @@
 //	settings.go            reads and writes of settings
 //	sites.go               reads and writes of site records, and the view for site lists
 //	propose.go             sends a command to the leader, with safe retries
+//	levels.go              which commands the feature levels of the members allow
 //	futures.go             waits for Raft's futures, also across a shutdown
 //	peer.go                HTTP requests between nodes
 //
@@ -86,7 +87,8 @@
 //  4. state/rules_*.go: add the rule, its case in state/apply.go, and any new reasons for
 //     rejection in state/verdict.go.
 //  5. state/query.go: add the reads.
-//  6. writes.go and reads.go: add the methods of Catalog.
+//  6. writes.go and reads.go: add the methods of Catalog. Their callers may check Catalog.Level
+//     until MinLevel reaches the new level.
 //  7. Tests: add those that the documentation of package state lists, and a row in
 //     TestMixedLevels for a mesh in which not all members support the operation.
 //

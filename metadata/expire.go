@@ -35,7 +35,7 @@ type Expired struct {
 // that nothing retains. It forgets the deletions that are older than Config.KeepDeleted. A pass is bounded,
 // and the next one resumes where it ended.
 //
-// Expire does nothing unless this node is the leader, every member supports expiry, and no other
+// Expire does nothing unless this node is the leader, every member is upgraded, and no other
 // pass is running. It returns ErrUnavailable unless a majority of the voters agree with this node's
 // clock.
 func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
@@ -44,7 +44,7 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 		return expired, err
 	}
 	defer leave()
-	if c.raft.State() != raft.Leader || c.state.Level() < state.LevelHealing || !c.expiry.TryLock() {
+	if c.raft.State() != raft.Leader || c.CheckUpgraded() != nil || !c.expiry.TryLock() {
 		return expired, nil
 	}
 	defer c.expiry.Unlock()
@@ -128,7 +128,7 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	}
 	if complete, err := c.state.IsComplete(); err != nil || !complete {
 		return 0, cmp.Or(wrapReadError("links that no manifest needs", err),
-			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet; nodes of an earlier version may be the reason")))
+			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet after an upgrade or a restore; try again later")))
 	}
 	if err := c.forgetDeletions(ctx, at.UnixNano()+1, 0); err != nil {
 		return 0, err
@@ -147,8 +147,7 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 }
 
 // Fence invalidates all uploads that were stored before the call and are not linked yet; they must
-// be stored again. When it returns, this replica has every link that was committed in time. It
-// returns ErrUnsupported while a member below level 6 remains.
+// be stored again. When it returns, this replica has every link that was committed in time.
 func (c *Catalog) Fence(ctx context.Context) error {
 	at, err := c.SyncTime(ctx)
 	if err != nil {

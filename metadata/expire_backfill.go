@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -20,9 +19,9 @@ const (
 )
 
 // backfillReferences records the optional blobs of all stored manifests. The leader calls it before
-// expiry. It does nothing while a member below level 5 remains.
+// expiry.
 func (c *Catalog) backfillReferences(ctx context.Context) error {
-	if done, err := c.state.IsComplete(); done || err != nil || c.state.Level() < state.LevelOptional {
+	if done, err := c.state.IsComplete(); done || err != nil {
 		return err
 	}
 	if err := c.catchUpAcrossElection(ctx); err != nil { // a new leader may still have entries to apply

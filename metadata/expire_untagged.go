@@ -15,7 +15,7 @@ import (
 // RetentionActor is the account that the history names for tags that the mesh removes by itself.
 const RetentionActor = "retention"
 
-// UntaggedRules replace Cluster.UntaggedAfter once every member has level 7. Their methods may call
+// UntaggedRules replace Cluster.UntaggedAfter. Their methods may call
 // the Catalog.
 type UntaggedRules interface {
 	// KeepUntagged returns how long repo keeps untagged manifests; 0 means forever. Every read by
@@ -36,13 +36,9 @@ type ExpiryRules struct {
 	IsTagProtected func(repo, tag string) bool
 }
 
-func (c *Catalog) hasUntaggedRules() bool {
-	return c.cfg.Untagged != nil && c.state.Level() >= state.LevelZones
-}
-
 // untaggedRetention returns how long repo keeps untagged manifests; 0 means forever.
 func (c *Catalog) untaggedRetention(repo string) time.Duration {
-	if c.hasUntaggedRules() {
+	if c.cfg.Untagged != nil {
 		return c.cfg.Untagged.KeepUntagged(repo)
 	}
 	return c.Cluster().UntaggedAfter
@@ -61,7 +57,7 @@ type expiryPass struct {
 // pass that deletes nothing.
 func (c *Catalog) newExpiryPass(ctx context.Context, now time.Time, mark *wire.SettingsMark) (p expiryPass, err error) {
 	p = expiryPass{now: now, rules: ExpiryRules{Shortest: c.Cluster().UntaggedAfter}}
-	if c.hasUntaggedRules() {
+	if c.cfg.Untagged != nil {
 		p.mark = mark
 		if p.rules, err = c.cfg.Untagged.PrepareExpiry(ctx); err != nil {
 			return p, err

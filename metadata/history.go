@@ -68,7 +68,7 @@ func (c *Catalog) Summaries(ctx context.Context, p Page, visible func(repo strin
 // match accepts (all if it is nil) and whose numbers are below before. A before of 0 starts at the
 // newest change, and a negative n selects the default page size.
 //
-// The history begins when every member has level 6. It covers at least 30 days, but at most 50,000
+// The history covers at least 30 days, but at most 50,000
 // changes. The newest 5,000 are kept regardless of age.
 func (c *Catalog) History(ctx context.Context, before uint64, n int, match func(repo string, tags []string) bool) (List[NameChange], error) {
 	return readList(ctx, c, func() ([]NameChange, bool, error) { return c.state.History(ctx, before, n, match) })

@@ -28,8 +28,7 @@ func (c *Catalog) Cursors() ([]Setting, error) {
 }
 
 // SetCursor stores a value of up to 4 KiB, or deletes the cursor if value is nil. It returns
-// ErrConflict unless the cursor has the given revision, and ErrUnsupported while a member below
-// level 7 remains.
+// ErrConflict unless the cursor has the given revision.
 func (c *Catalog) SetCursor(ctx context.Context, key string, value []byte, revision uint64) error {
 	op := &wire.Cursor{Key: key, Value: value, Revision: revision}
 	if _, err := c.write(ctx, &wire.Command{Op: &wire.Command_Cursor{Cursor: op}}); err != nil {

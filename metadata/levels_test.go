@@ -51,43 +51,55 @@ func newClosedCatalog(t *testing.T, levels ...uint32) *Catalog {
 	return c
 }
 
-// A leader of an older version cannot check an operation that it does not know, so the node that sends it must.
-func TestWhatACatalogDoesAtEachLevel(t *testing.T) {
+func TestOnlyMembersChangeUntilAllAreUpgraded(t *testing.T) {
 	t.Parallel()
+	expiry := func(op *wire.Expire) *wire.Command { return &wire.Command{Op: &wire.Command_Expire{Expire: op}} }
+	commands := map[string]struct {
+		cmd       *wire.Command
+		isAllowed bool
+	}{
+		"an announcement": {newMemberCommand(newTestMember("a"), nil), true},
+		"a removal":       {&wire.Command{Op: &wire.Command_Member{Member: &wire.Member{Id: "0", Removed: true}}}, true},
+		"the log time":    {expiry(&wire.Expire{}), true},
+		"an expiry":       {expiry(&wire.Expire{LinksBefore: 1}), false},
+		"a drain":         {newStandingCommand(&wire.Standing{Id: "0", Draining: new(true)}), false},
+		"a link":          {&wire.Command{Op: &wire.Command_Link{Link: &wire.Link{}}}, false},
+		"a setting":       {&wire.Command{Op: &wire.Command_Settings{Settings: &wire.Settings{}}}, false},
+	}
+
+	for _, level := range []uint32{state.LevelNamedBy, MinLevel - 1, MinLevel} {
+		c := newClosedCatalog(t, level, FeatureLevel)
+		c.cfg.NoVote = true
+		isUpgraded := level == MinLevel
+
+		for name, row := range commands {
+			err := c.checkFeatureLevel(row.cmd)
+			if want := row.isAllowed || isUpgraded; (err == nil) != want || (err != nil && !errors.Is(err, oci.ErrUnavailable)) {
+				t.Errorf("at level %d, %s gives %v; want it allowed: %t, or else ErrUnavailable", level, name, err, want)
+			}
+		}
+		if update := c.pendingMemberConfigUpdate(); (update != nil) != isUpgraded {
+			t.Errorf("at level %d the node's pending update is %v, want one only after the upgrade", level, update)
+		}
+	}
+}
+
+func TestAChangeCarriesItsAuditEntry(t *testing.T) {
+	t.Parallel()
+	c := newClosedCatalog(t, FeatureLevel)
 	audited := WithAuditor(t.Context(), func(actor string, edits []Edit) (AuditEntry, func()) {
 		return AuditEntry{Account: actor, Operation: edits[0].Key}, func() {}
 	})
-	for level := uint32(1); level <= FeatureLevel; level++ {
-		c := newClosedCatalog(t, level, FeatureLevel)
-		c.cfg.NoVote = true
-		c.cfg.Domain = "rack"
-		c.cfg.Untagged = struct{ UntaggedRules }{}
 
-		update := c.pendingMemberConfigUpdate()
-		cmd := &wire.Command{Actor: "ann", Op: &wire.Command_Settings{Settings: &wire.Settings{Changes: []*wire.Setting{{Key: "key"}}}}}
-		onCommit, err := c.attachAuditEntry(audited, cmd)
-		if onCommit == nil || err != nil {
-			t.Errorf("at level %d a change is audited: %t, %v; want it audited at every level", level, onCommit != nil, err)
-		}
+	change := &wire.Settings{Changes: []*wire.Setting{{Key: "key"}}}
+	cmd := &wire.Command{Actor: "ann", Op: &wire.Command_Settings{Settings: change}}
+	onCommit, err := c.attachAuditEntry(audited, cmd)
+	if onCommit == nil || err != nil || cmd.Audit.GetAccount() != "ann" || cmd.Audit.GetOperation() != "key" {
+		t.Errorf("the change has the entry %v, %v; want that of its auditor", cmd.Audit, err)
+	}
 
-		for what, row := range map[string]struct {
-			got  bool
-			from uint32
-		}{
-			"updates its member":      {update != nil && update.Id == "0", state.LevelOptional},
-			"gives up its vote":       {update.GetNoVote(), state.LevelOptional},
-			"names its domain":        {update.GetDomain() == "rack", state.LevelZones},
-			"records kinds of links":  {c.RecordsLinkKinds(), state.LevelZones},
-			"follows retention rules": {c.hasUntaggedRules(), state.LevelZones},
-			"attaches an audit entry": {cmd.Audit.GetAccount() == "ann" && cmd.Audit.GetOperation() == "key", state.LevelLifecycle},
-			"appends an audit entry":  {c.AppendAuditEntry(t.Context(), AuditEntry{}) != nil, state.LevelLifecycle},
-			"counts its failure":      {c.auditFailures.Load() == 1, state.LevelLifecycle},
-			"sends pulls to a leader": {errors.Is(c.RecordPulls(t.Context(), nil, true), errClosed), state.LevelLifecycle},
-		} {
-			if want := level >= row.from; row.got != want {
-				t.Errorf("at level %d the node %s: %t, want %t", level, what, row.got, want)
-			}
-		}
+	if err := c.AppendAuditEntry(t.Context(), AuditEntry{}); err == nil || c.auditFailures.Load() != 1 {
+		t.Errorf("a closed catalog appends an entry with %v and %d failures, want one counted", err, c.auditFailures.Load())
 	}
 }
 
@@ -107,9 +119,6 @@ func TestAMemberUpdatesOnlyWhatDiffersFromItsRecord(t *testing.T) {
 		if got := c.pendingMemberConfigUpdate(); !proto.Equal(got, row.want) {
 			t.Errorf("%s: the update is %v, want %v", name, got, row.want)
 		}
-	}
-	if c.hasUntaggedRules() {
-		t.Error("a catalog without retention rules follows some, want none")
 	}
 }
 
@@ -144,17 +153,17 @@ func TestARefusalNamesTheFirstMembersToUpgrade(t *testing.T) {
 	for _, older := range []int{maxNamedMembers, maxNamedMembers + 1} {
 		var levels []uint32
 		for range older {
-			levels = append(levels, state.LevelLifecycle-1)
+			levels = append(levels, MinLevel-1)
 		}
 
 		// The last member, node-01, has the level.
-		err := newClosedCatalog(t, append(levels, state.LevelLifecycle)...).checkFeatureLevel(pulls)
+		err := newClosedCatalog(t, append(levels, MinLevel)...).checkFeatureLevel(pulls)
 
 		text := fmt.Sprint(err)
 		isNamed := strings.Count(text, "node-") == maxNamedMembers && strings.Contains(text, "node-02") &&
 			!strings.Contains(text, "node-01") && !strings.Contains(text, "node-12")
-		if !errors.Is(err, oci.ErrUnsupported) || !isNamed {
-			t.Errorf("with %d older members the check gives %v, want ErrUnsupported with the first %d of them", older, err, maxNamedMembers)
+		if !errors.Is(err, oci.ErrUnavailable) || !isNamed {
+			t.Errorf("with %d older members the check gives %v, want ErrUnavailable with the first %d of them", older, err, maxNamedMembers)
 		}
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/backoff"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -146,7 +145,7 @@ func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, mem
 		return false, nil
 	}
 	cmd := newStandingCommand(&wire.Standing{Id: id, Out: &out})
-	if c.state.Level() < state.Needs(cmd) {
+	if c.checkFeatureLevel(cmd) != nil {
 		return false, nil
 	}
 	what := "let the member own blobs again"
@@ -183,20 +182,19 @@ func (c *Catalog) syncMemberConfigLoop(ctx context.Context) {
 }
 
 // pendingMemberConfigUpdate returns the update that brings this node's member record in line with
-// Config.NoVote and Config.Domain. It omits fields that the mesh's feature level cannot store. It returns nil
-// if nothing differs, or if this node is not a member.
+// Config.NoVote and Config.Domain. It returns nil if nothing differs, if this node is not a member, or
+// during an upgrade.
 func (c *Catalog) pendingMemberConfigUpdate() *wire.Standing {
 	members := c.state.Members()
-	level := c.state.Level()
 	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID })
-	if at < 0 {
+	if at < 0 || c.CheckUpgraded() != nil {
 		return nil
 	}
 	op := &wire.Standing{Id: c.cfg.ID}
-	if members[at].NoVote != c.cfg.NoVote && level >= state.LevelOptional {
+	if members[at].NoVote != c.cfg.NoVote {
 		op.NoVote = &c.cfg.NoVote
 	}
-	if members[at].Domain != c.cfg.Domain && level >= state.LevelZones {
+	if members[at].Domain != c.cfg.Domain {
 		op.Domain = &c.cfg.Domain
 	}
 	if op.NoVote == nil && op.Domain == nil {

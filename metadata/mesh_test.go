@@ -41,6 +41,7 @@ const waitTimeout = 30 * time.Second
 
 // testMesh runs members with real Raft and disks in one process. The link between any two can be cut.
 type testMesh struct {
+	minLevel  uint32 // Config.MinLevel; addLevel lowers it, so that tests can write old data
 	t         testing.TB
 	network   *simnet.Network // has a host for each zone
 	id        string
@@ -134,6 +135,9 @@ func (m *testMesh) add(zone string) *testNode {
 }
 
 func (m *testMesh) addLevel(zone string, level uint32) *testNode {
+	if level < MinLevel {
+		m.minLevel = 1
+	}
 	n := m.make(zone)
 	n.level = level
 	if m.made == 1 {
@@ -389,6 +393,7 @@ func (n *testNode) start(found *Cluster) {
 		Dir: n.dir, ID: n.id, Epoch: n.epoch, OutAfter: m.out, NoVote: slices.Index(m.nodes, n) < m.noVote,
 		IsMember: n.isMember, SoleVoterFile: n.dir + ".sole-voter", onRepairStep: n.onRepairStep,
 		Listener: streams,
+		MinLevel: m.minLevel,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			return m.dial(ctx, n.id, id, false)
 		},

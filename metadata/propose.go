@@ -62,6 +62,10 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	defer cancel()
 	cmd.Version = 1
 	cmd.RequestId = rand.Text()
+	if err := c.confirmFeatureLevel(ctx, cmd); err != nil {
+		return proposalResult{}, err
+	}
+
 	survivesZone := mustSurviveZone(ctx, cmd)
 	if survivesZone {
 		if err := c.awaitSecondZoneUp(ctx); err != nil {

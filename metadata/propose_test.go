@@ -135,7 +135,7 @@ func TestWhatALeaderAppends(t *testing.T) {
 		"what the state rejects":       {cmd: untag, isRejected: true},
 		"the removal of a non-voter":   {cmd: removal("d")},
 		"the removal of a voter":       {cmd: removal("c"), want: oci.ErrUnavailable},
-		"what a member would not know": {level: 1, cmd: pulls, want: oci.ErrUnsupported},
+		"what a member would not know": {level: 1, cmd: pulls, want: oci.ErrUnavailable},
 		"during a restore":             {change: restore, want: oci.ErrUnavailable},
 		"on a read-only disk":          {change: turnReadOnly, want: errNotLeader},
 		"on a stalled disk":            {change: stallDisk, want: errNotLeader},

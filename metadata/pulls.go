@@ -25,7 +25,7 @@ type Pull struct {
 }
 
 // RecordPulls stores the pulls that are later than the stored ones. isIncomplete says that there were others,
-// so that every manifest counts as pulled now. It returns ErrUnsupported while a member below level 8 remains.
+// so that every manifest counts as pulled now.
 func (c *Catalog) RecordPulls(ctx context.Context, pulls []Pull, isIncomplete bool) error {
 	batches := slices.Collect(slices.Chunk(pulls, state.MaxPullsAtOnce))
 	if len(batches) == 0 && isIncomplete {
@@ -36,7 +36,7 @@ func (c *Catalog) RecordPulls(ctx context.Context, pulls []Pull, isIncomplete bo
 		for _, p := range batch {
 			op.Pulls = append(op.Pulls, &wire.Pull{Repo: p.Repo, Digest: p.Digest.String(), At: p.At.UnixNano()})
 		}
-		if err := c.writeAtLevel(ctx, "record pulls", &wire.Command{Op: &wire.Command_Pulls{Pulls: op}}); err != nil {
+		if err := c.commit(ctx, "record pulls", &wire.Command{Op: &wire.Command_Pulls{Pulls: op}}); err != nil {
 			return err
 		}
 	}

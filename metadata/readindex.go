@@ -450,5 +450,5 @@ func (c *Catalog) Writable(ctx context.Context) error {
 	if err := c.catchUpWithRetry(ctx); err != nil {
 		return c.ExplainLostQuorum(oci.ErrUnavailable.Because("the mesh cannot accept writes now").Wrap(err))
 	}
-	return nil
+	return c.CheckUpgraded()
 }

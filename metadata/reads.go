@@ -48,7 +48,7 @@ func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest,
 	if err == nil {
 		m.Stale, err = c.state.IsStaleAfter(repo, d, c.untaggedRetention(repo))
 	}
-	if m.Stale && c.cfg.MustStay != nil && c.hasUntaggedRules() {
+	if m.Stale && c.cfg.MustStay != nil && c.cfg.Untagged != nil {
 		m.Stale = !c.cfg.MustStay(repo, d)
 	}
 	return m, err
@@ -304,7 +304,7 @@ func (c *Catalog) Images(ctx context.Context, visible func(repo string) bool, fn
 }
 
 // Wanted lists the blobs that some member must hold, from the local replica: linked blobs, and
-// manifest bodies stored as blobs. The latter are omitted while a level 1 member remains. It returns
+// manifest bodies stored as blobs. It returns
 // at most n blobs (10,000 at most) in key order, sha256 first, starting behind after, or at the
 // beginning if that is "". An empty result marks the end.
 func (c *Catalog) Wanted(after digest.Digest, n int) ([]Want, error) {

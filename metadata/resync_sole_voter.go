@@ -66,7 +66,7 @@ func (r *reclaimer) readStanding() (reclaim.Standing, error) {
 	if !c.isAbstaining() {
 		leader = c.leader()
 	}
-	return reclaim.Standing{Term: c.raft.CurrentTerm(), End: end, Applied: c.state.Applied(), Voters: voters, IsWhole: isWhole, Leader: &leader}, err
+	return reclaim.Standing{Term: c.raft.CurrentTerm(), End: end, Applied: c.state.Applied(), Voters: voters, IsWhole: isWhole, Leader: leader}, err
 }
 
 // ServeHTTP serves reclaim.Path.

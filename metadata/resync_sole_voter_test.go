@@ -243,7 +243,7 @@ func TestStandingOfAMember(t *testing.T) {
 			}
 
 			want := reclaim.Standing{
-				Term: 2, End: Position{Term: 2, Index: 5}, Applied: 4, Voters: []string{"a", "b", "c"}, IsWhole: row.isWhole, Leader: &row.leader,
+				Term: 2, End: Position{Term: 2, Index: 5}, Applied: 4, Voters: []string{"a", "b", "c"}, IsWhole: row.isWhole, Leader: row.leader,
 			}
 			if got, err := n.reclaimer.readStanding(); !reflect.DeepEqual(got, want) || err != nil {
 				t.Errorf("the standing is %+v, %v; want %+v with the leader %q", got, err, want, row.leader)

@@ -260,7 +260,7 @@ func TestWhichLeaderMayReplaceAWaitingNodesMetadata(t *testing.T) {
 			n.answer = func(member string, r *http.Request) (any, error) {
 				switch {
 				case r.URL.Path == reclaim.Path && row.isFollowed:
-					return reclaim.Standing{Leader: new("b")}, nil
+					return reclaim.Standing{Leader: "b"}, nil
 				case r.URL.Query().Get(appliedEntryParam) == "4.1.0" && member != "c":
 					return indexMessage{}, row.probe
 				}
@@ -286,7 +286,7 @@ func TestLossOfAWaitingNodeBeginsAtTheLastEntryThatTheLeaderHas(t *testing.T) {
 		n.answer = func(_ string, r *http.Request) (any, error) {
 			switch {
 			case r.URL.Path == reclaim.Path:
-				return reclaim.Standing{Leader: new("b")}, nil
+				return reclaim.Standing{Leader: "b"}, nil
 			case r.URL.Query().Get(appliedEntryParam) == "5.2.5":
 				return indexMessage{}, nil
 			}

@@ -26,8 +26,7 @@ type Change struct {
 //
 // Change returns ErrConflict if a setting does not have the expected revision; read the settings
 // again. It returns ErrDenied if the changes are malformed or exceed 4 MiB, or if the mesh would
-// hold more than 10,000 settings or 16 MiB. It returns ErrUnsupported while a member below level 3
-// remains.
+// hold more than 10,000 settings or 16 MiB.
 func (c *Catalog) Change(ctx context.Context, actor string, changes ...Change) (everywhere bool, err error) {
 	op := &wire.Settings{Changes: toWireSettings(changes)}
 	if err := state.CheckChanges(op.Changes); err != nil { // keep malformed changes out of the log

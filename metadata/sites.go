@@ -20,8 +20,7 @@ type SiteChange struct {
 	Requires string
 }
 
-// ChangeSites is Change for site records, of which one call takes up to 4,096. It returns
-// ErrUnsupported while a member below level 7 remains.
+// ChangeSites is Change for site records, of which one call takes up to 4,096.
 func (c *Catalog) ChangeSites(ctx context.Context, actor string, changes ...SiteChange) (everywhere bool, err error) {
 	op := &wire.Sites{}
 	for _, ch := range changes {

@@ -24,9 +24,6 @@ type (
 	Want              = state.Want
 )
 
-// FeatureLevel is the highest feature level that this version supports.
-const FeatureLevel = state.FeatureLevel
-
 // LevelLifecycle is the feature level from which the mesh records pulls and an audit trail, and deletions can be undone.
 const LevelLifecycle = state.LevelLifecycle
 

@@ -44,14 +44,14 @@ type Undeletion struct {
 // ErrManifestBlobUnknown if a blob is lost, and ErrConflict if a tag has been set since.
 func (c *Catalog) Undelete(ctx context.Context, u Undeletion) error {
 	op := u.toWire()
-	return c.writeAtLevel(ctx, "undelete", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Undelete{Undelete: op}})
+	return c.commit(ctx, "undelete", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Undelete{Undelete: op}})
 }
 
 // RelinkDeleted is like Undelete, but only links the blobs, so that they can be checked like those of a push.
 func (c *Catalog) RelinkDeleted(ctx context.Context, u Undeletion) error {
 	op := u.toWire()
 	op.OnlyLinks = true
-	return c.writeAtLevel(WithSingleZone(ctx), "link the blobs of deleted images", &wire.Command{Op: &wire.Command_Undelete{Undelete: op}})
+	return c.commit(WithSingleZone(ctx), "link the blobs of deleted images", &wire.Command{Op: &wire.Command_Undelete{Undelete: op}})
 }
 
 func (u Undeletion) toWire() *wire.Undelete {
@@ -88,7 +88,7 @@ func (c *Catalog) forgetDeletions(ctx context.Context, contentBefore, tagsBefore
 			return wrapReadError("deleted names", err)
 		}
 		for _, op := range ops {
-			if err := c.writeAtLevel(ctx, "forget deleted names", &wire.Command{Op: &wire.Command_Forget{Forget: op}}); err != nil {
+			if err := c.commit(ctx, "forget deleted names", &wire.Command{Op: &wire.Command_Forget{Forget: op}}); err != nil {
 				return err
 			}
 		}

@@ -236,7 +236,7 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	}
 	mustLeave := !slices.Contains(picked, c.cfg.ID)
 	t.ranking.observe(c.currentReachCounts(voters), now)
-	better := t.ranking.chooseSuccessors(staying, newVoterPlan(cluster, staying, voters).rankLiveVoters(staying, voters, isFit), leaderCandidates(cluster, staying, picked, voters, isFit), mustLeave, now)
+	better := t.ranking.chooseSuccessors(newVoterPlan(cluster, staying, voters).rankLiveVoters(staying, voters, isFit), leaderCandidates(cluster, staying, picked, voters, isFit), mustLeave, now)
 	if len(better) > 0 && (mustLeave || now.After(t.keepLeadUntil)) {
 		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
 		return true, c.handOverOrAbandonLead(ctx, voters, better)

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // This file moves leadership to the voter that the most members reach. A member needs both directions
@@ -167,7 +165,7 @@ func (r *reachRanking) returnDelay(outages int) time.Duration {
 // chooseSuccessors returns the voters that should take over leadership from this node, best first. eligible
 // lists the live, picked voters in order of preference. planned is the subset to which the voter plan would
 // transfer leadership. mustLeave means that this node is not picked as a voter.
-func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []string, mustLeave bool, now time.Time) []string {
+func (r *reachRanking) chooseSuccessors(eligible, planned []string, mustLeave bool, now time.Time) []string {
 	if mustLeave {
 		return sortByReachAndSpeed(planned, r.reach, r.slow)
 	}
@@ -177,17 +175,12 @@ func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []st
 	hasHeld := func(since time.Time) bool {
 		return !since.IsZero() && now.Sub(since) >= reachHoldPeriods*r.stablePeriod
 	}
-	// A version that does not know the reason for a transfer would hand leadership straight back to the
-	// preferred zone.
-	isOlder := func(id string, level uint32) bool {
-		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id && m.Level < level })
-	}
-	if better := keep(eligible, func(id string) bool { return hasHeld(r.history[id].betterSince) && !isOlder(id, state.LevelZones) }); len(better) > 0 {
+	if better := keep(eligible, func(id string) bool { return hasHeld(r.history[id].betterSince) }); len(better) > 0 {
 		return better
 	}
 	isSlow := hasHeld(r.slowness[r.self].since)
 	return keep(eligible, func(id string) bool {
-		return !r.isOnProbation(id, now) && (slices.Contains(planned, id) || (isSlow && !isOlder(id, state.LevelLifecycle)))
+		return !r.isOnProbation(id, now) && (slices.Contains(planned, id) || isSlow)
 	})
 }
 

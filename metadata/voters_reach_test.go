@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // isLinkBroken is Config.IsLinkBroken.
@@ -41,12 +40,10 @@ func TestCountReach(t *testing.T) {
 
 // simulateLeadership returns the seconds at which leadership moves among a1, b1 and c1, where the plan
 // prefers a1, and the last leader.
-func simulateLeadership(seconds int, level uint32, linksAt func(second int) string, slowAt func(second int, leader string) string) (moves []int, leader string) {
+func simulateLeadership(seconds int, linksAt func(second int) string, slowAt func(second int, leader string) string) (moves []int, leader string) {
 	voters, leader, start := []string{"a1", "b1", "c1"}, "a1", time.Now()
-	var members []Member
 	rankings := map[string]*reachRanking{}
 	for _, id := range voters {
-		members = append(members, Member{ID: id, Level: level})
 		rankings[id] = &reachRanking{stablePeriod: 2 * time.Second, self: id}
 	}
 	for second := range seconds {
@@ -55,7 +52,7 @@ func simulateLeadership(seconds int, level uint32, linksAt func(second int) stri
 			each.observeSlowMembers(strings.Fields(slowAt(second, leader)), now)
 		}
 		r.observe(countReachableMembers(voters, voters, brokenZones(linksAt(second))), now)
-		if next := r.chooseSuccessors(members, voters, without(voters[:1], []string{leader}), false, now); len(next) > 0 {
+		if next := r.chooseSuccessors(voters, without(voters[:1], []string{leader}), false, now); len(next) > 0 {
 			moves, leader = append(moves, second), next[0]
 			rankings[leader].beginTerm()
 		}
@@ -74,20 +71,18 @@ func TestLeadershipIsPaced(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name    string
-		level   uint32
 		linksAt func(int) string
 		want    string
 	}{
-		{"a lasting break", state.LevelZones, during("a>b", func(int) bool { return true }), "[8] c1"},
-		{"the link returns", state.LevelZones, during("a>b", func(s int) bool { return s < 100 }), "[8 159] a1"},
-		{"short breaks", state.LevelZones, during("a>b", func(s int) bool { return s%20 < 5 }), "[] a1"},
-		{"a break every minute", state.LevelZones, during("a>b", func(s int) bool { return s%60 < 20 }), "[8] c1"},
-		{"a break every three minutes", state.LevelZones, during("a>b", func(s int) bool { return s%180 < 20 }), "[8 79 188 319 368] c1"},
-		{"a link that the leader does not need", state.LevelZones, during("b>c", func(int) bool { return true }), "[] a1"},
-		{"no voter has a quorum", state.LevelZones, during("a>b b>c c>a", func(int) bool { return true }), "[] a1"},
-		{"an older version", state.LevelZones - 1, during("a>b", func(int) bool { return true }), "[] a1"},
+		{"a lasting break", during("a>b", func(int) bool { return true }), "[8] c1"},
+		{"the link returns", during("a>b", func(s int) bool { return s < 100 }), "[8 159] a1"},
+		{"short breaks", during("a>b", func(s int) bool { return s%20 < 5 }), "[] a1"},
+		{"a break every minute", during("a>b", func(s int) bool { return s%60 < 20 }), "[8] c1"},
+		{"a break every three minutes", during("a>b", func(s int) bool { return s%180 < 20 }), "[8 79 188 319 368] c1"},
+		{"a link that the leader does not need", during("b>c", func(int) bool { return true }), "[] a1"},
+		{"no voter has a quorum", during("a>b b>c c>a", func(int) bool { return true }), "[] a1"},
 	} {
-		moves, leader := simulateLeadership(3600, c.level, c.linksAt, func(int, string) string { return "" })
+		moves, leader := simulateLeadership(3600, c.linksAt, func(int, string) string { return "" })
 		if got := fmt.Sprintf("%v %s", moves, leader); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
@@ -103,26 +98,23 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 			return ""
 		}
 	}
-	const level = state.LevelLifecycle
 	for _, c := range []struct {
 		name   string
-		level  uint32
 		links  string
 		slowAt func(int, string) string
 		want   string
 	}{
-		{"for good, despite the preferred zone", level, "", every(1, 1, "a1"), "[8] b1"},
-		{"it recovers", level, "", every(3600, 100, "a1"), "[8 159] a1"},
-		{"short spells", level, "", every(20, 5, "a1"), "[] a1"},
-		{"a spell every three minutes", level, "", every(180, 20, "a1"), "[8 79 188 319 368] b1"},
-		{"a follower", level, "", every(1, 1, "b1"), "[] a1"},
-		{"the next voter too", level, "", every(1, 1, "a1 b1"), "[8] c1"},
-		{"all voters", level, "", every(1, 1, "a1 b1 c1"), "[] a1"},
-		{"the others reach fewer", level, "b>c", every(1, 1, "a1"), "[] a1"},
-		{"the only voter that all reach", level, "a>b", every(1, 1, "c1"), "[8] c1"},
-		{"older versions", level - 1, "", every(1, 1, "a1"), "[] a1"},
+		{"for good, despite the preferred zone", "", every(1, 1, "a1"), "[8] b1"},
+		{"it recovers", "", every(3600, 100, "a1"), "[8 159] a1"},
+		{"short spells", "", every(20, 5, "a1"), "[] a1"},
+		{"a spell every three minutes", "", every(180, 20, "a1"), "[8 79 188 319 368] b1"},
+		{"a follower", "", every(1, 1, "b1"), "[] a1"},
+		{"the next voter too", "", every(1, 1, "a1 b1"), "[8] c1"},
+		{"all voters", "", every(1, 1, "a1 b1 c1"), "[] a1"},
+		{"the others reach fewer", "b>c", every(1, 1, "a1"), "[] a1"},
+		{"the only voter that all reach", "a>b", every(1, 1, "c1"), "[8] c1"},
 	} {
-		moves, leader := simulateLeadership(3600, c.level, func(int) string { return c.links }, c.slowAt)
+		moves, leader := simulateLeadership(3600, func(int) string { return c.links }, c.slowAt)
 		if got := fmt.Sprintf("%v %s", moves, leader); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -39,7 +38,6 @@ func TestWhomALeaderAsksToSucceedIt(t *testing.T) {
 		slow, want string
 	}{
 		"only voters that stay":        {script: script{voters: "abcd", leader: "a"}, slow: "a", want: "bc"},
-		"none of an older version":     {script: script{voters: "abc", leader: "a", level: state.LevelLifecycle - 1}, slow: "a"},
 		"slow ones, if it must leave":  {script: asLeader, change: resignVote("a"), slow: "bc", want: "bcbc"},
 		"the main zone first":          {script: script{voters: "abc", nonVoters: "de", leader: "a", remote: "ac"}, change: preferFarZone, slow: "a", want: "cb"},
 		"or the zone with more voters": {script: script{voters: "abc", nonVoters: "d", leader: "a", remote: "bd"}, slow: "a", want: "cb"},

@@ -15,7 +15,7 @@ import (
 // votes, the quorum would go with them. So a node that is about to stop offers its vote to a member
 // that stays.
 
-// resignPath is the leader's route for that offer. Older versions do not serve it.
+// resignPath is the leader's route for that offer.
 const resignPath = "/metadata/resign"
 
 type resignMessage struct {

@@ -45,11 +45,6 @@ func (c *Catalog) PutManifest(ctx context.Context, p Put) error {
 		return fmt.Errorf("put manifest: %w", oci.ErrManifestTooLarge.Because("the annotations of a manifest with a subject may take %d bytes, not %d", maxInlineSize, size))
 	}
 	cmd := newManifestCommand(p)
-	if p.MovesFrom != "" { // a leader of an older version would ignore the condition
-		if err := c.checkFeatureLevel(cmd); err != nil {
-			return wrapWrite("move tag", err)
-		}
-	}
 	if p.Body == nil {
 		cmd.GetManifest().NamedBy = c.commitDeadline(p.Placed)
 	}
@@ -146,7 +141,7 @@ func (c *Catalog) UnlinkBlob(ctx context.Context, repo string, d digest.Digest) 
 	return c.writeAndAwaitMembers(ctx, "unlink blob", &wire.Command{Op: &wire.Command_Unlink{Unlink: op}})
 }
 
-// DeleteBlob is UnlinkBlob for a client: from level 8 on, the history records it, and Undelete reverses it.
+// DeleteBlob is UnlinkBlob for a client: the history records it, and Undelete reverses it.
 func (c *Catalog) DeleteBlob(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error) {
 	op := &wire.Unlink{Repo: repo, Digest: d.String(), Undoable: true}
 	return c.writeAndAwaitMembers(ctx, "delete blob", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Unlink{Unlink: op}})
@@ -165,19 +160,15 @@ func (c *Catalog) DeleteManifest(ctx context.Context, repo string, d digest.Dige
 }
 
 // DeleteTagged is like DeleteManifest, but returns ErrConflict unless the manifest still has exactly
-// these tags, as listed by TagsOn. It returns ErrUnsupported while a member below level 3 remains.
+// these tags, as listed by TagsOn.
 func (c *Catalog) DeleteTagged(ctx context.Context, repo string, d digest.Digest, tags []string) (everywhere bool, err error) {
 	op := &wire.Unmanifest{Repo: repo, Digest: d.String(), Tags: state.SumTags(tags), Final: isFinal(ctx)}
 	return c.writeAndAwaitMembers(ctx, "delete manifest", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Unmanifest{Unmanifest: op}})
 }
 
-// writeAtLevel commits cmd if all members know it. It checks that here, because a leader of an older version
-// could not.
-func (c *Catalog) writeAtLevel(ctx context.Context, what string, cmd *wire.Command) error {
-	err := c.checkFeatureLevel(cmd)
-	if err == nil {
-		_, err = c.write(ctx, cmd)
-	}
+// commit is write for a caller that needs no result. what names the operation in an error.
+func (c *Catalog) commit(ctx context.Context, what string, cmd *wire.Command) error {
+	_, err := c.write(ctx, cmd)
 	return wrapWrite(what, err)
 }
 

@@ -53,15 +53,10 @@ func (c *Catalog) CheckClusterChange(cc ClusterChange) error {
 			return err
 		}
 	}
-	op := &wire.Settings{Policies: cc.toPolicies()}
-	if err := c.checkFeatureLevel(&wire.Command{Op: &wire.Command_Settings{Settings: op}}); err != nil {
-		return err
-	}
-	return c.state.CheckPolicies(op.Policies)
+	return c.state.CheckPolicies(cc.toPolicies())
 }
 
-// ChangeWithCluster is Change, and applies cc in the same transaction. It returns ErrUnsupported
-// while a member below level 7 remains, because that member would ignore cc.
+// ChangeWithCluster is Change, and applies cc in the same transaction.
 func (c *Catalog) ChangeWithCluster(ctx context.Context, actor string, cc ClusterChange, changes ...Change) (everywhere bool, err error) {
 	op := &wire.Settings{Changes: toWireSettings(changes), Policies: cc.toPolicies()}
 	if err = c.CheckClusterChange(cc); err == nil && len(changes) > 0 {

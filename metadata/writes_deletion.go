@@ -53,16 +53,13 @@ func (c *Catalog) MarkSettings(ctx context.Context) (mark SettingsMark, err erro
 
 // DeleteAll deletes tags and manifests, of distinct repositories, in one transaction. It changes nothing
 // and returns ErrConflict if a condition of a Deletion does not hold, or if a setting has changed since
-// mark. It returns ErrUnsupported while a member below level 7 remains. For everywhere, see UnlinkBlob.
+// mark. For everywhere, see UnlinkBlob.
 func (c *Catalog) DeleteAll(ctx context.Context, mark SettingsMark, deletions ...Deletion) (everywhere bool, err error) {
 	op := &wire.Deletion{Settings: toWireMark(mark)}
 	for _, d := range deletions {
 		op.Repos = append(op.Repos, d.toWire())
 	}
 	cmd := &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Deletion{Deletion: op}}
-	if err := c.checkFeatureLevel(cmd); err != nil { // a leader of an older version would not know the operation
-		return false, wrapWrite("delete tags and manifests", err)
-	}
 	return c.writeAndAwaitMembers(ctx, "delete tags and manifests", cmd)
 }
 

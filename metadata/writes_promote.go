@@ -45,9 +45,6 @@ func (c *Catalog) CheckPromotionLevel() error {
 // It changes nothing and returns ErrManifestUnknown or ErrManifestBlobUnknown if a part is missing,
 // ErrDenied if an immutable tag would move, and ErrConflict if a tag names an unexpected manifest.
 func (c *Catalog) Promote(ctx context.Context, p Promotion) error {
-	if err := c.CheckPromotionLevel(); err != nil { // a leader of an older version would not know the operation
-		return wrapWrite("promote", err)
-	}
 	op := &wire.Promote{From: p.From, To: p.To}
 	for _, m := range p.Manifests {
 		promoted := &wire.PromotedManifest{Digest: m.Digest.String()}

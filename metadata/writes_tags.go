@@ -19,21 +19,18 @@ type TagTarget struct {
 	Repo, Tag   string
 	Digest      digest.Digest
 	IsImmutable bool // the tag must not name another manifest now
-	// Set, unless zero, only gives the tag this earlier time, and only if it names the manifest already. It
-	// needs feature level 8.
+	// Set, unless zero, only gives the tag this earlier time, and only if it names the manifest already.
 	Set time.Time
-	// MovesFrom, unless empty, is the manifest that the tag must name now, or SetTags returns ErrConflict. It needs feature
-	// level 9.
+	// MovesFrom, unless empty, is the manifest that the tag must name now, or SetTags returns ErrConflict.
 	MovesFrom digest.Digest
 	Recalled  digest.Digest // see TagMove
 	// Stack, unless empty, is from state.VisitBackupTagStacks. The tag is then not set, and only learns which images it named
-	// before it was created here. It needs feature level 9.
+	// before it was created here.
 	Stack string
 }
 
 // SetTags sets distinct tags, of any repositories, in one transaction. It changes nothing and returns
-// ErrManifestUnknown if a manifest is not stored, ErrDenied if an immutable tag would move, and
-// ErrUnsupported while a member below level 7 remains.
+// ErrManifestUnknown if a manifest is not stored, ErrDenied if an immutable tag would move.
 func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
 	if len(targets) == 0 || len(targets) > MaxTagsAtOnce {
 		return oci.ErrTooManyTags.Because("1 to %d tags can be set at once, not %d", MaxTagsAtOnce, len(targets))
@@ -45,5 +42,5 @@ func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
 			MovesFrom: t.MovesFrom.String(), Recalled: t.Recalled.String(), Stack: []byte(t.Stack),
 		})
 	}
-	return c.writeAtLevel(ctx, "set tags", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}})
+	return c.commit(ctx, "set tags", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}})
 }

@@ -231,15 +231,13 @@ login: {issuer: "https://127.0.0.1:1", client: registry, secret: SECRET}
 func TestAppliedFileIsAudited(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		for level, wantEntries := range map[int]int{0: 1, 7: 0} {
-			file := mountVersion(t, t.TempDir(), robotDocument, firstSecret)
-			c := newCluster(t, 1, withAuditLog(t), func(cfg *Config) { cfg.Apply, cfg.FeatureLevel = file, level })
-			line := c.awaitAuditLine(`"operation":"applyFile"`, `"file":`, `"changes":"`, `"diff":[{"key":"auth/account/ci","after":"{\"admin\":true`)
-			c.awaitLogin(0, firstSecret)
-			list := c.readAuditTrail(0, "?operation=applyFile")
-			if strings.Contains(line, firstSecret) || len(list.Entries) != wantEntries || len(list.Warnings) != 1-wantEntries {
-				t.Errorf("level %d: the line is %s and the trail %+v", level, line, list)
-			}
+		file := mountVersion(t, t.TempDir(), robotDocument, firstSecret)
+		c := newCluster(t, 1, withAuditLog(t), func(cfg *Config) { cfg.Apply = file })
+		line := c.awaitAuditLine(`"operation":"applyFile"`, `"file":`, `"changes":"`, `"diff":[{"key":"auth/account/ci","after":"{\"admin\":true`)
+		c.awaitLogin(0, firstSecret)
+		list := c.readAuditTrail(0, "?operation=applyFile")
+		if strings.Contains(line, firstSecret) || len(list.Entries) != 1 || len(list.Warnings) != 0 {
+			t.Errorf("the line is %s and the trail %+v", line, list)
 		}
 	})
 }

@@ -14,11 +14,10 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
-func TestRealmMovesBelowV2OnceAllMembersServeIt(t *testing.T) {
+func TestRealmIsBelowV2AndBothPathsIssueTokens(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = 7 }) // announces what an earlier release does
-		c.add(func(cfg *Config) { cfg.FeatureLevel = 0 })
+		c := newCluster(t, 2)
 		c.restrictTo("public/**")
 		awaitRealm := func(i int, path string) {
 			t.Helper()
@@ -30,10 +29,6 @@ func TestRealmMovesBelowV2OnceAllMembersServeIt(t *testing.T) {
 				return nil
 			})
 		}
-		awaitRealm(1, "/token")
-		c.nodes[0].Stop()
-		c.cfgs[0].FeatureLevel = 0
-		c.restart(0)
 		awaitRealm(0, "/v2/token")
 		awaitRealm(1, "/v2/token")
 

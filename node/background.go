@@ -28,12 +28,18 @@ const firstScrubDelay = 30 * time.Second
 func (n *Node) startJobs(ctx context.Context) {
 	firstScrub := time.AfterFunc(cmp.Or(n.cfg.scrubDelay, firstScrubDelay), n.BeginScrub)
 	context.AfterFunc(ctx, func() { firstScrub.Stop() })
-	jobs := []job{{name: "log troubles", interval: healthCheckInterval, run: health.NewChangeLogger(n.warningSources(), n.log)}}
+
+	logger := job{name: "log troubles", interval: healthCheckInterval, run: health.NewChangeLogger(n.warningSources(), n.log)}
+	n.running.Go(func() { logger.repeat(ctx, n.cfg.timing().minTriggerGap, n.isLeader) })
+
 	for _, f := range n.features {
-		jobs = append(jobs, f.jobs...)
-	}
-	for _, j := range jobs {
-		n.running.Go(func() { j.repeat(ctx, n.cfg.timing().minTriggerGap, n.isLeader) })
+		for _, j := range f.jobs {
+			n.running.Go(func() {
+				if f.runsDuringUpgrade || n.awaitUpgraded(ctx) {
+					j.repeat(ctx, n.cfg.timing().minTriggerGap, n.isLeader)
+				}
+			})
+		}
 	}
 }
 

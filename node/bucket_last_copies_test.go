@@ -36,10 +36,10 @@ func (c *cluster) leaveBaseToBucket(b *memoryBucket) (layer digest.Digest, path 
 	return layer, path
 }
 
-// At metadata.LevelBucket the mark ends with the last link, so that level also stands for the data of 0.8.0.
+// In the data of 0.8.0, at level 11, the mark has ended with the last link.
 func TestMirroredLayerOutlastsItsLastLink(t *testing.T) {
 	t.Parallel()
-	for _, level := range []int{metadata.LevelBucket, metadata.FeatureLevel} {
+	for _, level := range []int{11, metadata.FeatureLevel} {
 		for name, use := range map[string]func(c *cluster, b *memoryBucket, layer digest.Digest){
 			"a pull": func(*cluster, *memoryBucket, digest.Digest) {},
 			"a backup": func(c *cluster, _ *memoryBucket, layer digest.Digest) {
@@ -63,8 +63,11 @@ func TestMirroredLayerOutlastsItsLastLink(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(name, " at level ", level), func(t *testing.T) {
 				simnet.RunSimulated(t, func(t *testing.T) {
-					c, b := newBucketCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = level })
+					c, b := newBucketCluster(t, 1, atLevel(level))
 					layer, path := c.leaveBaseToBucket(b)
+					if level < metadata.MinLevel {
+						c.upgradeAll()
+					}
 					use(c, b, layer)
 					c.do(0, http.StatusOK, http.MethodGet, path, nil)
 				})

@@ -137,6 +137,7 @@ type Config struct {
 	onStart       func(*Node)          // receives each node that Run starts, for tests
 	aloneTimeout  time.Duration        // metadata.Timing.Alone, for tests
 	passwordCost  int                  // bcrypt cost of new passwords, for tests; zero selects the default
+	testMinLevel  int                  // replaces metadata.MinLevel, so that a test can write the data of an old level
 	scrubDelay    time.Duration        // replaces firstScrubDelay, for tests
 
 	runtimePullDelay time.Duration // mirror.Config.RuntimePullDelay, for tests
@@ -374,8 +375,8 @@ func (c Config) validate() error {
 	if c.Replicas < 1 || c.Replicas > 15 {
 		bad("--replicas %d: must be from 1 to 15", c.Replicas)
 	}
-	if c.FeatureLevel != 0 && c.FeatureLevel < minFeatureLevel {
-		bad("--feature-level %d: must be %d or more; flotilla status shows the level of the running version", c.FeatureLevel, minFeatureLevel)
+	if c.FeatureLevel != 0 && c.FeatureLevel < c.minLevel() {
+		bad("--feature-level %d: must be %d or more; flotilla status shows the level of the running version", c.FeatureLevel, c.minLevel())
 	}
 	if c.StopDelay < 0 {
 		bad("--stop-delay %s: must be 0 or more", c.StopDelay)

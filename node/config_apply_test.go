@@ -112,23 +112,20 @@ func TestValidateDocument(t *testing.T) {
 	const upstream = "upstreams: [{host: a.example, username: u, password: p, expectLogin: true}, {host: '*', url: 'https://b.example'}]\n"
 	for _, row := range []struct {
 		document                string
-		level                   int
 		canCreate, canJoinOther bool
 	}{
-		{user + upstream + "rules: []\nsyncs: [{repo: a.example/app}]\npins: [{zone: b, repo: app}]\nsettings: {survive: zone, mainZone: b}", 0, true, true},
-		{upstream, 6, false, true},
-		{"upstreams: [{host: a.example}]", 4, false, true},
-		{"accounts: [{name: ann}]", 0, false, true},
-		{"accounts: [{name: operator, password: long-enough}]", 0, true, true},
-		{"syncs: [{repo: a.example/app}]", 0, false, true},
-		{user + "robots: [{name: ann, secret: " + firstSecret + "}]", 0, false, false},
-		{"settings: {copies: 99}", 0, false, false},
-		{"settings: {copies: 0}", 0, false, false},
-		{"settings: {keepUntagged: 1s}", 0, false, false},
-		{"settings: {mainZone: new york}", 0, false, false},
-		{"settings: {survive: zone, copies: 1}", 0, false, false},
+		{user + upstream + "rules: []\nsyncs: [{repo: a.example/app}]\npins: [{zone: b, repo: app}]\nsettings: {survive: zone, mainZone: b}", true, true},
+		{"accounts: [{name: ann}]", false, true},
+		{"accounts: [{name: operator, password: long-enough}]", true, true},
+		{"syncs: [{repo: a.example/app}]", false, true},
+		{user + "robots: [{name: ann, secret: " + firstSecret + "}]", false, false},
+		{"settings: {copies: 99}", false, false},
+		{"settings: {copies: 0}", false, false},
+		{"settings: {keepUntagged: 1s}", false, false},
+		{"settings: {mainZone: new york}", false, false},
+		{"settings: {survive: zone, copies: 1}", false, false},
 	} {
-		cfg := Config{Apply: mountVersion(t, t.TempDir(), row.document, ""), FeatureLevel: row.level}
+		cfg := Config{Apply: mountVersion(t, t.TempDir(), row.document, "")}
 		created := cfg.checkApplyFile(datadir.State{})
 		cfg.Join = []string{"a.example:5002"}
 		if joined := cfg.checkApplyFile(datadir.State{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {

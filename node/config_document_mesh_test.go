@@ -32,7 +32,7 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 `
 		const whole = accounts + "settings: {copies: 2, survive: zone, main-zone: a, keepUntagged: 30d}\n"
 		audit := filepath.Join(t.TempDir(), "audit.log")
-		c := newCluster(t, 1, func(cfg *Config) { cfg.Zone, cfg.Replicas, cfg.AuditLog, cfg.FeatureLevel = "a", 1, audit, 6 })
+		c := newCluster(t, 1, func(cfg *Config) { cfg.Zone, cfg.Replicas, cfg.AuditLog = "a", 1, audit })
 		catalog := c.nodes[0].catalog
 		wantRefused := func(status int, text, want string) {
 			t.Helper()
@@ -51,19 +51,13 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 			c.do(node, status, http.MethodGet, path, nil, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(credentials)))
 		}
 
-		wantRefused(http.StatusBadRequest, whole, "line 5: settings.copies: not every member")
 		if applied := c.applyDocument("robots: [{name: ci, secret: " + secret + "}]\nsettings: {copies: 1}"); !strings.Contains(strings.Join(applied.Warnings, ""), "no account is an administrator") {
 			t.Errorf("a robot as the first account: %+v", applied)
 		}
 		wantLogin(0, http.StatusForbidden, "/flotilla/v1/accounts", "ci:"+secret)
 		wantRefused(http.StatusConflict, "robots: []", "removes the last account")
 
-		c.nodes[0].Stop()
-		c.cfgs[0].FeatureLevel = 0
-		c.restart(0)
 		c.add(func(cfg *Config) { cfg.Zone = "b" })
-		catalog = c.nodes[0].catalog
-		c.await("the level to rise", func() error { return catalog.CheckClusterChange(metadata.ClusterChange{Replicas: new(2)}) })
 		wantRefused(http.StatusForbidden, accounts+"settings:\n  copies: 2\n  mainZone: c", "line 7: settings.mainZone: no member is in this zone")
 		applied := c.applyDocument(whole)
 		if strings.Contains(applied.Changes, "hunter2") || strings.Contains(strings.Join(applied.Warnings, ""), "there is no account") {

@@ -67,6 +67,7 @@
 //	join.go                   creating, joining and rejoining a mesh
 //	join_admit.go             the member's side of the join protocol
 //	feature_level.go          holding the feature level, so that an upgrade can be undone
+//	upgrade.go                refuses to run beside old members, and holds work back until all are upgraded
 //	leave.go                  leaving after a drain, a removal or a recovery
 //	recover.go                offline recovery after permanent loss of quorum
 //	recover_rejoin.go         lets a node that a recovery has left out join again

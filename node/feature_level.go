@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,8 +18,8 @@ import (
 // of that level, and the operator can go back to it. The hold is a setting of the node rather than
 // of the mesh, because the version that is being left could not store such a setting.
 
-// minFeatureLevel is the level of the first version.
-const minFeatureLevel = 4
+// minLevel returns the lowest feature level at which the node accepts changes.
+func (c Config) minLevel() int { return cmp.Or(c.testMinLevel, metadata.MinLevel) }
 
 // holdsLevel reports whether Config.FeatureLevel is below the level that this version supports.
 func (c Config) holdsLevel() bool {

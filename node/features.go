@@ -16,13 +16,15 @@ import (
 // Building a row must not call a component: the checks of a document read the rows of a Node that has
 // only its Config.
 type feature struct {
-	name       string
-	sections   *documentSections
-	jobs       []job
-	peerRoutes func(*http.ServeMux) // adds routes that only members may call
-	metrics    func(scrape)
-	secrets    []sealed.Kind // the confidential values that it stores; nothing else can be encrypted
-	warnings   []health.Source
+	name     string
+	sections *documentSections
+	jobs     []job
+	// runsDuringUpgrade is set if the jobs keep the mesh together. All others wait for awaitUpgraded.
+	runsDuringUpgrade bool
+	peerRoutes        func(*http.ServeMux) // adds routes that only members may call
+	metrics           func(scrape)
+	secrets           []sealed.Kind // the confidential values that it stores; nothing else can be encrypted
+	warnings          []health.Source
 }
 
 // documentSections are a feature's parts of the configuration document. Every field is required, so that

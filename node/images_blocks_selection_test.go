@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // One refused tag must not fail the replication of the others: goharbor/harbor#7448.
@@ -60,20 +59,6 @@ func TestOneBlockedVersionHoldsUpNoOther(t *testing.T) {
 		h.carryBundleTo(ship)
 		ship.pull(0, "pos/till", "v1.1", v["v1.1"])
 		h.noted(0, "point to a blocked image", false)
-	})
-}
-
-// A centre of version 0.4 lists a blocked image like any other.
-func TestAnUnmarkedBlockedVersionFailsAlone(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		h := newHeadOffice(t, func(cfg *Config) { cfg.FeatureLevel = metadata.LevelLifecycle })
-		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/**","together":true}`)
-		v := h.publishVersions("pos/till", "v1", "v2")
-		h.blockTill(v["v2"].digest)
-		shop := h.newShop(1)
-		h.awaitShop(admin.SiteFailing, sitelist.ReasonBlocked, v["v2"])
-		h.expectLocalPull(shop, "pos/till", "v1", v["v1"])
 	})
 }
 

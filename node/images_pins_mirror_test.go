@@ -301,7 +301,7 @@ func TestReleaseKeepsWhatUpstreamLacks(t *testing.T) {
 func TestLinksFromBeforeUpgrade(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = 6 })
+		c := newCluster(t, 1, atLevel(6))
 		s := c.outside(0, registrytest.Plain)
 		repo := s.Host + "/app"
 		pinned, synced := s.Image("app", "amd64", []int{1000}, "v"), s.Image("app", "amd64", []int{2000}, "synced")
@@ -310,15 +310,7 @@ func TestLinksFromBeforeUpgrade(t *testing.T) {
 		c.synced(0, repo)
 		c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, "syncs: []\npins: [{zone: %s, repo: %s, tag: v}]\n", defaultZone, repo)...)
 		c.awaitPinComplete(2)
-		c.nodes[0].crash()
-		c.cfgs[0].FeatureLevel = 0
-		c.restart(0)
-		c.await("feature level 7", func() error {
-			if !c.nodes[0].catalog.RecordsLinkKinds() {
-				return errors.New("not reached")
-			}
-			return nil
-		})
+		c.upgradeAll()
 
 		for _, step := range []struct {
 			tag      string

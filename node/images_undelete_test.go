@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // signedIndex is an image of two platforms, with a signature under a tag and a referrer.
@@ -438,21 +437,6 @@ func TestUndeleteOnThePages(t *testing.T) {
 		c.push(0, "app", "v1", newImage(100))
 		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "/undelete?repo=app&amp;ref=v1") {
 			t.Errorf("the page offers a tag that was pushed again: %s", page)
-		}
-	})
-}
-
-func TestUndeleteBelowItsFeatureLevel(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = metadata.LevelLifecycle - 1 })
-		img := newImage(100)
-		c.push(0, "app", "v1", img)
-		c.deleteAsClient(img.digest.String())
-		c.deleteBlobAsClient(img.largestBlob())
-		c.refusesUndelete(c.webhookClient(0), "v1", "all members run version 0.4.0")
-		if page := c.readPage(http.StatusOK, "/activity"); strings.Contains(page, "/undelete?") {
-			t.Errorf("the page offers to undo: %s", page)
 		}
 	})
 }

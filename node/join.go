@@ -318,8 +318,7 @@ func (n *Node) joinSeedsUntilMemberIsSeen(ctx context.Context, failures map[stri
 }
 
 // requestAdmissionFromAny asks the members that gossip has found, starting with the given peer, until one
-// admits this node or refuses it permanently. It tries several because any one member may be cut off, or too
-// old to replace a dead member.
+// admits this node or refuses it permanently. It tries several because any one member may be cut off.
 func (n *Node) requestAdmissionFromAny(ctx context.Context, first gossip.Peer) error {
 	err := n.requestAdmission(ctx, first)
 	for _, p := range n.members.Peers() {
@@ -372,7 +371,8 @@ type helloResponse struct {
 	Cluster string         `json:"cluster"`
 	Epoch   metadata.Epoch `json:"epoch,omitempty"`
 	Gone    bool           `json:"gone,omitempty"`   // the caller was removed from this mesh
-	Gossip  string         `json:"gossip,omitempty"` // host:port of the gossip port; older versions omit it
+	Gossip  string         `json:"gossip,omitempty"` // host:port of the gossip port
+	Version string         `json:"version,omitempty"`
 	// Recoveries says where this node's log ended in the epochs that were recovered from it.
 	Recoveries []datadir.LogPosition `json:"recoveries,omitempty"`
 }
@@ -381,7 +381,7 @@ type helloResponse struct {
 type joinRequest struct {
 	metadata.Member
 	Blank bool `json:"blank"` // the sender has no Raft log, and does not withhold its vote
-	// IsManaged lets the sender replace a dead member of its name. Older versions ignore it.
+	// IsManaged lets the sender replace a dead member of its name.
 	IsManaged bool `json:"managed,omitempty"`
 }
 
@@ -389,7 +389,7 @@ type joinRequest struct {
 type joinResponse struct {
 	Cluster metadata.Cluster  `json:"cluster"`
 	Members []metadata.Member `json:"members"`
-	// IsEmpty says that the mesh has no repositories. Older versions omit it.
+	// IsEmpty says that the mesh has no repositories.
 	IsEmpty bool `json:"empty,omitempty"`
 }
 
@@ -403,6 +403,9 @@ func (n *Node) requestAdmission(ctx context.Context, p gossip.Peer) error {
 	if own := n.dataDir.CurrentState().MeshID(); own != "" && own != p.Cluster {
 		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: %s",
 			n.cfg.Data, own, p.Name, p.Addr, p.Cluster, otherMeshAdvice)}
+	}
+	if err := n.newWindowChecker().CheckSeed(ctx, p); err != nil {
+		return permanentError{fmt.Errorf("%w: %w", ErrConfig, err)}
 	}
 	if err := n.checkPeerIsRecovered(ctx, p); err != nil {
 		return err

@@ -35,7 +35,7 @@ func (n *Node) joinHandler() http.Handler {
 		recoveries, _ := n.dataDir.LoadRecoveries() // without them, a returning node reports that it cannot compare logs
 		writeJSON(w, helloResponse{
 			Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.CurrentState().Epoch, Gossip: n.members.Address(),
-			Recoveries: recoveries, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context())),
+			Version: cmp.Or(n.cfg.Version, "unknown"), Recoveries: recoveries, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context())),
 		})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
@@ -130,7 +130,7 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 // rejectVoterWithoutLog returns an error if id, which has no Raft log, is a voter. It may have
 // acknowledged entries that it has lost, and its vote could elect a node that never had them. Only a
 // leader that has confirmed its leadership knows the voters for certain. A node that notices its loss
-// withholds its vote and is not checked here, but older versions do not notice deleted stores.
+// withholds its vote, and is not checked here.
 func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 	known := slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == id })
 	if !known {
@@ -144,7 +144,7 @@ func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 		return err
 	}
 	if slices.Contains(raft.Voters, id) {
-		return oci.ErrDenied.Because("this node is a voter but has lost its metadata: upgrade it and delete raft/ in its data folder, " +
+		return oci.ErrDenied.Because("this node is a voter but has lost its metadata: delete raft/ in its data folder, " +
 			"or start it with an empty data folder and another --name")
 	}
 	return nil

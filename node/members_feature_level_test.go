@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -17,8 +16,8 @@ func TestFeatureLevelHold(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		const held = metadata.FeatureLevel - 1
-		c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = held })
-		c.add()
+		c := newCluster(t, 1, atLevel(held))
+		c.add(func(cfg *Config) { cfg.FeatureLevel = 0 })
 		c.await("the hold in the other node's status", func() error {
 			if notes := c.nodes[1].Status(t.Context()).Notes; !slices.ContainsFunc(notes, func(note string) bool {
 				return strings.Contains(note, "is held at") && strings.Contains(note, "by n0,")
@@ -27,7 +26,7 @@ func TestFeatureLevelHold(t *testing.T) {
 			}
 			return nil
 		})
-		if level := api.MeshLevel(c.nodes[1].catalog); level != held {
+		if level := c.nodes[1].catalog.Level(); level != held {
 			t.Errorf("the mesh has level %d, want %d", level, held)
 		}
 
@@ -35,7 +34,7 @@ func TestFeatureLevelHold(t *testing.T) {
 		c.cfgs[0].FeatureLevel = 0
 		c.restart(0)
 		c.await("the level to rise", func() error {
-			if api.MeshLevel(c.nodes[1].catalog) != metadata.FeatureLevel {
+			if c.nodes[1].catalog.Level() != metadata.FeatureLevel {
 				return errors.New("it is still held")
 			}
 			return nil
@@ -43,7 +42,7 @@ func TestFeatureLevelHold(t *testing.T) {
 
 		c.nodes[1].Stop()
 		for _, cfg := range []Config{c.cfgs[1], c.config(2)} {
-			cfg.FeatureLevel = held
+			atLevel(held)(&cfg)
 			c.nodes = append(c.nodes, c.start(cfg))
 			if err := c.ended(cfg.Name, c.ending(len(c.nodes)-1)); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "already uses a higher level") {
 				t.Errorf("%s: %v", cfg.Name, err)
@@ -54,7 +53,13 @@ func TestFeatureLevelHold(t *testing.T) {
 
 func TestAnnouncedLevel(t *testing.T) {
 	t.Parallel()
-	for setting, want := range map[int]uint32{0: metadata.FeatureLevel, 4: 4, metadata.FeatureLevel + 1: metadata.FeatureLevel, 3: 0, -1: 0} {
+	for setting, want := range map[int]uint32{
+		0:                         metadata.FeatureLevel,
+		metadata.MinLevel:         metadata.MinLevel,
+		metadata.FeatureLevel + 1: metadata.FeatureLevel,
+		metadata.MinLevel - 1:     0,
+		-1:                        0,
+	} {
 		cfg := Config{FeatureLevel: setting}
 		if err := cfg.Check(); (err != nil) != (want == 0) || (err == nil && cfg.announcedLevel() != want) {
 			t.Errorf("--feature-level %d: level %d, %v", setting, cfg.announcedLevel(), err)

@@ -425,7 +425,7 @@ func TestLevelHoldFailsOnlyBelowAllMembers(t *testing.T) {
 		{top - 1, []uint32{top}, true},
 		{top - 1, []uint32{top, top - 1}, false},
 		{top - 1, []uint32{top - 2, top}, false},
-		{minFeatureLevel, []uint32{minFeatureLevel + 1, top}, true},
+		{top - 2, []uint32{top - 1, top}, true},
 	} {
 		var members []metadata.Member
 		for _, level := range row.levels {

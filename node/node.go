@@ -363,6 +363,9 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 			n.fail(n.cfg.explainLevelRefusal(err))
 			return
 		}
+		if !n.awaitUpgraded(lifetime) {
+			return
+		}
 		close(joined)
 		n.warnOfInsecureAccess(lifetime)
 		if lifetime.Err() == nil {
@@ -384,14 +387,14 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.runLinkMonitor(lifetime) })
 	n.running.Go(func() { n.fitness.Run(lifetime) })
 	n.running.Go(func() { n.watchAddress(lifetime) })
-	n.running.Go(func() { n.prefetch.Run(lifetime) })
+	n.goWhenUpgraded(lifetime, n.prefetch.Run)
 	n.running.Go(func() { n.machines.Run(lifetime) })
 	n.running.Go(func() { n.findings.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.bucket.Run(lifetime) })
-	n.running.Go(func() { n.site.Run(lifetime) })
+	n.goWhenUpgraded(lifetime, n.site.Run)
 	n.running.Go(func() { n.fleet.Run(lifetime) })
-	n.running.Go(func() { n.webhooks.Run(lifetime) })
+	n.goWhenUpgraded(lifetime, n.webhooks.Run)
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
 	n.startJobs(lifetime)
 	return nil

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
@@ -45,7 +46,7 @@ func (n *Node) Writable(ctx context.Context) error {
 		return err
 	}
 	if err := n.catalog.Writable(ctx); err != nil {
-		return err
+		return cmp.Or(n.catalog.CheckUpgraded(), err) // without a quorum too, it names whom to start
 	}
 	if err := n.failover.CheckSurvivorsAreBack(ctx); err != nil {
 		return err

@@ -58,18 +58,6 @@ func TestAListOfTagsWithDigestsReturnsToItsEarlierVersion(t *testing.T) {
 	})
 }
 
-func TestNoEarlierListIsStoredWhileOlderMembersRemain(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		h := newHeadOffice(t, func(cfg *Config) { cfg.FeatureLevel = metadata.LevelLifecycle })
-		h.applyDocument(`sitePins: [{site: "*", list: pods, names: "pos/till:v1"}]`)
-		h.applyDocument(`sitePins: [{site: "*", list: pods, names: "pos/till:v2"}]`)
-		if err := h.noSettings(0, "site-pin-versions/"); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
 func TestASyncOfTheNewestPassesBlockedVersions(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
@@ -51,7 +50,15 @@ func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
 			n.silences.Forget(id)
 		}
 		n.recordMissedReports(silent)
-		blobs, uncounted := n.blobs.SumReports(ctx, collectBlobReports(ctx, reports, silent, n.blobs.ReportOf))
+
+		blobReports := map[string]mesh.Report{}
+		for id, report := range reports {
+			if report.Blobs != nil {
+				blobReports[id] = *report.Blobs
+			}
+		}
+		blobs, uncounted := n.blobs.SumReports(ctx, blobReports)
+
 		s.reports = reports
 		s.copies, s.backlog = describeCopies(blobs.Health, uncounted, n.catalog.Members())
 		s.zones = sumZoneTraffic(blobs.Health)
@@ -61,32 +68,6 @@ func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
 		return cached.Entry[meshSnapshot]{Value: s, Expiry: time.Now().Add(snapshotTTL)}, nil
 	})
 	return snapshot
-}
-
-// collectBlobReports returns selfReport.Blobs by member ID. It calls fetch for the members of older versions, which
-// omit that field or lack selfReportPath.
-func collectBlobReports(
-	ctx context.Context, reports map[string]selfReport, silent []peer.Silent[string], fetch func(context.Context, string) (mesh.Report, error),
-) map[string]mesh.Report {
-	all := map[string]mesh.Report{}
-	var older []string
-	for id, report := range reports {
-		if report.Blobs != nil {
-			all[id] = *report.Blobs
-		} else {
-			older = append(older, id)
-		}
-	}
-	for _, s := range silent {
-		if peer.StatusCode(s.Err) != 0 { // the member has answered, so asking again costs no second timeout
-			older = append(older, s.Member)
-		}
-	}
-	answers, _ := peer.Gather(ctx, older, nil, selfReportTimeout, fetch)
-	for _, a := range answers {
-		all[a.Member] = a.Value
-	}
-	return all
 }
 
 func describeCopies(h mesh.Health, silent []string, members []metadata.Member) (admin.CopiesStatus, repairBacklog) {

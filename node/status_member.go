@@ -12,11 +12,11 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
+	"github.com/flotilla-registry/flotilla/node/internal/window"
 )
 
-// selfReportPath is the peer route that returns a member's selfReport. Older versions do not serve
-// it.
-const selfReportPath = "/node/about"
+// selfReportPath is the peer route that returns a member's selfReport.
+const selfReportPath = window.SelfReportPath
 
 // blobsParam is the query parameter that asks for selfReport.Blobs.
 const blobsParam = "blobs"
@@ -37,10 +37,9 @@ type selfReport struct {
 	// Failures lists the blobs that the node could not copy, latest first.
 	Failures []mesh.Failure `json:"failures,omitempty"`
 	// Secrets identifies the secrets and the TLS key that the node has loaded.
-	Secrets sealed.Member `json:"secrets"`
-	// Deltas is not sent by versions up to 0.7.
-	Deltas admin.DeltaWork `json:"deltas,omitzero"`
-	// Blobs is sent only for blobsParam, and not by versions up to 0.4.
+	Secrets sealed.Member   `json:"secrets"`
+	Deltas  admin.DeltaWork `json:"deltas,omitzero"`
+	// Blobs is sent only for blobsParam.
 	Blobs *mesh.Report `json:"blobs,omitempty"`
 }
 

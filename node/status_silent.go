@@ -24,7 +24,7 @@ func (n *Node) recordMissedReports(failed []peer.Silent[string]) {
 	for _, s := range failed {
 		if peer.StatusCode(s.Err) == 0 {
 			n.silences.RecordMiss(s.Member)
-		} else { // an older version refuses the request
+		} else { // a refusal is an answer
 			n.silences.Forget(s.Member)
 		}
 	}

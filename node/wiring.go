@@ -12,6 +12,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -64,9 +66,15 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 		}
 	}
 	n.address = n.chooseAddress(ctx)
-	if err := n.refuseToStartAsClone(ctx); err != nil {
+
+	// Both checks wait for silent members, so they run side by side.
+	var checks errgroup.Group
+	checks.Go(func() error { return n.refuseToStartAsClone(ctx) })
+	checks.Go(func() error { return n.refuseToStartBesideOldMembers(ctx) })
+	if err := checks.Wait(); err != nil {
 		return err
 	}
+
 	if err = n.openPublicPort(); err != nil {
 		return err
 	}
@@ -165,6 +173,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		Outdated:      n.outdatedError(),
 		OutAfter:      n.cfg.OutAfter,
 		NoVote:        n.cfg.NoVote,
+		MinLevel:      uint32(n.cfg.minLevel()),
 		Domain:        n.cfg.FailureDomain,
 		TagReads:      metadata.TagReads(n.cfg.TagReads),
 		Timing:        n.cfg.timing().catalog,

@@ -14,7 +14,8 @@ import (
 
 func (n *Node) statusFeature() feature {
 	return feature{
-		name: "status",
+		name:              "status",
+		runsDuringUpgrade: true,
 		jobs: []job{
 			{name: "compare clocks", interval: 10 * time.Minute, run: n.measureClockSkew},
 			{name: "note members that are up", interval: lastUpInterval, run: n.updateLastUpTimes},
@@ -36,8 +37,9 @@ func (n *Node) statusFeature() feature {
 
 func (n *Node) membershipFeature() feature {
 	return feature{
-		name: "membership",
-		jobs: []job{{name: "still a member", interval: time.Minute, run: n.failIfRemoved}},
+		name:              "membership",
+		runsDuringUpgrade: true,
+		jobs:              []job{{name: "still a member", interval: time.Minute, run: n.failIfRemoved}},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.Handle("/metadata/", n.catalog.PeerHandler())
 		},

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// Path is the route on the peer port whose requests go to Replica.Serve. Older versions do not serve it.
+// Path is the route on the peer port whose requests go to Replica.Serve.
 const Path = "/metadata/reclaim"
 
 type step string
@@ -38,7 +38,6 @@ const (
 type request struct {
 	Step  step   `json:"step"`
 	After uint64 `json:"after,omitempty"` // index, for stepEntries
-	Loss  string `json:"loss,omitempty"`  // for stepLoss: the summary, which is all that release 0.5.0 reads
 
 	Record *repair.Loss  `json:"record,omitempty"` // for stepLoss
 	Age    time.Duration `json:"age,omitempty"`    // of Record, because the members' clocks may differ
@@ -47,11 +46,11 @@ type request struct {
 // Standing describes a member's view of the Raft log.
 type Standing struct {
 	Term    uint64         `json:"term"`
-	End     state.Position `json:"end"`              // of its log
-	Applied uint64         `json:"applied"`          // index of its state
-	Voters  []string       `json:"voters"`           // in its latest configuration
-	IsWhole bool           `json:"whole"`            // it has once caught up, and has discarded nothing since
-	Leader  *string        `json:"leader,omitempty"` // "" if it knows none; release 0.5.0 does not tell
+	End     state.Position `json:"end"`     // of its log
+	Applied uint64         `json:"applied"` // index of its state
+	Voters  []string       `json:"voters"`  // in its latest configuration
+	IsWhole bool           `json:"whole"`   // it has once caught up, and has discarded nothing since
+	Leader  string         `json:"leader"`  // "" if it knows none
 }
 
 // Replica is this node's metadata, in the part of the voter or of another member. All fields are required.
@@ -98,10 +97,11 @@ func (r Replica) Serve(ctx context.Context, w http.ResponseWriter, body []byte) 
 }
 
 func (r Replica) receiveLoss(req request) error {
-	loss := repair.Loss{Cause: req.Loss}
-	if req.Record != nil {
-		loss = *req.Record
+	if req.Record == nil {
+		return oci.ErrUnsupported.Because("the request has no record of the loss")
 	}
+
+	loss := *req.Record
 	loss.At = r.Now().Add(-req.Age)
 	return r.RecordLoss(loss)
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net/http"
 	"slices"
 	"time"
 
@@ -72,9 +71,9 @@ func (r Replica) FetchStanding(ctx context.Context, id string) (s Standing, err 
 	return s, err
 }
 
-// SendLoss has member id record loss. Release 0.5.0 accepts that only from its sole voter.
+// SendLoss has member id record loss.
 func (r Replica) SendLoss(ctx context.Context, id string, loss repair.Loss) error {
-	req := request{Step: stepLoss, Loss: loss.Summarize(), Record: &loss, Age: r.Now().Sub(loss.At)}
+	req := request{Step: stepLoss, Record: &loss, Age: r.Now().Sub(loss.At)}
 	return peer.Call(ctx, r.Client, newRequest(id, req), nil)
 }
 
@@ -83,11 +82,8 @@ func newRequest(id string, req request) peer.Request {
 }
 
 func explainSilence(s peer.Silent[state.Member]) error {
-	switch peer.StatusCode(s.Err) {
-	case 0:
+	if peer.StatusCode(s.Err) == 0 {
 		return fmt.Errorf("%s does not answer: start it", s.Member.Name)
-	case http.StatusNotFound:
-		return fmt.Errorf("%s runs an older version: upgrade it", s.Member.Name)
 	}
 	return fmt.Errorf("%s refuses: %w", s.Member.Name, s.Err)
 }

@@ -47,10 +47,10 @@ type Loss struct {
 	OldFile string `json:"-"`
 }
 
-// lossRecord is the content of LossFile. Release 0.5.0 reads and writes only At and Problem, which describe the newest loss.
+// lossRecord is the content of LossFile. A file of release 0.5.0 has only At and Problem, which describe its one loss.
 type lossRecord struct {
-	At      time.Time
-	Problem string
+	At      time.Time `json:",omitzero"`
+	Problem string    `json:",omitempty"`
 	Losses  []Loss
 }
 
@@ -121,8 +121,7 @@ func writeLossFile(dir string, losses []Loss) error {
 		return durable.RemoveWithCopy(name)
 	}
 	slices.SortStableFunc(losses, func(a, b Loss) int { return a.At.Compare(b.At) })
-	newest := losses[len(losses)-1]
-	b, err := json.Marshal(lossRecord{At: newest.At, Problem: newest.Summarize(), Losses: losses[max(0, len(losses)-maxLosses):]})
+	b, err := json.Marshal(lossRecord{Losses: losses[max(0, len(losses)-maxLosses):]})
 	if err != nil {
 		return err
 	}
