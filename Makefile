@@ -71,7 +71,7 @@ reference: ## write the commands, settings, metrics, warnings and alerts in docs
 reference-check: ## check that "make reference" would change nothing
 	@go test -vet=off -run '^TestReferenceOf' ./cmd/flotilla/internal/commands ./node ./deploy/test/reference
 
-apidiff: ## compare the exported Go API with the released commits, and require a reason for each addition
+apidiff: ## compare the three supported Go packages with the last release
 	@deploy/test/code/apidiff.sh
 
 tidy: ## check that go.mod and go.sum of every module are tidy
@@ -191,13 +191,16 @@ edge: ## run a centre and eight edge sites over shaped links and nginx, with fau
 	@deploy/test/lab/edge.sh $(EDGE_CASES)
 
 ##@ Real clients and servers
-.PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 bucket scan proxies ollama web monitoring helm agent kube
+.PHONY: tools conformance go-client clients logins token-server sso quotas signatures mirror migration bundles backup-s3 bucket scan proxies ollama web monitoring helm agent kube
 
 tools: ## compile the clients and registries that the checks below use
 	@deploy/test/lib/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
 
 conformance: ## run the distribution specification's tests through three nodes at once
 	@deploy/test/clients/conformance.sh
+
+go-client: ## build and run a program that follows the manual of the Go client, outside this module
+	@deploy/test/clients/go-client.sh
 
 clients: ## push and pull with docker, podman, helm and others (as root on Debian)
 	@deploy/test/clients/clients.sh

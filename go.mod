@@ -27,7 +27,6 @@ require (
 	github.com/prometheus/client_golang v1.25.0
 	github.com/secure-systems-lab/go-securesystemslib v0.11.1
 	github.com/spf13/cobra v1.10.2
-	// Version 1.1.0 adds "[=true|false]" to every switch in the help, which scripts parse.
 	github.com/spf13/pflag v1.0.10
 	// raft-wal keeps its list of segments in bbolt, and cannot open that file on a read-only disk.
 	go.etcd.io/bbolt v1.5.1

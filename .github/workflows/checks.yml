@@ -30,7 +30,7 @@ jobs:
             targets: faults upgrade lab next-go outages
             options: --privileged --volume /dev:/dev
           - name: clients
-            targets: tools proxies tour conformance clients logins mirror helm
+            targets: tools proxies tour conformance go-client clients logins mirror helm
             options: --privileged
     runs-on: ubuntu-24.04
     timeout-minutes: 120
