@@ -87,15 +87,15 @@ type NewSecret struct {
 	Kind     AccountKind `json:"kind,omitempty"`     // RobotAccount if Password is a robot's secret
 	Expires  time.Time   `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
 	Forever  bool        `json:"forever,omitempty"`  // robots only; the new secret never expires
-	// KeepOld is how long a robot's old secret stays valid, up to 90 days. Older nodes ignore it, so send
-	// it to /flotilla/v1/accounts/NAME/secrets, which they refuse.
+	// KeepOld is how long a robot's old secret stays valid, up to 90 days. Send it to
+	// /flotilla/v1/accounts/NAME/secrets.
 	KeepOld time.Duration `json:"keepOld,omitempty"`
 }
 
 // MadeAccount is the response to creating an account, replacing its secret or changing its role.
 // The first account of a mesh usually becomes an administrator; Account.Admin reports that.
 type MadeAccount struct {
-	Account    Account `json:"account,omitzero"` // zero if a node of an older release replaced the secret
+	Account    Account `json:"account,omitzero"`
 	Secret     string  `json:"secret,omitempty"` // a robot's secret, which is never shown again
 	Everywhere bool    `json:"everywhere"`       // every live node has applied the change
 	// Rules lists the rules of the access policy that already named the new account.
@@ -121,8 +121,8 @@ type Applied struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// DryRunPrefix takes the place of /flotilla/v1 in the path of a change that is only to be checked. It is no parameter,
-// because a node of an earlier version would ignore that and make the change.
+// DryRunPrefix takes the place of /flotilla/v1 in the path of a change that is only to be checked. A node without
+// dry runs refuses such a path, whereas it would ignore a parameter and make the change.
 const DryRunPrefix = "/flotilla/v1/dry-run"
 
 var lossWarning = regexp.MustCompile(`^this (removes|replaces|lifts|widens) |^the stored .* is dropped`)

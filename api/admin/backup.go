@@ -25,7 +25,7 @@ const (
 )
 
 // TokenKeysSetting names the setting with the keys that sign tokens and sessions. A backup leaves it out, because
-// its reader could otherwise act as any account of the running mesh. Nodes of 0.5.0 and earlier include it.
+// its reader could otherwise act as any account of the running mesh. Backups of 0.5.0 and earlier have it.
 const TokenKeysSetting = "auth/token-keys"
 
 // MaxMissingBlobs limits BackupReport.Missing.

@@ -73,8 +73,8 @@ func (b BrokenImage) ToRollback() Rollback {
 	return Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
 }
 
-// GroupRollbacks returns the moves of each plan. A request for the first carries out all. An older node names no plans,
-// and moves each tag alone.
+// GroupRollbacks returns the moves of each plan. A request for the first carries out all. A move without a plan
+// is a group of its own.
 func (l BrokenList) GroupRollbacks() (groups [][]Rollback) {
 	var moves []Rollback
 	for _, b := range l.Images {

@@ -41,7 +41,7 @@ type BucketStatus struct {
 	Mesh   string        `json:"mesh"` // ID of this mesh
 	Faults []BucketFault `json:"faults,omitempty"`
 	Silent []string      `json:"silent,omitempty"` // names of the members that did not say whether they can read the bucket
-	// FeatureLevel is that of the mesh, or 0 from nodes before 0.9.0. It tells a saver which fields it may send.
+	// FeatureLevel is that of the mesh. It tells a saver which fields it may send.
 	FeatureLevel uint32 `json:"featureLevel,omitempty"`
 	// IsSaveDue means that a save is needed before its usual time. In the response to a poll, it leaves out the two
 	// reasons below, for which a saver backs off.
@@ -50,7 +50,7 @@ type BucketStatus struct {
 	HasUncheckedLoss bool `json:"uncheckedLoss,omitempty"`
 	// HasUncheckedExpiry means that a node has seen an announced expiry which no save has confirmed.
 	HasUncheckedExpiry bool `json:"uncheckedExpiry,omitempty"`
-	// Rules has the result of the last check of the lifecycle rules. Nodes before 0.10.0 omit it.
+	// Rules has the result of the last check of the lifecycle rules.
 	Rules BucketRules `json:"lifecycleRules,omitzero"`
 	// PruningHeld says why nothing may be deleted from the bucket, or is "".
 	PruningHeld string `json:"pruningHeld,omitempty"`
@@ -88,7 +88,7 @@ func (r BucketRules) Describe() string {
 	case r.State == BucketRulesHarmful:
 		return "checked: a rule deletes or archives the blobs"
 	case r.State == "":
-		return "unknown: no save has checked the rules; that needs version 0.10.0 or later for flotilla bucket save and on the nodes"
+		return "unknown: no save has checked the rules"
 	case r.Reason == "":
 		return "unknown: the rules could not be checked"
 	}
@@ -147,8 +147,7 @@ type BucketLifecycle struct {
 	Rule          string `json:"rule,omitempty"`       // the name of one that covers blobs
 	IsAnnounced   bool   `json:"announced,omitempty"`  // the server has announced the expiry of an object
 
-	// Rules is the verdict on the rules alone. Savers before 0.10.0 omit it, and take any rule that they do not understand
-	// for harmless.
+	// Rules is the verdict on the rules alone.
 	Rules BucketRules `json:"rules,omitzero"`
 }
 
@@ -185,8 +184,6 @@ type BucketSaveStart struct {
 	AdoptSnapshots  bool  `json:"adoptSnapshots,omitempty"`
 	IntervalSeconds int64 `json:"intervalSeconds"`
 
-	// The remaining fields need feature level 12.
-
 	// Endpoint is that of the section which the saver has read.
 	Endpoint *string `json:"endpoint,omitempty"`
 	// IsSingle leaves the interval of a saver that keeps running as it is.
@@ -220,8 +217,6 @@ type BucketSaveStep struct {
 	Verified []digest.Digest `json:"verified,omitempty"`
 	End      *BucketSaveEnd  `json:"end,omitempty"`
 
-	// The remaining fields need feature level 12.
-
 	// Unreadable has the error of each object that could not be read to its end. Such a step needs no ID.
 	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
 	Lifecycle  *BucketLifecycle         `json:"lifecycle,omitempty"`
@@ -235,7 +230,7 @@ type BucketSaveEnd struct {
 	SavedAt  time.Time `json:"savedAt,omitzero"` // BucketSave.BeganAt, if the snapshot is complete
 	IsPruned bool      `json:"pruned,omitempty"`
 	Failure  string    `json:"failure,omitempty"`
-	// HasMarkedUnlinked means that the objects which only manifests reference have marks too. It needs feature level 12.
+	// HasMarkedUnlinked means that the objects which only manifests reference have marks too.
 	HasMarkedUnlinked bool `json:"markedUnlinked,omitempty"`
 }
 
@@ -247,7 +242,7 @@ type BucketTakeOver struct {
 	Bucket  Bucket          `json:"bucket"`
 	SavedAt time.Time       `json:"savedAt"`
 	Missing []digest.Digest `json:"missing,omitempty"` // blobs of the backup that the bucket lacks
-	// Unlinked are the objects that only manifests reference, and Unreadable is as in BucketSaveStep. Both need feature level 12.
+	// Unlinked are the objects that only manifests reference, and Unreadable is as in BucketSaveStep.
 	Unlinked   []digest.Digest          `json:"unlinked,omitempty"`
 	Unreadable map[digest.Digest]string `json:"unreadable,omitempty"`
 }

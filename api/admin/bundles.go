@@ -19,7 +19,7 @@ type BundleRequest struct {
 	List        string   `json:"list,omitempty"`
 	Names       NameList `json:"names,omitempty"`
 	Attachments []string `json:"attachments,omitempty"`
-	// Deltas replaces blobs by deltas from those in Have. Sites of earlier versions refuse such a bundle.
+	// Deltas replaces blobs by deltas from those in Have.
 	Deltas bool `json:"deltas,omitempty"`
 	// DeltaFormats is that of the site's Inventory. Without it, the deltas have the format that all versions read.
 	DeltaFormats []string `json:"deltaFormats,omitempty"`
@@ -41,8 +41,8 @@ type Inventory struct {
 	Format  int             `json:"format"`
 	Created time.Time       `json:"created"`
 	Blobs   []digest.Digest `json:"blobs"`
-	Receipt *Receipt        `json:"receipt,omitempty"` // nil from older sites
-	// DeltaFormats names the formats of deltas that the site can rebuild. It is nil from older sites.
+	Receipt *Receipt        `json:"receipt,omitempty"` // nil if the inventory has none
+	// DeltaFormats names the formats of deltas that the site can rebuild. It is nil if the site names none.
 	DeltaFormats []string `json:"deltaFormats,omitempty"`
 }
 

@@ -15,7 +15,7 @@ import (
 type LinkCost struct {
 	Sites      int `json:"sites"`                // that the figures cover
 	Unfinished int `json:"unfinished,omitempty"` // those of Sites that wait for more bytes
-	// Unreported counts the sites whose cost is not known, such as those of version 0.5.0.
+	// Unreported counts the sites whose cost is not known.
 	Unreported int       `json:"unreported,omitempty"`
 	Updated    time.Time `json:"updated,omitzero"` // when bytes last arrived
 	// Size is that of the blobs which have arrived, and Bytes what has crossed. Both are absent if Sites is 0.
@@ -131,7 +131,7 @@ func listExplanations() map[string]explanation {
 		wholeUnknownEncoder: {"the site cannot reproduce its compression", "upgrade the centre and the site, or push the layer with gzip"},
 		"unreadable_base":   {"its earlier version needs a zstd dictionary or a very large window", "push with gzip, or with zstd at its default level"},
 		"not_worth_it":      {"it differs too much from the site's layers for a delta", "put files that rarely change into layers of their own, and do not compress or encrypt files inside a layer"},
-		WholeSmall:          {"it is too small for a delta", "no action is needed; a site with flotilla 0.5 gets deltas only from 256 KiB, and later ones from 16 KiB"},
+		WholeSmall:          {"it is too small for a delta", "no action is needed; deltas begin at 16 KiB"},
 		WholeFastLink:       {"the link is so fast that a delta would have taken longer", "if the link is metered, give the site a --budget with flotilla edge set"},
 		"busy":              {"a node was busy, or still fetching the layer", "give the site a --budget with flotilla edge set, so that it waits for the delta, and pin the image before clients pull it"},
 		"disk_full":         {"a disk had no room for the unpacked layers", "free disk space at the site and at the centre"},

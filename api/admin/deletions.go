@@ -41,7 +41,7 @@ type Deletion struct {
 	InUse []string `json:"inUse,omitempty"`
 	// SiteLosses is set only in a preview.
 	SiteLosses SiteLosses `json:"siteLosses,omitzero"`
-	// UndoFor, such as "1d", is how long deleted images can be brought back; empty below feature level 8.
+	// UndoFor, such as "1d", is how long deleted images can be brought back.
 	UndoFor string `json:"undoFor,omitempty"`
 }
 

@@ -13,8 +13,7 @@ type Login struct {
 	Name   string   `json:"name,omitempty" yaml:"name,omitempty"`     // the claim with the account's name; empty means email
 	Groups string   `json:"groups,omitempty" yaml:"groups,omitempty"` // the claim with its groups; empty for none
 	Scopes []string `json:"scopes,omitempty" yaml:"scopes,flow,omitempty"`
-	// TrustNames accepts an address as a name although the provider does not call it verified. It needs
-	// LevelLifecycle.
+	// TrustNames accepts an address as a name although the provider does not call it verified.
 	TrustNames bool `json:"trustNames,omitempty" yaml:"trustNames,omitempty"`
 
 	Who    []string `json:"who,omitempty" yaml:"who,flow,omitempty"`       // who may log in, as in a rule; empty means everyone

@@ -46,7 +46,7 @@ type RunningImage struct {
 	// manifests can differ, so it counts only if the repository of Name has it.
 	AliasDigest digest.Digest `json:"aliasDigest,omitempty"`
 	// State is the worst among the machine's containers with this image. It is empty if none is meant to stay ready, as for
-	// jobs, init containers and terminating pods, and from older agents.
+	// jobs, init containers and terminating pods, and if the agent does not report it.
 	State string `json:"state,omitempty"`
 }
 

@@ -17,14 +17,14 @@ type Pin struct {
 	Repo string `json:"repo" yaml:"repo,omitempty"`
 	// Tag is a tag pattern. It limits the pin to the images that currently have a matching
 	// tag. If Tag is empty, the pin covers all images, including untagged ones. A digest in place of
-	// the pattern pins that image of one repository, and needs feature level 8.
+	// the pattern pins that image of one repository.
 	Tag string `json:"tag,omitempty" yaml:"tag,omitempty"`
 	// Platform lists, separated by commas, the platforms that the pin fetches from an upstream, such as
-	// linux/arm64. If it is empty, the pin fetches all. It needs feature level 7.
+	// linux/arm64. If it is empty, the pin fetches all.
 	Platform string `json:"platform,omitempty" yaml:"platform,omitempty"`
-	// Copies is how many nodes of the zone hold each blob; 0 means 1. More need feature level 7.
+	// Copies is how many nodes of the zone hold each blob; 0 means 1.
 	Copies int `json:"copies,omitempty" yaml:"copies,omitempty"`
-	// List identifies the images in Names, which replace Repo and Tag. They need feature level 8. A PinStatus is
+	// List identifies the images in Names, which replace Repo and Tag. A PinStatus is
 	// about one of the images, and has List with that image's Repo and Tag.
 	List  string   `json:"list,omitempty" yaml:"list,omitempty"`
 	Names NameList `json:"names,omitempty" yaml:"names,omitempty"`

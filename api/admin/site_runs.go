@@ -16,10 +16,10 @@ const (
 	RunReady   RunState = "running" // the site serves it, and all its containers are ready
 	RunUnready RunState = "unready" // a container is not ready, or a pod still has the image that it replaces
 	RunAbsent  RunState = "absent"  // the site serves it, and no pod that is meant to stay ready has it
-	RunUnknown RunState = "unknown" // the site is silent, is older, has no agent, or does not serve it
+	RunUnknown RunState = "unknown" // the site is silent, reports no pods, or does not serve it
 )
 
-// RunCounts counts sites by their RunState. All counts are zero from a centre before version 0.10.0.
+// RunCounts counts sites by their RunState.
 type RunCounts struct {
 	Running        int `json:"running"`
 	Unready        int `json:"unready"`
@@ -69,7 +69,7 @@ type SiteRun struct {
 
 // BlockRuns says where a blocked image still runs.
 type BlockRuns struct {
-	Checked bool      `json:"checked"` // false from a node before version 0.10.0, which cannot tell
+	Checked bool      `json:"checked"` // if false, the other fields rule nothing out
 	Sites   SiteCount `json:"sites,omitzero"`
 	Unknown int       `json:"unknown,omitempty"` // other sites, for which that cannot be ruled out
 	// Here says that machines of this mesh's own clusters run it, and Machines names the first few.

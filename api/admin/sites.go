@@ -136,7 +136,7 @@ type SitesChanged struct {
 	Sites      int      `json:"sites"`      // how many the request selected
 	Everywhere bool     `json:"everywhere"` // every live node has applied the change
 	Warnings   []string `json:"warnings,omitempty"`
-	// HoldsNewTags confirms the parameter hold-new-tags of a pause, which nodes before 0.10.0 ignore.
+	// HoldsNewTags confirms the parameter hold-new-tags of a pause.
 	HoldsNewTags bool `json:"holdsNewTags,omitempty"`
 }
 
@@ -289,7 +289,7 @@ type ImageAtSites struct {
 	// Lacking has the first 100 of the sites that are not complete, sorted by name.
 	Lacking []LackingSite `json:"lacking,omitempty"`
 	Silent  []string      `json:"silent,omitempty"`
-	// Rollout covers the sites that are not Unlisted. Nodes before version 0.5.0 omit it.
+	// Rollout covers the sites that are not Unlisted.
 	Rollout Rollout `json:"rollout,omitzero"`
 }
 

@@ -65,13 +65,13 @@ type ClusterStatus struct {
 	AllowSparse bool   `json:"allowSparse"`
 	// UntaggedAfter is how long an untagged manifest is kept. Zero means forever.
 	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
-	// KeepDeleted is how long the deletion of an image can be undone. It is zero below feature level 8.
+	// KeepDeleted is how long the deletion of an image can be undone. It is zero if the node cannot read it.
 	KeepDeleted time.Duration `json:"keepDeleted,omitempty"`
-	// KeepReleases is how many earlier releases a pin for sites keeps. Older nodes leave it zero.
+	// KeepReleases is how many earlier releases a pin for sites keeps. It is zero if the node cannot read it.
 	KeepReleases int `json:"keepReleases,omitempty"`
 	// IsKeepReleasesDefault says that keepReleases was never set. A pin of a zone then keeps one release.
 	IsKeepReleasesDefault bool `json:"keepReleasesIsDefault,omitempty"`
-	// Survive is the survival goal, SurviveNode or SurviveZone. Older nodes leave it empty.
+	// Survive is the survival goal, SurviveNode or SurviveZone.
 	Survive string `json:"survive,omitempty"`
 	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.
 	MainZone string `json:"mainZone,omitempty"`
@@ -187,7 +187,7 @@ type MemberStatus struct {
 	// to a second. It is zero if the member did not respond.
 	ClockAhead time.Duration `json:"clockAhead,omitempty"`
 	NoVote     bool          `json:"noVote,omitempty"` // the member runs with --voter=false
-	// FailureDomain is the member's --failure-domain, once the feature level can store it.
+	// FailureDomain is the member's --failure-domain.
 	FailureDomain string `json:"failureDomain,omitempty"`
 	// Behind is true if the member is up, but reports that it has not heard from a leader for
 	// ten seconds.
@@ -199,8 +199,7 @@ type MemberStatus struct {
 	// holds or, if it is down, may hold. It is nil if the number is unknown.
 	SoleCopies *int64 `json:"soleCopies,omitempty"`
 
-	// The member reports the remaining fields itself. They are empty if it did not
-	// respond, or if its version is too old to report them.
+	// The member reports the remaining fields itself. They are empty if it did not respond.
 	Version            string     `json:"version,omitempty"`
 	Level              uint32     `json:"level,omitempty"`     // feature level
 	LevelHeld          bool       `json:"levelHeld,omitempty"` // --feature-level keeps Level below that of the member's version
@@ -241,7 +240,7 @@ type Warning struct {
 	Scope    string `json:"scope"`          // ScopeNode or ScopeMesh
 	Node     string `json:"node,omitempty"` // name of the member that has the condition; only with ScopeNode
 	Message  string `json:"message"`        // for people; "this node" in it is Node
-	// Remedy says what to do about warnings with this code. Nodes before version 0.4.0 omit it.
+	// Remedy says what to do about warnings with this code.
 	Remedy string `json:"remedy,omitempty"`
 }
 
@@ -258,11 +257,9 @@ const (
 	ScopeMesh = "mesh"
 )
 
-// LevelZones is the feature level, as in MemberStatus.Level, that added the survival goal. It also added
-// sites, quotas, retention, webhooks, deletions in one transaction, teams, groups, external logins, and
-// further fields of accounts, upstreams, syncs and pins. Each waits until all members have the level.
+// LevelZones is the feature level, as in MemberStatus.Level, that added the survival goal and sites. Every
+// supported mesh is above it.
 const LevelZones = 7
 
-// LevelLifecycle is the feature level that follows LevelZones. Further fields of accounts, of the access
-// policy and of external logins wait until all members have it.
+// LevelLifecycle is the feature level that follows LevelZones. Every supported mesh is above it.
 const LevelLifecycle = 8

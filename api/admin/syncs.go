@@ -24,7 +24,8 @@ type Sync struct {
 	Hours       string   `json:"hours,omitempty" yaml:"hours,omitempty"`                  // when the sync may run, in UTC, such as 22:00-06:00
 }
 
-// NeedsLevel7 reports whether the sync has settings that nodes below feature level 7 ignore.
+// NeedsLevel7 reports whether the sync has settings that came with LevelZones. Every supported mesh
+// accepts them.
 func (s Sync) NeedsLevel7() bool {
 	first, _, _ := strings.Cut(s.Repo, "/")
 	return len(s.ExcludeTags) > 0 || s.Semver != "" || s.Newest != 0 || s.Hours != "" || strings.Contains(first, "*")

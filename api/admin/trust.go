@@ -12,7 +12,7 @@ type TrustEntry struct {
 	CA     string         `json:"ca,omitempty" yaml:"ca,omitempty"` // certificates in PEM to trust when the keys are fetched
 	Robots []TrustedRobot `json:"robots" yaml:"robots"`
 	// PasswordLifetime, such as 2h, lets a workload exchange its token for a password that is valid for so
-	// long. If empty, it cannot. It needs LevelLifecycle.
+	// long. If empty, it cannot.
 	PasswordLifetime string `json:"passwordLifetime,omitempty" yaml:"passwordLifetime,omitempty"`
 }
 

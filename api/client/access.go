@@ -34,7 +34,7 @@ func (c *Client) AddAccount(ctx context.Context, account admin.NewAccount) (admi
 // secret.KeepOld, a robot's old secret and its tokens stay valid for that long.
 func (c *Client) RotateSecret(ctx context.Context, name string, secret admin.NewSecret) (admin.MadeAccount, error) {
 	path := accountPath(name) + "/secret"
-	if secret.KeepOld != 0 { // an older node would ignore KeepOld there, and end the old secret
+	if secret.KeepOld != 0 {
 		path = accountPath(name) + "/secrets"
 	}
 	return callJSON[admin.MadeAccount](ctx, c, request{method: http.MethodPost, path: path, json: secret})

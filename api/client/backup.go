@@ -28,14 +28,14 @@ func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, err
 
 // BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
 // be read. The archive's admin.BackupReport says what it lacks. known may be nil; it has a line
-// "DIGEST SIZE" for each blob to omit, in the order of the digests. A node of an earlier
-// release ignores known, and answers as to Backup. Without a leader, the node demands the mesh's secret.
+// "DIGEST SIZE" for each blob to omit, in the order of the digests. Without a leader, the node demands the
+// mesh's secret.
 func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
 	return c.requestBackup(ctx, url.Values{"best-effort": {""}}, withBlobs, known)
 }
 
 // BackupUnconfirmed is like BackupBestEffort, but the backup counts as the mesh's last one only after
-// ConfirmBackup. A node of an earlier version counts it once it is sent.
+// ConfirmBackup.
 func (c *Client) BackupUnconfirmed(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
 	return c.requestBackup(ctx, url.Values{"best-effort": {""}, "unconfirmed": {""}}, withBlobs, known)
 }
@@ -47,14 +47,10 @@ func (c *Client) requestBackup(ctx context.Context, query url.Values, withBlobs 
 	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known, isResumable: true})
 }
 
-// ConfirmBackup tells any node that a current and complete backup is stored. It succeeds without effect at a node
-// of an earlier release.
+// ConfirmBackup tells any node that a current and complete backup is stored.
 func (c *Client) ConfirmBackup(ctx context.Context, withBlobs bool) error {
-	err := c.callNoResult(ctx, request{method: http.MethodPost, path: backupPath + "/confirm", query: boolFlagQuery("blobs", withBlobs)})
-	if StatusCode(err) == http.StatusNotFound {
-		return nil
-	}
-	return err
+	query := boolFlagQuery("blobs", withBlobs)
+	return c.callNoResult(ctx, request{method: http.MethodPost, path: backupPath + "/confirm", query: query})
 }
 
 // Restore loads an archive from Backup into a mesh that has no repositories. It replaces
@@ -85,7 +81,7 @@ func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bo
 }
 
 // ExistingTags returns the tags that a restore of repo would find, or an error if repo cannot
-// be restored. A node of an earlier version answers with status 404.
+// be restored.
 func (c *Client) ExistingTags(ctx context.Context, repo string) (all []admin.ExistingTag, _ error) {
 	for query := (url.Values{"repo": {repo}}); ; {
 		page, err := callJSON[admin.ExistingTags](ctx, c, request{method: http.MethodGet, path: restorePath + "/tags", query: query})
@@ -119,7 +115,7 @@ type RestoredManifest struct {
 	// Overwrite allows Tag to move, unless it is immutable. A tag that may not move gives
 	// status 409.
 	Overwrite bool
-	// TagSet is when Tag was first pushed; zero if that is not known. Nodes below feature level 8 ignore it.
+	// TagSet is when Tag was first pushed; zero if that is not known.
 	TagSet time.Time
 }
 
@@ -137,7 +133,7 @@ func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredMan
 	})
 }
 
-// RestoreTagStack tells a restored tag of repo its earlier images, so that a recall finds them. An older node responds 405.
+// RestoreTagStack tells a restored tag of repo its earlier images, so that a recall finds them.
 func (c *Client) RestoreTagStack(ctx context.Context, repo string, stack admin.RestoredTagStack) error {
 	query := nonEmptyQuery(map[string]string{"repo": repo})
 	return c.callTransfer(ctx, request{method: http.MethodPut, path: restorePath + "/tags", query: query, json: stack})

@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
-func TestOnlyAnEarlierNodeMayIgnoreAConfirmation(t *testing.T) {
+func TestRefusedConfirmationIsAnError(t *testing.T) {
 	t.Parallel()
 	for status, isAccepted := range map[int]bool{
 		http.StatusOK:                  true,
-		http.StatusNotFound:            true,
+		http.StatusNotFound:            false,
 		http.StatusForbidden:           false,
 		http.StatusMethodNotAllowed:    false,
 		http.StatusInternalServerError: false,

@@ -57,7 +57,7 @@ type Config struct {
 	HTTPClient Doer
 
 	// Timeout is how long the node may show no progress on a request. The default is one minute. A
-	// node of an earlier version reports none, and no node does during an upload. Until the
+	// node reports none during an upload, and a proxy may hold the reports back. Until the
 	// first report, a backup therefore allows ten times as long, and a restore sixty times.
 	Timeout time.Duration
 
@@ -108,7 +108,7 @@ func New(config Config) *Client {
 }
 
 // DryRun returns a client whose changes get the node's warnings and refusals, but are not made. A node refuses
-// operations that have no dry run, and before version 0.7.0 answers all with 404.
+// operations that have no dry run.
 func (c *Client) DryRun() *Client {
 	return &Client{config: c.config, isDryRun: true, uploads: c.uploads}
 }
@@ -167,8 +167,7 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 }
 
 // callStream sends a transfer request and returns the body of a 2xx response, which the caller must close. It
-// uses a longer timeout, because a node of an earlier version may work for minutes without reporting
-// progress.
+// uses a longer timeout, because the first report of progress may take minutes; see Config.Timeout.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
 	factor := time.Duration(backupTimeoutFactor)
 	if r.waitsForCopies {

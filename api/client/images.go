@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -52,11 +51,7 @@ func (c *Client) Tags(ctx context.Context, repo string) (all admin.TagList, _ er
 // lists. A digest may be shortened.
 func (c *Client) Outline(ctx context.Context, repo, ref string) (admin.ImageOutline, error) {
 	query := url.Values{"repo": {repo}, "ref": {ref}}
-	outline, err := callJSON[admin.ImageOutline](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
-	if err == nil && outline.Digest == "" { // earlier releases ignore ref and list the tags
-		err = fmt.Errorf("%s did not describe %s in %s; it may run an earlier version", displayURL(c.config.Server), ref, repo)
-	}
-	return outline, err
+	return callJSON[admin.ImageOutline](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
 }
 
 // SetTag points a tag at a manifest of the same repository, and returns that manifest's digest.

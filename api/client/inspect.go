@@ -2,8 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -19,12 +17,7 @@ const inspectPath = apiPrefix + "/inspect"
 // os/architecture[/variant][:version] or by digest; "" selects a default.
 func (c *Client) Inspect(ctx context.Context, repo, ref, platform string) (admin.ImageDetails, error) {
 	query := nonEmptyQuery(map[string]string{"repo": repo, "ref": ref, "platform": platform})
-	details, err := callJSON[admin.ImageDetails](ctx, c, request{method: http.MethodGet, path: inspectPath, query: query, tokenOptional: true})
-	var refusal *Error
-	if errors.As(err, &refusal) && refusal.StatusCode == http.StatusNotFound && refusal.Code == "UNSUPPORTED" {
-		err = fmt.Errorf("%s cannot describe images; it runs an earlier version", displayURL(c.config.Server))
-	}
-	return details, err
+	return callJSON[admin.ImageDetails](ctx, c, request{method: http.MethodGet, path: inspectPath, query: query, tokenOptional: true})
 }
 
 // OpenFile returns the content of a file of a manifest, or of the manifest itself if both digests are

@@ -32,8 +32,7 @@ func (c *Client) AddUpstream(ctx context.Context, upstream admin.Upstream) (admi
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPost, path: upstreamsPath, json: upstream})
 }
 
-// EditUpstream changes the fields of an upstream that edit names. A node of an earlier version answers
-// with status 405.
+// EditUpstream changes the fields of an upstream that edit names.
 func (c *Client) EditUpstream(ctx context.Context, host string, edit admin.UpstreamEdit) (admin.Applied, error) {
 	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPatch, path: upstreamsPath, query: url.Values{"host": {host}}, json: edit})
 }

@@ -15,7 +15,7 @@ const (
 	maxPacePause   = time.Second
 	// paceTimeout limits each question to the node.
 	paceTimeout = 10 * time.Second
-	// maxUnansweredQuestions in a row show a node of an earlier version, or a proxy that buffers the request.
+	// maxUnansweredQuestions in a row show a proxy that buffers the request.
 	maxUnansweredQuestions = 8
 )
 

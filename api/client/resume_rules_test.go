@@ -205,7 +205,7 @@ func TestCallResumesWhereBothEndsStopped(t *testing.T) {
 			name: "a response", answers: []scriptedAnswer{{body: "all of it is d", isCut: true}, has(14), {body: "one"}},
 			want: "all of it is done", wantRequests: "POST received=14&sent=14", wantCount: 3,
 		},
-		{name: "the response of an older node", answers: []scriptedAnswer{{body: "d", isCut: true, isOther: true}}, want: "d", wantErr: io.ErrUnexpectedEOF, wantCount: 1},
+		{name: "a response that cannot be resumed", answers: []scriptedAnswer{{body: "d", isCut: true, isOther: true}}, want: "d", wantErr: io.ErrUnexpectedEOF, wantCount: 1},
 		{
 			name: "a second break", answers: []scriptedAnswer{broken, has(12), broken, has(1), done},
 			want: "done", wantRequests: "GET, POST received=0&sent=12 cd", wantCount: 5,

@@ -43,7 +43,6 @@ func (c *Client) PauseSites(ctx context.Context, sites admin.SiteSelector) (admi
 }
 
 // PauseSitesAndHoldNewTags is PauseSites, and also keeps the tags that arrive during the pause out of the sites' tag lists.
-// A node before 0.10.0 only pauses the sites, and leaves SitesChanged.HoldsNewTags false.
 func (c *Client) PauseSitesAndHoldNewTags(ctx context.Context, sites admin.SiteSelector) (admin.SitesChanged, error) {
 	query := siteQuery(sites, nil)
 	query.Set("hold-new-tags", "true")

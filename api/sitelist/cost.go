@@ -45,7 +45,7 @@ type Cost struct {
 	// Formats names the formats of deltas that the site accepts. It is empty if the site takes no deltas.
 	Formats []string `json:"formats,omitempty"`
 	// MinWholeSize is the size from which the site would download a layer without a delta, because its centre is on a fast
-	// local network. It is NeverWhole on any other link, and 0 from versions up to 0.9.0.
+	// local network. It is NeverWhole on any other link, and 0 if the site does not report it.
 	MinWholeSize int64 `json:"minWholeSize,omitempty"`
 	// Kept has the ReferrerID of images that the site has served or staged before, and still stores.
 	Kept []string `json:"kept,omitempty"`

@@ -15,7 +15,7 @@ const (
 // DeltaProgress says how far a delta has come. The zero value stands for no delta.
 type DeltaProgress struct {
 	Stage   DeltaStage `json:"stage"`
-	Percent int        `json:"percent,omitempty"` // of the stage; 0 also if the sender is too old to tell
+	Percent int        `json:"percent,omitempty"` // of the stage; 0 also if the sender does not tell
 }
 
 // String words the progress for all commands and pages. It returns "" for no delta, and for a stage of a later version.

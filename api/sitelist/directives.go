@@ -10,7 +10,7 @@ import (
 const NoDirectives = "0"
 
 // Directives are the instructions that a centre sends to all its sites beside their images. A site stores them at once, whatever hold,
-// pause, window or budget it has. List.Hash does not cover them, because older sites verify it.
+// pause, window or budget it has. List.Hash does not cover them, because the form of that hash is fixed.
 type Directives struct {
 	// Hash differs for other content, and for content that was withdrawn and given again. Sites only repeat it.
 	Hash   string  `json:"hash"`

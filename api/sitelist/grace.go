@@ -15,8 +15,8 @@ const (
 	MaxLeaving   = 50
 )
 
-// Grace says how long a site serves a tag that has left its list. List.Hash does not cover it, because older
-// sites verify that hash. They remove such tags at once, as all sites do for a list without Grace.
+// Grace says how long a site serves a tag that has left its list. List.Hash does not cover it, because the
+// form of that hash is fixed. For a list without Grace, a site removes such tags at once.
 type Grace struct {
 	Period time.Duration `json:"period"`
 	// Withdrawn has, sorted, the REPO:TAG and REPO@DIGEST that were deleted at the centre, and so get no grace.

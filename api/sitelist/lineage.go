@@ -19,8 +19,8 @@ type Run struct {
 }
 
 // Lineage names the last MaxRuns runs that have sent lists, by rising index. It reveals a centre that has returned
-// to a disk snapshot: the runs that were lost never continue, however far the log grows again. It is empty in the
-// lists of older centres.
+// to a disk snapshot: the runs that were lost never continue, however far the log grows again. A stored list or
+// a bundle may have none.
 type Lineage []Run
 
 // DescendsFrom reports whether the centre that made l remembers the list that had the lineage earlier. It assumes

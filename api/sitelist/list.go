@@ -52,7 +52,7 @@ type List struct {
 	Removed []Name  `json:"removed,omitempty"` // only in a difference
 	// Manifests has some of those that the new images need, and only in a difference.
 	Manifests []Manifest `json:"manifests,omitempty"`
-	// Directives is nil from an older centre, and in the answer to a site that has them already.
+	// Directives is nil in the answer to a site that has them already. A stored list may have none.
 	Directives *Directives `json:"directives,omitempty"`
 }
 
@@ -85,11 +85,11 @@ type Image struct {
 	// Group is equal for the tags that must switch together, and empty for a tag that switches alone.
 	Group string `json:"group,omitempty"`
 	// Attachments, unless empty, are the kinds of attachment that the site holds, and Selected has the sorted
-	// ReferrerID of each such referrer. Referrers changes with both. Older sites ignore them, and copy all referrers.
+	// ReferrerID of each such referrer. Referrers changes with both. See Report.Selective.
 	Attachments []string `json:"attachments,omitempty"`
 	Selected    []string `json:"selected,omitempty"`
 	// FallbackTime is zero unless a block has brought the entry back. It is then when the centre set the tag, in Unix
-	// milliseconds, or 1 for an image that is pinned by digest. The list's hash omits it, as older sites do.
+	// milliseconds, or 1 for an image that is pinned by digest. The list's hash omits it.
 	FallbackTime int64 `json:"fallbackTime,omitempty"`
 	// IsNamed says of a blocked entry that a pin names its tag or digest, so that no other tag can stand in for it.
 	// The list's hash omits it too.

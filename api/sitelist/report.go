@@ -60,15 +60,14 @@ type Report struct {
 	Disk            Disk              `json:"disk,omitzero"`
 	Reason          Reason            `json:"reason,omitempty"`
 	Message         string            `json:"message,omitempty"` // details of Reason, for people
-	// Delta is the one that says most about the site's wait, among those of all incomplete images. Older sites omit it.
+	// Delta is the one that says most about the site's wait, among those of all incomplete images.
 	Delta DeltaProgress `json:"delta,omitzero"`
-	// RecallCount counts the incomplete tags that replace a blocked image, or switch together with one that does. For an
-	// older site, the centre counts those that it can tell from Incomplete.
+	// RecallCount counts the incomplete tags that replace a blocked image, or switch together with one that does.
 	RecallCount int `json:"recallCount,omitempty"`
-	// Grace is the Grace.Period of Current. It is nil from older sites, which remove unlisted tags at once.
+	// Grace is the Grace.Period of Current. It is nil if the site does not report it.
 	Grace *time.Duration `json:"grace,omitempty"`
-	// DeletedThrough is the last Grace.DeletedThrough that the site has accepted. It is nil from older sites, which keep
-	// deleted images.
+	// DeletedThrough is the last Grace.DeletedThrough that the site has accepted. It is nil if the site does not
+	// report it.
 	DeletedThrough *uint64 `json:"deletedThrough,omitempty"`
 	// Leaving has the first MaxLeaving of the LeavingCount tags that the site serves beside its list.
 	Leaving      []LeavingTag `json:"leaving,omitempty"`
@@ -76,30 +75,30 @@ type Report struct {
 	// Identity is the hash of the last Identity that the site has tried to use, and IdentityProblem why that failed.
 	Identity        string `json:"identity,omitempty"`
 	IdentityProblem string `json:"identityProblem,omitempty"`
-	// Paused confirms that the site obeys the pause in Current. Older sites never do.
+	// Paused confirms that the site obeys the pause in Current.
 	Paused bool `json:"paused,omitempty"`
-	// Directives is the hash of the directives that the site enforces. It is empty from older sites.
+	// Directives is the hash of the directives that the site enforces, or empty if it reports none.
 	Directives string `json:"directives,omitempty"`
 	// Blocks has the marks of the newest blocks among them. Each also confirms the centre's earlier blocks.
 	Blocks []string `json:"blocks,omitempty"`
 	// LostBlocks has the oldest of the blocks that the site keeps because its centre lacks them without having
 	// removed them, as after a restore. They have no parts.
 	LostBlocks []Block `json:"lostBlocks,omitempty"`
-	// Selective says that the site obeys Image.Attachments. Older sites never do.
+	// Selective says that the site obeys Image.Attachments.
 	Selective bool `json:"selective,omitempty"`
 	// Running is zero unless machines report to the site. RunningProblems names the first few images and machines that
 	// need attention, for people.
 	Running         RunningSummary `json:"running,omitzero"`
 	RunningProblems []string       `json:"runningProblems,omitempty"`
 	Use             Use            `json:"use,omitzero"`
-	// RunsHash stands for the site's Runs. It is empty from older sites, and unless machines report to the site. A report has
+	// RunsHash stands for the site's Runs. It is empty unless machines report to the site. A report has
 	// the Runs themselves only after a change, and when the centre has asked for them with a ReportResponse.
 	RunsHash string `json:"runsHash,omitempty"`
 	Runs     *Runs  `json:"runs,omitempty"`
-	// OwnSites is zero unless other sites follow this one, and from sites before version 0.8.0.
+	// OwnSites is zero unless other sites follow this one.
 	OwnSites OwnSites `json:"ownSites,omitzero"`
-	// CostID changes with the site's Cost, and is empty from older sites. A report has the Cost itself only after a change,
-	// and when the centre has asked for it with a ReportResponse.
+	// CostID changes with the site's Cost, and is empty if it reports none. A report has the Cost itself only after
+	// a change, and when the centre has asked for it with a ReportResponse.
 	CostID string `json:"costID,omitempty"`
 	Cost   *Cost  `json:"cost,omitempty"`
 }
@@ -143,7 +142,7 @@ type IncompleteImage struct {
 	Digest       digest.Digest `json:"digest,omitempty"`
 	MissingBytes int64         `json:"missingBytes,omitempty"`
 	Reason       Reason        `json:"reason,omitempty"`
-	// Served is the image that the tag names at the site. It is empty if there is none, and from older sites.
+	// Served is the image that the tag names at the site. It is empty if the site reports none.
 	Served digest.Digest `json:"served,omitempty"`
 	// Delta is like Report.Delta, for the layers of this image.
 	Delta DeltaProgress `json:"delta,omitzero"`

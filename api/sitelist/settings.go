@@ -40,8 +40,8 @@ type Resume struct {
 	Hash string `json:"hash,omitempty"`
 }
 
-// pausedHash is the Resume.Hash of a paused site. A pause must change the list's hash, and older sites refuse a
-// list whose hash covers a field that they do not know. This value they store and ignore, and obey once upgraded.
+// pausedHash is the Resume.Hash of a paused site. A pause must change the list's hash, and that hash can cover
+// no further field, because sites and stored lists rely on its form.
 const pausedHash = "paused"
 
 // IsPaused reports whether the site is to copy its list, but to move and remove no tag.
@@ -54,7 +54,7 @@ func (s Settings) WithPause() Settings {
 }
 
 // holdsNewTagsMark is the Resume.Centre of a paused site that holds new tags. It has that place for the same reason as
-// pausedHash. It names no centre, so older sites obey only the pause.
+// pausedHash. It names no centre.
 const holdsNewTagsMark = "hold-new-tags"
 
 // HoldsNewTags reports whether the site is paused, and is also to keep the tags that arrive meanwhile out of its tag lists.

@@ -17,9 +17,9 @@ const MaxUseBytes = 128 << 10
 
 const maxUsedImages = 250
 
-// Use is the images that a site runs, or has lately served, beside its list. It is zero from older sites.
+// Use is the images that a site runs, or has lately served, beside its list. It is zero if the site reports none.
 //
-// A report has only Hash and Omitted, until the centre asks for the images with a ReportResponse. An older centre never asks.
+// A report has only Hash and Omitted, until the centre asks for the images with a ReportResponse.
 type Use struct {
 	Hash    string      `json:"hash"` // of Images
 	Images  []UsedImage `json:"images,omitempty"`

@@ -25,7 +25,7 @@ type options struct {
 	seed      uint64
 	length    time.Duration
 	binary    string
-	old       string // a binary of an older feature level
+	old       string // a binary of the previous minor version
 	dir       string
 	flags     []string
 	nemeses   []string
@@ -39,7 +39,7 @@ type options struct {
 }
 
 // older describes the version that an upgrade begins with, in addition to rig.Lacks.
-const older = "a binary of an older feature level"
+const older = "a binary of the previous minor version"
 
 // lacking reports whether the machine lacks what is needed, and what.
 func (o options) lacking(needs []string) (why string, lacks bool) {
@@ -87,7 +87,7 @@ func parse(args []string) (o options, err error) {
 	f.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "repeats the operations and faults of the run that had it")
 	f.DurationVar(&o.length, "length", 5*time.Minute, "of the random schedule")
 	f.StringVar(&o.binary, "flotilla", "bin/flotilla", "the binary to check")
-	f.StringVar(&o.old, "old", "", "a binary of an older feature level, to upgrade from")
+	f.StringVar(&o.old, "old", "", "a binary of the previous minor version, to upgrade from")
 	f.StringVar(&o.dir, "dir", "", "folder for disks and logs, which exists")
 	names := f.String("scenarios", "", "only these, separated by commas")
 	faults := f.String("nemeses", "", "only these faults in the schedule, separated by commas")

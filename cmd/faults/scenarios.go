@@ -47,7 +47,7 @@ func scenarios() []scenario {
 		{name: "away", about: "the line to a site flaps, and is then cut", nodes: 5, batch: "lines", zone: siteOf, run: away},
 		{name: "leaders", about: "one leader after another is killed", nodes: 5, run: leaders},
 		{name: "heal", about: "of three nodes one goes, and then its disk is lost", nodes: 3, run: heal},
-		{name: "upgrade", about: "three nodes are upgraded one by one, across a feature level, with clients at work", nodes: 3, old: true, needs: []string{older}, run: upgrade},
+		{name: "upgrade", about: "three nodes are upgraded one by one, from the previous minor version, with clients at work", nodes: 3, old: true, needs: []string{older}, run: upgrade},
 		{name: "collect", about: "days go by, and what was deleted goes", nodes: 5, needs: []string{rig.Clocks}, run: collect},
 		{name: "copies", about: "members are put back to copies of their disks, one and then a majority", nodes: 3, batch: "disks", needs: []string{rig.Disks}, run: copies},
 		{name: "unplugged", about: "the first node starts while its disk is not mounted", nodes: 3, batch: "disks", needs: []string{rig.Disks}, run: unplugged},

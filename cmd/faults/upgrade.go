@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -73,9 +71,7 @@ func (w *world) keepPulling(ctx context.Context, restarts *rig.Node) (stop func(
 	}
 }
 
-// upgrade: nodes of an older feature level are upgraded one by one. Nobody
-// proposes what the old ones do not know, all replicas stay equal, and once the
-// last one is upgraded the mesh can do what the new ones brought.
+// upgrade: nodes of the previous minor version are upgraded one by one, and all replicas stay equal.
 func upgrade(ctx context.Context, w *world, o options) error {
 	for k := range 12 {
 		repo, tag := w.key(k % tags)
@@ -92,28 +88,12 @@ func upgrade(ctx context.Context, w *world, o options) error {
 			w.sameState(ctx, w.except(n))
 		}
 		upgraded++
-		if upgraded == len(w.mesh) {
-			if err := w.newest(ctx, w.mesh[0]); err == nil {
-				w.fail("level", "the mesh takes an operation that %s does not know yet", n.Name)
-			}
-		}
 		n.Use(o.binary)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := await(ctx, 30*time.Second, "the mesh takes an operation of the new level", func() bool { return w.newest(ctx, w.mesh[0]) == nil }); err != nil && ctx.Err() == nil {
-		w.fail("level", "%v", err)
-	}
 	w.say("  %d nodes upgraded", upgraded)
 	return ctx.Err()
-}
-
-// newest asks for what only the newest feature level can do.
-func (w *world) newest(ctx context.Context, n *rig.Node) error {
-	if _, err := w.operate(ctx, n, http.MethodDelete, "/flotilla/v1/tokens", http.StatusOK); err != nil {
-		return fmt.Errorf("replace the keys of tokens: %w", err)
-	}
-	return nil
 }

@@ -108,9 +108,9 @@ func robotAddCommand() *cobra.Command {
 			if in.Password, err = readRobotSecret(c, stdin); err != nil {
 				return err
 			}
-			return explainRefusedSecret(stdin, addAccount(c, &r, in, asJSON, func(made admin.MadeAccount) {
+			return addAccount(c, &r, in, asJSON, func(made admin.MadeAccount) {
 				fmt.Fprintln(c.OutOrStdout(), cmp.Or(made.Secret, args[0]+" was added"))
-			}))
+			})
 		},
 	}
 	r.AddFlags(c)
@@ -254,18 +254,17 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			if in.Password, err = read(c, stdin); err != nil {
 				return err
 			}
-			expiresGiven := c.Flags().Changed("expires")
 			switch {
 			case expires < 0:
 				return cli.NewUsageError(errInvalidExpiry)
 			case expires > 0:
 				in.Expires = time.Now().Add(expires)
-			case expiresGiven:
+			case c.Flags().Changed("expires"):
 				in.Forever = true
 			}
 			made, err := r.Client().RotateSecret(c.Context(), args[0], in)
 			if err != nil {
-				return explainRefusedSecret(stdin && kind == admin.RobotAccount, err)
+				return err
 			}
 			return reportAccountChange(c, asJSON, made, func(made admin.MadeAccount) {
 				if made.Secret != "" {
@@ -273,11 +272,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 				} else {
 					fmt.Fprintf(c.ErrOrStderr(), "the %s of %s was replaced\n", credentialNoun(kind), args[0])
 				}
-				if made.Account.Name != "" {
-					fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
-				} else if expiresGiven {
-					fmt.Fprintf(c.ErrOrStderr(), "%s keeps its expiry date: this node runs an earlier version, which ignores --expires here\n", args[0])
-				}
+				fmt.Fprintf(c.ErrOrStderr(), "%s %s\n", args[0], formatExpiry(made.Account.Expires))
 				if until := made.Account.OldSecretExpires; !until.IsZero() {
 					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; %s ends it earlier\n", cli.FormatTimestamp(until), cli.FormatCommand(c, "robot revoke-old "+args[0]))
 				} else if keepOld > 0 {
@@ -396,9 +391,8 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	return c
 }
 
-// removeAccount removes the account whether it is a user or a robot, because scripts written for earlier
-// releases may rely on that. If the account is not of the expected kind, it prints a warning, and on a
-// terminal asks for confirmation first.
+// removeAccount removes the account whether it is a user or a robot, because scripts may rely on that. If the
+// account is not of the expected kind, it prints a warning, and on a terminal asks for confirmation first.
 func removeAccount(c *cobra.Command, r *cli.Remote, expected admin.AccountKind, name string, confirm cli.Confirmation, asJSON bool) error {
 	if r.UsesLoginOf(name) && !confirm.Yes && !confirm.DryRun {
 		return cli.NewUsageError(fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", name))
@@ -518,14 +512,4 @@ func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
 		err = errors.New("the secret on standard input is empty")
 	}
 	return line, err
-}
-
-// explainRefusedSecret replaces err with advice if err shows that the node is too old to accept a robot
-// secret that the user supplied. Earlier releases refuse such a secret for a new robot, and mistake it for a
-// user's password in a rotation.
-func explainRefusedSecret(isSupplied bool, err error) error {
-	if isSupplied && err != nil && (strings.Contains(err.Error(), "send no password") || strings.Contains(err.Error(), "there is no user") || strings.Contains(err.Error(), "only robot accounts")) {
-		return errors.New("the node runs an earlier version, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")
-	}
-	return err
 }

@@ -2,7 +2,6 @@ package accesscmd
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -97,9 +96,6 @@ func ApplyCommand(short string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if document, err = guardAgainstOldNodes(c.Context(), r.Client(), document); err != nil {
-				return err
-			}
 			if err := confirmDocumentLosses(c, r.Client(), document, opts, yes); err != nil {
 				return err
 			}
@@ -121,7 +117,7 @@ func ApplyCommand(short string) *cobra.Command {
 }
 
 // confirmDocumentLosses names the tags that sites lose by a document. On a terminal, it also shows the changes and asks,
-// if they take anything away. Without one it goes on, because scripts for earlier releases give no --yes.
+// if they take anything away. Without one it goes on, because scripts need not give --yes.
 func confirmDocumentLosses(c *cobra.Command, mesh *client.Client, document []byte, opts client.ApplyOptions, isConfirmed bool) error {
 	confirm := cli.Confirmation{Yes: isConfirmed, DryRun: opts.DryRun}
 	hasLosses := false
@@ -165,43 +161,8 @@ func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 	return settings.LoadFile(file)
 }
 
-// guardAgainstOldNodes returns the document to send, or an error if the node runs an earlier version that
-// would misread it. An old node knows only the access policy and the upstreams, and clears the policy if a
-// document omits it. A load balancer may send the next request to another node, so a document with only
-// upstreams also gets a schema field, which makes old nodes refuse it.
-func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byte) ([]byte, error) {
-	src, err := settings.Parse(document)
-	if err != nil {
-		return nil, err
-	}
-	isPolicy := func(field string) bool {
-		return slices.Contains([]string{"rules", "anonymous", "immutable", "limits", "adduprules"}, strings.ToLower(field))
-	}
-	fields := src.TopLevelFields()
-	problem := ""
-	if i := slices.IndexFunc(fields, func(field string) bool { return !isPolicy(field) && !strings.EqualFold(field, "upstreams") }); i >= 0 {
-		problem = fmt.Sprintf("does not know the section %.40q", fields[i])
-	} else if len(fields) > 0 && !slices.ContainsFunc(fields, isPolicy) {
-		problem = "would clear the access policy, because the document omits it"
-		if document, err = settings.AddSchemaField(document); err != nil {
-			return nil, err
-		}
-	} else {
-		return document, nil
-	}
-	current, err := to.Policy(ctx, true)
-	if err == nil && !hasAllSections(current) {
-		err = fmt.Errorf("nothing was applied: the node runs an earlier version, which %s; upgrade it, or name an upgraded node with --server", problem)
-	}
-	return document, err
-}
-
-// hasAllSections reports whether a node honoured the request for all sections. Such a document always
-// has the mesh's settings.
-func hasAllSections(document []byte) bool { return bytes.Contains(document, []byte("\nsettings:\n")) }
-
-// partialDocumentNote follows the revision in a document that lacks sections. Scripts for earlier
-// releases copy and restore that document, so it must not begin to replace the accounts.
+// partialDocumentNote follows the revision in a document that lacks sections. Scripts copy and restore that
+// document, so it must not replace the accounts.
 const partialDocumentNote = "# These are the access policy and the upstreams. flotilla get --all prints all sections.\n"
 
 // GetCommand builds the command "get".
@@ -223,8 +184,6 @@ revision, which lets apply detect a concurrent change.
 			switch {
 			case err != nil:
 				return err
-			case all && !hasAllSections(text):
-				return errors.New("the node runs an earlier version, which has only the access policy and the upstreams in its document; omit --all, or name an upgraded node with --server")
 			case asJSON:
 				return printDocumentAsJSON(c.OutOrStdout(), text, all)
 			case !all && c.Parent() == c.Root():

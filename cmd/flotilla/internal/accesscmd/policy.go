@@ -29,17 +29,16 @@ func TokenCommand() *cobra.Command {
 		Args:  cli.NoArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(cli.TokenExchangeCommand(), RevokeAllTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
+	c.AddCommand(cli.TokenExchangeCommand(), revokeAllTokensCommand())
 	return c
 }
 
-// RevokeAllTokensCommand builds the command "token revoke-all" under the given name.
-func RevokeAllTokensCommand(name, short string) *cobra.Command {
+func revokeAllTokensCommand() *cobra.Command {
 	var r cli.Remote
 	var asJSON bool
 	c := &cobra.Command{
-		Use:   name,
-		Short: short,
+		Use:   "revoke-all",
+		Short: "Revoke all issued tokens; clients with a stored password log in again automatically",
 		Long: `Revoke all tokens that the registry has issued, and end all web sessions.
 Clients with a stored password log in again automatically. Passwords from
 flotilla token exchange end too.`,

@@ -15,7 +15,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // maxReportSize bounds the report of an archive, in bytes. It has room for admin.MaxMissingBlobs.
@@ -33,8 +32,6 @@ type Summary struct {
 	admin.BackupReport
 	// Gaps is set only by Inspect and Snapshot.FindGaps.
 	Gaps
-	// HasTokenKeys means that a node of 0.5.0 or earlier has put them into the metadata. Only Check and Directory.Add set it.
-	HasTokenKeys bool `json:"-"`
 
 	lastCopies []digest.Digest // from admin.BackupLastCopiesEntry
 }
@@ -54,8 +51,6 @@ func (s *Summary) addMissing(d digest.Digest, reason string) {
 func Check(r io.Reader, onBlob func()) (s Summary, err error) {
 	err = s.readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
 		if d == "" {
-			// The metadata may be of a later version. If the archive is broken, the copy fails too.
-			s.HasTokenKeys, _ = state.BackupHasSetting(content, admin.TokenKeysSetting)
 			_, err := io.Copy(io.Discard, content)
 			return err
 		}

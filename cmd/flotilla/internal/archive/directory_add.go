@@ -14,7 +14,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -182,7 +181,7 @@ func (w *snapshotWriter) putBlob(ctx context.Context, blob digest.Digest, size i
 
 // commit makes the snapshot exist, after its blobs and its metadata are durable.
 func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
-	blobs, hasTokenKeys, err := w.readMetadataBack(ctx)
+	blobs, err := w.readMetadataBack(ctx)
 	if err != nil {
 		return err
 	}
@@ -192,7 +191,6 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 	}
 
 	w.added.Summary = info.Summary
-	w.added.HasTokenKeys = hasTokenKeys
 	w.info = info
 	w.unlinked = info.LastCopies
 	for _, blob := range blobs {
@@ -208,21 +206,16 @@ func (w *snapshotWriter) commit(ctx context.Context, received Summary) error {
 	return w.lock.sync(ctx)
 }
 
-// readMetadataBack verifies the stored metadata in one download.
-func (w *snapshotWriter) readMetadataBack(ctx context.Context) (blobs []state.BackupBlob, hasTokenKeys bool, _ error) {
+// readMetadataBack verifies the stored metadata, and returns the blobs that it names.
+func (w *snapshotWriter) readMetadataBack(ctx context.Context) ([]state.BackupBlob, error) {
 	metadata, _, err := w.store.open(ctx, snapshotFileName(w.added.Snapshot, metadataFile))
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	defer metadata.Close()
 
-	var head bytes.Buffer // the settings come before all that grows with the images
-	hasTokenKeys, err = state.BackupHasSetting(io.TeeReader(metadata, &head), admin.TokenKeysSetting)
-	if err != nil {
-		return nil, false, explainMetadataError(err)
-	}
-	blobs, err = state.ReadBackupBlobs(io.MultiReader(&head, metadata))
-	return blobs, hasTokenKeys, explainMetadataError(err)
+	blobs, err := state.ReadBackupBlobs(metadata)
+	return blobs, explainMetadataError(err)
 }
 
 // listStoredBlobs spares an idle save its second listing, for which a service charges each hour.

@@ -3,7 +3,6 @@ package archive
 import (
 	"context"
 	"encoding/base64"
-	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -117,9 +116,6 @@ func readTagStacks(ctx context.Context, source Source, plans []*RepositoryRestor
 
 func planRepository(ctx context.Context, mesh Mesh, source Source, repo string, backup state.BackupRepository, overwrite bool) (*RepositoryRestore, error) {
 	existing, err := mesh.ExistingTags(ctx, repo)
-	if client.StatusCode(err) == http.StatusNotFound {
-		return nil, fmt.Errorf("the node runs an earlier version, which cannot restore one repository: upgrade it, or choose another with --server: %w", err)
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -51,14 +51,12 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 	return r.restoreTagStacks(ctx)
 }
 
-// restoreTagStacks tells the tags their earlier images, unless the node is too old to take them.
+// restoreTagStacks tells the tags their earlier images.
 func (r *RepositoryRestore) restoreTagStacks(ctx context.Context) error {
 	for _, tag := range r.Tags {
 		for _, part := range r.stacks[tag.Tag] {
 			err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag.Tag, Stack: part})
-			if client.StatusCode(err) == http.StatusMethodNotAllowed {
-				return nil
-			} else if err != nil {
+			if err != nil {
 				return fmt.Errorf("restore the earlier images of the tag %s: %w", tag.Tag, err)
 			}
 		}
@@ -66,8 +64,8 @@ func (r *RepositoryRestore) restoreTagStacks(ctx context.Context) error {
 	return nil
 }
 
-// listTagsOldestFirst returns the tags in the order in which they were originally set. A mesh below feature
-// level 8 gives restored tags new times, and then keeps at least their order among themselves.
+// listTagsOldestFirst returns the tags in the order in which they were originally set, so that the
+// history of the mesh has them in that order too.
 func (r *RepositoryRestore) listTagsOldestFirst() (tags []*TagRestore) {
 	for i := range r.Tags {
 		tags = append(tags, &r.Tags[i])

@@ -12,7 +12,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // SavingMesh is the mesh whose bucket a save fills. client.Client implements it.
@@ -99,9 +98,6 @@ func Save(ctx context.Context, store Store, o SaveOptions) (Saved, error) {
 	return saved, cmp.Or(err, verifyErr, r.explainUnreadable())
 }
 
-// recordsFaults reports whether the mesh accepts the fields of requests that need state.LevelBucketFaults.
-func (r *saveRun) recordsFaults() bool { return r.Status.FeatureLevel >= state.LevelBucketFaults }
-
 func (r *saveRun) ownMarker() directoryMarker {
 	return directoryMarker{Format: bucketFormat, Mesh: r.Status.Mesh}
 }
@@ -149,7 +145,7 @@ func (s *saver) saveOnce(ctx context.Context) (saved Saved, err error) {
 	saved.PruningHeld = s.save.PruningHeld
 	if err == nil {
 		end.SavedAt = s.save.BeganAt
-		end.HasMarkedUnlinked = s.recordsFaults()
+		end.HasMarkedUnlinked = true
 	}
 
 	if err == nil && s.isPruningDue() {
@@ -177,10 +173,8 @@ func (s *saver) begin(ctx context.Context, start admin.BucketSaveStart) (err err
 	start.URL = s.Status.URL
 	start.AdoptSnapshots = s.AdoptSnapshots
 	start.IntervalSeconds = int64(s.Interval.Seconds())
-	if s.recordsFaults() {
-		start.Endpoint = &s.Status.Endpoint
-		start.IsSingle = s.IsSingle
-	}
+	start.Endpoint = &s.Status.Endpoint
+	start.IsSingle = s.IsSingle
 	if start.Snapshots, err = listSnapshots(ctx, s.writer.store); err != nil {
 		return err
 	}

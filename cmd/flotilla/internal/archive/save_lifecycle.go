@@ -19,9 +19,6 @@ import (
 // reportLifecycle tells the mesh whether a rule will delete blobs. A rule counts for as long as its expiry does.
 func (s *saver) reportLifecycle(ctx context.Context) error {
 	found := s.inspectLifecycle(ctx)
-	if !s.recordsFaults() {
-		return nil
-	}
 
 	// A rule that is not understood must not keep another one alive that has been removed.
 	if len(found.unclearRules) > 0 && s.save.LifecycleRule != "" {

@@ -57,12 +57,6 @@ func TestWhenARecordedRuleEnds(t *testing.T) {
 			}
 		})
 	}
-	runInMemory(t, "older members hear of none", func(t *testing.T, b *memoryBucket) {
-		b.Status.FeatureLevel--
-		if err := b.reportLifecycle(t.Context()); err != nil || len(b.mesh.steps) > 0 {
-			t.Errorf("reporting gives %v and the steps %+v, want none", err, b.mesh.steps)
-		}
-	})
 }
 
 func TestRuleEndsOnlyOnceAllObjectsAreWrittenAgain(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -77,10 +76,6 @@ func (s *saver) isSaveDue(ctx context.Context, sinceLast time.Duration) bool {
 // server above its quota refuses even the lock, so the mesh keeps other saves out instead.
 func (r *saveRun) freeSpace(ctx context.Context, cause error) (hasFreed bool) {
 	if r.mayBeLocked(ctx) { // a saver whose key may not write must not end the saves of another
-		return false
-	}
-	if !r.recordsFaults() {
-		r.Warn("a full bucket can be pruned only once all members run " + oci.DescribeLevel(state.LevelBucketFaults))
 		return false
 	}
 

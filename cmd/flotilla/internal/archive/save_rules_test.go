@@ -16,7 +16,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // scriptedMesh is a SavingMesh that gives fixed answers, and records the steps.
@@ -54,7 +53,6 @@ func newScriptedSaver(t *testing.T, linked string) (*saver, *scriptedMesh, *savi
 	mesh := &scriptedMesh{save: admin.BucketSave{ID: "save", BeganAt: time.Now()}}
 	run := &saveRun{SaveOptions: first.options, store: first.store, unreadable: map[digest.Digest]error{}, isReported: map[digest.Digest]bool{}}
 	run.Mesh = mesh
-	run.Status.FeatureLevel = state.LevelBucketFaults
 	s := &saver{saveRun: run, save: mesh.save}
 	s.writer.Directory = &Directory{store: newClassRecorder(first.store)}
 	s.writer.known = must(listBlobs(t.Context(), first.store))
@@ -209,9 +207,8 @@ func TestFullBucketIsPrunedOnlyInAnExclusiveSave(t *testing.T) {
 		wantBegun, wantEnded bool
 		wantWarning          string
 	}{
-		"older members": {change: func(s *saver, _ *scriptedMesh) { s.Status.FeatureLevel-- }, wantWarning: "all members"},
-		"another save":  {change: func(_ *saver, m *scriptedMesh) { m.beginErr = errInjected }, wantBegun: true, wantWarning: errInjected.Error()},
-		"held pruning":  {change: func(_ *saver, m *scriptedMesh) { m.save.PruningHeld = "a clone" }, wantBegun: true, wantEnded: true, wantWarning: "a clone"},
+		"another save": {change: func(_ *saver, m *scriptedMesh) { m.beginErr = errInjected }, wantBegun: true, wantWarning: errInjected.Error()},
+		"held pruning": {change: func(_ *saver, m *scriptedMesh) { m.save.PruningHeld = "a clone" }, wantBegun: true, wantEnded: true, wantWarning: "a clone"},
 		"recent pruning": {
 			change:    func(_ *saver, m *scriptedMesh) { m.save.PrunedAt = m.save.BeganAt },
 			wantBegun: true, wantEnded: true,
@@ -368,7 +365,6 @@ func TestSaveAfterFreeingWaitsOnlyForTheQuota(t *testing.T) {
 			store := &quotaStore{Store: s.store, refusals: row.refusals}
 			s.store = store
 			s.Mesh = first
-			s.Status.FeatureLevel = 0
 			s.QuotaTimeout = 3 * leasePollInterval
 
 			if _, err := s.saveAfterFreeing(t.Context()); (err != nil) != row.wantErr || store.locks != row.wantLocks {

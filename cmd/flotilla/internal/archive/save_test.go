@@ -4,6 +4,8 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,7 +24,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // savingMesh is a SavingMesh whose blobs are words. It checks at each step that no object is marked too early.
@@ -339,16 +340,16 @@ func TestSaveNeedsItsOwnMarker(t *testing.T) {
 	m.want("a", 1)
 }
 
-func TestTakeOverSendsOnlyLastCopiesAndNamesMissingBlobs(t *testing.T) {
+func TestTakeOverSendsNoBlobAndNamesMissingOnes(t *testing.T) {
 	t.Parallel()
 	d := newTestDirectory(t)
 	must(d.Add(t.Context(), fetching(withLastCopies(archiveOf("a gone mirrored", "a deleted", admin.BackupReport{}), "mirrored", "gone")), d.now))
 	must(0, os.Remove(blobPath(d.path, digest.FromString("gone"))))
 	var out bytes.Buffer
-	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}, state.LevelBucket))
+	must(0, must(OpenSnapshot(t.Context(), d.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{URL: "url"}))
 	entries := tar.NewReader(&out)
 	var request admin.BucketTakeOver
-	for i, want := range []string{admin.BackupTakeOverEntry, "blobs/sha256/" + digest.FromString("mirrored").Encoded(), admin.BackupMetadataEntry} {
+	for i, want := range []string{admin.BackupTakeOverEntry, admin.BackupMetadataEntry} {
 		if name := must(entries.Next()).Name; name != want {
 			t.Fatalf("entry %d is %s, want %s", i, name, want)
 		}
@@ -403,4 +404,22 @@ func TestTakeOverReadsTheSectionOfTheSnapshot(t *testing.T) {
 			t.Errorf("%s: got %+v", key, got)
 		}
 	}
+}
+
+// archiveWithSetting returns an archive whose metadata has one setting.
+func archiveWithSetting(name, value string) []byte {
+	key := "\x05" + name
+	stream := append([]byte("flotilla\x01\x04\x00\x00\x00\x00"), byte(len(key)))
+	stream = append(stream, key...)
+	stream = append(stream, byte(2+len(value)), 1, byte(len(value))) // the record's length, the revision, the value's length
+	stream = append(stream, value+"\x00"...)
+	stream = binary.BigEndian.AppendUint64(stream, 1)
+	sum := sha256.Sum256(stream)
+	stream = append(stream, sum[:]...)
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	must(0, w.WriteHeader(&tar.Header{Name: admin.BackupMetadataEntry, Size: int64(len(stream))}))
+	must(w.Write(stream))
+	must(0, w.Close())
+	return out.Bytes()
 }

@@ -125,9 +125,6 @@ func verifyUnlessStalled(ctx context.Context, store Store, d digest.Digest) erro
 
 // reportFault only warns of a failure, because the save that follows replaces the object all the same.
 func (r *saveRun) reportFault(ctx context.Context, d digest.Digest, fault error) {
-	if !r.recordsFaults() {
-		return
-	}
 	err := r.Mesh.ContinueBucketSave(ctx, admin.BucketSaveStep{Unreadable: map[digest.Digest]string{d: fault.Error()}})
 	if err != nil {
 		r.Warn(fmt.Sprintf("the mesh has not recorded the fault of %s: %v", d, err))
@@ -167,10 +164,7 @@ func (s *saver) recordDamage(ctx context.Context) error {
 // markNewBlobs reads back the snapshot's objects that have no mark, because servers have confirmed damaged ones.
 func (s *saver) markNewBlobs(ctx context.Context) error {
 	w := &s.writer
-	unmarked := slices.Clone(w.linked)
-	if s.recordsFaults() {
-		unmarked = append(unmarked, w.unlinked...)
-	}
+	unmarked := slices.Concat(w.linked, w.unlinked)
 	unmarked = slices.DeleteFunc(unmarked, func(d digest.Digest) bool { return !w.known.has(d) || s.isSaved[d] })
 
 	check := &verification{totalBytes: w.known.sum(unmarked)}

@@ -15,7 +15,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 func TestVerifyBlamesAnObjectOnlyForRepeatedFailuresBesideAMarker(t *testing.T) {
@@ -31,7 +30,6 @@ func TestVerifyBlamesAnObjectOnlyForRepeatedFailuresBesideAMarker(t *testing.T) 
 		"lasting failures":  {failures: 3, wantReported: true, wantUnreadable: true},
 		"an outage":         {failures: 3, isOutage: true},
 		"a lost marker":     {failures: 3, change: func(b *memoryBucket) { delete(b.store.files, markerFile) }, wantReported: true, wantUnreadable: true},
-		"older members":     {failures: 3, change: func(b *memoryBucket) { b.Status.FeatureLevel-- }, wantUnreadable: true},
 		"a mesh that fails": {failures: 3, change: func(b *memoryBucket) { b.mesh.stepErr = errInjected }, wantUnreadable: true, wantWarn: true},
 		"wrong bytes":       {change: func(b *memoryBucket) { b.store.files[nameOf("a")] = []byte("A") }, wantReported: true, wantUnreadable: true, wantWarn: true},
 	} {
@@ -91,22 +89,19 @@ func TestSnapshotCountsAnObjectWithWrongBytesOnlyOnceItIsReplaced(t *testing.T) 
 	}
 }
 
-func TestOnlyAMeshThatRecordsFaultsGetsTheirFieldsAndUnlinkedMarks(t *testing.T) {
-	for level, want := range map[uint32]bool{state.LevelBucketFaults - 1: false, state.LevelBucketFaults: true} {
-		runInMemory(t, fmt.Sprint("level ", level), func(t *testing.T, b *memoryBucket) {
-			b.Status.FeatureLevel = level
-			b.IsSingle = true
-			b.Fetch = fetching(withLastCopies(archiveOf("mirrored", "", admin.BackupReport{}), "mirrored"))
+func TestSaveNamesItsEndpointAndMarksUnlinkedObjects(t *testing.T) {
+	runInMemory(t, "of a single save", func(t *testing.T, b *memoryBucket) {
+		b.IsSingle = true
+		b.Fetch = fetching(withLastCopies(archiveOf("mirrored", "", admin.BackupReport{}), "mirrored"))
 
-			must(Save(t.Context(), b.store, b.SaveOptions))
+		must(Save(t.Context(), b.store, b.SaveOptions))
 
-			start, end := b.mesh.starts[0], b.mesh.steps[len(b.mesh.steps)-1].End
-			isMarked := slices.ContainsFunc(b.mesh.steps, func(s admin.BucketSaveStep) bool { return len(s.Verified) > 0 })
-			if (start.Endpoint != nil) != want || start.IsSingle != want || isMarked != want || end.HasMarkedUnlinked != want {
-				t.Errorf("the save begins with %+v, marks the last copy: %t, and ends with %+v; want each: %t", start, isMarked, end, want)
-			}
-		})
-	}
+		start, end := b.mesh.starts[0], b.mesh.steps[len(b.mesh.steps)-1].End
+		isMarked := slices.ContainsFunc(b.mesh.steps, func(s admin.BucketSaveStep) bool { return len(s.Verified) > 0 })
+		if start.Endpoint == nil || !start.IsSingle || !isMarked || !end.HasMarkedUnlinked {
+			t.Errorf("the save begins with %+v, marks the last copy: %t, and ends with %+v; want all set", start, isMarked, end)
+		}
+	})
 }
 
 func TestOnlyASaveThatHasVerifiedWaitsForTheLock(t *testing.T) {

@@ -22,7 +22,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // memoryStore is a Store in memory, and its lock.
@@ -155,7 +154,7 @@ func newMemoryBucket(t *testing.T) *memoryBucket {
 	b := &memoryBucket{t: t, store: newMemoryStore(), mesh: &scriptedMesh{save: admin.BucketSave{ID: "save", BeganAt: time.Now()}}}
 	run := &saveRun{store: b.store, unreadable: map[digest.Digest]error{}, isReported: map[digest.Digest]bool{}}
 	run.SaveOptions = SaveOptions{
-		Mesh: b, Status: admin.BucketStatus{Mesh: "mesh", FeatureLevel: state.LevelBucketFaults}, Interval: time.Minute, KeepFor: time.Hour,
+		Mesh: b, Status: admin.BucketStatus{Mesh: "mesh"}, Interval: time.Minute, KeepFor: time.Hour,
 		OnVerified: func(_, _ int64) {}, Warn: func(text string) { b.warnings = append(b.warnings, text) },
 	}
 	b.saver = &saver{saveRun: run, save: b.mesh.save}
@@ -270,7 +269,7 @@ func TestNoFailureOfAStoreOrAMeshIsHidden(t *testing.T) {
 				}
 				_, bucketErr := s.ReadBucket(ctx)
 				_, othersErr := s.ListUnknownOthers(ctx)
-				return cmp.Or(bucketErr, othersErr, s.WriteTakeOver(ctx, io.Discard, admin.Bucket{}, state.LevelBucketFaults))
+				return cmp.Or(bucketErr, othersErr, s.WriteTakeOver(ctx, io.Discard, admin.Bucket{}))
 			},
 		},
 	} {

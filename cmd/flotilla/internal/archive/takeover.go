@@ -61,20 +61,15 @@ func (s *Snapshot) ListUnknownOthers(ctx context.Context) ([]string, error) {
 	return slices.DeleteFunc(slices.Clone(s.Others), func(name string) bool { return slices.Contains(known, name) }), nil
 }
 
-// WriteTakeOver is like WriteArchive, but the blobs stay in the directory, which becomes the bucket of a mesh with the
-// given feature level.
-func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.Bucket, level uint32) error {
+// WriteTakeOver is like WriteArchive, but the blobs stay in the directory, which becomes the bucket of the mesh.
+func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.Bucket) error {
 	request := admin.BucketTakeOver{Bucket: bucket, Missing: slices.Sorted(maps.Keys(s.absent))}
 	request.SavedAt, _ = time.Parse(snapshotNameLayout, s.Name) // listSnapshots has checked it
 	request.Missing = append(request.Missing, slices.DeleteFunc(slices.Clone(s.info.Deleted), s.stored.has)...)
 
-	// At a lower level only a linked blob can have a mark, so the last copies of mirrored images return to the disks.
-	lastCopies := slices.DeleteFunc(slices.Clone(s.info.LastCopies), func(d digest.Digest) bool { return s.absent[d] || !s.stored.has(d) })
-	if level >= state.LevelBucketFaults {
-		request.Unlinked = lastCopies
-		request.Unreadable = s.info.Unreadable
-		lastCopies = nil
-	}
+	isAbsent := func(d digest.Digest) bool { return s.absent[d] || !s.stored.has(d) }
+	request.Unlinked = slices.DeleteFunc(slices.Clone(s.info.LastCopies), isAbsent)
+	request.Unreadable = s.info.Unreadable
 
 	text, err := json.Marshal(request)
 	if err != nil {
@@ -84,5 +79,5 @@ func (s *Snapshot) WriteTakeOver(ctx context.Context, w io.Writer, bucket admin.
 	if err := entries.write(admin.BackupTakeOverEntry, int64(len(text)), bytes.NewReader(text)); err != nil {
 		return err
 	}
-	return s.writeEntries(ctx, entries, lastCopies)
+	return s.writeEntries(ctx, entries, nil)
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 func TestSnapshotNamesThoseOfAClone(t *testing.T) {
@@ -59,13 +58,13 @@ func TestTakeOverKeepsTheKnownFaults(t *testing.T) {
 		store := m.openStore(bucket, time.Second)
 		m.check(must(TakeDirectory(t.Context(), store, status.Mesh)).Unlock(t.Context()))
 		var archive bytes.Buffer
-		m.check(must(OpenSnapshot(t.Context(), store, "")).WriteTakeOver(t.Context(), &archive, bucket, status.FeatureLevel))
+		m.check(must(OpenSnapshot(t.Context(), store, "")).WriteTakeOver(t.Context(), &archive, bucket))
 		must(m.Restore(t.Context(), &archive))
 		m.wantProblem(admin.ShortDigest(digestOf("one")))
 	})
 }
 
-func TestTakeOverLeavesLastCopiesInTheBucketOfACurrentMesh(t *testing.T) {
+func TestTakeOverLeavesLastCopiesInTheBucket(t *testing.T) {
 	runInMemory(t, "and names only the absent blobs", func(t *testing.T, b *memoryBucket) {
 		archive := withLastCopies(archiveOf("sound damaged", "returned", admin.BackupReport{}), "sound", "damaged")
 		b.writer.unreadable = map[digest.Digest]string{digest.FromString("damaged"): errDamaged.Error()}
@@ -74,7 +73,7 @@ func TestTakeOverLeavesLastCopiesInTheBucketOfACurrentMesh(t *testing.T) {
 		b.store.files[nameOf("returned")] = []byte("returned")
 
 		var out bytes.Buffer
-		must(0, must(OpenSnapshot(t.Context(), b.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{}, state.LevelBucketFaults))
+		must(0, must(OpenSnapshot(t.Context(), b.store, "")).WriteTakeOver(t.Context(), &out, admin.Bucket{}))
 
 		entries := tar.NewReader(&out)
 		must(entries.Next())
@@ -111,7 +110,7 @@ func TestTakeOverMarksNoLastCopyThatWasDeleted(t *testing.T) {
 		snapshot.info.Deleted = gone
 
 		var out bytes.Buffer
-		must(0, snapshot.WriteTakeOver(t.Context(), &out, admin.Bucket{}, state.LevelBucketFaults))
+		must(0, snapshot.WriteTakeOver(t.Context(), &out, admin.Bucket{}))
 
 		entries := tar.NewReader(&out)
 		must(entries.Next())

@@ -307,9 +307,6 @@ func (o *backupOptions) warnAndCheckComplete(c *cobra.Command, summary archive.S
 			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup while it can supply them; pin or sync an image to include it")
 		}
 	}
-	if summary.HasTokenKeys {
-		cli.Warnf(c, "the node runs 0.5.0 or earlier, so the backup has the keys of tokens, with which its reader can act as any account: upgrade the node, and then run flotilla token revoke-all")
-	}
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() {
 		return fmt.Errorf("the backup is incomplete: it lacks %s; check flotilla status, and repeat it", cli.Pluralize(summary.MissingTotal, "blob"))

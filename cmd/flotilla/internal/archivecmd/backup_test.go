@@ -17,7 +17,6 @@ func TestBackupCountsOnlyWhenCurrentAndComplete(t *testing.T) {
 	whole := archiveOf(metadata, admin.BackupReport{}, "layer")
 	incomplete := archiveOf(metadata, lacking("layer"))
 	stale := archiveOf(metadata, admin.BackupReport{Stale: true}, "layer")
-	withKeys := archiveOf(linking().withSetting(admin.TokenKeysSetting, "key").encode(), admin.BackupReport{})
 
 	for name, row := range map[string]struct {
 		archive, refused string
@@ -40,11 +39,6 @@ func TestBackupCountsOnlyWhenCurrentAndComplete(t *testing.T) {
 			refused: confirmation,
 			after:   files{"b": whole},
 			want:    expectation{change: confirmation, says: "has not recorded"},
-		},
-		"with the keys of tokens": {
-			archive: withKeys,
-			after:   files{"b": withKeys},
-			want:    expectation{change: confirmation, says: "keys of tokens"},
 		},
 		"stale": {
 			archive: stale,

@@ -21,7 +21,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
-	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/internal/durable"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
@@ -165,9 +164,6 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	b, err := bundle.Read(archive, nil)
 	if err != nil {
 		return explainFailedExport(err)
-	}
-	if b.Scope.List != req.List || (len(o.attachments) > 0 && !slices.ContainsFunc(b.List.Images, func(i sitelist.Image) bool { return len(i.Attachments) > 0 })) {
-		return errors.New("the node runs an earlier version, which cannot select named images or attachments: upgrade it")
 	}
 	cli.PrintWarnings(c, b.Omissions)
 	if o.isStrict && len(b.Omissions) > 0 {

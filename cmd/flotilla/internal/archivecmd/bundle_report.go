@@ -33,7 +33,7 @@ Make the inventory after the site has imported the bundle that you want to confi
 				site = inventory.Receipt.Site
 			}
 			if site == "" {
-				return cli.NewUsageError(errors.New("the inventory names no site, because the site runs an earlier version or has imported no bundle made with --site: add --site NAME"))
+				return cli.NewUsageError(errors.New("the inventory names no site, because the site has imported no bundle made with --site: add --site NAME"))
 			}
 			if _, err := r.Client().RecordInventory(c.Context(), site, inventory); err != nil {
 				return err

@@ -114,7 +114,7 @@ func (o *restoreOptions) takeOver(c *cobra.Command, store archive.Store, snapsho
 		cli.Warnf(c, "the lock was not released, so the first save may have to wait for it: %v", err)
 	}
 	write := func(ctx context.Context, w io.Writer) error {
-		return snapshot.WriteTakeOver(ctx, w, bucket, status.FeatureLevel)
+		return snapshot.WriteTakeOver(ctx, w, bucket)
 	}
 	if err := archive.SendSteadily(c.Context(), write, func(stream io.Reader) error { return o.restoreWhole(c, stream, 0) }); err != nil {
 		return err

@@ -47,7 +47,7 @@ func TestTakeOverChangesTheMarkerOnlyAfterAllChecks(t *testing.T) {
 	withClone := directoryOf(map[string]records{older: linking(), newest: linking("layer").withSaves(newest)})
 	withLastCopy := directoryOf(map[string]records{newest: linking()})
 	withLastCopy["snapshots/"+newest+"/info.json"] = `{"lastCopies": ["` + digest.FromString("layer").String() + `"]}`
-	status := admin.BucketStatus{Mesh: "new", FeatureLevel: state.LevelBucketFaults}
+	status := admin.BucketStatus{Mesh: "new"}
 	takenOver := expectation{change: fullRestore, body: `"url":"` + bucketURL, says: "The mesh serves 1 blob (5 B)|bucket save --watch", omits: "would|warning"}
 
 	for name, row := range map[string]struct {

@@ -25,7 +25,6 @@ func (l LoggedError) Unwrap() error { return l.error }
 
 // IsUnknownRoute reports whether the node lacks the route of a request, and not just what the request names.
 func IsUnknownRoute(err error) bool {
-	const firstReleaseMessage = "there is nothing at this address"
 	refusal, ok := errors.AsType[*client.Error](err)
-	return ok && (refusal.Message == oci.ErrNotFound.Message || refusal.Message == firstReleaseMessage)
+	return ok && refusal.Message == oci.ErrNotFound.Message
 }

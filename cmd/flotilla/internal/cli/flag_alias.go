@@ -17,8 +17,8 @@ func (a aliasValue) String() string { return a.target.Value.String() }
 // Type implements pflag.Value.
 func (a aliasValue) Type() string { return a.target.Value.Type() }
 
-// AddFlagAlias adds another name for a flag that takes a value. The help lists both, so that a reader
-// of an older script finds its flags there.
+// AddFlagAlias adds another name for a flag that takes a value. The help lists both, so that the reader
+// of a script finds either name there.
 func AddFlagAlias(f *pflag.FlagSet, alias, name string) {
 	f.Var(aliasValue{f.Lookup(name)}, alias, "same as --"+name)
 	f.Lookup(alias).DefValue = ""

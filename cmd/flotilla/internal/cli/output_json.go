@@ -78,8 +78,7 @@ func (cache jsonFieldTypes) fieldsOf(t reflect.Type) map[string]reflect.Type {
 
 // appendStandardAliases takes the JSON encoding of a value of type t, and appends to each object the aliases
 // of its fields, such as "repository" for "repo". It edits the encoded form, so the original fields keep
-// their order. It also works for the responses of earlier releases. Map keys, such as an image's labels, are
-// data and get no alias.
+// their order. Map keys, such as an image's labels, are data and get no alias.
 func (cache jsonFieldTypes) appendStandardAliases(encoded []byte, t reflect.Type) ([]byte, error) {
 	if t == nil || t.Kind() == reflect.Interface || (encoded[0] != '{' && encoded[0] != '[') {
 		return encoded, nil

@@ -22,26 +22,25 @@ type Proposal[T ChangeResponse] struct {
 	// ReportLosses, if set, prints losses that are not among the warnings, and reports whether there are any.
 	// isPreview says that the user can still avoid them. They cause a question on any terminal, also in a script.
 	ReportLosses func(isPreview bool) (bool, error)
-	// CheckAtOldNode, if set, takes the place of the dry run at a node that has none.
-	CheckAtOldNode func() error
 }
 
 // Submit makes the change. If that takes something away, it first asks on a terminal. Without one it goes on, because
-// scripts for earlier releases give no --yes. A dry run ends with ErrNotConfirmed, or with the node's refusal.
+// scripts need not give --yes. A dry run ends with ErrNotConfirmed, or with the node's refusal.
 func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool) (done T, err error) {
 	mesh := RemoteOf(c).Client()
+
+	// Even a confirmed change is sent as a dry run first. A node that lacks that route would also ignore the fields
+	// that it does not know, and report success for another change than the one that was asked for.
+	if done, err = p.Send(mesh.DryRun()); err != nil {
+		return done, err
+	}
+
 	hasLosses := false
 	if confirm.DryRun || confirm.PrepareQuestion(c) {
-		done, err = p.Send(mesh.DryRun())
-		if IsUnknownRoute(err) {
-			err = p.checkAtOldNode(c, confirm)
-		}
-		if err != nil {
-			return done, err
-		}
 		PreviewWarnings(c, Change(done).Warnings)
 		hasLosses = slices.ContainsFunc(Change(done).Warnings, admin.IsLossWarning)
 	}
+
 	if p.ReportLosses != nil {
 		hasMore, err := p.ReportLosses(confirm.DryRun || confirm.MayAsk(c))
 		if err != nil {
@@ -49,6 +48,7 @@ func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool)
 		}
 		hasLosses = hasLosses || hasMore
 	}
+
 	if confirm.DryRun {
 		return done, confirm.StopWithPreview(c, asJSON, p.Preview)
 	}
@@ -60,24 +60,10 @@ func (p Proposal[T]) Submit(c *cobra.Command, confirm Confirmation, asJSON bool)
 	return p.Send(mesh)
 }
 
-const uncheckedWarning = "the node runs an earlier version, which cannot tell the warnings and refusals of this change in advance"
-
-func (p Proposal[T]) checkAtOldNode(c *cobra.Command, confirm Confirmation) error {
-	Warnf(c, uncheckedWarning)
-	if !confirm.DryRun || p.CheckAtOldNode == nil {
-		return nil
-	}
-	return p.CheckAtOldNode()
-}
-
 // CheckChange sends a change as a dry run, for a command that has a preview of its own. It prints the warnings that
 // send returns, and returns the node's refusal.
 func CheckChange(c *cobra.Command, send func(*client.Client) (warnings []string, _ error)) error {
 	warnings, err := send(RemoteOf(c).Client().DryRun())
-	if IsUnknownRoute(err) {
-		Warnf(c, uncheckedWarning)
-		return nil
-	}
 	PreviewWarnings(c, warnings)
 	return err
 }

@@ -65,7 +65,6 @@ func Root() *cobra.Command {
 		{"Declarative configuration:", []*cobra.Command{accesscmd.ApplyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			accesscmd.GetCommand("Print the configuration as a document for flotilla apply"), accesscmd.SchemaCommand()}},
 		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.BucketCommand(), archivecmd.RestoreCommand(), nodecmd.FailoverCommand(), nodecmd.RecoverCommand()}},
-		{"Aliases from earlier versions:", []*cobra.Command{accesscmd.RevokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, c := range g.commands {

@@ -10,13 +10,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/internal/durable"
 )
 
@@ -59,11 +57,8 @@ func (d *doctor) openDiagnostics(ctx context.Context, cpuProfile time.Duration) 
 			break
 		}
 	}
-	switch {
-	case isRefusal(err):
+	if isRefusal(err) {
 		err = fmt.Errorf("%w; log in as an administrator with flotilla login, or name the mesh's secret with --secret-file", err)
-	case client.StatusCode(err) == http.StatusNotFound:
-		err = errors.New("the node runs an earlier version: upgrade it to 0.4.0 or later, or choose another with --server")
 	}
 	return body, err
 }

@@ -50,16 +50,13 @@ func (d *doctor) checkIdentity(ctx context.Context) []finding {
 
 // fetchIdentity sends no credentials. The mesh's ID is empty if the server does not tell it.
 func (d *doctor) fetchIdentity(ctx context.Context) identity {
-	list := d.newRequest(http.MethodGet, "/flotilla/v1/images") // where earlier releases tell it
-	list.URL.RawQuery = "n=0"
-	for _, req := range []*http.Request{d.newRequest(http.MethodGet, admin.ProbePath), list} {
-		resp, err := d.send(ctx, d.newHTTPClient(d.skipsVerify), req)
-		if err != nil || !resp.isFromNode() {
-			break
-		}
-		if id := resp.Header.Get("Flotilla-Mesh-Id"); id != "" {
-			return identity{address: d.addresses[0], node: resp.Header.Get("Flotilla-Node"), meshID: id}
-		}
+	resp, err := d.send(ctx, d.newHTTPClient(d.skipsVerify), d.newRequest(http.MethodGet, admin.ProbePath))
+	if err != nil || !resp.isFromNode() {
+		return identity{}
 	}
-	return identity{}
+	return identity{
+		address: d.addresses[0],
+		node:    resp.Header.Get("Flotilla-Node"),
+		meshID:  resp.Header.Get("Flotilla-Mesh-Id"),
+	}
 }

@@ -87,7 +87,7 @@ func (d *doctor) checkHeaders(ctx context.Context) (found []finding) {
 	case err != nil:
 		return one(unknown("whether headers and ranges get through: %v", err))
 	case resp.StatusCode/100 != 2:
-		return one(unknown("whether headers and ranges get through: the probe, which needs nodes of version 0.4.0 or later, gets %s", resp.describe()))
+		return one(unknown("whether headers and ranges get through: the probe gets %s", resp.describe()))
 	case resp.StatusCode != http.StatusPartialContent:
 		found = append(found, warning("range-ignored", "a proxy drops the header Range, so downloads cannot resume, and lazy pulls fail").withRemedy("let it pass on this header; nginx drops it with proxy_cache"))
 	}
@@ -131,12 +131,6 @@ func (d *doctor) checkQuery(ctx context.Context) []finding {
 // checkManifestCache requests the probe's manifest twice, because a request for the image's would count as a pull.
 // The probe is marked no-store, so this finds only a cache that ignores Cache-Control.
 func (d *doctor) checkManifestCache(ctx context.Context) []finding {
-	listCtx, cancel := context.WithTimeout(ctx, d.timeout)
-	defer cancel()
-	list, err := d.newAPIClient(d.session).Registries(listCtx)
-	if err != nil || list.ProbeReceipt == "" { // a member that knows no probes would ask its upstream
-		return nil
-	}
 	path := "/v2/" + admin.ProbeRepository + "/manifests/" + admin.ProbeTagPrefix + rand.Text()
 	previousID := ""
 	for range 2 {

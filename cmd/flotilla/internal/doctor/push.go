@@ -36,7 +36,7 @@ func (d *doctor) checkPush(ctx context.Context) []finding {
 		return one(d.explainRefusal(ctx, d.session.login, resp))
 	case resp.StatusCode != http.StatusOK || json.Unmarshal(resp.body, &check) != nil:
 		return one(unknown("the login may push to %s, but the node cannot check immutable tags, quotas and signatures: %s",
-			d.repo, resp.describe()).withRemedy("upgrade the nodes"))
+			d.repo, resp.describe()))
 	}
 	return d.judgePush(check, d.checkDisks(ctx))
 }

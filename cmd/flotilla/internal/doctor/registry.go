@@ -64,11 +64,6 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 		found = append(found, f)
 		isHealthExplained = isHealthExplained || strings.HasSuffix(status.Health, w.Message)
 	}
-	if len(status.Warnings) == 0 { // earlier releases have no codes
-		for _, note := range status.Notes {
-			found = append(found, warning("unclassified", "%s", note))
-		}
-	}
 	if !isHealthExplained {
 		remedy := "see which members are down or cut off with flotilla status"
 		if outage, _ := status.FindOutage(); outage.IsQuorumLost {

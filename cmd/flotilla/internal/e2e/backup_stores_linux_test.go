@@ -154,12 +154,13 @@ func (b *backupBench) shellFails(script, want string) {
 	}
 }
 
-// backUpUncounted adds a snapshot, and then pushes a large image. The confirmation gets the answer of an earlier
-// release, so the node's metric stays absent.
+// backUpUncounted adds a snapshot, and then pushes a large image. The confirmation does not reach the
+// node, so its metric stays absent.
 func (b *backupBench) backUpUncounted() {
 	b.node.set(func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		if strings.HasSuffix(r.URL.Path, "/confirm") {
-			r.URL.Path += "-is-unknown"
+			_, _ = io.WriteString(w, "{}")
+			return
 		}
 		forward.ServeHTTP(w, r)
 	})

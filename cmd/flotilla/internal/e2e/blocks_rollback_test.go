@@ -23,7 +23,7 @@ func TestBlockRollbackFollowsThePlan(t *testing.T) {
 		},
 		Together: []admin.Rollback{{Repository: "pay", Tag: "stable", From: bad, To: good, Plan: "p"}},
 	}
-	ofOlderNode := admin.BlockChange{Tags: []admin.BrokenImage{
+	withoutPlans := admin.BlockChange{Tags: []admin.BrokenImage{
 		{Repository: "till", Tag: "stable", Digest: bad, LastComplete: good}, {Repository: "till", Tag: "next", Digest: bad, LastComplete: good},
 	}}
 	for _, row := range []struct {
@@ -37,7 +37,7 @@ func TestBlockRollbackFollowsThePlan(t *testing.T) {
 		{planned, "--rollback --dry-run", "pay:stable is in the same --together pin", 0},
 		{planned, "--rollback --dry-run --json", `["the sites lab would be left without an image for till:next"]`, 0},
 		{planned, "--json", "the sites shop-* are left without an image for till:stable", 0},
-		{ofOlderNode, "--rollback", "till:next was rolled back", 2},
+		{withoutPlans, "--rollback", "till:next was rolled back", 2},
 	} {
 		row.answer.Block.Digest = bad
 		row.answer.Everywhere = true

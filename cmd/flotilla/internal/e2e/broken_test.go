@@ -76,12 +76,6 @@ func TestBrokenCommand(t *testing.T) {
 			t.Errorf("%s: %d moves, %v:\n%s", row.args, moved, err, out)
 		}
 	}
-	older := func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, `{"errors":[{"code":"NOT_FOUND"}]}`, http.StatusNotFound)
-	}
-	if _, err := runAgainst(t, older, "broken"); err == nil || !strings.Contains(err.Error(), "earlier version") {
-		t.Errorf("against an older node: %v", err)
-	}
 }
 
 // TestBlobsAtRiskInCommands: status and remove show the counts, and never show an unknown one as 0.

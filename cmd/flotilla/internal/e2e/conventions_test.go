@@ -314,7 +314,6 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"robot remove ci --dry-run", commands.ExitFailed, "there is no account", ""},
 		{"token exchange nobody", commands.ExitFailed, "password", ""},
 		{"token revoke-all", 0, "were revoked", `"everywhere":true`},
-		{"logout-all", 0, "were revoked", `"everywhere":true`},
 
 		{"edge add shop --allow app --hours 01:00-05:00", 0, "fle_", `"token"`},
 		{"edge set shop --every 1h", 0, "changed 1 site", `"sites":1`},

@@ -1,9 +1,6 @@
 package e2e
 
 import (
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -51,25 +48,6 @@ robots: [{name: ci, secretFrom: {env: CI_SECRET}, expires: 2999-01-31}]
 		r.ok("robot list --server http://deploy:"+secret+"@"+r.addr, "deploy")
 	}
 	r.fails("is empty", "\n", strings.Fields("robot rotate deploy --secret-stdin"+asAnn)...)
-}
-
-// TestDocumentAndEarlierRelease uses a server that answers as release 7bb9745 does.
-func TestDocumentAndEarlierRelease(t *testing.T) {
-	t.Parallel()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet {
-			io.WriteString(w, "# revision \"0\"\n{}\n")
-		} else {
-			io.WriteString(w, `{"changes":"applied","everywhere":true}`)
-		}
-	}))
-	defer server.Close()
-	l := newLaptop(t, build(t))
-	l.environ = append(l.environ, "FLOTILLA_SERVER=http://ann:password@"+server.Listener.Addr().String())
-	l.fails(`does not know the section "robots"`, "rules: []\nrobots: []", "apply", "-f", "-")
-	l.fails("would clear the access policy", "upstreams: []", "apply", "-f", "-")
-	l.fails("earlier version", "", "get", "--all")
-	l.says([]string{"applied"}, "rules: []\nupstreams: []", "policy", "apply", "-f", "-")
 }
 
 func TestPublishedSchemaIsCurrent(t *testing.T) {

@@ -10,13 +10,13 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-func TestAnEarlierNodeResumesSitesButNeverInADryRun(t *testing.T) {
+func TestSitesResumeWithoutAPreviewButNeverInADryRun(t *testing.T) {
 	t.Parallel()
 	for flags, wantResumes := range map[string]int32{"": 1, " --dry-run": 0} {
 		var resumes atomic.Int32
 		out, err := runAgainst(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Method != http.MethodPost {
-				w.WriteHeader(http.StatusMethodNotAllowed)
+				w.WriteHeader(http.StatusInternalServerError)
 				return
 			}
 			resumes.Add(1)

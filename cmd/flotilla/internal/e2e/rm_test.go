@@ -219,20 +219,6 @@ func TestRemoveMany(t *testing.T) {
 	r.ok("images", "no images")
 }
 
-// TestRemoveDuringUpgrade: below feature level 7, tags and images are removed one by one.
-func TestRemoveDuringUpgrade(t *testing.T) {
-	t.Parallel()
-	r := newRegistry(t, "--feature-level", "6")
-	amd := r.push(indexOf("amd"))
-	index := r.push(indexOf("index", amd), "1", "2")
-	r.no("rm --yes app:1 app:*", "need all members of the mesh to run version 0.3.0")
-	r.no("rm --yes app@"+shortOf(amd), "(tagged 1, 2)")
-	r.ok("rm --dry-run app:1", "would be removed")
-	r.ok("rm --yes app:1", "keeps 1 other tag", "app:1 was removed")
-	r.ok("rm --yes app@"+shortOf(index), "attachments stay", "1 manifest that only this index needs")
-	r.answers(http.StatusNotFound, index, amd)
-}
-
 func TestRemoveExplainsLostResponse(t *testing.T) {
 	t.Parallel()
 	r := newRegistry(t)

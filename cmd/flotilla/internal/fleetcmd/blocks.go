@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -132,9 +131,7 @@ type blockResult struct {
 // addBlock blocks first, so that no failure of a rollback leaves the image available.
 func addBlock(c *cobra.Command, r *cli.Remote, request admin.NewBlock, rollback, asJSON bool) error {
 	done, err := r.Client().AddBlock(c.Context(), request)
-	if client.StatusCode(err) == http.StatusNotFound {
-		return frame.LacksCommandError(c)
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	result := blockResult{BlockChange: done, Moved: []admin.Rollback{}, DryRun: request.DryRun}
@@ -348,7 +345,6 @@ func blockRemoveCommand() *cobra.Command {
 			}
 			return findBlockedDigest(c.Context(), r.Client(), name[strings.IndexByte(name, '@')+1:])
 		},
-		Exists: func(*client.Client, context.Context, string) (bool, error) { return true, nil }, // name has found it
 		Send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {
 			done, err := mesh.RemoveBlock(ctx, digest.Digest(name))
 			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err

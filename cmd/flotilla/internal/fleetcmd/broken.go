@@ -78,7 +78,7 @@ one tag or image.`,
 
 // warnOfBucketLosses names the remedy that comes before those of the list.
 func warnOfBucketLosses(c *cobra.Command, r *cli.Remote) {
-	bucket, _ := r.Client().BucketStatus(c.Context()) // the node may be older, or the account may not see the bucket
+	bucket, _ := r.Client().BucketStatus(c.Context()) // the account may not see the bucket
 	switch {
 	case bucket.LostBlobs > 0:
 		cli.Warnf(c, "run flotilla bucket save first: it recovers the lost blobs whose objects were only missing for a time")
@@ -90,9 +90,6 @@ func warnOfBucketLosses(c *cobra.Command, r *cli.Remote) {
 // fetchBrokenImages returns the broken images that filter selects, sorted by repository and tag.
 func fetchBrokenImages(ctx context.Context, r *cli.Remote, filter frame.ImageName) (admin.BrokenList, error) {
 	list, err := r.Client().BrokenImages(ctx, filter.Repo)
-	if client.StatusCode(err) == http.StatusNotFound {
-		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.DisplayServer(), err)
-	}
 	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
 		isSelected := (b.Tag != "" && b.Tag == filter.Ref.Tag) || filter.MatchesDigest(b.Digest)
 		isOmitted := filter.HasRef && !isSelected

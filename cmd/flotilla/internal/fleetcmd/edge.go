@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -183,10 +182,6 @@ func edgeTokenCommand() *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	remove := frame.Remover[cli.Change]{
 		Noun: "token",
-		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			list, err := mesh.SiteTokens(ctx)
-			return slices.ContainsFunc(list.Tokens, func(t admin.SiteToken) bool { return t.Name == name }), err
-		},
 		Send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {
 			done, err := mesh.RemoveSiteToken(ctx, name)
 			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
@@ -315,10 +310,6 @@ func addLabelSelectorFlag(c *cobra.Command, labels *[]string) {
 func edgeRemoveCommand() *cobra.Command {
 	return frame.Remover[cli.Change]{
 		Noun: "site",
-		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			_, err := mesh.Site(ctx, name)
-			return err == nil, err
-		},
 		Send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {
 			done, err := mesh.RemoveSite(ctx, name)
 			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
@@ -338,23 +329,17 @@ func edgePauseCommand() *cobra.Command {
 	c := siteChangeCommand("pause PATTERN", "Let sites download releases, but not switch to them", "requested a pause of",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
 			sites := admin.SiteSelector{Site: pattern, Labels: labels}
-			if !holdsNewTags {
-				return mesh.PauseSites(c.Context(), sites)
+			if holdsNewTags {
+				return mesh.PauseSitesAndHoldNewTags(c.Context(), sites)
 			}
-
-			done, err := mesh.PauseSitesAndHoldNewTags(c.Context(), sites)
-			if err == nil && !done.HoldsNewTags {
-				err = errors.New("the sites were paused without --hold-new-tags, because the node runs an earlier version: upgrade all nodes, and pause again")
-			}
-			return done, err
+			return mesh.PauseSites(c.Context(), sites)
 		})
 	c.Flags().BoolVar(&holdsNewTags, "hold-new-tags", false, "also keep new tags out of the sites' tag lists, so that version ranges do not select them")
 	c.Long = `Let sites download releases, but not switch to them. A paused site moves and removes no
 tag. Its state is "staged" once it has downloaded all images that are pinned for it.
 flotilla edge resume lets it switch.
 
-flotilla edge list shows which sites have confirmed the pause, and which run a version
-of flotilla that cannot pause.`
+flotilla edge list shows which sites have confirmed the pause.`
 	c.Example = `  flotilla edge pause 'shop-*'
   flotilla where pos/till:stable --site 'shop-*' --staged --wait 8h
   flotilla edge resume 'shop-*' --label ring=1`

@@ -1,15 +1,12 @@
 package fleetcmd
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
 
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
 )
@@ -49,12 +46,9 @@ type resumeResult struct {
 	DryRun    bool                   `json:"dryRun,omitempty"`
 }
 
-// resumeSites resumes the sites even if the node cannot tell what they switch, as scripts for earlier versions expect.
+// resumeSites resumes the sites even if the node cannot tell what they switch.
 func resumeSites(c *cobra.Command, r *cli.Remote, sites admin.SiteSelector, isDryRun, asJSON bool) error {
 	preview, err := r.Client().PreviewResume(c.Context(), sites)
-	if client.StatusCode(err) == http.StatusMethodNotAllowed {
-		err = errors.New("the node runs an earlier version, which cannot tell what a resume switches")
-	}
 	if err != nil && isDryRun {
 		return err
 	} else if err != nil {

@@ -3,7 +3,6 @@ package fleetcmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -139,12 +138,6 @@ func pinAddCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := checkPinOptionsStored(c.Context(), r.Client(), f.pin); err != nil {
-			return err
-		}
-		if err := checkAttachmentsStored(c.Context(), r.Client(), attachments); err != nil {
-			return err
-		}
 		return cli.ReportChange(c, asJSON, done, "the pin "+name+" was saved")
 	}
 	r.AddFlags(c)
@@ -179,20 +172,6 @@ func setZonePinOptions(p *admin.Pin, copies int, platforms []string) error {
 	return nil
 }
 
-// checkPinOptionsStored returns an error if the node stored a pin without its copies and platforms, as nodes
-// of earlier releases do.
-func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin.Pin) error {
-	if added.Copies == 0 && added.Platform == "" {
-		return nil
-	}
-	list, err := mesh.Pins(ctx)
-	hasOptions := func(p admin.Pin) bool { return p.Zone == added.Zone && (p.Copies > 0 || p.Platform != "") }
-	if err == nil && !slices.ContainsFunc(list.Pins, hasOptions) {
-		return errors.New("the pin was added without --copies and --platform, because the node runs an earlier version: upgrade all nodes, and add it again")
-	}
-	return err
-}
-
 func pinRemoveCommand() *cobra.Command {
 	var f pinFlags
 	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; select it with the same zone or sites, and the same images, as in pin add", Args: cli.NoArguments}
@@ -205,13 +184,6 @@ func pinRemoveCommand() *cobra.Command {
 				return false, nil
 			}
 			return frame.ReportSiteLosses(c, mesh, admin.SiteProposal{RemovePin: new(f.sitePin())}, isPreview)
-		},
-		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			all, err := fetchAllPins(mesh, ctx)
-			if f.isForSites() {
-				return slices.ContainsFunc(all.SitePins, func(p admin.SitePin) bool { return p.String() == name }), err
-			}
-			return slices.ContainsFunc(all.Pins, func(p admin.Pin) bool { return p.String() == name }), err
 		},
 		Send: func(mesh *client.Client, ctx context.Context, _ string) (admin.PinChange, error) {
 			if f.isForSites() {
@@ -295,7 +267,7 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 			fmt.Fprintf(out, "%s: %s\n", p.Pin, p.Why)
 		case p.Warning != "":
 			fmt.Fprintf(out, "%s: newer images may be missing: %s\n", p.Pin, p.Warning)
-		case p.Images == 0: // a node of an earlier version calls this complete
+		case p.Images == 0:
 			fmt.Fprintf(out, "%s: no image matches\n", p.Pin)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -49,8 +48,8 @@ type allPins struct {
 	SitePins []admin.SitePin `json:"sitePins,omitempty"`
 }
 
-// fetchAllPins returns the zone pins and the site pins. It omits the site pins if the node runs an earlier
-// release, or if a mesh without accounts refuses to show them.
+// fetchAllPins returns the zone pins and the site pins. It omits the site pins if a mesh without accounts
+// refuses to show them.
 func fetchAllPins(mesh *client.Client, ctx context.Context) (all allPins, err error) {
 	if all.PinList, err = mesh.Pins(ctx); err != nil {
 		return all, err
@@ -59,10 +58,10 @@ func fetchAllPins(mesh *client.Client, ctx context.Context) (all allPins, err er
 	return all, err
 }
 
-// fetchSitePins returns none if the node is too old for sites, or does not show them to this client.
+// fetchSitePins returns none if the node does not show them to this client.
 func fetchSitePins(ctx context.Context, mesh *client.Client) ([]admin.SitePin, error) {
 	list, err := mesh.SitePins(ctx)
-	if status := client.StatusCode(err); status == http.StatusNotFound || status == http.StatusUnauthorized {
+	if client.StatusCode(err) == http.StatusUnauthorized {
 		return nil, nil
 	}
 	return list.Pins, err
@@ -101,18 +100,6 @@ func printAllPins(out io.Writer, all allPins) error {
 // describeList returns what a table shows for a pin's list in place of its patterns.
 func describeList(list string, names admin.NameList) (repos, tags string) {
 	return "list " + list, cli.Pluralize(len(names.Lines()), "image")
-}
-
-// checkAttachmentsStored returns an error if the node stored a pin without its kinds, as nodes of earlier releases do.
-func checkAttachmentsStored(ctx context.Context, mesh *client.Client, kinds []string) error {
-	if len(kinds) == 0 {
-		return nil
-	}
-	list, err := mesh.SitePins(ctx)
-	if err == nil && !slices.ContainsFunc(list.Pins, func(p admin.SitePin) bool { return len(p.Attachments) > 0 }) {
-		return errors.New("the pin was added without --attachments, because the node runs an earlier version: upgrade all nodes, and add it again")
-	}
-	return err
 }
 
 // allPinsStatus is the output of pin status.
@@ -190,9 +177,6 @@ func requireListedImages(c *cobra.Command, mesh *client.Client, names admin.Name
 	}
 
 	checked, err := mesh.CheckImages(c.Context(), names)
-	if client.StatusCode(err) == http.StatusNotFound {
-		return errors.New("the pin was not saved: the node runs an earlier version, which does not support --strict")
-	}
 	if err != nil || len(checked.Unavailable) == 0 {
 		return err
 	}

@@ -53,9 +53,7 @@ In the column BY, "operator" is someone who used the mesh's secret instead of an
 				return err
 			}
 			list, err := fetchReleases(c.Context(), &r, query)
-			if frame.LacksReleaseRoute(err) {
-				return frame.LacksCommandError(c)
-			} else if err != nil {
+			if err != nil {
 				return err
 			}
 			var noMatch error

@@ -57,9 +57,7 @@ type releaseRollbackResult struct {
 
 func rollBackRelease(c *cobra.Command, r *cli.Remote, request admin.RollbackRequest, confirm cli.Confirmation, asJSON bool) error {
 	plan, err := r.Client().PreviewRollback(c.Context(), request)
-	if frame.LacksReleaseRoute(err) {
-		return frame.LacksCommandError(c)
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	result := releaseRollbackResult{plan, confirm.DryRun}

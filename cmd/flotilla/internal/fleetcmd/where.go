@@ -51,7 +51,7 @@ auditors see the names of the sites.
 
 With --running, a site counts only if its pods run the image too: each container has
 been ready for 30 seconds, and no pod has the tag's previous image. A site that is
-offline, runs an older version or has no mirror agent is unknown, and never counts. A release
+offline or has no mirror agent is unknown, and never counts. A release
 that changes only configuration keeps its image, so the command cannot wait for it.`,
 		Example: `  flotilla where team/app:1.4 --zone lisbon --wait 2h --fetch
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95
@@ -148,13 +148,12 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	for _, n := range found.Silent {
 		fmt.Fprintf(out, "node %s did not answer: its copies are not listed\n", cli.FormatNodeWithZone(n))
 	}
-	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
 	var sums []string
 	for _, z := range found.Zones {
 		if found.Blocked != "" && z.Blobs == z.Of {
 			sums = append(sums, "zone "+z.Zone+": stored, but blocked")
 		} else {
-			sums = append(sums, "zone "+z.Zone+": "+formatZoneSummary(z, hasMissingBlob, found.Silent))
+			sums = append(sums, "zone "+z.Zone+": "+formatZoneSummary(z, found.Silent))
 		}
 	}
 	if found.Blocked != "" {
@@ -212,13 +211,9 @@ func formatHolders(p admin.ImagePart, zones []admin.ZoneParts) string {
 	return strings.Join(cells, "\t")
 }
 
-// formatZoneSummary describes how much of the image a zone holds. If hasMissingBlob is set, no zone is called
-// complete. The flag is needed because nodes of earlier releases leave missing blobs out of the counts in z.
-func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool, silent []admin.NodeName) string {
-	switch {
-	case z.Blobs == z.Of && hasMissingBlob:
-		return "incomplete"
-	case z.Blobs == z.Of:
+// formatZoneSummary describes how much of the image a zone holds.
+func formatZoneSummary(z admin.ZoneParts, silent []admin.NodeName) string {
+	if z.Blobs == z.Of {
 		return "complete" + formatBucketShare(z)
 	}
 

@@ -95,10 +95,7 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		now, err := a.locateImage(ctx, r, image)
 		if err == nil && a.needsRunning {
-			err = checkCanRun(image, now)
-			// While a centre is upgraded, its load balancer may send the next request to a newer node again.
-			isRefused := err != nil && (found.Sites == 0 || !errors.Is(err, errOlderCentre))
-			if isRefused {
+			if err := checkCanRun(image, now); err != nil {
 				return admin.ImageAtSites{}, err
 			}
 		}
@@ -139,14 +136,9 @@ func (a *siteWait) waitForImage(ctx context.Context, r *cli.Remote, image frame.
 // maxRunningPollInterval is shorter than maxPollInterval, because 30 seconds of the wait for a ready pod are spent already.
 const maxRunningPollInterval = 4 * time.Second
 
-var errOlderCentre = errors.New("--running needs flotilla 0.10.0 or later at the centre; upgrade it")
-
 // checkCanRun returns an error if no wait can show the image as running.
 func checkCanRun(image frame.ImageName, found admin.ImageAtSites) error {
-	switch {
-	case found.RunCounts == admin.RunCounts{}:
-		return errOlderCentre
-	case found.Kind != "" && found.Kind != admin.KindImage:
+	if found.Kind != "" && found.Kind != admin.KindImage {
 		return fmt.Errorf("%s is an artifact of the kind %s, which never runs; with --running, name a container image of the release", image, found.Kind)
 	}
 	return nil

@@ -1,12 +1,10 @@
 package fleetcmd
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
 )
 
 func TestWherePrintsUseBesideLists(t *testing.T) {
@@ -32,15 +30,7 @@ func TestCountsOfSitesReadWellWithoutNames(t *testing.T) {
 	}
 }
 
-func TestGateRefusesAnOlderCentre(t *testing.T) {
-	t.Parallel()
-	err := checkCanRun(frame.ImageName{}, admin.ImageAtSites{Sites: 3, Complete: 3})
-	if !errors.Is(err, errOlderCentre) {
-		t.Errorf("an answer without counts of pods gives %v, want the advice to upgrade", err)
-	}
-}
-
-func TestBlockListOfAnOlderCentreRulesNothingOut(t *testing.T) {
+func TestUncheckedBlockRulesNothingOut(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	err := printBlocks(&out, admin.BlockList{Blocks: []admin.Block{{Sites: admin.BlockSites{Total: 1, Confirmed: 1}}}})

@@ -39,13 +39,13 @@ func TestPrintWhere(t *testing.T) {
 	}
 	want := `team/app v1 is sha256:1111111111111111111111111111111111111111111111111111111111111111
 the node is disconnected from the mesh; the tag may be up to 3s stale
-KIND                  DIGEST               SIZE      STORED AT
-index                 sha256:111111111111  856 B     every node
-manifest linux/amd64  sha256:222222222222  50.0 KiB  every node
-config                sha256:333333333333  2.0 KiB   a: n n n n n n n n and 3 more  b: n4  c: -
-layer                 sha256:444444444444  8.0 MiB   a: n1 n2                       b: -   c: -  missing at n4
-manifest linux/arm64  sha256:555555555555  7 B       none: the repository does not have it
-manifest              sha256:666666666666  7 B       unknown: the node is disconnected from the mesh
+KIND                  DIGEST               SIZE     STORED AT
+index                 sha256:111111111111  856 B    every node
+manifest linux/amd64  sha256:222222222222  50 KiB   every node
+config                sha256:333333333333  2.0 KiB  a: n n n n n n n n and 3 more  b: n4  c: -
+layer                 sha256:444444444444  8.0 MiB  a: n1 n2                       b: -   c: -  missing at n4
+manifest linux/arm64  sha256:555555555555  7 B      none: the repository does not have it
+manifest              sha256:666666666666  7 B      unknown: the node is disconnected from the mesh
 the list is truncated
 node n5 (c) did not answer: its copies are not listed
 the mesh does not have the image for linux/arm64
@@ -78,12 +78,13 @@ func TestWhereAsks(t *testing.T) {
 	}
 }
 
-// TestWhereWithLostLayers uses the answer of an earlier release, whose zones omit lost blobs.
 func TestWhereWithLostLayers(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	found := admin.Whereabouts{Parts: []admin.ImagePart{{Kind: "layer", State: admin.PartAbsent}}, Zones: []admin.ZoneParts{{Zone: "b"}}}
-	if err := printWhere(&out, found); err != nil || !strings.HasSuffix(out.String(), "b: incomplete\n") {
+	found := admin.Whereabouts{Parts: []admin.ImagePart{{Kind: "layer", State: admin.PartAbsent}}}
+	found.Zones = []admin.ZoneParts{{Zone: "b", Of: 1, Missing: 5}}
+	const want = "push it again\nzone b: 0 of 1 blobs, 5 B missing\n"
+	if err := printWhere(&out, found); err != nil || !strings.HasSuffix(out.String(), want) {
 		t.Errorf("%v:\n%s", err, &out)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"reflect"
 	"slices"
 	"strings"
@@ -80,9 +79,7 @@ func (e Editor[E]) BuildCommand(c *cobra.Command) *cobra.Command {
 			return cli.NewUsageError(errors.New("nothing to change: name a setting with its flag"))
 		}
 		done, err := e.Send(r.Client(), c.Context(), args[0], edit)
-		if client.StatusCode(err) == http.StatusMethodNotAllowed {
-			return LacksCommandError(c)
-		} else if err != nil {
+		if err != nil {
 			return err
 		}
 		return ReportApplied(c, asJSON, done, false)
@@ -90,11 +87,6 @@ func (e Editor[E]) BuildCommand(c *cobra.Command) *cobra.Command {
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
 	return c
-}
-
-// LacksCommandError is the error for a node whose release does not have the command c.
-func LacksCommandError(c *cobra.Command) error {
-	return fmt.Errorf("nothing was changed: the node runs an earlier version, which lacks %s; upgrade it, or name an upgraded node with --server", c.CommandPath())
 }
 
 // IfGiven returns the value of a flag for an edit, or nil if the flag was not given.
@@ -130,9 +122,7 @@ type Remover[T cli.ChangeResponse] struct {
 	Noun string
 	// Name returns the setting's name as the list prints it. If it is nil, that is the only argument.
 	Name func(c *cobra.Command, r *cli.Remote, args []string) (string, error)
-	// Exists serves --dry-run at a node of an earlier version, which cannot check the removal itself.
-	Exists func(mesh *client.Client, ctx context.Context, name string) (bool, error)
-	Send   func(mesh *client.Client, ctx context.Context, name string) (T, error)
+	Send func(mesh *client.Client, ctx context.Context, name string) (T, error)
 	// ReportLosses is optional; see cli.Proposal.ReportLosses.
 	ReportLosses func(c *cobra.Command, mesh *client.Client, isPreview bool) (bool, error)
 	// Report, if set, replaces cli.ReportChange.
@@ -140,7 +130,7 @@ type Remover[T cli.ChangeResponse] struct {
 }
 
 // BuildCommand adds the flags and the behaviour of a remove command to c. The command never requires a
-// confirmation, because scripts written for earlier releases give none.
+// confirmation, so that scripts need not give one.
 func (m Remover[T]) BuildCommand(c *cobra.Command) *cobra.Command {
 	var r cli.Remote
 	var confirm cli.Confirmation
@@ -156,12 +146,6 @@ func (m Remover[T]) BuildCommand(c *cobra.Command) *cobra.Command {
 		change := cli.Proposal[T]{
 			Preview: fmt.Sprintf("The %s %s would be removed.", m.Noun, name),
 			Send:    func(mesh *client.Client) (T, error) { return m.Send(mesh, c.Context(), name) },
-			CheckAtOldNode: func() error {
-				if exists, err := m.Exists(r.Client(), c.Context(), name); exists || err != nil {
-					return err
-				}
-				return fmt.Errorf("there is no %s %s; --dry-run needs the name as %s list prints it", m.Noun, name, c.Parent().CommandPath())
-			},
 		}
 		if m.ReportLosses == nil {
 			confirm.Yes = true // the command names all that it removes

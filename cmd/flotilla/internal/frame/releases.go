@@ -1,22 +1,13 @@
 package frame
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"text/tabwriter"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
-
-// LacksReleaseRoute reports whether a node of an earlier version has answered a request about releases.
-func LacksReleaseRoute(err error) bool {
-	refusal, isRefusal := errors.AsType[*client.Error](err)
-	return isRefusal && refusal.StatusCode == http.StatusNotFound && refusal.Code != "NAME_UNKNOWN"
-}
 
 // PrintReleaseChanges prints the rows that a recall, a rollback, an undo and a resume share.
 func PrintReleaseChanges(out io.Writer, changes []admin.ReleaseChange) error {

@@ -18,10 +18,6 @@ import (
 // ReportSiteLosses prints what a proposal takes from sites, and reports whether that is anything.
 func ReportSiteLosses(c *cobra.Command, mesh *client.Client, proposal admin.SiteProposal, isPreview bool) (bool, error) {
 	losses, err := mesh.PreviewSiteLosses(c.Context(), proposal)
-	if cli.IsUnknownRoute(err) {
-		cli.Warnf(c, "the node runs an earlier version, which cannot tell which tags sites would lose")
-		return false, nil
-	}
 	if err != nil {
 		return false, err
 	}

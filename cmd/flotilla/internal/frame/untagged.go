@@ -38,8 +38,9 @@ func SetUntaggedRetention(c *cobra.Command, r *cli.Remote, keep string, confirm 
 	preview := "Manifests without a tag would be kept forever."
 	if d > 0 {
 		preview = fmt.Sprintf("Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
-			"except those that an index lists or that refer to an existing manifest. Once all members have feature\n"+
-			"level 8, those stay too that are pinned or were pulled in that time, and deletions begin an hour later.", r.DisplayServer(), settings.FormatDuration(d))
+			"except those that an index lists or that refer to an existing manifest. Those stay too that are\n"+
+			"pinned or were pulled in that time. Deletions begin an hour later.",
+			r.DisplayServer(), settings.FormatDuration(d))
 	}
 	preview += fmt.Sprintf(" Currently they are kept %s.", FormatRetention(s.Cluster.UntaggedAfter))
 	if kept := FetchUntaggedTotal(c.Context(), r).EarlierReleases.Describe(); kept != "" {
@@ -67,7 +68,7 @@ type UntaggedTotal struct {
 }
 
 // FetchUntaggedTotal returns the number and size of all untagged images. It returns the zero value on error,
-// because gc must work without these figures, for example with a node of an earlier version.
+// because gc must work without these figures.
 func FetchUntaggedTotal(ctx context.Context, r *cli.Remote) UntaggedTotal {
 	list, err := r.Client().Space(ctx, "")
 	if err != nil {

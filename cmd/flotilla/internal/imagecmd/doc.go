@@ -8,7 +8,6 @@
 //	undelete.go          undelete
 //	rm.go                rm: its arguments, the preview and the deletion
 //	rm_output.go         the texts of rm
-//	rm_sequential.go     rm in a mesh with members of an earlier version
 //	retention.go         retention status and confirm
 //	history_undo.go      the commands that history offers for an undo
 //	vulnerabilities.go   vulnerabilities

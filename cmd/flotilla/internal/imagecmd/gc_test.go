@@ -24,7 +24,7 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 	t.Parallel()
 	var asked []string
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/flotilla/v1/space" { // as with a node of an earlier version
+		if r.URL.Path == "/flotilla/v1/space" { // gc must work without these figures
 			http.NotFound(w, r)
 			return
 		}

@@ -41,7 +41,7 @@ func collectUndoAdvice(changes []admin.TagChange, planUndo undoPlanner) *undoAdv
 		before := c.Repository + "@" + c.Before.String()
 		isDeletion := c.Change == admin.ChangeDeleted || c.Change == admin.ChangeBlobDeleted
 		if c.Change == admin.ChangeDeleted {
-			a.isGone[before] = a.isGone[before] || c.BeforeIs != admin.ImageDeleted // an earlier release does not tell
+			a.isGone[before] = a.isGone[before] || c.BeforeIs != admin.ImageDeleted // "" may mean unknown
 		}
 		if isDeletion && c.BeforeIs == admin.ImageDeleted && !c.Final && c.PartOf == "" {
 			a.addStep("undelete " + before)
@@ -86,9 +86,6 @@ func (a *undoAdvice) addSingleTag(c admin.TagChange) {
 func (a *undoAdvice) addMove(c admin.TagChange, planUndo undoPlanner) {
 	plan, err := planUndo(c.Number)
 	switch status := client.StatusCode(err); {
-	case frame.LacksReleaseRoute(err):
-		a.addSingleTag(c)
-		a.addWarnings("the node runs an earlier version, which cannot tell which tags must move back together")
 	case status >= http.StatusBadRequest && status < http.StatusTooManyRequests:
 	case err != nil:
 		a.addWarnings(fmt.Sprint("cannot tell how to undo moves: ", err))

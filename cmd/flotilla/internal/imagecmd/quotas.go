@@ -85,10 +85,6 @@ func quotaRemoveCommand() *cobra.Command {
 			}
 			return admin.Quota{Repositories: slices.Compact(slices.Sorted(slices.Values(parseQuotaPatterns(c.Context(), r, args))))}.Name(), nil
 		},
-		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			list, err := mesh.Quotas(ctx)
-			return slices.ContainsFunc(list.Quotas, func(q admin.QuotaUsage) bool { return q.Name() == name }), err
-		},
 		Send: func(mesh *client.Client, ctx context.Context, name string) (admin.QuotaChange, error) {
 			return mesh.RemoveQuota(ctx, strings.Split(name, ","))
 		},

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -116,9 +115,7 @@ func runRemoval(c *cobra.Command, r *cli.Remote, args []string, opts rmOptions) 
 		request.Targets = append(request.Targets, one.target)
 	}
 	preview, err := r.Client().Delete(c.Context(), request)
-	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.StatusCode == http.StatusNotFound && refusal.Code == oci.ErrNotFound.Code {
-		return removeSequentially(c, r, all, opts)
-	} else if err != nil {
+	if err != nil {
 		return err
 	} else if len(preview.Results) != len(all) {
 		return errors.New("the node's preview does not match the request; no changes made")

@@ -94,7 +94,7 @@ func parseUndeleteArgument(ctx context.Context, r *cli.Remote, arg string, all b
 }
 
 // canUndeleteTag reports whether i names a deleted tag that undelete would bring back. An error counts as no,
-// because the account may lack the right to ask, and an earlier release lacks the route.
+// because the account may lack the right to ask.
 func canUndeleteTag(ctx context.Context, r *cli.Remote, i frame.ImageName) bool {
 	if i.Ref.Tag == "" {
 		return false

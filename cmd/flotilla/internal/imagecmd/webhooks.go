@@ -2,12 +2,9 @@ package imagecmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -151,9 +148,6 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 			if err != nil {
 				return err
 			}
-			if err := checkNewFieldsStored(c.Context(), &r, w); err != nil {
-				return err
-			}
 			return cli.ReportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
 		},
 	}
@@ -162,21 +156,6 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	flags.add(c)
 	return c
-}
-
-// checkNewFieldsStored returns an error if the node has ignored the fields of feature level 8, as one of an
-// earlier release does. A node of this release checks the other members itself.
-func checkNewFieldsStored(ctx context.Context, r *cli.Remote, w admin.Webhook) error {
-	if w.ContentType == "" && !w.SkipCopies {
-		return nil
-	}
-	list, err := r.Client().Webhooks(ctx)
-	if slices.ContainsFunc(list.Webhooks, func(stored admin.Webhook) bool {
-		return stored.Name == w.Name && stored.ContentType == "" && !stored.SkipCopies
-	}) {
-		return errors.New("the webhook was saved without --content-type and --skip-copies, because the node runs an earlier version: upgrade all nodes, and run flotilla webhook set")
-	}
-	return err
 }
 
 // readWebhookSecret reads a webhook's secret and trims white space. It trims exactly as secretFrom does, so
@@ -202,15 +181,9 @@ func readWebhookSecret(in io.Reader) (string, error) {
 
 func webhookRemoveCommand() *cobra.Command {
 	return frame.Remover[admin.WebhookChange]{
-		Noun:   "webhook",
-		Exists: hasWebhook,
-		Send:   (*client.Client).RemoveWebhook,
+		Noun: "webhook",
+		Send: (*client.Client).RemoveWebhook,
 	}.BuildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: cli.OneArgument("name")})
-}
-
-func hasWebhook(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-	list, err := mesh.Webhooks(ctx)
-	return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
 }
 
 func webhookReplayCommand() *cobra.Command {
@@ -236,11 +209,6 @@ follow the replayed ones; flotilla webhook status shows the progress.`,
 				return err
 			}
 			done, err := r.Client().ReplayWebhook(c.Context(), args[0], replay)
-			if client.StatusCode(err) == http.StatusNotFound {
-				if exists, _ := hasWebhook(r.Client(), c.Context(), args[0]); exists { // so it is the route that was not found
-					return frame.LacksCommandError(c)
-				}
-			}
 			if err != nil {
 				return err
 			}

@@ -45,9 +45,6 @@ func (a *Agent) fetchPlan(ctx context.Context) (plan, error) {
 		AllowPlaintext: true, // the command has checked --plaintext
 		HTTPClient:     newHTTPClient(network.Network{}, []byte(s.CAPEM), s.SkipVerify),
 	}).Registries(ctx)
-	if client.StatusCode(err) == http.StatusNotFound {
-		err = fmt.Errorf("%w; the node may run an earlier version", err)
-	}
 	if err != nil {
 		return plan{}, fmt.Errorf("ask the mesh at %s for its registries: %w", s.Nodes[0], err)
 	}
@@ -55,7 +52,7 @@ func (a *Agent) fetchPlan(ctx context.Context) (plan, error) {
 	p.ContainerdMajor = a.runtime.containerdMajor()
 	p.addRegistries(list, a.cfg.Only)
 	p.checkAccess(list)
-	if a.cfg.RuntimeSocket != "" && p.receipt != "" {
+	if a.cfg.RuntimeSocket != "" {
 		p.Registries, p.MeshOnly = append(p.Registries, probeHost), append(p.MeshOnly, probeHost)
 	}
 	slices.Sort(p.Registries)

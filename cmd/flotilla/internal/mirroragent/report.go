@@ -128,15 +128,12 @@ func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	sent := report
 	report.Cluster = r.cluster
 	report.Expected = r.expected
-	err := mesh.ReportMachine(ctx, report)
-	if client.StatusCode(err) == http.StatusNotFound {
-		err = fmt.Errorf("%w; the node may run an earlier version", err)
-	} else if err != nil {
+	if err := mesh.ReportMachine(ctx, report); err != nil {
 		return err
 	}
 	r.sent = sent
 	r.sentAt = time.Now()
-	return err
+	return nil
 }
 
 // listImages returns the images of the pods and of the runtime, then those of CronJobs, and then those of finished Jobs, as far

@@ -49,8 +49,6 @@ func (a *Agent) judge(ctx context.Context, p plan, diagnosis runtimeconfig.Diagn
 	case a.runtime.name != "containerd":
 		return "", fmt.Errorf("the runtime is %.40q, and the agent configures only containerd: for CRI-O, use flotilla mirror config crio or openshift "+
 			"(chart: machines.enabled=false)", a.runtime.name)
-	case p.receipt == "":
-		obstacle = errors.New("the mesh answers probes only once all its members run version 0.4.0 or later")
 	default:
 		failure, obstacle = a.probeIfDue(ctx, p, diagnosis.HostsDir)
 	}

@@ -144,10 +144,7 @@ func TestVerdict(t *testing.T) {
 		"no socket, and a list":      {config: twoDirs, verdict: unknown, cause: "two directories"},
 		"no socket, inline mirrors":  {config: inline, verdict: no, cause: "registry.mirrors"},
 		"CRI-O":                      {config: oneDir, runtime: &fakeRuntime{name: "cri-o"}, verdict: no, cause: "mirror config crio"},
-		"an earlier release": {
-			config: oneDir, runtime: containerd(""), change: func(l *admin.RegistryList) { l.ProbeReceipt = "" }, verdict: unknown, cause: "version 0.4.0",
-		},
-		"no rights": {config: oneDir, change: func(l *admin.RegistryList) { l.Denied = true }, verdict: no, cause: "may pull nothing"},
+		"no rights":                  {config: oneDir, change: func(l *admin.RegistryList) { l.Denied = true }, verdict: no, cause: "may pull nothing"},
 		"no rights at an upstream": {
 			config: oneDir, runtime: containerd(""), change: func(l *admin.RegistryList) { l.Upstreams[1].Denied = true }, verdict: no, cause: "no image of docker.io",
 		},

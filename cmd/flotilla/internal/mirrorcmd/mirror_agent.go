@@ -78,7 +78,7 @@ that DaemonSet is being deleted.`,
 }
 
 func (m *mirrorAgent) run(c *cobra.Command) error {
-	// The chart sets these as variables, because it also runs older images, which would refuse the flags.
+	// The chart sets these as variables.
 	if err := cli.SetFlagsFromEnv(c.Flags(), []string{"machine", "cluster", "runtime-socket"}); err != nil {
 		return err
 	}

@@ -79,9 +79,6 @@ func (f *failoverCommand) run(c *cobra.Command) error {
 
 	mesh := f.remote.Client()
 	state, err := mesh.Failover(c.Context(), f.zone, f.without)
-	if client.StatusCode(err) == http.StatusNotFound {
-		return errors.New("no failover: the node runs version 0.9.0 or earlier: upgrade the survivors, or use flotilla recover")
-	}
 	if err != nil {
 		return err
 	}

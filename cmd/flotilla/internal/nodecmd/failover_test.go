@@ -46,7 +46,6 @@ func TestFailoverCommand(t *testing.T) {
 		"a refusal":              {flags: "--yes", answers: []any{409}, fails: "the reason"},
 		"a later refusal":        {flags: "--yes", answers: []any{possible, 409}, starts: 1, fails: "the reason"},
 		"it is given up":         {flags: "--yes", answers: []any{possible, abandoned}, starts: 1, fails: "gives no promise"},
-		"an earlier version":     {flags: "--yes", answers: []any{404}, fails: "0.9.0 or earlier"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

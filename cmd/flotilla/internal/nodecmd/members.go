@@ -222,7 +222,7 @@ with the node; flotilla broken then lists their images.`,
 			} else if err != nil {
 				return err
 			}
-			bucket, _ := r.Client().BucketStatus(c.Context()) // an earlier version has none
+			bucket, _ := r.Client().BucketStatus(c.Context()) // the removal must work without these figures
 			loss := describeSoleCopies(member) + describeBucketInRemoval(bucket)
 			if !confirm.Yes {
 				if confirm.DryRun {
@@ -260,7 +260,7 @@ func describeNodeRemoval(c *cobra.Command, m admin.MemberStatus) string {
 func describeSoleCopies(m admin.MemberStatus) string {
 	switch {
 	case m.SoleCopies == nil:
-		return "The number of blobs without a live copy on another node is unknown: a node has not counted them, or runs an earlier version; see flotilla status."
+		return "The number of blobs without a live copy on another node is unknown: a node has not counted them; see flotilla status."
 	case *m.SoleCopies == 0:
 		return "0 blobs are without a live copy on another node."
 	}

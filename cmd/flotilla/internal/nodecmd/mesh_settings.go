@@ -239,7 +239,7 @@ func setKeepReleases(c *cobra.Command, r *cli.Remote, n int, confirm cli.Confirm
 	if err != nil {
 		return err
 	}
-	isLower := n < cmp.Or(s.Cluster.KeepReleases, admin.MaxKeepReleases) // older nodes do not report the setting
+	isLower := n < cmp.Or(s.Cluster.KeepReleases, admin.MaxKeepReleases) // 0 if the node cannot read the setting
 	isPreview := confirm.DryRun || (isLower && !confirm.Yes)
 	_, err = r.Client().ApplyDocument(c.Context(), fmt.Appendf(nil, "settings: {keepReleases: %d}", n), client.ApplyOptions{DryRun: isPreview})
 	if err != nil || !isPreview {
@@ -306,7 +306,7 @@ func describeChangedSetting(name string, s admin.ClusterStatus) string {
 		return "manifests without a tag are now kept " + frame.FormatRetention(s.UntaggedAfter)
 	case name == "keep-deleted":
 		return "deleted images can now be restored " + frame.FormatRetention(s.KeepDeleted)
-	case name == "keep-releases" && s.KeepReleases == 0: // older nodes do not report the setting
+	case name == "keep-releases" && s.KeepReleases == 0: // the node cannot read the setting
 		return "keep-releases is set; flotilla get --all shows it"
 	case name == "keep-releases":
 		return fmt.Sprintf("each pin now keeps %s; flotilla space --untagged shows when the older ones will be deleted", cli.Pluralize(s.KeepReleases, "earlier release"))

@@ -110,9 +110,6 @@ func checkWarnings(s admin.Status, failOn string, nodeOnly bool) error {
 	if failOn == "" {
 		return nil
 	}
-	if len(s.Warnings) == 0 && len(s.Notes) > 0 {
-		return fmt.Errorf("%s has warnings, but its version does not tell their severity", s.Node.Name)
-	}
 	warnings := slices.DeleteFunc(slices.Clone(s.Warnings), func(w admin.Warning) bool { return nodeOnly && w.Node != s.Node.Name })
 	if codes := listWarningCodes(warnings, failOn); len(codes) > 0 {
 		return fmt.Errorf("warnings of the severity %s or higher: %s", failOn, strings.Join(codes, ", "))
@@ -138,9 +135,7 @@ func runsBlockedImage(s admin.Status) bool {
 // printWarnings prints the lines under "health". An outage comes first, with its effects indented below its cause.
 func printWarnings(out io.Writer, s admin.Status) {
 	outage, isOutage := s.FindOutage()
-
-	// Nodes of earlier releases give their notes no codes, so that effects cannot be told from other warnings.
-	if isOutage && len(s.Warnings) > 0 {
+	if isOutage {
 		printOutage(out, outage, s.Health)
 	}
 
@@ -181,7 +176,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, cli.Pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
 		}
 	}
-	if s.Votes.Summary != "" { // nodes of earlier releases report no votes
+	if s.Votes.Summary != "" { // a node that knows no voter yet has none
 		fmt.Fprintf(out, "votes    %s\n", s.Votes.Summary)
 	}
 	if s.Running != nil {

@@ -56,7 +56,7 @@ health   ok
          b could not copy 2 blobs: the disk is full
 votes    3 voters, quorum 2; 1 down; read-only if one more voter fails
 copies   2 of each blob desired; only 1 stored until you add 1 more storage node
-disk     150.0 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
+disk     150 KiB free of 9.0 GiB; lowest in the mesh: b with 2.0 GiB free of 5.0 GiB
 
 NAME  ZONE  ROLE       STATE         PLACEMENT WEIGHT  FREE     VERSION  FEATURE LEVEL  PEER ADDRESS  ID
 a     z     leader     up            5 GiB             3.0 GiB  v1       5              a:1           1
@@ -65,14 +65,14 @@ c     z     voter      down, out     5 GiB             ?        ?        ?      
 d     z     non-voter  up, out       5 GiB             ?        ?        ?              d:1           4
 
 Traffic between zones since the nodes started:
-FROM  TO  PULL     PUSH       REPAIR   REBALANCE  SAVED BY DELTAS
-y     z   3.0 MiB  512.0 KiB  1.0 TiB  1 B        5.0 GiB  10 layers downloaded in full: no earlier version (5), fast link (3), unknown compression tool (2)
-z     y   0 B      100.0 MiB  0 B      0 B        0 B
+FROM  TO  PULL     PUSH     REPAIR   REBALANCE  SAVED BY DELTAS
+y     z   3.0 MiB  512 KiB  1.0 TiB  1 B        5.0 GiB  10 layers downloaded in full: no earlier version (5), fast link (3), unknown compression tool (2)
+z     y   0 B      100 MiB  0 B      0 B        0 B
 
 Transfers in progress:
-BLOB                 FROM   TO     RECEIVED  SIZE      TIME LEFT  REQUESTED BY
-sha256:2d711642b726  a (z)  b (y)  1.0 MiB   64.0 MiB  1m3s       a client
-sha256:a1fce4363854  5      b (y)  0 B       5 B       ?          repair
+BLOB                 FROM   TO     RECEIVED  SIZE    TIME LEFT  REQUESTED BY
+sha256:2d711642b726  a (z)  b (y)  1.0 MiB   64 MiB  1m3s       a client
+sha256:a1fce4363854  5      b (y)  0 B       5 B     ?          repair
 and 3 more
 `
 	if out.String() != want {

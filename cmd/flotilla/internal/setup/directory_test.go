@@ -354,8 +354,8 @@ func TestDamagedMachineFiles(t *testing.T) {
 	}
 }
 
-// TestEarlierVersionReadsTheDirectory holds the formats to the decoders of version 0.9.0, whose fields are repeated here.
-func TestEarlierVersionReadsTheDirectory(t *testing.T) {
+// TestReleasedVersionsReadTheDirectory holds the formats to the released decoders, whose fields are repeated here.
+func TestReleasedVersionsReadTheDirectory(t *testing.T) {
 	files := readDirectory(t, createDirectory(t, "r.example a.example"))
 	type content struct {
 		Mesh     string            `json:"mesh"`

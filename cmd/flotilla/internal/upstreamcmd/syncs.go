@@ -2,11 +2,9 @@ package upstreamcmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -17,7 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
 // SyncCommand builds the command "sync".
@@ -81,9 +78,6 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 			} else if name, tag, found := frame.CutTag(s.Repo); found {
 				s.Repo, s.Tags = name, append(s.Tags, tag)
 			}
-			if err := checkSyncSupported(c.Context(), &r, s); err != nil {
-				return err
-			}
 			done, err := cli.Proposal[admin.SyncChange]{
 				Preview: "The sync " + s.Repo + " would be saved.",
 				Send:    func(mesh *client.Client) (admin.SyncChange, error) { return mesh.AddSync(c.Context(), s) },
@@ -139,29 +133,9 @@ func syncSetCommand() *cobra.Command {
 	}.BuildCommand(c)
 }
 
-// checkSyncSupported returns an error if the sync has settings that some member is too old to support. An
-// older release would ignore those settings and copy every tag.
-func checkSyncSupported(ctx context.Context, r *cli.Remote, s admin.Sync) error {
-	if !s.NeedsLevel7() {
-		return nil
-	}
-	status, err := r.Client().Status(ctx)
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(status.Members, func(m admin.MemberStatus) bool { return m.Level < admin.LevelZones }) {
-		return errors.New("tag filters, hours, and patterns that begin with a wildcard can be used only once all members run " + oci.DescribeLevel(admin.LevelZones))
-	}
-	return nil
-}
-
 func syncRemoveCommand() *cobra.Command {
 	return frame.Remover[admin.SyncChange]{
 		Noun: "sync",
-		Exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			list, err := mesh.Syncs(ctx)
-			return slices.ContainsFunc(list.Syncs, func(s admin.Sync) bool { return s.Repo == name }), err
-		},
 		Send: (*client.Client).RemoveSync,
 	}.BuildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: cli.OneArgument("name")})
 }

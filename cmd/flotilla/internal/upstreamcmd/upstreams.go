@@ -2,11 +2,9 @@ package upstreamcmd
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -17,7 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/frame"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
 )
 
@@ -165,9 +162,6 @@ exclude.`,
 			}
 			u := flags.Upstream
 			u.Host = args[0]
-			if err := checkUpstreamSupported(c.Context(), &r, u); err != nil {
-				return err
-			}
 			if flags.readsPassword {
 				if u.Password, err = readUpstreamPassword(c.InOrStdin()); err != nil {
 					return err
@@ -188,25 +182,6 @@ exclude.`,
 	confirm.AddFlags(c, cli.LossesYesUsage)
 	flags.add(c)
 	return c
-}
-
-// checkUpstreamSupported returns an error if u has settings that the server node is too old to support. Such
-// a node would store the upstream without them and report success. A node of this version checks the other
-// members itself.
-func checkUpstreamSupported(ctx context.Context, r *cli.Remote, u admin.Upstream) error {
-	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin && u.CacheCopies <= 1 {
-		return nil
-	}
-	status, err := r.Client().Status(ctx)
-	if err != nil {
-		return err
-	}
-	for _, m := range status.Members {
-		if m.ID == status.Node.ID && m.Level < admin.LevelZones {
-			return errors.New("--prefix, --client-cert, --expect-login and --cache-copies can be used only once all members run " + oci.DescribeLevel(admin.LevelZones))
-		}
-	}
-	return nil
 }
 
 // readUpstreamPassword reads a password, which may be a key file with several lines.
@@ -242,10 +217,6 @@ func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChan
 func upstreamRemoveCommand() *cobra.Command {
 	return frame.Remover[admin.UpstreamChange]{
 		Noun: "upstream",
-		Exists: func(mesh *client.Client, ctx context.Context, host string) (bool, error) {
-			list, err := mesh.Upstreams(ctx)
-			return slices.ContainsFunc(list.Upstreams, func(u admin.UpstreamStatus) bool { return strings.EqualFold(u.Host, host) }), err
-		},
 		Send: (*client.Client).RemoveUpstream,
 		Report: func(c *cobra.Command, asJSON bool, done admin.UpstreamChange, host string) error {
 			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+host)
