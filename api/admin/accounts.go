@@ -87,8 +87,7 @@ type NewSecret struct {
 	Kind     AccountKind `json:"kind,omitempty"`     // RobotAccount if Password is a robot's secret
 	Expires  time.Time   `json:"expires,omitzero"`   // robots only; zero gives the new secret the lifetime of the old one
 	Forever  bool        `json:"forever,omitempty"`  // robots only; the new secret never expires
-	// KeepOld is how long a robot's old secret stays valid, up to 90 days. Send it to
-	// /flotilla/v1/accounts/NAME/secrets.
+	// KeepOld is how long a robot's old secret stays valid, up to 90 days.
 	KeepOld time.Duration `json:"keepOld,omitempty"`
 }
 

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
@@ -89,8 +91,12 @@ func TestWrongBytesDeleteNoObject(t *testing.T) {
 	runBucketMesh(t, "an empty body while objects are written again", func(t *testing.T, m *bucketMesh) {
 		m.setHook(replaceDownloads("one", ""))
 		store := m.openStore(m.readStatus().Bucket, time.Second)
-		s := saver{saveRun: &saveRun{store: store}}
+		mesh := &scriptedMesh{}
+		s := saver{saveRun: &saveRun{SaveOptions: SaveOptions{Mesh: mesh}, store: store, isReported: map[digest.Digest]bool{}}}
 		wantError(t, s.rewriteObject(t.Context(), digestOf("one")), "cannot be written again")
+		if len(mesh.steps) != 1 || mesh.steps[0].Unreadable[digestOf("one")] == "" {
+			t.Errorf("the mesh hears %+v, want the fault of the object", mesh.steps)
+		}
 		m.wantSoundObject("one")
 	})
 }

@@ -39,6 +39,7 @@ type savingMesh struct {
 
 	snapshot string
 	marks    map[digest.Digest]int64
+	faults   map[digest.Digest]string // that a saver has reported; a disk has each of these blobs
 	suspects []digest.Digest
 	batches  int // steps that have set marks
 	warnings int
@@ -47,6 +48,7 @@ type savingMesh struct {
 
 func newSavingMesh(t *testing.T) *savingMesh {
 	m := &savingMesh{t: t, path: t.TempDir(), marks: map[digest.Digest]int64{}, begun: admin.BucketSave{ID: "save", BeganAt: time.Now()}}
+	m.faults = map[digest.Digest]string{}
 	m.store = NewDiskStore(m.path)
 	m.options = SaveOptions{
 		Mesh: m, Status: admin.BucketStatus{Mesh: "mesh", Bucket: admin.Bucket{URL: "url"}}, Interval: time.Minute, AdoptSnapshots: true,
@@ -86,12 +88,18 @@ func (m *savingMesh) BucketStatus(context.Context) (admin.BucketStatus, error) {
 
 func (m *savingMesh) BucketBlobs(context.Context) (blobs []admin.BucketBlob, _ error) {
 	for d, size := range m.marks {
-		blobs = append(blobs, admin.BucketBlob{Digest: d, Size: size})
+		fault := m.faults[d]
+		blobs = append(blobs, admin.BucketBlob{Digest: d, Size: size, Fault: fault, IsReplaceable: fault != ""})
 	}
 	return blobs, nil
 }
 
 func (m *savingMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSaveStep) error {
+	if len(step.Unreadable) > 0 { // such a step needs no ID
+		maps.Copy(m.faults, step.Unreadable)
+		return m.stepErr
+	}
+
 	if step.ID != m.begun.ID || len(step.Suspects)+len(step.Verified) > admin.MaxBucketBlobs {
 		m.t.Errorf("the step of %q has %d suspects and %d marks", step.ID, len(step.Suspects), len(step.Verified))
 	}
@@ -108,6 +116,7 @@ func (m *savingMesh) ContinueBucketSave(ctx context.Context, step admin.BucketSa
 			m.t.Errorf("%q is marked, but is damaged or has no snapshot", content)
 		}
 		m.marks[d] = int64(len(content))
+		delete(m.faults, d)
 	}
 	if step.End != nil {
 		m.end = *step.End

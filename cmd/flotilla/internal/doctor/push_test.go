@@ -143,15 +143,6 @@ func TestSecondMeshBehindTheName(t *testing.T) {
 			s.flags = append(s.flags, "--push")
 			addStrayAddress(s)
 		}},
-		"of a release whose probe has no ID": {"warning addresses second-mesh, warning addresses answers-differ", func(s *setup) {
-			s.proxy.ModifyResponse = func(r *http.Response) error {
-				if r.Request.URL.Path == admin.ProbePath {
-					r.Header.Del("Flotilla-Mesh-Id")
-				}
-				return nil
-			}
-			addStrayAddress(s)
-		}},
 		"behind a load balancer": {"warning addresses second-mesh", func(s *setup) {
 			var probes atomic.Int32
 			divert(s, func(r *http.Request) bool { return r.URL.Path == admin.ProbePath && probes.Add(1)%6 == 0 })

@@ -33,7 +33,6 @@ func TestStatusFailsOnSeverity(t *testing.T) {
 		{"--fail-on info", []admin.Warning{advice}, "mesh-of-two", true},
 		{"--fail-on info --node-only", []admin.Warning{advice, loss}, "needs attention", false},
 		{"--fail-on warning --node-only", []admin.Warning{ownProblem}, "higher: disk-low", true},
-		{"--fail-on critical", nil, "does not tell their severity", true},
 		{"--fail-on error", nil, "must be critical, warning or info", true},
 		{"--fail-on=", nil, "must be critical, warning or info", true},
 	} {

@@ -32,7 +32,7 @@ func TestPrintPinsStatus(t *testing.T) {
 	for _, want := range []string{
 		"yes       3       9      50 MiB  -                 -\n",
 		"no        3       9      50 MiB  2 blobs, 4.0 MiB  1m30s\n",
-		"no        0       1      7 B       1 blob, 7 B       1s\n",
+		"no        0       1      7 B     1 blob, 7 B       1s\n",
 		"1 blob, 7 B       unknown\n",
 		"ship base/**: n2 could not copy blobs: the disk is full\n",
 		"ship zzz: no image matches\n",

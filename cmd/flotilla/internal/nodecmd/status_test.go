@@ -26,7 +26,11 @@ func TestPrintStatus(t *testing.T) {
 		Health:  "ok",
 		Disk:    admin.DiskStatus{Free: 150 << 10, Total: 9 << 30},
 		Notes:   []string{"1 of 4 members is down", "2 blobs are under-replicated"},
-		Votes:   admin.VotesStatus{Summary: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
+		Warnings: []admin.Warning{
+			{Code: "members-down", Message: "1 of 4 members is down"},
+			{Code: "blobs-short", Message: "2 blobs are under-replicated"},
+		},
+		Votes: admin.VotesStatus{Summary: "3 voters, quorum 2; 1 down; read-only if one more voter fails"},
 		Members: []admin.MemberStatus{
 			{ID: "1", Name: "a", Zone: "z", Role: "leader", State: "up", Standing: "in", Weight: 5, Address: "a:1", Version: "v1", Level: 5, Disk: admin.DiskStatus{Free: 3 << 30, Total: 9 << 30}},
 			{ID: "2", Name: "b", Zone: "z", Role: "voter", State: "up", Standing: "draining", Weight: 5, Address: "b:1", Version: "v2", Level: 6, Disk: admin.DiskStatus{Free: 2 << 30, Total: 5 << 30}, Failing: &admin.Failing{Blobs: 2, Why: "the disk is full"}},
@@ -51,8 +55,9 @@ func TestPrintStatus(t *testing.T) {
 	want := `mesh     mesh
 node     a (1), zone z, flotilla v1
 health   ok
-         1 of 4 members is down
-         2 blobs are under-replicated
+         c is down (1 of 4 members is down)
+           2 blobs are under-replicated
+         next step: start or reconnect c; if a member will not return, remove it with flotilla remove
          b could not copy 2 blobs: the disk is full
 votes    3 voters, quorum 2; 1 down; read-only if one more voter fails
 copies   2 of each blob desired; only 1 stored until you add 1 more storage node
