@@ -51,7 +51,8 @@ func (c *Client) Tags(ctx context.Context, repo string) (all admin.TagList, _ er
 // lists. A digest may be shortened.
 func (c *Client) Outline(ctx context.Context, repo, ref string) (admin.ImageOutline, error) {
 	query := url.Values{"repo": {repo}, "ref": {ref}}
-	return callJSON[admin.ImageOutline](ctx, c, request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true})
+	r := request{method: http.MethodGet, path: tagsPath, query: query, tokenOptional: true}
+	return callJSON[admin.ImageOutline](ctx, c, r)
 }
 
 // SetTag points a tag at a manifest of the same repository, and returns that manifest's digest.

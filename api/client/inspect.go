@@ -17,7 +17,8 @@ const inspectPath = apiPrefix + "/inspect"
 // os/architecture[/variant][:version] or by digest; "" selects a default.
 func (c *Client) Inspect(ctx context.Context, repo, ref, platform string) (admin.ImageDetails, error) {
 	query := nonEmptyQuery(map[string]string{"repo": repo, "ref": ref, "platform": platform})
-	return callJSON[admin.ImageDetails](ctx, c, request{method: http.MethodGet, path: inspectPath, query: query, tokenOptional: true})
+	r := request{method: http.MethodGet, path: inspectPath, query: query, tokenOptional: true}
+	return callJSON[admin.ImageDetails](ctx, c, r)
 }
 
 // OpenFile returns the content of a file of a manifest, or of the manifest itself if both digests are

@@ -92,7 +92,8 @@ func TestWrongBytesDeleteNoObject(t *testing.T) {
 		m.setHook(replaceDownloads("one", ""))
 		store := m.openStore(m.readStatus().Bucket, time.Second)
 		mesh := &scriptedMesh{}
-		s := saver{saveRun: &saveRun{SaveOptions: SaveOptions{Mesh: mesh}, store: store, isReported: map[digest.Digest]bool{}}}
+		s := saver{saveRun: &saveRun{store: store, isReported: map[digest.Digest]bool{}}}
+		s.Mesh = mesh
 		wantError(t, s.rewriteObject(t.Context(), digestOf("one")), "cannot be written again")
 		if len(mesh.steps) != 1 || mesh.steps[0].Unreadable[digestOf("one")] == "" {
 			t.Errorf("the mesh hears %+v, want the fault of the object", mesh.steps)

@@ -53,16 +53,20 @@ func TestProposalAlwaysSendsItsDryRunFirst(t *testing.T) {
 	const noRoute = `{"errors": [{"code": "UNSUPPORTED", "message": "no such endpoint"}]}`
 	const refusal = `{"errors": [{"code": "DENIED", "message": "the node refuses"}]}`
 
-	for name, confirm := range map[string]Confirmation{"a script": {}, "--yes": {Yes: true}, "--dry-run": {DryRun: true}} {
+	for name, confirm := range map[string]Confirmation{
+		"a script":  {},
+		"--yes":     {Yes: true},
+		"--dry-run": {DryRun: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			paths, _, err := submitPin(t, confirm, http.StatusNotFound, noRoute)
 			if !IsUnknownRoute(err) || !slices.Equal(paths, []string{dryRun}) {
-				t.Errorf("a node without dry runs gets %q, with the result %v; want only the dry run, and its error", paths, err)
+				t.Errorf("a node without dry runs gets %q, with %v; want only the dry run to fail", paths, err)
 			}
 
 			paths, _, err = submitPin(t, confirm, http.StatusForbidden, refusal)
 			if client.StatusCode(err) != http.StatusForbidden || !slices.Equal(paths, []string{dryRun}) {
-				t.Errorf("a node that refuses gets %q, with the result %v; want only the dry run, and its error", paths, err)
+				t.Errorf("a node that refuses gets %q, with %v; want only the dry run to fail", paths, err)
 			}
 
 			wantPaths := []string{dryRun, change}
@@ -73,7 +77,7 @@ func TestProposalAlwaysSendsItsDryRunFirst(t *testing.T) {
 			}
 			paths, output, err := submitPin(t, confirm, http.StatusOK, `{"warnings": ["of the dry run"]}`)
 			if !errors.Is(err, wantErr) || !slices.Equal(paths, wantPaths) {
-				t.Errorf("a node that accepts gets %q, with the result %v; want %q and %v", paths, err, wantPaths, wantErr)
+				t.Errorf("a node that accepts gets %q, with %v; want %q and %v", paths, err, wantPaths, wantErr)
 			}
 			if strings.Contains(output, "of the dry run") != confirm.DryRun {
 				t.Errorf("the output is %q, want the warnings of the dry run only with --dry-run", output)

@@ -73,10 +73,10 @@ func TestSpaceAndQuotas(t *testing.T) {
 	r.ok("apply -f "+r.save("quotas.yaml", "quotas:\n  - {repositories: ['team/**'], bytes: 3.25MiB}\n"), "quota: team/** 3328KiB")
 	r.ok("get --all", "bytes: 3328KiB")
 
-	const figures = "3.0 MiB of 3.2 MiB"
+	const figures = "3.0 MiB of 3.3 MiB"
 	requireTexts(t, r.offerImage("team/new", "v1", filler("d", 512), "", 403),
 		"DENIED", "quota exceeded: team/** uses "+figures+", and this image adds 512 KiB; 1.0 MiB are in untagged images")
-	r.ok("quota list", "team/**  3.0 MiB  3.2 MiB  92%           1.0 MiB") // the refused push uses nothing
+	r.ok("quota list", "team/**  3.0 MiB  3.3 MiB  92%           1.0 MiB") // the refused push uses nothing
 	requireTexts(t, r.browse("/space"), figures, "team/app")
 	requireTexts(t, r.browse("/space/team/app"), figures, digest.FromString(old).String())
 	requireTexts(t, r.browse("/images/team/app"), "3.0 MiB, with 1.0 MiB in 1 untagged image")

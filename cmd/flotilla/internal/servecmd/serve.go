@@ -167,9 +167,10 @@ func addServeFlags(f *pflag.FlagSet, cfg *node.Config) *cli.LogOptions {
 	f.DurationVar(&cfg.StopDelay, "stop-delay", cfg.StopDelay, "how long a stopping node still accepts new clients, while /readyz answers 503, so that load balancers notice")
 	f.DurationVar(&cfg.Drain, "stop-timeout", cfg.Drain, "how long a stopping node waits for requests in progress, such as slow uploads, after --stop-delay")
 	f.BoolVar(&cfg.AllowSparse, "allow-sparse", false, "allow manifests to be pushed before their blobs; used only when the mesh is created")
-	f.IntVar(&cfg.FeatureLevel, "feature-level", 0, "highest feature level (metadata format version) that the node announces, "+
-		"at least 12; set it to that of the running version before an upgrade, so that the upgrade can be undone "+
-		"(default: this version's)")
+	f.IntVar(&cfg.FeatureLevel, "feature-level", 0,
+		"highest feature level (metadata format version) that the node announces, at least 12; "+
+			"set it to that of the running version before an upgrade, so that the upgrade can be undone "+
+			"(default: this version's)")
 	f.Lookup("weight").DefValue = "0" // hides the default in the help; the usage text describes it
 	logs := new(cli.LogOptions)
 	logs.AddFlags(f)
