@@ -17,7 +17,7 @@ func TestFeatureLevelHold(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		const held = metadata.FeatureLevel - 1
 		c := newCluster(t, 1, atLevel(held))
-		c.add(func(cfg *Config) { cfg.FeatureLevel = 0 })
+		c.add(atLevel(held), func(cfg *Config) { cfg.FeatureLevel = 0 })
 		c.await("the hold in the other node's status", func() error {
 			if notes := c.nodes[1].Status(t.Context()).Notes; !slices.ContainsFunc(notes, func(note string) bool {
 				return strings.Contains(note, "is held at") && strings.Contains(note, "by n0,")

@@ -15,7 +15,11 @@ import (
 const upgradePollInterval = 100 * time.Millisecond
 
 func (n *Node) newWindowChecker() window.Checker {
-	return window.Checker{Guest: n.prober, Member: stray.Prober{Trust: n.trust, Network: n.cfg.Network}}
+	return window.Checker{
+		Guest:    n.prober,
+		Member:   stray.Prober{Trust: n.trust, Network: n.cfg.Network},
+		MinLevel: uint32(n.cfg.minLevel()),
+	}
 }
 
 // refuseToStartBesideOldMembers must run before the metadata is opened.

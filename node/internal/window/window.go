@@ -38,6 +38,7 @@ type Caller interface {
 type Checker struct {
 	// Guest has entered no mesh, so that its requests fence no node. Member presents this node's mesh and epoch.
 	Guest, Member Caller
+	MinLevel      uint32 // the lowest feature level beside which this node runs
 }
 
 // hello is the part of the response of stray.HelloPath that the check needs.
@@ -105,14 +106,14 @@ func (c Checker) examineMember(ctx context.Context, mesh metadata.Cluster, p gos
 	if err := c.Member.Call(ctx, addr, newRequest(p, SelfReportPath), &report); err != nil {
 		return finding{}, err
 	}
-	return finding{refusal: checkLevel(p.Name, report.Level)}, nil
+	return finding{refusal: c.checkLevel(p.Name, report.Level)}, nil
 }
 
 // CheckSeed returns an error if p, which a new node is about to ask for admission, is outside the window. p must come
 // from gossip, so that its level is current.
 func (c Checker) CheckSeed(ctx context.Context, p gossip.Peer) error {
 	addr := address.ResolvePeerAddr([]gossip.Peer{p}, p.Addr)
-	return cmp.Or(c.checkVersion(ctx, p, addr), checkLevel(p.Name, p.Level))
+	return cmp.Or(c.checkVersion(ctx, p, addr), c.checkLevel(p.Name, p.Level))
 }
 
 // checkVersion returns an error if p proves to be older than PreviousVersion. No version up to that one tells a guest
@@ -126,13 +127,13 @@ func (c Checker) checkVersion(ctx context.Context, p gossip.Peer, addr string) e
 		"upgrade to %[2]s first, or stop all nodes before you start this version", p.Name, PreviousVersion)
 }
 
-func checkLevel(name string, level uint32) error {
-	if level >= metadata.MinLevel {
+func (c Checker) checkLevel(name string, level uint32) error {
+	if level >= c.MinLevel {
 		return nil
 	}
 	return fmt.Errorf("%s holds feature level %d, and this version needs %d: finish the upgrade to %s first "+
 		"by restarting its nodes without --feature-level, or stop all nodes before you start this version",
-		name, level, metadata.MinLevel, PreviousVersion)
+		name, level, c.MinLevel, PreviousVersion)
 }
 
 func newRequest(to gossip.Peer, path string) peer.Request {

@@ -75,7 +75,7 @@ func newChecker(nodes ...fakeNode) (Checker, []gossip.Peer) {
 		byName[name] = n
 		peers = append(peers, gossip.Peer{ID: name, Name: name, Addr: name + ":5001", Cluster: ownMesh.ID, Level: 4})
 	}
-	return Checker{Guest: fakeCaller{byName, false}, Member: fakeCaller{byName, true}}, peers
+	return Checker{Guest: fakeCaller{byName, false}, Member: fakeCaller{byName, true}, MinLevel: 12}, peers
 }
 
 func checkRefusal(t *testing.T, what string, err error, want string) {
