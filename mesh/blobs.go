@@ -54,9 +54,7 @@ type BlobsConfig struct {
 	// FindPulledImage, if set, returns the image that a client is pulling when it requests a layer of repo. Nodes that
 	// pull one image together then plan its layers as a whole.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
-	// HasOlderNodes, if set, reports whether a member may run a version before 0.7.0, which knows no plans.
-	HasOlderNodes func() bool
-	Log           *slog.Logger
+	Log             *slog.Logger
 
 	// The remaining fields configure Reconcile, which does nothing without Names.
 	Names      Names
@@ -82,9 +80,8 @@ type Blobs struct {
 	reconciler  *reconcile.Reconciler
 	downloads   *download.Service
 
-	local        store
+	local        Local
 	bucket       Bucket
-	has          capabilities
 	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
 
 	placementSlots chan struct{}     // semaphore: one token per blob being replicated within this zone
@@ -97,9 +94,8 @@ type Blobs struct {
 func NewBlobs(cfg BlobsConfig) *Blobs {
 	cfg.RepairRate = cmp.Or(cfg.RepairRate, 64<<20)
 	b := &Blobs{
-		local:          completeStore(cfg.Local),
+		local:          cfg.Local,
 		bucket:         cmp.Or[Bucket](cfg.Bucket, noBucket{}),
-		has:            detectCapabilities(cfg),
 		alwaysDeltas:   cfg.AlwaysDeltas,
 		placementSlots: make(chan struct{}, maxPlacements),
 		linkQueues:     linkqueue.New(maxPlacements, cfg.Log),

@@ -92,6 +92,16 @@ func (c *fakeNames) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
 	return page, nil
 }
 
+func (c *fakeNames) Sizes(ds []digest.Digest) ([]int64, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	sizes := make([]int64, len(ds))
+	for i, d := range ds {
+		sizes[i] = c.wanted[d].Size
+	}
+	return sizes, nil
+}
+
 func (c *fakeNames) Referenced(ds []digest.Digest) ([]bool, error) {
 	c.mu.Lock()
 	named := make([]bool, len(ds))

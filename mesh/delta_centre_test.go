@@ -434,7 +434,7 @@ func TestForecastsAndBundlesRestartADeltaThatDiffers(t *testing.T) {
 			blob := oci.Descriptor{Digest: u.d2(), Size: int64(len(u.v2))}
 			site := mesh.DeltaReceiver{Has: map[digest.Digest]bool{u.d1(): true}, Formats: []string{"flotilla-delta-2"}}
 			if isBundle {
-				file, err := nodes[1].blobs.EncodeDelta(t.Context(), "app", blob, site.Has)
+				file, err := nodes[1].blobs.EncodeDeltaInFormats(t.Context(), "app", blob, site.Has, nil)
 				if file == nil {
 					t.Fatalf("the bundle takes the whole layer, with the error %v", err)
 				}

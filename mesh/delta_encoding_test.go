@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"testing"
 
@@ -80,10 +79,9 @@ func TestEncodingsOfLayers(t *testing.T) {
 		}
 		usual, wide := zstd.WithEncoderLevel(zstd.SpeedDefault), zstd.WithWindowSize(32<<20)
 		rows := []struct {
-			name      string
-			u         upgrade
-			isFormat1 bool
-			want      string
+			name string
+			u    upgrade
+			want string
 		}{
 			{name: "model in a tar", u: both(func(v int) []byte { return tarOf(t, model(20, v)) }), want: "made"},
 			{name: "model", u: both(func(v int) []byte { return model(21, v) }), want: "made"},
@@ -94,9 +92,6 @@ func TestEncodingsOfLayers(t *testing.T) {
 			{name: "base with a large window", want: "made",
 				u: upgrade{zstdOf(t, wide, append([][]byte{make([]byte, 13<<20)}, editedFiles(4, 1)...)...), tarOf(t, slices.Concat(editedFiles(4, 2)...))}},
 			{name: "zstd with a large window", u: both(func(v int) []byte { return zstdOf(t, wide, editedFiles(5, v)...) }), want: "unknown_encoder"},
-			{name: "model in format 1", u: both(func(v int) []byte { return model(22, v) }), isFormat1: true, want: "unknown_encoder"},
-			{name: "base with a large window in format 1", isFormat1: true, want: "unreadable_base",
-				u: upgrade{zstdOf(t, wide, editedFiles(6, 1)...), tarOf(t, slices.Concat(editedFiles(6, 2)...))}},
 		}
 		known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{}}
 		for _, row := range rows {
@@ -118,12 +113,6 @@ func TestEncodingsOfLayers(t *testing.T) {
 			hub.hold(t, row.u.v1)
 			hub.hold(t, row.u.v2)
 			ship.hold(t, row.u.v1)
-			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if row.isFormat1 {
-					r.Header.Del("Flotilla-A-IM")
-				}
-				next.ServeHTTP(w, r)
-			})
 			before, _ := ship.receivedAndSaved()
 			counted := count(row.want)
 			ship.mustRead(t, row.u.v2)

@@ -38,14 +38,6 @@ func resumableUpgrade(t testing.TB) upgrade {
 
 func alwaysDeltas(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, true }
 
-// asReleasedNode removes the request headers that a node with only the first delta format neither
-// sends nor reads.
-func asReleasedNode(r *http.Request) {
-	for _, name := range []string{"Flotilla-A-IM", "Flotilla-Delta-Prefix", "Flotilla-Delta-Wait"} {
-		r.Header.Del(name)
-	}
-}
-
 // diskAfterCrash returns a data directory with p's journal, as a kill of p would leave it, and the
 // journal's path there.
 func diskAfterCrash(t *testing.T, p *member) (dir, journal string) {
@@ -73,24 +65,22 @@ func journalSize(p *member) int64 {
 }
 
 // TestDeltaResumesAfterCrash: a receiver is killed with most of a delta. The next process gets only the
-// rest, although its sender is a new process too, or at least where a released sender has the delta.
+// rest, although its sender is a new process too.
 func TestDeltaResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	const before = newResumeText * 3 / 4
 	u := resumableUpgrade(t)
 	for _, row := range []struct {
-		name       string
-		isPush     bool
-		isReleased bool
-		linkRate   int64 // before the crash; 0 for AlwaysDeltas
-		tear       int64 // bytes cut off the journal
-		most       int64 // bytes that may cross after the crash
+		name     string
+		isPush   bool
+		linkRate int64 // before the crash; 0 for AlwaysDeltas
+		tear     int64 // bytes cut off the journal
+		most     int64 // bytes that may cross after the crash
 	}{
 		{name: "pull", most: newResumeText*102/100 - before},
 		{name: "push", isPush: true, most: newResumeText*102/100 - before},
 		{name: "begun in the fast format", linkRate: 513 << 10, most: newResumeText*102/100 - before},
 		{name: "torn write", tear: 3000, most: newResumeText*110/100 - before},
-		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			first := newDeltaCluster(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
@@ -101,9 +91,6 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 			hub.hold(t, u.v2)
 			ship.hold(t, u.v1)
 			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if row.isReleased {
-					asReleasedNode(r)
-				}
 				if r.Method == http.MethodGet {
 					w = &gatedWriter{w, before, first.over}
 				}
@@ -137,12 +124,6 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 			newHub, ship := second.nodes[0], second.nodes[1]
 			newHub.hold(t, u.v1)
 			ship.hold(t, u.v1)
-			if row.isReleased {
-				newHub.setTamper(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
-					asReleasedNode(r)
-					hub.blobs.PeerHandler().ServeHTTP(w, r)
-				})
-			}
 			if !row.isPush {
 				newHub.hold(t, u.v2)
 				ship.mustRead(t, u.v2)
@@ -159,6 +140,9 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 
 // balancer is an upstream mesh behind a load balancer, which passes each request to the next node.
 type balancer struct {
+	fakeUpstreams
+	addDemand func(digest.Digest, *mesh.Interest) (remove func())
+
 	client *http.Client
 	url    string
 	budget atomic.Int64 // bytes that may still cross; at 0, downloads are cancelled
@@ -188,13 +172,27 @@ func newBalancer(t *testing.T, size int, nodes func() []*member) *balancer {
 func (*balancer) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 	return make([]bool, len(ds)), make([]bool, len(ds)), nil
 }
-func (*balancer) IsLoose(digest.Digest) bool                      { return false }
+
 func (*balancer) GivesDeltas(context.Context, digest.Digest) bool { return true }
+
+func (b *balancer) AttachDemands(add func(digest.Digest, *mesh.Interest) func()) { b.addDemand = add }
+
+// importBlob imports d at site as the mirror does for a pin. With isHurried, a client waits for it too.
+func (b *balancer) importBlob(ctx context.Context, site *member, d digest.Digest, isHurried bool) error {
+	var job mesh.Interest
+	job.Require()
+	job.NoteClient(!isHurried)
+	job.SetAwaited(isHurried)
+	defer b.addDemand(d, &job)()
+	return site.blobs.Import(ctx, d, false, func() {})
+}
 
 // meteredBalancer is a balancer behind a link whose bytes count.
 type meteredBalancer struct{ *balancer }
 
-func (meteredBalancer) PrefersDeltas(digest.Digest) bool { return true }
+func (meteredBalancer) DescribeFetch(digest.Digest) mesh.FetchState {
+	return mesh.FetchState{IsMetered: true}
+}
 
 // windowClosedError ends a download permanently.
 type windowClosedError struct{}
@@ -256,7 +254,7 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 		site.hold(t, u.v1)
 		for window := range 4 {
 			upstream.budget.Store(newResumeText * 102 / 100 / 4)
-			err := site.blobs.Import(t.Context(), u.d2(), false, func() {})
+			err := upstream.importBlob(t.Context(), site, u.d2(), true)
 			if isLast := window == 3; isLast != (err == nil) {
 				t.Fatalf("window %d: %v", window+1, err)
 			}
@@ -359,7 +357,7 @@ func TestDeltaThatAlwaysRestarts(t *testing.T) {
 		var attempts atomic.Int32
 		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Header.Get("A-IM") != "" && attempts.Add(1) < 20 {
-				asReleasedNode(r)
+				r.Header.Del("Flotilla-Delta-Prefix")
 				r.Header.Del("Flotilla-Delta-Mark")
 				w = &cutAfter{w, newResumeText / 2}
 			}
@@ -449,7 +447,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		ship.hold(t, u.v1)
 		var pulls sync.WaitGroup
 		pulls.Go(func() {
-			if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+			if err := upstream.importBlob(t.Context(), site, u.d2(), true); err != nil {
 				t.Error(err)
 			}
 		})
@@ -526,11 +524,6 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 	})
 }
 
-// unmeasuredBalancer is a balancer behind a link that is assumed to be slow.
-type unmeasuredBalancer struct{ *balancer }
-
-func (unmeasuredBalancer) AssumesSlowLink(digest.Digest) bool { return true }
-
 // TestAssumedSlowLinkIsNotMeasured: the first request asks for the delta, so no byte of the layer crosses.
 func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 	t.Parallel()
@@ -540,9 +533,9 @@ func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
 		upstream := newBalancer(t, len(u.v2), func() []*member { return []*member{hub} })
-		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
+		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, upstream }}, "site").nodes[0]
 		site.hold(t, u.v1)
-		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+		if err := upstream.importBlob(t.Context(), site, u.d2(), false); err != nil {
 			t.Fatal(err)
 		}
 		if received, _ := site.receivedAndSaved(); received > newResumeText*102/100 {
@@ -559,11 +552,11 @@ type sharedLink struct {
 	resumed         chan struct{}
 }
 
-func (l *sharedLink) IsLinkAlive(digest.Digest) bool {
+func (l *sharedLink) DescribeFetch(digest.Digest) mesh.FetchState {
 	if l.fetches.Load() > 0 && l.checks.Add(1) == 2 {
 		close(l.resumed)
 	}
-	return true
+	return mesh.FetchState{IsLinkAlive: true}
 }
 
 func (l *sharedLink) Fetch(ctx context.Context, _ digest.Digest, off int64, _ http.Header) (io.ReadCloser, int64, http.Header, error) {
@@ -585,7 +578,7 @@ func TestDownloadWaitsForItsTurnOnASharedLink(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		link := &sharedLink{balancer: newBalancer(t, 1, func() []*member { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
 		site := newCluster(t, option{silence: 10 * time.Millisecond, config: func(cfg *mesh.BlobsConfig) { cfg.Outside = link }}, "site").nodes[0]
-		if err := site.blobs.Import(t.Context(), digest.FromBytes(link.content), false, func() {}); err != nil || link.fetches.Load() != 1 {
+		if err := link.importBlob(t.Context(), site, digest.FromBytes(link.content), true); err != nil || link.fetches.Load() != 1 {
 			t.Errorf("after %d requests: %v", link.fetches.Load(), err)
 		}
 	})

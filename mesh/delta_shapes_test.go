@@ -82,7 +82,6 @@ func TestShapesOfUpgrades(t *testing.T) {
 			name        string
 			old         [][]byte
 			renewed     []byte
-			isFormat1   bool
 			most        int64 // bytes over the link
 			mostScratch int64
 		}{
@@ -90,7 +89,6 @@ func TestShapesOfUpgrades(t *testing.T) {
 			{name: "a part of a large layer", old: [][]byte{slices.Concat(unrelated[:3<<20], a, unrelated[3<<20:])}, renewed: a[1:], most: 2 * kib, mostScratch: 700 * kib},
 			{name: "new files at the front", old: [][]byte{unrelated[:3<<20]}, renewed: slices.Concat(bytesOf(6, 8<<20), unrelated[:3<<20]), most: 8<<20 + 8*kib, mostScratch: 3 << 20},
 			{name: "a mostly empty disk image", old: [][]byte{slices.Concat(a, zeros, b, zeros, zeros)}, renewed: slices.Concat(a, zeros, zeros, b, zeros), most: 8 * kib, mostScratch: 2 << 20},
-			{name: "a peer that knows only the first format", old: [][]byte{b, a}, renewed: slices.Concat(a, small), isFormat1: true, most: 42 * kib, mostScratch: 400 * kib},
 		} {
 			var old [][]byte
 			for _, text := range row.old {
@@ -104,12 +102,6 @@ func TestShapesOfUpgrades(t *testing.T) {
 			known.mu.Lock()
 			known.bases[digest.FromBytes(layer)] = digestsOf(old)
 			known.mu.Unlock()
-			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if row.isFormat1 {
-					r.Header.Del("Flotilla-A-IM")
-				}
-				next.ServeHTTP(w, r)
-			})
 			before, _ := ship.receivedAndSaved()
 			scratchBytes.Store(0)
 			ship.mustRead(t, layer)

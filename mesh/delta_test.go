@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -37,6 +38,11 @@ func (v *fakeRelatives) Relatives(d digest.Digest, _ string, n int) ([]digest.Di
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.bases[d][:min(n, len(v.bases[d]))], nil
+}
+
+func (v *fakeRelatives) DeltaBases(d digest.Digest, repo string, n int) (deltas.Candidates, error) {
+	earlier, err := v.Relatives(d, repo, n)
+	return deltas.Candidates{Earlier: earlier}, err
 }
 
 // upgrade is two versions of a layer, as a builder compresses them.
@@ -149,6 +155,7 @@ func (c *cluster) askDelta(p, other *member, d, base digest.Digest) *http.Respon
 		c.t.Fatal(err)
 	}
 	r.Header.Set("A-IM", "flotilla-delta-1")
+	r.Header.Set("Flotilla-A-IM", "flotilla-delta-2-fast")
 	r.Header.Set("Flotilla-Least", "0")
 	r.Header.Set("If-None-Match", `"`+base.String()+`"`)
 	resp, err := c.client(p.id).Do(r)
@@ -804,4 +811,9 @@ func (p *pushRelatives) Relatives(_ digest.Digest, repo string, _ int) ([]digest
 		return nil, nil
 	}
 	return []digest.Digest{p.base}, nil
+}
+
+func (p *pushRelatives) DeltaBases(d digest.Digest, repo string, n int) (deltas.Candidates, error) {
+	earlier, err := p.Relatives(d, repo, n)
+	return deltas.Candidates{Earlier: earlier}, err
 }

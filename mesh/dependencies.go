@@ -23,13 +23,12 @@ type Local interface {
 	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error)
 	Cancel(ctx context.Context, u oci.Upload) error
 
-	// Fill joins the running download of d, or starts one from src. Whenever a body fails, src is
-	// called again with the offset reached. The download outlives ctx and its readers.
-	Fill(
-		ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error),
-	) (io.ReadSeekCloser, int64, error)
-	// Obtain is like Fill, but waits for the download. It returns nil once d is stored durably.
-	Obtain(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) error
+	// FillFrom joins the running download of d, or starts one. The download outlives ctx and its readers.
+	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
+	// ObtainFrom is like FillFrom, but waits for the download. It returns nil once d is stored durably.
+	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
+	// SparseCopy returns the file of the running download of d, which can have gaps.
+	SparseCopy(d digest.Digest) (download.SparseCopy, error)
 	// Follow opens the growing copy of d if that has more than ahead bytes now. A negative ahead
 	// also accepts a copy without any bytes, once its size is known.
 	Follow(ctx context.Context, d digest.Digest, ahead int64) (io.ReadSeekCloser, int64, bool)
@@ -45,71 +44,34 @@ type Local interface {
 	// Remove deletes d unless it was used at or after cutoff. The check and the deletion are atomic
 	// with respect to Touch and to commits, which also mark a blob as used.
 	Remove(d digest.Digest, cutoff time.Time) (removed bool, err error)
-}
+	// CanRead reports whether Open serves d without waiting for a write.
+	CanRead(d digest.Digest) bool
+	// Check verifies a stored blob, and quarantines it if it is damaged.
+	Check(ctx context.Context, d digest.Digest) error
+	// MarkVerified records that the recipient of what f has read found the digest to be right. The store verifies
+	// a blob that is read repeatedly, which would cost every push with two copies a second hash.
+	MarkVerified(f io.Reader)
+	// AttachEvictor registers evictor, which a full store asks for room. run calls it, one call at a time, until
+	// ctx ends.
+	AttachEvictor(
+		evictor func(ctx context.Context, goal reconcile.EvictionGoal) (freed, evictable int64, err error),
+	) (run func(ctx context.Context))
 
-// store is all that Blobs needs of the disk. disk.Store implements it, and completeStore adapts any other Local.
-type store interface {
-	Local
-	downloader
-	sparseStore
 	stagingStore
 	fingerprintStore
 	uploadMover
 	spillingStore
-	blobVerifier
-	roomMeter
-	readProber
+	download.GrowingCopies
 	deltas.JournalStore
+	deltas.DerivedStore
+	reconcile.DigestLister
+	reconcile.RoomMeter
 	reconcile.UseClock
-}
-
-// sparseStore is a Local whose downloads can have gaps. disk.Store implements it.
-type sparseStore interface {
-	SparseCopy(d digest.Digest) (download.SparseCopy, error)
-	// Fits reports whether n bytes can be written without eviction.
-	Fits(n int64) bool
-}
-
-// blobVerifier is a Local that can verify a stored blob, and quarantines it if it is damaged.
-type blobVerifier interface {
-	Check(ctx context.Context, d digest.Digest) error
-}
-
-// readProber is a Local that can tell whether it serves a blob without waiting for a write. disk.Store implements it.
-type readProber interface {
-	CanRead(d digest.Digest) bool
-}
-
-// roomMeter is a Local that knows how many bytes it can write without eviction. disk.Store implements it.
-type roomMeter interface {
-	Room() (int64, error)
-}
-
-// downloader is a Local that downloads from a Sender, and so can use the Sender's methods besides
-// Next. disk.Store implements it.
-type downloader interface {
-	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
-	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
 }
 
 // Pins tells which blobs this node's zone must hold, whichever nodes own them.
 type Pins interface {
-	// Pinned reports for each of ds whether it is pinned. A nil result means that none is.
-	Pinned(ds []digest.Digest) ([]bool, error)
-}
-
-// PinCopies is implemented by a Pins whose pins can ask for more than one copy in the zone.
-type PinCopies interface {
 	// PinnedCopies returns for each of ds how many nodes of the zone must hold it, or 0 if it is not
 	// pinned. A nil result means that none is.
 	PinnedCopies(ds []digest.Digest) ([]int, error)
-}
-
-// evictingStore is a Local that asks for evictions when it runs out of room. disk.Store implements
-// it.
-type evictingStore interface {
-	// AttachEvictor registers evictor. run calls it, one call at a time, until ctx ends.
-	AttachEvictor(
-		evictor func(ctx context.Context, goal reconcile.EvictionGoal) (freed, evictable int64, err error),
-	) (run func(ctx context.Context))
 }

@@ -26,9 +26,7 @@
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes, or has room
 //	uploads_spill.go       moves an upload to an owner before it evicts the cache
-//	types.go               exported names of the layers, and deprecated ones
-//	compat_adapters.go     completes dependencies that have only the methods of an exported interface
-//	compat_upstreams.go    the same for the upstreams
+//	types.go               exported names of the layers
 //
 //	replicate_send.go      sends the copies of a pushed blob to its owners
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs

@@ -29,13 +29,12 @@ type imageCluster struct {
 }
 
 type imageSpec struct {
-	layers        int
-	layerKiB      []int // the default is imageLayerSize for each
-	owners        int   // the first nodes; the default is one
-	cacheSize     int64
-	fullDisks     []int
-	hasOlderNodes bool
-	debugLog      *logBuffer // of all nodes; may be nil
+	layers    int
+	layerKiB  []int // the default is imageLayerSize for each
+	owners    int   // the first nodes; the default is one
+	cacheSize int64
+	fullDisks []int
+	debugLog  *logBuffer // of all nodes; may be nil
 }
 
 // newImageCluster returns a cluster with an image of four layers.
@@ -61,7 +60,6 @@ func startImageCluster(t *testing.T, spec imageSpec, zones ...string) *imageClus
 		if spec.debugLog != nil {
 			cfg.Log = slog.New(slog.NewTextHandler(spec.debugLog, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		}
-		cfg.HasOlderNodes = func() bool { return spec.hasOlderNodes }
 		cfg.FindPulledImage = func(string, digest.Digest) (oci.Manifest, bool) { return image, true }
 	}}, zones...)
 	for _, layer := range c.layers {
@@ -177,8 +175,8 @@ func TestQueueWithFaultyNodes(t *testing.T) {
 		"the predecessor is silent": func(c *imageCluster) {
 			c.nodes[1].setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
 		},
-		"the predecessor skips layers":       func(*imageCluster) {},
-		"the planner is of an older version": func(c *imageCluster) { onQueue(c, http.NotFound) },
+		"the predecessor skips layers": func(*imageCluster) {},
+		"the planner refuses":          func(c *imageCluster) { onQueue(c, http.NotFound) },
 		"the planner names a stranger": func(c *imageCluster) {
 			onQueue(c, func(w http.ResponseWriter, _ *http.Request) {
 				fmt.Fprint(w, `{"place":7,"sources":[{"node":"nobody","layers":"Dw=="}],"inZone":"Dw=="}`)

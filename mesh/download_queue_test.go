@@ -177,7 +177,6 @@ func (c *imageCluster) countSentLayers() (total, most float64) {
 func TestQueueUsesEachLinkOnce(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
-		spec              imageSpec
 		order             func(peer, i int) int
 		maxBottom, maxAll time.Duration
 		resent            float64 // layers that a node may send twice
@@ -186,13 +185,12 @@ func TestQueueUsesEachLinkOnce(t *testing.T) {
 		// containerd 2 lets the requests for all layers race for its three slots. Until a client requests a low layer, it looks
 		// like one that has the base, so the queue passes it by. In one of these orders, that lasts until the end. Runs take
 		// 28 s, and a node sends 15 layers. Without relays, both would be 60.
-		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*member + 4) % 12 }, maxBottom: 30 * time.Second, maxAll: 30 * time.Second, resent: 3},
-		"beside older nodes":           {spec: imageSpec{hasOlderNodes: true}, order: keepOrder, maxBottom: 18 * time.Second, maxAll: 18 * time.Second},
+		"each client in its own order": {order: func(peer, i int) int { return (i*[]int{1, 5, 7, 11}[peer%4] + 2*peer + 4) % 12 }, maxBottom: 30 * time.Second, maxAll: 30 * time.Second, resent: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			simnet.RunSimulated(t, func(t *testing.T) {
-				c := newSlowImageCluster(t, row.spec)
+				c := newSlowImageCluster(t, imageSpec{})
 				bottom, all := c.pullInTurn(t.Context(), c.nodes[1:], nil, row.order)
 				_, most := c.countSentLayers()
 				t.Logf("the bottom layer took %v and all %v, and a node sent %.1f layers of 12", bottom, all, most)

@@ -111,6 +111,10 @@ func (b *balancer) FetchRange(ctx context.Context, d digest.Digest, off, end int
 	return body, err
 }
 
+func (b *balancer) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	return b.FetchRange(ctx, d, off, end)
+}
+
 // forEachPlace runs test with a reader that lacks content: in the holder's zone, at the head of another zone, behind
 // that head, and in a mesh whose upstream is the holder. sent counts the bytes that the holder sends.
 func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing.T, reader *member, sent *atomic.Int64)) {
@@ -696,6 +700,10 @@ type countedUpstream struct {
 func (c countedUpstream) FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
 	c.sent.Add(end - off)
 	return c.balancer.FetchRange(ctx, d, off, end)
+}
+
+func (c countedUpstream) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	return c.FetchRange(ctx, d, off, end)
 }
 
 // countingWriter adds the bytes of a response to sent.

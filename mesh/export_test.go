@@ -1,12 +1,14 @@
 package mesh
 
 import (
+	"context"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/mesh/internal/download"
+	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
@@ -20,11 +22,23 @@ func (b *Blobs) AbandonDownload(d digest.Digest) bool { return b.downloads.Aband
 
 var _ disk.WriteObserver = observedBody{}
 
-// These aliases let optional_test.go name the private interfaces.
-type (
-	Store            = store
-	EvictingStore    = evictingStore
-	UpstreamSource   = upstreamSource
-	GrowingCopy      = download.GrowingCopy
-	VerifiableReader = verifiableReader
-)
+// MeshHealth returns the sum of all members' Health. At is that of the oldest pass, and Membership
+// is "" if the passes saw different memberships. silent lists the members that are missing from the
+// sum, because they have no figures or did not answer.
+func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
+	nodes := b.self.Members.Ring().Nodes()
+	answers, _ := peer.Gather(ctx, nodes, b.peers.IsDown, statusTimeout, func(ctx context.Context, n ring.Node) (Health, error) {
+		return b.HealthOf(ctx, n.ID)
+	})
+	reports := map[string]Report{}
+	for _, a := range answers {
+		reports[a.Member.ID] = Report{Health: a.Value}
+	}
+	total, silent := b.SumReports(ctx, reports)
+	return total.Health, silent
+}
+
+// MeshTransfers returns the transfers to all members that answer.
+func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
+	return sumTransfers(b.collectTransfers(ctx, b.self.Members.Ring().Nodes()))
+}

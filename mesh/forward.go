@@ -154,14 +154,9 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	return b.deltas.ServeClient(w, r, d, size, readable)
 }
 
-// EncodeDelta returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil if
-// no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
-func (b *Blobs) EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) (*DeltaFile, error) {
-	return b.EncodeDeltaInFormats(ctx, repo, blob, receiverHas, nil)
-}
-
-// EncodeDeltaInFormats is like EncodeDelta, which uses only the format that all versions read. formats is the
-// receiver's result of ListDeltaFormats.
+// EncodeDeltaInFormats returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil
+// if no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
+// formats is the receiver's result of ListDeltaFormats; without any, the delta has the format that every receiver reads.
 func (b *Blobs) EncodeDeltaInFormats(
 	ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool, formats []string,
 ) (*DeltaFile, error) {
@@ -171,7 +166,7 @@ func (b *Blobs) EncodeDeltaInFormats(
 // ListDeltaFormats returns the names of the formats that Blobs.OpenDelta reads.
 func ListDeltaFormats() []string { return deltas.ListFileFormats() }
 
-// OpenDelta returns the blob of the given size that a delta from EncodeDelta yields. It first reads all of
+// OpenDelta returns the blob of the given size that a delta from EncodeDeltaInFormats yields. It first reads all of
 // content, so that a reader which verifies it fails before anything is decoded. The caller must verify the
 // blob's digest, and close it.
 func (b *Blobs) OpenDelta(ctx context.Context, content io.Reader, size int64, bases []digest.Digest) (io.ReadCloser, error) {

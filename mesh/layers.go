@@ -23,44 +23,45 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		RoundTripTo: cfg.RoundTripTo, StatePath: cfg.LinksPath, RepairRate: cfg.RepairRate,
 	})
 	b.silentZones = link.NewSilentZones(b.self, b.peers)
-	upstreams := observeUpstreams(completeUpstreams(cfg.Outside), cfg.Observer)
-	var mirror reconcile.Mirror
-	if b.has.upstreams {
-		mirror = upstreams
-	}
 	b.reconciler = reconcile.New(reconcile.Config{
-		Self: b.self, Peers: b.peers, Store: b.local, Lister: b.has.lister, Copier: repairCopier{b},
-		Catalog: completeNames(cfg.Names), Pins: completePins(cfg.Pins), Mirror: mirror, Bucket: b.bucket,
-		CacheSize: cfg.CacheSize, StoreAsksForRoom: b.has.evictor != nil, RepairRate: cfg.RepairRate,
+		Self: b.self, Peers: b.peers, Store: b.local, Copier: repairCopier{b},
+		Catalog: cfg.Names, Pins: cfg.Pins, Mirror: cfg.Outside, Bucket: b.bucket,
+		CacheSize: cfg.CacheSize, RepairRate: cfg.RepairRate,
 		Grace: cfg.Grace, Settle: cfg.Settle, RangeReadTTL: download.AbandonDelay(b.self.Timeouts),
 	})
+	var upstreams download.Upstreams = noUpstreams{}
+	if cfg.Outside != nil {
+		upstreams = observeUpstreams(cfg.Outside, cfg.Observer)
+	}
 	b.downloads = download.New(download.Config{
 		Self: b.self, Peers: b.peers, Links: b.links, SilentZones: b.silentZones, Reconciler: b.reconciler,
-		Store: b.local, HasSparseCopies: b.has.sparseCopies, Sizes: completeNames(cfg.Names),
-		Upstreams: upstreams, HasUpstreams: b.has.upstreams, Bucket: b.bucket,
+		Store: b.local, Sizes: cfg.Names,
+		Upstreams: upstreams, HasUpstreams: cfg.Outside != nil, Bucket: b.bucket,
 		FindPulledImage: cfg.FindPulledImage,
-		HasOlderNodes:   cfg.HasOlderNodes, AlwaysDeltas: cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
+		AlwaysDeltas:    cfg.AlwaysDeltas, RepairRate: cfg.RepairRate,
 		Deltas: deltas.Config{
-			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Derived: b.has.derived,
-			Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
+			Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Derived: b.local,
+			Index: cfg.Relatives, Scratch: cfg.Scratch,
 			HoldInCache: b.reconciler.HoldInCache,
 			IsInZoneBucket: func(ctx context.Context, d digest.Digest) bool {
 				return b.bucket.ServesZone(b.self.Zone) && b.bucket.IsReadable(ctx, d)
 			},
 		},
 	})
-	upstreams.AttachDemands(func(d digest.Digest, job *Interest) func() { return b.downloads.AddImporter(d, job) })
+	if cfg.Outside != nil {
+		cfg.Outside.AttachDemands(b.downloads.AddImporter)
+	}
 	b.deltas = b.downloads.Deltas()
 	if cfg.Observer != nil {
 		b.deltas.ObserveUpstreamResults(cfg.Observer.NoteResult)
 	}
-	if b.has.evictor != nil && cfg.Names != nil {
-		b.self.Tasks.Start(context.Background(), b.has.evictor.AttachEvictor(b.reconciler.EvictForRoom))
+	if cfg.Names != nil {
+		b.self.Tasks.Start(context.Background(), b.local.AttachEvictor(b.reconciler.EvictForRoom))
 	}
 }
 
 // deltaStore gives package deltas the local blobs. It only reads them, so it need not wait until one is durable.
-type deltaStore struct{ store }
+type deltaStore struct{ Local }
 
 func (s deltaStore) Has(d digest.Digest) bool { return s.CanRead(d) }
 

@@ -27,8 +27,8 @@ func (p *fakePins) set(blobs ...digest.Digest) {
 	p.blobs = blobs
 }
 
-// Pinned implements mesh.Pins.
-func (p *fakePins) Pinned(ds []digest.Digest) ([]bool, error) {
+// PinnedCopies implements mesh.Pins.
+func (p *fakePins) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.broken {
@@ -37,11 +37,13 @@ func (p *fakePins) Pinned(ds []digest.Digest) ([]bool, error) {
 	if len(p.blobs) == 0 {
 		return nil, nil
 	}
-	pinned := make([]bool, len(ds))
+	copies := make([]int, len(ds))
 	for i, d := range ds {
-		pinned[i] = slices.Contains(p.blobs, d)
+		if slices.Contains(p.blobs, d) {
+			copies[i] = 1
+		}
 	}
-	return pinned, nil
+	return copies, nil
 }
 
 // newPinningCluster is a healing cluster whose zone "b" has pins, and whose caches may hold
@@ -315,9 +317,9 @@ func TestManyPinnedAreMissing(t *testing.T) {
 }
 
 // twoCopies is a Pins that asks for two copies of every blob.
-type twoCopies struct{ mesh.Pins }
+type twoCopies struct{}
 
-// PinnedCopies implements mesh.PinCopies.
+// PinnedCopies implements mesh.Pins.
 func (twoCopies) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	return slices.Repeat([]int{2}, len(ds)), nil
 }

@@ -3,8 +3,10 @@ package mesh_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -15,7 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// mirrors is an Outside in which all that is named, and not wanted, is mirrored.
+// fakeUpstreams is an Outside in which all that is named, and not wanted, is mirrored.
 type fakeUpstreams struct{ isRefetchable bool }
 
 func (m fakeUpstreams) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
@@ -23,6 +25,22 @@ func (m fakeUpstreams) Mirrored(ds []digest.Digest) (only, again []bool, err err
 		only, again = append(only, true), append(again, m.isRefetchable)
 	}
 	return only, again, nil
+}
+
+func (fakeUpstreams) AttachDemands(func(digest.Digest, *mesh.Interest) func()) {}
+
+func (fakeUpstreams) DescribeFetch(digest.Digest) mesh.FetchState { return mesh.FetchState{} }
+
+func (fakeUpstreams) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) {
+	return slices.Repeat([]mesh.EvictionRank{mesh.RankTagged}, len(ds)), nil
+}
+
+func (fakeUpstreams) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (fakeUpstreams) FetchRangeInBackground(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
+	return nil, errors.ErrUnsupported
 }
 
 func (fakeUpstreams) IsLoose(digest.Digest) bool { return false }

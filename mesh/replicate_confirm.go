@@ -24,7 +24,7 @@ const (
 	// minOverdueDelay is the least time that a push relies on one receiver in this zone. It outlasts a retransmission
 	// timeout of TCP.
 	minOverdueDelay = 300 * time.Millisecond
-	// maxOverdueRounds limits the further copies if every receiver seems slow, as do older nodes, which acknowledge nothing.
+	// maxOverdueRounds limits the further copies if every receiver seems slow.
 	maxOverdueRounds = 2
 	// minRelayedSize is the size from which an unstaged blob leaves this node only once for its zone. For smaller blobs,
 	// parallel copies cost less than the wait for a silent receiver.

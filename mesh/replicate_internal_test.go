@@ -22,9 +22,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -42,6 +44,25 @@ type oneBlobDisk struct {
 func (s *oneBlobDisk) Full() error                         { return nil }
 func (s *oneBlobDisk) Has(d digest.Digest) bool            { return d == testDigest && !s.isEmpty }
 func (s *oneBlobDisk) Touch(d digest.Digest) (int64, bool) { return int64(len(testBlob)), s.Has(d) }
+
+func (s *oneBlobDisk) CanRead(d digest.Digest) bool { return s.Has(d) }
+func (*oneBlobDisk) Room() (int64, error)           { return 1 << 60, nil }
+func (*oneBlobDisk) Fits(int64) bool                { return true }
+func (*oneBlobDisk) Now() time.Time                 { return time.Now() }
+func (*oneBlobDisk) IsGrowing(io.Reader) bool       { return false }
+func (*oneBlobDisk) MarkVerified(io.Reader)         {}
+
+func (*oneBlobDisk) Journal(digest.Digest) (deltas.Journal, error) { return nil, oci.ErrUnsupported }
+
+func (*oneBlobDisk) Stage(context.Context, digest.Algorithm) (stagedBlob, error) {
+	return nil, oci.ErrUnsupported
+}
+
+func (*oneBlobDisk) AttachEvictor(
+	func(context.Context, reconcile.EvictionGoal) (freed, evictable int64, err error),
+) (run func(context.Context)) {
+	return func(context.Context) {}
+}
 
 func (s *oneBlobDisk) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if !s.Has(d) {
@@ -64,11 +85,11 @@ func (s *oneBlobDisk) Put(_ context.Context, d digest.Digest, _ int64, r io.Read
 	return nil
 }
 
-func (s *oneBlobDisk) Obtain(ctx context.Context, d digest.Digest, next func(context.Context, int64) (io.ReadCloser, int64, error)) error {
+func (s *oneBlobDisk) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
 	if s.Has(d) || s.writeErr != nil {
 		return s.writeErr
 	}
-	body, size, err := next(ctx, 0)
+	body, size, err := from.Next(ctx, 0)
 	if err != nil {
 		return err
 	}
@@ -790,9 +811,9 @@ type stallingDisk struct {
 	hasBegun atomic.Bool
 }
 
-func (s *stallingDisk) Obtain(ctx context.Context, _ digest.Digest, next func(context.Context, int64) (io.ReadCloser, int64, error)) error {
+func (s *stallingDisk) ObtainFrom(ctx context.Context, _ digest.Digest, from Sender) error {
 	if !s.hasBegun.Swap(true) {
-		body, _, err := next(ctx, 0)
+		body, _, err := from.Next(ctx, 0)
 		if err != nil {
 			return err
 		}

@@ -435,24 +435,17 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offe
 	}
 }
 
-// verifiableReader is an optional interface of what Local.Open returns. disk.Store verifies a blob that is
-// read repeatedly, which would cost every push with two copies a second hash.
-type verifiableReader interface {
-	MarkVerified()
-}
-
 // offerCopyOnce offers d to node, and returns the successful response, whose body is closed. It
 // first sends a PUT without a body, which is enough if the node has the blob: a server that answers
-// without reading a body closes the connection. An older node takes the empty PUT for a blob with a
-// wrong digest. Then, or if the node lacks the blob, a second PUT carries the bytes.
+// without reading a body closes the connection. If the node lacks the blob, a second PUT carries the bytes.
 func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest, offer copyOffer) (resp *http.Response, err error) {
 	f, size, err := b.local.Open(ctx, d)
 	if err != nil {
 		return nil, fmt.Errorf("open the copy to send: %w", err)
 	}
 	defer func() {
-		if reader, ok := f.(verifiableReader); ok && err == nil {
-			reader.MarkVerified()
+		if err == nil {
+			b.local.MarkVerified(f)
 		}
 		_ = f.Close()
 	}()
@@ -469,7 +462,7 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		return b.putCopy(ctx, node, d, offer, f, size)
 	}
 	resp, err = b.putCopy(ctx, node, d, offer, nil, 0)
-	if size == 0 || (!errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid)) {
+	if size == 0 || !errors.Is(err, oci.ErrBlobUnknown) {
 		return resp, err
 	}
 	return b.putCopy(ctx, node, d, offer, f, size)

@@ -245,7 +245,7 @@ func TestPlaceInBackground(t *testing.T) {
 		content := bytesOf(1, 100_000)
 		d := digest.FromBytes(content)
 		release := make(chan struct{})
-		var slow atomic.Pointer[peer]
+		var slow atomic.Pointer[member]
 		for _, p := range c.nodes[1:] {
 			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if slow.CompareAndSwap(nil, p) { // whoever is asked first waits

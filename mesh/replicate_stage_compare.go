@@ -37,7 +37,7 @@ const (
 	firstComparedSize = 4 << 20
 )
 
-// fingerprintStore is a Local that finds blobs by their first minStagedSize bytes. disk.Store implements it.
+// fingerprintStore is the part of Local that finds blobs by their first minStagedSize bytes.
 type fingerprintStore interface {
 	Fingerprint(f io.ReaderAt) (uint64, error)
 	FindByFingerprint(ctx context.Context, fingerprint uint64) (found []digest.Digest, isComplete bool)
@@ -114,7 +114,7 @@ func (b *Blobs) isStreamOnTrial(r *http.Request) bool {
 	return b.links.IsPresumedFast(zone, b.deltas.BreakEvenRate(deltas.CompressedBlob))
 }
 
-// findFingerprintInZone asks the live nodes of this zone. The result is incomplete if one cannot tell, as an older one.
+// findFingerprintInZone asks the live nodes of this zone. The result is incomplete if one cannot tell.
 func (b *Blobs) findFingerprintInZone(ctx context.Context, fingerprint string) fingerprintMatches {
 	all := b.findLocalFingerprint(ctx, fingerprint)
 	if !all.IsComplete {

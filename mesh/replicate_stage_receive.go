@@ -42,7 +42,7 @@ type stagedBlob = interface {
 	Discard()
 }
 
-// stagingStore is a Local that can stage blobs. disk.Store implements it.
+// stagingStore is the part of Local that stages blobs.
 type stagingStore interface {
 	Stage(ctx context.Context, alg digest.Algorithm) (stagedBlob, error)
 }

@@ -6,12 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/internal/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
-	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // addHealth merges another node's figures into h.
@@ -67,22 +65,6 @@ func (b *Blobs) HealthOf(ctx context.Context, node string) (h Health, err error)
 
 // statusTimeout is how long a member may take to report its health or its transfers.
 const statusTimeout = 2 * time.Second
-
-// MeshHealth returns the sum of all members' Health. At is that of the oldest pass, and Membership
-// is "" if the passes saw different memberships. silent lists the members that are missing from the
-// sum, because they have no figures or did not answer.
-func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
-	nodes := b.self.Members.Ring().Nodes()
-	answers, _ := peer.Gather(ctx, nodes, b.peers.IsDown, statusTimeout, func(ctx context.Context, n ring.Node) (Health, error) {
-		return b.HealthOf(ctx, n.ID)
-	})
-	reports := map[string]Report{}
-	for _, a := range answers {
-		reports[a.Member.ID] = Report{Health: a.Value}
-	}
-	total, silent := b.SumReports(ctx, reports)
-	return total.Health, silent
-}
 
 // Report is what a member contributes about blobs to the status of the mesh.
 type Report struct {

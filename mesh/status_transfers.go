@@ -91,11 +91,6 @@ func sanitizeTransfers(r *ring.Ring, node string, reported Transfers) (valid Tra
 	return valid
 }
 
-// MeshTransfers returns the transfers to all members that answer.
-func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
-	return sumTransfers(b.collectTransfers(ctx, b.self.Members.Ring().Nodes()))
-}
-
 func sumTransfers(all []Transfers) Transfers {
 	sum := []Transfer{}
 	total := 0

@@ -26,7 +26,7 @@ type (
 	Scratch = deltas.Scratch
 	// NewScratch writes the content of r to a new Scratch.
 	NewScratch = deltas.NewScratch
-	// DeltaFile is the result of EncodeDelta.
+	// DeltaFile is the result of EncodeDeltaInFormats.
 	DeltaFile = deltas.DeltaFile
 	// DeltaResult counts the layers sent from one zone to another with the same outcome: as a delta, or whole for one reason.
 	DeltaResult = deltas.DeltaResult
@@ -44,7 +44,7 @@ type (
 	Candidate = reconcile.Candidate
 	// EvictionRank says how much the eviction of a mirrored blob would cost.
 	EvictionRank = reconcile.EvictionRank
-	// EvictionRanker is an Outside that knows which mirrored blobs matter in an outage.
+	// EvictionRanker is the part of Outside that knows which mirrored blobs matter in an outage.
 	EvictionRanker = reconcile.EvictionRanker
 	// Failure describes a node's last failed attempt to download a blob that it should hold.
 	Failure = reconcile.Failure

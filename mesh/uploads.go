@@ -269,7 +269,7 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	return readUploadSize(resp)
 }
 
-// setChunkLength passes the announced length of a client's body on to a peer. Older versions ignore it.
+// setChunkLength passes the announced length of a client's body on to a peer.
 func setChunkLength(ctx context.Context, query url.Values) {
 	if length := oci.ChunkLength(ctx); length > 0 {
 		query.Set("length", strconv.FormatInt(length, 10))

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// uploadMover is a Local whose empty uploads can move to another node. disk.Store implements it.
+// uploadMover is the part of Local that moves empty uploads to another node.
 type uploadMover interface {
 	// MoveUpload records that the unused upload u continues under the ID to, and returns the ID that is
 	// recorded. Later requests for u fail with a movedUploadError.
@@ -41,7 +41,7 @@ func followMove(u oci.Upload, err error) (moved oci.Upload, ok bool) {
 // upload. It returns the upload under which to continue: u itself, if that cannot move.
 //
 // The new upload has a new ID. The old ID stays valid, because a client may miss the response that
-// names the new one: the old home forwards its requests, also for nodes of older versions.
+// names the new one: the old home forwards its requests.
 func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 	home, err := b.findUploadHome(u)
 	if err != nil || home.isLocal || b.peers.IsUnresponsive(home.node) || b.refuseIfDraining() != nil {

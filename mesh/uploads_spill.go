@@ -24,7 +24,7 @@ const (
 
 var errNoSpareRoom = errors.New("the upload would evict cached blobs")
 
-// spillingStore is a Local whose uploads can move with their bytes. disk.Store implements it.
+// spillingStore is the part of Local that moves uploads with their bytes.
 type spillingStore interface {
 	SpareRoom() (spare, total int64, err error)
 	SpillUpload(

@@ -18,12 +18,12 @@ type UpstreamObserver = interface {
 
 // observedUpstreams tells an observer of the bytes in all bodies from upstreams.
 type observedUpstreams struct {
-	upstreamSource
+	Outside
 	observer UpstreamObserver
 }
 
 // observeUpstreams returns source unchanged if observer is nil.
-func observeUpstreams(source upstreamSource, observer UpstreamObserver) upstreamSource {
+func observeUpstreams(source Outside, observer UpstreamObserver) Outside {
 	if observer == nil {
 		return source
 	}
@@ -31,17 +31,17 @@ func observeUpstreams(source upstreamSource, observer UpstreamObserver) upstream
 }
 
 func (u observedUpstreams) Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (io.ReadCloser, int64, http.Header, error) {
-	body, size, header, err := u.upstreamSource.Fetch(ctx, d, off, ask)
+	body, size, header, err := u.Outside.Fetch(ctx, d, off, ask)
 	return u.observeBody(d, body), size, header, err
 }
 
 func (u observedUpstreams) FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
-	body, err := u.upstreamSource.FetchRange(ctx, d, off, end)
+	body, err := u.Outside.FetchRange(ctx, d, off, end)
 	return u.observeBody(d, body), err
 }
 
 func (u observedUpstreams) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
-	body, err := u.upstreamSource.FetchRangeInBackground(ctx, d, off, end)
+	body, err := u.Outside.FetchRangeInBackground(ctx, d, off, end)
 	return u.observeBody(d, body), err
 }
 

@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 
@@ -10,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Outside gives access to the upstreams that this mesh mirrors.
+// Outside gives access to the upstreams that this mesh mirrors. mirror.Mirror implements it.
 type Outside interface {
 	// Mirrored reports two things for each of ds, which must be referenced: whether only mirrored
 	// repositories reference it, and whether it can be fetched again because one of their upstreams
@@ -31,30 +32,34 @@ type Outside interface {
 	//
 	// A download that has started retries after an error, unless the error has a method Final().
 	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
-}
-
-// upstreamSource is all that Blobs needs of the upstreams. mirror.Mirror implements it, and completeUpstreams adapts
-// any other Outside.
-type upstreamSource interface {
-	Outside
-	upstreamRangeFetcher
-	jobRunner
+	// FetchRange returns a part of d. It fails under the same conditions as Fetch, and if the upstream ignores ranges.
+	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+	// FetchRangeInBackground is FetchRange within the limits for what no client waits for.
+	FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+	// DescribeFetch returns what the upstreams know about this node's download of d.
+	DescribeFetch(d digest.Digest) FetchState
+	// AttachDemands is called once, before any download. Each job then calls add before it calls Import, and so
+	// shares its record of who waits with the download.
+	AttachDemands(add func(digest.Digest, *Interest) (remove func()))
 	EvictionRanker
 }
 
-// upstreamRangeFetcher is an Outside that can fetch a part of a blob. It fails under the same
-// conditions as Fetch, and if the upstream ignores ranges.
-type upstreamRangeFetcher interface {
-	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+// noUpstreams stands in for the upstreams of a mesh that mirrors nothing.
+type noUpstreams struct{}
+
+func (noUpstreams) GivesDeltas(context.Context, digest.Digest) bool { return false }
+func (noUpstreams) DescribeFetch(digest.Digest) FetchState          { return FetchState{} }
+
+func (noUpstreams) Fetch(context.Context, digest.Digest, int64, http.Header) (io.ReadCloser, int64, http.Header, error) {
+	return nil, 0, nil, oci.ErrBlobUnknown
 }
 
-// jobRunner is an Outside whose jobs share their record of who waits with the downloads.
-type jobRunner interface {
-	// AttachDemands is called once, before any download. Each job then calls add before it calls Import.
-	AttachDemands(add func(digest.Digest, *Interest) (remove func()))
-	DescribeFetch(d digest.Digest) FetchState
-	// FetchRangeInBackground is FetchRange within the limits for what no client waits for.
-	FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)
+func (noUpstreams) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (noUpstreams) FetchRangeInBackground(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
+	return nil, errors.ErrUnsupported
 }
 
 // Import downloads d from its upstream to this node, unless another live member has a copy. It calls
@@ -62,9 +67,6 @@ type jobRunner interface {
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	if b.has.basicJobs != nil {
-		defer b.downloads.AddImporter(d, &basicImporter{b.has.basicJobs, d})()
-	}
 	ctx, read := oci.TakeRead(ctx, d)
 	return b.downloads.Import(ctx, d, read, resume, grows)
 }

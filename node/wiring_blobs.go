@@ -3,14 +3,9 @@ package node
 import (
 	"fmt"
 
-	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
-
-// levelOfPlans is the feature level of the first version whose nodes pull by a plan.
-const levelOfPlans = metadata.LevelKeyless
 
 func (n *Node) openBlobs() (*mesh.Blobs, error) {
 	_, total, err := n.disk.Free()
@@ -35,7 +30,6 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		LinksPath:     n.dataDir.Path(datadir.LinksFile),
 
 		FindPulledImage: n.recentPulls.FindImage,
-		HasOlderNodes:   func() bool { return api.MeshLevel(n.catalog) < levelOfPlans },
 
 		Names:      catalogAdapter{n.catalog, n.members},
 		Pins:       n.prefetch,

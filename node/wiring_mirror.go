@@ -74,18 +74,16 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Rate:       n.cfg.sizes.repairRate,
 		Log:        n.log,
 
-		RecentPulls:        n.recentPulls,
-		RankPollers:        func() []string { return n.site.RankPollers() },
-		IsSiteMetered:      func() bool { return n.site.IsMetered() },
-		IsCentreLocal:      func() bool { return n.site.IsCentreLocal() },
-		IsReadOnly:         n.catalog.IsReadOnly,
-		RoomWaiter:         n.bucket.RoomWaiter,
-		CheckUpstreamLevel: func() error { return api.CheckUpstreamLevel(n.catalog) },
-		MeshLevel:          func() uint32 { return api.MeshLevel(n.catalog) },
-		AnonymousPatterns:  n.anonymousPullPatterns,
-		AdviseOnUpstream:   n.reviewUpstream,
-		Public:             func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
-		Linking:            n.catalog.Linking,
+		RecentPulls:       n.recentPulls,
+		RankPollers:       func() []string { return n.site.RankPollers() },
+		IsSiteMetered:     func() bool { return n.site.IsMetered() },
+		IsCentreLocal:     func() bool { return n.site.IsCentreLocal() },
+		IsReadOnly:        n.catalog.IsReadOnly,
+		RoomWaiter:        n.bucket.RoomWaiter,
+		AnonymousPatterns: n.anonymousPullPatterns,
+		AdviseOnUpstream:  n.reviewUpstream,
+		Public:            func(repo string) bool { return n.auth.Allow(auth.Principal{}, repo, auth.Pull) == nil },
+		Linking:           n.catalog.Linking,
 		Locate: func(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool) {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0

@@ -329,29 +329,3 @@ func FuzzText(f *testing.F) {
 		}
 	})
 }
-
-func TestSketch(t *testing.T) {
-	sketch := func(parts ...[]byte) delta.Sketch {
-		s, err := delta.NewSketch(bytes.NewReader(slices.Concat(parts...)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return s
-	}
-	one, two, other, zeros := noise(400_000, 1), noise(400_000, 2), noise(400_001, 3), make([]byte, 400_000)
-	text := sketch(one, zeros, two)
-	for _, row := range []struct {
-		name        string
-		base        delta.Sketch
-		least, most int
-	}{
-		{"moved", sketch(other, two, one), 99, 100},
-		{"half", sketch(two), 45, 55},
-		{"only the padding", sketch(other, zeros), 0, 0},
-		{"empty", sketch(), 0, 0},
-	} {
-		if got := text.Share(row.base); got < row.least || got > row.most {
-			t.Errorf("%s: %d %%", row.name, got)
-		}
-	}
-}

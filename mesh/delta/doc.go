@@ -14,7 +14,6 @@
 //	flag_model.go    the context-mixing model for that model's decisions
 //	writer.go        encodes a target as a delta
 //	reader.go        applies a delta to a base
-//	sketch.go        compares the beginnings of a target and a base
 //	sample.go        finds the content of a whole target in possible bases
 //	sample_state.go  samples and probes in a form that can be stored
 //	select.go        chooses the bases, and the parts of them, that a delta uses

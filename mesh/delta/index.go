@@ -34,16 +34,9 @@ type Index struct {
 	writer writer
 }
 
-// NewIndex indexes an uncompressed base, using at most 16 MiB. The base is read here and during calls
-// to the writer, always in the caller's goroutine. So a caller that maps a file can recover from a
-// fault on an unreadable page.
-func NewIndex(base []byte) *Index {
-	x := &Index{}
-	x.Reset(base)
-	return x
-}
-
-// Reset indexes another base. It reuses the memory of x and of its writer, up to 40 MiB together.
+// Reset indexes an uncompressed base, using at most 16 MiB. It reuses the memory of x and of its writer, up to 40 MiB
+// together. The base is read here and during calls to the writer, always in the caller's goroutine. So a caller that
+// maps a file can recover from a fault on an unreadable page.
 func (x *Index) Reset(base []byte) {
 	stride := max(minStride, len(base)/numberMask+1)
 	positionBits := max(10, bits.Len(uint(len(base)/stride)))

@@ -12,20 +12,12 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/arith"
 )
 
-// NewReader returns a reader that applies delta to base, and yields the target. It validates all
-// values in the delta: a frame produces at most FrameSize bytes, and copies must lie within the
-// base.
+// Reader reconstructs a target from a base and a delta. Reset prepares the zero value. It validates all
+// values in the delta: a frame produces at most FrameSize bytes, and copies must lie within the base.
 //
 // Read returns io.EOF at the delta's end marker, and reads nothing beyond it. It returns
 // io.ErrUnexpectedEOF for a truncated delta, and ErrDamaged for one that is corrupt or was made for
 // another base. Errors from base and delta are wrapped.
-func NewReader(base io.ReaderAt, size int64, delta io.Reader) *Reader {
-	d := &Reader{}
-	d.Reset(base, size, delta)
-	return d
-}
-
-// Reader reconstructs a target from a base and a delta. See NewReader.
 type Reader struct {
 	base     baseCache
 	delta    io.Reader

@@ -161,7 +161,7 @@ func TestReplayedGossip(t *testing.T) {
 			cfg.Timing = gossip.LAN() // nobody seems down because the machine is busy
 			cfg.Timing.Gossip = 20 * time.Millisecond
 			m := startMember(t, cfg)
-			m.SetRoster(roster(3), 3)
+			m.SetRosterAndGoal(roster(3), 3, false)
 			return m
 		}
 		leave := func(m *gossip.Members) {

@@ -2,8 +2,8 @@ package gossip
 
 import "github.com/hashicorp/memberlist"
 
-// SendDatagram sends a short, encrypted message to the node id, at its last known address. The message may be lost,
-// and nodes of older versions ignore it. SendDatagram does not block.
+// SendDatagram sends a short, encrypted message to the node id, at its last known address. The message may be lost.
+// SendDatagram does not block.
 func (m *Members) SendDatagram(id string, datagram []byte) {
 	to := memberlist.Address{Name: id}
 	m.mu.Lock()

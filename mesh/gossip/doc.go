@@ -10,7 +10,6 @@
 //	datagram.go    short messages to one node
 //	conflicts.go   detects one node ID at two addresses
 //	log.go         forwards memberlist's log, and detects blocked UDP
-//	compat.go      deprecated names that a release exported
 //
 // No other package imports memberlist. Gossip never changes the ownership of blobs:
 // Raft decides the roster, and the node passes it to SetRosterAndGoal. Addresses from

@@ -191,11 +191,6 @@ func Start(ctx context.Context, cfg Config) (*Members, error) {
 	return m, nil
 }
 
-// ID returns this node's UUID.
-//
-// Deprecated: use the ID from the Config.
-func (m *Members) ID() string { return m.id }
-
 // Address returns this node's advertised gossip address.
 func (m *Members) Address() string { return m.selfAddr }
 

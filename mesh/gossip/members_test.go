@@ -132,7 +132,7 @@ func TestMeshOfThree(t *testing.T) {
 					cfg := memberConfig(t, i)
 					cfg.Bind = net.JoinHostPort(host, "0")
 					all[i] = startMember(t, cfg)
-					all[i].SetRoster(roster(3), 3)
+					all[i].SetRosterAndGoal(roster(3), 3, false)
 				}
 				join(t, all[1], all[0])
 				join(t, all[2], all[1])
@@ -172,7 +172,7 @@ func TestMeshOfThree(t *testing.T) {
 func TestCrashIsSeen(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		a, b := startMember(t, memberConfig(t, 0)), startMember(t, memberConfig(t, 1))
-		a.SetRoster(roster(2), 2)
+		a.SetRosterAndGoal(roster(2), 2, false)
 		join(t, b, a)
 		eventually(t, a, "the other", func() bool { return sees(a, 1) })
 		closeMember(t, b)
@@ -187,12 +187,12 @@ func TestNotMetYet(t *testing.T) {
 		cfg := memberConfig(t, 0)
 		cfg.Timing.Settle = time.Hour
 		slow := startMember(t, cfg)
-		slow.SetRoster(roster(2), 2)
+		slow.SetRosterAndGoal(roster(2), 2, false)
 		if slow.Down(uuid(1)) || len(slow.Alive()) != 1 {
 			t.Error("a member not met yet is down or alive at once; it is neither")
 		}
 		fast := startMember(t, memberConfig(t, 0))
-		fast.SetRoster(roster(2), 2)
+		fast.SetRosterAndGoal(roster(2), 2, false)
 		eventually(t, fast, "the grace end", func() bool {
 			n, _ := fast.Ring().Node(uuid(1))
 			return n.Down && fast.Down(uuid(1))
@@ -207,7 +207,7 @@ func TestOwnsNothing(t *testing.T) {
 		m := startMember(t, memberConfig(t, 0))
 		list := roster(4)
 		list[1].Draining, list[2].Out = true, true
-		m.SetRoster(list, 3)
+		m.SetRosterAndGoal(list, 3, false)
 		d := digest.FromString("a blob")
 		var owners []string
 		for _, n := range m.Ring().Owners(d) {
@@ -234,7 +234,7 @@ func TestOtherMeshIsNotAlive(t *testing.T) {
 		a := memberConfig(t, 0)
 		a.Meta.Cluster, a.Log = uuid(100), slog.New(slog.NewTextHandler(&logged, nil))
 		mine := startMember(t, a)
-		mine.SetRoster(roster(2), 2)
+		mine.SetRosterAndGoal(roster(2), 2, false)
 		newcomer := startMember(t, memberConfig(t, 1))
 		join(t, newcomer, mine)
 		eventually(t, mine, "the newcomer of no mesh", func() bool { return sees(mine, 1) })
@@ -278,7 +278,7 @@ func TestRestartAtNewAddress(t *testing.T) {
 		join(t, b, a)
 		join(t, c, a)
 		for _, m := range []*gossip.Members{a, b, c} {
-			m.SetRoster(roster(3), 3)
+			m.SetRosterAndGoal(roster(3), 3, false)
 			eventually(t, m, "all three", func() bool { return len(m.Alive()) == 3 })
 		}
 		old := b.Address()
@@ -318,7 +318,7 @@ func TestEverythingRestarts(t *testing.T) {
 		for i := range all {
 			configs[i] = memberConfig(t, i)
 			all[i] = startMember(t, configs[i])
-			all[i].SetRoster(roster(3), 3)
+			all[i].SetRosterAndGoal(roster(3), 3, false)
 			configs[i].Bind = all[i].Address()
 		}
 		join(t, all[1], all[0])
@@ -331,7 +331,7 @@ func TestEverythingRestarts(t *testing.T) {
 		}
 		for i := range all {
 			all[i] = startMember(t, configs[i])
-			all[i].SetRoster(roster(3), 3)
+			all[i].SetRosterAndGoal(roster(3), 3, false)
 		}
 		for _, m := range all {
 			eventually(t, m, "all three again", func() bool { return len(m.Alive()) == 3 })
@@ -350,7 +350,7 @@ func TestStateFile(t *testing.T) {
 			closeMember(t, other)
 			eventually(t, m, "it go", func() bool { return sees(m) })
 			eventually(t, m, "the file", func() bool { b, _ := os.ReadFile(cfg.StatePath); return strings.Contains(string(b), uuid(1)) })
-			m.SetRoster(roster(1), 1)
+			m.SetRosterAndGoal(roster(1), 1, false)
 			eventually(t, m, "it gone from the file", func() bool {
 				b, err := os.ReadFile(cfg.StatePath)
 				return err == nil && !strings.Contains(string(b), uuid(1))

@@ -10,8 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// reportedMeta is the wire form of a node's metadata together with its report. Older versions ignore
-// the report, and pass it on.
+// reportedMeta is the wire form of a node's metadata together with its report.
 type reportedMeta struct {
 	Meta
 	Report string `json:"r,omitempty"`

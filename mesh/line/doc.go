@@ -4,16 +4,12 @@
 // however many nodes there are, and each further node adds only the latency of one hop.
 //
 // Clients' pulls of blobs that the zone holds follow the plans of mesh/internal/plan instead. This package serves blobs that
-// are entering the zone, background work, downloads whose plan has failed, and meshes with nodes before version 0.7.0. Only
-// such meshes use Queues, and only those nodes run speed trials.
+// are entering the zone, background work, and downloads whose plan has failed.
 //
-//	queue.go        Queues: the order of the nodes that pull one image, for all its layers
 //	ledger.go       Ledger: the zone head's state of each chain
 //	parent.go       chooses and changes a node's parent
 //	inflow.go       judges a node by all its downloads together
 //	pace.go         how often the nodes of a chain report
-//	speed_trial.go  finds a slow node directly behind a finished one
-//	source_load.go  tells a slow node from a source that is busy with other blobs
 //	referral.go     suggests a source to a node of another zone
 //
 // The package does no I/O and reads no clock. Package mesh/internal/download keeps a Ledger on the zone
@@ -23,7 +19,7 @@
 //
 // # Choosing a parent
 //
-// A node with a Ticket starts at its predecessor, without asking. Any other new node
+// A node with a plan starts at its planned source, without asking. Any other new node
 // gets a parent that is strictly ahead of it, preferably one that is not slow and has no
 // child. Each owner of the blob starts a branch; chain.chooseParent has the full order. If no node in the zone
 // is ahead, the node fetches from outside the zone. Only one node does so at a time, so
@@ -39,10 +35,6 @@
 //   - A node that lacks much of a large blob and has a slow link gets an idle parent.
 //
 // A node that downloads several blobs counts as slow only by their sum (inflow.go).
-//
-// Reports cannot show that a node directly behind a finished one is slow. So its child
-// occasionally fetches a sample from the finished node, and bypasses its parent if the
-// sample arrives faster than all streams of that node together (speed_trial.go).
 //
 // Nodes of other zones are served, but join no chain and are never assigned as parents.
 // If such a node's source also feeds the chain, the node is referred to the end of the

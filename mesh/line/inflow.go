@@ -5,6 +5,9 @@ import "time"
 // TCP divides a link unevenly among the layers of an image, and starves single connections for seconds. So the rate of
 // one download says little about a node that has others. What the node receives in all, its inflow, does.
 
+// minLayerLag is the fewest bytes by which a node must trail its parent in one layer to count as lagging.
+const minLayerLag = 128 << 10
+
 // isWellFed reports whether f shares its link among downloads, and is not known to be slow in their sum. Moving it or its
 // child could then only take bandwidth from other layers or nodes.
 func (n *chain) isWellFed(f *follower, now time.Time) bool {
@@ -31,15 +34,5 @@ func (n *chain) lagsInAllLayers(f, parent *follower, now time.Time) bool {
 		return false
 	}
 	lag := parent.estimatedOffset(now) - f.estimatedOffset(now)
-	return parent.done || (slowFactor*f.inflow < parent.inflow && float64(lag)*parent.inflow > slowGap*parent.rate && lag > TrialBytes)
-}
-
-// countBranches returns how many finished nodes have a child.
-func (n *chain) countBranches(now time.Time) (branches int) {
-	for node := range n.countChildren(nil, 0, now) {
-		if parent := n.nodes[node]; parent != nil && parent.done {
-			branches++
-		}
-	}
-	return branches
+	return parent.done || (slowFactor*f.inflow < parent.inflow && float64(lag)*parent.inflow > slowGap*parent.rate && lag > minLayerLag)
 }

@@ -29,7 +29,7 @@ func TestNodesAreJudgedByTheirInflow(t *testing.T) {
 			c.head.Done = true
 			c.AddOwners(digest.FromString("blob"), []string{"o"}, c.now)
 			var got Turn
-			for second := int64(1); second <= 4 && got.From == "" && got.Try == ""; second++ {
+			for second := int64(1); second <= 4 && got.From == ""; second++ {
 				c.now = c.now.Add(time.Second)
 				fast, slow := second*link/4, second*link/40
 				c.say("blob", Step{Node: "x", At: fast, From: "o", Inflow: link, SharesLink: true})
@@ -39,7 +39,7 @@ func TestNodesAreJudgedByTheirInflow(t *testing.T) {
 				c.say("blob", Step{Node: "b", At: slow, From: row.parentOfB, Inflow: row.inflowOfB, SharesLink: true})
 				got = c.hear("blob", Step{Node: "c", At: slow, From: "b", Inflow: link, SharesLink: true, FromIsSlow: row.fromIsSlow})
 			}
-			if got.From != row.want.From || got.Slow != row.want.Slow || got.Try != "" {
+			if got.From != row.want.From || got.Slow != row.want.Slow {
 				t.Errorf("c is told %+v, want %+v", got, row.want)
 			}
 		})

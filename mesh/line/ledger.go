@@ -46,9 +46,6 @@ type Step struct {
 	SharesLink bool  `json:"shares,omitempty"` // other downloads have run beside this one
 	FromIsSlow bool  `json:"slow,omitempty"`   // the head of another blob has found From slow; see Turn.Slow
 
-	Tried string  `json:"tried,omitempty"` // the node tested in a speed trial; see Turn.Try
-	Speed float64 `json:"speed,omitempty"` // result of the speed trial, in bytes per second
-
 	Doubts []string `json:"doubts,omitempty"` // nodes that sent corrupt data for this blob
 }
 
@@ -66,7 +63,6 @@ type Turn struct {
 	From  string `json:"from,omitempty"`
 	Wait  bool   `json:"wait,omitempty"`
 	Stay  bool   `json:"stay,omitempty"`
-	Try   string `json:"try,omitempty"` // a node to run a speed trial against; see chain.startTrial
 
 	// Slow is the parent that the node leaves, if that has proved slow. The node then tells the heads of its other blobs, which
 	// cannot measure a parent that has finished theirs.
@@ -80,23 +76,18 @@ type Turn struct {
 type Ledger struct {
 	self string
 
-	mu           sync.Mutex
-	chains       map[digest.Digest]*chain
-	slowUntil    map[string]time.Time  // nodes that slowed down others, with the expiry of that mark
-	failedTrials map[string]time.Time  // nodes whose speed trial found no faster source, with the expiry of that mark
-	trialRounds  map[string]trialRound // by the finished node that is tested
-	lastPlace    int64                 // the last position assigned
-	headPlace    int64                 // the head's own position, before all that it assigns, and any Ticket whatever the clocks say
+	mu        sync.Mutex
+	chains    map[digest.Digest]*chain
+	slowUntil map[string]time.Time // nodes that slowed down others, with the expiry of that mark
+	lastPlace int64                // the last position assigned
+	headPlace int64                // the head's own position, before all others whatever the clocks say
 }
 
 // chain holds the nodes that are downloading one blob or have finished it.
 type chain struct {
-	lastUsed     time.Time
-	nodes        map[string]*follower
-	slowUntil    map[string]time.Time     // shared with the Ledger
-	failedTrials map[string]time.Time     // shared with the Ledger
-	trialRounds  map[string]trialRound    // shared with the Ledger
-	allChains    map[digest.Digest]*chain // shared with the Ledger
+	lastUsed  time.Time
+	nodes     map[string]*follower
+	slowUntil map[string]time.Time // shared with the Ledger
 }
 
 // follower is the state of one node in a chain.
@@ -118,7 +109,6 @@ type follower struct {
 	slowReports       int                  // consecutive reports in which its parent looked slow
 	slowLinkMoves     int                  // how often it has been moved because of a slow link
 	bypassed          string               // the parent that it bypassed; confirmOrRevertBypass decides whether that one is slow
-	foundSourceBusy   bool                 // its last speed trial beat its chain, but not all streams of the source
 	isWaiting         bool                 // it waits for another node to fetch more from outside the zone
 	isSourceIdle      bool                 // see Step.Idle
 	fetchStarted      time.Time            // when it last began to fetch from outside the zone
@@ -130,7 +120,6 @@ type follower struct {
 	sampleOffset int64     // offset when rate was measured
 	inflow       float64   // see Step.Inflow
 	sharesLink   bool      // see Step.SharesLink
-	laggingSince time.Time // see chain.updateLag; zero while it keeps up
 	lastMoved    time.Time // when the head last changed its parent
 }
 
@@ -138,7 +127,7 @@ type follower struct {
 func New(self string, now time.Time) *Ledger {
 	return &Ledger{
 		self: self, chains: map[digest.Digest]*chain{}, headPlace: now.UnixNano() / 2, lastPlace: now.UnixNano(),
-		slowUntil: map[string]time.Time{}, failedTrials: map[string]time.Time{}, trialRounds: map[string]trialRound{},
+		slowUntil: map[string]time.Time{},
 	}
 }
 
@@ -169,7 +158,6 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 	case s.IsPlanned:
 		t.Delay = n.chooseReportDelay(f, now)
 	default:
-		n.updateLag(f, now)
 		t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now))
 		if t.From != "" {
 			if f.sharesLink && now.Before(n.slowUntil[f.parent]) && !s.FromIsSlow {
@@ -179,7 +167,7 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 			f.parentSince = now
 			f.lastMoved = now
 		} else {
-			t.Try, t.Stay = n.startTrial(f, now), n.isZoneStalled(f, now)
+			t.Stay = n.isZoneStalled(f, now)
 			t.Delay = n.chooseReportDelay(f, now)
 		}
 	}
@@ -204,7 +192,7 @@ func (l *Ledger) AddOwners(d digest.Digest, owners []string, now time.Time) {
 func (l *Ledger) chainPositionFor(s Step, now time.Time) int64 {
 	switch {
 	case s.Place != 0:
-		l.lastPlace = max(l.lastPlace, s.Place) // a place from a Ticket follows another node's clock
+		l.lastPlace = max(l.lastPlace, s.Place) // a place from a planner follows another node's clock
 		return s.Place
 	case s.Node == l.self:
 		return l.headPlace
@@ -228,14 +216,8 @@ func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 			}
 			delete(l.chains, oldest)
 		}
-		for _, m := range []map[string]time.Time{l.slowUntil, l.failedTrials} {
-			maps.DeleteFunc(m, func(_ string, until time.Time) bool { return !now.Before(until) })
-		}
-		maps.DeleteFunc(l.trialRounds, func(_ string, r trialRound) bool { return !now.Before(r.expiry) })
-		n = &chain{
-			nodes: map[string]*follower{}, allChains: l.chains,
-			slowUntil: l.slowUntil, failedTrials: l.failedTrials, trialRounds: l.trialRounds,
-		}
+		maps.DeleteFunc(l.slowUntil, func(_ string, until time.Time) bool { return !now.Before(until) })
+		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil}
 		l.chains[d] = n
 	}
 	n.lastUsed = now

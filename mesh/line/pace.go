@@ -19,9 +19,6 @@ func (n *chain) chooseReportDelay(f *follower, now time.Time) time.Duration {
 	if f.sharesLink && (f.inflow == 0 || n.isStarved(f, now)) {
 		return 0
 	}
-	if f.offset < 2*TrialBytes && n.isAtFront(f) { // the first speed trial waits for these reports
-		return 0
-	}
 	var downloaders, fastest float64
 	for _, o := range n.nodes {
 		if !o.done && o.isActive(now) {
@@ -34,14 +31,4 @@ func (n *chain) chooseReportDelay(f *follower, now time.Time) time.Duration {
 	}
 	seconds := min(downloaders*bytesPerReport/fastest, maxReportInterval.Seconds())
 	return max(0, time.Duration(seconds*float64(time.Second))-StepEvery)
-}
-
-// isAtFront reports whether the parent or the grandparent of f has finished.
-func (n *chain) isAtFront(f *follower) bool {
-	parent := n.nodes[f.parent]
-	if parent == nil {
-		return false
-	}
-	grandparent := n.nodes[parent.parent]
-	return parent.done || (grandparent != nil && grandparent.done)
 }

@@ -12,6 +12,10 @@ const (
 	slowGap = 1 << 20
 	// slowFactor is how many times slower than another node a slow node is.
 	slowFactor = 3
+	// bypassFactor is how many times faster than its former parent a node must be for the bypass to last.
+	bypassFactor = 2
+	// parentConfirmDelay is how long a node that shares its link must report one parent to count as its child.
+	parentConfirmDelay = 5 * StepEvery
 	// minSlowReports is the number of consecutive reports in which a parent must look slow, because
 	// rates fluctuate.
 	minSlowReports = 2
@@ -194,9 +198,6 @@ func (n *chain) shouldWaitForFetcher(f *follower, now time.Time) bool {
 // chooseNewParent returns the parent that f should switch to after its report s, or nil to keep the
 // current one.
 func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time) *follower {
-	if to := n.evaluateTrial(f, s, now); to != nil {
-		return to
-	}
 	if to := n.confirmOrRevertBypass(f, now); to != nil {
 		return to
 	}
@@ -207,6 +208,25 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 		}
 	}
 	return n.findBetterParent(f, head, now)
+}
+
+// confirmOrRevertBypass checks whether bypassing a node has helped f, once f's rate has been measured again.
+// If f is now much faster than the bypassed node, it marks that node as slow and returns nil. Otherwise it
+// returns the bypassed node as f's new parent, provided that the node can still serve f.
+func (n *chain) confirmOrRevertBypass(f *follower, now time.Time) *follower {
+	bypassed := n.nodes[f.bypassed]
+	if bypassed == nil || now.Sub(f.lastMoved) < 2*StepEvery {
+		return nil
+	}
+	f.bypassed = ""
+	if f.rate > bypassFactor*bypassed.rate {
+		n.slowUntil[bypassed.node] = now.Add(SlowTTL)
+		return nil
+	}
+	if bypassed.node == f.parent || !bypassed.canServe(f, n.descendants(f), now) {
+		return nil
+	}
+	return bypassed
 }
 
 // findBetterParent returns a better parent for f, or nil:
@@ -257,10 +277,10 @@ func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follo
 }
 
 // sharesParent reports whether the parent of f has another child. On a link that is full of other layers, reports
-// arrive late, so a child must have confirmed its parent: the first node of a ring leaves it at once.
+// arrive late, so a child must have confirmed its parent.
 func (n *chain) sharesParent(f *follower, now time.Time) bool {
 	for _, o := range n.nodes {
-		isConfirmed := !f.sharesLink || o.lastSeen.Sub(o.parentSince) >= maxRingSpan+ringQuietTime
+		isConfirmed := !f.sharesLink || o.lastSeen.Sub(o.parentSince) >= parentConfirmDelay
 		if o != f && o.parent == f.parent && !o.done && o.isActive(now) && isConfirmed {
 			return true
 		}

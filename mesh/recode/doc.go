@@ -84,7 +84,7 @@
 // compressing it, so a caller can compare two layers with Survey first, and open only the
 // streams that differ.
 //
-// The caller must verify the result against the layer's digest. Recognise checks only
+// The caller must verify the result against the layer's digest. RecogniseExpanded checks only
 // a sample at the start of a layer. If the receiver's encoder finds other tokens later, the writer
 // fails or produces different bytes.
 package recode

@@ -115,7 +115,7 @@ func write(t testing.TB, w closer, text []byte) {
 // back checks that a blob is recognised, by any recipe, and comes back.
 func back(t testing.TB, blob []byte) recode.Recipe {
 	t.Helper()
-	r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob)))
+	r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ func inPieces(t testing.TB, r recode.Recipe, blob []byte) []byte {
 // goes checks that a blob is recognised, and comes back.
 func goes(t testing.TB, want recode.Recipe, blob []byte) {
 	t.Helper()
-	r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob)))
+	r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestGo126(t *testing.T) {
 		for name, text := range texts(level) {
 			t.Run(name, func(t *testing.T) {
 				blob := member126(t, level, text)
-				r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob)))
+				r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -105,7 +105,7 @@ func TestUnknown(t *testing.T) {
 	for name, blob := range map[string][]byte{
 		"nothing": nil, "text": words(1000), "random": random(1000), "half a header": {0x1f, 0x8b, 8},
 	} {
-		if r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob))); !errors.Is(err, recode.ErrUnknown) {
+		if r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone); !errors.Is(err, recode.ErrUnknown) {
 			t.Errorf("%s: %v, %v", name, r, err)
 		}
 	}

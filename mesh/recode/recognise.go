@@ -19,18 +19,9 @@ const (
 // headSize is how many of a blob's first bytes tell its format: one block of a tar archive.
 const headSize = 512
 
-// Recognise finds the recipe that reproduces a blob. It reads until the blob has had enough matches to tell encoders
-// apart, which is usually about a MiB. If no recipe fits, it returns ErrUnknown with the blob's first bytes in the message.
-func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
-	head, err := readHead(blob, size)
-	if err != nil {
-		return Recipe{}, err
-	}
-	return recogniseTarOrGzip(blob, size, head)
-}
-
-// RecogniseExpanded is like Recognise, but returns a recipe with the given expansion, whose base must be read
-// with ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
+// RecogniseExpanded finds the recipe that reproduces a blob, and gives it an expansion. Its base must be read with
+// ExpandedText. It reads until the blob has had enough matches to tell encoders apart, which is usually about a MiB.
+// A blob that is neither gzip nor zstd is Plain. If no recipe fits, it returns ErrUnknown.
 func RecogniseExpanded(blob io.ReaderAt, size int64, expand Expansion) (Recipe, error) {
 	head, err := readHead(blob, size)
 	r := Recipe{Family: Plain}

@@ -106,7 +106,7 @@ func TestRecipeThatComesFurthest(t *testing.T) {
 		t.Skip("compresses large layers")
 	}
 	blob := slices.Concat(member126(t, 4, slices.Concat(words(200_000), random(1<<20))), member126(t, 9, words(200_000)))
-	r, err := recode.Recognise(bytes.NewReader(blob), int64(len(blob)))
+	r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone)
 	if want := (recode.Recipe{Family: recode.Go126, Level: 4}); r != want || err != nil {
 		t.Errorf("recognised %s, %v; want %s", r, err, want)
 	}
@@ -133,7 +133,7 @@ func TestShortLastWindows(t *testing.T) {
 			if err := errors.Join(err, z.Close()); err != nil {
 				t.Fatal(err)
 			}
-			r, err := recode.Recognise(bytes.NewReader(blob.Bytes()), int64(blob.Len()))
+			r, err := recode.RecogniseExpanded(bytes.NewReader(blob.Bytes()), int64(blob.Len()), recode.ExpandNone)
 			if err != nil {
 				t.Errorf("%s, %d bytes: %v", name, tail, err)
 				continue

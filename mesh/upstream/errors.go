@@ -69,15 +69,6 @@ func (a *statusError) Error() string {
 // reason returns the registry's message in a form that clients may see.
 func (a *statusError) reason() string { return stripUnprintable(cmp.Or(a.message, "no reason given")) }
 
-// RetryAfter returns the remaining wait that the registry requested in the response behind err, or
-// 0.
-func RetryAfter(err error) time.Duration {
-	if a := (*statusError)(nil); errors.As(err, &a) && !a.retryAt.IsZero() {
-		return max(0, time.Until(a.retryAt))
-	}
-	return 0
-}
-
 // errNoResponse is wrapped by the error of every request that got no complete response.
 var errNoResponse = errors.New("no answer")
 

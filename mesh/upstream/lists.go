@@ -9,7 +9,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -264,7 +263,7 @@ func parseNextLink(s string) (target string, ok bool) {
 }
 
 // Referrers lists the manifests whose subject is d, such as signatures. If the registry has no
-// referrers API, it reads the referrers tag. Cosign's own tags are not included; see SignatureTags.
+// referrers API, it reads the referrers tag. Cosign's own tags are not included; see oci.AttachmentTags.
 func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
 	if _, err := oci.ParseDigest(d.String()); err != nil {
 		return nil, err
@@ -340,12 +339,4 @@ func parseReferrers(body []byte) ([]oci.Descriptor, error) {
 		return nil, err
 	}
 	return all, nil
-}
-
-// SignatureTags returns the tags under which cosign stores a manifest's signature, attestation and
-// SBOM, with or without a referrers API. Usually most of them do not exist.
-//
-// Deprecated: use oci.AttachmentTags.
-func SignatureTags(d digest.Digest) []string {
-	return slices.DeleteFunc(oci.AttachmentTags(d), func(tag string) bool { return tag == oci.ReferrersTag(d) })
 }

@@ -7,8 +7,6 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
@@ -107,19 +105,6 @@ func TestReferrers(t *testing.T) {
 				t.Errorf("got %+v, %v", got, err)
 			}
 		})
-	}
-}
-
-func TestSignatureTags(t *testing.T) {
-	d := digest.FromString("image")
-	want := fmt.Sprintf("[sha256-%[1]s.sig sha256-%[1]s.att sha256-%[1]s.sbom]", d.Encoded())
-	if got := fmt.Sprint(upstream.SignatureTags(d)); got != want {
-		t.Errorf("got %s, want %s", got, want)
-	}
-	for _, tag := range upstream.SignatureTags(digest.SHA512.FromString("image")) {
-		if err := oci.CheckTag(tag); err != nil {
-			t.Error(err)
-		}
 	}
 }
 

@@ -48,9 +48,13 @@ func (b *blobReader) SyscallConn() (syscall.RawConn, error) {
 	return b.file.SyscallConn()
 }
 
-// MarkVerified records that the recipient has found the digest to be right. Such a read is no reason to
-// verify the blob again.
-func (b *blobReader) MarkVerified() { b.isVerified.Store(true) }
+// MarkVerified records that the recipient of what f has read found the digest to be right. Such a read is no
+// reason to verify the blob again. f must come from Open.
+func (*Store) MarkVerified(f io.Reader) {
+	if stored, isStored := f.(*blobReader); isStored {
+		stored.isVerified.Store(true)
+	}
+}
 
 // Close implements io.Closer. After a sendfile it reads one more byte, to tell a bad sector from the
 // end of the file or a client that disconnected.

@@ -400,7 +400,7 @@ func TestRefusedCommitStoresNothing(t *testing.T) {
 		}
 	})
 	runFakeDisk(t, "but frees the derived files of a full disk", Config{}, func(t *testing.T, d *fakeDisk) {
-		_, err := d.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(b))
+		_, err := d.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(b), int64(len(b)))
 		must(t, err)
 		d.sys.syncFile = func(*os.File) error { return syscall.ENOSPC }
 

@@ -50,13 +50,9 @@ var (
 )
 
 // SaveDerived copies r to the cache of derived files, and replaces any file with the same key. It evicts other
-// derived files, and returns ErrDiskFull if that is not enough. If r has a Size method, older cached blobs give way too,
+// derived files, and returns ErrDiskFull if that is not enough. If declaredSize is not 0, older cached blobs give way too,
 // and nothing is evicted for a file that exceeds the share of derived files.
-func (s *Store) SaveDerived(ctx context.Context, key [32]byte, r io.Reader) (DerivedFile, error) {
-	var declaredSize int64
-	if sized, ok := r.(interface{ Size() int64 }); ok {
-		declaredSize = sized.Size()
-	}
+func (s *Store) SaveDerived(ctx context.Context, key [32]byte, r io.Reader, declaredSize int64) (DerivedFile, error) {
 	f, err := s.createDerived(ctx, key, declaredSize)
 	if err != nil {
 		return nil, fmt.Errorf("save derived file: %w", err)

@@ -19,7 +19,7 @@ import (
 
 func saveDerived(t *testing.T, s *Store, key byte, size int64) DerivedFile {
 	t.Helper()
-	f, err := s.SaveDerived(t.Context(), [32]byte{key}, zeros(size))
+	f, err := s.SaveDerived(t.Context(), [32]byte{key}, zeros(size), 0)
 	must(t, err)
 	return f
 }
@@ -44,14 +44,14 @@ func TestDerivedOutlastsRestart(t *testing.T) {
 		s := newStore(t, Config{})
 		replaced := saveDerived(t, s, 1, 10)
 		b, _ := content(size)
-		_, err := s.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(b))
+		_, err := s.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(b), int64(len(b)))
 		must(t, err)
 		_, err = replaced.ReadAt(make([]byte, 1), 0)
 		wantErr(t, err, fs.ErrNotExist)
 		if replaced.Touch() {
 			t.Error("the replaced file exists")
 		}
-		_, err = s.SaveDerived(t.Context(), [32]byte{1}, failing(b, io.ErrUnexpectedEOF))
+		_, err = s.SaveDerived(t.Context(), [32]byte{1}, failing(b, io.ErrUnexpectedEOF), 0)
 		wantErr(t, err, io.ErrUnexpectedEOF)
 		wantDerived(t, s, 1)
 		must(t, s.Close())
@@ -100,7 +100,7 @@ func TestDerivedLimits(t *testing.T) {
 		saveDerived(t, s, 2, mib)
 		first.Touch()
 		saveDerived(t, s, 3, mib)
-		_, err := s.SaveDerived(t.Context(), [32]byte{4}, bytes.NewReader(make([]byte, 3*mib)))
+		_, err := s.SaveDerived(t.Context(), [32]byte{4}, bytes.NewReader(make([]byte, 3*mib)), 3*mib)
 		wantErr(t, err, oci.ErrDiskFull)
 		wantDerived(t, s, 1, 3)
 
@@ -111,7 +111,7 @@ func TestDerivedLimits(t *testing.T) {
 		s.Sweep(time.Now().Add(derivedTTL - time.Second))
 		wantDerived(t, s, 1)
 
-		_, err = s.SaveDerived(t.Context(), [32]byte{4}, zeros(3*mib))
+		_, err = s.SaveDerived(t.Context(), [32]byte{4}, zeros(3*mib), 0)
 		wantErr(t, err, oci.ErrDiskFull)
 		wantDerived(t, s)
 	})
@@ -133,7 +133,7 @@ func TestDerivedGivesWayToWrites(t *testing.T) {
 				source, sender := io.Pipe()
 				stalled := make(chan error)
 				go func() {
-					_, err := c.SaveDerived(t.Context(), [32]byte{2}, io.MultiReader(zeros(mib/4), source))
+					_, err := c.SaveDerived(t.Context(), [32]byte{2}, io.MultiReader(zeros(mib/4), source), 0)
 					stalled <- err
 				}()
 				synctest.Wait()
@@ -145,7 +145,7 @@ func TestDerivedGivesWayToWrites(t *testing.T) {
 				wantDerived(t, c.Store)
 				must(t, sender.Close())
 				wantErr(t, <-stalled, oci.ErrDiskFull)
-				_, err := c.SaveDerived(t.Context(), [32]byte{3}, zeros(1))
+				_, err := c.SaveDerived(t.Context(), [32]byte{3}, zeros(1), 0)
 				wantErr(t, err, oci.ErrDiskFull)
 				c.wantCached(t, 0)
 			})
@@ -202,7 +202,7 @@ func TestDerivedBesideConcurrentWrites(t *testing.T) {
 	for range 3 {
 		savers.Go(func() {
 			for i := range byte(60) {
-				_, _ = s.SaveDerived(t.Context(), [32]byte{i % 5}, zeros(50_000))
+				_, _ = s.SaveDerived(t.Context(), [32]byte{i % 5}, zeros(50_000), 0)
 				_, _ = s.OpenDerived([32]byte{i % 3})
 			}
 		})

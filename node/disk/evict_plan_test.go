@@ -372,7 +372,7 @@ func TestPeriodicCheckEvictsForEachLimitThatIsPassed(t *testing.T) {
 	const reserve, floor = 512 * mib, 1000 * mib
 	withReserve, withFloor := Config{Reserve: reserve}, Config{MinFree: floor}
 	saveDerived := func(d *fakeDisk) {
-		_, err := d.SaveDerived(d.t.Context(), [32]byte{1}, bytes.NewReader([]byte{1}))
+		_, err := d.SaveDerived(d.t.Context(), [32]byte{1}, bytes.NewReader([]byte{1}), 1)
 		must(d.t, err)
 	}
 	for _, row := range []struct {
@@ -467,7 +467,7 @@ func TestDerivedFilesFollowOnlyNewerVictimsAboveTheFloor(t *testing.T) {
 		{"below the floor", []time.Duration{time.Minute}, 1, floor - 1, true},
 	} {
 		runFakeDisk(t, row.name, Config{MinFree: floor}, func(t *testing.T, d *fakeDisk) {
-			_, err := d.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader([]byte{1}))
+			_, err := d.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader([]byte{1}), 1)
 			must(t, err)
 			time.Sleep(time.Hour)
 			d.evictions.noteVictim(time.Now()) // of an earlier removal

@@ -71,7 +71,7 @@ func TestJournalWhoseDamageCannotBeCutOffStartsEmpty(t *testing.T) {
 
 		path := d.journalPath(digest.FromString("blob"))
 		must(t, os.Symlink(fmt.Sprint("/proc/self/fd/", fd), path))
-		earlier := &sideFile{store: d.Store, path: path, isJournal: true}
+		earlier := &sideFile{store: d.Store, path: path}
 		must(t, earlier.Append(t.Context(), make([]byte, sidePayloadSize+1)))
 		earlier.close(true)
 
@@ -80,7 +80,7 @@ func TestJournalWhoseDamageCannotBeCutOffStartsEmpty(t *testing.T) {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK)
 		must(t, err)
 
-		journal := &sideFile{store: d.Store, path: path, isJournal: true}
+		journal := &sideFile{store: d.Store, path: path}
 		journal.load()
 		defer journal.close(false)
 

@@ -76,11 +76,6 @@ func (t *fillTable) lookup(d digest.Digest) *fill {
 	return t.byDigest[d]
 }
 
-// Fill is like FillFrom, but takes a Source.
-func (s *Store) Fill(ctx context.Context, d digest.Digest, src Source) (io.ReadSeekCloser, int64, error) {
-	return s.FillFrom(ctx, d, funcSender(src))
-}
-
 // FillFrom returns a reader for the blob d, and its size. If d is not stored, it joins the running
 // download of d or starts one from src, and the reader streams the file while it grows. The Store
 // owns the download, which continues when its readers close. ctx bounds only the wait for src's
@@ -236,7 +231,7 @@ func (t *fillTable) stop() {
 func (s *Store) runFill(ctx context.Context, f *fill, src Sender) {
 	defer f.cancel()
 	err := s.download(context.WithValue(ctx, fillContextKey{}, f), f, src)
-	s.closeSideFiles(f, err)
+	s.closeJournal(f, err)
 	if err != nil && f.hasFile() {
 		s.keepOrRemovePartial(f, err)
 	}

@@ -96,22 +96,21 @@ func TestPartIsGivenUpOnlyIfNoSourceCanContinueIt(t *testing.T) {
 
 func TestJournalOutlastsOnlyAFailureThatItHasNotCaused(t *testing.T) {
 	for _, row := range []struct {
-		name                     string
-		err                      error
-		hasLied, isEmpty, isTemp bool
-		wantKept                 bool
+		name             string
+		err              error
+		hasLied, isEmpty bool
+		wantKept         bool
 	}{
 		{name: "a broken link", err: oci.ErrUnavailable, wantKept: true},
 		{name: "a success"},
 		{name: "a full disk", err: oci.ErrDiskFull},
 		{name: "a lie", err: oci.ErrUnavailable, hasLied: true},
 		{name: "no content", err: oci.ErrUnavailable, isEmpty: true},
-		{name: "a temporary file", err: oci.ErrUnavailable, isTemp: true},
 	} {
 		runFakeDisk(t, row.name, Config{}, func(t *testing.T, d *fakeDisk) {
 			f := d.addFill("blob", 0)
 			f.hasLyingSource = row.hasLied
-			side, _, err := d.addSideFile(f.digest, !row.isTemp)
+			side, _, err := d.addJournal(f.digest)
 			must(t, err)
 			if !row.isEmpty {
 				must(t, side.Append(t.Context(), []byte("a")))
@@ -122,7 +121,7 @@ func TestJournalOutlastsOnlyAFailureThatItHasNotCaused(t *testing.T) {
 				return nil
 			}
 
-			d.closeSideFiles(f, row.err)
+			d.closeJournal(f, row.err)
 			side.Clear()
 			side.revoke()
 
@@ -149,12 +148,12 @@ func TestJournalIsCutAtItsFirstDamagedBlock(t *testing.T) {
 	} {
 		runFakeDisk(t, fmt.Sprint(row.fileSize, " bytes"), Config{}, func(t *testing.T, d *fakeDisk) {
 			path := d.journalPath(digest.FromString("blob"))
-			first := &sideFile{store: d.Store, path: path, isJournal: true}
+			first := &sideFile{store: d.Store, path: path}
 			must(t, first.Append(t.Context(), b))
 			first.close(true)
 			must(t, os.Truncate(path, row.fileSize))
 
-			second := &sideFile{store: d.Store, path: path, isJournal: true}
+			second := &sideFile{store: d.Store, path: path}
 			second.load()
 			defer second.close(false)
 
@@ -183,15 +182,15 @@ func TestJournalContinuesInItsLastBlock(t *testing.T) {
 }
 
 func TestOnlyTheLargestJournalIsRevokedAndOnlyForADownloadThatThenFits(t *testing.T) {
-	runFakeDisk(t, "beside a larger temporary file", Config{}, func(t *testing.T, d *fakeDisk) {
-		addSide := func(name string, isJournal bool, size int64) *sideFile {
-			side, _, err := d.addSideFile(d.addFill(name, 10).digest, isJournal)
+	runFakeDisk(t, "beside downloads without one", Config{}, func(t *testing.T, d *fakeDisk) {
+		addSide := func(name string, size int64) *sideFile {
+			side, _, err := d.addJournal(d.addFill(name, 10).digest)
 			must(t, err)
 			side.size.Store(size)
 			return side
 		}
-		small, large := addSide("small", true, 1), addSide("large", true, 100)
-		addSide("temporary", false, 1000)
+		small, large := addSide("small", 1), addSide("large", 100)
+		d.addFill("without a journal", 10)
 		d.addFill("unknown size", -1)
 		const gain = 101 - 30
 
@@ -311,7 +310,7 @@ func TestRevokedJournalsTakeBytesAgainOnlyAfterClear(t *testing.T) {
 		var journal SideFile
 		for _, name := range []string{"first", "second"} {
 			f := d.addFill(name, 0)
-			defer d.closeSideFiles(f, nil)
+			defer d.closeJournal(f, nil)
 			var err error
 			journal, err = d.Journal(f.digest)
 			must(t, err)

@@ -61,10 +61,10 @@ type fill struct {
 
 	isStarved atomic.Bool // a write has met a limit of the Store; the file system has not refused it
 
-	scratchFiles       []*scratchFile // those that the Sender has written; it closes them
-	sideFiles          []*sideFile
-	areSideFilesClosed bool // the download is ending, and accepts no more side files
-	hasLyingSource     bool // the sources of this download alone sent wrong bytes; used only by runFill
+	scratchFiles    []*scratchFile // those that the Sender has written; it closes them
+	journal         *sideFile      // nil until the Sender asks for it
+	isJournalClosed bool           // the download is ending, and opens no journal
+	hasLyingSource  bool           // the sources of this download alone sent wrong bytes; used only by runFill
 }
 
 func newFill(d digest.Digest, cancel context.CancelFunc, stats *counters) *fill {
@@ -278,9 +278,19 @@ func (r *fillReader) countReadableLocked() int64 {
 	return f.present.RunAt(r.off)
 }
 
-// AllowRanges lets Read return bytes that lie beyond a gap, or at the end of the unverified blob. Only the
-// goroutine that reads may call it.
-func (r *fillReader) AllowRanges() { r.readsRanges = true }
+// IsGrowing reports whether the Store has opened f on a running download.
+func (*Store) IsGrowing(f io.Reader) bool {
+	_, isGrowing := f.(*fillReader)
+	return isGrowing
+}
+
+// AllowRanges lets a reader of a running download return bytes that lie beyond a gap, or at the end of the
+// unverified blob. Only the goroutine that reads f may call it.
+func (*Store) AllowRanges(f io.Reader) {
+	if growing, isGrowing := f.(*fillReader); isGrowing {
+		growing.readsRanges = true
+	}
+}
 
 // Seek implements io.Seeker. It never blocks.
 func (r *fillReader) Seek(offset int64, whence int) (int64, error) {

@@ -61,10 +61,8 @@ func (t *fillTable) measureRevocable() (largest revocableFile, sum int64) {
 		for _, scratch := range f.scratchFiles {
 			files = append(files, scratch)
 		}
-		for _, side := range f.sideFiles {
-			if side.isJournal {
-				files = append(files, side)
-			}
+		if f.journal != nil {
+			files = append(files, f.journal)
 		}
 		f.mu.Unlock()
 	}

@@ -45,6 +45,8 @@ type SideFile = interface {
 	Append(ctx context.Context, p []byte) error
 	// Clear deletes the content.
 	Clear()
+	// Ended returns a channel that is closed when the download has ended.
+	Ended() <-chan struct{}
 }
 
 var errNoRunningFill = oci.ErrUnavailable.Because("the blob is not being downloaded")
@@ -53,7 +55,7 @@ var errNoRunningFill = oci.ErrUnavailable.Because("the blob is not being downloa
 // a partial download does. It holds what earlier downloads of d appended, up to any damage. If a
 // download needs its space, it loses its content, and returns ErrDiskFull until Clear.
 func (s *Store) Journal(d digest.Digest) (SideFile, error) {
-	f, isNew, err := s.addSideFile(d, true)
+	f, isNew, err := s.addJournal(d)
 	if err != nil {
 		return nil, err
 	}
@@ -63,65 +65,46 @@ func (s *Store) Journal(d digest.Digest) (SideFile, error) {
 	return f, nil
 }
 
-// TempSideFile returns a new side file that is deleted when the running download of d ends.
-//
-// Deprecated: write the parts of a blob to its SparseCopy.
-func (s *Store) TempSideFile(d digest.Digest) (SideFile, error) {
-	f, _, err := s.addSideFile(d, false)
-	if err != nil {
-		return nil, err
-	}
-	return f, nil
-}
-
-// addSideFile adds a side file to the running download of d. A download has only one journal.
-func (s *Store) addSideFile(d digest.Digest, isJournal bool) (f *sideFile, isNew bool, err error) {
+// addJournal returns the journal of the running download of d, and adds one if it has none.
+func (s *Store) addJournal(d digest.Digest) (f *sideFile, isNew bool, err error) {
 	owner := s.fills.lookup(d)
 	if owner == nil {
 		return nil, false, errNoRunningFill
 	}
 	owner.mu.Lock()
 	defer owner.mu.Unlock()
-	if owner.areSideFilesClosed {
+	if owner.isJournalClosed {
 		return nil, false, errNoRunningFill
 	}
-	for _, f := range owner.sideFiles {
-		if isJournal && f.isJournal {
-			return f, false, nil
-		}
+	if owner.journal != nil {
+		return owner.journal, false, nil
 	}
-	f = &sideFile{store: s, isJournal: isJournal, ended: owner.done, path: s.fillsDir + "side-" + randomID()}
-	if isJournal {
-		f.path = s.journalPath(d)
-	}
-	owner.sideFiles = append(owner.sideFiles, f)
-	return f, true, nil
+	owner.journal = &sideFile{store: s, ended: owner.done, path: s.journalPath(d)}
+	return owner.journal, true, nil
 }
 
 func (s *Store) journalPath(d digest.Digest) string {
 	return s.fillsDir + partialPrefixOf(d) + journalSuffix
 }
 
-// closeSideFiles closes the side files of a download that ended with err. It keeps the journal on disk if a
-// later download can use it, and deletes the other files.
-func (s *Store) closeSideFiles(f *fill, err error) {
+// closeJournal closes the journal of a download that ended with err. It keeps the file if a later download can use it.
+func (s *Store) closeJournal(f *fill, err error) {
 	f.mu.Lock()
-	files := f.sideFiles
-	f.sideFiles = nil
-	f.areSideFilesClosed = true
+	journal := f.journal
+	f.journal = nil
+	f.isJournalClosed = true
 	f.mu.Unlock()
-	keepsJournal := err != nil && !errors.Is(err, oci.ErrDiskFull) && !f.hasLyingSource
-	for _, side := range files {
-		side.close(side.isJournal && keepsJournal)
+
+	if journal != nil {
+		journal.close(err != nil && !errors.Is(err, oci.ErrDiskFull) && !f.hasLyingSource)
 	}
 }
 
 // sideFile implements SideFile. Its file is created by the first Append.
 type sideFile struct {
-	store     *Store
-	path      string
-	isJournal bool
-	ended     <-chan struct{}
+	store *Store
+	path  string
+	ended <-chan struct{}
 
 	file      atomic.Pointer[os.File]
 	size      atomic.Int64 // payload bytes
@@ -245,7 +228,7 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	}
 	if isStepDue {
 		f.nextStep = newSize + step
-		if err := f.syncIfJournal(); err != nil {
+		if err := f.sync(); err != nil {
 			return asDiskError(err)
 		}
 	}
@@ -288,10 +271,10 @@ func (f *sideFile) createIfMissing() error {
 	return nil
 }
 
-// syncIfJournal makes a journal durable. A failure does not fail the Store, because nothing relies on
+// sync makes a journal durable. A failure does not fail the Store, because nothing relies on
 // a journal, and load finds what the disk has lost.
-func (f *sideFile) syncIfJournal() error {
-	if file := f.file.Load(); f.isJournal && file != nil {
+func (f *sideFile) sync() error {
+	if file := f.file.Load(); file != nil {
 		return f.store.sys.syncFile(file)
 	}
 	return nil
@@ -327,6 +310,6 @@ func (f *sideFile) close(keep bool) {
 		f.remove()
 		return
 	}
-	_ = f.syncIfJournal()
+	_ = f.sync()
 	_ = f.file.Swap(nil).Close()
 }

@@ -126,13 +126,11 @@ func TestJournalEnds(t *testing.T) {
 
 	for files, sent := range [][]byte{make([]byte, len(b)), b} {
 		err := s.Obtain(t.Context(), d, func(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
-			for _, open := range []func(digest.Digest) (SideFile, error){s.Journal, s.TempSideFile} {
-				f, err := open(d)
-				if err != nil {
-					return nil, 0, err
-				}
-				write(f)
+			f, err := s.Journal(d)
+			if err != nil {
+				return nil, 0, err
 			}
+			write(f)
 			return bodyOf(sent)(ctx, off)
 		})
 		if (err == nil) != bytes.Equal(sent, b) {
@@ -171,11 +169,11 @@ func TestJournalLeavesRoomForBlob(t *testing.T) {
 func TestJournalOfAnEndedDownloadIsLeftAlone(t *testing.T) {
 	runFakeDisk(t, "by other downloads and by its Sender", Config{}, func(t *testing.T, d *fakeDisk) {
 		running := d.addFill("blob", 100)
-		journal, _, err := d.addSideFile(running.digest, true)
+		journal, _, err := d.addJournal(running.digest)
 		must(t, err)
 		must(t, journal.Append(t.Context(), []byte("delta")))
 
-		d.closeSideFiles(running, errDied)
+		d.closeJournal(running, errDied)
 
 		if _, bytes := d.fills.measureRevocable(); bytes != 0 {
 			t.Errorf("%d bytes can be revoked, want none", bytes)
@@ -192,12 +190,12 @@ func TestJournalOfAnEndedDownloadIsLeftAlone(t *testing.T) {
 func TestEmptyJournalIsNotKept(t *testing.T) {
 	runFakeDisk(t, "after a failed first append", Config{}, func(t *testing.T, d *fakeDisk) {
 		running := d.addFill("blob", 100)
-		journal, _, err := d.addSideFile(running.digest, true)
+		journal, _, err := d.addJournal(running.digest)
 		must(t, err)
 		d.sys.syncFile = func(*os.File) error { return errDied }
 		wantErr(t, journal.Append(t.Context(), []byte("delta")), errDied)
 
-		d.closeSideFiles(running, errDied)
+		d.closeJournal(running, errDied)
 
 		d.wantLeft("blob", "")
 	})

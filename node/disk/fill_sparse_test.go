@@ -42,7 +42,7 @@ func startSparse(t *testing.T, s *Store, b []byte, d digest.Digest) (*io.PipeWri
 	must(t, err)
 	file, err := s.SparseCopy(d)
 	must(t, err)
-	r.(*fillReader).AllowRanges()
+	s.AllowRanges(r)
 	return body, file, r.(*fillReader)
 }
 

@@ -66,7 +66,7 @@ func TestDerivedFilesAndCachedBlobsGiveWayByLastUse(t *testing.T) {
 		}
 		blobs := c.cached
 		touch(blobs)
-		_, err := c.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(make([]byte, mib/4)))
+		_, err := c.SaveDerived(t.Context(), [32]byte{1}, bytes.NewReader(make([]byte, mib/4)), mib/4)
 		must(t, err)
 		c.wantCached(t, 3)
 		touch(blobs[2:])

@@ -214,3 +214,8 @@ func goesOn(rest []byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(res
 func failing(b []byte, err error) io.Reader {
 	return io.MultiReader(bytes.NewReader(b), errReader{err})
 }
+
+// Fill is like FillFrom, but takes a Source.
+func (s *Store) Fill(ctx context.Context, d digest.Digest, src Source) (io.ReadSeekCloser, int64, error) {
+	return s.FillFrom(ctx, d, funcSender(src))
+}

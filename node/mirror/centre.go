@@ -22,13 +22,9 @@ import (
 type SiteList interface {
 	HasTag(repo, tag string) bool
 	HasRepository(repo string) bool
-}
-
-// followedList is an optional interface of SiteList.
-type followedList interface {
-	upstreams.SiteList
 	// IsCurrentImage reports whether the list has switched a tag of repo to d.
 	IsCurrentImage(repo string, d digest.Digest) bool
+	upstreams.SiteList
 }
 
 // CentreNames returns the hosts by which image references name this site's centre, the usual one first. The result
@@ -41,13 +37,12 @@ const maxAncestors = 128
 // isPartOfCurrentImage reports whether d is an image that the site's list has brought, or one of its children or
 // attachments. The site has the referrers of those. For an image that is pulled through, only the centre has them.
 func (m *Mirror) isPartOfCurrentImage(ctx context.Context, repo string, d digest.Digest) bool {
-	list, ok := m.SiteList.(followedList)
-	if !ok || !m.upstreams.Current().IsFollowed(repo) {
+	if m.SiteList == nil || !m.upstreams.Current().IsFollowed(repo) {
 		return false
 	}
 	ancestors := []digest.Digest{d}
 	for i := 0; i < min(len(ancestors), maxAncestors); i++ {
-		if list.IsCurrentImage(repo, ancestors[i]) {
+		if m.SiteList.IsCurrentImage(repo, ancestors[i]) {
 			return true
 		}
 		parsed, _, err := m.readManifest(ctx, repo, ancestors[i])

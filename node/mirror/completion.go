@@ -89,7 +89,6 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 			return
 		}
 		m.reportedPulls.Put(reportKey(event), struct{}{}, pullReportPauses*m.Pause)
-		// A coordinator of an earlier version ignores Pulled, and finds that it has the manifest.
 		if _, err := m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: image.String(), Pulled: event}); err != nil {
 			m.reportedPulls.Remove(reportKey(event))
 		}

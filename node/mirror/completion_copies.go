@@ -9,11 +9,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// blobCacher is the part of mesh.Blobs that copies a blob from other members into this node's cache.
-type blobCacher interface {
-	Fetch(ctx context.Context, d digest.Digest) error
-}
-
 // addCacheCopies asks more nodes to cache the blobs of a complete image, until each blob is on as many live
 // nodes as the upstream's CacheCopies setting requires. Nodes are chosen in ring order, as for a pushed blob.
 // A failure is only logged: these copies are repaired only by the next pull of the image.
@@ -46,9 +41,5 @@ func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs 
 // copyFromMesh caches j's blob on this node by fetching it from other members, not from the upstream. It
 // serves requests that have FromMesh set.
 func (m *Mirror) copyFromMesh(ctx context.Context, j *fetchJob) error {
-	cacher, ok := m.blobs.(blobCacher)
-	if !ok {
-		return oci.ErrUnsupported.Because("this node's blob storage has no cache")
-	}
-	return cacher.Fetch(ctx, j.Digest)
+	return m.blobs.Fetch(ctx, j.Digest)
 }

@@ -27,8 +27,7 @@ func (m *Mirror) announcePull(ctx context.Context, u *upstreamConfig, req fetchR
 	waiting, endWait := context.WithTimeout(ctx, announcementTimeout)
 	isStarted := m.announcements.TryStart(ctx, m.background, key.imagePull, func(ctx context.Context) {
 		defer endWait()
-		// A coordinator of an earlier version ignores Started, and finds that it has the manifest. A failure is not
-		// retried before the key expires, because each attempt delays a client.
+		// A failure is not retried before the key expires, because each attempt delays a client.
 		_, _ = m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: image.String(), Started: event})
 	})
 	if !isStarted {

@@ -48,7 +48,6 @@ type lookupRequest struct {
 	Refused string `json:"refused,omitempty"`
 
 	// Moves requests the images that the coordinator is copying for lagging tags of the repository.
-	// Nodes below feature level 7 do not know it.
 	Moves bool `json:"moves,omitempty"`
 
 	// Pulled reports what a client has done with the image Reference; see completion.go.
@@ -88,7 +87,7 @@ const (
 	kindToken                          // a token for a repository
 )
 
-// kind derives the lookupKind from the fields, because released nodes send no kind.
+// kind derives the lookupKind from the fields, because a request carries no kind.
 func (q lookupRequest) kind() lookupKind {
 	switch {
 	case q.List == listRepositories:

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/backoff"
-	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 const (
@@ -15,11 +14,6 @@ const (
 	// maxAskedFetchers covers the fetcher of a blob, and those that take over if it fails.
 	maxAskedFetchers = 3
 )
-
-// transferLister is a Blobs that knows the running downloads of members. mesh.Blobs implements it.
-type transferLister interface {
-	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
-}
 
 // countArrivingBytes passes the progress of req to c.onBytesCopied, until the caller calls finish.
 func (c *tagCopier) countArrivingBytes(ctx context.Context, req fetchRequest) (finish func(isCopied bool)) {
@@ -51,13 +45,9 @@ func (c *tagCopier) countArrivingBytes(ctx context.Context, req fetchRequest) (f
 
 // findReceivedBytes returns how much of the blob of req its fetcher has, or 0 if that is not known.
 func (c *tagCopier) findReceivedBytes(ctx context.Context, req fetchRequest) int64 {
-	lister, canList := c.m.blobs.(transferLister)
-	if !canList {
-		return 0
-	}
 	fetchers := c.m.rankFetchers(c.u, req)
 	for _, id := range fetchers[:min(len(fetchers), maxAskedFetchers)] {
-		for _, transfer := range lister.TransfersTo(ctx, []string{id}) {
+		for _, transfer := range c.m.blobs.TransfersTo(ctx, []string{id}) {
 			if transfer.Digest == req.Digest {
 				return transfer.Received
 			}

@@ -63,7 +63,6 @@
 //	blocks.go             images that this mesh or an upstream has blocked
 //	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
-//	compat.go             released methods that the mesh no longer needs
 //
 // Three parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
 // repository may use a blob, and internal/work has the caches and owns the goroutines.

@@ -37,15 +37,15 @@ type fetchRequest struct {
 	// Hold also asks for durable copies at the blob's owners; see Mirror.fetchAndReplicate.
 	Hold bool `json:"hold,omitempty"`
 	// FromMesh asks for a cached copy of a blob that other members have, so it needs no access to the
-	// upstream. Nodes below feature level 7 do not know it.
+	// upstream.
 	FromMesh bool `json:"fromMesh,omitempty"`
 	// Partial is set if the client wants only ranges, which it then requests through the mesh.
 	Partial bool `json:"partial,omitempty"`
 	// Patient is set if the client is another mesh that waits for a delta; see oci.Read.IsPatient.
 	Patient bool `json:"patient,omitempty"`
-	// Urgent is set if a patient client ranks with recalls; see oci.Read.IsUrgent. Versions up to 0.7.0 ignore it.
+	// Urgent is set if a patient client ranks with recalls; see oci.Read.IsUrgent.
 	Urgent bool `json:"urgent,omitempty"`
-	// ReportsDelta asks for lineDelta, which an earlier version would take for an error.
+	// ReportsDelta asks for lineDelta.
 	ReportsDelta bool `json:"reportsDelta,omitempty"`
 
 	list     *ListCopier // set for a download that a site list needs; such a request stays on this node
@@ -337,13 +337,12 @@ func (m *Mirror) startOrJoinFetch(ctx context.Context, u *upstreamConfig, req fe
 // unreachable, because that fetcher may still be downloading.
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
-	isUnknown, hasOldFetcher := false, false
+	isUnknown := false
 	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
 		req.Resume = state.hasStarted.Load() || (req.Hold && failures > 0)
 		err = m.fetchOnNode(ctx, id, req, state)
 		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !state.hasStarted.Load()
-		hasOldFetcher = hasOldFetcher || errors.Is(err, errNoVerifyPath)
 		if err != nil && !errors.Is(err, upstreams.ErrNoEgress) {
 			failures++
 		}
@@ -352,9 +351,6 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		}
 		return isUnknown || (isAbandoned(err) && state.hasStarted.Load()), err
 	})
-	if err != nil && hasOldFetcher && verdicts == 0 {
-		err = errFetchersTooOld
-	}
 	return err != nil && !isUnknown && failures > 0 && verdicts == failures, err
 }
 
@@ -525,7 +521,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 // -1 if it gave none. It must match the manifest's size, because disk space is reserved for it.
 func (m *Mirror) checkBlobSize(ctx context.Context, u *upstreamConfig, j *fetchJob, announced int64) (int64, error) {
 	size := j.Size
-	if size == 0 { // the blob is empty, or an earlier version sent the request
+	if size == 0 { // the blob is empty, or the request names no size
 		var err error
 		if size, err = m.blobSizeFromMetadata(ctx, j.Repo, j.Digest); err != nil {
 			return 0, err

@@ -58,7 +58,6 @@ func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
 				ID: catalogtest.NodeID, Outside: true, Catalog: m.catalog, Network: network.New(simnet.Of(t)), Log: slog.New(slog.DiscardHandler),
 				Ring:      func() *ring.Ring { return ring.New([]ring.Node{{ID: catalogtest.NodeID, Weight: 1}}, 1) },
 				Immutable: func(repo, tag string) bool { return repo == mirroredRepo && tag == "fixed" },
-				IsRunning: m.isTagKept,
 				Held:      func(d digest.Digest) bool { return m.disk.contents[d] != "" },
 				Public:    func(repo string) bool { return repo == "public" },
 				Linking:   m.catalog.Linking,
@@ -69,7 +68,7 @@ func runWithMirror(t *testing.T, name string, test func(*loneMirror)) {
 			m.Use(m.disk)
 			m.Protection = deletion.NewSource(m.catalog, m.settings, func(from settings.Reader) (deletion.Protection, error) {
 				_, isSynced, err := m.TagFilters(from)
-				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.IsRunning, IsSynced: isSynced}, err
+				return deletion.Protection{IsImmutable: m.Immutable, IsRunning: m.isTagKept, IsSynced: isSynced}, err
 			})
 			m.setUpstream(admin.Upstream{})
 			test(m)

@@ -4,79 +4,16 @@ import (
 	"context"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// linkCatalog tells the links that last from those that only a pin or a moving tag holds.
-// metadata.Catalog implements it.
-type linkCatalog interface {
-	RecordsLinkKinds() bool
-	LinkKind(repo string, d digest.Digest) (metadata.LinkKind, error)
-	HasLinkOfKind(repo string, kind metadata.LinkKind) (bool, error)
-	ManifestsOf(ctx context.Context, repo string) (map[digest.Digest][]string, error)
-	LinkProvisionally(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error
-	MakeLinkPermanent(ctx context.Context, repo string, d digest.Digest) error
-	ReleaseLink(ctx context.Context, repo string, d digest.Digest) error
-}
-
-// newLinkCatalog returns c if it implements linkCatalog. The links of any other Catalog are all
-// unclassified, as in a mesh below feature level 7.
-func newLinkCatalog(c Catalog) linkCatalog {
-	if links, ok := c.(linkCatalog); ok {
-		return links
-	}
-	return unclassifiedLinks{c}
-}
-
-// unclassifiedLinks implements linkCatalog for a Catalog that records no kinds.
-type unclassifiedLinks struct{ Catalog }
-
-// RecordsLinkKinds implements linkCatalog.
-func (unclassifiedLinks) RecordsLinkKinds() bool { return false }
-
-// LinkKind implements linkCatalog.
-func (unclassifiedLinks) LinkKind(string, digest.Digest) (metadata.LinkKind, error) {
-	return metadata.LinkUnclassified, nil
-}
-
-// HasLinkOfKind implements linkCatalog. It may report unclassified links that do not exist.
-func (unclassifiedLinks) HasLinkOfKind(_ string, kind metadata.LinkKind) (bool, error) {
-	return kind == metadata.LinkUnclassified, nil
-}
-
-// ManifestsOf implements linkCatalog.
-func (c unclassifiedLinks) ManifestsOf(ctx context.Context, repo string) (map[digest.Digest][]string, error) {
-	manifests := map[digest.Digest][]string{}
-	err := c.Images(ctx, func(name string) bool { return name == repo }, func(_ string, d digest.Digest, tags []string) bool {
-		manifests[d] = tags
-		return true
-	})
-	return manifests, err
-}
-
-// LinkProvisionally implements linkCatalog.
-func (c unclassifiedLinks) LinkProvisionally(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error {
-	return c.LinkBlob(ctx, repo, d, size, placed)
-}
-
-// MakeLinkPermanent implements linkCatalog.
-func (unclassifiedLinks) MakeLinkPermanent(context.Context, string, digest.Digest) error { return nil }
-
-// ReleaseLink implements linkCatalog.
-func (c unclassifiedLinks) ReleaseLink(ctx context.Context, repo string, d digest.Digest) error {
-	_, err := c.UnlinkBlob(ctx, repo, d)
-	return err
-}
 
 // isLinked reports whether repo links b. With isPermanent, a provisional link does not count.
 func (m *Mirror) isLinked(repo string, b oci.Descriptor, isPermanent bool) bool {
 	if _, err := m.Catalog.BlobHere(repo, b.Digest); err != nil || !isPermanent {
 		return err == nil
 	}
-	kind, err := m.links.LinkKind(repo, b.Digest)
+	kind, err := m.Catalog.LinkKind(repo, b.Digest)
 	return err == nil && kind != metadata.LinkProvisional
 }
 
@@ -104,6 +41,6 @@ func (m *Mirror) linkBlob(ctx context.Context, repo string, b oci.Descriptor, is
 		if err := m.authorizeLink(ctx, repo, b.Digest, b.Size); err != nil {
 			return err
 		}
-		return m.links.LinkProvisionally(ctx, repo, b.Digest, b.Size, placed)
+		return m.Catalog.LinkProvisionally(ctx, repo, b.Digest, b.Size, placed)
 	})
 }

@@ -50,6 +50,13 @@ type Catalog interface {
 	UnlinkBlob(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error)
 	DeleteTag(ctx context.Context, repo, tag string) (everywhere bool, err error)
 
+	LinkKind(repo string, d digest.Digest) (metadata.LinkKind, error)
+	HasLinkOfKind(repo string, kind metadata.LinkKind) (bool, error)
+	ManifestsOf(ctx context.Context, repo string) (map[digest.Digest][]string, error)
+	LinkProvisionally(ctx context.Context, repo string, d digest.Digest, size int64, placed time.Time) error
+	MakeLinkPermanent(ctx context.Context, repo string, d digest.Digest) error
+	ReleaseLink(ctx context.Context, repo string, d digest.Digest) error
+
 	SettingsVersion() uint64
 	Settings(prefix string) ([]metadata.Setting, error)
 	Change(ctx context.Context, actor string, changes ...metadata.Change) (everywhere bool, err error)
@@ -61,6 +68,8 @@ type Blobs interface {
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
 	Adopt(ctx context.Context, d digest.Digest) error
 	Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error
+	Fetch(ctx context.Context, d digest.Digest) error
+	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
 }
 
 // Config holds what a Mirror needs from its node. A field is required unless its comment gives a
@@ -81,10 +90,8 @@ type Config struct {
 	IsReadOnly func() bool
 	// RoomWaiter is optional. It returns nil unless background copies may wait for disk space.
 	RoomWaiter func() oci.RoomWaiter
-	// CheckUpstreamLevel, MeshLevel and AdviseOnUpstream are optional; see upstreams.Config.
-	CheckUpstreamLevel func() error
-	MeshLevel          func() uint32
-	AdviseOnUpstream   func(p *settings.Plan, u admin.Upstream, folder string) error
+	// AdviseOnUpstream is optional; see upstreams.Config.
+	AdviseOnUpstream func(p *settings.Plan, u admin.Upstream, folder string) error
 	// AnonymousPatterns is optional; see upstreams.Config.
 	AnonymousPatterns func() []string
 	// Immutable reports whether a tag never moves. A cached immutable tag is not checked at the
@@ -135,8 +142,6 @@ type Config struct {
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
 	// Protection says which tags a sync must not prune, and which earlier releases keep their links. It is optional.
 	Protection *deletion.Source
-	// IsRunning reports whether a machine runs a tag. Without Protection, a sync spares these and immutable tags. It is optional.
-	IsRunning func(repo, tag string) bool
 	// Touch marks this node's copy of a blob as used, if it has one. It is optional; without it, a runtime's
 	// request for a manifest is no pull.
 	Touch func(digest.Digest)
@@ -173,8 +178,7 @@ type Mirror struct {
 	Config
 	blobs             Blobs
 	addDemand         func(digest.Digest, *mesh.Interest) (remove func()) // see AttachDemands; may be nil
-	links             linkCatalog
-	unguarded         Catalog // links blobs without the checks of provenance.go
+	unguarded         Catalog                                             // links blobs without the checks of provenance.go
 	settings          settings.Store
 	upstreams         *upstreams.Store
 	syncs             *syncs.Store
@@ -235,7 +239,8 @@ func New(cfg Config) *Mirror {
 	m.RecentPulls = cmp.Or(m.RecentPulls, pulls.NewRecent(cfg.Catalog))
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
-	m.Catalog, m.unguarded, m.links = guardedCatalog{cfg.Catalog, m}, cfg.Catalog, newLinkCatalog(cfg.Catalog)
+	m.Catalog = guardedCatalog{cfg.Catalog, m}
+	m.unguarded = cfg.Catalog
 	m.scheduler = newSyncScheduler(m)
 	m.provenance = newProvenanceGuard(m)
 	return m

@@ -105,7 +105,7 @@ func (m *Mirror) askForManifest(ctx context.Context, u *upstreamConfig, q lookup
 var errMeshFails = errors.New("the failure is in the mesh")
 
 // addManifestToResult adds the body of the manifest f.Digest to f, if the node that sent q cannot read it
-// from its own replica. Pins and nodes of earlier versions need the manifest to be stored in the mesh, so
+// from its own replica. Pins need the manifest to be stored in the mesh, so
 // they get an error if it is only in memory.
 func (o *upstreamClient) addManifestToResult(ctx context.Context, q lookupRequest, f lookupResult) (lookupResult, error) {
 	_, _, isUnstored := o.m.UnstoredManifest(q.Repo, f.Digest)

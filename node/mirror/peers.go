@@ -29,16 +29,8 @@ const (
 	reportPath = "/node/mirror/report" // returns an upstreamReport for each upstream
 
 	provenancePath = "/node/mirror/provenance" // takes a digest; returns the repositories recorded for it
-	// verifyPath is fetchPath for a verification. It is a path of its own because an earlier
-	// version would ignore a new field, and report success for a blob that it merely holds.
+	// verifyPath is fetchPath for a verification.
 	verifyPath = "/node/mirror/verify"
-)
-
-var (
-	// errNoVerifyPath means that a node's version cannot verify blobs. It is skipped too.
-	errNoVerifyPath = fmt.Errorf("%w to verify a blob", upstreams.ErrNoEgress)
-	// errFetchersTooOld means that every reachable fetcher returned errNoVerifyPath.
-	errFetchersTooOld = oci.ErrUnavailable.Because("the blob must be verified at the upstream, but the reachable nodes with outside access run an earlier version: upgrade them")
 )
 
 // noEgressTTL is how long a node that may not contact upstreams is skipped.
@@ -207,10 +199,7 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 // upstreams.ErrNoEgress if that member may not contact upstreams.
 func (m *Mirror) postToPeer(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
 	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxPeerResponse})
-	switch status := peer.StatusCode(err); {
-	case status == http.StatusNotFound && path == verifyPath: // an earlier version, which can still fetch
-		return nil, errNoVerifyPath
-	case status == http.StatusMisdirectedRequest, status == http.StatusNotFound: // 404: a version that does not mirror
+	if peer.StatusCode(err) == http.StatusMisdirectedRequest {
 		m.noEgressNodes.Put(id, struct{}{}, noEgressTTL)
 		return nil, upstreams.ErrNoEgress
 	}

@@ -18,7 +18,6 @@ import (
 // back on what the mesh has, and they return oci.ErrDenied if the upstream refuses the mesh.
 
 // listRepositories is the lookupRequest.List for the repositories that match the pattern in Repo.
-// Nodes below feature level 7 do not know it.
 const listRepositories = "repositories"
 
 // PinnedTag is what the pins of all zones require of a tag's image.
@@ -86,7 +85,7 @@ type RepositoryList struct {
 	IsPartial bool   // the upstream has said that its list is not complete
 }
 
-// UpstreamRepositories lists the upstream's repositories that match a pattern. It needs feature level 7.
+// UpstreamRepositories lists the upstream's repositories that match a pattern.
 func (m *Mirror) UpstreamRepositories(ctx context.Context, pattern string) (RepositoryList, error) {
 	u := m.upstreams.Current().Lookup(pattern)
 	if u == nil {

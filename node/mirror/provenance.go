@@ -124,7 +124,7 @@ func (p recordPeers) ListMembers() []ring.Node { return p.m.Ring().Nodes() }
 func (p recordPeers) ListLikelyFetchers(u *upstreamConfig, d digest.Digest) (ids []string) {
 	for _, source := range append([]*upstreamConfig{u}, p.m.upstreams.Current().All()...) {
 		if source == u || source.IsCentre() || !slices.Equal(source.Zones, u.Zones) {
-			// A node that knew no poller, or ran an earlier version, chose by the digest.
+			// A node that knew no poller chose by the digest.
 			for _, fetchers := range [][]string{p.m.rankFetchers(source, fetchRequest{Digest: d}), p.m.rankByDigest(source, d)} {
 				ids = append(ids, fetchers[:min(len(fetchers), maxNodeFailures)]...)
 			}
@@ -137,8 +137,5 @@ func (p recordPeers) ListLikelyFetchers(u *upstreamConfig, d digest.Digest) (ids
 // FetchRecord implements provenance.Peers.
 func (p recordPeers) FetchRecord(ctx context.Context, id string, d digest.Digest) (repos []string, err error) {
 	err = peer.Call(ctx, p.m.Client, peer.Request{Node: id, Path: provenancePath, JSON: d, Idempotent: true}, &repos)
-	if peer.StatusCode(err) == http.StatusNotFound {
-		return nil, nil // an earlier version, which keeps no records
-	}
 	return repos, err
 }

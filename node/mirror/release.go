@@ -35,7 +35,7 @@ func (m *Mirror) ReleasableRepos(ctx context.Context) (repos []string, err error
 		return nil, err
 	}
 	for _, repo := range online {
-		hasProvisional, err := m.links.HasLinkOfKind(repo, metadata.LinkProvisional)
+		hasProvisional, err := m.Catalog.HasLinkOfKind(repo, metadata.LinkProvisional)
 		if err != nil {
 			return nil, err
 		}
@@ -67,27 +67,11 @@ func (m *Mirror) listOnlineRepos(ctx context.Context) (repos []string, err error
 // requires, so that their blobs can be evicted like any cached ones. If this replica shows none, it
 // sends no request.
 func (m *Mirror) ReleaseUnrequired(ctx context.Context, repo string) error {
-	return m.releaseProvisional(ctx, repo, m.Pinned)
-}
-
-func (m *Mirror) releaseProvisional(ctx context.Context, repo string, isPinned pinCheck) error {
-	if !m.links.RecordsLinkKinds() { // a restored backup may have kinds, but syncs cannot change them
-		return nil
-	}
-	r, g, err := m.prepareRelease(ctx, repo, metadata.LinkProvisional, isPinned)
+	r, g, err := m.prepareRelease(ctx, repo, metadata.LinkProvisional, m.Pinned)
 	if g == nil {
 		return err
 	}
 	return r.unlinkUnrequired(ctx, g, g.blobsOfKind(metadata.LinkProvisional))
-}
-
-// Release unlinks, in the background, the images of the repositories that match was, so that
-// they can be evicted like any cached image. held reports whether a pin still covers an image.
-//
-// Deprecated: a restart ends the release. Use ReleaseUnrequired and ReleaseUnclassified.
-func (m *Mirror) Release(ctx context.Context, was oci.Pattern, held func(repo string, tags []string) (bool, error)) {
-	m.ReleaseUnclassified(ctx, was, func([]string) bool { return true }, held)
-	m.releaseInBackground(ctx, was, func(ctx context.Context, repo string) error { return m.releaseProvisional(ctx, repo, held) })
 }
 
 // ReleaseUnclassified removes, in the background, the unclassified links that only a removed pin
@@ -140,7 +124,7 @@ func (m *Mirror) prepareRelease(ctx context.Context, repo string, kind metadata.
 	if err != nil || !u.IsOnline() {
 		return r, nil, nil
 	}
-	if found, err := m.links.HasLinkOfKind(repo, kind); err != nil || !found {
+	if found, err := m.Catalog.HasLinkOfKind(repo, kind); err != nil || !found {
 		return r, nil, err
 	}
 	if g, err = m.loadRepoGraph(ctx, repo); err != nil {
@@ -168,7 +152,7 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 		return err
 	}
 	for blob := range setIntersection(candidates, irreplaceable) { // so that the upstream is not asked again
-		if err := r.m.links.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+		if err := r.m.Catalog.MakeLinkPermanent(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
 	}
@@ -186,7 +170,7 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 		if !unrequired[blob] || keptForMoves[blob] {
 			continue
 		}
-		if err := r.m.links.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+		if err := r.m.Catalog.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 			return err
 		}
 	}
@@ -219,11 +203,7 @@ func (r release) recheckCandidates(ctx context.Context, candidates digestSet) (u
 }
 
 // listMovingImages returns the images that the coordinator is copying for tags of the repository.
-// Below feature level 7 the coordinator may not know that request.
 func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) {
-	if !r.m.links.RecordsLinkKinds() {
-		return nil, nil
-	}
 	f, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Moves: true, Cause: CauseKeep})
 	return f.Moving, err
 }

@@ -52,7 +52,7 @@ func (m *Mirror) loadRepoGraph(ctx context.Context, repo string) (g *repoGraph, 
 	if g.syncs, err = m.syncs.ListOfRepo(repo); err != nil {
 		return nil, err
 	}
-	manifests, err := m.links.ManifestsOf(ctx, repo)
+	manifests, err := m.Catalog.ManifestsOf(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (g *repoGraph) loadLinks() (err error) {
 			if _, isKnown := g.links[b.Digest]; isKnown || !g.m.isLinked(g.repo, b, false) {
 				continue
 			}
-			if g.links[b.Digest], err = g.m.links.LinkKind(g.repo, b.Digest); err != nil {
+			if g.links[b.Digest], err = g.m.Catalog.LinkKind(g.repo, b.Digest); err != nil {
 				return err
 			}
 		}

@@ -23,7 +23,7 @@ import (
 
 // hookedLinks changes a link only if beforeChange succeeds.
 type hookedLinks struct {
-	linkCatalog
+	Catalog
 	beforeChange func() error
 }
 
@@ -31,22 +31,17 @@ func (l hookedLinks) ReleaseLink(ctx context.Context, repo string, d digest.Dige
 	if err := l.beforeChange(); err != nil {
 		return err
 	}
-	return l.linkCatalog.ReleaseLink(ctx, repo, d)
+	return l.Catalog.ReleaseLink(ctx, repo, d)
 }
 
 func (l hookedLinks) MakeLinkPermanent(ctx context.Context, repo string, d digest.Digest) error {
 	if err := l.beforeChange(); err != nil {
 		return err
 	}
-	return l.linkCatalog.MakeLinkPermanent(ctx, repo, d)
+	return l.Catalog.MakeLinkPermanent(ctx, repo, d)
 }
 
-// olderMeshLinks has the kinds of a restored backup, which the mesh cannot change.
-type olderMeshLinks struct{ linkCatalog }
-
-func (olderMeshLinks) RecordsLinkKinds() bool { return false }
-
-type unreadableLinks struct{ linkCatalog }
+type unreadableLinks struct{ Catalog }
 
 func (unreadableLinks) HasLinkOfKind(string, metadata.LinkKind) (bool, error) {
 	return false, oci.ErrUnavailable
@@ -60,7 +55,7 @@ func TestUnreadableLinksAreNeitherReleasedNorPermanent(t *testing.T) {
 	t.Parallel()
 	runWithMirror(t, "unreadable", func(m *loneMirror) {
 		m.store(mirroredRepo, "a")
-		m.links = unreadableLinks{m.links}
+		m.Catalog = unreadableLinks{m.Catalog}
 		if linked := m.listLinked(mirroredRepo); linked != "a" {
 			m.t.Errorf("the links are %q; want a, and not as a permanent one", linked)
 		}
@@ -147,7 +142,7 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 	failChanges := func(status int, errs ...error) func(*loneMirror) {
 		return func(m *loneMirror) {
 			answer(status)(m)
-			m.links = hookedLinks{m.links, func() (err error) {
+			m.Catalog = hookedLinks{m.Catalog, func() (err error) {
 				if len(errs) > 0 {
 					err = errs[0]
 					errs = errs[1:]
@@ -186,7 +181,7 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 		"keeping fails":       {failChanges(http.StatusNotFound, oci.ErrUnavailable), "abcs", true},
 		"lost links are gone": {failChanges(http.StatusNotFound, oci.ErrBlobUnknown, oci.ErrBlobUnknown, oci.ErrBlobUnknown), "abs", false},
 		"offline after one link": {func(m *loneMirror) {
-			m.links = hookedLinks{m.links, func() error {
+			m.Catalog = hookedLinks{m.Catalog, func() error {
 				m.goOffline()
 				return nil
 			}}
@@ -201,7 +196,6 @@ func TestALinkIsReleasedOnlyIfNothingNeedsItAndTheUpstreamHasItsImage(t *testing
 			move(m)
 			answer(http.StatusNotFound)(m)
 		}, "abs", true},
-		"restored into an older mesh": {func(m *loneMirror) { m.links = olderMeshLinks{m.links} }, "abcs", false},
 		"no leader": {func(m *loneMirror) {
 			m.Catalog = hookedCatalog{m.Catalog, func() error { return oci.ErrUnavailable }}
 		}, "abcs", true},
@@ -246,11 +240,22 @@ func (m *loneMirror) listLinked(repo string) (linked string) {
 	return linked
 }
 
+// unclassifiedLinks has only links that were made below feature level 7.
+type unclassifiedLinks struct{ Catalog }
+
+func (unclassifiedLinks) LinkKind(string, digest.Digest) (metadata.LinkKind, error) {
+	return metadata.LinkUnclassified, nil
+}
+
+func (unclassifiedLinks) HasLinkOfKind(_ string, kind metadata.LinkKind) (bool, error) {
+	return kind == metadata.LinkUnclassified, nil
+}
+
 func TestLinksOfAnEarlierVersionGoWithTheirPinUnlessASyncMayOwnThem(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{"alone": "BCS", "beside a sync": "ABCS"} {
 		runWithMirror(t, name, func(m *loneMirror) {
-			m.links = unclassifiedLinks{m.catalog}
+			m.Catalog = unclassifiedLinks{m.Catalog}
 			m.Protection = nil
 			if name != "alone" && m.runSync(admin.Sync{Tags: []string{"x*"}}).State != admin.SyncCurrent {
 				m.t.Errorf("the sync of an empty repository: %+v", m.LastSyncs())
@@ -304,14 +309,7 @@ func TestASyncPrunesOnlyWhatTheUpstreamHasSurelyRemoved(t *testing.T) {
 		}, "fixed other signature"},
 		"unreadable rules":     {func(m *loneMirror, _ *admin.Sync) { loseRules(m) }, all},
 		"unreadable meanwhile": {func(m *loneMirror, _ *admin.Sync) { m.onHead = func() { loseRules(m) } }, all},
-		"without IsRunning": {func(m *loneMirror, _ *admin.Sync) {
-			m.Protection = nil
-			m.IsRunning = nil
-		}, "fixed other"},
-		"without Protection": {func(m *loneMirror, _ *admin.Sync) {
-			m.kept.Store("v1", nil)
-			m.Protection = nil
-		}, "fixed other v1"},
+		"without Protection":   {func(m *loneMirror, _ *admin.Sync) { m.Protection = nil }, "fixed other"},
 	} {
 		runWithMirror(t, name, func(m *loneMirror) {
 			signature := oci.ReferrersTag(m.store(mirroredRepo, "a", "v1")) + ".sig"

@@ -19,7 +19,7 @@ import (
 // therefore counts as a pull of the whole image: its cached blobs are used, and missing ones are fetched.
 
 const (
-	touchPath       = "/node/mirror/touch" // takes the digests of blobs that were used; older nodes answer 404
+	touchPath       = "/node/mirror/touch" // takes the digests of blobs that were used
 	maxTouchedBlobs = 500
 )
 

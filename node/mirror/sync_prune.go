@@ -93,8 +93,6 @@ func (c *repoCopier) findReasonToKeep(tag string) (deletion.Finding, error) {
 		return c.m.Protection.FindAttachmentReason(c.repo, oci.AttachedTo(tag), deletion.Synced, c.upstreamHasTag)
 	case c.m.Immutable(c.repo, tag):
 		return deletion.Finding{Reason: deletion.Immutable}, nil
-	case c.m.IsRunning != nil && c.m.IsRunning(c.repo, tag):
-		return deletion.Finding{Reason: deletion.Running}, nil
 	}
 	return deletion.Finding{}, nil
 }

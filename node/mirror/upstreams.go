@@ -18,22 +18,21 @@ type upstreamConfig = upstreams.Upstream
 // openSettings prepares the access to the stored upstreams and syncs.
 func (m *Mirror) openSettings() {
 	m.settings = api.SettingsOf(m.Catalog)
-	followed, _ := m.SiteList.(followedList)
 	m.upstreams = upstreams.New(upstreams.Config{
 		Settings: m.settings, Catalog: m.Catalog, Seal: m.Seal, Unseal: m.Unseal,
-		CheckLevel: m.CheckUpstreamLevel, Advise: m.AdviseOnUpstream, Log: m.Log,
-		MeshLevel: m.MeshLevel, AnonymousPatterns: m.AnonymousPatterns,
-		IsFromCentre: func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
-		SiteList:     followed,
+		Advise: m.AdviseOnUpstream, Log: m.Log,
+		AnonymousPatterns: m.AnonymousPatterns,
+		IsFromCentre:      func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
+		SiteList:          m.SiteList,
 	})
 	m.syncs = syncs.NewStore(m.settings, m.upstreams, m.RunSync, m.Log)
 }
 
 // NewForDryRun returns a Mirror of a mesh without repositories, of which only Sections and
-// PatternResolver work. It uses only the levels and the Log of cfg.
+// PatternResolver work. It uses only the Log of cfg.
 func NewForDryRun(cfg Config) *Mirror {
 	m := &Mirror{Config: cfg, settings: settings.EmptyStore{}, upstreams: upstreams.New(upstreams.Config{
-		Settings: settings.EmptyStore{}, Catalog: noRepositories{}, CheckLevel: cfg.CheckUpstreamLevel, MeshLevel: cfg.MeshLevel, Log: cfg.Log,
+		Settings: settings.EmptyStore{}, Catalog: noRepositories{}, Log: cfg.Log,
 		Seal:   func(_, text string) ([]byte, error) { return []byte(text), nil }, // nothing is stored
 		Unseal: func(_ string, sealed []byte) (string, bool, error) { return string(sealed), true, nil },
 	})}
@@ -172,14 +171,4 @@ func (m *Mirror) UpstreamHealth() map[string]UpstreamHealth {
 		}
 	}
 	return all
-}
-
-// ResealPasswords encrypts the upstreams' passwords with the secret that this node uses first.
-//
-// Deprecated: a node does that for all encrypted values after each start.
-func (m *Mirror) ResealPasswords(ctx context.Context) (err error) {
-	for _, kind := range upstreams.SecretKinds() {
-		err = errors.Join(err, settings.Reseal(ctx, m.settings, kind.List, m.Seal, m.Unseal))
-	}
-	return err
 }

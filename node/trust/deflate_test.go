@@ -3,7 +3,6 @@ package trust
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -105,8 +104,6 @@ func TestRaftProtocols(t *testing.T) {
 	}
 	port := NewPort(listen(), there, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, slog.New(slog.DiscardHandler))
 	defer port.Close()
-	old := tls.NewListener(listen(), there.Config([]string{ProtoRaft, ProtoHTTP}, func(Identity, string) error { return nil }))
-	defer old.Close()
 	for _, row := range []struct {
 		name       string
 		ln         net.Listener
@@ -114,7 +111,6 @@ func TestRaftProtocols(t *testing.T) {
 		compressed bool
 	}{
 		{"this version", port.Raft(), port.Raft().Addr(), true},
-		{"an earlier version", old, old.Addr(), false},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			echoed := make(chan struct{})

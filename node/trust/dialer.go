@@ -79,15 +79,11 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 	if err != nil {
 		return nil, fmt.Errorf("dial peer: %w", err)
 	}
-	protos := []string{proto}
-	if proto == ProtoRaftDeflated {
-		protos = append(protos, ProtoRaft) // fallback for older nodes without compression
-	}
 	var peer Identity
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: d.Trust}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
+	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, []string{proto}, func(who Identity, proto string) error {
 		peer = who
 		return check(who, proto)
 	})

@@ -133,8 +133,7 @@ func (p *Port) handleConn(conn net.Conn) {
 	defer cancel()
 	var peer Identity
 	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: p.trust, inbound: true}
-	// The server's order decides. ProtoCall comes first, because callers also offer HTTP for older
-	// nodes.
+	// The server's order decides. ProtoCall comes first, because callers also offer HTTP.
 	tc, err := p.trust.Handshake(ctx, tls.Server, raw, []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {
 		if isRaft(proto) && !who.Member {
 			return ErrNotMember

@@ -22,8 +22,6 @@ const (
 	arrivalPollInterval = 50 * time.Millisecond
 	// arrivalGracePeriod is how long after its first bytes a blob may arrive before the sender decides whether to wait.
 	arrivalGracePeriod = time.Second
-	// maxUndeferredWait limits the wait for a requester whose format has no deferral.
-	maxUndeferredWait = 10 * time.Second
 	// maxArrivalWait limits a deferral, however steadily the blob arrives.
 	// The requester gets no byte meanwhile, so a source that only trickles must not hold it for ever.
 	maxArrivalWait = time.Hour
@@ -130,10 +128,8 @@ func (a *arrival) decideWait(ctx context.Context, q Request, hasLayerBase bool) 
 			return deferRequest
 		case !q.isMuchSlowerThan(a.service.transport.ReceivedBytes(a.digest)-bytesWhenOpened, elapsed):
 			return skipWait
-		case q.format != deltaFormat1:
+		default:
 			return deferRequest // the receiver gives up by itself when the wait costs more than it saves
-		case elapsed >= q.maxHeaderDelay:
-			return skipWait
 		}
 		a.pause(ctx, isOpened)
 	}

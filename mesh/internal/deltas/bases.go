@@ -34,11 +34,13 @@ const (
 	bytesPerBase = 16 << 10
 )
 
-// Relatives finds layers that are probably earlier versions of another layer.
+// Relatives finds layers that are probably earlier versions of another layer. metadata.Catalog implements it.
 type Relatives interface {
 	// Relatives returns up to n probable earlier versions of d, most likely first. repo is the
 	// repository of the push or pull, or "" if that is unknown.
 	Relatives(d digest.Digest, repo string, n int) ([]digest.Digest, error)
+	// DeltaBases also finds bases that are not earlier versions.
+	DeltaBases(d digest.Digest, repo string, n int) (Candidates, error)
 }
 
 // Candidates holds the layers from which a delta may start, each list with the most promising
@@ -48,13 +50,6 @@ type Candidates = struct {
 	Earlier []digest.Digest // layers of earlier versions of its image
 	Nearby  []digest.Digest // other layers of its image, and layers of its repository without a manifest
 	Foreign []digest.Digest // layers of images in other repositories that share a layer with its image
-}
-
-// Index is a Relatives that also finds bases which are not earlier versions. metadata.Catalog
-// implements it.
-type Index interface {
-	Relatives
-	DeltaBases(d digest.Digest, repo string, n int) (Candidates, error)
 }
 
 // Base is a layer that a delta can start from, with a node of this zone that holds it.
@@ -119,9 +114,6 @@ func chooseLastResort(layers []recentLayer, d digest.Digest, c Candidates) (chos
 type zoneHolder struct{ *Service }
 
 func (z zoneHolder) listLayers(ctx context.Context) []recentLayer {
-	if !z.offersRecentLayers {
-		return nil
-	}
 	return z.recentLayersInZone(ctx)
 }
 

@@ -1,6 +1,7 @@
 package deltas
 
 import (
+	"context"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -13,7 +14,9 @@ import (
 )
 
 // slowRelatives is metadata on a busy machine that knows one earlier version of every layer.
-type slowRelatives struct{ Index }
+type slowRelatives struct{}
+
+func (slowRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) { return nil, nil }
 
 func (slowRelatives) DeltaBases(digest.Digest, string, int) (Candidates, error) {
 	time.Sleep(time.Second / 10)
@@ -23,6 +26,10 @@ func (slowRelatives) DeltaBases(digest.Digest, string, int) (Candidates, error) 
 type emptyStore struct{ Store }
 
 func (emptyStore) Has(digest.Digest) bool { return false }
+
+func (emptyStore) Walk(context.Context, digest.Digest, func(digest.Digest, int64, time.Time) bool) error {
+	return nil
+}
 
 // TestConnectsDuringBaseSearch: a node contacts its sender while the other nodes of its zone answer. It sends
 // nothing extra if it has nobody to wait for, or may have a connection already.

@@ -38,7 +38,6 @@ const (
 // bases. Each is produced once, however many nodes request it, and they read it while it grows.
 type deltaCache struct {
 	salt         string        // of the names of this process's encodings
-	selectSlot   chan struct{} // semaphore: one base selection for deltaFormat1 at a time
 	indexes      sync.Pool     // reuses *delta.Index values, which are large
 	progress     progressMeter // advances while any work of this node does
 	feedProgress atomic.Int64  // advances while another node works for this one
@@ -52,7 +51,7 @@ type deltaCache struct {
 
 func newDeltaCache() deltaCache {
 	return deltaCache{
-		salt: rand.Text(), selectSlot: make(chan struct{}, 1),
+		salt:    rand.Text(),
 		entries: map[deltaKey]*cachedDelta{}, indexes: sync.Pool{New: func() any { return new(delta.Index) }},
 	}
 }
@@ -99,7 +98,7 @@ func (c *deltaCache) acquireIfCached(q Request) (*cachedDelta, string) {
 		switch {
 		case m.blob != q.digest || m.format != q.format || !m.base.isSubsetOf(q.bases):
 		case m.acceptsTokens != q.acceptsTokens && !m.hasEncoder.Load():
-		case m.format != deltaFormat1 && len(m.base.digests()) < len(q.bases): // a further base may give a smaller delta
+		case len(m.base.digests()) < len(q.bases): // a further base may give a smaller delta
 		case !c.touch(m):
 		case m.refusal() == "":
 			c.addUser(m, q.isUrgent)

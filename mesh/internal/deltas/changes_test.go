@@ -187,7 +187,7 @@ func FuzzDeltaReader(f *testing.F) {
 		_ = (&recordWriter{w: &records}).writeRecord(recRecipe, []byte(plan.recipe.String()))
 		_ = plan.base.writeRecords(&records)
 		gate := &costGate{to: &records, ctx: f.Context(), scratch: memoryScratch, blobSize: size}
-		if err := encodeRecords(gate, plan.newSplitFunc(bytes.NewReader(blob)), size, plan, delta.NewIndex(expanded.Bytes())); err != nil {
+		if err := encodeRecords(gate, plan.newSplitFunc(bytes.NewReader(blob)), size, plan, newIndex(expanded.Bytes())); err != nil {
 			f.Fatal(err)
 		}
 		f.Add(records.Bytes())

@@ -91,7 +91,7 @@ func TestDecoderEndsWellOnlyWithTheWholeBlob(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var frames bytes.Buffer
-			w := delta.NewIndex(nil).NewWriter(&frames)
+			w := newIndex(nil).NewWriter(&frames)
 			_, err := io.WriteString(w, row.data)
 			if err := errors.Join(err, w.Close()); err != nil {
 				t.Fatal(err)

@@ -20,7 +20,7 @@
 //	empty_base.go      the built-in base from which a delta only compresses its blob
 //	recent.go          the layers that a zone fetched lately, as bases of last resort
 //	search.go          chooses among the offered bases, by content
-//	select.go          the limits of that search, and its forms for uploads and for the first format
+//	select.go          the limits of that search, and its form for uploads
 //	changes.go         which entries of archives a delta opens
 //	join.go            decompresses and verifies the parts of layers that form a base
 //
@@ -62,7 +62,7 @@
 // follow like any other body.
 //
 //	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
-//	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)
+//	receiver   base + delta = tar;   tar + layout = blob    (delta.Reader, recode.NewWriter)
 //
 // For a gzip layer from an unknown encoder, its DEFLATE tokens take the place of the tar (recode.TokenStream).
 // The receiver also asks for that after a recipe has failed to reproduce the blob.

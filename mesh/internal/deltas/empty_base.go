@@ -48,7 +48,7 @@ func emptyJoinedBase() joinedBase {
 // dropUselessEmptyBase returns q without the empty base, unless its blob is worth compressing. This node must have the blob.
 func (s *Service) dropUselessEmptyBase(ctx context.Context, q Request, size int64) Request {
 	i := slices.Index(q.bases, oci.EmptyDeltaBase)
-	if i >= 0 && (q.format == deltaFormat1 || !s.isWorthCompressing(ctx, q, size)) {
+	if i >= 0 && !s.isWorthCompressing(ctx, q, size) {
 		q.bases = slices.Delete(slices.Clone(q.bases), i, i+1)
 	}
 	return q

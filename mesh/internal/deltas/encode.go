@@ -26,10 +26,8 @@ func (p *producer) encode(ctx context.Context, turn *cores.Turn, out *deltaSink,
 	gate := &costGate{to: out, ctx: ctx, scratch: p.scratch, blobSize: m.size, allowsNoExcess: format == deltaFormatTokens}
 	gate.onFrame = func(rebuildable int64) { m.checkpoints.add(deltaCheckpoint{out.offset, rebuildable}) }
 	defer gate.discard()
-	if format != deltaFormat1 {
-		if err := plan.base.writeRecords(gate); err != nil {
-			return err
-		}
+	if err := plan.base.writeRecords(gate); err != nil {
+		return err
 	}
 	baseFile, err := p.decompressBases(ctx, turn, plan.base, format, m.size, io.Discard)
 	if err != nil {

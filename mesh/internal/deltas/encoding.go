@@ -11,11 +11,8 @@ import (
 )
 
 // detectRecipe returns the recipe that reproduces the blob's compression, among the recipes that f supports.
-// deltaFormat2 also supports zstd and uncompressed blobs, and expands the archives within a layer.
 func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64, acceptsTokens bool) (recode.Recipe, error) {
 	switch {
-	case f == deltaFormat1:
-		return recode.Recognise(blob, size)
 	case f == deltaFormatTokens:
 		return recode.Recipe{Family: recode.Tokens}, nil
 	case acceptsTokens:
@@ -90,8 +87,6 @@ func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch Ne
 	switch f {
 	case deltaFormat3: // the caller opens the archives
 		return recode.TextOfAnyWindow(layer, spill)
-	case deltaFormat1:
-		return recode.Text(layer)
 	case deltaFormatTokens:
 		return recode.TokenStream(layer), nil
 	}

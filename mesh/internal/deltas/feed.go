@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// FeedPath is the route of ServeFeed. Nodes up to release 0.7 lack it, and compute their own deltas.
+// FeedPath is the route of ServeFeed.
 const FeedPath = "/blobs/deltas"
 
 // maxFeedRequestSize is enough for MaxBases digests of any algorithm.
@@ -43,7 +43,7 @@ type feedRequest struct {
 // toRequest validates in.
 func (in feedRequest) toRequest() (Request, error) {
 	format, isKnown := parseDeltaFormat(in.Format)
-	if !isKnown || len(in.Bases) == 0 || len(in.Bases) > format.maxJoinedBases() {
+	if !isKnown || len(in.Bases) == 0 || len(in.Bases) > MaxBases {
 		return Request{}, oci.ErrUnsupported.Because("a delta %.40q from %d bases", in.Format, len(in.Bases))
 	}
 	for _, d := range append([]digest.Digest{in.Blob}, in.Bases...) {
@@ -67,7 +67,7 @@ func (s *Service) ServeFeed(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrUnsupported.Because("unreadable request for a delta").Wrap(err)
 	}
 	feed := feedWriter{Service: s}
-	feed.keepAlives = newKeepAliveWriter(peers.NewDeadlineWriter(w, clientWriteTimeout), deltaFormat2, s.writes, s.cache.progress.read)
+	feed.keepAlives = newKeepAliveWriter(peers.NewDeadlineWriter(w, clientWriteTimeout), s.writes, s.cache.progress.read)
 	if in.Stored != nil {
 		return feed.sendStored(r.Context(), *in.Stored)
 	}

@@ -29,7 +29,7 @@ type DeltaFile struct {
 	Content   Scratch         // the caller closes it
 	Bases     []digest.Digest // the blobs that OpenDelta needs
 	BaseBytes int64           // the temporary disk space that OpenDelta needs for them
-	HasTokens bool            // it is a delta of DEFLATE tokens, which releases up to 0.5 cannot rebuild
+	HasTokens bool            // it is a delta of DEFLATE tokens, which not every receiver can rebuild
 }
 
 var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas never: use another node, or a bundle without deltas")

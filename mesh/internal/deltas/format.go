@@ -12,15 +12,15 @@ import (
 )
 
 // deltaFormat is the version of a delta's records and of their content. A receiver offers the format
-// that it prefers, and a sender that does not know it uses deltaFormat1. The bytes and the meaning of a
-// released format never change.
+// that it prefers, and a sender that knows none of the offered ones sends the whole blob. The bytes and the
+// meaning of a released format never change. Neither does its number, which journals store.
 type deltaFormat int
 
 const (
-	deltaFormat1 deltaFormat = iota // the zero value, which every node knows
+	noDeltaFormat deltaFormat = iota
 	deltaFormat2
-	// deltaFormat2Fast trades bytes for CPU time: it leaves archives closed, and uses the codec of
-	// deltaFormat1. Its headers, records and bases are those of deltaFormat2.
+	// deltaFormat2Fast trades bytes for CPU time: it leaves archives closed, and uses the codec
+	// delta.Runs. Its headers, records and bases are those of deltaFormat2.
 	deltaFormat2Fast
 	// deltaFormatTokens compares the DEFLATE tokens of gzip layers, so it works with every encoder. Its headers,
 	// records and bases are those of deltaFormat2. If the receiver lists it after its preferred format, a delta
@@ -32,17 +32,20 @@ const (
 
 // deltaFormatNames holds each format's name in the headers of RFC 3229.
 var deltaFormatNames = []string{
-	deltaFormat1:      "flotilla-delta-1",
+	noDeltaFormat:     "",
 	deltaFormat2:      "flotilla-delta-2",
 	deltaFormat2Fast:  "flotilla-delta-2-fast",
 	deltaFormatTokens: "flotilla-delta-tokens",
 	deltaFormat3:      "flotilla-delta-3",
 }
 
-// newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
-// in A-IM, because a node that knows only deltaFormat1 compares that header's whole value. In a response
+// deltaOffer is the A-IM header of every request for a delta. Senders compare the whole value, so it names no format
+// that is in use.
+const deltaOffer = "flotilla-delta-1"
+
+// formatsHeader lists the formats that the receiver accepts. In a response
 // it names deltaFormatTokens, to say that the receiver may ask for that if the rebuild fails.
-const newerFormatsHeader = "Flotilla-A-IM"
+const formatsHeader = "Flotilla-A-IM"
 
 func (f deltaFormat) String() string { return deltaFormatNames[f] }
 
@@ -59,19 +62,19 @@ func (f deltaFormat) forRecipe(recipe recode.Recipe) deltaFormat {
 
 // offerDeltaFormats adds the headers that offer preferred and its fallbacks to a request.
 func offerDeltaFormats(h http.Header, preferred deltaFormat) {
-	h.Set("A-IM", deltaFormat1.String())
-	h.Set(newerFormatsHeader, preferred.String())
+	h.Set("A-IM", deltaOffer)
+	h.Set(formatsHeader, preferred.String())
 	if preferred == deltaFormat3 {
-		h.Add(newerFormatsHeader, deltaFormat2.String())
+		h.Add(formatsHeader, deltaFormat2.String())
 	}
 	if preferred.opensAllArchives() || preferred == deltaFormat2Fast {
-		h.Add(newerFormatsHeader, deltaFormatTokens.String())
+		h.Add(formatsHeader, deltaFormatTokens.String())
 	}
 }
 
-// listKnownFormats returns the formats in the newerFormatsHeader of h that this node supports, in their order.
+// listKnownFormats returns the formats in the formatsHeader of h that this node supports, in their order.
 func listKnownFormats(h http.Header) (formats []deltaFormat) {
-	for _, value := range h.Values(newerFormatsHeader) {
+	for _, value := range h.Values(formatsHeader) {
 		for name := range strings.SplitSeq(value, ",") {
 			if format, isKnown := parseDeltaFormat(strings.TrimSpace(name)); isKnown {
 				formats = append(formats, format)
@@ -84,44 +87,33 @@ func listKnownFormats(h http.Header) (formats []deltaFormat) {
 // listsTokens reports whether the node that sent the request or response with the header h knows deltaFormatTokens.
 func listsTokens(h http.Header) bool { return slices.Contains(listKnownFormats(h), deltaFormatTokens) }
 
-// negotiateDeltaFormat returns the first of the requester's formats that this node supports. h is the header
-// of a delta request, whose A-IM field always offers deltaFormat1.
+// negotiateDeltaFormat returns the first of the requester's formats that this node supports, or noDeltaFormat.
 func negotiateDeltaFormat(h http.Header) deltaFormat {
 	if formats := listKnownFormats(h); len(formats) > 0 {
 		return formats[0]
 	}
-	return deltaFormat1
+	return noDeltaFormat
 }
 
 // parseDeltaFormat returns the format with the given name, and whether it is known.
 func parseDeltaFormat(name string) (deltaFormat, bool) {
-	if i := slices.Index(deltaFormatNames, name); i >= 0 {
+	if i := slices.Index(deltaFormatNames, name); i > int(noDeltaFormat) {
 		return deltaFormat(i), true
 	}
-	return deltaFormat1, false
+	return noDeltaFormat, false
 }
 
 // startupFactor returns the multiple of the usual computing time that a delta of format f may take for its
 // first pieces, because of the work that comes before its first byte.
 func (f deltaFormat) startupFactor() int64 {
-	switch f {
-	case deltaFormat1:
-		return 1
-	case deltaFormat2Fast, deltaFormatTokens: // the sender also reads the layer and the candidates, to select the bases
+	if f == deltaFormat2Fast || f == deltaFormatTokens {
+		// The sender also reads the layer and the candidates, to select the bases.
 		return 2
 	}
 	return 4 // opening archives means compressing them again
 }
 
-// maxJoinedBases returns how many layers may form the base of one delta.
-func (f deltaFormat) maxJoinedBases() int {
-	if f == deltaFormat1 {
-		return 1
-	}
-	return MaxBases
-}
-
-// baseList names the layers from which the base of a delta is made. In deltaFormat2 these are the
+// baseList names the layers from which the base of a delta is made. These are the
 // candidates, and the record recBases says which parts of them the sender chose. A baseList is the
 // value of the Delta-Base header: quoted digests, separated by commas. As a string, it can be
 // compared and stored.

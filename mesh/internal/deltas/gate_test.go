@@ -83,14 +83,14 @@ func TestDeltaNeverCostsMore(t *testing.T) {
 				t.Fatal(err)
 			}
 			size := int64(layer.Len())
-			recipe, err := recode.Recognise(bytes.NewReader(layer.Bytes()), size)
+			recipe, err := recode.RecogniseExpanded(bytes.NewReader(layer.Bytes()), size, recode.ExpandNone)
 			if err != nil {
 				t.Fatal(err)
 			}
 			var log bytes.Buffer
 			gate := &costGate{to: &log, ctx: t.Context(), scratch: memoryScratch, blobSize: size}
 			defer gate.discard()
-			sendErr := encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(&layer), size, deltaPlan{recipe: recipe}, delta.NewIndex(base))
+			sendErr := encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(&layer), size, deltaPlan{recipe: recipe}, newIndex(base))
 			if declined, ok := errors.AsType[noDeltaError](sendErr); sendErr != nil && (!ok || declined.reason != ResultNotWorthIt) {
 				t.Fatal(sendErr)
 			}
@@ -99,7 +99,7 @@ func TestDeltaNeverCostsMore(t *testing.T) {
 			records := newRecordReader(&log)
 			out := pieceVerifier{size: size, checksums: records.streamOf(recChecksums)}
 			w := recipe.NewWriter(&out, records.streamOf(recLayout))
-			_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), records.streamOf(recDelta)))
+			_, err = io.Copy(w, newFrameReader(bytes.NewReader(base), int64(len(base)), records.streamOf(recDelta)))
 			if out.verified < gate.rebuildable {
 				t.Errorf("the sender counts on %d bytes of the layer, and the receiver has %d", gate.rebuildable, out.verified)
 			}
@@ -170,7 +170,7 @@ func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
 			log := &recordLog{gate: gate, lengths: map[int64]int{}}
 			gate.to = log
 			err = (&recordWriter{w: log}).writeRecord(recRecipe, []byte(recipe.String()))
-			if err := errors.Join(err, encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(row.layer)), size, deltaPlan{recipe: recipe}, delta.NewIndex(content))); err != nil {
+			if err := errors.Join(err, encodeRecords(gate, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(row.layer)), size, deltaPlan{recipe: recipe}, newIndex(content))); err != nil {
 				t.Fatal(err)
 			}
 			if log.lengths[row.want] == 0 {
@@ -254,7 +254,7 @@ func TestAffordablePrefix(t *testing.T) {
 			var sent int64
 			var err error
 			go func() {
-				keepAlives := newKeepAliveWriter(&out, deltaFormat2, new(scratchWrites), func() int64 { return 0 })
+				keepAlives := newKeepAliveWriter(&out, new(scratchWrites), func() int64 { return 0 })
 				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, Request{off: row.off}, m, 10_000, 0)
 			}()
 			synctest.Wait()

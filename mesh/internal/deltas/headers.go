@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -28,7 +27,7 @@ const (
 	ResultNotWorthIt     = "not_worth_it" // the delta is not much smaller, or the layer expands too much
 	ResultBroken         = "broken"
 	ResultDiskFull       = "disk_full"
-	ResultUnsupported    = "unsupported" // one of the nodes is too old, or has deltas disabled
+	ResultUnsupported    = "unsupported" // the nodes share no format, or one has deltas disabled
 )
 
 // deltaResultHeader carries the delta result in a response. oci.SizeHeader carries the size of the
@@ -78,8 +77,6 @@ type Request struct {
 	waitsForDelta bool            // the requester would rather wait for a busy sender than get the blob
 	isUrgent      bool            // see Download.IsUrgent
 	isForwarded   bool            // another node of this zone asks, so no further node is asked
-
-	maxHeaderDelay time.Duration // how long the requester can wait without a deferral; set only at the sender
 }
 
 // OffersBases reports whether the requester accepts a delta.
@@ -111,10 +108,11 @@ func (q Request) SetHeaders(h http.Header) {
 }
 
 // parseOfferedBases returns the bases that r offers for a delta, and the smallest size for which the
-// requester wants one. A request for an unknown delta encoding, such as from a newer node, counts as having
-// no bases.
+// requester wants one. A request that accepts none of this node's formats counts as having no bases,
+// so it gets the whole blob.
 func parseOfferedBases(r *http.Request) (bases []digest.Digest, minSize int64, err error) {
-	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaFormat1.String() {
+	isOffer := r.Method == http.MethodGet && r.Header.Get("A-IM") == deltaOffer
+	if !isOffer || negotiateDeltaFormat(r.Header) == noDeltaFormat {
 		return nil, 0, nil
 	}
 	// The bases come in one line each, or as a list in one line.
@@ -168,7 +166,7 @@ func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 	resp.offersTokens = listsTokens(h)
 	format, isKnown := parseDeltaFormat(h.Get("IM"))
 	resp.format, resp.base = format, baseList(h.Get("Delta-Base"))
-	if !isKnown || !resp.base.isSubsetOf(q.bases) || len(resp.base.digests()) > format.maxJoinedBases() {
+	if !isKnown || !resp.base.isSubsetOf(q.bases) || len(resp.base.digests()) > MaxBases {
 		if resp.Result != ResultNoBase { // which the mirror sets if it has withheld all layers
 			resp.Result = ResultBroken
 		}

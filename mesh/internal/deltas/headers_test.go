@@ -19,9 +19,9 @@ func TestResponseNamesOnlyOfferedBases(t *testing.T) {
 		wantResult     string
 		wantIsRejected bool
 	}{
-		{name: "one base", offered: layers, format: deltaFormat1.String(), base: `"b"`, result: ResultMade, wantResult: ResultMade},
+		{name: "one base", offered: layers, format: deltaFormat2.String(), base: `"b"`, result: ResultMade, wantResult: ResultMade},
 		{name: "two bases", offered: layers, format: deltaFormat2.String(), base: `"b", "a"`, result: ResultReused, wantResult: ResultReused},
-		{name: "two in the first format", offered: layers, format: deltaFormat1.String(), base: `"a","b"`, wantResult: ResultBroken, wantIsRejected: true},
+		{name: "the first format", offered: layers, format: deltaOffer, base: `"a"`, wantResult: ResultBroken, wantIsRejected: true},
 		{name: "a base twice", offered: layers, format: deltaFormat2.String(), base: `"a","a"`, wantResult: ResultBroken, wantIsRejected: true},
 		{name: "another base", offered: layers, format: deltaFormat2.String(), base: `"a","c"`, wantResult: ResultBroken, wantIsRejected: true},
 		{name: "an unknown format", offered: layers, format: "vcdiff", base: `"a"`, wantResult: ResultBroken, wantIsRejected: true},
@@ -48,7 +48,7 @@ func TestResponseTellsWhereItStartsAndWhatItsSenderKnows(t *testing.T) {
 	h.Set("IM", deltaFormat2.String())
 	h.Set("Delta-Base", `"a"`)
 	h.Set(deltaOffsetHeader, start.String())
-	h.Set(newerFormatsHeader, deltaFormatTokens.String())
+	h.Set(formatsHeader, deltaFormatTokens.String())
 
 	resp, err := Request{bases: []digest.Digest{"a"}}.ParseResponse(h, true)
 	if resp.offset != start || !resp.offersTokens || err != nil {

@@ -31,6 +31,8 @@ func (j *memoryJournal) Size() int64 {
 	return int64(len(j.data))
 }
 
+func (*memoryJournal) Ended() <-chan struct{} { return nil }
+
 func (j *memoryJournal) Clear() {
 	j.mu.Lock()
 	defer j.mu.Unlock()

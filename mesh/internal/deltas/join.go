@@ -24,8 +24,7 @@ import (
 // multiple of the target's compressed size.
 const maxExpansionRatio = 20
 
-// joinedBase describes the base of a delta: a run of zeros, followed by parts of layers. In
-// deltaFormat1 it is always one whole layer.
+// joinedBase describes the base of a delta: a run of zeros, followed by parts of layers.
 type joinedBase struct {
 	zeros int64
 	parts []basePart

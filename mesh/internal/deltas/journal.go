@@ -23,6 +23,7 @@ type Journal = interface {
 	Size() int64
 	Append(ctx context.Context, p []byte) error
 	Clear()
+	Ended() <-chan struct{}
 }
 
 // JournalStore keeps side files. disk.Store implements it.
@@ -95,6 +96,9 @@ func (p *partialDelta) readJournal() error {
 	}
 	if err := json.Unmarshal(line, &p.label); err != nil {
 		return err
+	}
+	if p.label.Format == noDeltaFormat { // saved from a sender up to version 0.2.0
+		return errors.New("its format is no longer read")
 	}
 	bases := p.label.Base.digests()
 	for _, d := range bases {

@@ -119,7 +119,7 @@ func (r *rebuildReader) readAndCheckHead() error {
 	if err := r.readHead(r.format, r.from); err != nil {
 		return err
 	}
-	if r.rx.needsTokens && r.format != deltaFormatTokens { // a load balancer has chosen an older node
+	if r.rx.needsTokens && r.format != deltaFormatTokens { // a load balancer may choose an upstream node without tokens
 		return noDeltaError{ResultUnsupported, errors.New("the sender knows no deltas of tokens")}
 	}
 	if kind := kindOfRecipe(r.recipe); kind == CompressedBlob && r.rx.kind == RawBlob { // the earlier version has misled

@@ -48,12 +48,12 @@ func encodeLayer(t testing.TB, level int, base, text []byte) (layer, records []b
 		t.Fatal(err)
 	}
 	layer = z.Bytes()
-	recipe, err := recode.Recognise(bytes.NewReader(layer), int64(len(layer)))
+	recipe, err := recode.RecogniseExpanded(bytes.NewReader(layer), int64(len(layer)), recode.ExpandNone)
 	if err == nil {
 		err = (&recordWriter{w: &out}).writeRecord(recRecipe, []byte(recipe.String()))
 	}
 	if err == nil {
-		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(layer)), int64(len(layer)), deltaPlan{recipe: recipe}, delta.NewIndex(base))
+		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(layer)), int64(len(layer)), deltaPlan{recipe: recipe}, newIndex(base))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func decodeLayer(records, base []byte, size int64) ([]byte, error) {
 	}
 	out := pieceVerifier{size: size, checksums: u.streamOf(recChecksums)}
 	w := recipe.NewWriter(&out, u.streamOf(recLayout))
-	_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), u.streamOf(recDelta)))
+	_, err = io.Copy(w, newFrameReader(bytes.NewReader(base), int64(len(base)), u.streamOf(recDelta)))
 	return out.ready, errors.Join(err, w.Close())
 }
 
@@ -253,7 +253,6 @@ func TestWaitForFirstPiece(t *testing.T) {
 		status senderStatus
 		want   time.Duration // besides Patience.Delta
 	}{
-		"released sender":           {1 << 20, deltaFormat1, 0, 25 * time.Second},
 		"hung sender":               {1 << 20, deltaFormat2Fast, 0, 50 * time.Second},
 		"working sender":            {1 << 20, deltaFormat2Fast, senderAdvanced, 150 * time.Second},
 		"working sender, fast link": {2 << 20, deltaFormat2Fast, senderAdvanced, 52 * time.Second},

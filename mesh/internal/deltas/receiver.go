@@ -82,8 +82,8 @@ func (rx *Receiver) NewRequest(bases []digest.Digest, minSize, linkRate int64) R
 }
 
 // chooseDeltaFormat returns the format to request over a link of linkRate bytes per second. linkRate is 0
-// if only the bytes count, or the link is assumed to be slow. A saved delta keeps its format, unless that is
-// deltaFormat1, because another would restart it.
+// if only the bytes count, or the link is assumed to be slow. A saved delta keeps its format,
+// because another would restart it.
 func (rx *Receiver) chooseDeltaFormat(linkRate int64) deltaFormat {
 	switch saved := rx.partial.label.Format; {
 	case rx.needsTokens:

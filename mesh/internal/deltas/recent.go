@@ -61,7 +61,7 @@ func (r *recentLayers) add(l recentLayer) {
 
 func newestFirst(a, b recentLayer) int { return b.Used.Compare(a.Used) }
 
-// list returns a copy of the recent layers. The large ones come first, because an older node reads only maxRecentLayers.
+// list returns a copy of the recent layers. The large ones come first.
 // The first call scans local to add the layers that were stored before the node started.
 func (r *recentLayers) list(ctx context.Context, local Store) []recentLayer {
 	r.scanOnce.Do(func() {
@@ -91,7 +91,7 @@ func (s *Service) recentLayersInZone(ctx context.Context) []recentLayer {
 		err = s.peers.CallJSON(ctx, s.self.Timeouts.Answer, n.ID, "/blobs/recent", nil, &layers)
 		return layers, err
 	}
-	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers) // older nodes lack the route
+	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers) // a partial list is still useful
 	for _, a := range answers {
 		all = append(all, a.Value[:min(len(a.Value), 2*maxRecentLayers)]...)
 	}

@@ -13,13 +13,12 @@ import (
 	"strings"
 )
 
-// These headers are used only if the receiver offers deltaFormat2. A sender that does not know them
-// resumes by deltaOffsetHeader, and so only while it has the delta cached.
+// These headers let any sender resume a delta. With deltaOffsetHeader alone, only the one that has it cached can.
 const (
 	// deltaPrefixHeader carries a deltaPrefix.
 	deltaPrefixHeader = "Flotilla-Delta-Prefix"
 	// deltaWaitHeader asks a busy sender to defer the delta instead of sending the blob. The value deltaWaitUrgently
-	// also asks it to put the delta before background work. Releases up to 0.7 accept any value.
+	// also asks it to put the delta before background work.
 	deltaWaitHeader   = "Flotilla-Delta-Wait"
 	deltaWaitUrgently = "urgent"
 	// deltaPreambleHeader marks a response whose body begins with a preamble: keep-alives, and then
@@ -87,9 +86,8 @@ func (q Request) setResumeHeaders(h http.Header) {
 // waits for a delta, and stores both in q.
 func (q *Request) parseResumeHeaders(h http.Header) {
 	q.resumeAt = parseDeltaOffset(h.Get(deltaOffsetHeader))
-	if negotiateDeltaFormat(h) != deltaFormat1 {
-		q.resumePrefix, q.waitsForDelta = parseDeltaPrefix(h.Get(deltaPrefixHeader)), h.Get(deltaWaitHeader) != ""
-	}
+	q.resumePrefix = parseDeltaPrefix(h.Get(deltaPrefixHeader))
+	q.waitsForDelta = h.Get(deltaWaitHeader) != ""
 	q.isUrgent = !q.waitsForDelta || h.Get(deltaWaitHeader) == deltaWaitUrgently
 }
 
@@ -105,7 +103,7 @@ func (q Request) isTooSmallForDelta(size int64) bool {
 // zone lacks one of them. A new selection could choose other bases, and so give another delta.
 func (s *Service) locateResumedBases(ctx context.Context, q Request) []Base {
 	n := q.resumePrefix.bases
-	if n == 0 || n > len(q.bases) || n > q.format.maxJoinedBases() {
+	if n == 0 || n > len(q.bases) {
 		return nil
 	}
 	if from := s.LocateInZone(ctx, q.bases[:n]); len(from) == n && newBaseList(from).isSubsetOf(q.bases) {

@@ -119,8 +119,6 @@ func TestDeltaResumesOnlyFromAllOfItsBases(t *testing.T) {
 		{"the first of two", []digest.Digest{a, b}, 1, deltaFormat2, []digest.Digest{a}},
 		{"both", []digest.Digest{a, b}, 2, deltaFormat2, []digest.Digest{a, b}},
 		{"more than are offered", []digest.Digest{a}, 2, deltaFormat2, nil},
-		{"one in the first format", []digest.Digest{a, b}, 1, deltaFormat1, []digest.Digest{a}},
-		{"two in the first format", []digest.Digest{a, b}, 2, deltaFormat1, nil},
 		{"a lost one", []digest.Digest{a, lost}, 2, deltaFormat2, nil},
 		{"one twice", []digest.Digest{a, a}, 2, deltaFormat2, nil},
 	} {
@@ -147,7 +145,7 @@ func newRecord(kind byte, payload string) []byte {
 }
 
 func newTestKeepAlives(out io.Writer) *keepAliveWriter {
-	return newKeepAliveWriter(out, deltaFormat2, new(scratchWrites), func() int64 { return 0 })
+	return newKeepAliveWriter(out, new(scratchWrites), func() int64 { return 0 })
 }
 
 func TestSenderSkipsOnlyBytesThatEqualItsOwn(t *testing.T) {

@@ -8,11 +8,6 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
-// scratchMeter is a DerivedStore that knows the room for scratch files. disk.Store implements it.
-type scratchMeter interface {
-	FitsScratch(ctx context.Context, n int64) bool
-}
-
 // roomFinding records that a delta has run out of disk space.
 type roomFinding struct {
 	Bytes int64 // its base and its records need at least so many
@@ -21,14 +16,9 @@ type roomFinding struct {
 // encodeIfItFits is encode, unless the disk is known to be too small. The size of the base follows from the plan. That of
 // the delta shows only in the attempt, so a failed one is remembered until there is more room.
 func (p *producer) encodeIfItFits(ctx context.Context, turn *cores.Turn, out *deltaSink, plan deltaPlan) error {
-	disk, canMeasure := p.derived.(scratchMeter)
-	if !canMeasure {
-		return p.encode(ctx, turn, out, plan)
-	}
-
 	key := newStoredKey("room", string(p.m.selection.Load()[:]))
 	failed, _ := loadFinding[roomFinding](p.Service, key)
-	if needed := max(plan.base.minSize(), failed.Bytes); !disk.FitsScratch(ctx, needed) {
+	if needed := max(plan.base.minSize(), failed.Bytes); !p.derived.FitsScratch(ctx, needed) {
 		return oci.ErrDiskFull.Because("the delta needs at least %d bytes of temporary files", needed)
 	}
 

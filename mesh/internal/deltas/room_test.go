@@ -29,7 +29,7 @@ func (memoryDerivedFile) Touch() bool { return true }
 
 func (d *meteredDisk) FitsScratch(_ context.Context, n int64) bool { return n <= d.room }
 
-func (d *meteredDisk) SaveDerived(_ context.Context, key storedKey, r io.Reader) (DerivedFile, error) {
+func (d *meteredDisk) SaveDerived(_ context.Context, key storedKey, r io.Reader, _ int64) (DerivedFile, error) {
 	content, err := io.ReadAll(r)
 	d.files[key] = content
 	return memoryDerivedFile{bytes.NewReader(content)}, err

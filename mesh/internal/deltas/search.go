@@ -54,9 +54,6 @@ type probeFinding struct {
 
 // selectBases returns the parts of candidates that form the base of the delta. It works on a copy of b.
 func (b baseSearch) selectBases(ctx context.Context, candidates []Base) (joinedBase, error) {
-	if b.format == deltaFormat1 {
-		return joinedBase{parts: []basePart{{Base: candidates[0]}}}, nil
-	}
 	if err := b.loadOrSampleTarget(ctx); err != nil {
 		return joinedBase{}, err
 	}

@@ -6,19 +6,11 @@ import (
 	"io"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/mesh/delta"
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
-	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
 const (
-	// minSimilarityLead is by how many percentage points a base must be more similar to the blob to
-	// win over one that the metadata ranks higher. Only the beginnings of the uncompressed layers
-	// are compared.
-	minSimilarityLead = 10
-
 	// A sender reads useless candidates for at most searchWorkFactor times the target's cost. To find the files of a small
 	// layer in a large one, it may read searchBonusFactor times the blob's size more, which is all that it can save, and at
 	// most maxSearchBonus. See searchAllowance.
@@ -77,44 +69,6 @@ func (r *stickyErrorReader) Read(p []byte) (n int, _ error) {
 		n, r.err = r.r.Read(p)
 	}
 	return n, r.err
-}
-
-// mostSimilarBase returns the base whose beginning best matches that of d, for deltaFormat1. d
-// must be stored locally. The order of bases, which comes from image metadata, is unreliable during
-// a push or after layers were reordered. When ctx ends, it returns the best base so far.
-func (s *Service) mostSimilarBase(ctx context.Context, d digest.Digest, bases []Base) Base {
-	best := bases[0]
-	if len(bases) == 1 {
-		return best
-	}
-	own := s.similaritySketch(ctx, Base{d, s.self.ID})
-	bestShare := -minSimilarityLead
-	for _, from := range bases {
-		if bestShare+minSimilarityLead > 100 || ctx.Err() != nil {
-			break
-		}
-		if share := own.Share(s.similaritySketch(ctx, from)); share >= bestShare+minSimilarityLead {
-			best, bestShare = from, share
-		}
-	}
-	return best
-}
-
-// similaritySketch returns a sketch of a layer's uncompressed content, covering as much as could be
-// read.
-func (s *Service) similaritySketch(ctx context.Context, layer Base) delta.Sketch {
-	f, err := s.openBase(ctx, layer)
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
-	uncompressed, err := recode.Text(f)
-	if err != nil {
-		return nil
-	}
-	defer uncompressed.Close()
-	sketch, _ := delta.NewSketch(uncompressed) // decompressBases reports a damaged base later
-	return sketch
 }
 
 // An upload is new if at least minNewShare of it is in none of the bases.

@@ -21,7 +21,7 @@ const (
 )
 
 // openDelta returns a delta for q, which the caller must release, and the delta result. It prefers a
-// cached delta from any of q.bases, and otherwise starts one from the most similar base. The delta
+// cached delta from q.bases, and otherwise starts one. The delta
 // may still be growing. If it is nil, the result gives the reason.
 func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cachedDelta, result string) {
 	if q.isTooSmallForDelta(size) {
@@ -36,7 +36,7 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	if from := s.locateResumedBases(ctx, q); from != nil {
 		m, result = s.startDelta(ctx, q, size, from)
 	} else if m, result = s.cache.acquireIfCached(q); m == nil && result == "" {
-		m, result = s.selectBaseAndStartDelta(ctx, q, size)
+		m, result = s.locateBasesAndStartDelta(ctx, q, size)
 	}
 	if m == nil {
 		return nil, result
@@ -50,29 +50,13 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	return m, m.correctResult(result)
 }
 
-// selectBaseAndStartDelta starts a delta from the base that is most similar to the blob. Requests
-// select one at a time, which bounds memory and lets requests for the same blob share the result. A
-// request that waits too long takes the first available base.
-func (s *Service) selectBaseAndStartDelta(ctx context.Context, q Request, size int64) (*cachedDelta, string) {
-	selectCtx, cancel := context.WithTimeout(ctx, s.self.Timeouts.Answer/3)
-	defer cancel()
+// locateBasesAndStartDelta starts a delta from the offered bases that this zone holds. selectBases chooses among them later.
+func (s *Service) locateBasesAndStartDelta(ctx context.Context, q Request, size int64) (*cachedDelta, string) {
 	bases := s.LocateInZone(ctx, q.bases)
 	if len(bases) == 0 {
 		return nil, ResultNoBase
 	}
-	if q.format != deltaFormat1 { // selectBases chooses among them later
-		return s.startDelta(ctx, q, size, bases)
-	}
-	select {
-	case s.cache.selectSlot <- struct{}{}:
-		defer func() { <-s.cache.selectSlot }()
-	case <-selectCtx.Done():
-		bases = bases[:1]
-	}
-	if m, result := s.cache.acquireIfCached(q); result != "" {
-		return m, result
-	}
-	return s.startDelta(ctx, q, size, []Base{s.mostSimilarBase(selectCtx, q.digest, bases)})
+	return s.startDelta(ctx, q, size, bases)
 }
 
 // startDelta starts encoding the delta from bases to q.digest in the background, unless it is cached.
@@ -154,7 +138,7 @@ func writeDeltaHeader(w http.ResponseWriter, resp Response, size int64) {
 	h := w.Header()
 	h.Set("Content-Type", "application/octet-stream")
 	h.Set("IM", resp.format.String())
-	h.Set(newerFormatsHeader, deltaFormatTokens.String())
+	h.Set(formatsHeader, deltaFormatTokens.String())
 	h.Set("Delta-Base", string(resp.base))
 	h.Set(oci.SizeHeader, strconv.FormatInt(size, 10))
 	h.Set(deltaResultHeader, resp.Result)
@@ -178,13 +162,13 @@ func (s *Service) sendDelta(
 	writeDeltaHeader(w, resp, size)
 	buf := s.buffers.Get().(*[peers.CopyBufferSize]byte)
 	defer s.buffers.Put(buf)
-	keepAlives := newKeepAliveWriter(out, q.format, s.writes, s.cache.readProgress)
+	keepAlives := newKeepAliveWriter(out, s.writes, s.cache.readProgress)
 	start := resp.offset.offset
 	var err error
 	if resp.hasPreamble {
 		start, err = s.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
-	if err == nil && q.format != deltaFormat1 && q.minSavings(start) > size/maxExcessDivisor {
+	if err == nil && q.minSavings(start) > size/maxExcessDivisor {
 		sent, err = s.cache.sendAffordablePrefix(r.Context(), keepAlives, q, m, size, start)
 	}
 	keepAliveDelay := deltaKeepAliveInterval

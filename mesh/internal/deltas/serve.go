@@ -58,7 +58,6 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 		return false
 	}
 	q.bases = slices.DeleteFunc(q.bases, func(d digest.Digest) bool { return !readable(d) })
-	q.maxHeaderDelay = maxUndeferredWait
 	// A client may reach any zone, whereas a member asks the nodes that hold its layers.
 	x := exchange{Request: q, size: size, w: w, r: r, open: oci.BlobOpenerOf(r.Context()), mayFetchBase: s.self.HasOtherZones()}
 	x.isForClient = true
@@ -68,7 +67,7 @@ func (s *Service) ServeClient(w http.ResponseWriter, r *http.Request, d digest.D
 	x.beginBody = func() io.Writer {
 		// The delta depends on this client's bases, so proxies must not cache it.
 		w.Header().Set("Cache-Control", "no-store")
-		w.Header().Set("Vary", "A-IM, If-None-Match, "+newerFormatsHeader)
+		w.Header().Set("Vary", "A-IM, If-None-Match, "+formatsHeader)
 		w.Header().Set("X-Accel-Buffering", "no") // nginx would hold back the keep-alives
 		return peers.NewDeadlineWriter(w, clientWriteTimeout)
 	}

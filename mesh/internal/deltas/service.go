@@ -61,16 +61,14 @@ type Config struct {
 	Links     *link.Links
 	Store     Store
 	Transport Transport
-	Index     Index        // nil if this node receives no deltas
-	Scratch   NewScratch   // nil if it neither sends nor receives any
-	Derived   DerivedStore // nil if deltas are kept only in scratch files
+	Index     Relatives  // nil if this node receives no deltas
+	Scratch   NewScratch // nil if it neither sends nor receives any
+	Derived   DerivedStore
 
 	// IsInZoneBucket reports, without a request, whether a bucket that serves this zone can supply d. It may be nil.
 	IsInZoneBucket func(ctx context.Context, d digest.Digest) bool
 	// HoldInCache lets such a blob exceed the cache until some time after ctx has ended.
 	HoldInCache func(ctx context.Context, d digest.Digest)
-
-	OffersRecentLayers bool // the layers that this zone fetched lately are bases of last resort
 }
 
 // Service encodes and rebuilds the deltas of one node. It is safe for concurrent use.
@@ -80,16 +78,15 @@ type Service struct {
 	links     *link.Links
 	local     Store
 	transport Transport
-	relatives Index
+	relatives Relatives
 	scratch   NewScratch
 	derived   DerivedStore
 	writes    *scratchWrites
 	cores     *cores.Scheduler
 
-	isInZoneBucket     func(ctx context.Context, d digest.Digest) bool
-	holdInCache        func(ctx context.Context, d digest.Digest)
-	offersRecentLayers bool
-	recentLayers       recentLayers
+	isInZoneBucket func(ctx context.Context, d digest.Digest) bool
+	holdInCache    func(ctx context.Context, d digest.Digest)
+	recentLayers   recentLayers
 
 	cache        deltaCache
 	sickEncoders sickEncoders
@@ -106,16 +103,13 @@ type Service struct {
 // New returns a Service, which the caller must Close.
 func New(cfg Config) *Service {
 	writes := new(scratchWrites)
-	if cfg.Derived == nil {
-		cfg.Derived = noDerivedStore{}
-	}
 	if cfg.IsInZoneBucket == nil {
 		cfg.IsInZoneBucket = func(context.Context, digest.Digest) bool { return false }
 	}
 	return &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport,
 		isInZoneBucket: cfg.IsInZoneBucket, holdInCache: cfg.HoldInCache,
-		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes, offersRecentLayers: cfg.OffersRecentLayers,
+		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes,
 		derived: cfg.Derived, cores: cores.NewScheduler(), cache: newDeltaCache(), rebuilds: newRebuildPool(),
 		buffers: sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 	}

@@ -2,9 +2,11 @@ package deltas
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"net/http"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/delta"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 )
@@ -25,12 +28,23 @@ import (
 func newTestService(t testing.TB, members peerstest.Members, others peerstest.Handler, cfg Config) *Service {
 	cfg.Self, cfg.Peers = peerstest.NewNode(t, "here", members, others)
 	cfg.Links = link.New(link.Config{Self: cfg.Self, Peers: cfg.Peers})
+	cfg.Derived = cmp.Or[DerivedStore](cfg.Derived, forgetfulDisk{})
 	s := New(cfg)
 	t.Cleanup(func() {
 		cfg.Self.Tasks.Close()
 		s.Close()
 	})
 	return s
+}
+
+// forgetfulDisk is a DerivedStore that keeps nothing, and has room for any scratch file.
+type forgetfulDisk struct{}
+
+func (forgetfulDisk) FitsScratch(context.Context, int64) bool    { return true }
+func (forgetfulDisk) OpenDerived(storedKey) (DerivedFile, error) { return nil, fs.ErrNotExist }
+
+func (forgetfulDisk) SaveDerived(context.Context, storedKey, io.Reader, int64) (DerivedFile, error) {
+	return nil, errors.ErrUnsupported
 }
 
 // newLoneService returns a Service that can reach neither a disk nor another node.
@@ -52,10 +66,9 @@ func (d *fakeDownload) CurrentCause() link.Cause { return link.CausePull }
 func (d *fakeDownload) AllowRetry(node string)   { d.retries = append(d.retries, node) }
 func (d *fakeDownload) NoteProgress()            { d.hasProgressed = true }
 
-// memoryStore is a Store with one journal. It is also an Index, which offers all its blobs as bases.
+// memoryStore is a Store with one journal. It is also a Relatives, which offers all its blobs as bases.
 type memoryStore struct {
 	Store
-	Index
 	blobs   map[digest.Digest][]byte
 	journal memoryJournal
 }
@@ -73,9 +86,15 @@ func (s *memoryStore) Has(d digest.Digest) bool                   { return s.blo
 func (s *memoryStore) Check(context.Context, digest.Digest) error { return nil }
 func (s *memoryStore) Journal(digest.Digest) (Journal, error)     { return &s.journal, nil }
 
+func (*memoryStore) Walk(context.Context, digest.Digest, func(digest.Digest, int64, time.Time) bool) error {
+	return nil
+}
+
 func (s *memoryStore) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	return bytesScratch{Reader: bytes.NewReader(s.blobs[d])}, int64(len(s.blobs[d])), nil
 }
+
+func (*memoryStore) Relatives(digest.Digest, string, int) ([]digest.Digest, error) { return nil, nil }
 
 func (s *memoryStore) DeltaBases(digest.Digest, string, int) (Candidates, error) {
 	return Candidates{Earlier: slices.Collect(maps.Keys(s.blobs))}, nil
@@ -236,4 +255,16 @@ func TestDeltaOfDamagedBlobIsNotKept(t *testing.T) {
 			t.Errorf("after the repair, the delta yields other bytes: %v", err)
 		}
 	})
+}
+
+func newIndex(base []byte) *delta.Index {
+	x := new(delta.Index)
+	x.Reset(base)
+	return x
+}
+
+func newFrameReader(base io.ReaderAt, size int64, frames io.Reader) *delta.Reader {
+	r := new(delta.Reader)
+	r.Reset(base, size, frames)
+	return r
 }

@@ -6,10 +6,8 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/gob"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"strings"
 	"time"
 )
@@ -23,18 +21,11 @@ type DerivedFile = interface {
 
 // DerivedStore keeps what can be computed again, through restarts and for as long as the disk has room. disk.Store implements it.
 type DerivedStore interface {
-	SaveDerived(ctx context.Context, key [sha256.Size]byte, r io.Reader) (DerivedFile, error)
+	SaveDerived(ctx context.Context, key [sha256.Size]byte, r io.Reader, size int64) (DerivedFile, error)
 	OpenDerived(key [sha256.Size]byte) (DerivedFile, error)
+	// FitsScratch reports whether n bytes of scratch files fit on the disk.
+	FitsScratch(ctx context.Context, n int64) bool
 }
-
-// noDerivedStore is the DerivedStore of a disk that has none.
-type noDerivedStore struct{}
-
-func (noDerivedStore) SaveDerived(context.Context, storedKey, io.Reader) (DerivedFile, error) {
-	return nil, errors.ErrUnsupported
-}
-
-func (noDerivedStore) OpenDerived(storedKey) (DerivedFile, error) { return nil, fs.ErrNotExist }
 
 // storedKey names a derived file by all that its content depends on.
 type storedKey = [sha256.Size]byte
@@ -51,16 +42,8 @@ func newStoredKey(parts ...string) storedKey {
 func (s *Service) saveDerived(ctx context.Context, key storedKey, r io.Reader, size int64) (DerivedFile, error) {
 	source, end := s.writes.begin(ctx, r)
 	defer end()
-	return s.derived.SaveDerived(ctx, key, sizedReader{source, size})
+	return s.derived.SaveDerived(ctx, key, source, size)
 }
-
-// sizedReader declares its size, so that the disk evicts nothing for a file that cannot fit.
-type sizedReader struct {
-	io.Reader
-	size int64
-}
-
-func (r sizedReader) Size() int64 { return r.size }
 
 // finding is a stored result of reading a layer.
 type finding interface {

@@ -71,15 +71,10 @@ func (r suspendingReader) Read(p []byte) (int, error) {
 	}
 }
 
-// endingJournal is a Journal that tells when its download has ended. That of disk.Store implements it.
-type endingJournal interface {
-	Ended() <-chan struct{}
-}
-
 // suspendRebuild takes ownership of r, which has paused, and keeps it for resumeRebuild.
 func (rx *Receiver) suspendRebuild(r *rebuildReader) {
-	journal, tellsEnd := rx.partial.journal.(endingJournal)
-	if !tellsEnd {
+	journal := rx.partial.journal
+	if journal == nil {
 		r.releaseResources()
 		return
 	}

@@ -36,7 +36,7 @@ func keepBody(body []byte) []byte { return body }
 func askForDelta(t *testing.T, sender *Service, base, blob []byte, formats string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	Request{bases: []digest.Digest{digest.FromBytes(base)}}.SetHeaders(r.Header)
-	r.Header.Set(newerFormatsHeader, formats)
+	r.Header.Set(formatsHeader, formats)
 	q, err := ParseRequest(r, digest.FromBytes(blob), 0)
 	if err != nil {
 		t.Fatal(err)

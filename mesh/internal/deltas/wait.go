@@ -12,9 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/cores"
 )
 
-// senderStatus is the payload of a keep-alive in deltaFormat2. In deltaFormat1 the payload is empty,
-// which counts as no progress.
-// Its second byte is optional, and has the percentage that is computed.
+// senderStatus is the payload of a keep-alive. Its second byte is optional, and has the percentage that is computed.
 type senderStatus uint16
 
 const (
@@ -179,7 +177,6 @@ func (r meteredReader) Read(p []byte) (int, error) {
 // proxies, and let the receiver tell a sender that works from one that hangs.
 type keepAliveWriter struct {
 	records      recordWriter
-	format       deltaFormat
 	readProgress func() int64
 	writes       *scratchWrites
 	waitDepth    int
@@ -188,9 +185,9 @@ type keepAliveWriter struct {
 	lastSent     time.Time
 }
 
-func newKeepAliveWriter(out io.Writer, format deltaFormat, writes *scratchWrites, readProgress func() int64) *keepAliveWriter {
+func newKeepAliveWriter(out io.Writer, writes *scratchWrites, readProgress func() int64) *keepAliveWriter {
 	return &keepAliveWriter{
-		records: recordWriter{w: out}, format: format, writes: writes,
+		records: recordWriter{w: out}, writes: writes,
 		readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now(),
 	}
 }
@@ -198,9 +195,6 @@ func newKeepAliveWriter(out io.Writer, format deltaFormat, writes *scratchWrites
 // send writes a keep-alive.
 func (w *keepAliveWriter) send(p Progress) error {
 	w.lastSent = time.Now()
-	if w.format == deltaFormat1 {
-		return w.records.writeRecord(recKeepAlive, nil)
-	}
 	var status senderStatus
 	progress := w.readProgress()
 	if w.hasAdvanced || progress != w.lastProgress {
@@ -236,7 +230,7 @@ func (s *Service) deferDelta(x exchange, readProgress func() int64, readWaitDept
 	// The receiver accepts a delta only with a base that it offered.
 	base := newBaseList([]Base{{Digest: x.bases[0]}})
 	writeDeltaHeader(x.w, Response{base: base, format: x.format, Result: ResultBusy, hasPreamble: true}, x.size)
-	keepAlives := newKeepAliveWriter(out, x.format, s.writes, readProgress)
+	keepAlives := newKeepAliveWriter(out, s.writes, readProgress)
 	ctx, cancel := context.WithCancel(x.r.Context())
 	var waiting sync.WaitGroup
 	defer waiting.Wait()

@@ -23,7 +23,7 @@ const (
 	recDelta                // delta of the uncompressed stream, see delta.Index.NewWriter
 	recKeepAlive            // the sender is still encoding; not a part of the delta, see keepAliveWriter
 	recEnd                  // last record: empty on success, else the delta result that says why it was aborted
-	recBases                // second record of deltaFormat2: the parts of layers that form the base, see joinedBase
+	recBases                // second record: the parts of layers that form the base, see joinedBase
 	recOpened               // may precede recBases in deltaFormat3: the archives of the base that are opened, see openedSpans
 	recKinds
 )
@@ -328,9 +328,6 @@ func (r *recordReader) readRecipe() (string, error) {
 // readBases returns the base of a delta in the given format. from lists the layers that the response header
 // named.
 func (r *recordReader) readBases(format deltaFormat, from []Base) (joinedBase, error) {
-	if format == deltaFormat1 {
-		return joinedBase{parts: []basePart{{Base: from[0]}}}, nil
-	}
 	payload := make([]byte, maxRecordSize)
 	n, err := r.streamOf(recBases).Read(payload)
 	if err != nil {

@@ -136,9 +136,6 @@ func TestListOfBasesMustBeWhole(t *testing.T) {
 		t.Errorf("a number of zeros that overflows: %v; want %v", err, errMalformedDelta)
 	}
 
-	if got, err := newRecordReader(nil).readBases(deltaFormat1, offered); err != nil || len(got.parts) != 1 || got.parts[0].Base != offered[0] || got.parts[0].ranges != nil {
-		t.Errorf("the base in the first format is %+v, %v; want all of the layer that the header names", got, err)
-	}
 	if _, err := newRecordReader(bytes.NewReader(newRecord(recEnd, ""))).readBases(deltaFormat2, offered); err != io.ErrUnexpectedEOF {
 		t.Errorf("a delta without a list of bases: %v; want %v", err, io.ErrUnexpectedEOF)
 	}

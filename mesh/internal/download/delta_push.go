@@ -25,7 +25,7 @@ func (dl *download) chooseSourceForOffer(r *http.Request) string {
 	if !dl.svc.isRemote(sender) {
 		return ""
 	}
-	size, _ := strconv.ParseInt(r.Header.Get(oci.SizeHeader), 10, 64) // versions up to 0.8.0 send none
+	size, _ := strconv.ParseInt(r.Header.Get(oci.SizeHeader), 10, 64) // 0 means unknown
 	dl.delta.expectedSize = max(size, 0)
 	if holder, isFound := dl.findHolderInZone(r.Context(), size); isFound {
 		return holder

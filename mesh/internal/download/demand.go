@@ -26,7 +26,7 @@ type demand struct {
 // blobDemands is all interest in one blob.
 type blobDemands struct {
 	list      []*demand
-	importers []Importer    // replaced at each change, because summaries share it
+	importers []*Interest   // replaced at each change, because summaries share it
 	fetcher   *rangeFetcher // nil unless a large download is running
 	// hadClient is set once a client has read the blob, here or through a peer. Only such a download changes its
 	// priority when clients come and go.
@@ -98,7 +98,7 @@ func (t *demandTable) setPeerPriority(d digest.Digest, peer string, priority sch
 type demandSummary struct {
 	waiting      int // the demands that are no background work
 	wants        []schedule.Want
-	importers    []Importer
+	importers    []*Interest
 	whole        schedule.Priority
 	hasClient    bool
 	hadClient    bool
@@ -153,6 +153,7 @@ func newClientDemand(read oci.Read) *demand {
 
 // demandReader reads a growing copy, and keeps its demand registered and true until it is closed.
 type demandReader struct {
+	local        GrowingCopies
 	reopen       blobOpener // replaces an abandoned download, once; may be nil
 	demands      *demandTable
 	digest       digest.Digest
@@ -175,11 +176,14 @@ type blobOpener func() (io.ReadSeekCloser, int64, error)
 func (svc *Service) holdDemand(
 	f io.ReadSeekCloser, size int64, d digest.Digest, one *demand, remove func(), reopen blobOpener,
 ) io.ReadSeekCloser {
-	if _, isGrowing := f.(GrowingCopy); !isGrowing {
+	if !svc.local.IsGrowing(f) {
 		remove()
 		return f
 	}
-	return &demandReader{f: f, reopen: reopen, demands: &svc.demands, digest: d, demand: one, removeDemand: remove, size: size}
+	return &demandReader{
+		local: svc.local, f: f, reopen: reopen, digest: d, size: size,
+		demands: &svc.demands, demand: one, removeDemand: remove,
+	}
 }
 
 // Read implements io.Reader. A client that reads other bytes than it announced is taken to want all from there on.
@@ -195,8 +199,8 @@ func (r *demandReader) Read(p []byte) (int, error) {
 			r.demand.ranges, r.demand.priority = ranges, schedule.ClassifyRead(r.size-r.off, r.size)
 		})
 	}
-	if g, isGrowing := r.f.(GrowingCopy); isGrowing && ranges != nil {
-		g.AllowRanges()
+	if ranges != nil {
+		r.local.AllowRanges(r.f)
 	}
 	n, err := r.f.Read(p)
 	if n == 0 && r.reopen != nil && errors.Is(err, errNoReader) && r.restartDownload() == nil {

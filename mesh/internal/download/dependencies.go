@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Store is this node's disk. mesh.Local and the optional interfaces beside it describe the methods.
+// Store is this node's disk. mesh.Local describes the methods.
 type Store interface {
 	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
 	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
@@ -24,6 +24,7 @@ type Store interface {
 	Check(ctx context.Context, d digest.Digest) error
 	Fits(n int64) bool
 	Full() error
+	GrowingCopies
 }
 
 // Sender supplies the bytes of a download. Package disk declares the same interface, so that neither
@@ -54,16 +55,16 @@ type SparseCopy = interface {
 	Done() <-chan struct{}
 }
 
-// GrowingCopy is a local copy that can be read while it is being downloaded.
-type GrowingCopy interface {
-	io.ReadSeekCloser
-	// AllowRanges lets Read return bytes beyond a gap, and the end of the blob before it is verified. The byte that
-	// arrives last of all still waits for that.
-	AllowRanges()
+// GrowingCopies is the part of a Store that knows its readers of blobs which are being downloaded.
+type GrowingCopies interface {
+	// IsGrowing reports whether the Store has opened f on a growing copy.
+	IsGrowing(f io.Reader) bool
+	// AllowRanges lets such a reader return bytes beyond a gap, and the end of the blob before it is verified. The
+	// byte that arrives last of all still waits for that. Other readers are left alone.
+	AllowRanges(f io.Reader)
 }
 
-// Upstreams supplies the blobs of mirrored repositories. mesh.Outside and the optional interfaces beside it describe
-// the methods.
+// Upstreams supplies the blobs of mirrored repositories. mesh.Outside describes the methods.
 type Upstreams interface {
 	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
 	FetchRange(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error)

@@ -34,7 +34,6 @@
 //	pull_report.go      reports to the planner
 //	pull_trial.go       measures whether this node's link has room
 //	planner.go          answers such reports; finds the holders of an image
-//	planner_older.go    the queue while the mesh has nodes of older versions
 //
 // Where the bytes come from:
 //
@@ -67,8 +66,8 @@
 //
 // If the zone has a copy and clients pull it, a planner assigns the neighbours, see "Pulls". Otherwise, and if a plan
 // fails, the zone head of the blob does, using package line. The other nodes report their progress to the head: when they
-// need a source or have a planned one, then up to four times a second, and when they finish, unless the blob is small. If the head runs an
-// older version without chains, a node goes to the blob's sources directly.
+// need a source or have a planned one, then up to four times a second, and when they finish, unless the blob is small.
+// If the head does not answer, a node goes to the blob's sources directly.
 //
 // If a neighbour dies, denies having the blob or stalls, the download continues at the same offset
 // from that neighbour's own source. A neighbour that cannot answer yet sends keep-alives. While the

@@ -108,7 +108,7 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 	isFirst := dl.size < 0
 	if dl.storesCopy() && dl.fetcher.Load() == nil {
 		dl.requestEnd = 0
-		if isFirst && dl.svc.hasSparseCopies && dl.read.Partial != nil {
+		if isFirst && dl.read.Partial != nil {
 			dl.startsPartial = true
 			dl.requestEnd = off + 1
 		}

@@ -18,7 +18,7 @@ import (
 
 // oneBlobCatalog is the metadata of a mesh that mirrors. It references only the blob of the fakes.
 type oneBlobCatalog struct {
-	reconcile.Catalog
+	reconcile.Names
 	reconcile.Mirror
 	isMirrored bool
 }

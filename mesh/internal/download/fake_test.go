@@ -338,3 +338,8 @@ func (b *fakeBucket) OpenObject(ctx context.Context, d digest.Digest, off int64)
 	b.body = newFakeFile(b.blob[min(int(off), len(b.blob)):])
 	return b.body, int64(len(b.blob)), nil
 }
+
+func (*fakeDisk) IsGrowing(io.Reader) bool { return false }
+func (*fakeDisk) AllowRanges(io.Reader)    {}
+
+func (*fakeDisk) SparseCopy(digest.Digest) (SparseCopy, error) { return nil, oci.ErrUnsupported }

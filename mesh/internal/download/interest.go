@@ -7,18 +7,6 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// Importer is the entry of an import in the demandTable. Interest implements it.
-type Importer interface {
-	// IsRequired reports whether the blob must be stored even if the cache is too small for it.
-	IsRequired() bool
-	// IsHurried reports whether a client waits that would rather take more bytes than wait for the smallest delta.
-	IsHurried() bool
-	// IsRecall reports whether the blob belongs to the replacement of a blocked image.
-	IsRecall() bool
-	// SetAwaited says whether a client waits for the stream from the upstream.
-	SetAwaited(isAwaited bool)
-}
-
 // Interest records who has asked one of the mirror's jobs for a blob. The job and the download share it: the job notes
 // each request, and the download notes when its readers come and go. The zero value has no requests, and it is safe for
 // concurrent use.
@@ -42,47 +30,48 @@ func (i *Interest) NoteClient(isPatient bool) {
 // Require notes that a pin, a sync or a site list needs the whole blob.
 func (i *Interest) Require() { i.isRequired.Store(true) }
 
-// IsRequired implements Importer.
+// IsRequired reports whether the blob must be stored even if the cache is too small for it.
 func (i *Interest) IsRequired() bool { return i.isRequired.Load() }
 
 // NoteRecall notes that the replacement of a blocked image needs the blob.
 func (i *Interest) NoteRecall() { i.isRecall.Store(true) }
 
-// IsRecall implements Importer.
+// IsRecall reports whether the blob belongs to the replacement of a blocked image.
 func (i *Interest) IsRecall() bool { return i.isRecall.Load() }
 
-// SetAwaited implements Importer.
+// SetAwaited says whether a client waits for the stream from the upstream.
 func (i *Interest) SetAwaited(isAwaited bool) { i.isAwaited.Store(isAwaited) }
 
 // IsAwaited reports whether a client waits for the stream, which then keeps no limit for background work.
 func (i *Interest) IsAwaited() bool { return i.isAwaited.Load() }
 
-// IsHurried implements Importer. A client that reads through another node counts as hurried, unless all that asked were patient.
+// IsHurried reports whether a client waits that would rather take more bytes than wait for the smallest delta.
+// A client that reads through another node counts as hurried, unless all that asked were patient.
 func (i *Interest) IsHurried() bool {
 	return i.IsAwaited() && (i.hadHurriedClient.Load() || !i.hadPatientClient.Load())
 }
 
-// AddImporter registers one as waiting for d until remove is called. one must be a pointer.
-func (svc *Service) AddImporter(d digest.Digest, one Importer) (remove func()) {
+// AddImporter registers one as waiting for d until remove is called.
+func (svc *Service) AddImporter(d digest.Digest, one *Interest) (remove func()) {
 	svc.demands.update(d, func(all *blobDemands) { all.importers = append(slices.Clip(all.importers), one) })
 	return func() {
 		svc.demands.update(d, func(all *blobDemands) {
-			all.importers = slices.DeleteFunc(slices.Clone(all.importers), func(other Importer) bool { return other == one })
+			all.importers = slices.DeleteFunc(slices.Clone(all.importers), func(other *Interest) bool { return other == one })
 		})
 	}
 }
 
 // isRequired reports whether an import needs the blob even if the cache is too small for it.
 func (s demandSummary) isRequired() bool {
-	return slices.ContainsFunc(s.importers, Importer.IsRequired)
+	return slices.ContainsFunc(s.importers, (*Interest).IsRequired)
 }
 
 // isRecall reports whether an import needs the blob to replace a blocked image.
 func (s demandSummary) isRecall() bool {
-	return slices.ContainsFunc(s.importers, Importer.IsRecall)
+	return slices.ContainsFunc(s.importers, (*Interest).IsRecall)
 }
 
 // hasOnlyPatientImporters reports whether the blob is being imported, and for no client that is in a hurry.
 func (s demandSummary) hasOnlyPatientImporters() bool {
-	return len(s.importers) > 0 && !slices.ContainsFunc(s.importers, Importer.IsHurried)
+	return len(s.importers) > 0 && !slices.ContainsFunc(s.importers, (*Interest).IsHurried)
 }

@@ -272,7 +272,7 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	switch kind := r.Header.Get(partialHeader); {
 	case kind == "short":
 		q.partial = schedule.ShortRead
-	case kind != "" || q.mayBeAhead: // older nodes send no partialHeader
+	case kind != "" || q.mayBeAhead:
 		q.partial = schedule.LongRead
 	}
 	return q, nil

@@ -23,8 +23,6 @@ func (svc *Service) Routes() map[string]func(http.ResponseWriter, *http.Request)
 		"GET /blobs/{digest}/object":    svc.serveObject,
 		"POST /blobs/{digest}/line":     svc.serveProgressReport,
 		"POST /blobs/{digest}/plan":     svc.serveReport,
-		"POST /blobs/{digest}/queue":    svc.serveQueueJoin,
-		"POST /blobs/{digest}/ring":     svc.serveQueueClose,
 		"POST /blobs/{digest}/check":    svc.serveSizeCheck,
 		"POST /blobs/{digest}/mismatch": svc.serveMismatchNotice,
 	}
@@ -57,13 +55,13 @@ func (svc *Service) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if q.partial != schedule.Unwanted {
 		svc.reconciler.NoteRangeRead(q.digest, size)
 	}
-	if growing, isGrowing := f.(GrowingCopy); !isGrowing {
+	if !svc.local.IsGrowing(f) {
 		w.Header().Set(durableOnlyHeader, "1")
 	} else if r.Method == http.MethodGet {
 		// Bytes that wait for the verification cross the hops of a chain one after another. The next node verifies the
 		// blob too, so only the last byte waits.
 		if q.place > 0 {
-			growing.AllowRanges()
+			svc.local.AllowRanges(f)
 		}
 		f = svc.holdDemand(f, size, q.digest, want, svc.demands.add(q.digest, want), nil) // the peer asks again by itself
 	}
@@ -137,8 +135,7 @@ func (svc *Service) applyPeerPriority(r *http.Request, q blobRequest) *demand {
 }
 
 // startKeepAlive sends "102 Processing" periodically until stop is called, if the request may block. This
-// lets the requester tell a busy node from a frozen process. An older requester accepts at most five such
-// responses, but times out after four, before reaching that limit.
+// lets the requester tell a busy node from a frozen process.
 func (svc *Service) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
 	if !q.mayBlock() {
 		return func() {}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -34,10 +33,9 @@ type pull struct {
 	indexes   map[digest.Digest]int // into layers
 	startedAt time.Time
 
-	hasSuccessor atomic.Bool   // another node has asked for a layer
-	hasPlan      chan struct{} // closed once the first plan has arrived, or is known not to
-	updateDue    chan struct{} // wakes run
-	reportDue    chan struct{} // wakes sendReports
+	hasPlan   chan struct{} // closed once the first plan has arrived, or is known not to
+	updateDue chan struct{} // wakes run
+	reportDue chan struct{} // wakes sendReports
 
 	reporting      lock.Mutex           // keeps the reports in order, and guards failedPlanners
 	failedPlanners map[string]time.Time // when each has failed
@@ -145,10 +143,10 @@ func (svc *Service) joinImagePull(d digest.Digest, read oci.Read) *pull {
 }
 
 // startLoneBlobPull returns a new pull for a client's download that belongs to no image. It returns nil if the blob
-// probably has to enter the zone first, or if older nodes may be in its chain.
+// probably has to enter the zone first.
 func (dl *download) startLoneBlobPull(ctx context.Context) *pull {
 	svc := dl.svc
-	if dl.kind != forClient || dl.skipsZoneHead || dl.read.Partial != nil || dl.read.IsArriving || svc.hasOlderNodes() {
+	if dl.kind != forClient || dl.skipsZoneHead || dl.read.Partial != nil || dl.read.IsArriving {
 		return nil
 	}
 	head := svc.localZoneHead(dl.digest)
@@ -172,12 +170,8 @@ func (p *pull) start(ctx context.Context) {
 // run joins the queue, and keeps the pull up to date until it is over.
 func (p *pull) run(ctx context.Context) {
 	defer p.finish()
-	if !p.isLoneBlob() && p.svc.hasOlderNodes() {
-		p.requestTicket(ctx)
-	} else {
-		p.awaitSimultaneousRequests(ctx)
-		p.sendReport(ctx, plan.Report{})
-	}
+	p.awaitSimultaneousRequests(ctx)
+	p.sendReport(ctx, plan.Report{})
 	close(p.hasPlan)
 	p.mu.Lock()
 	p.activeAt = time.Now() // the downloads have waited for the plan
@@ -186,7 +180,7 @@ func (p *pull) run(ctx context.Context) {
 	if first.Place == 0 && p.isLoneBlob() {
 		return
 	}
-	if first.Place > 0 && !first.IsFromTicket {
+	if first.Place > 0 {
 		p.svc.self.Tasks.Start(ctx, p.sendReports)
 	}
 	tick := time.NewTicker(pullCheckInterval)

@@ -239,7 +239,7 @@ func (p *pull) findFirstExpectedLocked(now time.Time) int {
 // isOfferedLocked reports whether this node expects to download the layer, or the planner still thinks so. A refusal before
 // the planner knows would count as this node's fault.
 func (p *pull) isOfferedLocked(layer int, now time.Time) bool {
-	reportsChanges := p.plan.IsCrowd && !p.plan.IsFromTicket && p.hasClientLocked(now)
+	reportsChanges := p.plan.IsCrowd && p.hasClientLocked(now)
 	return layer >= p.findFirstExpectedLocked(now) || (reportsChanges && layer >= p.firstPlanned)
 }
 
@@ -277,7 +277,6 @@ func (svc *Service) awaitLayerForNeighbour(ctx context.Context, d digest.Digest)
 func (p *pull) addSuccessor(layer int) (remove func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.hasSuccessor.Store(true)
 	p.uses[layer].awaitedAt = time.Now()
 	p.uses[layer].successors++
 	if !p.plan.IsCrowd {

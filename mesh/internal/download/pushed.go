@@ -99,7 +99,7 @@ func (svc *Service) ReceiveCopy(w http.ResponseWriter, r *http.Request, d digest
 	})
 	defer body.Close()
 	from, known := svc.self.Members.Ring().Node(peer.Caller(r.Context()))
-	if !known || r.Header.Get(peers.SenderHeader) == "" || r.ContentLength <= TinyBlobSize { // an older sender, or a blob too small to follow
+	if !known || r.ContentLength <= TinyBlobSize { // a stranger, or a blob too small to follow
 		return svc.local.Put(r.Context(), d, r.ContentLength, body)
 	}
 	if !dl.startsInBackground() && r.Header.Get(link.LowPriorityHeader) == "" {

@@ -184,7 +184,7 @@ func (f *rangeFetcher) readDemands(now time.Time) demandSummary {
 	return demands
 }
 
-func (f *rangeFetcher) setStreamPriority(importers []Importer, isAwaited bool) {
+func (f *rangeFetcher) setStreamPriority(importers []*Interest, isAwaited bool) {
 	for _, one := range importers {
 		one.SetAwaited(isAwaited)
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/plan"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
-	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
 // Config holds the dependencies and settings of a Service.
@@ -26,16 +25,14 @@ type Config struct {
 	Reconciler  *reconcile.Reconciler // keeps the cache within its size
 	Deltas      deltas.Config         // without Transport, which the Service provides
 
-	Store           Store
-	HasSparseCopies bool                 // Store.SparseCopy works
-	Sizes           reconcile.SizeReader // nil without metadata
-	Upstreams       Upstreams
-	HasUpstreams    bool // Upstreams.Fetch and Upstreams.GivesDeltas may be called
-	Bucket          Bucket
+	Store        Store
+	Sizes        reconcile.SizeReader // nil without metadata
+	Upstreams    Upstreams
+	HasUpstreams bool // Upstreams.Fetch and Upstreams.GivesDeltas may be called
+	Bucket       Bucket
 
 	// mesh.BlobsConfig describes the remaining fields.
 	FindPulledImage func(repo string, layer digest.Digest) (image oci.Manifest, isKnown bool)
-	HasOlderNodes   func() bool
 	AlwaysDeltas    bool
 	RepairRate      int64
 }
@@ -50,21 +47,18 @@ type Service struct {
 	deltas      *deltas.Service
 	reconciler  *reconcile.Reconciler
 
-	local           Store
-	hasSparseCopies bool
-	sizes           reconcile.SizeReader
-	upstreams       Upstreams
-	hasUpstreams    bool
-	bucket          Bucket
-	hasOlderNodes   func() bool
-	alwaysDeltas    bool
-	started         time.Time
-	buffers         sync.Pool // of *[peers.CopyBufferSize]byte
+	local        Store
+	sizes        reconcile.SizeReader
+	upstreams    Upstreams
+	hasUpstreams bool
+	bucket       Bucket
+	alwaysDeltas bool
+	started      time.Time
+	buffers      sync.Pool // of *[peers.CopyBufferSize]byte
 
 	chains        chainRegistry
 	pulls         pullTable
 	planner       plan.Planner
-	tickets       line.Queues // for nodes of older versions
 	demands       demandTable
 	inbound       inboundTransfers
 	history       schedule.History
@@ -79,20 +73,16 @@ type Service struct {
 func New(cfg Config) *Service {
 	svc := &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, silentZones: cfg.SilentZones, reconciler: cfg.Reconciler,
-		local: cfg.Store, hasSparseCopies: cfg.HasSparseCopies, sizes: cfg.Sizes,
+		local: cfg.Store, sizes: cfg.Sizes,
 		upstreams: cfg.Upstreams, hasUpstreams: cfg.HasUpstreams, bucket: cfg.Bucket,
 		alwaysDeltas:  cfg.AlwaysDeltas,
 		started:       time.Now(),
 		buffers:       sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 		chains:        newChainRegistry(cfg.Self.ID),
 		pulls:         pullTable{findImage: cfg.FindPulledImage},
-		hasOlderNodes: cfg.HasOlderNodes,
 		rangeSlots:    newRangeSlots(),
 		verifiedSizes: newVerifiedSizes(),
 		repairLimiter: newRepairLimiter(cfg.RepairRate),
-	}
-	if svc.hasOlderNodes == nil {
-		svc.hasOlderNodes = func() bool { return false }
 	}
 	cfg.Deltas.Transport = deltaTransport{svc}
 	svc.deltas = deltas.New(cfg.Deltas)

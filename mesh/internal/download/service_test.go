@@ -38,6 +38,10 @@ type noJournals struct{ deltas.Store }
 
 func (noJournals) Journal(digest.Digest) (deltas.Journal, error) { return nil, errors.ErrUnsupported }
 
+func (noJournals) Walk(context.Context, digest.Digest, func(digest.Digest, int64, time.Time) bool) error {
+	return nil
+}
+
 // steadyBody is a link.Body that fills each Read after a delay.
 type steadyBody struct {
 	left  int

@@ -98,7 +98,6 @@ func (svc *Service) verifyLocalSize(ctx context.Context, d digest.Digest, want i
 
 // requestSizeChecks asks all other live members to verify their copy of d if its size differs from want.
 // Otherwise a member would keep serving a truncated copy, and no node would fetch the blob from the upstream.
-// Older versions lack the endpoint, and find the damage in their next scrub.
 func (svc *Service) requestSizeChecks(ctx context.Context, d digest.Digest, want int64) {
 	peer.Broadcast(ctx, svc.self.Members.Ring().Nodes(), svc.peers.IsDown, 0, func(ctx context.Context, n ring.Node) error {
 		if n.ID != svc.self.ID && !svc.peers.IsUnresponsive(n.ID) {

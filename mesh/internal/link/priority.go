@@ -128,7 +128,6 @@ func (l *Links) reportClientBytes(ctx context.Context, from string, n int) {
 	}
 	if limiter, _ := l.rateLimiterNode(from); limiter != l.self.ID && !l.shouldSkipLimiter(link, limiter) {
 		l.self.Tasks.Start(ctx, func(ctx context.Context) {
-			// An older limiter takes this for a request of one byte, which is harmless.
 			_, _ = l.askLimiterAndRecord(ctx, link, limiter, allowanceRequest{From: from, Cause: CausePull, Bytes: 1, Came: unreported})
 		})
 	}

@@ -201,7 +201,7 @@ func (s *SilentZones) pingAny(ctx context.Context, ids []string) bool {
 
 // Announce records that a zone is silent, and tells the other nodes of this zone in the background.
 // Each layer of an image may have a different zone head, and without the notice each head would wait for the
-// silent zone again. An older node answers the notice with 404.
+// silent zone again.
 func (s *SilentZones) Announce(ctx context.Context, zone string) {
 	wasKnown := s.Has(zone)
 	s.add(zone)

@@ -66,7 +66,7 @@ func TestHoldingsRoundTrip(t *testing.T) {
 			}, func(string) int64 { return peers.NoRoom })
 		})
 		got, err := client.RequestHoldingsAndRoom(t.Context(), "far", ds, fingerprint)
-		if err != nil || !slices.Equal(got.Held, want) || got.Room != peers.NoRoom || got.IsOutdated {
+		if err != nil || !slices.Equal(got.Held, want) || got.Room != peers.NoRoom {
 			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
 	})

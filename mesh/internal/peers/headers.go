@@ -4,7 +4,7 @@ package peers
 const RepairHeader = "Flotilla-Repair"
 
 // SenderHeader marks a PUT from a node that understands status 202. Its value is the sender's
-// ID, but the receiver trusts only the identity of the TLS connection.
+// ID, but the receiver trusts only the identity of the TLS connection. Version 0.10.0 requires it for that status.
 const SenderHeader = "Flotilla-Node"
 
 // DeltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value

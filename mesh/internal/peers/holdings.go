@@ -30,8 +30,7 @@ const maxHoldingsRequestSize = MaxHoldingsDigests * 65
 // confirmations. Its value is the fingerprint of the requester's membership.
 const membershipParam = "under"
 
-// roomParam is the query parameter that asks for Holdings.Room, in roomSize bytes after the bits. Versions up to 0.4
-// ignore it.
+// roomParam is the query parameter that asks for Holdings.Room, in roomSize bytes after the bits.
 const (
 	roomParam = "room"
 	roomSize  = 8
@@ -45,9 +44,8 @@ const (
 
 // Holdings is a member's answer about some blobs.
 type Holdings struct {
-	Held       []bool
-	Room       int64 // size of the largest blob that the member would store, in bytes
-	IsOutdated bool  // the member's version tells no room, and confirms no copy as a stand-in or a spare
+	Held []bool
+	Room int64 // size of the largest blob that the member would store, in bytes
 }
 
 // RequestHoldings asks a member which of ds it holds durably.
@@ -75,14 +73,20 @@ func (c *Client) postHoldings(ctx context.Context, timeout time.Duration, node, 
 	if err != nil {
 		return Holdings{}, err
 	}
-	h := Holdings{Held: make([]bool, len(ds)), Room: AmpleRoom}
-	switch bitsLen := (len(ds) + 7) / 8; len(answer) {
-	case bitsLen:
-		h.IsOutdated = true
-	case bitsLen + roomSize:
-		h.Room = int64(binary.BigEndian.Uint64(answer[bitsLen:]))
-	default:
+
+	bitsLen := (len(ds) + 7) / 8
+	wantLen := bitsLen
+	asksForRoom := strings.HasSuffix(query, roomParam)
+	if asksForRoom {
+		wantLen += roomSize
+	}
+	if len(answer) != wantLen {
 		return Holdings{}, oci.ErrUnavailable.Because("%d bytes answer a question about %d blobs", len(answer), len(ds))
+	}
+
+	h := Holdings{Held: make([]bool, len(ds)), Room: AmpleRoom}
+	if asksForRoom {
+		h.Room = int64(binary.BigEndian.Uint64(answer[bitsLen:]))
 	}
 	for i := range h.Held {
 		h.Held[i] = answer[i/8]>>(i%8)&1 == 1

@@ -114,7 +114,7 @@ func TestEachBlobGetsItsOwnAnswer(t *testing.T) {
 		for _, count := range []int{0, 1, 8, 9, MaxHoldingsDigests} {
 			got, err := c.RequestHoldingsAndRoom(t.Context(), "other", ds[:count], membership)
 			wantRoom := int64(len(membership)) + NoRoom
-			if err != nil || !slices.Equal(got.Held, want[:count]) || got.Room != wantRoom || got.IsOutdated {
+			if err != nil || !slices.Equal(got.Held, want[:count]) || got.Room != wantRoom {
 				t.Errorf("asking about %d blobs under %q: %+v, %v; want every third held, and the room %d", count, membership, got, err, wantRoom)
 			}
 		}
@@ -132,7 +132,7 @@ func TestHoldingsKeepTheirReleasedFormat(t *testing.T) {
 		wantErr error
 	}{
 		{name: "with room", answer: "\x05\x01\x00\x00\x00\x00\x00\x00\x01\x02", want: Holdings{Held: held, Room: 0x102}},
-		{name: "of version 0.4", answer: "\x05\x01", want: Holdings{Held: held, Room: AmpleRoom, IsOutdated: true}},
+		{name: "without room", answer: "\x05\x01", wantErr: oci.ErrUnavailable},
 		{name: "too short", answer: "\x05", wantErr: oci.ErrUnavailable},
 		{name: "beyond any limit", answer: strings.Repeat("x", maxCallResponseSize+1), wantErr: oci.ErrUnavailable},
 		{name: "too long", answer: "\x05\x01\x00", wantErr: oci.ErrUnavailable},

@@ -96,8 +96,8 @@ func (c *Client) connectToAnyPeer(ctx context.Context, except []ring.Node) (node
 	return node, c.Ping(ctx, node) == nil
 }
 
-// probeUplink reports whether node accepts bytes at spareUplinkFactor times rate, which is in bytes per second. The
-// refusal of an older node counts too, because a needless copy does less harm than a push that waits.
+// probeUplink reports whether node accepts bytes at spareUplinkFactor times rate, which is in bytes per second. A
+// refusal counts too, because a needless copy does less harm than a push that waits.
 func (c *Client) probeUplink(ctx context.Context, node string, rate float64, cost time.Duration) bool {
 	size := min(max(rate*cost.Seconds(), MinSpeedProbeSize), maxUplinkProbeSize)
 	seconds := min(size/max(rate*spareUplinkFactor, 1), ProbeTimeout.Seconds())

@@ -90,8 +90,6 @@ type Plan struct {
 	Fastest int64         `json:"fastest,omitempty"` // the highest recent inflow in the queue; 0 if this node is not compared
 	// Trial names a node from which to read a sample beside the downloads, and report its speed.
 	Trial string `json:"trial,omitempty"`
-
-	IsFromTicket bool `json:"-"` // the node has made the plan itself, because the mesh has nodes that know no planner
 }
 
 // Source is the node from which to read some layers.
@@ -105,7 +103,7 @@ type Source struct {
 func (p Plan) IsStarving(inflow int64) bool { return inflow > 0 && slowFactor*inflow < p.Fastest }
 
 // Binds reports whether only the planner may change the source of the layer.
-func (p Plan) Binds(layer int) bool { return p.InZone.Has(layer) && !p.IsFromTicket }
+func (p Plan) Binds(layer int) bool { return p.InZone.Has(layer) }
 
 // FindSource returns the node from which to read the layer, or "" if the layer's zone head chooses it.
 func (p Plan) FindSource(layer int) string { return p.findEntry(layer).Node }

@@ -169,9 +169,6 @@ func (w *Window) ChooseLayers(plan Plan, due LayerSet, inflow int64) (chosen []i
 		fits := room > 0 || !plan.Ready.Has(i) || layer.isTiny()
 		isInWindow := fits && ahead <= windowSize && running < maxRunning
 		isDue := plan.Overdue.Has(i) || (readsAhead && (isInWindow || due.Has(i)))
-		if plan.IsFromTicket && running >= maxRunning { // a ticket makes all layers overdue
-			isDue = due.Has(i)
-		}
 		if isDue && layer.isUntouched() && plan.InZone.Has(i) {
 			chosen = append(chosen, i)
 			layer.IsRunning = true

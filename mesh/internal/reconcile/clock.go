@@ -6,8 +6,7 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// UseClock is a Store whose times of last use stay in order when the system clock is wrong.
-// disk.Store implements it.
+// UseClock is the part of a Store that keeps the times of last use in order when the system clock is wrong.
 type UseClock interface {
 	// Now returns the time that a use of a blob would record. It has a monotonic clock reading only if it is the
 	// system time.

@@ -17,19 +17,17 @@ type Config struct {
 	Self    *peers.Self
 	Peers   *peers.Client
 	Store   Store
-	Lister  DigestLister // a quicker way to scan Store; may be nil
 	Copier  Copier
-	Catalog Catalog // without it, no pass runs
-	Pins    Pins    // nil if nothing is pinned
-	Mirror  Mirror  // nil if nothing is mirrored
+	Catalog Names  // without it, no pass runs
+	Pins    Pins   // nil if nothing is pinned
+	Mirror  Mirror // nil if nothing is mirrored
 	Bucket  Bucket
 
-	CacheSize        int64         // byte limit for copies that this node does not own; 0 means no limit
-	StoreAsksForRoom bool          // a full Store calls EvictForRoom, so a pass need not guess how much to evict
-	RepairRate       int64         // bytes per second at which Copier works, for estimates
-	Grace            time.Duration // how long an unreferenced blob stays after its last use; 0 means a day
-	Settle           time.Duration // how long after startup a pass deletes nothing; 0 means 10 minutes
-	RangeReadTTL     time.Duration // how long a reader of ranges may pause and still find a blob that exceeds the cache
+	CacheSize    int64         // byte limit for copies that this node does not own; 0 means no limit
+	RepairRate   int64         // bytes per second at which Copier works, for estimates
+	Grace        time.Duration // how long an unreferenced blob stays after its last use; 0 means a day
+	Settle       time.Duration // how long after startup a pass deletes nothing; 0 means 10 minutes
+	RangeReadTTL time.Duration // how long a reader of ranges may pause and still find a blob that exceeds the cache
 }
 
 // Copier moves blobs between this node and others. It is throttled until a client waits for the blob.
@@ -64,19 +62,19 @@ type Store interface {
 	Has(d digest.Digest) bool
 	Touch(d digest.Digest) (size int64, held bool)
 	Full() error
-	Walk(ctx context.Context, after digest.Digest, fn func(d digest.Digest, size int64, used time.Time) bool) error
 	Remove(d digest.Digest, cutoff time.Time) (removed bool, err error)
+	DigestLister
 	UseClock
 	RoomMeter
 }
 
-// RoomMeter is a Store that knows its free space. disk.Store describes the methods.
+// RoomMeter is the part of a Store that knows its free space. disk.Store describes the methods.
 type RoomMeter interface {
 	Room() (int64, error)
 	Fits(n int64) bool
 }
 
-// Pins tells which blobs this node's zone must hold. mesh.PinCopies describes the method.
+// Pins tells which blobs this node's zone must hold. mesh.Pins describes the method.
 type Pins interface {
 	PinnedCopies(ds []digest.Digest) ([]int, error)
 }
@@ -86,13 +84,6 @@ type Mirror interface {
 	Mirrored(ds []digest.Digest) (only, again []bool, err error)
 	IsLoose(d digest.Digest) bool
 	EvictionRanker
-}
-
-// Catalog is all that a Reconciler reads and records in the metadata.
-type Catalog interface {
-	Names
-	SizeReader
-	UnappliedLog
 }
 
 // Names is the metadata as a reconcile pass uses it. The metadata is the authority on which blobs
@@ -112,6 +103,8 @@ type Names interface {
 	Lost(ctx context.Context, d digest.Digest, since time.Time) error
 	// Found records that a member holds d again.
 	Found(ctx context.Context, d digest.Digest) error
+	SizeReader
+	UnappliedLog
 }
 
 // Wanted is a blob that some node must hold.

@@ -2,7 +2,6 @@ package reconcile
 
 import (
 	"context"
-	"slices"
 
 	"github.com/opencontainers/go-digest"
 
@@ -75,34 +74,13 @@ func (rc *Reconciler) fetchHoldings(ctx context.Context, node string, ds []diges
 	} else {
 		rc.memberRooms.Store(node, answer.Room)
 	}
-	if answer.IsOutdated && membership != "" && slices.Contains(answer.Held, false) {
-		err = rc.addUnconfirmedCopies(ctx, node, ds, answer.Held)
-	}
 	return answer, err
-}
-
-// addUnconfirmedCopies sets in held the copies that a member of an older version has as a stand-in or a spare, if this
-// node is draining. That member cannot confirm them, but it evicts none while an owner lacks the blob, and no spare.
-func (rc *Reconciler) addUnconfirmedCopies(ctx context.Context, node string, ds []digest.Digest, held []bool) error {
-	r := rc.self.Members.Ring()
-	self, _ := r.Node(rc.self.ID)
-	member, _ := r.Node(node)
-	if !self.Leaves || member.Weight == 0 {
-		return nil
-	}
-	stored, err := rc.peers.RequestHoldings(ctx, node, ds)
-	for i, isStored := range stored {
-		held[i] = held[i] || (isStored && !peers.ContainsNode(r.Owners(ds[i]), node))
-	}
-	return err
 }
 
 // lookupSize returns the size of d according to the local copy or the metadata, or 0 if neither knows it.
 func (rc *Reconciler) lookupSize(d digest.Digest) int64 {
-	if rc.lister != nil {
-		if size, _, held := rc.lister.Stat(d); held {
-			return size
-		}
+	if size, _, held := rc.local.Stat(d); held {
+		return size
 	}
 	if rc.names != nil {
 		if sizes, err := rc.names.Sizes([]digest.Digest{d}); err == nil && len(sizes) == 1 {

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// EvictionRanker is an Outside that knows which mirrored blobs matter in an outage.
+// EvictionRanker is the part of a Mirror that knows which mirrored blobs matter in an outage.
 type EvictionRanker interface {
 	// EvictionRanks returns the rank of each of ds.
 	EvictionRanks(ds []digest.Digest) ([]EvictionRank, error)
@@ -93,18 +93,13 @@ func (rc *Reconciler) rankMirroredBlobs(batch []blobState) (map[digest.Digest]Ev
 	return ranks, nil
 }
 
-// excessCacheBytes returns how many bytes of surplus copies to evict to bring the cache within its limit. If
-// the disk is full and the store does not request evictions itself, the result is at least a tenth of the
-// cache.
+// excessCacheBytes returns how many bytes of surplus copies to evict to bring the cache within its limit.
+// A full disk asks for room itself, see EvictForRoom.
 func (p *pass) excessCacheBytes() int64 {
-	var excess int64
-	if p.cacheSize > 0 {
-		excess = p.health.CacheBytes - p.cacheSize
+	if p.cacheSize <= 0 {
+		return 0
 	}
-	if !p.storeAsksForRoom && p.local.Full() != nil {
-		excess = max(excess, p.health.CacheBytes/10+1)
-	}
-	return excess
+	return p.health.CacheBytes - p.cacheSize
 }
 
 // evictSurplus deletes surplus copies, in the order of compareForEviction, until the cache is within

@@ -230,13 +230,6 @@ func TestOnlyRanksOfMirroredBlobsShortenTheirStay(t *testing.T) {
 		if want := []time.Duration{2 * time.Hour, time.Hour, -time.Hour}; !slices.Equal(ages, want) || err != nil {
 			t.Errorf("the copies count as %v old, %v; want %v", ages, err, want)
 		}
-
-		p.storeAsksForRoom = false
-		s.cache.isFull.Store(true)
-		p.health.CacheBytes = 1000
-		if got := p.excessCacheBytes(); got != 101 {
-			t.Errorf("a full disk gives up %d of 1000 cached bytes, want a tenth and one", got)
-		}
 	})
 }
 

@@ -36,24 +36,22 @@ func (s scene) listEvicted() (evicted []int) {
 
 func TestPassEvictsTheCheapestCopiesAndNoMore(t *testing.T) {
 	for name, row := range map[string]struct {
-		limit             int64
-		ranks             map[digest.Digest]EvictionRank
-		isFull, mustGuess bool
-		want              []int
+		limit  int64
+		ranks  map[digest.Digest]EvictionRank
+		isFull bool
+		want   []int
 	}{
-		"no limit":                       {mustGuess: true},
+		"no limit":                       {},
 		"one byte too many":              {limit: 4*blobSize - 1, want: []int{1}},
 		"two blobs too many":             {limit: 2 * blobSize, want: []int{1, 2}},
 		"an untagged blob ages faster":   {limit: 3 * blobSize, ranks: map[digest.Digest]EvictionRank{nthDigest(2): RankUntagged}, want: []int{2}},
 		"an irreplaceable blob is last":  {limit: blobSize, ranks: map[digest.Digest]EvictionRank{nthDigest(2): RankIrreplaceable}, want: []int{1, 3, 4}},
 		"a full disk that asks for room": {isFull: true},
-		"a full disk that does not":      {isFull: true, mustGuess: true, want: []int{1}},
 	} {
 		runScene(t, name, func(t *testing.T, s scene) {
 			s.fillCache(4)
 			s.ranks = row.ranks
 			s.cache.cacheSize = row.limit
-			s.cache.storeAsksForRoom = !row.mustGuess
 			s.cache.isFull.Store(row.isFull)
 			h := s.cache.mustRunPass()
 			left := int64(4 - len(row.want))

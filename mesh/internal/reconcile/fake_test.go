@@ -23,7 +23,7 @@ import (
 // blobSize is the size of every blob of a fakeMesh.
 const blobSize = 100
 
-// fakeMesh is some Reconcilers with their disks in memory. It is their Membership, Catalog, Pins and Mirror. A test
+// fakeMesh is some Reconcilers with their disks in memory. It is their Membership, Names, Pins and Mirror. A test
 // changes its fields only while no pass runs, or from a hook.
 type fakeMesh struct {
 	t        *testing.T
@@ -49,20 +49,19 @@ type fakeMesh struct {
 	lostSince time.Time // of the last call of Lost
 }
 
-// fakeNode is a Reconciler, and its Store, DigestLister and Copier.
+// fakeNode is a Reconciler, and its Store and Copier.
 type fakeNode struct {
 	*Reconciler
 	mesh *fakeMesh
 	id   string
 
-	disk       map[digest.Digest]time.Time // the last use of each copy
-	copied     []string                    // each call of Download and Send, with its cause
-	transfers  []Transfer
-	failsUpTo  digest.Digest // downloads of the blobs up to this one fail
-	capacity   int64         // in bytes; 0 means no limit
-	isOutdated bool          // it answers as version 0.4 does
-	isSilent   bool          // it answers no request
-	onRequest  func()        // called after it has answered a holdings request; may be nil
+	disk      map[digest.Digest]time.Time // the last use of each copy
+	copied    []string                    // each call of Download and Send, with its cause
+	transfers []Transfer
+	failsUpTo digest.Digest // downloads of the blobs up to this one fail
+	capacity  int64         // in bytes; 0 means no limit
+	isSilent  bool          // it answers no request
+	onRequest func()        // called after it has answered a holdings request; may be nil
 
 	isFull atomic.Bool
 	stats  atomic.Int64 // files that were examined
@@ -81,8 +80,8 @@ func newFakeMesh(t *testing.T, replicas int, zones ...string) *fakeMesh {
 		n := &fakeNode{mesh: m, id: member.ID, disk: map[digest.Digest]time.Time{}}
 		self, client := peerstest.NewNode(t, n.id, m, m.serve)
 		n.Reconciler = New(Config{
-			Self: self, Peers: client, Store: n, Lister: n, Copier: n, Catalog: m, Pins: m, Mirror: m, Bucket: &m.bucket,
-			StoreAsksForRoom: true, RepairRate: 1 << 20, RangeReadTTL: time.Minute,
+			Self: self, Peers: client, Store: n, Copier: n, Catalog: m, Pins: m, Mirror: m, Bucket: &m.bucket,
+			RepairRate: 1 << 20, RangeReadTTL: time.Minute,
 		})
 		m.nodes = append(m.nodes, n)
 	}
@@ -100,8 +99,6 @@ func (m *fakeMesh) serve(w http.ResponseWriter, r *http.Request) error {
 		return peerstest.ErrRefused
 	case r.URL.Path == "/blobs/wake":
 		return n.ServeWake(w, r)
-	case n.isOutdated:
-		return n.serveAsOutdated(w, r)
 	case r.URL.Path == StandInPath:
 		return n.ServeStandIn(w, r)
 	case n.onRequest != nil:
@@ -279,10 +276,6 @@ func (n *fakeNode) Room() (int64, error) {
 func (n *fakeNode) Stat(d digest.Digest) (int64, time.Time, bool) {
 	n.stats.Add(1)
 	return blobSize, n.lastUse(d), n.Has(d)
-}
-
-func (n *fakeNode) Walk(context.Context, digest.Digest, func(digest.Digest, int64, time.Time) bool) error {
-	return errors.New("a walk examines every file")
 }
 
 func (n *fakeNode) WalkDigests(_ context.Context, after digest.Digest, fn func(digest.Digest) bool) error {

@@ -162,13 +162,11 @@ func (p *pass) scanBlobs(ctx context.Context) error {
 			p.startEarlyRepairs()
 		}
 	}
-	if store := p.lister; store != nil { // the scan has not seen all sizes
-		bytes, err := store.StoredBytes(ctx)
-		if err != nil {
-			return err
-		}
-		p.health.HeldBytes = bytes
+	heldBytes, err := p.local.StoredBytes(ctx) // the scan has not seen all sizes
+	if err != nil {
+		return err
 	}
+	p.health.HeldBytes = heldBytes
 	p.updateHealth(func(h *Health) { h.At = time.Now() })
 	p.evictableBytes.Store(p.health.CacheBytes)
 	p.missingPins.finishPass()

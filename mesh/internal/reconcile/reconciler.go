@@ -17,15 +17,13 @@ type Reconciler struct {
 	self      *peers.Self
 	peers     *peers.Client
 	local     Store
-	lister    DigestLister // may be nil
 	copier    Copier
-	names     Catalog // may be nil
-	pins      Pins    // may be nil
-	upstreams Mirror  // may be nil
+	names     Names  // may be nil
+	pins      Pins   // may be nil
+	upstreams Mirror // may be nil
 	bucket    Bucket
 
 	cacheSize          int64
-	storeAsksForRoom   bool
 	repairRate         int64
 	grace, settleDelay time.Duration
 	rangeReadTTL       time.Duration
@@ -56,9 +54,9 @@ type Reconciler struct {
 // runs the passes.
 func New(cfg Config) *Reconciler {
 	rc := &Reconciler{
-		self: cfg.Self, peers: cfg.Peers, local: cfg.Store, lister: cfg.Lister, copier: cfg.Copier,
+		self: cfg.Self, peers: cfg.Peers, local: cfg.Store, copier: cfg.Copier,
 		names: cfg.Catalog, pins: cfg.Pins, upstreams: cfg.Mirror, bucket: cfg.Bucket,
-		cacheSize: cfg.CacheSize, storeAsksForRoom: cfg.StoreAsksForRoom, repairRate: cfg.RepairRate,
+		cacheSize: cfg.CacheSize, repairRate: cfg.RepairRate,
 		rangeReadTTL: cfg.RangeReadTTL, started: time.Now(),
 		grace:       cmp.Or(cfg.Grace, 24*time.Hour),
 		settleDelay: cmp.Or(cfg.Settle, 10*time.Minute),

@@ -41,7 +41,7 @@ type EvictionGoal = struct {
 	IsAllOrNothing bool
 }
 
-// UnappliedLog is a Names whose log may have entries that its reads do not show yet.
+// UnappliedLog is the part of Names that knows the log entries which its reads do not show yet.
 type UnappliedLog interface {
 	// UnappliedBlobs returns the blobs that such entries reference.
 	UnappliedBlobs() (map[digest.Digest]bool, error)

@@ -78,18 +78,17 @@ func (v *blobState) ranksBefore(a, b string) bool {
 	return cmp.Or(cmp.Compare(place(a), place(b)), cmp.Compare(a, b)) < 0
 }
 
-// DigestLister is a Store that can list its blobs without examining each file. disk.Store implements
-// it.
+// DigestLister is the part of a Store that lists its blobs without examining each file.
 type DigestLister interface {
-	// WalkDigests is like Store.Walk, without sizes and times.
+	// WalkDigests is like mesh.Local.Walk, without sizes and times.
 	WalkDigests(ctx context.Context, after digest.Digest, fn func(d digest.Digest) bool) error
-	// Stat returns what Store.Walk would report of d.
+	// Stat returns what mesh.Local.Walk would report of d.
 	Stat(d digest.Digest) (size int64, used time.Time, held bool)
 	// StoredBytes returns the size of all blobs.
 	StoredBytes(ctx context.Context) (int64, error)
 }
 
-// SizeReader is a Names whose Wanted omits the sizes, because each costs a random read.
+// SizeReader is the part of Names that reads sizes. Wanted may omit them, because each costs a random read.
 type SizeReader interface {
 	// Sizes returns the size of each of ds, or 0 if it is not wanted. A nil result means that Wanted has the sizes.
 	Sizes(ds []digest.Digest) ([]int64, error)
@@ -98,7 +97,7 @@ type SizeReader interface {
 // statCopy sets the size and the last use of an unexamined copy, or notes that it is gone.
 func (rc *Reconciler) statCopy(v *blobState) {
 	if v.isUnexamined {
-		v.size, v.lastUsed, v.held = rc.lister.Stat(v.digest)
+		v.size, v.lastUsed, v.held = rc.local.Stat(v.digest)
 		v.isUnexamined = false
 	}
 }
@@ -164,18 +163,10 @@ func (rc *Reconciler) blobBatches(ctx context.Context, after digest.Digest) iter
 func (rc *Reconciler) heldBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		more := true
-		var err error
-		if rc.lister != nil {
-			err = rc.lister.WalkDigests(ctx, after, func(d digest.Digest) bool {
-				more = yield(blobState{digest: d, held: true, isUnexamined: true}, nil)
-				return more
-			})
-		} else {
-			err = rc.local.Walk(ctx, after, func(d digest.Digest, size int64, used time.Time) bool {
-				more = yield(blobState{digest: d, size: size, held: true, lastUsed: used}, nil)
-				return more
-			})
-		}
+		err := rc.local.WalkDigests(ctx, after, func(d digest.Digest) bool {
+			more = yield(blobState{digest: d, held: true, isUnexamined: true}, nil)
+			return more
+		})
 		if err != nil && more {
 			yield(blobState{}, err)
 		}

@@ -2,7 +2,6 @@ package reconcile
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -10,25 +9,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
-
-// serveAsOutdated tells no room, confirms only as an owner, and fetches nothing on request.
-func (n *fakeNode) serveAsOutdated(w http.ResponseWriter, r *http.Request) error {
-	if r.URL.Path == StandInPath {
-		return oci.ErrUnsupported
-	}
-	query := r.URL.Query()
-	query.Del("room")
-	r.URL.RawQuery = query.Encode()
-	return peers.ServeHoldings(w, r, func(membership string, _ []digest.Digest) (func(digest.Digest) bool, error) {
-		return func(d digest.Digest) bool {
-			return n.Has(d) && (membership == "" || peers.ContainsNode(n.mesh.Ring().Owners(d), n.id))
-		}, nil
-	}, nil)
-}
 
 // newFilledMesh returns a mesh with 60 blobs on their homes, whose nodes evict all that they may. Each node is in the
 // failure domain of one letter; "-" is none, and capitals are in a second zone.
@@ -78,7 +61,7 @@ func (m *fakeMesh) lose(i int) {
 // runPasses runs a pass on each live node of this version, and returns some sums.
 func (m *fakeMesh) runPasses() (sum Health) {
 	for i, n := range m.nodes {
-		if m.members[i].Down || n.isOutdated {
+		if m.members[i].Down {
 			continue
 		}
 		time.Sleep(time.Second)
@@ -196,19 +179,4 @@ func TestDrainNamesWhatItWaitsFor(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestDrainWithSpareOfOlderVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := newFilledMesh(t, "bbaaaa")
-		m.drain(0)
-		old := m.nodes[1]
-		old.isOutdated = true
-		for d := range m.refs {
-			if peers.ContainsNode(m.Ring().Owners(d), old.id) {
-				old.store(d)
-			}
-		}
-		m.mustHeal()
-	})
 }

@@ -23,16 +23,14 @@ type memoryMesh struct {
 	cfg       upstreams.Config
 	records   map[string]settings.Record
 	version   uint64
-	level     uint32
 	secrets   []string
 	anonymous []string
 }
 
 func newMemoryMesh() *memoryMesh {
-	m := &memoryMesh{records: map[string]settings.Record{}, level: 7, secrets: []string{"first"}, anonymous: []string{"**"}}
+	m := &memoryMesh{records: map[string]settings.Record{}, secrets: []string{"first"}, anonymous: []string{"**"}}
 	m.cfg = upstreams.Config{
 		Settings: memorySettings{memoryMesh: m}, Catalog: emptyMesh{},
-		MeshLevel:         func() uint32 { return m.level },
 		AnonymousPatterns: func() []string { return m.anonymous },
 		Seal: func(use, text string) ([]byte, error) {
 			return []byte(m.secrets[0] + use + hex.EncodeToString([]byte(text))), nil
@@ -108,21 +106,6 @@ func TestPrefixForms(t *testing.T) {
 		if !says(got, row.says) || stored != row.stored {
 			t.Errorf("%+v: stored %q, says %q", row, stored, got)
 		}
-	}
-}
-
-func TestConnectionFieldsWaitForFeatureLevel(t *testing.T) {
-	m := newMemoryMesh()
-	m.level = 6
-	certificate, key := registrytest.ClientCertificate(time.Now())
-	for _, u := range []admin.Upstream{{URL: "https://a.example/v2/hub"}, {ClientCert: certificate, ClientKey: key}, {ExpectLogin: true}, {CacheCopies: 2}} {
-		u.Host = "docker.io"
-		if got := m.add(t, u); !says(got, "only once all members") {
-			t.Errorf("%s: %q", u.Describe(), got)
-		}
-	}
-	if got := m.add(t, admin.Upstream{Host: "docker.io"}); got != "" {
-		t.Error(got)
 	}
 }
 

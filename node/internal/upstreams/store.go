@@ -28,18 +28,13 @@ type SiteList interface {
 	CentreNames() (names []string, isFromBundle bool)
 }
 
-// Config holds the dependencies of a Store. CheckLevel, MeshLevel, AnonymousPatterns and Advise are
-// optional.
+// Config holds the dependencies of a Store. AnonymousPatterns and Advise are optional.
 type Config struct {
 	Settings settings.Store
 	Catalog  Catalog
 	// Seal and Unseal encrypt and decrypt passwords with the mesh's secret; see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
-	// CheckLevel returns an error while a member is too old to mirror upstreams.
-	CheckLevel func() error
-	// MeshLevel returns the highest feature level that all members support.
-	MeshLevel func() uint32
 	// AnonymousPatterns returns the patterns of the repositories that anonymous clients may pull.
 	AnonymousPatterns func() []string
 	// IsFromCentre is optional. It reports whether a site list has filled a repository, as from a bundle
@@ -66,15 +61,6 @@ func New(cfg Config) *Store {
 
 func newTable(log *slog.Logger) settings.Table[record] {
 	return settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: log}
-}
-
-// CheckNewFields returns ErrUnsupported while a member would ignore or drop the fields of upstreams
-// and syncs that admin.LevelZones added. what names the fields in the message.
-func (s *Store) CheckNewFields(what string) error {
-	if s.cfg.MeshLevel != nil && s.cfg.MeshLevel() < admin.LevelZones {
-		return oci.ErrUnsupported.Because("%s can be used only once all members run %s", what, oci.DescribeLevel(admin.LevelZones))
-	}
-	return nil
 }
 
 // Load returns the upstreams in this node's replica. It may read the metadata, so it must not be
@@ -171,16 +157,6 @@ func (s *Store) Describe(u admin.Upstream) (id, line string) { return u.Host, u.
 // Put implements settings.Kind. It returns ErrConflict if a new upstream would take over
 // repositories of the mesh's own.
 func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) error {
-	if s.cfg.CheckLevel != nil {
-		if err := s.cfg.CheckLevel(); err != nil {
-			return err
-		}
-	}
-	if spec.Prefix != "" || spec.ClientCert != "" || spec.ExpectLogin || spec.CacheCopies > 1 {
-		if err := s.CheckNewFields("a prefix, a client certificate, expectLogin or cacheCopies"); err != nil {
-			return err
-		}
-	}
 	set, err := s.LoadFrom(p)
 	if err != nil {
 		return err

@@ -2,13 +2,11 @@ package upstreams_test
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
@@ -55,20 +53,6 @@ func TestResolve(t *testing.T) {
 		repo, isMirrored := set.Resolve(tc.host, tc.name)
 		if repo != tc.repo || isMirrored != (tc.folder != "") || set.Lookup(repo) != set.ByFolder(tc.folder) {
 			t.Errorf("%+v: resolved to %s, mirrored %t", tc, repo, isMirrored)
-		}
-	}
-}
-
-func TestRouteAndDocumentWaitForFeatureLevel(t *testing.T) {
-	mesh := emptyMesh{}
-	store := upstreams.New(upstreams.Config{Settings: mesh, Catalog: mesh, CheckLevel: func() error { return oci.ErrUnsupported }})
-	if _, err := settings.Put(t.Context(), mesh, "test", store, admin.Upstream{Host: "docker.io"}); !errors.Is(err, oci.ErrUnsupported) {
-		t.Errorf("route: %v", err)
-	}
-	document := settings.Document{Store: mesh, Sections: []settings.Section{settings.ListSection("upstreams", store)}}
-	for _, dryRun := range []bool{true, false} {
-		if _, _, err := document.Apply(t.Context(), []byte("upstreams: [{host: docker.io}]"), settings.ApplyOptions{DryRun: dryRun}); !errors.Is(err, oci.ErrUnsupported) {
-			t.Errorf("document, dry run %t: %v", dryRun, err)
 		}
 	}
 }

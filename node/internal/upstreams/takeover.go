@@ -85,9 +85,6 @@ func (s *Store) putTakenOver(ctx context.Context, p *settings.Plan, set Set, spe
 	if folder == dockerHub {
 		return oci.ErrUnsupported.Because("Docker Hub cannot be taken over; to stop contacting it, set it offline")
 	}
-	if err := s.CheckNewFields("a take-over"); err != nil {
-		return err
-	}
 	next := record{Upstream: spec}
 	old := set.byFolder[folder]
 	switch {

@@ -14,16 +14,15 @@ import (
 // stagedMesh is a store whose changes stay in one plan.
 type stagedMesh struct {
 	*upstreams.Store
-	t     *testing.T
-	plan  *settings.Plan
-	mesh  *emptyMesh
-	level uint32
+	t    *testing.T
+	plan *settings.Plan
+	mesh *emptyMesh
 }
 
 func newStagedMesh(t *testing.T, all ...admin.Upstream) *stagedMesh {
-	m := &stagedMesh{t: t, mesh: &emptyMesh{}, level: 7}
+	m := &stagedMesh{t: t, mesh: &emptyMesh{}}
 	m.plan = settings.NewPlan(m.mesh)
-	m.Store = upstreams.New(upstreams.Config{Settings: m.mesh, Catalog: m.mesh, MeshLevel: func() uint32 { return m.level }})
+	m.Store = upstreams.New(upstreams.Config{Settings: m.mesh, Catalog: m.mesh})
 	for _, u := range all {
 		m.want(nil, m.put(u))
 	}
@@ -100,9 +99,6 @@ func TestTakeOverSteps(t *testing.T) {
 			t.Fatalf("online again: %+v", u)
 		}
 
-		m.level = 6
-		m.want(oci.ErrUnsupported, m.TakeOver(t.Context(), m.plan, spec.Host))
-		m.level = 7
 		m.want(nil, m.TakeOver(t.Context(), m.plan, spec.Host))
 		u := m.set().Lookup(repo)
 		if u == nil || !u.IsAdopting() || u.IsOnline() || u.Helper != "" {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
@@ -105,7 +104,7 @@ func TestSyncIsBehind(t *testing.T) {
 }
 
 func TestSyncPatterns(t *testing.T) {
-	st := newTestStore(newMemorySettings(), 7)
+	st := newTestStore(newMemorySettings())
 	set := st.upstreams.Current()
 	for pattern, want := range map[string]string{
 		"**": "**", "*": "*", "app": "app", "app-*": "app-*", "*/app": "*/app", "apps/**": "apps/**", "hq.example/**": "**", "hq.example/app": "app",
@@ -122,17 +121,6 @@ func TestSyncPatterns(t *testing.T) {
 	for repo, want := range map[string]bool{"app": true, "apps/till": true, "docker.io/library/alpine": false, "local/app": false} {
 		if all.CoversRepo(set, repo) != want {
 			t.Errorf("** covers %s: %t", repo, !want)
-		}
-	}
-}
-
-func TestNewSyncFieldsWaitForFeatureLevel(t *testing.T) {
-	st := newTestStore(newMemorySettings(), 6)
-	for i, s := range []admin.Sync{
-		{Repo: "app"}, {Repo: "**"}, {Repo: "app", ExcludeTags: []string{"a"}}, {Repo: "app", Semver: "1.x"}, {Repo: "app", Newest: 1}, {Repo: "app", Hours: "01:00-02:00"},
-	} {
-		if err := (syncKind{st}).Put(t.Context(), settings.NewPlan(st.settings), s); errors.Is(err, oci.ErrUnsupported) != (i > 0) {
-			t.Errorf("%+v: %v", s, err)
 		}
 	}
 }
@@ -188,7 +176,7 @@ func TestCoveringSync(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		st := newTestStore(newMemorySettings(), 7)
+		st := newTestStore(newMemorySettings())
 		mustAdd(t, st, row.sync)
 		if _, found := st.FindCovering(repo, row.tag, platforms); found != row.isCovered {
 			t.Errorf("%+v: found is %v", row, found)

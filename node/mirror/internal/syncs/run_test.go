@@ -28,7 +28,7 @@ func TestARunStopsWhenItsSyncOrItsUpstreamChanges(t *testing.T) {
 		"the upstream is offline": {settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io","offline":true}`)}, true},
 		"the upstream is removed": {settings.Change{Key: "upstream/docker.io"}, true},
 	} {
-		st := newTestStore(newMemorySettings(), 7)
+		st := newTestStore(newMemorySettings())
 		_, addErr := st.settings.Change(t.Context(), "", // one transaction gives both the same revision
 			settings.Change{Key: own, Value: []byte(`{"repo":"` + testRepo + `"}`)},
 			settings.Change{Key: syncPrefix + syncKey("tool"), Value: []byte(`{"repo":"tool"}`)})
@@ -49,7 +49,7 @@ func TestARunStopsWhenItsSyncOrItsUpstreamChanges(t *testing.T) {
 
 func TestASyncProtectsItsOwnTagsAndCopiesTheirSignatures(t *testing.T) {
 	t.Parallel()
-	st := newTestStore(newMemorySettings(), 7)
+	st := newTestStore(newMemorySettings())
 	mustAdd(t, st, admin.Sync{Repo: "app", Tags: []string{"v*"}})
 	isMirrored, isSynced, filterErr := st.TagFilters(st.settings)
 	plans, err := st.ListOfRepo("app")

@@ -69,8 +69,8 @@ func (m *memorySettings) Change(_ context.Context, _ string, changes ...settings
 	return true, nil
 }
 
-func newTestStore(stored settings.Store, level uint32) *Store {
-	all := upstreams.New(upstreams.Config{Settings: stored, MeshLevel: func() uint32 { return level }})
+func newTestStore(stored settings.Store) *Store {
+	all := upstreams.New(upstreams.Config{Settings: stored})
 	return NewStore(stored, all, func(context.Context, string) error { return nil }, slog.New(slog.DiscardHandler))
 }
 
@@ -99,7 +99,7 @@ type testMesh struct {
 }
 
 func newTestMesh(t *testing.T, hours string) *testMesh {
-	m := &testMesh{t: t, store: newTestStore(newMemorySettings(), 7), nodes: map[string]*Scheduler{}, ranking: []string{"a", "b"}}
+	m := &testMesh{t: t, store: newTestStore(newMemorySettings()), nodes: map[string]*Scheduler{}, ranking: []string{"a", "b"}}
 	background := new(tasks.Group)
 	t.Cleanup(background.Close)
 	for _, id := range m.ranking {

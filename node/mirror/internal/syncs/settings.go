@@ -149,11 +149,6 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if err != nil {
 		return err
 	}
-	if s.NeedsLevel7() {
-		if err := k.store.upstreams.CheckNewFields("tag filters, hours, and patterns that begin with a wildcard"); err != nil {
-			return err
-		}
-	}
 	u := plan.upstreamIn(set)
 	if u == nil {
 		return upstreams.NotUpstreamError(plan.folder)

@@ -41,7 +41,7 @@ func TestATakeOverNeedsASyncThatHasCopiedEverything(t *testing.T) {
 		"only some tags":           {syncs: []admin.Sync{{Repo: all.Repo, Tags: []string{"v*"}}}, refusal: "only a part"},
 		"only some platforms":      {syncs: []admin.Sync{{Repo: all.Repo, Platforms: []string{"linux/amd64"}}}, refusal: "only a part"},
 	} {
-		st := newTestStore(newMemorySettings(), 7)
+		st := newTestStore(newMemorySettings())
 		running := map[string]admin.SyncStatus{}
 		for _, s := range row.syncs {
 			mustAdd(t, st, s)
@@ -81,7 +81,7 @@ func TestATakeOverNeedsASyncThatHasCopiedEverything(t *testing.T) {
 
 func TestASyncWithoutAnUpstreamCoversNothingAndHindersNoTakeOver(t *testing.T) {
 	t.Parallel()
-	st := newTestStore(newMemorySettings(), 7)
+	st := newTestStore(newMemorySettings())
 	mustAdd(t, st, admin.Sync{Repo: "app"})
 	if _, err := st.settings.Change(t.Context(), "", settings.Change{Key: "upstream/*"}); err != nil {
 		t.Fatal(err)
