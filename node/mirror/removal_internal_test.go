@@ -367,7 +367,6 @@ func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {
 		m.store(mirroredRepo, "a", tags...)
 		m.listed = []string{"latest"}
 		m.onHead = func() { m.t.Error("a kept tag has cost a request") }
-		m.Protection = nil
 		status := m.runSync(admin.Sync{Tags: []string{"v*"}, Prune: true})
 		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why != (deletion.Finding{Reason: deletion.Running}).String() {
 			m.t.Errorf("%+v", status)

@@ -293,7 +293,7 @@ func TestResumedDeltaStopsAtCheckpoint(t *testing.T) {
 				}
 			}
 			journal := &memoryJournal{limit: 1000}
-			label := deltaLabel{Base: newBaseList([]Base{{Digest: digest.FromString("base")}}), BlobOffset: row.firstOff}
+			label := deltaLabel{Base: newBaseList([]Base{{Digest: digest.FromString("base")}}), Format: deltaFormat2, BlobOffset: row.firstOff}
 			before, after := &partialDelta{journal: journal, limit: 1000, label: label}, &partialDelta{journal: journal}
 			label.BlobOffset = 0 // a resume must keep the first offset
 			if err := errors.Join(before.save(t.Context(), encoded.Bytes()[:row.saved]), after.readJournal(), after.resumeOrRestartAt(label, row.saved, true)); err != nil {

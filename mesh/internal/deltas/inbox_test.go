@@ -52,7 +52,7 @@ func (j *memoryJournal) Append(_ context.Context, p []byte) error {
 // receiveAll passes body through an inbox, and returns what the decoder gets.
 func receiveAll(ctx context.Context, p *partialDelta, body io.Reader, resp Response) (got []byte) {
 	in := newDeltaInbox(io.NopCloser(body), p, true)
-	in.receive(ctx, deltaLabel{Base: `"sha256:` + baseList(bytes.Repeat([]byte("a"), 64)) + `"`}, resp)
+	in.receive(ctx, deltaLabel{Base: `"sha256:` + baseList(bytes.Repeat([]byte("a"), 64)) + `"`, Format: deltaFormat2}, resp)
 	for buf := make([]byte, 7); ; {
 		n, _, err := in.read(buf)
 		got = append(got, buf[:n]...)

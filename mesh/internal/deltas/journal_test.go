@@ -134,7 +134,7 @@ func TestSaveStopsAtTheLimitAndAtAFullDisk(t *testing.T) {
 
 func TestLaterDownloadUsesOnlyAValidJournal(t *testing.T) {
 	journalOf := func(bases ...digest.Digest) string {
-		label := deltaLabel{Base: listBases(bases...), Node: "far", ID: "first", BlobOffset: 7}
+		label := deltaLabel{Base: listBases(bases...), Format: deltaFormat2, Node: "far", ID: "first", BlobOffset: 7}
 		return string(newPartialDelta(t, label, "abc").journal.(*memoryJournal).data)
 	}
 	valid := journalOf(newDigests("old", 1)...)
@@ -150,6 +150,7 @@ func TestLaterDownloadUsesOnlyAValidJournal(t *testing.T) {
 		{"a label without its newline", strings.TrimSuffix(valid, "\nabc"), 0},
 		{"a field of another type", strings.Replace(valid, `"first"`, "1", 1), 0},
 		{"one byte", "{", 0},
+		{"the first format", strings.Replace(valid, `"format":1`, `"format":0`, 1), 0},
 	} {
 		s := newMemoryService(t)
 		journal := &s.local.(*memoryStore).journal

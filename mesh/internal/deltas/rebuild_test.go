@@ -239,7 +239,8 @@ func TestQueueOnMeasuredLink(t *testing.T) {
 		s := newLoneService(t)
 		s.links.Speed("b").RecordCapacity(100<<10, time.Now())
 		r := &rebuildReader{rx: s.NewReceiver("", &fakeDownload{}), node: "far", size: 600 * 100 << 10, inbox: &deltaInbox{}}
-		if waited := waitForSender(r, senderAdvanced|senderQueued); waited < 10*time.Minute || waited > 13*time.Minute {
+		r.format = deltaFormat2Fast // its budget for the first pieces adds five minutes
+		if waited := waitForSender(r, senderAdvanced|senderQueued); waited < 15*time.Minute || waited > 16*time.Minute {
 			t.Errorf("waited %v for a layer that takes 10 minutes", waited)
 		}
 	})

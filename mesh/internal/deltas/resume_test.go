@@ -64,7 +64,6 @@ func TestResumeHeadersReachTheSender(t *testing.T) {
 			Request{resumeAt: at, resumePrefix: prefix, waitsForDelta: true, isUrgent: true},
 			3,
 		},
-		{"the first format", Request{resumeAt: at, resumePrefix: prefix, waitsForDelta: true}, Request{resumeAt: at, isUrgent: true}, 3},
 	} {
 		h := http.Header{}
 		row.sent.setResumeHeaders(h)

@@ -52,7 +52,7 @@ func TestBrokenLinkSuspendsTheRebuildOnlyIfItCanGoOn(t *testing.T) {
 			wantBases:     2,
 		},
 		{name: "a restarted delta", between: func(rx *Receiver) { rx.partial.discard() }, wantSuspended: true, wantBases: 2},
-		{name: "a journal that tells no end", before: func(rx *Receiver) { rx.partial.journal = &memoryJournal{limit: 1 << 20} }, wantBases: 2},
+		{name: "no journal", before: func(rx *Receiver) { rx.partial.journal = nil }, wantBases: 2},
 		{name: "a full journal", before: func(rx *Receiver) { rx.partial.journal.(endingMemoryJournal).limit = 1000 }, wantBases: 2},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -59,7 +59,7 @@ func TestOnlyReceiversThatListTokensGetThem(t *testing.T) {
 			{"flotilla-delta-2-fast, flotilla-delta-tokens", "flotilla-delta-2-fast", ResultMade},
 			{"flotilla-delta-2-fast", "", ResultUnknownEncoder},
 			{"flotilla-delta-tokens", "flotilla-delta-tokens", ResultMade},
-			{"", "", ResultUnknownEncoder},
+			{"", "", ""},
 		} {
 			w := askForDelta(t, sender, base, blob, row.formats)
 			if w.Header().Get("IM") != row.wantFormat || w.Header().Get(deltaResultHeader) != row.wantResult || w.Body.Len() > 2*addedBytes {
