@@ -368,7 +368,8 @@ func TestASyncCountsAllKeptTagsButExplainsOnlyTheFirst(t *testing.T) {
 		m.listed = []string{"latest"}
 		m.onHead = func() { m.t.Error("a kept tag has cost a request") }
 		status := m.runSync(admin.Sync{Tags: []string{"v*"}, Prune: true})
-		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0].Repo != mirroredRepo || status.Kept[0].Why != (deletion.Finding{Reason: deletion.Running}).String() {
+		first := admin.SyncFailure{Repo: mirroredRepo, Tag: "v0", Why: string(deletion.Running) + " by a cluster"}
+		if status.Removed != len(tags) || len(status.Kept) != maxListedKept || status.Kept[0] != first {
 			m.t.Errorf("%+v", status)
 		}
 	})

@@ -91,7 +91,8 @@ func (s *Service) recentLayersInZone(ctx context.Context) []recentLayer {
 		err = s.peers.CallJSON(ctx, s.self.Timeouts.Answer, n.ID, "/blobs/recent", nil, &layers)
 		return layers, err
 	}
-	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers) // a partial list is still useful
+	// A partial list is still useful.
+	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers)
 	for _, a := range answers {
 		all = append(all, a.Value[:min(len(a.Value), 2*maxRecentLayers)]...)
 	}

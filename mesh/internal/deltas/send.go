@@ -50,7 +50,8 @@ func (s *Service) openDelta(ctx context.Context, q Request, size int64) (m *cach
 	return m, m.correctResult(result)
 }
 
-// locateBasesAndStartDelta starts a delta from the offered bases that this zone holds. selectBases chooses among them later.
+// locateBasesAndStartDelta starts a delta from the offered bases that this zone holds.
+// selectBases chooses among them later.
 func (s *Service) locateBasesAndStartDelta(ctx context.Context, q Request, size int64) (*cachedDelta, string) {
 	bases := s.LocateInZone(ctx, q.bases)
 	if len(bases) == 0 {
