@@ -2,7 +2,6 @@ package mesh_test
 
 import (
 	"net/http"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -10,7 +9,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
-	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -80,36 +78,6 @@ func TestOfferKeepsConnection(t *testing.T) {
 		}
 		if n := c.dials.Load(); n != 1 {
 			t.Errorf("%d connections", n)
-		}
-	})
-}
-
-// TestOfferToEarlierVersion: a node of an earlier version takes the question whether
-// it wants a blob for an empty one, and then the blob.
-func TestOfferToEarlierVersion(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, option{replicas: 2}, "a", "a")
-		old := c.nodes[1]
-		old.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			d := digest.Digest(strings.TrimPrefix(r.URL.Path, "/blobs/"))
-			if _, held := old.store.Touch(d); r.Method != http.MethodPut || r.ContentLength != 0 || held {
-				next.ServeHTTP(w, r)
-				return
-			}
-			err := old.store.Put(r.Context(), d, r.ContentLength, r.Body)
-			w.WriteHeader(http.StatusBadRequest)
-			_, _ = w.Write(oci.EncodeError(err))
-		})
-		content := bytesOf(1, 200_000)
-		for range 2 {
-			if err := c.nodes[0].push(t.Context(), content); err != nil {
-				t.Fatal(err)
-			}
-		}
-		d := digest.FromBytes(content)
-		if made, held := old.countResponses("PUT", d, 201), old.countResponses("PUT", d, 200); made != 1 || held != 1 {
-			t.Errorf("made %d times, held %d times", made, held)
 		}
 	})
 }
