@@ -102,11 +102,18 @@ func TestPlain(t *testing.T) {
 }
 
 func TestUnknown(t *testing.T) {
-	for name, blob := range map[string][]byte{
-		"nothing": nil, "text": words(1000), "random": random(1000), "half a header": {0x1f, 0x8b, 8},
-	} {
-		if r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone); !errors.Is(err, recode.ErrUnknown) {
-			t.Errorf("%s: %v, %v", name, r, err)
+	halfHeader := []byte{0x1f, 0x8b, 8}
+	r, err := recode.RecogniseExpanded(bytes.NewReader(halfHeader), int64(len(halfHeader)), recode.ExpandNone)
+	if !errors.Is(err, recode.ErrUnknown) {
+		t.Errorf("half a header gives %v, %v; want ErrUnknown", r, err)
+	}
+}
+
+func TestUncompressedBlobsArePlain(t *testing.T) {
+	for name, blob := range map[string][]byte{"nothing": nil, "text": words(1000), "random": random(1000)} {
+		r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandNone)
+		if err != nil || r.Family != recode.Plain {
+			t.Errorf("%s gives %v, %v; want a plain recipe", name, r, err)
 		}
 	}
 }

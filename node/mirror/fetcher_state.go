@@ -1,6 +1,8 @@
 package mirror
 
 import (
+	"slices"
+
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -41,4 +43,10 @@ func (m *Mirror) DescribeFetch(d digest.Digest) mesh.FetchState {
 		IsBackgroundPaused: limitErr != nil,
 		IsLinkAlive:        limitErr == nil && j.isOnlyForList() && j.list.isReceiving(),
 	}
+}
+
+// AssumesSlowLink reports whether this node downloads d, and no client is in a hurry for it in any repository.
+func (m *Mirror) AssumesSlowLink(d digest.Digest) bool {
+	jobs := m.localFetches.list(d)
+	return len(jobs) > 0 && !slices.ContainsFunc(jobs, func(j *fetchJob) bool { return j.interest.IsHurried() })
 }
