@@ -31,6 +31,8 @@ func (j *memoryJournal) Size() int64 {
 	return int64(len(j.data))
 }
 
+func (*memoryJournal) Ended() <-chan struct{} { return nil }
+
 func (j *memoryJournal) Clear() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -50,7 +52,7 @@ func (j *memoryJournal) Append(_ context.Context, p []byte) error {
 // receiveAll passes body through an inbox, and returns what the decoder gets.
 func receiveAll(ctx context.Context, p *partialDelta, body io.Reader, resp Response) (got []byte) {
 	in := newDeltaInbox(io.NopCloser(body), p, true)
-	in.receive(ctx, deltaLabel{Base: `"sha256:` + baseList(bytes.Repeat([]byte("a"), 64)) + `"`}, resp)
+	in.receive(ctx, deltaLabel{Base: `"sha256:` + baseList(bytes.Repeat([]byte("a"), 64)) + `"`, Format: deltaFormat2}, resp)
 	for buf := make([]byte, 7); ; {
 		n, _, err := in.read(buf)
 		got = append(got, buf[:n]...)

@@ -48,12 +48,12 @@ func encodeLayer(t testing.TB, level int, base, text []byte) (layer, records []b
 		t.Fatal(err)
 	}
 	layer = z.Bytes()
-	recipe, err := recode.Recognise(bytes.NewReader(layer), int64(len(layer)))
+	recipe, err := recode.RecogniseExpanded(bytes.NewReader(layer), int64(len(layer)), recode.ExpandNone)
 	if err == nil {
 		err = (&recordWriter{w: &out}).writeRecord(recRecipe, []byte(recipe.String()))
 	}
 	if err == nil {
-		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(layer)), int64(len(layer)), deltaPlan{recipe: recipe}, delta.NewIndex(base))
+		err = encodeRecords(&costGate{to: &out, ctx: t.Context(), scratch: memoryScratch, blobSize: int64(len(layer))}, deltaPlan{recipe: recipe}.newSplitFunc(bytes.NewReader(layer)), int64(len(layer)), deltaPlan{recipe: recipe}, newIndex(base))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func decodeLayer(records, base []byte, size int64) ([]byte, error) {
 	}
 	out := pieceVerifier{size: size, checksums: u.streamOf(recChecksums)}
 	w := recipe.NewWriter(&out, u.streamOf(recLayout))
-	_, err = io.Copy(w, delta.NewReader(bytes.NewReader(base), int64(len(base)), u.streamOf(recDelta)))
+	_, err = io.Copy(w, newFrameReader(bytes.NewReader(base), int64(len(base)), u.streamOf(recDelta)))
 	return out.ready, errors.Join(err, w.Close())
 }
 
@@ -239,7 +239,8 @@ func TestQueueOnMeasuredLink(t *testing.T) {
 		s := newLoneService(t)
 		s.links.Speed("b").RecordCapacity(100<<10, time.Now())
 		r := &rebuildReader{rx: s.NewReceiver("", &fakeDownload{}), node: "far", size: 600 * 100 << 10, inbox: &deltaInbox{}}
-		if waited := waitForSender(r, senderAdvanced|senderQueued); waited < 10*time.Minute || waited > 13*time.Minute {
+		r.format = deltaFormat2Fast // its budget for the first pieces adds five minutes
+		if waited := waitForSender(r, senderAdvanced|senderQueued); waited < 15*time.Minute || waited > 16*time.Minute {
 			t.Errorf("waited %v for a layer that takes 10 minutes", waited)
 		}
 	})
@@ -253,7 +254,6 @@ func TestWaitForFirstPiece(t *testing.T) {
 		status senderStatus
 		want   time.Duration // besides Patience.Delta
 	}{
-		"released sender":           {1 << 20, deltaFormat1, 0, 25 * time.Second},
 		"hung sender":               {1 << 20, deltaFormat2Fast, 0, 50 * time.Second},
 		"working sender":            {1 << 20, deltaFormat2Fast, senderAdvanced, 150 * time.Second},
 		"working sender, fast link": {2 << 20, deltaFormat2Fast, senderAdvanced, 52 * time.Second},

@@ -36,7 +36,7 @@ func keepBody(body []byte) []byte { return body }
 func askForDelta(t *testing.T, sender *Service, base, blob []byte, formats string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	Request{bases: []digest.Digest{digest.FromBytes(base)}}.SetHeaders(r.Header)
-	r.Header.Set(newerFormatsHeader, formats)
+	r.Header.Set(formatsHeader, formats)
 	q, err := ParseRequest(r, digest.FromBytes(blob), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestOnlyReceiversThatListTokensGetThem(t *testing.T) {
 			{"flotilla-delta-2-fast, flotilla-delta-tokens", "flotilla-delta-2-fast", ResultMade},
 			{"flotilla-delta-2-fast", "", ResultUnknownEncoder},
 			{"flotilla-delta-tokens", "flotilla-delta-tokens", ResultMade},
-			{"", "", ResultUnknownEncoder},
+			{"", "", ""},
 		} {
 			w := askForDelta(t, sender, base, blob, row.formats)
 			if w.Header().Get("IM") != row.wantFormat || w.Header().Get(deltaResultHeader) != row.wantResult || w.Body.Len() > 2*addedBytes {
