@@ -43,7 +43,6 @@ func (n *Node) openArchiver() *backup.Archiver {
 		Log:            n.log,
 
 		DefaultReplicas: Defaults().Replicas,
-		FeatureLevel:    func() uint32 { return api.MeshLevel(n.catalog) },
 	})
 }
 

@@ -87,9 +87,8 @@ func (n *Node) openBlocks() *block.Service {
 		},
 		DescribeLiftedRecall: func(lifted admin.Block) []string { return n.newBrokenImageService().DescribeLiftedRecall(lifted) },
 
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		Now:          time.Now,
-		Log:          n.log,
+		Now: time.Now,
+		Log: n.log,
 	})
 }
 

@@ -127,6 +127,5 @@ func (n *Node) newBrokenImageService() *broken.Service {
 			}
 			return offer.LoadForRecalls(api.Settings(n.catalog), blocks)
 		},
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 	}
 }

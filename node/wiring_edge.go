@@ -46,7 +46,6 @@ func (n *Node) siteListConfig() edge.ApplierConfig {
 		Mesh:         n.mirror.MeshCopier(),
 		ReadManifest: n.readManifestBlob,
 		Immutable:    func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 
 		Purge: func(ctx context.Context) int64 {
 			freed, _ := n.purgeBlobsOnAllMembers(ctx) // the log names the members that failed

@@ -20,10 +20,10 @@ func (n *Node) findingsFeature() feature {
 		name: "findings",
 		sections: &documentSections{
 			live: func() []settings.Section {
-				return []settings.Section{findings.Section{Catalog: n.catalog, FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) }}}
+				return []settings.Section{findings.Section{Catalog: n.catalog}}
 			},
 			dryRun: func(*mirror.Mirror) []settings.Section {
-				return []settings.Section{findings.Section{FeatureLevel: n.cfg.announcedLevel}}
+				return []settings.Section{findings.Section{}}
 			},
 			addChecks: func(c *api.EntryChecks) { c.Scanning = findings.CheckSetting },
 		},

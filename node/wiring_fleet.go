@@ -20,7 +20,7 @@ func (n *Node) fleetFeature() feature {
 			live: func() []settings.Section { return []settings.Section{n.fleet.Section()} },
 			dryRun: func(m *mirror.Mirror) []settings.Section {
 				centre := fleet.New()
-				centre.Connect(fleet.Config{FeatureLevel: n.cfg.announcedLevel, PatternResolver: m.PatternResolver, Log: n.log})
+				centre.Connect(fleet.Config{PatternResolver: m.PatternResolver, Log: n.log})
 				return []settings.Section{centre.Section()}
 			},
 			addChecks: func(c *api.EntryChecks) { c.SitePin = fleet.CheckPin },
@@ -32,6 +32,7 @@ func (n *Node) fleetFeature() feature {
 		metrics: n.collectFleetMetrics,
 		warnings: []health.Source{
 			health.FromLines(health.Sites, func() []string { return append(n.fleet.Warnings(), n.fleet.TrustWarnings()...) }),
+			health.FromLines(health.SitesOutdated, n.fleet.OutdatedWarnings),
 			health.FromLines(health.SiteRunningImages, n.fleet.RunningUnstoredWarnings),
 			health.FromQuery(health.SiteWithoutImage, func(ctx context.Context) []string { // a site can have sites of its own
 				return append(n.site.WithoutImageWarnings(ctx), n.fleet.WithoutImageWarnings()...)
@@ -48,12 +49,12 @@ func (n *Node) fleetConfig() fleet.Config {
 		Settings:        api.Settings(n.catalog),
 		Client:          n.memberClient,
 		Alive:           n.members.Alive,
-		FeatureLevel:    func() uint32 { return api.MeshLevel(n.catalog) },
 		PatternResolver: n.mirror.PatternResolver,
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
 		LoadBlocks:      n.blocks.LoadSet,
 		ReadWithheld:    findings.ReadRepository,
+		Version:         n.cfg.Version,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		NotePull:        n.pulls.Note,
 		Day:             n.catalog.LinkAge(),

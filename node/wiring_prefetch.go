@@ -24,7 +24,7 @@ func (n *Node) prefetchFeature() feature {
 			live: func() []settings.Section { return []settings.Section{n.prefetch.Section()} },
 			dryRun: func(m *mirror.Mirror) []settings.Section {
 				pins := prefetch.New()
-				pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: n.cfg.announcedLevel, Log: n.log})
+				pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, Log: n.log})
 				return []settings.Section{pins.Section()}
 			},
 			addChecks: func(c *api.EntryChecks) {
@@ -58,7 +58,6 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Client:       n.memberClient,
 		IsLeader:     n.isLeader,
 		IsValidZone:  namePattern.MatchString,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		ReadManifest: n.readManifestBlob,
 		LoadBlocks:   n.blocks.LoadSet,
 		CopyFailures: func(ctx context.Context, ids []string) map[string][]mesh.Failure {

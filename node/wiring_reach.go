@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/network"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -90,7 +89,7 @@ func (n *Node) runLinkMonitor(ctx context.Context) {
 		for _, m := range n.catalog.Members() {
 			current.Members = append(current.Members, reach.Member{
 				ID: m.ID, Zone: m.Zone, IsVoter: slices.Contains(raft.Voters, m.ID), HasWeight: m.Weight > 0,
-				IsUp: slices.Contains(alive, m.ID), Report: n.members.Report(m.ID), ReportsDelays: m.Level >= metadata.LevelLifecycle,
+				IsUp: slices.Contains(alive, m.ID), Report: n.members.Report(m.ID),
 			})
 		}
 		return current

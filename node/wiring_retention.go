@@ -31,7 +31,7 @@ func (n *Node) retentionFeature() feature {
 			live: func() []settings.Section { return []settings.Section{n.retention.Section()} },
 			dryRun: func(*mirror.Mirror) []settings.Section {
 				rules := retention.New()
-				rules.Connect(retention.Config{FeatureLevel: n.cfg.announcedLevel, LinkAge: n.cfg.Unused, Log: n.log})
+				rules.Connect(retention.Config{LinkAge: n.cfg.Unused, Log: n.log})
 				return []settings.Section{rules.Section()}
 			},
 			addChecks: func(c *api.EntryChecks) { c.Retention = n.cfg.checkRetentionRules },
@@ -68,13 +68,12 @@ func (n *Node) newDeleter() *deletion.Deleter {
 
 func (n *Node) openPullRecorder() *pulls.Recorder {
 	return pulls.Open(pulls.Config{
-		ID:           n.id(),
-		Catalog:      n.catalog,
-		Client:       n.memberClient,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		File:         n.dataDir.Path("pulls.json"),
-		Day:          n.catalog.LinkAge(),
-		Log:          n.log,
+		ID:      n.id(),
+		Catalog: n.catalog,
+		Client:  n.memberClient,
+		File:    n.dataDir.Path("pulls.json"),
+		Day:     n.catalog.LinkAge(),
+		Log:     n.log,
 	})
 }
 
@@ -95,7 +94,6 @@ func (n *Node) retentionConfig() retention.Config {
 	return retention.Config{
 		Catalog:             n.catalog,
 		Settings:            api.Settings(n.catalog),
-		FeatureLevel:        func() uint32 { return api.MeshLevel(n.catalog) },
 		Protection:          n.loadProtection,
 		CollectPulls:        n.collectPullsWithSites,
 		SiteImages:          n.fleet.SiteImages,
@@ -179,7 +177,7 @@ func (n *Node) readBuildTime(ctx context.Context, repo string, d digest.Digest) 
 // readKeepDeleted returns ClusterStatus.KeepDeleted, which is also zero if the settings cannot be read.
 func (n *Node) readKeepDeleted() time.Duration {
 	keep, err := n.catalog.KeepDeleted()
-	if err != nil || api.MeshLevel(n.catalog) < metadata.LevelLifecycle {
+	if err != nil {
 		return 0
 	}
 	return keep

@@ -44,15 +44,14 @@ func (n *Node) runningFeature() feature {
 
 func (n *Node) openMachines() *running.Service {
 	return running.New(running.Config{
-		ID:           n.id(),
-		Zone:         n.cfg.Zone,
-		Catalog:      n.catalog,
-		Settings:     api.Settings(n.catalog),
-		Mirror:       n.mirror,
-		Client:       n.memberClient,
-		Alive:        n.members.Alive,
-		IsLeader:     n.isLeader,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		ID:       n.id(),
+		Zone:     n.cfg.Zone,
+		Catalog:  n.catalog,
+		Settings: api.Settings(n.catalog),
+		Mirror:   n.mirror,
+		Client:   n.memberClient,
+		Alive:    n.members.Alive,
+		IsLeader: n.isLeader,
 		Locate: func(ctx context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error) {
 			found, err := n.blobs.Where(ctx, blobs)
 			for d, ids := range found.Holders {

@@ -34,9 +34,8 @@ func (n *Node) openSecrets() *sealed.Service {
 		AskMembers: func(ctx context.Context) []sealed.Member {
 			return n.listMemberSecrets(n.fetchSelfReports(ctx, n.members.Alive()))
 		},
-		Sites:        n.fleet,
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		Now:          time.Now,
+		Sites: n.fleet,
+		Now:   time.Now,
 	})
 }
 

@@ -16,7 +16,7 @@ func (n *Node) signingFeature() feature {
 		sections: &documentSections{
 			live: n.verifier.Sections,
 			dryRun: func(*mirror.Mirror) []settings.Section {
-				return signing.New(signing.Config{FeatureLevel: n.cfg.announcedLevel}).Sections()
+				return signing.New(signing.Config{}).Sections()
 			},
 			addChecks: func(c *api.EntryChecks) { c.Signer, c.Requirement = signing.CheckSigner, signing.CheckRequirement },
 		},
@@ -32,12 +32,11 @@ func (n *Node) signingFeature() feature {
 
 func (n *Node) openVerifier() *signing.Verifier {
 	return signing.New(signing.Config{
-		Catalog:      n.catalog,
-		Settings:     api.Settings(n.catalog),
-		OpenBlob:     n.blobs.Open,
-		IsMirrored:   func(repo string) bool { return n.mirror.Names()(repo) },
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		Now:          time.Now,
-		Log:          n.log,
+		Catalog:    n.catalog,
+		Settings:   api.Settings(n.catalog),
+		OpenBlob:   n.blobs.Open,
+		IsMirrored: func(repo string) bool { return n.mirror.Names()(repo) },
+		Now:        time.Now,
+		Log:        n.log,
 	})
 }

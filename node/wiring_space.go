@@ -30,11 +30,10 @@ func (n *Node) spaceFeature() feature {
 
 func (n *Node) openQuotas() *quota.Service {
 	return quota.New(quota.Config{
-		Catalog:      n.catalog,
-		Settings:     api.Settings(n.catalog),
-		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		ParseSize:    ParseSize,
-		Log:          n.log,
+		Catalog:   n.catalog,
+		Settings:  api.Settings(n.catalog),
+		ParseSize: ParseSize,
+		Log:       n.log,
 
 		SumEarlierReleases: n.retention.SumEarlierReleases,
 	})
@@ -42,7 +41,7 @@ func (n *Node) openQuotas() *quota.Service {
 
 // quotasWithoutMesh returns a service that only validates the quotas of a document.
 func (c Config) quotasWithoutMesh() *quota.Service {
-	return quota.New(quota.Config{FeatureLevel: c.announcedLevel, ParseSize: ParseSize})
+	return quota.New(quota.Config{ParseSize: ParseSize})
 }
 
 // CheckQuota returns the mistakes in a quota that do not depend on the state of a mesh.

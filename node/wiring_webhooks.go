@@ -18,7 +18,7 @@ func (n *Node) webhooksFeature() feature {
 		sections: &documentSections{
 			live: func() []settings.Section { return []settings.Section{n.webhooks.Section()} },
 			dryRun: func(*mirror.Mirror) []settings.Section {
-				return []settings.Section{webhook.SectionForDryRun(n.cfg.announcedLevel, namePattern.MatchString)}
+				return []settings.Section{webhook.SectionForDryRun(namePattern.MatchString)}
 			},
 			addChecks: func(c *api.EntryChecks) { c.Webhook = CheckWebhook },
 		},
@@ -42,7 +42,6 @@ func (n *Node) openWebhooks() *webhook.Service {
 		Peers:         n.memberClient,
 		Network:       n.cfg.Network,
 		Alive:         n.members.Alive,
-		FeatureLevel:  func() uint32 { return api.MeshLevel(n.catalog) },
 		IsValidZone:   namePattern.MatchString,
 		Seal:          n.sealer.Seal,
 		Unseal:        n.sealer.Unseal,

@@ -120,8 +120,7 @@ func readDocument(path string) ([]byte, error) {
 
 var initialComment = regexp.MustCompile(`(?i)\A(\s*(#|---|%).*\n)*\s*(--- +)?#+\s*apply\s*:\s*only +to +a +new +mesh\.?\n`)
 
-// isInitial reports whether a leading comment limits the document to the creation of a mesh. It is a comment so that
-// a node of an older version, which applies the document like any other, never creates an open mesh.
+// isInitial reports whether a leading comment limits the document to the creation of a mesh.
 func isInitial(document []byte) bool { return initialComment.MatchString(textfile.YAML(document)) }
 
 // CheckOpen returns ErrUnavailable while a new node must refuse clients and other new nodes.

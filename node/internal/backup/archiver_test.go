@@ -46,7 +46,7 @@ func newTestMesh(t *testing.T, linked ...string) *testMesh {
 	m.Catalog = catalogtest.Found(t, func(mesh *catalogtest.Mesh) { mesh.Cluster.AllowSparse = true })
 	m.archiver = New(Config{
 		Catalog: m, Blobs: m, Disk: m, Census: testCensus{m}, Mirror: m, DefaultReplicas: 1, UnusedTTL: time.Second,
-		IsOpen: func() bool { return true }, FeatureLevel: func() uint32 { return metadata.LevelLifecycle },
+		IsOpen:   func() bool { return true },
 		TimeFile: filepath.Join(t.TempDir(), "last"), Log: slog.New(slog.DiscardHandler),
 	})
 	for _, blob := range linked {
@@ -330,14 +330,12 @@ func TestRestoreWeakensNoSetting(t *testing.T) {
 		m := newTestMesh(t)
 		m.archiver.cfg.DefaultReplicas = 3
 		for name, row := range map[string]struct {
-			level              uint32
 			mesh, backup, want setting
 		}{
-			"defaults":               {metadata.LevelLifecycle, setting{3, 0}, setting{4, week}, setting{4, week}},
-			"chosen":                 {metadata.LevelLifecycle, setting{2, 2 * week}, setting{4, week}, setting{2, 2 * week}},
-			"fewer copies, no guard": {metadata.LevelLifecycle - 1, setting{3, 0}, setting{2, week}, setting{3, 0}},
+			"defaults":     {setting{3, 0}, setting{4, week}, setting{4, week}},
+			"chosen":       {setting{2, 2 * week}, setting{4, week}, setting{2, 2 * week}},
+			"fewer copies": {setting{3, 0}, setting{2, 0}, setting{3, 0}},
 		} {
-			m.archiver.cfg.FeatureLevel = func() uint32 { return row.level }
 			m.must(m.SetReplicas(t.Context(), "", row.mesh.copies))
 			m.must(m.SetPolicy(t.Context(), metadata.Policy{UntaggedAfter: row.mesh.keep}))
 			m.must(m.archiver.adoptSettings(t.Context(), metadata.Cluster{Replicas: row.backup.copies, UntaggedAfter: row.backup.keep}))

@@ -72,8 +72,6 @@ type Config struct {
 	AfterRestore func(context.Context) []string
 	// DefaultReplicas is the number of copies of a mesh that has chosen none.
 	DefaultReplicas int
-	// FeatureLevel returns the feature level of the mesh.
-	FeatureLevel func() uint32
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.
 	UnusedTTL time.Duration
 	// StallTimeout is how long a backup waits for the next byte of a blob; 0 means 30 s.

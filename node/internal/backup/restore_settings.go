@@ -10,13 +10,13 @@ import (
 )
 
 // adoptSettings applies the backup's copies and keepUntagged, unless the mesh has chosen its own. It never lowers
-// the number of copies, and lets untagged images expire only in a mesh whose guard watches over that.
+// the number of copies.
 func (a *Archiver) adoptSettings(ctx context.Context, backup metadata.Cluster) (err error) {
 	mesh := a.cfg.Catalog.Cluster()
 	if mesh.Replicas == a.cfg.DefaultReplicas && backup.Replicas > mesh.Replicas {
 		err = a.cfg.Catalog.SetReplicas(ctx, "", backup.Replicas)
 	}
-	if mesh.UntaggedAfter == 0 && backup.UntaggedAfter != 0 && a.cfg.FeatureLevel() >= metadata.LevelLifecycle {
+	if mesh.UntaggedAfter == 0 && backup.UntaggedAfter != 0 {
 		err = errors.Join(err, a.cfg.Catalog.SetPolicy(ctx, metadata.Policy{UntaggedAfter: backup.UntaggedAfter}))
 	}
 	return err

@@ -35,9 +35,8 @@ type Config struct {
 	// DescribeLiftedRecall returns warnings about the tags that were moved back for a block which is now removed.
 	DescribeLiftedRecall func(lifted admin.Block) []string
 
-	FeatureLevel func() uint32 // the lowest level among the members
-	Now          func() time.Time
-	Log          *slog.Logger
+	Now func() time.Time
+	Log *slog.Logger
 }
 
 // Service implements api.Blocks. It is safe for concurrent use.

@@ -32,7 +32,6 @@ type fixture struct {
 	types      catalogtest.MediaTypes
 	images     map[string]digest.Digest
 	fleet      fakeFleet
-	level      uint32
 	applied    uint64 // by n2
 	received   []admin.Block
 	receivedAt uint64
@@ -61,7 +60,7 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 	catalogtest.RunWithMediaTypes(t, func(t *testing.T, types catalogtest.MediaTypes) {
 		catalog := catalogtest.Found(t)
 		now := time.Now()
-		f := &fixture{T: t, types: types, images: map[string]digest.Digest{}, level: metadata.LevelRecall}
+		f := &fixture{T: t, types: types, images: map[string]digest.Digest{}}
 		f.Service = New(Config{
 			ListRunning: func(context.Context) []admin.RunningImageStatus { return nil },
 			Catalog:     catalog, Settings: api.Settings(catalog), Fleet: &f.fleet, Log: slog.New(slog.DiscardHandler),
@@ -73,7 +72,6 @@ func runWithFixture(t *testing.T, test func(*fixture)) {
 			ReceivedRevision:     func() uint64 { return f.receivedAt },
 			FindRollbacks:        func(context.Context, *admin.BlockChange) error { return nil },
 			DescribeLiftedRecall: func(admin.Block) []string { return nil },
-			FeatureLevel:         func() uint32 { return f.level },
 			Now:                  func() time.Time { return now },
 		})
 		describe := func(name string) string {
@@ -211,14 +209,10 @@ func TestBlockCoversPlatformsInAllRepositoriesUntilItIsRemoved(t *testing.T) {
 	})
 }
 
-func TestBlockThatMembersOrSitesWouldIgnoreIsRefused(t *testing.T) {
+func TestBlockThatSitesWouldIgnoreIsRefused(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
-		for reason, level := range map[string]uint32{"bad": metadata.LevelLifecycle - 1, "two\nlines": metadata.LevelLifecycle} {
-			f.level = level
-			_, err := f.AddBlock(f.Context(), "ann", admin.NewBlock{Repository: "app", Digest: f.images["amd"], Reason: reason})
-			f.wantError(err, oci.ErrUnsupported)
-		}
-		f.level = metadata.LevelLifecycle
+		_, err := f.AddBlock(f.Context(), "ann", admin.NewBlock{Repository: "app", Digest: f.images["amd"], Reason: "two\nlines"})
+		f.wantError(err, oci.ErrUnsupported)
 		f.add("arm", admin.NewBlock{})
 		f.wantSent("arm")
 	})
@@ -306,10 +300,7 @@ func TestBlocksOfTheCentreReachOwnSitesAndOnlyItLiftsThem(t *testing.T) {
 		f.wantSent("good")
 		want(f, "confirmed without sites", f.AreBlocksConfirmed(f.Context()), true)
 		f.fleet.sites = 1
-		f.level--
-		f.wantSent("good")
 		want(f, "confirmed before it is sent", f.AreBlocksConfirmed(f.Context()), false)
-		f.level++
 		sent := f.wantSent("good amd")
 		want(f, "time of the copy", f.wantSent("good amd").Blocks[1].Added, sent.Blocks[1].Added)
 		want(f, "blocks", f.CountBlocks(), 3)

@@ -52,9 +52,6 @@ func (s *Service) FillDirectives(from settings.Reader, into *sitelist.Directives
 
 // AddBlock implements api.Blocks. Repeating it keeps the confirmations of sites, unless it changes the block.
 func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewBlock) (done admin.BlockChange, err error) {
-	if s.cfg.FeatureLevel() < metadata.LevelLifecycle { // older members would serve the image
-		return done, oci.ErrUnsupported.Because("images can be blocked only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	if err := s.cfg.Catalog.Sync(ctx); err != nil {
 		return done, err
 	}

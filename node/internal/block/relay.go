@@ -11,7 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const fromCentre = "centre"
@@ -20,7 +19,7 @@ const fromCentre = "centre"
 // from this mesh's clock of blocks, because a site that confirms one block confirms all earlier ones.
 // Blocks of upstreams and of bundles for patterns stay here: they hold only in some repositories, and directives hold in all.
 func (s *Service) RelayBlocks(ctx context.Context) {
-	if s.CountBlocks() == 0 || s.cfg.FeatureLevel() < metadata.LevelRecall { // older members would take a copy for an administrator's block
+	if s.CountBlocks() == 0 {
 		return
 	}
 	missing, stale, err := s.diffRelayed(s.cfg.Settings)

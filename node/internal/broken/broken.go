@@ -2,7 +2,6 @@ package broken
 
 import (
 	"context"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -18,13 +17,11 @@ import (
 // Catalog is the part of metadata.Catalog that a Service uses.
 type Catalog interface {
 	Sync(ctx context.Context) error
-	LogTime() time.Time
 	ImagesAfter(ctx context.Context, repo string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	ViewTags(fn func(*metadata.TagView) error) error
-	PutManifest(ctx context.Context, p metadata.Put) error
 	SetTags(ctx context.Context, targets []metadata.TagTarget) error
 	HistoryAfter(after uint64, n int) (changes []metadata.NameChange, newest uint64, err error)
 	TagHere(repo, tag string) (metadata.TagDetails, error)
@@ -62,15 +59,14 @@ type Service struct {
 	ListLostBlocks func() []admin.LostBlock
 	IsPinned       func(repo, tag string) (bool, error)
 	ListSitePins   func() ([]recall.SitePin, error)
-	FeatureLevel   func() uint32 // the lowest level among the members
 }
 
 // rollbackRestriction returns why the tag must not be rolled back, as an admin.Restriction constant, or "" if
 // it may be. tag is "" for an untagged image. Only the block of a recall keeps a mirrored tag from following its
-// upstream again, and only members of level 9 know that.
+// upstream again.
 func (s *Service) rollbackRestriction(repo, tag string, isRecall bool) string {
 	switch {
-	case s.IsMirrored(repo) && (!isRecall || s.FeatureLevel() < metadata.LevelRecall || s.IsListed(repo, tag)):
+	case s.IsMirrored(repo) && (!isRecall || s.IsListed(repo, tag)):
 		return admin.RestrictionMirrored
 	case mirror.AttachedTo(tag) != "":
 		return admin.RestrictionSignature

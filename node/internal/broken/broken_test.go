@@ -49,7 +49,6 @@ func newRegistry(t *testing.T, level uint32) *registry {
 		ListLostBlocks: func() []admin.LostBlock { return nil },
 		IsPinned:       func(repo, _ string) (bool, error) { return repo != "x", nil },
 		ListSitePins:   func() ([]recall.SitePin, error) { return nil, nil },
-		FeatureLevel:   func() uint32 { return level },
 	}
 	return r
 }
@@ -257,14 +256,8 @@ func (c racingCatalog) SetTags(ctx context.Context, targets []metadata.TagTarget
 
 func TestRollBack(t *testing.T) {
 	t.Parallel()
-	for _, level := range []uint32{metadata.LevelLifecycle, metadata.FeatureLevel} {
-		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { checkRollBack(t, level) })
-	}
-}
-
-func checkRollBack(t *testing.T, level uint32) {
 	simnet.Run(t, func(t *testing.T) {
-		r := newRegistry(t, level)
+		r := newRegistry(t, metadata.FeatureLevel)
 		signature := "sha256-" + digest.FromString("").Encoded() + ".sig"
 		for _, repo := range []string{"app", "docker.io/app"} {
 			for _, name := range []string{"large", "good", "worse", "silent", "bad"} {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -48,16 +47,12 @@ func (s *Service) RollBack(ctx context.Context, r admin.Rollback) error {
 	if err := s.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	checkedAt := s.Catalog.LogTime()
 	t, err := s.prepareRollback(ctx, r)
-	switch {
-	case err != nil || len(t.moves) == 0:
+	if err != nil || len(t.moves) == 0 {
 		return err
-	case len(t.moves) == 1 && s.FeatureLevel() < metadata.LevelRecall:
-		err = s.putManifestAgain(ctx, r, checkedAt)
-	default:
-		err = s.setTags(ctx, t)
 	}
+
+	err = s.setTags(ctx, t)
 	if errors.Is(err, oci.ErrConflict) {
 		return oci.ErrConflict.Because("tag %s, or one that returns with it, was pushed or deleted meanwhile, so it was not moved", r.Tag)
 	}
@@ -141,37 +136,19 @@ func (c *candidates) planRequest(ctx context.Context, tag recall.Tag, r admin.Ro
 	return recall.Plan{Moves: []recall.Move{{Tag: tag, From: r.From, To: r.To}}}, err
 }
 
-// setTags commits all moves at once. Below level 9, the log cannot compare the tags of a batch, so this node does.
+// setTags commits all moves at once.
 func (s *Service) setTags(ctx context.Context, t transaction) error {
 	var targets []metadata.TagTarget
 	for _, move := range t.moves {
-		target := metadata.TagTarget{Repo: move.Repository, Tag: move.Tag, Digest: move.To}
-		if s.FeatureLevel() >= metadata.LevelRecall {
-			target.MovesFrom = move.From
-			target.Recalled = t.recalled
-		} else if current, err := s.Catalog.TagHere(move.Repository, move.Tag); err != nil {
-			return err
-		} else if current.Digest != move.From {
-			return oci.ErrConflict
-		}
-		targets = append(targets, target)
+		targets = append(targets, metadata.TagTarget{
+			Repo:      move.Repository,
+			Tag:       move.Tag,
+			Digest:    move.To,
+			MovesFrom: move.From,
+			Recalled:  t.recalled,
+		})
 	}
 	return s.Catalog.SetTags(ctx, targets)
-}
-
-// putManifestAgain moves one tag with the only operation that compares it below level 9.
-func (s *Service) putManifestAgain(ctx context.Context, r admin.Rollback, checkedAt time.Time) error {
-	stored, err := s.Catalog.ManifestHere(r.Repository, r.To)
-	if err != nil {
-		return err
-	}
-	parsed, _, err := s.newLoader(r.Repository)(ctx, r.To)
-	if err != nil {
-		return err
-	}
-	return s.Catalog.PutManifest(ctx, metadata.Put{
-		Repo: r.Repository, Tags: []string{r.Tag}, Manifest: parsed, Body: stored.Body, Placed: checkedAt, MovesFrom: r.From,
-	})
 }
 
 // checkMayLeave returns an error unless the tag of r may be moved back from the inspected image from.

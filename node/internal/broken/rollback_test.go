@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -148,33 +147,6 @@ func TestRecallOfAMirroredTagNeedsASource(t *testing.T) {
 	})
 }
 
-func TestNodeComparesTheTagsForAnOlderLog(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		l := newReleaseLab(t, metadata.LevelLifecycle, "a1+b1 a2+b2 block:a2")
-		moves, _, err := l.ExpandRollback(t.Context(), admin.Rollback{Repository: "a", Tag: "stable", From: l.digests["a2"], To: l.digests["a1"]})
-		l.must(err)
-		l.must(l.setTags(t.Context(), transaction{moves: moves}))
-		l.runStep("a2+b3")
-		if err := l.setTags(t.Context(), transaction{moves: moves}); !errors.Is(err, oci.ErrConflict) {
-			t.Errorf("after a push: %v", err)
-		}
-		l.expectServed("a2 b3")
-	})
-}
-
-func TestRollbackForAnOlderLogKeepsTheManifest(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		l := newReleaseLab(t, metadata.LevelLifecycle, "x1 x2 recall:x2")
-		uses, err := l.catalog.BlobUses([]digest.Digest{l.digests["x1"]})
-		l.must(err)
-		if m, err := l.catalog.ManifestHere("x", l.digests["x1"]); len(m.Body) == 0 || uses[0].IsWanted {
-			t.Errorf("the body is expected in a blob that no member has: %+v, %v", uses, err)
-		}
-	})
-}
-
 func TestMirroredIndexWithoutCachedPlatformsIsNotBroken(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -234,40 +206,6 @@ func TestACancelledCheckOfSignaturesIsNoVerdict(t *testing.T) {
 				t.Errorf("with the bucket %v, the obstacle is %q, %v; want the cancellation", bucket, got, err)
 			}
 			cancel()
-		}
-	})
-}
-
-// laggingCatalog has no log time until it has caught up, and records the last manifest that it stores.
-type laggingCatalog struct {
-	Catalog
-	logTime time.Time
-	lastPut metadata.Put
-}
-
-func (c *laggingCatalog) LogTime() time.Time { return c.logTime }
-
-func (c *laggingCatalog) Sync(context.Context) error {
-	c.logTime = c.Catalog.LogTime()
-	return nil
-}
-
-func (c *laggingCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
-	c.lastPut = p
-	return c.Catalog.PutManifest(ctx, p)
-}
-
-func TestRollbackForAnOlderLogSendsTheBodyAndACurrentTime(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		l := newReleaseLab(t, metadata.LevelLifecycle, "x1 x2 block:x2")
-		catalog := &laggingCatalog{Catalog: l.catalog}
-		l.Catalog = catalog
-
-		l.must(l.RollBack(t.Context(), admin.Rollback{Repository: "x", Tag: "stable", From: l.digests["x2"], To: l.digests["x1"]}))
-
-		if put := catalog.lastPut; digest.FromBytes(put.Body) != l.digests["x1"] || put.Placed.IsZero() {
-			t.Errorf("the rollback sends the body %q with the time %v; want that of x1, and a time after catching up", put.Body, put.Placed)
 		}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"math"
 	"slices"
 
@@ -144,10 +143,7 @@ func (s *Service) shareFaults(ctx context.Context, t *target, faults map[digest.
 		return nil
 	}
 
-	if !s.recordsFaults() {
-		ds := slices.Collect(maps.Keys(faults))
-		s.askMembers(ctx, memberRequest{Suspects: ds, Cause: faults[ds[0]].Cause, Faults: faults})
-	} else if err := s.recordFaults(ctx, faults, asOf); err != nil {
+	if err := s.recordFaults(ctx, faults, asOf); err != nil {
 		return err
 	}
 

@@ -14,7 +14,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const digits = "0123456789"
@@ -222,31 +221,25 @@ func TestOnlyAChangedFindingIsNews(t *testing.T) {
 	})
 }
 
-func TestFaultsReachTheMembersAtEachLevel(t *testing.T) {
-	for _, level := range []uint32{metadata.LevelBucketFaults - 1, metadata.LevelBucketFaults} {
-		runWithServers(t, fmt.Sprint("level ", level), func(t *testing.T, f *serverFixture) {
-			f.addMember("a", &memberReport{})
-			d, cut := f.addSaved(digits), fault{Cause: "cut", Check: checkRange, Offset: 3}
-			faults := map[digest.Digest]fault{d: cut}
-			f.level = level
-			f.clearEvents()
+func TestFaultsReachTheMembers(t *testing.T) {
+	runWithServers(t, "through the metadata", func(t *testing.T, f *serverFixture) {
+		f.addMember("a", &memberReport{})
+		d, cut := f.addSaved(digits), fault{Cause: "cut", Check: checkRange, Offset: 3}
+		faults := map[digest.Digest]fault{d: cut}
+		f.clearEvents()
 
-			asOf := f.catalog.Applied()
-			f.must(f.shareFaults(t.Context(), f.current(), nil, asOf))
-			f.must(f.shareFaults(t.Context(), f.current(), faults, asOf))
+		asOf := f.catalog.Applied()
+		f.must(f.shareFaults(t.Context(), f.current(), nil, asOf))
+		f.must(f.shareFaults(t.Context(), f.current(), faults, asOf))
 
-			wantHeard, wantRecorded := memberRequest{HasFindings: true}, cut
-			if level < metadata.LevelBucketFaults {
-				wantHeard, wantRecorded = memberRequest{Suspects: []digest.Digest{d}, Cause: "cut", Faults: faults}, fault{}
-			}
-			if got := f.recordedFault(d); !reflect.DeepEqual(f.otherHeard, []memberRequest{wantHeard}) || got != wantRecorded {
-				t.Errorf("the member heard %+v, and %+v is recorded; want %+v and %+v", f.otherHeard, got, wantHeard, wantRecorded)
-			}
-			if got, want := f.current().suspects.find(d), (suspect{cut, asOf, true}); got != want {
-				t.Errorf("the suspect is %+v, want %+v", got, want)
-			}
-		})
-	}
+		wantHeard, wantRecorded := memberRequest{HasFindings: true}, cut
+		if got := f.recordedFault(d); !reflect.DeepEqual(f.otherHeard, []memberRequest{wantHeard}) || got != wantRecorded {
+			t.Errorf("the member heard %+v, and %+v is recorded; want %+v and %+v", f.otherHeard, got, wantHeard, wantRecorded)
+		}
+		if got, want := f.current().suspects.find(d), (suspect{cut, asOf, true}); got != want {
+			t.Errorf("the suspect is %+v, want %+v", got, want)
+		}
+	})
 	runWithServers(t, "the end of one has the others checked", func(t *testing.T, f *serverFixture) {
 		d := f.addSaved(digits)
 		f.must(f.shareFaults(t.Context(), f.current(), map[digest.Digest]fault{d: {}}, f.catalog.Applied()))

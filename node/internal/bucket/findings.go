@@ -12,7 +12,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -73,9 +72,6 @@ type findings struct {
 
 	hasUncheckedLoss, hasUncheckedExpiry bool // see admin.BucketStatus
 }
-
-// recordsFaults reports whether the mesh has the feature level for findings. Below it, members only tell each other.
-func (s *Service) recordsFaults() bool { return s.cfg.FeatureLevel() >= metadata.LevelBucketFaults }
 
 // lastFindings may lag by one round of Run. It suits the questions that a pass asks for each blob.
 func (s *Service) lastFindings(t *target) *findings {

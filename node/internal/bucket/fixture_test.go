@@ -41,7 +41,6 @@ type fixture struct {
 	catalog *metadata.Catalog
 	layer   digest.Digest
 	holders []string
-	level   uint32
 
 	owner, object        string
 	isBackup, expires    bool
@@ -84,13 +83,13 @@ func runSaved(t *testing.T, name string, test func(*testing.T, *fixture)) {
 func newFixture(t *testing.T, changes ...func(*catalogtest.Mesh)) *fixture {
 	catalog := catalogtest.Found(t, changes...)
 	f := &fixture{
-		t: t, catalog: catalog, layer: digest.FromString(layerContent), level: metadata.FeatureLevel,
+		t: t, catalog: catalog, layer: digest.FromString(layerContent),
 		owner: catalog.Cluster().ID, object: layerContent, onRead: func() {},
 	}
 	f.Service = New(Config{
 		ID: catalogtest.NodeID, Catalog: catalog, Settings: api.Settings(catalog), Ring: f.buildRing, Peers: &http.Client{Transport: f},
 		NewReader:    func(admin.Bucket) (Reader, error) { return f, nil },
-		FeatureLevel: func() uint32 { return f.level },
+		FeatureLevel: func() uint32 { return metadata.FeatureLevel },
 		LocateBlobs: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
 			return map[digest.Digest][]string{f.layer: f.holders}, nil
 		},

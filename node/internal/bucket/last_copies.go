@@ -28,8 +28,8 @@ func (s *Service) isLastCopy(d digest.Digest) bool {
 	return isLast[0]
 }
 
-// hasUnmarkedObject asks the bucket for a last copy whose mark has ended with its last link, as it does below
-// metadata.LevelBucketFaults. The first save at that level marks them all, and ends these requests.
+// hasUnmarkedObject asks the bucket for a last copy whose mark has ended with its last link, as it did up to
+// version 0.8.0. The first save after the upgrade marks them all, and ends these requests.
 func (s *Service) hasUnmarkedObject(ctx context.Context, t *target, d digest.Digest) (bool, error) {
 	if s.lastFindings(t).areMarksComplete {
 		return false, nil

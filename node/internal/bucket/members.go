@@ -38,11 +38,6 @@ type memberRequest struct {
 	HasFindings   bool `json:"hasFindings,omitempty"`   // like HasNews, but a pass starts only if they change anything
 	HasWaiters    bool `json:"hasWaiters,omitempty"`    // a write at the sender waits for a save
 	NeedsCapacity bool `json:"needsCapacity,omitempty"` // measuring it reads directories
-
-	// The rest replaces the metadata below metadata.LevelBucketFaults.
-	Suspects []digest.Digest         `json:"suspects,omitempty"`
-	Cause    string                  `json:"cause,omitempty"`  // why the first of Suspects has failed
-	Faults   map[digest.Digest]fault `json:"faults,omitempty"` // of Suspects; 0.8.0 sends none
 }
 
 type memberReport struct {
@@ -101,12 +96,6 @@ func (s *Service) answerMember(ctx context.Context, req memberRequest) memberRep
 
 	if req.HasNews {
 		s.forgetReplacedSuspects(t)
-	}
-	first := fault{Cause: req.Cause, Expires: req.Cause == errExpires.Error()}
-	for _, d := range req.Suspects {
-		if s.Has(d) {
-			s.addSuspect(t, d, suspect{fault: cmp.Or(req.Faults[d], first), asOf: s.cfg.Catalog.Applied(), isShared: true})
-		}
 	}
 
 	report.Marker = s.lastMarker(ctx, t)

@@ -47,9 +47,6 @@ func (s *Service) stageMove(ctx context.Context, p *settings.Plan, spec admin.Bu
 	if err != nil {
 		return err
 	}
-	if from.URL != spec.URL && !s.recordsFaults() { // an older member derives the setting's key from the URL
-		return oci.ErrDenied.Because("a bucket can move to another url only once all members run %s", oci.DescribeLevel(metadata.LevelBucketFaults))
-	}
 
 	m := &move{Service: s, from: from, to: s.newTarget(spec), accepted: accepted, missing: map[digest.Digest]int64{}}
 	expected := markerOwn

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -190,8 +189,6 @@ func TestMoveGivesUpOnlyAcceptedBlobs(t *testing.T) {
 		{name: "no marker", section: otherServer, copied: 2, accepted: 1, change: deleteOtherMarker, want: oci.ErrDenied, wantMarks: 2},
 		{name: "an empty place", section: otherServer, accepted: 2, change: deleteOtherMarker, wantWarning: "(11 B), of which 1 is"},
 		{name: "another mesh", section: otherURL, copied: 2, accepted: 2, change: changeOtherOwner, want: oci.ErrDenied, wantMarks: 2},
-		{name: "another URL for old members", section: otherURL, copied: 2, change: lowerLevel, want: oci.ErrDenied, wantMarks: 2},
-		{name: "another server for old members", section: otherServer, copied: 2, change: lowerLevel, wantMarks: 2},
 		{
 			name: "a member sees no marker", section: otherURL, copied: 2, want: oci.ErrDenied, wantMarks: 2,
 			change: func(f *serverFixture) { f.addMember("a", &memberReport{Marker: markerCheck{State: markerAbsent}}) },
@@ -228,7 +225,6 @@ func TestMoveGivesUpOnlyAcceptedBlobs(t *testing.T) {
 
 func deleteOtherMarker(f *serverFixture) { f.other.markerErr = fs.ErrNotExist }
 func changeOtherOwner(f *serverFixture)  { f.other.owner = "another mesh" }
-func lowerLevel(f *serverFixture)        { f.level = metadata.LevelBucketFaults - 1 }
 
 func TestMoveLosesNothingThatIsSavedMeanwhile(t *testing.T) {
 	for name, isCopied := range map[string]bool{"the copy has it": true, "the copy lacks it": false} {
@@ -374,7 +370,6 @@ func TestMeshWhoseDisksSufficeMayStartOver(t *testing.T) {
 	}{
 		{"a partial copy", target, func(*serverFixture) {}, nil, []bool{true, false}},
 		{"an empty folder", target, deleteOtherMarker, nil, []bool{false, false}},
-		{"a copy for old members", target, lowerLevel, nil, []bool{false, false}},
 		{"another mesh's folder", target, changeOtherOwner, oci.ErrDenied, []bool{true, true}},
 		{"a disk lacks a blob", target, func(f *serverFixture) { delete(f.held, digest.FromString("first")) }, oci.ErrDenied, []bool{true, true}},
 		{"a zone that is still relieved", target, func(f *serverFixture) { f.must(f.apply("{url: s3://one}")) }, oci.ErrDenied, []bool{true, true}},

@@ -10,7 +10,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func sendWrongBytes(f *fixture) {
@@ -108,22 +107,6 @@ func TestSuspects(t *testing.T) {
 		f.objectErr = ctx.Err()
 		if _, _, err := f.OpenObject(ctx, f.layer, 0); err == nil || !f.IsReadable(t.Context(), f.layer) {
 			t.Errorf("the object is a suspect: %v", err)
-		}
-	})
-	runSaved(t, "older members are told once", func(t *testing.T, f *fixture) {
-		f.level = metadata.LevelBucket
-		f.addMember("a", &memberReport{})
-		f.objectErr = errRefused
-		f.RefreshReadable(t.Context(), []digest.Digest{f.layer})
-		f.runFor(2 * checkInterval)
-		if len(f.otherHeard) != 1 {
-			t.Fatalf("the member has heard %+v", f.otherHeard)
-		}
-		f.objectErr = nil
-		f.runFor(2 * checkInterval)
-		hasRecovered := f.IsReadable(t.Context(), f.layer)
-		if report := f.answerMember(t.Context(), f.otherHeard[0]); !hasRecovered || report.ObjectFault == "" {
-			t.Errorf("recovered: %t; a member that is told reports %+v", hasRecovered, report)
 		}
 	})
 }

@@ -114,9 +114,6 @@ func (s *Service) addFaults(ctx context.Context, t *target, blobs []admin.Bucket
 	var faulty []digest.Digest
 	for i, blob := range blobs {
 		f := found.faults[blob.Digest]
-		if !s.recordsFaults() {
-			f = t.suspects.find(blob.Digest).fault
-		}
 		if f.isUnreadable() {
 			blobs[i].Fault = f.Cause
 			faulty = append(faulty, blob.Digest)

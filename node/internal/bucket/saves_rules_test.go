@@ -15,50 +15,42 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestSaverLearnsWhichObjectsItCanReplace(t *testing.T) {
-	for _, level := range []uint32{metadata.LevelBucketFaults - 1, metadata.LevelBucketFaults} {
-		runWithServers(t, fmt.Sprint("level ", level), func(t *testing.T, f *serverFixture) {
-			f.level = level
-			f.addBlob("unsaved")
-			var want []admin.BucketBlob
-			for content, row := range map[string]struct {
-				fault  fault
-				isHeld bool
-				want   admin.BucketBlob
-			}{
-				"sound":    {fault{}, true, admin.BucketBlob{}},
-				"expiring": {fault{Cause: "expires", Expires: true}, true, admin.BucketBlob{}},
-				"held":     {fault{Cause: "cut"}, true, admin.BucketBlob{Fault: "cut", IsReplaceable: true}},
-				"evicted":  {fault{Cause: "cut"}, false, admin.BucketBlob{Fault: "cut"}},
-			} {
-				d := f.addSaved(content)
-				if row.isHeld {
-					f.held[d] = []string{f.cfg.ID}
-				}
-				if level < metadata.LevelBucketFaults {
-					f.current().suspects.add(d, suspect{fault: row.fault, asOf: f.catalog.Applied()})
-				} else {
-					f.recordFault(d, row.fault)
-				}
-				row.want.Digest = d
-				row.want.Size = int64(len(content))
-				want = append(want, row.want)
+	runWithServers(t, "from the recorded faults", func(t *testing.T, f *serverFixture) {
+		f.addBlob("unsaved")
+		var want []admin.BucketBlob
+		for content, row := range map[string]struct {
+			fault  fault
+			isHeld bool
+			want   admin.BucketBlob
+		}{
+			"sound":    {fault{}, true, admin.BucketBlob{}},
+			"expiring": {fault{Cause: "expires", Expires: true}, true, admin.BucketBlob{}},
+			"held":     {fault{Cause: "cut"}, true, admin.BucketBlob{Fault: "cut", IsReplaceable: true}},
+			"evicted":  {fault{Cause: "cut"}, false, admin.BucketBlob{Fault: "cut"}},
+		} {
+			d := f.addSaved(content)
+			if row.isHeld {
+				f.held[d] = []string{f.cfg.ID}
 			}
-			slices.SortFunc(want, func(a, b admin.BucketBlob) int { return strings.Compare(string(a.Digest), string(b.Digest)) })
+			f.recordFault(d, row.fault)
+			row.want.Digest = d
+			row.want.Size = int64(len(content))
+			want = append(want, row.want)
+		}
+		slices.SortFunc(want, func(a, b admin.BucketBlob) int { return strings.Compare(string(a.Digest), string(b.Digest)) })
 
-			for after, want := range map[digest.Digest][]admin.BucketBlob{"": want, want[0].Digest: want[1:]} {
-				if list, err := f.ListBlobs(t.Context(), after); !slices.Equal(list.Blobs, want) || list.More || err != nil {
-					t.Errorf("after %q: %+v, %v; want %+v", after, list, err, want)
-				}
+		for after, want := range map[digest.Digest][]admin.BucketBlob{"": want, want[0].Digest: want[1:]} {
+			if list, err := f.ListBlobs(t.Context(), after); !slices.Equal(list.Blobs, want) || list.More || err != nil {
+				t.Errorf("after %q: %+v, %v; want %+v", after, list, err, want)
 			}
-			if got := f.countReplaceable(t.Context(), f.current()); (got == 1) != f.recordsFaults() || got > 1 {
-				t.Errorf("%d objects count as replaceable, want the recorded one that a disk has", got)
-			}
-		})
-	}
+		}
+		if got := f.countReplaceable(t.Context(), f.current()); got != 1 {
+			t.Errorf("%d objects count as replaceable, want the recorded one that a disk has", got)
+		}
+	})
 	runWithServers(t, "a search is repeated only after a change or a while", func(t *testing.T, f *serverFixture) {
 		d := f.addSaved(digits)
 		f.locateErr = errRefused

@@ -245,7 +245,7 @@ func (s *Service) stageChange(ctx context.Context, p *settings.Plan, row setting
 	mayStartOver := errors.Is(err, oci.ErrDenied) && stored.URL != spec.URL
 	if mayStartOver && s.checkDisksSuffice(ctx, stored, 0) == nil {
 		isCopy := s.readMarker(ctx, s.newTarget(spec)).State == markerOwn
-		if !isCopy || !s.recordsFaults() {
+		if !isCopy {
 			return s.stageNewBucket(ctx, p, row, spec)
 		}
 		err = s.stageMove(ctx, p, spec, math.MaxInt) // the disks have all that it lacks
@@ -258,9 +258,6 @@ func (s *Service) stageChange(ctx context.Context, p *settings.Plan, row setting
 
 // normalize fills in the defaults of a section that has passed Check. optionalZones need have no members.
 func (s *Service) normalize(spec admin.Bucket, optionalZones []string) (admin.Bucket, error) {
-	if s.cfg.FeatureLevel() < metadata.LevelBucket {
-		return spec, oci.ErrUnsupported.Because("a mesh can have a bucket only once all members run %s", oci.DescribeLevel(metadata.LevelBucket))
-	}
 	spec.URL = strings.TrimRight(spec.URL, "/")
 	spec.Endpoint = strings.TrimRight(spec.Endpoint, "/")
 	var known []string

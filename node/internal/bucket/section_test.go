@@ -45,13 +45,12 @@ func TestMistakesInTheSection(t *testing.T) {
 
 func TestEveryMemberMustReadANewBucket(t *testing.T) {
 	for want, change := range map[string]func(*fixture){
-		"":                     deleteMarker,
-		"n1 cannot use":        refuseMarker,
-		"belongs to the mesh":  changeOwner,
-		"holds backups":        markAsBackup,
-		"once all members run": func(f *fixture) { f.level = metadata.LevelBucket - 1 },
-		"no answer from n2":    func(f *fixture) { f.addMember("a", nil) },
-		"n2 cannot use":        func(f *fixture) { f.addMember("a", &memberReport{Marker: markerCheck{State: markerFailed}}) },
+		"":                    deleteMarker,
+		"n1 cannot use":       refuseMarker,
+		"belongs to the mesh": changeOwner,
+		"holds backups":       markAsBackup,
+		"no answer from n2":   func(f *fixture) { f.addMember("a", nil) },
+		"n2 cannot use":       func(f *fixture) { f.addMember("a", &memberReport{Marker: markerCheck{State: markerFailed}}) },
 	} {
 		runFixture(t, want, func(_ *testing.T, f *fixture) {
 			change(f)

@@ -41,7 +41,8 @@ type Config struct {
 	Ring     func() *ring.Ring
 	Peers    *http.Client // sends requests to https://<member UUID>/
 	// NewReader sends no request. It fails if this node has no key, or must not use a bucket.
-	NewReader    func(admin.Bucket) (Reader, error)
+	NewReader func(admin.Bucket) (Reader, error)
+	// FeatureLevel returns the level of the mesh, which savers read from the status.
 	FeatureLevel func() uint32
 	// LocateBlobs returns the IDs of the live members that hold each blob.
 	LocateBlobs func(context.Context, []digest.Digest) (map[digest.Digest][]string, error)

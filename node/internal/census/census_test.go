@@ -119,7 +119,6 @@ func TestUnknownIsNotZero(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		for why, cause := range map[string]func(m *testMesh){
-			"an older version runs on b1":     func(m *testMesh) { m.change(func() { m.outdated["b1"] = true }) },
 			"no answer from b1":               func(m *testMesh) { m.kill("b1") },
 			"the count is not finished on b1": func(m *testMesh) { m.change(func() { m.lags["b1"] = 7 }) },
 			"no leader":                       func(m *testMesh) { m.running["a1"].cfg.HasLeader = func() bool { return false } },

@@ -23,7 +23,7 @@ type topology struct {
 	view string
 	// roster identifies all members and whether they are down, including those that own nothing.
 	roster      string
-	domains     map[string]string // of the owners, by ID; not in view, which older versions must compute alike
+	domains     map[string]string // of the owners, by ID; not in view, which all members must compute alike
 	live        []ring.Node
 	downZones   []string // zones with a member that is down
 	isMultiZone bool
@@ -335,7 +335,7 @@ func (l *locator) locateWanted(ctx context.Context, ds []digest.Digest) ([]locat
 }
 
 // Check asks the members now, and returns the availability of each of ds. It does not depend on any
-// node's counts, so it also works while some members run an older version.
+// node's counts.
 func (c *Census) Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]Availability, error) {
 	l := newLocator(&c.cfg, newTopology(c.cfg.Members.Ring()))
 	found := make(map[digest.Digest]Availability, len(ds))

@@ -29,26 +29,26 @@ type testMesh struct {
 	bucket          Bucket
 	full            string // the member that has no room
 
-	mu       sync.Mutex
-	nodes    []ring.Node
-	ring     *ring.Ring
-	changed  chan struct{}
-	index    uint64
-	uses     map[digest.Digest]metadata.BlobUse
-	holders  map[digest.Digest][]string
-	running  map[string]*Census
-	stops    map[string]func()
-	outdated map[string]bool   // members without the peer route
-	lags     map[string]uint64 // entries by which members are behind
-	usesRead int               // digests in all calls of BlobUses
-	asked    int               // digests in all requests for holdings
+	mu         sync.Mutex
+	nodes      []ring.Node
+	ring       *ring.Ring
+	changed    chan struct{}
+	index      uint64
+	uses       map[digest.Digest]metadata.BlobUse
+	holders    map[digest.Digest][]string
+	running    map[string]*Census
+	stops      map[string]func()
+	lacksRoute map[string]bool   // members without the peer route
+	lags       map[string]uint64 // entries by which members are behind
+	usesRead   int               // digests in all calls of BlobUses
+	asked      int               // digests in all requests for holdings
 }
 
 func newTestMesh(t *testing.T, ids string, replicas, limit int) *testMesh {
 	m := &testMesh{
 		t: t, replicas: replicas, limit: limit, index: 100, changed: make(chan struct{}),
 		uses: map[digest.Digest]metadata.BlobUse{}, holders: map[digest.Digest][]string{},
-		running: map[string]*Census{}, stops: map[string]func(){}, outdated: map[string]bool{}, lags: map[string]uint64{},
+		running: map[string]*Census{}, stops: map[string]func(){}, lacksRoute: map[string]bool{}, lags: map[string]uint64{},
 	}
 	for _, id := range strings.Fields(ids) {
 		n := ring.Node{ID: id, Zone: id[:1], Weight: 1}
@@ -190,13 +190,13 @@ func (m *testMesh) CopyStates(_ context.Context, node string, ds []digest.Digest
 
 func (m *testMesh) RoundTrip(r *http.Request) (*http.Response, error) {
 	m.mu.Lock()
-	c, isOutdated := m.running[r.URL.Host], m.outdated[r.URL.Host]
+	c, lacksRoute := m.running[r.URL.Host], m.lacksRoute[r.URL.Host]
 	m.mu.Unlock()
 	w := httptest.NewRecorder()
 	switch {
 	case c == nil:
 		return nil, errors.New("connection refused")
-	case isOutdated:
+	case lacksRoute:
 		http.NotFound(w, r)
 	default:
 		c.Handler(func(w http.ResponseWriter, _ error) { w.WriteHeader(http.StatusServiceUnavailable) })(w, r)

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/oci"
 )
 
-// Path is the peer route that returns a member's Report. Older versions do not serve it.
+// Path is the peer route that returns a member's Report.
 const Path = "/node/census"
 
 const (

@@ -77,8 +77,6 @@ func (sum Summary) whyUnknown(members []admin.MemberStatus) string {
 		return "no member that stores blobs is up"
 	case len(sum.silent) > 0:
 		return "no answer from " + listNames(members, sum.silent)
-	case len(sum.outdated) > 0:
-		return "an older version runs on " + listNames(members, sum.outdated)
 	case !sum.hasIndex:
 		return "no leader confirms that the metadata is current"
 	case len(sum.counting) > 0:

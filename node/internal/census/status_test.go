@@ -134,7 +134,7 @@ func TestAMemberReadsItsOwnCountsWithoutARequest(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, "a1", 1, maxEntries)
-		m.outdated["a1"] = true // its route fails
+		m.lacksRoute["a1"] = true // its route fails
 		m.startAll()
 
 		if s, _ := m.status("a1"); s.Copies.Unknown != "" {

@@ -2,7 +2,6 @@ package census
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/internal/peer"
@@ -26,7 +25,6 @@ type Summary struct {
 
 	// The live owners whose counts are missing or incomplete, by ID.
 	silent   []string // did not answer
-	outdated []string // run a version without a census
 	counting []string // lag behind the log, are scanning, or see other members as down
 
 	hasReporter bool // some member that owns blobs is up
@@ -106,9 +104,6 @@ func (s *Summary) addLogLag(zone string, lag uint64) {
 func (s *Summary) addReport(id string, r Report, err error, view string) {
 	s.hasReporter = true
 	switch {
-	case peer.StatusCode(err) == http.StatusNotFound:
-		s.outdated = append(s.outdated, id)
-		return
 	case err != nil:
 		s.silent = append(s.silent, id)
 		return

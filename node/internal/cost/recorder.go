@@ -91,7 +91,7 @@ func (r *Recorder) addTransfer(d digest.Digest, part pendingBlob) {
 	}
 }
 
-// takeFromPeers returns what the other nodes have downloaded of d. Those of an older version have counted nothing.
+// takeFromPeers returns what the other nodes have downloaded of d.
 func (r *Recorder) takeFromPeers(ctx context.Context, d digest.Digest) (sum transfer) {
 	answers, _ := peer.Gather(ctx, r.cfg.ListPeers(), nil, peerTimeout, func(ctx context.Context, id string) (t transfer, err error) {
 		err = peer.Call(ctx, r.cfg.Peers, peer.Request{Node: id, Path: PeerPath + "?digest=" + d.String()}, &t)

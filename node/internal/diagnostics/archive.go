@@ -110,10 +110,7 @@ func (c *Collector) fetchFiles(ctx context.Context, m Member, cpuProfile time.Du
 		return answer
 	}
 	req := peer.Request{Node: m.ID, Path: PeerPath, JSON: filesRequest{cpuProfile}, MaxResponse: maxNodeSize, Idempotent: true}
-	switch err := peer.Call(ctx, c.cfg.Client, req, &answer.files); {
-	case peer.StatusCode(err) == http.StatusNotFound:
-		answer.err = errors.New("it runs an earlier version: upgrade it to 0.4.0 or later")
-	case err != nil:
+	if err := peer.Call(ctx, c.cfg.Client, req, &answer.files); err != nil {
 		answer.err = fmt.Errorf("it does not answer: %w", err)
 	}
 	return answer

@@ -75,7 +75,7 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		peers := simnet.Of(t).NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			switch r.Host {
-			case "old":
+			case "failing":
 				http.NotFound(w, r)
 			case "down":
 				panic(http.ErrAbortHandler)
@@ -89,7 +89,7 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 		transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return simnet.Of(t).DialContext(ctx, network, peers.Listener.Addr().String())
 		}
-		members := []Member{{"old", "old"}, {"down", "down"}}
+		members := []Member{{"failing", "failing"}, {"down", "down"}}
 		for _, id := range strings.Fields("a b c d e f g h i j") { // more than are asked at once
 			members = append(members, Member{id, "twin"})
 		}
@@ -114,7 +114,7 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 		if len(files) != 10+2+1 || files["nodes/joining/goroutines.txt"] == "" {
 			t.Errorf("%d files, want ten logs, two profiles and the summary", len(files))
 		}
-		for _, want := range []string{"upgrade it to 0.4.0", "it does not answer", "no status", "its name is invalid"} {
+		for _, want := range []string{"404", "it does not answer", "no status", "its name is invalid"} {
 			if summary := files[admin.DiagnosticsSummaryFile]; !strings.Contains(summary, want) {
 				t.Errorf("no %q in %s", want, summary)
 			}

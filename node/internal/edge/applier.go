@@ -56,8 +56,6 @@ type ApplierConfig struct {
 	Ledger  *LedgerStore
 	Mesh    Copier // uses only what the mesh has
 	Blocks  Blocks // optional
-	// FeatureLevel returns the lowest level among the members. It is optional.
-	FeatureLevel func() uint32
 	// ReadManifest reads a manifest that is stored as a blob.
 	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
 	// Immutable reports whether the access policy keeps a tag from being moved or removed.

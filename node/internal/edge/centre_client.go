@@ -56,7 +56,7 @@ type statusError struct {
 	status     int
 	message    string // the centre's own; "" if something else has answered, such as a proxy
 	retryAfter time.Duration
-	meshID     string // of the centre; "" if that runs an earlier version
+	meshID     string // of the centre; "" if the answer does not name it
 }
 
 func (e *statusError) Error() string {

@@ -269,20 +269,16 @@ func (p *pass) backdateFallbacks(ctx context.Context, g *group) error {
 			targets = append(targets, metadata.TagTarget{Repo: e.Repo, Tag: e.Tag, Digest: e.Digest, Set: time.UnixMilli(e.FallbackTime)})
 		}
 	}
-	if len(targets) == 0 || !p.applier.hasRecallLevel() {
+	if len(targets) == 0 {
 		return nil
 	}
 	return p.applier.cfg.Catalog.SetTags(ctx, targets)
 }
 
-func (a *Applier) hasRecallLevel() bool {
-	return a.cfg.FeatureLevel != nil && a.cfg.FeatureLevel() >= metadata.LevelRecall
-}
-
 // findRecallCause returns metadata.TagTarget.Recalled for the group's moves. From it, this mesh marks the lists of its own sites.
 func (a *Applier) findRecallCause(g *group) digest.Digest {
 	i := slices.IndexFunc(g.marked, func(image sitelist.Image) bool { return image.GetMark() == sitelist.MarkRetired })
-	if i < 0 || !g.isRecalled || !a.hasRecallLevel() {
+	if i < 0 || !g.isRecalled {
 		return ""
 	}
 	return a.readServed(g.marked[i]).Digest

@@ -200,9 +200,8 @@ func (c *recordingCatalog) SetTags(ctx context.Context, targets []metadata.TagTa
 func TestASwitchRecordsItsCauseAndTheAgeOfItsFallbacks(t *testing.T) {
 	type transactions = [][]metadata.TagTarget
 	type row struct {
-		list  string
-		level uint32
-		want  transactions
+		list string
+		want transactions
 	}
 	moved := metadata.TagTarget{Repo: "a", Tag: "v", Digest: digestOf("1")}
 	recalled := moved
@@ -210,20 +209,16 @@ func TestASwitchRecordsItsCauseAndTheAgeOfItsFallbacks(t *testing.T) {
 	added := metadata.TagTarget{Repo: "a", Tag: "x", Digest: digestOf("1")}
 	backdated := added
 	backdated.Set = time.UnixMilli(1)
-	const level = metadata.LevelRecall
 	runRows(t, map[string]row{
-		"a retired tag":                {"a:v=1,g a:w=bad,g,retired", level, transactions{{recalled}}},
-		"a retired tag, older members": {"a:v=1,g a:w=bad,g,retired", level - 1, transactions{{moved}}},
-		"a replaced tag":               {"a:v=1,g a:w=bad,g,replaced", level, transactions{{moved}}},
-		"a new fallback":               {"a:x=1,fallback", level, transactions{{added}, {backdated}}},
-		"a fallback, older members":    {"a:x=1,fallback", level - 1, transactions{{added}}},
-		"a fallback that was set":      {"a:v=1,fallback", level, transactions{{moved}}},
-		"a new version":                {"a:x=1", level, transactions{{added}}},
+		"a retired tag":           {"a:v=1,g a:w=bad,g,retired", transactions{{recalled}}},
+		"a replaced tag":          {"a:v=1,g a:w=bad,g,replaced", transactions{{moved}}},
+		"a new fallback":          {"a:x=1,fallback", transactions{{added}, {backdated}}},
+		"a fallback that was set": {"a:v=1,fallback", transactions{{moved}}},
+		"a new version":           {"a:x=1", transactions{{added}}},
 	}, func(m *testMesh, r row) {
 		m.applyInTurn("a:v=2 a:w=bad")
 		catalog := &recordingCatalog{Catalog: m.catalog}
 		m.cfg.Catalog = catalog
-		m.cfg.FeatureLevel = func() uint32 { return r.level }
 		list, opts := m.copyList("a:v=1 !bad")
 		list.Images = parseEntries(r.list)
 		list.Hash = list.ComputeHash()
@@ -237,7 +232,6 @@ func TestASwitchRecordsItsCauseAndTheAgeOfItsFallbacks(t *testing.T) {
 func TestAReleaseAfterARecallHasNoCause(t *testing.T) {
 	t.Parallel()
 	s := newSiteState("a:v=bad,followed=bad,retired", "a:v=bad,retired b:v=3")
-	s.applier.cfg.FeatureLevel = func() uint32 { return metadata.LevelRecall }
 	_, g := s.newPass()
 	if cause := s.applier.findRecallCause(g); cause != "" {
 		t.Errorf("got the cause %s", cause)

@@ -84,7 +84,7 @@ func (v survey) checkSurvivor(n nodeState, without []string) error {
 	case slices.Contains(without, n.Name):
 		return newRefusal("%s is in --without, but answers: stop it, or leave it out of --without", n.Name)
 	case n.Command == nil:
-		return newRefusal("%s runs version 0.9.0 or earlier, and would exit: upgrade it, or %s", n.Name, offlineAdvice)
+		return newRefusal("%s does not report what a failover needs: check its version, or %s", n.Name, offlineAdvice)
 	case n.Index == 0 || n.IsAbstaining:
 		return newRefusal("the metadata of %s is missing or damaged: stop it and add --without %[1]s, or %s", n.Name, offlineAdvice)
 	case len(n.Command.Reaches) > 0:

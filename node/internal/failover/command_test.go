@@ -168,8 +168,8 @@ func TestPreviewOfFailover(t *testing.T) {
 		"an office survives":           {change: withOffice(9), want: "b1"},
 		"with a newer log":             {change: withOffice(10), want: "0ffice has changes that zone b lacks"},
 		"half of an office survives":   {change: func(n zonedNodes) { n.addMember(t, "c1", false); n.addMember(t, "c2", true) }, want: "c1 of zone c answers"},
-		"a survivor of version 0.9.0":  {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusOK }, want: "b3 runs version 0.9.0 or earlier"},
-		"a survivor without the route": {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusNotFound }, want: "b3 runs version 0.9.0 or earlier"},
+		"a survivor without a report":  {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusOK }, want: "b3 does not report what a failover needs"},
+		"a survivor without the route": {change: func(n zonedNodes) { n["b3"].oldStatus = http.StatusNotFound }, want: "b3 does not report what a failover needs"},
 		"the first member is broken": {change: func(n zonedNodes) {
 			slices.Reverse(n["b2"].members)
 			n["b3"].oldStatus = http.StatusServiceUnavailable

@@ -23,7 +23,7 @@ type nodeState struct {
 	// IsAbstaining says that the node has a database to recover from, but can help to elect no leader.
 	IsAbstaining bool `json:"abstaining,omitempty"`
 
-	// Command is nil unless the caller has asked for it. Versions up to 0.9.0 never send it.
+	// Command is nil unless the caller has asked for it.
 	Command *commandState `json:"command,omitempty"`
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // Path is the peer route that returns a node's state (GET), asks for its promise (POST), and passes it a command (PUT).
-// Callers need the mesh secret, but not membership. Older versions do not serve it.
+// Callers need the mesh secret, but not membership.
 const Path = "/node/failover"
 
 const (

@@ -24,7 +24,7 @@ type Plan struct {
 	Epoch metadata.Epoch `json:"epoch"` // the epoch that lost its quorum
 	Keep  []string       `json:"keep"`  // UUIDs of the other members that stay
 
-	// At is when the nodes agreed, by the wall clock, which also counts a suspend. Earlier versions omit it.
+	// At is when the nodes agreed, by the wall clock, which also counts a suspend. Old files lack it.
 	At time.Time `json:"at,omitzero"`
 	// Zone is the zone that flotilla failover has named. It is "" for --recover.
 	Zone string `json:"zone,omitempty"`

@@ -81,7 +81,7 @@ func newFixture(t testing.TB) *fixture {
 	})
 	f.centre.Connect(fleet.Config{
 		ID: catalogtest.NodeID, Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
-		Alive: func() []string { return nil }, FeatureLevel: f.readLevel, ReadWithheld: ReadRepository, SummaryInterval: time.Hour,
+		Alive: func() []string { return nil }, ReadWithheld: ReadRepository, SummaryInterval: time.Hour,
 		PatternResolver: func(from settings.Reader) (func(string) (string, bool), error) {
 			return upstreams.PatternResolver(from)
 		},
@@ -102,8 +102,6 @@ func newFixture(t testing.TB) *fixture {
 }
 
 func (f *fixture) now() time.Time { return time.Now().Add(time.Duration(f.skew.Load())) }
-
-func (f *fixture) readLevel() uint32 { return api.MeshLevel(f.catalog) }
 
 func (f *fixture) matchPins(repo string) (func([]string) []admin.Pin, error) {
 	return func(references []string) []admin.Pin {
@@ -150,7 +148,7 @@ func (f *fixture) wantPart(got, part string) {
 }
 
 func (f *fixture) document() settings.Document {
-	return settings.Document{Store: api.Settings(f.catalog), Sections: []settings.Section{Section{f.catalog, f.readLevel}}}
+	return settings.Document{Store: api.Settings(f.catalog), Sections: []settings.Section{Section{f.catalog}}}
 }
 
 func (f *fixture) apply(text string) error {

@@ -135,10 +135,7 @@ func TestSetting(t *testing.T) {
 			f.wantPart(fmt.Sprint(f.apply("scanning: "+section)), problem)
 		}
 		before := f.Scanning()
-		older := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall - 1 }}
-		f.wantPart(fmt.Sprint(older.stageSetting(settings.NewPlan(settings.EmptyStore{}), before)), "needs all members")
-		f.must(older.stageSetting(settings.NewPlan(f.cfg.Settings), before)) // it changes nothing
-		withoutMesh := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall }}
+		withoutMesh := Section{}
 		f.must(withoutMesh.stageSetting(settings.NewPlan(settings.EmptyStore{}), before))
 		f.pushImage("scans:stray", "stray")
 		f.must(errors.Join(f.apply("scanning: {robot: other}"), f.apply("scanning: {robot: scanner}")))

@@ -52,8 +52,7 @@ func Protect(p deletion.Protection, from settings.Reader) (deletion.Protection, 
 
 // Section is the setting as a section of the configuration document. An empty mapping removes it.
 type Section struct {
-	Catalog      Catalog // nil for a dry run without a mesh
-	FeatureLevel func() uint32
+	Catalog Catalog // nil for a dry run without a mesh
 }
 
 func describeSetting(s admin.Scanning) []string {
@@ -109,9 +108,6 @@ func (c Section) stageSetting(p *settings.Plan, wanted admin.Scanning) error {
 	stored, err := ReadSetting(p)
 	if err := cmp.Or(err, CheckSetting(wanted)); err != nil || stored == wanted {
 		return err
-	}
-	if c.FeatureLevel() < metadata.LevelRecall { // an older member would send the result to sites, and count the robot's pulls
-		return oci.ErrUnsupported.Because("scanning needs all members to run %s", oci.DescribeLevel(metadata.LevelRecall))
 	}
 	if c.Catalog != nil && wanted.Repository != stored.Repository {
 		if err := checkOnlyResults(c.Catalog, wanted.Repository); err != nil {

@@ -52,7 +52,7 @@ type answer struct {
 	receivedAt time.Time
 }
 
-// message is the wire form of a question or an answer. Nodes of older versions ignore it.
+// message is the wire form of a question or an answer.
 type message struct {
 	From       string `json:"from"`
 	Grade      *Grade `json:"fitness"`

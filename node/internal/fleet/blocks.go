@@ -75,8 +75,8 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	state, why := v.state()
 	switch {
 	case v.hasOtherMachine():
-	case !v.known.Reported.IsZero() && v.known.Report.Directives == "":
-		why = "its node version cannot block images: upgrade it"
+	case v.isOutdated():
+		why = fmt.Sprintf("blocks confirmed: %d of %d; its version is outdated: upgrade it", confirmed, all)
 	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
 		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a downstream site, may be missing one: "+
@@ -89,8 +89,8 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	return admin.LackingSite{Name: v.site.name, State: state, Why: why}
 }
 
-// countRefusedTags stands in for the RecallCount of an older site. It counts the tags that name a blocked image there,
-// and are listed with another.
+// countRefusedTags stands in for a RecallCount that a site does not report. It counts the tags that name a blocked
+// image there, and are listed with another.
 func countRefusedTags(report sitelist.Report, blocks []sitelist.Block) (n int) {
 	isBlocked := func(d digest.Digest) bool {
 		return slices.ContainsFunc(blocks, func(b sitelist.Block) bool { return b.Digest == d })

@@ -14,7 +14,6 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/backoff"
@@ -44,12 +43,14 @@ type Config struct {
 	Settings     settings.Store
 	Client       *http.Client    // for requests to other members
 	Alive        func() []string // IDs of the members that are up
-	FeatureLevel func() uint32
+	FeatureLevel func() uint32   // not read
 	// PatternResolver returns a function that gives a repository pattern its form in this mesh, and
 	// reports whether it names an upstream.
 	PatternResolver func(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error)
 	Log             *slog.Logger
 
+	// Version is that of this node, such as v0.11.0. Without it, no site counts as outdated.
+	Version string
 	// Names are the hosts by which this node's flags name the mesh, the usual one first. Invalid ones are ignored.
 	Names []string
 	// SigningKeys returns the public keys with which this mesh signs bundles, for new sites.
@@ -192,11 +193,4 @@ func (c *Centre) centreID() (string, error) {
 		return "", oci.ErrUnavailable.Because("this node is not part of a mesh yet")
 	}
 	return cluster.ID + "/" + cluster.Epoch.String(), nil
-}
-
-func (c *Centre) checkFeatureLevel() error {
-	if c.cfg.FeatureLevel() < admin.LevelZones {
-		return oci.ErrUnsupported.Because("a mesh can have sites only once all members run %s", oci.DescribeLevel(admin.LevelZones))
-	}
-	return nil
 }

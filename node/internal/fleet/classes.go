@@ -30,7 +30,7 @@ type classKey struct {
 	list, reported                         *content
 	exceptions                             string
 	isUpToDate, isPaused, isHeld, isStaged bool
-	isSelective                            bool // older sites may not say what an incomplete tag names
+	isSelective                            bool // without it, a report may not say what an incomplete tag names
 }
 
 // SiteClasses is the result of ClassifySites.

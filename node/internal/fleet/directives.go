@@ -55,7 +55,7 @@ func (c *Centre) readDirectives(from settings.Reader) (d sitelist.Directives, er
 	return d, err
 }
 
-// hasOtherDirectives reports whether a site that has named the hash have needs the directives. An older site names none.
+// hasOtherDirectives reports whether a site that has named the hash have needs the directives. A site may name none.
 func (e *evaluation) hasOtherDirectives(have string) bool {
 	return have != "" && have != e.directives.Hash
 }

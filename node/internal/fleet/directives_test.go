@@ -67,13 +67,14 @@ func TestAReportConfirmsOnlyTheBlocksThatTheSiteHad(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 64)
+		m.nodes[0].cfg.Version = testVersion
 		s, old := m.addSite("new", "**"), m.addSite("old", "**")
 		m.setTestBlock("a", []byte("bad"))
 		m.setTestBlock("b", []byte("bad"))
 		s.apply(s.pollWithDirectives("0"))
 		s.report(1, sitelist.Report{}.WithDirectives(s.list))
 		old.update()
-		old.reportComplete(0)
+		old.report(0, sitelist.Report{Complete: old.list.Hash, Current: old.list.Hash, Version: "v0.3.0"})
 		m.setTestBlock("b", nil)
 		m.setTestBlock("b", []byte("bad"))
 		e, err := m.nodes[0].syncEvaluation(t.Context())

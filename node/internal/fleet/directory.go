@@ -324,9 +324,6 @@ func deleteRecord(key string) metadata.SiteChange {
 // If another request changes one of the same records first, it calls stage again.
 func (c *Centre) updateSiteRecords(ctx context.Context, actor string, stage func(*records) ([]metadata.SiteChange, error)) (everywhere bool, err error) {
 	const maxAttempts = 20
-	if err := c.checkFeatureLevel(); err != nil {
-		return false, err
-	}
 	for attempt := range maxAttempts {
 		if err := c.cfg.Catalog.Sync(ctx); err != nil {
 			return false, err

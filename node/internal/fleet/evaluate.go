@@ -157,11 +157,10 @@ func (cfg *Config) selectTags(ctx context.Context, view *metadata.TagView, block
 	return offer.Evaluate(ctx, view, blocked, withheld, pins)
 }
 
-// viewWithBlocks calls fn with a view, and the images that pins treat as blocked. There are none while older members
-// remain, because all members must give a site the same list.
+// viewWithBlocks calls fn with a view, and the images that pins treat as blocked.
 func (cfg *Config) viewWithBlocks(fn func(*metadata.TagView, block.Images) error) (err error) {
 	var blocks block.Set
-	if cfg.LoadBlocks != nil && cfg.FeatureLevel() >= metadata.LevelRecall {
+	if cfg.LoadBlocks != nil {
 		if blocks, err = cfg.LoadBlocks(); err != nil {
 			return err
 		}

@@ -100,9 +100,7 @@ func TestScanReportsLeaveAListOfSignaturesUnchanged(t *testing.T) {
 		}
 		sbom := m.attachStatement("app", image, "https://spdx.dev/Document", "packages")
 		m.push("app", oci.ReferrersTag(image)+".att", "report", "")
-		if why := s.wantState(admin.SiteComplete).Why; !strings.Contains(why, "ignores --attachments") {
-			t.Errorf("an older site is not named: %q", why)
-		}
+		s.wantState(admin.SiteComplete)
 		expect := func(entries int, hasSBOM, hasReport bool) {
 			t.Helper()
 			e, _ := s.list.Find(sitelist.Name{Repo: "app", Tag: "stable"})

@@ -14,7 +14,7 @@ import (
 // FindFallbacks fills in change.Fallbacks, as if the block were in force already, and no tag moved back.
 func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) error {
 	blocks, err := c.cfg.LoadBlocks()
-	if err != nil || c.cfg.FeatureLevel() < metadata.LevelRecall {
+	if err != nil {
 		return err
 	}
 	var sites []*site

@@ -39,9 +39,8 @@ type ReceiverClass struct {
 
 // ReceiverTraits decide how a blob reaches a site.
 type ReceiverTraits struct {
-	IsOlder bool   // the site does not report its formats
-	Formats string // sitelist.Cost.Formats, separated by spaces
-	// MinWholeSize is as in sitelist.Cost. It is 0 only if an older site may take whole layers without telling so.
+	Formats string // sitelist.Cost.Formats, separated by spaces; empty if the site does not report them
+	// MinWholeSize is as in sitelist.Cost. It is 0 if the site has not reported how it takes deltas.
 	MinWholeSize int64
 }
 
@@ -114,17 +113,17 @@ func (v siteView) buildReceiverKey(pins []*offer.Result) receiverKey {
 		key.pins += p.ID
 	}
 	cost := v.known.Report.Cost
-	key.IsOlder = cost == nil
-	if cost != nil {
-		key.Formats = strings.Join(cost.Formats, " ")
-		key.MinWholeSize = cost.MinWholeSize
-		key.kept = strings.Join(cost.Kept, " ")
+	if cost == nil {
+		return key
 	}
 
-	// The speed of the link does not matter to a site of any version that has a limit, or that takes no deltas.
+	key.Formats = strings.Join(cost.Formats, " ")
+	key.MinWholeSize = cost.MinWholeSize
+	key.kept = strings.Join(cost.Kept, " ")
+
+	// The speed of the link does not matter to a site that has a limit, or that takes no deltas.
 	isLimited := v.site.Settings.Budget > 0 || v.site.Settings.Rate > 0
-	refusesDeltas := cost != nil && len(cost.Formats) == 0
-	if isLimited || refusesDeltas {
+	if isLimited || len(cost.Formats) == 0 {
 		key.MinWholeSize = sitelist.NeverWhole
 	}
 	return key

@@ -139,11 +139,10 @@ func (s siteRecord) gracePeriod() time.Duration {
 	return *s.Grace
 }
 
-// buildGrace returns the Grace for a site that gets the list next, and has base, which is nil if it is not known. There is
-// none while older members, which would not show the leaving tags, remain.
+// buildGrace returns the Grace for a site that gets the list next, and has base, which is nil if it is not known.
 func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, error) {
 	known, err := c.findLastReport(s)
-	if err != nil || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
+	if err != nil {
 		return nil, err
 	}
 	w := &c.withdrawals

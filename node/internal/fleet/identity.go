@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/internal/textfile"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const identityID = "centre"
@@ -43,9 +42,6 @@ func NewIdentitySource(listKeys func(settings.Reader) (current, retired []string
 // EditTrust changes the names, the URL or the authorities that sites get. Even without a difference, it makes the
 // sites that have failed try again.
 func (c *Centre) EditTrust(ctx context.Context, actor string, edit admin.SiteTrustEdit) (admin.SitesChanged, error) {
-	if c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return admin.SitesChanged{}, oci.ErrUnsupported.Because("sites get host names, a URL and CA certificates only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	result, err := settings.Update(ctx, c.cfg.Settings, actor, func(p *settings.Plan) error {
 		identity, err := loadStoredIdentity(p)
 		if err != nil {
@@ -91,7 +87,7 @@ func (c *Centre) appendOwnNames(names []string) []string {
 // flags, and a name must outlast its flag, because pods still use it.
 func (c *Centre) recordOwnNames(ctx context.Context) error {
 	stored, err := loadStoredIdentity(c.cfg.Settings)
-	if err != nil || len(c.appendOwnNames(stored.Names)) == len(stored.Names) || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
+	if err != nil || len(c.appendOwnNames(stored.Names)) == len(stored.Names) {
 		return err
 	}
 	_, err = settings.Update(ctx, c.cfg.Settings, "", func(p *settings.Plan) error {
@@ -129,7 +125,7 @@ func (v siteView) trust() (state, why string) {
 	case v.hasOtherMachine():
 		return admin.TrustRequested, "another machine uses the same site name"
 	case !v.known.Reported.IsZero() && !v.known.isFromInventory() && report.Directives == "":
-		return admin.TrustUnsupported, "its node version cannot receive host names, a URL, a CA or a key from the centre: upgrade it"
+		return admin.TrustUnsupported, "its report does not confirm any host name, URL, CA or key from the centre: upgrade it"
 	case report.Identity == "" || report.Identity != v.identityHash:
 		return admin.TrustRequested, "it has not reported since the change"
 	case report.IdentityProblem != "":

@@ -46,9 +46,6 @@ func (o observation) precedes(known observation) bool {
 // RecordInventory stores an inventory as the last report of a site, which need not have enrolled. It returns
 // ErrDenied if a later report is known.
 func (c *Centre) RecordInventory(ctx context.Context, actor, name string, inventory admin.Inventory) (admin.SitesChanged, error) {
-	if c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return admin.SitesChanged{}, oci.ErrUnsupported.Because("an inventory counts as a report only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	centre, err := c.centreID()
 	if err = cmp.Or(err, checkInventory(name, inventory)); err != nil {
 		return admin.SitesChanged{}, err

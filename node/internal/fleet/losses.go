@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/offer"
 )
 
@@ -41,8 +40,8 @@ func (c *Centre) PreviewLosses(ctx context.Context, proposal admin.SiteProposal,
 		}
 		next := cmp.Or(edited[v.site.name], v.site)
 		grace := next.gracePeriod()
-		isOlder := !v.known.Reported.IsZero() && v.known.Report.Grace == nil
-		if isOlder || len(deleted) > 0 || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
+		reportsNoGrace := !v.known.Reported.IsZero() && v.known.Report.Grace == nil
+		if reportsNoGrace || len(deleted) > 0 {
 			grace = 0
 		}
 		tally.addSite(v, after.contentFor(next), v.site.gracePeriod()-next.gracePeriod(), grace)

@@ -8,21 +8,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// maxNamedOlderSites limits the sites that the warning of a pause names.
-const maxNamedOlderSites = 10
 
 // PauseSites tells the sites to copy their lists, but to move and remove no tag until ResumeSites. With holdsNewTags, they
 // also keep new tags out of their tag lists. A second pause never ends that.
 func (c *Centre) PauseSites(ctx context.Context, actor string, sites admin.SiteSelector, holdsNewTags bool) (admin.SitesChanged, error) {
-	// Older members would call a staged site failing.
-	if c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return admin.SitesChanged{}, oci.ErrUnsupported.Because("sites can be paused only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
-
 	result, err := c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) {
 		profile := s.SiteProfile
 		profile.Settings = profile.Settings.WithPause()
@@ -69,15 +59,9 @@ func (c *Centre) describeTagsPastPause(sites admin.SiteSelector, holdsNewTags bo
 		}
 	}
 
-	var older []string
-	for _, v := range views {
-		if v.ignoresHeldTags() || (holdsNewTags && v.listsAllTags()) {
-			older = append(older, v.site.name)
-		}
-	}
-	if len(older) > 0 {
-		slices.Sort(older)
-		warnings = append(warnings, fmt.Sprintf("sites before version 0.10.0 ignore --hold-new-tags; upgrade %s", admin.AbbreviateNames(older, maxNamedOlderSites)))
+	if outdated := listOutdated(views); len(outdated) > 0 {
+		const text = "sites with an outdated version may ignore the pause or --hold-new-tags; upgrade %s"
+		warnings = append(warnings, fmt.Sprintf(text, admin.AbbreviateNames(outdated, maxNamedOutdatedSites)))
 	}
 	return warnings, nil
 }
@@ -87,29 +71,10 @@ func selectsNewTags(p admin.SitePin) bool {
 	return p.List == "" && (p.Tag == "" || strings.Contains(p.Tag, "*"))
 }
 
-// listsAllTags reports whether the site last ran a version before 0.10.0, whose tag lists omit neither blocked nor held tags.
-func (v siteView) listsAllTags() bool {
-	var minor int
-	_, err := fmt.Sscanf(v.known.Report.Version, "v0.%d.", &minor)
-	return err == nil && minor < 10
-}
-
-func (v siteView) ignoresHeldTags() bool { return v.site.Settings.HoldsNewTags() && v.listsAllTags() }
-
-// ListSitesWithBlockedTags returns the sites of the class whose tag lists include the tags of blocked images.
-func (c *SiteClass) ListSitesWithBlockedTags() (names []string) {
-	for _, v := range c.members {
-		if v.listsAllTags() {
-			names = append(names, v.site.name)
-		}
-	}
-	return names
-}
-
-// CountSitesHoldingTags returns how many sites of the class keep new tags out of their tag lists.
+// CountSitesHoldingTags returns how many sites of the class are known to keep new tags out of their tag lists.
 func (c *SiteClass) CountSitesHoldingTags() (n int) {
 	for _, v := range c.members {
-		if v.site.Settings.HoldsNewTags() && !v.listsAllTags() {
+		if v.site.Settings.HoldsNewTags() && !v.isOutdated() {
 			n++
 		}
 	}
@@ -146,9 +111,9 @@ func (v siteView) describePause() string {
 	case pause == admin.PauseRequested:
 		return "it has not confirmed the pause yet"
 	case pause == admin.PauseUnsupported:
-		return "its node version cannot pause, so its tags keep switching: upgrade it"
-	case v.ignoresHeldTags():
-		return "paused, but its node version ignores --hold-new-tags: upgrade it"
+		return "its report does not confirm the pause, so its tags may keep switching"
+	case v.site.Settings.HoldsNewTags() && v.isOutdated():
+		return "paused, but it may ignore --hold-new-tags"
 	case v.site.Settings.HoldsNewTags():
 		return "paused, and new tags are withheld"
 	}

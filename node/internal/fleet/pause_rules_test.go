@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -11,29 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
-
-func TestNoSiteIsPausedBesideAnOlderMember(t *testing.T) {
-	t.Parallel()
-	c := &Centre{cfg: Config{FeatureLevel: func() uint32 { return metadata.LevelLifecycle - 1 }}}
-	if _, err := c.PauseSites(t.Context(), "root", admin.SiteSelector{Site: "*"}, false); !errors.Is(err, oci.ErrUnsupported) {
-		t.Errorf("a pause gives %v, want ErrUnsupported", err)
-	}
-}
-
-func TestAPauseNeedsOnlyItsOwnLevel(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		m := newTestMesh(t, 0, func(c *catalogtest.Mesh) { c.Self.Level = metadata.LevelLifecycle })
-		m.addSite("shop", "**")
-
-		if _, err := m.nodes[0].PauseSites(t.Context(), "root", admin.SiteSelector{Site: "shop"}, false); err != nil {
-			t.Errorf("a pause at its feature level gives %v, want it stored", err)
-		}
-	})
-}
 
 func TestWhichPinsSelectNewTags(t *testing.T) {
 	t.Parallel()
@@ -52,23 +29,24 @@ func TestWhichPinsSelectNewTags(t *testing.T) {
 	}
 }
 
-func TestWhichSitesOmitHeldAndBlockedTags(t *testing.T) {
+func TestOutdatedSitesAreNotKnownToHoldTags(t *testing.T) {
 	t.Parallel()
-	for version, isOlder := range map[string]bool{"v0.9.3": true, "v0.10.0": false, "v1.0.0": false, "": false} {
+	for version, isOutdated := range map[string]bool{"v0.9.3": true, "v0.10.0": false, "v1.0.0": false, "": false} {
 		for _, holds := range []bool{false, true} {
 			v := newRunningView("shop", sitelist.Runs{})
 			v.known.Report.Version = version
+			v.centreVersion = testVersion
 			if holds {
 				v.site.Settings = v.site.Settings.WithNewTagsHeld()
 			}
 			class := &SiteClass{members: []*siteView{&v}}
 
-			listsBlocked := slices.Equal(class.ListSitesWithBlockedTags(), []string{"shop"})
 			isHolding := class.CountSitesHoldingTags() == 1
+			isNamed := slices.Equal(class.ListOutdatedSites(), []string{"shop"})
 
-			if listsBlocked != isOlder || isHolding != (holds && !isOlder) || v.ignoresHeldTags() != (holds && isOlder) {
-				t.Errorf("%q, asked to hold: %t: it lists blocked tags: %t, holds: %t, ignores the hold: %t; want it taken for older: %t",
-					version, holds, listsBlocked, isHolding, v.ignoresHeldTags(), isOlder)
+			if isNamed != isOutdated || isHolding != (holds && !isOutdated) {
+				t.Errorf("%q, asked to hold: %t: it is named: %t, and holds: %t; want it taken for outdated: %t",
+					version, holds, isNamed, isHolding, isOutdated)
 			}
 		}
 	}
@@ -113,6 +91,7 @@ func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
+		m.nodes[0].cfg.Version = testVersion
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/till"})
 		m.addSite("shop", "**").report(0, sitelist.Report{Version: "v0.10.0"})
@@ -125,7 +104,6 @@ func TestAPauseWarnsOnceOfEachWayPastIt(t *testing.T) {
 		}{
 			{"shop", true, true, ""},
 			{"shop", false, false, "pos/"},
-			{"outdated", false, false, "pos/"},
 			{"outdated", true, true, "outdated"},
 			{"outdated", true, false, "outdated"},
 			{"outdated", false, false, "outdated"},

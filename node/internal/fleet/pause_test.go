@@ -14,6 +14,7 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
+		m.nodes[0].cfg.Version = testVersion
 		m.release("good")
 		shop, old := m.addSite("shop", "**"), m.addSite("old", "**")
 		pause := func(site string, holdsNewTags bool, want string) {
@@ -52,9 +53,9 @@ func TestAPauseSaysWhereNewTagsPass(t *testing.T) {
 		pause("shop", false, "")
 		wantDetails(shop, admin.SiteComplete, "paused, and new tags are withheld")
 
-		pause("*", true, "ignore --hold-new-tags; upgrade old")
+		pause("*", true, "may ignore the pause or --hold-new-tags; upgrade old")
 		confirm(old, "v0.9.0")
-		wantDetails(old, admin.SiteComplete, "its node version ignores --hold-new-tags")
+		wantDetails(old, admin.SiteComplete, "it may ignore --hold-new-tags")
 		if !old.list.Settings.IsPaused() {
 			t.Errorf("an older site gets the settings %+v, want a pause", old.list.Settings)
 		}

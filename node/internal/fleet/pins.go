@@ -154,7 +154,7 @@ func (pinKind) Describe(p admin.SitePin) (id, line string) {
 
 // Put implements settings.Kind.
 func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
-	if err := cmp.Or(k.c.checkFeatureLevel(), k.checkSelection(plan, p)); err != nil {
+	if err := k.checkSelection(plan, p); err != nil {
 		return err
 	}
 	resolve, err := k.c.cfg.PatternResolver(plan)
@@ -171,7 +171,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 			return err
 		}
 	}
-	if err := offer.StageVersions(plan, p, k.c.cfg.FeatureLevel(), k.c.cfg.Now()); err != nil {
+	if err := offer.StageVersions(plan, p, k.c.cfg.Now()); err != nil {
 		return err
 	}
 	return k.c.pinTable().Put(plan, offer.RowID(p), p)
@@ -242,11 +242,8 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.SitePin)
 	return oci.ErrNotFound.Because("there is no pin %.400s", p)
 }
 
-// checkSelection refuses a pin that some members would misread, or whose list exceeds the limits for all pins.
+// checkSelection refuses a pin whose list exceeds the limits for all pins.
 func (k pinKind) checkSelection(plan *settings.Plan, p admin.SitePin) error {
-	if (p.ListImages() != nil || len(p.Attachments) > 0) && k.c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("a pin can have a digest, a list or kinds of attachment only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	stored, err := k.List(plan)
 	all := p.Names
 	for _, other := range stored {

@@ -33,7 +33,7 @@ type observation struct {
 	// SentCount is sentLists.Count when the report arrived; for an inventory, see observeInventory.
 	SentCount int           `json:"sentCount,omitempty"`
 	Inventory inventoryMark `json:"inventory,omitzero"`
-	Centre    string        `json:"centre,omitempty"` // the centreID when the report arrived; "" from older nodes
+	Centre    string        `json:"centre,omitempty"` // the centreID when the report arrived; "" in old summaries
 	// IsItemized says that the site serves every tag of Report.Current that Report.Incomplete does not
 	// name. In an answer to a survey, this holds only for the repository that was asked about.
 	IsItemized bool `json:"itemized,omitempty"`
@@ -157,7 +157,7 @@ func (c *Centre) recordPoll(s *site) (end func()) {
 }
 
 // promptForReport reports whether to end a poll early, after which a site sends a report. That happens once if a
-// list has returned: an older site sees no change since its last report, which has become outdated in between.
+// list has returned: a site may see no change since its last report, which has become outdated in between.
 func (c *Centre) promptForReport(s *site, have string) bool {
 	var summary *observation
 	var sent sentLists

@@ -86,7 +86,7 @@ func (v *siteView) explainUnknownRuns() string {
 	case report.RunsHash == "" && report.Running == sitelist.RunningSummary{}:
 		return "no mirror agent reports its pods: check that the agent runs in its Kubernetes cluster"
 	case report.RunsHash == "":
-		return "its node version does not report pod readiness; upgrade it"
+		return "its report does not include pod readiness; it may need an upgrade"
 	case report.Runs == nil:
 		return "the centre has not received its running images yet"
 	case v.at.Sub(v.known.LastContact) > runsSilenceTimeout+2*v.site.Settings.Every:

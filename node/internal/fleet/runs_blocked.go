@@ -10,7 +10,7 @@ import (
 )
 
 // unstoredDelayIntervals is how many times Config.SummaryInterval a site must lack a running image before the status warns.
-// That is two minutes. Older sites report every new image as not stored for up to one.
+// That is two minutes.
 const unstoredDelayIntervals = 4
 
 // noteRunningProblems sets what o keeps of a new report about blocked and unstored images. before is from the previous report.
@@ -65,7 +65,7 @@ func (f blockFinder) findRunning(v *siteView) (indexes []int) {
 	report := &v.known.Report
 	ids := slices.Clip(v.known.BlockedRuns)
 
-	// A site that lacks a block reports the image like any other, and an older site does so even with the block.
+	// A site that lacks a block reports the image like any other, and so does one that reports no Runs.
 	lacksBlocks := report.Directives != v.directives
 	if lacksBlocks && report.Runs != nil {
 		ids = append(ids, report.Runs.Ready...)
@@ -111,10 +111,6 @@ func (e *evaluation) listRunningBlocked(sites []siteView) (running []admin.SiteR
 // namesAllBlockedRuns reports whether findRunning would find any of the blocks that the site has confirmed.
 func (v *siteView) namesAllBlockedRuns() bool {
 	report := &v.known.Report
-	if report.RunsHash == "" {
-		hasAgents := report.Running.Machines > 0
-		return hasAgents && v.explainUnknownUse() == "" && report.Running.Images == report.Running.Held
-	}
 	return v.explainUnknownRuns() == "" && !report.Runs.IsPartial && report.Runs.Omitted == 0
 }
 
@@ -168,7 +164,7 @@ func (c *Centre) CountRunningUnstored() (n int) {
 	_ = c.directory.read(func(r *records) { // requests report the error
 		for _, s := range r.sites {
 			known := r.summaryOf(s).merge(c.localObservation(s))
-			// The summary of an older node has no UnstoredSince.
+			// Old summaries have no UnstoredSince.
 			since := known.UnstoredSince
 			if since.IsZero() {
 				since = known.Reported

@@ -38,12 +38,9 @@ func TestWhatASiteTellsOfABlockedImage(t *testing.T) {
 		"a silent machine":          {func(v *siteView) { setRuns(v, sitelist.Runs{IsPartial: true}) }, false, false},
 		"a full report":             {func(v *siteView) { setRuns(v, sitelist.Runs{Omitted: 1}) }, false, false},
 
-		"older":                        {makeOlder, false, true},
-		"older, and it runs":           {func(v *siteView) { makeOlder(v); use(v, true) }, true, true},
-		"older, and only pulled":       {func(v *siteView) { makeOlder(v); use(v, false) }, false, true},
-		"older, without agents":        {func(v *siteView) { makeOlder(v); v.known.Report.Running.Machines = 0 }, false, false},
-		"older, with unknown use":      {func(v *siteView) { makeOlder(v); v.isUseKnown = false }, false, false},
-		"older, and lacks some images": {func(v *siteView) { makeOlder(v); v.known.Report.Running.Images = 1 }, false, false},
+		"older":                  {makeOlder, false, false},
+		"older, and it runs":     {func(v *siteView) { makeOlder(v); use(v, true) }, true, false},
+		"older, and only pulled": {func(v *siteView) { makeOlder(v); use(v, false) }, false, false},
 	} {
 		v := siteView{site: &site{}, isOnline: true, isUseKnown: true, at: time.Now()}
 		v.site.SecretHash = "enrolled"

@@ -15,8 +15,8 @@ const (
 )
 
 // sentLists is the stored record of the lists that have left the centre for one site, in answers and in bundles.
-// A list is entered before it leaves, so that no crash makes an outdated report count again. The record is empty
-// below metadata.LevelLifecycle, where some members would send lists without entering them.
+// A list is entered before it leaves, so that no crash makes an outdated report count again. The record lacks
+// the lists that a mesh sent below feature level 8.
 type sentLists struct {
 	Hashes []string `json:"hashes"` // the last maxSentLists, oldest first
 	Count  int      `json:"count"`  // of all that were ever entered
@@ -112,7 +112,7 @@ func (c *Centre) recordSent(ctx context.Context, d dispatch) (err error) {
 		}
 		isRecorded = d.applyTo(r.sent[d.site]).Count == r.sent[d.site].Count && r.findRunIndex(d.run) >= max(1, d.index)
 	})
-	if err != nil || isRecorded || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
+	if err != nil || isRecorded {
 		return err
 	}
 	d.done = make(chan error, 1)

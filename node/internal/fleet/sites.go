@@ -75,9 +75,6 @@ func (c *Centre) checkEdit(edit admin.SiteEdit) error {
 	if edit.Grace != nil && (*edit.Grace < 0 || *edit.Grace > sitelist.MaxGrace) {
 		return oci.ErrUnsupported.Because("a grace period is between 0 and %s", settings.FormatDuration(sitelist.MaxGrace))
 	}
-	if edit.Grace != nil && c.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("sites have a grace period only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	if len(edit.RemoveLabels) > admin.MaxSiteLabels {
 		return oci.ErrUnsupported.Because("a site has at most %d labels", admin.MaxSiteLabels)
 	}

@@ -34,9 +34,10 @@ type siteView struct {
 	isOnline  bool
 	at        time.Time // when the view was made
 
-	withdrawals  *withdrawals
-	identityHash string // of the centre's current sitelist.Identity
-	directives   string // hash of the current ones
+	withdrawals   *withdrawals
+	identityHash  string // of the centre's current sitelist.Identity
+	directives    string // hash of the current ones
+	centreVersion string // Config.Version
 
 	// used has the images of known.Report.Use, if isUseKnown. Only a survey with WantsUse sets them.
 	used       usedImages
@@ -73,6 +74,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 	for i := range views {
 		views[i].withdrawals = &c.withdrawals
 		views[i].identityHash = identityHash
+		views[i].centreVersion = c.cfg.Version
 		views[i].list = e.listFor(views[i].site)
 		views[i].unmatched = unmatched
 		views[i].awaited = awaited
@@ -121,7 +123,7 @@ func (v siteView) state() (state, why string) {
 	case v.isUnlinked() && v.list.content.err != nil:
 		return admin.SiteFailing, v.list.content.err.Error()
 	case v.isUnlinked() && report.Instance == "":
-		return admin.SiteUnknown, "its node version does not include its state in inventories: upgrade it"
+		return admin.SiteUnknown, "its inventory does not include its state: upgrade it"
 	case v.isUnlinked() && !v.isReportCurrent():
 		return admin.SiteWaiting, strings.TrimSuffix(v.explainWaitForBundle()+"; last reported: "+report.Message, "; last reported: ")
 	case v.isUnlinked() && report.Reason == "" && report.Directives != v.directives:
@@ -204,12 +206,6 @@ func (v siteView) describeLack(entries []sitelist.Image) admin.LackingSite {
 	return lack
 }
 
-// ignoresAttachmentKinds reports whether the site's pins select attachments, and its version cannot.
-func (v siteView) ignoresAttachmentKinds() bool {
-	return v.known.Report.Instance != "" && !v.known.Report.Selective &&
-		slices.ContainsFunc(v.list.content.images, func(i sitelist.Image) bool { return len(i.Attachments) > 0 })
-}
-
 func (v siteView) describe() admin.Site {
 	s := admin.Site{
 		Name: v.site.name, SiteProfile: v.site.SiteProfile, Images: v.list.content.countRequired(), List: v.list.hash,
@@ -251,8 +247,8 @@ func (v siteView) describe() admin.Site {
 	if s.ByInventory {
 		s.Why = strings.TrimPrefix(s.Why+"; according to its inventory of "+s.Reported.Format(time.DateOnly), "; ")
 	}
-	if v.ignoresAttachmentKinds() {
-		s.Why = strings.TrimPrefix(s.Why+"; its node version ignores --attachments, and downloads all kinds: upgrade it", "; ")
+	if v.isOutdated() {
+		s.Why = strings.TrimPrefix(s.Why+"; its version "+s.Report.Version+" is outdated: upgrade it", "; ")
 	}
 	s.Trust, s.TrustWhy = v.trust()
 	s.Outdated = !s.Reported.IsZero() && !v.isReportCurrent()

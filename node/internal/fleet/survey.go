@@ -34,7 +34,7 @@ type surveyRequest struct {
 	WantsNamesOnly bool               `json:"namesOnly,omitempty"`
 	// WantsUse asks for the images that the sites use beside their lists and for their Runs, and without Repo for all incomplete and leaving tags.
 	WantsUse bool `json:"use,omitempty"`
-	// Itemized asks for the incomplete and leaving tags of some sites. Nodes before version 0.7.0 ignore it.
+	// Itemized asks for the incomplete and leaving tags of some sites.
 	Itemized *nameRange `json:"itemized,omitempty"`
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func newTokenRequest(name string) admin.NewSiteToken {
@@ -284,18 +283,6 @@ func TestEditOfWhatSitesTrust(t *testing.T) {
 			got, err := loadStoredIdentity(centre.cfg.Settings)
 			if err != nil || toJSON(got) != toJSON(want) || strings.Contains(got.CA, "PRIVATE") {
 				t.Errorf("after an edit with %s, sites get %+v (%v), want %+v", row.name, got, err, want)
-			}
-		}
-	})
-}
-
-func TestEditOfWhatSitesTrustWaitsForAllMembers(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		for level, want := range map[uint32]error{metadata.LevelLifecycle - 1: oci.ErrUnsupported, metadata.LevelLifecycle: nil} {
-			m := newTestMesh(t, 64, func(c *catalogtest.Mesh) { c.Self.Level = level })
-			if _, err := m.nodes[0].EditTrust(t.Context(), "ann", admin.SiteTrustEdit{}); !errors.Is(err, want) {
-				t.Errorf("an edit at the level %d: got %v, want %v", level, err, want)
 			}
 		}
 	})

@@ -11,7 +11,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -98,11 +97,10 @@ func (t *useTable) retain(keeps func(site string, list *useList) bool) {
 	}
 }
 
-// WantsUse reports whether this node lacks the images of use. It asks for none while the next report may reach an older member,
-// which would refuse it for its size.
+// WantsUse reports whether this node lacks the images of use.
 func (c *Centre) WantsUse(use sitelist.Use) bool {
 	_, isKnown := c.uses.find(use.Hash)
-	return use.Hash != "" && !isKnown && c.cfg.FeatureLevel() >= metadata.LevelRecall
+	return use.Hash != "" && !isKnown
 }
 
 // RenewUse counts the images that sites use as pulled today. Call it periodically. Sites need not repeat

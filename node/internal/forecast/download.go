@@ -54,7 +54,7 @@ func (r *run) predictDownload(ctx context.Context, class *fleet.ReceiverClass, s
 	for _, blob := range missing {
 		d.size += blob.Size
 	}
-	receiver := mesh.DeltaReceiver{Has: has, Formats: strings.Fields(class.Formats), IsOlder: class.IsOlder}
+	receiver := mesh.DeltaReceiver{Has: has, Formats: strings.Fields(class.Formats)}
 	var done int64
 	for _, blob := range missing {
 		r.estimator.OnProgress = beginBlob(ctx, step, blob.Size, done, d.size)

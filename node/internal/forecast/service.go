@@ -160,11 +160,8 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	for _, repo := range receivers.Unpinned {
 		r.addNote("no pin of these sites covers %s yet, so every site that may pull it is included", repo)
 	}
-	var older, unknown, undecided int
+	var unknown, undecided int
 	for _, class := range receivers.Classes {
-		if class.IsOlder {
-			older += len(class.Sites)
-		}
 		if class.MinWholeSize == 0 {
 			undecided += len(class.Sites)
 		}
@@ -178,8 +175,7 @@ func (r *run) noteAssumptions(receivers fleet.Receivers) {
 	}{
 		{receivers.Uninvolved, "sites that are left out, because their pins or rights cover none of the repositories"},
 		{receivers.Unlinked, "sites that are left out, because they have not enrolled (flotilla bundle export --dry-run shows the size of a bundle)"},
-		{older, "sites that do not report their delta formats, and are assumed to run flotilla 0.5.0"},
-		{undecided, "sites of version 0.9.0 or older that may download the full size instead, if their link is fast (upgrade them, or give them a --budget)"},
+		{undecided, "sites that have not reported how they take deltas, so that they may download more or less"},
 		{unknown, "sites whose last report is incomplete, so that they may download less"},
 	} {
 		if count.sites > 0 {

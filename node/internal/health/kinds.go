@@ -16,6 +16,7 @@ const (
 	PushesFailing      Code = "pushes-failing"
 	LinkBroken         Code = "link-broken"
 	NoQuorum           Code = "no-quorum"
+	UpgradeUnfinished  Code = "upgrade-unfinished"
 	MetadataResync     Code = "metadata-resync"
 	MetadataWaiting    Code = "metadata-waiting"
 	MetadataOutdated   Code = "metadata-outdated"
@@ -80,6 +81,7 @@ const (
 	Syncs              Code = "syncs"
 	Edge               Code = "edge"
 	Sites              Code = "sites"
+	SitesOutdated      Code = "sites-outdated"
 	SiteWithoutImage   Code = "site-without-image"
 	SiteRunningImages  Code = "site-running-images"
 	Retention          Code = "retention"
@@ -178,6 +180,8 @@ var Kinds = []Kind{
 	{Code: StrayNode, Severity: warning, Scope: wholeMesh, Summary: "a node from a clone of the mesh is refused", More: seeStatus, isWitnessed: true},
 	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes},
 	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "the quorum is lost", More: seeNodes},
+	{Code: UpgradeUnfinished, Severity: critical, Scope: wholeMesh, More: seeNodes,
+		Summary: "changes are refused until all members have been upgraded"},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,
 		recovery: "no member is slow any more"},
 	{Code: MemberSilent, Severity: critical, Scope: wholeMesh, Summary: "a member is up, but does not answer", More: seeNodes},
@@ -221,6 +225,8 @@ var Kinds = []Kind{
 	{Code: SiteWithoutImage, Severity: warning, Scope: wholeMesh, Summary: "a site cannot pull a pinned tag"},
 	{Code: Edge, Severity: warning, Scope: wholeMesh, Summary: "this site is not syncing with its centre", More: web.More{Command: "flotilla edge status"}},
 	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
+	{Code: SitesOutdated, Severity: info, Scope: wholeMesh, Summary: "sites run an outdated version",
+		More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
 	{Code: SiteRunningImages, Severity: warning, Scope: wholeMesh, Summary: "sites run images that they do not store", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},

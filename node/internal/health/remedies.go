@@ -145,11 +145,13 @@ func (k Kind) Remedy() string {
 	case Webhooks:
 		return "repair the receiver or correct the webhook, as flotilla webhook status says, then check it with flotilla webhook test"
 	case Signing:
-		return "upgrade all members, correct the signers that are named, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
+		return "correct the signers that are named, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
 	case Blocks:
 		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
 	case BlockedRunning:
 		return "deploy a good image at the places that flotilla block list names, and delete the pods, Jobs and CronJobs that still have the blocked one"
+	case SitesOutdated:
+		return "upgrade these sites; they still get their images, but a site with an old version may ignore pauses and blocks"
 	case SiteRunningImages:
 		return "find the sites with flotilla edge list, and follow the cause that flotilla edge show gives for each image; usually it needs a pin for the site"
 	case BlockedTags:
@@ -164,6 +166,8 @@ func (k Kind) Remedy() string {
 		return "start or reconnect these members, and keep clients away from them until then"
 	case ClockSkew:
 		return "synchronise the clocks of all nodes with NTP"
+	case UpgradeUnfinished:
+		return "start the named members with this version, or remove those that are gone with flotilla remove NODE"
 	case LevelHeld:
 		return "to finish the upgrade, restart each node without --feature-level"
 	}

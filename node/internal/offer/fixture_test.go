@@ -65,7 +65,7 @@ func (c *centre) updateSettings(stage func(*settings.Plan) error) {
 
 func (c *centre) storePin() {
 	c.updateSettings(func(p *settings.Plan) error {
-		return cmp.Or(StageVersions(p, c.pin, metadata.LevelRecall, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+		return cmp.Or(StageVersions(p, c.pin, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
 	})
 }
 

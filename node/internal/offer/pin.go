@@ -34,7 +34,7 @@ type Pin struct {
 // MaxPins limits the pins for sites, because each is tried on every repository and every site.
 const MaxPins = 256
 
-// NewPinTable has a prefix of its own, because older nodes reject a zone's pin that has no zone.
+// NewPinTable returns the table of the pins for sites, which is separate from that of the pins for zones.
 func NewPinTable(log *slog.Logger) settings.Table[admin.SitePin] {
 	return settings.Table[admin.SitePin]{Prefix: "site-pin/", Noun: "pins for sites", Max: MaxPins, Log: log}
 }

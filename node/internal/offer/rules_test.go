@@ -251,18 +251,16 @@ func TestEarlierTagsAreThoseThatOnlyARecallNeeds(t *testing.T) {
 	})
 }
 
-func TestVersionsAreStoredOnlyForAListAndFromTheirLevel(t *testing.T) {
+func TestVersionsAreStoredOnlyForAList(t *testing.T) {
 	runAtCentre(t, func(c *centre) {
 		for name, row := range map[string]struct {
 			pin       admin.SitePin
 			isReplace bool
-			level     uint32
 			want      int // stored times
 		}{
-			"a replaced list":           {admin.SitePin{List: "pods"}, true, metadata.LevelRecall, 2},
-			"beside an older member":    {admin.SitePin{List: "pods"}, true, metadata.LevelRecall - 1, 0},
-			"the first list":            {admin.SitePin{List: "pods"}, false, metadata.LevelRecall, 0},
-			"the first list of a group": {admin.SitePin{List: "pods", Together: true}, false, metadata.LevelRecall, 1},
+			"a replaced list":           {admin.SitePin{List: "pods"}, true, 2},
+			"the first list":            {admin.SitePin{List: "pods"}, false, 0},
+			"the first list of a group": {admin.SitePin{List: "pods", Together: true}, false, 1},
 		} {
 			c.begin(row.pin)
 			if row.isReplace {
@@ -271,7 +269,7 @@ func TestVersionsAreStoredOnlyForAListAndFromTheirLevel(t *testing.T) {
 			c.pin.Names = admin.NameList(c.parseName("a:2").String() + "\n")
 
 			c.updateSettings(func(p *settings.Plan) error {
-				return cmp.Or(StageVersions(p, c.pin, row.level, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+				return cmp.Or(StageVersions(p, c.pin, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
 			})
 
 			versions, err := readRow(versionTable(), api.Settings(c.catalog), RowID(c.pin))
@@ -443,7 +441,7 @@ func TestANarrowedPinHasAnotherBasis(t *testing.T) {
 // storePinWithFiller stores the pin in a transaction with size bytes of other settings, and returns the warnings.
 func (c *centre) storePinWithFiller(size int) []string {
 	result, err := settings.Update(c.Context(), api.Settings(c.catalog), "", func(p *settings.Plan) error {
-		err := cmp.Or(StageVersions(p, c.pin, metadata.LevelRecall, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
+		err := cmp.Or(StageVersions(p, c.pin, c.now()), NewPinTable(nil).Put(p, RowID(c.pin), c.pin))
 		filler := settings.Table[string]{Prefix: "filler/", Max: 16}
 		for i := range filler.Max {
 			err = cmp.Or(err, filler.Put(p, fmt.Sprint(i), strings.Repeat("x", size/filler.Max)))
@@ -583,7 +581,7 @@ func TestUnreadableVersionsAreNeitherUnprotectedNorReplaced(t *testing.T) {
 
 			_, protectErr := Protect(deletion.Protection{}, store)
 			_, stageErr := settings.Update(c.Context(), store, "", func(p *settings.Plan) error {
-				return StageVersions(p, c.pin, metadata.LevelRecall, c.now())
+				return StageVersions(p, c.pin, c.now())
 			})
 
 			if !errors.Is(protectErr, io.ErrUnexpectedEOF) || !errors.Is(stageErr, io.ErrUnexpectedEOF) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
@@ -95,8 +94,8 @@ func (v *earlierVersions) trimToSize(size int) bool {
 
 // StageVersions records the list that p replaces, and when. Call it after the plan has listed the pins, and before it stages p: the
 // pin's revision then also guards what is read here.
-func StageVersions(plan *settings.Plan, p admin.SitePin, level uint32, now time.Time) error {
-	if p.List == "" || level < metadata.LevelRecall {
+func StageVersions(plan *settings.Plan, p admin.SitePin, now time.Time) error {
+	if p.List == "" {
 		return nil
 	}
 	versions, replaced, err := readVersions(plan, p)

@@ -17,8 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// FetchPath is the peer route at which a member asks another to fetch blobs for its zone. Nodes
-// of earlier versions do not have it.
+// FetchPath is the peer route at which a member asks another to fetch blobs for its zone.
 const FetchPath = "/node/fetch"
 
 const (
@@ -62,7 +61,7 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 		if id == s.cfg.ID {
 			s.enqueueBlobs(request)
 		} else if err := peer.Call(ctx, s.cfg.Client, peer.Request{Node: id, Path: FetchPath, JSON: request}, nil); err != nil {
-			return oci.ErrUnavailable.Because("%s did not begin to fetch the image; it may run an earlier version", s.cfg.memberNames()[id].Name).Wrap(err)
+			return oci.ErrUnavailable.Because("%s did not begin to fetch the image", s.cfg.memberNames()[id].Name).Wrap(err)
 		}
 	}
 	return nil

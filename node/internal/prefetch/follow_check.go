@@ -11,7 +11,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -129,9 +128,6 @@ func (c *upstreamCheck) fetcherFor(repo string) *manifestFetcher {
 func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, err error) {
 	repos := []string{c.pin.resolvedRepo}
 	if strings.Contains(c.pin.resolvedRepo, "*") {
-		if c.cfg.FeatureLevel() < admin.LevelZones {
-			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run " + oci.DescribeLevel(admin.LevelZones) + "; until then, pin each repository by its name")}
-		}
 		if c.repos, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
 			return nil, prefixError(err, "cannot list the repositories of the upstream")
 		}

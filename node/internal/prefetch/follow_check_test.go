@@ -138,7 +138,7 @@ func newFollowedPin(t *testing.T, p admin.Pin) *followedPin {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &Service{cfg: Config{Mirror: r, Catalog: r, FeatureLevel: func() uint32 { return admin.LevelZones - 1 }}}
+	s := &Service{cfg: Config{Mirror: r, Catalog: r}}
 	return &followedPin{fakeRepo: r, t: t, pin: compiled, follower: &follower{Service: s, schedules: map[followRule]followSchedule{}}}
 }
 
@@ -313,18 +313,5 @@ func TestPinThatCannotBeFollowed(t *testing.T) {
 	f.sync.State = admin.SyncCurrent
 	if f.status() != (followStatus{}) {
 		t.Errorf("a current sync: %+v", f.status())
-	}
-	if got := newFollowedPin(t, admin.Pin{Repo: "apps/*"}).check(); !strings.Contains(got.why, "once all members run version 0.3.0") {
-		t.Errorf("a pattern of repositories below feature level 7: %+v", got)
-	}
-}
-
-// TestPinOptionsNeedFeatureLevel: a node of an earlier version would ignore copies and platforms.
-func TestPinOptionsNeedFeatureLevel(t *testing.T) {
-	s := &Service{cfg: Config{FeatureLevel: func() uint32 { return admin.LevelZones - 1 }}}
-	for _, p := range []admin.Pin{{Repo: "app", Copies: 2}, {Repo: "app", Platform: "linux/arm64"}} {
-		if err := (pinKind{s}).Put(t.Context(), nil, p); !errors.Is(err, oci.ErrUnsupported) {
-			t.Errorf("%+v: %v", p, err)
-		}
 	}
 }

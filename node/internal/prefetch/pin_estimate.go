@@ -62,7 +62,7 @@ func (s *Service) AddLinkFailures(failures []mesh.Failure) []mesh.Failure {
 // keeperReport is the progress report of a keeper that lacks pinned blobs.
 type keeperReport struct {
 	health   mesh.Health
-	failures []mesh.Failure // the latest first; empty for a node of an earlier version
+	failures []mesh.Failure // the latest first
 }
 
 // queryKeepers fetches a report from each node that still lacks pinned blobs, and omits nodes that

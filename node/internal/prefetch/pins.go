@@ -204,12 +204,6 @@ func (pinKind) Describe(p admin.Pin) (id, line string) {
 // Put implements settings.Kind. A zone with too few members only causes a warning, because its nodes
 // may join later.
 func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
-	if (p.Copies > 1 || p.Platform != "") && k.s.cfg.FeatureLevel() < admin.LevelZones {
-		return oci.ErrUnsupported.Because("a pin can have copies or platforms only once all members run %s", oci.DescribeLevel(admin.LevelZones))
-	}
-	if p.ListImages() != nil && k.s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("a pin can have a digest or a list only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	members := slices.DeleteFunc(slices.Clone(k.s.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.Zone != p.Zone })
 	if len(members) == 0 {
 		plan.Warnf("no member is in zone %s: the pin has no effect until one joins", p.Zone)

@@ -96,12 +96,10 @@ type Config struct {
 
 	IsLeader    func() bool
 	IsValidZone func(name string) bool
-	// FeatureLevel returns the lowest feature level of the members.
-	FeatureLevel func() uint32
 	// ReadManifest reads a manifest that is too large for the Raft log, and is stored as a blob.
 	ReadManifest func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// CopyFailures asks members which blobs they failed to copy, the latest first. A member that
-	// does not answer soon, or runs an earlier version, is missing from the result.
+	// does not answer soon is missing from the result.
 	CopyFailures func(ctx context.Context, ids []string) map[string][]mesh.Failure
 
 	// Bucket, if set, has the saved blobs.

@@ -16,7 +16,6 @@ type taskKind int
 
 const (
 	taskScan      taskKind = iota // compare all pins with the metadata
-	taskResolve                   // fetch the manifests of repo:tag from the upstream
 	taskImage                     // fetch this node's blobs of the image repo@digest
 	taskSiteImage                 // link the blobs of the mirrored image repo@digest, if it is pinned for sites
 	taskRelease                   // remove the provisional links of repo that nothing requires

@@ -12,7 +12,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -129,7 +128,6 @@ func (s *Service) Run(ctx context.Context) {
 		})
 	}
 	start(taskScan, "could not compare the pins with the stored images", w.scanPins)
-	start(taskResolve, "could not get a pinned image from its upstream", w.resolvePinnedTag)
 	start(taskImage, "a pinned image is still incomplete", w.fetchPinnedBlobs)
 	start(taskSiteImage, "an image that is pinned for sites is still incomplete", w.fetchSiteImage)
 	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnpinnedLinks)
@@ -214,11 +212,6 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 // enqueueFetchesAndReleases enqueues the incomplete images that this zone's pins require. On the leader it
 // also enqueues those for sites and a release task for each releasable repository, and deletes the outcomes of removed pins.
 func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) error {
-	for _, p := range set.own {
-		if p.isExact() && w.cfg.FeatureLevel() < admin.LevelZones && w.cfg.Mirror.Wants(p.resolvedRepo) {
-			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
-		}
-	}
 	if err := w.addIncompleteImages(ctx, set.own); err != nil {
 		return err
 	}
@@ -265,16 +258,6 @@ func (w *worker) addIncompleteImages(ctx context.Context, pins []pin) error {
 		}
 	}
 	return nil
-}
-
-// resolvePinnedTag stores the manifests of a tag that this zone pins by its exact name. Storing them enqueues
-// the image. It is needed while the leader may run an earlier version that does not follow pins.
-func (w *worker) resolvePinnedTag(ctx context.Context, t task, _ bool) error {
-	set, err := w.currentPins()
-	if err != nil || !slices.ContainsFunc(set.own, func(p pin) bool { return p.resolvedRepo == t.repo && p.Tag == t.tag }) {
-		return err
-	}
-	return w.cfg.Mirror.Want(ctx, t.repo, oci.Reference{Tag: t.tag}, nil)
 }
 
 // fetchPinnedBlobs fetches the blobs of a pinned image for which this node is a keeper. It returns only a

@@ -137,11 +137,8 @@ func TestEachFailedFlushSavesTheNewPulls(t *testing.T) {
 	}
 }
 
-func TestCleanStartAndOlderMeshCommitNothing(t *testing.T) {
+func TestCleanStartCommitsNothing(t *testing.T) {
 	f := newFixture(t)
-	f.mustFlush(t)
-	f.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-	f.Note("app", pulledDigest)
 	f.mustFlush(t)
 	if f.catalog.commits > 0 {
 		t.Errorf("%d commits", f.catalog.commits)

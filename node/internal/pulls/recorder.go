@@ -39,14 +39,13 @@ type Catalog interface {
 
 // Config connects a Recorder. All fields but Now are required.
 type Config struct {
-	ID           string // this node's UUID
-	Catalog      Catalog
-	Client       *http.Client // sends requests to https://<member UUID>/
-	FeatureLevel func() uint32
-	File         string           // holds the pulls that could not be committed
-	Day          time.Duration    // the period within which only the first pull of an image is recorded
-	Now          func() time.Time // nil means time.Now
-	Log          *slog.Logger
+	ID      string // this node's UUID
+	Catalog Catalog
+	Client  *http.Client     // sends requests to https://<member UUID>/
+	File    string           // holds the pulls that could not be committed
+	Day     time.Duration    // the period within which only the first pull of an image is recorded
+	Now     func() time.Time // nil means time.Now
+	Log     *slog.Logger
 }
 
 // backlog is the pulls that wait for a commit, and the content of Config.File.
@@ -183,11 +182,8 @@ func (r *Recorder) Close() {
 	r.save()
 }
 
-// commit stores the pulls of b that are news. Below level 8 it drops them: the upgrade counts as a pull of all.
+// commit stores the pulls of b that are news.
 func (r *Recorder) commit(ctx context.Context, b backlog) error {
-	if r.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return nil
-	}
 	var news []metadata.Pull
 	if err := r.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		for _, p := range b.Pulls {

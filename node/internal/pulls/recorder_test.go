@@ -54,7 +54,7 @@ type fixture struct {
 func newFixture(t testing.TB) *fixture {
 	f := &fixture{now: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
 	f.Recorder = Open(Config{
-		Catalog: &f.catalog, FeatureLevel: func() uint32 { return metadata.LevelLifecycle }, File: filepath.Join(t.TempDir(), "pulls.json"),
+		Catalog: &f.catalog, File: filepath.Join(t.TempDir(), "pulls.json"),
 		Day: day, Now: func() time.Time { return f.now }, Log: slog.New(slog.DiscardHandler),
 	})
 	return f

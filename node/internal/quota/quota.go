@@ -27,11 +27,10 @@ type Catalog interface {
 
 // Config configures a Service. Section and CheckEntry need neither Catalog nor Settings.
 type Config struct {
-	Catalog      Catalog
-	Settings     settings.Store
-	FeatureLevel func() uint32                    // the lowest level among the members
-	ParseSize    func(text string) (int64, error) // parses a size such as 500GiB
-	Log          *slog.Logger
+	Catalog   Catalog
+	Settings  settings.Store
+	ParseSize func(text string) (int64, error) // parses a size such as 500GiB
+	Log       *slog.Logger
 	// SumEarlierReleases returns what pins keep for rollbacks in the repositories that match accepts. It is optional.
 	SumEarlierReleases func(ctx context.Context, match func(repo string) bool) (admin.EarlierReleases, error)
 }

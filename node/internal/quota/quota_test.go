@@ -24,15 +24,13 @@ type fixture struct {
 	*Service
 	t       *testing.T
 	catalog *metadata.Catalog
-	level   uint32
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, catalog: catalogtest.Found(t), level: metadata.FeatureLevel}
+	f := &fixture{t: t, catalog: catalogtest.Found(t)}
 	f.Service = New(Config{
 		Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
-		FeatureLevel: func() uint32 { return f.level },
-		ParseSize:    func(text string) (int64, error) { return strconv.ParseInt(text, 10, 64) }, // no limit here is a multiple of 1024
+		ParseSize: func(text string) (int64, error) { return strconv.ParseInt(text, 10, 64) }, // no limit here is a multiple of 1024
 	})
 	return f
 }
@@ -136,9 +134,6 @@ func TestInvalidQuotasAreRefused(t *testing.T) {
 			_, err := f.SetQuota(t.Context(), "", q)
 			f.want(err, oci.ErrUnsupported)
 		}
-		f.level = 6
-		_, err := f.SetQuota(t.Context(), "", admin.Quota{Repositories: app, Bytes: 1})
-		f.want(err, oci.ErrUnsupported)
 	})
 }
 

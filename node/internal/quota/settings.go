@@ -170,9 +170,6 @@ func (kind) Describe(entry admin.QuotaEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (k kind) Put(_ context.Context, plan *settings.Plan, entry admin.QuotaEntry) error {
-	if k.s.cfg.FeatureLevel() < admin.LevelZones {
-		return oci.ErrUnsupported.Because("quotas can be set only once all members run %s", oci.DescribeLevel(admin.LevelZones))
-	}
 	q, err := k.s.parseEntry(entry)
 	if err != nil {
 		return err

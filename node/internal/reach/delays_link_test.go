@@ -44,7 +44,7 @@ func TestLossIsAttributedToItsMember(t *testing.T) {
 			mesh := &testMesh{monitors: map[string]*Monitor{}}
 			var probes atomic.Int64
 			for id := range strings.FieldsSeq("a b c") {
-				mesh.members = append(mesh.members, Member{ID: id, IsVoter: true, IsUp: true, ReportsDelays: true})
+				mesh.members = append(mesh.members, Member{ID: id, IsVoter: true, IsUp: true})
 				mesh.monitors[id] = New(Config{
 					ID: id, Timing: DefaultTiming(), Log: slog.New(slog.DiscardHandler),
 					Resolve:   func(id string) (string, bool) { return id, true },

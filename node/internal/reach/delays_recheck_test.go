@@ -32,7 +32,7 @@ func startDelayedMesh(t *testing.T, members string) *delayedMesh {
 	mesh := &delayedMesh{testMesh: testMesh{monitors: map[string]*Monitor{}}}
 	mesh.setConditions(conditions{})
 	for id := range strings.FieldsSeq(members) {
-		mesh.members = append(mesh.members, Member{ID: id, Zone: id[:1], IsVoter: true, IsUp: true, ReportsDelays: true})
+		mesh.members = append(mesh.members, Member{ID: id, Zone: id[:1], IsVoter: true, IsUp: true})
 		mesh.monitors[id] = New(Config{
 			ID: id, Timing: DefaultTiming(), Log: slog.New(slog.DiscardHandler),
 			Resolve:   func(id string) (string, bool) { return id, true },

@@ -56,7 +56,7 @@ func testTiming() Timing {
 	}
 }
 
-// newTestMesh starts members that all vote. Those in withoutRelay run an older version.
+// newTestMesh starts members that all vote. Those in withoutRelay do not serve the relay route.
 func newTestMesh(t *testing.T, timing Timing, ids []string, withoutRelay ...string) *testMesh {
 	m := &testMesh{t: t, monitors: map[string]*Monitor{}, addrs: map[string]string{}, blocked: map[Link]bool{}, dropped: map[Link]bool{}}
 	for _, id := range ids {

@@ -30,7 +30,7 @@ type Outlier struct {
 // findOutliers compares the reports of the members that are up and measure their delays. earlier is its
 // previous result. An outlier is sustained once it has been in every result for hold.
 func findOutliers(v View, earlier []Outlier, now time.Time, hold time.Duration) (outliers []Outlier) {
-	members := slices.DeleteFunc(slices.Clone(v.members), func(m Member) bool { return !m.IsUp || !m.ReportsDelays })
+	members := slices.DeleteFunc(slices.Clone(v.members), func(m Member) bool { return !m.IsUp })
 	for kind := range delayKinds {
 		delays := make([]time.Duration, len(members))
 		for i, m := range members {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// viewWithDelays returns a view whose members have these milliseconds of one kind. -1 stands for an older
-// version, and -2 for a member that went down while it was slow.
+// viewWithDelays returns a view whose members have these milliseconds of one kind. -2 stands for a member
+// that went down while it was slow.
 func viewWithDelays(kind DelayKind, millis ...int) View {
 	var members []Member
 	for i, ms := range millis {
@@ -17,7 +17,7 @@ func viewWithDelays(kind DelayKind, millis ...int) View {
 		if ms == -2 {
 			delays[kind] = time.Second
 		}
-		members = append(members, Member{ID: fmt.Sprint(i), IsUp: ms != -2, ReportsDelays: ms != -1, Report: appendDelays("", delays, 100)})
+		members = append(members, Member{ID: fmt.Sprint(i), IsUp: ms != -2, Report: appendDelays("", delays, 100)})
 	}
 	return newView(members)
 }
@@ -38,10 +38,7 @@ func TestFindOutliers(t *testing.T) {
 		{"a busy mesh", []int{900, 130, 250}, ""},
 		{"far worse than a busy mesh", []int{60_000, 130, 250}, "0"},
 		{"alone", []int{1000}, ""},
-		{"older versions are no measure", []int{1000, -1, -1}, ""},
-		{"one newer version is", []int{1000, -1, 5}, "0"},
 		{"down", []int{-2, 5, 5}, ""},
-		{"only older versions", []int{-1, -1}, ""},
 	} {
 		for kind := range delayKinds {
 			got := ""

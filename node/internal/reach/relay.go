@@ -16,8 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/internal/backoff"
 )
 
-// RelayPattern is the peer route of ServeRelay. Older versions answer it with 404, and so are never
-// chosen as relays.
+// RelayPattern is the peer route of ServeRelay.
 const RelayPattern = "POST " + relayPath + "{member}"
 
 const (

@@ -20,7 +20,7 @@ const (
 	flagInverse = 2 // the keys are the zones that the node reaches; it reaches no others
 
 	// delaysMark begins a key that has one digit for each DelayKind, the number of its steps. No hash has
-	// this character, so for an older version the key names no member.
+	// this character, so the key names no member.
 	delaysMark = '.'
 )
 

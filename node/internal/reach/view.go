@@ -9,8 +9,6 @@ type Member struct {
 	HasWeight bool
 	IsUp      bool   // according to gossip
 	Report    string // the last report that it published
-	// ReportsDelays is false for an older version, whose empty report does not mean that it is fast.
-	ReportsDelays bool
 }
 
 // needsLink reports whether a and b must reach each other. Sites that neither vote nor own blobs need

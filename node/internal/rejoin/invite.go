@@ -25,7 +25,7 @@ func (s *Service) inviteUnseenMembers(ctx context.Context) {
 	due := s.invitations.Due(unseen, maxInvitations, time.Now())
 	silent := peer.Broadcast(ctx, due, nil, requestTimeout, func(ctx context.Context, id string) error {
 		addr, err := s.cfg.FetchGossipAddr(ctx, id)
-		if err == nil && addr != "" { // older versions do not tell the address
+		if err == nil {
 			_, err = s.cfg.Gossip.Join(ctx, []string{addr})
 		}
 		return err

@@ -162,7 +162,7 @@ func (s *Service) listSources(known []metadata.Member, voters []string) (from so
 
 // fetchFromBestSource fetches the roster from a known member, or else from an unknown node. It asks no
 // unknown node if most known voters are up but cannot supply a roster, because the mesh may merely have lost
-// its quorum. A voter without a leader answers 503, and a voter of an older version answers 404.
+// its quorum. A voter without a leader answers 503.
 func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters []string) (roster, error) {
 	answers, silent := s.fetchUntilFirstSuccess(ctx, slices.Concat(from.voters, from.nonVoters))
 	if len(answers) > 0 {
@@ -173,12 +173,12 @@ func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters 
 		unanswered++
 	}
 	for _, voter := range silent[:len(from.voters)] {
-		if status := peer.StatusCode(voter.Err); status == http.StatusServiceUnavailable || status == http.StatusNotFound {
+		if peer.StatusCode(voter.Err) == http.StatusServiceUnavailable {
 			unanswered++
 		}
 	}
 	if unanswered > len(voters)/2 || len(from.unknown) == 0 {
-		return roster{}, oci.ErrUnavailable.Because("most voters have no leader either, or run an older version")
+		return roster{}, oci.ErrUnavailable.Because("most voters have no leader either")
 	}
 	answers, silent = s.fetchUntilFirstSuccess(ctx, from.unknown)
 	if len(answers) > 0 {

@@ -22,15 +22,15 @@ import (
 
 // fakeNode is the metadata and the gossip of one node.
 type fakeNode struct {
-	mesh    string
-	epoch   metadata.Epoch
-	status  metadata.Status
-	members []metadata.Member
-	removed []string
-	syncErr error
-	readErr error // of WasRemoved
-	isOld   bool  // it does not serve RosterPath
-	delay   time.Duration
+	mesh       string
+	epoch      metadata.Epoch
+	status     metadata.Status
+	members    []metadata.Member
+	removed    []string
+	syncErr    error
+	readErr    error // of WasRemoved
+	lacksRoute bool  // it does not serve RosterPath
+	delay      time.Duration
 
 	network  map[string]*fakeNode
 	requests atomic.Int32
@@ -65,7 +65,7 @@ func (n *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !backoff.Sleep(r.Context(), to.delay) {
 		return nil, r.Context().Err()
 	}
-	if to.isOld {
+	if to.lacksRoute {
 		http.NotFound(w, r)
 		return w.Result(), nil
 	}
@@ -114,10 +114,6 @@ func TestWhoseMembersAreTrusted(t *testing.T) {
 		{"a known member before an unknown node", func(site, _ *fakeNode) {
 			site.network["a2"] = &fakeNode{mesh: "mesh", epoch: 1, status: metadata.Status{Leader: "a5"}, members: membersNamed("a2", "a3", "a5", "site")}
 		}, 4},
-		{"an unknown node, if one known voter runs an older version", func(site, _ *fakeNode) { site.network["a2"] = &fakeNode{isOld: true} }, 3},
-		{"nobody, if most known voters run an older version", func(site, _ *fakeNode) {
-			site.network["a2"], site.network["a3"] = &fakeNode{isOld: true}, &fakeNode{isOld: true}
-		}, 0},
 		{"an unknown node, if one known voter has no leader", func(site, _ *fakeNode) { site.network["a1"] = leaderless }, 3},
 		{"nobody, if most known voters have no leader", func(site, _ *fakeNode) { site.network["a1"], site.network["a2"] = leaderless, leaderless }, 0},
 		{"nobody, if the site and another voter have no leader", func(site, _ *fakeNode) {
@@ -210,7 +206,7 @@ func TestFirstValidRosterEndsTheWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, leader := newSite()
 		leader.delay = time.Second
-		site.network["a5"] = &fakeNode{isOld: true}
+		site.network["a5"] = &fakeNode{lacksRoute: true}
 		site.network["a6"] = &fakeNode{delay: time.Hour}
 
 		began := time.Now()

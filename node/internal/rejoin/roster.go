@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// RosterPath is the peer route that returns the current members. Older versions do not serve it.
+// RosterPath is the peer route that returns the current members.
 const RosterPath = "/node/roster"
 
 // roster is the response of RosterPath.

@@ -65,7 +65,7 @@ func (s *Service) describeRecall(ctx context.Context, change *admin.BlockChange,
 	if err != nil {
 		return err
 	}
-	change.Warnings = append(change.Warnings, describeSitesWithBlockedTags(classes, change, isBlocked)...)
+	change.Warnings = append(change.Warnings, describeOutdatedSites(classes, isBlocked)...)
 	sortChanges(change.Changes)
 	waits := func(class *fleet.SiteClass) bool { return awaitsResume(class) && !servesAny(class, isBlocked) }
 	countFollowers(change.Changes, classes, newAuditor(), waits)
@@ -250,4 +250,21 @@ func isOffered(lines []string, image admin.ReleaseImage) bool {
 	byTag := admin.ImageName{Repo: image.Repository, Tag: image.Tag}
 	byDigest := admin.ImageName{Repo: image.Repository, Tag: image.Tag, Digest: image.Digest}
 	return slices.Contains(lines, byTag.String()) || slices.Contains(lines, byDigest.String())
+}
+
+// describeOutdatedSites names the outdated sites that serve a blocked image, or may do so.
+func describeOutdatedSites(classes []*fleet.SiteClass, isBlocked map[digest.Digest]bool) []string {
+	var names []string
+	for _, class := range classes {
+		if servesAny(class, isBlocked) || !class.IsKnown() {
+			names = append(names, class.ListOutdatedSites()...)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+
+	slices.Sort(names)
+	const text = "sites with an outdated version may keep serving or listing the blocked image; upgrade %s"
+	return []string{fmt.Sprintf(text, health.AbbreviateNames(names))}
 }

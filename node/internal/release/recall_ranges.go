@@ -9,9 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -73,31 +71,4 @@ func (s *Service) warnOfTagsInRanges(ctx context.Context, change *admin.BlockCha
 			health.AbbreviateNames(slices.Compact(names))))
 	}
 	return nil
-}
-
-// describeSitesWithBlockedTags names the older sites that have the image under a tag which no rollback moves. Their tag
-// lists keep that tag.
-func describeSitesWithBlockedTags(classes []*fleet.SiteClass, change *admin.BlockChange, isBlocked map[digest.Digest]bool) []string {
-	keepsBlockedImage := func(name sitelist.Name) bool {
-		return !slices.ContainsFunc(change.Tags, func(t admin.BrokenImage) bool {
-			return t.Repository == name.Repo && t.Tag == name.Tag && t.CanRollBack()
-		})
-	}
-
-	var names []string
-	for _, class := range classes {
-		hasBlockedTag := slices.ContainsFunc(class.ListImages(), func(image sitelist.Image) bool {
-			return isBlocked[class.FindServed(image.Name())] && keepsBlockedImage(image.Name())
-		})
-		if hasBlockedTag {
-			names = append(names, class.ListSitesWithBlockedTags()...)
-		}
-	}
-	if len(names) == 0 {
-		return nil
-	}
-
-	slices.Sort(names)
-	return []string{fmt.Sprintf("sites before version 0.10.0 keep the blocked tag in their tag lists, so semver ranges still select it at %s; "+
-		"upgrade them, or remove the tag with flotilla rm", health.AbbreviateNames(names))}
 }

@@ -123,29 +123,20 @@ func TestARecallNamesTheCompanionsThatRangesStillSelect(t *testing.T) {
 	})
 }
 
-func TestARecallNamesTheOlderSitesThatKeepTheBlockedTag(t *testing.T) {
+func TestARecallNamesTheOutdatedSitesThatServeTheImage(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		for name, row := range map[string]struct {
-			version, blocked, repo, tag string
-			hasTarget, isNamed          bool
+			version, blocked string
+			isNamed          bool
 		}{
-			"no way back":              {"v0.9.0", "a2", "a", "stable", false, true},
-			"the tag moves back":       {"v0.9.0", "a2", "a", "stable", true, false},
-			"another tag moves back":   {"v0.9.0", "a2", "a", "dev", true, true},
-			"another repository's tag": {"v0.9.0", "a2", "b", "stable", true, true},
-			"it serves another image":  {"v0.9.0", "a1", "a", "stable", false, false},
-			"a newer site":             {"v0.10.0", "a2", "a", "stable", false, false},
+			"an outdated site":        {"v0.9.0", "a2", true},
+			"it serves another image": {"v0.9.0", "a1", false},
+			"a supported site":        {"v0.10.0", "a2", false},
 		} {
 			l := f.play("a1 a2")
 			class := l.addSite(func(r *sitelist.Report) { r.Version = row.version })
-			tag := admin.BrokenImage{Repository: l.folder + row.repo, Tag: row.tag, Digest: l.findDigest(row.blocked)}
-			if row.hasTarget {
-				tag.LastComplete = l.findDigest("a1")
-			}
 
-			change := &admin.BlockChange{Tags: []admin.BrokenImage{tag}}
-
-			got := describeSitesWithBlockedTags([]*fleet.SiteClass{class}, change, l.markBlocked(row.blocked))
+			got := describeOutdatedSites([]*fleet.SiteClass{class}, l.markBlocked(row.blocked))
 
 			if isNamed := strings.Contains(fmt.Sprint(got), class.Names[0]); isNamed != row.isNamed || (len(got) > 0) != isNamed {
 				l.Errorf("%s: the warnings are %q; want the site named: %t", name, got, row.isNamed)

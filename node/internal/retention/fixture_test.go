@@ -42,7 +42,6 @@ type testMesh struct {
 	testing.TB
 	nodes []*testNode
 	clock atomic.Int64 // the true time, in Unix nanoseconds
-	level uint32
 	types catalogtest.MediaTypes
 
 	// onDelete, if set, takes the place of Catalog.DeleteAll.
@@ -75,7 +74,7 @@ type testNode struct {
 }
 
 func newTestMesh(t testing.TB, nodes int) *testMesh {
-	m := &testMesh{TB: t, level: metadata.FeatureLevel, atSite: map[digest.Digest]bool{}, built: map[digest.Digest]time.Time{}}
+	m := &testMesh{TB: t, atSite: map[digest.Digest]bool{}, built: map[digest.Digest]time.Time{}}
 	m.types = catalogtest.OCI()
 	m.clock.Store(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano())
 	for i := range nodes {
@@ -166,7 +165,6 @@ func (n *testNode) stop() {
 func (n *testNode) serviceConfig() Config {
 	return Config{
 		Catalog: hookedCatalog{n.Catalog, n}, Settings: api.Settings(n.Catalog), Now: n.now, Log: slog.New(slog.DiscardHandler),
-		FeatureLevel:        func() uint32 { return n.mesh.level },
 		FormatSize:          func(bytes int64) string { return fmt.Sprint(bytes, " B") },
 		Protection:          loadTestProtection,
 		CollectPulls:        func(context.Context) ([]string, error) { return n.mesh.unreachable, nil },

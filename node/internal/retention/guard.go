@@ -163,13 +163,11 @@ func (s *Service) computeNextProgress(ctx context.Context, current *snapshot, no
 	if current.isLifted && current.progress.IsActive && f.dueTags+f.dueImages == 0 { // the change has made nothing due
 		next = current.progress
 	}
-	if current.recordsBasis {
-		next.Basis = current.basis
-	}
+	next.Basis = current.basis
 	next.Held, next.Announced = judgeForecast(f, next, tolerated)
 	next.IsActive = next.Held == 0 && !now.Before(next.Starts)
 	next.Unreachable = ""
-	if next.IsActive && f.needsPulls && current.recordsBasis {
+	if next.IsActive && f.needsPulls {
 		unreachable, err := s.cfg.CollectPulls(ctx)
 		next.Unreachable = strings.Join(unreachable, " ")
 		if err != nil {

@@ -19,9 +19,6 @@ const firstBuildYear = 2013
 // tell when a tag was pushed, and the copy would count as the push. If every image states a build time, that is
 // its tags' time. Otherwise they are ordered by version. It leaves tags alone that were set after copiedBy.
 func (s *Service) DateMigratedTags(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error {
-	if !s.hasLifecycleLevel() {
-		return nil
-	}
 	var tags []metadata.TagDetails
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
 		tags, err = view.TagsByImage(repo)

@@ -50,16 +50,6 @@ func TestMigratedTagsGetBuildTimesOnlyIfAllArePlausible(t *testing.T) {
 	})
 }
 
-func TestMigratedTagsKeepTheirTimesBelowLevel8(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
-		m.built[m.push("app", "1")] = m.now().Add(-day)
-		s := m.newService()
-		s.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-		m.must(s.DateMigratedTags(m.Context(), "app", m.leader().LogTime(), oci.CompareTags))
-		m.wantTagTime("app", "1", m.now())
-	})
-}
-
 func TestMigratedTagsMayExceedOneEntry(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
 		built := m.now().Add(-day)

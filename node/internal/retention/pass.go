@@ -23,9 +23,6 @@ var errOvertaken = oci.ErrConflict.Because("the retention rules or the tags have
 func (s *Service) RunIfDue(ctx context.Context) {
 	s.schedule.Lock()
 	defer s.schedule.Unlock()
-	if s.cfg.FeatureLevel() < admin.LevelZones {
-		return
-	}
 	current, err := s.currentSnapshot()
 	if err == nil {
 		isUnchanged := current.latestRevision == s.schedule.revision && current.basis == s.schedule.basis

@@ -73,13 +73,7 @@ func TestInvalidRules(t *testing.T) {
 			_, _, err := m.applyWith("retention:\n- "+rule, settings.ApplyOptions{})
 			m.wantText(err, want, "line 2")
 		}
-		m.level = 7
-		_, _, err := m.applyWith(`retention: [{repositories: [a], for: 1d, ignore: [pulls]}]`, settings.ApplyOptions{})
-		m.wantText(err, "feature level 8")
-		m.level = 6
-		_, _, err = m.applyWith(`retention: [{repositories: [a]}]`, settings.ApplyOptions{})
-		m.wantText(err, "feature level 7")
-		_, _, err = m.applyWith(`retention: []`, settings.ApplyOptions{})
+		_, _, err := m.applyWith(`retention: []`, settings.ApplyOptions{})
 		m.must(err)
 	})
 }

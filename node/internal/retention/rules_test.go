@@ -8,7 +8,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestLimitsOfRules(t *testing.T) {
@@ -45,11 +44,10 @@ func TestLimitsOfRules(t *testing.T) {
 	}
 }
 
-func TestRulesAreAcceptedFromTheirFeatureLevelOn(t *testing.T) {
+func TestRulesAreAcceptedWithoutAMesh(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
-		for level, rule := range map[uint32]string{admin.LevelZones: `{repositories: [a], for: 1d}`, metadata.LevelLifecycle: `{repositories: [a], for: 1d, ignore: [pulls]}`} {
+		for _, rule := range []string{`{repositories: [a], for: 1d}`, `{repositories: [a], for: 1d, ignore: [pulls]}`} {
 			s := m.newService()
-			s.cfg.FeatureLevel = func() uint32 { return level }
 			s.cfg.Catalog = nil // as for a mesh that does not exist yet
 			document := settings.Document{Store: s.cfg.Settings, Sections: []settings.Section{s.Section()}}
 			changes, _, err := document.Apply(m.Context(), []byte("retention: ["+rule+"]"), settings.ApplyOptions{DryRun: true})

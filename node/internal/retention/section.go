@@ -76,8 +76,8 @@ func normalizeRules(p *settings.Plan, given []admin.RetentionRule, stored ruleLi
 	return rules, nil
 }
 
-// normalizeDuration rewrites a duration such as 1d12h in hours. Older members read days only as a whole
-// number of 16 bits, and could not load the rules.
+// normalizeDuration rewrites a duration such as 1d12h in hours. Stored rules have that form, so
+// a document that is applied again changes nothing.
 func normalizeDuration(text string) string {
 	_, wholeDaysErr := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 16)
 	if d, err := settings.ParseDuration(text); err == nil && strings.Contains(text, "d") && wholeDaysErr != nil {
@@ -102,12 +102,6 @@ func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *setting
 	lines = rules.describe()
 	if slices.Equal(lines, stored.describe()) {
 		return lines, nil
-	}
-	if s.cfg.FeatureLevel() < admin.LevelZones {
-		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run %s", oci.DescribeLevel(admin.LevelZones)))
-	}
-	if !s.hasLifecycleLevel() && slices.ContainsFunc(rules, func(r *rule) bool { return len(r.Ignore) > 0 }) {
-		return nil, src.Locate(field, oci.ErrUnsupported.Because("ignore needs all members to run %s", oci.DescribeLevel(metadata.LevelLifecycle)))
 	}
 	record := rulesRecord{Rules: given}
 	// Nobody could answer for an unattended change, so the guard of the pass asks instead.
@@ -214,7 +208,7 @@ func (s *Service) warnOfPatterns(p *settings.Plan, planned policy, status admin.
 }
 
 func (s *Service) describeRoleOfPulls(r *rule) string {
-	if r.ignores(admin.IgnorePulls) || !s.hasLifecycleLevel() {
+	if r.ignores(admin.IgnorePulls) {
 		return ", also those that clients pull by digest"
 	}
 	return ", and no pull"

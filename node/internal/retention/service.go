@@ -34,9 +34,8 @@ type siteFilter = func(repo string, d digest.Digest, untaggedSince time.Time) bo
 
 // Config connects a Service. All fields but LinkAge and Now are required.
 type Config struct {
-	Catalog      Catalog // nil in the dry run for a mesh that does not exist yet
-	Settings     settings.Store
-	FeatureLevel func() uint32
+	Catalog  Catalog // nil in the dry run for a mesh that does not exist yet
+	Settings settings.Store
 	// Protection returns the protection under the given settings, which may be those of a plan.
 	Protection func(from settings.Reader) (deletion.Protection, error)
 	// CollectPulls has every member store the pulls that it has seen, and returns the names of those that did not.

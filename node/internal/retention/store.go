@@ -13,7 +13,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -40,7 +39,7 @@ type progressRecord struct {
 	IsActive      bool      `json:"active,omitempty"`    // the wait is over, and the guard holds nothing back
 	IsSettled     bool      `json:"settled,omitempty"`   // a pass has removed all that was due
 
-	Basis basis `json:"basis,omitzero"` // of the policy in the last pass; zero below level 8
+	Basis basis `json:"basis,omitzero"` // of the policy in the last pass; zero if written below level 8
 	// Announced is the large deletion of the coming week, unless it is confirmed.
 	Announced admin.LargeDeletion `json:"announced,omitzero"`
 	// Allowed is the size of a large deletion that the guard lets pass until AllowedUntil.
@@ -115,8 +114,6 @@ type snapshot struct {
 	progress       progressRecord
 	rulesRevision  uint64 // 0 if the mesh has never had rules
 	latestRevision uint64 // of both records
-	// recordsBasis is set from level 8 on, where every leader stores progressRecord.Basis.
-	recordsBasis bool
 	// isLifted means that a protection has ended, or keepUntagged has become shorter, since the last pass.
 	isLifted bool
 }
@@ -124,10 +121,10 @@ type snapshot struct {
 // currentSnapshot returns the snapshot of this node's replica.
 func (s *Service) currentSnapshot() (*snapshot, error) {
 	current, err := s.snapshot.Get(s.cfg.Settings.Version, func() (*snapshot, error) { return s.loadSnapshot(s.cfg.Settings) })
-	if err != nil || (current.basis.KeepUntagged == s.readKeepUntagged() && current.recordsBasis == s.hasLifecycleLevel()) {
+	if err != nil || current.basis.KeepUntagged == s.readKeepUntagged() {
 		return current, err
 	}
-	return s.withClusterState(*current), nil // these two change without the settings
+	return s.withClusterState(*current), nil // keepUntagged changes without the settings
 }
 
 func (s *Service) readKeepUntagged() time.Duration {
@@ -137,12 +134,10 @@ func (s *Service) readKeepUntagged() time.Duration {
 	return s.cfg.Catalog.Cluster().UntaggedAfter
 }
 
-func (s *Service) hasLifecycleLevel() bool { return s.cfg.FeatureLevel() >= metadata.LevelLifecycle }
-
-// withClusterState returns c with the mesh's current level and keepUntagged.
+// withClusterState returns c with the mesh's current keepUntagged.
 func (s *Service) withClusterState(c snapshot) *snapshot {
-	c.basis.KeepUntagged, c.recordsBasis = s.readKeepUntagged(), s.hasLifecycleLevel()
-	c.isLifted = c.recordsBasis && (c.basis.lifts(c.progress.Basis) || c.basis.shortens(c.progress.Basis))
+	c.basis.KeepUntagged = s.readKeepUntagged()
+	c.isLifted = c.basis.lifts(c.progress.Basis) || c.basis.shortens(c.progress.Basis)
 	return &c
 }
 
@@ -186,15 +181,14 @@ func (s *Service) loadRules(from settings.Reader) (stored settings.Row[rulesReco
 	return rows[0], rules, nil
 }
 
-// hasProgress reports whether the leader keeps a progressRecord. From level 8 on, keepUntagged is the
-// implicit last rule.
+// hasProgress reports whether the leader keeps a progressRecord. The setting keepUntagged is the implicit last rule.
 func (c *snapshot) hasProgress() bool {
-	return c.rulesRevision != 0 || c.latestRevision != 0 || (c.recordsBasis && c.basis.KeepUntagged > 0)
+	return c.rulesRevision != 0 || c.latestRevision != 0 || c.basis.KeepUntagged > 0
 }
 
 // isIdle reports whether the guard has nothing to judge.
 func (c *snapshot) isIdle() bool {
-	return len(c.rules) == 0 && !(c.recordsBasis && c.basis.KeepUntagged > 0)
+	return len(c.rules) == 0 && c.basis.KeepUntagged <= 0
 }
 
 // isAtRest reports whether a pass of an idle policy would leave the progress as it is.

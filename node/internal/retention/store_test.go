@@ -6,7 +6,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestStatesOfASnapshot(t *testing.T) {
@@ -18,16 +17,15 @@ func TestStatesOfASnapshot(t *testing.T) {
 		snapshot snapshot
 		want     states
 	}{
-		"a new mesh":                 {snapshot{recordsBasis: true}, states{isIdle: true, isAtRest: true}},
-		"keepUntagged below level 8": {snapshot{policy: expiring}, states{isIdle: true, isAtRest: true}},
-		"keepUntagged":               {snapshot{policy: expiring, recordsBasis: true}, states{hasProgress: true, isPaused: true}},
-		"removed rules":              {snapshot{rulesRevision: 1}, states{hasProgress: true, isIdle: true, isPaused: true}},
-		"only a progress record":     {snapshot{latestRevision: 1}, states{hasProgress: true, isIdle: true, isPaused: true}},
-		"active rules":               {snapshot{policy: policy{rules: ruleList{{}}}, rulesRevision: 1, progress: active}, states{hasProgress: true, isAtRest: true}},
-		"a lifted protection":        {snapshot{rulesRevision: 1, progress: active, isLifted: true}, states{hasProgress: true, isIdle: true, isPaused: true}},
-		"a leftover period":          {snapshot{progress: progressRecord{Basis: expiring.basis}}, states{isIdle: true}},
-		"a leftover silent member":   {snapshot{progress: progressRecord{Unreachable: "n2"}}, states{isIdle: true}},
-		"a leftover announcement":    {snapshot{progress: progressRecord{Announced: announced}}, states{isIdle: true}},
+		"a new mesh":               {snapshot{}, states{isIdle: true, isAtRest: true}},
+		"keepUntagged":             {snapshot{policy: expiring}, states{hasProgress: true, isPaused: true}},
+		"removed rules":            {snapshot{rulesRevision: 1}, states{hasProgress: true, isIdle: true, isPaused: true}},
+		"only a progress record":   {snapshot{latestRevision: 1}, states{hasProgress: true, isIdle: true, isPaused: true}},
+		"active rules":             {snapshot{policy: policy{rules: ruleList{{}}}, rulesRevision: 1, progress: active}, states{hasProgress: true, isAtRest: true}},
+		"a lifted protection":      {snapshot{rulesRevision: 1, progress: active, isLifted: true}, states{hasProgress: true, isIdle: true, isPaused: true}},
+		"a leftover period":        {snapshot{progress: progressRecord{Basis: expiring.basis}}, states{isIdle: true}},
+		"a leftover silent member": {snapshot{progress: progressRecord{Unreachable: "n2"}}, states{isIdle: true}},
+		"a leftover announcement":  {snapshot{progress: progressRecord{Announced: announced}}, states{isIdle: true}},
 	} {
 		c := row.snapshot
 		if got := (states{c.hasProgress(), c.isIdle(), c.isPaused(), c.isAtRest()}); got != row.want {
@@ -62,51 +60,6 @@ func TestProgressOfOtherRulesDoesNotCount(t *testing.T) {
 		_, err := settings.Update(m.Context(), m.newService().cfg.Settings, "", func(p *settings.Plan) error { return progressTable().Put(p, rowID, other) })
 		m.must(err)
 		m.wantState(admin.RetentionWaiting)
-	})
-}
-
-func TestPassesFollowTheFeatureLevel(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
-		m.setRules(`{repositories: [app], newest: 1}`)
-		s := m.newService()
-		s.cfg.FeatureLevel = func() uint32 { return admin.LevelZones - 1 }
-		s.RunIfDue(m.Context())
-		if p := m.snapshot().progress; !p.Starts.IsZero() {
-			m.Errorf("below level 7, a pass has stored %+v", p)
-		}
-
-		s.cfg.FeatureLevel = func() uint32 { return admin.LevelZones }
-		s.RunIfDue(m.Context())
-		m.advance(time.Hour)
-		m.push("app", "old")
-		m.push("app", "new")
-		m.unreachable = []string{"n2"} // no member records pulls yet
-		m.must(s.runPass(m.Context()))
-		m.wantTags("app", "new")
-		for _, level := range []uint32{admin.LevelZones, metadata.LevelLifecycle} {
-			s.cfg.FeatureLevel = func() uint32 { return level }
-			m.must(s.runPass(m.Context()))
-			if got := m.snapshot().progress.Basis; (got == basis{}) != (level == admin.LevelZones) {
-				m.Errorf("at level %d, the stored basis is %+v", level, got)
-			}
-		}
-	})
-}
-
-func TestKeepUntaggedDoesNotPauseTheRulesBelowLevel8(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
-		m.must(m.leader().SetPolicy(m.Context(), metadata.Policy{UntaggedAfter: 2 * day}))
-		m.setRules(`{repositories: [app], newest: 1}`)
-		s := m.newService()
-		s.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-
-		m.must(s.runPass(m.Context()))
-		m.advance(time.Hour)
-		m.must(s.runPass(m.Context()))
-
-		if got := s.KeepUntagged("app"); got != 2*day {
-			m.Errorf("after the wait, untagged images stay for %v, want two days", got)
-		}
 	})
 }
 

@@ -190,21 +190,6 @@ func TestReadsShareTheImagesOfSitesButNoFailure(t *testing.T) {
 	})
 }
 
-func TestOlderMeshExpiresUntaggedImagesWithoutAWait(t *testing.T) {
-	runOnOneNode(t, func(m *testMesh) {
-		m.must(m.leader().SetPolicy(m.Context(), metadata.Policy{UntaggedAfter: 2 * day}))
-		image := m.push("app")
-		m.advance(4 * day)
-		m.push("app", "v1")
-		s := m.newService()
-		s.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-
-		if m.prepareExpiry(s).IsHeld(metadata.Candidate{Repo: "app", Digest: image}) {
-			m.Error("an image beyond its period is held, want it to expire")
-		}
-	})
-}
-
 func TestIgnoredRepositoryPinKeepsNoPreviousImage(t *testing.T) {
 	runOnOneNode(t, func(m *testMesh) {
 		m.setRules(`{repositories: [ignoring], untagged: 2d, ignore: [repositoryPins]}`, `{repositories: [app], untagged: 2d}`)

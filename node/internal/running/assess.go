@@ -225,8 +225,6 @@ func (s *Service) explainUnpinned(u *union, i image) string {
 		return ""
 	case exists:
 		return causeUnmeasured
-	case s.cfg.FeatureLevel() < metadata.LevelLifecycle:
-		return "running images are kept only once all members run " + oci.DescribeLevel(metadata.LevelLifecycle)
 	case len(u.entries) >= maxEntries:
 		return fmt.Sprintf("the mesh keeps %d running images already, which is the maximum", maxEntries)
 	}

@@ -85,7 +85,6 @@ func TestWhenARunningImageIsHeld(t *testing.T) {
 		s := &Service{cfg: Config{
 			Catalog:        imageCatalog{members: []metadata.Member{{ID: "a1", Zone: "a", Weight: 1}, row.second}, unlinked: row.unlinked},
 			CheckUnblocked: func(string, digest.Digest) error { return nil },
-			FeatureLevel:   func() uint32 { return metadata.LevelLifecycle },
 			Locate: func(_ context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error) {
 				found := map[digest.Digest][]string{}
 				for _, d := range blobs {

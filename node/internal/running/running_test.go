@@ -22,16 +22,15 @@ const day = 24 * time.Hour
 // fixture is a leader with a real catalog, and a clock that the test sets.
 type fixture struct {
 	*Service
-	t     *testing.T
-	now   time.Time
-	level uint32
+	t   *testing.T
+	now time.Time
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, now: time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC), level: metadata.LevelLifecycle}
+	f := &fixture{t: t, now: time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)}
 	f.Service = New(Config{
 		Zone: "a", Settings: api.Settings(catalogtest.Found(t)), Day: day, Log: slog.New(slog.DiscardHandler),
-		IsLeader: func() bool { return true }, FeatureLevel: func() uint32 { return f.level }, Now: func() time.Time { return f.now },
+		IsLeader: func() bool { return true }, Now: func() time.Time { return f.now },
 		BlocksRevision: func() uint64 { return 0 },
 	})
 	return f
@@ -113,15 +112,6 @@ func TestRepeatedReportsWriteNothing(t *testing.T) {
 		if f.cfg.Settings.Version() != version {
 			t.Error("the settings have changed")
 		}
-	})
-}
-
-func TestNothingIsStoredBelowTheFeatureLevel(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		f := newFixture(t)
-		f.level--
-		f.report("m", "app")
-		f.expectEntries(0)
 	})
 }
 

@@ -43,9 +43,8 @@ type Config struct {
 	Mirror   Mirror
 	Client   *http.Client // sends requests to https://<member UUID>/
 
-	Alive        func() []string // UUIDs of the members that are up
-	IsLeader     func() bool
-	FeatureLevel func() uint32
+	Alive    func() []string // UUIDs of the members that are up
+	IsLeader func() bool
 	// Locate returns the UUIDs of the live members that hold each blob.
 	Locate func(ctx context.Context, blobs []digest.Digest) (map[digest.Digest][]string, error)
 	// ReadManifest reads a manifest that is stored as a blob.

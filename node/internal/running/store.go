@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -22,10 +20,6 @@ const (
 func (s *Service) StoreReports(ctx context.Context) {
 	reports := s.reports.listUnstored()
 	now := s.cfg.Now()
-	if s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		s.reports.markStored(reports, now) // the agents repeat them
-		return
-	}
 	reported := map[image]bool{}
 	for _, r := range reports {
 		for _, one := range r.images {

@@ -202,10 +202,9 @@ func TestAReportLeavesTheMemoryOnceItIsOldAndStored(t *testing.T) {
 	}
 }
 
-func TestReportsDoNotPileUpBelowTheFeatureLevel(t *testing.T) {
+func TestAnExpiredReportIsForgotten(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
-		f.level--
 		f.report("m", "app")
 
 		f.now = f.now.Add(reportTTL)

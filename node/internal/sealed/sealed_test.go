@@ -17,7 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -32,14 +31,13 @@ type testMesh struct {
 	self   sealed.Member
 	others []sealed.Member
 	sites  map[string]string
-	level  uint32
 	now    time.Time
 
 	onSurvey func() // runs once, while the sites are asked
 }
 
 func newTestMesh(t *testing.T) *testMesh {
-	m := &testMesh{t: t, store: api.Settings(catalogtest.Found(t)), self: sealed.Member{Name: "n1"}, level: metadata.FeatureLevel, now: time.Now()}
+	m := &testMesh{t: t, store: api.Settings(catalogtest.Found(t)), self: sealed.Member{Name: "n1"}, now: time.Now()}
 	m.restart("a")
 	return m
 }
@@ -88,7 +86,7 @@ func (m *testMesh) load(letters string) {
 	))
 	m.Service = sealed.New(sealed.Config{
 		Sealer: m.sealer, Settings: m.store, Sites: m, AskMembers: func(context.Context) []sealed.Member { return m.members() },
-		FeatureLevel: func() uint32 { return m.level }, Now: func() time.Time { return m.now },
+		Now: func() time.Time { return m.now },
 	})
 }
 
@@ -297,11 +295,9 @@ func TestAccepting(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putHook("ci", "u", "t")
-		m.level = metadata.LevelLifecycle - 1
-		if _, err := m.DeclareTheft(t.Context(), "ann"); !errors.Is(err, oci.ErrUnsupported) || m.accept("url/ci") == nil {
-			t.Errorf("with older members: %v", err)
+		if m.accept("url/ci") == nil {
+			t.Error("a value was accepted before a theft was declared")
 		}
-		m.level++
 		m.declare()
 		for _, ids := range [][]string{nil, {""}, {"mesh-secret"}, {"mesh-secret/n1"}, {"url/ci", "url/typo"}} {
 			if m.accept(ids...) == nil {

@@ -36,10 +36,9 @@ type Config struct {
 	Sealer   *Sealer
 	Settings settings.Store
 	// AskMembers returns all members, including this node.
-	AskMembers   func(ctx context.Context) []Member
-	Sites        Sites
-	FeatureLevel func() uint32
-	Now          func() time.Time
+	AskMembers func(ctx context.Context) []Member
+	Sites      Sites
+	Now        func() time.Time
 }
 
 // Service finds what is open in a change of the mesh's secret, and after a theft. It implements api.Secrets.
@@ -135,8 +134,8 @@ func (s *Service) assessMembers(members []Member, stolen stolenSet) (open []admi
 	for _, m := range slices.SortedFunc(slices.Values(members), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) }) {
 		switch {
 		case m.isSilent():
-			item := s.newItem(meshSecretKind, m.Name, admin.SecretUnknown, "the member does not answer, or runs an earlier version")
-			item.Action = "start it with the current secret, upgrade it, or remove it"
+			item := s.newItem(meshSecretKind, m.Name, admin.SecretUnknown, "the member does not answer")
+			item.Action = "start it with the current secret, or remove it"
 			open = append(open, item)
 		case stolen.isAcceptedBy(m):
 			open = append(open, s.newItem(meshSecretKind, m.Name, admin.SecretStolen, describeSecrets(m.SecretIDs)))

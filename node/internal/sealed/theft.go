@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -132,9 +131,6 @@ func (set stolenSet) explainUncompared(id string) string {
 
 // DeclareTheft records all that the mesh has now as stolen. It replaces an earlier declaration, and what was accepted.
 func (s *Service) DeclareTheft(ctx context.Context, actor string) (admin.SecretChange, error) {
-	if s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return admin.SecretChange{}, oci.ErrUnsupported.Because("a theft can be declared only once all members run %s; follow SECURITY.md without this step", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	members := s.cfg.AskMembers(ctx)
 	result, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
 		record := theftRecord{Theft: admin.Theft{Declared: s.cfg.Now().UTC().Truncate(time.Second), By: actor}, Texts: map[string][]byte{}, IsExposed: true}

@@ -7,7 +7,7 @@
 //	keys.go      public keys and signature algorithms
 //	identity.go  signers without keys: issuer, subject, source and ref
 //	refs.go      warnings of signers that only seem to limit the ref
-//	stored.go    the stored form of a signer, which is safe for older members
+//	stored.go    the stored form of a signer
 //	roots.go     their trusted roots, and what each requires
 //	keyless.go   verifies their signatures with sigstore-go, offline
 //	bundles.go   reads bundles within limits, and rewrites cosign 2's layers as bundles

@@ -102,10 +102,9 @@ func newBench(t *testing.T, rules string) *bench {
 	b := &bench{t: t, blobs: map[digest.Digest]string{}, now: time.Now().UTC().Truncate(time.Second)}
 	b.Verifier = New(Config{
 		Catalog: catalog, Settings: api.Settings(catalog), Log: slog.New(slog.DiscardHandler),
-		OpenBlob:     b.openBlob,
-		IsMirrored:   func(string) bool { return false },
-		FeatureLevel: func() uint32 { return metadata.FeatureLevel },
-		Now:          func() time.Time { return b.now },
+		OpenBlob:   b.openBlob,
+		IsMirrored: func(string) bool { return false },
+		Now:        func() time.Time { return b.now },
 	})
 	b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}, {name: scanner, keys: %q}]\n%s", encodeKey(deriveKey("release")), encodeKey(deriveKey("scanner")), rules)))
 	b.image = b.push("", "", layer{mediaType: "text/plain", content: "the image"})

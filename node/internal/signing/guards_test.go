@@ -2,6 +2,7 @@ package signing
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"math"
@@ -11,27 +12,25 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
-func TestOnlySourcesThatOlderVersionsMisreadAreHidden(t *testing.T) {
+func TestStoredSignersOfEveryReleaseAreRead(t *testing.T) {
 	t.Parallel()
-	for name, row := range map[string]struct {
-		source, ref, want string
-	}{
-		"no source":     {"", "", ""},
-		"a URL":         {ciSource, "", ciSource},
-		"no scheme":     {"git.example/acme/till", "", placeholderSource},
-		"a limited ref": {ciSource, "refs/heads/main", placeholderSource},
+	for text, want := range map[string]string{
+		`{"name":"ci"}`: "",
+		`{"name":"ci","source":"git.example/acme/till"}`:                                     "git.example/acme/till",
+		`{"source":"flotilla://needs-version-0.8.0","actualSource":"git.example/acme/till"}`: "git.example/acme/till",
+		`{"source":"flotilla://needs-version-0.8.0","actualSource":""}`:                      "",
 	} {
-		stored := encodeSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Source: row.source, SourceRef: row.ref})
+		var stored storedSigner
+		err := json.Unmarshal([]byte(text), &stored)
 
-		if stored.Source != row.want || stored.decode().Source != row.source {
-			t.Errorf("%s is stored as %q and read as %q, want %q and %q", name, stored.Source, stored.decode().Source, row.want, row.source)
+		if got := stored.decode().Source; got != want || err != nil {
+			t.Errorf("%s is read with the source %q, %v; want %q", text, got, err, want)
 		}
 	}
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/sigstoretest"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -371,7 +370,6 @@ func TestMistakesInAnIdentity(t *testing.T) {
 				p.signer.TrustedRoot = `{"mediaType":"application/vnd.dev.sigstore.trustedroot+json;version=0.1"}`
 			}, "no certificate authority"},
 			{func(p *pipeline) { p.TimestampKey = nil; p.dropLogs() }, "neither a log nor"},
-			{func(*pipeline) { b.cfg.FeatureLevel = func() uint32 { return metadata.LevelKeyless - 1 } }, "all members run version 0.7.0"},
 		} {
 			p := newPipeline("", "")
 			row.change(p)

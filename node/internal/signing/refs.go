@@ -10,7 +10,7 @@ import (
 // anyRef is the sourceRef of a signer that is meant to accept every ref.
 const anyRef = "*"
 
-const sourceRefAdvice = `add sourceRef: "refs/tags/*" or another ref once all members run version 0.8.0, or sourceRef: "*" to accept all`
+const sourceRefAdvice = `add sourceRef: "refs/tags/*" or another ref, or sourceRef: "*" to accept all`
 
 var (
 	subjectWithRef = regexp.MustCompile(`@refs/[^*]`)

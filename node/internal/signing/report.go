@@ -130,9 +130,6 @@ func (v *Verifier) describeUnenforcedRules(p policy) (lines []string) {
 	if len(p.rules) == 0 {
 		return nil
 	}
-	if v.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		lines = append(lines, "some members run an earlier version, which sets tags without the required signatures: upgrade them")
-	}
 	if errors.Is(CheckNotMirrored(v.cfg.Settings), oci.ErrUnsupported) {
 		lines = append(lines, "a rule that requires signatures matches mirrored repositories, whose tags are not checked: narrow it in the section require")
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/internal/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -55,7 +54,7 @@ func CheckNotMirrored(from settings.Reader) error {
 
 // Sections returns the sections "signers" and "require" of the configuration document.
 func (v *Verifier) Sections() []settings.Section {
-	return []settings.Section{settings.ListSection("signers", signerKind{v.cfg.FeatureLevel}), reviewedSection{settings.ListSection("require", ruleKind{}), v}}
+	return []settings.Section{settings.ListSection("signers", signerKind{}), reviewedSection{settings.ListSection("require", ruleKind{}), v}}
 }
 
 // reviewedSection adds the checks that span both sections, of which a document may have only one.
@@ -89,9 +88,6 @@ func (v *Verifier) reviewPlan(ctx context.Context, plan *settings.Plan) error {
 	if err != nil || len(after.rules) == 0 || slices.Equal(before.describe(), after.describe()) {
 		return err
 	}
-	if v.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("signatures can be required only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	for _, r := range after.rules {
 		for _, n := range r.needs {
 			if len(after.selectSigners(n)) == 0 {
@@ -115,7 +111,7 @@ func (v *Verifier) reviewPlan(ctx context.Context, plan *settings.Plan) error {
 }
 
 // signerKind validates and stages signers.
-type signerKind struct{ featureLevel func() uint32 }
+type signerKind struct{}
 
 // List implements settings.Kind.
 func (signerKind) List(plan *settings.Plan) ([]admin.Signer, error) {
@@ -146,14 +142,11 @@ func (signerKind) Describe(spec admin.Signer) (id, line string) {
 }
 
 // Put implements settings.Kind.
-func (k signerKind) Put(_ context.Context, plan *settings.Plan, spec admin.Signer) error {
-	if isIdentity(spec) && k.featureLevel() < metadata.LevelKeyless { // an older member would ignore the signer, and refuse its tags
-		return oci.ErrUnsupported.Because("a signer can be an identity only once all members run %s", oci.DescribeLevel(metadata.LevelKeyless))
-	}
+func (signerKind) Put(_ context.Context, plan *settings.Plan, spec admin.Signer) error {
 	if mayAcceptOwnBranches(spec) {
 		plan.Warnf("if the workflow of the signer %s is reusable, any branch can call it at the ref in the subject: %s", spec.Name, sourceRefAdvice)
 	}
-	return signerTable(nil).Put(plan, spec.Name, encodeSigner(spec))
+	return signerTable(nil).Put(plan, spec.Name, storedSigner{Signer: spec})
 }
 
 // Delete implements settings.Kind.

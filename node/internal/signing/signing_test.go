@@ -170,10 +170,6 @@ func TestMistakesInADocument(t *testing.T) {
 				t.Errorf("%s: got %v, want %q", c[0], err, c[1])
 			}
 		}
-		b.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-		if err := b.apply(scanRule); err == nil || len(b.Warnings()) != 1 {
-			t.Errorf("with an older member: %v, %q", err, b.Warnings())
-		}
 		b.must(b.apply("{signers: [], require: []}"))
 		b.must(b.setTag("stable"))
 	})

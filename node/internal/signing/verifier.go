@@ -18,15 +18,14 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// Config configures a Verifier. One that only validates documents needs nothing but FeatureLevel.
+// Config configures a Verifier. One that only validates documents needs no field.
 type Config struct {
-	Catalog      *metadata.Catalog
-	Settings     settings.Store
-	OpenBlob     func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) // from any node, but from no upstream
-	IsMirrored   func(repo string) bool
-	FeatureLevel func() uint32 // the lowest level among the members
-	Now          func() time.Time
-	Log          *slog.Logger
+	Catalog    *metadata.Catalog
+	Settings   settings.Store
+	OpenBlob   func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) // from any node, but from no upstream
+	IsMirrored func(repo string) bool
+	Now        func() time.Time
+	Log        *slog.Logger
 }
 
 // Verifier implements api.Verifier. It is safe for concurrent use.

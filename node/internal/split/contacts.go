@@ -14,8 +14,8 @@ const comparisonTimeout = time.Minute
 // maxContacts limits Contacts.
 const maxContacts = 4096
 
-// Contacts remembers the nodes of earlier epochs that have connected. One that runs version 0.9.0 or earlier, or loses its
-// link again, exits without a report of its changes. The zero value is ready for use.
+// Contacts remembers the nodes of earlier epochs that have connected. One that loses its link again
+// exits without a report of its changes. The zero value is ready for use.
 type Contacts struct {
 	mu sync.Mutex
 	// connectedAt is the first connection of each node, by UUID. It is zero once the node is accounted for.
@@ -56,7 +56,7 @@ func (s *Service) reportSilentReturn(n failover.Node, from failover.LogPosition)
 
 	err := s.Catalog.RecordLoss(metadata.Loss{
 		ID: NameLoss(from.Epoch), From: from.Time(), NodeID: n.ID, NodeName: n.Name,
-		Cause: n.Name + ", which the recovery left out, has run again without comparing its changes: upgrade it if it is older than 0.10.0, and start it",
+		Cause: n.Name + ", which the recovery left out, has run again without comparing its changes: start it with this version",
 	})
 	if err == nil {
 		s.Contacts.markAccountedFor(n.ID)

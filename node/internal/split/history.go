@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 )
 
-// Path is the peer route at which two nodes exchange their histories. Versions up to 0.9.0 lack it.
+// Path is the peer route at which two nodes exchange their histories.
 const Path = "/node/history"
 
 // Caller sends a request to the node at addr, whatever its epoch.

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/address"
 )
 
-// StandingPath is the peer route that returns a standing. Callers need only the mesh secret. Releases up to 0.6.0 lack it.
+// StandingPath is the peer route that returns a standing. Callers need only the mesh secret.
 const StandingPath = "/node/standing"
 
 const maxRequestSize = 1 << 20

@@ -207,10 +207,6 @@ func TestReplay(t *testing.T) {
 		if got := a.replay(admin.WebhookReplay{From: 1, DryRun: true}); len(got.Warnings) != 1 {
 			t.Errorf("with a trimmed history: %+v", got)
 		}
-		older := m.newNode("b", func(cfg *Config) { cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 } })
-		if _, err := older.Replay(t.Context(), "ann", "a", admin.WebhookReplay{From: 1}); err == nil {
-			t.Error("a replay is accepted with a member that would ignore it")
-		}
 	})
 }
 

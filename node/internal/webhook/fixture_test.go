@@ -70,10 +70,9 @@ func (m *testMesh) newNode(id string, change ...func(*Config)) *testNode {
 			defer m.mu.Unlock()
 			return m.alive
 		},
-		FeatureLevel: func() uint32 { return metadata.FeatureLevel },
-		IsValidZone:  func(zone string) bool { return !strings.Contains(zone, " ") },
-		Timing:       Timing{PollInterval: 10 * time.Millisecond, CommitInterval: 50 * time.Millisecond, LeaseTTL: 20 * time.Millisecond, FirstRetryDelay: time.Millisecond, RequestTimeout: patience},
-		Log:          slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		IsValidZone: func(zone string) bool { return !strings.Contains(zone, " ") },
+		Timing:      Timing{PollInterval: 10 * time.Millisecond, CommitInterval: 50 * time.Millisecond, LeaseTTL: 20 * time.Millisecond, FirstRetryDelay: time.Millisecond, RequestTimeout: patience},
+		Log:         slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	}
 	withKeys(1)(&cfg)
 	for _, f := range change {

@@ -30,9 +30,6 @@ func (s *Service) Replay(ctx context.Context, actor, name string, replay admin.W
 	if replay.Since.IsZero() == (replay.From == 0) {
 		return replayed, oci.ErrUnsupported.Because("a replay needs either a time or a sequence number at which it starts")
 	}
-	if s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return replayed, oci.ErrUnsupported.Because("events can be replayed only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	result, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) (err error) {
 		replayed, err = s.store.stageReplay(ctx, p, name, replay)
 		return err

@@ -35,13 +35,12 @@ type Catalog interface {
 
 // Config holds the dependencies of a Service. RegistryName and Timing are optional.
 type Config struct {
-	ID           string // UUID of this node
-	Catalog      Catalog
-	Settings     settings.Store
-	Peers        *http.Client    // for requests to other members
-	Alive        func() []string // UUIDs of the members that are up, including this node
-	FeatureLevel func() uint32   // the highest that all members support
-	IsValidZone  func(string) bool
+	ID          string // UUID of this node
+	Catalog     Catalog
+	Settings    settings.Store
+	Peers       *http.Client    // for requests to other members
+	Alive       func() []string // UUIDs of the members that are up, including this node
+	IsValidZone func(string) bool
 	// Seal and Unseal encrypt and decrypt with the mesh's secret; see trust.Trust.
 	Seal   func(use, text string) ([]byte, error)
 	Unseal func(use string, sealed []byte) (text string, isCurrentKey bool, err error)
@@ -123,9 +122,9 @@ func (s *Service) Remove(ctx context.Context, actor, name string) (admin.Webhook
 func (s *Service) Section() settings.Section { return settings.ListSection("webhooks", s.store) }
 
 // SectionForDryRun returns the section for a dry run on a mesh that does not exist yet.
-func SectionForDryRun(featureLevel func() uint32, isValidZone func(string) bool) settings.Section {
+func SectionForDryRun(isValidZone func(string) bool) settings.Section {
 	seal := func(_, text string) ([]byte, error) { return []byte(text), nil } // nothing is stored
-	return New(Config{FeatureLevel: featureLevel, IsValidZone: isValidZone, Seal: seal}).Section()
+	return New(Config{IsValidZone: isValidZone, Seal: seal}).Section()
 }
 
 // ListGrants returns each webhook with who added it, and again with who last changed its URL.

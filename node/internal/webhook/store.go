@@ -155,12 +155,6 @@ func (s *store) Put(ctx context.Context, p *settings.Plan, w admin.Webhook) erro
 
 // put stages a normalized webhook. See setAndSeal for keepsSecret.
 func (s *store) put(ctx context.Context, p *settings.Plan, w admin.Webhook, keepsSecret bool) error {
-	if s.cfg.FeatureLevel() < admin.LevelZones {
-		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run %s", oci.DescribeLevel(admin.LevelZones))
-	}
-	if (w.ContentType != "" || w.SkipCopies) && s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("a webhook can have a content type or skip copies only once all members run %s", oci.DescribeLevel(metadata.LevelLifecycle))
-	}
 	hooks, err := s.loadFrom(p)
 	if err != nil {
 		return err

@@ -19,8 +19,8 @@ func TestMistakesAreRefused(t *testing.T) {
 	for i := range maxWebhooks + 1 {
 		tooMany = append(tooMany, fmt.Sprintf(`{name: n%d, url: "https://a.invalid"}`, i))
 	}
-	dryRun := func(level uint32, entries string) error {
-		section := SectionForDryRun(func() uint32 { return level }, func(zone string) bool { return zone == "east" })
+	dryRun := func(entries string) error {
+		section := SectionForDryRun(func(zone string) bool { return zone == "east" })
 		document := settings.Document{Store: settings.EmptyStore{}, Sections: []settings.Section{section}}
 		_, _, err := document.Apply(t.Context(), []byte("webhooks: ["+entries+"]"), settings.ApplyOptions{DryRun: true})
 		return err
@@ -49,7 +49,6 @@ func TestMistakesAreRefused(t *testing.T) {
 		valid + `, batch: 257}`:                                                       "1 to 256 events",
 		valid + `, events: [pulled]}`:                                                 "unknown event",
 		valid + `, contentType: text/xml}`:                                            "unknown content type",
-		valid + `, contentType: application/json}`:                                    "feature level",
 		valid + `, format: xml}`:                                                      "unknown format",
 		valid + `, tags: ["**"]}`:                                                     "tag pattern",
 		valid + `, repositories: ["Team/*"]}`:                                         "repository pattern",
@@ -58,14 +57,11 @@ func TestMistakesAreRefused(t *testing.T) {
 		valid + `, ca: "text"}`:                                                       "no certificate",
 		strings.Join(tooMany, ", "):                                                   "64 webhooks",
 	} {
-		if err := dryRun(admin.LevelZones, entries); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
+		if err := dryRun(entries); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%.80s: %v, want %q", entries, err, want)
 		}
 	}
-	if err := dryRun(admin.LevelZones-1, valid+"}"); err == nil || !strings.Contains(err.Error(), "feature level") {
-		t.Errorf("with an old member: %v", err)
-	}
-	if err := errors.Join(dryRun(admin.LevelZones, `{name: a, url: "https://a.invalid:65535"}`), dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
+	if err := errors.Join(dryRun(`{name: a, url: "https://a.invalid:65535"}`), dryRun(valid+", contentType: application/json}"), dryRun("")); err != nil {
 		t.Error(err)
 	}
 }
