@@ -241,16 +241,11 @@ func TestPages(t *testing.T) {
 // racingCatalog runs a function between the checks of a rollback and its write.
 type racingCatalog struct {
 	Catalog
-	beforePut func()
-}
-
-func (c racingCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
-	c.beforePut()
-	return c.Catalog.PutManifest(ctx, p)
+	beforeWrite func()
 }
 
 func (c racingCatalog) SetTags(ctx context.Context, targets []metadata.TagTarget) error {
-	c.beforePut()
+	c.beforeWrite()
 	return c.Catalog.SetTags(ctx, targets)
 }
 
