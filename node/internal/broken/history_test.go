@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
@@ -163,11 +164,11 @@ func TestHowManyReleasesStay(t *testing.T) {
 		isForSites   bool
 		wantExpired  string
 	}{
-		"sites":                {metadata.LevelRecall, 0, true, "[]"},
-		"a zone":               {metadata.LevelRecall, 0, false, "[a1 a2]"},
-		"sites, set":           {metadata.LevelRecall, 2, true, "[a1]"},
-		"a zone, set":          {metadata.LevelRecall, 2, false, "[a1]"},
-		"sites of an old mesh": {metadata.LevelLifecycle, 0, true, "[a1 a2]"},
+		"sites":                {metadata.FeatureLevel, 0, true, "[]"},
+		"a zone":               {metadata.FeatureLevel, 0, false, "[a1 a2]"},
+		"sites, set":           {metadata.FeatureLevel, 2, true, "[a1]"},
+		"a zone, set":          {metadata.FeatureLevel, 2, false, "[a1]"},
+		"sites of an old mesh": {state.LevelLifecycle, 0, true, "[a1 a2]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
@@ -130,6 +131,7 @@ func (l *releaseLab) carryOut(b admin.BrokenImage) error {
 }
 
 func (l *releaseLab) recall(name string) (remark string) {
+	l.upgrade()
 	change := l.planAndBlock(name)
 	planned := change.Tags[0]
 	if planned.CanRollBack() {
@@ -204,11 +206,11 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 		{name: "shared tag returns", script: "a1+c1+d1 a2+c2+d2", bad: "a2", want: "a1 c1 d1"},
 		{name: "shared tag stays", script: "c0 a1+c1+d1 a2+d2", bad: "a2", want: "a1 c1 d2"},
 	} {
-		for _, level := range []uint32{metadata.LevelLifecycle, metadata.LevelRecall} {
-			if row.needsStacks && level < metadata.LevelRecall {
+		for _, level := range []uint32{state.LevelLifecycle, state.LevelRecall} {
+			if row.needsStacks && level < state.LevelRecall {
 				continue
 			}
-			t.Run(fmt.Sprint(row.name, " at level ", level), func(t *testing.T) {
+			t.Run(fmt.Sprint(row.name, ", founded at level ", level), func(t *testing.T) {
 				simnet.Run(t, func(t *testing.T) {
 					l := newReleaseLab(t, level, row.script)
 					if remark := l.recall(row.bad); !strings.Contains(remark, row.remark) || (row.remark == "" && remark != "") {
@@ -324,4 +326,13 @@ func TestBrokenTagsReturnTogetherForAnOlderClient(t *testing.T) {
 			l.expectServed("a1 b1 c1")
 		}
 	})
+}
+
+// upgrade raises a mesh that was founded at an old level. What it has stored so far keeps its old form.
+func (l *releaseLab) upgrade() {
+	member := l.catalog.Members()[0]
+	if member.Level < metadata.FeatureLevel {
+		member.Level = metadata.FeatureLevel
+		l.must(l.catalog.Join(l.t.Context(), member))
+	}
 }

@@ -113,10 +113,10 @@ func TestNoRollbackIsPlannedAtAReplicaThatMayBeBehind(t *testing.T) {
 	})
 }
 
-func TestARecallIsRecordedFromTheFirstLevelThatCan(t *testing.T) {
+func TestARecallIsRecorded(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		l := newReleaseLab(t, metadata.LevelRecall, "x1 x2 recall:x2")
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 recall:x2")
 
 		l.must(l.catalog.ViewTags(func(view *metadata.TagView) error {
 			moves, err := view.TagMoves("x", "stable")

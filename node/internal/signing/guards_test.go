@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
@@ -90,7 +91,7 @@ func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
 func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 	inBothFormats(t, scanRule, func(b *bench) {
 		cfg := b.cfg
-		cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Self.Level = state.LevelRecall - 1 })
 		b.Verifier = New(cfg) // the rules stay in the settings of the first catalog
 		b.useNewImage()
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
@@ -111,7 +112,7 @@ func TestHistoryIsSearchedBeyondItsFirstPage(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		b := newBench(t, scanRule)
-		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = state.LevelRecall - 1 })
 		b.image = b.push("prod", "", layer{mediaType: "text/plain", content: "first"})
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now.AddDate(0, -1, 0)))
 		later := []digest.Digest{b.push("", "", layer{mediaType: "text/plain", content: "even"}), b.push("", "", layer{mediaType: "text/plain", content: "odd"})}

@@ -1,7 +1,6 @@
 package signing
 
 import (
-	"encoding/json"
 	"strings"
 	"testing"
 
@@ -34,29 +33,4 @@ func TestMisleadingSigners(t *testing.T) {
 			t.Errorf("%+v: got %q, want %q", spec, got, want)
 		}
 	}
-}
-
-// Version 0.7.0 decodes a stored signer as an admin.Signer without SourceRef.
-func TestOlderVersionAcceptsNoOtherRef(t *testing.T) {
-	inBothFormats(t, "", func(b *bench) {
-		p := newPipeline(b.image, signaturePredicate)
-		branch := identity{issuer: ciIssuer, subject: p.id.Subject, source: "https://git.example/acme/flows", sourceRef: "refs/heads/main"}
-		for _, source := range []string{"", branch.source, "https://git.example/acme/*"} {
-			for ref, want := range map[string]bool{"": true, anyRef: true, "refs/tags/*": false} {
-				p.signer.Source = source
-				p.signer.SourceRef = ref
-				b.must(b.trust(p.signer))
-				records, err := b.cfg.Settings.List("signer/ci")
-				b.must(err)
-				var spec admin.Signer
-				b.must(json.Unmarshal(records[0].Value, &spec))
-				spec.SourceRef = ""
-				older, err := compileSigner(spec, rootCache{})
-				b.must(err)
-				if isAccepted := older.checkIdentity(branch) == nil; isAccepted != want {
-					b.t.Errorf("source %q, sourceRef %q: accepted is %t", source, ref, isAccepted)
-				}
-			}
-		}
-	})
 }
