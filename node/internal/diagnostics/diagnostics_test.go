@@ -114,7 +114,7 @@ func TestArchiveNamesWhatItLacks(t *testing.T) {
 		if len(files) != 10+2+1 || files["nodes/joining/goroutines.txt"] == "" {
 			t.Errorf("%d files, want ten logs, two profiles and the summary", len(files))
 		}
-		for _, want := range []string{"404", "it does not answer", "no status", "its name is invalid"} {
+		for _, want := range []string{"unreadable answer", "it does not answer", "no status", "its name is invalid"} {
 			if summary := files[admin.DiagnosticsSummaryFile]; !strings.Contains(summary, want) {
 				t.Errorf("no %q in %s", want, summary)
 			}
