@@ -87,7 +87,7 @@ func TestLossCountsUntilASaveHasLookedForAllObjects(t *testing.T) {
 
 // namingReader is a fixture whose object announces the expiry by a rule.
 type namingReader struct {
-	*fixture
+	fixtureReader
 	rule *string
 }
 
@@ -99,7 +99,7 @@ func (r namingReader) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, si
 func TestNodeIgnoresTheExpiryByAHarmlessRule(t *testing.T) {
 	runSaved(t, "and by no other", func(t *testing.T, f *fixture) {
 		rule := "old"
-		f.cfg.NewReader = func(admin.Bucket) (Reader, error) { return namingReader{f, &rule}, nil }
+		f.cfg.NewReader = func(admin.Bucket) (Reader, error) { return namingReader{fixtureReader{f}, &rule}, nil }
 		f.Service = New(f.cfg)
 		if f.confirmLayer() {
 			t.Error("the object is confirmed before a saver has read the rule")

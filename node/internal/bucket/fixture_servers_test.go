@@ -39,7 +39,6 @@ type fakeServer struct {
 	objects   map[digest.Digest]*fakeObject
 	onRequest func() // called once, in the next request for an object or a listing
 
-	canList    bool
 	listErr    error
 	snapshot   string
 	snapshotAt time.Time
@@ -121,10 +120,11 @@ func (b fakeBody) Close() error {
 	return nil
 }
 
-// listingServer is a fakeServer whose key may list.
-type listingServer struct{ *fakeServer }
+func (s *fakeServer) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, _ []string) (int64, bool, error) {
+	return s.ProbeBlob(ctx, d, size)
+}
 
-func (s listingServer) ListBlobs(_ context.Context, visit func(digest.Digest, int64, bool)) error {
+func (s *fakeServer) ListBlobs(_ context.Context, visit func(digest.Digest, int64, bool)) error {
 	defer s.record("list")
 	for _, d := range slices.Sorted(maps.Keys(s.objects)) {
 		visit(d, int64(len(s.objects[d].content)), s.objects[d].isArchived)
@@ -132,7 +132,7 @@ func (s listingServer) ListBlobs(_ context.Context, visit func(digest.Digest, in
 	return s.listErr
 }
 
-func (s listingServer) FindNewestSnapshot(context.Context) (string, time.Time, error) {
+func (s *fakeServer) FindNewestSnapshot(context.Context) (string, time.Time, error) {
 	return s.snapshot, s.snapshotAt, nil
 }
 
@@ -175,9 +175,6 @@ func newServerFixture(t *testing.T) *serverFixture {
 		server := f.other
 		if isSameServer(spec, admin.Bucket{URL: "s3://one"}) {
 			server = f.server
-		}
-		if server.canList {
-			return listingServer{server}, nil
 		}
 		return server, nil
 	}

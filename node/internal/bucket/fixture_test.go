@@ -88,7 +88,7 @@ func newFixture(t *testing.T, changes ...func(*catalogtest.Mesh)) *fixture {
 	}
 	f.Service = New(Config{
 		ID: catalogtest.NodeID, Catalog: catalog, Settings: api.Settings(catalog), Ring: f.buildRing, Peers: &http.Client{Transport: f},
-		NewReader:    func(admin.Bucket) (Reader, error) { return f, nil },
+		NewReader:    func(admin.Bucket) (Reader, error) { return fixtureReader{f}, nil },
 		FeatureLevel: func() uint32 { return metadata.FeatureLevel },
 		LocateBlobs: func(context.Context, []digest.Digest) (map[digest.Digest][]string, error) {
 			return map[digest.Digest][]string{f.layer: f.holders}, nil
@@ -182,6 +182,24 @@ func (f *fixture) duringNextRead(fn func()) {
 func (f *fixture) ReadOwner(context.Context) (string, bool, error) {
 	f.onRead()
 	return f.owner, f.isBackup, f.markerErr
+}
+
+// fixtureReader is the fixture as a Reader. Its Service has another method ListBlobs.
+type fixtureReader struct{ *fixture }
+
+func (r fixtureReader) ListBlobs(_ context.Context, visit func(digest.Digest, int64, bool)) error {
+	if !errors.Is(r.objectErr, fs.ErrNotExist) {
+		visit(r.layer, int64(len(r.object)), false)
+	}
+	return nil
+}
+
+func (fixtureReader) FindNewestSnapshot(context.Context) (string, time.Time, error) {
+	return "", time.Time{}, nil
+}
+
+func (r fixtureReader) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, _ []string) (int64, bool, error) {
+	return r.ProbeBlob(ctx, d, size)
 }
 
 func (f *fixture) ProbeBlob(_ context.Context, d digest.Digest, size int64) (int64, bool, error) {

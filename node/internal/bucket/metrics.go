@@ -49,23 +49,28 @@ func (s *Service) Metrics() *Metrics {
 type traffic struct{ markerReads, probes, reads, readBytes atomic.Int64 }
 
 type countingReader struct {
-	reader  Reader
+	Reader
 	traffic *traffic
 }
 
 func (r countingReader) ReadOwner(ctx context.Context) (string, bool, error) {
 	r.traffic.markerReads.Add(1)
-	return r.reader.ReadOwner(ctx)
+	return r.Reader.ReadOwner(ctx)
 }
 
 func (r countingReader) ProbeBlob(ctx context.Context, d digest.Digest, size int64) (int64, bool, error) {
 	r.traffic.probes.Add(1)
-	return r.reader.ProbeBlob(ctx, d, size)
+	return r.Reader.ProbeBlob(ctx, d, size)
+}
+
+func (r countingReader) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, rules []string) (int64, bool, error) {
+	r.traffic.probes.Add(1)
+	return r.Reader.ProbeBlobIgnoring(ctx, d, size, rules)
 }
 
 func (r countingReader) OpenBlob(ctx context.Context, d digest.Digest, off int64) (io.ReadCloser, int64, error) {
 	r.traffic.reads.Add(1)
-	body, size, err := r.reader.OpenBlob(ctx, d, off)
+	body, size, err := r.Reader.OpenBlob(ctx, d, off)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -19,14 +19,6 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// blobLister is a Reader that can list. Without one, a move needs a request for each object.
-type blobLister interface {
-	// ListBlobs calls visit for each object that is named after a digest, in their order.
-	ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error
-	// FindNewestSnapshot returns zero values if there is none.
-	FindNewestSnapshot(ctx context.Context) (name string, madeAt time.Time, _ error)
-}
-
 // move takes the marks to another URL or server. It needs nothing from the old one.
 type move struct {
 	*Service
@@ -88,7 +80,7 @@ func (m *move) compareObjects(ctx context.Context) error {
 
 	switch {
 	case !m.hasMarker:
-	case since == 0 && m.to.lister != nil:
+	case since == 0:
 		err = m.dropListed(ctx, unfound)
 	default:
 		err = m.dropProbed(ctx, unfound)
@@ -132,7 +124,7 @@ func (m *move) listSavedSince(ctx context.Context, index uint64) (map[digest.Dig
 func (m *move) dropListed(ctx context.Context, sizes map[digest.Digest]int64) error {
 	sample := map[digest.Digest]int64{}
 	faults := m.lastFindings(m.from).faults
-	err := m.to.lister.ListBlobs(ctx, func(d digest.Digest, size int64, isArchived bool) {
+	err := m.to.reader.ListBlobs(ctx, func(d digest.Digest, size int64, isArchived bool) {
 		progress.SetDigest(ctx, d)
 		wanted, isSaved := sizes[d]
 		hasSize := wanted == size || wanted < 0
@@ -246,11 +238,8 @@ func (m *move) findLastSave(ctx context.Context, lastSnapshot string, savedAt ti
 	if len(m.missing) > 0 || !m.hasMarker {
 		return time.Time{}
 	}
-	if m.to.lister == nil {
-		return savedAt
-	}
 
-	name, madeAt, _ := m.to.lister.FindNewestSnapshot(ctx) // a snapshot that cannot be found does not count
+	name, madeAt, _ := m.to.reader.FindNewestSnapshot(ctx) // a snapshot that cannot be found does not count
 	if name == lastSnapshot || madeAt.After(savedAt) {
 		return savedAt
 	}

@@ -73,9 +73,11 @@ func TestMoveCountsOnlyObjectsThatTheNewPlaceServes(t *testing.T) {
 				f.other.objects[d] = row.object
 			}
 
-			for canList, want := range map[bool]string{true: row.wantListed, false: row.wantProbed} {
-				f.other.canList = canList
+			for isListed, want := range map[bool]string{true: row.wantListed, false: row.wantProbed} {
 				m := f.newMove()
+				if !isListed {
+					m.comparedAt = 1 // only the first comparison lists
+				}
 				m.accepted = 1
 				got := found
 				if err := m.compareObjects(t.Context()); errors.Is(err, oci.ErrDenied) {
@@ -86,13 +88,12 @@ func TestMoveCountsOnlyObjectsThatTheNewPlaceServes(t *testing.T) {
 
 				requests := f.other.takeRequests()
 				isProbed := strings.Contains(requests, "probe")
-				if got != want || isProbed != (row.wantSample || !canList) || m.expires != (row.object != nil && row.object.expires) {
-					t.Errorf("%s (listing: %t) is %s after %q, expires: %t; want it %s", row.name, canList, got, requests, m.expires, want)
+				if got != want || isProbed != (row.wantSample || !isListed) || m.expires != (row.object != nil && row.object.expires) {
+					t.Errorf("%s (listing: %t) is %s after %q, expires: %t; want it %s", row.name, isListed, got, requests, m.expires, want)
 				}
 			}
 		}
 
-		f.other.canList = true
 		f.other.listErr = errRefused
 		f.copyObjects(d)
 		if err := f.newMove().compareObjects(t.Context()); !errors.Is(err, oci.ErrDenied) {
@@ -100,7 +101,6 @@ func TestMoveCountsOnlyObjectsThatTheNewPlaceServes(t *testing.T) {
 		}
 	})
 	runWithServers(t, "a listing spares all probes but one", func(t *testing.T, f *serverFixture) {
-		f.other.canList = true
 		f.copyObjects(f.addSaved("1"), f.addSaved("2"), f.addSaved("3"), f.addSaved(""))
 		m := f.newMove()
 		f.must(m.compareObjects(t.Context()))
@@ -159,7 +159,6 @@ func TestMoveLooksForLastCopiesWithoutMarks(t *testing.T) {
 		want("before the mark", markedAt-1, map[digest.Digest]int64{marked: 6})
 		want("after the mark", markedAt, nil)
 
-		f.other.canList = true
 		f.other.objects[marked] = &fakeObject{content: "marked"}
 		f.copyObjects(unmarked)
 		if err := f.newMove().compareObjects(t.Context()); err != nil {
@@ -236,10 +235,14 @@ func TestMoveLosesNothingThatIsSavedMeanwhile(t *testing.T) {
 			}
 			running := f.begin("s2")
 			var beginErr error
-			f.other.onRequest = func() {
-				f.sendStep(admin.BucketSaveStep{ID: running.ID, Verified: []digest.Digest{late}})
-				f.other.onRequest = func() { _, beginErr = f.BeginSave(t.Context(), admin.BucketSaveStart{URL: "s3://one", Snapshot: "s3"}) }
+			duringLastComparison := func() {
+				_, beginErr = f.BeginSave(t.Context(), admin.BucketSaveStart{URL: "s3://one", Snapshot: "s3"})
 			}
+			duringSample := func() {
+				f.sendStep(admin.BucketSaveStep{ID: running.ID, Verified: []digest.Digest{late}})
+				f.other.onRequest = duringLastComparison
+			}
+			f.other.onRequest = func() { f.other.onRequest = duringSample } // the first request is the listing
 
 			err := f.apply(otherURL)
 
@@ -299,7 +302,6 @@ func TestMoveForgetsWhatHeldOnlyForTheOldPlace(t *testing.T) {
 				r.HarmlessRules = []string{"old"}
 			})
 			f.other.objects[d] = &fakeObject{content: "first", expires: row.expires}
-			f.other.canList = true
 			f.other.snapshot = "s1"
 			f.other.snapshotAt = savedAt.Add(-time.Hour)
 			wantSavedAt := f.other.snapshotAt
@@ -340,14 +342,14 @@ func TestMovedBucketIsAsRecentAsItsCopy(t *testing.T) {
 	savedAt := time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)
 	earlier, later := savedAt.Add(-time.Hour), savedAt.Add(time.Hour)
 	list := func(name string, madeAt time.Time) *target {
-		return &target{lister: listingServer{&fakeServer{snapshot: name, snapshotAt: madeAt}}}
+		return &target{reader: &fakeServer{snapshot: name, snapshotAt: madeAt}}
 	}
 	for _, row := range []struct {
 		name string
 		move move
 		want time.Time
 	}{
-		{"no listing", move{to: &target{}, hasMarker: true}, savedAt},
+		{"no snapshot", move{to: list("", time.Time{}), hasMarker: true}, time.Time{}},
 		{"no marker", move{to: &target{}}, time.Time{}},
 		{"a missing blob", move{to: &target{}, hasMarker: true, missing: map[digest.Digest]int64{"": 1}}, time.Time{}},
 		{"the last snapshot", move{to: list("s2", earlier), hasMarker: true}, savedAt},
@@ -401,8 +403,8 @@ func TestMeshWhoseDisksSufficeMayStartOver(t *testing.T) {
 
 		f.must(f.apply(target))
 
-		if got := f.other.takeRequests(); got != "probe 5" || !f.Has(d) {
-			t.Errorf("the move has sent %q, and kept the mark: %t; want one probe and the mark", got, f.Has(d))
+		if got := f.other.takeRequests(); got != "list, probe 5" || !f.Has(d) {
+			t.Errorf("the move has sent %q, and kept the mark: %t; want a listing, one probe and the mark", got, f.Has(d))
 		}
 	})
 	runWithServers(t, "at the URL that it has moved away from", func(t *testing.T, f *serverFixture) {
@@ -475,6 +477,26 @@ func TestChangedSectionIsCheckedAndAnnounced(t *testing.T) {
 			warnings, err := f.applyWith(step.section, settings.ApplyOptions{IsUnattended: step.isUnattended})
 			if !errors.Is(err, step.want) || f.hasOtherHeardNews() != step.wantNews || (warnings != "") != step.wantWarning || len(f.server.requests) > 0 {
 				t.Errorf("got %v and %q after %q, and the member heard %+v; want %+v and no request", err, warnings, f.server.requests, f.otherHeard, step)
+			}
+		}
+	})
+}
+
+func TestNodeWithoutAReaderFailsEveryRequest(t *testing.T) {
+	runWithServers(t, "with the reason", func(t *testing.T, f *serverFixture) {
+		reader := f.newTarget(admin.Bucket{}).reader
+		d := digest.FromString(digits)
+
+		failures := map[string]error{"a listing": reader.ListBlobs(t.Context(), nil)}
+		_, _, failures["the marker"] = reader.ReadOwner(t.Context())
+		_, _, failures["a probe"] = reader.ProbeBlob(t.Context(), d, 1)
+		_, _, failures["a probe with rules"] = reader.ProbeBlobIgnoring(t.Context(), d, 1, nil)
+		_, _, failures["a snapshot"] = reader.FindNewestSnapshot(t.Context())
+		_, _, failures["a read"] = reader.OpenBlob(t.Context(), d, 0)
+
+		for request, err := range failures {
+			if !errors.Is(err, errRefused) {
+				t.Errorf("%s gives %v, want the error of NewReader", request, err)
 			}
 		}
 	})

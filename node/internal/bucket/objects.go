@@ -168,21 +168,14 @@ func (s *Service) readLastByte(ctx context.Context, t *target, d digest.Digest) 
 	return nil
 }
 
-// ruleProber is a Reader that can tell which lifecycle rule announces an expiry.
-type ruleProber interface {
-	// ProbeBlobIgnoring is ProbeBlob, except that an expiry by one of the named rules does not count.
-	ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, rules []string) (stored int64, expires bool, err error)
-}
-
 // probeBlob ignores the expiry by a rule that a saver has read, and found harmless.
 func (s *Service) probeBlob(ctx context.Context, t *target, d digest.Digest, size int64) (stored int64, expires bool, _ error) {
 	isCandidate := t.settingID == "" // no saver has read its rules
-	if t.prober == nil || isCandidate {
+	if isCandidate {
 		return t.reader.ProbeBlob(ctx, d, size)
 	}
 
-	s.traffic.probes.Add(1)
-	return t.prober.ProbeBlobIgnoring(ctx, d, size, s.currentFindings(t).harmlessRules)
+	return t.reader.ProbeBlobIgnoring(ctx, d, size, s.currentFindings(t).harmlessRules)
 }
 
 // forEachBlob calls visit for several blobs at once, and waits for all.

@@ -51,7 +51,6 @@ func TestLongStepsReportTheirProgress(t *testing.T) {
 		},
 		"a listing": {
 			work: func(ctx context.Context, f *serverFixture) error {
-				f.other.canList = true
 				m := &move{Service: f.Service, from: f.current(), to: f.newTarget(other)}
 				return m.dropListed(ctx, map[digest.Digest]int64{})
 			},

@@ -28,6 +28,12 @@ type Reader interface {
 	// ProbeBlob reads the last byte of d, which has size bytes. stored is the object's size, or -1 if it ends earlier.
 	// expires means that a lifecycle rule will delete it.
 	ProbeBlob(ctx context.Context, d digest.Digest, size int64) (stored int64, expires bool, err error)
+	// ProbeBlobIgnoring is ProbeBlob, except that an expiry by one of the named rules does not count.
+	ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, rules []string) (stored int64, expires bool, err error)
+	// ListBlobs calls visit for each object that is named after a digest, in their order.
+	ListBlobs(ctx context.Context, visit func(d digest.Digest, size int64, isArchived bool)) error
+	// FindNewestSnapshot returns zero values if there is none.
+	FindNewestSnapshot(ctx context.Context) (name string, madeAt time.Time, _ error)
 	// OpenBlob returns the bytes of d from off, and the size of the whole object.
 	OpenBlob(ctx context.Context, d digest.Digest, off int64) (body io.ReadCloser, size int64, err error)
 }
@@ -80,8 +86,6 @@ type target struct {
 	settingID string
 	revision  uint64
 	reader    Reader
-	lister    blobLister // nil if the Reader cannot list
-	prober    ruleProber // nil if it cannot tell rules apart
 
 	marker   cached.Value[markerCheck]
 	suspects suspectSet
@@ -136,9 +140,7 @@ func (s *Service) newTarget(spec admin.Bucket) *target {
 	if err != nil {
 		reader = failingReader{err}
 	}
-	lister, _ := reader.(blobLister)
-	prober, _ := reader.(ruleProber)
-	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}, lister: lister, prober: prober}
+	return &target{Bucket: spec, reader: countingReader{reader, &s.traffic}}
 }
 
 // failingReader is the Reader of a node that cannot send requests to the bucket.
@@ -148,6 +150,18 @@ func (r failingReader) ReadOwner(context.Context) (string, bool, error) { return
 
 func (r failingReader) ProbeBlob(context.Context, digest.Digest, int64) (int64, bool, error) {
 	return 0, false, r.err
+}
+
+func (r failingReader) ProbeBlobIgnoring(context.Context, digest.Digest, int64, []string) (int64, bool, error) {
+	return 0, false, r.err
+}
+
+func (r failingReader) ListBlobs(context.Context, func(digest.Digest, int64, bool)) error {
+	return r.err
+}
+
+func (r failingReader) FindNewestSnapshot(context.Context) (string, time.Time, error) {
+	return "", time.Time{}, r.err
 }
 
 func (r failingReader) OpenBlob(context.Context, digest.Digest, int64) (io.ReadCloser, int64, error) {
