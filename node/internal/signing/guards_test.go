@@ -2,6 +2,7 @@ package signing
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"math"
@@ -11,27 +12,26 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/internal/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
-func TestOnlySourcesThatOlderVersionsMisreadAreHidden(t *testing.T) {
+func TestStoredSignersOfEveryReleaseAreRead(t *testing.T) {
 	t.Parallel()
-	for name, row := range map[string]struct {
-		source, ref, want string
-	}{
-		"no source":     {"", "", ""},
-		"a URL":         {ciSource, "", ciSource},
-		"no scheme":     {"git.example/acme/till", "", placeholderSource},
-		"a limited ref": {ciSource, "refs/heads/main", placeholderSource},
+	for text, want := range map[string]string{
+		`{"name":"ci"}`: "",
+		`{"name":"ci","source":"git.example/acme/till"}`:                                     "git.example/acme/till",
+		`{"source":"flotilla://needs-version-0.8.0","actualSource":"git.example/acme/till"}`: "git.example/acme/till",
+		`{"source":"flotilla://needs-version-0.8.0","actualSource":""}`:                      "",
 	} {
-		stored := encodeSigner(admin.Signer{Name: "ci", Issuer: ciIssuer, Source: row.source, SourceRef: row.ref})
+		var stored storedSigner
+		err := json.Unmarshal([]byte(text), &stored)
 
-		if stored.Source != row.want || stored.decode().Source != row.source {
-			t.Errorf("%s is stored as %q and read as %q, want %q and %q", name, stored.Source, stored.decode().Source, row.want, row.source)
+		if got := stored.decode().Source; got != want || err != nil {
+			t.Errorf("%s is read with the source %q, %v; want %q", text, got, err, want)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestStatementHasATimeOnlyIfJSONCanEncodeIt(t *testing.T) {
 func TestHistoryExcusesAnOldScanInAnOlderMesh(t *testing.T) {
 	inBothFormats(t, scanRule, func(b *bench) {
 		cfg := b.cfg
-		cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		cfg.Catalog = catalogtest.Found(b.t, func(m *catalogtest.Mesh) { m.Self.Level = state.LevelRecall - 1 })
 		b.Verifier = New(cfg) // the rules stay in the settings of the first catalog
 		b.useNewImage()
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
@@ -112,7 +112,7 @@ func TestHistoryIsSearchedBeyondItsFirstPage(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		b := newBench(t, scanRule)
-		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = metadata.LevelRecall - 1 })
+		b.cfg.Catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = state.LevelRecall - 1 })
 		b.image = b.push("prod", "", layer{mediaType: "text/plain", content: "first"})
 		b.attach(b.attest("scanner", b.image, scanPassed, b.now.AddDate(0, -1, 0)))
 		later := []digest.Digest{b.push("", "", layer{mediaType: "text/plain", content: "even"}), b.push("", "", layer{mediaType: "text/plain", content: "odd"})}
