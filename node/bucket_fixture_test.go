@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -165,4 +168,33 @@ func (c *cluster) setBucketDown(b *memoryBucket, isDown bool, d digest.Digest) {
 		}
 		return nil
 	})
+}
+
+func (b *memoryBucket) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, _ []string) (int64, bool, error) {
+	return b.ProbeBlob(ctx, d, size)
+}
+
+func (b *memoryBucket) ListBlobs(_ context.Context, visit func(digest.Digest, int64, bool)) error {
+	if b.isDown.Load() {
+		return errBucketDown
+	}
+
+	sizes := map[digest.Digest]int64{}
+	for d, object := range b.objects.Range {
+		if content, isReadable := object.([]byte); isReadable {
+			sizes[d.(digest.Digest)] = int64(len(content))
+		}
+	}
+	for _, d := range slices.Sorted(maps.Keys(sizes)) {
+		visit(d, sizes[d], false)
+	}
+	return nil
+}
+
+// FindNewestSnapshot takes the last snapshot for one that was just made.
+func (b *memoryBucket) FindNewestSnapshot(context.Context) (string, time.Time, error) {
+	if len(b.snapshots) == 0 {
+		return "", time.Time{}, nil
+	}
+	return b.snapshots[len(b.snapshots)-1], time.Now(), nil
 }

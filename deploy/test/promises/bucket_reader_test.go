@@ -107,3 +107,12 @@ func (r bucketReader) ListBlobs(ctx context.Context, visit func(d digest.Digest,
 		}
 	}
 }
+
+func (r bucketReader) ProbeBlobIgnoring(ctx context.Context, d digest.Digest, size int64, _ []string) (int64, bool, error) {
+	return r.ProbeBlob(ctx, d, size)
+}
+
+// FindNewestSnapshot takes every copy of a bucket for current.
+func (bucketReader) FindNewestSnapshot(context.Context) (string, time.Time, error) {
+	return "", time.Now(), nil
+}
